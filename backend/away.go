@@ -5,6 +5,9 @@ import (
 	"errors"
 	"sync"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 const (
@@ -74,13 +77,10 @@ func checkMeta(ctx context.Context, check func(context.Context) error, starved f
 
 // isStarved waits until ctx ends, and says whether this process has not run for more than a quarter of the time since began.
 func isStarved(ctx context.Context, began time.Time) bool {
-	ticker := time.NewTicker(pulseEvery) // it drops the ticks that are not received in time
-	defer ticker.Stop()
-	for ran := pulseEvery; ; ran += pulseEvery {
-		select {
-		case <-ticker.C:
-		case <-ctx.Done():
-			return ran < time.Since(began)*3/4
-		}
+	var awake timing.Awake
+	ran := awake.Tick(began, pulseEvery)
+	for range await.Ticks(ctx, pulseEvery) {
+		ran += awake.Tick(time.Now(), 3*pulseEvery/2)
 	}
+	return ran < time.Since(began)*3/4
 }

@@ -13,12 +13,11 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/accept"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
 const (
-	// acceptPause follows a failed accept, such as one without a free file descriptor.
-	acceptPause = 100 * time.Millisecond
 	// complaintLasts is how long the failure of a client that has left stays a problem.
 	complaintLasts = 5 * time.Minute
 	// silenceLimit is far more than a client takes to begin its handshake.
@@ -46,21 +45,19 @@ type Socket struct {
 }
 
 func (k *Socket) accept() {
-	for {
-		nc, err := k.listener.Accept()
-		switch local, isUnix := nc.(*net.UnixConn); {
-		case errors.Is(err, net.ErrClosed):
-			return
-		case err != nil:
+	complain := func(err error) {
+		if !errors.Is(err, net.ErrClosed) {
 			k.complain(fmt.Errorf("cannot accept a connection: %w", err), k.log)
-			time.Sleep(acceptPause)
-		case !isUnix || k.Clients() >= k.server.opts.MaxConnections:
-			k.complain(fmt.Errorf("%d clients are connected; serve --max-connections allows no more", k.Clients()), k.log)
-			_ = nc.Close()
-		default:
-			k.server.run(newConn(k, local))
 		}
 	}
+	complain(accept.Each(k.listener, complain, func(nc net.Conn) {
+		if local, isUnix := nc.(*net.UnixConn); isUnix && k.Clients() < k.server.opts.MaxConnections {
+			k.server.run(newConn(k, local))
+			return
+		}
+		k.complain(fmt.Errorf("%d clients are connected; serve --max-connections allows no more", k.Clients()), k.log)
+		_ = nc.Close()
+	}))
 }
 
 func (k *Socket) complain(err error, log *slog.Logger) {

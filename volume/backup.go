@@ -40,12 +40,6 @@ const (
 	keepLimit = 16 << 20
 )
 
-// A backup that is away is asked again after pauses between these.
-const (
-	backupPauseFirst = 100 * time.Millisecond
-	backupPauseLast  = 2 * time.Second
-)
-
 // backupSource is the source of a clone that has backend.FromBackup.
 type backupSource struct {
 	*common
@@ -166,7 +160,7 @@ func (b *backupSource) ask(wanted context.Context, arrived time.Time, call func(
 		if gone := cmp.Or(b.router.Fatal(), b.checkNeeded(ctx)); gone != nil || !errors.Is(err, backend.ErrUnreachable) {
 			return cmp.Or(gone, err)
 		}
-		if !await.Sleep(ctx, route.Doubled(backupPauseFirst, n, backupPauseLast)) {
+		if !await.Sleep(ctx, route.TroublePause.At(n)) {
 			return cmp.Or(wanted.Err(), fmt.Errorf("%w: gave up waiting for the source of %q: %v", backend.ErrIO, b.name, err))
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/backend/socket"
+	"github.com/opencurve/curve-nbd/internal/accept"
 )
 
 // ioService serves the block IO of all clients.
@@ -42,13 +43,7 @@ func (s *ioService) serve(on net.Listener, calls *grpc.Server) error {
 	defer cancel()
 	defer data.Close()
 	s.running.Go(func() {
-		for {
-			conn, err := data.Accept()
-			if err != nil {
-				return // calls gets it too
-			}
-			s.running.Go(func() { s.serveData(ctx, conn) })
-		}
+		_ = accept.Each(data, nil, func(conn net.Conn) { s.running.Go(func() { s.serveData(ctx, conn) }) }) // calls gets the error too
 	})
 	return calls.Serve(rest)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/chunkserver/internal/leadership"
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // steerEvery is the time between two rounds of the steering loop.
@@ -34,7 +35,7 @@ type steering struct {
 	claims map[backend.CopysetID]backend.ServerID
 
 	// Only the loop uses the remaining fields.
-	detector  stall.Detector
+	detector  timing.Awake
 	histories map[backend.CopysetID]*steered
 	transfers transfers
 }
@@ -113,7 +114,7 @@ func (s *steering) run() {
 			due = beat.Next(steerEvery) // before the work, so that the detector sees no gap after a long round
 		}
 		now := time.Now()
-		s.detector.Tick(now)
+		s.detector.Tick(now, stall.Gap)
 		hung, changed := s.watch.checkDisk(&s.detector, now)
 		if changed {
 			clear(s.histories) // no earlier wait may keep a leadership on a disk that has just begun to hang

@@ -10,6 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 const (
@@ -79,7 +80,7 @@ func (d *dataDir) probe(n byte) error {
 }
 
 // diskTrouble returns what is wrong with the disk now, the zero value for nothing, and says how long a write takes.
-func (w *watchdog) diskTrouble(d *stall.Detector) (problem.Problem, time.Duration) {
+func (w *watchdog) diskTrouble(d *timing.Awake) (problem.Problem, time.Duration) {
 	if t := d.Hung(w.raftLog.Stalled(), w.opts.StallLimit); t > 0 {
 		return ownProblem(problem.DiskHung, "a write to the raft log hangs for %v", t.Round(100*time.Millisecond)), t
 	}
@@ -93,7 +94,7 @@ func (w *watchdog) diskTrouble(d *stall.Detector) (problem.Problem, time.Duratio
 }
 
 // checkDisk updates watchdog.unhealthy, and says whether that has changed. hung is how long a write hangs.
-func (w *watchdog) checkDisk(d *stall.Detector, now time.Time) (hung time.Duration, changed bool) {
+func (w *watchdog) checkDisk(d *timing.Awake, now time.Time) (hung time.Duration, changed bool) {
 	trouble, hung := w.diskTrouble(d)
 	troubled := trouble.Kind != ""
 	switch {

@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // maxMissedHeartbeats is how many heartbeats may be missing before an installation is cancelled.
@@ -21,12 +22,9 @@ import (
 // pulled stay for the next try.
 const maxMissedHeartbeats = 4
 
-// pullTimeout is how long a peer may send nothing during a catch-up. It doubles, up to maxPullTimeout, with each
+// pullTimeout is how long a peer may send nothing during a catch-up. It doubles with each
 // installation that fails for this reason, because a slow disk may need longer to compare a chunk.
-const (
-	pullTimeout    = 10 * time.Second
-	maxPullTimeout = 5 * time.Minute
-)
+var pullTimeout = timing.Backoff{First: 10 * time.Second, Last: 5 * time.Minute}
 
 var installInterrupted = rare.Mark("catch-up: an installation is interrupted")
 
@@ -88,7 +86,7 @@ func (n *installer) install(from io.Reader, applyOwnLog func(ctx context.Context
 	if err := n.pull(ctx, st); err != nil {
 		installInterrupted.Reached()
 		if errors.Is(err, errSilent) {
-			n.timeout = min(2*n.timeout, maxPullTimeout)
+			n.timeout = pullTimeout.After(n.timeout)
 		}
 		return fmt.Errorf("catch up: %w", err)
 	}
@@ -108,7 +106,7 @@ func (n *installer) install(from io.Reader, applyOwnLog func(ctx context.Context
 	}
 	n.state.Load(st)
 	n.incoming.Store(nil)
-	n.timeout = pullTimeout
+	n.timeout = pullTimeout.First
 	n.applied.Store(st.Applied)
 	n.applying.Store(max(st.Applied, n.applying.Load()))
 	n.afterApply()

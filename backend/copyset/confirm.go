@@ -10,6 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // After a crash, the store cannot tell a block that was being written from one that has rotten: it is
@@ -20,10 +21,6 @@ import (
 const (
 	// confirmTimeout is how long peers are waited for. After that, a read gets what there is.
 	confirmTimeout = 2 * time.Second
-	// confirmEvery is the time between two rounds in the background. It doubles, up to confirmAtLast,
-	// while blocks stay unverified.
-	confirmEvery  = 2 * time.Second
-	confirmAtLast = time.Minute
 	// confirmRest is the pause after each chunk, as a multiple of its time: clients come first.
 	confirmRest = 2
 )
@@ -56,13 +53,14 @@ type verifier struct {
 // power cut came while it was written, or because it is ahead of what is applied.
 func (r *verifier) ready() bool { return r.applied.Load() >= r.replay.end() }
 
+// confirmEvery is the time between two rounds in the background. It grows while blocks stay unverified.
+var confirmEvery = timing.Backoff{First: 2 * time.Second, Last: time.Minute}
+
 // run compares unverified blocks while the other replicas are still there.
 func (r *verifier) run() {
-	for pause := confirmEvery; r.sleep(beat.Until(pause)) == nil; {
+	for pause := confirmEvery.First; r.sleep(beat.Until(pause)) == nil; pause = confirmEvery.After(pause) {
 		if r.confirmAll() {
-			pause = confirmEvery
-		} else {
-			pause = min(2*pause, confirmAtLast)
+			pause = 0
 		}
 	}
 }

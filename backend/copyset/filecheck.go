@@ -8,15 +8,16 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 const (
 	// replayLook is the time between two looks whether the log is replayed.
 	replayLook = 100 * time.Millisecond
-	// A chunk for which a peer did not answer is tried again after healAgain. That doubles, up to healAtLast.
-	healAgain  = time.Second
-	healAtLast = 15 * time.Second
 )
+
+// healAgain is when a chunk for which a peer did not answer is tried again.
+var healAgain = timing.Backoff{First: time.Second, Last: 15 * time.Second}
 
 var fileIncomplete = rare.Mark("start: a file of a chunk is missing, cut short or old")
 
@@ -63,7 +64,7 @@ func (c *fileCheck) isWhole(id backend.ChunkID) bool {
 
 // healAll returns an error only if the replica is closed.
 func (c *fileCheck) healAll(ids []backend.ChunkID) error {
-	for pause := healAgain; len(ids) > 0; pause = min(2*pause, healAtLast) {
+	for pause := healAgain.First; len(ids) > 0; pause = healAgain.After(pause) {
 		for !c.canHeal() {
 			if err := c.sleep(replayLook); err != nil {
 				return err

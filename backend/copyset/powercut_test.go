@@ -150,7 +150,7 @@ func powerCutRound(t *testing.T, seed uint64) {
 			}
 		}
 	}
-	time.Sleep(2 * confirmEvery)
+	time.Sleep(2 * confirmEvery.First)
 	g.wantSameChunks()
 }
 

@@ -341,7 +341,7 @@ func TestCatchUpTurnsToAnotherPeerIfTheLeaderSendsNothing(t *testing.T) {
 		g.leaveBehind()
 		w.hung.Store(uint32(g.leader().id))
 		g.start(m, nil)
-		if took := takes(g.wantSameChunks); took > 2*pullTimeout {
+		if took := takes(g.wantSameChunks); took > 2*pullTimeout.First {
 			t.Errorf("the catch-up took %v", took)
 		}
 	})

@@ -76,7 +76,7 @@ func newReplica(o Options, log groupLog, net groupNet) *Replica {
 	r.repairs = &repairer{core: c, prop: r.prop, replay: r.replay, space: r.space, withLosses: make(map[backend.ChunkID]bool)}
 	r.repairs.jobs, r.repairs.wake = make(map[backend.ChunkID]*repairJob), make(chan struct{}, 1)
 	r.verifier = &verifier{core: c, prop: r.prop, replay: r.replay, repairs: r.repairs}
-	r.installs = &installer{core: c, storage: r.storage, repairs: r.repairs, space: r.space, timeout: pullTimeout}
+	r.installs = &installer{core: c, storage: r.storage, repairs: r.repairs, space: r.space, timeout: pullTimeout.First}
 	r.files = &fileCheck{core: c, replay: r.replay, repairs: r.repairs, verifier: r.verifier}
 	r.scrubs = &scrubber{core: c, prop: r.prop, replay: r.replay, repairs: r.repairs, verifier: r.verifier}
 	r.reads = &reader{core: c, prop: r.prop, repairs: r.repairs, verifier: r.verifier, fences: make(map[backend.VolumeID]backend.Epoch)}

@@ -14,10 +14,11 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/internal/brpc"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
-// The pause between attempts to tell a chunkserver doubles from tellFirst to tellLast.
-const tellFirst, tellLast = 20 * time.Millisecond, 2 * time.Second
+// tellAgain is the pause between attempts to tell a chunkserver.
+var tellAgain = timing.Backoff{First: 20 * time.Millisecond, Last: 2 * time.Second}
 
 // fence keeps two kinds of writes out of a volume: writes of earlier opens, and late copies of this open's
 // writes. A chunkserver accepts only the epoch that it was last told, and any epoch if it was told none.
@@ -197,7 +198,7 @@ func (f *fence) tellAgain(s *server, sent uint64) {
 
 // keepTelling runs until the gate of a chunkserver is open.
 func (f *fence) keepTelling(s *server, g *gate, wake <-chan struct{}) {
-	for pause := tellFirst; f.ctx.Err() == nil; {
+	for pause := tellAgain.First; f.ctx.Err() == nil; {
 		conn, told, err := f.tellOnce(s, g)
 		f.mu.Lock()
 		if g.err == nil {
@@ -219,13 +220,13 @@ func (f *fence) keepTelling(s *server, g *gate, wake <-chan struct{}) {
 			return
 		}
 		if err != nil {
-			_ = sleep(f.ctx, tellFirst)
+			_ = sleep(f.ctx, tellAgain.First)
 			select {
-			case <-time.After(pause - tellFirst):
+			case <-time.After(pause - tellAgain.First):
 			case <-wake:
 			case <-f.ctx.Done():
 			}
-			pause = min(2*pause, tellLast)
+			pause = tellAgain.After(pause)
 		}
 	}
 }

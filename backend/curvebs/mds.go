@@ -18,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/brpc"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 const (
@@ -152,7 +153,7 @@ func (m *mdsClient) send(ctx context.Context, search *mdsSearch, method brpc.Met
 		case errors.As(err, &remote) && remote.Code == brpc.CodeBadRequest:
 			return fmt.Errorf("%w: the MDS at %s cannot read a call of %s: %w", backend.ErrInvalid, m.links[at].address, method.Name, err)
 		case errors.Is(err, context.DeadlineExceeded):
-			search.timeout *= 2
+			search.timeout = timing.Backoff{First: mdsTryTimeout, Last: 2 * mdsPatience}.After(search.timeout)
 		}
 		m.failed(at)
 		search.failures++

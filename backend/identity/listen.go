@@ -14,13 +14,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/backend/socket"
+	"github.com/opencurve/curve-nbd/internal/accept"
 )
 
 const (
 	// handshakeTimeout bounds a handshake with whoever connects.
 	handshakeTimeout = 5 * time.Second
-	// acceptPause follows an error of Accept, such as too many open files.
-	acceptPause = 10 * time.Millisecond
 	// handshakeRecord is the first byte that a client of TLS sends (RFC 8446, 5.1).
 	handshakeRecord = 22
 	// maxUnread bounds what is read from a peer that was refused, in bytes.
@@ -101,23 +100,15 @@ func (l *listener) run() {
 	defer l.end()
 	// Those who had to make room are closed a moment later. A flood must not outrun that.
 	open := make(chan struct{}, 2*maxStrangers())
-	for {
-		raw, err := l.Listener.Accept()
-		switch {
-		case errors.Is(err, net.ErrClosed):
-			return
-		case err != nil:
-			time.Sleep(acceptPause)
-		default:
-			ctx, leave := l.enter()
-			open <- struct{}{}
-			l.running.Go(func() {
-				defer func() { <-open }()
-				defer leave()
-				l.admit(ctx, raw)
-			})
-		}
-	}
+	_ = accept.Each(l.Listener, nil, func(raw net.Conn) { // Accept then reports a closed listener
+		ctx, leave := l.enter()
+		open <- struct{}{}
+		l.running.Go(func() {
+			defer func() { <-open }()
+			defer leave()
+			l.admit(ctx, raw)
+		})
+	})
 }
 
 // enter gives a stranger a place, until ctx ends or it leaves.

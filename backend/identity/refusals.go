@@ -3,6 +3,8 @@ package identity
 import (
 	"sync"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // A connection that fails at a certificate has cost both sides a handshake, and with TLS 1.3 the client even takes it
@@ -11,9 +13,10 @@ import (
 
 const (
 	// freeRefusals may follow each other without a pause, as news of a certificate takes a moment to spread.
-	freeRefusals          = 3
-	firstPause, lastPause = 250 * time.Millisecond, 8 * time.Second
+	freeRefusals = 3
 )
+
+var refusalPause = timing.Backoff{First: 250 * time.Millisecond, Last: 8 * time.Second}
 
 // destination is whom a link dials.
 type destination struct {
@@ -33,7 +36,7 @@ func (r streak) pause() time.Duration {
 	if r.count < freeRefusals {
 		return 0
 	}
-	return min(firstPause<<min(r.count-freeRefusals, 10), lastPause)
+	return refusalPause.At(r.count - freeRefusals)
 }
 
 // refusals is safe for concurrent use. The zero value has none.
@@ -56,7 +59,7 @@ func (all *refusals) note(to destination, with *material, err error) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	r := all.last[to]
-	if r.with != with || time.Since(r.at) > 2*lastPause {
+	if r.with != with || time.Since(r.at) > 2*refusalPause.Last {
 		r.count = 0
 	}
 	if all.last == nil {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // This file is the failure detector for the owners of multipath volumes, so that a standby gateway need not wait out
@@ -43,9 +44,9 @@ type heardOwner struct {
 	// on is nil if the owner was not heard on a connection.
 	on *connection
 	at time.Time
-	// silent and broken are the times without a heartbeat and without the connection, counted up to asked.
+	// silent and broken are the times without a heartbeat and without the connection, counted while standbys ask.
 	silent, broken time.Duration
-	asked          time.Time
+	asked          timing.Awake
 }
 
 // hear notes a renewal by the owner.
@@ -74,9 +75,10 @@ func (w *ownerWatch) beginLocked(key openKey, on *connection) {
 		w.opens = map[openKey]*heardOwner{}
 	} else if now.Sub(w.pruned) > forgetOwnerAfter {
 		w.pruned = now
-		maps.DeleteFunc(w.opens, func(_ openKey, h *heardOwner) bool { return now.Sub(h.asked) > forgetOwnerAfter })
+		maps.DeleteFunc(w.opens, func(_ openKey, h *heardOwner) bool { return now.Sub(h.asked.Last()) > forgetOwnerAfter })
 	}
-	w.opens[key] = &heardOwner{on: on, at: now, asked: now}
+	w.opens[key] = &heardOwner{on: on, at: now}
+	w.opens[key].asked.Tick(now, 0)
 }
 
 // judge answers a standby, which asks on a connection.
@@ -87,8 +89,8 @@ func (w *ownerWatch) judge(key openKey, asker *connection) backend.Presence {
 	if h == nil {
 		return backend.PresenceUnwatched
 	}
-	step := min(now.Sub(h.asked), maxStep)
-	h.asked, h.silent = now, h.silent+step
+	step := h.asked.Tick(now, maxStep)
+	h.silent += step
 	if h.on != nil && h.on.ended.Load() != nil {
 		h.broken += min(step, now.Sub(*h.on.ended.Load()))
 	}

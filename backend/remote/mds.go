@@ -75,7 +75,7 @@ func (o *MetaOptions) dialMDS(address string) (*mdsConn, error) {
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMetaAnswer)),
 		grpc.WithStaticConnWindowSize(maxMetaAnswer), // to size it dynamically, gRPC would send a ping after each answer
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: metaBackoff, Multiplier: 1.6, Jitter: 0.2, MaxDelay: metaBackoffMax},
+			Backoff:           backoff.Config{BaseDelay: metaBackoff.First, Multiplier: 1.6, Jitter: 0.2, MaxDelay: metaBackoff.Last},
 			MinConnectTimeout: o.AttemptTimeout,
 		}),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 3 * time.Second}),

@@ -4,11 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	mathrand "math/rand/v2"
 	"net"
 	"sync"
 	"time"
 
-	"github.com/cenkalti/backoff/v5"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 const (
@@ -25,15 +26,15 @@ const (
 	// metaRetryFor bounds how long a call is repeated, even if its caller waits longer: the
 	// MDS keeps request ids for 15 minutes.
 	metaRetryFor = 10 * time.Minute
-	// metaBackoff is between two rounds of all addresses, doubled up to the second. Short at
-	// first: a new leader takes some 30 ms.
-	metaBackoff, metaBackoffMax = 5 * time.Millisecond, time.Second
 	// maxHops is how often a call follows an MDS that names another one before it pauses.
 	maxHops = 4
 	// staleWait is how long a caller waits for a new answer before it gets an old one: IO
 	// must go on while the MDS is away.
 	staleWait = time.Second
 )
+
+// metaBackoff is between two rounds of all addresses. It is short at first: a new leader takes some 30 ms.
+var metaBackoff = timing.Backoff{First: 5 * time.Millisecond, Last: time.Second}
 
 // MetaOptions of a Meta. The zero value is good.
 type MetaOptions struct {
@@ -150,7 +151,7 @@ func (m *Meta) call(ctx context.Context, do func(context.Context, *grpc.ClientCo
 	defer cancel()
 	defer context.AfterFunc(m.life, cancel)()
 
-	waits := backoff.ExponentialBackOff{InitialInterval: metaBackoff, Multiplier: 2, MaxInterval: metaBackoffMax, RandomizationFactor: 0.5}
+	var pause time.Duration
 	var last error // what gRPC could not do, if it was not too slow only
 	for tries, hops := 1, 0; ; tries++ {
 		if ctx.Err() != nil {
@@ -177,7 +178,7 @@ func (m *Meta) call(ctx context.Context, do func(context.Context, *grpc.ClientCo
 		if tries%of != 0 {
 			continue
 		}
-		if !await.Sleep(ctx, waits.NextBackOff()) {
+		if pause = metaBackoff.After(pause); !await.Sleep(ctx, pause/2+mathrand.N(pause)) {
 			return m.unanswered(ctx, last)
 		}
 	}

@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cenkalti/backoff/v5"
 	"google.golang.org/grpc"
 	grpcbackoff "google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/credentials/insecure"
@@ -19,14 +18,13 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
+// reconnect is when a server that cannot be reached is tried again. A caller that asks for it cuts the wait down to the first one.
+var reconnect = timing.Backoff{First: 10 * time.Millisecond, Last: time.Second}
+
 const (
-	// A server that cannot be reached is tried again after minBackoff, then after
-	// twice as long each time, up to maxBackoff; as soon as somebody asks for it
-	// again, but not more often than every minBackoff.
-	minBackoff = 10 * time.Millisecond
-	maxBackoff = time.Second
 	// wantedFor is how long after its last use a lost server is tried again.
 	wantedFor = time.Minute
 
@@ -93,7 +91,7 @@ func (s *server) connectSoon() {
 // run keeps the server connected while it is wanted, until Close.
 func (s *server) run() {
 	ctx := s.c.life
-	pauses := backoff.ExponentialBackOff{InitialInterval: minBackoff, Multiplier: 2, MaxInterval: maxBackoff}
+	var pause time.Duration
 	for ctx.Err() == nil {
 		begin := time.Now()
 		for _, l := range s.lanes {
@@ -101,7 +99,7 @@ func (s *server) run() {
 		}
 		link, err := s.connect(ctx)
 		if err == nil {
-			pauses.Reset()
+			pause = 0
 			s.c.log.Debug("chunkserver connected", "server", s.id, "address", link.address)
 			err = link.serve()
 			s.lastUse.Store(time.Now().UnixNano())
@@ -111,7 +109,8 @@ func (s *server) run() {
 		} else {
 			s.lost(err)
 		}
-		s.await(ctx, begin, pauses.NextBackOff())
+		pause = reconnect.After(pause)
+		s.await(ctx, begin, pause)
 	}
 	s.lost(errClosed)
 }
@@ -140,7 +139,7 @@ func (s *server) lost(err error) {
 
 // await waits until the next attempt to connect, the last of which began at begin.
 func (s *server) await(ctx context.Context, begin time.Time, pause time.Duration) {
-	if !await.Sleep(ctx, time.Until(begin.Add(minBackoff))) {
+	if !await.Sleep(ctx, time.Until(begin.Add(reconnect.First))) {
 		return
 	}
 	var again <-chan time.Time
@@ -224,7 +223,7 @@ func (s *server) connect(ctx context.Context) (*link, error) {
 
 // clientOptions are gRPC's.
 func clientOptions(o Options, dial DialFunc) []grpc.DialOption {
-	again := grpcbackoff.Config{BaseDelay: minBackoff, Multiplier: 2, MaxDelay: maxBackoff}
+	again := grpcbackoff.Config{BaseDelay: reconnect.First, Multiplier: 2, MaxDelay: reconnect.Last}
 	return []grpc.DialOption{
 		grpc.WithContextDialer(dial),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: again, MinConnectTimeout: o.ConnectTimeout}),

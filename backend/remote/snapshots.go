@@ -5,12 +5,11 @@ import (
 	"errors"
 	"time"
 
-	"github.com/cenkalti/backoff/v5"
-
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 var _ backend.Snapshots = (*Meta)(nil)
@@ -29,9 +28,9 @@ func (m *Meta) CreateSnapshots(ctx context.Context, names []string) ([]backend.V
 	ctx, cancel := context.WithTimeout(ctx, snapshotPatience)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
-	pauses := backoff.ExponentialBackOff{InitialInterval: snapshotBackoff, Multiplier: 2, MaxInterval: snapshotPatience}
-	for {
-		pause := pauses.NextBackOff()
+	pauses := timing.Backoff{First: snapshotBackoff, Last: snapshotPatience}
+	for n := 0; ; n++ {
+		pause := pauses.At(n)
 		page, err := ask(ctx, m, pb.MetaClient.CutSnapshots, req)
 		if err == nil {
 			return pb.VolumeInfos(page.GetVolumes())

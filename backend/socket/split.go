@@ -2,10 +2,11 @@ package socket
 
 import (
 	"context"
-	"errors"
 	"net"
 	"sync"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/accept"
 )
 
 const (
@@ -48,21 +49,12 @@ type part struct {
 
 func (s *splitter) run() {
 	slots := make(chan struct{}, maxSilent)
-	for {
-		conn, err := s.on.Accept()
-		if temporary := (interface{ Temporary() bool })(nil); errors.As(err, &temporary) && temporary.Temporary() {
-			time.Sleep(10 * time.Millisecond) // out of descriptors, most likely
-			continue
-		}
-		if err != nil {
-			s.end(err)
-			return
-		}
+	s.end(accept.Each(s.on, nil, func(conn net.Conn) {
 		select {
 		case slots <- struct{}{}:
 		default:
 			conn.Close()
-			continue
+			return
 		}
 		go func() {
 			conn := Of(conn)
@@ -76,7 +68,7 @@ func (s *splitter) run() {
 				conn.Close()
 			}
 		}()
-	}
+	}))
 }
 
 func (s *splitter) partFor(conn Conn) *part {

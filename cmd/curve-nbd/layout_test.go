@@ -19,15 +19,15 @@ import (
 )
 
 const (
-	modulePath  = "github.com/opencurve/curve-nbd"
-	internal    = "cmd/curve-nbd/internal/"
-	waits       = "backend/await"         // every package may import it
-	texts       = "backend/textfile"      // likewise
-	marks       = "backend/internal/rare" // likewise
-	problems    = "backend/problem"       // likewise
-	attachments = "internal/attach"       // likewise, as it is a part of the contract between front ends and backends
-	partitions  = "internal/gpt"          // likewise
+	modulePath = "github.com/opencurve/curve-nbd"
+	internal   = "cmd/curve-nbd/internal/"
 )
+
+// anyMayImport are the small packages at the bottom. internal/attach is a part of the contract between front ends and backends.
+var anyMayImport = []string{
+	"backend/await", "backend/textfile", "backend/internal/rare", "backend/problem",
+	"internal/accept", "internal/attach", "internal/gpt", "internal/timing",
+}
 
 // mayImport says which of our packages each of our packages may import: always
 // further down, and an implementation of a backend never from above. A pattern
@@ -65,7 +65,7 @@ var mayImport = map[string][]string{
 	"backend/records":             {"backend"},
 	"backend/textfile":            {"backend"},
 	"backend/await":               {},
-	problems:                      {},
+	"backend/problem":             {},
 	"backend/internal/each":       {},
 	"backend/mds/internal/txn":    {"backend/mds/store"},
 	"nbd/access":                  {"backend", "backend/records"},
@@ -105,7 +105,7 @@ var mayImport = map[string][]string{
 	"cmd/curve-nbd":               {"nvme", "backend/...", "volume", "gateway/...", "iscsi/...", "nbd/...", internal + "..."},
 	"backend/internal/latch":      {},
 	"backend/internal/stall":      {},
-	marks:                         {},
+	"backend/internal/rare":       {},
 	"backend/internal/simcluster": {},
 	"backend/internal/simnet":     {},
 	"backend/internal/virtual":    {"backend/internal/simnet"},
@@ -113,8 +113,10 @@ var mayImport = map[string][]string{
 
 	"gateway/internal/...": {"backend"},
 
-	attachments:                   {"backend", "backend/records"},
-	partitions:                    {},
+	"internal/attach":             {"backend", "backend/records"},
+	"internal/gpt":                {},
+	"internal/accept":             {},
+	"internal/timing":             {},
 	"internal/need":               {},
 	"internal/tier":               {},
 	"internal/guarantees":         {},
@@ -358,7 +360,7 @@ func checkImport(from, imported string, allowed []string) string {
 	switch {
 	case ours && matchesAny(to, testsOnly) && !matchesAny(from, testsOnly):
 		return "only tests may import " + to + ": " + from + " does"
-	case ours && to != waits && to != texts && to != marks && to != problems && to != attachments && to != partitions && !matchesAny(to, allowed):
+	case ours && !slices.Contains(anyMayImport, to) && !matchesAny(to, allowed):
 		return fmt.Sprintf("%s must not import %s: it may import %s", from, to, strings.Join(allowed, ", "))
 	case imported == "testing" && !matchesAny(from, testsOnly):
 		return forbidden + " in production code"

@@ -104,7 +104,7 @@ func TestEveryKindOfProblemIsListedAndProvokedByATest(t *testing.T) {
 		if strings.HasSuffix(name, "_test.go") {
 			return bytes.Contains(text, []byte(".ExpectProblem("))
 		}
-		return strings.HasPrefix(name, problems+"/")
+		return strings.HasPrefix(name, "backend/problem"+"/")
 	})
 	var expected []string
 	for _, file := range files {

@@ -17,13 +17,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cenkalti/backoff/v5"
-
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // The kinds of tasks.
@@ -96,10 +95,10 @@ func mayPass(err error) error {
 
 // whenClosed makes a call that is refused while an interrupted request keeps the volume open.
 func whenClosed(ctx context.Context, call func() (backend.VolumeInfo, error)) error {
-	waits := backoff.ExponentialBackOff{InitialInterval: time.Millisecond, Multiplier: 2, MaxInterval: time.Minute}
-	for {
+	waits := timing.Backoff{First: time.Millisecond, Last: time.Minute}
+	for n := 0; ; n++ {
 		_, err := call()
-		wait := waits.NextBackOff()
+		wait := waits.At(n)
 		if !errors.Is(err, backend.ErrBusy) || wait > 2*time.Second || !await.Sleep(ctx, wait) {
 			return err
 		}

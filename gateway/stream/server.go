@@ -2,7 +2,6 @@ package stream
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -10,11 +9,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/cenkalti/backoff/v5"
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/accept"
 )
 
 // Options of a Server. All but Tick and OnTick must be set.
@@ -99,25 +98,11 @@ func (s *Server) Serve(nl net.Listener) error {
 	}
 	s.listeners = append(s.listeners, l)
 	s.mu.Unlock()
-	pauses := backoff.ExponentialBackOff{InitialInterval: time.Millisecond, Multiplier: 2, MaxInterval: time.Second}
-	for {
-		nc, err := l.Accept()
-		if err == nil {
-			pauses.Reset()
-			s.accept(l, nc)
-			continue
-		}
-		if s.isDraining() {
-			return nil
-		}
-		var temporary interface{ Temporary() bool }
-		if !errors.As(err, &temporary) || !temporary.Temporary() {
-			return err
-		}
-		pause := pauses.NextBackOff()
-		s.opts.Logger.Warn("cannot accept a connection", "error", err, "retry_in", pause)
-		time.Sleep(pause)
+	waits := func(err error) { s.opts.Logger.Warn("cannot accept a connection", "error", err) }
+	if err := accept.Each(l, waits, func(nc net.Conn) { s.accept(l, nc) }); !s.isDraining() {
+		return err
 	}
+	return nil
 }
 
 // LimitWarnings describes the listeners that are near Options.MaxConnections.

@@ -10,10 +10,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/cenkalti/backoff/v5"
-
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // handBackTimeout bounds how long a gateway that stops waits for the MDS.
@@ -236,13 +235,13 @@ func (r *Run) work(ctx context.Context, kind Kind) (json.RawMessage, error) {
 func (r *Run) retry(ctx context.Context, attempt func() error) error {
 	silence := r.runner.opts.Silence
 	longest := cmp.Or(r.runner.kinds[r.claimed.Kind].MaxPause, 3*silence)
-	waits := backoff.ExponentialBackOff{InitialInterval: silence / 40, Multiplier: 2, MaxInterval: longest}
-	for {
+	waits := timing.Backoff{First: silence / 40, Last: longest}
+	for n := 0; ; n++ {
 		err := attempt()
 		if !errors.Is(err, backend.ErrUnreachable) || ctx.Err() != nil {
 			return err
 		}
-		if r.noteTrouble(err); !await.Sleep(ctx, waits.NextBackOff()) {
+		if r.noteTrouble(err); !await.Sleep(ctx, waits.At(n)) {
 			return err
 		}
 	}

@@ -5,28 +5,23 @@ import (
 	"errors"
 	"time"
 
-	"github.com/cenkalti/backoff/v5"
-
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
-// The pause between two attempts doubles from firstPause to longestPause.
-const (
-	firstPause   = 20 * time.Millisecond
-	longestPause = 400 * time.Millisecond
-)
+// pauses lie between two attempts.
+var pauses = timing.Backoff{First: 20 * time.Millisecond, Last: 400 * time.Millisecond}
 
 // Retry is the loop in which every attachment waits for its volume. It repeats try while that fails and again agrees,
 // until ctx ends, and returns the last error of try. A signal on wake, which may be nil, ends a pause early.
 func Retry(ctx context.Context, wake <-chan struct{}, try func() error, again func(error) bool) error {
-	pauses := backoff.ExponentialBackOff{InitialInterval: firstPause, Multiplier: 2, MaxInterval: longestPause}
-	for {
+	for n := 0; ; n++ {
 		err := try()
 		if err == nil || ctx.Err() != nil || !again(err) {
 			return err
 		}
 		select {
-		case <-time.After(pauses.NextBackOff()):
+		case <-time.After(pauses.At(n)):
 		case <-wake:
 		case <-ctx.Done():
 			return err

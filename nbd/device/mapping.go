@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
@@ -252,7 +253,7 @@ func (m *mapping) restore() error {
 	// The kernel may have given up connections that were only slow: then requests get more
 	// time. Connections that broke earlier than that had another reason.
 	if !m.fresh.IsZero() && time.Since(m.fresh) >= m.giveUp {
-		m.giveUp, m.fresh = min(2*m.giveUp, max(m.giveUp, maxGiveUp)), time.Now()
+		m.giveUp, m.fresh = timing.Backoff{First: m.giveUp, Last: max(m.giveUp, maxGiveUp)}.At(1), time.Now()
 	}
 	// The kernel may not have noticed yet that a connection is gone, and then takes no fresh
 	// one. That one ends when it is closed here, and the keeper tries again.

@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // campaign is a group's search for a new leader.
@@ -54,7 +55,7 @@ const (
 // pace is the time between two candidates. It doubles with each try: if storing and sending a vote
 // takes longer than that, all vote for themselves before they hear of the others, term after term.
 func (c *campaign) pace() time.Duration {
-	return max(c.step, min(c.step<<min(c.tries, 10), campaignMax))
+	return timing.Backoff{First: c.step, Last: max(c.step, campaignMax)}.At(c.tries)
 }
 
 // step returns the pace of a first try.

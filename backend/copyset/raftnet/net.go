@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/accept"
 )
 
 // instant is a time in nanoseconds since the Net started, by the monotonic
@@ -197,30 +197,22 @@ func (n *Net) Close() error {
 
 // accept serves the listener.
 func (n *Net) accept() {
-	limit := make(chan struct{}, maxHandshakes)
-	for serial := uint64(1); ; serial++ {
-		conn, err := n.opts.Listener.Accept()
-		if n.ctx.Err() != nil {
-			if err == nil {
-				conn.Close()
-			}
-			return
-		}
-		if err != nil {
+	limit, accepted := make(chan struct{}, maxHandshakes), uint64(0)
+	complain := func(err error) {
+		if n.ctx.Err() == nil {
 			n.opts.Logger.Error("raft links: accept", "err", err)
-			if !await.Sleep(n.ctx, redialMin) { // out of descriptors, most likely
-				return
-			}
-			continue
 		}
+	}
+	complain(accept.Each(n.opts.Listener, complain, func(conn net.Conn) {
+		accepted++
+		serial := accepted
 		select {
 		case limit <- struct{}{}:
+			n.wg.Go(func() { n.serve(conn, serial, func() { <-limit }) })
 		default:
 			conn.Close()
-			continue
 		}
-		n.wg.Go(func() { n.serve(conn, serial, func() { <-limit }) })
-	}
+	}))
 }
 
 // maxHandshakes bounds the connections that have not said who they are.

@@ -147,8 +147,6 @@ const (
 	snapshotTimeout = 30 * time.Minute
 	// dialTimeout includes the handshake of TLS, for which a busy peer has to get a processor.
 	dialTimeout = 2 * time.Second
-	redialMin   = 10 * time.Millisecond
-	redialMax   = 200 * time.Millisecond
 	// strangerPause is long: a cluster may have lost many servers whose addresses others have now. A
 	// new address, or a link from the peer, ends it.
 	strangerPause = 5 * time.Second

@@ -16,6 +16,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // peer is another chunkserver. Two goroutines keep a link each to it and read the answers; another
@@ -33,6 +34,7 @@ type peer struct {
 	// lastHeard is heard as of the last ping, silence how long it has not changed. Only the pinging
 	// goroutine uses them.
 	lastHeard, silence instant
+	awake              timing.Awake
 	// slow, if longer than Suspect, is the silence after which the peer is suspected until
 	// slowUntil. Only the pinging goroutine uses them.
 	slow, slowUntil instant
@@ -139,13 +141,15 @@ func (p *peer) keepConnected(kind uint8, slot *atomic.Pointer[link], redial chan
 	}
 }
 
+var redialPause = timing.Backoff{First: 10 * time.Millisecond, Last: 200 * time.Millisecond}
+
 // redialAfter is how long to wait after a dial has failed, and last was the pause before it. Where another
 // chunkserver answers, the peer is most likely lost, and its address was given away.
 func redialAfter(err error, last time.Duration) time.Duration {
 	if errors.Is(err, errStranger) {
 		return strangerPause
 	}
-	return min(max(2*last, redialMin), redialMax)
+	return redialPause.After(last)
 }
 
 var errStranger = fmt.Errorf("%w: another chunkserver has the address", backend.ErrInvalid)

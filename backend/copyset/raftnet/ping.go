@@ -18,7 +18,7 @@ func (p *peer) ping() {
 	timer := time.NewTimer(n.opts.Ping)
 	defer timer.Stop()
 	var scratch []byte
-	last, pinged, period := n.now(), instant(0), n.opts.Ping
+	pinged, period := instant(0), n.opts.Ping
 	for {
 		full := false
 		select {
@@ -30,8 +30,7 @@ func (p *peer) ping() {
 		}
 		if full {
 			now := n.now()
-			p.watch(last, now, period)
-			last = now
+			p.watch(now, period)
 			due, next := p.pace(now, pinged)
 			period = next
 			timer.Reset(beat.Until(period))

@@ -16,11 +16,11 @@ func TestPausesBetweenDials(t *testing.T) {
 		err        error
 		last, want time.Duration
 	}{
-		{refused, 0, redialMin},
-		{refused, redialMin, 2 * redialMin},
-		{refused, redialMax, redialMax},
+		{refused, 0, redialPause.First},
+		{refused, redialPause.First, 2 * redialPause.First},
+		{refused, redialPause.Last, redialPause.Last},
 		{fmt.Errorf("%w: it is 7", errStranger), 0, strangerPause},
-		{refused, strangerPause, redialMax}, // the other one has ended
+		{refused, strangerPause, redialPause.Last}, // the other one has ended
 	} {
 		if got := redialAfter(c.err, c.last); got != c.want {
 			t.Errorf("after %v and %v: %v, want %v", c.err, c.last, got, c.want)

@@ -44,10 +44,10 @@ func (p *peer) suspectAfter(now instant) instant {
 	return suspect
 }
 
-// watch measures the silence of the peer. now is the present time, last that of the call before,
-// period the time that was planned between them.
-func (p *peer) watch(last, now instant, period time.Duration) {
+// watch measures the silence of the peer. period is the time that was planned since the last call.
+func (p *peer) watch(now instant, period time.Duration) {
 	n := p.net
+	ran := p.awake.Tick(n.time(now), max(period, tickMost*n.opts.Ping))
 	heard := instant(p.heard.Load())
 	if heard != p.lastHeard || heard == 0 {
 		p.heardAgain(now)
@@ -55,7 +55,7 @@ func (p *peer) watch(last, now instant, period time.Duration) {
 		p.suspected.Store(false)
 		return
 	}
-	p.silence += min(now-last, instant(max(period, tickMost*n.opts.Ping)))
+	p.silence += instant(ran)
 	silence := p.silence
 	if silence < p.suspectAfter(now) {
 		return

@@ -29,11 +29,9 @@ func TestSlowPeersAreSuspectedLater(t *testing.T) {
 			n := newPair(t, [2]Gate{}).nets[0]
 			p := &peer{net: n, id: 9}
 			now := instant(time.Hour)
-			last := now
 			tick := func(d time.Duration) {
 				now = now.add(d)
-				p.watch(last, now, p.net.opts.Ping)
-				last = now
+				p.watch(now, p.net.opts.Ping)
 			}
 			hear := func() {
 				tick(n.opts.Ping)
@@ -44,7 +42,6 @@ func TestSlowPeersAreSuspectedLater(t *testing.T) {
 			for i, s := range c.silences {
 				if s.lasts == 0 {
 					now = now.add(slowMemory)
-					last = now
 					hear()
 					continue
 				}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // Fast is a sync.Mutex that may be held during disk IO, for paths on which a Mutex would cost too much. Only in the
@@ -42,7 +43,7 @@ func (m *FastRW) RLock() {
 }
 
 func poll(try func() bool) {
-	for pause := 10 * time.Microsecond; !try(); pause = min(2*pause, 100*time.Millisecond) {
-		time.Sleep(pause)
+	for n := 0; !try(); n++ {
+		time.Sleep(timing.Backoff{First: 10 * time.Microsecond, Last: 100 * time.Millisecond}.At(n))
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Gap is the longest time between two ticks of a Detector in a process that runs. Callers tick well within it.
+// Gap is the longest time between two looks at the timers in a process that runs. Callers look well within it.
 const Gap = 500 * time.Millisecond
 
 // Timer measures one disk operation at a time on the monotonic clock. It is safe for concurrent use.
@@ -49,32 +49,4 @@ func since(began *time.Time) time.Duration {
 		return 0
 	}
 	return time.Since(*began)
-}
-
-// Detector counts only the time for which this process has run. After the process or its machine was
-// suspended, every operation in flight looks slow although the disk is healthy. If the disk were blamed, two
-// servers that resume one after the other would transfer their leaderships back and forth.
-//
-// The zero value is ready for use by one goroutine.
-type Detector struct{ resumed, last time.Time }
-
-// Tick notes that the process runs.
-func (d *Detector) Tick(now time.Time) {
-	if now.Sub(d.last) > Gap {
-		d.resumed = now
-	}
-	d.last = now
-}
-
-// Observed returns the part of a wait, which lasts until the latest tick, for which the process has run.
-func (d *Detector) Observed(wait time.Duration) time.Duration {
-	return min(wait, d.last.Sub(d.resumed))
-}
-
-// Hung returns for how long an operation hangs, or 0 if it has not been observed for longer than limit.
-func (d *Detector) Hung(running, limit time.Duration) time.Duration {
-	if observed := d.Observed(running); observed > limit {
-		return observed
-	}
-	return 0
 }

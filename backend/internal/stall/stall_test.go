@@ -4,17 +4,19 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 func TestTimeThatTheProcessWasSuspendedIsNoStall(t *testing.T) {
 	const tick, limit = 100 * time.Millisecond, time.Second
 	synctest.Test(t, func(t *testing.T) {
 		var write Timer
-		var d Detector
+		var d timing.Awake
 		after := func(sleep time.Duration, ticks int) time.Duration {
 			for range ticks {
 				time.Sleep(sleep)
-				d.Tick(time.Now())
+				d.Tick(time.Now(), Gap)
 			}
 			return d.Hung(write.Running(), limit)
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 const (
@@ -50,11 +51,11 @@ func (l timedLog) GetLog(index uint64, entry *raft.Log) error {
 // runWatch has the log cut when it is long, and hands over when this leader cannot serve although raft is content. Raft's
 // heartbeats need no disk, and they tolerate a link so slow that each lease has expired when it is granted.
 func (m *Member) runWatch() {
-	var detector stall.Detector
+	var detector timing.Awake
 	cutAt, resigned := time.Now(), time.Time{}
 	for range await.Ticks(m.life, watchEvery) {
 		now := time.Now()
-		detector.Tick(now)
+		detector.Tick(now, stall.Gap)
 		m.noteOnsets(now)
 		resignFor := func(reason string, path *rare.Path) {
 			if m.node.Leading() && now.Sub(resigned) > resignEvery {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // A leader that serves its followers, and perhaps other gateways, need not be in reach of this one.
@@ -77,7 +78,7 @@ func (c *copyset) claimLeadership(clock *sweepClock, out *actions, overdue bool)
 	if len(followers) > 0 {
 		out.claim = followers[s.count%len(followers)]
 	}
-	s.next = clock.now.Add(Doubled(claimAgain, s.count, claimAgainMax))
+	s.next = clock.now.Add(timing.Backoff{First: claimAgain, Last: claimAgainMax}.At(s.count))
 	clock.due(s.next)
 	s.count++
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // retryAction is what to do about an operation that failed.
@@ -34,15 +35,14 @@ type retryRow struct {
 	action retryAction
 	// unreachable: the leader could not be reached.
 	unreachable bool
-	// The back-off of retryLater doubles from first to last.
-	first, last time.Duration
+	// pause is the back-off of retryLater.
+	pause timing.Backoff
 }
 
-const (
-	overloadFirst = 2 * time.Millisecond
-	overloadLast  = 500 * time.Millisecond
-	troubleFirst  = 100 * time.Millisecond
-	troubleLast   = 2 * time.Second
+var (
+	overloadPause = timing.Backoff{First: 2 * time.Millisecond, Last: 500 * time.Millisecond}
+	// TroublePause lies between attempts at something that has failed, and may take a while to be mended.
+	TroublePause = timing.Backoff{First: 100 * time.Millisecond, Last: 2 * time.Second}
 )
 
 // retryTable says what a volume does about each error of Replicas. The first row that matches
@@ -53,11 +53,11 @@ var retryTable = []retryRow{
 	{err: backend.ErrNoCopyset, reason: "no-copyset", action: retryRefresh},
 	{err: backend.ErrUnreachable, reason: "unreachable", action: retrySearch, unreachable: true},
 	{err: backend.ErrOutcomeUnknown, reason: "outcome-unknown", action: retrySearch},
-	{err: backend.ErrOverload, reason: "overload", action: retryLater, first: overloadFirst, last: overloadLast},
-	{err: backend.ErrNoSpace, reason: "no-space", action: retryLater, first: troubleFirst, last: troubleLast},
-	{err: backend.ErrIO, reason: "io", action: retryLater, first: troubleFirst, last: troubleLast},
+	{err: backend.ErrOverload, reason: "overload", action: retryLater, pause: overloadPause},
+	{err: backend.ErrNoSpace, reason: "no-space", action: retryLater, pause: TroublePause},
+	{err: backend.ErrIO, reason: "io", action: retryLater, pause: TroublePause},
 	// It passes when the gateway is replaced, or when a chunkserver has --tls accept again.
-	{err: backend.ErrDenied, reason: "denied", action: retryLater, first: troubleFirst, last: troubleLast},
+	{err: backend.ErrDenied, reason: "denied", action: retryLater, pause: TroublePause},
 	// No replica has a good copy. The leader has asked them all.
 	{err: backend.ErrChecksum, reason: "checksum", action: retryNever},
 	{err: backend.ErrInvalid, reason: "invalid", action: retryNever},
@@ -65,7 +65,7 @@ var retryTable = []retryRow{
 	{err: backend.ErrReadOnly, reason: "read-only", action: retryNever},
 	{err: backend.ErrClosed, reason: "closed", action: retryNever},
 	// An unknown error may pass too.
-	{err: nil, reason: "other", action: retryLater, first: troubleFirst, last: troubleLast},
+	{err: nil, reason: "other", action: retryLater, pause: TroublePause},
 }
 
 // reasonCancelled, "taken-back" in metrics, counts operations that the volume has cancelled, to
@@ -105,12 +105,12 @@ func hint(err error) (leader backend.ServerID, term uint64) {
 // backOff returns the wait before the n-th retry, counted from 0. spread, in [0, 1), takes up
 // to half of it away, so that operations that failed together do not return together.
 func (row *retryRow) backOff(n int, spread float64) time.Duration {
-	d := Doubled(row.first, n, row.last)
+	d := row.pause.At(n)
 	return (d - time.Duration(spread*float64(d)/2)).Truncate(100 * time.Microsecond)
 }
 
 // Pause is the wait before the n-th repetition of a call, counted from 0.
-func Pause(n int) time.Duration { return Doubled(overloadFirst, n, overloadLast) }
+func Pause(n int) time.Duration { return overloadPause.At(n) }
 
 // Retry repeats a call of the backend, one that is no operation, while its errors may pass:
 // until ctx ends, the deadline has passed, or the volume is lost or closed.

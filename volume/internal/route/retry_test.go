@@ -43,7 +43,7 @@ func TestBackOffStaysInItsBounds(t *testing.T) {
 	row := retryFor(backend.ErrOverload)
 	for n := range 40 {
 		whole, half := row.backOff(n, 0), row.backOff(n, 0.999)
-		if whole < overloadFirst || whole > overloadLast || half < whole/2-time.Millisecond || half > whole {
+		if whole < overloadPause.First || whole > overloadPause.Last || half < whole/2-time.Millisecond || half > whole {
 			t.Errorf("repetition %d waits %v to %v", n, half, whole)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // routeState is what is known of a copyset's leader.
@@ -181,7 +182,7 @@ func (r *route) leaderFailed(now time.Time, longest time.Duration) {
 	r.failures++
 	r.resume, r.next = now, 0
 	if r.failures > 1 {
-		r.resume = now.Add(Doubled(firstPause, r.failures-2, longest))
+		r.resume = now.Add(timing.Backoff{First: firstPause, Last: longest}.At(r.failures - 2))
 	}
 	r.move(routeSearching)
 }
@@ -207,12 +208,4 @@ func (r *route) String() string {
 		return r.state.String()
 	}
 	return fmt.Sprintf("%v chunkserver %d term %d", r.state, uint32(r.leader), r.term)
-}
-
-// Doubled is d doubled n times, at most longest.
-func Doubled(d time.Duration, n int, longest time.Duration) time.Duration {
-	for ; n > 0 && d < longest; n-- {
-		d *= 2
-	}
-	return min(d, longest)
 }

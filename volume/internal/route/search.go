@@ -19,11 +19,9 @@ const (
 	// refreshEvery is how often a search asks Meta whether the peers are still the same.
 	refreshEvery = time.Second
 	// fetchTimeout is that of one call to Meta. The next call waits for fetchAgain, after a
-	// failure for fetchFirst to fetchLast.
+	// failure for TroublePause.
 	fetchTimeout = 5 * time.Second
 	fetchAgain   = 20 * time.Millisecond
-	fetchFirst   = 100 * time.Millisecond
-	fetchLast    = 2 * time.Second
 )
 
 // search is whom to ask for a copyset's leader, and when. Guarded by copyset.mu.
@@ -102,7 +100,7 @@ func (c *copyset) setPeers(peers []backend.ServerID, err error) {
 	now := time.Now()
 	if err != nil {
 		s.refresh = true
-		s.fetchAt = now.Add(Doubled(fetchFirst, s.fetchFail, fetchLast))
+		s.fetchAt = now.Add(TroublePause.At(s.fetchFail))
 		s.fetchFail++
 		return
 	}

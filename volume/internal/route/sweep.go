@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // sweepClock is the time of a sweep, and of the next one that is needed.
@@ -278,7 +279,7 @@ func (c *copyset) failInTurn(o *Operation, out *actions) {
 // server does not answer.
 func (c *copyset) checkSent(o *Operation, clock *sweepClock, out *actions) {
 	moved := o.version != c.route.version && (c.route.open() || c.route.state == routeProbing)
-	unanswered := clock.due(o.sentAt.Add(Doubled(c.router.resendAfter, o.unanswered, unansweredLast)))
+	unanswered := clock.due(o.sentAt.Add(timing.Backoff{First: c.router.resendAfter, Last: unansweredLast}.At(o.unanswered)))
 	if o.finalErr != nil || unanswered || moved && clock.due(c.route.cancelOld) {
 		c.cancel(o, clock, out, unanswered)
 		return

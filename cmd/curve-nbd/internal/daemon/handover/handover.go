@@ -18,6 +18,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/internal/accept"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/device"
 	"github.com/opencurve/curve-nbd/vhost"
@@ -44,8 +45,6 @@ const replaceRequest = "replace 1\n"
 
 // requestTimeout bounds how long a successor may take to say it.
 const requestTimeout = 5 * time.Second
-
-const acceptPause = 100 * time.Millisecond
 
 // State is what a gateway gives to the one that replaces it.
 type State struct {
@@ -114,12 +113,11 @@ func (s *Successor) Came() <-chan struct{} { return s.came }
 // Wait returns when a gateway has asked and may has agreed, or when l is closed.
 func (s *Successor) Wait(l net.Listener, may func() error) error {
 	for {
-		conn, err := l.Accept()
+		conn, err := accept.Next(l, nil)
 		if errors.Is(err, net.ErrClosed) {
 			return nil // nobody replaces us
-		} else if err != nil { // out of descriptors, for now
-			time.Sleep(acceptPause)
-			continue
+		} else if err != nil {
+			return err
 		}
 		if !asksToReplace(conn) {
 			_ = conn.Close()
