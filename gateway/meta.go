@@ -3,33 +3,24 @@ package gateway
 import (
 	"context"
 	"errors"
-	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/onset"
 )
 
 // metaWatch knows since when Meta gives no answer.
-type metaWatch struct {
-	mu    sync.Mutex // guards the fields below
-	since time.Time  // zero while it answers
-	err   error
-}
+type metaWatch struct{ onset.Board[struct{}, error] }
 
 // note records the outcome of a call. Any answer ends the silence, also an error.
 func (w *metaWatch) note(began time.Time, err error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
 	switch {
 	case errors.Is(err, context.Canceled):
 	case !errors.Is(err, backend.ErrUnreachable):
-		w.since, w.err = time.Time{}, nil
+		w.OK(struct{}{})
 	default:
-		if w.since.IsZero() {
-			w.since = began
-		}
-		w.err = err
+		w.FailSince(problem.NoMDS, struct{}{}, err, began)
 	}
 }
 
@@ -46,12 +37,10 @@ func (g *Gateway) CheckMeta(ctx context.Context) error {
 }
 
 func (w *metaWatch) silentFor() time.Duration {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.since.IsZero() {
-		return 0
+	if f, silent := w.Get(struct{}{}); silent {
+		return time.Since(f.Since)
 	}
-	return time.Since(w.since)
+	return 0
 }
 
 // checkMetaNow is CheckMeta for those who look at the gateway. It takes a moment if no MDS answers.
@@ -63,9 +52,8 @@ func (g *Gateway) checkMetaNow() {
 
 // troubles describes a Meta that gives no answer.
 func (w *metaWatch) troubles(lacks backend.Lacks) []Trouble {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.err == nil {
+	f, silent := w.Get(struct{}{})
+	if !silent {
 		return nil
 	}
 	effect := "open volumes work, but the first write to each GiB waits"
@@ -73,6 +61,6 @@ func (w *metaWatch) troubles(lacks backend.Lacks) []Trouble {
 		effect = "the data of open volumes can be read, but writes wait"
 	}
 	p := problem.New(problem.NoMDS, problem.WholeCluster(), "the MDS is away").
-		Explained(effect+", and nothing can be opened or created", "start the MDS, or mend the network to it ("+w.err.Error()+")")
-	return []Trouble{troubleOf(backend.TroubleOf(p, w.since))}
+		Explained(effect+", and nothing can be opened or created", "start the MDS, or mend the network to it ("+f.Cause.Error()+")")
+	return []Trouble{troubleOf(backend.TroubleOf(p, f.Since))}
 }

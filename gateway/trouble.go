@@ -11,6 +11,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/onset"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // Disk is the disk of the volumes, if it is one of this machine.
@@ -52,17 +54,15 @@ const (
 	causeCount
 )
 
-// causes describes each cause, says what helps, and for how long no request may have failed until it
-// is over. Disk reports that it is full or read-only by itself. The others are known from requests
-// only, and clients may have stopped sending any.
+// causes describes each cause, says what helps, and names the kind of problem whose expiry applies.
 var causes = [causeCount]struct {
 	label, what, help string
-	quiet             time.Duration
+	expiresAs         problem.Kind
 }{
-	causeSpace:    {"no-space", "no space left on the disk", "free some: trim, or remove volumes with --purge", 5 * time.Second},
-	causeReadOnly: {"read-only", "the disk is read-only", "see the kernel's log", 5 * time.Second},
-	causeDamage:   {"checksum", "stored data does not match its checksum", "a damaged block of an intact chunk file can be written anew, such as from a backup", time.Minute},
-	causeIO:       {"io", "the disk, or the cluster, fails", "see the logs of the kernel and the gateway, or `curve-nbd cluster status`", time.Minute},
+	causeSpace:    {"no-space", "no space left on the disk", "free some: trim, or remove volumes with --purge", problem.DiskFull},
+	causeReadOnly: {"read-only", "the disk is read-only", "see the kernel's log", problem.DiskReadOnly},
+	causeDamage:   {"checksum", "stored data does not match its checksum", "a damaged block of an intact chunk file can be written anew, such as from a backup", problem.VolumeErrors},
+	causeIO:       {"io", "the disk, or the cluster, fails", "see the logs of the kernel and the gateway, or `curve-nbd cluster status`", problem.VolumeErrors},
 }
 
 func causeOf(err error) cause {
@@ -107,14 +107,11 @@ func (t *Tally) fail(op backend.OpKind, err error) {
 	t.failures.last[c] = err
 }
 
-const (
-	// failingTick is how often failing requests are looked at, while there are any.
-	failingTick = time.Second
-	// While requests go on failing the log repeats it, first after firstReminder, then less
-	// and less often, until it is every lastReminder.
-	firstReminder = 10 * time.Second
-	lastReminder  = time.Hour
-)
+// failingTick is how often failing requests are looked at, while there are any.
+const failingTick = time.Second
+
+// reminders is when the log repeats that requests go on failing.
+var reminders = timing.Backoff{First: 10 * time.Second, Last: time.Hour, Factor: 3}
 
 // failing has the volumes whose requests fail, by cause.
 type failing struct {
@@ -123,7 +120,7 @@ type failing struct {
 	curveBS bool
 
 	mu    sync.Mutex // guards all below
-	since map[failingKey]*failingState
+	board onset.Board[failingKey, *failingState]
 	timer *time.Timer // nil while there are none
 }
 
@@ -133,11 +130,10 @@ type failingKey struct {
 }
 
 type failingState struct {
-	requests      uint64
-	first, last   time.Time
-	remind        time.Time
-	reminderAfter time.Duration
-	err           error // the last
+	requests uint64
+	remind   time.Time
+	reminded int
+	err      error // the last
 }
 
 // note counts failures that no client has caused, and logs the first of each kind.
@@ -150,22 +146,18 @@ func (f *failing) note(volume string, failed *failures) {
 			continue
 		}
 		key := failingKey{volume, c}
-		s, known := f.since[key]
+		last, known := f.board.Get(key)
+		s := last.Cause
 		if !known {
-			s = &failingState{first: now, remind: now.Add(firstReminder), reminderAfter: firstReminder}
-			if f.since == nil {
-				f.since = make(map[failingKey]*failingState)
-			}
-			f.since[key] = s
+			s = &failingState{remind: now.Add(reminders.First)}
 		}
-		s.requests += failed.count[c]
-		s.last, s.err = now, failed.last[c]
-		if !known {
+		s.requests, s.err = s.requests+failed.count[c], failed.last[c]
+		if f.board.Fail(causes[c].expiresAs, key, s) {
 			f.log.Error("requests fail", s.attributes(key)...)
 		}
 	}
 	if f.timer == nil {
-		f.timer = time.AfterFunc(failingTick, f.tick)
+		f.timer, f.board.Expired = time.AfterFunc(failingTick, f.tick), f.ended
 	}
 }
 
@@ -178,29 +170,30 @@ func (f *failing) tick() {
 	now := time.Now()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for key, s := range f.since {
-		switch {
-		case now.Sub(s.last) >= causes[key.cause].quiet:
-			delete(f.since, key)
-			f.log.Info("requests fail no more", "volume", key.volume, "cause", causes[key.cause].what, "failed", s.requests, "since", s.first)
-		case !now.Before(s.remind):
-			f.log.Error("requests still fail", append(s.attributes(key), "since", s.first)...)
-			s.reminderAfter = min(3*s.reminderAfter, lastReminder)
-			s.remind = now.Add(s.reminderAfter)
+	all := f.board.All()
+	for key, failure := range all {
+		if s := failure.Cause; !now.Before(s.remind) {
+			f.log.Error("requests still fail", append(s.attributes(key), "since", failure.Since)...)
+			s.reminded++
+			s.remind = now.Add(reminders.At(s.reminded))
 		}
 	}
-	if len(f.since) > 0 {
+	if len(all) > 0 {
 		f.timer.Reset(failingTick)
 	} else {
 		f.timer = nil
 	}
 }
 
+func (f *failing) ended(key failingKey, last onset.Failure[*failingState]) {
+	f.log.Info("requests fail no more", "volume", key.volume, "cause", causes[key.cause].what, "failed", last.Cause.requests, "since", last.Since)
+}
+
 // close ends the watch.
 func (f *failing) close() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	clear(f.since) // a tick that is just due finds nothing
+	f.board = onset.Board[failingKey, *failingState]{} // a tick that is just due finds nothing
 	if f.timer != nil {
 		f.timer.Stop()
 	}
@@ -216,11 +209,12 @@ func (f *failing) help(c cause) string {
 func (f *failing) list() (all []Trouble) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for key, s := range f.since {
+	for key, failure := range f.board.All() {
+		s := failure.Cause
 		p := problem.New(problem.VolumeErrors, problem.Volume.Named(key.volume), "requests of volume %s fail: %v", key.volume, s.err).
-			Explained("its clients get errors", f.help(key.cause)).From(s.first)
+			Explained("its clients get errors", f.help(key.cause)).From(failure.Since)
 		p.Facts.Requests = s.requests
-		all = append(all, Trouble{Volume: key.volume, What: s.err.Error() + "; " + p.Do, Requests: s.requests, Since: s.first, Problem: p})
+		all = append(all, Trouble{Volume: key.volume, What: s.err.Error() + "; " + p.Do, Requests: s.requests, Since: failure.Since, Problem: p})
 	}
 	slices.SortFunc(all, func(a, b Trouble) int { return cmp.Or(cmp.Compare(a.Volume, b.Volume), a.Since.Compare(b.Since)) })
 	return all

@@ -27,9 +27,10 @@ type conn struct {
 	socket   *Socket
 	nc       *net.UnixConn
 	pid, uid int
-	opening  opening
-	growth   growth
-	setup    setup
+	// tried is closed when the first attempt to open the volume has ended.
+	tried  chan struct{}
+	growth growth
+	setup  setup
 	// protocol has the protocol features that the client has accepted.
 	protocol uint64
 	// regions are in the same order as those of the device's memory.
@@ -53,7 +54,7 @@ type conn struct {
 }
 
 func newConn(k *Socket, nc *net.UnixConn) *conn {
-	c := &conn{socket: k, nc: nc, setup: setup{}, ended: make(chan struct{}), opening: opening{tried: make(chan struct{})}}
+	c := &conn{socket: k, nc: nc, setup: setup{}, ended: make(chan struct{}), tried: make(chan struct{})}
 	c.silentSince.Store(new(time.Now()))
 	c.presence = &presence{&k.server.activity}
 	c.pid, c.uid, _ = socket.Peer(nc)

@@ -1,6 +1,7 @@
 package vhost
 
 import (
+	"cmp"
 	"fmt"
 	"sync/atomic"
 
@@ -45,12 +46,12 @@ func (c *conn) config(asked wire.ConfigRange) ([]byte, error) {
 	if uint64(offset)+uint64(asked.Size) > maxConfig {
 		return nil, fmt.Errorf("it asks for %d bytes at %d of a configuration of %d", asked.Size, asked.Offset, maxConfig)
 	}
-	<-c.opening.tried
+	<-c.tried
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	if c.volume == nil {
-		_, failure := c.opening.state()
-		return nil, volumeError{failure}
+		failure, _ := c.socket.failing.Get(c)
+		return nil, volumeError{cmp.Or(failure.Cause, c.ctx.Err())}
 	}
 	config := c.disk.config(c.volume.Info())
 	if g := &c.growth; offset == 0 {

@@ -188,7 +188,7 @@ func (c *conn) setVringFile(m *wire.Message, which wire.VringFile) error {
 	if errors.Is(err, guest.ErrUnshared) && len(c.regions) == 0 {
 		return c.whyNoMemory()
 	}
-	if c.growth.announced.Store(0); err == nil && c.broken.Load() == 0 {
+	if c.growth.announced.Store(0); err == nil {
 		c.socket.forgive()
 	}
 	return err

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/vhost/internal/wire"
@@ -28,40 +29,15 @@ type openVolume struct {
 	hash uint64
 }
 
-// opening gets the volume for a connection, in the background and for as long as that takes.
+// open gets the volume for a connection, in the background and for as long as that takes.
 //
 // QEMU stops the whole guest while it waits for a reply, and some of its releases never reconnect after a handshake
 // that has failed. So a client that reconnects gets all its replies at once, and only its queues wait for the volume.
-type opening struct {
-	// tried is closed when the first attempt has ended.
-	tried chan struct{}
-
-	mu sync.Mutex // guards the fields below
-	// failure is the error of the last attempt, and since is the time of the first that failed.
-	failure error
-	since   time.Time
-}
-
-func (o *opening) note(err error) (isNew bool) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if isNew = o.failure == nil && err != nil; isNew {
-		o.since = time.Now()
-	}
-	o.failure = err
-	return isNew
-}
-
-func (o *opening) state() (since time.Time, failure error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.since, o.failure
-}
-
-// open runs until the device has its volume or the connection has ended. earlier are the connections to the same
-// volume that there were when this one came.
+//
+// earlier are the connections to the same volume that there were when this one came.
 func (c *conn) open(earlier []*conn) {
-	tried := sync.OnceFunc(func() { close(c.opening.tried) })
+	tried := sync.OnceFunc(func() { close(c.tried) })
+	defer c.socket.failing.OK(c)
 	_ = attach.Retry(c.ctx, nil, func() error {
 		defer tried()
 		v, err := c.tryOpen(earlier)
@@ -72,7 +48,7 @@ func (c *conn) open(earlier []*conn) {
 				return nil
 			})
 		}
-		if c.ctx.Err() == nil && c.opening.note(err) {
+		if err != nil && c.ctx.Err() == nil && c.socket.failing.Fail(problem.VolumeStalled, c, err) {
 			c.log.Warn("the guest waits for its volume", "error", err)
 		}
 		return err

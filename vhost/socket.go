@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -14,15 +15,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/internal/accept"
+	"github.com/opencurve/curve-nbd/internal/onset"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-const (
-	// complaintLasts is how long the failure of a client that has left stays a problem.
-	complaintLasts = 5 * time.Minute
-	// silenceLimit is far more than a client takes to begin its handshake.
-	silenceLimit = 5 * time.Second
-)
+// silenceLimit is far more than a client takes to begin its handshake.
+const silenceLimit = 5 * time.Second
 
 var errSilent = errors.New("it has connected, but sets up no disk, as QEMU 7.2 does after it has lost a gateway while the guest was paused: " +
 	"resume the guest, or pause and resume it")
@@ -37,11 +35,8 @@ type Socket struct {
 	// complaints bounds the log: a client that is refused comes back every second.
 	complaints *rate.Limiter
 	accepting  sync.WaitGroup
-
-	mu sync.Mutex // guards the fields below
-	// complaint is the last failure of a client. first and last are the times of the failures that led up to it.
-	complaint   error
-	first, last time.Time
+	// failing has why each connection does not get its volume, and under nil the last failure of any client.
+	failing onset.Board[*conn, error]
 }
 
 func (k *Socket) accept() {
@@ -64,12 +59,7 @@ func (k *Socket) complain(err error, log *slog.Logger) {
 	if k.complaints.Allow() {
 		log.Warn("a vhost-user client has failed", "error", err)
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if time.Since(k.last) > complaintLasts {
-		k.first = time.Now()
-	}
-	k.complaint, k.last = err, time.Now()
+	k.failing.Fail(problem.VhostFailing, nil, err)
 }
 
 func (k *Socket) conns() []*conn { return k.server.which(func(c *conn) bool { return c.socket == k }) }
@@ -81,14 +71,12 @@ func (k *Socket) Clients() int { return len(k.conns()) }
 // stands still, and otherwise for five minutes or until a client starts a queue.
 func (k *Socket) Troubles() (found []backend.Trouble) {
 	subject := problem.Volume.Named(k.disk.Volume)
-	k.mu.Lock()
-	complaint, first, last := k.complaint, k.first, k.last
-	k.mu.Unlock()
-	lasts := time.Since(last) < complaintLasts
+	last, lasts := k.failing.Get(nil)
+	complaint, first := last.Cause, last.Since
 	for _, c := range k.conns() {
-		if since, err := c.opening.state(); err != nil && len(found) == 0 {
-			p := problem.New(problem.VolumeStalled, subject, "a virtual machine waits for %s: %v", subject.Name, err)
-			found = append(found, backend.TroubleOf(p.Explained("its requests wait", "mend the cause; the gateway keeps trying"), since))
+		if open, fails := k.failing.Get(c); fails && len(found) == 0 {
+			p := problem.New(problem.VolumeStalled, subject, "a virtual machine waits for %s: %v", subject.Name, open.Cause)
+			found = append(found, backend.TroubleOf(p.Explained("its requests wait", "mend the cause; the gateway keeps trying"), open.Since))
 		}
 		for s := range c.eachSlot {
 			if short := s.shortage.Load(); short != nil && len(found) == 0 {
@@ -111,11 +99,11 @@ func (k *Socket) Troubles() (found []backend.Trouble) {
 	return found
 }
 
-// forgive ends the problem of earlier clients.
+// forgive ends the problem of earlier clients, unless one of them still has it.
 func (k *Socket) forgive() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.last = time.Time{}
+	if !slices.ContainsFunc(k.conns(), func(c *conn) bool { return c.broken.Load() > 0 }) {
+		k.failing.OK(nil)
+	}
 }
 
 // Close closes the listener, answers the requests that were taken, and ends the connections. When ctx ends first, it

@@ -4,48 +4,33 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/onset"
 )
 
-// refusalLasts is how long a refusal counts after the last call that got it. Callers that still wait repeat their
-// calls much sooner.
-const refusalLasts = 3 * time.Second
-
 // refusal is an answer of the MDS that IO waits out. Without a report, the volume would hang for no visible reason.
-type refusal struct {
-	mu          sync.Mutex // guards all below
-	err         error      // nil while the MDS does not refuse
-	first, last time.Time
-}
+type refusal struct{ onset.Board[struct{}, string] }
 
 // note records the outcome of a call. Errors without a status of the MDS change nothing.
 func (r *refusal) note(err error) {
-	if err != nil && statusOf(err) == curvepb.OK {
-		return
+	if status, refuses := errors.AsType[*statusError](err); refuses {
+		r.Fail(problem.CurveBSRefusal, struct{}{}, status.text)
+	} else if err == nil {
+		r.OK(struct{}{})
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.err == nil || time.Since(r.last) > refusalLasts {
-		r.first = time.Now()
-	}
-	r.err, r.last = err, time.Now()
 }
 
 // troubles reports the refusal, if it lasts, behind what follows from it.
 func (r *refusal) troubles(volume, consequence string) []backend.Trouble {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	status, refuses := errors.AsType[*statusError](r.err)
-	if !refuses || time.Since(r.last) > refusalLasts {
+	f, lasts := r.Get(struct{}{})
+	if !lasts {
 		return nil
 	}
-	p := problem.New(problem.CurveBSRefusal, problem.Volume.Named(volume), "%s: %s", consequence, status.text)
-	return []backend.Trouble{backend.TroubleOf(p.Explained("", "see `curve_ops_tool status`, and the log of Curve's MDS"), r.first)}
+	p := problem.New(problem.CurveBSRefusal, problem.Volume.Named(volume), "%s: %s", consequence, f.Cause)
+	return []backend.Trouble{backend.TroubleOf(p.Explained("", "see `curve_ops_tool status`, and the log of Curve's MDS"), f.Since)}
 }
 
 // Troubles reports volumes whose IO waits for the MDS, that another client has open too, or whose epoch a

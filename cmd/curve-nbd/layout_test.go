@@ -26,7 +26,7 @@ const (
 // anyMayImport are the small packages at the bottom. internal/attach is a part of the contract between front ends and backends.
 var anyMayImport = []string{
 	"backend/await", "backend/textfile", "backend/internal/rare", "backend/problem",
-	"internal/accept", "internal/attach", "internal/gpt", "internal/timing",
+	"internal/accept", "internal/attach", "internal/gpt", "internal/onset", "internal/timing",
 }
 
 // mayImport says which of our packages each of our packages may import: always
@@ -116,6 +116,7 @@ var mayImport = map[string][]string{
 	"internal/attach":             {"backend", "backend/records"},
 	"internal/gpt":                {},
 	"internal/accept":             {},
+	"internal/onset":              {},
 	"internal/timing":             {},
 	"internal/need":               {},
 	"internal/tier":               {},

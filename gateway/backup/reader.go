@@ -8,38 +8,27 @@ import (
 	"maps"
 	"reflect"
 	"slices"
-	"sync"
 	"sync/atomic"
-	"time"
 
 	"golang.org/x/sync/singleflight"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
+	"github.com/opencurve/curve-nbd/internal/onset"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// troubleLasts is how long a read that has failed is a trouble. One that still waits has tried again by then.
-const troubleLasts = 15 * time.Second
-
 // Readers reads backups for the volumes that are restored lazily.
 type Readers struct {
-	meta backend.Meta
-	log  *slog.Logger
-
-	mu      sync.Mutex
-	outages map[string]outage // by volume
-}
-
-type outage struct {
-	backend.Trouble
-	last time.Time
+	meta    backend.Meta
+	log     *slog.Logger
+	outages onset.Board[string, problem.Problem] // by volume
 }
 
 // NewReaders does no IO.
 func NewReaders(meta backend.Meta, log *slog.Logger) *Readers {
-	return &Readers{meta: meta, log: log, outages: map[string]outage{}}
+	return &Readers{meta: meta, log: log}
 }
 
 // Open is for gateway.Options.Backup.
@@ -51,27 +40,19 @@ func (all *Readers) Open(v backend.VolumeInfo) volume.Backup {
 
 // Troubles names the volumes whose reads wait for a backup.
 func (all *Readers) Troubles() (found []backend.Trouble) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	maps.DeleteFunc(all.outages, func(_ string, o outage) bool { return time.Since(o.last) > troubleLasts })
-	for _, name := range slices.Sorted(maps.Keys(all.outages)) {
-		found = append(found, all.outages[name].Trouble)
+	outages := all.outages.All()
+	for _, name := range slices.Sorted(maps.Keys(outages)) {
+		found = append(found, backend.TroubleOf(outages[name].Cause, outages[name].Since))
 	}
 	return found
 }
 
 func (all *Readers) noteOutage(v backend.VolumeInfo, err error) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	o := all.outages[v.Name]
-	if time.Since(o.last) > troubleLasts {
-		o.Since = time.Now()
-		all.log.Warn("reads wait for a backup", "volume", v.Name, "backup", v.SourceName, "error", err)
-	}
 	p := problem.New(problem.SourceAway, problem.Volume.Named(v.Name), "reads of %s wait for the backup %s: %v", v.Name, v.SourceName, err).
 		Explained("", "bring the backup place back, or correct its target; if it is lost, see `curve-nbd backup abandon --help`")
-	o.Trouble, o.last = backend.TroubleOf(p, o.Since), time.Now()
-	all.outages[v.Name] = o
+	if all.outages.Fail(p.Kind, v.Name, p) {
+		all.log.Warn("reads wait for a backup", "volume", v.Name, "backup", v.SourceName, "error", err)
+	}
 }
 
 // reader is a volume.Backup. It connects at its first use, so a volume opens while its backup is away.

@@ -17,19 +17,18 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/internal/onset"
 )
 
-const (
-	// failingAfter is how long a backup must have been retried without progress to be a problem.
-	failingAfter = 20 * time.Second
-	// scheduleLinger is how long a schedule counts as waiting for a hung place after it has given up. It outlasts the
-	// minute after which the schedule tries again.
-	scheduleLinger = 90 * time.Second
-)
+// scheduleLinger is how long a schedule counts as waiting for a hung place after it has given up. It outlasts the
+// minute after which the schedule tries again.
+const scheduleLinger = 90 * time.Second
 
 // watch knows which places hang, and which tasks wait for them or fail. Its zero value is ready for use.
 type watch struct {
 	places silence.Places
+	// failing has the attempts that have failed without progress between them.
+	failing onset.Board[*task.Run, error]
 
 	mu    sync.Mutex // guards tasks, and the fields of each
 	tasks map[*task.Run]*watchedTask
@@ -43,10 +42,6 @@ type watchedTask struct {
 	release func()
 	// volume is what the task backs up, "" for other kinds of tasks.
 	volume string
-	// failures counts the attempts that have failed since failingSince, without progress between them.
-	failures     int
-	failingSince time.Time
-	lastError    error
 }
 
 // caller is who uses a place, as the value of a context. run is nil for a command or a schedule.
@@ -133,6 +128,7 @@ func (w *watch) add(ctx context.Context, run *task.Run) {
 		defer w.mu.Unlock()
 		t.release()
 		delete(w.tasks, run)
+		w.failing.OK(run)
 	})
 }
 
@@ -157,7 +153,7 @@ func (w *watch) uses(run *task.Run, place Target) {
 func (w *watch) stall(run *task.Run) (reason error) {
 	w.with(run, func(t *watchedTask) {
 		if w.places.Hangs(t.place) {
-			t.failures = 0 // The hang explains them.
+			w.failing.OK(run) // The hang explains its failures.
 			reason = fmt.Errorf("%w: the backup place %s does not answer", backend.ErrUnreachable, t.name)
 		}
 	})
@@ -169,12 +165,11 @@ func (w *watch) failed(run *task.Run, err error) {
 	if w.stall(run) != nil {
 		return
 	}
-	w.with(run, func(t *watchedTask) {
-		if t.failures == 0 || !run.Retrying() {
-			t.failures, t.failingSince = 0, time.Now()
+	w.with(run, func(*watchedTask) {
+		if !run.Retrying() {
+			w.failing.OK(run)
 		}
-		t.failures++
-		t.lastError = err
+		w.failing.Fail(problem.BackupFailing, run, err)
 	})
 }
 
@@ -187,10 +182,10 @@ func (s *Service) Troubles() (all []backend.Trouble) {
 	waiting := map[silence.ID][]string{}
 	for run, t := range w.tasks {
 		waiting[t.place] = append(waiting[t.place], run.ID())
-		if t.volume != "" && t.failures > 1 && time.Since(t.failingSince) >= failingAfter && run.Retrying() && !w.places.Hangs(t.place) {
-			p := problem.New(problem.BackupFailing, problem.Volume.Named(t.volume), "the backup of %s to %s keeps failing: %v", t.volume, t.name, t.lastError)
+		if f, lasts := w.failing.Get(run); lasts && f.Count > 1 && t.volume != "" && run.Retrying() && !w.places.Hangs(t.place) {
+			p := problem.New(problem.BackupFailing, problem.Volume.Named(t.volume), "the backup of %s to %s keeps failing: %v", t.volume, t.name, f.Cause)
 			do := fmt.Sprintf("remove that cause, and the backup goes on by itself; or give it up with `curve-nbd task cancel %s`", run.ID())
-			all = append(all, backend.TroubleOf(p.Explained("the volume is served, but gets no new backup there", do), t.failingSince))
+			all = append(all, backend.TroubleOf(p.Explained("the volume is served, but gets no new backup there", do), f.Since))
 		}
 	}
 	for _, place := range w.places.Hung() {

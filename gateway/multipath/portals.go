@@ -9,12 +9,15 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/records"
+	"github.com/opencurve/curve-nbd/internal/onset"
 )
 
 // Each gateway stores its portals in a record of the metadata. Discovery at one gateway so
@@ -59,7 +62,8 @@ type Portals struct {
 	records   Records
 	log       *slog.Logger
 	listening chan struct{} // there is one more portal
-	rival     rival
+	// rivals has the addresses of another gateway with this portal group. Both write the same record, and so notice each other.
+	rivals onset.Board[uint16, []string]
 	// written has the values that this gateway has sent and that the record may still hold. A write that fails or
 	// is cancelled may have been stored with an unknown version, so the gateway recognizes its record by the value.
 	// Only the goroutine of Announce uses it.
@@ -188,7 +192,7 @@ func (s *Portals) announcePortal(ctx context.Context, key string, last uint64) (
 	return records.Update(ctx, s.records, key, func(stored backend.Record) ([]byte, error) {
 		if other, err := decodePortals(stored.Data); err == nil && last != 0 && stored.Version > last && !slices.Equal(other.Addresses, addresses) {
 			s.log.Warn("another gateway has the same portal group, so discovery misses paths: give each its own", "group", s.group, "other", other.Addresses)
-			s.rival.meet(other.Addresses)
+			s.rivals.Fail(problem.PortalGroupShared, s.group, other.Addresses)
 		}
 		data, err := json.Marshal(portalRecord{Group: s.group, Addresses: addresses, Updated: time.Now().UTC()})
 		s.written = slices.DeleteFunc(s.written, func(value string) bool { return value != string(stored.Data) })
@@ -214,7 +218,15 @@ func (s *Portals) withdraw(ctx context.Context, key string) {
 }
 
 // Troubles reports another gateway that has the same portal group. flag is the one that sets the group.
-func (s *Portals) Troubles(flag string) []backend.Trouble { return s.rival.troubles(s.group, flag) }
+func (s *Portals) Troubles(flag string) []backend.Trouble {
+	rival, present := s.rivals.Get(s.group)
+	if !present {
+		return nil
+	}
+	p := problem.New(problem.PortalGroupShared, problem.Subject{}, "the gateway at %.200s has portal group %d too", strings.Join(rival.Cause, ", "), s.group)
+	p = p.Explained("discovery lists only one of the two, so hosts may have no path to fail over to", "give each gateway its own "+flag)
+	return []backend.Trouble{backend.TroubleOf(p, rival.Since)}
+}
 
 // addresses are those of all listeners; one that listens everywhere has those of the
 // machine, without the loopback's.

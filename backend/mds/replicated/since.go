@@ -3,8 +3,6 @@ package replicated
 import (
 	"cmp"
 	"strings"
-	"sync"
-	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -12,39 +10,28 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/onset"
 )
 
 // onsets has the time since which each member is in some state, for operators.
 type onsets struct {
-	mu    sync.Mutex // guards since
-	since map[backend.ServerID]time.Time
+	onset.Board[backend.ServerID, struct{}]
 }
 
-func (o *onsets) note(id backend.ServerID, is bool, now time.Time) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	switch {
-	case !is:
-		delete(o.since, id)
-	case o.since == nil:
-		o.since = map[backend.ServerID]time.Time{id: now}
-	case o.since[id].IsZero():
-		o.since[id] = now
+func (o *onsets) note(kind problem.Kind, id backend.ServerID, is bool) {
+	if is {
+		o.Fail(kind, id, struct{}{})
+	} else {
+		o.OK(id)
 	}
 }
 
-func (o *onsets) of(id backend.ServerID) time.Time {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.since[id]
-}
-
 // noteOnsets looks which members are lost, and which have no vote.
-func (m *Member) noteOnsets(now time.Time) {
+func (m *Member) noteOnsets() {
 	for _, s := range m.node.Configuration().Servers {
 		id := raftnet.ParsePeer(s.ID)
-		m.lostSince.note(id, m.net.Lost(id), now)
-		m.joiningSince.note(id, s.Suffrage != raft.Voter, now)
+		m.lostSince.note(problem.MDSDown, id, m.net.Lost(id))
+		m.joiningSince.note(problem.MDSNoVote, id, s.Suffrage != raft.Voter)
 	}
 }
 
@@ -64,8 +51,9 @@ func (m *Member) addTroubles(list *pb.MemberList) {
 	}
 	problems = append(problems, m.volumeProblems()...)
 	list.Trouble, list.Problems = strings.Join(what, "; "), problem.ListOf(problems...).Encode()
+	lost, joining := m.lostSince.All(), m.joiningSince.All()
 	for _, member := range list.Members {
 		id := backend.ServerID(member.Id)
-		member.LostSinceNs, member.JoiningSinceNs = pb.NsOf(m.lostSince.of(id)), pb.NsOf(m.joiningSince.of(id))
+		member.LostSinceNs, member.JoiningSinceNs = pb.NsOf(lost[id].Since), pb.NsOf(joining[id].Since)
 	}
 }

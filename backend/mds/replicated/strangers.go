@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // An MDS of another group may answer at the address of a member. Clients know that address and the others, so
@@ -43,8 +44,8 @@ func (m *Member) runMissing() {
 			if err == nil {
 				replaced = m.checkReplaced(book, address, who)
 			}
-			strangers.note(id, replaced != nil, time.Now())
-			if leader, _ := m.node.Leader(); replaced != nil && (leader == 0 || time.Since(strangers.of(id)) >= strangerFor) {
+			strangers.note(problem.MDSDiverged, id, replaced != nil)
+			if leader, _ := m.node.Leader(); replaced != nil && (leader == 0 || time.Since(strangers.All()[id].Since) >= strangerFor) {
 				m.fail(replaced)
 				return
 			}

@@ -56,7 +56,7 @@ func (m *Member) runWatch() {
 	for range await.Ticks(m.life, watchEvery) {
 		now := time.Now()
 		detector.Tick(now, stall.Gap)
-		m.noteOnsets(now)
+		m.noteOnsets()
 		resignFor := func(reason string, path *rare.Path) {
 			if m.node.Leading() && now.Sub(resigned) > resignEvery {
 				resigned = now

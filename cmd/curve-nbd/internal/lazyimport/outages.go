@@ -4,22 +4,16 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"log/slog"
 	"maps"
 	"slices"
-	"sync"
-	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/onset"
 )
 
-const (
-	// slowCall is how long a call may wait for its source before that is a trouble.
-	slowCall = 5 * time.Second
-	// outageLasts is how long a failure is a trouble. By then the task has tried again, and has failed or is slow.
-	outageLasts = maxPause + slowCall + time.Second
-)
+// slowCall is how long a call may wait for its source before that is a trouble.
+var slowCall = onset.WaitLimit(problem.SourceAway)
 
 var errSlowCall = errors.New("the source does not answer")
 
@@ -60,86 +54,26 @@ func (e *outageError) explain() (what, do string) {
 // Unwrap hides the cause, so that nobody takes the export's ErrNotFound or ErrClosed for the volume's.
 func (e *outageError) Unwrap() error { return backend.ErrUnreachable }
 
-// outages knows which sources have failed lately, and which keep a call waiting.
-type outages struct {
-	log *slog.Logger
-
-	mu     sync.Mutex // guards the fields below
-	failed map[backend.VolumeID]outage
-	calls  map[*pendingCall]struct{}
-}
-
+// outage is the failure of a source. It has no error if the source keeps a call waiting.
 type outage struct {
-	volume      string
-	err         error
-	since, last time.Time
-}
-
-type pendingCall struct {
 	source *source
-	began  time.Time
+	err    error
 }
 
-func newOutages(log *slog.Logger) *outages {
-	return &outages{log: log, failed: map[backend.VolumeID]outage{}, calls: map[*pendingCall]struct{}{}}
-}
-
-// watch counts a call as waiting until done.
-func (all *outages) watch(s *source) (done func()) {
-	call := &pendingCall{s, time.Now()}
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	all.calls[call] = struct{}{}
-	return func() {
-		all.mu.Lock()
-		defer all.mu.Unlock()
-		delete(all.calls, call)
-	}
-}
-
-func (all *outages) note(v backend.VolumeInfo, err error) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	o := all.failed[v.ID]
-	if time.Since(o.last) > outageLasts {
-		o.since = time.Now()
-		all.log.Warn("an import waits for its source", "volume", v.Name, "error", err)
-	}
-	all.failed[v.ID] = outage{v.Name, err, o.since, time.Now()}
-}
-
-func (all *outages) end(id backend.VolumeID) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	delete(all.failed, id)
-}
-
-// current returns the outages by volume.
-func (all *outages) current() map[backend.VolumeID]outage {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	maps.DeleteFunc(all.failed, func(_ backend.VolumeID, o outage) bool { return time.Since(o.last) > outageLasts })
-	found := maps.Clone(all.failed)
-	for call := range all.calls {
-		v := call.source.volume
-		if o, known := found[v.ID]; time.Since(call.began) >= slowCall && (!known || call.began.Before(o.since)) {
-			err := &outageError{uri: call.source.cached().URI, cause: errSlowCall}
-			found[v.ID] = outage{volume: v.Name, err: err, since: call.began}
-		}
-	}
-	return found
-}
-
-func (all *outages) list() (troubles []backend.Trouble) {
-	found := all.current()
+// Troubles names the volumes whose source is away, slow or refused.
+func (all *Sources) Troubles() (troubles []backend.Trouble) {
+	found := all.outages.All()
 	for _, id := range slices.Sorted(maps.Keys(found)) {
-		o := found[id]
+		o, name := found[id].Cause, found[id].Cause.source.volume.Name
+		if o.err == nil {
+			o.err = &outageError{uri: o.source.cached().URI, cause: errSlowCall}
+		}
 		what, do := o.err.Error(), ""
 		if e, ok := errors.AsType[*outageError](o.err); ok {
 			what, do = e.explain()
 		}
-		p := problem.New(problem.SourceAway, problem.Volume.Named(o.volume), "reads of what %s has not imported yet wait: %s", o.volume, what)
-		troubles = append(troubles, backend.TroubleOf(p.Explained("", cmp.Or(do, "see the gateway's log")), o.since))
+		p := problem.New(problem.SourceAway, problem.Volume.Named(name), "reads of what %s has not imported yet wait: %s", name, what)
+		troubles = append(troubles, backend.TroubleOf(p.Explained("", cmp.Or(do, "see the gateway's log")), found[id].Since))
 	}
 	return troubles
 }

@@ -57,7 +57,7 @@ func (r reader) Extents(ctx context.Context, off, length int64, maxExtents int) 
 		}
 	}
 	end := off + length
-	_, away := r.source.all.outages.current()[r.source.volume.ID]
+	_, away := r.source.all.outages.Get(r.source.volume.ID)
 	for !away && off < min(end, o.Size) && len(found) <= maxExtents {
 		some, err := r.source.extents(brief, off, min(end, o.Size))
 		for _, e := range some {

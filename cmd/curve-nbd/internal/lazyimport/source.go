@@ -10,6 +10,8 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/onset"
 )
 
 // Sources has a gateway's connections to the exports that volumes import. A volume's clients and its task share one,
@@ -19,7 +21,7 @@ type Sources struct {
 	host    string
 	log     *slog.Logger
 	dial    dialer
-	outages *outages
+	outages onset.Board[backend.VolumeID, outage]
 
 	mu   sync.Mutex // guards open, and source.users
 	open map[backend.VolumeID]*source
@@ -27,11 +29,8 @@ type Sources struct {
 
 // NewSources does no IO. host names this machine, or is "" if the store has no gateways on others.
 func NewSources(meta backend.Meta, host string, log *slog.Logger) *Sources {
-	return &Sources{meta: meta, host: host, log: log, dial: dialNBD, outages: newOutages(log), open: map[backend.VolumeID]*source{}}
+	return &Sources{meta: meta, host: host, log: log, dial: dialNBD, open: map[backend.VolumeID]*source{}}
 }
-
-// Troubles names the volumes whose source is away, slow or refused.
-func (all *Sources) Troubles() []backend.Trouble { return all.outages.list() }
 
 // acquire returns the source of a volume, without any IO. The last release closes it. A release may be repeated.
 func (all *Sources) acquire(v backend.VolumeInfo) (_ *source, release func()) {
@@ -147,7 +146,7 @@ func (s *source) extents(ctx context.Context, off, end int64) (found []backend.E
 // use runs call on a connection whose fingerprint was checked. If call fails, the next use connects anew. All errors
 // are backend.ErrUnreachable.
 func (s *source) use(ctx context.Context, call func(context.Context, *connection) error) (err error) {
-	defer s.all.outages.watch(s)()
+	defer s.all.outages.Waiting(problem.SourceAway, s.volume.ID, outage{source: s}).End()
 	a := s.currentAttempt()
 	select {
 	case <-a.done:
@@ -158,7 +157,7 @@ func (s *source) use(ctx context.Context, call func(context.Context, *connection
 		err = ctx.Err()
 	}
 	if err == nil {
-		s.all.outages.end(s.volume.ID)
+		s.all.outages.OK(s.volume.ID)
 		return nil
 	}
 	if ctx.Err() == nil {
@@ -171,7 +170,9 @@ func (s *source) use(ctx context.Context, call func(context.Context, *connection
 func (s *source) fail(ctx context.Context, cause error) error {
 	err := &outageError{uri: s.cached().URI, cause: cause}
 	if ctx.Err() == nil && s.life.Err() == nil {
-		s.all.outages.note(s.volume, err)
+		if s.all.outages.Fail(problem.SourceAway, s.volume.ID, outage{s, err}) {
+			s.all.log.Warn("an import waits for its source", "volume", s.volume.Name, "error", err)
+		}
 	}
 	return err
 }

@@ -82,6 +82,6 @@ func (s *Service) run(ctx context.Context, run *task.Run) (any, error) {
 func (s *Service) endOutage(_ context.Context, run *task.Run) error {
 	var args taskArgs
 	err := run.Load(&args, nil)
-	s.sources.outages.end(args.Volume)
+	s.sources.outages.OK(args.Volume)
 	return err
 }

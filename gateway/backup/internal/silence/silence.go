@@ -9,90 +9,54 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/onset"
 )
 
 // Patience is how long a call may make no progress before its place counts as hung.
-const Patience = 20 * time.Second
+var Patience = onset.WaitLimit(problem.BackupPlaceHung)
 
 // ID identifies a place.
 type ID struct{ Endpoint, URL string }
 
 // Places has the places that somebody waits for. Its zero value is ready for use.
 type Places struct {
-	mu  sync.Mutex // guards all, and every place and call in it
-	all map[ID]*place
+	// silent has the calls under way, and since when calls have ended without an answer.
+	silent onset.Board[ID, struct{}]
+
+	mu  sync.Mutex // guards all
+	all map[ID]place
 }
 
 type place struct {
 	// target is the name of the place, "" if no user has given one.
 	target string
 	users  int
-	calls  map[*Call]struct{}
-	// unanswered is since when calls have ended without an answer, zero once the place has answered.
-	unanswered time.Time
-}
-
-// hungSince returns the zero time for a place that does not hang.
-func (p *place) hungSince() time.Time {
-	since := p.unanswered
-	for c := range p.calls {
-		since = earlier(since, c.progress)
-	}
-	if since.IsZero() || time.Since(since) < Patience {
-		return time.Time{}
-	}
-	return since
-}
-
-// earlier ignores an a that is zero.
-func earlier(a, b time.Time) time.Time {
-	if a.IsZero() || b.Before(a) {
-		return b
-	}
-	return a
 }
 
 // Hold keeps what is known of a place until release is called, once. target is its name, or "".
 func (ps *Places) Hold(id ID, target string) (release func()) {
-	_, release = ps.hold(id, target, nil)
-	return release
+	ps.addUsers(id, target, 1)
+	return func() { ps.addUsers(id, "", -1) }
 }
 
-func (ps *Places) hold(id ID, target string, c *Call) (_ *place, release func()) {
+func (ps *Places) addUsers(id ID, target string, n int) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	p := ps.all[id]
-	if p == nil {
-		if ps.all == nil {
-			ps.all = map[ID]*place{}
-		}
-		p = &place{calls: map[*Call]struct{}{}}
-		ps.all[id] = p
+	if ps.all == nil {
+		ps.all = map[ID]place{}
 	}
-	p.users++
-	p.target = cmp.Or(target, p.target)
-	if c != nil {
-		p.calls[c] = struct{}{}
-	}
-	return p, func() {
-		ps.mu.Lock()
-		defer ps.mu.Unlock()
-		if c != nil && time.Since(c.progress) >= Patience {
-			p.unanswered = earlier(p.unanswered, c.progress)
-		}
-		delete(p.calls, c)
-		if p.users--; p.users == 0 {
-			delete(ps.all, id)
-		}
+	if ps.all[id] = (place{cmp.Or(target, ps.all[id].target), ps.all[id].users + n}); ps.all[id].users == 0 {
+		delete(ps.all, id)
+		ps.silent.OK(id)
 	}
 }
 
 // Hangs reports whether a place is hung.
 func (ps *Places) Hangs(id ID) bool {
-	ps.mu.Lock()
-	defer ps.mu.Unlock()
-	p := ps.all[id]
-	return p != nil && !p.hungSince().IsZero()
+	_, hangs := ps.silent.Get(id)
+	return hangs
 }
 
 // Hung is a place that does not answer.
@@ -107,28 +71,32 @@ type Hung struct {
 func (ps *Places) Hung() (all []Hung) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	for id, p := range ps.all {
-		if since := p.hungSince(); !since.IsZero() {
-			all = append(all, Hung{id, p.target, since})
-		}
+	for id, f := range ps.silent.All() {
+		all = append(all, Hung{id, ps.all[id].target, f.Since})
 	}
 	return all
 }
 
 // Call is one call to a place. The methods of a nil Call do nothing.
 type Call struct {
-	places   *Places
-	place    *place
-	progress time.Time // when it last made any
+	places *Places
+	id     ID
+	wait   *onset.Wait[ID, struct{}]
 }
 
 type callKey struct{}
 
 // Begin starts to watch a call, which CallOf finds in the returned context. end must be called once.
 func (ps *Places) Begin(ctx context.Context, id ID, target string) (_ context.Context, end func()) {
-	c := &Call{places: ps, progress: time.Now()}
-	c.place, end = ps.hold(id, target, c)
-	return context.WithValue(ctx, callKey{}, c), end
+	release := ps.Hold(id, target)
+	c := &Call{ps, id, ps.silent.Waiting(problem.BackupPlaceHung, id, struct{}{})}
+	return context.WithValue(ctx, callKey{}, c), func() {
+		if time.Since(c.wait.Since()) >= Patience {
+			c.Unanswered()
+		}
+		c.wait.End()
+		release()
+	}
 }
 
 // CallOf returns the call of a context, nil if nobody watches it.
@@ -137,30 +105,26 @@ func CallOf(ctx context.Context) *Call {
 	return c
 }
 
-func (c *Call) update(change func()) {
-	if c != nil {
-		c.places.mu.Lock()
-		defer c.places.mu.Unlock()
-		change()
-	}
-}
-
 // Answered notes that the place has answered, be it with a refusal or with a part of its answer.
 func (c *Call) Answered() {
-	c.update(func() { c.progress, c.place.unanswered = time.Now(), time.Time{} })
+	if c != nil {
+		c.wait.Progress()
+		c.places.silent.OK(c.id)
+	}
 }
 
 // Sent notes that data has gone out. That is progress, but it does not end a hang, because the kernel takes the first
 // bytes of every new attempt even if the place reads none.
 func (c *Call) Sent() {
-	c.update(func() {
-		if time.Since(c.progress) < Patience {
-			c.progress = time.Now()
-		}
-	})
+	if c != nil && time.Since(c.wait.Since()) < Patience {
+		c.wait.Progress()
+	}
 }
 
 // Unanswered notes that the call gives up before Patience is over, because an earlier call still hangs.
 func (c *Call) Unanswered() {
-	c.update(func() { c.place.unanswered = earlier(c.place.unanswered, c.progress) })
+	if c != nil {
+		defer c.places.Hold(c.id, "")() // which forgets this again if nobody waits any more
+		c.places.silent.FailSince(problem.BackupPlaceHung, c.id, struct{}{}, c.wait.Since())
+	}
 }
