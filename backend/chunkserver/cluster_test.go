@@ -136,8 +136,8 @@ func TestDrainHandsEveryLeadershipOver(t *testing.T) {
 			}
 			delete(m.reports, s.ID())
 		})
-		for _, l := range led {
-			r.wantBlock(l.id, backend.ChunkID(l.id), 0, byte(l.id))
+		for _, id := range led {
+			r.wantBlock(id, backend.ChunkID(id), 0, byte(id))
 		}
 	})
 }

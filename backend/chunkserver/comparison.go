@@ -7,7 +7,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/beat"
-	"github.com/opencurve/curve-nbd/backend/chunkserver/internal/leadership"
+	"github.com/opencurve/curve-nbd/backend/internal/leadership"
 	"github.com/opencurve/curve-nbd/backend/problem"
 )
 

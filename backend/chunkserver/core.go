@@ -17,15 +17,17 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // core is what all parts of a server build on: its disk, its connections, its replicas and its goroutines. It
 // knows none of the parts.
 type core struct {
-	opts Options
-	log  *slog.Logger
-	fs   disk.FS
-	dir  *dataDir
+	opts  Options
+	times timing.Raft
+	log   *slog.Logger
+	fs    disk.FS
+	dir   *dataDir
 
 	store   *chunkstore.Store
 	raftLog *raftlog.Log

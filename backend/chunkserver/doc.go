@@ -39,7 +39,7 @@
 //	replicaManager  opens, creates and removes replicas                manager.go, removal.go, pasts.go
 //	spaceGuard      refuses changes while disks are full               full.go, majority.go
 //	watchdog        notices a hung or slow disk                        watchdog.go, comparison.go
-//	steering        moves leaderships away                             steering.go, transfer.go, drain.go
+//	steering        tells leaders how their server is                  steering.go, drain.go
 //	snapshotter     takes raft snapshots                               snapshots.go
 //	scrubber        schedules scrubs                                   scrub.go
 //	clusterVersion  says which features may be used                    version.go, compat.go

@@ -55,8 +55,8 @@ func (s *steering) transferAll(ctx context.Context) error {
 	var last error
 	attempts := make(map[backend.CopysetID]int)
 	for round := 0; ; round++ {
-		led := slices.DeleteFunc(s.leaders.ledBy(s.id()), func(l ledCopyset) bool {
-			return s.alone(l.id) || attempts[l.id] == drainAttempts
+		led := slices.DeleteFunc(s.leaders.ledBy(s.id()), func(id backend.CopysetID) bool {
+			return s.alone(id) || attempts[id] == drainAttempts
 		})
 		if len(led) == 0 {
 			if last != nil {
@@ -72,9 +72,9 @@ func (s *steering) transferAll(ctx context.Context) error {
 		}
 		var work errgroup.Group
 		work.SetLimit(drainAtOnce)
-		for _, l := range led {
-			attempts[l.id]++
-			work.Go(func() error { return s.transfer(ctx, l.id) })
+		for _, id := range led {
+			attempts[id]++
+			work.Go(func() error { return s.transfer(ctx, id) })
 		}
 		last = work.Wait()
 	}

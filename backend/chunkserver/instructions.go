@@ -138,7 +138,7 @@ func (e *executor) runTask(ctx context.Context, wanted backend.Instruction, wipe
 			return err
 		}
 		e.log.Info("another server shall lead", "copyset", uint32(id), "to", uint32(wanted.Leader), "because", "it leads fewer copysets")
-		ctx, cancel := context.WithTimeout(ctx, patientTransfer)
+		ctx, cancel := context.WithTimeout(ctx, e.times.Transfer)
 		defer cancel()
 		return r.TransferLeadership(ctx, wanted.Leader)
 	}

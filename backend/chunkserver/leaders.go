@@ -79,20 +79,14 @@ func (l *leaders) routes(ids map[backend.CopysetID]struct{}, dst []pb.Route) []p
 	return dst
 }
 
-// ledCopyset is a copyset that this server leads in term.
-type ledCopyset struct {
-	id   backend.CopysetID
-	term uint64
-}
-
 // ledBy lists the copysets that a server leads.
-func (l *leaders) ledBy(server backend.ServerID) []ledCopyset {
+func (l *leaders) ledBy(server backend.ServerID) []backend.CopysetID {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	var led []ledCopyset
+	var led []backend.CopysetID
 	for id, r := range l.known {
 		if r.Leader == server {
-			led = append(led, ledCopyset{id, r.Term})
+			led = append(led, id)
 		}
 	}
 	return led

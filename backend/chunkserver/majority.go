@@ -30,10 +30,7 @@ func (g *spaceGuard) runMajorityGuard() {
 }
 
 func (g *spaceGuard) findCramped() map[backend.CopysetID]bool {
-	var ids []backend.CopysetID
-	for _, led := range g.leaders.ledBy(g.id()) {
-		ids = append(ids, led.id)
-	}
+	ids := g.leaders.ledBy(g.id())
 	known := g.askConditions(ids)
 	known[g.id()] = condition{known: true} // checkSpace knows better
 	cramped := map[backend.CopysetID]bool{}

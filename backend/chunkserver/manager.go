@@ -133,7 +133,6 @@ func (m *replicaManager) host(rec hostedRecord, p past) error {
 		Heartbeat:     m.opts.Heartbeat,
 		TrailingBytes: m.snaps.trailingBytes, TrailingWithin: m.snaps.trailingWithin,
 		LeaderChanged:  m.leaderChanged,
-		Claimed:        m.steering.claimed,
 		Failed:         m.replicaFailed,
 		Mended:         m.scrubs.countMended,
 		Throttle:       copyPace{m.pace, id},

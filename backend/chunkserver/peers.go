@@ -202,12 +202,6 @@ func (p *peers) replicaStatus(ctx context.Context, server backend.ServerID, id b
 	return backend.ReplicaStatus{}, false
 }
 
-// knowsNewerLeader says whether a chunkserver knows a leader of the copyset in a newer term.
-func (p *peers) knowsNewerLeader(ctx context.Context, server backend.ServerID, id backend.CopysetID, term uint64) bool {
-	r, _ := p.replicaStatus(ctx, server, id)
-	return r.Term > term && r.Leader != 0
-}
-
 // exportedBlock checks a block that a peer sent.
 func exportedBlock(b *pb.ExportChunkReply_Block, req copyset.ExportRequest) (copyset.Block, error) {
 	limit := int(req.Chunk.Size / copyset.BlockBytes)

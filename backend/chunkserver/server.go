@@ -22,6 +22,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/mds/keeper"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // Server is one chunkserver. It wires the parts together, and starts and stops them.
@@ -52,7 +53,7 @@ type Server struct {
 
 // newServer makes the parts, each from those above it. It opens nothing.
 func newServer(fsys disk.FS, o Options) *Server {
-	c := &core{opts: o, log: o.Logger, fs: fsys, replicas: newReplicaSet(), leaders: newLeaders(), report: make(chan struct{}, 1)}
+	c := &core{opts: o, times: timing.Scale(1).Copyset(), log: o.Logger, fs: fsys, replicas: newReplicaSet(), leaders: newLeaders(), report: make(chan struct{}, 1)}
 	c.life, c.stop = context.WithCancel(context.Background())
 	c.hosts.init()
 	c.trouble = backend.Troubles{Log: c.log, Changed: c.reportSoon}
@@ -63,8 +64,7 @@ func newServer(fsys disk.FS, o Options) *Server {
 	s.metadata = &metadataSeen{core: c, changed: make(chan struct{}, 1)}
 	s.snaps = &snapshotter{core: c, space: s.space}
 	s.scrubs = &scrubber{core: c, space: s.space, version: s.version}
-	s.steering = &steering{core: c, space: s.space, watch: s.watch}
-	s.steering.init()
+	s.steering = &steering{core: c, space: s.space, watch: s.watch, wake: make(chan struct{}, 1)}
 	s.manager = &replicaManager{core: c, pace: s.pace, space: s.space, snaps: s.snaps, scrubs: s.scrubs, steering: s.steering, version: s.version}
 	s.registrar = &registrar{core: c, manager: s.manager, metadata: s.metadata}
 	s.executor = &executor{core: c, manager: s.manager, pace: s.pace, slots: make(chan struct{}, tasksAtOnce)}

@@ -278,25 +278,6 @@ func (c *lateConn) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// The leader gives up its lease before it makes followers campaign. Here none of them does, and the one that is left
-// needs the old leader's vote.
-func TestCopysetServesAgainAfterAForcedElectionThatNobodyHolds(t *testing.T) {
-	virtual.Run(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1, nil)
-		r := c.dial()
-		c.makeLeader(1)
-		r.write(1, 100, 0, 1)
-		c.kill(2)
-		_, term := c.servers[0].leaders.route(1)
-		c.servers[0].steering.forceElection(1, term, []backend.ServerID{3}, backend.ErrBusy)
-		began := time.Now()
-		r.wantBlock(1, 100, 0, 1)
-		if took := time.Since(began); took > 5*time.Second {
-			t.Errorf("the read took %v", took)
-		}
-	})
-}
-
 func TestClaimDuringAForcedElectionDoesNotMakeTheLeaderCampaign(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		c := startCluster(t, 3, 1, nil)
@@ -313,28 +294,4 @@ func TestClaimDuringAForcedElectionDoesNotMakeTheLeaderCampaign(t *testing.T) {
 			t.Errorf("after a claim in term %d, the leader is in term %d (%v)", term, leader.Status().Term, err)
 		}
 	})
-}
-
-// On a congested link, small messages arrive, but the data links stand still. A transfer probes its target on those.
-func TestClaimedLeaderWhoseTransferFailsForcesAnElection(t *testing.T) {
-	virtual.Run(t, func(t *testing.T) {
-		c := startCluster(t, 3, 1, nil)
-		r := c.dial()
-		c.makeLeader(1)
-		r.write(1, 100, 0, 1)
-		leader := c.servers[0]
-		leader.replicas.set(1, failingTransfers{leader.replicas.get(1)})
-		for range 4 {
-			r.Claim(2, 1)
-			time.Sleep(time.Second)
-		}
-		c.leads("the claimant to lead", func(l backend.ServerID) bool { return l == 2 })
-		r.wantBlock(1, 100, 0, 1)
-	})
-}
-
-type failingTransfers struct{ replica }
-
-func (failingTransfers) TransferLeadership(context.Context, backend.ServerID) error {
-	return backend.ErrUnreachable
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/latch"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // core is what all parts of a replica build on. It knows none of them.
@@ -26,6 +27,7 @@ type core struct {
 	health
 	progress
 	opts  Options
+	times timing.Raft
 	slog  *slog.Logger
 	store *chunkstore.Store
 	state *state.Machine

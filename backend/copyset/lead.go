@@ -2,21 +2,13 @@ package copyset
 
 import (
 	"context"
-	"sync/atomic"
-	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
-	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
 // leadership is one term of this replica as the leader.
 type leadership = raftnode.Leadership
-
-// hintWait is how long a deposed leader waits to learn who leads, before it refuses the
-// operations that it never proposed.
-const hintWait = 50 * time.Millisecond
 
 // role reacts to changes of the leadership. Its methods run on one goroutine of the raft node.
 type role struct {
@@ -24,14 +16,6 @@ type role struct {
 	prop            *proposer
 	announcedLeader backend.ServerID
 	announcedTerm   uint64
-	// lastYield is nil until this replica has handed over before it served.
-	lastYield atomic.Pointer[yield]
-}
-
-// yield is when a new leader handed over, and for how long it had applied nothing.
-type yield struct {
-	at    time.Time
-	after time.Duration
 }
 
 // Elected implements raftnode.Role. The barrier is a command.
@@ -41,40 +25,6 @@ func (r *role) Elected(l *leadership, applied func(error)) {
 		return
 	}
 	r.prop.begin(applied)
-	r.spawn(func() { r.yieldIfStuck(l) })
-}
-
-// yieldAfter is how long a new leader may apply nothing of what is committed, before it hands over. The time doubles
-// if the leadership comes back soon, so that one of the replicas serves if all are slow.
-const yieldAfter = 2 * time.Second
-
-var yielded = rare.Mark("raft: a new leader cannot apply its log, and hands over")
-
-// yieldIfStuck hands over a leadership that does not begin to serve, as when the disk is full or hangs. Its heartbeats
-// would keep the other replicas from electing one that can.
-func (r *role) yieldIfStuck(l *leadership) {
-	applied, since, patience := r.applied.Load(), time.Now(), yieldAfter
-	if last := r.lastYield.Load(); last != nil && time.Since(last.at) < 4*last.after {
-		patience = 2 * last.after
-	}
-	for range await.Ticks(l.Ctx, yieldAfter/8) {
-		if r.lead.Load() == l {
-			return
-		}
-		if now := r.applied.Load(); now != applied || now >= r.node.CommitIndex() {
-			applied, since = now, time.Now()
-		}
-		if time.Since(since) < patience || len(r.node.Voters()) < 2 {
-			continue
-		}
-		r.slog.Warn("hands over before it has served: it cannot apply its log", "term", l.Term, "applied", applied)
-		r.lastYield.Store(&yield{time.Now(), patience})
-		yielded.Reached()
-		ctx, cancel := context.WithTimeout(l.Ctx, yieldAfter)
-		_, _ = r.node.Transfer(ctx, 0, nil) // if the leadership lasts, the loop tries again
-		cancel()
-		since = time.Now()
-	}
 }
 
 // Serve implements raftnode.Role.
@@ -96,7 +46,7 @@ func (r *role) Deposed(l *leadership) {
 		r.announce(0, l.Term)
 	}
 	answer := func() {
-		ctx, cancel := context.WithTimeout(r.ctx, hintWait)
+		ctx, cancel := context.WithTimeout(r.ctx, r.times.RoundTrip)
 		defer cancel()
 		_, _ = r.node.AwaitLeader(ctx, l.Term) // without one, the error has no hint
 		r.prop.reject(unsent, r.notLeader())

@@ -15,11 +15,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/latch"
 )
 
-const (
-	// memberTimeout bounds the probes before one change of the configuration.
-	memberTimeout = 10 * time.Second
-	probeTimeout  = 500 * time.Millisecond
-)
+// memberTimeout bounds the probes before one change of the configuration.
+const memberTimeout = 10 * time.Second
 
 // membership changes the raft configuration and moves the leadership.
 type membership struct {
@@ -34,9 +31,8 @@ type membership struct {
 	pipelines atomic.Int32
 	// removal is the last one that this replica has begun as the leader.
 	removal atomic.Pointer[removal]
-	// mu is held during a change of the members, and guards departure.
-	mu        latch.Mutex
-	departure departure
+	// mu is held during a change of the members.
+	mu latch.Mutex
 }
 
 // loadCommittedConf sets committedConf from the newest raft snapshot, or else from the first entry, which all founders
@@ -68,21 +64,17 @@ func (m *membership) transfer(ctx context.Context, to backend.ServerID) error {
 	if to == m.opts.Self {
 		return nil
 	}
-	leader, err := m.node.Transfer(ctx, to, m.prop.drain)
+	leader, err := m.node.Transfer(ctx, to)
 	switch {
 	case errors.Is(err, backend.ErrNotLeader):
 		return m.notLeader()
 	case err != nil:
-		m.gate.recheck() // they may have waited for the lease
 		return fmt.Errorf("transfer the leadership of %v: %w", m.opts.ID, err)
 	case to != 0 && leader != to:
 		return fmt.Errorf("%v is led by %v now, not by %v", m.opts.ID, leader, to)
 	}
 	return nil
 }
-
-// claimTimeout bounds how long a follower waits for the leadership that it has asked for.
-const claimTimeout = 2 * time.Second
 
 // claim has the leader transfer the leadership to this follower, and returns when it leads. It is
 // for clients that reach this replica, but not the leader.
@@ -94,7 +86,7 @@ func (m *membership) claim(ctx context.Context) error {
 	if m.installing.Load() { // it cannot win, and the election would interrupt its catch-up
 		return fmt.Errorf("%w: %v is catching up with %v", backend.ErrBusy, m.opts.Self, m.opts.ID)
 	}
-	ctx, cancel := context.WithTimeout(ctx, claimTimeout)
+	ctx, cancel := context.WithTimeout(ctx, m.times.Transfer)
 	defer cancel()
 	m.slog.Info("asks for the leadership: a client cannot reach the leader", "leader", uint32(leader), "term", term)
 	if err := m.net.Claim(leader); err != nil {
@@ -147,7 +139,8 @@ func (m *membership) reconcile(ctx context.Context, want, rebuild []backend.Serv
 		}
 	}
 	if !has(want, m.opts.Self) {
-		return false, m.leave(ctx, l) // all the others are wanted
+		m.node.Leave() // all the others are wanted
+		return false, nil
 	}
 	return !slices.ContainsFunc(want, func(id backend.ServerID) bool { return !has(voters, id) }), nil
 }
@@ -169,7 +162,7 @@ func (m *membership) promote(ctx context.Context, l *leadership, id backend.Serv
 
 // hasApplied says whether a member's log has all that is applied here.
 func (m *membership) hasApplied(ctx context.Context, l *leadership, id backend.ServerID) bool {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	ctx, cancel := context.WithTimeout(ctx, m.times.Step/2)
 	defer cancel()
 	e, err := m.storage.entry(m.applied.Load())
 	return err == nil && m.node.HasEntry(ctx, l, id, e.Index, e.Term)

@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // Options of a Replica.
@@ -46,11 +47,13 @@ type Options struct {
 	// Heartbeat is raft's own heartbeat and election timeout. Package raftnet usually notices a
 	// dead leader earlier. Default 500 ms.
 	Heartbeat time.Duration
+	// TimeScale stretches the default timeouts. 0 stands for 1.
+	TimeScale int
 	// LeaderChanged is called for every change of leader or term that this replica learns of. The
 	// leader is 0 for none, and Self once this replica is ready to serve. It must not block.
 	LeaderChanged func(id backend.CopysetID, leader backend.ServerID, term uint64)
 	// Claimed is called on the leader when a follower asks for the leadership, because a client
-	// reaches only the follower. It must not block; it may call TransferLeadership later.
+	// reaches only the follower. It must not block; it may call TransferLeadership later. By default, the replica decides.
 	Claimed func(id backend.CopysetID, follower backend.ServerID)
 	// Failed is called once if the replica cannot go on, because its disk has failed.
 	Failed func(id backend.CopysetID, err error)
@@ -137,7 +140,7 @@ func (o *Options) setDefaults() error {
 	if o.ID == 0 || o.Self == 0 || o.Store == nil || o.FS == nil || o.Dir == "" || o.Peers == nil {
 		return fmt.Errorf("%w: a replica needs ID, Self, Store, FS, Dir and Peers", backend.ErrInvalid)
 	}
-	o.Heartbeat, o.InFlight = cmp.Or(o.Heartbeat, 500*time.Millisecond), cmp.Or(o.InFlight, 4)
+	o.Heartbeat, o.InFlight = cmp.Or(o.Heartbeat, timing.Scale(o.TimeScale).Copyset().Heartbeat), cmp.Or(o.InFlight, 4)
 	if o.InFlight < 1 || o.InFlight > maxInFlight {
 		return fmt.Errorf("%w: %d entries in flight: use 1 to %d", backend.ErrInvalid, o.InFlight, maxInFlight)
 	}
@@ -149,9 +152,6 @@ func (o *Options) setDefaults() error {
 	}
 	if o.LeaderChanged == nil {
 		o.LeaderChanged = func(backend.CopysetID, backend.ServerID, uint64) {}
-	}
-	if o.Claimed == nil {
-		o.Claimed = func(backend.CopysetID, backend.ServerID) {}
 	}
 	if o.Failed == nil {
 		o.Failed = func(backend.CopysetID, error) {}

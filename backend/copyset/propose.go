@@ -392,7 +392,10 @@ func (p *proposer) drain(ctx context.Context) (resume func(), err error) {
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
-	return func() { p.pause(false) }, err
+	return func() {
+		p.pause(false)
+		p.gate.recheck() // reads may have waited for the lease
+	}, err
 }
 
 // commit proposes a command, waits until it is applied, and returns its outcome.

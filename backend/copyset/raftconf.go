@@ -8,16 +8,20 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	moves "github.com/opencurve/curve-nbd/backend/internal/leadership"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
 func (r *Replica) nodeOptions(log groupLog) raftnode.Options {
 	return raftnode.Options{
-		Group: r.opts.ID, Self: r.opts.Self, Heartbeat: r.opts.Heartbeat, Trailing: max(r.opts.TrailingLogs, 1),
+		Group: r.opts.ID, Self: r.opts.Self, Times: r.times, Trailing: max(r.opts.TrailingLogs, 1),
 		Machine: r.fsm, Log: committedLog{log, r.storage}, Snapshots: r.storage.snaps, Links: pacedNet{r.net, r.members},
-		Role: &role{core: r.core, prop: r.prop}, Steered: true, Failed: r.fail, Logger: r.slog,
+		Role: &role{core: r.core, prop: r.prop}, Drain: r.prop.drain, Applied: r.applied.Load, Moves: markedMoves, Failed: r.fail, Logger: r.slog,
 	}
 }
+
+var markedMoves = map[moves.Reason]*rare.Path{moves.Unready: rare.Mark("raft: a new leader cannot apply its log, and hands over")}
 
 // startRaft starts raft. If this replica is a founder, it first writes the first configuration.
 func (r *Replica) startRaft() error {

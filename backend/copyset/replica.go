@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // groupNet is what a replica needs of its links. *raftnet.Group implements it.
@@ -59,6 +60,8 @@ func Open(o Options) (*Replica, error) {
 // newReplica makes the parts, each from those above it. It starts nothing.
 func newReplica(o Options, log groupLog, net groupNet) *Replica {
 	c := &core{opts: o, slog: o.Logger, store: o.Store, net: net, state: state.NewMachine(o.ID, o.Unfenced)}
+	c.times = timing.Scale(o.TimeScale).Copyset()
+	c.times.Heartbeat = o.Heartbeat
 	c.journal = journal.New(c.state.Chunks)
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	c.gate.wake, c.gate.floors = make(chan struct{}, 1), make(map[backend.ChunkID]uint64)
@@ -100,7 +103,9 @@ func open(o Options, log groupLog, net groupNet) (*Replica, error) {
 	r.storage.log = snapLog{groupLog: log, snaps: r.storage.snaps}
 	r.node = raftnode.New(r.nodeOptions(log))
 	r.storage.loadCommitted()
-	net.OnClaim(func(follower backend.ServerID) { o.Claimed(o.ID, follower) })
+	if net.OnClaim(r.node.Claimed); o.Claimed != nil {
+		net.OnClaim(func(follower backend.ServerID) { o.Claimed(o.ID, follower) })
+	}
 	if err := r.startRaft(); err != nil {
 		return nil, fmt.Errorf("open %v: %w", o.ID, err)
 	}
@@ -222,6 +227,9 @@ func (r *Replica) History() (History, error) {
 func (r *Replica) TransferLeadership(ctx context.Context, to backend.ServerID) error {
 	return r.members.transfer(ctx, to)
 }
+
+// Node returns the raft node, to which the chunkserver reports its health.
+func (r *Replica) Node() *raftnode.Node { return r.node }
 
 // Reconcile takes the raft configuration one step towards want. It first removes the members in
 // rebuild. Then it adds missing members as learners, and promotes them when they have caught up.

@@ -47,6 +47,7 @@ func (n *memNet) OnInstalled(func(func()))              {}
 func (n *memNet) LeaderHeard() time.Time                { return time.Time{} }
 func (n *memNet) Lead(uint64)                           { n.released.Store(false); n.leading.Store(true) }
 func (n *memNet) Follow()                               { n.leading.Store(false) }
+func (n *memNet) Abdicate(uint64)                       {}
 func (n *memNet) Resume()                               {}
 func (n *memNet) Release(context.Context)               { n.released.Store(true) }
 func (n *memNet) OnClaim(func(backend.ServerID))        {}

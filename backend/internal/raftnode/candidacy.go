@@ -28,5 +28,5 @@ func (c candidacy) RequestPreVote(id raft.ServerID, to raft.ServerAddress, req *
 // leaderIsSilent says whether raft names a leader that a follower would have given up by now.
 func (n *Node) leaderIsSilent() bool {
 	leader, _ := n.Leader()
-	return leader != 0 && time.Since(n.LeaderHeard()) > n.opts.Heartbeat
+	return leader != 0 && time.Since(n.LeaderHeard()) > n.opts.Times.Heartbeat
 }

@@ -2,7 +2,7 @@
 // hashicorp/raft: the replicas of copysets and the MDS both use a Node, and differ in their state machines.
 //
 // A Node configures the library, keeps errors of the log from it (it would panic), reports the phases of a
-// leadership, transfers the leadership, and changes the members.
+// leadership, moves it when package leadership says so, and changes the members.
 //
 // The library is not patched. contract_test.go lists everything that this program relies on and that the
 // library does not promise, each with a test. Run it first when the library is upgraded. Three parts of the

@@ -2,12 +2,12 @@ package raftnode
 
 import (
 	"context"
-	"sync"
 	"sync/atomic"
 
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
 )
 
 // Leadership is one term of this member as the leader:
@@ -21,6 +21,9 @@ type Leadership struct {
 	Ctx    context.Context
 	cancel context.CancelFunc
 	serves atomic.Bool
+	// broken says that it takes no lease any more.
+	broken atomic.Bool
+	report Report
 }
 
 // Role is what a member does as the leader. The Node calls its methods on one goroutine, in order.
@@ -45,11 +48,10 @@ type leadershipState struct {
 	ready chan *Leadership
 	// current is nil on a follower. Only runLeadership sets it.
 	current atomic.Pointer[Leadership]
-	// leaseMu orders the links' Lead and Follow.
-	leaseMu sync.Mutex
+	// leaseMu orders the links' Lead, Release and Follow.
+	leaseMu latch.Mutex
 	// transfer has a token during a transfer.
 	transfer chan struct{}
-	stranded atomic.Pointer[strandings]
 }
 
 func (s *leadershipState) init() {
@@ -111,7 +113,7 @@ func (n *Node) elected() {
 	n.leadership.current.Store(l)
 	n.configure()
 	n.takeLease(l)
-	n.spawn(func() { n.leaveIfStranded(l) })
+	n.spawn(func() { n.reviewWhile(l, func() bool { return !l.serves.Load() }) })
 	n.opts.Role.Elected(l, func(err error) {
 		if err != nil {
 			n.stepDown(l)
@@ -124,12 +126,21 @@ func (n *Node) elected() {
 	})
 }
 
-// takeLease lets the links get a lease, unless the leadership is over.
+// takeLease lets the links get a lease, unless the leadership is over or broken.
 func (n *Node) takeLease(l *Leadership) {
+	n.whileLeading(l, func() {
+		if !l.broken.Load() {
+			n.opts.Links.Lead(l.Term)
+		}
+	})
+}
+
+// whileLeading changes the lease, unless the leadership is over: the links may be in a later one.
+func (n *Node) whileLeading(l *Leadership, change func()) {
 	n.leadership.leaseMu.Lock()
 	defer n.leadership.leaseMu.Unlock()
 	if l.Ctx.Err() == nil {
-		n.opts.Links.Lead(l.Term)
+		change()
 	}
 }
 

@@ -21,6 +21,7 @@ type Node struct {
 	raft       atomic.Pointer[instance]
 	leader     raftgroup.Leader
 	leadership leadershipState
+	judge      judge
 	// configureMu keeps an older configuration from reaching the links after a newer one.
 	configureMu sync.Mutex
 
@@ -45,14 +46,15 @@ type instance struct {
 	shutdown func() raft.Future
 }
 
-// New returns a Node that does not run yet. Until Start has returned nil, only Leader, Freeze and StepDown
+// New returns a Node that does not run yet. Until Start has returned nil, only Leader, Freeze, Claimed and StepDown
 // may be called.
 func New(o Options) *Node {
-	n := &Node{electionTimeout: o.Heartbeat, trailing: o.Trailing}
+	n := &Node{electionTimeout: o.Times.Heartbeat, trailing: o.Trailing}
 	n.opts = instrument(n, o)
 	n.life, n.stop = context.WithCancel(context.Background())
 	n.log = newGuardedLog(n.life, n.opts)
 	n.leadership.init()
+	n.judge.Times = o.Times
 	return n
 }
 
@@ -75,7 +77,7 @@ func (n *Node) Start() error {
 
 func (n *Node) startRaft() error {
 	o := n.opts
-	conf := Config(o.Self, o.Heartbeat, o.Logger)
+	conf := Config(o.Self, o.Times.Heartbeat, o.Logger)
 	conf.NotifyCh = n.leadership.notify
 	fsm := &machine{BatchingFSM: o.Machine, node: n, started: make(chan struct{})}
 	defer close(fsm.started)
@@ -144,7 +146,7 @@ func (n *Node) Freeze() { n.log.frozen.Store(true) }
 func (n *Node) SetTrailing(entries uint64) { n.changeSettings(func() { n.trailing = entries }) }
 
 func (n *Node) setElectionTimeout(d time.Duration) {
-	n.changeSettings(func() { n.electionTimeout = max(n.opts.Heartbeat, d) })
+	n.changeSettings(func() { n.electionTimeout = max(n.opts.Times.Heartbeat, d) })
 }
 
 // changeSettings calls change, and passes the settings on to raft.

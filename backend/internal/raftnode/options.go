@@ -11,18 +11,20 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/backend/internal/leadership"
+	"github.com/opencurve/curve-nbd/backend/internal/rare"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // Options of a Node.
 type Options struct {
 	Group backend.CopysetID
 	Self  backend.ServerID
-	// Heartbeat is raft's heartbeat timeout, and its least election timeout.
-	Heartbeat time.Duration
+	Times timing.Raft
 	// Trailing is how many entries a raft snapshot leaves in the log, until SetTrailing changes it.
 	Trailing uint64
-	// Steered says that the caller replaces a serving leader that commits nothing. Otherwise the Node does that.
-	Steered bool
+	// Moves has the paths that count as reached when a leadership has moved for a reason.
+	Moves map[leadership.Reason]*rare.Path
 
 	// Machine must have the state of the newest raft snapshot when the Node starts.
 	Machine   raft.BatchingFSM
@@ -31,6 +33,9 @@ type Options struct {
 	// Links are closed by Node.Close.
 	Links Links
 	Role  Role
+	Drain Drain
+	// Applied returns the last entry that the Machine has applied. It must not block.
+	Applied func() uint64
 	// Configured, unless nil, gets the newest configuration whenever it may have changed.
 	Configured func(raft.Configuration)
 	// Failed is called if the log fails. The Node changes its log no more and must be closed. Failed must not
@@ -61,6 +66,7 @@ type Links interface {
 	LeaderHeard() time.Time
 	Lead(term uint64)
 	Follow()
+	Abdicate(term uint64)
 	Resume()
 	Release(ctx context.Context)
 }

@@ -13,37 +13,35 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 )
 
-const (
-	// stepTimeout bounds each of the two waits of a transfer: for a follower that is behind, and for the
-	// entries in flight. It is also the time between two tries to step down.
-	stepTimeout = time.Second
-	// probeRetry is the time between two probes of a follower that is behind.
-	probeRetry = 2 * time.Millisecond
-)
+// probeRetry is the time between two probes of a follower that is behind.
+const probeRetry = 2 * time.Millisecond
 
 // Drain stops the proposals of a leader, and waits until none is in flight or ctx ends. resume is called in
 // either case.
 type Drain func(ctx context.Context) (resume func(), err error)
 
-// Transfer makes the voter to the leader, or any voter with the whole log if to is 0. It returns the new
-// leader. If it fails, this member goes on leading. drain may be nil where waiting for the proposals is
-// futile, as on a disk that hangs.
-func (n *Node) Transfer(ctx context.Context, to backend.ServerID, drain Drain) (backend.ServerID, error) {
+// Transfer carries out an order to make the voter to the leader, or any voter with the whole log if to is 0. It returns
+// the new leader. If it fails, this member goes on leading.
+func (n *Node) Transfer(ctx context.Context, to backend.ServerID) (backend.ServerID, error) {
+	l := n.leadership.current.Load()
+	if l == nil {
+		return 0, backend.ErrNotLeader
+	}
+	return n.transferTerm(ctx, l, to)
+}
+
+func (n *Node) transferTerm(ctx context.Context, l *Leadership, to backend.ServerID) (backend.ServerID, error) {
 	select {
 	case n.leadership.transfer <- struct{}{}:
 		defer func() { <-n.leadership.transfer }()
 	case <-ctx.Done():
 		return 0, fmt.Errorf("%w: another transfer is under way: %w", backend.ErrBusy, ctx.Err())
 	}
-	l := n.leadership.current.Load()
-	if l == nil {
-		return 0, backend.ErrNotLeader
-	}
 	targets := []backend.ServerID{to}
 	if to == 0 {
 		targets = n.otherVoters()
 	}
-	if err := n.transfer(ctx, l, targets, drain); err != nil && l.Ctx.Err() == nil {
+	if err := n.transfer(ctx, l, targets); err != nil && l.Ctx.Err() == nil {
 		return 0, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -58,19 +56,22 @@ func (n *Node) Transfer(ctx context.Context, to backend.ServerID, drain Drain) (
 
 // transfer chooses a target that has the whole log. Another one would campaign and be refused, and the group
 // would have no leader for an election timeout.
-func (n *Node) transfer(ctx context.Context, l *Leadership, targets []backend.ServerID, drain Drain) error {
+func (n *Node) transfer(ctx context.Context, l *Leadership, targets []backend.ServerID) error {
+	if l.Ctx.Err() != nil {
+		return backend.ErrNotLeader
+	}
 	if len(targets) == 1 { // clients shall not wait for a follower that hangs, or is far behind
 		last := n.LastIndex()
-		keepingUp, cancel := l.within(ctx, stepTimeout)
+		keepingUp, cancel := l.within(ctx, n.opts.Times.Step)
 		defer cancel()
 		if !retry(keepingUp, func() bool { return n.HasEntry(keepingUp, l, targets[0], last, l.Term) }) {
 			return fmt.Errorf("%w: the follower does not answer, or is far behind", backend.ErrUnreachable)
 		}
 	}
-	ctx, cancel := l.within(ctx, stepTimeout)
+	ctx, cancel := l.within(ctx, n.opts.Times.Step)
 	defer cancel()
-	if drain != nil {
-		resume, err := drain(ctx)
+	if l.serves.Load() && !l.broken.Load() { // otherwise nothing that is in flight can finish
+		resume, err := n.opts.Drain(ctx)
 		defer resume()
 		if err != nil {
 			return fmt.Errorf("%w: changes are still in flight", backend.ErrBusy)
@@ -92,27 +93,25 @@ func (n *Node) handOver(ctx context.Context, l *Leadership, to backend.ServerID)
 	if err := Campaign(n.opts.Links, n.opts.Self, to); err != nil {
 		return err
 	}
-	if await.Sleep(l.Ctx, n.opts.Heartbeat) {
-		return fmt.Errorf("%w: the follower has not taken over within %v", backend.ErrUnreachable, n.opts.Heartbeat)
+	if await.Sleep(l.Ctx, n.opts.Times.Heartbeat) {
+		return fmt.Errorf("%w: the follower has not taken over within %v", backend.ErrUnreachable, n.opts.Times.Heartbeat)
 	}
 	return nil
 }
 
-// ForceElection makes one voter after the other campaign, although it may lack entries. It is for a leader that
-// cannot read its last entries, and so cannot send them. If nobody deposes it, this member goes on leading.
-func (n *Node) ForceElection(ctx context.Context) {
-	l := n.leadership.current.Load()
-	if l == nil {
-		return
+// force makes a follower campaign although it may lack entries, and waits for a new leader. From now on, this member
+// has no lease and sends no heartbeats in its term.
+func (n *Node) force(ctx context.Context, l *Leadership, to backend.ServerID) error {
+	l.broken.Store(true)
+	n.whileLeading(l, func() {
+		n.opts.Links.Release(l.Ctx) // this ends the followers' promises, so that they can vote
+		n.opts.Links.Follow()
+	})
+	err := Campaign(n.opts.Links, n.opts.Self, to)
+	if err == nil {
+		_, err = n.AwaitLeader(ctx, l.Term)
 	}
-	defer n.takeLease(l)
-	for _, id := range n.otherVoters() {
-		step, cancel := l.within(ctx, stepTimeout)
-		if step.Err() == nil {
-			_ = n.handOver(step, l, id) // the next one is tried
-		}
-		cancel()
-	}
+	return err
 }
 
 // Campaign makes a follower start an election at once. The leader self must have released its lease. Campaign
@@ -120,27 +119,6 @@ func (n *Node) ForceElection(ctx context.Context) {
 func Campaign(links raft.Transport, self, follower backend.ServerID) error {
 	req := &raft.TimeoutNowRequest{RPCHeader: header(links, self)}
 	return links.TimeoutNow(raftnet.PeerID(follower), raftnet.PeerAddress(follower), req, &raft.TimeoutNowResponse{})
-}
-
-// StepDown is for a leader that cannot serve. It gives up the lease, and tries in the background to hand the
-// leadership over until it has ended.
-func (n *Node) StepDown() {
-	if l := n.leadership.current.Load(); l != nil {
-		n.stepDown(l)
-	}
-}
-
-func (n *Node) stepDown(l *Leadership) {
-	n.spawn(func() {
-		for again := l.Ctx.Err() == nil; again; again = await.Sleep(l.Ctx, stepTimeout) {
-			ctx, cancel := l.within(n.life, stepTimeout)
-			n.opts.Links.Release(ctx)
-			if target, err := n.awaitUpToDate(ctx, l, n.otherVoters()); err == nil {
-				_ = n.handOver(ctx, l, target) // the loop goes on if this fails
-			}
-			cancel()
-		}
-	})
 }
 
 // awaitUpToDate waits until one of the targets has the whole log, and returns it. A leader's last entry is of

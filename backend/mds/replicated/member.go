@@ -21,6 +21,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // What is in a member's directory. FileName alone is one of a program that knew no groups.
@@ -36,9 +37,10 @@ const groupID backend.CopysetID = 1
 
 // Member is one MDS of the group.
 type Member struct {
-	opts Options
-	log  *slog.Logger
-	dir  string
+	opts  Options
+	times timing.Raft
+	log   *slog.Logger
+	dir   string
 
 	raftLog   *raftlog.Log
 	entries   *raftlog.Group
@@ -101,6 +103,8 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 		return nil, err
 	}
 	m := &Member{opts: o, log: o.Logger, dir: dir, proposing: make(chan struct{}, 1)}
+	m.times = timing.Scale(o.TimeScale).MDS()
+	m.times.Heartbeat = o.Heartbeat
 	m.trouble = backend.Troubles{Log: m.log, Changed: func() {}}
 	m.life, m.stop = context.WithCancel(context.Background())
 	defer func() {

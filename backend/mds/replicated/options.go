@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // Options of a Member. Zero values stand for the defaults.
@@ -38,6 +39,8 @@ type Options struct {
 
 	// FS holds the log, disk.OS() by default.
 	FS disk.FS
+	// TimeScale stretches the default times. 0 stands for 1.
+	TimeScale int
 	// Timing of the links, see raftnet.Options; for groups of several.
 	Ping, Lease, Promise, Suspect time.Duration
 	// Heartbeat is raft's own timeout, behind the quicker one of the links. Default 1 s.
@@ -54,12 +57,9 @@ type Options struct {
 }
 
 func (o Options) withDefaults() (Options, error) {
-	o.Ping = cmp.Or(o.Ping, 100*time.Millisecond)
-	o.Lease = cmp.Or(o.Lease, 250*time.Millisecond)
-	o.Promise = cmp.Or(o.Promise, 300*time.Millisecond)
-	o.Suspect = cmp.Or(o.Suspect, 400*time.Millisecond)
-	o.Heartbeat = cmp.Or(o.Heartbeat, time.Second)
-	o.StallLimit = cmp.Or(o.StallLimit, time.Second)
+	t := timing.Scale(o.TimeScale).MDS()
+	o.Ping, o.Lease, o.Promise = cmp.Or(o.Ping, t.Ping), cmp.Or(o.Lease, t.Lease), cmp.Or(o.Promise, t.Promise)
+	o.Suspect, o.Heartbeat, o.StallLimit = cmp.Or(o.Suspect, t.Suspect), cmp.Or(o.Heartbeat, t.Heartbeat), cmp.Or(o.StallLimit, t.Stall)
 	o.LogLimit = cmp.Or(o.LogLimit, 64<<20)
 	o.FS = cmp.Or(o.FS, disk.OS())
 	o.Logger = cmp.Or(o.Logger, slog.Default())

@@ -27,7 +27,7 @@ func (m *Member) checkPast() error {
 		return fmt.Errorf("%w: %s was lost, or is older than its log. %s", backend.ErrInvalid, FileName, toReplace)
 	}
 	conf, err := raftnode.StoredConfiguration(raftnode.Options{
-		Self: m.self.ID, Heartbeat: m.opts.Heartbeat, Machine: fsm{m}, Log: m.entries, Snapshots: &m.snaps, Logger: memberLogger(m.log),
+		Self: m.self.ID, Times: m.times, Machine: fsm{m}, Log: m.entries, Snapshots: &m.snaps, Logger: memberLogger(m.log),
 	})
 	if err != nil {
 		return err

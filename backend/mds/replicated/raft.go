@@ -38,11 +38,12 @@ func (m *Member) startRaft() error {
 	m.addresses.configure(m.self.Peers)
 	m.links = m.net.Group(groupID, m.entries)
 	m.node = raftnode.New(raftnode.Options{
-		Group: groupID, Self: m.self.ID, Heartbeat: m.opts.Heartbeat, Trailing: trailingLogs,
+		Group: groupID, Self: m.self.ID, Times: m.times, Trailing: trailingLogs,
 		Machine: fsm{m}, Log: timedLog{m.entries, &m.reading}, Snapshots: &m.snaps, Links: m.links,
-		Role: &role{Member: m}, Configured: m.configured, Failed: m.logFailed, Logger: memberLogger(m.log),
+		Role: &role{Member: m}, Drain: m.takeProposing, Applied: m.applied.Load, Moves: markedMoves,
+		Configured: m.configured, Failed: m.logFailed, Logger: memberLogger(m.log),
 	})
-	m.links.OnClaim(m.claimed)
+	m.links.OnClaim(m.node.Claimed)
 	if err := m.node.Start(); err != nil {
 		return err
 	}

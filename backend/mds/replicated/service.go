@@ -90,20 +90,13 @@ func (m *Member) HandOver(ctx context.Context, to backend.ServerID) (backend.Ser
 	case len(voters) < 2:
 		return 0, fmt.Errorf("%w: there is no other MDS that could lead", backend.ErrBusy)
 	}
-	leader, err := m.transfer(ctx, to, m.takeProposing)
+	ctx, cancel := context.WithTimeout(ctx, 2*(m.times.Transfer+m.times.Heartbeat)) // all steps, and the election after them
+	defer cancel()
+	leader, err := m.node.Transfer(ctx, to)
 	if err != nil {
 		return 0, fmt.Errorf("%w: the other MDS has not taken over; `curve-nbd mds list` shows which ones run: %v", backend.ErrBusy, err)
 	}
 	return leader, nil
-}
-
-// transferTimeout is more than all steps of a transfer may take, with the election after it.
-const transferTimeout = 4 * time.Second
-
-func (m *Member) transfer(ctx context.Context, to backend.ServerID, drain raftnode.Drain) (backend.ServerID, error) {
-	ctx, cancel := context.WithTimeout(ctx, transferTimeout+2*m.opts.Heartbeat)
-	defer cancel()
-	return m.node.Transfer(ctx, to, drain)
 }
 
 func names(ids []backend.ServerID) string {

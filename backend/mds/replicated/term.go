@@ -16,7 +16,6 @@ import (
 type term struct {
 	m      *Member
 	number uint64
-	begun  time.Time
 	queue  *store.Queue
 	end    func() error // what Begin returned
 
@@ -35,7 +34,7 @@ var (
 )
 
 func newTerm(m *Member, l *raftnode.Leadership) *term {
-	t := &term{m: m, number: l.Term, begun: time.Now()}
+	t := &term{m: m, number: l.Term}
 	t.life, t.cancel = context.WithCancel(l.Ctx)
 	t.queue = store.NewQueue(t.commit)
 	return t

@@ -1,15 +1,15 @@
 package replicated
 
 import (
-	"errors"
 	"time"
 
 	"github.com/hashicorp/raft"
 
-	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/leadership"
+	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
 	"github.com/opencurve/curve-nbd/backend/problem"
@@ -20,20 +20,17 @@ const (
 	watchEvery = 200 * time.Millisecond
 	// cutEvery is how often the size of the log is looked at.
 	cutEvery = 10 * time.Second
-	// resignEvery is the time between two tries to hand over.
-	resignEvery = time.Second
-	// leasePatience is how long a call may wait for a lease before another member should lead.
-	leasePatience = 1500 * time.Millisecond
 	// spaceEvery is how often the free space is looked at. With less than leastFree bytes, log and file
 	// could not both grow.
 	spaceEvery = time.Second
 	leastFree  = 24 << 20
 )
 
-var (
-	hungLeader      = rare.Mark("MDS: a leader hands over because its disk hangs")
-	leaselessLeader = rare.Mark("MDS: a leader hands over because it gets no lease")
-)
+var markedMoves = map[leadership.Reason]*rare.Path{
+	leadership.Claimed:   rare.Mark("MDS: a leader hands over because a gateway cannot reach it"),
+	leadership.Hung:      rare.Mark("MDS: a leader hands over because its disk hangs"),
+	leadership.Leaseless: rare.Mark("MDS: a leader hands over because it gets no lease"),
+}
 
 // timedLog times reads. A leader that has just started reads its log before it writes anything, so a disk that
 // hangs then shows in no write.
@@ -48,48 +45,26 @@ func (l timedLog) GetLog(index uint64, entry *raft.Log) error {
 	return l.Group.GetLog(index, entry)
 }
 
-// runWatch has the log cut when it is long, and hands over when this leader cannot serve although raft is content. Raft's
+// runWatch has the log cut when it is long, and tells the node what keeps it from serving although raft is content. Raft's
 // heartbeats need no disk, and they tolerate a link so slow that each lease has expired when it is granted.
 func (m *Member) runWatch() {
 	var detector timing.Awake
-	cutAt, resigned := time.Now(), time.Time{}
+	cutAt := time.Now()
 	for range await.Ticks(m.life, watchEvery) {
 		now := time.Now()
 		detector.Tick(now, stall.Gap)
 		m.noteOnsets()
-		resignFor := func(reason string, path *rare.Path) {
-			if m.node.Leading() && now.Sub(resigned) > resignEvery {
-				resigned = now
-				m.tasks.Go(func() { m.resign(reason, path) })
-			}
-		}
-		if hung := detector.Hung(max(m.raftLog.Stalled(), m.applying.Running(), m.reading.Running()), m.opts.StallLimit); hung == 0 {
+		hung := detector.Hung(max(m.raftLog.Stalled(), m.applying.Running(), m.reading.Running()), m.opts.StallLimit)
+		if hung == 0 {
 			m.trouble.End("disk")
 		} else {
 			m.trouble.Report("disk", ownProblem(problem.DiskHung, "the disk hangs for %v", hung.Round(watchEvery)))
-			resignFor("the disk hangs", hungLeader)
 		}
-		if detector.Observed(m.leasing.Running()) > leasePatience {
-			resignFor("the other MDS answer too late for a lease", leaselessLeader)
-		}
+		m.node.Review(raftnode.Report{Health: leadership.Health{Unhealthy: hung > 0, Stall: hung, Leaseless: detector.Observed(m.leasing.Running())}})
 		if now.Sub(cutAt) >= cutEvery {
 			cutAt = now
 			m.cutLog()
 		}
-	}
-}
-
-// resign hands over to whoever is most up to date.
-func (m *Member) resign(reason string, path *rare.Path) {
-	if len(m.node.Voters()) < 2 {
-		return
-	}
-	path.Reached()
-	m.log.Warn("handing over, since " + reason)
-	// The entry in flight may be waiting for the disk, so the transfer does not wait for it.
-	if _, err := m.transfer(m.life, 0, nil); err != nil && !errors.Is(err, backend.ErrNotLeader) && m.life.Err() == nil {
-		m.log.Warn("handing over", "err", err)
-		m.node.ForceElection(m.life)
 	}
 }
 

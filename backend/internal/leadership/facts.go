@@ -1,0 +1,98 @@
+// Package leadership decides when a member of a raft group gives up its leadership, for copysets and for the MDS.
+//
+// Raft's heartbeats show that a leader is alive, but not that it gets anything done. So servers report facts, and a
+// Machine answers with the next step. It does no IO and reads no clock: package raftnode carries the steps out.
+// docs/design/raft.md has the table of reasons, and testdata a script for each.
+package leadership
+
+import (
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// Reason is why another member should lead.
+type Reason uint8
+
+// The reasons, in the order in which they count.
+const (
+	None Reason = iota
+	Broken
+	Claimed
+	Hung
+	Leaseless
+	Unready
+	Stranded
+	Stuck
+	Leaving
+	Full
+	Slow
+)
+
+var reasons = [...]struct {
+	text string
+	// first is the step with which the move begins.
+	first Step
+	// force says that an election is forced if a transfer fails, since that may be waiting for the very fault.
+	force bool
+	// atOnce says that the back-off does not apply, because nobody is served while this member leads.
+	atOnce bool
+}{
+	None:      {text: "nothing is wrong"},
+	Broken:    {text: "this member has failed", first: Transfer, atOnce: true},
+	Claimed:   {text: "a client does not reach this one", first: Transfer},
+	Hung:      {text: "the disk hangs or fails", first: Ask, force: true},
+	Leaseless: {text: "the others answer too late for a lease", first: Transfer, force: true},
+	Unready:   {text: "it cannot apply its log", first: Transfer, atOnce: true},
+	Stranded:  {text: "heartbeats arrive, but no entry commits", first: Probe, force: true, atOnce: true},
+	Stuck:     {text: "no change gets through", first: Ask, force: true},
+	Leaving:   {text: "its replica moves to another server", first: Transfer},
+	Full:      {text: "the disk is full", first: Ask},
+	Slow:      {text: "the disk is slow", first: Ask},
+}
+
+func (r Reason) String() string { return reasons[r].text }
+
+// Facts are what a leader knows without asking other servers.
+type Facts struct {
+	Health
+	Term uint64
+	// Others are the other voters.
+	Others []backend.ServerID
+	// Applied, Commit and Last are the last entries that are applied, committed and in the log.
+	Applied, Commit, Last uint64
+	// Serves is false until all entries of earlier terms are applied. Broken says that the member cannot go on.
+	Serves, Broken bool
+	// Compares says that the followers can be asked how their disks are.
+	Compares bool
+	// Claimant is a follower that has asked for the leadership on behalf of a client or of a repair, or 0.
+	Claimant backend.ServerID
+	// Leaving says that this member is to be removed from the group.
+	Leaving bool
+}
+
+// Health is what the server around a member knows.
+type Health struct {
+	// Sync is how long an fsync takes.
+	Sync time.Duration
+	// Unhealthy is true while the disk hangs or fails, and perhaps for a while afterwards. Changes counts how often that
+	// has changed. Stall is how long the present write hangs, and 0 once the disk works again.
+	Unhealthy bool
+	Changes   int
+	Stall     time.Duration
+	// FreshStall is true while idle followers cannot have noticed a stall of storage that they share with it.
+	FreshStall bool
+	Full, Slow bool
+	// Draining is true while the server shuts down, which transfers all leaderships anyway.
+	Draining bool
+	// Stuck is how long changes have waited without one of them committing, and Leaseless how long a call has waited for a lease.
+	Stuck, Leaseless time.Duration
+}
+
+// Follower is the health of another voter. The zero value is a voter that has not answered.
+type Follower struct {
+	Answered bool
+	// Sync is how long an fsync takes, or 0 if the server does not say.
+	Sync         time.Duration
+	Full, Unwell bool
+}

@@ -1,0 +1,26 @@
+// Package timing has the times that safety and failover depend on, and the two mechanisms that all timeouts share.
+//
+// The times stand in one struct for each layer: Raft, Volume and Gateway. All are multiples of two base values, the
+// longest usual round trip and the longest usual write to a disk, and a Scale stretches both. relations_test.go states
+// how the times must relate to each other, and why.
+package timing
+
+import "time"
+
+// Scale is the factor by which a cluster stretches its times. 0 stands for 1.
+type Scale int
+
+// MaxScale is the highest Scale. Times that do not stretch, such as the timeouts of idle connections, leave room for it.
+const MaxScale = 8
+
+// Valid returns the nearest scale from 1 to MaxScale.
+func (s Scale) Valid() Scale { return min(max(s, 1), MaxScale) }
+
+// Stretch returns what a time becomes at this scale.
+func (s Scale) Stretch(d time.Duration) time.Duration { return time.Duration(s.Valid()) * d }
+
+// RoundTrip is the longest that a small message and its answer usually take.
+func (s Scale) RoundTrip() time.Duration { return s.Stretch(50 * time.Millisecond) }
+
+// Stall is the longest that a healthy disk takes for a write.
+func (s Scale) Stall() time.Duration { return s.Stretch(time.Second) }
