@@ -205,6 +205,8 @@ type Report struct {
 	// Follows: that MDS has answered within FollowsFor. Only who asks the server hears this: a heartbeat leaves it out.
 	Follows bool
 	Medium  Medium
+	// TimeScale is the factor by which the server stretches its timeouts. 0 stands for 1.
+	TimeScale int
 }
 
 // FollowsFor is how long after its last answer a chunkserver says that its MDS lives: two heartbeats.
@@ -371,6 +373,8 @@ type MDSInfo struct {
 	Since time.Time
 	// Program is the version that `curve-nbd version` prints. It is "" up to release 2, and if the MDS does not answer.
 	Program string
+	// TimeScale is the factor by which it stretches its timeouts, or 0 if it does not say.
+	TimeScale int
 	// Now is what its clock showed when it answered. It is zero up to release 3.
 	Now time.Time
 	// Version numbers the features of its program. It is 0 up to release 3.

@@ -267,7 +267,7 @@ func (e *export) close(ctx context.Context) error {
 // endTenure tells the ledger whether a writer of the export may return. A failure can only fence that one without need,
 // or leave an entry behind.
 func (e *export) endTenure(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
+	ctx, cancel := context.WithTimeout(ctx, e.gateway.times().Renew)
 	defer cancel()
 	switch t := e.presentTenure(); {
 	case t == nil:

@@ -8,6 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/internal/onset"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // metaWatch knows since when Meta gives no answer.
@@ -45,7 +46,7 @@ func (w *metaWatch) silentFor() time.Duration {
 
 // checkMetaNow is CheckMeta for those who look at the gateway. It takes a moment if no MDS answers.
 func (g *Gateway) checkMetaNow() {
-	ctx, cancel := context.WithTimeout(context.Background(), backend.CheckTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), timing.Of(g.meta).Stretch(backend.CheckTimeout))
 	defer cancel()
 	_ = g.CheckMeta(ctx) // metaWatch has the error
 }
@@ -64,3 +65,5 @@ func (w *metaWatch) troubles(lacks backend.Lacks) []Trouble {
 		Explained(effect+", and nothing can be opened or created", "start the MDS, or mend the network to it ("+f.Cause.Error()+")")
 	return []Trouble{troubleOf(backend.TroubleOf(p, f.Since))}
 }
+
+func (g *Gateway) times() timing.Gateway { return timing.Of(g.meta).Gateway() }

@@ -108,7 +108,7 @@ func (g *Gateway) checkUnguarded(v backend.VolumeInfo) error {
 // awaitGrowth returns when all gateways with clients of a volume know its size, which they learn by their next renewal.
 // One that is cut off from the MDS learns it later.
 func (g *Gateway) awaitGrowth(ctx context.Context, v backend.VolumeInfo) {
-	ctx, cancel := context.WithTimeout(ctx, renewEvery+renewTimeout)
+	ctx, cancel := context.WithTimeout(ctx, renewEvery+g.times().Renew)
 	defer cancel()
 	for range await.NowAndTicks(ctx, renewEvery/20) {
 		all, _, err := g.reports(ctx, v.ID)

@@ -61,7 +61,7 @@ func (e *export) provide(ctx context.Context, n need) error {
 // checkLoss finds out whether the volume was taken since the last renewal, which a copyset can tell without the MDS. A
 // client whose first write went to a lost open would be outdated by a writer that came before it.
 func (e *export) checkLoss(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
+	ctx, cancel := context.WithTimeout(ctx, e.gateway.times().Renew)
 	defer cancel()
 	if err := e.volume().ProveOwner(ctx); !errors.Is(err, backend.ErrStaleEpoch) { // the open keeps that one
 		return err
@@ -271,7 +271,7 @@ func (e *export) replace(next *volume.Volume, t *attach.Tenure) {
 
 // epochRaised gives the writers of an open new stamps, when the backend has raised its epoch.
 func (g *Gateway) epochRaised(id backend.VolumeID, opened, now backend.Epoch) {
-	ctx, cancel := context.WithTimeout(context.Background(), renewTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), g.times().Renew)
 	defer cancel()
 	for _, e := range g.openExports() {
 		e.mu.Lock()

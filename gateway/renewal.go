@@ -11,8 +11,7 @@ import (
 const (
 	// renewEvery is well below the time after which an open that is not renewed excludes nobody any
 	// more. Updates of a volume come with the answers, so it also bounds how late they are.
-	renewEvery   = time.Second
-	renewTimeout = 2 * time.Second
+	renewEvery = time.Second
 )
 
 // renewal is a goroutine that renews opens at Meta while it has users. The answers have updates for exports and
@@ -106,7 +105,7 @@ func (r *renewal) following() (all []renewed) {
 
 // renew renews some of them, once.
 func (g *Gateway) renew(ctx context.Context, some []renewed) error {
-	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
+	ctx, cancel := context.WithTimeout(ctx, g.times().Renew)
 	defer cancel()
 	opens := make([]backend.Open, len(some))
 	for i, r := range some {

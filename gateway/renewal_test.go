@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/memory"
+	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -94,7 +95,7 @@ func TestIOAndCloseGoOnWhileTheMDSHangs(t *testing.T) {
 		h.Submit(&r) // allocates
 		<-r.Done.(waiter)
 		meta.hang.Store(true)
-		time.Sleep(renewEvery + renewTimeout/2)
+		time.Sleep(renewEvery + timing.Scale(1).Gateway().Renew/2)
 		r.Reset()
 		r.Op, r.Len, r.Data, r.Done = backend.OpWrite, 4096, make([]byte, 4096), make(waiter, 1)
 		began := time.Now()
@@ -120,7 +121,7 @@ func TestWhatIsSetElsewhereIsSeen(t *testing.T) {
 		if _, err := meta.SetQoS(ctx, "v", backend.QoS{IOPS: 1}); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(renewEvery + renewTimeout)
+		time.Sleep(renewEvery + timing.Scale(1).Gateway().Renew)
 		if size := h.Info().Size; size != 96*mib {
 			t.Errorf("the export has %d bytes", size)
 		}

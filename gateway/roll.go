@@ -14,11 +14,13 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // roll lists the attachments of a gateway by volume, and keeps the registry of the MDS informed. Its goroutine sends a
 // change at once and everything once a second, until the last withdrawal has arrived. IO never depends on it.
 type roll struct {
+	times   func() timing.Gateway
 	gateway string
 	// registry is nil where no other gateway can learn of the attachments.
 	registry attach.Registry
@@ -54,7 +56,7 @@ const keptFor = 5 * renewEvery
 
 func newRoll(g *Gateway) *roll {
 	l := &roll{
-		gateway: g.opts.Owner, process: rand.Uint64(), silent: func() bool { return g.metaWatch.silentFor() > 0 }, wake: make(chan struct{}, 1),
+		times: g.times, gateway: g.opts.Owner, process: rand.Uint64(), silent: func() bool { return g.metaWatch.silentFor() > 0 }, wake: make(chan struct{}, 1),
 		entries: map[backend.VolumeID][]*rollEntry{}, unsent: map[backend.VolumeID]uint64{},
 	}
 	if l.life, l.stop = context.WithCancel(context.Background()); g.traits.Replicas != nil {
@@ -167,7 +169,7 @@ func (l *roll) flush(ctx context.Context, id backend.VolumeID) {
 }
 
 func (l *roll) send(ctx context.Context, ids []backend.VolumeID) {
-	ctx, cancel := context.WithTimeout(ctx, renewTimeout)
+	ctx, cancel := context.WithTimeout(ctx, l.times().Renew)
 	defer cancel()
 	reports := l.reports(ids)
 	if attach.Unanswered(l.registry.ReportAttachments(ctx, reports)) { // an MDS that refuses them would do so again

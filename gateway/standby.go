@@ -17,8 +17,6 @@ import (
 const (
 	// standbyRetry is the pause before an open is replaced by one with the same epoch, which may be refused again.
 	standbyRetry = 200 * time.Millisecond
-	// glanceTimeout bounds a question that a client of an open export can do without, while the MDS or a copyset is away.
-	glanceTimeout = 500 * time.Millisecond
 )
 
 // errUnopened is why readers wait after a restore: only an open tells what the volume has, and it would fence
@@ -128,7 +126,7 @@ func (e *export) refresh(ctx context.Context) error {
 	if !e.volume().Replicated() || e.gateway.metaWatch.silentFor() > 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, glanceTimeout)
+	ctx, cancel := context.WithTimeout(ctx, e.gateway.times().Glance)
 	defer cancel()
 	info, err := e.lookUp(ctx)
 	if v := e.volume(); err == nil && info.Size > v.Size() {
@@ -144,7 +142,7 @@ func (e *export) refresh(ctx context.Context) error {
 // proveOwner finds out whether another gateway has taken the volume over, before a new client joins: no request may have
 // failed since. The writers here are judged at once then, so that a new connection does not share the fate of an old one.
 func (e *export) proveOwner(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, glanceTimeout)
+	ctx, cancel := context.WithTimeout(ctx, e.gateway.times().Glance)
 	defer cancel()
 	if e.presentTenure() != nil {
 		_ = e.volume().ProveOwner(ctx) // the open keeps the result

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
@@ -35,7 +36,7 @@ type Options struct {
 	// Deadline is how long an operation is tried before it fails; 0 for ever.
 	Deadline time.Duration
 	// TryTimeout is how long a leader may take to answer before the volume asks the other
-	// servers who leads; 0 for DefaultTryTimeout.
+	// servers who leads; 0 for DefaultTryTimeout, stretched by the time scale of the cluster.
 	TryTimeout time.Duration
 
 	jitterSeed uint64 // of back-offs; 0 for a random one
@@ -140,7 +141,7 @@ func newVolume(ctx context.Context, meta backend.Meta, chunks backend.Chunks, le
 	}
 	o.Log = cmp.Or(o.Log, slog.New(slog.DiscardHandler))
 	if o.TryTimeout <= 0 {
-		o.TryTimeout = DefaultTryTimeout
+		o.TryTimeout = timing.Of(meta).Volume().Try
 	}
 	info, traits := lease.Volume, backend.TraitsOf(meta, chunks)
 	router, err := route.New(traits.Replicas, meta, lease, route.Options{TryTimeout: o.TryTimeout, Deadline: o.Deadline,

@@ -9,14 +9,11 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// briefTimeout bounds the question to the other servers how they are.
-const briefTimeout = 300 * time.Millisecond
-
 // askConditions asks the other voters of some copysets how they are.
 func (c *core) askConditions(copysets []backend.CopysetID) map[backend.ServerID]condition {
 	var mu sync.Mutex // guards known
 	known := make(map[backend.ServerID]condition)
-	ctx, cancel := context.WithTimeout(c.life, briefTimeout)
+	ctx, cancel := context.WithTimeout(c.life, c.times.Ask)
 	defer cancel()
 	var asking sync.WaitGroup
 	asked := []backend.ServerID{c.id()}
@@ -69,7 +66,7 @@ func (p *peers) condition(ctx context.Context, server backend.ServerID) conditio
 // askLeaders asks the other chunkservers for the copysets that they lead. Those that do not answer soon are
 // left out.
 func (c *core) askLeaders(ctx context.Context) map[backend.CopysetID]backend.ServerID {
-	ctx, cancel := context.WithTimeout(ctx, briefTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.times.Ask)
 	defer cancel()
 	var mu sync.Mutex // guards newest
 	newest := map[backend.CopysetID]backend.ReplicaStatus{}

@@ -23,7 +23,9 @@ import (
 // core is what all parts of a server build on: its disk, its connections, its replicas and its goroutines. It
 // knows none of the parts.
 type core struct {
-	opts  Options
+	opts Options
+	// scale and its times do not change once the server serves.
+	scale timing.Scale
 	times timing.Raft
 	log   *slog.Logger
 	fs    disk.FS

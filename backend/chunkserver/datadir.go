@@ -18,9 +18,10 @@ import (
 const (
 	identityName = "identity" // a record
 	identityCopy = "identity-copy"
-	bookName     = "servers"  // a record: the address book
-	metadataName = "metadata" // a record: how far those of the cluster had come
-	scrubName    = "scrubbed" // a record: when each copyset was
+	bookName     = "servers"    // a record: the address book
+	metadataName = "metadata"   // a record: how far those of the cluster had come
+	scrubName    = "scrubbed"   // a record: when each copyset was
+	scaleName    = "time-scale" // a record, unless the scale has always been 1
 	lockName     = "lock"
 	probeName    = "probe"
 	logName      = "log"

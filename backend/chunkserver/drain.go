@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 	"google.golang.org/grpc/health/grpc_health_v1"
@@ -18,15 +17,10 @@ const (
 	// drainAtOnce bounds the transfers at the same time, because each stalls its copyset for a
 	// moment.
 	drainAtOnce = 4
-	// drainAttempts is how often the transfer of one copyset is tried, drainAttempt the timeout of
-	// one try. If the other servers stop too, there may be no new leader. Then it is enough that
+	// drainAttempts is how often the transfer of one copyset is tried.
+	// If the other servers stop too, there may be no new leader. Then it is enough that
 	// this server does not lead any more.
 	drainAttempts = 3
-	drainAttempt  = time.Second
-	// drainRetry is the pause between two rounds, in which the new leaders become known.
-	drainRetry = 50 * time.Millisecond
-	// drainReport bounds the report to the MDS during a drain.
-	drainReport = 500 * time.Millisecond
 )
 
 // Drain transfers all leaderships and shortens the log, then closes the server. When ctx ends, it closes at once,
@@ -65,7 +59,7 @@ func (s *steering) transferAll(ctx context.Context) error {
 			return nil
 		}
 		if round > 0 {
-			await.Sleep(ctx, drainRetry)
+			await.Sleep(ctx, s.times.RoundTrip) // the new leaders become known
 		}
 		if err := ctx.Err(); err != nil {
 			return fmt.Errorf("drain: %d copysets are still led here: %w; last: %w", len(led), err, last)
@@ -86,7 +80,7 @@ func (s *steering) transfer(ctx context.Context, id backend.CopysetID) error {
 		s.leaders.forget(id)
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, drainAttempt)
+	ctx, cancel := context.WithTimeout(ctx, s.times.Step)
 	defer cancel()
 	return r.TransferLeadership(ctx, 0)
 }

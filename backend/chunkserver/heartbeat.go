@@ -16,10 +16,6 @@ const (
 	// reportGap is the least time between two reports, so that leaderships that change together
 	// share one.
 	reportGap = 100 * time.Millisecond
-	// mdsTimeout bounds one call to the MDS.
-	mdsTimeout = 3 * time.Second
-	// firstAnswer is how long a start waits for the MDS where it does not need it.
-	firstAnswer = time.Second
 	// registerRetry is how often a new chunkserver asks for its id.
 	registerRetry = 500 * time.Millisecond
 )
@@ -89,7 +85,7 @@ func (s *reporter) reportOnce() error {
 	if err := s.registrar.ensure(); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(s.life, mdsTimeout)
+	ctx, cancel := context.WithTimeout(s.life, s.scale.Gateway().Call)
 	defer cancel()
 	sent := time.Now()
 	report := s.makeReport()
@@ -129,7 +125,7 @@ func (s *reporter) compareLogs(ctx context.Context) error {
 		end := copyset.LogEnd(s.fs, s.dir.copysetDir(id), s.raftLog.Group(id))
 		r.Replicas = append(r.Replicas, backend.ReplicaStatus{Copyset: id, State: backend.ReplicaCatchingUp, LogEnd: end})
 	}
-	ctx, cancel := context.WithTimeout(ctx, firstAnswer)
+	ctx, cancel := context.WithTimeout(ctx, s.times.Step)
 	defer cancel()
 	answer, err := s.opts.Topology.Heartbeat(ctx, r)
 	if err != nil {
@@ -149,7 +145,7 @@ func (s *reporter) compareLogs(ctx context.Context) error {
 // reportDraining reports to the MDS at once, because the server may have stopped before the next
 // report.
 func (s *reporter) reportDraining(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, drainReport)
+	ctx, cancel := context.WithTimeout(ctx, s.scale.Gateway().Glance)
 	defer cancel()
 	if _, err := s.opts.Topology.Heartbeat(ctx, s.makeReport()); err != nil {
 		s.log.Warn("cannot report to the MDS that this chunkserver is draining", "err", err)

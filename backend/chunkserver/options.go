@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/machine"
 	"github.com/opencurve/curve-nbd/backend/mds/keeper"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // Options of a Server. Zero values stand for the defaults.
@@ -79,7 +80,7 @@ type Options struct {
 	Space func() (free, total int64, err error)
 	// StallLimit is how long a write to the log or to the disk may take before the server transfers
 	// its leaderships. HealthyFor is how long the disk must have been healthy before it leads
-	// again. Defaults 1 s and 10 s.
+	// again. Defaults 1 s and 10 s. The time scale of the cluster stretches StallLimit.
 	StallLimit, HealthyFor time.Duration
 
 	// AcceptOlder uses a data directory that was restored from a backup as it is, though its replicas
@@ -135,7 +136,7 @@ func (o Options) withDefaults() (Options, error) {
 	if o.ScrubEvery == 0 {
 		o.ScrubEvery = 7 * 24 * time.Hour
 	}
-	duration(&o.StallLimit, time.Second)
+	duration(&o.StallLimit, timing.Scale(1).Stall())
 	duration(&o.HealthyFor, 10*time.Second)
 	if o.Logger == nil {
 		o.Logger = slog.Default()

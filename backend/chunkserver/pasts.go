@@ -35,7 +35,7 @@ func (m *replicaManager) comparePasts(ctx context.Context) (map[backend.CopysetI
 	}
 	pasts := make(map[backend.CopysetID]past, len(ids))
 	leaders := m.askLeaders(ctx)
-	ctx, cancel := context.WithTimeout(ctx, briefTimeout)
+	ctx, cancel := context.WithTimeout(ctx, m.times.Ask)
 	defer cancel()
 	for _, id := range ids {
 		leader := leaders[id]

@@ -17,6 +17,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // peerIdle is how long an unused connection to another chunkserver is kept.
@@ -31,6 +32,7 @@ var peerRedial = grpc.ConnectParams{
 
 // peers reads chunks from other chunkservers, for replicas that catch up or repair.
 type peers struct {
+	scale timing.Scale
 	// address returns a chunkserver's address from the address book, "" if it is unknown.
 	address func(backend.ServerID) string
 	// uuid returns what it has to prove.
@@ -142,7 +144,7 @@ func (p *peers) history(ctx context.Context, server backend.ServerID, req *pb.Ge
 	if err != nil {
 		return copyset.History{}, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, briefTimeout)
+	ctx, cancel := context.WithTimeout(ctx, p.scale.Copyset().Ask)
 	defer cancel()
 	reply, err := client.GetHistory(ctx, req)
 	if err != nil {

@@ -65,7 +65,7 @@ func (r *registrar) checkPool() error {
 
 // register makes the server known to the MDS under its UUID.
 func (r *registrar) register(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, mdsTimeout)
+	ctx, cancel := context.WithTimeout(ctx, r.scale.Gateway().Call)
 	defer cancel()
 	got, err := r.opts.Topology.Register(ctx, r.info())
 	if err != nil {
@@ -100,14 +100,14 @@ func (r *registrar) register(ctx context.Context) error {
 }
 
 // registerFirst registers before the server serves. If it must, it repeats that until the MDS answers;
-// else it waits for firstAnswer. An address that is new here may count as that of another process for
+// else it waits for one attempt. An address that is new here may count as that of another process for
 // some seconds after a crash.
 func (r *registrar) registerFirst(ctx context.Context, must bool) (registered bool, err error) {
 	ticker := time.NewTicker(registerRetry)
 	defer ticker.Stop()
 	begin := time.Now()
 	for said := ""; ; {
-		attempt, cancel := context.WithTimeout(ctx, firstAnswer)
+		attempt, cancel := context.WithTimeout(ctx, r.times.Step)
 		err := r.register(attempt)
 		cancel()
 		twin := errors.Is(err, backend.ErrBusy)

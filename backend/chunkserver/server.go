@@ -9,7 +9,6 @@ import (
 	"net"
 	"os"
 	"sync"
-	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/health"
@@ -31,6 +30,7 @@ type Server struct {
 	pace      *pace
 	metadata  *metadataSeen
 	version   *clusterVersion
+	scales    *scaleKeeper
 	space     *spaceGuard
 	watch     *watchdog
 	snaps     *snapshotter
@@ -61,6 +61,7 @@ func newServer(fsys disk.FS, o Options) *Server {
 
 	s := &Server{core: c, pace: new(pace), version: &clusterVersion{core: c}, space: &spaceGuard{core: c}, watch: &watchdog{core: c}}
 	s.pace.init()
+	s.scales = &scaleKeeper{core: c}
 	s.metadata = &metadataSeen{core: c, changed: make(chan struct{}, 1)}
 	s.snaps = &snapshotter{core: c, space: s.space}
 	s.scrubs = &scrubber{core: c, space: s.space, version: s.version}
@@ -102,7 +103,7 @@ func Open(fsys disk.FS, dir string, o Options) (_ *Server, err error) {
 	if seed := s.dir.identity.Key; seed != nil && o.Prove != nil {
 		o.Prove(ed25519.NewKeyFromSeed(seed))
 	}
-	if err := errors.Join(s.book.load(s.dir, s.log), s.metadata.load()); err != nil {
+	if err := errors.Join(s.book.load(s.dir, s.log), s.metadata.load(), s.scales.load()); err != nil {
 		return nil, err
 	}
 	if err := s.openListeners(); err != nil {
@@ -193,6 +194,7 @@ func (s *Server) Start(ctx context.Context) error {
 		return err
 	}
 	s.log = s.log.With("server", uint32(s.ID()))
+	s.scales.adopt()
 	if s.registrar.registered = registered; registered {
 		if err := s.reporter.compareLogs(ctx); err != nil {
 			return err
@@ -212,7 +214,7 @@ func (s *Server) Start(ctx context.Context) error {
 	s.startMetrics()
 	for _, task := range []func(){
 		s.reporter.run, func() { s.manager.recheckAhead(pasts) }, s.steering.run, s.steering.runRescue, s.watch.runComparison, s.watch.runProbe,
-		s.space.runSpaceGuard, s.space.runUsage, s.space.runMajorityGuard, func() { s.pace.run(s.life) }, s.snaps.run, s.scrubs.run, s.metadata.run,
+		s.space.runSpaceGuard, s.space.runUsage, s.space.runMajorityGuard, func() { s.pace.run(s.life) }, s.snaps.run, s.scrubs.run, s.metadata.run, s.scales.run,
 	} {
 		s.background.Go(task)
 	}
@@ -221,15 +223,12 @@ func (s *Server) Start(ctx context.Context) error {
 	return nil
 }
 
-// restingPing is the time between two pings without IO. It goes with the default timeouts.
-const restingPing = 200 * time.Millisecond
-
 func (s *Server) startNet() error {
 	o := s.opts.Net
 	o.Self, o.Listener, o.Logger, o.Twin = s.ID(), s.peerListener, s.log, s.registrar.refusedByPeer
-	o.UUID = s.book.uuid
+	o.UUID, o.TimeScale = s.book.uuid, int(s.scale)
 	if o.Ping == 0 && s.opts.Heartbeat == 0 {
-		o.Rest = restingPing
+		o.Rest = s.times.Rest
 	}
 	n, err := raftnet.Start(o)
 	if err != nil {

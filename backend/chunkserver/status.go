@@ -49,7 +49,7 @@ func (s *reporter) makeReport() backend.Report {
 	r := backend.Report{
 		Server: s.id(), UUID: s.dir.identity.UUID, Process: s.process, Number: number, UsedBytes: used, FreeBytes: free,
 		ReserveBytes: s.space.reserved.Load(), Machine: s.opts.Machine, Medium: s.opts.Medium,
-		Draining: s.draining.Load(), Metadata: s.metadata.newest(), Version: version.Current, Program: version.Program(),
+		Draining: s.draining.Load(), Metadata: s.metadata.newest(), Version: version.Current, Program: version.Program(), TimeScale: int(s.scale),
 	}
 	problems, onlyLostData := s.problems()
 	r.Trouble, r.Problems, r.OnlyLostData = describe(problems), problem.ListOf(problems...), onlyLostData

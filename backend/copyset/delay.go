@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // delay keeps the changes of a volume out of the log between the two steps of a snapshot. It only makes
@@ -23,7 +24,7 @@ func (p *proposer) delay(ctx context.Context, s backend.SnapshotStep) {
 	if p.delays[s.Volume].version >= s.Version {
 		return
 	}
-	ctx, end := context.WithTimeout(ctx, backend.SnapshotPause)
+	ctx, end := context.WithTimeout(ctx, timing.Scale(p.opts.TimeScale).Volume().Pause)
 	p.delays[s.Volume] = delay{s.Version, ctx.Done(), end}
 }
 

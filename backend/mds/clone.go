@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
@@ -119,9 +118,6 @@ func setRecord(tx store.Txn, key string, next *backend.Record) error {
 	}
 	return store.ReplaceRecord(tx, old, next)
 }
-
-// checkPatience is how long a new clone waits for a chunkserver to say what it knows.
-const checkPatience = 500 * time.Millisecond
 
 // retainSource counts one more clone of a snapshot.
 func retainSource(tx store.Txn, id backend.VolumeID, usable func(*store.Snapshot) bool) (backend.VolumeInfo, error) {

@@ -24,7 +24,7 @@ func (m *MDS) checkServersKnowClones(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, checkPatience)
+	ctx, cancel := context.WithTimeout(ctx, m.scale.Gateway().Glance)
 	defer cancel()
 	var calls errgroup.Group
 	calls.SetLimit(stepsAtOnce)

@@ -8,7 +8,6 @@ import (
 	"maps"
 	"slices"
 	"sync"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -28,8 +27,6 @@ type SnapshotKeeper interface {
 }
 
 const (
-	// cutPatience bounds the rounds of one try: less than clients wait for an answer.
-	cutPatience = 2500 * time.Millisecond
 	// stepsAtOnce bounds the calls of one round that are under way.
 	stepsAtOnce = 256
 	// maxGroup bounds the volumes of one cut.
@@ -109,7 +106,7 @@ func (c *cut) lookUp(tx store.Txn) error {
 }
 
 func (m *MDS) runCut(ctx context.Context, c *cut) (err error) {
-	rounds, cancel := context.WithTimeout(ctx, cutPatience)
+	rounds, cancel := context.WithTimeout(ctx, m.scale.Volume().Cut)
 	defer cancel()
 	for _, id := range c.volumes {
 		if _, busy := m.cutting.LoadOrStore(id, nil); busy {

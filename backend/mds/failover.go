@@ -23,18 +23,14 @@ import (
 // standby has lasted.
 
 const (
-	// goneAfter lets a live owner replace a broken connection, which it does with its next heartbeat.
-	goneAfter = 7 * backend.MultipathHeartbeat / 4
-	// silentAfter is short, since a standby also waits for an initiator before it replaces a silent owner.
-	silentAfter = 5 * backend.MultipathHeartbeat
-	// maxStep is the most that the time between two questions of standbys counts for.
-	maxStep = 3 * backend.MultipathHeartbeat / 2
 	// forgetOwnerAfter bounds the memory for opens that have ended.
 	forgetOwnerAfter = time.Minute
 )
 
 // ownerWatch knows how the owners of multipath volumes were last heard.
 type ownerWatch struct {
+	times timing.Gateway
+
 	mu     sync.Mutex // guards all below
 	opens  map[openKey]*heardOwner
 	pruned time.Time
@@ -89,15 +85,15 @@ func (w *ownerWatch) judge(key openKey, asker *connection) backend.Presence {
 	if h == nil {
 		return backend.PresenceUnwatched
 	}
-	step := h.asked.Tick(now, maxStep)
+	step := h.asked.Tick(now, w.times.Gap)
 	h.silent += step
 	if h.on != nil && h.on.ended.Load() != nil {
 		h.broken += min(step, now.Sub(*h.on.ended.Load()))
 	}
 	switch {
-	case h.broken >= goneAfter && asker != nil && asker.began.Before(h.at):
+	case h.broken >= w.times.Gone && asker != nil && asker.began.Before(h.at):
 		return backend.PresenceGone
-	case h.silent >= silentAfter:
+	case h.silent >= w.times.Silent:
 		return backend.PresenceSilent
 	}
 	return backend.PresenceHeard

@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // Options of an MDS. The zero value is good for one machine.
@@ -21,6 +22,9 @@ type Options struct {
 	// LeaseTTL is how long an open excludes others without being renewed. 0 is for openers in
 	// this process: their leases do not end.
 	LeaseTTL time.Duration
+	// TimeScale is the factor by which the cluster stretches its timeouts, for a slow network or slow disks. The Server
+	// tells it to all clients. 0 stands for 1.
+	TimeScale int
 	// Cluster is for the metadata of a cluster of chunkservers; nil for one machine,
 	// which has a single copyset.
 	Cluster *cluster.Options
@@ -61,6 +65,7 @@ type MDS struct {
 	mover     *mover
 	sign      pb.SignFunc
 	owners    ownerWatch
+	scale     timing.Scale
 	takenOver func(volume, from, to string) // nil if nobody is told
 	// firstEpoch is below those of this term, and above all that an earlier MDS may have given out after
 	// the last change that this one knows.
@@ -105,6 +110,8 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	}
 	m := &MDS{db: &observedStore{Store: db, records: newRecordJournal()}, now: opts.Now, log: opts.Log, chunks: opts.Chunks, sign: opts.Sign, renewals: newRenewals(opts.LeaseTTL, opts.Now), reaperWanted: make(chan struct{}, 1),
 		wakePurger: make(chan struct{}, 1), takenOver: opts.TakenOver}
+	m.scale = timing.Scale(opts.TimeScale).Valid()
+	m.owners.times = m.scale.Gateway()
 	m.began, m.uptime.since = opts.Now(), time.Now()
 	m.attached = newRegistry(m.db, opts.LeaseTTL, opts.Now)
 	m.background, m.stop = context.WithCancel(context.Background())
@@ -122,7 +129,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	}
 	if err == nil && opts.Cluster != nil {
 		of := *opts.Cluster
-		of.Survey = opts.Survey
+		of.Survey, of.TimeScale = opts.Survey, opts.TimeScale
 		m.Cluster, err = cluster.Open(db, of, opts.Now, opts.Log)
 	}
 	if _, leased := db.(store.Leased); err == nil && leased {
@@ -137,7 +144,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 		return nil, fmt.Errorf("open metadata: %w", err)
 	}
 	m.inventoryTurn = make(chan struct{}, 1)
-	m.mover = newMover(m.db, m.Cluster, m, opts.Chunks)
+	m.mover = newMover(m.db, m.Cluster, m, opts.Chunks, m.scale)
 	if opts.Snapshots != nil {
 		m.snapshots = opts.Snapshots
 		m.running.Go(m.runReaper)

@@ -7,11 +7,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/cluster"
 	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // mover keeps the metadata of volumes that move to another pool, while a gateway copies their data. backend.Pools
@@ -22,6 +24,8 @@ type mover struct {
 	segments segmentTable
 	chunks   ChunkKeeper
 	fences   chunkFences // nil if volumes cannot move
+	// timeout bounds the wait for copysets, so that the caller hears which one is missing before its own timeout.
+	timeout time.Duration
 }
 
 // segmentTable lists the segments of volumes, and allocates chunks for them.
@@ -31,8 +35,8 @@ type segmentTable interface {
 }
 
 // newMover returns a mover that refuses all moves if c is nil, or if chunks cannot fence.
-func newMover(db store.Store, c *cluster.Cluster, segments segmentTable, chunks ChunkKeeper) *mover {
-	m := &mover{db: db, cluster: c, segments: segments, chunks: chunks}
+func newMover(db store.Store, c *cluster.Cluster, segments segmentTable, chunks ChunkKeeper, scale timing.Scale) *mover {
+	m := &mover{timeout: scale.Volume().Cut, db: db, cluster: c, segments: segments, chunks: chunks}
 	if c != nil {
 		m.fences, _ = chunks.(chunkFences)
 	}

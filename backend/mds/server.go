@@ -6,12 +6,14 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strconv"
 	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/reflection"
 	"google.golang.org/grpc/tap"
 
@@ -109,6 +111,7 @@ func served(desc grpc.ServiceDesc, current func(context.Context) (*MDS, error), 
 			if err != nil {
 				return nil, pb.ToStatus(err)
 			}
+			_ = grpc.SetTrailer(ctx, metadata.Pairs(pb.TimeScaleKey, strconv.Itoa(int(m.scale)))) // it fails only if the caller is gone
 			reply, err := serve(of(m), ctx, decode, interceptor)
 			if err != nil && errors.Is(pb.ServiceError(err), backend.ErrClosed) {
 				// The term ended meanwhile: say where to ask again.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -23,9 +22,6 @@ type chunkFences interface {
 	FenceChunks(ctx context.Context, copyset backend.CopysetID, chunks []backend.ChunkID) error
 	FindFenced(ctx context.Context, copyset backend.CopysetID, chunks []backend.ChunkID) ([]backend.ChunkID, error)
 }
-
-// spareTimeout bounds the wait for copysets, so that the caller hears which one is missing before its own timeout.
-const spareTimeout = 2500 * time.Millisecond
 
 func (m *mover) spareOf(ctx context.Context, id backend.VolumeID) (store.Spare, error) {
 	return txn.Read(ctx, m.db, func(tx store.Txn) (store.Spare, error) { return store.GetSpare(tx, id) })
@@ -89,7 +85,7 @@ func countByCopyset(chunks []backend.ChunkRef) map[backend.CopysetID]int64 {
 // fence makes the chunks of a segment refuse all IO. The first chunk goes first, so that it can stand for the segment
 // after a restore of the metadata.
 func (m *mover) fence(ctx context.Context, chunks []backend.ChunkRef) error {
-	ctx, cancel := context.WithTimeout(ctx, spareTimeout)
+	ctx, cancel := context.WithTimeout(ctx, m.timeout)
 	defer cancel()
 	for _, round := range [][]backend.ChunkRef{chunks[:1], chunks[1:]} {
 		err := eachCopyset(m.cluster.Remaining(round), func(copyset backend.CopysetID, ids []backend.ChunkID) error {

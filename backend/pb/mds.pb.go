@@ -20,11 +20,12 @@
 package pb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -4161,8 +4162,10 @@ type HeartbeatRequest struct {
 	Program string `protobuf:"bytes,24,opt,name=program,proto3" json:"program,omitempty"`
 	Book    uint64 `protobuf:"fixed64,25,opt,name=book,proto3" json:"book,omitempty"`
 	// The trouble as values, as package problem encodes them. Servers up to release 3 send none.
-	Problems      []byte `protobuf:"bytes,30,opt,name=problems,proto3" json:"problems,omitempty"`
-	Medium        string `protobuf:"bytes,31,opt,name=medium,proto3" json:"medium,omitempty"`
+	Problems []byte `protobuf:"bytes,30,opt,name=problems,proto3" json:"problems,omitempty"`
+	Medium   string `protobuf:"bytes,31,opt,name=medium,proto3" json:"medium,omitempty"`
+	// The factor by which the sender stretches its timeouts. 0 stands for 1.
+	TimeScale     uint32 `protobuf:"varint,32,opt,name=time_scale,json=timeScale,proto3" json:"time_scale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4321,6 +4324,13 @@ func (x *HeartbeatRequest) GetMedium() string {
 		return x.Medium
 	}
 	return ""
+}
+
+func (x *HeartbeatRequest) GetTimeScale() uint32 {
+	if x != nil {
+		return x.TimeScale
+	}
+	return 0
 }
 
 // Progress is how far metadata have come. Those that are restored, or that turn out to be older than
@@ -5487,7 +5497,9 @@ type MemberList struct {
 	Address string `protobuf:"bytes,21,opt,name=address,proto3" json:"address,omitempty"`
 	NowNs   int64  `protobuf:"varint,22,opt,name=now_ns,json=nowNs,proto3" json:"now_ns,omitempty"`
 	// See backend.MDSInfo.
-	Version       uint32 `protobuf:"varint,23,opt,name=version,proto3" json:"version,omitempty"`
+	Version uint32 `protobuf:"varint,23,opt,name=version,proto3" json:"version,omitempty"`
+	// The factor by which the sender stretches its timeouts. 0 stands for 1.
+	TimeScale     uint32 `protobuf:"varint,24,opt,name=time_scale,json=timeScale,proto3" json:"time_scale,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5637,6 +5649,13 @@ func (x *MemberList) GetNowNs() int64 {
 func (x *MemberList) GetVersion() uint32 {
 	if x != nil {
 		return x.Version
+	}
+	return 0
+}
+
+func (x *MemberList) GetTimeScale() uint32 {
+	if x != nil {
+		return x.TimeScale
 	}
 	return 0
 }
@@ -8024,7 +8043,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\fchunk_offset\x18\x03 \x01(\x03R\vchunkOffset\x12\x16\n" +
 	"\x06length\x18\x04 \x01(\x03R\x06length\x12\x12\n" +
 	"\x04name\x18\x05 \x01(\fR\x04name\x12#\n" +
-	"\rvolume_offset\x18\x06 \x01(\x03R\fvolumeOffset\"\xba\x04\n" +
+	"\rvolume_offset\x18\x06 \x01(\x03R\fvolumeOffset\"\xd9\x04\n" +
 	"\x10HeartbeatRequest\x12\x16\n" +
 	"\x06server\x18\x01 \x01(\rR\x06server\x12\x12\n" +
 	"\x04uuid\x18\x02 \x01(\tR\x04uuid\x12\x1d\n" +
@@ -8045,7 +8064,9 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\aprogram\x18\x18 \x01(\tR\aprogram\x12\x12\n" +
 	"\x04book\x18\x19 \x01(\x06R\x04book\x12\x1a\n" +
 	"\bproblems\x18\x1e \x01(\fR\bproblems\x12\x16\n" +
-	"\x06medium\x18\x1f \x01(\tR\x06medium\"n\n" +
+	"\x06medium\x18\x1f \x01(\tR\x06medium\x12\x1d\n" +
+	"\n" +
+	"time_scale\x18  \x01(\rR\ttimeScale\"n\n" +
 	"\bProgress\x12\x18\n" +
 	"\ahistory\x18\x01 \x01(\tR\ahistory\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x1a\n" +
@@ -8146,7 +8167,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x1a\n" +
 	"\bexpected\x18\x03 \x01(\rR\bexpected\x12\x12\n" +
 	"\x04self\x18\x04 \x01(\rR\x04self\x12\x18\n" +
-	"\aaddress\x18\x05 \x01(\tR\aaddress\"\xf4\x03\n" +
+	"\aaddress\x18\x05 \x01(\tR\aaddress\"\x93\x04\n" +
 	"\n" +
 	"MemberList\x12\x12\n" +
 	"\x04self\x18\x01 \x01(\rR\x04self\x12\x18\n" +
@@ -8166,7 +8187,9 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\bproblems\x18\x14 \x01(\fR\bproblems\x12\x18\n" +
 	"\aaddress\x18\x15 \x01(\tR\aaddress\x12\x15\n" +
 	"\x06now_ns\x18\x16 \x01(\x03R\x05nowNs\x12\x18\n" +
-	"\aversion\x18\x17 \x01(\rR\aversion\"\x89\x01\n" +
+	"\aversion\x18\x17 \x01(\rR\aversion\x12\x1d\n" +
+	"\n" +
+	"time_scale\x18\x18 \x01(\rR\ttimeScale\"\x89\x01\n" +
 	"\vJoinRequest\x12\x12\n" +
 	"\x04uuid\x18\x01 \x01(\tR\x04uuid\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +

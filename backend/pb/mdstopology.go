@@ -162,7 +162,7 @@ func HeartbeatOf(r backend.Report) *HeartbeatRequest {
 		// It may quote an operating system, and so have invalid UTF-8.
 		Trouble: strings.ToValidUTF8(r.Trouble, "?"), Draining: r.Draining, Replicas: each.Map(r.Replicas, ReplicaOf),
 		Process: r.Process, Number: r.Number, Metadata: ProgressOf(r.Metadata), ReserveBytes: r.ReserveBytes, OnlyLostData: r.OnlyLostData,
-		Machine: r.Machine, Version: r.Version, Program: r.Program, Book: r.Book, Problems: r.Problems.Encode(), Medium: string(r.Medium),
+		Machine: r.Machine, Version: r.Version, Program: r.Program, TimeScale: uint32(r.TimeScale), Book: r.Book, Problems: r.Problems.Encode(), Medium: string(r.Medium),
 	}
 }
 
@@ -173,7 +173,7 @@ func (m *HeartbeatRequest) ToBackend() backend.Report {
 		Trouble: m.GetTrouble(), Draining: m.GetDraining(), Replicas: each.Map(m.GetReplicas(), (*ReplicaReport).ToBackend),
 		Process: m.GetProcess(), Number: m.GetNumber(), Metadata: m.GetMetadata().ToBackend(), ReserveBytes: m.GetReserveBytes(),
 		OnlyLostData: m.GetOnlyLostData(), Machine: m.GetMachine(), Version: m.GetVersion(), Program: m.GetProgram(), Book: m.GetBook(),
-		Problems: problem.Decode(m.GetProblems()), Medium: backend.Medium(m.GetMedium()),
+		TimeScale: int(m.GetTimeScale()), Problems: problem.Decode(m.GetProblems()), Medium: backend.Medium(m.GetMedium()),
 	}
 }
 

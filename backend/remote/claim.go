@@ -12,19 +12,9 @@ import (
 )
 
 // Raft sees nothing wrong with a leader that serves its followers, but answers this client late or never. So the client
-// asks a follower to claim the leadership. It does so when its calls have failed at a leader for claimAfter, and when a
+// asks a follower to claim the leadership. It does so when its calls have failed at a leader for a while, and when a
 // caller's deadline passes at a slow leader. The second rule is for callers with little patience, such as the MDS while
 // it makes a snapshot: each of their calls may be the first to fail, and the next try would fail in the same way.
-
-const (
-	// claimTimeout bounds how long a chunkserver may take to get a leadership.
-	claimTimeout = 3 * time.Second
-	// claimAfter is how long a call is tried at a leader that cannot be reached before a follower is
-	// asked to lead.
-	claimAfter = time.Second
-	// slowAnswer is how long a call must take for its server to count as slow.
-	slowAnswer = claimAfter / 2
-)
 
 // claims is what a client remembers in order to replace leaders.
 type claims struct {
@@ -61,12 +51,12 @@ func (c *claims) end(copyset backend.CopysetID) {
 
 // isSlow notes how long a call to a server took, and says whether that call or the one before it was slow. The one before
 // counts because it may have used up nearly all of the caller's time.
-func (c *claims) isSlow(id backend.ServerID, took time.Duration) bool {
+func (c *claims) isSlow(id backend.ServerID, took, limit time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	before := c.lastCall[id]
 	c.lastCall[id] = took
-	return max(before, took) >= slowAnswer
+	return max(before, took) >= limit
 }
 
 // Claim implements backend.Replicas. Nothing happens while an earlier claim of the copyset is under
@@ -113,7 +103,7 @@ func (c *Chunks) startClaim(copyset backend.CopysetID, choose func(ctx context.C
 	}
 	c.running.Go(func() {
 		defer c.claims.end(copyset)
-		ctx, cancel := context.WithTimeout(c.life, claimTimeout)
+		ctx, cancel := context.WithTimeout(c.life, c.times().Claiming)
 		defer cancel()
 		id := choose(ctx, earlier)
 		if id == 0 {

@@ -20,8 +20,6 @@ const (
 	// askEvery is how often a copyset's servers are asked who leads it while nobody
 	// is known to.
 	askEvery = 50 * time.Millisecond
-	// callTimeout bounds one attempt of a call that should be quick.
-	callTimeout = 5 * time.Second
 	// chunksPerCall bounds the chunks named in one call.
 	chunksPerCall = 4096
 	// callsAtOnce bounds the calls for different copysets under way together.
@@ -81,7 +79,7 @@ func (c *Chunks) onLeader(ctx context.Context, copyset backend.CopysetID, do fun
 	var suspect route
 	var slow route // the leader of the last attempt, if that failed and the server is slow
 	defer func() { c.claimAtDeadline(ctx, copyset, slow) }()
-	for nextClaim := time.Now().Add(claimAfter); ; {
+	for nextClaim := time.Now().Add(c.times().Claim); ; {
 		known, changed := c.routes.leader(copyset)
 		if known.leader == 0 || known == suspect {
 			if err := c.askAll(ctx, copyset, changed); err != nil {
@@ -91,11 +89,11 @@ func (c *Chunks) onLeader(ctx context.Context, copyset backend.CopysetID, do fun
 				continue
 			}
 		}
-		attempt, cancel := context.WithTimeout(ctx, callTimeout)
+		attempt, cancel := context.WithTimeout(ctx, c.times().Call)
 		began := time.Now()
 		err := c.call(attempt, known.leader, do)
 		cancel()
-		if slow = (route{}); c.claims.isSlow(known.leader, time.Since(began)) && err != nil {
+		if slow = (route{}); c.claims.isSlow(known.leader, time.Since(began), c.times().Claim/2) && err != nil {
 			slow = known
 		}
 		var hint *backend.NotLeaderError
@@ -112,7 +110,7 @@ func (c *Chunks) onLeader(ctx context.Context, copyset backend.CopysetID, do fun
 		last, suspect = err, known
 		if now := time.Now(); !errors.Is(err, backend.ErrNotLeader) && now.After(nextClaim) {
 			c.claimFrom(known.leader, copyset)
-			nextClaim = now.Add(claimTimeout)
+			nextClaim = now.Add(c.times().Claiming)
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -18,15 +19,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 const (
-	// hedgeAfter is how long a call may take before the other MDS are asked who leads, and
-	// hedgeEvery the time between two such questions: a leader that hangs answers nothing.
-	hedgeAfter = 250 * time.Millisecond
+	// hedgeEvery is the time between two questions who leads, while a call is slow: a leader that hangs answers nothing.
 	hedgeEvery = 50 * time.Millisecond
-	// whoTimeout bounds such a question.
-	whoTimeout = 300 * time.Millisecond
 	// maxAddresses bounds those that MDS name beyond the caller's own.
 	maxAddresses = 16
 	// learnEvery is how often the client asks who the MDS are: others may have joined since it
@@ -47,6 +45,8 @@ type mdsConn struct {
 // named.
 type mdsConns struct {
 	dial func(address string) (*mdsConn, error)
+	// scale is 0 until an MDS has named the time scale.
+	scale atomic.Int32
 
 	mu      sync.Mutex // guards the fields below
 	all     []*mdsConn
@@ -54,7 +54,7 @@ type mdsConns struct {
 	closed  bool
 	// cluster is the first one with copysets that has answered. Calls are for that one only.
 	cluster string
-	// slow are the calls that take longer than hedgeAfter.
+	// slow are the calls that take longer than timing.Gateway.Hedge.
 	slow    map[*slowCall]struct{}
 	seeking bool
 	// learning: see learn, which was last done at learned.
@@ -67,11 +67,13 @@ type slowCall struct {
 	cancel context.CancelFunc
 }
 
-func (o *MetaOptions) dialMDS(address string) (*mdsConn, error) {
+func (m *Meta) dialMDS(address string) (*mdsConn, error) {
+	o := &m.opts
 	conn, err := grpc.NewClient("passthrough:///"+address,
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(o.Dialer),
 		grpc.WithNoProxy(),
+		grpc.WithUnaryInterceptor(m.learnScale),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMetaAnswer)),
 		grpc.WithStaticConnWindowSize(maxMetaAnswer), // to size it dynamically, gRPC would send a ping after each answer
 		grpc.WithConnectParams(grpc.ConnectParams{
@@ -169,10 +171,10 @@ func (c *mdsConns) ownCluster() string {
 // attempt does one call at one MDS. If that takes long while another MDS leads, the call is
 // cancelled.
 func (m *Meta) attempt(ctx context.Context, at *mdsConn, do func(context.Context, *grpc.ClientConn) error) error {
-	ctx, cancel := context.WithTimeout(ctx, m.opts.AttemptTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timing.Of(m).Stretch(m.opts.AttemptTimeout))
 	defer cancel()
 	call := &slowCall{at, cancel}
-	timer := time.AfterFunc(hedgeAfter, func() { m.hedge(ctx, call) })
+	timer := time.AfterFunc(m.mds.times().Hedge, func() { m.hedge(ctx, call) })
 	err := do(pb.ForCluster(ctx, m.mds.ownCluster()), at.conn)
 	if !timer.Stop() {
 		m.mds.mu.Lock()
@@ -278,7 +280,7 @@ func (m *Meta) askWhoLeads(ctx context.Context) (leader string) {
 
 // askAll asks some MDS who leads. Those that do not answer soon are left out.
 func (c *mdsConns) askAll(ctx context.Context, all []*mdsConn) map[string]*pb.MemberList {
-	ctx, cancel := context.WithTimeout(pb.ForCluster(ctx, c.ownCluster()), whoTimeout)
+	ctx, cancel := context.WithTimeout(pb.ForCluster(ctx, c.ownCluster()), c.times().Who)
 	defer cancel()
 	var asking sync.WaitGroup
 	var mu sync.Mutex // guards answers
@@ -333,6 +335,7 @@ func (m *Meta) MDS(ctx context.Context) (list []backend.MDSInfo, err error) {
 		}
 		if who := answers[info.Address]; who != nil && who.GetSelf() == member.GetId() {
 			info.Alive, info.Applied, info.Trouble = true, who.GetApplied(), who.GetTrouble()
+			info.TimeScale = int(who.GetTimeScale())
 			info.Program, info.Problems = version.Printable(who.GetProgram()), problem.Decode(who.GetProblems())
 			info.Now, info.Version = pb.TimeOf(who.GetNowNs()), who.GetVersion()
 		}

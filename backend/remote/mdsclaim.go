@@ -11,9 +11,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
-// mdsClaimAfter is how long followers may name a leader that gives no answer, before one is asked to take over.
-const mdsClaimAfter = 3 * time.Second
-
 // mdsClaims notices a partial partition, in which the leading MDS serves its followers, but not this client.
 type mdsClaims struct {
 	// allowed is set once the client opens volumes. Others shall not take the leader from those that do.
@@ -33,10 +30,10 @@ func (c *mdsClaims) answered() {
 }
 
 // due notes that a follower has named the leader of a term, and says whether it is time for a claim.
-func (c *mdsClaims) due(term uint64) bool {
+func (c *mdsClaims) due(term uint64, after time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	due := term == c.term && time.Since(c.since) >= mdsClaimAfter
+	due := term == c.term && time.Since(c.since) >= after
 	if due || term != c.term {
 		c.term, c.since = term, time.Now()
 	}
@@ -46,7 +43,7 @@ func (c *mdsClaims) due(term uint64) bool {
 // redirected hears that a follower has named the leader. When that has been of no use for long, and the leader does
 // not even say who it is, redirected asks the follower in the background to take over.
 func (m *Meta) redirected(follower *mdsConn, to *backend.OtherMDSError) {
-	if to.Address == "" || !m.claims.due(to.Term) {
+	if to.Address == "" || !m.claims.due(to.Term, m.mds.times().Call) {
 		return
 	}
 	c := &m.mds
@@ -61,7 +58,7 @@ func (m *Meta) redirected(follower *mdsConn, to *backend.OtherMDSError) {
 		if len(c.askAll(m.life, []*mdsConn{leader})) > 0 {
 			return
 		}
-		ctx, cancel := context.WithTimeout(pb.ForCluster(m.life, c.ownCluster()), mdsClaimAfter)
+		ctx, cancel := context.WithTimeout(pb.ForCluster(m.life, c.ownCluster()), c.times().Call)
 		defer cancel()
 		// An MDS up to release 3 does not know the call. After any failure, it is made again when it is due.
 		_, _ = pb.NewMembersClient(follower.conn).Claim(ctx, &pb.ClaimRequest{Term: to.Term})

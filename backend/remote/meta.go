@@ -82,17 +82,18 @@ func DialMeta(addrs []string, o MetaOptions) (_ *Meta, err error) {
 		return nil, fmt.Errorf("%w: no address of an MDS", backend.ErrInvalid)
 	}
 	o.CallTimeout = positive(o.CallTimeout, 10*time.Second)
-	o.AttemptTimeout = positive(o.AttemptTimeout, 3*time.Second)
+	o.AttemptTimeout = positive(o.AttemptTimeout, timing.Scale(1).Gateway().Call)
 	o.Fresh = positive(o.Fresh, time.Second)
 	if o.Dialer == nil {
 		o.Dialer = dialTCP
 	}
-	m := &Meta{opts: o, mds: mdsConns{dial: o.dialMDS, slow: map[*slowCall]struct{}{}}}
+	m := &Meta{opts: o, mds: mdsConns{slow: map[*slowCall]struct{}{}}}
+	m.mds.dial = m.dialMDS
 	for _, addr := range addrs {
 		_, _, err := net.SplitHostPort(addr)
 		if err == nil {
 			var one *mdsConn
-			one, err = o.dialMDS(addr)
+			one, err = m.dialMDS(addr)
 			m.mds.all = append(m.mds.all, one)
 		}
 		if err != nil {

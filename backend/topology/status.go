@@ -22,6 +22,8 @@ type Status struct {
 	Unprotected []string `json:"unprotected,omitempty"`
 	// Warnings leave the cluster healthy: shared failure domains, and limits that are nearly reached.
 	Warnings []string `json:"warnings,omitempty"`
+	// TimeScale is the factor by which the cluster stretches its timeouts, or 0 if it does not.
+	TimeScale int `json:"time_scale,omitempty"`
 	// Upgrade says what a rolling upgrade still waits for. It is empty if all servers run the same version.
 	Upgrade []string `json:"upgrade,omitempty"`
 	// Problems are the same with what they mean, and what helps.
@@ -213,8 +215,25 @@ func (f *facts) status() Status {
 		view.unheardLeader = servers.unheardLeader(c)
 		s.Copysets = append(s.Copysets, view)
 	}
+	s.noteScales(f.members)
 	s.judge()
 	return s
+}
+
+// noteScales takes the highest time scale of the MDS, and warns if they differ.
+func (s *Status) noteScales(members []backend.MDSInfo) {
+	scales := map[int]bool{}
+	for _, m := range members {
+		if m.TimeScale > 1 {
+			s.TimeScale = max(s.TimeScale, m.TimeScale)
+		}
+		if m.Program != "" { // it has answered
+			scales[max(m.TimeScale, 1)] = true
+		}
+	}
+	if len(scales) > 1 {
+		s.notes.Warnings = append(slices.Clip(s.notes.Warnings), "the MDS have different time scales, and that of the leader counts: give all the same --time-scale")
+	}
 }
 
 // viewMDS is those that the caller knows, and those that the MDS name besides.

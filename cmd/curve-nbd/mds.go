@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 const (
@@ -75,6 +76,7 @@ func mdsFlags() []cli.Flag {
 		setting("min-machines", 1, "make no copysets before `N` machines have chunkservers"),
 		setting("lease-ttl", defaultLeaseTTL, "let others have the volumes of a gateway that was silent for `D`"),
 		optional[time.Duration]("offline-after", "make the replicas of a chunkserver again elsewhere when it was silent for `D`", "5m"),
+		setting("time-scale", 1, "make the timeouts of the whole cluster `N` times as long, for a slow network or hard disks; give all MDS the same"),
 		setting("recycle-keep", mds.DefaultRecycleKeep, "keep removed volumes for `D`; 0 frees them at once"),
 		httpListenFlag(),
 		cmdline.ConfigFlag(),
@@ -86,7 +88,7 @@ func runMDS(ctx *cli.Context) error {
 		auto := cluster.AutoCopysets{Count: ctx.Int("copysets"), Replicas: ctx.Int("replicas"), MinServers: ctx.Int("min-servers"), MinMachines: ctx.Int("min-machines")}
 		c := daemon.MDSConfig{
 			Config: shared, DataDir: ctx.String("data-dir"), Listen: ctx.String("listen"), Advertise: ctx.String("advertise"), Join: ctx.StringSlice("join"),
-			LeaseTTL: ctx.Duration("lease-ttl"), Cluster: cluster.Options{OfflineAfter: ctx.Duration("offline-after"), Auto: auto},
+			LeaseTTL: ctx.Duration("lease-ttl"), TimeScale: ctx.Int("time-scale"), Cluster: cluster.Options{OfflineAfter: ctx.Duration("offline-after"), Auto: auto},
 			BackupDir: ctx.String("backup-dir"), BackupEvery: ctx.Duration("backup-every"), BackupKeep: ctx.Int("backup-keep"),
 		}
 		switch {
@@ -100,10 +102,15 @@ func runMDS(ctx *cli.Context) error {
 			return usage.Errorf("--copysets %d: give 1 to %d, or 0 for as many as the disks need", auto.Count, maxCopysets)
 		case auto.MinServers < auto.Replicas:
 			return usage.Errorf("--min-servers %d is below --replicas %d: each replica needs a chunkserver of its own", auto.MinServers, auto.Replicas)
+		case c.TimeScale < 1 || c.TimeScale > timing.MaxScale:
+			return usage.Errorf("--time-scale %d: give 1 to %d", c.TimeScale, timing.MaxScale)
 		case c.LeaseTTL <= 0:
 			return usage.Errorf("--lease-ttl %s: give a time above zero", c.LeaseTTL)
 		case ctx.IsSet("offline-after") && c.Cluster.OfflineAfter <= 0:
 			return usage.Errorf("--offline-after %s: give a time above zero", c.Cluster.OfflineAfter)
+		}
+		if !ctx.IsSet("lease-ttl") {
+			c.LeaseTTL = timing.Scale(c.TimeScale).Stretch(c.LeaseTTL)
 		}
 		if c.RecycleKeep, err = recycleKeep(ctx); err != nil {
 			return err

@@ -215,6 +215,9 @@ type (
 
 func (s clusterStatus) Table(t table.Writer) {
 	t.AppendRow(table.Row{"State", s.State})
+	if s.TimeScale > 1 {
+		t.AppendRow(table.Row{"Time scale", s.TimeScale})
+	}
 	if len(s.Unprotected) > 0 {
 		t.AppendRow(table.Row{"Warning", strings.Join(s.Unprotected, ", ") + ": " + certs.Warning("off or accept")})
 	}

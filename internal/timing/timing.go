@@ -24,3 +24,20 @@ func (s Scale) RoundTrip() time.Duration { return s.Stretch(50 * time.Millisecon
 
 // Stall is the longest that a healthy disk takes for a write.
 func (s Scale) Stall() time.Duration { return s.Stretch(time.Second) }
+
+// Of returns the scale that a client of the MDS has learned, and 1 for anything else.
+func Of(meta any) Scale {
+	if m, knows := meta.(interface{ TimeScale() int }); knows {
+		return Scale(m.TimeScale()).Valid()
+	}
+	return 1
+}
+
+// Outwait makes it safe for a server that has last run with this scale to start with another. A raft member forgets its
+// promises when it ends, so it holds back votes after a start, but only for a promise of its new scale. Store the new
+// scale after Outwait, and before the member starts.
+func (s Scale) Outwait(next Scale) {
+	if next.Valid() < s.Valid() {
+		time.Sleep(max(s.Copyset().Promise, s.MDS().Promise))
+	}
+}

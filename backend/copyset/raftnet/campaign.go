@@ -29,18 +29,13 @@ type campaign struct {
 }
 
 const (
-	// campaignStagger is how long each voter waits for the one before it, at least. On a slow disk
-	// it waits for campaignSyncs syncs: a vote takes two, and others may be queued before them.
-	campaignStagger = 40 * time.Millisecond
-	campaignSyncs   = 4
+	// On a slow disk, each voter waits for campaignSyncs syncs of the one before it: a vote takes two, and others may be
+	// queued before them.
+	campaignSyncs = 4
 	// campaignMax bounds the pace as it doubles with each try, stepMax the first pace on a slow
 	// disk.
 	campaignMax = 4 * time.Second
 	stepMax     = 15 * time.Second
-	// campaignAgain is the least time between two tries. A random part of up to two thirds is
-	// added. campaignAfterVote is the least time that a voter gives the candidate it has voted for.
-	campaignAgain     = 150 * time.Millisecond
-	campaignAfterVote = 120 * time.Millisecond
 	// campaignLook is how often a campaign that waits for its turn checks the speed of the disk.
 	campaignLook = time.Second
 	// campaignMemory is how long the tries of a campaign count for the next one.
@@ -61,13 +56,13 @@ func (c *campaign) pace() time.Duration {
 // step returns the pace of a first try.
 func (g *Group) step() time.Duration {
 	if g.gate == nil {
-		return campaignStagger
+		return g.net.times.Stagger
 	}
-	return min(max(campaignStagger, campaignSyncs*g.gate.SyncTime()), stepMax)
+	return min(max(g.net.times.Stagger, campaignSyncs*g.gate.SyncTime()), stepMax)
 }
 
-// afterVote is how long a voter leaves the election to the candidate it has voted for.
-func (c *campaign) afterVote() time.Duration { return max(campaignAfterVote, c.pace()) }
+// afterVoteLocked is how long a voter leaves the election to the candidate it has voted for.
+func (g *Group) afterVoteLocked() time.Duration { return max(3*g.net.times.Stagger, g.camp.pace()) }
 
 // died is called when an incarnation of a peer is known to be dead.
 func (n *Net) died(p *peer, incarnation uint64, why string) {
@@ -160,19 +155,19 @@ func (g *Group) stand() {
 		case g.votes.unanswered > 0: // raft may be voting for another candidate
 			g.mu.Unlock()
 			return // voteAnswered starts this again
-		case g.votes.grantedTerm > c.term && now-g.votes.granted < instant(c.afterVote()):
-			c.due = g.votes.granted.add(c.afterVote() + jitter(c.pace()))
+		case g.votes.grantedTerm > c.term && now-g.votes.granted < instant(g.afterVoteLocked()):
+			c.due = g.votes.granted.add(g.afterVoteLocked() + jitter(c.pace()))
 		case now < g.votesHeldUntilLocked():
 			c.due = g.votesHeldUntilLocked()
 		case !g.majorityHeardLocked(now):
 			// This replica cannot win. It would only raise the term, and depose the leader of
 			// the others when it can reach them again.
-			c.due = now.add(campaignAgain)
+			c.due = now.add(g.net.times.StandAgain)
 		case !g.takeTurnLocked():
-			c.due = now.add(campaignAgain)
+			c.due = now.add(g.net.times.StandAgain)
 		default:
 			c.tries++
-			pause := max(campaignAgain, c.pace())
+			pause := max(g.net.times.StandAgain, c.pace())
 			c.due = now.add(pause + jitter(pause*2/3))
 		}
 	}

@@ -12,7 +12,7 @@ import (
 func (g *Group) campaigning(tries int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.camp = campaign{on: true, leaderLost: true, term: 1, due: g.net.now().add(time.Hour), step: campaignStagger, tries: tries}
+	g.camp = campaign{on: true, leaderLost: true, term: 1, due: g.net.now().add(time.Hour), step: g.net.times.Stagger, tries: tries}
 }
 
 // A raft that stands by its own timers begins a campaign, if there is none, and does
@@ -183,8 +183,8 @@ func TestPatienceFollowsTheCampaignAndTheDisk(t *testing.T) {
 		want time.Duration
 	}{
 		{"no campaign: the time of a vote", func() {}, 120 * time.Millisecond},
-		{"a campaign", func() { g.campaigning(0) }, 8 * campaignStagger},
-		{"a campaign without end", func() { g.campaigning(3) }, 64 * campaignStagger},
+		{"a campaign", func() { g.campaigning(0) }, 8 * g.net.times.Stagger},
+		{"a campaign without end", func() { g.campaigning(3) }, 64 * g.net.times.Stagger},
 		{"the slowest campaign", func() { g.campaigning(100) }, electionTimeoutMax},
 		{"just after it", func() {
 			g.mu.Lock()

@@ -14,7 +14,7 @@ func (g *Group) OnClaim(fn func(follower backend.ServerID)) { g.onClaim.Store(&f
 // which a leader gets from its own followers for no other reason. A leader of an older version only
 // stands for election again.
 func (g *Group) Claim(leader backend.ServerID) error {
-	_, err := g.control(leader, typeTimeoutNow, askTimeout, func(*message) {})
+	_, err := g.control(leader, typeTimeoutNow, g.net.times.Step, func(*message) {})
 	return err
 }
 

@@ -90,6 +90,10 @@
 // Restarts. A replica that restarts has forgotten its promises. So every new Group holds back all
 // votes for Options.Promise. A leader that restarts has forgotten its lease too.
 //
+// Time scales. A follower names the scale of its promise in the answer, and the leader counts the
+// promise for a lease of the lower of their two scales. A server that restarts with a lower scale
+// must first wait out a promise of the former one: see timing.Scale.Outwait.
+//
 // Stopped processes. A lease is computed from sending times on the monotonic clock. A process that
 // was stopped and runs again finds its lease expired before it reads from a socket. This needs a
 // clock that runs while the machine does not: if a machine is suspended together with its clock, a

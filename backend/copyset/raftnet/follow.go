@@ -103,7 +103,7 @@ func (in *inboundLink) ping(seq uint64, body []byte, now instant) error {
 		out = appendEntry(out, e)
 	}
 	in.scratch = out
-	in.link.send(head{kind: typePong, id: seq}, endEntries(out))
+	in.link.send(in.net.pongHead(seq), endEntries(out))
 	return nil
 }
 
@@ -220,7 +220,7 @@ func (g *Group) heartbeatAnswered(in *inbound, resp *raft.AppendEntriesResponse)
 		return // raft follows somebody else by now; the next ping shows it
 	}
 	b := endEntries(appendEntry(beginEntries(nil), e))
-	asked.link.send(head{kind: typePong, id: asked.seq}, b)
+	asked.link.send(g.net.pongHead(asked.seq), b)
 }
 
 // LeaderHeard returns when the leader that raft follows was last heard of, also while raft is too busy to

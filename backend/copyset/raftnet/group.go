@@ -78,8 +78,7 @@ var (
 // member is what one group knows of a peer.
 type member struct {
 	id backend.ServerID
-	// acked is when the newest ping was sent that the peer has answered with a promise to the
-	// present leadership.
+	// acked is until when the peer's newest promise to the present leadership covers a lease, or 0.
 	acked instant
 	// askedAt is when the last ping asked for a promise. urgent: the next ping must contain this
 	// group.

@@ -127,7 +127,7 @@ func (g *Group) computeLeaseLocked() {
 		return
 	}
 	slices.Sort(acks)
-	until := acks[len(acks)-need].add(g.net.opts.Lease)
+	until := acks[len(acks)-need]
 	if until != instant(g.lease.Load()) {
 		g.lease.Store(int64(until))
 		d.reported = max(d.reported, until)
@@ -160,9 +160,6 @@ func (n *Net) pingNow(ids []backend.ServerID) {
 	}
 }
 
-// awaitAgain is how long AwaitLease waits for the answer to a ping before it sends another one.
-const awaitAgain = 5 * time.Millisecond
-
 // AwaitLease waits for a lease. If there is none, it sends a ping at once. It returns ErrNotLeader
 // if this replica does not lead.
 func (g *Group) AwaitLease(ctx context.Context) error {
@@ -184,7 +181,7 @@ func (g *Group) AwaitLease(ctx context.Context) error {
 			if id == g.net.opts.Self {
 				continue
 			}
-			if m := g.memberLocked(id); !m.urgent && (m.askedAt == 0 || now-m.askedAt > instant(awaitAgain)) {
+			if m := g.memberLocked(id); !m.urgent && (m.askedAt == 0 || now-m.askedAt > instant(g.net.times.RoundTrip/10)) {
 				m.urgent = true
 				ask = append(ask, id)
 			}
@@ -204,10 +201,6 @@ func (g *Group) AwaitLease(ctx context.Context) error {
 	}
 }
 
-// releaseWait is how long Release waits for followers that do not answer. Their promises run out
-// soon after.
-const releaseWait = 50 * time.Millisecond
-
 // Release gives up the lease and ends the followers' promises, before a leadership transfer. It
 // waits a moment for their answers. Lead starts the lease again. TimeoutNow calls Release if nobody
 // has done so.
@@ -225,7 +218,7 @@ func (g *Group) Release(ctx context.Context) {
 	g.deliverHeldVotes()
 	g.net.pingNow(g.peers())
 
-	timer := time.NewTimer(releaseWait)
+	timer := time.NewTimer(g.net.times.RoundTrip)
 	defer timer.Stop()
 	for {
 		g.mu.Lock()

@@ -13,6 +13,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/accept"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // instant is a time in nanoseconds since the Net started, by the monotonic
@@ -26,7 +27,9 @@ func (t instant) add(d time.Duration) instant { return t + instant(d) }
 
 // Net has the links of one chunkserver.
 type Net struct {
-	opts        Options
+	opts Options
+	// times has those that Options do not.
+	times       timing.Raft
 	incarnation uint64
 	cluster     uint64
 	base        time.Time
@@ -56,7 +59,7 @@ func Start(o Options) (*Net, error) {
 		return nil, err
 	}
 	n := &Net{
-		opts: o, incarnation: newIncarnation(), cluster: clusterHash(o.Cluster),
+		opts: o, times: o.scale().Copyset(), incarnation: newIncarnation(), cluster: clusterHash(o.Cluster),
 		// One second ago, so that an instant shortly before now is still positive.
 		base:       time.Now().Add(-time.Second),
 		handshakes: map[net.Conn]struct{}{},
@@ -273,7 +276,7 @@ func (n *Net) serve(conn net.Conn, serial uint64, shaken func()) {
 
 // answerHello is the handshake on the accepting side.
 func (n *Net) answerHello(conn net.Conn) (hello, error) {
-	conn.SetDeadline(time.Now().Add(handshakeTimeout))
+	conn.SetDeadline(time.Now().Add(n.times.Step))
 	h, err := readHello(conn)
 	if err != nil {
 		return hello{}, err
@@ -295,9 +298,6 @@ func (n *Net) answerHello(conn net.Conn) (hello, error) {
 	conn.SetDeadline(time.Time{})
 	return h, err
 }
-
-// handshakeTimeout is long, because the kernel accepts connections for a process that is stopped.
-const handshakeTimeout = time.Second
 
 func readHello(conn net.Conn) (hello, error) {
 	var b [helloBytes]byte

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // Options of a Net. Zero durations stand for the defaults.
@@ -26,6 +27,8 @@ type Options struct {
 	Dial func(ctx context.Context, address string) (net.Conn, error)
 	// UUID returns what a peer has to prove, for backend.CheckChunkserver. Default none.
 	UUID func(peer backend.ServerID) string
+	// TimeScale stretches the default times, and 0 stands for 1. Peers may differ in it, if their times are in proportion.
+	TimeScale int
 	// Ping is the time between two pings to a peer. Default 30 ms.
 	Ping time.Duration
 	// Rest, unless 0, takes the place of Ping while no group that is led here is read or changed. Leases
@@ -45,11 +48,11 @@ type Options struct {
 	Logger *slog.Logger
 }
 
+func (o *Options) scale() timing.Scale { return timing.Scale(o.TimeScale).Valid() }
+
 func (o *Options) setDefaults() error {
-	o.Ping = cmp.Or(o.Ping, 30*time.Millisecond)
-	o.Lease = cmp.Or(o.Lease, 150*time.Millisecond)
-	o.Promise = cmp.Or(o.Promise, 220*time.Millisecond)
-	o.Suspect = cmp.Or(o.Suspect, 350*time.Millisecond)
+	t := o.scale().Copyset()
+	o.Ping, o.Lease, o.Promise, o.Suspect = cmp.Or(o.Ping, t.Ping), cmp.Or(o.Lease, t.Lease), cmp.Or(o.Promise, t.Promise), cmp.Or(o.Suspect, t.Suspect)
 	switch {
 	case o.Self == 0:
 		return fmt.Errorf("%w: raft links of chunkserver 0: ids start at 1", backend.ErrInvalid)
@@ -136,17 +139,12 @@ const (
 	// voteTimeout bounds the round trip of a vote, which waits for the voter's disk, and of a
 	// pre-vote, which may wait behind a vote. If the voter is silent, its link breaks earlier.
 	voteTimeout = 30 * time.Second
-	// askTimeout bounds what needs no disk: how long a vote is held back, a TimeoutNow, and how
-	// long a heartbeat waits for raft to accept its sender.
-	askTimeout = time.Second
 	// appendTimeout bounds the round trip of an AppendEntries outside a pipeline, and the wait for
 	// a link before it. It is long because raft backs off for up to 10 s after failures, while the
 	// wait ends as soon as the link is up.
 	appendTimeout = 10 * time.Second
 	// snapshotTimeout bounds InstallSnapshot, during which the receiver also pulls the chunks.
 	snapshotTimeout = 30 * time.Minute
-	// dialTimeout includes the handshake of TLS, for which a busy peer has to get a processor.
-	dialTimeout = 2 * time.Second
 	// strangerPause is long: a cluster may have lost many servers whose addresses others have now. A
 	// new address, or a link from the peer, ends it.
 	strangerPause = 5 * time.Second

@@ -157,7 +157,7 @@ var errStranger = fmt.Errorf("%w: another chunkserver has the address", backend.
 // dial connects to the peer and does the handshake.
 func (p *peer) dial(ctx context.Context, kind uint8, address string) (*link, error) {
 	n := p.net
-	dctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	dctx, cancel := context.WithTimeout(ctx, 2*p.net.times.Step)
 	defer cancel()
 	conn, err := n.opts.Dial(dctx, address)
 	if err != nil {
@@ -168,7 +168,7 @@ func (p *peer) dial(ctx context.Context, kind uint8, address string) (*link, err
 		return nil, net.ErrClosed
 	}
 	defer n.endHandshake(conn)
-	conn.SetDeadline(time.Now().Add(handshakeTimeout))
+	conn.SetDeadline(time.Now().Add(p.net.times.Step))
 	b := hello{version: wireVersion, kind: kind, from: n.opts.Self, to: p.id, incarnation: n.incarnation, cluster: n.cluster}.encode()
 	_, err = conn.Write(b[:])
 	var h hello
@@ -221,7 +221,7 @@ func (p *peer) run(l *link, slot *atomic.Pointer[link]) {
 	err := l.read(0, func(h head, body []byte) error {
 		p.heard.Store(int64(n.now()))
 		if h.kind == typePong {
-			return p.onPong(h.id, body)
+			return p.onPong(h.id, timing.Scale(h.copyset).Valid(), body)
 		}
 		return l.handleAnswer(h, body)
 	})

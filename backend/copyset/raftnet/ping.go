@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/beat"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // ping sends pings to one peer: regularly a full one, and after pingNow one with only the
@@ -111,8 +112,12 @@ func (g *Group) pingEntry(to backend.ServerID, seq uint64, now instant, full boo
 	return e, true
 }
 
-// onPong handles the answers to a ping.
-func (p *peer) onPong(seq uint64, body []byte) error {
+func (n *Net) pongHead(seq uint64) head {
+	return head{kind: typePong, copyset: backend.CopysetID(n.opts.scale()), id: seq}
+}
+
+// onPong handles the answers to a ping. A peer with a lower time scale makes shorter promises, which give a shorter lease.
+func (p *peer) onPong(seq uint64, theirs timing.Scale, body []byte) error {
 	list, err := decodeEntries(body, validStatus)
 	if err != nil {
 		return err
@@ -123,24 +128,25 @@ func (p *peer) onPong(seq uint64, body []byte) error {
 	if sent.seq != seq {
 		return nil // too old, or never sent
 	}
-	groups := *p.net.groups.Load()
+	groups, ours := *p.net.groups.Load(), p.net.opts.scale()
+	lease := min(ours, theirs).Stretch(p.net.opts.Lease) / time.Duration(ours)
 	for i := range list.len() {
 		e := list.at(i)
 		if g := groups[e.copyset]; g != nil {
-			g.pong(p.id, sent, e)
+			g.pong(p.id, sent, sent.at.add(lease), e)
 		}
 	}
 	return nil
 }
 
 // pong handles the answer to one group's entry.
-func (g *Group) pong(from backend.ServerID, ping sentPing, e pingEntry) {
+func (g *Group) pong(from backend.ServerID, ping sentPing, leaseEnd instant, e pingEntry) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	m := g.memberLocked(from)
 	d := &g.leading
-	if e.code == statusPromised && d.on && !d.released && e.term == d.term && ping.at >= d.since && ping.at > m.acked {
-		m.acked = ping.at
+	if e.code == statusPromised && d.on && !d.released && e.term == d.term && ping.at >= d.since && leaseEnd > m.acked {
+		m.acked = leaseEnd
 		g.computeLeaseLocked()
 	}
 	if d.released && m.released != 0 && ping.seq >= m.released && !m.freed {
@@ -221,7 +227,7 @@ func (g *Group) answerWaitersLocked(m *member, seq uint64, e pingEntry) {
 		case e.code == statusUnknown:
 			w.done <- fmt.Errorf("%w: %v is not on %v", backend.ErrNoCopyset, g.id, m.id)
 		case e.code == statusPending:
-			if now-w.at < instant(askTimeout) {
+			if now-w.at < instant(g.net.times.Step) {
 				return false
 			}
 			w.done <- fmt.Errorf("%w: raft of %v on %v does not answer", backend.ErrUnreachable, g.id, m.id)

@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // valve is a Gate that tests open.
@@ -220,7 +221,7 @@ func TestRequestsThatCannotBeServedAreAnsweredWithErrors(t *testing.T) {
 	if err := other.AppendEntries("9", "9", request(1, nil), &resp); !errors.Is(err, backend.ErrUnreachable) {
 		t.Errorf("peer that is not in the address book: %v", err)
 	}
-	if took := time.Since(start); took > askTimeout {
+	if took := time.Since(start); took > timing.Scale(1).Copyset().Step {
 		t.Errorf("errors took %v", took)
 	}
 	// Nobody takes the messages of copyset 1 at 2: its inbox fills, and only its.

@@ -61,10 +61,10 @@ func (g *Group) durableCommit(index uint64) uint64 {
 
 // TimeoutNow implements raft.Transport. It releases the lease first.
 func (g *Group) TimeoutNow(id raft.ServerID, _ raft.ServerAddress, _ *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
-	ctx, cancel := context.WithTimeout(g.net.ctx, releaseWait)
+	ctx, cancel := context.WithTimeout(g.net.ctx, g.net.times.RoundTrip)
 	defer cancel()
 	g.Release(ctx)
-	_, err := g.control(ParsePeer(id), typeTimeoutNow, askTimeout, func(*message) {})
+	_, err := g.control(ParsePeer(id), typeTimeoutNow, g.net.times.Step, func(*message) {})
 	resp.RPCHeader = responseHeader
 	return err
 }

@@ -82,7 +82,7 @@ func (g *Group) deliverHeldVotes() {
 	keep := g.votes.held[:0]
 	for _, in := range g.votes.held {
 		switch {
-		case in.link.isClosed() || now-in.since >= instant(askTimeout):
+		case in.link.isClosed() || now-in.since >= instant(g.net.times.Step):
 			drop = append(drop, in)
 		case now >= free:
 			pass = append(pass, in)
@@ -207,7 +207,7 @@ func (g *Group) electionLost(term uint64) bool {
 // there is one, because a newer term would depose it.
 func (g *Group) nobodyWon(term uint64) bool {
 	g.mu.Lock()
-	leave := g.camp.afterVote()
+	leave := g.afterVoteLocked()
 	g.mu.Unlock()
 	timer := time.NewTimer(leave/2 + jitter(leave/2))
 	defer timer.Stop()
@@ -223,7 +223,7 @@ func (g *Group) nobodyWon(term uint64) bool {
 	if !g.camp.on || g.term > term {
 		return false
 	}
-	g.camp.due = g.net.now().add(campaignStagger/4 + time.Duration(g.rankLocked())*g.camp.pace() + jitter(g.camp.pace()))
+	g.camp.due = g.net.now().add(g.net.times.Stagger/4 + time.Duration(g.rankLocked())*g.camp.pace() + jitter(g.camp.pace()))
 	g.net.clock.at(g.camp.nextLook(g.net.now()), g)
 	return true
 }

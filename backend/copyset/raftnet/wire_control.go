@@ -10,8 +10,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// A ping's body, and a pong's; the head's number is the ping's sequence number,
-// the head's copyset is 0.
+// A ping's body, and a pong's; the head's number is the ping's sequence number. In place of a copyset, the head of a
+// pong has the time scale of its promises. That is 0 from versions before 0.5.0, which stands for 1.
 //
 //	0  4  number of entries
 //	4 13  each entry: copyset 4, term 8, flags (ping) or status (pong) 1

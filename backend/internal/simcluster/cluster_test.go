@@ -26,8 +26,10 @@ const (
 
 // cluster is one run of the simulation.
 type cluster struct {
-	seed uint64
-	bug  bug
+	// timeScale is given to each MDS that starts.
+	timeScale atomic.Int32
+	seed      uint64
+	bug       bug
 	settings
 	net *simnet.Network
 	// tempDir has the metadata files of the MDS, which are the only files that are not simulated.

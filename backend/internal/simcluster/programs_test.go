@@ -98,13 +98,13 @@ func (p *process) runMDS() error {
 			return err
 		}
 	}
-	terms := new(mds.Terms)
-	chunks := remote.NewChunks(termResolver{terms}, remote.Options{Client: "mds", Dial: p.net.Dial, Logger: p.log})
+	terms, scale := new(mds.Terms), int(p.c.timeScale.Load())
+	chunks := remote.NewChunks(termResolver{terms, scale}, remote.Options{Client: "mds", Dial: p.net.Dial, Logger: p.log})
 	defer chunks.Close()
-	terms.Open = func(db store.Store) (*mds.MDS, error) { return p.beginTerm(db, chunks) }
+	terms.Open = func(db store.Store) (*mds.MDS, error) { return p.beginTerm(db, chunks, scale) }
 	links, clients := replicated.Split(p.net.Listen(mdsPort))
 	o := replicated.Options{
-		Address: mdsAddress(p.host), Links: links, Dial: p.net.Dial, Begin: terms.Begin, Failed: p.exit, FS: p.fs, Logger: p.log,
+		Address: mdsAddress(p.host), Links: links, Dial: p.net.Dial, Begin: terms.Begin, Failed: p.exit, FS: p.fs, Logger: p.log, TimeScale: scale,
 	}
 	if p.host != mdsHosts[0] {
 		o.Join = mdsAddresses()[:1]
@@ -124,9 +124,9 @@ func (p *process) runMDS() error {
 	return nil
 }
 
-func (p *process) beginTerm(db store.Store, chunks *remote.Chunks) (*mds.MDS, error) {
+func (p *process) beginTerm(db store.Store, chunks *remote.Chunks, scale int) (*mds.MDS, error) {
 	m, err := mds.New(db, mds.Options{
-		LeaseTTL: p.c.leaseTTL, Log: p.log, Chunks: chunks, Snapshots: chunks, Replaced: p.exit,
+		TimeScale: scale, LeaseTTL: p.c.leaseTTL, Log: p.log, Chunks: chunks, Snapshots: chunks, Replaced: p.exit,
 		TakenOver: func(_, _, _ string) { p.c.moves.Add(1) },
 		Cluster: &mdscluster.Options{
 			UnstableAfter: 3 * reportEvery, OfflineAfter: p.c.offlineAfter, BalanceEvery: 2 * time.Second,
@@ -144,7 +144,13 @@ func (p *process) beginTerm(db store.Store, chunks *remote.Chunks) (*mds.MDS, er
 }
 
 // termResolver finds chunkservers in the MDS of a process, while it leads.
-type termResolver struct{ terms *mds.Terms }
+type termResolver struct {
+	terms *mds.Terms
+	scale int
+}
+
+// TimeScale is for timing.Of.
+func (r termResolver) TimeScale() int { return r.scale }
 
 func (r termResolver) Server(ctx context.Context, id backend.ServerID) (backend.ServerInfo, error) {
 	m, err := r.terms.Current(ctx)

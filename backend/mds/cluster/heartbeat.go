@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 const (
@@ -34,15 +35,17 @@ type server struct {
 	machine    string // its identity, "" if it reports none
 	version    uint32 // see backend.Report
 	program    string // likewise
-	medium     backend.Medium
-	trouble    string
-	problems   problem.List // the trouble as values
-	troubled   time.Time    // since when there is trouble
-	onlyLost   bool         // see backend.ServerInfo.OnlyLostData
-	draining   bool
-	reach      reach
-	copysets   []backend.CopysetID
-	leads      int
+	// scale is 0 before the first heartbeat.
+	scale    timing.Scale
+	medium   backend.Medium
+	trouble  string
+	problems problem.List // the trouble as values
+	troubled time.Time    // since when there is trouble
+	onlyLost bool         // see backend.ServerInfo.OnlyLostData
+	draining bool
+	reach    reach
+	copysets []backend.CopysetID
+	leads    int
 }
 
 // seen notes that a server is alive. Call it with mu held.
@@ -242,6 +245,7 @@ func (c *Cluster) keep(known *topology, r *backend.Report, heartbeat bool) bool 
 	if heartbeat {
 		c.heartbeats++
 		s.heartbeat, s.version, s.program = c.heartbeats, r.Version, version.Printable(r.Program)
+		s.scale = timing.Scale(r.TimeScale).Valid()
 		if s.medium = ""; r.Medium == backend.SSD || r.Medium == backend.HDD {
 			s.medium = r.Medium
 		}

@@ -22,6 +22,8 @@ type Options struct {
 	// in that state. The replicas of an offline server move to others. Defaults 5 s and
 	// 5 min.
 	UnstableAfter, OfflineAfter time.Duration
+	// TimeScale is that of the MDS, which sets it.
+	TimeScale int
 	// ScatterWidth is with how many others a chunkserver shares copysets; more only where
 	// there is no choice. By default as many as its replicas allow: then many servers copy at the same time when
 	// one is lost.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // surveyPatience is how long a new MDS waits for the chunkservers that it has asked. What it
@@ -43,7 +44,7 @@ func (c *Cluster) askServers(ctx context.Context) map[backend.ServerID]backend.R
 	if c.opts.Survey == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, surveyPatience)
+	ctx, cancel := context.WithTimeout(ctx, timing.Scale(c.opts.TimeScale).Stretch(surveyPatience))
 	defer cancel()
 	var asking sync.WaitGroup
 	var mu sync.Mutex // guards answers

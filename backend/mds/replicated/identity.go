@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -37,9 +36,6 @@ var (
 	// uuidKey has the uuid of a directory that is joining and has no id yet.
 	uuidKey = []byte("uuid")
 )
-
-// checkPatience is how long a member that starts waits to hear of which cluster the others are.
-const checkPatience = time.Second
 
 // identify finds out which member this is, or makes it one.
 func (m *Member) identify(ctx context.Context) error {
@@ -73,7 +69,7 @@ func (m *Member) identify(ctx context.Context) error {
 // cannot wait for silent members, since their machines may be lost. One that still runs ends when it meets this MDS.
 func (m *Member) checkOthersStopped(ctx context.Context) error {
 	for _, address := range m.opts.Join {
-		asking, cancel := context.WithTimeout(ctx, checkPatience)
+		asking, cancel := context.WithTimeout(ctx, m.times.Step)
 		_, err := m.askWho(asking, address, nil)
 		if asking.Err() != nil && address != m.opts.Address {
 			m.log.Warn("a former MDS neither answers nor refuses: make sure that it is stopped", "at", address)
@@ -129,7 +125,7 @@ func (m *Member) setIdentity() error {
 // to join, an MDS of another cluster stops it only if that cluster has data and this one has none: the other may be a
 // member that has lost its directory, and this one may have the only metadata. That they do not answer is no reason.
 func (m *Member) checkNeighbours(ctx context.Context) error {
-	asking, cancel := context.WithTimeout(ctx, checkPatience)
+	asking, cancel := context.WithTimeout(ctx, m.times.Step)
 	defer cancel()
 	for _, address := range m.opts.Join {
 		if address == m.opts.Address {
@@ -148,7 +144,7 @@ func (m *Member) checkNeighbours(ctx context.Context) error {
 	if m.self.Address == m.opts.Address {
 		return nil
 	}
-	asking, cancel = context.WithTimeout(ctx, checkPatience) // a silent neighbour must not use up the time of this question
+	asking, cancel = context.WithTimeout(ctx, m.times.Step) // a silent neighbour must not use up the time of this question
 	defer cancel()
 	who, err := m.askWho(asking, m.self.Address, nil)
 	if err == nil && who.GetCluster() == m.self.Cluster && backend.ServerID(who.GetSelf()) == m.self.ID {

@@ -18,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 const (
@@ -39,7 +40,7 @@ func (m *Member) askToJoin(ctx context.Context, at []string, uuid string, starte
 	at = slices.DeleteFunc(slices.Clone(at), func(address string) bool { return address == m.opts.Address })
 	err = fmt.Errorf("%w: no other MDS is known", backend.ErrUnreachable)
 	for i := 0; i < len(at) && i < 2*maxMembers; i++ {
-		short, cancel := context.WithTimeout(ctx, callPatience)
+		short, cancel := context.WithTimeout(ctx, timing.Scale(m.opts.TimeScale).Gateway().Call)
 		err = m.askMember(short, at[i], func(ctx context.Context, c pb.MembersClient) (err error) {
 			reply, err = c.Join(pb.ForCluster(ctx, m.self.Cluster), req)
 			return err

@@ -102,7 +102,7 @@ func (m *Member) runSeek() {
 
 // greet tells the MDS at these addresses where this member is. It returns the addresses that they know.
 func (m *Member) greet(addresses []string) (known []string) {
-	ctx, cancel := context.WithTimeout(m.life, checkPatience)
+	ctx, cancel := context.WithTimeout(m.life, m.times.Step)
 	defer cancel()
 	var asking sync.WaitGroup
 	var mu sync.Mutex // guards known

@@ -88,7 +88,7 @@ func (m *Member) logOptions() raftlog.Options {
 func (m *Member) netOptions() raftnet.Options {
 	o := m.opts
 	return raftnet.Options{
-		Self: m.self.ID, Cluster: "mds " + m.self.Cluster, Listener: o.Links, Dial: o.Dial,
+		Self: m.self.ID, Cluster: "mds " + m.self.Cluster, Listener: o.Links, Dial: o.Dial, TimeScale: o.TimeScale,
 		Ping: o.Ping, Lease: o.Lease, Promise: o.Promise, Suspect: o.Suspect, Logger: memberLogger(m.log),
 	}
 }

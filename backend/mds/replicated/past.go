@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"time"
 
 	"github.com/hashicorp/raft"
 
@@ -15,9 +14,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
-
-// pastPatience is how long a member that starts waits for the others to say whether they know its past.
-const pastPatience = 300 * time.Millisecond
 
 // checkPast refuses to take part with metadata that do not go with the log, or that the others lack. To
 // raft, old copies of a majority are as good as what they were: with this member, they might go on from
@@ -46,7 +42,7 @@ func (m *Member) checkPast() error {
 	if err != nil || past.Index == 0 {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(m.life, pastPatience)
+	ctx, cancel := context.WithTimeout(m.life, m.times.Ask)
 	defer cancel()
 	var asking sync.WaitGroup
 	refusals := make(chan error, len(book))

@@ -22,8 +22,6 @@ import (
 const (
 	// entryPatience is how long an upload waits for an entry.
 	entryPatience = 5 * time.Second
-	// callPatience bounds a short call to another member.
-	callPatience = 3 * time.Second
 )
 
 // askMember calls another member.

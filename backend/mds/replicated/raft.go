@@ -1,12 +1,15 @@
 package replicated
 
 import (
+	"fmt"
+
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // trailingLogs is how many entries are left when the log is cut, for followers that are a little
@@ -28,6 +31,9 @@ func (m *Member) startRaft() error {
 	}
 	if err := m.checkPast(); err != nil {
 		return err
+	}
+	if err := m.adoptScale(); err != nil {
+		return fmt.Errorf("store the time scale: %w", err)
 	}
 	n, err := raftnet.Start(m.netOptions())
 	if err != nil {
@@ -51,6 +57,19 @@ func (m *Member) startRaft() error {
 		m.links.Stand()
 	}
 	return nil
+}
+
+// scaleKey has the time scale of the last run in the log, unless that has always been 1.
+var scaleKey = []byte("time-scale")
+
+func (m *Member) adoptScale() error {
+	stored, _ := m.entries.GetUint64(scaleKey) // it fails only if there is none
+	last, next := timing.Scale(stored).Valid(), timing.Scale(m.opts.TimeScale).Valid()
+	if last == next {
+		return nil
+	}
+	last.Outwait(next)
+	return m.entries.SetUint64(scaleKey, uint64(next))
 }
 
 // logFailed ignores the errors of a log that Close has left.

@@ -41,7 +41,8 @@ func (s *service) Who(ctx context.Context, r *pb.WhoRequest) (*pb.MemberList, er
 	}
 	leader, term := s.node.Leader()
 	list := &pb.MemberList{
-		Unused: s.unused(), Program: version.Program(), Version: version.Current, Address: s.opts.Address, NowNs: time.Now().UnixNano(),
+		TimeScale: uint32(s.opts.TimeScale),
+		Unused:    s.unused(), Program: version.Program(), Version: version.Current, Address: s.opts.Address, NowNs: time.Now().UnixNano(),
 		Self: uint32(s.self.ID), Cluster: s.self.Cluster, Applied: s.applied.Load(), Term: term,
 	}
 	book := s.book()

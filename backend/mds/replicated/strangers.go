@@ -37,7 +37,7 @@ func (m *Member) runMissing() {
 			if id == m.self.ID || m.net.Linked(id) {
 				continue
 			}
-			ctx, cancel := context.WithTimeout(m.life, checkPatience)
+			ctx, cancel := context.WithTimeout(m.life, m.times.Step)
 			who, err := m.askWho(ctx, address, &pb.WhoRequest{Cluster: m.self.Cluster, Expected: uint32(id)})
 			cancel()
 			var replaced error

@@ -69,13 +69,10 @@ func (m *Member) endTerm(t *term) {
 	}
 }
 
-// officeWait bounds how long Await waits for an election.
-const officeWait = time.Second
-
 // Await returns nil while this member is in office. If another one leads it says so at once, with a
 // *backend.OtherMDSError; while there is no leader it waits a moment for the next.
 func (m *Member) Await(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, officeWait)
+	ctx, cancel := context.WithTimeout(ctx, m.times.Step)
 	defer cancel()
 	for {
 		changed := m.changed.Wait()

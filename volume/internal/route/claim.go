@@ -9,32 +9,34 @@ import (
 )
 
 // A leader that serves its followers, and perhaps other gateways, need not be in reach of this one.
-// If it has not answered anything for claimAfter, followers are asked to take over from it, one after
+// If it has not answered anything for timing.Volume.Claim, followers are asked to take over from it, one after
 // the other, and ever less often. Where answers usually take long, the cluster is busy, and such a
-// silence is usual too. Then it takes claimTimes the usual wait, up to claimAfterMax.
+// silence is usual too. Then it takes claimTimes the usual wait, up to five times as long.
 const (
-	claimAfter, claimAfterMax = time.Second, 5 * time.Second
-	claimTimes                = 8
+	claimTimes = 8
 	// claimConfirm leaves time to read the answers that came while this process stood still.
-	claimConfirm              = 100 * time.Millisecond
-	claimAgain, claimAgainMax = time.Second, 30 * time.Second
+	claimConfirm  = 100 * time.Millisecond
+	claimAgainMax = 30 * time.Second
 )
 
 // usualWait is a moving mean of the time that answers take.
-type usualWait struct{ mean atomic.Int64 }
+type usualWait struct {
+	mean       atomic.Int64
+	claimAfter time.Duration
+}
 
 // note adds the time of one answer. It may lose one that another goroutine adds.
 func (w *usualWait) note(took time.Duration) {
-	const short = claimAfter / claimTimes / 4
+	short := w.claimAfter / claimTimes / 4
 	mean := time.Duration(w.mean.Load())
 	if took > short || mean > short { // else it makes no difference, and processors need not share a write
-		w.mean.Store(int64(mean + (min(took, claimAfter)-mean)/32))
+		w.mean.Store(int64(mean + (min(took, w.claimAfter)-mean)/32))
 	}
 }
 
 // patience returns for how long a leader may be silent.
 func (w *usualWait) patience() time.Duration {
-	return min(max(claimTimes*time.Duration(w.mean.Load()), claimAfter), claimAfterMax)
+	return min(max(claimTimes*time.Duration(w.mean.Load()), w.claimAfter), 5*w.claimAfter)
 }
 
 // claims is whom to ask to lead, and when. Guarded by copyset.mu.
@@ -78,7 +80,7 @@ func (c *copyset) claimLeadership(clock *sweepClock, out *actions, overdue bool)
 	if len(followers) > 0 {
 		out.claim = followers[s.count%len(followers)]
 	}
-	s.next = clock.now.Add(timing.Backoff{First: claimAgain, Last: claimAgainMax}.At(s.count))
+	s.next = clock.now.Add(timing.Backoff{First: c.router.wait.claimAfter, Last: claimAgainMax}.At(s.count))
 	clock.due(s.next)
 	s.count++
 }

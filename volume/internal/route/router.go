@@ -17,6 +17,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // Router sends operations to the leaders of their copysets. When a leader changes, it sends
@@ -137,7 +138,7 @@ func New(replicas backend.Replicas, meta backend.Meta, lease backend.Lease, o Op
 		reports:    make(map[backend.CopysetID]leaderReport),
 		wakeup:     make(chan struct{}, 1),
 	}
-	r.resendAfter = unansweredTries * o.TryTimeout
+	r.resendAfter, r.wait.claimAfter = unansweredTries*o.TryTimeout, timing.Of(meta).Volume().Claim
 	if o.AppliesRepeats {
 		r.resendAfter = unansweredLast
 	}

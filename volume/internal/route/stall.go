@@ -9,9 +9,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// stallAfter is how long a copyset may give no answer before the log says so.
-const stallAfter = time.Second
-
 // Stall is a copyset that does not answer the operations of an open volume.
 type Stall struct {
 	Copyset backend.CopysetID
@@ -73,7 +70,7 @@ func (c *copyset) watchStall(clock *sweepClock, out *actions) {
 		return
 	}
 	since := c.quietSince()
-	if !clock.due(since.Add(stallAfter)) {
+	if !clock.due(since.Add(c.router.wait.claimAfter)) {
 		return
 	}
 	*w = stallWatch{noted: true, since: since, leader: c.route.leader, logged: c.router.mayLog(clock.now)}

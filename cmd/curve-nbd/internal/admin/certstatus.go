@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // Inspect adds to a status what the MDS does not judge: where the servers are, their certificates, dead machines and
@@ -40,7 +41,7 @@ func Unprotected(ctx context.Context, status topology.Status) (open, silent []st
 	if status.Err != nil {
 		return nil, nil // the operator has waited long enough
 	}
-	ctx, cancel := context.WithTimeout(ctx, backend.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timing.Scale(status.TimeScale).Stretch(backend.CheckTimeout))
 	defer cancel()
 	open = make([]string, len(status.MDS)+len(status.Chunkservers))
 	silent = make([]string, len(open))

@@ -46,6 +46,8 @@ type MDSConfig struct {
 	Join []string
 	// LeaseTTL is how long a silent gateway keeps its volumes.
 	LeaseTTL time.Duration
+	// TimeScale stretches the timeouts of the whole cluster.
+	TimeScale int
 	// Cluster says how many copysets and replicas to make, and when to replace a silent chunkserver.
 	Cluster cluster.Options
 	// RecycleKeep is how long removed volumes are kept: 0 for the default, or mds.PurgeAtOnce.
@@ -130,8 +132,8 @@ func (c MDSConfig) open(ctx context.Context, s *server, links *identity.Links, m
 	if err != nil {
 		return nil, errors.Join(err, members.Close())
 	}
-	chunks := remote.NewChunks(termResolver{terms}, remote.Options{Client: "mds " + certs.HostName(), Dial: links.Dial(identity.Chunkserver), Logger: s.log})
-	opts := mds.Options{LeaseTTL: c.LeaseTTL, Cluster: &c.Cluster, Log: s.log, Sign: links.Signer(), Chunks: chunks, Snapshots: chunks}
+	chunks := remote.NewChunks(termResolver{terms, c.TimeScale}, remote.Options{Client: "mds " + certs.HostName(), Dial: links.Dial(identity.Chunkserver), Logger: s.log})
+	opts := mds.Options{LeaseTTL: c.LeaseTTL, TimeScale: c.TimeScale, Cluster: &c.Cluster, Log: s.log, Sign: links.Signer(), Chunks: chunks, Snapshots: chunks}
 	var member *replicated.Member
 	opened := make(chan struct{})
 	defer close(opened)
@@ -153,7 +155,7 @@ func (c MDSConfig) open(ctx context.Context, s *server, links *identity.Links, m
 		return m, err
 	}
 	member, err = replicated.Open(ctx, c.DataDir, replicated.Options{
-		Address: address, Links: members, Dial: links.Dial(identity.MDS), Join: c.Join, Begin: terms.Begin,
+		Address: address, Links: members, Dial: links.Dial(identity.MDS), Join: c.Join, Begin: terms.Begin, TimeScale: c.TimeScale,
 		Failed: func(err error) { s.report("mds", err) }, Metrics: s.metrics, Logger: s.log,
 	})
 	if err != nil {
@@ -217,7 +219,13 @@ func (s *tokenSpender) spend(ctx context.Context, id string, key [sha256.Size]by
 }
 
 // termResolver finds chunkservers in the MDS of this process, while it leads.
-type termResolver struct{ terms *mds.Terms }
+type termResolver struct {
+	terms *mds.Terms
+	scale int
+}
+
+// TimeScale is for timing.Of.
+func (r termResolver) TimeScale() int { return r.scale }
 
 // Server implements remote.Resolver.
 func (r termResolver) Server(ctx context.Context, id backend.ServerID) (backend.ServerInfo, error) {

@@ -10,6 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // Inspect gathers the evidence about a cluster's servers for a command. It looks at their certificates itself, since the
@@ -19,7 +20,7 @@ func Inspect(ctx context.Context, store backend.RecordStore, links *identity.Lin
 	if status.Err != nil {
 		return e
 	}
-	briefly, cancel := context.WithTimeout(ctx, backend.CheckTimeout)
+	briefly, cancel := context.WithTimeout(ctx, timing.Scale(status.TimeScale).Stretch(backend.CheckTimeout))
 	defer cancel()
 	var asking sync.WaitGroup
 	var mu sync.Mutex // guards shown

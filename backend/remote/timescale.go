@@ -1,0 +1,32 @@
+package remote
+
+import (
+	"context"
+	"slices"
+	"strconv"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/timing"
+)
+
+// TimeScale returns the factor by which the cluster stretches its timeouts, as the leading MDS has last named it, or 0
+// if none has. It also stretches MetaOptions.AttemptTimeout.
+func (m *Meta) TimeScale() int { return int(m.mds.scale.Load()) }
+
+func (m *Meta) learnScale(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, options ...grpc.CallOption) error {
+	var trailer metadata.MD
+	err := call(ctx, method, req, reply, conn, append(slices.Clip(options), grpc.Trailer(&trailer))...)
+	for _, text := range trailer.Get(pb.TimeScaleKey) {
+		if n, err := strconv.Atoi(text); err == nil {
+			m.mds.scale.Store(int32(timing.Scale(n).Valid()))
+		}
+	}
+	return err
+}
+
+func (c *mdsConns) times() timing.Gateway { return timing.Scale(c.scale.Load()).Gateway() }
+
+func (c *Chunks) times() timing.Volume { return timing.Of(c.where).Volume() }
