@@ -7,12 +7,16 @@ import (
 	"fmt"
 	"log/slog"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"syscall"
 	"time"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/boot"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/handover"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/shutdown"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/stack"
 
@@ -189,4 +193,32 @@ func deviceMessage(d device.Device) *controlpb.Device {
 		Connections: int32(d.Connections), TimeoutNs: int64(d.Timeout), ReattachTimeoutNs: int64(d.Reattach),
 		AttachedAtNs: pb.NsOf(d.Since), Pid: int64(d.PID), Ioctl: d.Ioctl, Image: d.Image, Standby: d.Standby, CurveCluster: d.Cluster,
 	}
+}
+
+// startDevices takes up the devices of the last gateway on this control socket.
+func (p *gatewayParts) startDevices(_ context.Context, s *server, handed handover.State) (started, error) {
+	c := p.config
+	var shared backend.RecordStore
+	if p.store.Cluster != nil {
+		shared = p.store.Meta
+	}
+	socket, err := filepath.Abs(c.controlPath)
+	if err != nil {
+		return started{}, err
+	}
+	curve := &curveClients{own: p.gw, store: p.store, config: c, owner: cmp.Or(c.Store.Owner, certs.HostName()+" "+socket), log: s.log, others: map[curveLogin]curveClient{}}
+	s.running.push("other users of CurveBS", closeTimeout, curve.close)
+	p.devices = newDevices(curve, p.nbd, c.controlPath+".devices", shared, s.log)
+	s.running.pushClose("device keepers", p.devices.close)
+	if err := p.devices.restore(handed.Devices); err != nil {
+		return started{}, fmt.Errorf("devices that were mapped: %w", err)
+	}
+	troubles := func() []backend.Trouble {
+		return append(p.devices.troubles(), boot.Troubles(c.controlPath, p.devices.has)...)
+	}
+	return started{troubles: troubles, dismiss: p.stopDevices}, nil
+}
+
+func (d *devices) has(volume string) bool {
+	return slices.ContainsFunc(d.manager.Devices(), func(one device.Device) bool { return one.Volume == strings.TrimPrefix(volume, "/") })
 }

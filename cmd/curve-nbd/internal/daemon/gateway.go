@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -34,11 +33,9 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/nbd"
-	"github.com/opencurve/curve-nbd/nbd/device"
-	nvme "github.com/opencurve/curve-nbd/nvme/target"
 )
 
-// maxListeners bounds NBDListen, ISCSIListen and NVMeListen; each may report one failure.
+// maxListeners bounds the addresses of one front end; each may report one failure.
 const maxListeners = 64
 
 // GatewayConfig has the settings of a gateway. It needs Control and a Store; other zero values are the defaults.
@@ -85,13 +82,10 @@ type GatewayConfig struct {
 // RunGateway runs a gateway until ctx ends or another gateway replaces it. To map volumes, the program must have the
 // hidden commands claim-device, change-device and release-devices.
 func RunGateway(ctx context.Context, c GatewayConfig) (err error) {
-	switch {
-	case len(c.NBDListen) > maxListeners:
-		return usage.Errorf("--nbd-listen names %d addresses, at most %d", len(c.NBDListen), maxListeners)
-	case len(c.ISCSIListen) > maxListeners:
-		return usage.Errorf("--iscsi-listen names %d addresses, at most %d", len(c.ISCSIListen), maxListeners)
-	case len(c.NVMeListen) > maxListeners:
-		return usage.Errorf("--nvme-listen names %d addresses, at most %d", len(c.NVMeListen), maxListeners)
+	for _, f := range c.frontEnds() {
+		if len(f.addresses) > maxListeners {
+			return usage.Errorf("--%s-listen names %d addresses, at most %d", f.name, len(f.addresses), maxListeners)
+		}
 	}
 	if c.controlPath, err = control.SocketPath(c.Control); err != nil {
 		return fmt.Errorf("--control: %w", err)
@@ -148,6 +142,7 @@ func (c *GatewayConfig) start(ctx context.Context, s *server) error {
 	s.running.push("successor", closeTimeout, successor.Send)
 
 	p := &gatewayParts{config: c, successor: successor, clock: s.clock}
+	p.started.Store(new([]started))
 	p.events = events.NewWriter(func(context.Context) (backend.RecordStore, error) { return p.store.Meta, nil }, certs.HostName(), s.log)
 	config, err := p.named(ctx, s, absent == nil)
 	if err != nil {
@@ -184,6 +179,10 @@ type gatewayParts struct {
 	gw             *gateway.Gateway
 	nbd            *nbd.Server
 	devices        *devices
+	vhost          *vhosttable.Table
+	targets        *targets
+	portals        targetServers
+	access         permissions
 	tasks          tasks
 	tls            nbdTLS
 	monitor        *monitor.Monitor
@@ -192,11 +191,8 @@ type gatewayParts struct {
 	clock          *clock.Clock
 	// name is nil for a data directory, and with --owner.
 	name *gatewayname.Name
-	// mapped is devices, for troubles, which may be asked for before that is set.
-	mapped atomic.Pointer[devices]
-	// vhost and nvme are nil until they have started, and troubles may be asked for before that.
-	vhost atomic.Pointer[vhosttable.Table]
-	nvme  atomic.Pointer[nvme.Server]
+	// started has the front ends that run. Troubles may be asked for while it grows.
+	started atomic.Pointer[[]started]
 }
 
 // openExports starts the exports that all front ends share.
@@ -230,62 +226,37 @@ func (p *gatewayParts) openExports(s *server) (err error) {
 	return nil
 }
 
-// troubles reports health problems of certificates, CurveBS, schedules, backup places, the clock, devices,
-// vhost-user sockets and NVMe portals.
+// troubles reports health problems of certificates, CurveBS, schedules, backup places, the clock and the front ends.
 func (p *gatewayParts) troubles() []backend.Trouble {
 	all := p.tls.troubles(p.store.Links, p.clock.Lenient())
 	if p.store.Curve != nil {
 		all = append(all, p.store.Curve.Troubles()...)
 	}
-	if d := p.mapped.Load(); d != nil {
-		all = append(all, d.troubles()...)
+	for _, f := range *p.started.Load() {
+		if f.troubles != nil {
+			all = append(all, f.troubles()...)
+		}
 	}
-	if sockets := p.vhost.Load(); sockets != nil {
-		all = append(all, sockets.Troubles()...)
-	}
-	if server := p.nvme.Load(); server != nil {
-		all = append(all, server.Troubles()...)
-	}
-	return slices.Concat(all, p.tasks.troubles(), p.tasks.placeTroubles(), p.clockTroubles(), boot.Troubles(p.config.controlPath, p.isMapped))
-}
-
-func (p *gatewayParts) isMapped(volume string) bool {
-	d := p.mapped.Load()
-	return d != nil && slices.ContainsFunc(d.manager.Devices(), func(one device.Device) bool { return one.Volume == strings.TrimPrefix(volume, "/") })
+	return slices.Concat(all, p.tasks.troubles(), p.tasks.placeTroubles(), p.clockTroubles())
 }
 
 // start brings the front ends up last: a wrong address is found out before a client got in.
 func (p *gatewayParts) start(ctx context.Context, s *server, handed handover.State) error {
 	c := p.config
 	p.nbd = nbd.NewServer(p.gw, nbd.Options{MaxConnections: c.MaxConnections, HandshakeTimeout: c.HandshakeTimeout, StallTimeout: c.StallTimeout, Logger: s.log})
-	var shared backend.RecordStore
-	if p.store.Cluster != nil {
-		shared = p.store.Meta
-	}
-	socket, err := filepath.Abs(c.controlPath)
-	if err != nil {
+	if err := p.startFrontEnds(ctx, s, handed, true); err != nil {
 		return err
 	}
-	curve := &curveClients{own: p.gw, store: p.store, config: c, owner: cmp.Or(c.Store.Owner, certs.HostName()+" "+socket), log: s.log, others: map[curveLogin]curveClient{}}
-	s.running.push("other users of CurveBS", closeTimeout, curve.close)
-	p.devices = newDevices(curve, p.nbd, c.controlPath+".devices", shared, s.log)
-	p.mapped.Store(p.devices)
-	s.running.pushClose("device keepers", p.devices.close)
-	// First, as they wait: the devices of the last gateway on this control socket.
-	if err := p.devices.restore(handed.Devices); err != nil {
-		return fmt.Errorf("devices that were mapped: %w", err)
-	}
-	if err := p.startVhost(ctx, s, handed.Guests); err != nil {
-		return err
-	}
-	targets := openTargets(p.store, p.gw, s.log)
-	s.running.pushClose("iSCSI targets", targets.registry.Close)
+	p.targets = openTargets(p.store, p.gw, s.log)
+	s.running.pushClose("iSCSI targets", p.targets.registry.Close)
+	p.gw.WatchLimits(p.targets.registry.LimitWarnings)
 	p.startMonitor(s)
 	p.tasks.prepare(p.gw, p.store.Meta, c.Store, p.host(), s.clock.Now, scheduleLog{p.events}, s.log)
 	p.tasks.runner.OnEnd(p.taskEnded(s))
-	access := openPermissions(p.store, p.tasks.wake, s.log)
-	s.running.pushClose("rules for NBD clients", access.rules.Close)
-	if err := p.startControl(s, targets, access); err != nil {
+	p.access = openPermissions(p.store, p.tasks.wake, s.log)
+	s.running.pushClose("rules for NBD clients", p.access.rules.Close)
+	p.gw.WatchLimits(p.access.rules.LimitWarnings)
+	if err := p.startControl(s); err != nil {
 		return err
 	}
 	if err := s.startPage(p.monitor, p.store.Links); err != nil {
@@ -298,18 +269,10 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed handover.Sta
 			s.keepRunning("watch of the name", func(ctx context.Context) { s.report("gateway", p.name.Watch(ctx, started)) })
 		}
 	}
-	if err := p.startNBD(s, access.rules, handed.Clients); err != nil {
+	if err := p.startFrontEnds(ctx, s, handed, false); err != nil {
 		return err
 	}
-	portals, err := p.startPortals(ctx, s, targets.registry)
-	if err != nil {
-		return err
-	}
-	p.watchLimits(targets, access, portals)
-	s.running.push("devices", c.DrainTimeout+closeTimeout, p.stopDevices)
-	if portals != nil { // stopped first of all: nobody waits for initiators to leave while devices stand still
-		s.running.push("initiators", c.DrainTimeout, portals.drain)
-	}
+	s.running.push("clients", c.DrainTimeout, p.dismissClients)
 	if err := p.awaitSuccessor(s); err != nil {
 		return err
 	}
@@ -325,7 +288,7 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed handover.Sta
 	return nil
 }
 
-func (p *gatewayParts) startControl(s *server, targets *targets, access permissions) error {
+func (p *gatewayParts) startControl(s *server) error {
 	on, err := endpoint.ListenControl(p.config.controlPath, p.config.controlGID)
 	if err != nil {
 		return fmt.Errorf("control socket: %w (--control unix:PATH, for its commands too)", err)
@@ -333,9 +296,9 @@ func (p *gatewayParts) startControl(s *server, targets *targets, access permissi
 	p.config.showPresence()
 	// Tasks need the control socket: it shows that no other gateway has the same name.
 	s.running.push("tasks", closeTimeout, p.tasks.start(p.config.Store.ReadOnly))
-	server := control.NewServer(reviewedStatus{usersSnapshots{p.gw, p.tasks.schedules.Load(), p.tasks.volumes}, p.monitor, &p.tls}, p.devices, targets, access)
+	server := control.NewServer(reviewedStatus{usersSnapshots{p.gw, p.tasks.schedules.Load(), p.tasks.volumes}, p.monitor, &p.tls}, p.devices, p.targets, p.access)
 	server.AddImports(p.tasks.imports.Start)
-	server.AddVhost(p.vhost.Load())
+	server.AddVhost(p.vhost)
 	server.AddLayers(p.gw, p.tasks.volumes)
 	server.AddTasks(p.tasks.runner)
 	server.AddBackups(p.tasks.backups, p.tasks.schedules.Load(), p.tasks.runner)

@@ -3,11 +3,12 @@ package daemon
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"strings"
 
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/handover"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	iscsi "github.com/opencurve/curve-nbd/iscsi/target"
@@ -37,61 +38,63 @@ func (all targetServers) Sessions(target string) (found []registry.SessionInfo) 
 	return found
 }
 
-func (all targetServers) drain(ctx context.Context) (err error) {
-	for _, s := range all {
-		err = errors.Join(err, s.Drain(ctx))
+// withTCP returns the addresses that are not empty, as tcp:HOST:PORT.
+func withTCP(addresses ...string) (all []string) {
+	for _, address := range addresses {
+		if address != "" {
+			all = append(all, "tcp:"+strings.TrimPrefix(address, "tcp:"))
+		}
 	}
-	return err
+	return all
 }
 
-// startPortals starts the servers for iSCSI and NVMe, as far as they are asked for.
-func (p *gatewayParts) startPortals(ctx context.Context, s *server, targets *registry.Registry) (all targetServers, _ error) {
-	c := p.config
-	if len(c.ISCSIListen)+len(c.NVMeListen) == 0 {
-		return nil, nil
-	}
-	// Before the first initiator comes, the targets have to be known: one that finds none would give up.
-	if err := targets.Refresh(ctx); err != nil {
-		return nil, err
-	}
-	cluster, err := p.store.Meta.ClusterID(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("id of the cluster: %w", err)
-	}
-	for _, protocol := range []struct {
-		name      string
-		addresses []string
-		newServer func(*server, *registry.Registry, string) targetServer
-	}{{"iSCSI", c.ISCSIListen, p.newISCSI}, {"NVMe", c.NVMeListen, p.newNVMe}} {
-		kind := strings.ToLower(protocol.name)
-		listeners, err := listenAll(s, kind, protocol.addresses, func(address string) (net.Listener, error) {
+// portalsOf returns the front end of iSCSI or NVMe, which does nothing without an address.
+func portalsOf(protocol string, addresses []string, newServer func(p *gatewayParts, s *server, cluster string) targetServer) frontEnd {
+	f := frontEnd{name: strings.ToLower(protocol), addresses: withTCP(addresses...)}
+	f.start = func(p *gatewayParts, ctx context.Context, s *server, _ handover.State) (running started, _ error) {
+		if len(addresses) == 0 {
+			return running, nil
+		}
+		// Before the first initiator comes, the targets have to be known: one that finds none would give up.
+		if err := p.targets.registry.Refresh(ctx); err != nil {
+			return running, err
+		}
+		cluster, err := p.store.Meta.ClusterID(ctx)
+		if err != nil {
+			return running, fmt.Errorf("id of the cluster: %w", err)
+		}
+		listeners, err := listenAll(s, f.name, addresses, func(address string) (net.Listener, error) {
 			l, err := endpoint.ListenTCP(strings.TrimPrefix(address, "tcp:"))
 			if err == nil && !endpoint.IsLoopback(l.Addr()) {
-				s.log.Warn(protocol.name+" is open to the network without encryption: use CHAP, and a network you trust", "address", l.Addr().String())
+				s.log.Warn(protocol+" is open to the network without encryption: use CHAP, and a network you trust", "address", l.Addr().String())
 			}
 			return l, err
 		})
 		if err != nil {
-			return nil, err
-		} else if len(listeners) > 0 {
-			server := protocol.newServer(s, targets, cluster)
-			all = append(all, server)
-			targets.SetSessions(all)
-			p.serve(s, kind, listeners, server.Serve, server.Shutdown)
+			return running, err
 		}
+		server := newServer(p, s, cluster)
+		p.portals = append(p.portals, server)
+		p.targets.registry.SetSessions(p.portals)
+		p.serve(s, f.name, listeners, server.Serve, server.Shutdown)
+		if troubled, can := server.(interface{ Troubles() []backend.Trouble }); can {
+			running.troubles = troubled.Troubles
+		}
+		running.limits, running.dismiss = server.LimitWarnings, server.Drain
+		return running, nil
 	}
-	return all, nil
+	return f
 }
 
-func (p *gatewayParts) newISCSI(s *server, targets *registry.Registry, cluster string) targetServer {
+func (p *gatewayParts) newISCSI(s *server, cluster string) targetServer {
 	c := p.config
-	return iscsi.NewServer(p.gw, targets, iscsi.Options{
+	return iscsi.NewServer(p.gw, p.targets.registry, iscsi.Options{
 		MaxConnections: c.MaxConnections, LoginTimeout: c.HandshakeTimeout, StallTimeout: c.StallTimeout, PortalGroup: cmp.Or(c.PortalGroup, 1),
 		Records: p.store.Meta, Cluster: cluster, Shared: c.Store.HasCluster(), Logger: s.log, Metrics: s.metrics,
 	})
 }
 
-func (p *gatewayParts) newNVMe(s *server, targets *registry.Registry, cluster string) targetServer {
+func (p *gatewayParts) newNVMe(s *server, cluster string) targetServer {
 	c := p.config
 	o := nvme.Options{
 		MaxConnections: c.MaxConnections, ConnectTimeout: c.HandshakeTimeout, StallTimeout: c.StallTimeout, PortalGroup: c.NVMePortalGroup,
@@ -100,7 +103,5 @@ func (p *gatewayParts) newNVMe(s *server, targets *registry.Registry, cluster st
 	if c.Store.HasCluster() {
 		o.Shared = p.store.Meta
 	}
-	server := nvme.NewServer(p.gw, targets, o)
-	p.nvme.Store(server)
-	return server
+	return nvme.NewServer(p.gw, p.targets.registry, o)
 }

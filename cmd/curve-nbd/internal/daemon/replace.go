@@ -61,11 +61,9 @@ func (c *GatewayConfig) checkSuccession(ctx context.Context, old admin.Gateway) 
 	if err := c.sameVolumes(ctx, running); err != nil {
 		return err
 	}
-	addresses := append([]string{}, c.NBDListen...)
-	for _, address := range slices.Concat([]string{c.HTTPListen}, c.ISCSIListen, c.NVMeListen) {
-		if address != "" {
-			addresses = append(addresses, "tcp:"+strings.TrimPrefix(address, "tcp:"))
-		}
+	addresses := withTCP(c.HTTPListen)
+	for _, f := range c.frontEnds() {
+		addresses = append(addresses, f.addresses...)
 	}
 	for i, address := range addresses {
 		if slices.ContainsFunc(append(addresses[:i:i], c.Control), func(other string) bool { return collide(address, other) }) {
@@ -216,17 +214,21 @@ func (p *gatewayParts) awaitSuccessor(s *server) error {
 	return nil
 }
 
-// stopDevices leaves the devices to the next gateway. A successor has their sockets and those of local NBD clients,
-// and they stand still from HandOver until it serves them: what can be done before is.
+// handOverNBD gives a successor the sockets of local NBD clients. The commands that move data are left out, because they
+// also depend on their control connection, which ends.
+func (p *gatewayParts) handOverNBD(ctx context.Context) (err error) {
+	if p.successor.Asked() {
+		p.successor.State.Clients, err = p.nbd.HandOver(ctx, func(on net.Addr) bool { return on.String() != control.DataPath(p.config.controlPath) })
+	}
+	return err
+}
+
+// stopDevices leaves the devices to the next gateway. A successor gets their sockets, and they stand still from HandOver
+// until it serves them, so all that can be done is done before.
 func (p *gatewayParts) stopDevices(ctx context.Context) error {
 	if !p.successor.Asked() {
 		return p.devices.manager.Close()
 	}
-	draining, cancel := context.WithTimeout(ctx, p.config.DrainTimeout)
-	defer cancel()
-	// The commands that move data also depend on their control connection, which ends.
-	clients, err := p.nbd.HandOver(draining, func(on net.Addr) bool { return on.String() != control.DataPath(p.config.controlPath) })
-	p.successor.State.Clients = clients
 	if p.store.Local != nil { // leaves little to do for Close
 		// What fails here fails again, and is reported, when the backend is closed.
 		if err := p.store.Local.Sync(ctx); err != nil {
@@ -234,5 +236,5 @@ func (p *gatewayParts) stopDevices(ctx context.Context) error {
 		}
 	}
 	p.successor.State.Devices = p.devices.manager.HandOver()
-	return err
+	return nil
 }

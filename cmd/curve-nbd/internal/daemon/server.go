@@ -91,7 +91,7 @@ type server struct {
 func runServer(ctx context.Context, c Config, start func(context.Context, *server) error) (err error) {
 	now := clock.New(time.Now)
 	c.TLS.Now = now.Lenient
-	s := &server{config: c, log: c.Log, clock: now, metrics: prometheus.NewRegistry(), failed: make(chan error, 3*maxListeners+maxParts)}
+	s := &server{config: c, log: c.Log, clock: now, metrics: prometheus.NewRegistry(), failed: make(chan error, len(new(GatewayConfig).frontEnds())*maxListeners+maxParts)}
 	s.metrics.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	s.log.Info("starting", "version", c.Version, "pid", os.Getpid())
 	raiseFileLimit(s.log)

@@ -4,16 +4,17 @@ import (
 	"context"
 	"path/filepath"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/handover"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/vhosttable"
 	"github.com/opencurve/curve-nbd/vhost"
 )
 
-// startVhost opens the vhost-user sockets. They open early and close late, because guests stand still in between.
-func (p *gatewayParts) startVhost(ctx context.Context, s *server, handed []vhost.Handed) error {
+// startVhost opens the vhost-user sockets.
+func (p *gatewayParts) startVhost(ctx context.Context, s *server, handed handover.State) (started, error) {
 	c := p.config
 	dir, err := filepath.Abs(c.controlPath + ".vhost")
 	if err != nil {
-		return err
+		return started{}, err
 	}
 	server := vhost.NewServer(p.gw, vhost.Options{MaxConnections: c.MaxConnections, Logger: s.log})
 	s.running.push("vhost", c.DrainTimeout, func(ctx context.Context) error {
@@ -29,8 +30,7 @@ func (p *gatewayParts) startVhost(ctx context.Context, s *server, handed []vhost
 	if c.Store.HasCluster() {
 		o.Name = c.Store.Owner
 	}
-	table := vhosttable.Open(ctx, o, handed)
-	p.vhost.Store(table)
-	s.keepRunning("vhost sockets", table.Run)
-	return nil
+	p.vhost = vhosttable.Open(ctx, o, handed.Guests)
+	s.keepRunning("vhost sockets", p.vhost.Run)
+	return started{troubles: p.vhost.Troubles}, nil
 }
