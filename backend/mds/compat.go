@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -46,4 +47,26 @@ func (m *MDS) KeepAlive(ctx context.Context, owner string) error {
 	}
 	m.renewals.owners.see(owner)
 	return m.usable(ctx)
+}
+
+// date stores an uptime for those of the volumes that are in the recycle bin without one, as version 0.3.0 leaves them.
+func (m *MDS) date(ctx context.Context, ids []backend.VolumeID, now time.Duration) error {
+	return m.db.Update(ctx, func(tx store.Txn) error {
+		for _, id := range ids {
+			v, err := store.GetVolume(tx, id)
+			if errors.Is(err, backend.ErrNotFound) {
+				continue
+			} else if err != nil {
+				return err
+			}
+			at, err := store.RemovalUptime(tx, v)
+			if err == nil && at == 0 {
+				err = store.PutRemovalUptime(tx, v, now)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
 }

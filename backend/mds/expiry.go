@@ -3,7 +3,6 @@ package mds
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -85,28 +84,6 @@ func (m *MDS) removals(ctx context.Context) (all []removal, err error) {
 	}
 	slices.SortStableFunc(all, func(a, b removal) int { return cmp.Compare(a.at, b.at) })
 	return all, nil
-}
-
-// date stores an uptime for those of the volumes that are in the recycle bin without one.
-func (m *MDS) date(ctx context.Context, ids []backend.VolumeID, now time.Duration) error {
-	return m.db.Update(ctx, func(tx store.Txn) error {
-		for _, id := range ids {
-			v, err := store.GetVolume(tx, id)
-			if errors.Is(err, backend.ErrNotFound) {
-				continue
-			} else if err != nil {
-				return err
-			}
-			at, err := store.RemovalUptime(tx, v)
-			if err == nil && at == 0 {
-				err = store.PutRemovalUptime(tx, v, now)
-			}
-			if err != nil {
-				return err
-			}
-		}
-		return nil
-	})
 }
 
 // expiredBy lets volumes be purged that were removed at or before an uptime. backend.ErrBusy

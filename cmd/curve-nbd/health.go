@@ -18,7 +18,6 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
 // defaultMute is long enough to replace a disk.
@@ -110,19 +109,6 @@ func checkHealth(ctx *cli.Context, deadline context.Context, gw *control.Client)
 		return err
 	}
 	return showHealth(ctx, healthView(h), h.Reasons...)
-}
-
-// healthOfOlderGateway judges a gateway up to release 3 by its status, which has nothing of the cluster.
-func healthOfOlderGateway(ctx context.Context, gw *control.Client, stallAfter time.Duration) (api.Health, error) {
-	serving, err := gw.Serving(ctx)
-	if err != nil {
-		return api.Health{}, err
-	}
-	s, err := gw.GetStatus(ctx, &controlpb.GetStatusRequest{})
-	if err != nil {
-		return api.Health{}, err
-	}
-	return api.HealthOf(api.StatusOf(s, nil), serving, stallAfter), nil
 }
 
 type healthView api.Health

@@ -191,7 +191,7 @@ func decisionsByText(file *ast.File) (found []ast.Node) {
 func TestNoCodeDecidesByTheWordsOfAProblem(t *testing.T) {
 	positions := token.NewFileSet()
 	for _, file := range parsedFiles(t, positions, func(name string, text []byte) bool {
-		return !strings.HasSuffix(name, "_test.go") && name != "backend/topology/release3.go" &&
+		return !strings.HasSuffix(name, "_test.go") && name != "backend/topology/compat.go" &&
 			slices.ContainsFunc([]string{".What", ".Means", ".Do", ".Trouble", ".Reasons"}, func(field string) bool { return bytes.Contains(text, []byte(field)) })
 	}) {
 		for _, n := range decisionsByText(file) {

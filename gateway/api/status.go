@@ -171,19 +171,6 @@ func troubleOf(t *controlpb.Trouble) Trouble {
 	return found
 }
 
-// asProblem returns the Problem, or makes one for a gateway up to release 3, which only describes its troubles.
-func (t Trouble) asProblem() problem.Problem {
-	if t.Problem.Kind != "" {
-		return t.Problem
-	}
-	p := problem.New(problem.Unclassified, problem.Subject{}, "%s", t.What)
-	if t.Volume != "" {
-		p = problem.New(problem.VolumeErrors, problem.Volume.Named(t.Volume), "requests of volume %s fail: %s", t.Volume, t.What)
-	}
-	p.Since, p.Facts.Requests = t.Since, t.Requests
-	return p
-}
-
 func exportOf(e *controlpb.Export) Export {
 	return Export{
 		Name: e.Name, SizeBytes: e.SizeBytes, Epoch: e.Epoch, Connections: e.Connections,

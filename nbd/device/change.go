@@ -122,27 +122,6 @@ func (m *mapping) change() kernel.Change {
 	return kernel.Change{Index: m.record.Index, Backend: m.record.Backend}
 }
 
-// learnBlockSize asks the kernel for what an earlier version has not recorded.
-func (m *mapping) learnBlockSize() error {
-	st, err := m.manager.system.State(m.record.Index)
-	if err == nil {
-		m.manager.amend(m, func(r *record) { r.BlockSize = st.BlockSize })
-	}
-	return err
-}
-
-// bePatient makes the kernel wait for the connection of a device that an earlier version has made, however slow it is.
-func (m *mapping) bePatient() error {
-	change := m.change()
-	change.Resend = m.record.Timeout
-	// Without the turn: only the process that makes this change waits for it.
-	err := m.manager.system.Change(m.life, change)
-	if m.life.Err() == nil {
-		m.manager.amend(m, func(r *record) { r.Patient = true }) // on an error too, which is logged: it would fail again
-	}
-	return err
-}
-
 // resize gives the device its volume's size, once the volume is known to answer. The kernel
 // stops the device until all requests under way are answered. If this gateway died before
 // that, no other could bring fresh connections, and the device would hang until the machine

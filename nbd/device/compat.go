@@ -62,3 +62,24 @@ func (m *Manager) displaceHolder(ctx context.Context, r record) error {
 	}
 	return err
 }
+
+// learnBlockSize asks the kernel for what a gateway up to version 0.4.0 may not have recorded.
+func (m *mapping) learnBlockSize() error {
+	st, err := m.manager.system.State(m.record.Index)
+	if err == nil {
+		m.manager.amend(m, func(r *record) { r.BlockSize = st.BlockSize })
+	}
+	return err
+}
+
+// bePatient makes the kernel wait for the connection of a device that a gateway up to version 0.4.0 has made, however slow it is.
+func (m *mapping) bePatient() error {
+	change := m.change()
+	change.Resend = m.record.Timeout
+	// Without the turn: only the process that makes this change waits for it.
+	err := m.manager.system.Change(m.life, change)
+	if m.life.Err() == nil {
+		m.manager.amend(m, func(r *record) { r.Patient = true }) // on an error too, which is logged: it would fail again
+	}
+	return err
+}

@@ -34,16 +34,6 @@ type MapOptions struct {
 	Mapped func(*controlpb.Device) error
 }
 
-// MapVolume asks a gateway for a device. A gateway of 0.3.0 ignores a request for standby, so its device is removed again.
-func MapVolume(ctx context.Context, gw *control.Client, req *controlpb.MapVolumeRequest) (*controlpb.Device, error) {
-	d, err := gw.MapVolume(ctx, req)
-	if err == nil && req.Standby && !d.Standby {
-		_, err := gw.UnmapDevice(ctx, &controlpb.UnmapDeviceRequest{Target: d.Path, Force: true})
-		return nil, errors.Join(fmt.Errorf("%w: the running gateway is too old for a device in standby: upgrade it", backend.ErrNotSupported), err)
-	}
-	return d, err
-}
-
 // Map attaches a volume as a block device. req.Volume may be in Curve's spelling; on CurveBS such a device is added to
 // the table even without Boot. It returns the device if there is one, even with an error about the table.
 func Map(ctx context.Context, g Gateway, req *controlpb.MapVolumeRequest, o MapOptions) (*controlpb.Device, error) {

@@ -47,19 +47,7 @@ func reported(r *pb.LoadReport) []problem.Problem {
 		}
 		return all
 	}
-	// A gateway of release 3 sends only sentences, and leaves stalls to the reader.
-	var found []problem.Problem
-	for _, text := range r.Problems {
-		found = append(found, problem.New(problem.Unclassified, problem.Subject{}, "the gateway on %s: %.1000s", at.Machine, text).
-			Explained("", "run `curve-nbd health` on "+harmless(at.Machine)))
-	}
-	for _, v := range r.Volumes {
-		if !v.Throttled && float64(v.Load.GetSlowestSeconds()) > StallAfter.Seconds() {
-			found = append(found, problem.New(problem.VolumeStalled, problem.Volume.Named(string(v.Name)), "volume %s stalls at the gateway on %s", v.Name, at.Machine).
-				Explained("its requests wait", "run `curve-nbd health` on "+harmless(at.Machine)))
-		}
-	}
-	return Located(found, at)
+	return reportedInWords(r, at)
 }
 
 // StalledVolumes returns the names of the volumes that stall at the gateway of a report.

@@ -2,8 +2,6 @@ package media
 
 import (
 	"bytes"
-	"encoding/json"
-	"fmt"
 )
 
 // The controller has no device and no passphrase, but must know what a volume holds: how much of it a pod can use, and
@@ -88,22 +86,4 @@ func ParseHead(data []byte) Head {
 		return Head{Kind: Zeros}
 	}
 	return Head{}
-}
-
-// isOfRelease3 recognises the LUKS2 metadata of a driver that set no subsystem, by its unusual cost of a key.
-func isOfRelease3(area []byte) bool {
-	var metadata struct {
-		Segments map[string]struct{ Offset string }
-		Keyslots map[string]struct{ KDF struct{ Time, Memory int } }
-	}
-	text, _, _ := bytes.Cut(area, []byte{0})
-	if json.Unmarshal(text, &metadata) != nil || metadata.Segments["0"].Offset != fmt.Sprint(HeaderSize) {
-		return false
-	}
-	for _, slot := range metadata.Keyslots {
-		if slot.KDF.Time == keyIterations && slot.KDF.Memory == keyMemoryKiB {
-			return true
-		}
-	}
-	return false
 }
