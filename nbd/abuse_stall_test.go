@@ -11,22 +11,13 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
-// eventually waits for a condition that the server brings about by itself.
-func eventually(t testing.TB, what string, holds func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(patience)
-	for !holds() {
-		if time.Now().After(deadline) {
-			t.Fatalf("waited %v in vain: %s", patience, what)
-		}
-		time.Sleep(2 * time.Millisecond)
-	}
-}
+var eventually = poll.Wait{Limit: patience, Every: 2 * time.Millisecond}.Until
 
 // idle waits until nothing of any client is left in the gateway.
 func idle(t testing.TB, tg *target) {

@@ -23,6 +23,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/vhost/internal/wire"
 	"github.com/opencurve/curve-nbd/vhost/vhosttest"
 )
@@ -47,14 +48,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-func until(t testing.TB, what string, holds func() bool) {
-	t.Helper()
-	for began := time.Now(); !holds(); time.Sleep(time.Millisecond) {
-		if time.Since(began) > vhosttest.Timeout {
-			t.Fatalf("waited in vain until %s", what)
-		}
-	}
-}
+var until = poll.Wait{Limit: vhosttest.Timeout, Every: time.Millisecond}.Until
 
 // slowChunks completes operations on other goroutines, as a cluster does, and can hold them back.
 type slowChunks struct {

@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
+	"github.com/opencurve/curve-nbd/internal/poll"
 )
 
 // troubleOf is what server id last reported.
@@ -145,17 +146,7 @@ func TestFullDiskRefusesChangesAndRecoversByItself(t *testing.T) {
 	})
 }
 
-// eventually polls what has no event to wait for.
-func eventually(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(patience)
-	for !ok() {
-		if time.Now().After(deadline) {
-			t.Fatalf("waiting for %s", what)
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
-}
+var eventually = poll.Wait{Limit: patience, Every: 5 * time.Millisecond}.Until
 
 func TestDamagedLogIsReportedAndTheReplicaMadeAgain(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {

@@ -19,6 +19,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	polling "github.com/opencurve/curve-nbd/internal/poll"
 )
 
 const (
@@ -277,11 +278,7 @@ func (g *rig) restart(id backend.ServerID) *Replica {
 // until waits for a condition.
 func (g *rig) until(what string, cond func() bool) {
 	g.t.Helper()
-	for deadline := time.Now().Add(testTimeout); !cond(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			g.t.Fatalf("timed out waiting until %s\n%s", what, g.dump())
-		}
-	}
+	polling.Wait{Limit: testTimeout, Every: time.Millisecond}.Until(g.t, what, cond, g.dump)
 }
 
 // dump tells where the members are.

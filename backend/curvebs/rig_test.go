@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -228,11 +229,7 @@ func (d disk) allocated() (edges []int64) {
 // eventually waits for a condition that a renewal brings about.
 func (r *rig) eventually(what string, holds func() bool) {
 	r.Helper()
-	for began := time.Now(); !holds(); time.Sleep(50 * time.Millisecond) {
-		if time.Since(began) > 20*time.Second {
-			r.Fatalf("%s: not within 20 seconds", what)
-		}
-	}
+	poll.Wait{Limit: 20 * time.Second, Every: 50 * time.Millisecond}.Until(r, what, holds)
 }
 
 // troubled says whether a trouble of the host has some words.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/internal/poll"
 )
 
 // removeWritten makes a volume with a chunk of data in it and removes it.
@@ -107,21 +108,7 @@ func TestRecoveredVolumeIsNotPurged(t *testing.T) {
 	})
 }
 
-// waitFor asks again and again until the background work has brought cond about.
-func waitFor(t *testing.T, what string, cond func() bool) {
-	t.Helper()
-	deadline := time.NewTimer(2 * time.Minute)
-	defer deadline.Stop()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	for !cond() {
-		select {
-		case <-tick.C:
-		case <-deadline.C:
-			t.Fatalf("%s: not within two minutes", what)
-		}
-	}
-}
+var waitFor = poll.Wait{Limit: 2 * time.Minute, Every: 5 * time.Millisecond}.Until
 
 func TestInterruptedPurgeIsFinishedOnOpen(t *testing.T) {
 	dir := t.TempDir()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/poll"
 )
 
 const (
@@ -65,11 +66,7 @@ func errorOnly[T any](_ T, err error) error { return err }
 // eventually repeats a step until it returns true.
 func (t *wholeTest) eventually(what string, step func() bool) {
 	t.Helper()
-	for began := time.Now(); !step(); time.Sleep(10 * time.Millisecond) {
-		if time.Since(began) > wholePatience {
-			t.Fatalf("waited in vain for %s", what)
-		}
-	}
+	poll.Wait{Limit: wholePatience, Every: 10 * time.Millisecond}.Until(t, what, step)
 }
 
 // view is the first chunk of an open volume or snapshot.

@@ -35,7 +35,7 @@ var anyMayImport = []string{
 // row here, so that its place is a decision.
 var mayImport = map[string][]string{
 	"backend":                     {},
-	"backend/testkit/...":         {"backend", "backend/socket"},
+	"backend/testkit/...":         {"backend", "backend/socket", "internal/poll"},
 	"backend/beat":                {},
 	"backend/internal/filesys":    {"backend/disk"},
 	"backend/internal/looptest":   {"internal/need", "internal/tier"},
@@ -117,6 +117,7 @@ var mayImport = map[string][]string{
 	"internal/gpt":                {},
 	"internal/accept":             {},
 	"internal/onset":              {},
+	"internal/poll":               {},
 	"internal/timing":             {},
 	"internal/need":               {},
 	"internal/tier":               {},
@@ -209,7 +210,7 @@ var mayImport = map[string][]string{
 }
 
 // testsOnly are the packages that only tests may import.
-var testsOnly = []string{"internal/need", "internal/tier", "backend/internal/looptest", "backend/internal/simnet", "backend/internal/virtual", "backend/testkit/...", "gateway/stream/streamtest", "gateway/vdisk/internal/qemutest", "nbd/nbdtest", internal + "checkout"}
+var testsOnly = []string{"internal/need", "internal/poll", "internal/tier", "backend/internal/looptest", "backend/internal/simnet", "backend/internal/virtual", "backend/testkit/...", "gateway/stream/streamtest", "gateway/vdisk/internal/qemutest", "nbd/nbdtest", internal + "checkout"}
 
 // mayUse says which of our packages may import a foreign module, for those that
 // belong to one part of the system.

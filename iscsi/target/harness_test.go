@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/iscsi/target"
 )
@@ -251,15 +252,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-// eventually waits until something is as it must become.
-func eventually(t testing.TB, what string, is func() bool) {
-	t.Helper()
-	for end := time.Now().Add(patience); !is(); time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("it never comes to this: %s", what)
-		}
-	}
-}
+var eventually = poll.Wait{Limit: patience, Every: time.Millisecond}.Until
 
 // pattern is n bytes that tell where they belong: byte i is 7*(i>>9) ^ i ^ seed.
 func pattern(n int, seed byte) []byte {

@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
@@ -395,11 +396,7 @@ func (r *rig) restart() {
 
 func (r *rig) until(what string, ok func() bool) {
 	r.t.Helper()
-	for end := time.Now().Add(patience); !ok(); time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			r.t.Fatalf("not within %v: %s; devices %+v", patience, what, r.Devices())
-		}
-	}
+	poll.Wait{Limit: patience, Every: time.Millisecond}.Until(r.t, what, ok, func() string { return fmt.Sprintf("devices %+v", r.Devices()) })
 }
 
 func spec(volume string) Spec {

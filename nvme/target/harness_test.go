@@ -19,6 +19,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 	"github.com/opencurve/curve-nbd/nvme/nvmetest"
@@ -154,11 +155,7 @@ func (r *rig) gauge(name string) (sum int) {
 
 func (r *rig) until(what string, holds func() bool) {
 	r.Helper()
-	for end := time.Now().Add(patience); !holds(); time.Sleep(time.Millisecond) {
-		if time.Now().After(end) {
-			r.Fatal("not in time: " + what)
-		}
-	}
+	poll.Wait{Limit: patience, Every: time.Millisecond}.Until(r, what, holds)
 }
 
 func filled(b byte, n int) []byte { return bytes.Repeat([]byte{b}, n) }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/internal/poll"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -259,18 +260,7 @@ func (c *cluster) restart(s *server) {
 // patience bounds every wait for something that must happen, on however slow a machine.
 const patience = 2 * time.Minute
 
-// eventually waits for a condition that other goroutines bring about.
-func eventually(t testing.TB, what string, cond func() bool) time.Duration {
-	t.Helper()
-	start := time.Now()
-	for !cond() {
-		if time.Since(start) > patience {
-			t.Fatalf("%s: not within %v", what, patience)
-		}
-		time.Sleep(500 * time.Microsecond)
-	}
-	return time.Since(start)
-}
+var eventually = poll.Wait{Limit: patience, Every: 500 * time.Microsecond}.Until
 
 // leader waits for the leader of group i among the running servers, and for its lease: a
 // majority follows it.

@@ -161,7 +161,8 @@ func (c *cluster) close() {
 // settleTime bounds every wait in a cluster without faults.
 const settleTime = 2 * time.Minute
 
-// await waits until a condition holds, unless the run has failed.
+// await waits until a condition holds, unless the run has failed. Unlike package poll it backs off, because most
+// conditions make calls in the simulated cluster, which cost real time.
 func (c *cluster) await(what string, holds func() bool) error {
 	for end, pause := time.Now().Add(settleTime), 10*time.Millisecond; !holds(); pause = min(2*pause, 200*time.Millisecond) {
 		if c.failed() {

@@ -19,6 +19,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds/replicated"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/poll"
 )
 
 // one is an MDS of a group, in this process.
@@ -121,14 +122,7 @@ func (o *one) store() store.Store {
 	return o.db
 }
 
-func eventually(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(2 * time.Minute); !ok(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("not in time: %s", what)
-		}
-	}
-}
+var eventually = poll.Wait{Limit: 2 * time.Minute, Every: 5 * time.Millisecond}.Until
 
 // copyOfDir returns a copy of its directory. It does not run.
 func (o *one) copyOfDir() string {

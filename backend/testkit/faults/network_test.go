@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/poll"
 )
 
 // echoServer answers every line with itself, and tells the lines it received.
@@ -298,14 +300,7 @@ func TestProxyOfADeadServerRefuses(t *testing.T) {
 	c.hear(t, "two")
 }
 
-func eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(patience); !ok(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("not %s after %v", what, patience)
-		}
-	}
-}
+var eventually = poll.Wait{Limit: patience, Every: time.Millisecond}.Until
 
 func TestDelayAndLimit(t *testing.T) {
 	e := startEcho(t, "127.0.0.1:0")

@@ -21,6 +21,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/testkit/audit"
 	"github.com/opencurve/curve-nbd/backend/testkit/faults"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
@@ -117,12 +118,10 @@ func (c *cluster) status() (clusterJSON, int) {
 func (c *cluster) await(what string, cond func(v clusterJSON) bool) (v clusterJSON) {
 	c.t.Helper()
 	var err error
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
-		if v.Status, err = c.Status(c.t.Context()); err == nil && cond(v) {
-			return v
-		}
-	}
-	c.t.Fatalf("not in time: %s: %v, %q\n%+v\n%s", what, err, v.Reasons, v, c.logs())
+	poll.Wait{Limit: patience, Every: 10 * time.Millisecond}.Until(c.t, what, func() bool {
+		v.Status, err = c.Status(c.t.Context())
+		return err == nil && cond(v)
+	}, func() string { return fmt.Sprintf("%v, %q\n%+v", err, v.Reasons, v) }, c.logs)
 	return v
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/poll"
 )
 
 // await polls the MDS, a few milliseconds apart.
@@ -15,13 +16,7 @@ func (f *fleet) await(what string, ok func(ctx context.Context) bool) {
 	f.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	for !ok(ctx) {
-		select {
-		case <-ctx.Done():
-			f.t.Fatalf("not in %v: %s\n%s", patience, what, f.describe())
-		case <-time.After(10 * time.Millisecond):
-		}
-	}
+	poll.Wait{Limit: patience, Every: 10 * time.Millisecond}.Until(f.t, what, func() bool { return ok(ctx) }, f.describe)
 }
 
 func (f *fleet) describe() string {

@@ -18,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/member"
+	"github.com/opencurve/curve-nbd/internal/poll"
 )
 
 // box is a machine in a directory, with a loopback address of its own. It runs its units as processes.
@@ -205,11 +206,4 @@ func TestMachinesThatJoinAtOnceRunThreeMDS(t *testing.T) {
 	}
 }
 
-func waitFor(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for end := time.Now().Add(patience); !done(); time.Sleep(200 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("waited in vain until %s", what)
-		}
-	}
-}
+var waitFor = poll.Wait{Limit: patience, Every: 200 * time.Millisecond}.Until

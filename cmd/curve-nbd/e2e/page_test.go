@@ -19,6 +19,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/internal/poll"
 )
 
 // browser has the page of a gateway open in Chromium. Any message in its console fails the test.
@@ -58,15 +59,11 @@ func (b browser) evaluate(format string, args ...any) string {
 // await waits until the text of an element is right, and logs how long that took.
 func (b browser) await(selector, what string, right func(text string) bool) {
 	b.t.Helper()
-	for began := time.Now(); ; time.Sleep(100 * time.Millisecond) {
-		if right(b.evaluate("document.querySelector(%q)?.innerText ?? ''", selector)) {
-			b.t.Logf("%s shows %q after %.1f s", selector, what, time.Since(began).Seconds())
-			return
-		}
-		if time.Since(began) > time.Minute {
-			b.t.Fatalf("%s does not show %q:\n%s", selector, what, b.evaluate("document.body.innerText"))
-		}
-	}
+	what = fmt.Sprintf("%s shows %q", selector, what)
+	took := poll.Wait{Limit: time.Minute, Every: 100 * time.Millisecond}.Until(b.t, what, func() bool {
+		return right(b.evaluate("document.querySelector(%q)?.innerText ?? ''", selector))
+	}, func() string { return b.evaluate("document.body.innerText") })
+	b.t.Logf("%s after %.1f s", what, took.Seconds())
 }
 
 func (b browser) shows(selector, part string) {

@@ -16,6 +16,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/poll"
 )
 
 // guest is a Linux of scripts/qemu-guest.sh in QEMU, whose root file system is the disk
@@ -118,24 +120,22 @@ func (g *guest) line(text string) {
 // guest fails before that.
 func (g *guest) until(what string, cond func() bool) {
 	g.t.Helper()
-	for deadline := time.Now().Add(2 * patience); ; time.Sleep(5 * time.Millisecond) {
+	poll.Wait{Limit: 2 * patience, Every: 5 * time.Millisecond}.Until(g.t, "the guest: "+what, func() bool {
 		g.mu.Lock()
 		met, failures := cond(), slices.Clone(g.failures)
 		g.mu.Unlock()
-		switch {
-		case len(failures) > 0:
+		if len(failures) > 0 {
 			g.t.Fatalf("in the guest: %s", strings.Join(failures, "\n"))
-		case met:
-			return
-		case time.Now().After(deadline):
-			g.t.Fatalf("the guest: no %s within %v", what, 2*patience)
 		}
 		select {
 		case <-g.exited:
-			g.t.Fatalf("the guest ended before it was %s", what)
+			if !met {
+				g.t.Fatalf("the guest ended before it was %s", what)
+			}
 		default:
 		}
-	}
+		return met
+	})
 }
 
 // await waits until the guest has said a word for the first time.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/internal/poll"
 )
 
 // randomVolume is a volume of random content, with holes.
@@ -81,17 +82,14 @@ type copyJSON struct {
 // awaitCopies waits until the chunkservers have copies of the metadata as ok wants them.
 func (c *cluster) awaitCopies(chunkserver string, ok func([]copyJSON) bool) {
 	c.t.Helper()
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
+	poll.Wait{Limit: patience, Every: 100 * time.Millisecond}.Until(c.t, "the chunkservers have the right copies of the metadata", func() bool {
 		var copies []copyJSON
 		text := c.must("mds", "rebuild", "--dry-run", "--chunkserver", chunkserver, "-o", "json")
 		if err := json.Unmarshal([]byte(text), &copies); err != nil {
 			c.t.Fatalf("%v in %s", err, text)
 		}
-		if ok(copies) {
-			return
-		}
-	}
-	c.t.Fatalf("the chunkservers do not have the copies of the metadata that they should have\n%s", c.logs())
+		return ok(copies)
+	}, c.logs)
 }
 
 // after says that there are so many copies, all from after some moment.

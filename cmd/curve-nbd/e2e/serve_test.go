@@ -15,17 +15,14 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
+	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
 // eventually asks again until cond holds.
 func (g *gateway) eventually(complaint string, cond func() bool) {
 	g.t.Helper()
-	for deadline := time.Now().Add(patience); !cond(); {
-		if time.Now().After(deadline) {
-			g.t.Fatal(complaint)
-		}
-	}
+	poll.Wait{Limit: patience, Every: time.Millisecond}.Until(g.t, complaint, cond)
 }
 
 func TestSecondGatewayIsToldWhoHoldsTheData(t *testing.T) {

@@ -20,6 +20,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/nbd/device"
 )
 
@@ -100,11 +101,7 @@ func (m *manager) pings(pid int) (count int) {
 
 func (m *manager) until(what string, ok func() bool) {
 	m.t.Helper()
-	for end := time.Now().Add(patience); !ok(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(end) {
-			m.t.Fatalf("not within %v: %s; heard %v", patience, what, m.all())
-		}
-	}
+	poll.Wait{Limit: patience, Every: 5 * time.Millisecond}.Until(m.t, what, ok, func() string { return fmt.Sprint("heard ", m.all()) })
 }
 
 func (m *manager) variables() []string {

@@ -22,6 +22,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/poll"
 )
 
 // patience bounds what should take a moment, on a guest of one slow processor.
@@ -169,14 +170,7 @@ func (g *gateway) until(what string, ok func() bool) {
 	until(g.t, what, ok)
 }
 
-func until(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for end := time.Now().Add(patience); !ok(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("not within %v: %s", patience, what)
-		}
-	}
-}
+var until = poll.Wait{Limit: patience, Every: 5 * time.Millisecond}.Until
 
 // outcome is how a command ended.
 type outcome struct {

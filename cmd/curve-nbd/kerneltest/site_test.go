@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
@@ -144,11 +145,7 @@ func (s *site) load(n int) {
 
 func (s *site) await(what string, done func() bool) {
 	s.t.Helper()
-	for end := time.Now().Add(5 * time.Minute); !done(); time.Sleep(2 * time.Second) {
-		if time.Now().After(end) {
-			s.t.Fatalf("waited in vain until %s", what)
-		}
-	}
+	poll.Wait{Limit: 5 * time.Minute, Every: 2 * time.Second}.Until(s.t, what, done)
 }
 
 // verified waits until the ledgers of these machines have read back all their slots.
