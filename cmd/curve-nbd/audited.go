@@ -6,10 +6,10 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/internal/observe/events"
+	"github.com/opencurve/curve-nbd/internal/operate/admin"
 )
 
 // addAudit makes the commands of events.Commands report their success to the gateway of this machine, if one runs.

@@ -13,14 +13,14 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/operate/admin"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 func backupCommand() *cli.Command {

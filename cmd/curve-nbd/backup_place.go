@@ -14,11 +14,11 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend/textfile"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 // maxCredentialBytes has room for a session token.

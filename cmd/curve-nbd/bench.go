@@ -12,10 +12,10 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/bench"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 const (

@@ -10,9 +10,9 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend/identity"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/connect/certs"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 func certCommand() *cli.Command {

@@ -11,7 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/playground"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 const (

@@ -17,9 +17,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
+	"github.com/opencurve/curve-nbd/internal/connect/roster"
+	"github.com/opencurve/curve-nbd/internal/observe/health"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 func clusterRemoveMachineCommand() *cli.Command {

@@ -6,11 +6,11 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/csidriver"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/internal/connect/certs"
+	"github.com/opencurve/curve-nbd/internal/operate/admin"
+	"github.com/opencurve/curve-nbd/internal/operate/csidriver"
 )
 
 // csiPatience bounds one call to the gateway. Kubernetes usually gives up earlier, and repeats its own call.

@@ -11,12 +11,12 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/problem"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/doctor"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
+	"github.com/opencurve/curve-nbd/internal/operate/admin"
+	"github.com/opencurve/curve-nbd/internal/operate/doctor"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 func doctorCommand() *cli.Command {

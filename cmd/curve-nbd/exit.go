@@ -6,9 +6,9 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/playground"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/background"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/internal/daemon/background"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 // Exit codes. Stable: scripts test them.

@@ -11,10 +11,10 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/roster"
+	"github.com/opencurve/curve-nbd/internal/connect/roster"
+	"github.com/opencurve/curve-nbd/internal/operate/admin"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 func gatewayCommand() *cli.Command {

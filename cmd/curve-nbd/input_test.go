@@ -11,9 +11,9 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/curvebs"
 	"github.com/opencurve/curve-nbd/backend/testkit/saved"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/curvetab"
+	"github.com/opencurve/curve-nbd/internal/connect/certs"
+	"github.com/opencurve/curve-nbd/internal/host/curvetab"
 )
 
 // valueSeen returns a setting as it reaches serve, and the warnings and the error.

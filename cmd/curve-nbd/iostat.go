@@ -7,9 +7,9 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/monitor"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/top"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/operate/monitor"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 func iostatCommand() *cli.Command {

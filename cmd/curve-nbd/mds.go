@@ -10,9 +10,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/mds/cluster"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
+	"github.com/opencurve/curve-nbd/internal/daemon"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 

@@ -11,7 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 func mdsListCommand() *cli.Command {

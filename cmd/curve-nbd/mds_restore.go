@@ -13,10 +13,10 @@ import (
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/mds/backup"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/operate/admin"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 const (

@@ -8,8 +8,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 func poolCommand() *cli.Command {

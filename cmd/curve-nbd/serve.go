@@ -13,11 +13,11 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/background"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/daemon"
+	"github.com/opencurve/curve-nbd/internal/daemon/background"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 	"github.com/opencurve/curve-nbd/nbd"
 )
 

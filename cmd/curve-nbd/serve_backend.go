@@ -12,10 +12,10 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/textfile"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
+	"github.com/opencurve/curve-nbd/internal/connect/store"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 // maxOwner is the longest name that the MDS stores for the owner of a volume.

@@ -13,13 +13,13 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/certs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/daemon/systemd"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/endpoint"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/support"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/connect/certs"
+	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
+	"github.com/opencurve/curve-nbd/internal/daemon"
+	"github.com/opencurve/curve-nbd/internal/host/systemd"
+	"github.com/opencurve/curve-nbd/internal/operate/support"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 func httpListenFlag() cli.Flag {

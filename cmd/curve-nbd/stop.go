@@ -5,7 +5,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
+	"github.com/opencurve/curve-nbd/internal/operate/admin"
 )
 
 func stopCommand() *cli.Command {

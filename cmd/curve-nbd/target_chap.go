@@ -15,10 +15,10 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/textfile"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 func chapCommand() *cli.Command {

@@ -10,12 +10,12 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/internal/operate/admin"
 )
 
 func taskCommand() *cli.Command {

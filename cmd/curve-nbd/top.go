@@ -7,7 +7,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/top"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 func topCommand() *cli.Command {

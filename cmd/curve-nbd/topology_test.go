@@ -10,7 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 // goldenCluster is what the golden file of that name says: package topology tests how a

@@ -9,9 +9,9 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/attachinfo"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/internal/operate/attachinfo"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 func volumeAttachInfoCommand() *cli.Command {

@@ -12,11 +12,11 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/admin"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/monitor"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/internal/operate/admin"
+	"github.com/opencurve/curve-nbd/internal/operate/monitor"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 func volumeClientsCommand() *cli.Command {

@@ -28,16 +28,16 @@ import (
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/health"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/monitor"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/rates"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/site"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/store"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/connect/store"
+	"github.com/opencurve/curve-nbd/internal/host/site"
+	"github.com/opencurve/curve-nbd/internal/observe/events"
+	"github.com/opencurve/curve-nbd/internal/observe/health"
+	"github.com/opencurve/curve-nbd/internal/observe/rates"
+	"github.com/opencurve/curve-nbd/internal/operate/monitor"
 )
 
 // misleadingWords has what earlier code looked for in texts, and the name of every kind. Package member tries such words

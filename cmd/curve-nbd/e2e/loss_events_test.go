@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend/playground"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
+	"github.com/opencurve/curve-nbd/internal/observe/events"
 )
 
 // expectEvents waits until a volume has as many events with an action as there are details, and checks that these

@@ -9,7 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
+	"github.com/opencurve/curve-nbd/internal/observe/events"
 )
 
 func TestMDSRecordsEvents(t *testing.T) {

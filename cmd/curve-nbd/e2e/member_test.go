@@ -17,7 +17,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/member"
+	"github.com/opencurve/curve-nbd/internal/operate/member"
 	"github.com/opencurve/curve-nbd/internal/poll"
 )
 

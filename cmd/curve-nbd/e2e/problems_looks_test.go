@@ -18,7 +18,7 @@ import (
 	"github.com/chromedp/chromedp"
 
 	"github.com/opencurve/curve-nbd/backend/problem"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/monitor"
+	"github.com/opencurve/curve-nbd/internal/operate/monitor"
 )
 
 // keepBusy has depth clients read and write a volume until stop, each with a pause between its requests.

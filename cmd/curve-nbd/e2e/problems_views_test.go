@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/problem"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/observe/events"
 )
 
 // onCall is an operator who looks at one gateway's `health`, at its page, and at Prometheus.

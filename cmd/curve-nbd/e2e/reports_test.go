@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/events"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/monitor"
+	"github.com/opencurve/curve-nbd/internal/observe/events"
+	"github.com/opencurve/curve-nbd/internal/operate/monitor"
 )
 
 func TestDfAndIostat(t *testing.T) {

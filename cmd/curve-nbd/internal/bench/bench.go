@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // Plan is what to measure: the product of the lists.

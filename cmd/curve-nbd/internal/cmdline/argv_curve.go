@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/curvetab"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/host/curvetab"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 // Scripts for Curve's own curve-nbd spell some things in ways that are no flags here.

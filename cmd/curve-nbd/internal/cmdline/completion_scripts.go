@@ -5,7 +5,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 // CompletionCommand prints the completion script for a shell.

@@ -12,9 +12,9 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/configfile"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/text/configfile"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 // A setting is a flag that may also stand in the environment and in the

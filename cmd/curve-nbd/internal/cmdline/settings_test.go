@@ -4,8 +4,8 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/configfile"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/text/configfile"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 func FuzzParseConfig(f *testing.F) {

@@ -5,7 +5,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // findCommand returns the index of the command that a word names, or -1.

@@ -11,7 +11,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/text"
 	"golang.org/x/term"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 const (

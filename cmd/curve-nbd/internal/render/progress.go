@@ -10,7 +10,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/progress"
 	"golang.org/x/term"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // ProgressBar shows how much of a copy is done, on a terminal and nowhere else.

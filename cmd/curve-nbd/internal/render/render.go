@@ -11,7 +11,7 @@ import (
 	"github.com/goccy/go-yaml"
 	"github.com/jedib0t/go-pretty/v6/table"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/usage"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 // CheckFormat returns a usage error for an unknown output format.

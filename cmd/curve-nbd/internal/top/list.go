@@ -9,8 +9,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/topology"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/monitor"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
+	"github.com/opencurve/curve-nbd/internal/operate/monitor"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // Partial explains the field of that name in an iostat view.

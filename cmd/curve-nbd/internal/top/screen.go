@@ -8,8 +8,8 @@ import (
 	tea "charm.land/bubbletea/v2"
 	"github.com/jedib0t/go-pretty/v6/text"
 
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/plain"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 const keys = "tab volumes/gateways/chunkservers  ←→ sort  r reverse  ↑↓ scroll  q quit"

@@ -1,0 +1,35 @@
+package daemon
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/connect/certs"
+	"github.com/opencurve/curve-nbd/internal/host/mounts"
+)
+
+func TestThePackagesMDSFoundsOnlyOnceUnlessItIsTold(t *testing.T) {
+	notes := t.TempDir()
+	c := MDSConfig{DataDir: filepath.Join(t.TempDir(), "mds"), Config: Config{ConfigFile: "/etc/curve/servers/mds.yaml", TLS: certs.Config{Dir: notes}}}
+	if err := errors.Join(c.checkFoundedOnce(), FoundCluster(c.DataDir), mounts.NoteUse(c.DataDir, notes), c.checkFoundedOnce()); err != nil {
+		t.Fatal(err)
+	}
+	if err := FoundCluster(c.DataDir); !errors.Is(err, backend.ErrExists) {
+		t.Errorf("a second founding: %v", err)
+	}
+	if err := os.RemoveAll(c.DataDir); err != nil {
+		t.Fatal(err)
+	}
+	if err := c.checkFoundedOnce(); err == nil || !strings.Contains(err.Error(), "mount its disk") {
+		t.Errorf("without its directory: %v", err)
+	}
+	joining, byHand := c, c
+	joining.Join, byHand.ConfigFile = []string{"192.0.2.1:6700"}, ""
+	if err := errors.Join(joining.checkFoundedOnce(), byHand.checkFoundedOnce(), mounts.Forget(c.DataDir, notes), c.checkFoundedOnce()); err != nil {
+		t.Error(err)
+	}
+}

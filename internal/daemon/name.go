@@ -1,0 +1,62 @@
+package daemon
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+
+	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/internal/connect/certs"
+	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
+	"github.com/opencurve/curve-nbd/internal/connect/gatewayname"
+	"github.com/opencurve/curve-nbd/internal/connect/roster"
+	"github.com/opencurve/curve-nbd/internal/connect/store"
+)
+
+// named returns the settings of the store with the gateway's name, or with the way to choose it once the cluster
+// answers. A data directory has no other gateways, and needs no name. succeeds is that of gatewayname.Options.
+func (p *gatewayParts) named(ctx context.Context, s *server, succeeds bool) (store.Config, error) {
+	c := p.config
+	config := c.Store
+	if config.Owner != "" || !config.HasCluster() && config.CurveBS == nil {
+		return config, nil
+	}
+	choose := func(ctx context.Context, cluster *gatewayname.Cluster) (string, error) {
+		path, err := filepath.Abs(c.controlPath)
+		if err == nil {
+			p.name, err = gatewayname.Choose(ctx, gatewayname.Options{Host: certs.HostName(), Control: path, Dir: c.TLS.Dir, Succeeds: succeeds, Cluster: cluster, Log: s.log})
+		}
+		if err != nil {
+			return "", err
+		}
+		s.running.pushClose("name", p.name.Close)
+		c.Store.Owner = p.name.Owner
+		return p.name.Owner, nil
+	}
+	var err error
+	if config.CurveBS != nil {
+		config.Owner, err = choose(ctx, nil)
+		return config, err
+	}
+	config.ChooseOwner = func(ctx context.Context, meta *remote.Meta, links *identity.Links) (string, error) {
+		list := func(ctx context.Context) ([]roster.Gateway, error) { return roster.List(ctx, links, meta.Addresses()) }
+		return choose(ctx, &gatewayname.Cluster{Records: meta, Gateways: list, Address: endpoint.SourceFor(config.MDS)})
+	}
+	return config, nil
+}
+
+// host names this machine, for work that no other can do. It is "" for a data directory, which takes its tasks
+// along to another machine.
+// On CurveBS it names the user instead: any machine can go on with a task there, but no other user.
+func (p *gatewayParts) host() (host string) {
+	switch c := p.config.Store; {
+	case c.CurveBS != nil:
+		return "CurveBS user " + c.CurveBS.User
+	case p.name != nil:
+		return p.name.Machine
+	case c.HasCluster():
+		host, _ = os.Hostname()
+	}
+	return host
+}

@@ -1,0 +1,162 @@
+// Package mounts keeps a server from filling the empty directory on which its disk should be mounted.
+//
+// Two things say that a disk belongs at a place: /etc/fstab, and a note of the mount point that the server wrote at
+// its last start. The notes are in the directory of the certificates, which is on the system disk and which every
+// server of a cluster can write.
+package mounts
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/google/renameio/v2"
+	"github.com/prometheus/procfs"
+
+	"github.com/opencurve/curve-nbd/internal/text/usage"
+)
+
+// maxFile bounds what is read of /etc/fstab and of a note.
+const maxFile = 1 << 20
+
+// Mount is a mounted file system.
+type Mount struct {
+	Point, Type, Device string
+	// Source is what was mounted, such as /dev/sdb1. Device has its numbers, such as 8:17.
+	Source string
+	// Options are the options of the file system and of the mount.
+	Options map[string]string
+	// root is the directory of the file system that Point shows.
+	root string
+}
+
+// Table has the mounts of a machine, in the order of the kernel.
+type Table struct {
+	mounts []Mount
+	// wanted has the mount points of /etc/fstab.
+	wanted []string
+}
+
+// unescape decodes a field of fstab or mountinfo.
+var unescape = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace
+
+// Read returns the table of this process. Without /proc it is empty, and refuses nothing.
+func Read() (t Table) {
+	all, _ := procfs.GetMounts()
+	for _, m := range all {
+		for option, value := range m.SuperOptions {
+			m.Options[option] = value
+		}
+		t.mounts = append(t.mounts, Mount{Point: unescape(m.MountPoint), Type: m.FSType, Device: m.MajorMinorVer, Source: unescape(m.Source), Options: m.Options, root: unescape(m.Root)})
+	}
+	t.wanted = parseFstab(readFile("/etc/fstab"))
+	return t
+}
+
+func parseFstab(text string) (points []string) {
+	for line := range strings.Lines(text) {
+		if f := strings.Fields(line); len(f) > 1 && f[0][0] != '#' && f[1][0] == '/' {
+			points = append(points, filepath.Clean(unescape(f[1])))
+		}
+	}
+	return points
+}
+
+func readFile(path string) string {
+	file, err := os.Open(path)
+	if err != nil {
+		return ""
+	}
+	defer file.Close()
+	text, _ := io.ReadAll(io.LimitReader(file, maxFile))
+	return string(text)
+}
+
+// Resolve returns an absolute path without links. The end of the path need not exist.
+func Resolve(path string) string {
+	path, _ = filepath.Abs(path)
+	if resolved, err := filepath.EvalSymlinks(path); err == nil || path == filepath.Dir(path) {
+		return resolved
+	}
+	return filepath.Join(Resolve(filepath.Dir(path)), filepath.Base(path))
+}
+
+func contains(dir, path string) bool {
+	return dir == "/" || path == dir || strings.HasPrefix(path, dir+"/")
+}
+
+// Of returns the mount that has a path. A directory that is bound onto itself, as systemd does for
+// ReadWritePaths, is no mount of its own.
+func (t Table) Of(path string) (found Mount) {
+	path = Resolve(path)
+	above := slices.DeleteFunc(slices.Clone(t.mounts), func(m Mount) bool { return !contains(m.Point, path) })
+	slices.SortStableFunc(above, func(a, b Mount) int { return len(a.Point) - len(b.Point) })
+	for _, m := range above {
+		if m.Device != found.Device || m.root != filepath.Join(found.root, strings.TrimPrefix(m.Point, found.Point)) {
+			found = m
+		}
+	}
+	return found
+}
+
+// Check refuses an empty data directory whose disk is not mounted. notes is the directory of the notes.
+func (t Table) Check(dir, notes string) error {
+	if entries, _ := os.ReadDir(dir); len(entries) > 0 || len(t.mounts) == 0 {
+		return nil
+	}
+	dir = Resolve(dir)
+	missing := func(point string) bool {
+		return point != "" && point != "/" && contains(point, dir) && !slices.ContainsFunc(t.mounts, func(m Mount) bool { return contains(point, m.Point) && contains(m.Point, dir) })
+	}
+	if i := slices.IndexFunc(t.wanted, missing); i >= 0 {
+		return usage.Errorf("the disk of %s is not mounted: mount %s, or remove it from /etc/fstab if no disk belongs there", dir, t.wanted[i])
+	}
+	if note := notePath(dir, notes); missing(readFile(note)) {
+		return usage.Errorf("the disk of %s is not mounted: mount it on %s as before, or delete %s if no disk belongs there any more", dir, readFile(note), note)
+	}
+	return nil
+}
+
+// Remember notes on which mount point a data directory is.
+func (t Table) Remember(dir, notes string) error {
+	note, point := notePath(dir, notes), t.Of(dir).Point
+	switch {
+	case point == t.Of(notes).Point || point == "/": // this disk cannot be missing alone
+		return os.RemoveAll(note)
+	case point == readFile(note):
+		return nil
+	}
+	return renameio.WriteFile(note, []byte(point), 0o644, renameio.WithTempDir(notes))
+}
+
+// NoteUse notes that a data directory has had data.
+func NoteUse(dir, notes string) error {
+	if WasUsed(dir, notes) {
+		return nil
+	}
+	return renameio.WriteFile(usedPath(dir, notes), []byte(dir), 0o644, renameio.WithTempDir(notes))
+}
+
+// WasUsed says whether NoteUse was called for a directory since the last Forget.
+func WasUsed(dir, notes string) bool { return readFile(usedPath(dir, notes)) != "" }
+
+// Forget removes the notes of a data directory.
+func Forget(dir, notes string) error {
+	return errors.Join(os.RemoveAll(notePath(dir, notes)), os.RemoveAll(usedPath(dir, notes)))
+}
+
+func usedPath(dir, notes string) string {
+	return filepath.Join(notes, fmt.Sprintf("used-%.8x.txt", sha256.Sum256([]byte(Resolve(dir)))))
+}
+
+func notePath(dir, notes string) string {
+	return filepath.Join(notes, fmt.Sprintf("mount-%.8x.txt", sha256.Sum256([]byte(Resolve(dir)))))
+}
+
+// InFstab reports whether a mount point is the root or stands in /etc/fstab.
+func (t Table) InFstab(point string) bool { return point == "/" || slices.Contains(t.wanted, point) }

@@ -1,0 +1,130 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/nbd/image"
+)
+
+const (
+	// curveSizeUnit divides the size of every volume. curveLeastSize is the default of the smallest size; a
+	// cluster does not tell its own.
+	curveSizeUnit  = 1 << 30
+	curveLeastSize = 10 << 30
+)
+
+func curveSize(size int64) int64 { return (size + curveSizeUnit - 1) / curveSizeUnit * curveSizeUnit }
+
+// SizeRules returns the unit of a volume's size on the gateway's backend, and the least size.
+func SizeRules(ctx context.Context, gw *control.Client) (unit, least int64, err error) {
+	cluster, err := CurveBSOf(ctx, gw)
+	if cluster != nil {
+		return curveSizeUnit, curveLeastSize, err
+	}
+	return backend.ChecksumBlock, 0, err
+}
+
+// createAtLeast creates the smallest volume that CurveBS allows for spec.Size bytes.
+func createAtLeast(ctx context.Context, gw *control.Client, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
+	spec.Size = curveSize(spec.Size)
+	v, err := gw.CreateVolume(ctx, spec)
+	if errors.Is(err, backend.ErrInvalid) && spec.Size < curveLeastSize {
+		spec.Size = curveLeastSize
+		return gw.CreateVolume(ctx, spec)
+	}
+	return v, err
+}
+
+// zeroLastChunks zeroes what follows the data in the chunks that hold its end, on a cluster where these would show the
+// data of deleted volumes. cluster may be nil.
+func (f *filling) zeroLastChunks(ctx context.Context, cluster *controlpb.CurveBS, dataEnd int64) error {
+	if !cluster.GetDirtyHoles() {
+		return nil
+	}
+	stripe := f.now.Geometry.ChunkSize * max(1, f.now.Geometry.StripeCount)
+	if err := f.data.ZeroAt(ctx, dataEnd, (stripe-dataEnd%stripe)%stripe); err != nil {
+		return err
+	}
+	return f.data.Flush(ctx)
+}
+
+// noteLarger says that a volume is larger than what it was filled with.
+func (g Gateway) noteLarger(cluster *controlpb.CurveBS, v backend.VolumeInfo, data int64) {
+	rest := "reads as zeros"
+	if cluster.GetDirtyHoles() {
+		rest = "was never written, so this release may show old data there"
+	}
+	if v.Size > data {
+		g.Notes.add("note: the data has %s, and %s has %s, the next size that CurveBS allows. The rest %s",
+			plain.Size(data), plain.Name(v.Name), plain.Size(v.Size), rest)
+	}
+}
+
+// noteBlockSize says that a new volume has another block size than was asked for; 0 asks for none.
+func (g Gateway) noteBlockSize(v backend.VolumeInfo, asked int64) {
+	if asked != 0 && v.Geometry.BlockSize != asked {
+		g.Notes.add("note: all volumes of this CurveBS cluster have blocks of %d bytes: give --block-size to `map` or `lun add` instead", v.Geometry.BlockSize)
+	}
+}
+
+// adaptCopy changes the settings of a copy that goes into CurveBS, or comes out of it.
+func (g Gateway) adaptCopy(ctx context.Context, spec *backend.VolumeSpec, src *image.Export, fromCurveBS, toCurveBS bool) error {
+	switch {
+	case toCurveBS && !fromCurveBS:
+		if has, usual := spec.Geometry.WithDefaults(), backend.DefaultGeometry(); has.ChunkSize != usual.ChunkSize || has.SegmentSize != usual.SegmentSize {
+			spec.Geometry = backend.Geometry{} // the cluster has one layout, which the stripes may not fit
+		}
+		if spec.QoS != (backend.QoS{}) {
+			g.Notes.add("note: the limits are not copied, as CurveBS gives each volume its own: see `serve --curve-limits`")
+			spec.QoS = backend.QoS{}
+		}
+	case fromCurveBS && !toCurveBS:
+		// The block size there is the cluster's, and says nothing of the data. So choose as import does.
+		const signature, small, large = "EFI PART", 512, 4096
+		head := make([]byte, 2*large)
+		if err := src.ReadAt(ctx, head, 0); err != nil {
+			return err
+		}
+		spec.Geometry.BlockSize = small
+		if string(head[large:][:len(signature)]) == signature && string(head[small:][:len(signature)]) != signature {
+			spec.Geometry.BlockSize = large
+		}
+	}
+	return nil
+}
+
+// CurveBSOf returns the CurveBS cluster of a gateway, nil if it has another backend.
+func CurveBSOf(ctx context.Context, gw *control.Client) (*controlpb.CurveBS, error) {
+	status, err := gw.GetStatus(ctx, &controlpb.GetStatusRequest{OnlyCurvebs: true})
+	return status.GetCurvebs(), err
+}
+
+// HasSnapshotServer says whether Curve's snapshot server makes the snapshots and clones of a gateway.
+func HasSnapshotServer(ctx context.Context, gw *control.Client) (bool, error) {
+	cluster, err := CurveBSOf(ctx, gw)
+	return len(cluster.GetSnapshotServers()) > 0, err
+}
+
+// callSnapshotServer makes a call that our own stores answer within the timeout. If Curve's snapshot server does the
+// work, it shows the progress instead, and waits for as long as there is some.
+func callSnapshotServer[T any](ctx context.Context, g Gateway, kind, subject string, ask func(context.Context, *control.Client) (T, error)) (result T, err error) {
+	if remote, err := Call(ctx, g, HasSnapshotServer); err != nil {
+		return result, err
+	} else if !remote {
+		return Call(ctx, g, ask)
+	}
+	err = g.Attend(ctx, kind, subject, func(ctx context.Context, gw *control.Client) (err error) {
+		result, err = ask(ctx, gw)
+		return err
+	})
+	if errors.Is(err, control.ErrUnreachable) {
+		err = fmt.Errorf("%w; a task that has begun goes on when the gateway is back: see `task list`", err)
+	}
+	return result, err
+}

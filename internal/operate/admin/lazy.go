@@ -1,0 +1,65 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/export/lazyimport"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/nbd/image"
+)
+
+// ImportLazily makes a volume of an NBD export that can be used at once, and returns the task that copies it.
+func ImportLazily(ctx context.Context, g Gateway, source string, spec backend.VolumeSpec, acceptChanged bool) (*controlpb.Task, error) {
+	if !image.IsExport(source) {
+		return nil, usage.Errorf("--lazy needs an NBD export: serve a file or a device with `qemu-nbd --read-only --persistent --shared 0`, or leave --lazy out")
+	}
+	target, err := lazyimport.ParseURI(source) // Paths are relative to this process, not to the gateway.
+	if err != nil {
+		return nil, err
+	}
+	t, err := Call(ctx, g, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
+		return gw.StartImport(deadline, lazyimport.URI(target), spec, acceptChanged)
+	})
+	if err == nil {
+		g.Notes.add("note: %s can be used now. Until task %s is done, keep the source running, and let no mount, virtual machine or other client write to it", plain.Name(spec.Name), t.Id)
+	}
+	return t, err
+}
+
+// CopyLazily imports a volume of another gateway lazily, with its settings, through that gateway's private NBD socket.
+func CopyLazily(ctx context.Context, from, to Gateway, name, newName, pool string, acceptChanged bool) (*controlpb.Task, error) {
+	existing, err := Call(ctx, to, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+		return gw.Volume(deadline, newName)
+	})
+	if isUnreachable(err) {
+		return nil, err
+	}
+	v, err := from.idle(ctx, name)
+	switch busy := errors.Is(err, backend.ErrBusy); {
+	case busy && existing.Importing(): // The import itself keeps its source open.
+	case busy:
+		return nil, fmt.Errorf("the source of a lazy copy must not change, so unmount and unmap it first: %w", err)
+	case err != nil:
+		return nil, err
+	}
+	curveBS, err := Call(ctx, from, CurveBSOf)
+	if err != nil {
+		return nil, err
+	}
+	if curveBS != nil {
+		v.Geometry.BlockSize = 0 // The block size there is the cluster's, and says nothing of the data.
+	}
+	socket, err := control.SocketPath(from.Address)
+	if err != nil {
+		return nil, err
+	}
+	source := lazyimport.URI(client.Target{Network: "unix", Address: control.DataPath(socket), Export: v.Name})
+	return ImportLazily(ctx, to, source, backend.VolumeSpec{Name: newName, Geometry: v.Geometry, QoS: v.QoS, Pool: poolOfCopy(from, to, v, pool)}, acceptChanged)
+}

@@ -1,0 +1,133 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"strings"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/nbd/kernel"
+)
+
+// freezer is the command that runs kernel.HoldFrozen.
+var freezer = []string{"/proc/self/exe", "hold-frozen"}
+
+// CreateSnapshots makes snapshots, named VOLUME@SNAPSHOT, of one moment. With freeze, the file systems on their
+// volumes are frozen meanwhile; the program must then have the hidden command hold-frozen.
+func CreateSnapshots(ctx context.Context, g Gateway, names []string, freeze bool) ([]backend.VolumeInfo, error) {
+	create := func(deadline context.Context, gw *control.Client) ([]backend.VolumeInfo, error) {
+		return gw.CreateSnapshots(deadline, names)
+	}
+	if !freeze {
+		return callSnapshotServer(ctx, g, "curve-snapshot", strings.Join(names, " "), create)
+	}
+	if remote, err := Call(ctx, g, HasSnapshotServer); err != nil {
+		return nil, err
+	} else if remote {
+		return nil, usage.Errorf("a snapshot of CurveBS takes longer than a file system may be frozen: run sync, and leave --freeze out")
+	}
+	devices, err := Call(ctx, g, func(deadline context.Context, gw *control.Client) ([]string, error) {
+		return devicesToFreeze(deadline, gw, names)
+	})
+	if err != nil {
+		return nil, err
+	}
+	thaw, err := kernel.System{}.Freeze(freezer, devices)
+	if err != nil {
+		return nil, err
+	}
+	made, err := Call(ctx, g, create)
+	// Before any output, which may go to a frozen file.
+	if err = errors.Join(err, thaw()); err == nil {
+		return made, nil
+	}
+	for _, s := range made { // they are not what was asked for
+		_, failed := Call(ctx, g, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+			return gw.RemoveSnapshot(deadline, s.Name)
+		})
+		err = errors.Join(err, failed)
+	}
+	return nil, err
+}
+
+// Clone makes a volume that begins as a snapshot, or as another volume is now. pool may be "".
+func Clone(ctx context.Context, g Gateway, source, name, pool string) (backend.VolumeInfo, error) {
+	return callSnapshotServer(ctx, g, "curve-clone", name, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+		return gw.CloneIntoPool(ctx, source, name, pool)
+	})
+}
+
+func devicesToFreeze(ctx context.Context, gw *control.Client, snapshots []string) (paths []string, err error) {
+	mapped, err := gw.ListDevices(ctx, &controlpb.ListDevicesRequest{})
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range snapshots {
+		volume, _, ok := backend.SplitSnapshot(name)
+		if !ok {
+			return nil, usage.Errorf("%q: write VOLUME@SNAPSHOT", name)
+		}
+		if err := checkSnapshots(ctx, gw, volume, nil); err != nil { // before anything is frozen
+			return nil, err
+		}
+		before := len(paths)
+		for _, d := range mapped.Devices {
+			if d.Volume == volume && !d.ReadOnly {
+				paths = append(paths, d.Path)
+			}
+		}
+		if len(paths) == before {
+			return nil, usage.Errorf("this gateway has not mapped %q for writing: run the command where it is mounted, or leave --freeze out", volume)
+		}
+	}
+	return paths, nil
+}
+
+// checkSnapshots returns backend.ErrNotSupported if the volumes of a gateway cannot have snapshots. It does not
+// ask if an earlier call has failed to reach the gateway or its MDS.
+func checkSnapshots(ctx context.Context, gw *control.Client, volume string, earlier error) error {
+	if isUnreachable(earlier) {
+		return nil
+	}
+	if _, err := gw.Snapshots(ctx, volume); errors.Is(err, backend.ErrNotSupported) {
+		return err
+	}
+	return nil
+}
+
+// Diff lists the ranges that were changed after a snapshot, up to a later one or, for "", up to now.
+func Diff(ctx context.Context, g Gateway, snapshot, later string) (api.Diff, error) {
+	volume, _, _ := backend.SplitSnapshot(snapshot)
+	diff := api.Diff{From: snapshot, To: cmp.Or(later, volume), Ranges: []api.Range{}}
+	// Like a read, it waits for the storage as long as the gateway does.
+	err := g.attend(ctx, control.Attended{Kind: "diff", Subject: snapshot}, func(ctx context.Context, gw *control.Client) error {
+		if _, err := gw.Volume(ctx, diff.From); err != nil {
+			return cmp.Or(checkSnapshots(ctx, gw, volume, err), err)
+		}
+		for off := int64(0); ; {
+			page, err := gw.Layers().ListChanges(ctx, &controlpb.ListChangesRequest{Snapshot: diff.From, Later: diff.To, Offset: off})
+			for _, r := range page.GetRanges() {
+				diff.Ranges = append(diff.Ranges, api.Range{Offset: r.Offset, Length: r.Length})
+				diff.ChangedBytes += r.Length
+			}
+			if off = page.GetNextOffset(); off == 0 || err != nil {
+				return err
+			}
+		}
+	})
+	return diff, err
+}
+
+// Snapshots lists the snapshots of a volume, or of all for "", however many there are.
+func Snapshots(ctx context.Context, g Gateway, volume string) (found []backend.VolumeInfo, err error) {
+	err = g.attend(ctx, control.Attended{Kind: "snapshot-list", Subject: volume}, func(ctx context.Context, gw *control.Client) (err error) {
+		found, err = gw.Snapshots(ctx, volume)
+		return err
+	})
+	return found, err
+}

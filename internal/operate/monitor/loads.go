@@ -1,0 +1,63 @@
+package monitor
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/observe/health"
+	"github.com/opencurve/curve-nbd/internal/observe/rates"
+)
+
+// loads is the last second of all gateways.
+type loads struct {
+	IOStat
+	byVolume map[string]NamedLoad
+	// others are the reports of the other gateways.
+	others []*pb.LoadReport
+}
+
+func (m *Monitor) loadLoads(ctx context.Context) (loads, error) {
+	reports, partial := m.Rates.Loads(ctx)
+	slices.SortFunc(reports, func(a, b *pb.LoadReport) int { return slices.Compare(a.Owner, b.Owner) })
+	l := loads{IOStat: IOStat{At: timeText(time.Now()), Partial: partial, Gateways: []NamedLoad{}}, byVolume: map[string]NamedLoad{}}
+	var total *pb.Load
+	sums := map[string]*pb.Load{} // several gateways may read a volume
+	for _, r := range reports {
+		g := NamedLoad{Name: string(r.Host), Load: loadOf(r.Total)}
+		stalls := health.StalledVolumes(r)
+		for _, v := range r.Volumes {
+			name := string(v.Name)
+			known := l.byVolume[name]
+			sums[name] = rates.Sum(sums[name], v.Load)
+			stalled := slices.Contains(stalls, name)
+			l.byVolume[name] = NamedLoad{name, loadOf(sums[name]), known.Clients + int(v.Clients), known.Throttled || v.Throttled, known.Stalled || stalled}
+			g.Clients += int(v.Clients)
+		}
+		if total, l.Gateways = rates.Sum(total, r.Total), append(l.Gateways, g); string(r.Owner) != m.Rates.Owner {
+			l.others = append(l.others, r)
+		}
+	}
+	l.Total, l.Volumes = loadOf(total), slices.AppendSeq([]NamedLoad{}, maps.Values(l.byVolume))
+	for _, list := range [][]NamedLoad{l.Volumes, l.Gateways} {
+		slices.SortFunc(list, func(a, b NamedLoad) int { return cmp.Or(cmp.Compare(b.Queue, a.Queue), cmp.Compare(a.Name, b.Name)) })
+	}
+	return l, nil
+}
+
+func loadOf(l *pb.Load) Load {
+	p99 := cmp.Or(l.GetP99Seconds(), l.GetSlowestSeconds()) // in a stall no request ends
+	return Load{l.GetReads(), l.GetWrites(), l.GetReadBytes(), l.GetWriteBytes(), p99, l.GetSlowestSeconds(), l.GetQueue()}
+}
+
+func (m *Monitor) history(ctx context.Context, q query) []Sample {
+	h := m.Rates.History(ctx, &pb.LoadHistoryRequest{Volume: []byte(q.volume), After: int64(q.after)})
+	samples := make([]Sample, len(h.Loads))
+	for i, l := range h.Loads {
+		samples[i] = Sample{h.First + int64(i), loadOf(l)}
+	}
+	return samples
+}

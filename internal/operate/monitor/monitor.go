@@ -1,0 +1,259 @@
+// Package monitor has the views of a gateway: what the web page, its API, top, iostat, df and events show.
+//
+// All viewers share caches that are renewed only while they are read, so the number of viewers does not change the
+// load on the metadata. A view waits only briefly for metadata that do not answer, and then shows the last figures.
+package monitor
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/internal/connect/roster"
+	"github.com/opencurve/curve-nbd/internal/connect/store"
+	"github.com/opencurve/curve-nbd/internal/host/site"
+	"github.com/opencurve/curve-nbd/internal/observe/events"
+	"github.com/opencurve/curve-nbd/internal/observe/health"
+	"github.com/opencurve/curve-nbd/internal/observe/rates"
+	"github.com/opencurve/curve-nbd/internal/operate/admin"
+)
+
+// loadTimeout bounds the loading of one value.
+const loadTimeout = time.Minute
+
+// Options of New.
+type Options struct {
+	Gateway *gateway.Gateway
+	Store   *store.Store
+	Rates   *rates.Reporter
+	Events  *events.Writer
+	// Control is the gateway's own control socket, which gives the answers that commands print.
+	Control string
+	Version string
+	// Site is where the gateway runs, and Serving reports whether it takes new work.
+	Site    site.Site
+	Serving func() bool
+}
+
+// Monitor answers views. Its methods may be called concurrently.
+type Monitor struct {
+	Options
+	life  context.Context
+	end   context.CancelFunc
+	users sync.RWMutex // held shared by work in the background
+
+	status *cache[api.Status]
+	// glances has the status without the iSCSI sessions, which needs no call on the control socket.
+	glances  *cache[api.Status]
+	ledger   *cache[health.Ledger]
+	cluster  *cache[topology.Status]
+	gateways *cache[[]roster.Gateway]
+	loads    *cache[loads]
+	catalog  *cache[catalog]
+	usage    *cache[histories]
+	tasks    *cache[[]Task]
+	events   *cache[events.Log]
+	sizes    sizes
+	promise  promise
+
+	damagedAt atomic.Pointer[time.Time]
+}
+
+// New starts a Monitor, which runs until Close.
+func New(o Options) *Monitor {
+	m := &Monitor{Options: o, sizes: sizes{wanted: make(chan string, maxPage), known: map[string]size{}}}
+	m.life, m.end = context.WithCancel(context.Background())
+	m.status, m.glances = newCache(m, time.Second, m.loadStatus), newCache(m, time.Second, m.loadGlance)
+	m.ledger = newCache(m, time.Second, fromMeta(m, health.NewLedgerReader(o.Store.Meta).Read))
+	m.cluster, m.gateways = newCache(m, minRest, m.loadCluster), newCache(m, roster.Every, m.loadGateways)
+	m.loads, m.tasks = newCache(m, minRest, m.loadLoads), newCache(m, 5*time.Second, m.taskLoader())
+	m.catalog, m.usage = newCache(m, 30*time.Second, fromMeta(m, m.loadCatalog)), newCache(m, time.Minute, fromMeta(m, m.loadUsage))
+	m.events = newCache(m, time.Second, fromMeta(m, events.NewReader(o.Store.Meta).Read))
+	m.spawn(func(ctx context.Context) { o.Rates.Run(ctx, o.Gateway, m.reportedProblems) })
+	m.spawn(m.journalProblems)
+	m.spawn(func(ctx context.Context) { m.sizes.measure(ctx, o.Gateway.Usage) })
+	m.spawn(m.recordUsage)
+	if o.Store.Local != nil {
+		m.spawn(m.watchDamage)
+	}
+	return m
+}
+
+// Close ends all work, and waits for it.
+func (m *Monitor) Close() error {
+	m.end()
+	m.users.Lock()
+	defer m.users.Unlock()
+	return nil
+}
+
+func (m *Monitor) spawn(work func(context.Context)) {
+	go func() {
+		m.users.RLock()
+		defer m.users.RUnlock()
+		if m.life.Err() == nil {
+			work(m.life)
+		}
+	}()
+}
+
+func newCache[T any](m *Monitor, longest time.Duration, load func(context.Context) (T, error)) *cache[T] {
+	return &cache[T]{spawn: m.spawn, longest: longest, load: func(ctx context.Context) (T, error) {
+		ctx, cancel := context.WithTimeout(ctx, loadTimeout)
+		defer cancel()
+		return load(ctx)
+	}}
+}
+
+// fromMeta has a load fail soon if no MDS answers.
+func fromMeta[T any](m *Monitor, load func(context.Context) (T, error)) func(context.Context) (T, error) {
+	return func(ctx context.Context) (value T, err error) {
+		err = backend.WhileMetaAnswers(ctx, m.Gateway.CheckMeta, func(ctx context.Context) (err error) {
+			value, err = load(ctx)
+			return err
+		})
+		return value, err
+	}
+}
+
+// View answers GET /api/v1/NAME?QUERY. With the parameter fresh, it uses no older figures.
+func (m *Monitor) View(ctx context.Context, name string, values url.Values) (any, error) {
+	q, err := parseQuery(values)
+	if err != nil {
+		return nil, err
+	}
+	switch name {
+	case "overview":
+		return m.overview(ctx), nil
+	case "status":
+		return m.status.answer(ctx, q.fresh)
+	case "health":
+		return m.health(ctx, q)
+	case "cluster":
+		return m.clusterStatus(ctx, q)
+	case "gateways":
+		return m.gateways.answer(ctx, q.fresh)
+	case "tasks":
+		return m.tasks.answer(ctx, q.fresh)
+	case "iostat":
+		l, err := m.loads.answer(ctx, q.fresh)
+		return l.IOStat, err
+	case "history":
+		return m.history(ctx, q), nil
+	case "df":
+		return m.df(ctx, q.fresh)
+	case "promised":
+		return m.promised(ctx, q.pool)
+	case "volumes":
+		return m.volumes(ctx, q)
+	case "attachments":
+		return m.attachments(ctx, q.volume)
+	case "snapshots":
+		c, err := m.catalog.answer(ctx, q.fresh)
+		return api.VolumesOf(c.snapshots[q.volume]), err
+	case "events":
+		log, err := m.events.answer(ctx, q.fresh)
+		return log.Find(events.Filter{After: uint64(q.after), Text: q.search, Volume: q.volume, Limit: q.limit}), err
+	}
+	return nil, fmt.Errorf("%w: no view %.40q: use overview, status, health, cluster, gateways, tasks, iostat, history, df, volumes, attachments, snapshots or events", backend.ErrNotFound, name)
+}
+
+// query has the parameters of all views.
+type query struct {
+	search, volume, sort string
+	pool                 string
+	after, offset, limit int
+	fresh, cluster       bool
+	stallAfter           time.Duration
+}
+
+const (
+	defaultLimit = 50
+	maxParameter = 4096
+)
+
+func parseQuery(values url.Values) (q query, err error) {
+	q = query{search: values.Get("search"), volume: values.Get("volume"), sort: values.Get("sort"), fresh: values.Has("fresh"), limit: defaultLimit}
+	q.pool = backend.PoolKey(values.Get("pool"))
+	if q.cluster, q.stallAfter = values.Has("cluster"), health.StallAfter; values.Has("stall_after") {
+		if q.stallAfter, err = time.ParseDuration(values.Get("stall_after")); err != nil {
+			return q, fmt.Errorf("%w: stall_after %.40q: give a duration such as 30s", backend.ErrInvalid, values.Get("stall_after"))
+		}
+	}
+	if max(len(q.search), len(q.volume)) > maxParameter {
+		return q, fmt.Errorf("%w: give at most %d bytes for search and volume", backend.ErrInvalid, maxParameter)
+	}
+	for name, into := range map[string]*int{"after": &q.after, "offset": &q.offset, "limit": &q.limit} {
+		if text := values.Get(name); text != "" {
+			if *into, err = strconv.Atoi(text); err != nil || *into < 0 {
+				return q, fmt.Errorf("%w: %s %.40q: give a whole number, 0 or more", backend.ErrInvalid, name, text)
+			}
+		}
+	}
+	return q, nil
+}
+
+func (m *Monitor) own() admin.Gateway { return admin.Gateway{Address: m.Control, Timeout: loadTimeout} }
+
+func (m *Monitor) loadStatus(ctx context.Context) (api.Status, error) {
+	return admin.Call(ctx, m.own(), func(ctx context.Context, gw *control.Client) (api.Status, error) {
+		status, targets, err := admin.Status(ctx, gw)
+		if err != nil {
+			return api.Status{}, err
+		}
+		return api.StatusOf(status, targets.GetTargets()), nil
+	})
+}
+
+func (m *Monitor) loadGlance(context.Context) (api.Status, error) {
+	return statusOf(m.Gateway.Status()), nil
+}
+
+var errNoCluster = fmt.Errorf("%w: the volumes of this gateway are not on a curve-nbd cluster", backend.ErrNotSupported)
+
+func (m *Monitor) loadCluster(ctx context.Context) (topology.Status, error) {
+	meta := m.Store.Cluster
+	if meta == nil {
+		return topology.Status{}, errNoCluster
+	}
+	status := topology.Look(ctx, meta, m.Store.Links.Dial(identity.Chunkserver), topology.At(meta.Addresses()), nil)
+	return status, status.Err
+}
+
+// clusterStatus does not let the last status pass for the present one.
+func (m *Monitor) clusterStatus(ctx context.Context, q query) (topology.Status, error) {
+	status, err := m.cluster.answer(ctx, q.fresh)
+	if last := m.cluster.peek(); last.err != nil {
+		p := topology.NoMDS(last.err).From(last.at)
+		p.Means = "the servers are shown as they were then"
+		status = health.Evidence{Cluster: status, Ledger: m.ledger.peek().value}.Status(time.Now())
+		status.SetProblems([]problem.Problem{p})
+		return status, err
+	}
+	e := health.Evidence{Cluster: status, Gateways: m.gateways.latest(ctx, q.fresh).value, Ledger: m.ledger.latest(ctx, q.fresh).value}
+	return e.Status(time.Now()), err
+}
+
+func (m *Monitor) loadGateways(ctx context.Context) ([]roster.Gateway, error) {
+	if m.Store.Cluster == nil {
+		return nil, errNoCluster
+	}
+	addresses := m.Store.Cluster.Addresses()
+	if last := m.cluster.peek(); last.err == nil && time.Since(last.at) < recentFor && len(health.Answering(last.value)) > 0 {
+		addresses = health.Answering(last.value) // a machine that is down would hold up every view
+	}
+	return roster.List(ctx, m.Store.Links, addresses)
+}
+
+func timeText(t time.Time) string { return t.UTC().Format(time.RFC3339) }
