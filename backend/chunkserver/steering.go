@@ -93,14 +93,21 @@ func (s *steering) tellLeaders(awake *timing.Awake, health leadership.Health) {
 
 // askOnce returns a function that asks a server how it is, only once for all copysets of a round.
 func (s *steering) askOnce() func(backend.ServerID) leadership.Follower {
+	type question struct {
+		answered chan struct{}
+		condition
+	}
 	var questions sync.Map
 	return func(id backend.ServerID) leadership.Follower {
-		answer, _ := questions.LoadOrStore(id, sync.OnceValue(func() condition {
+		found, asked := questions.LoadOrStore(id, &question{answered: make(chan struct{})})
+		c := found.(*question)
+		if !asked {
 			ctx, cancel := context.WithTimeout(s.life, s.times.Ask)
 			defer cancel()
-			return s.peers.condition(ctx, id)
-		}))
-		c := answer.(func() condition)()
+			c.condition = s.peers.condition(ctx, id)
+			close(c.answered)
+		}
+		<-c.answered
 		return leadership.Follower{Answered: c.known, Sync: c.sync, Full: c.full, Unwell: c.unwell}
 	}
 }
