@@ -87,7 +87,7 @@ func (n *Node) review(l *Leadership, f leadership.Facts) {
 
 // move carries out steps until the machine has no more.
 func (n *Node) move(l *Leadership, a leadership.Action, others []backend.ServerID, r Report) {
-	moved := false
+	done, ended := false, false
 	for a.Step != leadership.Stay {
 		ctx, cancel := context.WithTimeout(n.life, a.Timeout)
 		var answers map[backend.ServerID]leadership.Follower
@@ -101,20 +101,21 @@ func (n *Node) move(l *Leadership, a leadership.Action, others []backend.ServerI
 			})
 		case leadership.Abdicate:
 			n.opts.Links.Abdicate(l.Term)
-			moved = true
+			ended = true
 		default:
-			moved = n.climb(ctx, l, a)
+			done = n.climb(ctx, l, a)
+			ended = l.Ctx.Err() != nil
 		}
 		cancel()
 		n.judge.mu.Lock()
 		if answers != nil {
 			a = n.judge.Heard(time.Now(), answers)
 		} else {
-			a = n.judge.Tried(moved)
+			a = n.judge.Tried(done)
 		}
 		n.judge.mu.Unlock()
 	}
-	if path := n.opts.Moves[a.Why]; moved && path != nil {
+	if path := n.opts.Moves[a.Why]; ended && path != nil {
 		path.Reached()
 	}
 }
