@@ -22,6 +22,10 @@
 // newest segment, after it has wiped what a power cut left behind the last batch (resume.go). On a disk
 // with sectors of 4096 bytes, each write covers whole sectors (sector.go); the format is the same.
 //
+// Open reads every segment that the newest header names, so an idle or closing log begins a new segment once two of
+// these are spare. So does an Open that finds damage, which first notes the damaged groups in the mark, because the
+// new header no longer names a lost segment.
+//
 // The payload of a large entry may be in the places of the chunk store instead of its record (payload.go).
 //
 // # Damage
