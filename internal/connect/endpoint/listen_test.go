@@ -50,7 +50,7 @@ func TestListenerIsOfTheFamilyItSays(t *testing.T) {
 			}
 			for host, want := range map[string]bool{"127.0.0.1": c.ip4, "::1": c.ip6} {
 				conn, err := net.Dial("tcp", net.JoinHostPort(host, port))
-				if (err == nil) != want {
+				if reached := err == nil && arrivesAt(l, conn, want); reached != want {
 					t.Errorf("to %s: %v, want it to be reached: %v", host, err, want)
 				}
 				if err == nil {
@@ -190,4 +190,22 @@ func TestRuntimeDirsAreTheUsersOwn(t *testing.T) {
 			}
 		})
 	}
+}
+
+// arrivesAt says whether a connection leads to l. In the other family, another process may have the same port number. So
+// where none is expected, a second connection marks the end of the listener's queue.
+func arrivesAt(l net.Listener, conn net.Conn, expected bool) bool {
+	if !expected {
+		marker, err := net.Dial("tcp", l.Addr().String())
+		if err != nil {
+			return true
+		}
+		defer marker.Close()
+	}
+	first, err := l.Accept()
+	if err != nil {
+		return false
+	}
+	defer first.Close()
+	return first.RemoteAddr().String() == conn.LocalAddr().String()
 }
