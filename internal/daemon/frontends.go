@@ -61,7 +61,7 @@ func (p *gatewayParts) startFrontEnds(ctx context.Context, s *server, handed han
 	return nil
 }
 
-// dismissClients gives each front end a drain timeout of its own.
+// dismissClients gives each call of dismiss a drain timeout of its own.
 func (p *gatewayParts) dismissClients(ctx context.Context) (err error) {
 	for _, f := range slices.Backward(*p.started.Load()) {
 		if f.dismiss != nil {

@@ -7,6 +7,8 @@ import (
 	"net"
 	"strings"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
 	"github.com/opencurve/curve-nbd/internal/export/handover"
@@ -36,6 +38,15 @@ func (all targetServers) Sessions(target string) (found []registry.SessionInfo) 
 		found = append(found, s.Sessions(target)...)
 	}
 	return found
+}
+
+// drain sends the initiators of both protocols away within one timeout, so that a stop ends before systemd's limit.
+func (all targetServers) drain(ctx context.Context) error {
+	var draining errgroup.Group
+	for _, s := range all {
+		draining.Go(func() error { return s.Drain(ctx) })
+	}
+	return draining.Wait()
 }
 
 // withTCP returns the addresses that are not empty, as tcp:HOST:PORT.
@@ -80,7 +91,9 @@ func portalsOf(protocol string, addresses []string, newServer func(p *gatewayPar
 		if troubled, can := server.(interface{ Troubles() []backend.Trouble }); can {
 			running.troubles = troubled.Troubles
 		}
-		running.limits, running.dismiss = server.LimitWarnings, server.Drain
+		if running.limits = server.LimitWarnings; len(p.portals) == 1 { // the first one drains all
+			running.dismiss = func(ctx context.Context) error { return p.portals.drain(ctx) }
+		}
 		return running, nil
 	}
 	return f
