@@ -39,10 +39,7 @@ func WhileMetaAnswers(ctx context.Context, check, do func(context.Context) error
 				cancel(err)
 				return
 			}
-			select {
-			case <-ctx.Done():
-			case <-time.After(slowAfter):
-			}
+			await.Sleep(ctx, slowAfter)
 		}
 	})
 	err := do(ctx)
@@ -58,16 +55,20 @@ func WhileMetaAnswers(ctx context.Context, check, do func(context.Context) error
 }
 
 // checkMeta returns an error only if no MDS answers. Any answer will do. A check that times out says little about the
-// MDS if this process was starved meanwhile, as on an overloaded machine, so it is then repeated.
+// MDS if this process was starved meanwhile, as on an overloaded machine, or if the cluster is slower than the
+// check has assumed. It is then repeated.
 func checkMeta(ctx context.Context, check func(context.Context) error, starved func(context.Context, time.Time) bool) (err error) {
+	scale := timing.Scale(1)
 	for range checkTries {
-		try, cancel := context.WithTimeout(ctx, CheckTimeout)
+		try, cancel := context.WithTimeout(ctx, scale.Stretch(CheckTimeout))
 		began, doubtful := time.Now(), make(chan bool, 1)
 		go func() { doubtful <- starved(try, began) }()
 		err = check(try)
 		cancel()
 		if repeat := <-doubtful; !errors.Is(err, ErrUnreachable) {
 			return nil
+		} else if late, _ := errors.AsType[timing.Late](err); late.Scale > scale {
+			scale = late.Scale
 		} else if !repeat || ctx.Err() != nil {
 			break
 		}

@@ -7,6 +7,9 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 func TestCommandsEndSoonOnlyWhileNoMDSAnswers(t *testing.T) {
@@ -85,6 +88,23 @@ func TestStarvedProcessDoesNotBlameTheMDSAtOnce(t *testing.T) {
 					t.Errorf("got %v after %d checks, want %v after %d", err, checks, c.want, c.wantChecks)
 				}
 			})
+		})
+	}
+}
+
+func TestCheckOfASlowClusterStretchesOnce(t *testing.T) {
+	for takes, want := range map[time.Duration]error{3 * CheckTimeout: nil, time.Hour: ErrUnreachable} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			err := checkMeta(t.Context(), func(ctx context.Context) error {
+				if await.Sleep(ctx, takes) {
+					return nil
+				}
+				return timing.Late{Err: ErrUnreachable, Scale: 4}
+			}, isStarved)
+			if !errors.Is(err, want) || time.Since(began) > 5*CheckTimeout {
+				t.Errorf("with an MDS that takes %v, the check gave %v after %v", takes, err, time.Since(began))
+			}
 		})
 	}
 }

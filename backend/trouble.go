@@ -5,10 +5,10 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/onset"
 )
 
 // Trouble is something that is wrong with a server or its disk.
@@ -40,8 +40,7 @@ type Troubles struct {
 	// Changed is called then too, unless it is nil.
 	Changed func()
 
-	mu  sync.Mutex // guards all
-	all map[string]Trouble
+	board onset.Board[string, problem.Problem]
 }
 
 // Set is Report for trouble of no known kind, or ends the trouble of that name if what is "".
@@ -54,28 +53,13 @@ func (t *Troubles) End(name string) { t.Report(name, problem.Problem{}) }
 
 // Report sets the trouble of that name, or ends it if the problem has no What. It keeps the time of the first report.
 func (t *Troubles) Report(name string, p problem.Problem) {
-	what := p.What
-	t.mu.Lock()
-	old, troubled := t.all[name]
-	if what == "" {
-		delete(t.all, name)
-	} else {
-		if t.all == nil {
-			t.all = make(map[string]Trouble)
-		}
-		if !troubled {
-			old.Since = time.Now()
-		}
-		t.all[name] = TroubleOf(p, old.Since)
-	}
-	t.mu.Unlock()
 	switch {
-	case troubled == (what != ""):
-		return // only the description has changed
-	case what == "":
+	case p.What == "" && t.board.OK(name):
 		t.Log.Info("trouble is over", "trouble", name)
-	default:
+	case p.What != "" && t.board.Fail(onset.UntilOK, name, p):
 		t.Log.Error("in trouble", "trouble", name, "what", p.Sentence())
+	default:
+		return // at most the description has changed
 	}
 	if t.Changed != nil {
 		t.Changed()
@@ -84,10 +68,9 @@ func (t *Troubles) Report(name string, p problem.Problem) {
 
 // List returns the troubles, by name.
 func (t *Troubles) List() (all []Trouble) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, name := range slices.Sorted(maps.Keys(t.all)) {
-		all = append(all, t.all[name])
+	failing := t.board.All()
+	for _, name := range slices.Sorted(maps.Keys(failing)) {
+		all = append(all, TroubleOf(failing[name].Cause, failing[name].Since))
 	}
 	return all
 }
@@ -102,9 +85,7 @@ func (t *Troubles) Problems() (all []problem.Problem) {
 
 // Except says whether there is trouble of any other name.
 func (t *Troubles) Except(names ...string) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for name := range t.all {
+	for name := range t.board.All() {
 		if !slices.Contains(names, name) {
 			return true
 		}

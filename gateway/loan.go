@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -33,14 +34,7 @@ func (g *Gateway) Borrow(ctx context.Context, v backend.VolumeInfo, work func(*L
 	defer g.borrowed.CompareAndDelete(v.ID, l)
 	defer func() { err = cmp.Or(err, l.end(ctx)) }()
 	// Changes that wait for a leader end only when the volume is closed.
-	ended := make(chan error, 1)
-	go func() { ended <- work(l) }()
-	select {
-	case err = <-ended:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return waits.Call(ctx, nil, func() error { return work(l) })
 }
 
 // Loan leads to whichever open of a volume is the present one. Do may be called concurrently.

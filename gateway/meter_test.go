@@ -7,12 +7,13 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
 // slowReply completes a request as a front end does whose reply takes a millisecond.
 func slowReply(h *Handle, began time.Time, r *volume.Request) {
-	done := make(ownRequest, 1)
+	done := make(waits.Done[volume.Request], 1)
 	r.Done = done
 	h.Submit(r)
 	<-done

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -43,13 +44,13 @@ func (h *Handle) await(ctx context.Context, request *volume.Request) error {
 	}
 	// The request may outlast ctx and h.
 	h.export.retain()
-	done := make(ownRequest, 1)
+	done := make(waits.Done[volume.Request], 1)
 	request.Done = done
 	h.Submit(request)
 	select {
-	case err := <-done:
+	case <-done:
 		h.export.release()
-		return err
+		return request.Err
 	case <-ctx.Done():
 		go func() {
 			<-done
@@ -58,7 +59,3 @@ func (h *Handle) await(ctx context.Context, request *volume.Request) error {
 		return ctx.Err()
 	}
 }
-
-type ownRequest chan error
-
-func (done ownRequest) RequestDone(request *volume.Request) { done <- request.Err }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -16,18 +17,12 @@ import (
 // cacheBytes bounds what one CACHE command reads ahead.
 const cacheBytes = 32 << 20
 
-// arrived is a volume.Completer to wait for.
-type arrived chan struct{}
-
-// RequestDone implements volume.Completer.
-func (a arrived) RequestDone(*volume.Request) { a <- struct{}{} }
-
 // await executes r and waits for its end.
 func await(h *gateway.Handle, r *volume.Request) error {
 	if h.Try(r) {
 		return r.Err
 	}
-	done := make(arrived, 1)
+	done := make(waits.Done[volume.Request], 1)
 	r.Done = done
 	h.Submit(r)
 	<-done

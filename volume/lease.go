@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
@@ -180,9 +181,7 @@ func (l *lease) askMeta(ctx context.Context, answers completions) {
 }
 
 // completions receives requests that are complete.
-type completions chan *Request
-
-func (c completions) RequestDone(r *Request) { c <- r }
+type completions = waits.Done[Request]
 
 // claim makes every copyset of the volume refuse earlier opens. It waits for copysets that have no
 // leader. New chunks need no claim, as Meta allocates them only for the newest open.

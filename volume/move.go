@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
@@ -28,8 +29,6 @@ const (
 	mirrorTimeout = 5 * time.Second
 	// moveDepth is how many pieces are copied at a time. A client's write queues behind all of them in the new pool.
 	moveDepth = 8
-	// drainEvery is the time between two looks at the requests that were in flight before a move.
-	drainEvery = 2 * time.Millisecond
 )
 
 // mover has the move of a segment that is under way.
@@ -97,10 +96,9 @@ func (m *segmentMove) pause() (resume func()) {
 // fill copies the segment's data to the new chunks, and keeps them equal to the old ones from then on.
 func (m *segmentMove) fill(to *backend.Segment, progress Progress) error {
 	// Earlier requests took no locks.
-	for queued, last := &m.v.pipeline.queued, m.v.pipeline.queued.lastNumber(); queued.hasUpTo(last); {
-		if !await.Sleep(m.ctx, drainEvery) {
-			return m.ctx.Err()
-		}
+	last := m.v.pipeline.queued.lastNumber()
+	if err := waits.PollFor(m.ctx, func() bool { return !m.v.pipeline.queued.hasUpTo(last) }); err != nil {
+		return err
 	}
 	resume := m.pause()
 	m.mirror.Store(to)

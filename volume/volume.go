@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
@@ -314,11 +315,7 @@ func (v *Volume) flushNow() error {
 	if v.Replicated() {
 		return v.Lost()
 	}
-	done := make(flushed, 1)
+	done := make(waits.Done[backend.Op], 1)
 	v.chunks.Submit(&backend.Op{Kind: backend.OpFlush, Volume: v.id, Epoch: v.epoch, Done: done})
-	return <-done
+	return (<-done).Err
 }
-
-type flushed chan error
-
-func (f flushed) OpDone(op *backend.Op) { f <- op.Err }

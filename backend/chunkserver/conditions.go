@@ -3,40 +3,29 @@ package chunkserver
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // askConditions asks the other voters of some copysets how they are.
 func (c *core) askConditions(copysets []backend.CopysetID) map[backend.ServerID]condition {
-	var mu sync.Mutex // guards known
-	known := make(map[backend.ServerID]condition)
 	ctx, cancel := context.WithTimeout(c.life, c.times.Ask)
 	defer cancel()
-	var asking sync.WaitGroup
-	asked := []backend.ServerID{c.id()}
+	var voters []backend.ServerID
 	for _, id := range copysets {
-		r := c.replicas.get(id)
-		if r == nil {
-			continue
-		}
-		for _, v := range r.Status().Voters {
-			if slices.Contains(asked, v) {
-				continue
-			}
-			asked = append(asked, v)
-			asking.Go(func() {
-				answer := c.peers.condition(ctx, v)
-				mu.Lock()
-				defer mu.Unlock()
-				known[v] = answer
-			})
+		if r := c.replicas.get(id); r != nil {
+			voters = append(voters, r.Status().Voters...)
 		}
 	}
-	asking.Wait()
-	return known
+	return waits.Gather(c.othersOf(voters), func(id backend.ServerID) (condition, bool) { return c.peers.condition(ctx, id), true })
+}
+
+// othersOf returns each server once, without this one.
+func (c *core) othersOf(ids []backend.ServerID) []backend.ServerID {
+	return slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(ids))), func(id backend.ServerID) bool { return id == c.id() })
 }
 
 // condition is how well a server could lead.
@@ -68,28 +57,18 @@ func (p *peers) condition(ctx context.Context, server backend.ServerID) conditio
 func (c *core) askLeaders(ctx context.Context) map[backend.CopysetID]backend.ServerID {
 	ctx, cancel := context.WithTimeout(ctx, c.times.Ask)
 	defer cancel()
-	var mu sync.Mutex // guards newest
+	answers := waits.Gather(c.othersOf(c.book.ids()), func(id backend.ServerID) (*pb.ServerStatus, bool) {
+		status := c.peers.status(ctx, id, false)
+		return status, status != nil
+	})
 	newest := map[backend.CopysetID]backend.ReplicaStatus{}
-	var asking sync.WaitGroup
-	for _, id := range c.book.ids() {
-		if id == c.id() {
-			continue
+	for id, status := range answers {
+		for _, r := range status.ToBackend().Replicas {
+			if r.Leader == id && r.Term >= newest[r.Copyset].Term {
+				newest[r.Copyset] = r
+			}
 		}
-		asking.Go(func() {
-			status := c.peers.status(ctx, id, false)
-			if status == nil {
-				return
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			for _, r := range status.ToBackend().Replicas {
-				if r.Leader == id && r.Term >= newest[r.Copyset].Term {
-					newest[r.Copyset] = r
-				}
-			}
-		})
 	}
-	asking.Wait()
 	leaders := map[backend.CopysetID]backend.ServerID{}
 	for id, r := range newest {
 		leaders[id] = r.Leader

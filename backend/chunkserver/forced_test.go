@@ -59,7 +59,7 @@ func TestCopysetServesAgainAfterAForcedElectionThatNobodyHolds(t *testing.T) {
 		c, r := startWithLinks(t, faultyLinks{noCampaign: true})
 		c.kill(2)
 		began := time.Now()
-		c.servers[0].replicas.get(1).(*copyset.Replica).Node().Review(raftnode.Report{Health: leadership.Health{Leaseless: time.Hour}})
+		raftnode.Of(c.servers[0].replicas.get(1).(*copyset.Replica)).Review(raftnode.Report{Health: leadership.Health{Leaseless: time.Hour}})
 		time.Sleep(c.servers[0].times.Step)
 		r.wantBlock(1, 100, 0, 1)
 		if took := time.Since(began); took > 5*time.Second {

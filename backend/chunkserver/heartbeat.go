@@ -8,8 +8,10 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/copyset"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -44,23 +46,8 @@ type reporter struct {
 
 // run reports to the MDS regularly, and whenever reportSoon was called. It registers first.
 func (s *reporter) run() {
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	gap := time.NewTimer(0)
-	defer gap.Stop()
 	reached := true
 	for {
-		select {
-		case <-s.life.Done():
-			return
-		case <-timer.C:
-		case <-s.report:
-		}
-		select {
-		case <-s.life.Done():
-			return
-		case <-gap.C:
-		}
 		began := time.Now()
 		err := s.reportOnce()
 		if s.life.Err() != nil {
@@ -76,8 +63,10 @@ func (s *reporter) run() {
 				s.log.Warn("cannot report to the MDS", "err", err)
 			}
 		}
-		gap.Reset(reportGap)
-		timer.Reset(beat.Until(s.opts.ReportEvery))
+		ended := time.Now()
+		if !waits.Nap(s.life, beat.Until(s.opts.ReportEvery), s.report) || !await.Sleep(s.life, reportGap-time.Since(ended)) {
+			return
+		}
 	}
 }
 

@@ -1,17 +1,15 @@
 package chunkserver
 
 import (
+	"context"
 	"maps"
 	"slices"
 	"sync"
-	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
-
-// taskPoll is the time between two looks whether a task of a copyset has ended.
-const taskPoll = 10 * time.Millisecond
 
 // hosting knows all replicas of the server, damaged ones included.
 type hosting struct {
@@ -97,9 +95,7 @@ func (h *hosting) beginTask(id backend.CopysetID) bool {
 
 // awaitTask reserves a copyset when no other task has it.
 func (h *hosting) awaitTask(id backend.CopysetID) {
-	for !h.beginTask(id) {
-		time.Sleep(taskPoll)
-	}
+	_ = waits.PollFor(context.Background(), func() bool { return h.beginTask(id) })
 }
 
 func (h *hosting) endTask(id backend.CopysetID) {

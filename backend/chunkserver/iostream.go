@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Limits of one stream.
@@ -215,12 +216,7 @@ func (st *ioStream) flushLocked() {
 
 // send sends updates and replies until the stream ends.
 func (st *ioStream) send(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-st.wake:
-		}
+	for range waits.Each(ctx, st.wake) {
 		runtime.Gosched() // the copysets that are ready to run add their replies first
 		st.mu.Lock()
 		for st.pendingLocked() {

@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/filesys"
+	"github.com/opencurve/curve-nbd/internal/strictjson"
 )
 
 // A record is JSON with a checksum, in a file of its own, and is replaced as a whole. A new
@@ -56,13 +57,8 @@ func decodeRecord(b []byte, v any) error {
 	if want := fmt.Sprintf("%s%08x\n", sumPrefix, crc32.Checksum(body, castagnoli)); want != string(b[end:]) {
 		return fmt.Errorf("%w: found %q, expected %q", backend.ErrChecksum, b[end:min(len(b), end+64)], want)
 	}
-	d := json.NewDecoder(bytes.NewReader(body))
-	d.DisallowUnknownFields()
-	if err := d.Decode(v); err != nil {
+	if err := strictjson.Decode(body, v); err != nil {
 		return fmt.Errorf("%w: %w", backend.ErrInvalid, err)
-	}
-	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return fmt.Errorf("%w: more than one value", backend.ErrInvalid)
 	}
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 )
 
@@ -103,12 +104,10 @@ func (r *registrar) register(ctx context.Context) error {
 // else it waits for one attempt. An address that is new here may count as that of another process for
 // some seconds after a crash.
 func (r *registrar) registerFirst(ctx context.Context, must bool) (registered bool, err error) {
-	ticker := time.NewTicker(registerRetry)
-	defer ticker.Stop()
-	begin := time.Now()
-	for said := ""; ; {
+	begin, said := time.Now(), ""
+	for range await.NowAndTicks(ctx, registerRetry) {
 		attempt, cancel := context.WithTimeout(ctx, r.times.Step)
-		err := r.register(attempt)
+		err = r.register(attempt)
 		cancel()
 		twin := errors.Is(err, backend.ErrBusy)
 		must = must || r.dir.older != ""
@@ -124,12 +123,8 @@ func (r *registrar) registerFirst(ctx context.Context, must bool) (registered bo
 			said = err.Error()
 			r.log.Warn("waiting for the MDS to register this chunkserver", "err", err)
 		}
-		select {
-		case <-ctx.Done():
-			return false, fmt.Errorf("register at the MDS: %w; last: %w", ctx.Err(), err)
-		case <-ticker.C:
-		}
 	}
+	return false, fmt.Errorf("register at the MDS: %w; last: %w", ctx.Err(), err)
 }
 
 // refusedByPeer is raftnet.Options.Twin. The MDS then says which of the two processes has to end.

@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/internal/places"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -126,11 +127,7 @@ func (s *snapshotter) compactAll(ctx context.Context) {
 			s.log.Info("the next start replays more of the log than it might", "why", err)
 		}
 	}()
-	select {
-	case <-done:
-	case <-time.After(compactTimeout):
-	case <-ctx.Done():
-	}
+	waits.Nap(ctx, compactTimeout, done)
 }
 
 // findNaming lists the copysets whose log should let go of its places: all of them when large writes have stopped, and

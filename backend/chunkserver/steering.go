@@ -77,7 +77,7 @@ func (s *steering) tellLeaders(awake *timing.Awake, health leadership.Health) {
 	for _, id := range s.leaders.ledBy(s.id()) {
 		if r, ok := s.replicas.get(id).(*copyset.Replica); ok {
 			health.Stuck = awake.Observed(r.Stuck())
-			r.Node().Review(raftnode.Report{Health: health, Ask: ask})
+			raftnode.Of(r).Review(raftnode.Report{Health: health, Ask: ask})
 			if health.Stuck >= 2*s.times.Stall && !s.space.isCramped(id) { // else the full ones report it
 				stuck = append(stuck, id.String())
 			}
@@ -116,7 +116,7 @@ func (s *steering) askOnce() func(backend.ServerID) leadership.Follower {
 func (s *steering) runRescue() {
 	s.repeat(s.times.Transfer, func() {
 		for id, one := range s.replicas.each {
-			if r, ok := one.(*copyset.Replica); ok && r.Node().Rescue(s.awaitsStrandedPeer(id, r)) && s.mayClaim(s.id()) == nil {
+			if r, ok := one.(*copyset.Replica); ok && raftnode.Of(r).Rescue(s.awaitsStrandedPeer(id, r)) && s.mayClaim(s.id()) == nil {
 				err := r.TransferLeadership(s.life, s.id())
 				s.log.Warn("damaged data waits for a peer that the leader does not reach: claiming the leadership", "copyset", uint32(id), "err", err)
 			}

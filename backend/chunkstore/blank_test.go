@@ -6,6 +6,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 func TestChunksWithoutAFileCostNoSyncAndNoMemory(t *testing.T) {
@@ -14,13 +15,13 @@ func TestChunksWithoutAFileCostNoSyncAndNoMemory(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	ctx, done := t.Context(), make(opDone, 1)
+	ctx, done := t.Context(), make(waits.Done[backend.Op], 1)
 	var chunks []backend.ChunkRef
 	for id := range backend.ChunkID(300) {
 		chunks = append(chunks, backend.ChunkRef{ID: id + 1, Size: backend.MinChunkSize})
 	}
 	s.Submit(&backend.Op{Kind: backend.OpWrite, Flags: backend.FlagFUA, Volume: 1, Chunk: chunks[0], Len: 1, Data: []byte{1}, Done: done})
-	err = errors.Join(<-done, s.SetVersions(ctx, map[backend.VolumeID]Versions{1: {Head: 2, Snapshots: []uint32{1}}}))
+	err = errors.Join((<-done).Err, s.SetVersions(ctx, map[backend.VolumeID]Versions{1: {Head: 2, Snapshots: []uint32{1}}}))
 	for _, ref := range chunks {
 		_, err1 := s.Changes(ctx, 1, 1, ref)
 		_, err2 := s.Extents(ctx, 1, ref, 0, ref.Size, nil)

@@ -1,8 +1,11 @@
 package chunkstore
 
 import (
+	"context"
 	"errors"
-	"time"
+
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // cleanTicks is how many ticks of the cleaner make up Options.CleanAfter.
@@ -10,25 +13,19 @@ const cleanTicks = 4
 
 // start starts the cleaner, which removes the dirty mark of idle chunks.
 func (m *dirtyMarks) start() {
-	m.stopClean = make(chan struct{})
-	ticker := time.NewTicker(max(m.opts.CleanAfter/cleanTicks, 1))
+	ctx, stop := context.WithCancel(context.Background())
+	m.stopClean, m.cleanStopped = stop, ctx.Done()
 	m.cleanDone.Go(func() {
-		defer ticker.Stop()
-		for {
-			select {
-			case <-m.stopClean:
-				return
-			case <-ticker.C:
-				m.tick.Add(1)
-				m.cleanIdle(cleanTicks)
-				m.syncManifest()
-			}
+		for range await.Ticks(ctx, max(m.opts.CleanAfter/cleanTicks, 1)) {
+			m.tick.Add(1)
+			m.cleanIdle(cleanTicks)
+			m.syncManifest()
 		}
 	})
 }
 
 func (m *dirtyMarks) stop() {
-	close(m.stopClean)
+	m.stopClean()
 	m.cleanDone.Wait()
 }
 
@@ -38,10 +35,8 @@ func (m *dirtyMarks) cleanIdle(ticks uint32) {
 	for i := range m.index.shards {
 		batch = m.index.appendChunks(batch[:0], i)
 		for _, c := range batch {
-			select {
-			case <-m.stopClean:
+			if waits.IsClosed(m.cleanStopped) {
 				return
-			default:
 			}
 			if m.tick.Load()-c.touched.Load() >= ticks {
 				m.cleanIfIdle(c)

@@ -7,6 +7,7 @@ import (
 	"runtime"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/planted"
 )
 
 // BlockSum is exported for tests.
@@ -42,7 +43,7 @@ var bugNamed = map[string]plantedBugs{
 
 // WithBug breaks the store on purpose.
 func (o Options) WithBug(name string) Options {
-	if name != "" && !plantable {
+	if name != "" && !planted.On {
 		panic("bugs can be planted only with the build tag planted")
 	}
 	bug, known := bugNamed[name]

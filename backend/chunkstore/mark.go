@@ -1,6 +1,7 @@
 package chunkstore
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -27,8 +28,9 @@ type dirtyMarks struct {
 	cache    *chunkCache
 	space    *space
 
-	stopClean chan struct{}
-	cleanDone sync.WaitGroup
+	stopClean    context.CancelFunc
+	cleanStopped <-chan struct{}
+	cleanDone    sync.WaitGroup
 }
 
 // errChanged: the chunk changed while it was being cleaned, so it stays dirty.

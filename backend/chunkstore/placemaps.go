@@ -10,8 +10,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/disk"
-	"github.com/opencurve/curve-nbd/backend/internal/latch"
 	"github.com/opencurve/curve-nbd/backend/internal/places"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -32,7 +32,7 @@ type placeMaps struct {
 	files *openFiles
 
 	// mu guards held, and is held while a map is read for the first time. Lock it after the chunk.
-	mu   latch.Mutex
+	mu   waits.Mutex
 	held map[backend.ChunkID]heldMap
 	// counting: some maps may not hold their places yet.
 	counting atomic.Bool
@@ -356,11 +356,7 @@ func (m *placeMaps) remove(c *chunk) error {
 }
 
 func (m *placeMaps) syncRemovals(ctx context.Context) {
-	for {
-		select {
-		case <-m.removals:
-		case <-ctx.Done():
-		}
+	for range waits.Each(ctx, m.removals) {
 		if !await.Sleep(ctx, removalsWait) {
 			return
 		}

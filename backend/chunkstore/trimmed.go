@@ -8,6 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/internal/places"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // trimsWait lets the trims of a chunk share a flush. While large writes arrive, they wait for places.IdleAfter.
@@ -54,11 +55,7 @@ func (t *trimmedChunks) take() (ids map[backend.ChunkID]trimmedChunk) {
 }
 
 func (t *trimmedChunks) run(ctx context.Context, pool *places.Pool, m *dirtyMarks) {
-	for {
-		select {
-		case <-t.some:
-		case <-ctx.Done():
-		}
+	for range waits.Each(ctx, t.some) {
 		for began, due := time.Now(), false; !due; due = max(pool.Idle(), time.Since(began)) >= places.IdleAfter {
 			if !await.Sleep(ctx, trimsWait) {
 				return

@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Versions says which versions of a volume there are.
@@ -118,14 +119,10 @@ func awaitHolders(l sync.Locker) {
 // open.
 func (s *Store) FlushVolume(id backend.VolumeID) error {
 	for {
-		done := make(opDone, 1)
+		done := make(waits.Done[backend.Op], 1)
 		s.Submit(&backend.Op{Kind: backend.OpFlush, Volume: id, Epoch: s.volumes.get(id).fence.Newest(), Done: done})
-		if err := <-done; !errors.Is(err, backend.ErrStaleEpoch) {
+		if err := (<-done).Err; !errors.Is(err, backend.ErrStaleEpoch) {
 			return err
 		}
 	}
 }
-
-type opDone chan error
-
-func (c opDone) OpDone(op *backend.Op) { c <- op.Err }

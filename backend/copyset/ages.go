@@ -7,7 +7,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
-	"github.com/opencurve/curve-nbd/backend/internal/latch"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // A raft snapshot also says which chunk files there were, and how old, so that a file that is
@@ -77,7 +77,7 @@ type replay struct {
 	// no file, or a new one that a power cut has emptied: until its deletion is applied again, that
 	// is no damage. Guarded by mu.
 	deleted map[backend.ChunkID]struct{}
-	mu      latch.Mutex
+	mu      waits.Mutex
 }
 
 // end returns the entry up to which the chunk files may be ahead of what is applied, because of the restart. A new

@@ -23,19 +23,21 @@ const (
 	keyVoteCandidate = "LastVoteCand"
 )
 
-// waits lists the stable values that were waited for, each wait with its keys.
-type waits struct {
+// syncCounter lists the stable values that were waited for, each wait with its keys.
+type syncCounter struct {
 	groupLog
 	list [][]string
 }
 
-func (w *waits) SetUint64(key []byte, val uint64) error {
+func (w *syncCounter) SetUint64(key []byte, val uint64) error {
 	return w.SetAll(raftlog.Uint64(string(key), val))
 }
 
-func (w *waits) Set(key, val []byte) error { return w.SetAll(raftlog.Pair{Key: string(key), Val: val}) }
+func (w *syncCounter) Set(key, val []byte) error {
+	return w.SetAll(raftlog.Pair{Key: string(key), Val: val})
+}
 
-func (w *waits) SetAll(pairs ...raftlog.Pair) error {
+func (w *syncCounter) SetAll(pairs ...raftlog.Pair) error {
 	var keys []string
 	for _, p := range pairs {
 		keys = append(keys, p.Key)
@@ -47,7 +49,7 @@ func (w *waits) SetAll(pairs ...raftlog.Pair) error {
 // voter is a raft of three that nobody but a test talks to.
 type voter struct {
 	t     *testing.T
-	store *waits
+	store *syncCounter
 	raft  *raft.Raft
 	net   *raft.InmemTransport
 	stop  func()
@@ -58,7 +60,7 @@ func newVoter(t *testing.T, dir string) *voter {
 	if err != nil {
 		t.Fatal(err)
 	}
-	v := &voter{t: t, store: &waits{groupLog: l.Group(5)}}
+	v := &voter{t: t, store: &syncCounter{groupLog: l.Group(5)}}
 	_, v.net = raft.NewInmemTransport(raftnet.PeerAddress(1))
 	conf := raftnode.Config(1, time.Hour, slog.New(slog.DiscardHandler))
 	snaps := raft.NewInmemSnapshotStore()
@@ -144,7 +146,7 @@ func TestVoteIsStoredWholeAndWithTwoWaits(t *testing.T) {
 
 // Raft stores its term again whenever it becomes a follower.
 func TestTermIsStoredOnce(t *testing.T) {
-	w := &waits{groupLog: &memLog{raft.NewInmemStore()}}
+	w := &syncCounter{groupLog: &memLog{raft.NewInmemStore()}}
 	b := &raftgroup.Ballots{StableLog: w}
 	for _, c := range []struct {
 		term  uint64

@@ -8,6 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/beat"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // raft never takes back what a majority has agreed upon, unless a majority was set back to older copies of
@@ -49,12 +50,7 @@ func (s *raftStorage) runCommitted() {
 			closing = true
 		}
 		now := s.applied.Load()
-		if now <= s.committed.Load() || s.failure() != nil {
-			continue
-		}
-		select {
-		case <-stored:
-		default:
+		if now <= s.committed.Load() || s.failure() != nil || !waits.IsClosed(stored) {
 			continue
 		}
 		stored = make(chan struct{})

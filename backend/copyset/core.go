@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -14,11 +13,10 @@ import (
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/journal"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
-	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
-	"github.com/opencurve/curve-nbd/backend/internal/latch"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // core is what all parts of a replica build on. It knows none of them.
@@ -38,7 +36,7 @@ type core struct {
 	lead atomic.Pointer[leadership]
 	// logFull: see LogFull, which wakes logFilled.
 	logFull   atomic.Bool
-	logFilled raftgroup.Broadcast
+	logFilled waits.Broadcast
 	// journal serves the catch-up of other replicas, and resync the catch-up of this replica.
 	journal *journal.Journal
 	resync  resync
@@ -94,18 +92,12 @@ func (c *core) flush(volumes []backend.VolumeID) error {
 	return nil
 }
 
-// waiter waits for one operation.
-type waiter chan struct{}
-
-// OpDone implements backend.Completer.
-func (w waiter) OpDone(*backend.Op) { close(w) }
-
 // do runs an operation on the store and waits for it.
 func (c *core) do(op *backend.Op) error {
 	if c.store.Try(op) {
 		return op.Err
 	}
-	done := make(waiter)
+	done := make(waits.Done[backend.Op], 1)
 	op.Done = done
 	c.store.Submit(op)
 	<-done
@@ -167,12 +159,12 @@ func (c *core) awaitApplied(ctx context.Context, index uint64) error {
 // progress says which entries the chunks contain.
 type progress struct {
 	// applyMu is held by whatever changes chunks: the state machine, a repair, or an installation.
-	applyMu latch.Mutex
+	applyMu waits.Mutex
 	// applied is the last entry whose changes are all in the store, applying the last one of
 	// which some may be. ceiling is the last one of which changes may have been copied from other
 	// replicas.
 	applied, applying, ceiling atomic.Uint64
-	appliedChanged             raftgroup.Broadcast
+	appliedChanged             waits.Broadcast
 	// installing is true while the chunks of a raft snapshot are pulled.
 	installing atomic.Bool
 	// incoming is what the last installation was to bring, nil if it has.
@@ -232,32 +224,15 @@ func (h *health) endTrouble() {
 // lifetime owns the goroutines of a replica.
 type lifetime struct {
 	// ctx ends when the replica closes.
-	ctx  context.Context
-	stop context.CancelFunc
-	// taskMu keeps new tasks from starting while Close waits for them.
-	taskMu sync.Mutex
-	tasks  sync.WaitGroup
+	ctx   context.Context
+	stop  context.CancelFunc
+	tasks waits.Group
 }
 
 var errClosing = fmt.Errorf("%w: the replica is closing", backend.ErrOutcomeUnknown)
 
 // spawn starts a goroutine of the replica. It returns false if the replica is closing.
-func (l *lifetime) spawn(task func()) bool {
-	l.taskMu.Lock()
-	defer l.taskMu.Unlock()
-	if l.ctx.Err() != nil {
-		return false
-	}
-	l.tasks.Go(task)
-	return true
-}
-
-// end cancels ctx. No task starts afterwards.
-func (l *lifetime) end() {
-	l.taskMu.Lock()
-	defer l.taskMu.Unlock()
-	l.stop()
-}
+func (l *lifetime) spawn(task func()) bool { return l.tasks.Start(l.ctx, task) }
 
 // sleep returns errClosing if the replica closes meanwhile.
 func (l *lifetime) sleep(d time.Duration) error {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // delay keeps the changes of a volume out of the log between the two steps of a snapshot. It only makes
@@ -40,16 +41,11 @@ func (p *proposer) endDelay(s backend.SnapshotStep) {
 // delayedLocked says whether the changes of a volume have to wait.
 func (p *proposer) delayedLocked(volume backend.VolumeID) bool {
 	d, some := p.delays[volume]
-	if !some {
-		return false
-	}
-	select {
-	case <-d.over:
+	if some && waits.IsClosed(d.over) {
 		delete(p.delays, volume)
 		return false
-	default:
-		return true
 	}
+	return some
 }
 
 func (p *proposer) awaitDelay(volume backend.VolumeID) {

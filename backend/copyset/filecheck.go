@@ -25,7 +25,6 @@ var fileIncomplete = rare.Mark("start: a file of a chunk is missing, cut short o
 // lacks. It reads only the chunks that are not whole. The replica serves meanwhile, but does not report that it is ok.
 type fileCheck struct {
 	*core
-	replay   *replay
 	repairs  *repairer
 	verifier *verifier
 	// pending is set until every chunk is known to be whole, or to be lost on all replicas.

@@ -12,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // belowFloor says whether a repair has put blocks into a chunk, or one of its layers, that are newer
@@ -211,7 +212,7 @@ func (r *reader) readAsClient(op *backend.Op) error {
 	if r.try(op) {
 		return nil
 	}
-	done := make(waiter)
+	done := make(waits.Done[backend.Op], 1)
 	op.Done = done
 	r.submit(op)
 	select {

@@ -12,7 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
-	"github.com/opencurve/curve-nbd/backend/internal/latch"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // memberTimeout bounds the probes before one change of the configuration.
@@ -32,7 +32,7 @@ type membership struct {
 	// removal is the last one that this replica has begun as the leader.
 	removal atomic.Pointer[removal]
 	// mu is held during a change of the members.
-	mu latch.Mutex
+	mu waits.Mutex
 }
 
 // loadCommittedConf sets committedConf from the newest raft snapshot, or else from the first entry, which all founders
@@ -171,14 +171,7 @@ func (m *membership) hasApplied(ctx context.Context, l *leadership, id backend.S
 // commitBarrier commits and applies an empty entry. A member that has it afterwards can write. Without a new entry,
 // a member whose disk hangs has all that is applied, whenever the copyset is idle or needs it for its quorum.
 func (m *membership) commitBarrier(ctx context.Context) error {
-	applied := make(chan error, 1)
-	m.prop.barrier(func(err error) { applied <- err })
-	select {
-	case err := <-applied:
-		return err
-	case <-ctx.Done():
-		return fmt.Errorf("%w: the voters do not commit an entry", backend.ErrBusy)
-	}
+	return waits.Answer(ctx, fmt.Errorf("%w: the voters do not commit an entry", backend.ErrBusy), m.prop.barrier)
 }
 
 // remove removes a member if the remaining members that can write are a majority of want.

@@ -10,7 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
-	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // The leader reads from its own chunks. Before and after it does, it checks that it still has the
@@ -56,7 +56,7 @@ type reader struct {
 	// open counts the reads that are not answered. While draining, answered wakes close for each that is.
 	open     atomic.Int32
 	draining atomic.Bool
-	answered raftgroup.Broadcast
+	answered waits.Broadcast
 
 	// mu guards the fields below.
 	mu     sync.Mutex
@@ -250,12 +250,7 @@ func (r *reader) takeParked() *readQuery {
 
 // run starts parked reads again.
 func (r *reader) run() {
-	for {
-		select {
-		case <-r.gate.wake:
-		case <-r.ctx.Done():
-			return
-		}
+	for range waits.Each(r.ctx, r.gate.wake) {
 		l := r.lead.Load()
 		if l != nil && !time.Now().Before(r.net.LeaseUntil()) {
 			r.renewLease(l)

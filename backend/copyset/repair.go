@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -64,14 +65,7 @@ func (q *repairQueue) request(ref backend.ChunkRef, vol backend.VolumeID, done f
 
 // repairNow queues a repair and waits for its outcome.
 func (q *repairQueue) repairNow(ctx context.Context, job *repairJob) error {
-	done := make(chan error, 1)
-	q.add(job, func(err error) { done <- err })
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return waits.Answer(ctx, nil, func(done func(error)) { q.add(job, done) })
 }
 
 func (q *repairQueue) add(job *repairJob, done func(error)) {

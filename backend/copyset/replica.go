@@ -28,6 +28,7 @@ type groupNet interface {
 
 // Replica is this server's member of a copyset. It wires the parts together, and has no state of its own.
 type Replica struct {
+	nodeHolder
 	*core
 	storage  *raftStorage
 	members  *membership
@@ -80,7 +81,7 @@ func newReplica(o Options, log groupLog, net groupNet) *Replica {
 	r.repairs.jobs, r.repairs.wake = make(map[backend.ChunkID]*repairJob), make(chan struct{}, 1)
 	r.verifier = &verifier{core: c, prop: r.prop, replay: r.replay, repairs: r.repairs}
 	r.installs = &installer{core: c, storage: r.storage, repairs: r.repairs, space: r.space, timeout: pullTimeout.First}
-	r.files = &fileCheck{core: c, replay: r.replay, repairs: r.repairs, verifier: r.verifier}
+	r.files = &fileCheck{core: c, repairs: r.repairs, verifier: r.verifier}
 	r.scrubs = &scrubber{core: c, prop: r.prop, replay: r.replay, repairs: r.repairs, verifier: r.verifier}
 	r.reads = &reader{core: c, prop: r.prop, repairs: r.repairs, verifier: r.verifier, fences: make(map[backend.VolumeID]backend.Epoch)}
 	r.merges = &merger{core: c, prop: r.prop, reads: r.reads}
@@ -102,6 +103,7 @@ func open(o Options, log groupLog, net groupNet) (*Replica, error) {
 	}
 	r.storage.log = snapLog{groupLog: log, snaps: r.storage.snaps}
 	r.node = raftnode.New(r.nodeOptions(log))
+	r.nodeHolder = raftnode.Hold(r.node)
 	r.storage.loadCommitted()
 	if net.OnClaim(r.node.Claimed); o.Claimed != nil {
 		net.OnClaim(func(follower backend.ServerID) { o.Claimed(o.ID, follower) })
@@ -228,9 +230,6 @@ func (r *Replica) TransferLeadership(ctx context.Context, to backend.ServerID) e
 	return r.members.transfer(ctx, to)
 }
 
-// Node returns the raft node, to which the chunkserver reports its health.
-func (r *Replica) Node() *raftnode.Node { return r.node }
-
 // Reconcile takes the raft configuration one step towards want. It first removes the members in
 // rebuild. Then it adds missing members as learners, and promotes them when they have caught up.
 // Then it removes members that are not wanted, itself last, after a transfer; those that do not answer
@@ -290,7 +289,7 @@ func (r *Replica) LogFull(full bool) {
 // Close stops the replica. Operations in flight complete with ErrOutcomeUnknown.
 func (r *Replica) Close() error {
 	r.closeOnce.Do(func() {
-		r.end()
+		r.tasks.End(r.stop)
 		r.lead.Store(nil)
 		r.prop.close(errClosing, r.notLeader())
 		r.closeErr = r.node.Close()
@@ -299,3 +298,5 @@ func (r *Replica) Close() error {
 	})
 	return r.closeErr
 }
+
+type nodeHolder = raftnode.Holder

@@ -16,7 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/filesys"
-	"github.com/opencurve/curve-nbd/backend/internal/latch"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // snapshots is the raft.SnapshotStore of a replica.
@@ -26,7 +26,7 @@ type snapshots struct {
 	copyset backend.CopysetID
 
 	// mu guards the fields below, and is held while a file is written.
-	mu latch.Mutex
+	mu waits.Mutex
 	// meta describes the newest snapshot, nil for none. Its ID is the name of the file.
 	meta *raft.SnapshotMeta
 	// installing describes a snapshot from a leader whose chunks are not all here yet.

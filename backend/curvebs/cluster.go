@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"net"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -16,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 	"github.com/opencurve/curve-nbd/backend/internal/curvesnap"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Root is the user who may use every volume, and the only user with a password.
@@ -152,11 +152,9 @@ func (c *Cluster) Close() error {
 
 // lifetime has the goroutines of a client, and ends them.
 type lifetime struct {
-	ctx    context.Context
-	cancel context.CancelCauseFunc
-
-	mu      sync.RWMutex // keeps goroutines from starting after the end
-	running sync.WaitGroup
+	ctx     context.Context
+	cancel  context.CancelCauseFunc
+	running waits.Group
 }
 
 func newLifetime() *lifetime {
@@ -166,19 +164,9 @@ func newLifetime() *lifetime {
 }
 
 // start runs f on a new goroutine. It returns false if the client is closed.
-func (l *lifetime) start(f func()) bool {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	if l.ctx.Err() != nil {
-		return false
-	}
-	l.running.Go(f)
-	return true
-}
+func (l *lifetime) start(f func()) bool { return l.running.Start(l.ctx, f) }
 
 func (l *lifetime) end() {
-	l.mu.Lock()
-	l.cancel(backend.ErrClosed)
-	l.mu.Unlock()
+	l.running.End(func() { l.cancel(backend.ErrClosed) })
 	l.running.Wait()
 }

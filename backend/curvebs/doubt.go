@@ -60,7 +60,7 @@ func (f *fence) doubt(s *server, w written, epoch uint64, conn *brpc.Conn, call 
 			d.gate.doubted = max(d.gate.doubted, epoch)
 			f.tellLocked(s)
 		}
-		f.notifyLocked()
+		f.changed.Wake()
 	})
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/brpc"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // tellAgain is the pause between attempts to tell a chunkserver.
@@ -42,15 +43,15 @@ type fence struct {
 	// ctx ends when the volume is lost or opened again. Its cause is the error for all writes.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
-	// raising has an element while the epoch is raised.
-	raising chan struct{}
+	// raising is held while the epoch is raised.
+	raising waits.Mutex
 
 	mu      sync.Mutex // guards all below, and the gates
 	epoch   uint64
 	gates   map[*server]*gate
 	doubts  []*doubt
-	retired bool          // the volume is closed
-	changed chan struct{} // is closed and replaced when a gate has changed
+	retired bool            // the volume is closed
+	changed waits.Broadcast // wakes when a gate has changed
 }
 
 // gate is what the fence knows of one chunkserver.
@@ -98,12 +99,10 @@ func (f *fence) lose(why string) error {
 
 // refused is called when a server has a higher epoch than sent. It returns nil if this open has raised it.
 func (f *fence) refused(ctx context.Context, sent uint64) error {
-	select {
-	case f.raising <- struct{}{}:
-		defer func() { <-f.raising }()
-	case <-ctx.Done():
+	if !f.raising.Acquire(ctx) {
 		return fmt.Errorf("%w: %w", backend.ErrUnreachable, context.Cause(ctx))
 	}
+	defer f.raising.Unlock()
 	if f.present() > sent {
 		return nil
 	}
@@ -153,11 +152,6 @@ func (f *fence) tellLocked(s *server) {
 	await.Wake(g.wake)
 }
 
-func (f *fence) notifyLocked() {
-	close(f.changed)
-	f.changed = make(chan struct{})
-}
-
 // admit waits until a write may go to a chunkserver, and returns the connection and epoch for it.
 func (f *fence) admit(ctx context.Context, s *server, w written) (*brpc.Conn, uint64, error) {
 	for {
@@ -167,7 +161,7 @@ func (f *fence) admit(ctx context.Context, s *server, w written) (*brpc.Conn, ui
 		f.mu.Lock()
 		g := f.gateLocked(s)
 		open, settled := f.isOpen(g), g.unsettled == 0 && !slices.ContainsFunc(f.doubts, w.follows)
-		conn, epoch, failed, changed := g.conn, f.epoch, g.err, f.changed
+		conn, epoch, failed, changed := g.conn, f.epoch, g.err, f.changed.Wait()
 		if !open {
 			f.tellLocked(s)
 		}
@@ -214,18 +208,14 @@ func (f *fence) keepTelling(s *server, g *gate, wake <-chan struct{}) {
 		if done {
 			g.wake = nil
 		}
-		f.notifyLocked()
+		f.changed.Wake()
 		f.mu.Unlock()
 		if done {
 			return
 		}
 		if err != nil {
 			_ = sleep(f.ctx, tellAgain.First)
-			select {
-			case <-time.After(pause - tellAgain.First):
-			case <-wake:
-			case <-f.ctx.Done():
-			}
+			waits.Nap(f.ctx, pause-tellAgain.First, wake)
 			pause = tellAgain.After(pause)
 		}
 	}
@@ -252,12 +242,10 @@ func (f *fence) raiseAbove(doubted uint64) error {
 	if f.present() > doubted {
 		return nil
 	}
-	select {
-	case f.raising <- struct{}{}:
-		defer func() { <-f.raising }()
-	case <-f.ctx.Done():
+	if !f.raising.Acquire(f.ctx) {
 		return context.Cause(f.ctx)
 	}
+	defer f.raising.Unlock()
 	from := f.present()
 	if from > doubted {
 		return nil
@@ -322,7 +310,7 @@ func (f *fence) prove(ctx context.Context, peers []*server) error {
 }
 
 // gaps returns the chunkservers that may run and do not know the epoch, and since when one has failed to answer.
-func (f *fence) gaps() (servers string, since time.Time, changed <-chan struct{}) {
+func (f *fence) gaps() (servers string, since time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var names []string
@@ -336,24 +324,14 @@ func (f *fence) gaps() (servers string, since time.Time, changed <-chan struct{}
 		}
 	}
 	slices.Sort(names)
-	return strings.Join(names, ", "), since, f.changed
+	return strings.Join(names, ", "), since
 }
 
 // await waits for some time until every chunkserver knows the epoch or is down. It returns the others.
 func (f *fence) await(ctx context.Context, patience time.Duration) (gaps string) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	for {
-		gaps, _, changed := f.gaps()
-		if gaps == "" {
-			return ""
-		}
-		select {
-		case <-changed:
-		case <-f.ctx.Done():
-			return gaps
-		case <-ctx.Done():
-			return gaps
-		}
-	}
+	defer context.AfterFunc(f.ctx, cancel)()
+	_ = f.changed.Until(ctx, func() bool { gaps, _ = f.gaps(); return gaps == "" }) // gaps tells
+	return gaps
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // maxNameSize bounds a name with its directories, in bytes. NBD allows no longer names of exports.
@@ -54,8 +55,8 @@ type file struct {
 	sourceName atomic.Pointer[string]
 	// session is the newest open of this client, nil for none.
 	session atomic.Pointer[session]
-	// opening has an element while the volume is being opened or closed.
-	opening chan struct{}
+	// opening is held while the volume is being opened or closed.
+	opening waits.Mutex
 	// asking is held while a segment is asked for. The MDS locks the volume for that, so a second call would only
 	// occupy one of its threads.
 	asking *semaphore.Weighted
@@ -82,7 +83,7 @@ func (t *fileTable) note(path string, described *curvepb.File) *file {
 	defer t.mu.Unlock()
 	f := t.byID[id]
 	if f == nil {
-		f = &file{id: id, geometry: geometryOf(described), opening: make(chan struct{}, 1), asking: semaphore.NewWeighted(1)}
+		f = &file{id: id, geometry: geometryOf(described), asking: semaphore.NewWeighted(1)}
 		t.byID[id] = f
 	}
 	f.path.Store(&path)

@@ -28,12 +28,10 @@ const (
 
 // lock keeps other opens and closes of this client waiting, as they share entries in the volume's list.
 func (f *file) lock(ctx context.Context) (unlock func(), err error) {
-	select {
-	case f.opening <- struct{}{}:
-		return func() { <-f.opening }, nil
-	case <-ctx.Done():
+	if !f.opening.Acquire(ctx) {
 		return nil, fmt.Errorf("%w: volume %q is being opened or closed: %w", backend.ErrUnreachable, f.name(), context.Cause(ctx))
 	}
+	return f.opening.Unlock, nil
 }
 
 // OpenVolume implements backend.Leases. The client enters the volume's list before it looks for others, so

@@ -51,7 +51,7 @@ func newSession(c *Cluster, f *file, owner string, epoch uint64, leaseTime time.
 	s.listing = make(chan struct{}, 1)
 	s.lease.duration = leaseTime
 	s.fence = &fence{id: f.id, name: f.name(), off: unfenced, increase: s.increase, life: c.life, epoch: epoch,
-		raising: make(chan struct{}, 1), gates: make(map[*server]*gate), changed: make(chan struct{})}
+		gates: make(map[*server]*gate)}
 	s.fence.ctx, s.fence.cancel = context.WithCancelCause(c.life.ctx)
 	return s
 }

@@ -67,7 +67,7 @@ func (s *session) troubles() []backend.Trouble {
 // s may be nil.
 func (s *session) gaps() (servers string, since time.Time) {
 	if s != nil && !s.fence.off && s.fence.ctx.Err() == nil {
-		servers, since, _ = s.fence.gaps()
+		servers, since = s.fence.gaps()
 	}
 	return servers, since
 }

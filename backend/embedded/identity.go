@@ -1,16 +1,15 @@
 package embedded
 
 import (
-	"bytes"
 	"crypto/rand"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/strictjson"
 )
 
 const (
@@ -59,13 +58,8 @@ func decodeIdentity(b []byte) (identity, error) {
 		return identity{}, fmt.Errorf("%w: format %d is newer than this program, which knows up to %d: use the newer program", backend.ErrNotSupported, newer.Format, formatVersion)
 	}
 	var id identity
-	d := json.NewDecoder(bytes.NewReader(b))
-	d.DisallowUnknownFields()
-	if err := d.Decode(&id); err != nil {
+	if err := strictjson.Decode(b, &id); err != nil {
 		return identity{}, fmt.Errorf("%w: %w", backend.ErrInvalid, err)
-	}
-	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return identity{}, fmt.Errorf("%w: there is data after the JSON", backend.ErrInvalid)
 	}
 	if id.Format < 1 || id.UUID == "" || len(id.UUID) > 64 || id.Created.IsZero() {
 		return identity{}, fmt.Errorf("%w: format, uuid or created is missing or wrong", backend.ErrInvalid)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // fencingMeta is the MDS, but tells the chunk store each new epoch before OpenVolume returns.
@@ -65,7 +66,7 @@ func (m fencingMeta) removeVolume(ctx context.Context, name string) (backend.Vol
 // fence makes the chunk store refuse operations on a volume under older epochs. It uses a flush,
 // the only operation that needs no chunk.
 func (b *Backend) fence(id backend.VolumeID, epoch backend.Epoch) error {
-	done := make(opDone, 1)
+	done := make(waits.Done[backend.Op], 1)
 	op := &backend.Op{Kind: backend.OpFlush, Volume: id, Epoch: epoch, Done: done}
 	if !b.chunks.Try(op) {
 		b.chunks.Submit(op)
@@ -82,8 +83,3 @@ func (b *Backend) fence(id backend.VolumeID, epoch backend.Epoch) error {
 	b.log.Error("flush for a new owner failed", "volume", uint64(id), "epoch", uint64(epoch), "err", op.Err)
 	return nil
 }
-
-// opDone receives a complete Op. It needs a buffer, as OpDone must not block.
-type opDone chan *backend.Op
-
-func (c opDone) OpDone(op *backend.Op) { c <- op }

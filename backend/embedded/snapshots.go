@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 var _ backend.Snapshots = fencingMeta{}
@@ -217,18 +218,12 @@ const (
 
 // mergeLayers gives back the space of removed snapshots until Close.
 func (b *Backend) mergeLayers(store *chunkstore.Store) {
-	retry := time.NewTimer(0) // the last process may have left some
-	defer retry.Stop()
-	for {
-		select {
-		case <-b.background.Done():
-			return
-		case <-retry.C:
-		case <-b.mds.Reapable():
-		}
+	// The first round is for what the last process has left.
+	for pause := time.Duration(0); waits.Nap(b.background, pause, b.mds.Reapable()); {
+		pause = waits.Forever
 		if err := b.mergeAll(store); err != nil && b.background.Err() == nil {
 			b.log.Error("the space of removed snapshots is not free yet", "retry_in", mergeRetry, "err", err)
-			retry.Reset(mergeRetry)
+			pause = mergeRetry
 		}
 	}
 }

@@ -18,6 +18,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/socket"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Mode says whether the servers of a cluster encrypt what they say to each other.
@@ -110,17 +111,11 @@ func (k *Links) Follow(ctx context.Context, mds func() []string) {
 		return
 	}
 	say := rate.Sometimes{Interval: time.Hour}
-	tick := time.NewTicker(refreshEvery)
-	defer tick.Stop()
 	for ctx.Err() == nil {
 		if err := k.refresh(ctx, mds()); err != nil && ctx.Err() == nil && k.source.due(k.source.current.Load()) {
 			say.Do(func() { k.source.opts.Logger.Warn("cannot renew the certificate", "error", err) })
 		}
-		select {
-		case <-tick.C:
-		case <-k.source.news:
-		case <-ctx.Done():
-		}
+		waits.Nap(ctx, refreshEvery, k.source.news)
 	}
 }
 

@@ -62,13 +62,11 @@ func (m *MDS) sharedInventory(ctx context.Context, r *store.Restored) (*inventor
 
 // inTurn runs work that takes an inventory and acts on it, so that no older findings are stored after newer ones.
 func (m *MDS) inTurn(ctx context.Context, work func() error) error {
-	select {
-	case m.inventoryTurn <- struct{}{}:
-		defer func() { <-m.inventoryTurn }()
-		return work()
-	case <-ctx.Done():
+	if !m.inventoryTurn.Acquire(ctx) {
 		return ctx.Err()
 	}
+	defer m.inventoryTurn.Unlock()
+	return work()
 }
 
 // watchRestore keeps the marks of incomplete volumes current while a restore is not accepted.

@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Options of an MDS. The zero value is good for one machine.
@@ -72,8 +73,8 @@ type MDS struct {
 	firstEpoch backend.Epoch
 	// resumeBy: see ResumeWithin.
 	resumeBy time.Time
-	// inventoryTurn holds a token while somebody takes an inventory and acts on it. It guards recent.
-	inventoryTurn chan struct{}
+	// inventoryTurn is held while somebody takes an inventory and acts on it. It guards recent.
+	inventoryTurn waits.Mutex
 	recent        recentInventory
 
 	snapshots SnapshotKeeper
@@ -143,7 +144,6 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open metadata: %w", err)
 	}
-	m.inventoryTurn = make(chan struct{}, 1)
 	m.mover = newMover(m.db, m.Cluster, m, opts.Chunks, m.scale)
 	if opts.Snapshots != nil {
 		m.snapshots = opts.Snapshots

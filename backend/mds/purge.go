@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -96,17 +97,9 @@ func (m *MDS) WakePurger() {
 }
 
 func (p *Purger) run(ctx context.Context) {
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-p.mds.wakePurger:
-		case <-timer.C:
-		}
+	for pause := time.Duration(0); waits.Nap(ctx, pause, p.mds.wakePurger); {
 		if p.mds.AwaitWitnesses(ctx) != nil { // old metadata may not know that a volume was recovered
-			timer.Reset(time.Second)
+			pause = time.Second
 			continue
 		}
 		wait, err := p.purgeDue(ctx)
@@ -117,7 +110,7 @@ func (p *Purger) run(ctx context.Context) {
 			p.mds.log.Error("purge of the recycle bin failed", "retry_in", purgeRetry, "err", err)
 			wait, p.waiting = purgeRetry, nil
 		}
-		timer.Reset(wait)
+		pause = wait
 	}
 }
 

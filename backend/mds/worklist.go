@@ -9,13 +9,13 @@ import (
 	"sync"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/latch"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // worklist has the volumes that some work must look at. The zero value stands for all volumes.
 type worklist struct {
-	reviewing latch.Mutex // held by review, so that each caller sees all volumes of the list
+	reviewing waits.Mutex // held by review, so that each caller sees all volumes of the list
 
 	mu  sync.Mutex                    // guards ids
 	ids map[backend.VolumeID]struct{} // nil for all

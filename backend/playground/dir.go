@@ -17,6 +17,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/process"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // A cluster directory holds all of a cluster on this machine:
@@ -33,7 +34,6 @@ const (
 
 	// lockPatience is for how long a change waits for another one to be done.
 	lockPatience = 30 * time.Second
-	lockPoll     = 20 * time.Millisecond
 )
 
 // Path is where something of the cluster is, as an absolute path: servers have a working
@@ -109,7 +109,9 @@ func (c *Cluster) locked(ctx context.Context, do func() error) error {
 		return fmt.Errorf("lock the cluster: %w", err)
 	}
 	defer lock.Close()
-	for deadline := time.Now().Add(lockPatience); ; {
+	ctx, cancel := context.WithTimeout(ctx, lockPatience)
+	defer cancel()
+	for range waits.Polls(ctx) {
 		err = unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 		if err == nil {
 			return do()
@@ -117,11 +119,8 @@ func (c *Cluster) locked(ctx context.Context, do func() error) error {
 		if !errors.Is(err, unix.EWOULDBLOCK) {
 			return fmt.Errorf("lock %s: %w", lock.Name(), err)
 		}
-		if time.Now().After(deadline) || ctx.Err() != nil {
-			return fmt.Errorf("%w: another command is at work on the cluster in %s: wait for it", backend.ErrBusy, c.Path())
-		}
-		time.Sleep(lockPoll)
 	}
+	return fmt.Errorf("%w: another command is at work on the cluster in %s: wait for it", backend.ErrBusy, c.Path())
 }
 
 // makeDir makes the directory for a new cluster, unless there is a cluster in it.

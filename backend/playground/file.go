@@ -1,12 +1,9 @@
 package playground
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 	"net"
 	"regexp"
 	"slices"
@@ -18,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/process"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/internal/strictjson"
 )
 
 const (
@@ -82,13 +80,8 @@ func decode(b []byte) (*file, error) {
 			backend.ErrNotSupported, newer.Format, fileFormat)
 	}
 	var f file
-	d := json.NewDecoder(bytes.NewReader(b))
-	d.DisallowUnknownFields()
-	if err := d.Decode(&f); err != nil {
+	if err := strictjson.Decode(b, &f); err != nil {
 		return bad("%w", err)
-	}
-	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return bad("bytes after its end")
 	}
 	if f.Format < 1 || f.Copysets < 1 || f.Replicas < 1 {
 		return bad("format %d, %d copysets, %d replicas: each must be 1 or more", f.Format, f.Copysets, f.Replicas)

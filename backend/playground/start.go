@@ -13,13 +13,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/process"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
-	// readyPoll is how often a start looks whether its servers are ready.
-	readyPoll = 20 * time.Millisecond
 	// maxLogTail is how much of a server's log is read to find out what it says,
 	// in bytes.
 	maxLogTail = 64 << 10
@@ -180,14 +178,14 @@ func (s *starter) startAndWait(ctx context.Context, members ...*member) error {
 }
 
 // awaitReady waits until the server has said where it listens.
-func (s *starter) awaitReady(ctx context.Context, m started) error {
+func (s *starter) awaitReady(ctx context.Context, m started) (err error) {
 	if m.child == nil {
 		return nil
 	}
 	ready := fmt.Appendf(nil, "\nlistening %s ", m.Role)
-	for {
-		log, err := readTail(s.logFile(m.member), m.logFrom)
-		if err != nil {
+	var log []byte
+	for range waits.Polls(ctx) {
+		if log, err = readTail(s.logFile(m.member), m.logFrom); err != nil {
 			return fmt.Errorf("wait for %s: %w", m.ID, err)
 		}
 		if bytes.Contains(append([]byte("\n"), log...), ready) {
@@ -196,20 +194,13 @@ func (s *starter) awaitReady(ctx context.Context, m started) error {
 		if err := s.exited(m); err != nil {
 			return err
 		}
-		if !await.Sleep(ctx, readyPoll) {
-			return notInTime(ctx, fmt.Sprintf("%s is not ready: it said %q; see %s", m.ID, lastLine(log), s.logFile(m.member)))
-		}
 	}
+	return notInTime(ctx, fmt.Sprintf("%s is not ready: it said %q; see %s", m.ID, lastLine(log), s.logFile(m.member)))
 }
 
 // exited says how a server ended, if it has.
 func (s *starter) exited(m started) error {
-	if m.child == nil {
-		return nil
-	}
-	select {
-	case <-m.child.Exited:
-	default:
+	if m.child == nil || !waits.IsClosed(m.child.Exited) {
 		return nil
 	}
 	log, err := readTail(s.logFile(m.member), m.logFrom)

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -268,7 +268,7 @@ func registered(servers []backend.ServerInfo, m *member) bool {
 
 // awaitRegistered waits until the MDS knows a chunkserver under its number.
 func (s *starter) awaitRegistered(ctx context.Context, meta *remote.Meta, m started) error {
-	for {
+	for range waits.Polls(ctx) {
 		servers, err := meta.Servers(ctx)
 		if err != nil {
 			return fmt.Errorf("wait for %s: %w", m.ID, err)
@@ -285,10 +285,8 @@ func (s *starter) awaitRegistered(ctx context.Context, meta *remote.Meta, m star
 		if err := s.exited(m); err != nil {
 			return err
 		}
-		if !await.Sleep(ctx, readyPoll) {
-			return notInTime(ctx, fmt.Sprintf("%s has not registered with the MDS; see %s", m.ID, s.logFile(m.member)))
-		}
 	}
+	return notInTime(ctx, fmt.Sprintf("%s has not registered with the MDS; see %s", m.ID, s.logFile(m.member)))
 }
 
 // awaitLeaders waits until every copyset has a leader and then, for a moment, for
@@ -300,13 +298,15 @@ func (s *starter) awaitLeaders(ctx context.Context) (topology.Status, error) {
 	}
 	defer meta.Close()
 	var allLed time.Time // zero until they are
-	for {
-		status := s.file.look(ctx, meta)
+	var status topology.Status
+	led := 0
+	for range waits.Polls(ctx) {
+		status = s.file.look(ctx, meta)
 		if n := len(status.Copysets); status.Err == nil && n > 0 && n < s.file.Copysets {
 			// An MDS that runs has the old number on its command line.
 			status.Err = meta.CreateCopysets(ctx, s.file.Copysets, s.file.Replicas)
 		}
-		led := 0
+		led = 0
 		for _, c := range status.Copysets {
 			if c.Leader != "" {
 				led++
@@ -320,12 +320,10 @@ func (s *starter) awaitLeaders(ctx context.Context) (topology.Status, error) {
 				return status, nil
 			}
 		}
-		if !await.Sleep(ctx, readyPoll) {
-			what := fmt.Sprintf("%d of %d copysets have a leader; see the logs in %s", led, s.file.Copysets, s.Path())
-			if status.Err != nil {
-				what += fmt.Sprintf(" (%v)", status.Err)
-			}
-			return status, notInTime(ctx, what)
-		}
 	}
+	what := fmt.Sprintf("%d of %d copysets have a leader; see the logs in %s", led, s.file.Copysets, s.Path())
+	if status.Err != nil {
+		what += fmt.Sprintf(" (%v)", status.Err)
+	}
+	return status, notInTime(ctx, what)
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -24,8 +25,11 @@ const (
 // awaitVotes waits until every MDS has a vote: before, the cluster does not survive what it is
 // meant to. Those that were removed join again.
 func (s *starter) awaitVotes(ctx context.Context, meta *remote.Meta, mds []started) error {
-	said := false
-	for begun := time.Now(); len(mds) > 1; {
+	if len(mds) <= 1 {
+		return nil
+	}
+	begun, said, voters := time.Now(), false, 0
+	for range waits.Polls(ctx) {
 		if err := s.takeBack(ctx, mds); err != nil {
 			return err
 		}
@@ -33,7 +37,7 @@ func (s *starter) awaitVotes(ctx context.Context, meta *remote.Meta, mds []start
 		if err != nil {
 			return fmt.Errorf("ask who the MDS are: %w", err)
 		}
-		voters := 0
+		voters = 0
 		for _, m := range all {
 			if m.Voter && m.Alive {
 				voters++
@@ -46,11 +50,8 @@ func (s *starter) awaitVotes(ctx context.Context, meta *remote.Meta, mds []start
 			said = true
 			s.note("waiting: %d of %d MDS have a vote", voters, len(mds))
 		}
-		if !await.Sleep(ctx, readyPoll) {
-			return notInTime(ctx, fmt.Sprintf("%d of %d MDS have a vote; see the logs in %s", voters, len(mds), s.Path()))
-		}
 	}
-	return nil
+	return notInTime(ctx, fmt.Sprintf("%d of %d MDS have a vote; see the logs in %s", voters, len(mds), s.Path()))
 }
 
 // awaitLearned waits until all clients know of the MDS that have joined those that ran: these may be stopped

@@ -16,12 +16,11 @@ import (
 	"os/exec"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // ID names a process for ever: the kernel gives a pid to others later, but not with the
@@ -36,9 +35,6 @@ type ID struct {
 
 // ErrEnded: the process has ended, or its pid is another's now.
 var ErrEnded = errors.New("the process has ended")
-
-// exitPoll is how often AwaitExit looks; it bounds what a stop takes longer than it must.
-const exitPoll = 5 * time.Millisecond
 
 // Identify returns the ID of the process that has pid now, which the caller knows to be
 // alive. ErrEnded.
@@ -126,12 +122,7 @@ func (p ID) Signal(sig syscall.Signal) error {
 
 // AwaitExit waits until the process has ended.
 func (p ID) AwaitExit(ctx context.Context) error {
-	for p.Alive() {
-		if !await.Sleep(ctx, exitPoll) {
-			return ctx.Err()
-		}
-	}
-	return nil
+	return waits.PollFor(ctx, func() bool { return !p.Alive() })
 }
 
 // MaxLogBytes is when a log moves aside as its program starts again; one older log is kept.

@@ -6,6 +6,7 @@ import (
 	"hash/maphash"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // FeedOf returns the cheapest way to follow the records of a store, which must implement backend.RecordFeed, or
@@ -53,7 +54,7 @@ type Follower struct {
 	health func(error) // may be nil
 
 	// turn is the lock on refreshing, so that an older listing never replaces a newer one. It guards all below.
-	turn    chan struct{}
+	turn    waits.Mutex
 	cursor  backend.RecordCursor
 	failing bool // the last listing failed
 }
@@ -66,17 +67,15 @@ func Follow(feed backend.RecordFeed, prefix string, apply func(changed []backend
 }
 
 func newFollower(feed backend.RecordFeed, prefix string, apply func(backend.RecordDelta)) *Follower {
-	return &Follower{feed: feed, prefix: prefix, apply: apply, turn: make(chan struct{}, 1)}
+	return &Follower{feed: feed, prefix: prefix, apply: apply}
 }
 
 // Refresh returns when every change that was made before the call is applied.
 func (f *Follower) Refresh(ctx context.Context) error {
-	select {
-	case f.turn <- struct{}{}:
-	case <-ctx.Done():
+	if !f.turn.Acquire(ctx) {
 		return ctx.Err()
 	}
-	defer func() { <-f.turn }()
+	defer f.turn.Unlock()
 	d, err := f.feed.RecordsSince(ctx, f.prefix, f.cursor)
 	if failing := err != nil; f.health != nil && failing != f.failing && !errors.Is(err, context.Canceled) {
 		f.failing = failing

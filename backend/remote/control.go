@@ -39,7 +39,7 @@ func (c *Chunks) call(ctx context.Context, id backend.ServerID, do func(context.
 	defer cancel()
 	defer context.AfterFunc(c.life, cancel)()
 	s.mu.Lock()
-	conn, changed := s.conn, s.changed
+	conn, changed := s.conn, s.changed.Wait()
 	s.mu.Unlock()
 	if conn == nil {
 		s.connectSoon()

@@ -8,6 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -150,12 +151,7 @@ func (l *lane) sendLocked(wait bool) {
 
 // send is the sender's loop, for one stream.
 func (l *lane) send(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-l.wake:
-		}
+	for range waits.Each(ctx, l.wake) {
 		l.mu.Lock()
 		for l.pendingLocked() {
 			l.sendLocked(true)

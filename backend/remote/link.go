@@ -102,8 +102,7 @@ func (k *link) serve() error {
 	s := k.s
 	s.mu.Lock()
 	s.conn, s.lostAt = k.conn, time.Time{}
-	close(s.changed)
-	s.changed = make(chan struct{})
+	s.changed.Wake()
 	s.mu.Unlock()
 	for i, l := range s.lanes {
 		l.up(k.streams[i].Stream, k.streams[i].encrypted)

@@ -20,6 +20,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -45,8 +46,8 @@ type mdsConn struct {
 // named.
 type mdsConns struct {
 	dial func(address string) (*mdsConn, error)
-	// scale is 0 until an MDS has named the time scale.
-	scale atomic.Int32
+	// scale is 0 until an MDS has named the time scale. guess is the one that the last connection suggests.
+	scale, guess atomic.Int32
 
 	mu      sync.Mutex // guards the fields below
 	all     []*mdsConn
@@ -71,7 +72,7 @@ func (m *Meta) dialMDS(address string) (*mdsConn, error) {
 	o := &m.opts
 	conn, err := grpc.NewClient("passthrough:///"+address,
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
-		grpc.WithContextDialer(o.Dialer),
+		grpc.WithContextDialer(m.dialAndGuess),
 		grpc.WithNoProxy(),
 		grpc.WithUnaryInterceptor(m.learnScale),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMetaAnswer)),
@@ -282,30 +283,16 @@ func (m *Meta) askWhoLeads(ctx context.Context) (leader string) {
 func (c *mdsConns) askAll(ctx context.Context, all []*mdsConn) map[string]*pb.MemberList {
 	ctx, cancel := context.WithTimeout(pb.ForCluster(ctx, c.ownCluster()), c.times().Who)
 	defer cancel()
-	var asking sync.WaitGroup
-	var mu sync.Mutex // guards answers
-	answers := make(map[string]*pb.MemberList, len(all))
-	for _, one := range all {
-		asking.Go(func() {
-			who, err := pb.NewMembersClient(one.conn).Who(ctx, &pb.WhoRequest{})
-			if err == nil {
-				mu.Lock()
-				defer mu.Unlock()
-				answers[one.address] = who
-			}
-		})
-	}
-	asking.Wait()
-	return answers
+	return waits.Gather(each.Map(all, func(one *mdsConn) string { return one.address }), func(address string) (*pb.MemberList, bool) {
+		one := all[slices.IndexFunc(all, func(one *mdsConn) bool { return one.address == address })]
+		who, err := pb.NewMembersClient(one.conn).Who(ctx, &pb.WhoRequest{})
+		return who, err == nil
+	})
 }
 
 // askMembers makes a call of service Members.
 func askMembers[Req, Resp any](ctx context.Context, m *Meta, method func(pb.MembersClient, context.Context, Req, ...grpc.CallOption) (Resp, error), req Req) (resp Resp, err error) {
-	err = m.call(ctx, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
-		resp, err = method(pb.NewMembersClient(conn), ctx, req)
-		return err
-	})
-	return resp, err
+	return askService(ctx, m, pb.NewMembersClient, method, req)
 }
 
 // MDS lists the MDS of the cluster, by id. One that does not answer is not alive; a cluster whose

@@ -103,8 +103,8 @@ func DialMeta(addrs []string, o MetaOptions) (_ *Meta, err error) {
 	}
 	m.mds.current = m.mds.all[0]
 	m.life, m.end = context.WithCancel(context.Background())
-	m.copysets = newAnswers(m.life, o.Fresh, m.askCopyset)
-	m.servers = newAnswers(m.life, o.Fresh, m.askServers)
+	m.copysets = newAnswers(m.life, m.askCopyset)
+	m.servers = newAnswers(m.life, m.askServers)
 	return m, nil
 }
 
@@ -156,7 +156,7 @@ func (m *Meta) call(ctx context.Context, do func(context.Context, *grpc.ClientCo
 	var last error // what gRPC could not do, if it was not too slow only
 	for tries, hops := 1, 0; ; tries++ {
 		if ctx.Err() != nil {
-			return m.unanswered(ctx, last)
+			return timing.Late{Err: m.unanswered(ctx, last), Scale: m.mds.likelyScale()}
 		}
 		at, of := m.mds.next()
 		err := m.attempt(ctx, at, do)
@@ -180,7 +180,7 @@ func (m *Meta) call(ctx context.Context, do func(context.Context, *grpc.ClientCo
 			continue
 		}
 		if pause = metaBackoff.After(pause); !await.Sleep(ctx, pause/2+mathrand.N(pause)) {
-			return m.unanswered(ctx, last)
+			return timing.Late{Err: m.unanswered(ctx, last), Scale: m.mds.likelyScale()}
 		}
 	}
 }

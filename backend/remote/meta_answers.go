@@ -21,9 +21,8 @@ func newRequestID() []byte {
 // answers caches answers of the MDS. An answer that is too old is requested again, by one call for
 // all callers, and still serves while the MDS cannot be reached.
 type answers[K comparable, V any] struct {
-	life  context.Context
-	fresh time.Duration
-	ask   func(context.Context, K) (V, error)
+	life context.Context
+	ask  func(context.Context, K) (V, error)
 
 	asking sync.WaitGroup
 	mu     sync.Mutex
@@ -44,8 +43,8 @@ type question[V any] struct {
 	err   error // valid once done is closed
 }
 
-func newAnswers[K comparable, V any](life context.Context, fresh time.Duration, ask func(context.Context, K) (V, error)) *answers[K, V] {
-	return &answers[K, V]{life: life, fresh: fresh, ask: ask, known: map[K]answer[V]{}, flying: map[K]*question[V]{}}
+func newAnswers[K comparable, V any](life context.Context, ask func(context.Context, K) (V, error)) *answers[K, V] {
+	return &answers[K, V]{life: life, ask: ask, known: map[K]answer[V]{}, flying: map[K]*question[V]{}}
 }
 
 // wait ends with the last call under way; life is done.

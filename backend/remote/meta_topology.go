@@ -16,11 +16,7 @@ type topologyCall[Req, Resp any] func(pb.TopologyClient, context.Context, Req, .
 
 // askTopology makes a call of service Topology. All of them are repeatable.
 func askTopology[Req, Resp any](ctx context.Context, m *Meta, method topologyCall[Req, Resp], req Req) (resp Resp, err error) {
-	err = m.call(ctx, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
-		resp, err = method(pb.NewTopologyClient(conn), ctx, req)
-		return err
-	})
-	return resp, err
+	return askService(ctx, m, pb.NewTopologyClient, method, req)
 }
 
 // Register implements backend.Topology.

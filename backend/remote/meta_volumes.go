@@ -15,13 +15,18 @@ var errMetaClosed = fmt.Errorf("connection to the MDS: %w", backend.ErrClosed)
 // metaCall is one unary method of the generated client, not yet bound to one.
 type metaCall[Req, Resp any] func(pb.MetaClient, context.Context, Req, ...grpc.CallOption) (Resp, error)
 
-// ask makes a call of service Meta.
-func ask[Req, Resp any](ctx context.Context, m *Meta, method metaCall[Req, Resp], req Req) (resp Resp, err error) {
+// askService calls a method of any service of the leading MDS.
+func askService[Client, Req, Resp any](ctx context.Context, m *Meta, client func(grpc.ClientConnInterface) Client, method func(Client, context.Context, Req, ...grpc.CallOption) (Resp, error), req Req) (resp Resp, err error) {
 	err = m.call(ctx, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
-		resp, err = method(pb.NewMetaClient(conn), ctx, req)
+		resp, err = method(client(conn), ctx, req)
 		return err
 	})
 	return resp, err
+}
+
+// ask makes a call of service Meta.
+func ask[Req, Resp any](ctx context.Context, m *Meta, method metaCall[Req, Resp], req Req) (resp Resp, err error) {
+	return askService(ctx, m, pb.NewMetaClient, method, req)
 }
 
 // converted returns the reply of a call in the types of package backend, or the error of the call.

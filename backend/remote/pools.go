@@ -18,10 +18,7 @@ var _ backend.Pools = (*Meta)(nil)
 
 // askPools makes a call of service Pools.
 func askPools[Req, Resp any](ctx context.Context, m *Meta, method func(pb.PoolsClient, context.Context, Req, ...grpc.CallOption) (Resp, error), req Req) (resp Resp, err error) {
-	err = m.call(ctx, func(ctx context.Context, conn *grpc.ClientConn) (err error) {
-		resp, err = method(pb.NewPoolsClient(conn), ctx, req)
-		return err
-	})
+	resp, err = askService(ctx, m, pb.NewPoolsClient, method, req)
 	if errors.Is(err, backend.ErrNotSupported) {
 		err = fmt.Errorf("pools need the upgrade of every MDS and chunkserver: %w", err)
 	}

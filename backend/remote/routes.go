@@ -7,6 +7,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // route is the newest known leader of a copyset.
@@ -52,14 +53,13 @@ type routes struct {
 	// older are copysets whose leader was in a newer term before.
 	older map[backend.CopysetID]bool
 	log   *slog.Logger
-	// changed is closed and replaced whenever known changes.
-	changed chan struct{}
+	// changed wakes whenever known changes.
+	changed waits.Broadcast
 }
 
 func (r *routes) init(log *slog.Logger) {
 	r.log = log
 	r.known, r.older = make(map[backend.CopysetID]route), make(map[backend.CopysetID]bool)
-	r.changed = make(chan struct{})
 }
 
 func (r *routes) watch(w backend.RouteWatcher) {
@@ -102,8 +102,7 @@ func (r *routes) update(from backend.ServerID, said []pb.Route) {
 		}
 	}
 	if anyChanged {
-		close(r.changed)
-		r.changed = make(chan struct{})
+		r.changed.Wake()
 	}
 }
 
@@ -132,5 +131,5 @@ func (r *routes) lost(id backend.ServerID) {
 func (r *routes) leader(id backend.CopysetID) (route, <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.known[id], r.changed
+	return r.known[id], r.changed.Wait()
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // reconnect is when a server that cannot be reached is tried again. A caller that asks for it cuts the wait down to the first one.
@@ -62,15 +63,15 @@ type server struct {
 	mu sync.Mutex
 	// conn is the connection that unary calls may use, nil while there is none.
 	conn *grpc.ClientConn
-	// changed is closed and replaced when an attempt to connect has ended.
-	changed       chan struct{}
+	// changed wakes when an attempt to connect has ended.
+	changed       waits.Broadcast
 	address, uuid string
 	// lostAt is when the last connection ended, or the first attempt; zero while there is one.
 	lostAt time.Time
 }
 
 func newServer(c *Chunks, id backend.ServerID) *server {
-	s := &server{c: c, id: id, kick: make(chan struct{}, 1), changed: make(chan struct{})}
+	s := &server{c: c, id: id, kick: make(chan struct{}, 1)}
 	for range c.opts.Streams {
 		s.lanes = append(s.lanes, newLane(s))
 	}
@@ -122,8 +123,7 @@ func (s *server) lost(err error) {
 	if s.lostAt.IsZero() {
 		s.lostAt = time.Now()
 	}
-	close(s.changed)
-	s.changed = make(chan struct{})
+	s.changed.Wake()
 	s.mu.Unlock()
 	if s.c.life.Err() == nil {
 		s.c.routes.lost(s.id)

@@ -1,9 +1,12 @@
 package remote
 
 import (
+	"cmp"
 	"context"
+	"net"
 	"slices"
 	"strconv"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
@@ -27,6 +30,21 @@ func (m *Meta) learnScale(ctx context.Context, method string, req, reply any, co
 	return err
 }
 
-func (c *mdsConns) times() timing.Gateway { return timing.Scale(c.scale.Load()).Gateway() }
+// dialAndGuess times a connection, which takes two round trips with TLS, because a command needs more patience for its
+// first answer than the scale of a fast network gives it.
+func (m *Meta) dialAndGuess(ctx context.Context, address string) (net.Conn, error) {
+	began := time.Now()
+	conn, err := m.opts.Dialer(ctx, address)
+	if err == nil {
+		m.mds.guess.Store(int32(time.Since(began) / timing.Scale(2).RoundTrip()))
+	}
+	return conn, err
+}
+
+func (c *mdsConns) likelyScale() timing.Scale {
+	return timing.Scale(cmp.Or(c.scale.Load(), c.guess.Load())).Valid()
+}
+
+func (c *mdsConns) times() timing.Gateway { return c.likelyScale().Gateway() }
 
 func (c *Chunks) times() timing.Volume { return timing.Of(c.where).Volume() }

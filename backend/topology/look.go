@@ -9,13 +9,13 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // serverPatience is how long Look waits for the chunkservers, if no MDS answers.
@@ -99,29 +99,17 @@ func (f *facts) unknown() addresses {
 
 // ask asks each chunkserver for its own view. What none of them says stays unknown.
 func (a addresses) ask(ctx context.Context, dial remote.DialFunc) map[backend.ServerID]*pb.ServerStatus {
-	said := map[backend.ServerID]*pb.ServerStatus{}
 	if len(a) == 0 {
-		return said
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, serverPatience)
 	defer cancel()
 	chunks := remote.NewChunks(a, remote.Options{Client: "cluster status", Dial: dial})
 	defer chunks.Close()
-	var all sync.WaitGroup
-	var mu sync.Mutex // guards said
-	for id := range a {
-		all.Go(func() {
-			status, err := chunks.ServerStatus(ctx, id)
-			if err != nil {
-				return // it stays unknown, and is shown as that
-			}
-			mu.Lock()
-			defer mu.Unlock()
-			said[id] = status
-		})
-	}
-	all.Wait()
-	return said
+	return waits.Gather(slices.Collect(maps.Keys(a)), func(id backend.ServerID) (*pb.ServerStatus, bool) {
+		status, err := chunks.ServerStatus(ctx, id)
+		return status, err == nil // otherwise it is shown as unknown
+	})
 }
 
 // believe takes what chunkservers say of themselves for the facts.

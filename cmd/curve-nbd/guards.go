@@ -17,6 +17,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // confirmation says what a command will do, before it asks on a terminal.
@@ -104,19 +105,14 @@ func isTerminal(stream io.Writer) bool {
 // ask returns an error unless the answer is yes.
 func ask(until context.Context, ctx *cli.Context, question string) error {
 	fmt.Fprintf(ctx.App.ErrWriter, "%s [y/N] ", question)
-	answers := make(chan string, 1)
-	go func() { // the program ends if there is no answer
+	refused := errors.New("not confirmed, so nothing was changed")
+	return waits.Call(until, refused, func() error { // the program ends if there is no answer
 		line, _ := bufio.NewReader(os.Stdin).ReadString('\n')
-		answers <- strings.ToLower(strings.TrimSpace(line))
-	}()
-	select {
-	case answer := <-answers:
-		if answer == "y" || answer == "yes" {
+		if answer := strings.ToLower(strings.TrimSpace(line)); answer == "y" || answer == "yes" {
 			return nil
 		}
-	case <-until.Done():
-	}
-	return errors.New("not confirmed, so nothing was changed")
+		return refused
+	})
 }
 
 // checkReplicated refuses a volume with one copy while the settings name a cluster. The destination of a copy

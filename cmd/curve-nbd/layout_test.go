@@ -26,7 +26,7 @@ const (
 // anyMayImport are the small packages at the bottom. internal/attach is a part of the contract between front ends and backends.
 var anyMayImport = []string{
 	"backend/await", "backend/textfile", "backend/internal/rare", "backend/problem",
-	"internal/accept", "internal/attach", "internal/gpt", "internal/onset", "internal/timing",
+	"internal/accept", "internal/attach", "internal/gpt", "internal/onset", "internal/planted", "internal/strictjson", "internal/timing", "internal/waits",
 }
 
 // mayImport says which of our packages each of our packages may import: always
@@ -116,6 +116,9 @@ var mayImport = map[string][]string{
 	"internal/attach":             {"backend", "backend/records"},
 	"internal/gpt":                {},
 	"internal/accept":             {},
+	"internal/waits":              {},
+	"internal/planted":            {},
+	"internal/strictjson":         {},
 	"internal/onset":              {},
 	"internal/poll":               {},
 	"internal/timing":             {},
@@ -142,7 +145,7 @@ var mayImport = map[string][]string{
 	"internal/text/usage":            {},
 	internal + "checkout":            {},
 	"internal/operate/admin":         {"backend/...", "gateway/...", "nbd/...", "internal/connect/certs", "internal/host/curvetab", "internal/connect/endpoint", "internal/text/plain", "internal/connect/store", "internal/text/usage", "internal/connect/roster", "internal/export/lazyimport", "internal/observe/health", "internal/host/boot", "internal/host/stack", "internal/host/shutdown"},
-	"internal/connect/endpoint":      {"backend", "backend/identity", "gateway/control", "internal/text/usage"},
+	"internal/connect/endpoint":      {"backend", "backend/identity", "backend/socket", "gateway/control", "internal/text/usage"},
 	"internal/connect/certs":         {"backend", "backend/identity", "internal/text/usage"},
 	"internal/connect/store":         {"backend/...", "gateway", "internal/connect/certs", "internal/connect/endpoint"},
 	"internal/daemon":                {"nvme/target", "backend/...", "gateway/...", "iscsi/...", "nbd/...", "internal/operate/admin", "internal/connect/certs", "internal/host/systemd", "internal/export/handover", "internal/observe/clusterwatch", "internal/connect/endpoint", "internal/connect/store", "internal/text/usage", "internal/host/mounts", "internal/connect/roster", "internal/observe/events", "internal/operate/monitor", "internal/observe/rates", "internal/operate/web", "internal/export/lazyimport", "internal/observe/health", "internal/host/site", "internal/host/boot", "internal/host/clock", "internal/connect/gatewayname", "internal/export/vhosttable", "vhost", "internal/host/stack", "internal/host/shutdown"},

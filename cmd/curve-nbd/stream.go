@@ -8,6 +8,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 )
 
@@ -26,14 +27,10 @@ func showNext(ctx *cli.Context, r render.Result) error {
 func repeat(ctx *cli.Context, interval time.Duration, step func(context.Context) (done bool, err error)) error {
 	running, stop := untilSignal(ctx)
 	defer stop()
-	for tick := time.Tick(interval); ; {
+	for range await.NowAndTicks(running, interval) {
 		if done, err := step(running); running.Err() == nil && (done || err != nil) {
 			return err
 		}
-		select {
-		case <-tick:
-		case <-running.Done():
-			return nil
-		}
 	}
+	return nil
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/internal/progress"
 	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Attended describes calls that run as a task, which lives only as long as its caller waits. Such a task has no
@@ -123,19 +124,13 @@ var errCancelled = errors.New("the task was cancelled")
 
 // wait describes the task when it has ended, or after patience.
 func (t *attendedTask) wait(ctx context.Context, patience time.Duration) task.Task {
-	select {
-	case <-t.done:
-	case <-time.After(patience):
-	case <-ctx.Done():
-	}
+	waits.Nap(ctx, patience, t.done)
 	return t.describe()
 }
 
 func (t *attendedTask) describe() task.Task {
 	d := task.Task{ID: t.ID, Kind: t.Kind, Subject: t.Subject, State: task.Running, Position: t.position.Load(), Total: t.total.Load(), Created: t.began}
-	select {
-	case <-t.done:
-	default:
+	if !waits.IsClosed(t.done) {
 		return d
 	}
 	switch d.State, d.Ended = task.Done, t.ended; {

@@ -18,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/records"
 	"github.com/opencurve/curve-nbd/internal/onset"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Each gateway stores its portals in a record of the metadata. Discovery at one gateway so
@@ -161,8 +162,6 @@ func (s *Portals) Announce(ctx context.Context) {
 		return
 	}
 	key := s.prefix + strconv.Itoa(int(s.group))
-	ticker := time.NewTicker(announceEvery)
-	defer ticker.Stop()
 	trouble := false
 	var version uint64
 	for {
@@ -172,10 +171,7 @@ func (s *Portals) Announce(ctx context.Context) {
 			s.log.Warn("other gateways do not learn of this one's portals yet", "error", err)
 		}
 		trouble = err != nil
-		select {
-		case <-ticker.C:
-		case <-s.listening: // there is one more
-		case <-ctx.Done():
+		if !waits.Nap(ctx, announceEvery, s.listening) { // another listener is announced at once
 			s.withdraw(ctx, key)
 			return
 		}

@@ -3,6 +3,8 @@ package multipath
 import (
 	"context"
 	"sync"
+
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Unit is a volume as a front end serves it.
@@ -18,7 +20,7 @@ type Unit interface {
 type Table[K comparable, U Unit] struct {
 	mu      sync.Mutex // guards all below
 	entries map[K]*entry[U]
-	changed chan struct{} // closed when the next unit has opened or closed; nil if nobody waits
+	changed waits.Broadcast // wakes when a unit has opened or closed
 }
 
 type entry[U Unit] struct {
@@ -49,7 +51,7 @@ func (t *Table[K, U]) Acquire(ctx context.Context, key K, create func() U) (none
 			t.mu.Unlock()
 			return e.unit, nil
 		}
-		changed := t.nextChangeLocked()
+		changed := t.changed.Wait()
 		t.mu.Unlock()
 		select {
 		case <-changed:
@@ -66,17 +68,7 @@ func (t *Table[K, U]) settle(key K, ready bool) {
 	if t.entries[key].ready = ready; !ready {
 		delete(t.entries, key)
 	}
-	if t.changed != nil {
-		close(t.changed)
-		t.changed = nil
-	}
-}
-
-func (t *Table[K, U]) nextChangeLocked() <-chan struct{} {
-	if t.changed == nil {
-		t.changed = make(chan struct{})
-	}
-	return t.changed
+	t.changed.Wake()
 }
 
 // Release takes a session off a unit. It closes the unit if nobody else needs it.
@@ -135,7 +127,7 @@ func (t *Table[K, U]) Drain(hurry func(U)) {
 				hurry(e.unit)
 			}
 		}
-		changed := t.nextChangeLocked()
+		changed := t.changed.Wait()
 		t.mu.Unlock()
 		<-changed
 		t.mu.Lock()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/records"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // waitPoll is how often Wait looks at a task, which another gateway may have.
@@ -98,10 +99,7 @@ func (r *Runner) Wait(ctx context.Context, id string, patience time.Duration) (T
 		if t.State.Ended() || !time.Now().Before(late) {
 			return t, nil
 		}
-		select {
-		case <-left:
-		case <-time.After(min(waitPoll, time.Until(late))):
-		case <-ctx.Done():
+		if !waits.Nap(ctx, min(waitPoll, time.Until(late)), left) {
 			return t, ctx.Err()
 		}
 	}
@@ -132,7 +130,7 @@ func (r *Runner) current(rec *record) (t Task, left <-chan struct{}) {
 	if run := r.running[t.ID]; run != nil && run.claimed.Claim == rec.Claim && !t.State.Ended() {
 		run.describe(&t)
 	}
-	return t, r.left
+	return t, r.left.Wait()
 }
 
 func (r *Runner) get(ctx context.Context, id string) (*record, error) {

@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/records"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -59,7 +60,7 @@ type Runner struct {
 
 	mu      sync.Mutex // guards the fields below
 	running map[string]*Run
-	left    chan struct{}
+	left    waits.Broadcast
 }
 
 // New returns a runner that does no work until Serve.
@@ -68,7 +69,7 @@ func New(meta Meta, o Options) *Runner {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	r := &Runner{
 		meta: meta, opts: o, kinds: map[string]Kind{}, wake: make(chan struct{}, 1), slots: newSlots(),
-		running: map[string]*Run{}, left: make(chan struct{}),
+		running: map[string]*Run{},
 	}
 	r.index = newIndex(r.queues, r.queueOf)
 	r.follower = records.Follow(records.FeedOf(meta), keyPrefix, r.index.apply)
@@ -157,7 +158,7 @@ func (r *Runner) consider(ctx context.Context, rec *record, silent time.Duration
 func (r *Runner) claim(ctx context.Context, rec *record) {
 	run := &Run{runner: r, claimed: rec, seat: seat{queue: rec.queue}, checkpoint: rec.Checkpoint, position: rec.Position, total: rec.Total}
 	if !rec.Stopping() && !r.kinds[rec.Kind].Urgent {
-		if ok, _ := r.slots.take(&run.seat); !ok {
+		if !r.slots.take(&run.seat) {
 			return
 		}
 	}
@@ -179,8 +180,7 @@ func (r *Runner) claim(ctx context.Context, rec *record) {
 		lose()
 		r.mu.Lock()
 		delete(r.running, rec.ID)
-		close(r.left)
-		r.left = make(chan struct{})
+		r.left.Wake()
 		r.mu.Unlock()
 	})
 }

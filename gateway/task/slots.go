@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -23,7 +24,7 @@ type slots struct {
 	mu               sync.Mutex // guards the fields below, and every seat
 	taken            map[string]int
 	working, stalled int
-	freed            chan struct{}
+	freed            waits.Broadcast
 }
 
 // seat says where one task is counted. A task that may work is both queued and working.
@@ -32,32 +33,22 @@ type seat struct {
 	queued, working, stalled bool
 }
 
-func newSlots() *slots { return &slots{taken: map[string]int{}, freed: make(chan struct{})} }
+func newSlots() *slots { return &slots{taken: map[string]int{}} }
 
-// take lets a task work, and does not wait. If it fails, again is closed when another try may succeed.
-func (s *slots) take(t *seat) (ok bool, again <-chan struct{}) {
+// take lets a task work, and does not wait.
+func (s *slots) take(t *seat) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !t.queued && s.taken[t.queue] == perQueue || !t.working && s.working == inAll {
-		return false, s.freed
+		return false
 	}
 	s.move(t, seat{queue: t.queue, queued: true, working: true})
-	return true, nil
+	return true
 }
 
 // await waits until a task may work.
 func (s *slots) await(ctx context.Context, t *seat) error {
-	for {
-		ok, again := s.take(t)
-		if ok {
-			return nil
-		}
-		select {
-		case <-again:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
+	return s.freed.Until(ctx, func() bool { return s.take(t) })
 }
 
 // free gives a task's slot to others. With keepQueue, it still counts as one of its queue.
@@ -98,8 +89,7 @@ func (s *slots) move(t *seat, to seat) {
 	s.stalled += change(t.stalled, to.stalled)
 	*t = to
 	if queued < 0 || working < 0 {
-		close(s.freed)
-		s.freed = make(chan struct{})
+		s.freed.Wake()
 	}
 }
 

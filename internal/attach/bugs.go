@@ -1,5 +1,11 @@
 package attach
 
+import (
+	"sync/atomic"
+
+	"github.com/opencurve/curve-nbd/internal/planted"
+)
+
 // Bug is a mended fault that the model test of attachments puts back, to see that it finds it. Without the build tag
 // planted, none is ever in effect.
 type Bug int32
@@ -16,3 +22,11 @@ const (
 	// MissFlatten lets a follower go on reading from the source of a clone that was flattened.
 	MissFlatten
 )
+
+var present atomic.Int32
+
+// Plant puts the bug back for the whole process, in place of any other.
+func (b Bug) Plant() { present.Store(int32(b)) }
+
+// Planted reports whether a test has put the bug back.
+func (b Bug) Planted() bool { return planted.On && Bug(present.Load()) == b }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // pauses lie between two attempts.
@@ -17,13 +18,7 @@ var pauses = timing.Backoff{First: 20 * time.Millisecond, Last: 400 * time.Milli
 func Retry(ctx context.Context, wake <-chan struct{}, try func() error, again func(error) bool) error {
 	for n := 0; ; n++ {
 		err := try()
-		if err == nil || ctx.Err() != nil || !again(err) {
-			return err
-		}
-		select {
-		case <-time.After(pauses.At(n)):
-		case <-wake:
-		case <-ctx.Done():
+		if err == nil || ctx.Err() != nil || !again(err) || !waits.Nap(ctx, pauses.At(n), wake) {
 			return err
 		}
 	}

@@ -45,7 +45,7 @@ type devices struct {
 	protect func()
 
 	mu sync.Mutex // guards since
-	// since has the time at which each present problem was first seen.
+	// since has the time at which each present problem was first seen. It is no onset.Board, as each look replaces it whole.
 	since map[problemKey]time.Time
 }
 

@@ -34,6 +34,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/observe/events"
 	"github.com/opencurve/curve-nbd/internal/observe/rates"
 	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // MDSConfig has the settings of an MDS.
@@ -100,7 +101,7 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	pb.RegisterRosterServer(server, gateways)
 	pb.RegisterDiagnosticsServer(server, diagnosticsService{server: s})
 	s.keepRunning("events", journal.Run)
-	watcher := &clusterwatch.Watcher{Current: terms.Current, Addresses: member.Addresses, Links: links, Events: journal, Roster: gateways, Rates: loads}
+	watcher := &clusterwatch.Watcher{Current: terms.Current, Addresses: member.Addresses, Links: links, Events: journal, Roster: gateways, Rates: loads, Scale: timing.Scale(c.TimeScale)}
 	server.Intercept(watcher.Audit)
 	s.run("mds", clients, server.Serve, server.Shutdown)
 	s.running.push("leadership", closeTimeout, func(ctx context.Context) error {

@@ -17,6 +17,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/volumetask"
 	"github.com/opencurve/curve-nbd/internal/connect/store"
 	"github.com/opencurve/curve-nbd/internal/export/lazyimport"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // tasks is the background work of a gateway: flattening, rollbacks, lazy imports, backups and their schedules.
@@ -81,14 +82,8 @@ func (t *tasks) start(readOnly bool) (stop func(context.Context) error) {
 	}
 	return func(deadline context.Context) error {
 		cancel()
-		stopped := make(chan struct{})
-		go func() { serving.Wait(); close(stopped) }()
-		select {
-		case <-stopped:
-			return nil
-		case <-deadline.Done(): // a directory of backups may hang, and the volumes still need their flush
-			return deadline.Err()
-		}
+		// A directory of backups may hang, and the volumes still need their flush.
+		return waits.Call(deadline, nil, func() error { serving.Wait(); return nil })
 	}
 }
 

@@ -61,11 +61,13 @@ func (b *Board[K, V]) FailSince(kind problem.Kind, key K, cause V, began time.Ti
 	return !known
 }
 
-// OK ends the failures of a key. Calls that wait go on counting.
-func (b *Board[K, V]) OK(key K) {
+// OK ends the failures of a key, and says whether it had any. Calls that wait go on counting.
+func (b *Board[K, V]) OK(key K) (had bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	_, had = b.failed[key]
 	delete(b.failed, key)
+	return had
 }
 
 func (b *Board[K, V]) expireLocked(key K) {

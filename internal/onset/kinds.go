@@ -14,6 +14,9 @@ type rule struct {
 	expiry time.Duration
 }
 
+// UntilOK stands for any kind, where the caller knows exactly when a failure ends.
+const UntilOK problem.Kind = ""
+
 var rules = map[problem.Kind]rule{
 	problem.BackupFailing:     {failing: 20 * time.Second},
 	problem.BackupPlaceHung:   {failing: 20 * time.Second, waiting: 20 * time.Second},

@@ -41,3 +41,12 @@ func (s Scale) Outwait(next Scale) {
 		time.Sleep(max(s.Copyset().Promise, s.MDS().Promise))
 	}
 }
+
+// Late is the error of a call that got no answer in time, with the scale that its client knows or suspects.
+type Late struct {
+	Err   error
+	Scale Scale
+}
+
+func (l Late) Error() string { return l.Err.Error() }
+func (l Late) Unwrap() error { return l.Err }

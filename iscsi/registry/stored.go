@@ -1,16 +1,15 @@
 package registry
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/strictjson"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/nvme"
 )
@@ -208,13 +207,8 @@ func decodeStored(key string, data []byte, into any) error {
 	case newer.Format < 1:
 		return damaged(key, fmt.Errorf("format %d", newer.Format))
 	}
-	d := json.NewDecoder(bytes.NewReader(data))
-	d.DisallowUnknownFields()
-	if err := d.Decode(into); err != nil {
+	if err := strictjson.Decode(data, into); err != nil {
 		return damaged(key, errNotJSON) // its words could hold a secret
-	}
-	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return damaged(key, errors.New("bytes after its end"))
 	}
 	return nil
 }

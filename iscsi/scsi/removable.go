@@ -2,6 +2,7 @@ package scsi
 
 import (
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -144,7 +145,7 @@ func (u *Unit) flushEjected(c *Command) *Sense {
 	if err := u.quiesce(); err != nil {
 		return standby()
 	}
-	flushed := make(flushDone, 1)
+	flushed := make(waits.Done[volume.Request], 1)
 	r := volume.Request{Op: backend.OpFlush, Done: flushed}
 	c.medium.Submit(&r)
 	<-flushed
@@ -153,8 +154,3 @@ func (u *Unit) flushEjected(c *Command) *Sense {
 	}
 	return nil
 }
-
-type flushDone chan struct{}
-
-// RequestDone implements volume.Completer.
-func (d flushDone) RequestDone(*volume.Request) { d <- struct{}{} }

@@ -1,11 +1,11 @@
 package scsi
 
 import (
-	"bytes"
-	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
+
+	"github.com/opencurve/curve-nbd/internal/strictjson"
 )
 
 // ReservationType is the type of a persistent reservation (SPC-4, table 63).
@@ -92,9 +92,7 @@ func DecodeReservations(b []byte) (Reservations, error) {
 	if len(b) > maxEncoded {
 		return r, fmt.Errorf("reservations of %d bytes: at most %d", len(b), maxEncoded)
 	}
-	d := json.NewDecoder(bytes.NewReader(b))
-	d.DisallowUnknownFields() // such a field may keep an initiator out
-	if err := cmp.Or(json.Unmarshal(b, new(json.RawMessage)), d.Decode(&r)); err != nil {
+	if err := strictjson.Decode(b, &r); err != nil { // an unknown field may keep an initiator out
 		return Reservations{}, fmt.Errorf("reservations: %w", err)
 	}
 	if err := r.validate(); err != nil {

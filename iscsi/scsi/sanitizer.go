@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -111,7 +112,7 @@ func (s *sanitizing) run() error {
 // quiesce waits for the commands that have locked blocks. Later ones see, once they have their
 // lock, that the unit is being sanitized or its medium ejected.
 func (u *Unit) quiesce() error {
-	done := make(barrierDone, 1)
+	done := make(waits.Done[Command], 1)
 	b := &Command{Nexus: &Nexus{unit: u}, Done: done}
 	b.unit, b.op, b.count = u, &barrier, uint64(u.size.Load()/u.blockSize)
 	if !u.Execute(b) {
@@ -125,10 +126,6 @@ func (u *Unit) quiesce() error {
 
 // barrier locks every block, and does nothing.
 var barrier = operation{name: "SANITIZE", size: 10, ready: true, empty: true, calm: true, lock: lockExclusive, execute: executeNothing}
-
-type barrierDone chan struct{}
-
-func (d barrierDone) CommandDone(*Command) { d <- struct{}{} }
 
 // sweep goes over the medium once.
 func (s *sanitizing) sweep(op backend.OpKind, size, piece int64, data []byte, pass int64) error {

@@ -2,6 +2,7 @@ package scsi
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // ErrReservationsChanged: somebody else has changed the state since it was loaded.
@@ -114,15 +116,10 @@ var errAborting = errors.New("commands that a preemption ends are still in execu
 // abortPatience: call it again.
 func (u *Unit) Refresh(ctx context.Context) (version uint64, err error) {
 	version, err = u.reload(ctx)
-	enough := time.After(abortPatience)
-	for err == nil && u.aborting.Load() > 0 {
-		select {
-		case <-time.After(enforcedEvery):
-		case <-enough:
-			err = errAborting
-		case <-ctx.Done():
-			err = ctx.Err()
-		}
+	patient, cancel := context.WithTimeout(ctx, abortPatience)
+	defer cancel()
+	if err == nil && waits.PollFor(patient, func() bool { return u.aborting.Load() <= 0 }) != nil {
+		err = cmp.Or(ctx.Err(), errAborting)
 	}
 	return version, err
 }

@@ -34,12 +34,10 @@ func (u *unit) isEnforced(ctx context.Context, version uint64) bool {
 	if !u.sharesReservations() {
 		return true
 	}
-	select {
-	case u.asking <- struct{}{}:
-	case <-ctx.Done():
+	if !u.asking.Acquire(ctx) {
 		return false
 	}
-	defer func() { <-u.asking }()
+	defer u.asking.Unlock()
 	if u.enforced >= version {
 		return true
 	}

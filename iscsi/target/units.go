@@ -9,6 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/multipath"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
 )
@@ -42,7 +43,7 @@ type unit struct {
 	path *multipath.Path
 
 	reservations chan struct{} // a signal that they may have changed
-	asking       chan struct{} // a lock on enforced
+	asking       waits.Mutex   // a lock on enforced
 	enforced     uint64        // the newest version of the reservations that is known to be
 	stop         context.CancelFunc
 	background   sync.WaitGroup
@@ -73,7 +74,7 @@ func (us *units) newUnit(key unitKey, r registry.Unit) *unit {
 		us.stores[key] = s.reservations(key)
 	}
 	return &unit{
-		server: s, key: key, from: r, store: us.stores[key], reservations: make(chan struct{}, 1), asking: make(chan struct{}, 1),
+		server: s, key: key, from: r, store: us.stores[key], reservations: make(chan struct{}, 1),
 		path: multipath.NewPath(multipath.Options{Gateway: s.gateway, Volume: r.Volume, ID: r.ID, Shared: s.opts.Shared, Logger: s.log}),
 	}
 }

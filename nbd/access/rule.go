@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/strictjson"
 )
 
 // Rule lets a client use volumes.
@@ -105,9 +106,7 @@ func encode(rules []Rule) ([]byte, error) {
 func decode(record backend.Record, verbatim bool) ([]Rule, error) {
 	client := clientOf(record.Key)
 	var s storedRules
-	d := json.NewDecoder(strings.NewReader(string(record.Data)))
-	d.DisallowUnknownFields()
-	if err := d.Decode(&s); err != nil || s.Format != storedFormat || !json.Valid(record.Data) {
+	if err := strictjson.Decode(record.Data, &s); err != nil || s.Format != storedFormat {
 		return nil, fmt.Errorf("%w: record %q is damaged, or of a newer program (format %d)", backend.ErrIO, record.Key, s.Format)
 	}
 	rules, seen := make([]Rule, len(s.Rules)), map[string]bool{}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
@@ -109,13 +110,7 @@ func (m *mapping) prepare(ctx context.Context, c kernel.Config) error {
 	if change.Reset, change.ReadOnly = true, c.ReadOnly; m.waitsForOnly() {
 		change.Resend = m.record.Timeout
 	}
-	done := make(chan error, 1)
-	go func() { done <- m.manager.system.Change(ctx, change) }() // at the latest, it ends when the device is disconnected
-	var failed error
-	select {
-	case failed = <-done:
-	case <-ctx.Done():
-	}
+	failed := waits.Call(ctx, nil, func() error { return m.manager.system.Change(ctx, change) }) // at the latest, it ends when the device is disconnected
 	if ctx.Err() != nil {
 		return fmt.Errorf("%s has not answered the read of its partition table: %w: see `curve-nbd health`", m.record.Volume, ctx.Err())
 	}

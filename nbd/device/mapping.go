@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
@@ -176,8 +177,6 @@ func (m *mapping) release() {
 // keep replaces connections that break, until the mapping's life ends or the device is gone.
 func (m *mapping) keep() {
 	defer close(m.kept)
-	check := time.NewTicker(sizeCheck)
-	defer check.Stop()
 	for {
 		err := attach.Retry(m.life, m.wake, m.restore, func(err error) bool {
 			if errors.Is(err, errGone) || errors.Is(err, errMoved) && m.failRequests() == nil {
@@ -201,11 +200,8 @@ func (m *mapping) keep() {
 		}
 		m.update()
 		m.set(StateAttached, m.reduced())
-		select {
-		case <-m.life.Done():
+		if !waits.Nap(m.life, sizeCheck, m.wake) {
 			return
-		case <-m.wake:
-		case <-check.C:
 		}
 	}
 }

@@ -8,12 +8,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
-
-// gonePoll is how often the kernel is asked whether a device is gone.
-const gonePoll = 10 * time.Millisecond
 
 // Unmap disconnects a device, which target names by its volume or as /dev/nbdN, and returns
 // when it is gone. backend.ErrBusy, with the users, while the device is in use. With force it
@@ -142,17 +139,15 @@ func (m *mapping) beginDetach() bool {
 }
 
 // gone waits until the kernel has disconnected the device.
-func (m *Manager) gone(ctx context.Context, d *mapping) error {
-	for {
+func (m *Manager) gone(ctx context.Context, d *mapping) (failed error) {
+	for range waits.Polls(ctx) {
 		st, err := m.observer.Connection(d.record.Index)
-		if err == nil && !d.is(st) {
+		if failed = err; err == nil && !d.is(st) {
 			m.announce(d)
 			m.log.Info("device detached", "device", d.path(), "volume", d.record.Volume)
 			return nil
 		}
-		if !await.Sleep(ctx, gonePoll) {
-			users, _ := m.system.Users(d.record.Index)
-			return errors.Join(busyError(d.path()+" is disconnected, and goes when its users let go of it", users), err)
-		}
 	}
+	users, _ := m.system.Users(d.record.Index)
+	return errors.Join(busyError(d.path()+" is disconnected, and goes when its users let go of it", users), failed)
 }

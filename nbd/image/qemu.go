@@ -15,13 +15,13 @@ import (
 	"unicode"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/nbd/client"
 	"github.com/opencurve/curve-nbd/nbd/image/internal/layout"
 )
 
 const (
-	// A qemu-nbd that starts is tried every startPoll, for up to startLimit.
-	startPoll  = 10 * time.Millisecond
+	// A qemu-nbd that starts is tried for up to startLimit.
 	startLimit = 30 * time.Second
 	// maxComplaint bounds what is kept of its error messages, in bytes.
 	maxComplaint = 4 << 10
@@ -120,22 +120,18 @@ func wholeImage(ctx context.Context, f *os.File, format string) error {
 	return damaged(format, err)
 }
 
-func (q *QEMU) connect(ctx context.Context, socket string) (*Export, error) {
+func (q *QEMU) connect(ctx context.Context, socket string) (e *Export, err error) {
 	ctx, cancel := context.WithTimeout(ctx, startLimit)
 	defer cancel()
-	for {
-		e, err := OpenExport(ctx, client.Target{Network: "unix", Address: socket})
-		if err == nil {
+	for range waits.Polls(ctx) {
+		if e, err = OpenExport(ctx, client.Target{Network: "unix", Address: socket}); err == nil {
 			return e, nil
 		}
-		select {
-		case <-q.exited:
+		if waits.IsClosed(q.exited) {
 			return nil, q.complain.err(q.exitErr)
-		case <-ctx.Done():
-			return nil, fmt.Errorf("qemu-nbd does not serve: %w", err)
-		case <-time.After(startPoll):
 		}
 	}
+	return nil, fmt.Errorf("qemu-nbd does not serve: %w", err)
 }
 
 // Close ends qemu-nbd, and reports if it could not close the image in order.

@@ -1,6 +1,8 @@
 package kernel
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -11,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Ioctl connects devices by ioctl, for kernels whose nbd driver has no generic netlink and
@@ -41,8 +44,6 @@ type ioctlDevice struct {
 }
 
 const (
-	// connectPoll is how often the kernel is asked whether the device is connected.
-	connectPoll = 2 * time.Millisecond
 	// ioctlTimeoutMost is in the range of the driver's 32-bit clock.
 	ioctlTimeoutMost = 30 * 24 * time.Hour
 )
@@ -94,19 +95,15 @@ func (d *Ioctl) connect(index int, c Config) (*ioctlDevice, error) {
 		h.sockets = append(h.sockets, duplicate)
 	}
 	go h.run(c)
-	for {
-		select {
-		case <-h.ended:
-			if h.err == nil {
-				h.err = errors.New("its sockets broke at once")
-			}
-			return nil, h.err
-		case <-time.After(connectPoll):
-			if st, err := d.system.Connection(index); err == nil && st.Connected {
-				return h, nil
-			}
+	for range waits.Polls(context.Background()) {
+		if waits.IsClosed(h.ended) {
+			break
+		}
+		if st, err := d.system.Connection(index); err == nil && st.Connected {
+			return h, nil
 		}
 	}
+	return nil, cmp.Or(h.err, errors.New("its sockets broke at once"))
 }
 
 // run connects the device and waits in the kernel until its sockets end. The driver demands

@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway/stream"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/nvme"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 )
@@ -112,12 +113,8 @@ func (c *controller) subsystemChanged() {
 }
 
 func (c *controller) followRegistry() {
-	for ctx := c.admin.Context(); ; {
-		select {
-		case <-c.changed:
-		case <-ctx.Done():
-			return
-		}
+	ctx := c.admin.Context()
+	for range waits.Each(ctx, c.changed) {
 		for c.attached.update(ctx) != nil && await.Sleep(ctx, attachAgain) {
 		}
 	}

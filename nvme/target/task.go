@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 	"github.com/opencurve/curve-nbd/volume"
 )
@@ -87,16 +88,12 @@ func (t *task) deallocate() {
 
 // do waits for a request.
 func do(m *medium, r *volume.Request) error {
-	done := make(waiter)
+	done := make(waits.Done[volume.Request], 1)
 	r.Done = done
 	m.Submit(r)
 	<-done
 	return r.Err
 }
-
-type waiter chan struct{}
-
-func (w waiter) RequestDone(*volume.Request) { close(w) }
 
 // RequestDone implements volume.Completer.
 func (t *task) RequestDone(*volume.Request) {

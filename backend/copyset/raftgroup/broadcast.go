@@ -1,30 +1,13 @@
 package raftgroup
 
-import "sync"
+import "github.com/opencurve/curve-nbd/internal/waits"
 
 // Broadcast wakes all that wait for a change. Call Wait before you look at what may change, so
 // that you miss no change.
-type Broadcast struct {
-	mu sync.Mutex
-	ch chan struct{}
-}
+type Broadcast struct{ all waits.Broadcast }
 
 // Wait returns a channel that the next Wake closes.
-func (b *Broadcast) Wait() <-chan struct{} {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.ch == nil {
-		b.ch = make(chan struct{})
-	}
-	return b.ch
-}
+func (b *Broadcast) Wait() <-chan struct{} { return b.all.Wait() }
 
 // Wake wakes all that wait now.
-func (b *Broadcast) Wake() {
-	b.mu.Lock()
-	if b.ch != nil {
-		close(b.ch)
-		b.ch = nil
-	}
-	b.mu.Unlock()
-}
+func (b *Broadcast) Wake() { b.all.Wake() }

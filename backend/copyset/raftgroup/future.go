@@ -4,18 +4,13 @@ import (
 	"context"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Await returns the error of a future, or raft.ErrRaftShutdown when life ends first. A raft that shuts
 // down never answers the futures in its queues: who waited for one would keep its server from ending.
 // Such a future leaves a goroutine behind.
 func Await(life context.Context, f raft.Future) error {
-	answer := make(chan error, 1)
-	go func() { answer <- f.Error() }()
-	select {
-	case err := <-answer:
-		return err
-	case <-life.Done():
-		return raft.ErrRaftShutdown
-	}
+	return waits.Call(life, raft.ErrRaftShutdown, f.Error)
 }

@@ -2,8 +2,6 @@ package raftgroup
 
 import (
 	"context"
-	"io"
-	"log"
 	"log/slog"
 	"sync"
 	"time"
@@ -15,7 +13,7 @@ import (
 // peers are ordinary events, and this project logs them itself. It passes the same message at
 // most once a second.
 type logger struct {
-	hclog.Logger // the null logger, for what raft never calls
+	hclog.Logger // the null logger, for the lowest levels and what raft never calls
 	out          *slog.Logger
 	name         string
 
@@ -55,8 +53,6 @@ func (l *logger) write(level slog.Level, msg string, args []any) {
 	}
 }
 
-func (l *logger) Trace(string, ...any)          {}
-func (l *logger) Debug(string, ...any)          {}
 func (l *logger) Info(msg string, args ...any)  { l.write(slog.LevelDebug, msg, args) }
 func (l *logger) Warn(msg string, args ...any)  { l.write(slog.LevelDebug, msg, args) }
 func (l *logger) Error(msg string, args ...any) { l.write(slog.LevelInfo, msg, args) }
@@ -70,8 +66,6 @@ func (l *logger) Log(level hclog.Level, msg string, args ...any) {
 	}
 }
 
-func (l *logger) IsTrace() bool { return false }
-func (l *logger) IsDebug() bool { return false }
 func (l *logger) IsInfo() bool  { return l.out.Enabled(context.Background(), slog.LevelDebug) }
 func (l *logger) IsWarn() bool  { return l.IsInfo() }
 func (l *logger) IsError() bool { return true }
@@ -85,8 +79,3 @@ func (l *logger) Named(name string) hclog.Logger {
 }
 func (l *logger) ResetNamed(name string) hclog.Logger { return l.Named(name) }
 func (l *logger) Name() string                        { return l.name }
-
-func (l *logger) StandardLogger(*hclog.StandardLoggerOptions) *log.Logger {
-	return log.New(io.Discard, "", 0)
-}
-func (l *logger) StandardWriter(*hclog.StandardLoggerOptions) io.Writer { return io.Discard }

@@ -11,6 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/internal/planted"
 )
 
 // PlantedBugs are the names that WithBug takes.
@@ -21,7 +22,7 @@ var PlantedBugs = []string{
 
 // WithBug breaks the log on purpose.
 func (o Options) WithBug(name string) Options {
-	if name != "" && !plantable {
+	if name != "" && !planted.On {
 		panic("bugs can be planted only with the build tag planted")
 	}
 	switch name {
@@ -112,7 +113,7 @@ func (l *Log) Batches() float64 { return testutil.ToFloat64(l.meters.batches) }
 func (l *Log) Spares() int { return l.pool.count() }
 
 // Plantable says whether WithBug works.
-const Plantable = plantable
+const Plantable = planted.On
 
 // AppendBehindGap returns a function that writes what a power cut may leave of a round with two batches: one sector
 // that is missing, and a whole batch with the entry. The log must have one group, whose last record is an entry.

@@ -1,5 +1,7 @@
 package raftlog
 
+import "github.com/opencurve/curve-nbd/internal/planted"
+
 // plantedBugs is a set of bugs that tests switch on, to show that they find them.
 type plantedBugs uint16
 
@@ -19,4 +21,4 @@ const (
 )
 
 // has is constant false without the build tag planted, so the compiler removes the faulty branches.
-func (set plantedBugs) has(bug plantedBugs) bool { return plantable && set&bug != 0 }
+func (set plantedBugs) has(bug plantedBugs) bool { return planted.On && set&bug != 0 }

@@ -11,7 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/disk"
-	"github.com/opencurve/curve-nbd/backend/internal/latch"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const segmentSuffix = ".segment"
@@ -32,7 +32,7 @@ type pool struct {
 
 	// making is held while a segment is made, so that whoever needs one waits for it. It guards
 	// number.
-	making latch.Mutex
+	making waits.Mutex
 	number uint64 // of the newest file
 
 	mu     sync.Mutex // guards spares and used
@@ -88,10 +88,8 @@ func (p *pool) run() {
 // fill makes spare segments, and reports whether the reserve is complete.
 func (p *pool) fill() bool {
 	for p.count() < p.opts.Reserve {
-		select {
-		case <-p.stop:
+		if waits.IsClosed(p.stop) {
 			return true
-		default:
 		}
 		p.making.Lock()
 		err := p.add()

@@ -81,7 +81,7 @@ func (g *Group) leaderDied(id backend.ServerID, incarnation uint64) {
 	freed := incarnation != 0 && f.promise.to == id && f.promise.incarnation == incarnation && f.promise.until != 0
 	if freed {
 		f.promise.until = 0
-		g.changedLocked()
+		g.changed.Wake()
 	}
 	if f.leader == id && (incarnation == 0 || f.incarnation == incarnation) {
 		g.leaderLostLocked()
@@ -209,8 +209,7 @@ func (g *Group) injectLocked() {
 // nextTurnLocked releases the pre-votes that wait for this replica's turn.
 func (g *Group) nextTurnLocked() {
 	g.turn++
-	close(g.turned)
-	g.turned = make(chan struct{})
+	g.turned.Wake()
 }
 
 func (g *Group) stopCampaignLocked() {

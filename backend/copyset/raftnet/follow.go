@@ -120,7 +120,7 @@ func (g *Group) pinged(l *link, seq uint64, e pingEntry) pingEntry {
 	freed := e.code == flagRelease && f.promise.to == l.peer && f.promise.incarnation == l.incarnation && seq > f.promise.seq
 	if freed {
 		f.promise.until = 0
-		g.changedLocked()
+		g.changed.Wake()
 	}
 	wants := e.code == flagPromise
 	switch {

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Gate says what is durable, so that no message promises more. *raftlog.Group implements it.
@@ -53,16 +54,16 @@ type Group struct {
 	voting   bool // this chunkserver is among voters
 	// term is the highest one that the local raft is known to have seen.
 	term uint64
-	// changed is closed when the lease or a promise changes.
-	changed chan struct{}
+	// changed wakes when the lease or a promise changes.
+	changed waits.Broadcast
 	leading leading
 	follows following
 	votes   votes
 	camp    campaign
-	// turn counts the turns of this replica, and the ends of campaigns, from 1. turned is closed at
+	// turn counts the turns of this replica, and the ends of campaigns, from 1. turned wakes at
 	// the next one.
 	turn   uint64
-	turned chan struct{}
+	turned waits.Broadcast
 	// onElectionTimeout gets electionTimeout when it changes: see OnElectionTimeout.
 	onElectionTimeout func(time.Duration)
 	electionTimeout   time.Duration
@@ -103,8 +104,8 @@ type member struct {
 func newGroup(n *Net, id backend.CopysetID, gate Gate) *Group {
 	g := &Group{
 		net: n, id: id, gate: gate, self: []byte(PeerAddress(n.opts.Self)),
-		closed: make(chan struct{}), done: make(chan struct{}), changed: make(chan struct{}),
-		turn: 1, turned: make(chan struct{}), onElectionTimeout: func(time.Duration) {},
+		closed: make(chan struct{}), done: make(chan struct{}),
+		turn: 1, onElectionTimeout: func(time.Duration) {},
 	}
 	g.inbox.init()
 	g.retired.Store(new(make(chan struct{})))
@@ -152,12 +153,6 @@ func (g *Group) memberLocked(id backend.ServerID) *member {
 	m := &member{id: id}
 	g.members = append(g.members, m)
 	return m
-}
-
-// changedLocked wakes those who wait for a change of the lease or of a promise.
-func (g *Group) changedLocked() {
-	close(g.changed)
-	g.changed = make(chan struct{})
 }
 
 // observeLocked records a term that the local raft has seen.

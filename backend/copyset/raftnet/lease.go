@@ -94,7 +94,7 @@ func (g *Group) dropLeaseLocked() {
 	g.resumeLocked()
 	g.leading.alone = false
 	g.lease.Store(0)
-	g.changedLocked()
+	g.changed.Wake()
 }
 
 // computeLeaseLocked computes the end of the lease from the promises of a majority. Each promise
@@ -113,7 +113,7 @@ func (g *Group) computeLeaseLocked() {
 	if need == 0 {
 		d.alone = true
 		g.lease.Store(int64(never))
-		g.changedLocked()
+		g.changed.Wake()
 		return
 	}
 	acks := make([]instant, 0, 8)
@@ -131,7 +131,7 @@ func (g *Group) computeLeaseLocked() {
 	if until != instant(g.lease.Load()) {
 		g.lease.Store(int64(until))
 		d.reported = max(d.reported, until)
-		g.changedLocked()
+		g.changed.Wake()
 	}
 }
 
@@ -186,7 +186,7 @@ func (g *Group) AwaitLease(ctx context.Context) error {
 				ask = append(ask, id)
 			}
 		}
-		changed := g.changed
+		changed := g.changed.Wait()
 		g.mu.Unlock()
 		g.net.pingNow(ask)
 		timer.Reset(g.net.opts.Ping)
@@ -228,7 +228,7 @@ func (g *Group) Release(ctx context.Context) {
 				open++
 			}
 		}
-		changed := g.changed
+		changed := g.changed.Wait()
 		g.mu.Unlock()
 		if open == 0 {
 			return

@@ -17,6 +17,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // peer is another chunkserver. Two goroutines keep a link each to it and read the answers; another
@@ -131,13 +132,7 @@ func (p *peer) keepConnected(kind uint8, slot *atomic.Pointer[link], redial chan
 		}
 		p.net.opts.Logger.Debug("raft links: dial", "peer", p.id, "address", address, "err", err)
 		backoff = redialAfter(err, backoff)
-		timer := time.NewTimer(backoff)
-		select {
-		case <-ctx.Done():
-		case <-redial:
-		case <-timer.C:
-		}
-		timer.Stop()
+		waits.Nap(ctx, backoff, redial)
 	}
 }
 

@@ -151,7 +151,7 @@ func (g *Group) pong(from backend.ServerID, ping sentPing, leaseEnd instant, e p
 	}
 	if d.released && m.released != 0 && ping.seq >= m.released && !m.freed {
 		m.freed = true
-		g.changedLocked()
+		g.changed.Wake()
 	}
 	switch {
 	case e.code == statusOK || e.code == statusPromised:

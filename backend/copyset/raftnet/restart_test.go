@@ -108,7 +108,7 @@ func TestCandidateStopsAskingForVotesWhenItFollowsTheWinner(t *testing.T) {
 	}
 	g := p.groups[1]
 	g.mu.Lock()
-	g.changedLocked() // a real promise would be looked at again within its length
+	g.changed.Wake() // a real promise would be looked at again within its length
 	g.mu.Unlock()
 	wantFailure(t, "vote", results["vote"])
 }

@@ -12,7 +12,7 @@ func TestALeaseEndsBeforeThePromiseOfAFollowerOfAnyScale(t *testing.T) {
 	for ours := range timing.MaxScale + 1 {
 		for theirs := range timing.MaxScale + 1 {
 			n := &Net{opts: Options{Self: 1, TimeScale: ours, Lease: timing.Scale(ours).Copyset().Lease}}
-			g := &Group{net: n, term: 1, leading: leading{on: true, term: 1}, voters: []backend.ServerID{1, 2, 3}, voting: true, changed: make(chan struct{})}
+			g := &Group{net: n, term: 1, leading: leading{on: true, term: 1}, voters: []backend.ServerID{1, 2, 3}, voting: true}
 			n.groups.Store(&map[backend.CopysetID]*Group{7: g})
 			p, sent := &peer{net: n, id: 2}, instant(time.Hour)
 			p.sent[1] = sentPing{1, sent}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // scheduler calls groups at certain times: to deliver held votes, or to stand for election. It has
@@ -40,8 +41,6 @@ func (s *scheduler) at(t instant, g *Group) {
 
 // run handles the alarms until stop.
 func (s *scheduler) run(n *Net) {
-	timer := time.NewTimer(time.Hour)
-	defer timer.Stop()
 	for {
 		s.mu.Lock()
 		now := n.now()
@@ -60,12 +59,8 @@ func (s *scheduler) run(n *Net) {
 		if len(due) > 0 {
 			continue // alarms may have been set
 		}
-		timer.Reset(wait)
-		select {
-		case <-n.ctx.Done():
+		if !waits.Nap(n.ctx, wait, s.wake) {
 			return
-		case <-s.wake:
-		case <-timer.C:
 		}
 	}
 }

@@ -129,7 +129,7 @@ func (g *Group) awaitPromises(term uint64) error {
 	for {
 		g.mu.Lock()
 		wait := g.votesHeldUntilLocked() - g.net.now()
-		changed, over := g.changed, g.follows.term >= term
+		changed, over := g.changed.Wait(), g.follows.term >= term
 		g.mu.Unlock()
 		switch {
 		case wait <= 0:
@@ -307,7 +307,7 @@ var (
 func (g *Group) awaitTurn(q *preVote) error {
 	for q.turn > 0 {
 		g.mu.Lock()
-		turned := g.turned
+		turned := g.turned.Wait()
 		over := !g.camp.on || !g.currentLocked(q)
 		q.waiting = !over && g.turn == q.turn
 		wait := q.waiting

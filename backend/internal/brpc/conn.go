@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -96,14 +97,7 @@ func (c *Conn) LocalAddr() net.Addr { return c.conn.LocalAddr() }
 func (c *Conn) Done() <-chan struct{} { return c.broken }
 
 // Broken says whether the connection has failed.
-func (c *Conn) Broken() bool {
-	select {
-	case <-c.broken:
-		return true
-	default:
-		return false
-	}
-}
+func (c *Conn) Broken() bool { return waits.IsClosed(c.broken) }
 
 // SilentFor returns for how long calls have been waiting while none was answered.
 func (c *Conn) SilentFor() time.Duration {

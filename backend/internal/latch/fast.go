@@ -1,3 +1,4 @@
+// Package latch has locks for the IO path that do not stop the virtual time of a simulation.
 package latch
 
 import (
@@ -8,7 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
-// Fast is a sync.Mutex that may be held during disk IO, for paths on which a Mutex would cost too much. Only in the
+// Fast is a sync.Mutex that may be held during disk IO, for paths on which a waits.Mutex would cost too much. Only in the
 // simulation of a cluster does it differ: there a goroutine sleeps until the lock is free.
 type Fast struct{ sync.Mutex }
 

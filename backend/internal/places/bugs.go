@@ -1,5 +1,11 @@
 package places
 
+import (
+	"sync/atomic"
+
+	"github.com/opencurve/curve-nbd/internal/planted"
+)
+
 // Bug breaks one of the rules of the package comment. Tests plant bugs to show that they find them. Without the
 // build tag planted, the compiler removes the faulty branches.
 type Bug uint32
@@ -20,3 +26,11 @@ const (
 	// MasksBeforeMap writes the masks before the map that they belong to is durable.
 	MasksBeforeMap
 )
+
+var bug atomic.Uint32
+
+// Plant switches a bug on in the whole process, in place of the last one.
+func Plant(b Bug) { bug.Store(uint32(b)) }
+
+// Planted says whether a bug is switched on.
+func Planted(b Bug) bool { return planted.On && bug.Load() == uint32(b) }

@@ -13,7 +13,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/filesys"
-	"github.com/opencurve/curve-nbd/backend/internal/latch"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const fileSuffix = ".places"
@@ -35,7 +35,7 @@ type files struct {
 	// atFirst has, by the number of a file, how many places it had when it was first opened.
 	atFirst sync.Map
 	// writingOut lets one file at a time be written out before its sync.
-	writingOut latch.Mutex
+	writingOut waits.Mutex
 }
 
 // file is a file of places that is open, or being opened.
@@ -43,7 +43,7 @@ type file struct {
 	disk.File // set before ready
 	number    int
 	ready     atomic.Bool
-	opening   latch.Mutex
+	opening   waits.Mutex
 	// users counts the callers of use, and files.open as one more. The last one closes the file.
 	users atomic.Int32
 
@@ -51,7 +51,7 @@ type file struct {
 	changes, synced atomic.Uint64
 	// syncing is held during a sync, and guards failure. Linux reports a failed writeback only once, but several
 	// chunks may have changes in the file. So all later syncs fail too, and the file stays open.
-	syncing latch.Mutex
+	syncing waits.Mutex
 	failure error
 }
 

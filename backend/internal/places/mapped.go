@@ -11,7 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/filesys"
-	"github.com/opencurve/curve-nbd/backend/internal/latch"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Layout says where the file of a chunk has its map and its data.
@@ -35,7 +35,7 @@ type mapping struct {
 	now []atomic.Uint32
 
 	// mu guards the fields below. It is held while data is copied home, and while hidden data is punched.
-	mu latch.Mutex
+	mu waits.Mutex
 	// changed: now differs from the map on the disk. homeFirst: home must be durable before that map is written.
 	changed, homeFirst bool
 	// retired are places that the map on the disk may still name.

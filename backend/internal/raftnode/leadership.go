@@ -7,7 +7,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/latch"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Leadership is one term of this member as the leader:
@@ -49,15 +49,14 @@ type leadershipState struct {
 	// current is nil on a follower. Only runLeadership sets it.
 	current atomic.Pointer[Leadership]
 	// leaseMu orders the links' Lead, Release and Follow.
-	leaseMu latch.Mutex
-	// transfer has a token during a transfer.
-	transfer chan struct{}
+	leaseMu waits.Mutex
+	// transfer is held during a transfer.
+	transfer waits.Mutex
 }
 
 func (s *leadershipState) init() {
 	s.notify = make(chan bool, notifyDepth)
 	s.ready = make(chan *Leadership, notifyDepth)
-	s.transfer = make(chan struct{}, 1)
 }
 
 // observe ends the leadership at the moment when raft does. NotifyCh reports that only after raft has stored

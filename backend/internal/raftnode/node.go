@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Node is one member of a raft group. Its methods may be called concurrently.
@@ -30,12 +31,10 @@ type Node struct {
 	electionTimeout time.Duration
 	trailing        uint64
 
-	// life ends with Close, and tasks are the Node's goroutines. tasksMu keeps new ones from starting while
-	// Close waits for them.
-	life    context.Context
-	stop    context.CancelFunc
-	tasksMu sync.Mutex
-	tasks   sync.WaitGroup
+	// life ends with Close, and tasks are the Node's goroutines.
+	life  context.Context
+	stop  context.CancelFunc
+	tasks waits.Group
 }
 
 // instance is one run of the library.
@@ -119,9 +118,7 @@ func (n *Node) restart() {
 
 // Close stops raft and closes the links. Call it once.
 func (n *Node) Close() error {
-	n.tasksMu.Lock()
-	n.stop()
-	n.tasksMu.Unlock()
+	n.tasks.End(n.stop)
 	n.raft.Load().shutdown()
 	// Close the links before waiting: raft waits for its replication, which may wait in the links for a dead peer.
 	err := n.opts.Links.Close()
@@ -131,13 +128,7 @@ func (n *Node) Close() error {
 }
 
 // spawn starts a goroutine, unless the Node is closing.
-func (n *Node) spawn(task func()) {
-	n.tasksMu.Lock()
-	defer n.tasksMu.Unlock()
-	if n.life.Err() == nil {
-		n.tasks.Go(task)
-	}
-}
+func (n *Node) spawn(task func()) { n.tasks.Start(n.life, task) }
 
 // Freeze makes the Node refuse all changes of its entries from now on.
 func (n *Node) Freeze() { n.log.frozen.Store(true) }

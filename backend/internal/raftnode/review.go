@@ -8,6 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/internal/leadership"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Report is what the server around a leader knows. It holds until the next one, or the end of the term.
@@ -93,11 +94,11 @@ func (n *Node) move(l *Leadership, a leadership.Action, others []backend.ServerI
 		var answers map[backend.ServerID]leadership.Follower
 		switch a.Step {
 		case leadership.Ask:
-			answers = askAll(others, r.Ask)
+			answers = waits.Gather(others, func(id backend.ServerID) (leadership.Follower, bool) { return r.Ask(id), true })
 		case leadership.Probe:
 			n.opts.Links.Resume()
-			answers = askAll(others, func(id backend.ServerID) leadership.Follower {
-				return leadership.Follower{Answered: n.HasEntry(ctx, l, id, 0, 0)}
+			answers = waits.Gather(others, func(id backend.ServerID) (leadership.Follower, bool) {
+				return leadership.Follower{Answered: n.HasEntry(ctx, l, id, 0, 0)}, true
 			})
 		case leadership.Abdicate:
 			n.opts.Links.Abdicate(l.Term)
@@ -140,18 +141,13 @@ func (n *Node) climb(ctx context.Context, l *Leadership, a leadership.Action) (d
 	return err == nil
 }
 
-func askAll(ids []backend.ServerID, ask func(backend.ServerID) leadership.Follower) map[backend.ServerID]leadership.Follower {
-	var asking sync.WaitGroup
-	var mu sync.Mutex // guards answers
-	answers := map[backend.ServerID]leadership.Follower{}
-	for _, id := range ids {
-		asking.Go(func() {
-			answer := ask(id)
-			mu.Lock()
-			defer mu.Unlock()
-			answers[id] = answer
-		})
-	}
-	asking.Wait()
-	return answers
-}
+// Holder is embedded in a public type, so that servers can report to its Node without a public method for that.
+type Holder struct{ raftNode *Node }
+
+// Hold returns the Holder of a Node.
+func Hold(n *Node) Holder { return Holder{n} }
+
+func (h Holder) held() *Node { return h.raftNode }
+
+// Of returns the Node of a value that embeds a Holder.
+func Of(h interface{ held() *Node }) *Node { return h.held() }

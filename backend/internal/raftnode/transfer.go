@@ -31,12 +31,10 @@ func (n *Node) Transfer(ctx context.Context, to backend.ServerID) (backend.Serve
 }
 
 func (n *Node) transferTerm(ctx context.Context, l *Leadership, to backend.ServerID) (backend.ServerID, error) {
-	select {
-	case n.leadership.transfer <- struct{}{}:
-		defer func() { <-n.leadership.transfer }()
-	case <-ctx.Done():
+	if !n.leadership.transfer.Acquire(ctx) {
 		return 0, fmt.Errorf("%w: another transfer is under way: %w", backend.ErrBusy, ctx.Err())
 	}
+	defer n.leadership.transfer.Unlock()
 	targets := []backend.ServerID{to}
 	if to == 0 {
 		targets = n.otherVoters()

@@ -1,11 +1,11 @@
-//go:build planted
-
 package rare
 
 import (
 	"maps"
 	"sync"
 	"sync/atomic"
+
+	"github.com/opencurve/curve-nbd/internal/planted"
 )
 
 var (
@@ -13,7 +13,7 @@ var (
 	mu     sync.Mutex
 	counts = map[string]int{}
 
-	planted    atomic.Int32
+	present    atomic.Int32
 	simulating atomic.Bool
 )
 
@@ -27,9 +27,11 @@ func Mark(name string) *Path {
 
 // Reached notes that the path was taken.
 func (p *Path) Reached() {
-	mu.Lock()
-	defer mu.Unlock()
-	counts[p.name]++
+	if planted.On {
+		mu.Lock()
+		counts[p.name]++
+		mu.Unlock()
+	}
 }
 
 // TakeCounts returns how often each declared path was reached since the last call.
@@ -44,16 +46,16 @@ func TakeCounts() map[string]int {
 }
 
 // Plant puts a bug back for the whole process, in place of any other. NoBug removes it.
-func Plant(b Bug) { planted.Store(int32(b)) }
+func Plant(b Bug) { present.Store(int32(b)) }
 
 // Planted reports whether a test has put the bug back.
-func (b Bug) Planted() bool { return Bug(planted.Load()) == b }
+func (b Bug) Planted() bool { return planted.On && Bug(present.Load()) == b }
 
 // Simulate says that this process is the simulation of a cluster, from now on.
 func Simulate() { simulating.Store(true) }
 
 // Simulating reports whether this process is the simulation of a cluster.
-func Simulating() bool { return simulating.Load() }
+func Simulating() bool { return planted.On && simulating.Load() }
 
 // Count returns how often a path was taken since the last TakeCounts.
 func Count(name string) int {

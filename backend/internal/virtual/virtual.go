@@ -2,7 +2,7 @@
 // machine cannot make one expire. Only tests import it.
 //
 // Virtual time passes only while all goroutines wait for channels, timers or a sync.Cond. So a test must use Listen
-// and Dial instead of sockets, and a lock that is held during such a wait must be a latch.Mutex.
+// and Dial instead of sockets, and a lock that is held during such a wait must be a waits.Mutex.
 package virtual
 
 import (

@@ -12,12 +12,12 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/latch"
 	"github.com/opencurve/curve-nbd/backend/internal/machine"
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/schedule"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Cluster implements backend.Topology. A nil Cluster stands for metadata without chunkservers:
@@ -29,10 +29,9 @@ type Cluster struct {
 	log   *slog.Logger
 	start time.Time
 
-	// stored is what the store holds. To change it, take the token out of change, and give
-	// it back when the change is durable.
+	// stored is what the store holds. Whoever changes it holds change until that is durable.
 	stored atomic.Pointer[topology]
-	change chan struct{}
+	change waits.Mutex
 	// surveyed is closed when a Survey has ended.
 	surveyed  chan struct{}
 	witnesses witnesses
@@ -41,7 +40,7 @@ type Cluster struct {
 	// dissolving names a pool that takes no new chunks, because some of its copysets are about to end.
 	dissolving atomic.Pointer[string]
 	// waking is held by checkAfterSilence, so that one heartbeat asks for all.
-	waking latch.Mutex
+	waking waits.Mutex
 	// strays has a stray for the id of each copyset that was reported with data while it was not stored.
 	strays sync.Map
 
@@ -74,7 +73,6 @@ func Open(db store.Store, opts Options, now func() time.Time, log *slog.Logger) 
 	}
 	c := &Cluster{
 		opts: opts, db: db, now: now, log: log, start: now(), balanced: now(), grown: now(),
-		change:   make(chan struct{}, 1),
 		surveyed: make(chan struct{}),
 		servers:  map[backend.ServerID]*server{},
 		reported: map[backend.CopysetID]replicas{},
@@ -87,7 +85,6 @@ func Open(db store.Store, opts Options, now func() time.Time, log *slog.Logger) 
 		unreached: map[backend.ServerID]stall{},
 		first:     map[string]backend.CopysetID{},
 	}
-	c.change <- struct{}{}
 	if leased, ok := db.(store.Leased); ok {
 		after := leased.Applied()
 		if err := db.Update(context.Background(), func(tx store.Txn) error { return store.BeginTerm(tx, after) }); err != nil {
@@ -192,12 +189,10 @@ func (t *topology) with(servers []store.Server, copysets []store.Copyset) *topol
 
 // lock waits for the right to change the stored topology.
 func (c *Cluster) lock(ctx context.Context) (unlock func(), err error) {
-	select {
-	case <-c.change:
-		return func() { c.change <- struct{}{} }, nil
-	case <-ctx.Done():
+	if !c.change.Acquire(ctx) {
 		return nil, ctx.Err()
 	}
+	return c.change.Unlock, nil
 }
 
 // save stores servers and copysets. Call it with the lock held.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -37,8 +38,7 @@ type witnesses struct {
 	outvoted bool
 	// expected is until when requests wait for witnesses, zero if none are expected.
 	expected time.Time
-	// changed is closed at the next change; nil while nobody waits.
-	changed chan struct{}
+	changed  waits.Broadcast
 }
 
 func (w *witnesses) init(t *topology, now time.Time) {
@@ -68,10 +68,7 @@ func (w *witnesses) change(do func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	do()
-	if w.changed != nil {
-		close(w.changed)
-		w.changed = nil
-	}
+	w.changed.Wake()
 }
 
 // need is a majority.
@@ -138,10 +135,7 @@ func (c *Cluster) doubt() (why string, changed <-chan struct{}, until time.Time)
 		w.expected = time.Time{}
 		return "", nil, time.Time{}
 	}
-	if w.changed == nil {
-		w.changed = make(chan struct{})
-	}
-	return why, w.changed, w.expected
+	return why, w.changed.Wait(), w.expected
 }
 
 // AwaitWitnesses waits until chunkservers have said that these metadata are the newest, if Options.Survey

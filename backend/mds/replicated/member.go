@@ -10,18 +10,17 @@ import (
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/internal/filesys"
-	"github.com/opencurve/curve-nbd/backend/internal/latch"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 	"github.com/opencurve/curve-nbd/backend/internal/stall"
 	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // What is in a member's directory. FileName alone is one of a program that knew no groups.
@@ -53,9 +52,9 @@ type Member struct {
 	// office is the term that is being served, nil for none. changed wakes when it or the leader changes, and
 	// when this member fails.
 	office  atomic.Pointer[term]
-	changed raftgroup.Broadcast
-	// proposing has a token while an entry is in flight, and during a transfer.
-	proposing chan struct{}
+	changed waits.Broadcast
+	// proposing is held while an entry is in flight, and during a transfer.
+	proposing waits.Mutex
 
 	// stateMu is held by those who use state, and by whoever replaces it.
 	stateMu sync.RWMutex
@@ -78,7 +77,7 @@ type Member struct {
 	lostSince, joiningSince onsets
 
 	// members is held by whoever changes the members of the group.
-	members latch.Mutex
+	members waits.Mutex
 	// learned has the time at which each learner last asked for a vote, by its id.
 	learned sync.Map
 
@@ -102,7 +101,7 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 	if o, err = o.withDefaults(); err != nil {
 		return nil, err
 	}
-	m := &Member{opts: o, log: o.Logger, dir: dir, proposing: make(chan struct{}, 1)}
+	m := &Member{opts: o, log: o.Logger, dir: dir}
 	m.times = timing.Scale(o.TimeScale).MDS()
 	m.times.Heartbeat = o.Heartbeat
 	m.trouble = backend.Troubles{Log: m.log, Changed: func() {}}

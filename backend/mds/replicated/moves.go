@@ -13,7 +13,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // The addresses of the members are in the raft configuration, which only a leader can change. If a majority has moved,
@@ -104,24 +106,15 @@ func (m *Member) runSeek() {
 func (m *Member) greet(addresses []string) (known []string) {
 	ctx, cancel := context.WithTimeout(m.life, m.times.Step)
 	defer cancel()
-	var asking sync.WaitGroup
-	var mu sync.Mutex // guards known
-	for _, address := range slices.Compact(slices.Sorted(slices.Values(addresses))) {
-		asking.Go(func() {
-			who, err := m.askWho(ctx, address, &pb.WhoRequest{Cluster: m.self.Cluster, Self: uint32(m.self.ID), Address: m.opts.Address})
-			if err != nil || who.GetCluster() != m.self.Cluster {
-				return
-			}
-			m.heardAt(who.GetCluster(), backend.ServerID(who.GetSelf()), who.GetAddress())
-			mu.Lock()
-			defer mu.Unlock()
-			for _, member := range who.GetMembers() {
-				known = append(known, member.GetAddress())
-			}
-		})
-	}
-	asking.Wait()
-	return known
+	lists := waits.Gather(slices.Compact(slices.Sorted(slices.Values(addresses))), func(address string) ([]string, bool) {
+		who, err := m.askWho(ctx, address, &pb.WhoRequest{Cluster: m.self.Cluster, Self: uint32(m.self.ID), Address: m.opts.Address})
+		if err != nil || who.GetCluster() != m.self.Cluster {
+			return nil, false
+		}
+		m.heardAt(who.GetCluster(), backend.ServerID(who.GetSelf()), who.GetAddress())
+		return each.Map(who.GetMembers(), (*pb.Member).GetAddress), true
+	})
+	return slices.Concat(slices.Collect(maps.Values(lists))...)
 }
 
 // vacate takes an address from the member that has it in the configuration, but has moved. Raft refuses two members

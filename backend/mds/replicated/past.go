@@ -5,7 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
+	"maps"
+	"slices"
 
 	"github.com/hashicorp/raft"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // checkPast refuses to take part with metadata that do not go with the log, or that the others lack. To
@@ -44,22 +46,14 @@ func (m *Member) checkPast() error {
 	}
 	ctx, cancel := context.WithTimeout(m.life, m.times.Ask)
 	defer cancel()
-	var asking sync.WaitGroup
-	refusals := make(chan error, len(book))
-	for _, address := range book {
-		asking.Go(func() {
-			who, err := m.askWho(ctx, address, &pb.WhoRequest{Metadata: pb.ProgressOf(past)})
-			if err != nil {
-				return
-			}
-			if err := cmp.Or(m.checkReplaced(book, address, who), m.checkOlder(address, who)); err != nil {
-				refusals <- err
-			}
-		})
-	}
-	asking.Wait()
-	close(refusals)
-	return <-refusals
+	refusals := waits.Gather(slices.Collect(maps.Values(book)), func(address string) (error, bool) {
+		who, err := m.askWho(ctx, address, &pb.WhoRequest{Metadata: pb.ProgressOf(past)})
+		if err != nil {
+			return nil, false
+		}
+		return cmp.Or(m.checkReplaced(book, address, who), m.checkOlder(address, who)), true
+	})
+	return cmp.Or(slices.Collect(maps.Values(refusals))...)
 }
 
 // checkOlder returns an error if who answers leads, and lacks changes of this member.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
-	"github.com/opencurve/curve-nbd/backend/internal/latch"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // snapshots is the raft.SnapshotStore. There is one at a time, so small that it is a value in the
@@ -20,7 +20,7 @@ import (
 type snapshots struct {
 	log *raftlog.Group
 	// publishing is held while a snapshot is written to the log.
-	publishing latch.Mutex
+	publishing waits.Mutex
 
 	mu     sync.Mutex // guards the fields below
 	latest *snapshot

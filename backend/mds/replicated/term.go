@@ -169,12 +169,10 @@ func (t *term) propose(changes store.Changes) error {
 // takeProposing waits until no entry is in flight, and keeps others from proposing until release is called. It is
 // also the raftnode.Drain of a transfer.
 func (m *Member) takeProposing(ctx context.Context) (release func(), err error) {
-	select {
-	case m.proposing <- struct{}{}:
-		return func() { <-m.proposing }, nil
-	case <-ctx.Done():
+	if !m.proposing.Acquire(ctx) {
 		return func() {}, ctx.Err()
 	}
+	return m.proposing.Unlock, nil
 }
 
 // Close implements store.Store.

@@ -1,6 +1,7 @@
 package replicated
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -100,15 +101,6 @@ func (m *Member) Await(ctx context.Context) error {
 // members that are not running yet.
 func (m *Member) Ready(ctx context.Context) error {
 	m.awaitListed(ctx)
-	for {
-		changed := m.changed.Wait()
-		if err := m.failure(); err != nil || !m.node.Alone() || m.office.Load() != nil {
-			return err
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
+	err := m.changed.Until(ctx, func() bool { return m.failure() != nil || !m.node.Alone() || m.office.Load() != nil })
+	return cmp.Or(m.failure(), err)
 }

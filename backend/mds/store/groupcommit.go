@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // maxGroup bounds the Updates in one commit, and so its memory and duration.
@@ -70,12 +72,7 @@ func (q *Queue) Update(ctx context.Context, fn func(Txn) error) error {
 // commitUntil commits groups, oldest first, until u is done, and returns the turn.
 func (q *Queue) commitUntil(u *Pending) {
 	defer func() { <-q.turn }()
-	for {
-		select {
-		case <-u.done:
-			return
-		default:
-		}
+	for !waits.IsClosed(u.done) {
 		q.mu.Lock()
 		n := min(len(q.waiting), maxGroup)
 		group := q.waiting[:n:n]

@@ -1,11 +1,8 @@
 package store
 
 import (
-	"bytes"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 	"math"
 	"net"
 	"slices"
@@ -15,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/strictjson"
 )
 
 // MaxReplicas bounds the replicas of a copyset: raft groups are not larger in practice.
@@ -238,15 +236,7 @@ func decodeJSON(b []byte, version byte, maxSize int, what string, record any) er
 	case b[0] != version:
 		return fmt.Errorf("%w: %s record of version %d: this program knows %d", errDamaged, what, b[0], version)
 	}
-	d := json.NewDecoder(bytes.NewReader(b[1:]))
-	d.DisallowUnknownFields()
-	err := d.Decode(record)
-	if err == nil {
-		if _, end := d.Token(); !errors.Is(end, io.EOF) {
-			err = errors.New("bytes after its end")
-		}
-	}
-	if err != nil {
+	if err := strictjson.Decode(b[1:], record); err != nil {
 		return fmt.Errorf("%w: %s record: %w", errDamaged, what, err)
 	}
 	return nil

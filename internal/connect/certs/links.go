@@ -10,18 +10,14 @@ import (
 	"net"
 	"os"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/textfile"
 	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
-
-// certificatePoll is how often a server that waits for its first certificate looks for it.
-const certificatePoll = 50 * time.Millisecond
 
 // Config says how a server secures its connections.
 type Config struct {
@@ -55,18 +51,18 @@ func (c Config) Links(ctx context.Context, role identity.Role, mds []string, log
 	if err := c.foundOrJoin(ctx, mds, o); err != nil {
 		return nil, err
 	}
-	var say sync.Once
-	for {
+	var missing error
+	for n := range waits.Polls(ctx) {
 		links, err := identity.OpenLinks(dir, mode, o)
 		if !errors.Is(err, identity.ErrNoCertificate) {
 			return links, err
 		}
-		err = fmt.Errorf("%w: start the MDS, if it belongs on this machine. If not, run `curve-nbd token create --role %s` on its machine, and give the token here with --token", err, role)
-		say.Do(func() { log.Warn("waiting for a certificate", "error", err) })
-		if !await.Sleep(ctx, certificatePoll) {
-			return nil, fmt.Errorf("%w: %w (%w)", backend.ErrUnreachable, err, ctx.Err())
+		missing = fmt.Errorf("%w: start the MDS, if it belongs on this machine. If not, run `curve-nbd token create --role %s` on its machine, and give the token here with --token", err, role)
+		if n == 0 {
+			log.Warn("waiting for a certificate", "error", missing)
 		}
 	}
+	return nil, fmt.Errorf("%w: %w (%w)", backend.ErrUnreachable, missing, ctx.Err())
 }
 
 // Options describes the certificate that this machine needs for a role.

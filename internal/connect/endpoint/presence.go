@@ -4,11 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net"
 	"os"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/opencurve/curve-nbd/backend/socket"
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
@@ -83,19 +85,13 @@ func PresenceAt(controlPath string) (Presence, error) {
 // ListenerPID returns the process that listens on unix:PATH. It asks the kernel, since a gateway in a container knows
 // itself by a number that means another process here.
 func ListenerPID(address string) (int, error) {
-	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	conn, err := net.Dial("unix", strings.TrimPrefix(address, "unix:"))
 	if err != nil {
-		return 0, os.NewSyscallError("socket", err)
-	}
-	defer unix.Close(fd)
-	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: strings.TrimPrefix(address, "unix:")}); err != nil {
 		return 0, fmt.Errorf("%w: %s: %w", control.ErrUnreachable, address, err)
 	}
-	peer, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
-	if err != nil {
-		return 0, os.NewSyscallError("getsockopt", err)
-	} else if peer.Pid <= 0 {
-		return 0, fmt.Errorf("the gateway at %s runs outside this container: stop it there", address)
+	defer conn.Close()
+	if pid, _, _ := socket.Peer(conn); pid > 0 {
+		return pid, nil
 	}
-	return int(peer.Pid), nil
+	return 0, fmt.Errorf("the gateway at %s runs outside this container: stop it there", address)
 }

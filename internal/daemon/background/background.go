@@ -22,10 +22,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/export/handover"
 	"github.com/opencurve/curve-nbd/internal/host/systemd"
 	"github.com/opencurve/curve-nbd/internal/operate/admin"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
-
-// poll is how often Serve asks whether the gateway serves.
-const poll = 20 * time.Millisecond
 
 // Serve runs this program with args, and returns once it serves on the control socket at address. If the gateway
 // logs to a file, what it has logged by then is copied to out.
@@ -47,23 +45,19 @@ func Serve(ctx context.Context, args []string, address string, out io.Writer) er
 		return fmt.Errorf("start a gateway: %w", err)
 	}
 	defer gateway.said.Close()
-	ticker := time.NewTicker(poll)
-	defer ticker.Stop()
-	for late := time.After(handover.StartLimit); ; {
+	began := time.Now()
+	for range waits.Polls(ctx) {
 		if servesAs(ctx, address, gateway.PID) {
 			return nil
 		}
 		if !gateway.Alive() {
 			return &EndedError{PID: gateway.PID, Code: gateway.exitCode()}
 		}
-		select {
-		case <-late:
+		if time.Since(began) > handover.StartLimit {
 			return fmt.Errorf("the gateway that was started, pid %d, does not serve after %v: see its log above", gateway.PID, handover.StartLimit)
-		case <-ticker.C:
-		case <-ctx.Done():
-			return ctx.Err()
 		}
 	}
+	return ctx.Err()
 }
 
 // backgroundLog is where a gateway in the background logs to: this command's stderr, such as

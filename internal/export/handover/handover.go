@@ -19,6 +19,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/internal/accept"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/device"
 	"github.com/opencurve/curve-nbd/vhost"
@@ -143,14 +144,7 @@ func asksToReplace(conn net.Conn) bool {
 }
 
 // Asked reports whether Came is closed.
-func (s *Successor) Asked() bool {
-	select {
-	case <-s.came:
-		return true
-	default:
-		return false
-	}
-}
+func (s *Successor) Asked() bool { return waits.IsClosed(s.came) }
 
 // Send is the last act: everything else of this gateway is closed.
 func (s *Successor) Send(context.Context) error {

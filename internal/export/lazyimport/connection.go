@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
@@ -106,22 +107,16 @@ func (c *connection) call(ctx context.Context, request func(context.Context) err
 	if err := c.calls.Acquire(ctx, 1); err != nil {
 		return err
 	}
-	answer := make(chan error, 1)
-	go func() {
+	return waits.Call(ctx, nil, func() error {
 		defer c.calls.Release(1)
 		c.count(1)
 		defer c.count(-1)
-		answer <- request(context.Background())
-	}()
-	select {
-	case err := <-answer:
+		err := request(context.Background())
 		if err != nil && c.silent.Load() {
 			return errSilent
 		}
 		return err
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	})
 }
 
 // count tells the watchdog that a request has begun (1) or ended (-1).

@@ -26,6 +26,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
 	"github.com/opencurve/curve-nbd/internal/gpt"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/vhost"
 )
 
@@ -60,7 +61,7 @@ type Table struct {
 	controlpb.UnsafeVhostServer
 	opts Options
 	// changing lets one change at a time wait for the records. It guards loaded and handed.
-	changing chan struct{}
+	changing waits.Mutex
 	loaded   bool
 	handed   []vhost.Handed
 
@@ -74,13 +75,13 @@ type row struct {
 	entry
 	socket  *vhost.Socket
 	failure error
-	since   time.Time
+	since   time.Time // of the failure; it is on no onset.Board, as it must go with its row
 }
 
 // Open opens the sockets that the gateway has had, and resumes the connections that were handed over for them. Run
 // keeps trying the sockets that fail.
 func Open(ctx context.Context, o Options, handed []vhost.Handed) *Table {
-	t := &Table{opts: o, changing: make(chan struct{}, 1), rows: map[string]row{}}
+	t := &Table{opts: o, rows: map[string]row{}}
 	t.keep(handed)
 	if err := t.restore(ctx); err != nil {
 		o.Log.Warn("the vhost-user sockets are opened when the metadata answer", "error", err)
@@ -157,12 +158,10 @@ func (t *Table) restore(ctx context.Context) error {
 
 // change calls do when the records are loaded, and no other change is under way.
 func (t *Table) change(ctx context.Context, do func() error) error {
-	select {
-	case t.changing <- struct{}{}:
-		defer func() { <-t.changing }()
-	case <-ctx.Done():
+	if !t.changing.Acquire(ctx) {
 		return ctx.Err()
 	}
+	defer t.changing.Unlock()
 	if !t.loaded {
 		stored, err := t.opts.Meta.Records(ctx, prefixOf(t.opts.Name))
 		if err != nil {

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // retryPause is between attempts at what is in use.
@@ -68,18 +69,11 @@ func (l Layer) removal() []string {
 
 // run returns when ctx ends, and lets the command go on. It may be writing data back, and could not be killed anyway.
 func run(ctx context.Context, command []string) error {
-	done := make(chan error, 1)
-	go func() {
+	return waits.Call(ctx, fmt.Errorf("%s has not ended: see `curve-nbd health`", strings.Join(command, " ")), func() error {
 		said, err := exec.Command(command[0], command[1:]...).CombinedOutput()
 		if err != nil {
 			err = fmt.Errorf("%s: %w: %s", strings.Join(command, " "), err, strings.TrimSpace(string(said)))
 		}
-		done <- err
-	}()
-	select {
-	case err := <-done:
 		return err
-	case <-ctx.Done():
-		return fmt.Errorf("%s has not ended: see `curve-nbd health`", strings.Join(command, " "))
-	}
+	})
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/host/clock"
 	"github.com/opencurve/curve-nbd/internal/host/site"
 	"github.com/opencurve/curve-nbd/internal/observe/health"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -113,12 +114,7 @@ func hasReported(c topology.Chunkserver) bool { return c.FreeBytes+c.UsedBytes >
 // runs beside it, after each look.
 func (t *term) followServers(ctx context.Context) {
 	defer t.surveys.Store(nil)
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-t.looked:
-		}
+	for range waits.Each(ctx, t.looked) {
 		status, ledger, old := valueOf(&t.status), valueOf(&t.ledger), valueOf(&t.surveys)
 		targets := surveyTargets(status)
 		next := map[string]surveyed{}
@@ -164,7 +160,7 @@ func (t *term) survey(ctx context.Context, id string, s surveyed, stored health.
 			s.SilentSince = cmp.Or(stored.SilentSince, s.SilentSince)
 		}
 	}
-	asking, cancel := context.WithTimeout(ctx, 2*backend.CheckTimeout)
+	asking, cancel := context.WithTimeout(ctx, t.Scale.Stretch(2*backend.CheckTimeout))
 	defer cancel()
 	if shown := t.Links.Shown(asking, identity.Role(s.Role), s.Address); shown != nil {
 		s.Certificate, s.Refusal = shown, t.Links.LockedOut(shown)

@@ -20,6 +20,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/connect/roster"
 	"github.com/opencurve/curve-nbd/internal/observe/events"
 	"github.com/opencurve/curve-nbd/internal/observe/health"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 const (
@@ -37,6 +38,7 @@ type Watcher struct {
 	Events    *events.Writer
 	Roster    pb.RosterServer
 	Rates     pb.RatesServer
+	Scale     timing.Scale
 
 	// These are nil unless this MDS leads.
 	status   atomic.Pointer[topology.Status]

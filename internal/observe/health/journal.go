@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/records"
 	"github.com/opencurve/curve-nbd/internal/observe/events"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 const (
@@ -109,7 +110,7 @@ func (j *Journal) sync(ctx context.Context, now time.Time) {
 	if j.loaded && !j.changed || now.Before(j.retry) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, backend.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, timing.Of(j.Store).Stretch(backend.CheckTimeout))
 	defer cancel()
 	var err error
 	if !j.loaded {

@@ -11,7 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/curvebs"
 	"github.com/opencurve/curve-nbd/backend/process"
 	"github.com/opencurve/curve-nbd/gateway/control"
@@ -19,12 +18,12 @@ import (
 	"github.com/opencurve/curve-nbd/internal/host/curvetab"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
 	// gatewayStart is how long a gateway that map starts may take until it serves.
 	gatewayStart = 60 * time.Second
-	gatewayPoll  = 20 * time.Millisecond
 )
 
 // Runs says whether there is a gateway. It waits for one that starts, stops or is being replaced, and returns false
@@ -36,7 +35,7 @@ func (g Gateway) Runs(ctx context.Context) (bool, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, g.Timeout)
 	defer cancel()
-	for {
+	for range waits.Polls(ctx) {
 		presence, err := endpoint.PresenceAt(path)
 		if err != nil || presence == endpoint.Absent {
 			return false, err
@@ -47,15 +46,13 @@ func (g Gateway) Runs(ctx context.Context) (bool, error) {
 				return serving, err
 			}
 		}
-		if !await.Sleep(ctx, gatewayPoll) {
-			return false, fmt.Errorf("%w: the gateway at %s is still starting or stopping after %v: see its log", control.ErrUnreachable, g.Address, g.Timeout)
-		}
 	}
+	return false, fmt.Errorf("%w: the gateway at %s is still starting or stopping after %v: see its log", control.ErrUnreachable, g.Address, g.Timeout)
 }
 
 // ensureGateway starts a gateway in the background if none runs. Of several commands one does so, and the others wait.
 func (h Host) ensureGateway(ctx context.Context, g Gateway, name curvetab.Image) error {
-	for {
+	for range waits.Polls(ctx) {
 		if runs, err := g.Runs(ctx); runs || err != nil {
 			return err
 		}
@@ -70,10 +67,8 @@ func (h Host) ensureGateway(ctx context.Context, g Gateway, name curvetab.Image)
 			defer release()
 			return h.startGateway(ctx, g, path, name)
 		}
-		if !await.Sleep(ctx, gatewayPoll) {
-			return ctx.Err()
-		}
 	}
+	return ctx.Err()
 }
 
 // startGateway starts one unless another command just has. It gets the environment and the configuration file of this
@@ -128,20 +123,15 @@ func awaitGateway(ctx context.Context, g Gateway, child *process.Child) error {
 	g.Timeout = max(g.Timeout, gatewayStart)
 	ctx, cancel := context.WithTimeout(ctx, g.Timeout)
 	defer cancel()
-	for exited := false; ; {
+	for range waits.Polls(ctx) {
+		exited := waits.IsClosed(child.Exited)
 		if runs, err := g.Runs(ctx); runs || err != nil {
 			return err
 		} else if exited {
 			return fmt.Errorf("%w: the gateway that was started ended with exit code %d", control.ErrUnreachable, child.ExitCode)
 		}
-		select {
-		case <-child.Exited:
-			exited = true
-		case <-time.After(gatewayPoll):
-		case <-ctx.Done():
-			return fmt.Errorf("%w: the gateway that was started does not serve after %v", control.ErrUnreachable, g.Timeout)
-		}
 	}
+	return fmt.Errorf("%w: the gateway that was started does not serve after %v", control.ErrUnreachable, g.Timeout)
 }
 
 // gatewayUnit is the unit of the package, and unitsSocket the control socket of its gateway.

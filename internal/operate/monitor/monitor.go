@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"net/url"
 	"strconv"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -27,6 +26,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/observe/health"
 	"github.com/opencurve/curve-nbd/internal/observe/rates"
 	"github.com/opencurve/curve-nbd/internal/operate/admin"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // loadTimeout bounds the loading of one value.
@@ -49,9 +49,9 @@ type Options struct {
 // Monitor answers views. Its methods may be called concurrently.
 type Monitor struct {
 	Options
-	life  context.Context
-	end   context.CancelFunc
-	users sync.RWMutex // held shared by work in the background
+	life context.Context
+	end  context.CancelFunc
+	work waits.Group
 
 	status *cache[api.Status]
 	// glances has the status without the iSCSI sessions, which needs no call on the control socket.
@@ -92,21 +92,12 @@ func New(o Options) *Monitor {
 
 // Close ends all work, and waits for it.
 func (m *Monitor) Close() error {
-	m.end()
-	m.users.Lock()
-	defer m.users.Unlock()
+	m.work.End(m.end)
+	m.work.Wait()
 	return nil
 }
 
-func (m *Monitor) spawn(work func(context.Context)) {
-	go func() {
-		m.users.RLock()
-		defer m.users.RUnlock()
-		if m.life.Err() == nil {
-			work(m.life)
-		}
-	}()
-}
+func (m *Monitor) spawn(work func(context.Context)) { m.work.Start(m.life, func() { work(m.life) }) }
 
 func newCache[T any](m *Monitor, longest time.Duration, load func(context.Context) (T, error)) *cache[T] {
 	return &cache[T]{spawn: m.spawn, longest: longest, load: func(ctx context.Context) (T, error) {

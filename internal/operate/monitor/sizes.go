@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -45,23 +46,18 @@ func (s *sizes) of(name string) *int64 {
 }
 
 func (s *sizes) measure(ctx context.Context, usage func(context.Context, string) (int64, error)) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case name := <-s.wanted:
-			began := time.Now()
-			bounded, cancel := context.WithTimeout(ctx, loadTimeout)
-			bytes, err := usage(bounded, name)
-			cancel()
-			found := size{at: time.Now()}
-			if err == nil {
-				found.bytes = &bytes
-			}
-			s.mu.Lock()
-			s.known[name] = found
-			s.mu.Unlock()
-			await.Sleep(ctx, min(sizeRest*time.Since(began), sizeLife))
+	for name := range waits.Each(ctx, s.wanted) {
+		began := time.Now()
+		bounded, cancel := context.WithTimeout(ctx, loadTimeout)
+		bytes, err := usage(bounded, name)
+		cancel()
+		found := size{at: time.Now()}
+		if err == nil {
+			found.bytes = &bytes
 		}
+		s.mu.Lock()
+		s.known[name] = found
+		s.mu.Unlock()
+		await.Sleep(ctx, min(sizeRest*time.Since(began), sizeLife))
 	}
 }

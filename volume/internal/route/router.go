@@ -18,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Router sends operations to the leaders of their copysets. When a leader changes, it sends
@@ -267,26 +268,16 @@ func (r *Router) Wake() {
 
 // run sweeps when something has happened or is due.
 func (r *Router) run() {
-	timer := time.NewTimer(0)
-	defer timer.Stop()
 	logged := false
-	for {
-		select {
-		case <-r.wakeup:
-		case <-timer.C:
-		case <-r.ctx.Done():
-			return
-		}
+	for pause := time.Duration(0); waits.Nap(r.ctx, pause, r.wakeup); {
 		next := r.sweep(time.Now())
 		if err := r.Fatal(); err != nil && !logged && !r.follows {
 			logged = true
 			r.logFatal(err)
 		}
-		if next.IsZero() {
-			timer.Stop()
-			continue
+		if pause = waits.Forever; !next.IsZero() {
+			pause = max(time.Until(next), minSweepPause)
 		}
-		timer.Reset(max(time.Until(next), minSweepPause))
 	}
 }
 

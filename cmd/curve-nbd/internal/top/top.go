@@ -9,6 +9,7 @@ import (
 
 	tea "charm.land/bubbletea/v2"
 
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/operate/monitor"
@@ -54,10 +55,7 @@ func poll[T any](ctx context.Context, gw admin.Gateway, name string, p *tea.Prog
 		var a answer[T]
 		a.err = gw.View(ctx, name, nil, &a.view)
 		p.Send(a)
-		select {
-		case <-ctx.Done():
-		case <-time.After(refresh):
-		}
+		await.Sleep(ctx, refresh)
 	}
 }
 

@@ -1,5 +1,0 @@
-//go:build !planted
-
-package chunkstore
-
-const plantable = false

@@ -1,5 +1,0 @@
-//go:build planted
-
-package raftlog
-
-const plantable = true
