@@ -3,7 +3,6 @@ package gateway
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -11,8 +10,6 @@ import (
 const (
 	// maxLimitWarnings bounds the warnings of one source.
 	maxLimitWarnings = 20
-	// limitPatience is how long a status waits for the warnings of the metadata.
-	limitPatience = 500 * time.Millisecond
 )
 
 // WatchLimits adds a source of Status.LimitWarnings. It must do no IO.
@@ -25,7 +22,7 @@ func (g *Gateway) WatchLimits(warnings func() []string) {
 // limitWarnings describes the limits that are near. It leaves out those of metadata that do not answer.
 func (g *Gateway) limitWarnings() (all []string) {
 	if meta, ok := g.meta.(backend.LimitWatcher); ok && g.metaWatch.silentFor() == 0 {
-		ctx, cancel := context.WithTimeout(context.Background(), limitPatience)
+		ctx, cancel := context.WithTimeout(context.Background(), g.times().Glance)
 		defer cancel()
 		all, _ = meta.LimitWarnings(ctx)
 	}

@@ -46,7 +46,7 @@ func (w *metaWatch) silentFor() time.Duration {
 
 // checkMetaNow is CheckMeta for those who look at the gateway. It takes a moment if no MDS answers.
 func (g *Gateway) checkMetaNow() {
-	ctx, cancel := context.WithTimeout(context.Background(), timing.Of(g.meta).Stretch(backend.CheckTimeout))
+	ctx, cancel := timing.Within(context.Background(), g.meta, backend.CheckTimeout)
 	defer cancel()
 	_ = g.CheckMeta(ctx) // metaWatch has the error
 }

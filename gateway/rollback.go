@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -52,7 +53,7 @@ func (g *Gateway) checkRoom(ctx context.Context, r rollback, discard bool) error
 		}
 		newest, help = all[len(all)-1].Name, "free some, or remove newer snapshots"
 	}
-	ctx, cancel := context.WithTimeout(ctx, estimatePatience)
+	ctx, cancel := timing.Within(ctx, g.meta, estimatePatience)
 	defer cancel()
 	needed, _ := r.volume.RollbackSpace(ctx, r.snapshot, newest) // a part may be too much already
 	if room := disk.Room(); needed > room {

@@ -251,9 +251,6 @@ func (v *Volume) Suspend(ctx context.Context) error {
 	return v.close(ctx, v.Replicated() && !v.traits.OtherWriters)
 }
 
-// suspendTimeout bounds the last renewal of a lease. Without it, the next open only has to fence this one first.
-const suspendTimeout = 2 * time.Second
-
 func (v *Volume) close(ctx context.Context, keepLease bool) error {
 	if !v.gate.close() {
 		return fmt.Errorf("volume %q: %w", v.name, backend.ErrClosed)
@@ -276,7 +273,7 @@ func (v *Volume) close(ctx context.Context, keepLease bool) error {
 	if keepLease && clean && err == nil {
 		last := v.State()
 		last.Drained = true
-		renewing, cancel := context.WithTimeout(context.WithoutCancel(ctx), suspendTimeout)
+		renewing, cancel := context.WithTimeout(context.WithoutCancel(ctx), timing.Of(v.meta).Gateway().Renew) // without it, the next open only has to fence this one first
 		defer cancel()
 		_, _ = v.meta.Renew(renewing, []backend.Open{last})
 	} else if !v.Replicated() || clean {

@@ -98,7 +98,7 @@ func (s *raftStorage) snapshotOf(server backend.ServerID) (uint64, error) {
 	if server == s.opts.Self {
 		return s.snaps.newestIndex(), nil
 	}
-	ctx, cancel := context.WithTimeout(s.ctx, peerTimeout)
+	ctx, cancel := context.WithTimeout(s.ctx, s.times.Peer)
 	defer cancel()
 	h, err := s.opts.Peers.History(ctx, server, s.opts.ID)
 	return h.Snapshot, err

@@ -19,8 +19,6 @@ import (
 // right for the same reason as in any repair.
 
 const (
-	// confirmTimeout is how long peers are waited for. After that, a read gets what there is.
-	confirmTimeout = 2 * time.Second
 	// confirmRest is the pause after each chunk, as a multiple of its time: clients come first.
 	confirmRest = 2
 )
@@ -139,7 +137,7 @@ func (r *verifier) fingerprints(ctx context.Context, in chunkPart) ([]uint64, er
 
 // askVoters asks all other voters at once, so that one that hangs delays nothing.
 func (r *verifier) askVoters(ctx context.Context, in chunkPart, p poll, how patience) verdicts {
-	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
+	ctx, cancel := context.WithTimeout(ctx, r.times.Peer)
 	defer cancel()
 	voters := r.node.Voters()
 	others := slices.DeleteFunc(slices.Clone(voters), func(id backend.ServerID) bool { return id == r.opts.Self })
@@ -198,7 +196,7 @@ func (r *verifier) askPeer(ctx context.Context, server backend.ServerID, req Exp
 // replaceWrong copies blocks from the peers that are right. Most differ only because a peer was further, so
 // it first lets the log write them.
 func (r *verifier) replaceWrong(ctx context.Context, in chunkPart, before []uint64, v verdicts) error {
-	patient, cancel := context.WithTimeout(ctx, confirmTimeout)
+	patient, cancel := context.WithTimeout(ctx, r.times.Peer)
 	defer cancel()
 	if err := r.awaitApplied(patient, v.upTo); err != nil {
 		return err

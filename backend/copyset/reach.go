@@ -17,8 +17,6 @@ import (
 // only from those that answer, and gives up on a copy that stands still.
 
 const (
-	// peerTimeout is how long a peer may take to answer, or to send the next block of a repair.
-	peerTimeout = 2 * time.Second
 	// shunFactor times as long as it was waited for in vain, a peer is not asked again.
 	shunFactor = 2
 )
@@ -56,7 +54,7 @@ func (c *core) export(ctx context.Context, server backend.ServerID, req ExportRe
 }
 
 // answering yields those of the servers that have applied minApplied and can say what they have of a chunk, each as
-// soon as it has answered. It waits for the others no longer than peerTimeout.
+// soon as it has answered. It waits for the others no longer than the timeout for peers.
 func (c *core) answering(ctx context.Context, servers []backend.ServerID, ref backend.ChunkRef, vol backend.VolumeID, minApplied uint64) iter.Seq[backend.ServerID] {
 	req := ExportRequest{Chunk: ref, Volume: vol, MinApplied: minApplied, Count: 1, Lost: true}
 	return func(yield func(backend.ServerID) bool) {
@@ -65,7 +63,7 @@ func (c *core) answering(ctx context.Context, servers []backend.ServerID, ref ba
 		answers := make(chan backend.ServerID, len(servers)) // 0 for no answer
 		for _, server := range servers {
 			ask := func() {
-				_, err := c.export(ctx, server, req, peerTimeout, func(Block) error { return nil })
+				_, err := c.export(ctx, server, req, c.times.Peer, func(Block) error { return nil })
 				if err != nil && !errors.Is(err, backend.ErrChecksum) && !errors.Is(err, backend.ErrExists) {
 					c.slog.Debug("a peer cannot send blocks now", "chunk", ref.ID, "peer", uint32(server), "err", err)
 					answers <- 0
@@ -92,7 +90,7 @@ func (c *core) answering(ctx context.Context, servers []backend.ServerID, ref ba
 // soon as it answers. A timeout does not prove that a peer hangs: it answers only once it has applied the entries that
 // the request names, and it may itself have been waiting for a third replica.
 func (c *core) awaitAnswer(server backend.ServerID, req ExportRequest) {
-	ctx, cancel := context.WithTimeout(c.ctx, shunFactor*peerTimeout)
+	ctx, cancel := context.WithTimeout(c.ctx, shunFactor*c.times.Peer)
 	defer cancel()
 	_, err := c.opts.Peers.Export(ctx, server, c.opts.ID, req, func(Block) error { return nil })
 	if ctx.Err() == nil && !errors.Is(err, backend.ErrUnreachable) {

@@ -390,7 +390,7 @@ func (r *repairer) fetchFrom(ctx context.Context, server backend.ServerID, job *
 		at += n
 		got := make(map[int][]byte)
 		req := ExportRequest{Chunk: job.ref, Volume: job.vol, MinApplied: r.applied.Load(), First: first, Count: n, Lost: true}
-		info, err := r.export(ctx, server, req, peerTimeout, func(b Block) error {
+		info, err := r.export(ctx, server, req, r.times.Peer, func(b Block) error {
 			if b.Index < first || b.Index >= first+n || !b.Hole && len(b.Data) != BlockBytes {
 				return fmt.Errorf("%w: block %d of %d bytes, asked for %d from %d", backend.ErrInvalid, b.Index, len(b.Data), n, first)
 			}

@@ -104,7 +104,7 @@ func (n *installer) askForChanges(ctx context.Context, cursor, min uint64) (lead
 		return leaders, nil
 	}
 	for i, server := range n.others() {
-		timeout := peerTimeout
+		timeout := n.times.Peer
 		if i == 0 {
 			timeout = n.timeout
 		}

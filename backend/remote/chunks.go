@@ -38,7 +38,7 @@ type Options struct {
 	// ErrOverload. Defaults 8192 and 64 MiB.
 	MaxOps   int
 	MaxBytes int64
-	// ConnectTimeout bounds dialling and the handshakes. Default 2 s.
+	// ConnectTimeout bounds dialling and the handshakes. Default 2 s. The cluster's time scale stretches it.
 	ConnectTimeout time.Duration
 	// CloseTimeout is how long Close waits for answers. Default 5 s.
 	CloseTimeout time.Duration

@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // errBroken is why operations fail whose connection broke.
@@ -56,12 +57,14 @@ type stream struct {
 func (k *link) open(limit, life context.Context) (err error) {
 	k.life, k.end = context.WithCancel(life)
 	stop := context.AfterFunc(limit, k.end)
-	k.conn, err = grpc.NewClient("passthrough:///"+k.address, clientOptions(k.s.c.opts, k.s.dial)...)
+	o := k.s.c.opts
+	o.ConnectTimeout = timing.Of(k.s.c.where).Stretch(o.ConnectTimeout)
+	k.conn, err = grpc.NewClient("passthrough:///"+k.address, clientOptions(o, k.s.dial)...)
 	for err == nil && len(k.streams) < len(k.s.lanes) {
 		err = k.openStream(limit)
 	}
 	if !stop() {
-		return fmt.Errorf("%s: no answer within %v", k.address, k.s.c.opts.ConnectTimeout)
+		return fmt.Errorf("%s: no answer within %v", k.address, o.ConnectTimeout)
 	}
 	if err != nil {
 		return fmt.Errorf("%s: %w", k.address, err)

@@ -172,7 +172,7 @@ func (c *mdsConns) ownCluster() string {
 // attempt does one call at one MDS. If that takes long while another MDS leads, the call is
 // cancelled.
 func (m *Meta) attempt(ctx context.Context, at *mdsConn, do func(context.Context, *grpc.ClientConn) error) error {
-	ctx, cancel := context.WithTimeout(ctx, timing.Of(m).Stretch(m.opts.AttemptTimeout))
+	ctx, cancel := timing.Within(ctx, m, m.opts.AttemptTimeout)
 	defer cancel()
 	call := &slowCall{at, cancel}
 	timer := time.AfterFunc(m.mds.times().Hedge, func() { m.hedge(ctx, call) })

@@ -166,7 +166,7 @@ func (s *server) resolve(ctx context.Context) (string, error) {
 }
 
 func (s *server) lookUp(ctx context.Context) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
+	ctx, cancel := timing.Within(ctx, s.c.where, resolveTimeout)
 	defer cancel()
 	info, err := s.c.where.Server(ctx, s.id)
 	if err != nil {
@@ -210,7 +210,7 @@ func (s *server) connect(ctx context.Context) (*link, error) {
 	if err != nil {
 		return nil, err
 	}
-	limit, cancel := context.WithTimeout(ctx, s.c.opts.ConnectTimeout)
+	limit, cancel := timing.Within(ctx, s.c.where, s.c.opts.ConnectTimeout)
 	defer cancel()
 	k := &link{s: s, address: address}
 	if err := k.open(limit, ctx); err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 const (
@@ -22,7 +23,7 @@ var _ backend.Surveyor = (*Chunks)(nil)
 
 // Survey implements backend.Surveyor, with one call to each leading chunkserver.
 func (c *Chunks) Survey(ctx context.Context, q backend.Survey, chunks []backend.ChunkRef) map[backend.ChunkID][]backend.Extent {
-	ctx, cancel := context.WithTimeout(ctx, surveyPatience)
+	ctx, cancel := timing.Within(ctx, c.where, surveyPatience)
 	defer cancel()
 	var mu sync.Mutex // guards found
 	found := make(map[backend.ChunkID][]backend.Extent, len(chunks))

@@ -18,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/records"
 	"github.com/opencurve/curve-nbd/internal/onset"
+	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
@@ -99,7 +100,7 @@ func (s *Portals) List(ctx context.Context, reached net.Addr) []Portal {
 	if s.records == nil {
 		return portals
 	}
-	ctx, cancel := context.WithTimeout(ctx, portalPatience)
+	ctx, cancel := timing.Within(ctx, s.records, portalPatience)
 	defer cancel()
 	stored, err := s.records.Records(ctx, s.prefix)
 	if err != nil {
@@ -203,7 +204,7 @@ func (s *Portals) withdraw(ctx context.Context, key string) {
 	if len(s.written) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), portalPatience)
+	ctx, cancel := timing.Within(context.WithoutCancel(ctx), s.records, portalPatience)
 	defer cancel()
 	_, _ = records.Update(ctx, s.records, key, func(stored backend.Record) ([]byte, error) {
 		if !slices.Contains(s.written, string(stored.Data)) {

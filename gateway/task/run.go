@@ -162,7 +162,7 @@ func (r *Run) execute(owned, wanted context.Context) {
 		if err == nil {
 			r.log.Info("task ended", "state", end.State)
 			if r.runner.ended != nil {
-				ctx, cancel := context.WithTimeout(context.WithoutCancel(owned), handBackTimeout)
+				ctx, cancel := timing.Within(context.WithoutCancel(owned), r.runner.meta, handBackTimeout)
 				r.runner.ended(ctx, end)
 				cancel()
 			}
@@ -172,7 +172,7 @@ func (r *Run) execute(owned, wanted context.Context) {
 		await.Sleep(owned, r.runner.opts.Silence/10)
 	}
 	r.log.Info("task left to the next gateway")
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(owned), handBackTimeout)
+	ctx, cancel := timing.Within(context.WithoutCancel(owned), r.runner.meta, handBackTimeout)
 	defer cancel()
 	_ = r.update(ctx, func(rec *record) { rec.State, rec.Claim = Waiting, "" }) // else others wait for the silence
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
 	"github.com/opencurve/curve-nbd/internal/host/mounts"
 	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // peersPatience bounds the question where the other servers are. A server must also start without an MDS.
@@ -62,7 +63,7 @@ func peersOf(ctx context.Context, meta *remote.Meta) []string {
 	if !slices.ContainsFunc(all, func(a string) bool { return !endpoint.MeansLoopback(endpoint.Host(a)) }) {
 		return all
 	}
-	ctx, cancel := context.WithTimeout(ctx, peersPatience)
+	ctx, cancel := timing.Within(ctx, meta, peersPatience)
 	defer cancel()
 	servers, _ := meta.Servers(ctx)
 	for _, s := range servers {

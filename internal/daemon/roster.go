@@ -14,10 +14,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/connect/roster"
 	"github.com/opencurve/curve-nbd/internal/host/site"
 	"github.com/opencurve/curve-nbd/internal/operate/admin"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
-
-// farewellTimeout is how long a gateway that stops waits to tell the MDS.
-const farewellTimeout = 500 * time.Millisecond
 
 // announceToMDS keeps the gateway in `gateway list` until ctx ends.
 func (p *gatewayParts) announceToMDS(ctx context.Context, meta *remote.Meta, at site.Site, started time.Time) {
@@ -30,7 +28,7 @@ func (p *gatewayParts) announceToMDS(ctx context.Context, meta *remote.Meta, at 
 	if p.successor.Asked() { // devices are waiting, and the successor has the same name
 		return
 	}
-	farewell, cancel := context.WithTimeout(context.WithoutCancel(ctx), farewellTimeout)
+	farewell, cancel := context.WithTimeout(context.WithoutCancel(ctx), timing.Of(meta).Gateway().Glance)
 	defer cancel()
 	a.OpenVolumes, a.Stopped = 0, true
 	roster.Announce(farewell, p.store.Links, meta.Addresses(), a)

@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/internal/connect/store"
 	"github.com/opencurve/curve-nbd/internal/gpt"
+	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 )
@@ -22,6 +23,7 @@ import (
 type targets struct {
 	registry *registry.Registry
 	gateway  *gateway.Gateway
+	meta     backend.Meta
 	curveBS  bool // the volumes are on a CurveBS cluster
 }
 
@@ -29,7 +31,7 @@ type targets struct {
 // iSCSI too: another gateway may have one. It waits for nothing: where metadata of an
 // older program keep no records, a gateway serves NBD as ever.
 func openTargets(st *store.Store, gw *gateway.Gateway, log *slog.Logger) *targets {
-	return &targets{registry: registry.New(st.Meta, registry.Options{Logger: log}), gateway: gw, curveBS: st.Curve != nil}
+	return &targets{registry: registry.New(st.Meta, registry.Options{Logger: log}), gateway: gw, meta: st.Meta, curveBS: st.Curve != nil}
 }
 
 // freshFor bounds how long a listing waits to be as the metadata have it. A command that then asks for
@@ -38,7 +40,7 @@ const freshFor = 400 * time.Millisecond
 
 // refresh brings in what other gateways have just changed, if that is soon to be had.
 func (t *targets) refresh(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, freshFor)
+	ctx, cancel := timing.Within(ctx, t.meta, freshFor)
 	defer cancel()
 	_ = t.registry.Refresh(ctx) // the registry logs what is wrong, and what is known is shown
 }

@@ -21,6 +21,8 @@ type Raft struct {
 	// Stall is how long a disk may take for a write, and a serving leader for a commit. Standstill is a wait for a commit
 	// that load does not explain.
 	Stall, Standstill time.Duration
+	// Peer is how long a replica may take to answer a question about its data, or to send the next block of a repair.
+	Peer time.Duration
 	// Unready is how long a new leader may apply nothing, and Stranded how long it may commit nothing.
 	Unready, Stranded time.Duration
 	// Unserved is how long a client may wait for a leader that is alive.
@@ -38,7 +40,7 @@ func (s Scale) Copyset() Raft {
 		Ping: least * 3 / 5, Rest: 4 * least, Lease: 3 * trip, Promise: trip * 22 / 5, Suspect: 7 * trip, Heartbeat: 10 * trip,
 		Stagger: trip * 4 / 5, StandAgain: 3 * trip,
 		RoundTrip: trip, Ask: 6 * trip, Step: stall, Transfer: 2 * stall,
-		Stall: stall, Standstill: 3 * stall, Unready: 2 * stall, Stranded: 5 * stall, Unserved: stall * 3 / 2,
+		Stall: stall, Standstill: 3 * stall, Peer: 2 * stall, Unready: 2 * stall, Stranded: 5 * stall, Unserved: stall * 3 / 2,
 		Moves: Backoff{First: 2 * stall, Last: 60 * stall},
 	}
 }

@@ -5,7 +5,10 @@
 // how the times must relate to each other, and why.
 package timing
 
-import "time"
+import (
+	"context"
+	"time"
+)
 
 // Scale is the factor by which a cluster stretches its times. 0 stands for 1.
 type Scale int
@@ -31,6 +34,11 @@ func Of(meta any) Scale {
 		return Scale(m.TimeScale()).Valid()
 	}
 	return 1
+}
+
+// Within limits the wait for a call over the cluster's network to d, stretched by the scale that meta has learned.
+func Within(ctx context.Context, meta any, d time.Duration) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, Of(meta).Stretch(d))
 }
 
 // Outwait makes it safe for a server that has last run with this scale to start with another. A raft member forgets its

@@ -87,3 +87,9 @@ func TestTimeScaleChangesWithARollingRestart(t *testing.T) {
 		return nil
 	})
 }
+
+func TestClusterIsFoundedOnTheSlowestNetwork(t *testing.T) {
+	withLoad(t, timing.MaxScale, timing.Scale(timing.MaxScale).RoundTrip()/2, func(n *nemesis) error {
+		return errors.Join(n.await("all MDS vote", n.mdsSettled), n.awaitClients(1))
+	})
+}

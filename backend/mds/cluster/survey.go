@@ -4,16 +4,10 @@ import (
 	"context"
 	"errors"
 	"sync"
-	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
-
-// surveyPatience is how long a new MDS waits for the chunkservers that it has asked. What it
-// places meanwhile waits too: chunks never leave their copyset, and it would not know yet which
-// servers are full or down.
-const surveyPatience = 300 * time.Millisecond
 
 // Survey asks all chunkservers how they are, so that this MDS does not have to wait for their
 // heartbeats, and how far the metadata had come. It returns when all have answered, or after a
@@ -44,7 +38,8 @@ func (c *Cluster) askServers(ctx context.Context) map[backend.ServerID]backend.R
 	if c.opts.Survey == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, timing.Scale(c.opts.TimeScale).Stretch(surveyPatience))
+	// Placement waits meanwhile: chunks never leave their copyset, and it is not known yet which servers are full or down.
+	ctx, cancel := context.WithTimeout(ctx, timing.Scale(c.opts.TimeScale).Copyset().Ask)
 	defer cancel()
 	var asking sync.WaitGroup
 	var mu sync.Mutex // guards answers

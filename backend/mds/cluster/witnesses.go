@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
@@ -152,7 +153,7 @@ func (c *Cluster) AwaitWitnesses(ctx context.Context) error {
 		}
 		select {
 		case <-changed:
-		case <-time.After(max(witnessPatience-time.Since(began), time.Until(until))):
+		case <-time.After(max(timing.Scale(c.opts.TimeScale).Stretch(witnessPatience)-time.Since(began), time.Until(until))):
 			return fmt.Errorf("%w: %s: without them it cannot know whether its metadata are the newest. "+
 				"Start the chunkservers, with the address of this MDS", backend.ErrUnreachable, why)
 		case <-ctx.Done():

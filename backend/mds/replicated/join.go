@@ -28,8 +28,6 @@ const (
 	orphanAfter = 5 * time.Second
 	// learnerLag is how many entries a learner may lack when it gets its vote.
 	learnerLag = 256
-	// learnerFresh is for how long a learner that has asked for a vote counts as being there.
-	learnerFresh = 4 * joinEvery
 	// maxMembers is more than anybody needs: each commit waits for a majority.
 	maxMembers = 7
 )
@@ -137,7 +135,7 @@ func (m *Member) askAgain() error {
 // wantsVote says whether a learner has asked for a vote lately.
 func (m *Member) wantsVote(id backend.ServerID) bool {
 	at, asked := m.learned.Load(id)
-	return asked && time.Since(at.(time.Time)) < learnerFresh
+	return asked && time.Since(at.(time.Time)) < m.times.Transfer
 }
 
 // join takes a member in, on the leader. It may be repeated.
@@ -267,7 +265,7 @@ func (m *Member) promote() error {
 // on, and might be the one that the others need.
 func (m *Member) hasLog(learner raft.Server) bool {
 	newest := m.node.Configuration().Servers
-	ctx, cancel := context.WithTimeout(m.life, joinEvery)
+	ctx, cancel := context.WithTimeout(m.life, timing.Scale(m.opts.TimeScale).Gateway().Glance)
 	defer cancel()
 	for {
 		who, err := m.askWho(ctx, string(learner.Address), nil)

@@ -26,6 +26,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
 	"github.com/opencurve/curve-nbd/internal/gpt"
+	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/vhost"
 )
@@ -324,7 +325,7 @@ func (t *Table) RemoveVhostSocket(ctx context.Context, req *controlpb.RemoveVhos
 func (t *Table) ListVhostSockets(ctx context.Context, _ *controlpb.ListVhostSocketsRequest) (*controlpb.VhostSocketList, error) {
 	list := &controlpb.VhostSocketList{}
 	return list, t.change(ctx, func() error {
-		ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+		ctx, cancel := timing.Within(ctx, t.opts.Meta, lookupTimeout)
 		defer cancel()
 		for _, r := range t.all() {
 			list.Sockets = append(list.Sockets, t.describeWithVolume(ctx, r))

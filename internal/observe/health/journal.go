@@ -110,7 +110,7 @@ func (j *Journal) sync(ctx context.Context, now time.Time) {
 	if j.loaded && !j.changed || now.Before(j.retry) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, timing.Of(j.Store).Stretch(backend.CheckTimeout))
+	ctx, cancel := timing.Within(ctx, j.Store, backend.CheckTimeout)
 	defer cancel()
 	var err error
 	if !j.loaded {

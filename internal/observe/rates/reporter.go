@@ -9,12 +9,14 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 const (
@@ -30,6 +32,7 @@ type Reporter struct {
 	// MDS is nil without a cluster.
 	MDS   func() []string
 	Links *identity.Links
+	Meta  backend.Meta // knows the time scale
 
 	mu sync.Mutex
 	// conns are to the MDS whose last call has succeeded. The first has had reports for longest.
@@ -108,7 +111,7 @@ func (r *Reporter) send(ctx context.Context, address string, report *pb.LoadRepo
 
 // try drops a connection that fails, since gRPC would wait ever longer before it connects again.
 func (r *Reporter) try(ctx context.Context, c connection, call func(context.Context, pb.RatesClient) error) bool {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := timing.Within(ctx, r.Meta, patience)
 	defer cancel()
 	err := call(ctx, pb.NewRatesClient(c))
 	if err != nil {
