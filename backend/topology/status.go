@@ -220,12 +220,12 @@ func (f *facts) status() Status {
 	return s
 }
 
-// noteScales takes the highest time scale of the MDS, and warns if they differ.
+// noteScales takes the time scale of the leading MDS, and warns if others differ.
 func (s *Status) noteScales(members []backend.MDSInfo) {
 	scales := map[int]bool{}
 	for _, m := range members {
-		if m.TimeScale > 1 {
-			s.TimeScale = max(s.TimeScale, m.TimeScale)
+		if m.Leads && m.TimeScale > 1 {
+			s.TimeScale = m.TimeScale
 		}
 		if m.Program != "" { // it has answered
 			scales[max(m.TimeScale, 1)] = true

@@ -14,6 +14,7 @@ func mdsInitCommand() *cli.Command {
 		Description: `An MDS without --join founds a cluster whenever its directory is empty, also if its disk is
 only not mounted. If a service manager starts the MDS, found the cluster once with this
 command instead, and give every MDS --join with the addresses of all. The Helm chart does so.
+If there is no certificate authority yet, start this MDS once without --join, which makes one.
 
    curve-nbd mds init --data-dir /var/lib/curve-mds
    curve-nbd mds --data-dir /var/lib/curve-mds --listen 10.0.0.1:6700 \

@@ -6,10 +6,12 @@ import (
 	"runtime"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/target"
 )
 
 // smallGateway has less memory than one session may ask for.
@@ -123,7 +125,7 @@ func TestLargestWritesOfManyAtOnce(t *testing.T) {
 // What comes unasked while the volume stalls and no memory is left goes to the spill, up
 // to its bound; the rest is told to come again. The session goes on answering.
 func TestUnaskedDataWhileTheVolumeStalls(t *testing.T) {
-	p := serve(t, setup{gateway: smallGateway})
+	p := serve(t, setup{gateway: smallGateway, options: target.Options{KeepAlive: time.Hour}}) // these initiators expect no ping
 	first := p.login(t)
 	first.stalledRead(p, 0)
 	before := heap()

@@ -104,7 +104,7 @@ func (w *Watcher) watchTerm(ctx context.Context, m *mds.MDS, former string) {
 		}
 		problems := t.findProblems(ctx, *after, ledger)
 		if t.mayWrite.Load() {
-			if former != "" {
+			if former != "" && (leaderOf(after) != "" || time.Since(began) >= settling) { // the list of the MDS may come later
 				w.Events.Add(happened(began, "mds elected", leaderOf(after), "it takes over from "+former))
 				former = ""
 			}
