@@ -46,7 +46,7 @@ type mdsConn struct {
 // named.
 type mdsConns struct {
 	dial func(address string) (*mdsConn, error)
-	// scale is 0 until an MDS has named the time scale. guess is the one that the last connection suggests.
+	// scale is 0 until an MDS has named the time scale. guess is the one that a follower or a slow connection suggests.
 	scale, guess atomic.Int32
 
 	mu      sync.Mutex // guards the fields below
@@ -303,6 +303,7 @@ func (m *Meta) MDS(ctx context.Context) (list []backend.MDSInfo, err error) {
 		return nil, err
 	}
 	m.mds.stayWith(known)
+	m.mds.guess.Store(int32(known.GetTimeScale())) // any MDS answers this call, and only a leader names the scale for certain
 	for _, member := range known.GetMembers() {
 		m.mds.know(member.GetAddress())
 	}

@@ -35,8 +35,8 @@ func (m *Meta) learnScale(ctx context.Context, method string, req, reply any, co
 func (m *Meta) dialAndGuess(ctx context.Context, address string) (net.Conn, error) {
 	began := time.Now()
 	conn, err := m.opts.Dialer(ctx, address)
-	if err == nil {
-		m.mds.guess.Store(int32(time.Since(began) / timing.Scale(2).RoundTrip()))
+	if guess := int32(time.Since(began) / timing.Scale(2).RoundTrip()); err == nil && guess > m.mds.guess.Load() {
+		m.mds.guess.Store(guess)
 	}
 	return conn, err
 }
