@@ -46,6 +46,9 @@ func (g *Gateway) attachUnlessOutdated(ctx context.Context, r attach.Request) (*
 	if g.opts.Disk != nil {
 		g.opts.Disk.CheckDisk() // Info.ReadOnly depends on it
 	}
+	if err := g.takeFrom(ctx, r); err != nil {
+		return nil, err
+	}
 	r.Policy = g.adapt(r)
 	v, err := g.find(ctx, r)
 	if err == nil {

@@ -131,7 +131,7 @@ func (e *export) open(ctx context.Context, r attach.Request) error {
 	g := e.gateway
 	err := e.openFirst(ctx, r)
 	v := e.volume()
-	if err == nil {
+	if err == nil && r.Kind != attach.Unit { // a unit opens in the background
 		awaitClaim(ctx, v)
 	}
 	g.mu.Lock()

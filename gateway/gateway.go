@@ -64,6 +64,7 @@ type Gateway struct {
 	opts      Options
 	log       *slog.Logger
 	limits    *volume.Limits
+	relayed   *volume.Limits // the part of limits for commands that other gateways execute
 	buffers   *bufferPool
 	shares    shares
 	stages    *volume.Stats
@@ -115,6 +116,7 @@ func New(meta backend.Meta, chunks backend.Chunks, o Options) *Gateway {
 		ended:   make(map[*attachment]struct{}),
 	}
 	g.renewal, g.heartbeat = renewal{gateway: g, run: g.renewLeases}, renewal{gateway: g, run: g.sendHeartbeats}
+	g.relayed = volume.NewLimits(g.limits, max(1, o.MaxRequests/2), o.MaxBytes/2)
 	g.buffers = &bufferPool{limit: o.MaxBytes, shares: &g.shares}
 	g.stats, g.roll = newStats(g, o.Metrics), newRoll(g)
 	if raiser, raises := meta.(attach.Raiser); raises {

@@ -123,11 +123,7 @@ func (h *Handle) Buffer(ctx context.Context, n int64) (*Buffer, error) {
 
 // BufferFor is Buffer for one of several clients that share the handle. Each has ClientLimits of its own.
 func (h *Handle) BufferFor(ctx context.Context, client *volume.Limits, n int64) (*Buffer, error) {
-	g := h.export.gateway
-	if err := g.shares.wait(ctx, func() bool { return h.export.hasShare(client, n) }); err != nil {
-		return nil, err
-	}
-	return g.buffers.get(ctx, client, h.export.limits, n)
+	return (&Memory{h.export.gateway, h.export.limits}).BufferFor(ctx, client, n)
 }
 
 // TryBuffer returns nil where Buffer would wait.
@@ -136,19 +132,7 @@ func (h *Handle) TryBuffer(n int64) *Buffer { return h.TryBufferFor(h.limits, n)
 // TryBufferFor is TryBuffer for one of several clients that share the handle. Each has
 // ClientLimits of its own.
 func (h *Handle) TryBufferFor(client *volume.Limits, n int64) *Buffer {
-	if !h.export.hasShare(client, n) {
-		return nil
-	}
-	return h.export.gateway.buffers.tryGet(client, h.export.limits, n)
-}
-
-// hasShare keeps clients that do not return their buffers from using up the memory of the
-// export: each may have a quarter of what is left. So the next client gets some, however many
-// hang. A client without buffers may always have one.
-func (e *export) hasShare(client *volume.Limits, n int64) bool {
-	requests, bytes := client.InFlight()
-	freeRequests, freeBytes := e.limits.Free()
-	return (requests == 0 || requests < freeRequests/4) && (bytes == 0 || bytes+n <= freeBytes/4)
+	return (&Memory{h.export.gateway, h.export.limits}).TryBufferFor(client, n)
 }
 
 // Try is that of volume.Volume, behind the export's own rules.

@@ -55,9 +55,13 @@ type ownSubmitter func(ctx context.Context, kind backend.OpKind, chunk backend.C
 // submitOwn submits an operation of the volume itself, which succeeds only under the newest epoch.
 // It moves no data. When ctx ends, it is given up.
 func (pl *pipeline) submitOwn(ctx context.Context, kind backend.OpKind, chunk backend.ChunkRef, answers completions) {
-	r := &Request{Op: kind, Arrived: Now(), Wanted: ctx, Done: answers, pipeline: pl, own: true}
+	pl.submitOwnOp(ctx, backend.Op{Kind: kind, Chunk: chunk}, answers)
+}
+
+func (pl *pipeline) submitOwnOp(ctx context.Context, op backend.Op, answers completions) {
+	r := &Request{Op: op.Kind, Arrived: Now(), Wanted: ctx, Done: answers, pipeline: pl, own: true}
 	r.pending.Store(1)
-	op := backend.Op{Kind: kind, Volume: pl.id, Epoch: pl.epoch, Chunk: chunk, Done: &r.first}
+	op.Volume, op.Epoch, op.Done = pl.id, pl.epoch, &r.first
 	r.first = piece{op: op, req: r, dispatchedAt: r.Arrived, sentAt: r.Arrived}
 	pl.resolvers.Add(1) // until it is complete
 	pl.dispatcher.submitPiece(&r.first)

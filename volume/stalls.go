@@ -1,6 +1,10 @@
 package volume
 
 import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -56,4 +60,43 @@ func (pl *pipeline) longStalls() (long []backend.Stall) {
 		}
 	}
 	return long
+}
+
+// Probe returns nil if the leaders of some copysets answer a read. Without copysets, it asks that of the first chunk, if
+// the volume has one.
+func (v *Volume) Probe(ctx context.Context, copysets []backend.CopysetID) error {
+	if !v.Replicated() {
+		return nil
+	} else if !v.gate.enter() {
+		return backend.ErrClosed
+	}
+	defer v.gate.exit()
+	if len(copysets) == 0 {
+		first, err := v.meta.Segment(ctx, v.id, 0)
+		if errors.Is(err, backend.ErrNotFound) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		copysets = append(copysets, first.Chunks[0].Copyset)
+	}
+	answers := make(completions, len(copysets))
+	for _, id := range copysets {
+		op := backend.Op{Kind: backend.OpRead, Chunk: backend.ChunkRef{Copyset: id, ID: math.MaxInt64}} // no chunk has this id
+		if v.partial {                                                                                  // on CurveBS, a read without length is for owners only
+			op.Len, op.Data = v.Geometry().BlockSize, make([]byte, v.Geometry().BlockSize)
+		}
+		v.pipeline.submitOwnOp(ctx, op, answers)
+	}
+	for range copysets {
+		select {
+		case r := <-answers:
+			if r.Err != nil {
+				return r.Err
+			}
+		case <-ctx.Done():
+			return fmt.Errorf("%w: the chunkservers of volume %q do not answer", backend.ErrUnreachable, v.name)
+		}
+	}
+	return nil
 }

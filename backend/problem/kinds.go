@@ -31,6 +31,7 @@ const (
 	GatewayDown            Kind = "gateway-down"
 	GatewayNotServing      Kind = "gateway-not-serving"
 	PortalGroupShared      Kind = "portal-group-shared"
+	PathStandby            Kind = "path-standby"
 	ClockSkew              Kind = "clock-skew"
 )
 
@@ -106,7 +107,7 @@ var bySeverity = map[Severity][]Kind{
 	Degraded: {
 		MachineDown, MDSDown, MDSNoVote, MDSDiverged, MetadataRestored, MetadataBackupFailing,
 		ChunkserverDown, ChunkserverLate, ChunkserverUnknown, ChunkserverUnheard, ChunkserverUnreachable, RepairPaused, ServerFailed,
-		GatewayDown, GatewayNotServing, PortalGroupShared, ClockSkew,
+		GatewayDown, GatewayNotServing, PortalGroupShared, PathStandby, ClockSkew,
 		DiskFailing, DiskHung, DiskSlow, DiskFull, DiskNearlyFull, StorageFull, DamageFound,
 		LeaderUnheard, OneReplica, ReplicasTogether, ReplicaBehind, ReplicaFailed, WritesStuck,
 		VolumeIncomplete, SwapOnVolume, VhostFailing, SnapshotsFailing, BackupFailing, BackupPlaceHung, CurveBSShared, CurveBSFenceGap,

@@ -20,7 +20,7 @@ import (
 func gatewayCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "gateway",
-		Usage:       "look at the gateways of a cluster",
+		Usage:       "list and drain the gateways of a cluster",
 		Description: "A gateway is run by curve-nbd serve.\n\n   curve-nbd gateway list",
 		Subcommands: []*cli.Command{{
 			Name:    "list",
@@ -35,7 +35,7 @@ list for a day. Gateways before version 0.3.0 are not listed; volume list shows 
 				r, err := askRoster(ctx, deadline, meta)
 				return showOrFail(ctx, gatewayList(r.gateways), err)
 			}),
-		}, {
+		}, gatewayDrainCommand(), {
 			Name:      "forget",
 			Usage:     "say that a gateway which is down is gone for good",
 			ArgsUsage: "MACHINE",

@@ -95,9 +95,11 @@ func serveFlags() []cli.Flag {
 		setting("recycle-keep", embedded.DefaultRecycleKeep, "keep removed volumes for `D`; 0 frees them at once"),
 		optional[[]string]("nbd-listen", "serve NBD on `ADDR`,...: unix:PATH[?mode=M&group=G] or tcp:HOST:PORT", "nbd.sock beside the control socket"),
 		optional[[]string]("iscsi-listen", "serve iSCSI targets on `HOST:PORT`,...; 0.0.0.0 is all of IPv4, [::] all there is", "off"),
-		setting("iscsi-portal-group", 1, "be portal group `N`; each gateway of a cluster has its own"),
+		setting("iscsi-portal-group", 1, "be portal group `N`; unless this is given, a cluster assigns each gateway its own"),
 		optional[[]string]("nvme-listen", "serve NVMe/TCP subsystems on `HOST:PORT`,...; the usual port is 4420", "off"),
-		optional[int]("nvme-portal-group", "be portal group `N` for NVMe, up to 63; each gateway of a cluster has its own", "that of iSCSI"),
+		optional[int]("nvme-portal-group", "be portal group `N` for NVMe, up to 63", "that of --iscsi-portal-group if given, else assigned"),
+		optional[[]string]("portal-advertise", "behind NAT: tell iSCSI and NVMe hosts to connect to `IP[:PORT]`,...: one for all listeners, or one for each", "the listeners' own"),
+		optional[string]("forward-listen", "take the iSCSI and NVMe commands that other gateways forward on `HOST:PORT`, or off", fmt.Sprintf("port %d, or a free one, on the network of the MDS", daemon.ForwardPort)),
 		httpListenFlag(),
 		controlFlag("listen for the other commands on `unix:PATH`"),
 		optional[string]("control-group", "let the members of `GROUP` use the control socket, which gives them the rights of the gateway's user", ""),
@@ -121,7 +123,8 @@ func gatewayConfig(ctx *cli.Context, shared daemon.Config) (c daemon.GatewayConf
 	c = daemon.GatewayConfig{
 		Config: shared, Control: ctx.String("control"), Replace: ctx.Bool("replace"), TakeOver: ctx.Bool("take-over"),
 		ControlGroup: ctx.String("control-group"),
-		NBDListen:    ctx.StringSlice("nbd-listen"), NBDTLS: ctx.String("nbd-tls"), ISCSIListen: ctx.StringSlice("iscsi-listen"), PortalGroup: uint16(group),
+		NBDListen:    ctx.StringSlice("nbd-listen"), NBDTLS: ctx.String("nbd-tls"), ISCSIListen: ctx.StringSlice("iscsi-listen"),
+		PortalAdvertise: ctx.StringSlice("portal-advertise"), ForwardListen: ctx.String("forward-listen"),
 		MaxConnections: ctx.Int("max-connections"), MaxRequests: ctx.Int64("max-inflight-requests"), IODeadline: ctx.Duration("io-deadline"),
 		HandshakeTimeout: ctx.Duration("handshake-timeout"), StallTimeout: ctx.Duration("stall-timeout"), DrainTimeout: ctx.Duration("drain-timeout"),
 	}
@@ -135,8 +138,11 @@ func gatewayConfig(ctx *cli.Context, shared daemon.Config) (c daemon.GatewayConf
 	if group < 1 || group > 65535 {
 		return c, usage.Errorf("--iscsi-portal-group %d: give 1 to 65535, another one for each gateway of a cluster", group)
 	}
-	group = cmp.Or(ctx.Int("nvme-portal-group"), group)
-	if c.NVMeListen, c.NVMePortalGroup = ctx.StringSlice("nvme-listen"), uint16(group); len(c.NVMeListen) > 0 && (group < 1 || group > daemon.MaxNVMePortalGroup) {
+	if ctx.IsSet("iscsi-portal-group") {
+		c.PortalGroup = uint16(group)
+	}
+	group = cmp.Or(ctx.Int("nvme-portal-group"), int(c.PortalGroup))
+	if c.NVMeListen, c.NVMePortalGroup = ctx.StringSlice("nvme-listen"), uint16(group); len(c.NVMeListen) > 0 && (group < 0 || group > daemon.MaxNVMePortalGroup) {
 		return c, usage.Errorf("NVMe has no portal group %d: give --nvme-portal-group 1 to %d, another one for each gateway of a cluster", group, daemon.MaxNVMePortalGroup)
 	}
 	if c.MaxBytes, err = plain.ParseSize("--max-inflight-bytes", ctx.String("max-inflight-bytes")); err != nil {

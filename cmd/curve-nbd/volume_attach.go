@@ -17,22 +17,24 @@ import (
 func volumeAttachInfoCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "attach-info",
-		Usage:     "print what QEMU or libvirt needs to use a volume",
+		Usage:     "print what QEMU, libvirt or an NVMe host needs to use a volume",
 		ArgsUsage: "VOLUME",
 		Description: `Prints the options for QEMU, or the disk element for libvirt, with the settings for reconnecting,
 discard and TLS. It changes nothing. Notes on what else the machine needs go to stderr.
+With --via nvme, it prints the commands that connect a Linux host to all gateways.
 
    curve-nbd volume attach-info vm1-root --for qemu
    curve-nbd volume attach-info vm1-data --for libvirt --device vdc
    curve-nbd volume attach-info vm1-root --for qemu --host store1 --credentials /etc/pki/vm1
-   curve-nbd volume attach-info vm1-root --for libvirt --via iscsi`,
+   curve-nbd volume attach-info vm1-root --for libvirt --via iscsi
+   curve-nbd volume attach-info pg-data --via nvme --host 10.0.0.11`,
 		Flags: clientFlags(
 			&cli.StringFlag{Name: "for", Usage: "write it for `qemu|libvirt`", Value: "qemu"},
-			&cli.StringFlag{Name: "via", Usage: "use the front end `vhost|nbd|iscsi`", DefaultText: "vhost if the volume has a socket, else nbd"},
+			&cli.StringFlag{Name: "via", Usage: "use the front end `vhost|nbd|iscsi|nvme`", DefaultText: "vhost if the volume has a socket, else nbd"},
 			&cli.StringFlag{Name: "host", Usage: "the machine runs on another host, and reaches the gateway as `NAME`"},
 			&cli.StringFlag{Name: "device", Usage: "for libvirt: call the disk `NAME`", Value: "vdb"},
-			&cli.StringFlag{Name: "credentials", Usage: "for QEMU: the directory with its certificate, or the file with its CHAP secret, is `PATH`"},
-			&cli.StringFlag{Name: "initiator", Usage: "for iSCSI: log in as `IQN`", DefaultText: "the first that may see the volume"},
+			&cli.StringFlag{Name: "credentials", Usage: "for QEMU or an NVMe host: the directory with its certificate, or the file with its CHAP secret, is `PATH`"},
+			&cli.StringFlag{Name: "initiator", Usage: "for iSCSI and NVMe: log in as `NAME`", DefaultText: "the first that may see the volume"},
 			&cli.StringFlag{Name: "qemu-version", Usage: "write the options of QEMU `VERSION`", DefaultText: "that of this machine"},
 		),
 		BashComplete: completeVolumes,
@@ -49,10 +51,14 @@ func printAttachInfo(ctx *cli.Context, deadline context.Context, gw *control.Cli
 	}
 	var text string
 	var notes []string
-	switch ctx.String("for") {
-	case "libvirt":
+	switch reader := ctx.String("for"); {
+	case route.Via == attachinfo.NVMe && ctx.IsSet("for"):
+		err = usage.Errorf("--for %q: QEMU has no client for NVMe/TCP: leave --for out, and connect the host", reader)
+	case route.Via == attachinfo.NVMe:
+		text, notes, err = attachinfo.NVMeCLI(route, ctx.String("credentials"))
+	case reader == "libvirt":
 		text, notes, err = attachinfo.Libvirt(route, ctx.String("device"))
-	case "qemu":
+	case reader == "qemu":
 		qemu := attachinfo.QEMU{Version: cmp.Or(ctx.String("qemu-version"), attachinfo.InstalledQEMU(deadline))}
 		if path := ctx.String("credentials"); path != "" {
 			qemu.Credentials, _ = filepath.Abs(path) // without a working directory, Options asks for the flag

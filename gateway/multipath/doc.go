@@ -1,4 +1,4 @@
-// Package multipath has what iSCSI and NVMe need to offer one volume through several gateways.
+// Package multipath has what a front end needs to offer one volume through several gateways, without forwarding.
 //
 // A Path is this gateway's way to a volume. It is active where the gateway owns the volume, and in standby elsewhere,
 // and it decides when a standby takes over. A Table lets all sessions of a front end share one unit for each volume.

@@ -2,17 +2,12 @@ package multipath
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"log/slog"
-	"slices"
-	"sync"
-	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Front is the protocol's side of a Path. Its methods are called one at a time.
@@ -39,104 +34,84 @@ type Options struct {
 }
 
 // Path is this gateway's way to a volume. Call Open, run Follow, and then Close.
-type Path struct {
-	opts   Options
-	handle atomic.Pointer[gateway.Handle] // nil in standby
-	// These signals wake Follow. Each has room for one.
-	lost, free, wanted chan struct{}
-
-	mu      sync.Mutex // guards clients, and keeps a new handle from missing a change of it
-	clients int
-}
+type Path struct{ path *paths.Path }
 
 // NewPath returns a path that is not open yet.
 func NewPath(o Options) *Path {
-	o.Logger = o.Logger.With("volume", o.Volume)
-	return &Path{opts: o, lost: make(chan struct{}, 1), free: make(chan struct{}, 1), wanted: make(chan struct{}, 1)}
+	node := paths.NewNode(paths.NodeOptions{Gateway: o.Gateway, Shared: o.Shared, Log: o.Logger})
+	return &Path{node.NewPath(paths.Options{Volume: o.Volume, ID: o.ID})}
 }
 
-var errReplaced = fmt.Errorf("%w: the volume of this logical unit was removed, another has its name: remove the unit and add it again", backend.ErrNotFound)
-
 // Volume looks the volume up. ErrNotFound also if another one has its name.
-func (p *Path) Volume(ctx context.Context) (backend.VolumeInfo, error) {
-	v, err := p.opts.Gateway.Volume(ctx, p.opts.Volume)
-	if err == nil && v.ID != p.opts.ID {
-		err = errReplaced
+func (p *Path) Volume(ctx context.Context) (backend.VolumeInfo, error) { return p.path.Volume(ctx) }
+
+// Open opens the volume. The path is in standby while that is busy: another gateway has it, or it is being rolled back.
+func (p *Path) Open(ctx context.Context) (backend.VolumeInfo, error) {
+	v, err := p.path.Describe(ctx)
+	if err == nil {
+		err = p.path.OpenNow(ctx)
 	}
 	return v, err
 }
 
-// Open opens the volume. The path is in standby while that is busy: another gateway has it, or it is being rolled back.
-func (p *Path) Open(ctx context.Context) (backend.VolumeInfo, error) {
-	v, err := p.Volume(ctx)
-	if err != nil {
-		return v, fmt.Errorf("volume %q: %w", p.opts.Volume, err)
-	}
-	switch h, err := p.openVolume(ctx); {
-	case err == nil:
-		p.handle.Store(h)
-	case !errors.Is(err, backend.ErrBusy):
-		return v, err
-	case errors.Is(err, backend.ErrRollingBack) || !p.opts.Shared:
-		p.opts.Logger.Warn("the volume is busy: the logical unit is in standby", "reason", err)
-	default:
-		p.opts.Logger.Info("another gateway has the volume: the logical unit is in standby", "owner", v.Owner)
-	}
-	return v, nil
-}
-
 // IsLasting says whether a unit that could not be opened would fail in the same way at the next login.
-func IsLasting(err error) bool {
-	lasting := []error{backend.ErrNotFound, backend.ErrIO, backend.ErrChecksum, backend.ErrInvalid, backend.ErrNotSupported, backend.ErrDenied}
-	return slices.ContainsFunc(lasting, func(kind error) bool { return errors.Is(err, kind) })
-}
+func IsLasting(err error) bool { return paths.IsLasting(err) }
 
-// openVolume returns ErrBusy also if another gateway has taken the volume, and a client here still has it open.
-func (p *Path) openVolume(ctx context.Context) (*gateway.Handle, error) {
-	r := attach.Request{Volume: p.opts.Volume, Identity: attach.Identity{Volume: p.opts.ID}, Policy: attach.LocalUnit, Kind: attach.Unit}
-	if !p.opts.Shared {
-		return p.opts.Gateway.Attach(ctx, r)
-	}
-	r.Policy = attach.SharedUnit
-	h, err := p.opts.Gateway.Attach(ctx, r) // the open decides which path is the active one
-	if err != nil {
-		return nil, err
-	}
-	if err = h.ProveOwner(ctx); errors.Is(err, backend.ErrStaleEpoch) {
-		err = fmt.Errorf("%w: another gateway took it from here, and it is not closed yet", backend.ErrBusy)
-	}
-	if err != nil {
-		h.Release()
-		return nil, err
-	}
-	return h, nil
+// Follow moves the path between active and standby until ctx ends.
+func (p *Path) Follow(ctx context.Context, front Front) {
+	p.path.Follow(ctx, &serialFront{front: front})
 }
 
 // Close releases the volume. Follow must have returned, and no command may use the handle any more.
-func (p *Path) Close() {
-	if h := p.handle.Swap(nil); h != nil {
-		h.Release()
-	}
-}
+func (p *Path) Close() { p.path.Close() }
 
 // Handle returns nil in standby.
-func (p *Path) Handle() *gateway.Handle { return p.handle.Load() }
+func (p *Path) Handle() *gateway.Handle {
+	if p.path == nil {
+		return nil
+	}
+	return p.path.Handle()
+}
 
 // SetClients has the status of the volume show a number of sessions.
-func (p *Path) SetClients(n int) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.clients = n
-	if h := p.Handle(); h != nil {
-		h.SetClients(n)
+func (p *Path) SetClients(n int) { p.path.SetClients(n) }
+
+// Lost reports that another gateway has taken the volume. It does not block, nor do Free and Wanted.
+func (p *Path) Lost() { p.path.Lost() }
+
+// Free reports that no gateway has the volume.
+func (p *Path) Free() { p.path.Free() }
+
+// Wanted reports that an initiator has sent a read or a write to the standby.
+func (p *Path) Wanted() { p.path.Wanted() }
+
+// serialFront calls a Front one method at a time.
+type serialFront struct {
+	mu    waits.Mutex
+	front Front
+}
+
+func (f *serialFront) do(call func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	call()
+}
+
+func (f *serialFront) Activate(ctx context.Context, h *gateway.Handle) (err error) {
+	f.do(func() { err = f.front.Activate(ctx, h) })
+	return err
+}
+
+func (f *serialFront) Deactivate(done func()) { f.do(func() { f.front.Deactivate(done) }) }
+func (f *serialFront) Resized(size int64)     { f.do(func() { f.front.Resized(size) }) }
+func (f *serialFront) Volatile() bool         { return true }
+
+func (f *serialFront) Steered(s paths.State) {
+	if s != paths.Moving { // an offer lasts while the volume is taken over
+		f.do(func() { f.front.Offer(s == paths.Offered) })
 	}
 }
 
-// Lost reports that another gateway has taken the volume. It does not block, nor do Free and Wanted.
-func (p *Path) Lost() { await.Wake(p.lost) }
-
-// Free reports that no gateway has the volume.
-func (p *Path) Free() { await.Wake(p.free) }
-
-// Wanted reports that an initiator has sent a read or a write to the standby.
-func (p *Path) Wanted() { await.Wake(p.wanted) }
+func (f *serialFront) Admit(context.Context, []byte) (paths.Guest, error) {
+	return nil, backend.ErrNotSupported
+}

@@ -21,6 +21,8 @@ const (
 	OverlookStandby
 	// MissFlatten lets a follower go on reading from the source of a clone that was flattened.
 	MissFlatten
+	// TrustLateWrites executes a write although its host may have given its path up.
+	TrustLateWrites
 )
 
 var present atomic.Int32

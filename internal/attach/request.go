@@ -6,8 +6,10 @@ import (
 	"math"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // Kind says what uses a volume. It is only shown to users.
@@ -101,11 +103,13 @@ type Request struct {
 	Refusal error
 	// Rollback opens a volume that is being rolled back, or is about to be.
 	Rollback bool
+	// From, if set, takes the volume from another gateway that has it open under this epoch.
+	From backend.Epoch
 	// Again, if set, is told of each attempt that has failed, and says whether to make another.
 	Again func(error) bool
 }
 
-// Attachment is what a front end can learn of an attachment and tell it, apart from requests. No method waits.
+// Attachment is what a front end can learn of an attachment and tell it, apart from requests. Only Size waits.
 type Attachment interface {
 	State() State
 	// Stamp returns what the client's next gateway must be shown.
@@ -114,6 +118,22 @@ type Attachment interface {
 	Return(Stamp)
 	// Expect says that the client will come back after it has been released.
 	Expect()
+	// Movable says that no client of the volume needs this very gateway to own it.
+	Movable() bool
+	// Stalled says whether requests have got no answer for some time, and from which copysets unless it is the MDS.
+	Stalled(time.Duration) ([]backend.CopysetID, bool)
+	// Lose fails the requests of the client's open, because a newer one is known.
+	Lose()
+	// Size asks the MDS briefly whether the volume has grown, and returns its size.
+	Size(context.Context) int64
+}
+
+// Self describes a gateway to its front ends.
+type Self struct {
+	// Name is that under which it owns volumes.
+	Name     string
+	ReadOnly bool
+	Scale    timing.Scale
 }
 
 // Stamp is what a client keeps of having been a volume's writer: the epoch of the last open under which it was. It

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"slices"
 	"sync"
@@ -40,8 +41,8 @@ func (c *GatewayConfig) frontEnds() []frontEnd {
 		{"devices", nil, true, (*gatewayParts).startDevices},
 		{"vhost", nil, true, (*gatewayParts).startVhost},
 		{"nbd", c.NBDListen, false, (*gatewayParts).startNBD},
-		portalsOf("iSCSI", c.ISCSIListen, (*gatewayParts).newISCSI),
-		portalsOf("NVMe", c.NVMeListen, (*gatewayParts).newNVMe),
+		portalsOf("iSCSI", c.ISCSIListen, c.PortalGroup, math.MaxUint16, (*gatewayParts).newISCSI),
+		portalsOf("NVMe", c.NVMeListen, c.NVMePortalGroup, MaxNVMePortalGroup, (*gatewayParts).newNVMe),
 	}
 }
 

@@ -5,11 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
 	"sync/atomic"
 	"time"
+
+	nvme "github.com/opencurve/curve-nbd/nvme/target"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -31,6 +34,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/observe/events"
 	"github.com/opencurve/curve-nbd/internal/observe/health"
 	"github.com/opencurve/curve-nbd/internal/operate/monitor"
+	"github.com/opencurve/curve-nbd/internal/paths"
 	"github.com/opencurve/curve-nbd/internal/text/usage"
 	"github.com/opencurve/curve-nbd/nbd"
 )
@@ -57,12 +61,16 @@ type GatewayConfig struct {
 	NBDListen []string
 	// NBDTLS is off, on or require. By default, only clients from the network must encrypt.
 	NBDTLS string
-	// ISCSIListen has addresses as HOST:PORT. Each gateway of a cluster needs a PortalGroup of its own.
+	// ISCSIListen has addresses as HOST:PORT. Without a PortalGroup, the cluster assigns one.
 	ISCSIListen []string
 	PortalGroup uint16
 	// NVMeListen and NVMePortalGroup are the same for NVMe/TCP.
 	NVMeListen      []string
 	NVMePortalGroup uint16
+	// PortalAdvertise has the addresses at which hosts reach those listeners, as IP or IP:PORT: one for all, or one for each.
+	PortalAdvertise []string
+	// ForwardListen is where other gateways forward commands, as HOST:PORT, or "off".
+	ForwardListen string
 
 	// MaxConnections counts for each address. MaxRequests and MaxBytes bound what all clients have in flight.
 	MaxConnections        int
@@ -74,9 +82,10 @@ type GatewayConfig struct {
 	// DrainTimeout is how long requests in flight may take at a stop.
 	DrainTimeout time.Duration
 
-	controlPath string // of Control
-	controlGID  int    // of ControlGroup, -1 for none
-	leave       func() // undoes showPresence
+	advertised  []netip.AddrPort // of PortalAdvertise, for the listeners that are not open yet
+	controlPath string           // of Control
+	controlGID  int              // of ControlGroup, -1 for none
+	leave       func()           // undoes showPresence
 }
 
 // RunGateway runs a gateway until ctx ends or another gateway replaces it. To map volumes, the program must have the
@@ -86,6 +95,9 @@ func RunGateway(ctx context.Context, c GatewayConfig) (err error) {
 		if len(f.addresses) > maxListeners {
 			return usage.Errorf("--%s-listen names %d addresses, at most %d", f.name, len(f.addresses), maxListeners)
 		}
+	}
+	if err := c.parseAdvertised(); err != nil {
+		return err
 	}
 	if c.controlPath, err = control.SocketPath(c.Control); err != nil {
 		return fmt.Errorf("--control: %w", err)
@@ -182,6 +194,8 @@ type gatewayParts struct {
 	vhost          *vhosttable.Table
 	targets        *targets
 	portals        targetServers
+	mesh           atomic.Pointer[paths.Mesh]
+	nvme           atomic.Pointer[nvme.Server]
 	access         permissions
 	tasks          tasks
 	tls            nbdTLS
@@ -303,6 +317,7 @@ func (p *gatewayParts) startControl(s *server) error {
 	server.AddTasks(p.tasks.runner)
 	server.AddBackups(p.tasks.backups, p.tasks.schedules.Load(), p.tasks.runner)
 	server.AddViews(s.withDiagnostics(p.monitor.View))
+	server.AddPaths(p.drainUnits, p.nvmePortals)
 	server.AddMutes(p.monitor.Mute)
 	server.AddAudit(p.events.Report)
 	server.Intercept(p.audit)

@@ -1,7 +1,6 @@
 package daemon
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -12,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
 	"github.com/opencurve/curve-nbd/internal/export/handover"
+	"github.com/opencurve/curve-nbd/internal/paths"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	iscsi "github.com/opencurve/curve-nbd/iscsi/target"
 	nvme "github.com/opencurve/curve-nbd/nvme/target"
@@ -27,6 +27,7 @@ type targetServer interface {
 	Drain(context.Context) error
 	Shutdown(context.Context) error
 	LimitWarnings() []string
+	Troubles() []backend.Trouble
 }
 
 // targetServers are those that have listeners.
@@ -60,7 +61,7 @@ func withTCP(addresses ...string) (all []string) {
 }
 
 // portalsOf returns the front end of iSCSI or NVMe, which does nothing without an address.
-func portalsOf(protocol string, addresses []string, newServer func(p *gatewayParts, s *server, cluster string) targetServer) frontEnd {
+func portalsOf(protocol string, addresses []string, group, highest uint16, newServer func(p *gatewayParts, s *server, cluster string, group uint16) targetServer) frontEnd {
 	f := frontEnd{name: strings.ToLower(protocol), addresses: withTCP(addresses...)}
 	f.start = func(p *gatewayParts, ctx context.Context, s *server, _ handover.State) (running started, _ error) {
 		if len(addresses) == 0 {
@@ -84,13 +85,22 @@ func portalsOf(protocol string, addresses []string, newServer func(p *gatewayPar
 		if err != nil {
 			return running, err
 		}
-		server := newServer(p, s, cluster)
+		p.advertise(listeners)
+		if p.config.Store.HasCluster() {
+			if group, err = paths.AssignGroup(ctx, p.store.Meta, f.name, p.config.Store.Owner, listeners, group, highest); err == nil {
+				s.log.Info("serving "+protocol, "portal_group", group)
+				err = p.startMesh(s, cluster, listeners[0])
+			}
+		}
+		if err != nil {
+			endpoint.CloseAll(listeners)
+			return running, err
+		}
+		server := newServer(p, s, cluster, group)
 		p.portals = append(p.portals, server)
 		p.targets.registry.SetSessions(p.portals)
 		p.serve(s, f.name, listeners, server.Serve, server.Shutdown)
-		if troubled, can := server.(interface{ Troubles() []backend.Trouble }); can {
-			running.troubles = troubled.Troubles
-		}
+		running.troubles = server.Troubles
 		if running.limits = server.LimitWarnings; len(p.portals) == 1 { // the first one drains all
 			running.dismiss = func(ctx context.Context) error { return p.portals.drain(ctx) }
 		}
@@ -99,22 +109,23 @@ func portalsOf(protocol string, addresses []string, newServer func(p *gatewayPar
 	return f
 }
 
-func (p *gatewayParts) newISCSI(s *server, cluster string) targetServer {
+func (p *gatewayParts) newISCSI(s *server, cluster string, group uint16) targetServer {
 	c := p.config
 	return iscsi.NewServer(p.gw, p.targets.registry, iscsi.Options{
-		MaxConnections: c.MaxConnections, LoginTimeout: c.HandshakeTimeout, StallTimeout: c.StallTimeout, PortalGroup: cmp.Or(c.PortalGroup, 1),
+		MaxConnections: c.MaxConnections, LoginTimeout: c.HandshakeTimeout, StallTimeout: c.StallTimeout, PortalGroup: group, Mesh: p.mesh.Load(),
 		Records: p.store.Meta, Cluster: cluster, Shared: c.Store.HasCluster(), Logger: s.log, Metrics: s.metrics,
 	})
 }
 
-func (p *gatewayParts) newNVMe(s *server, cluster string) targetServer {
+func (p *gatewayParts) newNVMe(s *server, cluster string, group uint16) targetServer {
 	c := p.config
 	o := nvme.Options{
-		MaxConnections: c.MaxConnections, ConnectTimeout: c.HandshakeTimeout, StallTimeout: c.StallTimeout, PortalGroup: c.NVMePortalGroup,
+		MaxConnections: c.MaxConnections, ConnectTimeout: c.HandshakeTimeout, StallTimeout: c.StallTimeout, PortalGroup: group, Mesh: p.mesh.Load(),
 		Cluster: cluster, Logger: s.log, Metrics: s.metrics,
 	}
 	if c.Store.HasCluster() {
 		o.Shared = p.store.Meta
 	}
-	return nvme.NewServer(p.gw, p.targets.registry, o)
+	p.nvme.Store(nvme.NewServer(p.gw, p.targets.registry, o))
+	return p.nvme.Load()
 }

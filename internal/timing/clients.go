@@ -33,10 +33,12 @@ type Gateway struct {
 	// A standby may replace the owner of a multipath volume whose connection was broken for Gone, or that was silent for
 	// Silent. Of the time between two questions of standbys, at most Gap counts towards these.
 	Gone, Silent, Gap time.Duration
+	// Hold is how long commands wait for the next owner of a unit, from the last word of the former one.
+	Hold time.Duration
 }
 
 // Gateway returns those times.
 func (s Scale) Gateway() Gateway {
 	trip, stall := s.RoundTrip(), s.Stall()
-	return Gateway{Hedge: 5 * trip, Who: 6 * trip, Glance: 10 * trip, Call: 3 * stall, Renew: 2 * stall, Gone: 7 * trip, Silent: stall, Gap: 6 * trip}
+	return Gateway{Hedge: 5 * trip, Who: 6 * trip, Glance: 10 * trip, Call: 3 * stall, Renew: 2 * stall, Gone: 7 * trip, Silent: stall, Gap: 6 * trip, Hold: stall * 5 / 2}
 }

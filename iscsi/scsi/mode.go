@@ -7,6 +7,7 @@ import (
 
 // Codes of mode pages, and of subpages.
 const (
+	pageRecovery   = 0x01
 	pageDisconnect = 0x02
 	pageCaching    = 0x08
 	pageControl    = 0x0a
@@ -37,7 +38,7 @@ const (
 
 // modePages are in the order in which they are reported.
 var modePages = []pageID{
-	{pageDisconnect, 0}, {pageCaching, 0}, {pageControl, 0}, {pageControl, subpageExtension}, {pageExceptions, 0},
+	{pageRecovery, 0}, {pageDisconnect, 0}, {pageCaching, 0}, {pageControl, 0}, {pageControl, subpageExtension}, {pageExceptions, 0},
 }
 
 // modePage is one page as pc asks for it.
@@ -58,6 +59,8 @@ func (u *Unit) modePage(id pageID, pc byte) []byte {
 		}
 	}
 	switch id {
+	case pageID{pageRecovery, 0}: // the replicas repair errors, which needs no settings
+		b = make([]byte, 12)
 	case pageID{pageDisconnect, 0}: // no limits: logins negotiate the length of bursts
 		b = make([]byte, 16)
 	case pageID{pageCaching, 0}:
@@ -187,7 +190,7 @@ func (u *Unit) blockDescriptor(long bool) []byte {
 }
 
 // maxModeList bounds the parameter list of MODE SELECT; one with every page takes
-// less than 100 bytes.
+// less than 200 bytes.
 const maxModeList = 1 << 10
 
 func decodeModeSelect(_ *Unit, c *Command, _ uint64) *Sense {

@@ -1,6 +1,9 @@
 package scsi
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+)
 
 // AccessState is the asymmetric access state of a target port group.
 type AccessState byte
@@ -69,8 +72,12 @@ func portsOf(groups []PortGroup) (n int) {
 
 func (u *Unit) allGroups() []PortGroup {
 	u.mu.Lock()
-	defer u.mu.Unlock()
-	return u.groups
+	groups := u.groups
+	if u.mu.Unlock(); u.otherGroups != nil {
+		groups = append(u.otherGroups(), groups...)
+		slices.SortFunc(groups, func(a, b PortGroup) int { return cmp.Compare(a.ID, b.ID) })
+	}
+	return groups
 }
 
 // executeReportGroups answers REPORT TARGET PORT GROUPS. Without groups there
@@ -79,6 +86,8 @@ func executeReportGroups(u *Unit, c *Command) verdict {
 	groups := u.allGroups()
 	if len(groups) == 0 {
 		groups = []PortGroup{{ID: 1, Ports: []uint16{c.Nexus.port.ID}}}
+	} else if id := c.Nexus.port.ID; u.otherGroups != nil && groupWith(groups, id) == nil { // its gateway is new
+		groups = append(groups, PortGroup{ID: id, State: ActiveNonOptimized, Ports: []uint16{id}})
 	}
 	mine := groupWith(groups, c.Nexus.port.ID)
 	const supported = 0x8f // transitioning, unavailable, standby, non-optimized, optimized

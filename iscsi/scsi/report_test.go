@@ -120,12 +120,13 @@ func TestModeSense(t *testing.T) {
 		{"exceptions, default", []byte{opModeSense6, 8, 0x9c, 0, 255, 0}, "0f001000" + "1c0a08000000000000000000"},
 		{"with a block descriptor", []byte{opModeSense6, 0, 0x0a, 0, 16, 0}, "17001008" + "0000800000000200" + "0a0a0210"},
 		{"10, long descriptor", []byte{opModeSense10, 0x10, 0x0a, 0, 0, 0, 0, 0, 28, 0}, "0022001001000010" + "00000000000080000000000000000200" + "0a0a0210"},
-		{"short", []byte{opModeSense6, 0, 0x3f, 0, 3, 0}, "470010"},
+		{"short", []byte{opModeSense6, 0, 0x3f, 0, 3, 0}, "530010"},
+		{"error recovery, which sg_format asks for", []byte{opModeSense6, 8, 1, 0, 6, 0}, "0f001000010a"},
 		{"disconnect-reconnect", []byte{opModeSense6, 8, 0x02, 0, 255, 0}, "13001000" + "020e" + strings.Repeat("00", 14)},
 		{"control extension", []byte{opModeSense6, 8, 0x0a, 1, 255, 0}, "23001000" + "4a01001c" + strings.Repeat("00", 28)},
 		{"control, with subpages", []byte{opModeSense6, 8, 0x0a, 0xff, 20, 0}, "2f001000" + "0a0a02100040000000000000" + "4a01001c"},
-		{"all, with subpages", []byte{opModeSense6, 8, 0x3f, 0xff, 1, 0}, "5f"},
-		{"all, without", []byte{opModeSense6, 8, 0x3f, 0, 1, 0}, "3f"},
+		{"all, with subpages", []byte{opModeSense6, 8, 0x3f, 0xff, 1, 0}, "6b"},
+		{"all, without", []byte{opModeSense6, 8, 0x3f, 0, 1, 0}, "4b"},
 		{"no room", []byte{opModeSense10, 0, 0x3f, 0, 0, 0, 0, 0, 0, 0}, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -37,6 +37,8 @@ type Options struct {
 	// Groups are the target port groups. A unit without groups reports no access states.
 	// While the unit has no medium it reports standby for active groups.
 	Groups []PortGroup
+	// OtherGroups returns the groups of the other gateways as they are now. It must not block, and may be nil.
+	OtherGroups func() []PortGroup
 	// PortsElsewhere says that the target has ports which are not in Groups. A REGISTER for
 	// all ports is refused then.
 	PortsElsewhere bool
@@ -68,6 +70,7 @@ type Unit struct {
 	enforced    func(context.Context, uint64) bool
 	lost        func()
 	wanted      func()
+	otherGroups func() []PortGroup
 	offered     atomic.Bool // see Offer
 	busy        func() func()
 	protected   bool
@@ -133,6 +136,7 @@ func New(ctx context.Context, o Options) (*Unit, error) {
 		enforced:     o.Enforced,
 		lost:         o.Lost,
 		wanted:       o.Wanted,
+		otherGroups:  o.OtherGroups,
 		busy:         o.Busy,
 		protected:    o.ReadOnly,
 		elsewhere:    o.PortsElsewhere,

@@ -31,11 +31,10 @@ type batch struct {
 // frame returns memory for the answer of a read, or nil. It can be used again until commit.
 func (b *batch) frame(l *lun, size int) []byte {
 	if b.arena == nil {
-		h := l.unit.path.Handle()
-		if h == nil {
+		if l.lane == nil {
 			return nil
 		}
-		if b.arena = h.TryBufferFor(l.limits, arenaSize); b.arena == nil {
+		if b.arena = l.lane.TryBuffer(arenaSize); b.arena == nil {
 			return nil
 		}
 	}

@@ -36,7 +36,7 @@ func (s *session) scsiCommand(p *pdu) error {
 	t.began = s.arrived()
 	t.lun = s.units.find(c.LUN)
 	t.command.Nexus = t.lun.nexus
-	planned := t.lun.unit.Plan(&t.command)
+	planned := t.plan()
 	switch {
 	case t.write:
 		return s.startWrite(t, p, &c, planned)
@@ -79,12 +79,12 @@ func (t *task) answerRoom() int64 {
 // the batch.
 func (s *session) startRead(t *task) error {
 	n := t.answerRoom()
-	if n > 0 && n <= arenaRead {
+	if n > 0 && n <= arenaRead && !t.deferred {
 		size := s.digests.frameSize(int(n))
 		if frame := s.batch.frame(t.lun, size); frame != nil {
 			at := s.digests.headerSize()
 			t.command.In = append(t.command.In, frame[at:at+int(n)])
-			if t.lun.unit.Try(&t.command) {
+			if t.try() {
 				t.frame = frame
 				s.batch.commit(size)
 				return s.answer(t, size)

@@ -19,7 +19,13 @@ func (s *session) nopOut(p *pdu) error {
 		// It wants no answer, and does not count in the window.
 		s.mu.Lock()
 		s.answers = s.answers || n.TargetTransferTag != iscsi.ReservedTag
-		s.mu.Unlock()
+		proves := s.probe != 0 && n.TargetTransferTag == s.probe
+		if proves {
+			s.probe = 0
+		}
+		if s.mu.Unlock(); proves {
+			s.host.Pong()
+		}
 		return s.skip(p)
 	}
 	serve, err := s.admit(p, n.CmdSN)
@@ -76,15 +82,16 @@ func (s *session) keepAlive(clock int64) {
 	case ask && s.discovery: // which has no pings (4.3)
 		s.conn.Cut("discovery session is idle")
 	case ask:
-		s.post(s.ping())
+		s.post(s.ping(new(uint32)))
 	}
 }
 
-// ping is a NOP-In that wants an answer. It takes no StatSN (11.19.3).
-func (s *session) ping() *notice {
+// ping is a NOP-In that wants an answer with a new tag, which it stores. It takes no StatSN (11.19.3).
+func (s *session) ping(tag *uint32) *notice {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n := iscsi.NopIn{InitiatorTaskTag: iscsi.ReservedTag, TargetTransferTag: s.nextTransferTag()}
+	*tag = s.nextTransferTag()
+	n := iscsi.NopIn{InitiatorTaskTag: iscsi.ReservedTag, TargetTransferTag: *tag}
 	return &notice{pdu: &n, window: &n.Window}
 }
 
@@ -238,7 +245,7 @@ func (s *session) textAnswer(r *iscsi.TextRequest) *notice {
 // (appendix C).
 func (s *session) sendTargets(which string) []iscsi.DiscoveredTarget {
 	var portals []iscsi.Portal
-	for _, p := range s.server.portals.List(s.conn.ctx, s.conn.Socket.LocalAddr()) {
+	for _, p := range s.server.node.Portals.List(s.conn.ctx, s.conn.Socket.LocalAddr()) {
 		portals = append(portals, iscsi.Portal{Host: p.Host, Port: p.Port, Group: p.Group})
 	}
 	if !s.discovery {

@@ -14,8 +14,8 @@
 //
 // A lun is a unit as one session sees it: its number, and the nexus between the two. All
 // sessions that see a volume share its unit. The unit is open while there are any, or a
-// SANITIZE goes on (units.go). It has a handle of the volume, or is in standby while another
-// gateway has that. The handle is released after the last command on it, which the unit
+// SANITIZE goes on (units.go). It has a handle of the volume, unless another gateway has that and
+// gets its commands (route.go, guests.go). The handle is released after the last command on it, which the unit
 // counts; memory that is lent to commands keeps nothing open.
 //
 // A session is one connection (MaxConnections is 1, ErrorRecoveryLevel 0): its

@@ -66,7 +66,7 @@ func (u *unit) askEnforced(ctx context.Context, version uint64) (bool, error) {
 		u.path.Free() // so that this gateway opens it
 		return false, nil
 	}
-	h := u.path.Handle()
+	h := u.path.Owned()
 	if h == nil || h.Epoch() < v.Epoch {
 		u.lostBy(h)
 		e, err := u.server.enforcementOf(ctx, u.key.volume)
@@ -80,7 +80,7 @@ func (u *unit) askEnforced(ctx context.Context, version uint64) (bool, error) {
 // lostBy puts the unit in standby if h is its handle still, whose volume another gateway
 // has taken.
 func (u *unit) lostBy(h *gateway.Handle) {
-	if h != nil && h == u.path.Handle() {
+	if h != nil && h == u.path.Owned() {
 		u.path.Lost()
 	}
 }
@@ -108,7 +108,7 @@ func (u *unit) followReservations(ctx context.Context) {
 // enforceChanges is one round of followReservations.
 func (u *unit) enforceChanges(ctx context.Context, recorded *enforcement) error {
 	version, err := u.Refresh(ctx)
-	h := u.path.Handle()
+	h := u.path.Owned()
 	if err != nil || version == 0 || h == nil {
 		return err
 	}

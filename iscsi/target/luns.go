@@ -1,7 +1,9 @@
 package target
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -9,12 +11,10 @@ import (
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/gateway/multipath"
+	"github.com/opencurve/curve-nbd/internal/paths"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
-	"github.com/opencurve/curve-nbd/volume"
 )
 
 // lun is a unit as one session sees it.
@@ -22,9 +22,10 @@ type lun struct {
 	registry.Unit
 	unit  *unit
 	nexus *scsi.Nexus
-	// limits are the session's own, so that one that gives no memory back takes none from
-	// the others.
-	limits *volume.Limits
+	// lane is nil for the unit that does not exist.
+	lane *paths.Lane
+	// lunsChanged says that the owner has yet to report a new list of units.
+	lunsChanged atomic.Bool
 }
 
 // unitTable is what a session sees of its target: a list that is replaced whole.
@@ -71,6 +72,7 @@ func (t *unitTable) present(n iscsi.LUN) *lun {
 func (t *unitTable) LUNs() []uint64 {
 	for _, l := range t.all() {
 		l.nexus.LUNsReported()
+		l.lunsChanged.Store(false)
 	}
 	var luns []uint64
 	for _, l := range t.all() {
@@ -91,7 +93,7 @@ func (t *unitTable) Units() []*scsi.Unit {
 }
 
 // set makes the table what the directory lets the session see. It detaches old units first, and
-// then attaches new ones, which may wait. A unit that fails for a lasting reason of its own is
+// then attaches new ones, which waits for metadata. A unit that fails for a lasting reason of its own is
 // logged and left out, so that the session can use the others. Trouble that passes is an error:
 // the initiator repeats its login, and keeps its disks.
 func (t *unitTable) set(ctx context.Context) error {
@@ -105,25 +107,24 @@ func (t *unitTable) set(ctx context.Context) error {
 		return err
 	}
 	if t.absent == nil {
-		t.absent = t.attach(registry.Unit{Number: -1}, t.session.server.units.absent)
+		t.absent = t.attach(&lun{Unit: registry.Unit{Number: -1}, unit: t.session.server.units.absent})
 	}
 	next := t.keep(want)
+	added, errs := t.open(ctx, slices.DeleteFunc(slices.Clone(want), func(r registry.Unit) bool {
+		return slices.ContainsFunc(next, func(l *lun) bool { return l.Unit == r })
+	}))
 	var trouble, broken error
-	for _, r := range want {
-		if slices.ContainsFunc(next, func(l *lun) bool { return l.Unit == r }) {
-			continue
-		}
-		u, err := t.session.server.units.acquire(ctx, r)
+	for i, err := range errs {
 		switch {
 		case err == nil:
-			next = append(next, t.attach(r, u))
+			next = append(next, t.attach(added[i]))
 		case errors.Is(err, backend.ErrNotFound):
 			t.session.server.log.Error("a logical unit has no volume", "target", t.session.target, "error", err)
-		case multipath.IsLasting(err):
+		case paths.IsLasting(err):
 			t.session.server.log.Error("a logical unit cannot be served", "target", t.session.target, "error", err)
 			broken = errors.Join(broken, err)
 		default:
-			trouble = errors.Join(trouble, err)
+			trouble = cmp.Or(trouble, err)
 		}
 	}
 	if len(next) == 0 { // a session would be of no use
@@ -151,16 +152,48 @@ func (t *unitTable) keep(want []registry.Unit) []*lun {
 	return slices.Clone(kept)
 }
 
-// attach makes a path from the session to a unit that it has acquired.
-func (t *unitTable) attach(r registry.Unit, u *unit) *lun {
+// open acquires units, and gives each a lane. Their volumes open in the background.
+func (t *unitTable) open(ctx context.Context, units []registry.Unit) ([]*lun, []error) {
 	s := t.session
+	described, _ := json.Marshal(hello{s.initiator, s.initiatorPort(), s.port()}) // it has only text and a number
+	luns, errs := paths.AcquireAll(units, func(r registry.Unit) (*lun, error) {
+		u, err := s.server.units.acquire(ctx, r)
+		return &lun{Unit: r, unit: u}, err
+	})
+	var lanes []*paths.Lane
+	for i, l := range luns {
+		if errs[i] == nil {
+			l.lane = l.unit.path.Attach(&s.host, described)
+			lanes = append(lanes, l.lane)
+		}
+	}
+	broken := paths.Welcome(ctx, lanes)
+	for i, l := range luns {
+		if err := broken[l.lane]; err != nil {
+			errs[i] = fmt.Errorf("logical unit %d: %w", l.Number, err)
+			l.lane.Close()
+			s.server.units.release(l.unit)
+		}
+	}
+	return luns, errs
+}
+
+func (s *session) port() scsi.Port {
+	return scsi.Port{Name: s.targetPort(), Device: s.target, ID: s.server.opts.PortalGroup}
+}
+
+// attach makes a nexus from the session to a unit that it has acquired.
+func (t *unitTable) attach(l *lun) *lun {
 	t.leaving.Add(1)
-	port := scsi.Port{Name: s.targetPort(), Device: s.target, ID: s.server.opts.PortalGroup}
-	return &lun{Unit: r, unit: u, nexus: u.Attach(s.initiatorPort(), port, t), limits: gateway.ClientLimits()}
+	l.nexus = l.unit.Attach(t.session.initiatorPort(), t.session.port(), t)
+	return l
 }
 
 // detach releases the unit once no command of the session is in execution there.
 func (t *unitTable) detach(l *lun) {
+	if l.lane != nil {
+		l.lane.Close()
+	}
 	l.unit.Detach(l.nexus, func() {
 		go func() { // closing a volume may wait
 			t.session.server.units.release(l.unit)
@@ -248,6 +281,7 @@ func (s *session) refresh() {
 	if after := s.units.all(); !slices.Equal(before, after) {
 		for _, l := range after {
 			l.nexus.Notify(scsi.LUNsChanged)
+			l.lunsChanged.Store(true)
 		}
 		s.post(s.lunsEvent())
 	}

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/scsi"
 )
 
 // taskRequest serves a Task Management Function Request (11.5). It is answered when none of the
@@ -51,14 +52,7 @@ func (s *session) taskRequest(p *pdu) error {
 		return nil
 	}
 	done := s.endTasks(func(t *task) bool { return t.lun == l }, func() { finish(iscsi.TaskComplete) })
-	switch r.Function {
-	case iscsi.AbortTaskSet:
-		l.unit.AbortTaskSet(l.nexus, done)
-	case iscsi.ClearTaskSet:
-		l.unit.ClearTaskSet(l.nexus, done)
-	default:
-		l.reset(done)
-	}
+	s.manage(l, r.Function, done)
 	return nil
 }
 
@@ -86,6 +80,7 @@ func (s *session) abortTask(r *iscsi.TaskRequest) {
 		s.writer.Finish(s.taskAnswer(r, result))
 	case t.phase == phaseExecuting:
 		t.lun.unit.Abort(&t.command)
+		t.cancel()
 		answer := s.taskAnswer(r, iscsi.TaskComplete)
 		t.waiters = append(t.waiters, func() { s.writer.Finish(answer) })
 		s.mu.Unlock()
@@ -114,7 +109,7 @@ func (s *session) resetTarget(r *iscsi.TaskRequest) {
 	luns := s.units.all()
 	done := countdown(len(luns)+1, s.endTasks(func(*task) bool { return true }, func() { s.writer.Finish(answer) }))
 	for _, l := range luns {
-		l.reset(done)
+		s.manage(l, iscsi.LogicalUnitReset, done)
 	}
 	done()
 }
@@ -134,16 +129,18 @@ func (s *session) endTasks(which func(*task) bool, answer func()) (done func()) 
 	done = countdown(len(executing)+1, answer)
 	for _, t := range executing {
 		t.waiters = append(t.waiters, done)
+		t.cancel()
 	}
 	s.mu.Unlock()
 	s.forget(dropped)
 	return done
 }
 
-// reset resets a unit. Commands of the session itself get no answer.
-func (l *lun) reset(done func()) {
-	l.unit.AbortTaskSet(l.nexus, func() {})
-	l.unit.Reset(done)
+// cancel ends a task in execution if it is held or forwarded. With session.mu held.
+func (t *task) cancel() {
+	if t.needs != scsi.NeedsSession {
+		t.call.Cancel()
+	}
 }
 
 // dropWaiting drops tasks that are not in execution yet. They get no answer.

@@ -33,7 +33,7 @@ func newMetrics(s *Server, reg prometheus.Registerer) metrics {
 // unitsGauge shows which of several gateways has the volumes. Alert if none has a unit active.
 func unitsGauge(s *Server, state string, active bool) prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "curve_iscsi_units", Help: "Logical units that initiators have open here: active, or in standby while another gateway has the volume.",
+		Name: "curve_iscsi_units", Help: "Logical units that initiators have open here: active, or standby if their commands are forwarded or refused.",
 		ConstLabels: prometheus.Labels{"state": state},
 	}, func() float64 { return float64(s.units.Count(func(u *unit) bool { return u.Active() == active })) })
 }

@@ -32,14 +32,6 @@ func (t *task) getPiece(slices *[][]byte) bool {
 	return false
 }
 
-// run executes the present piece. It returns what Execute does.
-func (t *task) run() bool {
-	if t.need > maxPiece {
-		t.command.Cut(int64(t.from), int64(t.to-t.from), t.to < t.need)
-	}
-	return t.lun.unit.Execute(&t.command)
-}
-
 // more says that a piece is done and others follow.
 func (t *task) more() bool {
 	return t.to < t.need && t.command.Status == scsi.Good && !t.command.Aborted

@@ -47,14 +47,13 @@ func (t *task) getRoom(slices *[][]byte, n int64) bool {
 	if n == 0 {
 		return true
 	}
-	volume := t.lun.unit.path.Handle()
-	if volume == nil { // the command moves parameters only
+	if t.lun.lane == nil { // the command moves parameters only
 		return t.getSpill(slices, n, maxSpill)
 	}
 	had, held := len(*slices), len(t.buffers)
 	for n > 0 {
 		part := min(n, gateway.MaxBuffer)
-		b := volume.TryBufferFor(t.lun.limits, part)
+		b := t.lun.lane.TryBuffer(part)
 		if b == nil {
 			clear((*slices)[had:])
 			*slices = (*slices)[:had]

@@ -13,8 +13,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/gateway/multipath"
 	"github.com/opencurve/curve-nbd/gateway/stream"
+	"github.com/opencurve/curve-nbd/internal/paths"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 )
@@ -66,6 +66,8 @@ type Options struct {
 	Cluster string
 	// Shared says that other gateways may serve the same volumes, one at a time.
 	Shared bool
+	// Mesh lets those gateways forward commands to each other. It is for this module, and nil elsewhere.
+	Mesh *paths.Mesh
 	// Settings bound what logins negotiate; iscsi.DefaultSettings if zero.
 	Settings iscsi.Settings
 	Logger   *slog.Logger
@@ -97,7 +99,7 @@ type Server struct {
 	unwelcome *rate.Limiter
 	spill     spill
 	metrics   metrics
-	portals   *multipath.Portals
+	node      *paths.Node
 
 	// watchdog has what watches targets, reservations and other gateways; unwatch ends it.
 	watchdog sync.WaitGroup
@@ -114,11 +116,14 @@ func NewServer(g *gateway.Gateway, d Directory, o Options) *Server {
 		log:       o.Logger,
 		unwelcome: rate.NewLimiter(10, 100),
 	}
-	var shared multipath.Records
+	var shared paths.Records
 	if o.Shared {
 		shared = o.Records
 	}
-	s.units, s.portals = newUnits(s), multipath.NewPortals("iscsi", o.PortalGroup, shared, o.Logger)
+	s.units = newUnits(s)
+	s.node = paths.NewNode(paths.NodeOptions{
+		Gateway: g, Shared: o.Shared, Mesh: o.Mesh, Protocol: "iscsi", Portals: paths.NewPortals("iscsi", o.PortalGroup, shared, o.Logger), Open: s.units.open, Log: o.Logger,
+	})
 	s.metrics = newMetrics(s, o.Metrics)
 	s.Server = stream.NewServer(stream.Options{
 		NewClient:      func(c *stream.Conn) stream.Client { return newConn(s, c) },
@@ -128,11 +133,11 @@ func NewServer(g *gateway.Gateway, d Directory, o Options) *Server {
 		Logger:         o.Logger,
 	})
 	ctx, cancel := context.WithCancel(context.Background())
-	s.watchdog.Go(func() { s.portals.Announce(ctx) })
+	s.node.Start()
 	s.watchdog.Go(func() { s.watchReservations(ctx) })
 	s.watchdog.Go(func() { s.sweepReservations(ctx) })
 	forget := d.OnChange(func(names []string) { s.watchdog.Go(func() { s.targetsChanged(names) }) })
-	s.unwatch = sync.OnceFunc(func() { forget(); cancel() })
+	s.unwatch = sync.OnceFunc(func() { forget(); cancel(); s.node.Stop() })
 	return s
 }
 
@@ -160,7 +165,7 @@ func (o *Options) setDefaults() {
 // Serve accepts connections until Drain or Shutdown, then returns nil, or until the
 // listener fails.
 func (s *Server) Serve(l net.Listener) error {
-	s.portals.Add(l.Addr())
+	s.node.Portals.AddListener(l)
 	return s.Server.Serve(l)
 }
 
@@ -178,7 +183,12 @@ func (s *Server) Shutdown(ctx context.Context) error {
 	s.unwatch()
 	err := s.Server.Shutdown(ctx)
 	s.watchdog.Wait()
+	s.node.Close()
 	s.units.Drain((*unit).Quit) // a SANITIZE may still keep one open
+	s.units.closing.Wait()
 	s.units.absent.Close()
 	return err
 }
+
+// Troubles reports a portal group that another gateway has too, and paths that stay in standby. It does no IO.
+func (s *Server) Troubles() []backend.Trouble { return s.node.Troubles() }

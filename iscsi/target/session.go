@@ -1,12 +1,14 @@
 package target
 
 import (
+	"context"
 	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/gateway/stream"
+	"github.com/opencurve/curve-nbd/internal/paths"
 	"github.com/opencurve/curve-nbd/iscsi"
 )
 
@@ -47,12 +49,16 @@ type session struct {
 	writer   stream.Writer[reply]
 	sender   sender
 	units    unitTable
+	host     paths.Session
+	// wanted ends when the session begins to end.
+	wanted context.Context
+	unwant context.CancelFunc
 
 	mu      sync.Mutex // guards all below
 	tasks   map[uint32]*task
 	starved starved
-	// transfer is the target transfer tag given last.
-	transfer uint32
+	// transfer is the target transfer tag given last, and probe that of the ping which host waits for, or 0.
+	transfer, probe uint32
 	// ended: the session has not begun or is about to end. Only answers are sent.
 	ended  bool
 	pinged int64 // the clock when the initiator was asked whether it is there, 0 if it answered
@@ -75,6 +81,11 @@ func newSession(c *conn, r *iscsi.SessionRequest) *session {
 		ended:  true, // or a message could go out in the middle of the login
 	}
 	s.sender.session, s.units.session = s, s
+	s.wanted, s.unwant = context.WithCancel(c.ctx)
+	s.host.Host, s.host.Ping = r.Initiator, func() bool {
+		s.post(s.ping(&s.probe))
+		return true
+	}
 	s.writer.Init(s)
 	s.starved.session = s
 	return s
@@ -124,6 +135,10 @@ func (s *session) end(cause error) {
 	s.ended = true // first: until then a command in pieces comes back to wait for the next
 	s.mu.Unlock()
 	s.dropWaiting(func(*task) bool { return true })
+	s.unwant()
+	for _, l := range s.units.all() {
+		l.lane.Sweep()
+	}
 	if s.conn.Draining() {
 		s.writer.Close() // which answers what was read
 	} else {

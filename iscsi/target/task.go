@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/paths"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
 	"github.com/opencurve/curve-nbd/volume"
@@ -31,6 +32,8 @@ const (
 type task struct {
 	session   *session
 	command   scsi.Command
+	call      paths.Call
+	needs     scsi.Need
 	lun       *lun
 	field     iscsi.LUN // as the initiator wrote it
 	cdb       [iscsi.MaxCDB]byte
@@ -39,6 +42,8 @@ type task struct {
 	read      bool
 	write     bool
 	immediate bool
+	// deferred says that each piece is planned where it is executed. lunsChanged has the owner report that first.
+	deferred, lunsChanged bool
 
 	// frame is memory for the answer of a small read: header, data, digests.
 	frame   []byte
@@ -76,9 +81,6 @@ func newTask(s *session) *task {
 	return t
 }
 
-// CommandDone implements scsi.Completer.
-func (t *task) CommandDone(*scsi.Command) { t.session.writer.Finish(t) }
-
 // sent implements reply: the task is over, or its next piece is due.
 func (t *task) sent() {
 	s := t.session
@@ -90,19 +92,17 @@ func (t *task) sent() {
 		over()
 	}
 	t.waiters = nil
-	t.observe()
+	if t.lun != nil && !t.began.IsZero() {
+		t.lun.unit.observe(&t.command, t.began)
+	}
 	s.traffic.count(&t.command)
 	t.free()
 }
 
-// observe notes how long the command took.
-func (t *task) observe() {
-	if t.lun == nil || t.began.IsZero() {
-		return
-	}
-	kind, h := t.command.Kind(), t.lun.unit.path.Handle()
-	if kind != 0 && h != nil {
-		h.ObserveCommand(kind, t.began, volume.Now(), t.command.LastRequest())
+// observe notes how long a command has taken.
+func (u *unit) observe(c *scsi.Command, began time.Time) {
+	if kind, h := c.Kind(), u.path.Handle(); kind != 0 && h != nil {
+		h.ObserveCommand(kind, began, volume.Now(), c.LastRequest())
 	}
 }
 
@@ -115,7 +115,7 @@ func (t *task) free() {
 	t.command.Reset()
 	t.session, t.lun, t.frame = nil, nil, nil
 	t.field, t.itt, t.expected = iscsi.LUN{}, 0, 0
-	t.read, t.write, t.immediate, t.refused = false, false, false, false
+	t.read, t.write, t.immediate, t.refused, t.deferred = false, false, false, false, false
 	t.phase, t.began, t.starved = phaseNew, time.Time{}, time.Time{}
 	t.awaited.Store(0)
 	t.need, t.from, t.to, t.room = 0, 0, 0, 0

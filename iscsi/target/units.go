@@ -2,13 +2,16 @@ package target
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/multipath"
+	"github.com/opencurve/curve-nbd/internal/paths"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
@@ -28,7 +31,8 @@ type units struct {
 	server *Server
 	absent *unit // answers for LUNs that have no unit
 	// stores keep the reservations, which outlive their units. The lock of the table guards them.
-	stores map[unitKey]scsi.ReservationStore
+	stores  map[unitKey]scsi.ReservationStore
+	closing sync.WaitGroup
 }
 
 // unit is a logical unit and the volume that it is on.
@@ -40,20 +44,21 @@ type unit struct {
 	store  scsi.ReservationStore
 	// path has the handle of the volume. The commands that use it are counted by scsi.Unit: Deactivate and Close say
 	// when it can be released.
-	path *multipath.Path
+	path *paths.Path
 
 	reservations chan struct{} // a signal that they may have changed
 	asking       waits.Mutex   // a lock on enforced
 	enforced     uint64        // the newest version of the reservations that is known to be
 	stop         context.CancelFunc
 	background   sync.WaitGroup
+	size         atomic.Int64 // the largest that the volume was seen to have
 }
 
 func newUnits(s *Server) *units {
 	return &units{
 		server: s,
 		stores: make(map[unitKey]scsi.ReservationStore),
-		absent: &unit{server: s, Unit: scsi.NewAbsent(), path: new(multipath.Path)},
+		absent: &unit{server: s, Unit: scsi.NewAbsent(), path: new(paths.Path)},
 	}
 }
 
@@ -73,9 +78,10 @@ func (us *units) newUnit(key unitKey, r registry.Unit) *unit {
 	if us.stores[key] == nil {
 		us.stores[key] = s.reservations(key)
 	}
+	spec, _ := json.Marshal(r) // it has only text and numbers
 	return &unit{
 		server: s, key: key, from: r, store: us.stores[key], reservations: make(chan struct{}, 1),
-		path: multipath.NewPath(multipath.Options{Gateway: s.gateway, Volume: r.Volume, ID: r.ID, Shared: s.opts.Shared, Logger: s.log}),
+		path: s.node.NewPath(paths.Options{Volume: r.Volume, ID: r.ID, ReadOnly: r.ReadOnly, Spec: spec}),
 	}
 }
 
@@ -97,7 +103,7 @@ func (u *unit) sanitize() (over func()) {
 
 // Start implements multipath.Unit.
 func (u *unit) Start(ctx context.Context) error {
-	v, err := u.path.Open(ctx)
+	v, err := u.path.Describe(ctx)
 	if err != nil {
 		return fmt.Errorf("logical unit %d: %w", u.from.Number, err)
 	}
@@ -106,43 +112,83 @@ func (u *unit) Start(ctx context.Context) error {
 		NoTrim: u.server.gateway.Traits().NoTrim, LogicalBlock: u.from.LogicalBlock,
 		Identity:  fmt.Sprintf("cluster %s volume %d", u.server.opts.Cluster, v.ID),
 		Removable: u.from.Removable, PhysicalBlock: u.from.PhysicalBlock, Busy: u.sanitize,
-		Groups: u.server.groups(), Enforced: u.isEnforced,
+		Groups:      []scsi.PortGroup{groupOf(paths.Group{ID: u.server.opts.PortalGroup, Optimized: !u.path.LastResort()})},
+		OtherGroups: u.otherGroups, Enforced: u.isEnforced,
 		PortsElsewhere: u.server.opts.Shared,
 		Lost:           u.path.Lost, Wanted: u.path.Wanted, Reservations: u.store,
 	}
-	if h := u.path.Handle(); h != nil {
-		o.Medium = h
-	}
+	u.size.Store(v.Size)
 	if u.Unit, err = scsi.New(ctx, o); err != nil {
-		u.path.Close()
 		return err
 	}
 	ctx, u.stop = context.WithCancel(context.Background())
-	if u.server.opts.Shared || o.Medium == nil {
-		u.background.Go(func() { u.path.Follow(ctx, u) })
-	}
+	u.background.Go(func() { u.path.Follow(ctx, u) })
 	if u.sharesReservations() {
 		u.background.Go(func() { u.followReservations(ctx) })
 	}
 	return nil
 }
 
-// End implements multipath.Unit.
+// End implements multipath.Unit. The volume closes in the background, so that the next login need not wait for it.
 func (u *unit) End() {
 	u.stop()
-	u.background.Wait()
-	u.Close()
-	u.path.Close()
+	u.server.units.closing.Go(func() {
+		u.Quit()
+		u.background.Wait()
+		u.Close()
+		u.path.Close()
+	})
 }
 
-// Activate implements multipath.Front.
+// Activate implements paths.Front.
 func (u *unit) Activate(ctx context.Context, h *gateway.Handle) error {
 	defer await.Wake(u.reservations)
 	return u.Unit.Activate(ctx, h)
 }
 
-// groups returns the target port group of this gateway, which has its one port. Each gateway
-// reports the state of its own group only.
-func (s *Server) groups() []scsi.PortGroup {
-	return []scsi.PortGroup{{ID: s.opts.PortalGroup, State: scsi.ActiveOptimized, Ports: []uint16{s.opts.PortalGroup}}}
+// Deactivate implements paths.Front. What initiators have set here must not apply again when the unit returns.
+func (u *unit) Deactivate(done func()) {
+	if u.Unit.Deactivate(done); u.Volatile() {
+		u.Reset(func() {})
+	}
+}
+
+// Steered implements paths.Front.
+func (u *unit) Steered(s paths.State) { u.Offer(s != paths.Standby && s != paths.Owning) }
+
+// Resized implements paths.Front. News of the size may overtake each other, and volumes never shrink.
+func (u *unit) Resized(size int64) {
+	if old := u.size.Load(); size > old && u.size.CompareAndSwap(old, size) {
+		u.Unit.Resized(size)
+	}
+}
+
+// otherGroups never reports standby. Linux applies one answer to all paths, and would fail IO on one that works.
+func (u *unit) otherGroups() (all []scsi.PortGroup) {
+	for _, g := range u.path.OtherGroups() {
+		all = append(all, groupOf(g))
+	}
+	return all
+}
+
+// groupOf returns the target port group of a gateway, which has one port.
+func groupOf(g paths.Group) scsi.PortGroup {
+	state := scsi.ActiveNonOptimized
+	if g.Optimized {
+		state = scsi.ActiveOptimized
+	}
+	return scsi.PortGroup{ID: g.ID, State: state, Ports: []uint16{g.ID}}
+}
+
+// open implements paths.NodeOptions.Open.
+func (us *units) open(ctx context.Context, spec []byte) (*paths.Path, func(), error) {
+	var r registry.Unit
+	if err := json.Unmarshal(spec, &r); err != nil {
+		return nil, nil, err
+	}
+	u, err := us.acquire(ctx, r)
+	if err != nil {
+		return nil, nil, err
+	}
+	return u.path, func() { us.release(u) }, nil
 }

@@ -33,7 +33,7 @@ func (s *session) startWrite(t *task, p *pdu, c *iscsi.ScsiCommand, planned bool
 	}
 	if c.Final && planned && p.buffered() && uint32(p.size) >= t.need && t.need > 0 {
 		t.command.Out = append(t.command.Out, p.data[:t.need])
-		if t.lun.unit.Try(&t.command) {
+		if t.try() {
 			t.command.Out = t.command.Out[:0]
 			return s.answer(t, iscsi.BHSSize)
 		}

@@ -16,6 +16,8 @@ func (q *queue) serveControl(t *task, c *wire.Command, data []byte) (err error) 
 	defer q.setExpiry(true)
 	is := func(fabrics byte) bool { return c.Opcode() == wire.OpFabrics && c.FabricsType() == fabrics }
 	switch q.Heard(); {
+	case q.busy != nil:
+		t.status = wire.ConnectBusy
 	case is(wire.FabricsConnect) && q.controller == nil:
 		t.result, err = q.connect(c, data)
 	case is(wire.FabricsConnect) || q.controller == nil:

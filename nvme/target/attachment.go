@@ -3,15 +3,12 @@ package target
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
 
-	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/gateway/multipath"
+	"github.com/opencurve/curve-nbd/internal/paths"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
-	"github.com/opencurve/curve-nbd/volume"
 )
 
 // attachment is a namespace as one controller sees it.
@@ -20,9 +17,10 @@ type attachment struct {
 	controller *controller
 	namespace  *namespace
 	blockSize  int64
-	// limits are the controller's own, so that a host which gives no memory back takes none from the others.
-	limits  *volume.Limits
-	starved starved
+	lane       *paths.Lane
+	starved    starved
+	// unsized says that the host has asked for the size in vain.
+	unsized atomic.Bool
 }
 
 // id is the namespace id, and also that of its ANA group.
@@ -30,16 +28,19 @@ func (a *attachment) id() uint32 { return uint32(a.unit.Number) }
 
 func (a *attachment) blocks() uint64 { return uint64(a.namespace.size.Load() / a.blockSize) }
 
-// bytes converts a range of blocks. It returns false if that ends beyond the namespace.
-func (a *attachment) bytes(first, count uint64) (off, length int64, ok bool) {
-	if first+count > a.blocks() {
-		a.namespace.catchUp()
+// refreshSize returns false if this gateway cannot know the size. The host is told to ask again when its path changes.
+func (a *attachment) refreshSize() bool {
+	a.unsized.Store(true)
+	size, err := a.namespace.Size(a.controller.admin.Context())
+	if err == nil {
+		a.unsized.Store(false)
+		a.namespace.Resized(size)
 	}
-	blocks := a.blocks()
-	return int64(first) * a.blockSize, int64(count) * a.blockSize, first <= blocks && count <= blocks-first
+	return err == nil
 }
 
 func (a *attachment) release() {
+	a.lane.Close()
 	a.namespace.watchers.Delete(a)
 	a.controller.server.namespaces.Release(a.unit.ID)
 }
@@ -78,7 +79,7 @@ func (as *attachments) wanted() ([]registry.Unit, error) {
 
 // update follows the registry. A unit that fails for a lasting reason is logged and left out. Trouble that may pass
 // is an error, because a host that reconnects and misses a namespace removes its disk.
-func (as *attachments) update(ctx context.Context) (trouble error) {
+func (as *attachments) update(ctx context.Context) error {
 	c := as.controller
 	units, err := as.wanted()
 	if err != nil {
@@ -88,39 +89,56 @@ func (as *attachments) update(ctx context.Context) (trouble error) {
 		if !slices.Contains(units, a.unit) {
 			as.list.Store(new(slices.DeleteFunc(slices.Clone(as.all()), func(other *attachment) bool { return other == a })))
 			c.events.raiseChanged(a.id())
-			c.running.Go(a.release) // it may wait for commands
+			a.release()
 		}
 	}
-	for _, u := range units {
-		if as.find(uint32(u.Number)) != nil {
-			continue
+	return as.add(ctx, slices.DeleteFunc(slices.Clone(units), func(u registry.Unit) bool { return as.find(uint32(u.Number)) != nil }))
+}
+
+// add attaches units. Their volumes open in the background.
+func (as *attachments) add(ctx context.Context, units []registry.Unit) (trouble error) {
+	c := as.controller
+	added, errs := paths.AcquireAll(units, func(u registry.Unit) (*attachment, error) { return as.attach(ctx, u) })
+	var lanes []*paths.Lane
+	for _, a := range added {
+		if a != nil {
+			lanes = append(lanes, a.lane)
 		}
-		if err := as.attach(ctx, u); multipath.IsLasting(err) {
-			c.server.opts.Logger.Error("a namespace cannot be served", "subsystem", c.subsystem, "namespace", u.Number, "error", err)
-		} else if err != nil {
-			trouble = errors.Join(trouble, fmt.Errorf("namespace %d: %w", u.Number, err))
+	}
+	broken := paths.Welcome(ctx, lanes)
+	for i, a := range added {
+		if a != nil && broken[a.lane] != nil {
+			added[i], errs[i] = nil, broken[a.lane]
+			a.release()
 		}
+		if err := errs[i]; paths.IsLasting(err) {
+			c.server.opts.Logger.Error("a namespace cannot be served", "subsystem", c.subsystem, "namespace", units[i].Number, "error", err)
+		} else if err != nil && trouble == nil {
+			trouble = fmt.Errorf("namespace %d: %w", units[i].Number, err)
+		}
+	}
+	added = slices.DeleteFunc(added, func(a *attachment) bool { return a == nil })
+	next := slices.Concat(as.all(), added)
+	slices.SortFunc(next, func(a, b *attachment) int { return cmp.Compare(a.id(), b.id()) })
+	as.list.Store(&next)
+	for _, a := range added {
+		a.namespace.watchers.Store(a, nil)
+		c.events.raise(accessChanged)
+		c.events.raiseChanged(a.id())
 	}
 	return trouble
 }
 
-func (as *attachments) attach(ctx context.Context, u registry.Unit) error {
+func (as *attachments) attach(ctx context.Context, u registry.Unit) (*attachment, error) {
 	c := as.controller
 	if err := c.server.registry.CheckProtocol(c.subsystem, u.ID); err != nil {
-		return err
+		return nil, err
 	}
-	n, err := c.server.namespaces.Acquire(ctx, u.ID, func() *namespace { return c.server.newNamespace(u) })
+	n, err := c.server.acquireNamespace(ctx, u)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	a := &attachment{unit: u, controller: c, namespace: n, blockSize: cmp.Or(u.LogicalBlock, n.blockSize), limits: gateway.ClientLimits()}
-	n.watchers.Store(a, nil)
-	next := append(slices.Clone(as.all()), a)
-	slices.SortFunc(next, func(a, b *attachment) int { return cmp.Compare(a.id(), b.id()) })
-	as.list.Store(&next)
-	c.events.raise(accessChanged)
-	c.events.raiseChanged(a.id())
-	return nil
+	return &attachment{unit: u, controller: c, namespace: n, blockSize: cmp.Or(u.LogicalBlock, n.blockSize), lane: n.Attach(&c.session, nil)}, nil
 }
 
 func (as *attachments) close() {

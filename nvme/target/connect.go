@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/nvme"
 	"github.com/opencurve/curve-nbd/nvme/internal/dhchap"
@@ -17,6 +18,8 @@ import (
 type admission struct {
 	request  wire.Connect
 	admitted bool
+	// busy is why a queue that has authenticated could not be admitted. Linux repeats that command, and must get an answer.
+	busy error
 	// exchange is the authentication that is under way, and users has the names of the secrets that it accepts.
 	exchange *dhchap.Exchange
 	users    []string
@@ -52,7 +55,7 @@ const refreshTimeout = 400 * time.Millisecond
 
 func (s *Server) refresh(ctx context.Context) error {
 	if s.opts.Shared != nil && s.strangers.Allow() {
-		ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
+		ctx, cancel := timing.Within(ctx, s.opts.Shared, refreshTimeout)
 		defer cancel()
 		return s.registry.Refresh(ctx)
 	}
@@ -160,7 +163,12 @@ func (q *queue) authenticate(t *task, c *wire.Command, data []byte) error {
 		q.controller.user.Store(&q.users[e.Proven])
 		return nil
 	}
-	return q.admit(q.users[e.Proven])
+	err := q.admit(q.users[e.Proven])
+	if r, refused := errors.AsType[*refusal](err); refused && r.status&wire.NoRetry == 0 {
+		q.setDeadline(time.Now().Add(q.server.opts.ConnectTimeout))
+		q.busy, t.status, err = err, wire.ConnectBusy, nil
+	}
+	return err
 }
 
 func (q *queue) beginExchange() error {

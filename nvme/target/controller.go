@@ -3,13 +3,13 @@ package target
 import (
 	"context"
 	"fmt"
-	"net"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway/stream"
+	"github.com/opencurve/curve-nbd/internal/paths"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/nvme"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
@@ -29,20 +29,16 @@ const (
 	reconnectGrace = 2 * time.Second
 )
 
-// route is one host's way to a subsystem. A host that reconnects gets a new controller with the same route.
-type route struct {
-	subsystem, host string
-	hostID          [16]byte
-	// from is the IP address of the host, and to the portal.
-	from, to string
-}
-
 // controller is one association of a host with a subsystem.
 type controller struct {
-	route
-	server *Server
-	admin  *queue
-	id     uint16
+	subsystem, host string
+	hostID          [16]byte
+	session         paths.Session
+	// promised is the number of its places at the listener.
+	promised int
+	server   *Server
+	admin    *queue
+	id       uint16
 	// serial is higher in later controllers.
 	serial uint64
 	// user is the name of the secret that the host has last proven, or "".
@@ -53,10 +49,8 @@ type controller struct {
 	traffic  traffic
 	// changed wakes the goroutine that follows the registry.
 	changed chan struct{}
-	// succession ends the controller's predecessors before its first change to a volume.
-	succession sync.Once
-	// reading counts the IO queues that may still start commands, and running all goroutines that use namespaces.
-	reading, running sync.WaitGroup
+	// running counts all goroutines that use namespaces.
+	running sync.WaitGroup
 
 	// The reader of the admin queue owns these fields.
 	config    uint32
@@ -69,19 +63,17 @@ type controller struct {
 	mu      sync.Mutex // guards all below
 	enabled bool
 	granted uint16
-	// queues keeps those that have ended too. Their ids are not given out again, so a host that repeats commands
-	// needs a new controller.
+	// queues keeps those that have ended too, until their ids are used again.
 	queues map[uint16]*queue
 }
 
 func newController(q *queue, r wire.Connect) *controller {
-	from, _, _ := net.SplitHostPort(q.Remote())
 	c := &controller{
-		route:  route{r.Subsystem, r.Host, r.HostID, from, q.Socket.LocalAddr().String()},
+		subsystem: r.Subsystem, host: r.Host, hostID: r.HostID,
 		server: q.server, admin: q, since: time.Now(), changed: make(chan struct{}, 1), granted: maxQueues, queues: map[uint16]*queue{},
 		keepAlive: time.Duration(r.KeepAliveMillis) * time.Millisecond, features: defaultFeatures(),
 	}
-	c.attached.controller = c
+	c.attached.controller, c.session.Host, c.session.Ping = c, r.Host, c.events.ping
 	c.user.Store(new(""))
 	q.server.controllers.number(c)
 	return c
@@ -95,6 +87,8 @@ func (c *controller) start(ctx context.Context) error {
 		return nil // it needs its entry only for events
 	} else if !added {
 		return fmt.Errorf("the subsystem has %d controllers at this gateway: use a further gateway", idsPerGroup)
+	} else if c.server.places.promise(c, 1) == 0 {
+		return fmt.Errorf("%w: other controllers were granted all connections at this address; serve --max-connections allows no more", stream.ErrFull)
 	}
 	if err := c.attached.update(ctx); err != nil {
 		return err
@@ -137,8 +131,14 @@ func (c *controller) setExpiry(runs bool) {
 	}
 }
 
-// join adds an IO queue. The queue must later count reading and running down.
+// join adds an IO queue. The queue must later count running down. It may have the id of one whose last command has
+// ended, so no old write can land after one that the host repeats on it.
 func (c *controller) join(q *queue) error {
+	c.mu.Lock()
+	old := c.queues[q.id]
+	if c.mu.Unlock(); old != nil { // the host may just have closed it
+		waits.Nap(q.Context(), refreshTimeout, old.Ended())
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
@@ -146,11 +146,12 @@ func (c *controller) join(q *queue) error {
 		return errNoController
 	case q.id > c.granted || c.isDiscovery():
 		return refuse(wire.ConnectInvalid, wire.WrongQueue, "the controller has no queue %d", q.id)
-	case !c.enabled || c.queues[q.id] != nil:
-		return refuse(wire.OutOfSequence, 0, "queue %d was connected before, or its controller is not enabled", q.id)
+	case !c.enabled || c.queues[q.id] != old || old != nil && old.Context().Err() == nil:
+		return refuse(wire.OutOfSequence, 0, "queue %d is connected already, or its controller is not enabled", q.id)
+	case old != nil && !waits.IsClosed(old.Ended()):
+		return fmt.Errorf("the earlier queue %d still has commands in execution", q.id)
 	}
 	c.queues[q.id] = q
-	c.reading.Add(1)
 	c.running.Add(1)
 	return nil
 }
@@ -166,12 +167,12 @@ func (c *controller) setEnabled(enabled bool) {
 	}
 }
 
-// grant answers the host's wish for a number of IO queues. One host gets at most an eighth of a listener's connections.
+// grant answers the host's wish for a number of IO queues.
 func (c *controller) grant(wish int) (granted int, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.queues) == 0 {
-		c.granted = uint16(min(wish, maxQueues, max(1, c.server.opts.MaxConnections/8)))
+		c.granted = uint16(c.server.places.promise(c, wish))
 	}
 	return int(c.granted), len(c.queues) == 0
 }
@@ -187,7 +188,11 @@ func (c *controller) end(hungUp bool) {
 	c.cut(nil)
 	c.setExpiry(false)
 	c.events.dropRequests()
+	for _, a := range c.attached.all() {
+		a.lane.Close()
+	}
 	c.running.Wait()
+	c.server.places.promise(c, 0)
 	c.server.controllers.remove(c)
 	if hungUp && c.config&configShutdown == 0 && c.server.opts.Shared != nil && len(c.attached.all()) > 0 {
 		time.Sleep(reconnectGrace)

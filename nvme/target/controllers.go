@@ -98,8 +98,12 @@ func (all *controllers) subsystemsChanged(names []string) {
 		}
 	}
 	if slices.ContainsFunc(names, nvme.IsName) {
-		for _, c := range all.of(nvme.DiscoveryName) {
-			c.events.raise(discoveryChanged)
-		}
+		all.discoveryChanged()
+	}
+}
+
+func (all *controllers) discoveryChanged() {
+	for _, c := range all.of(nvme.DiscoveryName) {
+		c.events.raise(discoveryChanged)
 	}
 }

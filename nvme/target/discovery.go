@@ -7,18 +7,22 @@ import (
 	"strings"
 	"time"
 
-	"github.com/opencurve/curve-nbd/gateway/multipath"
+	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/nvme"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 )
 
 // portalsLast is how long a controller reuses the list of portals. A host reads the log in many pieces.
 const portalsLast = time.Second
 
-// discoveryLog is a page with an entry for each portal of each subsystem that admits the host.
+// discoveryLog is a page with an entry for each portal of each subsystem that admits the host. A last entry
+// describes the discovery controller itself, and tells hosts that they may stay connected to it.
 type discoveryLog struct {
 	subsystems []string
-	portals    []multipath.Portal
+	portals    []paths.Portal
 	listed     time.Time
+	// events is the number of notices before that list.
+	events uint64
 	// generation tells the host that the log has changed between two pieces.
 	generation uint64
 }
@@ -33,9 +37,9 @@ func (c *controller) discover() *discoveryLog {
 		}
 	}
 	portals := l.portals
-	if len(subsystems) > 0 && time.Since(l.listed) > portalsLast {
-		portals = c.server.portals.List(c.admin.Context(), c.admin.Socket.LocalAddr())
-		l.listed = time.Now()
+	if events := c.events.count(); events != l.events || time.Since(l.listed) > portalsLast {
+		portals = c.server.node.Portals.List(c.admin.Context(), c.admin.Socket.LocalAddr())
+		l.listed, l.events = time.Now(), events
 	}
 	if !slices.Equal(subsystems, l.subsystems) || !slices.Equal(portals, l.portals) {
 		l.subsystems, l.portals, l.generation = subsystems, portals, l.generation+1
@@ -43,7 +47,7 @@ func (c *controller) discover() *discoveryLog {
 	return l
 }
 
-func (l *discoveryLog) entries() int { return len(l.subsystems) * len(l.portals) }
+func (l *discoveryLog) entries() int { return len(l.subsystems)*len(l.portals) + 1 }
 
 func (l *discoveryLog) Size() int64 { return int64(1+l.entries()) * wire.DiscoveryEntrySize }
 
@@ -63,7 +67,7 @@ func (l *discoveryLog) record(i int) []byte {
 	if i == 0 {
 		return wire.Append(nil, wire.DiscoveryHeader{GENCTR: l.generation, NUMREC: uint64(l.entries())})
 	}
-	const tcp, ipv4, ipv6, nvmSubsystem = 3, 1, 2, 2
+	const tcp, ipv4, ipv6, nvmSubsystem, thisDiscovery, persistent = 3, 1, 2, 2, 3, 2
 	p := l.portals[(i-1)%len(l.portals)]
 	e := wire.DiscoveryEntry{TRTYPE: tcp, ADRFAM: ipv4, SUBTYPE: nvmSubsystem, PORTID: p.Group, CNTLID: wire.AnyController, ASQSZ: maxEntries}
 	if strings.Contains(p.Host, ":") {
@@ -71,6 +75,11 @@ func (l *discoveryLog) record(i int) []byte {
 	}
 	wire.PutText(e.TRADDR[:], p.Host)
 	wire.PutText(e.TRSVCID[:], strconv.Itoa(p.Port))
-	copy(e.SUBNQN[:], l.subsystems[(i-1)/len(l.portals)])
+	if i < l.entries() {
+		copy(e.SUBNQN[:], l.subsystems[(i-1)/len(l.portals)])
+	} else {
+		copy(e.SUBNQN[:], nvme.DiscoveryName)
+		e.SUBTYPE, e.EFLAGS = thisDiscovery, persistent
+	}
 	return wire.Append(nil, &e)
 }

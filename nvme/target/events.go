@@ -27,8 +27,23 @@ type events struct {
 	requests         []*task
 	// changed has the ids of the namespaces that have changed since the host last asked.
 	changed map[uint32]bool
+	// asked says that the host has ever sent a request.
+	asked bool
 	// raised counts the notices.
 	raised uint64
+	// pingDue says that the next event serves as a ping, and pingSent that the host's next request answers one.
+	pingDue, pingSent bool
+}
+
+// ping implements paths.Session.Ping. NVMe has no ping for a target, but a host answers each event with a request for
+// the next one, and only while it uses the controller.
+func (e *events) ping() (can bool) {
+	e.update(func() {
+		if can = e.asked && e.enabled&accessChanged.bit != 0; can {
+			e.pending, e.pingDue = e.pending|accessChanged.bit, true
+		}
+	})
+	return can
 }
 
 func (e *events) raise(n notice) {
@@ -52,12 +67,17 @@ func (e *events) forget() { e.update(func() { e.pending, e.changed = 0, nil }) }
 
 // await keeps a command for the next event. It returns false if there are too many.
 func (e *events) await(t *task) (kept bool) {
+	c, answers := t.queue.controller, false
 	e.update(func() {
+		answers, e.pingSent, e.asked = e.pingSent, false, true
 		if kept = len(e.requests) < maxEventRequests; kept {
 			t.queue.writer.Begin()
 			e.requests = append(e.requests, t)
 		}
 	})
+	if answers {
+		c.session.Pong()
+	}
 	return kept
 }
 
@@ -97,6 +117,7 @@ func (e *events) update(change func()) {
 		const typeNotice = 2
 		t := e.requests[0]
 		e.requests, e.pending, t.result = e.requests[1:], e.pending&^n.bit, uint64(n.page<<16|n.info<<8|typeNotice)
+		e.pingSent, e.pingDue = e.pingSent || e.pingDue, false
 		t.queue.writer.Finish(t)
 	}
 }

@@ -37,6 +37,8 @@ func (c *controller) identify(command *wire.Command) ([]byte, wire.Status) {
 		const typeNGUID, typeUUID = 2, 3
 		uuid := a.uuid()
 		page = slices.Concat([]byte{typeNGUID, 16, 0, 0}, uuid[:], []byte{typeUUID, 16, 0, 0}, uuid[:])
+	case a != nil && !a.refreshSize():
+		return nil, wire.PathError
 	case a != nil:
 		page = wire.Append(page, a.describe())
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/paths"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 	"github.com/opencurve/curve-nbd/volume"
 )
@@ -14,15 +15,13 @@ func (q *queue) serveIO(t *task, c *wire.Command, data []byte) error {
 	if t.status = t.decode(c); t.status != wire.Success || t.Op == 0 {
 		return q.batch.add(t)
 	}
-	if t.medium = t.to.namespace.acquire(); t.medium == nil {
-		t.to.namespace.turnedTo()
+	t.call, t.began, t.Wanted = &t.route, volume.Now(), q.Context()
+	state := t.call.Begin(q.Context(), t.to.lane, t)
+	switch t.call.Count(); {
+	case state == paths.Standby:
+		t.namespace.Wanted()
 		t.status = wire.Inaccessible
 		return q.batch.add(t)
-	}
-	if t.began = volume.Now(); t.Op.Changes() {
-		q.controller.succession.Do(q.controller.endPredecessors)
-	}
-	switch {
 	case t.Op == backend.OpRead:
 		return q.serveRead(t)
 	case t.payload == int64(len(data)):
@@ -63,6 +62,7 @@ func (t *task) decode(c *wire.Command) wire.Status {
 	case t.Op.Changes() && t.to.unit.ReadOnly:
 		return wire.WriteProtected
 	}
+	t.namespace, t.blockSize = t.to.namespace, t.to.blockSize
 	return t.decodeLengths(c)
 }
 
@@ -74,7 +74,7 @@ func (t *task) decodeLengths(c *wire.Command) wire.Status {
 		t.listLen = (int64(byte(c.Dword(10))) + 1) * wire.RangeSize
 		needed = max(t.listLen, min(t.payload, wire.PageSize))
 	default:
-		if t.Off, t.Len, inRange = t.to.bytes(c.Qword(10), uint64(uint16(c.Dword(12)))+1); t.Op != backend.OpZero {
+		if t.Off, t.Len, inRange = t.bytes(c.Qword(10), uint64(uint16(c.Dword(12)))+1); t.Op != backend.OpZero {
 			needed = t.Len
 		}
 		if t.Op.Changes() && c.Dword(12)&wire.FUA != 0 {
@@ -84,7 +84,7 @@ func (t *task) decodeLengths(c *wire.Command) wire.Status {
 	switch {
 	case t.payload != needed:
 		return wire.InvalidLength
-	case !inRange:
+	case !inRange || t.namespace.endsBefore(t.Off+t.Len):
 		return wire.LBAOutOfRange
 	}
 	return wire.Success
@@ -94,7 +94,7 @@ func (t *task) decodeLengths(c *wire.Command) wire.Status {
 func (t *task) decodeRanges() wire.Status {
 	from, to := int64(math.MaxInt64), int64(0)
 	for entry := range slices.Chunk(t.Data[:t.listLen], wire.RangeSize) {
-		off, length, ok := t.to.bytes(wire.DecodeRange(entry))
+		off, length, ok := t.bytes(wire.DecodeRange(entry))
 		if !ok {
 			return wire.LBAOutOfRange
 		}
@@ -111,12 +111,12 @@ func (q *queue) serveRead(t *task) error {
 		t.tryBuffer()
 	}
 	switch {
-	case t.Data != nil && t.medium.Try(&t.Request):
-		t.complete()
+	case t.Data != nil && t.try():
+		t.conclude()
 		return q.batch.add(t)
 	case t.buffer != nil || t.tryBuffer():
 		q.writer.Begin()
-		t.submit()
+		t.call.Route()
 	default:
 		t.to.starved.add(t)
 	}
@@ -131,27 +131,18 @@ func (q *queue) execute(t *task) error {
 	if t.status != wire.Success {
 		return q.batch.add(t)
 	}
-	if t.Op != backend.OpTrim && t.tryChange() {
-		t.complete()
+	if t.try() {
+		t.conclude()
 		return q.batch.add(t)
 	}
 	if err := t.keepData(); err != nil {
 		t.free()
 		return err
 	}
-	if q.writer.Begin(); t.Op == backend.OpFlush || t.to.namespace.order.enter(t) {
-		t.submit()
+	if t.Op == backend.OpTrim {
+		t.Data = t.Data[:t.listLen]
 	}
+	q.writer.Begin()
+	t.call.Route()
 	return nil
-}
-
-// tryChange executes a change or a flush on the reader, unless it would have to wait.
-func (t *task) tryChange() bool {
-	if order := &t.to.namespace.order; t.Op != backend.OpFlush {
-		if !order.tryEnter(t) {
-			return false
-		}
-		defer order.leave(t)
-	}
-	return t.medium.Try(&t.Request)
 }

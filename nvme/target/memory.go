@@ -20,7 +20,7 @@ const serverReserve, namespaceReserve = 32 << 20, 2 << 20
 // tryBuffer gives the task memory for its data, unless it would have to wait or to overtake others.
 func (t *task) tryBuffer() bool {
 	if t.to.starved.isEmpty() {
-		t.buffer = t.medium.TryBufferFor(t.to.limits, t.payload)
+		t.buffer = t.to.lane.TryBuffer(t.payload)
 	}
 	if t.Data = nil; t.buffer != nil {
 		t.Data = t.buffer.Data[:t.payload]
@@ -101,12 +101,12 @@ func (s *starved) feed(t *task) {
 func (t *task) awaitBuffer() {
 	q := t.queue
 	var err error
-	if t.buffer, err = t.medium.BufferFor(q.Context(), t.to.limits, t.payload); err != nil {
+	if t.buffer, err = t.to.lane.Buffer(q.Context(), t.payload); err != nil {
 		q.Fail(err)
 		t.free()
 		q.writer.Drop()
 	} else if t.Data = t.buffer.Data[:t.payload]; t.Op == backend.OpRead {
-		t.submit()
+		t.call.Route()
 	} else {
 		q.writer.Finish(q.solicited.add(t))
 	}

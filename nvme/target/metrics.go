@@ -27,7 +27,7 @@ func (s *Server) registerMetrics() {
 		return int(bytes)
 	})
 	for state, active := range map[string]bool{"active": true, "standby": false} {
-		gauge("curve_nvme_namespaces", "Namespaces that hosts have open here: active, or in standby while another gateway has the volume.",
+		gauge("curve_nvme_namespaces", "Namespaces that hosts have open here: active, or standby if their commands are forwarded or refused.",
 			prometheus.Labels{"state": state}, func() int {
 				return s.namespaces.Count(func(n *namespace) bool { return (n.medium.Load() != nil) == active })
 			})

@@ -2,26 +2,25 @@ package target
 
 import (
 	"context"
+	"encoding/json"
 	"sync"
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/gateway/multipath"
+	"github.com/opencurve/curve-nbd/internal/paths"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// namespace is a volume as all controllers of this gateway share it. It is a multipath.Unit and a multipath.Front.
+// namespace is a volume as all controllers of this gateway share it. It is a multipath.Unit and a paths.Front.
 type namespace struct {
-	*multipath.Path
+	*paths.Path
+	server    *Server
 	blockSize int64
 	size      atomic.Int64
-	medium    atomic.Pointer[medium] // nil in standby
-	// offered says that the standby reports itself as usable.
-	offered atomic.Bool
-	order   order
-	reserve *volume.Limits
+	medium    atomic.Pointer[medium] // nil unless this gateway serves the volume
+	reserve   *volume.Limits
 	// watchers has a key for each *attachment.
 	watchers sync.Map
 
@@ -29,28 +28,46 @@ type namespace struct {
 	following sync.WaitGroup
 }
 
-func (s *Server) newNamespace(u registry.Unit) *namespace {
-	o := multipath.Options{Gateway: s.gateway, Volume: u.Volume, ID: u.ID, Shared: s.opts.Shared != nil, Logger: s.opts.Logger}
-	return &namespace{Path: multipath.NewPath(o), reserve: volume.NewLimits(s.reserve, namespaceReserve, namespaceReserve)}
+func (s *Server) acquireNamespace(ctx context.Context, u registry.Unit) (*namespace, error) {
+	return s.namespaces.Acquire(ctx, u.ID, func() *namespace {
+		spec, _ := json.Marshal(u) // it has only text and numbers
+		path := s.node.NewPath(paths.Options{Volume: u.Volume, ID: u.ID, Spec: spec})
+		return &namespace{Path: path, server: s, reserve: volume.NewLimits(s.reserve, namespaceReserve, namespaceReserve)}
+	})
+}
+
+// openNamespace implements paths.NodeOptions.Open.
+func (s *Server) openNamespace(ctx context.Context, spec []byte) (*paths.Path, func(), error) {
+	var u registry.Unit
+	if err := json.Unmarshal(spec, &u); err != nil {
+		return nil, nil, err
+	}
+	n, err := s.acquireNamespace(ctx, u)
+	if err != nil {
+		return nil, nil, err
+	}
+	return n.Path, func() { s.namespaces.Release(u.ID) }, nil
 }
 
 func (n *namespace) Start(ctx context.Context) error {
-	v, err := n.Open(ctx)
+	v, err := n.Describe(ctx)
 	if err != nil {
 		return err
 	}
 	n.blockSize = v.Geometry.BlockSize
 	n.size.Store(v.Size)
-	if h := n.Handle(); h != nil {
-		n.medium.Store(newMedium(h))
-	}
 	ctx, n.stop = context.WithCancel(context.Background())
 	n.following.Go(func() { n.Follow(ctx, n) })
 	return nil
 }
 
+// End closes the volume in the background, so that the next host need not wait for it.
 func (n *namespace) End() {
 	n.stop()
+	n.server.background.Go(n.close)
+}
+
+func (n *namespace) close() {
 	n.following.Wait()
 	unused := make(chan struct{})
 	n.Deactivate(func() { close(unused) })
@@ -61,8 +78,6 @@ func (n *namespace) End() {
 func (n *namespace) Activate(_ context.Context, h *gateway.Handle) error {
 	n.Resized(h.Info().Size)
 	n.medium.Store(newMedium(h))
-	n.offered.Store(false)
-	n.announceAccess()
 	return nil
 }
 
@@ -72,19 +87,24 @@ func (n *namespace) Deactivate(done func()) {
 		done()
 		return
 	}
-	n.announceAccess()
 	m.unused = done
 	m.release()
 }
 
-func (n *namespace) Offer(usable bool) {
-	if n.offered.Swap(usable) != usable {
-		n.announceAccess()
+func (n *namespace) Volatile() bool { return false }
+
+// Steered tells the hosts of every new state, since they may have read any of the states in between.
+func (n *namespace) Steered(paths.State) {
+	for key := range n.watchers.Range {
+		a := key.(*attachment)
+		if a.controller.events.raise(accessChanged); a.unsized.Load() {
+			a.controller.events.raiseChanged(a.id())
+		}
 	}
 }
 
 func (n *namespace) Resized(size int64) {
-	for grown := false; !grown; { // commands call this too, through catchUp
+	for grown := false; !grown; { // commands call this too
 		old := n.size.Load()
 		if size <= old {
 			return
@@ -97,28 +117,30 @@ func (n *namespace) Resized(size int64) {
 	}
 }
 
-// catchUp takes in a growth that the gateway knows of, but that the path has not passed on yet.
-func (n *namespace) catchUp() {
-	if m := n.acquire(); m != nil {
-		defer m.release()
-		n.Resized(m.Info().Size)
+// endsBefore says whether this gateway owns the volume, and an offset is beyond its end.
+func (n *namespace) endsBefore(offset int64) bool {
+	if offset <= n.size.Load() {
+		return false
 	}
+	m := n.acquire()
+	if m == nil {
+		return false
+	}
+	defer m.release()
+	n.Resized(m.Info().Size) // the path may not have passed a growth on yet
+	return offset > n.size.Load()
 }
 
-func (n *namespace) announceAccess() {
-	for a := range n.watchers.Range {
-		a.(*attachment).controller.events.raise(accessChanged)
-	}
-}
-
+// access is inaccessible while a volume takes long to open. The host then queues its IO without a timeout, and does not
+// reset the controller, which would pause the other namespaces too.
 func (n *namespace) access() wire.ANAState {
-	switch {
-	case n.medium.Load() != nil:
+	switch s := n.State(); {
+	case s == paths.Owning && !n.LastResort():
 		return wire.ANAOptimized
-	case n.offered.Load():
-		return wire.ANANonOptimized
+	case s == paths.Opening || s == paths.Stalled || s == paths.Standby:
+		return wire.ANAInaccessible
 	}
-	return wire.ANAInaccessible
+	return wire.ANANonOptimized
 }
 
 // acquire returns the medium for one command, which must release it. It returns nil in standby.
@@ -132,13 +154,6 @@ func (n *namespace) acquire() *medium {
 			return m
 		}
 	}
-}
-
-// turnedTo notes that a host has sent a command to the standby. The offer ends, so that the host waits for the
-// takeover instead of repeating its commands without a pause.
-func (n *namespace) turnedTo() {
-	n.Offer(false)
-	n.Wanted()
 }
 
 // medium is the handle of an active namespace.

@@ -1,6 +1,7 @@
 package target
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -49,13 +50,15 @@ func (q *queue) Serve() {
 		err = q.read()
 	}
 	q.sayLast(err)
-	q.logEnd(err)
+	q.logEnd(cmp.Or(q.busy, err))
 	q.Fail(nil)
 	switch {
 	case q.id == 0 && q.controller != nil:
 		q.controller.end(isHangUp(err))
 	case q.admitted:
-		q.controller.reading.Done()
+		for _, a := range q.controller.attached.all() {
+			a.lane.Sweep()
+		}
 		defer q.controller.running.Done()
 	}
 	q.solicited.close()

@@ -11,6 +11,7 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"strconv"
 	"sync"
 	"time"
 
@@ -21,6 +22,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/multipath"
 	"github.com/opencurve/curve-nbd/gateway/stream"
+	"github.com/opencurve/curve-nbd/internal/paths"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/volume"
 )
@@ -37,6 +39,8 @@ type Options struct {
 	PortalGroup uint16
 	// Shared has the records of a cluster whose other gateways may serve the same volumes. It is nil for none.
 	Shared multipath.Records
+	// Mesh lets those gateways forward commands to each other. It is for this module, and nil elsewhere.
+	Mesh *paths.Mesh
 	// Cluster is the id of the cluster, from which the identifiers of namespaces are derived.
 	Cluster string
 	Logger  *slog.Logger
@@ -49,7 +53,8 @@ type Server struct {
 	gateway     *gateway.Gateway
 	registry    *registry.Registry
 	opts        Options
-	portals     *multipath.Portals
+	node        *paths.Node
+	places      places
 	namespaces  multipath.Table[backend.VolumeID, *namespace]
 	controllers controllers
 	reserve     *volume.Limits
@@ -67,9 +72,12 @@ func NewServer(g *gateway.Gateway, r *registry.Registry, o Options) *Server {
 	o.MaxConnections, o.PortalGroup = cmp.Or(o.MaxConnections, 1024), cmp.Or(o.PortalGroup, 1)
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	s := &Server{
-		gateway: g, registry: r, opts: o, portals: multipath.NewPortals("nvme", o.PortalGroup, o.Shared, o.Logger),
+		gateway: g, registry: r, opts: o, places: places{limit: o.MaxConnections, promised: map[net.Listener]int{}},
 		reserve: volume.NewLimits(nil, serverReserve, serverReserve), strangers: rate.NewLimiter(10, 100),
 	}
+	s.node = paths.NewNode(paths.NodeOptions{
+		Gateway: g, Shared: o.Shared != nil, Mesh: o.Mesh, Protocol: "nvme", Portals: paths.NewPortals("nvme", o.PortalGroup, o.Shared, o.Logger), Open: s.openNamespace, Log: o.Logger,
+	})
 	s.controllers.init(o.PortalGroup)
 	s.registerMetrics()
 	s.Server = stream.NewServer(stream.Options{
@@ -77,15 +85,18 @@ func NewServer(g *gateway.Gateway, r *registry.Registry, o Options) *Server {
 		MaxConnections: o.MaxConnections, StallTimeout: o.StallTimeout, Logger: o.Logger,
 	})
 	ctx, cancel := context.WithCancel(context.Background())
-	s.background.Go(func() { s.portals.Announce(ctx) })
+	s.background.Go(func() {
+		_ = s.node.Portals.Changed.Until(ctx, func() bool { s.controllers.discoveryChanged(); return false })
+	})
+	s.node.Start()
 	forget := r.OnChange(s.controllers.subsystemsChanged)
-	s.stop = func() { forget(); cancel() }
+	s.stop = func() { forget(); cancel(); s.node.Stop() }
 	return s
 }
 
 // Serve accepts connections until Drain or Shutdown, then returns nil, or until the listener fails.
 func (s *Server) Serve(l net.Listener) error {
-	s.portals.Add(l.Addr())
+	s.node.Portals.AddListener(l)
 	return s.Server.Serve(l)
 }
 
@@ -93,11 +104,20 @@ func (s *Server) Serve(l net.Listener) error {
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.stop()
 	defer s.background.Wait()
+	defer s.node.Close()
 	return s.Server.Shutdown(ctx)
 }
 
-// Troubles reports another gateway that has the same portal group. It does no IO.
-func (s *Server) Troubles() []backend.Trouble { return s.portals.Troubles("--nvme-portal-group") }
+// Troubles reports a portal group that another gateway has too, and paths that stay in standby. It does no IO.
+func (s *Server) Troubles() []backend.Trouble { return s.node.Troubles() }
+
+// Portals lists the addresses of all gateways as discovery does for a host that has reached one of this gateway's.
+func (s *Server) Portals(ctx context.Context, reached net.Addr) (all []string) {
+	for _, p := range s.node.Portals.List(ctx, reached) {
+		all = append(all, net.JoinHostPort(p.Host, strconv.Itoa(p.Port)))
+	}
+	return all
+}
 
 // Sessions implements registry.Sessions, with one session for each controller.
 func (s *Server) Sessions(subsystem string) (all []registry.SessionInfo) {

@@ -48,7 +48,7 @@ var (
 	commandsWithoutMDS = []string{
 		"serve", "cluster up", "cluster start", "cluster stop", "cluster down", "mds init", "mds rebuild", "mds restore",
 		"cert client", "cert server", "cert list", "cert revoke", "cert renew", "token create", "token cancel",
-		"map", "unmap", "stop", "csi", "bench", "completion", "man", "version",
+		"map", "unmap", "stop", "gateway drain", "csi", "bench", "completion", "man", "version",
 		"top", // needs a terminal: see top_test.go
 		// These need systemd, or wait for slow servers on purpose: see member_test.go.
 		"cluster init", "cluster join", "cluster add-disk", "cluster remove-disk", "cluster restart", "cluster readdress", "cluster leave", "doctor",

@@ -285,6 +285,245 @@ func (x *UnmuteRequest) GetSubject() []byte {
 	return nil
 }
 
+type DrainRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The name or the machine of a gateway; empty for the one that is asked.
+	Name          []byte `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Undo          bool   `protobuf:"varint,2,opt,name=undo,proto3" json:"undo,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DrainRequest) Reset() {
+	*x = DrainRequest{}
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DrainRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DrainRequest) ProtoMessage() {}
+
+func (x *DrainRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
+func (*DrainRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_views_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *DrainRequest) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *DrainRequest) GetUndo() bool {
+	if x != nil {
+		return x.Undo
+	}
+	return false
+}
+
+type RemainingUnits struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Units         []*RemainingUnit       `protobuf:"bytes,1,rep,name=units,proto3" json:"units,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemainingUnits) Reset() {
+	*x = RemainingUnits{}
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemainingUnits) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemainingUnits) ProtoMessage() {}
+
+func (x *RemainingUnits) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemainingUnits.ProtoReflect.Descriptor instead.
+func (*RemainingUnits) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_views_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *RemainingUnits) GetUnits() []*RemainingUnit {
+	if x != nil {
+		return x.Units
+	}
+	return nil
+}
+
+type RemainingUnit struct {
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Volume []byte                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	// Empty while the unit is on its way.
+	Why           []byte `protobuf:"bytes,2,opt,name=why,proto3" json:"why,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RemainingUnit) Reset() {
+	*x = RemainingUnit{}
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RemainingUnit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RemainingUnit) ProtoMessage() {}
+
+func (x *RemainingUnit) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RemainingUnit.ProtoReflect.Descriptor instead.
+func (*RemainingUnit) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_views_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RemainingUnit) GetVolume() []byte {
+	if x != nil {
+		return x.Volume
+	}
+	return nil
+}
+
+func (x *RemainingUnit) GetWhy() []byte {
+	if x != nil {
+		return x.Why
+	}
+	return nil
+}
+
+type PortalsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The portal of this gateway that the host reaches, as IP:PORT.
+	Reached       string `protobuf:"bytes,1,opt,name=reached,proto3" json:"reached,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PortalsRequest) Reset() {
+	*x = PortalsRequest{}
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PortalsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PortalsRequest) ProtoMessage() {}
+
+func (x *PortalsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PortalsRequest.ProtoReflect.Descriptor instead.
+func (*PortalsRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_views_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *PortalsRequest) GetReached() string {
+	if x != nil {
+		return x.Reached
+	}
+	return ""
+}
+
+type PortalList struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Addresses     []string               `protobuf:"bytes,1,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PortalList) Reset() {
+	*x = PortalList{}
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PortalList) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PortalList) ProtoMessage() {}
+
+func (x *PortalList) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PortalList.ProtoReflect.Descriptor instead.
+func (*PortalList) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_views_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *PortalList) GetAddresses() []string {
+	if x != nil {
+		return x.Addresses
+	}
+	return nil
+}
+
 var File_gateway_control_controlpb_views_proto protoreflect.FileDescriptor
 
 const file_gateway_control_controlpb_views_proto_rawDesc = "" +
@@ -304,14 +543,31 @@ const file_gateway_control_controlpb_views_proto_rawDesc = "" +
 	"\x06for_ns\x18\x03 \x01(\x03R\x05forNs\"=\n" +
 	"\rUnmuteRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x18\n" +
-	"\asubject\x18\x02 \x01(\fR\asubject2U\n" +
+	"\asubject\x18\x02 \x01(\fR\asubject\"6\n" +
+	"\fDrainRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
+	"\x04undo\x18\x02 \x01(\bR\x04undo\"K\n" +
+	"\x0eRemainingUnits\x129\n" +
+	"\x05units\x18\x01 \x03(\v2#.curve.nbd.control.v1.RemainingUnitR\x05units\"9\n" +
+	"\rRemainingUnit\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\fR\x06volume\x12\x10\n" +
+	"\x03why\x18\x02 \x01(\fR\x03why\"*\n" +
+	"\x0ePortalsRequest\x12\x18\n" +
+	"\areached\x18\x01 \x01(\tR\areached\"*\n" +
+	"\n" +
+	"PortalList\x12\x1c\n" +
+	"\taddresses\x18\x01 \x03(\tR\taddresses2U\n" +
 	"\x05Views\x12L\n" +
 	"\aGetView\x12!.curve.nbd.control.v1.ViewRequest\x1a\x1e.curve.nbd.control.v1.Document2d\n" +
 	"\x05Audit\x12[\n" +
 	"\rReportCommand\x12#.curve.nbd.control.v1.CommandReport\x1a%.curve.nbd.control.v1.CommandReported2\xaf\x01\n" +
 	"\x05Mutes\x12P\n" +
 	"\vMuteProblem\x12!.curve.nbd.control.v1.MuteRequest\x1a\x1e.curve.nbd.control.v1.Document\x12T\n" +
-	"\rUnmuteProblem\x12#.curve.nbd.control.v1.UnmuteRequest\x1a\x1e.curve.nbd.control.v1.DocumentB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
+	"\rUnmuteProblem\x12#.curve.nbd.control.v1.UnmuteRequest\x1a\x1e.curve.nbd.control.v1.Document2\x93\x02\n" +
+	"\x05Paths\x12X\n" +
+	"\fDrainGateway\x12\".curve.nbd.control.v1.DrainRequest\x1a$.curve.nbd.control.v1.RemainingUnits\x12Y\n" +
+	"\rListRemaining\x12\".curve.nbd.control.v1.DrainRequest\x1a$.curve.nbd.control.v1.RemainingUnits\x12U\n" +
+	"\vListPortals\x12$.curve.nbd.control.v1.PortalsRequest\x1a .curve.nbd.control.v1.PortalListB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
 
 var (
 	file_gateway_control_controlpb_views_proto_rawDescOnce sync.Once
@@ -325,29 +581,41 @@ func file_gateway_control_controlpb_views_proto_rawDescGZIP() []byte {
 	return file_gateway_control_controlpb_views_proto_rawDescData
 }
 
-var file_gateway_control_controlpb_views_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_gateway_control_controlpb_views_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_gateway_control_controlpb_views_proto_goTypes = []any{
 	(*CommandReport)(nil),   // 0: curve.nbd.control.v1.CommandReport
 	(*CommandReported)(nil), // 1: curve.nbd.control.v1.CommandReported
 	(*ViewRequest)(nil),     // 2: curve.nbd.control.v1.ViewRequest
 	(*MuteRequest)(nil),     // 3: curve.nbd.control.v1.MuteRequest
 	(*UnmuteRequest)(nil),   // 4: curve.nbd.control.v1.UnmuteRequest
-	(*Document)(nil),        // 5: curve.nbd.control.v1.Document
+	(*DrainRequest)(nil),    // 5: curve.nbd.control.v1.DrainRequest
+	(*RemainingUnits)(nil),  // 6: curve.nbd.control.v1.RemainingUnits
+	(*RemainingUnit)(nil),   // 7: curve.nbd.control.v1.RemainingUnit
+	(*PortalsRequest)(nil),  // 8: curve.nbd.control.v1.PortalsRequest
+	(*PortalList)(nil),      // 9: curve.nbd.control.v1.PortalList
+	(*Document)(nil),        // 10: curve.nbd.control.v1.Document
 }
 var file_gateway_control_controlpb_views_proto_depIdxs = []int32{
-	2, // 0: curve.nbd.control.v1.Views.GetView:input_type -> curve.nbd.control.v1.ViewRequest
-	0, // 1: curve.nbd.control.v1.Audit.ReportCommand:input_type -> curve.nbd.control.v1.CommandReport
-	3, // 2: curve.nbd.control.v1.Mutes.MuteProblem:input_type -> curve.nbd.control.v1.MuteRequest
-	4, // 3: curve.nbd.control.v1.Mutes.UnmuteProblem:input_type -> curve.nbd.control.v1.UnmuteRequest
-	5, // 4: curve.nbd.control.v1.Views.GetView:output_type -> curve.nbd.control.v1.Document
-	1, // 5: curve.nbd.control.v1.Audit.ReportCommand:output_type -> curve.nbd.control.v1.CommandReported
-	5, // 6: curve.nbd.control.v1.Mutes.MuteProblem:output_type -> curve.nbd.control.v1.Document
-	5, // 7: curve.nbd.control.v1.Mutes.UnmuteProblem:output_type -> curve.nbd.control.v1.Document
-	4, // [4:8] is the sub-list for method output_type
-	0, // [0:4] is the sub-list for method input_type
-	0, // [0:0] is the sub-list for extension type_name
-	0, // [0:0] is the sub-list for extension extendee
-	0, // [0:0] is the sub-list for field type_name
+	7,  // 0: curve.nbd.control.v1.RemainingUnits.units:type_name -> curve.nbd.control.v1.RemainingUnit
+	2,  // 1: curve.nbd.control.v1.Views.GetView:input_type -> curve.nbd.control.v1.ViewRequest
+	0,  // 2: curve.nbd.control.v1.Audit.ReportCommand:input_type -> curve.nbd.control.v1.CommandReport
+	3,  // 3: curve.nbd.control.v1.Mutes.MuteProblem:input_type -> curve.nbd.control.v1.MuteRequest
+	4,  // 4: curve.nbd.control.v1.Mutes.UnmuteProblem:input_type -> curve.nbd.control.v1.UnmuteRequest
+	5,  // 5: curve.nbd.control.v1.Paths.DrainGateway:input_type -> curve.nbd.control.v1.DrainRequest
+	5,  // 6: curve.nbd.control.v1.Paths.ListRemaining:input_type -> curve.nbd.control.v1.DrainRequest
+	8,  // 7: curve.nbd.control.v1.Paths.ListPortals:input_type -> curve.nbd.control.v1.PortalsRequest
+	10, // 8: curve.nbd.control.v1.Views.GetView:output_type -> curve.nbd.control.v1.Document
+	1,  // 9: curve.nbd.control.v1.Audit.ReportCommand:output_type -> curve.nbd.control.v1.CommandReported
+	10, // 10: curve.nbd.control.v1.Mutes.MuteProblem:output_type -> curve.nbd.control.v1.Document
+	10, // 11: curve.nbd.control.v1.Mutes.UnmuteProblem:output_type -> curve.nbd.control.v1.Document
+	6,  // 12: curve.nbd.control.v1.Paths.DrainGateway:output_type -> curve.nbd.control.v1.RemainingUnits
+	6,  // 13: curve.nbd.control.v1.Paths.ListRemaining:output_type -> curve.nbd.control.v1.RemainingUnits
+	9,  // 14: curve.nbd.control.v1.Paths.ListPortals:output_type -> curve.nbd.control.v1.PortalList
+	8,  // [8:15] is the sub-list for method output_type
+	1,  // [1:8] is the sub-list for method input_type
+	1,  // [1:1] is the sub-list for extension type_name
+	1,  // [1:1] is the sub-list for extension extendee
+	0,  // [0:1] is the sub-list for field type_name
 }
 
 func init() { file_gateway_control_controlpb_views_proto_init() }
@@ -362,9 +630,9 @@ func file_gateway_control_controlpb_views_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_control_controlpb_views_proto_rawDesc), len(file_gateway_control_controlpb_views_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   10,
 			NumExtensions: 0,
-			NumServices:   3,
+			NumServices:   4,
 		},
 		GoTypes:           file_gateway_control_controlpb_views_proto_goTypes,
 		DependencyIndexes: file_gateway_control_controlpb_views_proto_depIdxs,

@@ -373,3 +373,189 @@ var Mutes_ServiceDesc = grpc.ServiceDesc{
 	Streams:  []grpc.StreamDesc{},
 	Metadata: "gateway/control/controlpb/views.proto",
 }
+
+const (
+	Paths_DrainGateway_FullMethodName  = "/curve.nbd.control.v1.Paths/DrainGateway"
+	Paths_ListRemaining_FullMethodName = "/curve.nbd.control.v1.Paths/ListRemaining"
+	Paths_ListPortals_FullMethodName   = "/curve.nbd.control.v1.Paths/ListPortals"
+)
+
+// PathsClient is the client API for Paths service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Paths is about the gateways that serve the same targets.
+type PathsClient interface {
+	// DrainGateway returns at once, and ListRemaining shows how far the gateway has got.
+	DrainGateway(ctx context.Context, in *DrainRequest, opts ...grpc.CallOption) (*RemainingUnits, error)
+	ListRemaining(ctx context.Context, in *DrainRequest, opts ...grpc.CallOption) (*RemainingUnits, error)
+	// ListPortals returns those of NVMe, as discovery does.
+	ListPortals(ctx context.Context, in *PortalsRequest, opts ...grpc.CallOption) (*PortalList, error)
+}
+
+type pathsClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewPathsClient(cc grpc.ClientConnInterface) PathsClient {
+	return &pathsClient{cc}
+}
+
+func (c *pathsClient) DrainGateway(ctx context.Context, in *DrainRequest, opts ...grpc.CallOption) (*RemainingUnits, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RemainingUnits)
+	err := c.cc.Invoke(ctx, Paths_DrainGateway_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *pathsClient) ListRemaining(ctx context.Context, in *DrainRequest, opts ...grpc.CallOption) (*RemainingUnits, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RemainingUnits)
+	err := c.cc.Invoke(ctx, Paths_ListRemaining_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *pathsClient) ListPortals(ctx context.Context, in *PortalsRequest, opts ...grpc.CallOption) (*PortalList, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PortalList)
+	err := c.cc.Invoke(ctx, Paths_ListPortals_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// PathsServer is the server API for Paths service.
+// All implementations must embed UnimplementedPathsServer
+// for forward compatibility.
+//
+// Paths is about the gateways that serve the same targets.
+type PathsServer interface {
+	// DrainGateway returns at once, and ListRemaining shows how far the gateway has got.
+	DrainGateway(context.Context, *DrainRequest) (*RemainingUnits, error)
+	ListRemaining(context.Context, *DrainRequest) (*RemainingUnits, error)
+	// ListPortals returns those of NVMe, as discovery does.
+	ListPortals(context.Context, *PortalsRequest) (*PortalList, error)
+	mustEmbedUnimplementedPathsServer()
+}
+
+// UnimplementedPathsServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedPathsServer struct{}
+
+func (UnimplementedPathsServer) DrainGateway(context.Context, *DrainRequest) (*RemainingUnits, error) {
+	return nil, status.Error(codes.Unimplemented, "method DrainGateway not implemented")
+}
+func (UnimplementedPathsServer) ListRemaining(context.Context, *DrainRequest) (*RemainingUnits, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListRemaining not implemented")
+}
+func (UnimplementedPathsServer) ListPortals(context.Context, *PortalsRequest) (*PortalList, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListPortals not implemented")
+}
+func (UnimplementedPathsServer) mustEmbedUnimplementedPathsServer() {}
+func (UnimplementedPathsServer) testEmbeddedByValue()               {}
+
+// UnsafePathsServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to PathsServer will
+// result in compilation errors.
+type UnsafePathsServer interface {
+	mustEmbedUnimplementedPathsServer()
+}
+
+func RegisterPathsServer(s grpc.ServiceRegistrar, srv PathsServer) {
+	// If the following call panics, it indicates UnimplementedPathsServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Paths_ServiceDesc, srv)
+}
+
+func _Paths_DrainGateway_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DrainRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PathsServer).DrainGateway(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Paths_DrainGateway_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PathsServer).DrainGateway(ctx, req.(*DrainRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Paths_ListRemaining_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DrainRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PathsServer).ListRemaining(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Paths_ListRemaining_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PathsServer).ListRemaining(ctx, req.(*DrainRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Paths_ListPortals_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PortalsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PathsServer).ListPortals(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Paths_ListPortals_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PathsServer).ListPortals(ctx, req.(*PortalsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Paths_ServiceDesc is the grpc.ServiceDesc for Paths service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Paths_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "curve.nbd.control.v1.Paths",
+	HandlerType: (*PathsServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "DrainGateway",
+			Handler:    _Paths_DrainGateway_Handler,
+		},
+		{
+			MethodName: "ListRemaining",
+			Handler:    _Paths_ListRemaining_Handler,
+		},
+		{
+			MethodName: "ListPortals",
+			Handler:    _Paths_ListPortals_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "gateway/control/controlpb/views.proto",
+}

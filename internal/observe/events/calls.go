@@ -47,7 +47,8 @@ var GatewayCalls = map[string]Call{
 	"AddBackupTarget": {"backup target add", "name", nil}, "RemoveBackupTarget": {"backup target rm", "name", nil},
 	"PruneBackups": {"backup prune", "", nil}, "CancelTask": {"task cancel", "id", nil},
 	"StartImport": {"volume import", "name", nil}, "StartMove": {"volume move", "name", nil},
-	"MuteProblem": {"health mute", "subject", nil}, "UnmuteProblem": {"health unmute", "subject", nil},
+	"DrainGateway": {"gateway drain", "name", nil},
+	"MuteProblem":  {"health mute", "subject", nil}, "UnmuteProblem": {"health unmute", "subject", nil},
 }
 
 // Commands change files or data without a call that a server could record, so they report themselves. The value is

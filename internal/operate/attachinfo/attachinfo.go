@@ -1,5 +1,5 @@
 // Package attachinfo works out how a virtual machine reaches a volume at a gateway, and writes that down as options of
-// QEMU or as XML for libvirt.
+// QEMU or as XML for libvirt. For an NVMe host, it writes the commands of nvme-cli.
 package attachinfo
 
 import (
@@ -27,6 +27,7 @@ const (
 	Vhost Via = "vhost"
 	NBD   Via = "nbd"
 	ISCSI Via = "iscsi"
+	NVMe  Via = "nvme"
 )
 
 // Request says what to describe. Only Volume is required.
@@ -56,12 +57,15 @@ type Route struct {
 	// Target and LUN name the unit of iSCSI. Initiator and User are "" if the target asks for no name and no CHAP.
 	Target, Initiator, User string
 	LUN                     int32
+	// For NVMe, Portals has the addresses of all gateways, and Mutual says that the subsystem has a secret too.
+	Portals []string
+	Mutual  bool
 }
 
 // Find returns the route. Its errors name the command that would make one.
 func Find(ctx context.Context, gw *control.Client, req Request) (Route, error) {
-	if !slices.Contains([]Via{"", Vhost, NBD, ISCSI}, req.Via) {
-		return Route{}, usage.Errorf("--via %q: use vhost, nbd or iscsi", req.Via)
+	if !slices.Contains([]Via{"", Vhost, NBD, ISCSI, NVMe}, req.Via) {
+		return Route{}, usage.Errorf("--via %q: use vhost, nbd, iscsi or nvme", req.Via)
 	} else if req.Via == Vhost && req.Host != "" {
 		return Route{}, usage.Errorf("vhost-user works only on the gateway's own host: leave --host out, or use --via nbd")
 	}
@@ -91,7 +95,10 @@ func Find(ctx context.Context, gw *control.Client, req Request) (Route, error) {
 	if err != nil {
 		return r, err
 	}
-	return r, r.chooseUnit(targets.Targets, v.ID, req.Initiator)
+	if err = r.chooseUnit(targets.Targets, v.ID, req.Initiator); err == nil && r.Via == NVMe {
+		err = r.findPortals(ctx, gw)
+	}
+	return r, err
 }
 
 // chooseListener prefers a unix socket, and then loopback, unless the machine is on another host.
@@ -111,7 +118,7 @@ func (r *Route) chooseListener(status *controlpb.Status, remote string) error {
 		}
 	}
 	if best == 0 {
-		example := map[Via]string{NBD: "tcp:0.0.0.0:10809", ISCSI: "0.0.0.0:3260"}[r.Via]
+		example := map[Via]string{NBD: "tcp:0.0.0.0:10809", ISCSI: "0.0.0.0:3260", NVMe: "0.0.0.0:4420"}[r.Via]
 		return fmt.Errorf("%w: the gateway has no %s listener that the machine could reach: start it with --%[2]s-listen %s", backend.ErrNotFound, r.Via, example)
 	}
 	return nil
@@ -134,13 +141,16 @@ func tcpRoute(address, remote string) (_ Route, rank int) {
 // chooseUnit takes the first unit of the volume that an initiator may see.
 func (r *Route) chooseUnit(targets []*controlpb.Target, id backend.VolumeID, initiator string) error {
 	const anybody = "any"
-	cure := "it is in no iSCSI target: run `curve-nbd target create`, `lun add` and `acl add`"
+	cure := "it is in no " + map[Via]string{ISCSI: "iSCSI target", NVMe: "NVMe subsystem"}[r.Via] + ": run `curve-nbd target create`, `lun add` and `acl add`"
 	for _, t := range targets {
 		for _, u := range t.Units {
 			if u.VolumeId != uint64(id) {
 				continue
 			}
-			if nvme.IsName(t.Name) {
+			if !nvme.IsName(t.Name) && r.Via == NVMe {
+				cure = fmt.Sprintf("it is a unit of the iSCSI target %s: use --via iscsi", t.Name)
+				continue
+			} else if nvme.IsName(t.Name) && r.Via != NVMe {
 				cure = fmt.Sprintf("it is a namespace of the NVMe subsystem %s, for which QEMU has no client: choose another --via", t.Name)
 				continue
 			}
@@ -155,6 +165,7 @@ func (r *Route) chooseUnit(targets []*controlpb.Target, id backend.VolumeID, ini
 				}
 				r.Target, r.LUN, r.ReadOnly = t.Name, u.Number, r.ReadOnly || u.ReadOnly
 				r.BlockSize = cmp.Or(u.LogicalBlockBytes, r.BlockSize)
+				r.Mutual = t.GetLogin().GetMutualUser() != ""
 				r.chooseUser(t.GetLogin())
 				return nil
 			}
@@ -169,6 +180,9 @@ func (r *Route) chooseUser(login *controlpb.Login) {
 		owner := ""
 		if i < len(login.Initiators) {
 			owner = login.Initiators[i]
+		}
+		if owner == "" && r.Via == NVMe && nvme.IsName(user) {
+			owner = user
 		}
 		if owner == "" || r.Initiator == "" || strings.EqualFold(owner, r.Initiator) {
 			r.User, r.Initiator = user, cmp.Or(r.Initiator, owner)

@@ -155,8 +155,8 @@ type DiscoveryHeader struct {
 // DiscoveryEntry is one address of one subsystem.
 type DiscoveryEntry struct {
 	TRTYPE, ADRFAM, SUBTYPE, TREQ uint8
-	PORTID, CNTLID, ASQSZ         uint16
-	_                             [22]byte
+	PORTID, CNTLID, ASQSZ, EFLAGS uint16
+	_                             [20]byte
 	TRSVCID                       [32]byte
 	_                             [192]byte
 	SUBNQN, TRADDR                [256]byte

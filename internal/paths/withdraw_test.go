@@ -1,4 +1,4 @@
-package multipath
+package paths
 
 import (
 	"context"

@@ -1,0 +1,80 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+// This file has what the units of targets need to pass a volume from one gateway to another.
+
+// Self describes the gateway. It is for the front ends of this module.
+func (g *Gateway) Self() attach.Self {
+	return attach.Self{Name: g.opts.Owner, ReadOnly: g.opts.ReadOnly, Scale: timing.Of(g.meta)}
+}
+
+// Reaches returns nil if this gateway gets answers for a volume from the MDS, and from the leaders of some copysets. It
+// does not disturb the volume's owner. Without copysets, it asks that of the volume's first chunk.
+func (g *Gateway) Reaches(ctx context.Context, name string, copysets []backend.CopysetID) error {
+	o := g.options()
+	o.Log = slog.New(slog.DiscardHandler)
+	v, _, err := volume.Follow(ctx, g.meta, g.chunks, name, o)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(v.Probe(ctx, copysets), v.Close(ctx))
+}
+
+// takeFrom gets the lease for a request that names the open to replace. The open that follows fences that one.
+func (g *Gateway) takeFrom(ctx context.Context, r attach.Request) error {
+	if r.From == 0 {
+		return nil
+	}
+	v, err := g.meta.Volume(ctx, r.Volume)
+	if err == nil && v.ID == r.Identity.Volume && v.Epoch == r.From && g.isOther(v.Owner) {
+		_, _, err = g.lease(ctx, v, backend.OpenTakeOver, attach.Purpose{})
+	}
+	return err
+}
+
+// Movable implements attach.Attachment.
+func (a *attachment) Movable() bool {
+	return !a.export.anyAttached(func(a *attachment) bool { return a.Kind != attach.Unit }) && !a.export.kept.Load()
+}
+
+// maxProbed bounds the copysets that Stalled names.
+const maxProbed = 16
+
+// Stalled implements attach.Attachment.
+func (a *attachment) Stalled(long time.Duration) (copysets []backend.CopysetID, stalled bool) {
+	v := a.export.volume()
+	for _, s := range v.Stalls() {
+		if time.Since(s.Since) >= long && s.Refusal == "" && len(copysets) < maxProbed {
+			copysets = append(copysets, s.Copyset)
+		}
+	}
+	if len(copysets) > 0 || a.export.gateway.metaWatch.silentFor() == 0 {
+		return copysets, len(copysets) > 0
+	}
+	_, longest := v.Waiting()
+	return nil, longest >= long
+}
+
+// Lose implements attach.Attachment.
+func (a *attachment) Lose() {
+	if v, err := a.open(); err == nil && v.Replicated() {
+		v.ApplyUpdate(backend.VolumeUpdate{Lost: true})
+	}
+}
+
+// Size implements attach.Attachment.
+func (a *attachment) Size(ctx context.Context) int64 {
+	_ = a.export.refresh(ctx) // requests fail if the volume is gone
+	return a.export.volume().Size()
+}

@@ -1,0 +1,153 @@
+package target
+
+import (
+	"context"
+	"encoding/binary"
+	"encoding/json"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/internal/forward"
+	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/scsi"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+// A session of another gateway has a nexus of its own at the owner's unit, under the names of its real ports. So
+// reservations, unit attentions and resets treat it like a local one.
+
+// hello describes a session to the owner of a unit.
+type hello struct {
+	Initiator, InitiatorPort string
+	Port                     scsi.Port
+}
+
+// request is a forwarded piece of a command, or a task management function.
+//
+//	0          1              2              6             10     14
+//	| function | LUNs changed | expected out | expected in | from | CDB
+type request struct {
+	function                      iscsi.TaskFunction
+	lunsChanged                   bool
+	expectedOut, expectedIn, from int64
+	cdb                           []byte
+}
+
+func (r request) append(b []byte) []byte {
+	if b = append(b, byte(r.function), 0); r.lunsChanged {
+		b[len(b)-1] = 1
+	}
+	for _, n := range [...]int64{r.expectedOut, r.expectedIn, r.from} {
+		b = binary.BigEndian.AppendUint32(b, uint32(n))
+	}
+	return append(b, r.cdb...)
+}
+
+func decodeRequest(b []byte) (request, error) {
+	const cdbAt = 14
+	if len(b) < cdbAt || len(b) > cdbAt+iscsi.MaxCDB {
+		return request{}, forward.ErrMalformed
+	}
+	number := func(at int) int64 { return int64(binary.BigEndian.Uint32(b[at:])) }
+	return request{iscsi.TaskFunction(b[0]), b[1] != 0, number(2), number(6), number(10), b[cdbAt:]}, nil
+}
+
+// guest is a paths.Guest and a scsi.Target.
+type guest struct {
+	hello
+	unit  *unit
+	nexus *scsi.Nexus
+}
+
+// Admit implements paths.Front. The other gateway has checked the initiator's access.
+func (u *unit) Admit(_ context.Context, described []byte) (paths.Guest, error) {
+	g := &guest{unit: u}
+	if err := json.Unmarshal(described, &g.hello); err != nil {
+		return nil, err
+	}
+	g.nexus = u.Attach(g.InitiatorPort, g.Port, g)
+	return g, nil
+}
+
+func (g *guest) Close() {
+	over := make(chan struct{})
+	g.unit.Detach(g.nexus, func() { close(over) })
+	<-over
+}
+
+// LUNs is not needed, since the gateway of the session answers REPORT LUNS.
+func (g *guest) LUNs() []uint64 { return nil }
+
+func (g *guest) Units() (all []*scsi.Unit) {
+	s := g.unit.server
+	if t, found := s.directory.Target(g.Port.Device); found {
+		seen, _ := t.Sees(g.Initiator)
+		for _, r := range seen {
+			if u, open := s.units.Find(unitKey{r.ID, r.ReadOnly}); open && u.path.Handle() != nil {
+				all = append(all, u.Unit)
+			}
+		}
+	}
+	return all
+}
+
+// visit is a paths.Visit.
+type visit struct {
+	call            *paths.Call
+	unit            *unit
+	command         scsi.Command
+	cdb             [iscsi.MaxCDB]byte
+	from, to, total int64
+	began           time.Time
+}
+
+var visits = sync.Pool{New: func() any { return new(visit) }}
+
+func (g *guest) Command(call *paths.Call, head []byte, out, in [][]byte) (paths.Visit, error) {
+	r, err := decodeRequest(head)
+	if err != nil {
+		return nil, err
+	} else if r.function != 0 {
+		return &management{call: call, function: r.function, unit: g.unit.Unit, nexus: g.nexus}, nil
+	}
+	if r.lunsChanged {
+		g.nexus.Notify(scsi.LUNsChanged)
+	}
+	if g.unit.NeedOf(r.cdb) == scsi.NeedsOwner {
+		call.Count()
+	}
+	v := visits.Get().(*visit)
+	v.call, v.unit, v.from, v.to, v.began = call, g.unit, r.from, r.from+forward.Length(out)+forward.Length(in), volume.Now()
+	c := &v.command
+	c.CDB, c.Nexus, c.ExpectedOut, c.ExpectedIn, c.Done = append(v.cdb[:0], r.cdb...), g.nexus, r.expectedOut, r.expectedIn, v
+	c.Out, c.In = append(c.Out, out...), append(c.In, in...)
+	return v, nil
+}
+
+func (v *visit) Plan() (span paths.Span, planned bool) {
+	v.total, span, planned = planPiece(v.unit.Unit, &v.command, v.from, v.to)
+	return span, planned
+}
+
+func (v *visit) Execute() {
+	if v.unit.Execute(&v.command) {
+		v.CommandDone(&v.command)
+	}
+}
+
+func (v *visit) CommandDone(c *scsi.Command) {
+	v.unit.observe(c, v.began)
+	v.call.Executed(c.Status != scsi.Good)
+}
+
+func (v *visit) Result(b []byte) ([]byte, int64) {
+	c := &v.command
+	return c.AppendOutcome(binary.BigEndian.AppendUint32(b, uint32(v.total))), max(0, min(c.InLen-v.from, forward.Length(c.In)))
+}
+
+func (v *visit) Free() {
+	v.command.Reset()
+	v.call, v.unit = nil, nil
+	visits.Put(v)
+}

@@ -1,0 +1,214 @@
+package target
+
+import (
+	"context"
+	"encoding/binary"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/forward"
+	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/scsi"
+)
+
+// A command for a unit that another gateway owns is deferred: this gateway takes its length from the PDU, collects a piece
+// of its data, and only the gateway that executes the piece plans it. A command whose unit leaves while it is under way
+// goes on in the same manner. So task is a paths.Command, and guests.go has its counterpart at the owner.
+
+// maxDeferred is the most data that any command moves.
+const maxDeferred = 32 << 20
+
+// plan returns false if the command is complete.
+func (t *task) plan() bool {
+	c, l := &t.command, t.lun
+	if t.needs = l.unit.NeedOf(c.CDB); t.needs == scsi.NeedsSession {
+		return l.unit.Plan(c)
+	}
+	state := t.call.Begin(t.session.wanted, l.lane, t)
+	if t.needs == scsi.NeedsOwner {
+		t.call.Count()
+	}
+	t.lunsChanged = l.lunsChanged.Load() && l.lunsChanged.Swap(false)
+	if state == paths.Owning || state == paths.Standby {
+		if planned := l.unit.Plan(c); planned || !t.call.Displaced() {
+			return planned
+		}
+	}
+	t.deferred, c.Status, c.Direction, c.Transfer = true, scsi.Good, scsi.DataIn, min(c.ExpectedIn+c.ExpectedOut, maxDeferred)
+	if t.write {
+		c.Direction = scsi.DataOut
+	}
+	return true
+}
+
+func spanOf(c *scsi.Command) paths.Span {
+	off, end := c.Changes()
+	return paths.Span{Off: off, End: end, Effect: c.Kind() != backend.OpRead}
+}
+
+// try executes a read or a write on the reader, unless it would have to wait.
+func (t *task) try() bool {
+	if t.deferred || t.needs != scsi.NeedsOwner || !t.call.TryEnter(spanOf(&t.command)) {
+		return false
+	}
+	defer t.call.Leave()
+	return t.lun.unit.Try(&t.command)
+}
+
+// run executes the present piece. If it returns false, the writer gets the task later.
+func (t *task) run() bool {
+	c := &t.command
+	if t.need > maxPiece && !t.deferred {
+		c.Cut(int64(t.from), int64(t.to-t.from), t.to < t.need)
+	}
+	switch {
+	case t.needs == scsi.NeedsSession:
+		return t.lun.unit.Execute(c)
+	case t.deferred || !t.call.TryEnter(spanOf(c)):
+		t.call.Route()
+	case !t.lun.unit.Execute(c):
+	case c.Status != scsi.Good && t.call.Displaced():
+		t.CommandDone(c)
+	default:
+		t.call.Leave()
+		return true
+	}
+	return false
+}
+
+// CommandDone implements scsi.Completer.
+func (t *task) CommandDone(c *scsi.Command) {
+	if t.needs == scsi.NeedsSession {
+		t.Finish(paths.Done)
+	} else {
+		t.call.Executed(c.Status == scsi.CheckCondition && !c.Aborted)
+	}
+}
+
+// planPiece plans a command whose memory has its data from one offset to another. It returns the length of all its data.
+func planPiece(u *scsi.Unit, c *scsi.Command, from, to int64) (total int64, _ paths.Span, planned bool) {
+	if u.Unreported(c); !u.Plan(c) {
+		return 0, paths.Span{}, false
+	}
+	if total = c.Transfer; c.Direction == scsi.DataIn {
+		total = min(total, c.ExpectedIn)
+	}
+	switch {
+	case from == 0 && total <= to:
+	case total > gateway.MaxBuffer && from < min(to, total) && from%gateway.MaxBuffer == 0 && (to >= total || to%gateway.MaxBuffer == 0):
+		c.Cut(from, min(to, total)-from, to < total)
+	default:
+		c.Fail(scsi.IllegalRequest, scsi.InvalidFieldInIU)
+		return 0, paths.Span{}, false
+	}
+	return total, spanOf(c), true
+}
+
+// Plan implements paths.Executor.
+func (t *task) Plan() (paths.Span, bool) {
+	total, span, planned := planPiece(t.lun.unit.Unit, &t.command, int64(t.from), int64(t.to))
+	if t.deferred = true; planned {
+		t.need = uint32(total)
+	}
+	return span, planned
+}
+
+// Execute implements paths.Executor.
+func (t *task) Execute() {
+	switch c, u := &t.command, t.lun.unit; {
+	case t.needs == scsi.NeedsSize && !u.Active():
+		go t.reportSize()
+	case t.needs == scsi.NeedsOwner && !u.Active():
+		c.Fail(scsi.NotReady, scsi.NotReadyStandby)
+		t.CommandDone(c)
+	case u.Execute(c):
+		t.CommandDone(c)
+	}
+}
+
+func (t *task) reportSize() {
+	c, u := &t.command, t.lun.unit
+	if size, err := u.path.Size(t.session.wanted); err != nil {
+		c.Status = scsi.Busy
+	} else if u.Resized(size); !u.Execute(c) {
+		return
+	}
+	t.CommandDone(c)
+}
+
+// NeedsOwner implements paths.Command.
+func (t *task) NeedsOwner() bool { return t.needs == scsi.NeedsOwner }
+
+// Encode implements paths.Command.
+func (t *task) Encode(b []byte) (head []byte, out, in [][]byte) {
+	c := &t.command
+	r := request{lunsChanged: t.lunsChanged && t.from == 0, expectedOut: c.ExpectedOut, expectedIn: c.ExpectedIn, from: int64(t.from), cdb: c.CDB}
+	return r.append(b), c.Out, c.In
+}
+
+// Decode implements paths.Command.
+func (t *task) Decode(result []byte, n int64) error {
+	c := &t.command
+	if t.deferred = true; len(result) < 4 || t.lun.unit.SetOutcome(c, result[4:]) != nil || t.dataIn() > n {
+		return forward.ErrMalformed
+	}
+	if t.need = min(t.need, binary.BigEndian.Uint32(result)); c.Kind() == 0 {
+		t.lun.nexus.Notify(scsi.PowerOnReset) // what the command has set at the owner is gone if the unit comes here
+	}
+	return nil
+}
+
+// Finish implements paths.Command.
+func (t *task) Finish(o paths.Outcome) {
+	switch c := &t.command; o {
+	case paths.Doubtful:
+		c.Fail(scsi.UnitAttention, scsi.AccessStateChanged)
+	case paths.Inaccessible:
+		c.Fail(scsi.NotReady, scsi.NotReadyStandby)
+	case paths.Detached:
+		c.Fail(scsi.IllegalRequest, scsi.UnitNotSupported)
+	case paths.Cancelled:
+		c.Aborted, c.Status, c.InLen = true, scsi.Good, 0
+	}
+	t.session.writer.Finish(t)
+}
+
+// management is a task management function for a whole unit. It is a paths.Command, and at the owner a paths.Visit.
+type management struct {
+	call     *paths.Call
+	function iscsi.TaskFunction
+	unit     *scsi.Unit
+	nexus    *scsi.Nexus
+	done     func()
+}
+
+// manage calls done when a function is complete wherever the unit is served.
+func (s *session) manage(l *lun, function iscsi.TaskFunction, done func()) {
+	m := &management{new(paths.Call), function, l.unit.Unit, l.nexus, done}
+	m.call.Begin(context.Background(), l.lane, m)
+	m.call.Route()
+}
+
+func (m *management) Execute() {
+	switch done := func() { m.call.Executed(false) }; m.function {
+	case iscsi.AbortTaskSet:
+		m.unit.AbortTaskSet(m.nexus, done)
+	case iscsi.ClearTaskSet:
+		m.unit.ClearTaskSet(m.nexus, done)
+	default:
+		m.unit.AbortTaskSet(m.nexus, func() {}) // the initiator's own commands get no answer
+		m.unit.Reset(done)
+	}
+}
+
+func (m *management) Encode(b []byte) (head []byte, out, in [][]byte) {
+	return request{function: m.function}.append(b), nil, nil
+}
+
+func (m *management) Plan() (paths.Span, bool)        { return paths.Span{}, true }
+func (m *management) NeedsOwner() bool                { return false }
+func (m *management) Decode([]byte, int64) error      { return nil }
+func (m *management) Finish(paths.Outcome)            { m.done() }
+func (m *management) Result(b []byte) ([]byte, int64) { return b, 0 }
+func (m *management) Free()                           {}

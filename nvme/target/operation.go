@@ -1,0 +1,150 @@
+package target
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/nvme/internal/wire"
+	"github.com/opencurve/curve-nbd/volume"
+)
+
+// operation is an IO command at the gateway that executes it. It is a paths.Executor.
+type operation struct {
+	// Request covers all ranges of a deallocation, and its Data has their list.
+	volume.Request
+	operationState
+}
+
+type operationState struct {
+	call      *paths.Call
+	namespace *namespace
+	blockSize int64
+	// medium is set while it is in execution.
+	medium *medium
+	began  time.Time
+	status wire.Status
+}
+
+func (o *operation) span() paths.Span {
+	if o.Op.Changes() {
+		return paths.Span{Off: o.Off, End: o.Off + o.Len, Effect: true}
+	}
+	return paths.Span{}
+}
+
+// Plan checks the range. Only the owner can, since the host may have learnt of a growth on another path.
+func (o *operation) Plan() (paths.Span, bool) {
+	if o.status = wire.Success; o.namespace.endsBefore(o.Off + o.Len) {
+		o.status = wire.LBAOutOfRange
+	}
+	return o.span(), o.status == wire.Success
+}
+
+// try executes a planned command on the caller, unless it would have to wait.
+func (o *operation) try() bool {
+	defer o.call.Leave()
+	if o.Op == backend.OpTrim || !o.call.TryEnter(o.span()) {
+		return false
+	}
+	if o.medium = o.namespace.acquire(); o.medium == nil {
+		return false
+	} else if !o.medium.Try(&o.Request) {
+		o.medium.release()
+		return false
+	}
+	o.complete(o.Len)
+	return true
+}
+
+func (o *operation) Execute() {
+	if o.Err != nil { // it has followed the volume back to this gateway
+		o.Renew()
+	}
+	switch o.medium = o.namespace.acquire(); {
+	case o.medium == nil:
+		o.status = wire.Inaccessible
+		o.namespace.Wanted()
+		o.call.Executed(true)
+	case o.Op == backend.OpTrim:
+		go o.deallocate()
+	default:
+		o.Done, o.Arrived = o, o.began
+		o.medium.Submit(&o.Request)
+	}
+}
+
+// deallocate trims the ranges, one after the other.
+func (o *operation) deallocate() {
+	trimmed := int64(0)
+	for entry := range slices.Chunk(o.Data, wire.RangeSize) {
+		off, length, _ := o.bytes(wire.DecodeRange(entry))
+		if trimmed += length; o.Err == nil && length > 0 {
+			o.Err = do(o.medium, &volume.Request{Op: backend.OpTrim, Off: off, Len: length, Wanted: o.Wanted})
+		}
+	}
+	o.complete(trimmed)
+	o.call.Executed(o.Err != nil)
+}
+
+// maxBlocks is more than any volume has, and keeps sums of bytes from overflowing.
+const maxBlocks = 1 << 48
+
+// bytes converts a range of blocks. It returns false if no volume has that range.
+func (o *operation) bytes(first, count uint64) (off, length int64, ok bool) {
+	return int64(first) * o.blockSize, int64(count) * o.blockSize, first < maxBlocks
+}
+
+// do waits for a request.
+func do(m *medium, r *volume.Request) error {
+	done := make(waits.Done[volume.Request], 1)
+	r.Done = done
+	m.Submit(r)
+	<-done
+	return r.Err
+}
+
+// RequestDone implements volume.Completer.
+func (o *operation) RequestDone(*volume.Request) {
+	o.complete(o.Len)
+	o.call.Executed(o.Err != nil)
+}
+
+// complete turns the outcome into a status, counts it, and releases the medium.
+func (o *operation) complete(bytes int64) {
+	defer o.medium.release()
+	if o.status = o.outcome(); o.status == wire.Inaccessible {
+		return // it has not failed, since it is repeated
+	}
+	var tally gateway.Tally
+	tally.Add(o.Op, bytes, o.Err)
+	o.medium.Count(&tally)
+	o.medium.ObserveCommand(o.Op, o.began, volume.Now(), &o.Request)
+}
+
+// outcome returns the status of a request. If the volume is not here any more, that is a path error, after which the
+// host repeats the command on another path or later.
+func (o *operation) outcome() wire.Status {
+	switch n := o.namespace; {
+	case o.Err == nil:
+		return wire.Success
+	case n.medium.Load() != o.medium || errors.Is(o.Err, backend.ErrClosed) || o.Unwanted():
+		return wire.Inaccessible
+	case errors.Is(o.Err, backend.ErrStaleEpoch):
+		n.Lost()
+		return wire.Inaccessible
+	case errors.Is(o.Err, backend.ErrReadOnly):
+		return wire.WriteProtected
+	case errors.Is(o.Err, backend.ErrNoSpace):
+		return wire.CapacityExceeded
+	case errors.Is(o.Err, volume.ErrOutOfRange):
+		return wire.LBAOutOfRange
+	case o.Op == backend.OpRead:
+		return wire.ReadError
+	}
+	return wire.WriteFault
+}

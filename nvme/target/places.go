@@ -1,0 +1,29 @@
+package target
+
+import (
+	"net"
+	"sync"
+)
+
+// places keeps the connections of each listener that controllers were promised. A host fails its whole controller if one
+// queue that it was granted cannot connect, but it can do with fewer queues.
+type places struct {
+	limit int
+
+	mu       sync.Mutex // guards all below, and the field promised of the controllers
+	promised map[net.Listener]int
+}
+
+// promise keeps places for the admin queue of a controller and some IO queues, instead of those that it had. It returns
+// the number of IO queues, which is 0 if the listener is full. The first controller may have an eighth of all places, and
+// the share shrinks as the listener fills.
+func (p *places) promise(c *controller, wish int) (granted int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	others := p.promised[c.admin.Listener()] - c.promised
+	free := p.limit - others
+	granted = max(0, min(wish, maxQueues, free-1, max(1, int(float64(free)/8*float64(free)/float64(p.limit)))))
+	c.promised = granted + min(granted, 1)
+	p.promised[c.admin.Listener()] = others + c.promised
+	return granted
+}
