@@ -92,6 +92,7 @@ func (g *Gateway) openVolume(ctx context.Context, v backend.VolumeInfo, mode bac
 	if err != nil {
 		return nil, nil, err
 	}
+	t.Previous = lease.Previous
 	open, err := volume.OpenLeased(ctx, g.meta, g.chunks, lease, g.options())
 	return open, t, err
 }

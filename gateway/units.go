@@ -22,6 +22,10 @@ func (g *Gateway) Self() attach.Self {
 // Reaches returns nil if this gateway gets answers for a volume from the MDS, and from the leaders of some copysets. It
 // does not disturb the volume's owner. Without copysets, it asks that of the volume's first chunk.
 func (g *Gateway) Reaches(ctx context.Context, name string, copysets []backend.CopysetID) error {
+	if g.traits.Replicas == nil {
+		_, err := g.meta.Volume(ctx, name)
+		return err
+	}
 	o := g.options()
 	o.Log = slog.New(slog.DiscardHandler)
 	v, _, err := volume.Follow(ctx, g.meta, g.chunks, name, o)
@@ -55,7 +59,7 @@ const maxProbed = 16
 func (a *attachment) Stalled(long time.Duration) (copysets []backend.CopysetID, stalled bool) {
 	v := a.export.volume()
 	for _, s := range v.Stalls() {
-		if time.Since(s.Since) >= long && s.Refusal == "" && len(copysets) < maxProbed {
+		if time.Since(s.Since) >= long && len(copysets) < maxProbed {
 			copysets = append(copysets, s.Copyset)
 		}
 	}
@@ -77,4 +81,10 @@ func (a *attachment) Lose() {
 func (a *attachment) Size(ctx context.Context) int64 {
 	_ = a.export.refresh(ctx) // requests fail if the volume is gone
 	return a.export.volume().Size()
+}
+
+// Succeeds implements attach.Attachment.
+func (a *attachment) Succeeds(epoch backend.Epoch) bool {
+	t := a.export.presentTenure()
+	return t != nil && (t.Previous == epoch || a.export.volume().Epoch() == epoch)
 }

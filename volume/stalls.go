@@ -82,8 +82,8 @@ func (v *Volume) Probe(ctx context.Context, copysets []backend.CopysetID) error 
 	}
 	answers := make(completions, len(copysets))
 	for _, id := range copysets {
-		op := backend.Op{Kind: backend.OpRead, Chunk: backend.ChunkRef{Copyset: id, ID: math.MaxInt64}} // no chunk has this id
-		if v.partial {                                                                                  // on CurveBS, a read without length is for owners only
+		op := backend.Op{Kind: backend.OpRead, Chunk: backend.ChunkRef{Copyset: id, ID: math.MaxInt64, Size: v.Geometry().ChunkSize}} // no chunk has this id
+		if v.partial {                                                                                                                // on CurveBS, a read without length is for owners only
 			op.Len, op.Data = v.Geometry().BlockSize, make([]byte, v.Geometry().BlockSize)
 		}
 		v.pipeline.submitOwnOp(ctx, op, answers)

@@ -9,8 +9,10 @@ import (
 
 // Tenure is the ledger's view of one open, from its start to its close. Its methods may be called concurrently.
 type Tenure struct {
-	ledger *Ledger
-	volume backend.VolumeID
+	// Previous is the epoch of the open before this one, or 0.
+	Previous backend.Epoch
+	ledger   *Ledger
+	volume   backend.VolumeID
 	// off says that the open has no real epoch, so nothing is recorded.
 	off bool
 	// opened is the epoch of the lease, and since that of the last earlier open that may have brought a writer.

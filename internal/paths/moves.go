@@ -18,7 +18,7 @@ import (
 type motive string
 
 const (
-	unfit    motive = "this gateway does not reach its storage"
+	unfit    motive = "its requests get no answer at this gateway"
 	drained  motive = "this gateway is being drained"
 	deserted motive = "its hosts use only other gateways"
 	worked   motive = "the other gateway gets its IO"
@@ -144,6 +144,9 @@ func (p *Path) review(ctx context.Context) {
 		}
 		p.change(func() {
 			if p.leaving, t.moving = false, false; err != nil {
+				if t.failures == 0 && m.Motive != spread && ctx.Err() == nil {
+					p.log.Info("the logical unit stays at this gateway", "although", m.Motive, "reason", err)
+				}
 				t.failures, t.obstacle, t.notBefore = t.failures+1, err.Error(), time.Now().Add(retryPause.At(t.failures))
 			}
 		})

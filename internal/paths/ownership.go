@@ -55,7 +55,7 @@ func (p *Path) Follow(ctx context.Context, front Front) {
 		h = p.openFirst(ctx)
 	}
 	// Hosts have logged in after the look-up. If no other gateway has had the volume since, none of their writes can be late.
-	untouched := h != nil && !p.node.isOther(p.found.Owner) && h.Epoch() <= p.found.Epoch+1
+	untouched := p.reads || h != nil && !p.node.isOther(p.found.Owner) && h.Attachment().Succeeds(p.found.Epoch)
 	for failures := 0; h != nil || ctx.Err() == nil; h, untouched = p.seek(ctx), false {
 		if h != nil && p.own(ctx, h, untouched) {
 			failures = 0
@@ -113,6 +113,9 @@ func (p *Path) try(ctx context.Context, open func(context.Context) (*gateway.Han
 	p.change(func() { p.trying = true })
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
+	if p.released != nil && !waits.Nap(ctx, waits.Forever, p.released) { // or it would join the open that has ended
+		return nil, ctx.Err()
+	}
 	h, err := open(ctx)
 	if p.broken.Store(nil); IsLasting(err) {
 		p.broken.Store(&err)
@@ -134,6 +137,7 @@ func (p *Path) attach(ctx context.Context, from backend.Epoch) (*gateway.Handle,
 // own serves the unit with a handle until the volume leaves or ctx ends. It returns false if the unit never became active.
 func (p *Path) own(ctx context.Context, h *gateway.Handle, untouched bool) bool {
 	t := &tenure{handle: h, released: make(chan struct{})}
+	p.released = t.released
 	t.life, t.end = context.WithCancelCause(ctx)
 	p.change(func() {
 		t.settle(p.invited)

@@ -69,6 +69,8 @@ type Path struct {
 	wanted         atomic.Pointer[time.Time]
 	changed        waits.Broadcast
 	releasing      sync.WaitGroup
+	// released is that of the last tenure. Only Follow uses it.
+	released chan struct{}
 
 	mu     sync.Mutex // guards all below
 	tenure *tenure

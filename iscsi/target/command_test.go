@@ -139,6 +139,12 @@ func (i *initiator) finish(c *command) (r result) {
 	i.t.Helper()
 	for {
 		a := i.recv()
+		if ping := new(iscsi.NopIn); a.Opcode() == iscsi.OpNopIn && ping.Decode(&a.BHS) == nil && ping.TargetTransferTag != iscsi.ReservedTag {
+			var b iscsi.BHS
+			(&iscsi.NopOut{Immediate: true, InitiatorTaskTag: iscsi.ReservedTag, TargetTransferTag: ping.TargetTransferTag, CmdSN: i.cmdSN}).Encode(&b)
+			i.send(b, nil)
+			continue
+		}
 		if a.InitiatorTaskTag() != c.tag {
 			i.t.Fatalf("%v with tag %d, want one with %d", a.Opcode(), a.InitiatorTaskTag(), c.tag)
 		}

@@ -69,6 +69,7 @@ func (u *unit) askEnforced(ctx context.Context, version uint64) (bool, error) {
 	h := u.path.Owned()
 	if h == nil || h.Epoch() < v.Epoch {
 		u.lostBy(h)
+		u.path.Wanted() // fencing takes the volume from a silent owner, as IO does
 		e, err := u.server.enforcementOf(ctx, u.key.volume)
 		return err == nil && e.Epoch == v.Epoch && e.Version >= version, err
 	}

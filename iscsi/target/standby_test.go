@@ -16,8 +16,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/memory"
-	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/iscsi/target"
 )
 
@@ -44,7 +44,8 @@ type pair struct {
 // link is a gateway's way to the metadata.
 type link struct {
 	backend.Meta
-	cut atomic.Bool
+	cut   atomic.Bool
+	scale timing.Scale
 	// renewals, and questions about one volume or for it.
 	renewals, questions atomic.Int64
 }
@@ -94,7 +95,9 @@ func (l *link) RecordChanges(ctx context.Context, prefix string, mark uint64) ([
 
 func (l *link) Close() error { return nil }
 
-func newPair(t testing.TB) *pair {
+func newPair(t testing.TB) *pair { return newPairWith(t, setup{}, func(int, *setup) {}) }
+
+func newPairWith(t testing.TB, s setup, change func(side int, s *setup)) *pair {
 	t.Helper()
 	ignore := goleak.IgnoreCurrent()
 	t.Cleanup(func() { goleak.VerifyNone(t, ignore) })
@@ -108,8 +111,11 @@ func newPair(t testing.TB) *pair {
 	chunks := memory.New()
 	for n := range p.sides {
 		p.links[n] = &link{Meta: p.meta}
-		s := setup{gateway: gateway.Options{Owner: fmt.Sprint("gateway ", n+1)}}
+		s.gateway.Owner = fmt.Sprint("gateway ", n+1)
 		s.options = target.Options{Shared: true, Records: p.links[n], PortalGroup: uint16(n + 1)}
+		if change(n, &s); s.options.Mesh != nil {
+			p.links[n].scale = timing.MaxScale
+		}
 		side := newPortal(p.links[n], chunks, s)
 		if n == 0 {
 			side.makeTarget(t, s)

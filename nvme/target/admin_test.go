@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/nvme"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
@@ -69,8 +71,8 @@ func TestDiscoveryListsEveryPortalOfTheSubsystemsThatAdmitTheHost(t *testing.T) 
 		e := log[(i+1)*kib:]
 		got += strings.NewReplacer(" ", "", "\x00", "").Replace(fmt.Sprintf("%s@%s:%s;", e[256:512], e[512:768], e[32:64]))
 	}
-	if want := subsystem + "@" + r.host.Address + ";" + subsystem + "@" + other.Address + ";"; got != want {
-		t.Errorf("got %s, want %s", got, want)
+	if want := subsystem + "@" + r.host.Address + ";" + subsystem + "@" + other.Address + ";" + nvme.DiscoveryName + "@" + r.host.Address + ";"; got != want || log[3*kib+2] != 3 || log[3*kib+10] != 2 {
+		t.Errorf("got %s, want %s with an offer of persistence", got, want)
 	}
 }
 
@@ -110,5 +112,58 @@ func TestWriteForARemovedNamespaceReachesNoOtherVolume(t *testing.T) {
 	}
 	if u, err := r.registry.AddUnit(t.Context(), subsystem, registry.Unit{Volume: "a", Number: registry.AnyNumber}); err != nil || u.Number != 1 {
 		t.Errorf("the first volume returns as %d: %v", u.Number, err)
+	}
+}
+
+func TestEveryQueueThatWasGrantedCanConnect(t *testing.T) {
+	r, controllers := newRig(t, target.Options{MaxConnections: 64}), map[*nvmetest.Controller]uint16{}
+	for c, err := r.host.Attach(0); err != nvmetest.Failure(wire.ConnectBusy); c, err = r.host.Attach(0) {
+		must(t, err)
+		defer c.Close()
+		granted, err := c.Queues[0].Do(nvmetest.Command{Opcode: wire.OpSetFeatures, Dwords: [6]uint32{wire.FeatureQueues, 127<<16 | 127}})
+		must(t, err)
+		controllers[c] = uint16(granted) + 1
+	}
+	for c, granted := range controllers {
+		for id := range granted {
+			r.do(r.open(r.host), r.host.Connect(id+1, c.ID))
+		}
+	}
+	if len(controllers) < 20 {
+		t.Errorf("only %d controllers have found room", len(controllers))
+	}
+}
+
+func TestIDOfAClosedQueueIsFreeOnceItsWritesHaveEnded(t *testing.T) {
+	r := newRig(t, target.Options{})
+	c, err := r.host.Attach(1)
+	must(t, err)
+	defer c.Close()
+	r.chunks.hold(func(op *backend.Op) bool { return op.Kind == backend.OpWrite })
+	c.Queues[1].Add(1, nvmetest.Write(1, 0, filled('o', 4*kib)))
+	must(t, c.Queues[1].Flush())
+	r.until("the write stalls", r.chunks.isHolding)
+	c.Queues[1].Close()
+	connect := func() error { return second(r.open(r.host).Do(r.host.Connect(1, c.ID))) }
+	if connect() == nil {
+		t.Fatal("a repeated write could overtake the old one")
+	}
+	r.chunks.release()
+	r.until("the id is free", func() bool { return connect() == nil })
+}
+
+func TestDiscoveryControllerHearsOfANewGateway(t *testing.T) {
+	b, err := embedded.OpenMemory(embedded.Options{})
+	must(t, err)
+	t.Cleanup(func() { b.Close() })
+	r := newRig(t, target.Options{Shared: b.Meta()})
+	r.host.Subsystem = nvme.DiscoveryName
+	c, err := r.host.Attach(0)
+	must(t, err)
+	defer c.Close()
+	newRig(t, target.Options{Shared: b.Meta(), PortalGroup: 2})
+	for entries := uint64(0); entries != 3; {
+		r.do(c.Queues[0], nvmetest.Command{Opcode: wire.OpEvent})
+		entries = le.Uint64(r.do(c.Queues[0], nvmetest.Log(wire.LogDiscovery, make([]byte, kib)))[8:])
 	}
 }

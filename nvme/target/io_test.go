@@ -146,11 +146,32 @@ func TestWriteDoesNotOvertakeThatOfAnEarlierController(t *testing.T) {
 func TestWriteThatTheNetworkHasDelayedPastAReconnectIsDropped(t *testing.T) {
 	r := newRig(t, target.Options{})
 	_, old := r.attach(r.host)
+	r.do(old, nvmetest.Write(1, 0, filled('o', 4*kib)))
 	_, q := r.attach(r.host)
-	r.do(old, nvmetest.Write(1, 0, filled('o', 4*kib))) // a duplicate that writes nothing does not end it
 	r.do(q, nvmetest.Write(1, 0, filled('n', 4*kib)))
 	if _, err := old.Do(nvmetest.Write(1, 0, filled('o', 4*kib))); err == nil {
 		t.Error("the old controller still writes")
 	}
 	r.wantData(q, 0, filled('n', 4*kib))
+}
+
+// Behind NAT, two paths of a host have the same addresses.
+func TestTwoControllersOfAHostTakeTurnsAtTheSameBlock(t *testing.T) {
+	r := newRig(t, target.Options{})
+	var queues [2]*nvmetest.Queue
+	for i := range queues {
+		admin, q := r.attach(r.host)
+		admin.Add(1, nvmetest.Command{Opcode: wire.OpEvent})
+		r.do(admin, nvmetest.KeepAlive)
+		go func() { // as hosts do, it answers each event by asking for the next
+			for _, _, err := admin.Await(); err == nil; _, _, err = admin.Await() {
+				admin.Add(1, nvmetest.Command{Opcode: wire.OpEvent})
+			}
+		}()
+		queues[i] = q
+	}
+	for n := range byte(10) {
+		r.do(queues[n%2], nvmetest.Write(1, 0, filled(n, 4*kib)))
+		r.wantData(queues[1-n%2], 0, filled(n, 4*kib))
+	}
 }

@@ -48,6 +48,7 @@ func TestModelOfAttachmentsFindsPlantedBugs(t *testing.T) {
 	defer attach.NoBug.Plant()
 	for bug, want := range map[attach.Bug]error{
 		attach.TrustOnCurveBS: errOutdatedWrite, attach.FenceUnwritten: errNeedlessFence, attach.OverlookStandby: errUnguarded, attach.MissFlatten: errWrongByte,
+		attach.TrustLateWrites: errLateWrite,
 	} {
 		bug.Plant()
 		seed := uint64(1)
@@ -88,8 +89,12 @@ func TestDeviceOnCurveBSIsNotOutdatedByItsOwnEpochs(t *testing.T) {
 func runAttachments(t *testing.T, seed uint64) (err error) {
 	rare.Simulate()
 	virtual.Run(t, func(t *testing.T) {
+		tell := tellStory
+		if seed%5 == 0 {
+			tell = tellPathStory
+		}
 		if seed%4 == 0 {
-			err = tellStory(seed, newCurveSite(t))
+			err = tell(seed, newCurveSite(t))
 			return
 		}
 		n := &nemesis{cluster: newCluster(seed, "", t.TempDir()), copysets: firstCopysets}
@@ -99,7 +104,7 @@ func runAttachments(t *testing.T, seed uint64) (err error) {
 			err = n.addPool()
 		}
 		if err == nil {
-			err = tellStory(seed, clusterSite{n})
+			err = tell(seed, clusterSite{n})
 		}
 	})
 	return err

@@ -44,6 +44,9 @@ type hostPath struct {
 
 const optimized, nonOptimized, inaccessible = 1, 2, 3
 
+// pathError is a status after which hosts repeat the command.
+const pathError = nvmetest.Failure(0x300)
+
 func startMultipath(n *nemesis) (*multipath, error) {
 	m := &multipath{nemesis: n, initiator: n.net.Start(initiatorHost)}
 	r := registry.New(n.meta, registry.Options{Logger: n.log})
@@ -125,7 +128,7 @@ func (m *multipath) do(c nvmetest.Command) bool {
 			switch _, err := p.Queues[1].Do(c); {
 			case err == nil:
 				return true
-			case err == nvmetest.ErrInaccessible:
+			case err == nvmetest.ErrInaccessible || err == pathError:
 			case errors.As(err, new(nvmetest.Failure)):
 				m.violate("the initiator gets an error: %v", err)
 			default:

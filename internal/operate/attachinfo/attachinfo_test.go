@@ -3,6 +3,7 @@ package attachinfo
 import (
 	"encoding/xml"
 	"os/exec"
+	"reflect"
 	"strings"
 	"testing"
 
@@ -24,7 +25,7 @@ func TestListenerFitsWhereTheMachineIs(t *testing.T) {
 	} {
 		got := Route{Via: NBD}
 		err := got.chooseListener(&controlpb.Status{Listeners: c.listeners, SecureNbd: []string{"0.0.0.0:2"}}, c.host)
-		if got.Via = ""; got != c.want || (err != nil) != (c.want == Route{}) {
+		if got.Via = ""; !reflect.DeepEqual(got, c.want) || (err != nil) != reflect.DeepEqual(c.want, Route{}) {
 			t.Errorf("%v from %q: got %+v, %v", c.listeners, c.host, got, err)
 		}
 	}
@@ -37,7 +38,7 @@ func TestUnitComesWithAnInitiatorAndAUserThatMayUseIt(t *testing.T) {
 		Login:  &controlpb.Login{Users: []string{"of-a", "of-b"}, Initiators: []string{"a", "b"}},
 	}}
 	var got Route
-	if err := got.chooseUnit(targets, 2, ""); err != nil || got != (Route{Target: "t", LUN: 5, BlockSize: 4096, ReadOnly: true, Initiator: "b", User: "of-b"}) {
+	if err := got.chooseUnit(targets, 2, ""); err != nil || !reflect.DeepEqual(got, Route{Target: "t", LUN: 5, BlockSize: 4096, ReadOnly: true, Initiator: "b", User: "of-b"}) {
 		t.Errorf("got %+v, %v", got, err)
 	}
 	if err := new(Route).chooseUnit(targets, 2, "a"); err == nil || !strings.Contains(err.Error(), "acl add") {
@@ -67,5 +68,25 @@ func TestNameStaysTextInAShellAndInXML(t *testing.T) {
 	text, _, _ := Libvirt(r, "vdb")
 	if err := xml.Unmarshal([]byte(text), &disk); err != nil || disk.Source.Name != r.Volume {
 		t.Errorf("libvirt gets %s, %v", text, err)
+	}
+}
+
+func TestNVMeHostGetsACommandForEachGatewayWithItsOwnSecret(t *testing.T) {
+	const subsystem, host = "nqn.2026-12.io.curve:$db", "nqn.2026-12.io.curve:b"
+	r := Route{Via: NVMe, Portals: []string{"192.0.2.1:4420", "[2001:db8::2]:4421"}}
+	if err := r.chooseUnit([]*controlpb.Target{{
+		Name: subsystem, Units: []*controlpb.Unit{{Number: 3, VolumeId: 1}}, Access: []*controlpb.Access{{Initiator: host, AllUnits: true}},
+		Login: &controlpb.Login{Users: []string{"nqn.2026-12.io.curve:a", host}},
+	}}, 1, ""); err != nil || r.User != host {
+		t.Fatalf("got %+v, %v", r, err)
+	}
+	if _, _, err := NVMeCLI(r, ""); err == nil || !strings.Contains(err.Error(), "--credentials") {
+		t.Errorf("without a secret: %v", err)
+	}
+	text, _, err := NVMeCLI(r, "my key")
+	for _, want := range []string{"-a 192.0.2.1 -s 4420 -n '" + subsystem + "'", "-a 2001:db8::2 -s 4421", "--keep-alive-tmo=1", `"$(cat 'my key')"`} {
+		if !strings.Contains(text, want) {
+			t.Errorf("%q lacks %q: %v", text, want, err)
+		}
 	}
 }
