@@ -92,6 +92,6 @@ func (s *Portals) Troubles(flag string) []backend.Trouble {
 		return nil
 	}
 	p := problem.New(problem.PortalGroupShared, problem.Subject{}, "the gateway at %.200s has portal group %d too", strings.Join(rival.Cause, ", "), s.group)
-	p = p.Explained("discovery lists only one of the two, so hosts may have no path to fail over to", "give each gateway its own "+flag)
+	p = p.Explained("discovery lists only one of the two, so hosts may have no path to fail over to", "restart one of them without "+flag+", or with another group")
 	return []backend.Trouble{backend.TroubleOf(p, rival.Since)}
 }

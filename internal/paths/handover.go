@@ -50,7 +50,7 @@ func (m *move) obstacle() error {
 	case !m.tenure.handle.Attachment().Movable():
 		return errors.New("the volume has other clients at this gateway: stop them")
 	case m.Motive != unfit && m.path.front.Volatile():
-		return errors.New("an initiator has used RESERVE, MODE SELECT, SANITIZE or a removable medium, and a move would undo that")
+		return errors.New("an initiator has used RESERVE, MODE SELECT, SANITIZE or a removable medium, and a move would undo that: end it at the initiator, or stop the gateway, which resets the unit")
 	}
 	return nil
 }

@@ -89,6 +89,9 @@ func (r *residence) observe(lanes []*Lane, now time.Time) {
 			r.busiest = name
 		}
 	}
+	if now.Sub(r.arrived) > rest.At(2) { // the volume may have left them
+		r.Copysets = nil
+	}
 	if now.Sub(r.arrived) > 2*rest.Last {
 		r.Moves = 0
 	}
@@ -164,15 +167,13 @@ func (p *Path) planLocked(lanes []*Lane, now time.Time) *move {
 		}
 		return &move{p, t, to, offer{Volume: p.opts.Volume, Spec: p.opts.Spec, Units: n.units(), history: t.after(why)}}
 	}
-	anyOther := func(candidate) bool { return true }
 	stayed := now.Sub(t.arrived)
 	switch copysets, stalled := t.handle.Attachment().Stalled(n.times().Silent); {
 	case stalled:
-		t.Copysets = copysets
-		if !n.Mesh.draining.Load() {
-			return plan(unfit, anyOther)
+		if m := plan(unfit, func(candidate) bool { return true }); m != nil {
+			m.Copysets = copysets
+			return m
 		}
-		return cmp.Or(plan(unfit, anyOther), plan(drained, anyOther))
 	case !t.active:
 	case n.Mesh.draining.Load():
 		return plan(drained, func(c candidate) bool { return !c.Draining })

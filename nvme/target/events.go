@@ -27,20 +27,20 @@ type events struct {
 	requests         []*task
 	// changed has the ids of the namespaces that have changed since the host last asked.
 	changed map[uint32]bool
-	// asked says that the host has ever sent a request.
-	asked bool
+	// asked counts the host's requests, sent the events, and depth is how many requests the host keeps under way.
+	asked, sent, depth int
 	// raised counts the notices.
 	raised uint64
-	// pingDue says that the next event serves as a ping, and pingSent that the host's next request answers one.
-	pingDue, pingSent bool
+	// pinged is the number of the event that serves as a ping, or 0.
+	pinged int
 }
 
 // ping implements paths.Session.Ping. NVMe has no ping for a target, but a host answers each event with a request for
 // the next one, and only while it uses the controller.
 func (e *events) ping() (can bool) {
 	e.update(func() {
-		if can = e.asked && e.enabled&accessChanged.bit != 0; can {
-			e.pending, e.pingDue = e.pending|accessChanged.bit, true
+		if can = e.asked > 0 && e.enabled&accessChanged.bit != 0; can {
+			e.pending, e.pinged = e.pending|accessChanged.bit, e.sent+1
 		}
 	})
 	return can
@@ -69,10 +69,13 @@ func (e *events) forget() { e.update(func() { e.pending, e.changed = 0, nil }) }
 func (e *events) await(t *task) (kept bool) {
 	c, answers := t.queue.controller, false
 	e.update(func() {
-		answers, e.pingSent, e.asked = e.pingSent, false, true
 		if kept = len(e.requests) < maxEventRequests; kept {
 			t.queue.writer.Begin()
 			e.requests = append(e.requests, t)
+			e.asked, e.depth = e.asked+1, max(e.depth, len(e.requests))
+		}
+		if answers = e.pinged > 0 && e.asked-e.depth >= e.pinged; answers { // requests for earlier events may have been held back
+			e.pinged = 0
 		}
 	})
 	if answers {
@@ -117,7 +120,7 @@ func (e *events) update(change func()) {
 		const typeNotice = 2
 		t := e.requests[0]
 		e.requests, e.pending, t.result = e.requests[1:], e.pending&^n.bit, uint64(n.page<<16|n.info<<8|typeNotice)
-		e.pingSent, e.pingDue = e.pingSent || e.pingDue, false
+		e.sent++
 		t.queue.writer.Finish(t)
 	}
 }

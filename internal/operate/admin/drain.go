@@ -29,7 +29,7 @@ func AwaitDrain(ctx context.Context, gw *control.Client, request *controlpb.Drai
 		case time.Since(progress) > drainTimeout:
 			u := left.Units[0]
 			return fmt.Errorf("%w: the gateway still owns %d of its units, and keeps trying until `gateway drain --undo`; volume %q: %s",
-				backend.ErrBusy, n, u.Volume, cmp.Or(string(u.Why), "it has not opened yet: see `curve-nbd health`"))
+				backend.ErrBusy, n, u.Volume, cmp.Or(string(u.Why), "it waits for its storage: see `curve-nbd health`"))
 		}
 	}
 	return ctx.Err()
