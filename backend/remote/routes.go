@@ -80,7 +80,8 @@ func (r *routes) unwatch(w backend.RouteWatcher) {
 }
 
 // update notes what a server has said, and passes it on to the watchers, unless it is outdated. They
-// get it even if it changes nothing: it may be the answer to a question.
+// get a leader even if that changes nothing: it may be the answer to a question. They hear only once that there is none, as
+// each of many waiting volumes would otherwise wake all others with each question.
 func (r *routes) update(from backend.ServerID, said []pb.Route) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -94,7 +95,7 @@ func (r *routes) update(from backend.ServerID, said []pb.Route) {
 		if fresh {
 			r.known[n.Copyset] = now
 			anyChanged = true
-		} else if now.leader != n.Leader || now.term != n.Term {
+		} else if n.Leader == 0 || now.leader != n.Leader || now.term != n.Term {
 			continue
 		}
 		for _, w := range r.watchers {

@@ -247,12 +247,13 @@ func (r *Router) LeaderIs(id backend.CopysetID, leader backend.ServerID, term ui
 	r.Wake()
 }
 
-// ServerLost implements backend.RouteWatcher.
+// ServerLost implements backend.RouteWatcher. Every open volume hears of every failed dial, so this must cost little.
 func (r *Router) ServerLost(server backend.ServerID) {
 	for _, c := range r.copysets.Load().inOrder {
-		c.serverLost(server)
+		if c.serverLost(server) {
+			r.Wake()
+		}
 	}
-	r.Wake()
 }
 
 // Idle says whether the router has no operations.

@@ -318,11 +318,13 @@ func (c *copyset) forward(o *Operation, out *actions) {
 	out.send = append(out.send, o)
 }
 
-// serverLost notes that the connection to a server broke.
-func (c *copyset) serverLost(server backend.ServerID) {
+// serverLost notes that the connection to a server broke, and returns whether that matters to the route.
+func (c *copyset) serverLost(server backend.ServerID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !slices.Contains(c.lost, server) {
+	matters := server == c.route.leader && !c.route.leaderless() && !slices.Contains(c.lost, server)
+	if matters {
 		c.lost = append(c.lost, server)
 	}
+	return matters
 }
