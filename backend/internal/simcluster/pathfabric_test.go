@@ -33,6 +33,7 @@ type fabric struct {
 	net      *simnet.Network
 	log      *slog.Logger
 	gateways [3]*pathGateway
+	readOnly [3]bool
 	hosts    [2]*pathHost
 	running  sync.WaitGroup
 
@@ -123,7 +124,7 @@ func (f *fabric) start(i int) error {
 	}
 	name, log := attachHost(i), f.log.With("at", i)
 	p, r := f.net.Start(name), registry.New(meta, registry.Options{Logger: log})
-	g := &pathGateway{Gateway: exports.New(meta, chunks, exports.Options{Owner: name, Logger: log}), meta: meta}
+	g := &pathGateway{Gateway: exports.New(meta, chunks, exports.Options{Owner: name, ReadOnly: f.readOnly[i], Logger: log}), meta: meta}
 	g.mesh = &paths.Mesh{Name: name, Addresses: []string{name + ":6690"}, Dial: p.Dial, Scale: func() timing.Scale { return 1 }}
 	g.server = target.NewServer(g.Gateway, r, target.Options{Shared: meta, Mesh: g.mesh, PortalGroup: uint16(i + 1), Logger: log})
 	links, portal := p.Listen(6690), paths.Advertised{Listener: p.Listen(4420), As: &net.TCPAddr{IP: net.ParseIP(name), Port: 4420}}

@@ -191,3 +191,25 @@ func TestPathThatCannotForwardIsAProblemAndNeverReportsAnOldSize(t *testing.T) {
 		return f.until("the problem is over", func() bool { return len(troubles()) == 0 })
 	})
 }
+
+func TestReadOnlyGatewayOwnsNothing(t *testing.T) {
+	onFabric(t, 1, func(f *fabric) error {
+		f.readOnly[2] = true
+		f.replace(2)
+		defer f.cutFromHosts(2)()
+		reader := f.net.Start("10.0.4.9")
+		defer reader.Kill()
+		c, err := nvmetest.Host{Subsystem: sharedSubsystem, Dial: func(string) (net.Conn, error) { return reader.Dial(f.life, attachHost(2)+":4420") }}.Attach(1)
+		if err != nil {
+			return err
+		}
+		restart := together([]func(){f.crash(0), f.crash(1)})
+		time.Sleep(3 * time.Second)
+		block := make([]byte, blockBytes)
+		_, err = c.Queues[1].Do(nvmetest.Read(1, 0, block))
+		if restart(); err != nil || block[0] == 0 || errOf(c.Queues[1].Do(nvmetest.Write(1, 0, block))) == nil {
+			return fmt.Errorf("it writes, or reads %x: %v", block[:8], err)
+		}
+		return f.progress()
+	})
+}
