@@ -39,6 +39,8 @@ type cell struct {
 	volume   string
 	machines uint16
 	log      *slog.Logger
+	// neighbours is set if the front end is a target.
+	neighbours *neighbours
 }
 
 // newCell starts a backend unless one is shared. A cell that fails shows the logs of its gateways.
@@ -55,6 +57,9 @@ func newCell(t *testing.T, f *frontEnd, b *backendKind, shared storage) *cell {
 	c := &cell{T: t, ctx: ctx, front: f, kind: b, storage: shared, number: cellNumbers.Add(1), log: slog.New(slog.NewTextHandler(log, nil))}
 	if c.volume = fmt.Sprint("v", c.number); shared == nil {
 		c.storage = b.start(t)
+	}
+	if f.kind == attach.Unit {
+		c.neighbours = newNeighbours(t)
 	}
 	return c
 }

@@ -56,6 +56,10 @@ func (m *machine) awaitListed(at *machine, want bool) (listed *attach.Client) {
 
 // awaitFree returns when the gateway of a client that has left has noticed it, and has closed the volume.
 func (m *machine) awaitFree(at *machine) {
+	if at.relay != nil {
+		at.relay.awaitListed(at.relay, false)
+		m.awaitListed(at.relay, false)
+	}
 	m.awaitListed(at, false)
 	eventually(m, func() error {
 		if owner := m.info().Owner; owner != "" {
@@ -69,6 +73,11 @@ func (m *machine) awaitFree(at *machine) {
 func (m *machine) wantCounted(at *machine, snapshot string) {
 	m.Helper()
 	m.wantGuarded(snapshot)
+	if at.relay != nil {
+		if at.relay.awaitListed(at.relay, true); !unseenElsewhere.covers(m.front, m.kind) {
+			m.awaitListed(at.relay, true)
+		}
+	}
 	listed := m.awaitListed(at, true)
 	words := of(cmp.Or(listed.Name, string(listed.Kind)))
 	if at != m {

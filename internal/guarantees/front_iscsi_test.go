@@ -9,15 +9,15 @@ import (
 	"net"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/iscsi"
-	"github.com/opencurve/curve-nbd/iscsi/registry"
 	iscsitarget "github.com/opencurve/curve-nbd/iscsi/target"
 )
 
 func installISCSI(m *machine) server {
-	return &targetServer{m: m, prefix: "iqn.2026-12.io.curve:", login: loginISCSI, newPortal: func(targets *registry.Registry, cluster string) portal {
-		return iscsitarget.NewServer(m.gateway, targets, iscsitarget.Options{
-			PortalGroup: m.portalGroup, Records: m.link.meta, Cluster: cluster, Shared: m.kind == onCluster, KeepAlive: time.Hour, Logger: m.logger(),
+	return &targetServer{m: m, shared: m.kind == onCluster, prefix: "iqn.2026-12.io.curve:", login: loginISCSI, newPortal: func(s *targetServer, records backend.RecordStore, cluster string) portal {
+		return iscsitarget.NewServer(m.gateway, s.targets, iscsitarget.Options{
+			PortalGroup: m.portalGroup, Records: records, Cluster: cluster, Mesh: s.mesh, Shared: s.shared, KeepAlive: time.Hour, Logger: m.logger(),
 		})
 	}}
 }
@@ -98,6 +98,10 @@ func (s *iscsiSession) awaitStatus(in []byte) error {
 		switch header, data, err := s.receive(); {
 		case err != nil:
 			return err
+		case header.Opcode() == iscsi.OpNopIn:
+			if err := s.answerPing(&header); err != nil {
+				return err
+			}
 		case header.Opcode() == iscsi.OpDataIn:
 			var part iscsi.DataIn
 			err := part.Decode(&header)
@@ -112,6 +116,15 @@ func (s *iscsiSession) awaitStatus(in []byte) error {
 			return senseError(response.Status, data)
 		}
 	}
+}
+
+func (s *iscsiSession) answerPing(header *iscsi.BHS) error {
+	var ping iscsi.NopIn
+	if err := ping.Decode(header); err != nil || ping.TargetTransferTag == iscsi.ReservedTag {
+		return err
+	}
+	answer := iscsi.NopOut{Immediate: true, LUN: ping.LUN, InitiatorTaskTag: iscsi.ReservedTag, TargetTransferTag: ping.TargetTransferTag, CmdSN: s.cmdSN}
+	return s.send(answer.Encode, nil)
 }
 
 // senseError reads sense data in the fixed format, which follow their length of two bytes.

@@ -4,18 +4,18 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/opencurve/curve-nbd/iscsi/registry"
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/nvme/nvmetest"
 	nvmetarget "github.com/opencurve/curve-nbd/nvme/target"
 )
 
 func installNVMe(m *machine) server {
-	return &targetServer{m: m, prefix: "nqn.2026-12.io.curve:", login: loginNVMe, newPortal: func(targets *registry.Registry, cluster string) portal {
-		o := nvmetarget.Options{PortalGroup: m.portalGroup, Cluster: cluster, Logger: m.logger()}
-		if m.kind == onCluster {
-			o.Shared = m.link.meta
+	return &targetServer{m: m, shared: m.kind == onCluster, prefix: "nqn.2026-12.io.curve:", login: loginNVMe, newPortal: func(s *targetServer, records backend.RecordStore, cluster string) portal {
+		o := nvmetarget.Options{PortalGroup: m.portalGroup, Cluster: cluster, Mesh: s.mesh, Logger: m.logger()}
+		if s.shared {
+			o.Shared = records
 		}
-		return nvmetarget.NewServer(m.gateway, targets, o)
+		return nvmetarget.NewServer(m.gateway, s.targets, o)
 	}}
 }
 
@@ -31,8 +31,15 @@ func (s nvmeSession) close() { s.controller.Close() }
 func (s nvmeSession) read(p []byte, off int64) error  { return s.do(nvmetest.Read(1, off, p)) }
 func (s nvmeSession) write(p []byte, off int64) error { return s.do(nvmetest.Write(1, off, p)) }
 
+// errPath is the status Internal Path Error.
+const errPath = nvmetest.Failure(0x300)
+
+// do repeats a command once after a path error, with which the target asks whether the host still wants a write.
 func (s nvmeSession) do(c nvmetest.Command) error {
 	_, err := s.controller.Queues[1].Do(c)
+	if errors.Is(err, errPath) {
+		_, err = s.controller.Queues[1].Do(c)
+	}
 	if errors.Is(err, nvmetest.ErrInaccessible) {
 		return errStandby
 	} else if _, answered := errors.AsType[nvmetest.Failure](err); answered {

@@ -2,6 +2,7 @@ package guarantees
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/opencurve/curve-nbd/internal/attach"
 )
@@ -22,7 +23,9 @@ var (
 	viaNVMe    = &frontEnd{"NVMe", attach.Unit, installNVMe}
 	viaLibrary = &frontEnd{"library", attach.Library, func(m *machine) server { return &libraryServer{m: m} }}
 
-	frontEnds = of(viaDevice, viaNBD, viaVhost, viaISCSI, viaNVMe, viaLibrary)
+	forwardedPaths = of(forwarded(viaISCSI), forwarded(viaNVMe))
+	allTargets     = append(of(viaISCSI, viaNVMe), forwardedPaths...)
+	frontEnds      = slices.Concat(of(viaDevice, viaNBD, viaVhost), allTargets, of(viaLibrary))
 )
 
 // server is a front end on one machine. It lasts through the restarts of the machine's gateway.

@@ -22,6 +22,9 @@ var (
 		"A directory has no server but its gateway."}
 	oneGateway = &limit{nil, of(onDirectory),
 		"Only one process at a time can open a directory, so there is no second gateway."}
+	// noRelay applies to every rule.
+	noRelay = &limit{forwardedPaths, of(onDirectory),
+		"A directory has one gateway, so no path to it is forwarded."}
 	noPools = &limit{nil, of(onDirectory, onCurveBS),
 		"Only a cluster of curve-nbd moves volumes between pools."}
 	noChecksums = &limit{nil, of(onCurveBS),
@@ -30,8 +33,8 @@ var (
 		"Curve's list of clients has only addresses, and cannot tell a reader from a writer. A gateway enters it only to write, so other gateways neither see its attachments nor can wait for them."}
 	newIdentity = &limit{nil, of(onCurveBS),
 		"On CurveBS, a rollback puts a new volume in the place of the old one, so there is none for a client to return to. Its requests wait or fail until it is attached anew."}
-	noMigration = &limit{nil, of(onCurveBS),
-		"On CurveBS, a write does not take a volume from a gateway that has it open."}
+	noMigration = &limit{of(viaDevice, viaNBD, viaVhost, viaISCSI, viaNVMe), of(onCurveBS),
+		"On CurveBS, a write does not take a volume from a gateway that has it open. Only targets whose gateways share an MDS group pass it on."}
 	noStandbyDevice = &limit{of(viaDevice), of(onCurveBS),
 		"`map --standby` is refused on CurveBS, and any other writable device counts as a writer from its start."}
 
@@ -41,10 +44,10 @@ var (
 		"An NBD client that reconnects brings nothing that tells it from a new client."}
 	nbdFixedSize = &limit{of(viaNBD), nil,
 		"NBD tells a client the size only when it connects."}
-	otherPath = &limit{of(viaISCSI, viaNVMe), nil,
+	otherPath = &limit{allTargets, nil,
 		"The other writer may be the same host on another path, so an initiator may write again once its gateway has the volume back."}
-	standbyPath = &limit{of(viaISCSI, viaNVMe), nil,
-		"A target does not follow the writes of its initiators. While another gateway has the volume, its path is in standby and serves no IO."}
+	standbyPath = &limit{allTargets, nil,
+		"A gateway forwards only to one that serves the same unit. While another gateway has the volume for a task or for another kind of client, the path is in standby and serves no IO."}
 	opensAnew = &limit{of(viaLibrary), nil,
 		"The library's gateway ends with its program. A program that opens the volume anew is a new client."}
 	libraryWrites = &limit{of(viaLibrary), nil,
@@ -53,6 +56,6 @@ var (
 		"The library's gateway takes no commands, and runs no tasks."}
 	lockedByLibrary = &limit{of(viaLibrary), of(onDirectory),
 		"While a program has a directory open, no command can reach its volumes."}
-	sharedByDesign = &limit{of(viaDevice, viaNBD, viaISCSI, viaNVMe, viaLibrary), nil,
+	sharedByDesign = &limit{append(of(viaDevice, viaNBD, viaLibrary), allTargets...), nil,
 		"Only vhost-user tells the gateway when a guest runs. Other clients of one gateway share the volume."}
 )

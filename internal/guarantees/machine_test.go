@@ -20,6 +20,8 @@ type machine struct {
 	server      server
 	clients     []client
 	handedOver  bool
+	// relay is the gateway through which its clients come, if their path is forwarded.
+	relay *machine
 	// link and gateway are nil while it is stopped.
 	link    *link
 	gateway *gateway.Gateway

@@ -30,6 +30,11 @@ The tests run in one process. Scripted clients speak the real protocols, and a s
 CurveBS is a fake that is compared with recordings of real servers. This page is generated from the table of the tests
 by %#q.
 
+In the *forwarded* columns, a host is logged in at two gateways, and sends its commands through the one that does not own
+the unit. That one is drained, so that the unit stays where it is. "Its gateway" in a rule is the owner, and the
+forwarding gateway stops and starts with it. On CurveBS, only the targets of these columns share their records, as
+gateways with a common MDS group do.
+
 No rule about fencing holds with %#q. Curve's own client can write without raising a volume's epoch, so a
 client that it has outdated may go unrecognised.
 `

@@ -60,7 +60,7 @@ var promises = []promise{{
 		{"A writer goes on after a flatten while its gateway was stopped.", flattenIsHarmless, nil},
 		{"A writer goes on after a move while its gateway was stopped.", moveIsHarmless, of(noPools)},
 		{"A client that has not written goes on after other writers, and may then write. A device needs `--standby`.", unwrittenStandsBy, of(oneGateway, noStandbyDevice, libraryWrites)},
-		{"A disk migrates back and forth between gateways, whether or not it is written in between.", migratesOften, of(oneGateway, standbyPath, libraryWrites, noMigration)},
+		{"A disk migrates back and forth between gateways, whether or not it is written in between.", migratesOften, of(oneGateway, libraryWrites, noMigration)},
 	},
 }, {
 	title: "Whoever is attached counts",

@@ -38,7 +38,7 @@ func (r rule) name() string {
 
 // limitOf returns why a cell is impossible, or nil if it must pass.
 func (r rule) limitOf(f *frontEnd, b *backendKind) *limit {
-	for _, l := range r.limits {
+	for _, l := range slices.Concat(r.limits, of(noRelay)) {
 		if l.covers(f, b) {
 			return l
 		}
