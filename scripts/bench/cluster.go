@@ -40,6 +40,7 @@ func startCluster(c config, ours func(flags ...string) *server) (*server, *playg
 	}
 	fmt.Fprintf(os.Stderr, "cluster%s: up in %v\n", c.label, time.Since(began).Round(time.Millisecond))
 	s := ours("--mds", status.MDS[0].Address)
+	s.mds = status.MDS[0].Address
 	s.env = append(s.env, "CURVE_TLS="+string(c.tls))
 	for _, cs := range status.Chunkservers {
 		s.others = append(s.others, process{cs.ID, cs.PID})

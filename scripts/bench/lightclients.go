@@ -2,11 +2,15 @@ package main
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
+	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/nvme/nvmetest"
 )
@@ -19,23 +23,46 @@ type lightClient interface {
 	Close()
 }
 
-type nvmeClient struct{ *nvmetest.Controller }
+// errRepeat is the result of a command that a host sends again, up to maxRepeats times as Linux does.
+var errRepeat = errors.New("a unit attention or a path error")
+
+const maxRepeats = 5
+
+// doBlock reads or writes the first block, while no other command is under way.
+func doBlock(c lightClient, write bool) error {
+	err, data := errRepeat, bytes.Repeat([]byte{1}, 4<<10)
+	for i := 0; i <= maxRepeats && errors.Is(err, errRepeat); i++ {
+		c.add(0, write, 0, data)
+		_, err = c.await()
+	}
+	return err
+}
+
+type nvmeClient struct {
+	*nvmetest.Controller
+	namespace uint32
+}
+
+func (c *nvmeClient) use(unit int) { c.namespace = uint32(unit + 1) }
 
 func dialNVMe(address string) (lightClient, error) {
 	c, err := nvmetest.Host{Address: address, Subsystem: benchNQN}.Attach(1)
-	return nvmeClient{c}, err
+	return &nvmeClient{c, 1}, err
 }
 
-func (c nvmeClient) add(id int, write bool, offset int64, data []byte) {
+func (c *nvmeClient) add(id int, write bool, offset int64, data []byte) {
 	if write {
-		c.Queues[1].Add(uint16(id), nvmetest.Write(1, offset, data))
+		c.Queues[1].Add(uint16(id), nvmetest.Write(c.namespace, offset, data))
 	} else {
-		c.Queues[1].Add(uint16(id), nvmetest.Read(1, offset, data))
+		c.Queues[1].Add(uint16(id), nvmetest.Read(c.namespace, offset, data))
 	}
 }
 
-func (c nvmeClient) await() (int, error) {
+func (c *nvmeClient) await() (int, error) {
 	id, _, err := c.Queues[1].Await()
+	if errors.Is(err, nvmetest.Failure(0x300)) { // Internal Path Error
+		err = errRepeat
+	}
 	return int(id), err
 }
 
@@ -121,7 +148,17 @@ func (c *nbdClient) await() (int, error) {
 type iscsiClient struct {
 	lightConn
 	sequence uint32
+	lun      uint16
 }
+
+func (c *iscsiClient) use(unit int) {
+	if c.lun = uint16(unit); unit > 255 {
+		c.lun |= 0x4000 // flat addressing
+	}
+}
+
+// iscsiSessions gives each session its own ISID, or a login would end the idle session of the same host.
+var iscsiSessions atomic.Uint32
 
 const iscsiSegment = 256 << 10
 
@@ -132,13 +169,13 @@ func dialISCSI(address string) (lightClient, error) {
 	}
 	keys := fmt.Appendf(nil, "InitiatorName=%[1]s-host\x00TargetName=%[1]s\x00FirstBurstLength=%d\x00MaxBurstLength=%[3]d\x00MaxRecvDataSegmentLength=%[3]d\x00",
 		benchIQN, iscsiSegment, 1<<20)
-	c.addPDU([48]byte{0x43, 0x87, 8: 0x80}, keys) // a login that goes straight to the full feature phase
+	login := [48]byte{0x43, 0x87, 8: 0x80} // it goes straight to the full feature phase
+	be.PutUint32(login[10:], iscsiSessions.Add(1))
+	c.addPDU(login, keys)
 	if h := c.readHeader(48); h[36] != 0 {
 		return nil, fmt.Errorf("iSCSI login status %x", h[36:38])
 	}
-	c.skipData()
-	c.add(0, false, 0, make([]byte, 512))
-	_, _ = c.await() // the unit attention of a new session
+	c.readData()
 	return c, c.err
 }
 
@@ -149,13 +186,18 @@ func (c *iscsiClient) addPDU(h [48]byte, data []byte) {
 	c.out = append(c.out, make([]byte, -len(data)&3)...)
 }
 
-func (c *iscsiClient) skipData() { c.read(make([]byte, (be.Uint32(c.header[4:])+3)&^3)) }
+func (c *iscsiClient) readData() []byte {
+	data := make([]byte, (be.Uint32(c.header[4:])+3)&^3)
+	c.read(data)
+	return data
+}
 
 func (c *iscsiClient) add(id int, write bool, offset int64, data []byte) {
 	h, immediate := [48]byte{0x01, 0xc1, 19: byte(id), 32: 0x88}, []byte(nil) // READ(16)
 	if c.data[id] = data; write {
 		h[1], h[32], immediate = 0xa1, 0x8a, data[:min(len(data), iscsiSegment)]
 	}
+	be.PutUint16(h[8:], c.lun)
 	be.PutUint32(h[20:], uint32(len(data)))
 	be.PutUint32(h[24:], c.sequence)
 	be.PutUint64(h[34:], uint64(offset/512))
@@ -165,15 +207,25 @@ func (c *iscsiClient) add(id int, write bool, offset int64, data []byte) {
 }
 
 func (c *iscsiClient) await() (int, error) {
-	const response, dataIn, r2t, hasStatus = 0x21, 0x25, 0x31, 1
+	const nopIn, response, dataIn, r2t, hasStatus = 0x20, 0x21, 0x25, 0x31, 1
+	const senseKeyAt, unitAttention = 4, 6
 	for h := c.readHeader(48); c.err == nil; h = c.readHeader(48) {
 		switch data, offset := c.data[h[19]], be.Uint32(h[40:]); h[0] {
 		case r2t:
 			c.answerR2T(h, data[offset:][:be.Uint32(h[44:])], offset)
 		case dataIn:
 			c.read(data[offset:][:be.Uint32(h[4:])])
+		case nopIn:
+			c.readData()
+			c.answerPing(h)
+		case response:
+			if sense := c.readData(); len(sense) > senseKeyAt && sense[senseKeyAt]&0xf == unitAttention {
+				return int(h[19]), errRepeat
+			} else if len(sense) > 0 {
+				return 0, fmt.Errorf("SCSI sense data %x", sense)
+			}
 		default:
-			c.skipData()
+			c.readData()
 		}
 		if h[2] != 0 || h[3] != 0 {
 			return 0, fmt.Errorf("iSCSI PDU %x", h[:4])
@@ -182,6 +234,15 @@ func (c *iscsiClient) await() (int, error) {
 		}
 	}
 	return 0, c.err
+}
+
+func (c *iscsiClient) answerPing(ping []byte) {
+	if be.Uint32(ping[20:]) != math.MaxUint32 { // that tag wants no answer
+		h := [48]byte{0x40, 0x80}
+		copy(h[8:24], ping[8:24]) // the LUN and both tags
+		be.PutUint32(h[24:], c.sequence)
+		c.addPDU(h, nil)
+	}
 }
 
 func (c *iscsiClient) answerR2T(r2t, data []byte, offset uint32) {

@@ -35,6 +35,8 @@ type config struct {
 	server      string
 	jsonFile    string
 	chartFile   string
+	profileDir  string
+	units       int
 	copysets    int
 	tls, oldTLS identity.Mode
 	// given has the names of the flags that were set.
@@ -58,7 +60,7 @@ func main() {
 	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; those of the set wide have 96 GiB, most of it holes; default of the set sustained: 4096, of the sets file and nvme: 256")
 	flag.IntVar(&c.rounds, "rounds", 7, "times that each server runs each workload")
 	flag.DurationVar(&c.runtime, "time", time.Second, "length of one run; default of the set sustained: 20s")
-	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file,vhost", "which comparisons: memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, vhost, vhost-cluster, vhost-neighbours")
+	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file,vhost", "which comparisons: memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, forwarded, login, vhost, vhost-cluster, vhost-neighbours")
 	flag.DurationVar(&c.age, "age", 10*time.Minute, "how long the set aged kills and restarts servers before it measures; default of the set soak: 1h")
 	flag.IntVar(&c.copysets, "copysets", 0, "copysets of the cluster, 0 for its default")
 	flag.StringVar((*string)(&c.tls), "tls", "require", "--tls of the cluster, and so whether Ceph encrypts; default of the set sustained: off")
@@ -67,6 +69,8 @@ func main() {
 	flag.StringVar(&c.server, "server", "", "only servers whose name contains one of these words, divided by commas")
 	flag.StringVar(&c.jsonFile, "json", "", "write every single result to this file too")
 	flag.StringVar(&c.chartFile, "chart", "", "draw the ratios to the fastest peers in this SVG file")
+	flag.StringVar(&c.profileDir, "profile", "", "in the set forwarded, write CPU profiles of both gateways to this directory")
+	flag.IntVar(&c.units, "units", 1000, "units of the target in the set login")
 	flag.Parse()
 	c.given = make(map[string]bool)
 	flag.Visit(func(f *flag.Flag) { c.given[f.Name] = true })
@@ -123,6 +127,16 @@ func run(c config) error {
 				return err
 			}
 			continue
+		case "forwarded":
+			if err := eachTargetFront(c, func(c config, f tcpFront) error { return runForwarded(c, f, fill, interrupted) }); err != nil {
+				return err
+			}
+			continue
+		case "login":
+			if err := eachTargetFront(c, func(c config, f tcpFront) error { return runLogins(c, f, interrupted) }); err != nil {
+				return err
+			}
+			continue
 		case "file", "nvme":
 			if !c.given["size"] { // nobody flushes, and the kernel throttles all writers if too many pages are dirty
 				c.sizeMiB = 256
@@ -154,9 +168,7 @@ func run(c config) error {
 		if err != nil {
 			return err
 		}
-		if c.old != "" {
-			old := c
-			old.bin, old.label, old.tls = c.old, " old", c.oldTLS
+		for _, old := range c.builds()[1:] {
 			before, err := serversOf(set, old)
 			if err != nil {
 				return err
@@ -189,6 +201,16 @@ func run(c config) error {
 	return writeChart(c.chartFile, comparisons)
 }
 
+// builds returns the settings for -bin, and then for -old if that is given.
+func (c config) builds() []config {
+	if c.old == "" {
+		return []config{c}
+	}
+	old := c
+	old.bin, old.label, old.tls = c.old, " old", c.oldTLS
+	return []config{c, old}
+}
+
 func (c config) wants(server string) bool {
 	return slices.ContainsFunc(strings.Split(c.server, ","), func(word string) bool { return strings.Contains(server, word) })
 }
@@ -197,10 +219,6 @@ func (c config) wants(server string) bool {
 // workload on each in turn.
 func compare(c config, results *results, fill workload, interrupted <-chan os.Signal) error {
 	set, servers := results.set, results.servers
-	filter, err := regexp.Compile(c.workload)
-	if err != nil {
-		return fmt.Errorf("-workload: %w", err)
-	}
 	for _, s := range servers {
 		if err := s.start(); err != nil {
 			return fmt.Errorf("%s: %w", s.name, err)
@@ -220,6 +238,16 @@ func compare(c config, results *results, fill workload, interrupted <-chan os.Si
 				return fmt.Errorf("restart the servers of %s: %w", s.name, err)
 			}
 		}
+	}
+	return runRounds(c, results, interrupted)
+}
+
+// runRounds measures servers that run and are filled, and prints the table.
+func runRounds(c config, results *results, interrupted <-chan os.Signal) error {
+	set, servers := results.set, results.servers
+	filter, err := regexp.Compile(c.workload)
+	if err != nil {
+		return fmt.Errorf("-workload: %w", err)
 	}
 	defer pinAll(cachedDirs(c, set), unix.Mlock)()
 	warmed := false

@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -23,10 +24,15 @@ type tcpFront struct {
 	dial         func(string) (lightClient, error)
 }
 
-var nvmeFront = tcpFront{"NVMe", benchNQN, dialNVMe}
+var (
+	nvmeFront  = tcpFront{"NVMe", benchNQN, dialNVMe}
+	iscsiFront = tcpFront{"iSCSI", benchIQN, dialISCSI}
+)
+
+func (f tcpFront) flag(name string) string { return "--" + strings.ToLower(f.name) + "-" + name }
 
 func nvmeServers(c config) (all []*server, _ error) {
-	for _, front := range []tcpFront{nvmeFront, {"NBD", "", dialNBD}, {"iSCSI", benchIQN, dialISCSI}} {
+	for _, front := range []tcpFront{nvmeFront, {"NBD", "", dialNBD}, iscsiFront} {
 		s, err := front.server("file", c)
 		if err != nil {
 			return nil, err
@@ -38,11 +44,10 @@ func nvmeServers(c config) (all []*server, _ error) {
 
 // server returns our gateway of a set, with this front end on a free port.
 func (f tcpFront) server(set string, c config) (*server, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
+	portal, err := freeAddress()
 	if err != nil {
 		return nil, err
 	}
-	defer l.Close()
 	own := c
 	own.label += "-" + f.name
 	servers, err := serversOf(set, own)
@@ -50,11 +55,19 @@ func (f tcpFront) server(set string, c config) (*server, error) {
 		return nil, err
 	}
 	s := servers[0]
-	s.name, s.portal, s.dial = "curve-nbd "+f.name+c.label, l.Addr().String(), f.dial
-	if s.argv = append(s.argv, "--"+strings.ToLower(f.name)+"-listen", "tcp:"+s.portal); f.target != "" {
+	s.name, s.portal, s.dial = "curve-nbd "+f.name+c.label, portal, f.dial
+	if s.argv = append(s.argv, f.flag("listen"), "tcp:"+s.portal); f.target != "" {
 		s.setup = append(s.setup, targetCommands(c, f.target, s.export)...)
 	}
 	return s, nil
+}
+
+func freeAddress() (string, error) {
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return "", err
+	}
+	return l.Addr().String(), l.Close()
 }
 
 func targetCommands(c config, target, volume string) [][]string {
@@ -68,19 +81,28 @@ func (s *server) runLight(l vhosttest.Load) (perSecond float64, _ error) {
 		return 0, err
 	}
 	defer client.Close()
+	if err := doBlock(client, false); err != nil { // the unit may still be opening
+		return 0, err
+	}
 	memory := make([]byte, l.Depth*l.Size)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(memory)
+	offsets, repeats := make([]int64, l.Depth), make([]int, l.Depth)
+	send := func(id int) { client.add(id, l.Write, offsets[id], memory[id*l.Size:][:l.Size]) }
 	add := func(id int) {
-		client.add(id, l.Write, int64(rand.IntN(l.Span/l.Size)*l.Size), memory[id*l.Size:][:l.Size])
+		offsets[id], repeats[id] = int64(rand.IntN(l.Span/l.Size)*l.Size), 0
+		send(id)
 	}
 	for id := range l.Depth {
 		add(id)
 	}
 	began, done := time.Now(), 0
-	for open := l.Depth; open > 0; done++ {
-		if id, err := client.await(); err != nil {
+	for open := l.Depth; open > 0; {
+		if id, err := client.await(); errors.Is(err, errRepeat) && repeats[id] < maxRepeats {
+			repeats[id]++
+			send(id)
+		} else if err != nil {
 			return 0, err
-		} else if time.Since(began) < l.For {
+		} else if done++; time.Since(began) < l.For {
 			add(id)
 		} else {
 			open--

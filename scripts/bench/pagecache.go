@@ -60,7 +60,7 @@ func cachedDirs(c config, set string) (dirs []string) {
 	switch set {
 	case "file", "iscsi-file", "nvme", "vhost":
 		dirs = []string{c.dir}
-	case "cluster", "vhost-cluster":
+	case "cluster", "vhost-cluster", "forwarded":
 		dirs, _ = filepath.Glob(filepath.Join(c.dir, "cluster*", "cs*", "chunks"))
 	}
 	return dirs
@@ -100,6 +100,8 @@ func dropCache(path string, entry fs.DirEntry, err error) error {
 	return unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 }
 
+var warmUp = workload{name: "warm", rw: "read", bs: "128k", depth: 32, numJobs: 1}
+
 // warm has a server read its whole export, and keeps the chunkservers' cached pages until release is called.
 // Its reads are too small to bypass the page cache. A machine that drops idle pages can lose the start of the export
 // before the end is read, so the passes go on until one hardly needs the disk. Ceph does not use the page cache, so
@@ -109,7 +111,7 @@ func (s *server) warm(c config) (release func(), err error) {
 	release = func() {}
 	for pass := 1; pass <= maxPasses; pass++ {
 		before := diskBytes(c.dir, sectorsRead)
-		if _, err := s.run(workload{name: "warm", rw: "read", bs: "128k", depth: 32, numJobs: 1}, 0, c.sizeMiB); err != nil {
+		if _, err := s.run(warmUp, 0, c.sizeMiB); err != nil {
 			release()
 			return nil, err
 		}

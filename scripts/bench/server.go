@@ -55,6 +55,10 @@ type server struct {
 	// portal, if set, is the TCP address that is measured, with the client that dial returns.
 	portal string
 	dial   func(address string) (lightClient, error)
+	// around, if set, calls each run through the portal.
+	around func(w workload, run func() error) error
+	// control is the address of our gateway's control socket, and mds that of its cluster.
+	control, mds string
 	// others are processes that serve with it; down ends them.
 	others []process
 	down   func()
@@ -99,7 +103,7 @@ func serversOf(set string, c config) ([]*server, error) {
 		control := "unix:" + filepath.Join(c.dir, set+c.label+"-control.sock")
 		argv := append([]string{c.bin, "serve", "--nbd-listen", "unix:{sock}", "--log-level", "warn"}, flags...)
 		s := mk("curve-nbd "+set+c.label, argv...)
-		s.export = "bench"
+		s.export, s.control = "bench", control
 		s.env = []string{"CURVE_CONTROL=" + control, "CURVE_TLS_DIR=" + c.tlsDir()}
 		s.setup = [][]string{{c.bin, "volume", "create", "bench", "--size", size}}
 		return s
@@ -143,7 +147,7 @@ func serversOf(set string, c config) ([]*server, error) {
 	case "iscsi-memory", "iscsi-file":
 		return iscsiServers(set, c)
 	}
-	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, vhost, vhost-cluster or vhost-neighbours", set)
+	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, forwarded, login, vhost, vhost-cluster or vhost-neighbours", set)
 }
 
 func (s *server) start() error {
@@ -167,10 +171,7 @@ func (s *server) start() error {
 		s.target, err = s.startTarget()
 		return err
 	}
-	s.cmd = exec.Command(s.argv[0], s.argv[1:]...)
-	s.cmd.Stderr, s.cmd.Env = &s.log, append(os.Environ(), s.env...)
-	s.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := s.cmd.Start(); err != nil {
+	if err := s.launch(); err != nil {
 		return err
 	}
 	if err := s.waitListening(); err != nil {
@@ -183,6 +184,13 @@ func (s *server) start() error {
 	}
 	s.ready = true
 	return nil
+}
+
+func (s *server) launch() error {
+	s.cmd = exec.Command(s.argv[0], s.argv[1:]...)
+	s.cmd.Stderr, s.cmd.Env = &s.log, append(os.Environ(), s.env...)
+	s.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	return s.cmd.Start()
 }
 
 // command runs a command with the variables of the server.
@@ -213,6 +221,15 @@ func (s *server) waitListening() error {
 		}
 	}
 	return fmt.Errorf("does not listen on %s: %s", s.socket, s.log.String())
+}
+
+func (s *server) waitPortal() error {
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
+		if c, err := net.Dial("tcp", s.portal); err == nil {
+			return c.Close()
+		}
+	}
+	return fmt.Errorf("does not listen on %s: %s", s.portal, s.log.String())
 }
 
 // connectIdle opens an NBD connection that sends no request. Our gateway flushes a volume when its last client leaves,

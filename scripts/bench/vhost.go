@@ -91,7 +91,12 @@ func (s *server) guest(w workload, runtime time.Duration, sizeMiB int) (r result
 	if err != nil {
 		return r, err
 	}
-	if s.portal != "" {
+	if s.around != nil {
+		err = s.around(w, func() (err error) {
+			r.IOPS, err = s.runLight(load)
+			return err
+		})
+	} else if s.portal != "" {
 		r.IOPS, err = s.runLight(load)
 	} else {
 		r.IOPS, err = runGuest(s.vhost, w.numJobs, load)
@@ -101,7 +106,10 @@ func (s *server) guest(w workload, runtime time.Duration, sizeMiB int) (r result
 	}
 	after, err := s.cpuTimes()
 	for i := range after {
-		r.CPUMicros += float64((after[i] - before[i]).Microseconds()) / r.IOPS / runtime.Seconds()
+		one := float64((after[i] - before[i]).Microseconds()) / r.IOPS / runtime.Seconds()
+		if r.CPUMicros += one; len(after) > 1 {
+			r.ByProcess = append(r.ByProcess, one)
+		}
 	}
 	r.MiBps = r.IOPS * float64(load.Size) / (1 << 20)
 	return r, err

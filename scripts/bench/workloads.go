@@ -27,7 +27,7 @@ func workloads(set string, filter *regexp.Regexp) []workload {
 		all = iscsiWorkloads
 	case "iscsi-file":
 		all = append(slices.Clone(iscsiWorkloads), durableWorkloads...)
-	case "vhost", "vhost-cluster", "nvme":
+	case "vhost", "vhost-cluster", "nvme", "forwarded":
 		all = vhostWorkloads
 	case "wide":
 		all = wideWorkloads
