@@ -56,9 +56,14 @@ func (c *forwardedClient) resume(bool) {
 	}
 }
 
+// close spares an NVMe target the wait for a host that has only hung up, which the direct path covers.
 func (c *forwardedClient) close() {
-	c.busy.close()
-	c.idle.close()
+	for _, path := range of(c.busy, c.idle) {
+		if s, is := path.session.(nvmeSession); is {
+			s.shutDown()
+		}
+		path.close()
+	}
 }
 
 func (c *forwardedClient) read(p []byte, off int64) error  { return c.verify(c.busy.read(p, off)) }
