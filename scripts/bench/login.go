@@ -76,6 +76,7 @@ func runLogins(c config, front tcpFront, interrupted <-chan os.Signal) (err erro
 				return fmt.Errorf("%s: %w", step.name, err)
 			}
 			steps[i].times = append(step.times, time.Since(began))
+			fmt.Fprintf(os.Stderr, "login: %s: %s: %v\n", front.name, step.name, time.Since(began).Round(time.Millisecond))
 		}
 	}
 	fmt.Printf("\n| %s, %d units, %d on a stopped pool: time to the end of | first round | median | longest |\n|---|---|---|---|\n", front.name, c.units, c.units/2)
@@ -159,11 +160,12 @@ func (b *loginBench) logOut() {
 
 // write writes a block to the units below end, in steps from the first.
 func (b *loginBench) write(end, step int) error {
+	began := time.Now()
 	defer time.AfterFunc(loginPatience, b.host.Close).Stop()
 	for unit := 0; unit < end; unit += step {
 		b.host.use(unit)
 		if err := doBlock(b.host, true); err != nil {
-			return fmt.Errorf("write to unit %d: %w", unit, err)
+			return fmt.Errorf("write to unit %d, %v after the first: %w", unit, time.Since(began).Round(time.Second), err)
 		}
 	}
 	return nil
