@@ -8,7 +8,6 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/attach"
-	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -16,7 +15,7 @@ import (
 
 // Self describes the gateway. It is for the front ends of this module.
 func (g *Gateway) Self() attach.Self {
-	return attach.Self{Name: g.opts.Owner, ReadOnly: g.opts.ReadOnly, Scale: timing.Of(g.meta)}
+	return attach.Self{Name: g.opts.Owner, ReadOnly: g.opts.ReadOnly, Meta: g.meta}
 }
 
 // Reaches returns nil if this gateway gets answers for a volume from the MDS, and from the leaders of some copysets. It

@@ -97,7 +97,7 @@ var mayImport = map[string][]string{
 	"iscsi/target":                {"backend", "volume", "gateway", "gateway/multipath", "internal/forward", "internal/paths", "gateway/stream", "iscsi", "iscsi/registry", "iscsi/scsi", "backend/records"},
 	"cmd/curve-nbd/e2e":           {},
 	"cmd/curve-nbd/kerneltest":    {},
-	"scripts/bench":               {"backend/identity", "backend/playground", "nbd/client", "nvme/nvmetest", "scripts/iscsitarget", "vhost/vhosttest"},
+	"scripts/bench":               {"backend", "gateway/control/...", "internal/connect/endpoint", "backend/identity", "backend/playground", "nbd/client", "nvme/nvmetest", "scripts/iscsitarget", "vhost/vhosttest"},
 	"scripts/iscsi-conformance":   {"scripts/iscsitarget", "scripts/testcu"},
 	"scripts/charttest":           {},
 	"scripts/iscsitarget":         {},

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // Kind says what uses a volume. It is only shown to users.
@@ -135,7 +134,7 @@ type Self struct {
 	// Name is that under which it owns volumes.
 	Name     string
 	ReadOnly bool
-	Scale    timing.Scale
+	Meta     backend.Meta
 }
 
 // Stamp is what a client keeps of having been a volume's writer: the epoch of the last open under which it was. It

@@ -160,7 +160,7 @@ func (c *Call) step(w *way) bool {
 	case w.State == Standby, (w.State == Offered || w.State == Stalled) && !c.host.NeedsOwner():
 		return c.execute()
 	default:
-		if c.host.NeedsOwner() {
+		if c.lane.path.begin(); c.host.NeedsOwner() {
 			c.lane.path.Wanted()
 		}
 		return false

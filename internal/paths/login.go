@@ -2,29 +2,45 @@ package paths
 
 import (
 	"context"
-	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
 )
 
-// describedAtOnce bounds the look-ups that one login has under way.
-const describedAtOnce = 64
+// A login has at most so many look-ups and opens under way, so that neither it nor IO queues behind a thousand of them. A
+// unit for which a command arrives opens at once.
+const describedAtOnce, openedAtOnce = 64, 16
 
 // AcquireAll calls acquire for many units together, and returns the results in their order.
 func AcquireAll[Spec, Unit any](specs []Spec, acquire func(Spec) (Unit, error)) ([]Unit, []error) {
 	units, errs := make([]Unit, len(specs)), make([]error, len(specs))
+	inParallel(len(specs), describedAtOnce, func(i int) { units[i], errs[i] = acquire(specs[i]) })
+	return units, errs
+}
+
+func inParallel(n, atOnce int, do func(int)) {
 	var next atomic.Int64
-	var acquiring sync.WaitGroup
-	for range min(len(specs), describedAtOnce) {
-		acquiring.Go(func() {
-			for i := next.Add(1) - 1; i < int64(len(specs)); i = next.Add(1) - 1 {
-				units[i], errs[i] = acquire(specs[i])
+	var workers sync.WaitGroup
+	for range min(n, atOnce) {
+		workers.Go(func() {
+			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
+				do(i)
 			}
 		})
 	}
-	acquiring.Wait()
-	return units, errs
+	workers.Wait()
+}
+
+// open starts the first attempt of a path, and returns when that has left the MDS or takes long.
+func (p *Path) open() {
+	ctx, cancel := context.WithTimeout(context.Background(), p.node.times().Glance)
+	defer cancel()
+	p.begin()
+	_ = p.changed.Until(ctx, func() bool {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		return !p.trying || p.ended
+	})
 }
 
 // welcomeTime is how long a login waits for all its units together. Healthy ones open sooner, so that their hosts see
@@ -36,12 +52,7 @@ const welcomeTime = 100 * time.Millisecond
 func Welcome(ctx context.Context, lanes []*Lane) map[*Lane]error {
 	brief, cancel := context.WithTimeout(ctx, welcomeTime)
 	defer cancel()
-	go func() {
-		for _, l := range lanes {
-			l.path.begin()
-			runtime.Gosched() // the login must not queue behind a thousand opens
-		}
-	}()
+	go inParallel(len(lanes), openedAtOnce, func(i int) { lanes[i].path.open() })
 	broken := map[*Lane]error{}
 	for _, l := range lanes {
 		p, limit := l.path, brief

@@ -85,7 +85,7 @@ func (n *Node) Close() {
 	n.running.Wait()
 }
 
-func (n *Node) times() timing.Gateway { return n.Gateway.Self().Scale.Gateway() }
+func (n *Node) times() timing.Gateway { return timing.Of(n.Gateway.Self().Meta).Gateway() }
 
 func (n *Node) isOther(owner string) bool { return owner != "" && owner != n.Gateway.Self().Name }
 

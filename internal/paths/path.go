@@ -102,16 +102,20 @@ var errReplaced = fmt.Errorf("%w: the volume of this logical unit was removed, a
 
 // Volume looks the volume up. ErrNotFound also if another one has its name.
 func (p *Path) Volume(ctx context.Context) (backend.VolumeInfo, error) {
-	v, err := p.node.Gateway.Volume(ctx, p.opts.Volume)
+	return p.unlessReplaced(p.node.Gateway.Volume(ctx, p.opts.Volume))
+}
+
+func (p *Path) unlessReplaced(v backend.VolumeInfo, err error) (backend.VolumeInfo, error) {
 	if err == nil && v.ID != p.opts.ID {
 		err = errReplaced
 	}
 	return v, err
 }
 
-// Describe returns what a login needs to know of the volume. It asks only the metadata.
+// Describe returns what a login needs to know of the volume. It makes one call to the metadata, and so names
+// an owner whose lease has expired too.
 func (p *Path) Describe(ctx context.Context) (_ backend.VolumeInfo, err error) {
-	if p.found, err = p.Volume(ctx); err != nil {
+	if p.found, err = p.unlessReplaced(p.node.Gateway.Self().Meta.Volume(ctx, p.opts.Volume)); err != nil {
 		return p.found, fmt.Errorf("volume %q: %w", p.opts.Volume, err)
 	}
 	p.reads = p.node.Shared && (p.opts.ReadOnly || p.node.readOnly || p.found.State == backend.VolumeSnapshot)

@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/records"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // An initiator may change the reservations through any gateway. The change counts once the
@@ -90,18 +91,13 @@ func (u *unit) lostBy(h *gateway.Handle) {
 // if this gateway has the volume.
 func (u *unit) followReservations(ctx context.Context) {
 	var recorded enforcement
-	for {
+	for range waits.Each(ctx, u.reservations) {
 		err := u.enforceChanges(ctx, &recorded)
 		if err != nil {
 			await.Wake(u.reservations) // to try again
 			if !await.Sleep(ctx, watchEvery) {
 				return
 			}
-		}
-		select {
-		case <-u.reservations:
-		case <-ctx.Done():
-			return
 		}
 	}
 }

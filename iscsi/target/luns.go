@@ -156,6 +156,7 @@ func (t *unitTable) keep(want []registry.Unit) []*lun {
 func (t *unitTable) open(ctx context.Context, units []registry.Unit) ([]*lun, []error) {
 	s := t.session
 	described, _ := json.Marshal(hello{s.initiator, s.initiatorPort(), s.port()}) // it has only text and a number
+	ctx = s.server.withListing(ctx, len(units))
 	luns, errs := paths.AcquireAll(units, func(r registry.Unit) (*lun, error) {
 		u, err := s.server.units.acquire(ctx, r)
 		return &lun{Unit: r, unit: u}, err

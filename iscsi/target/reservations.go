@@ -105,6 +105,27 @@ func (s *Server) volumeIDs(ctx context.Context) (map[backend.VolumeID]bool, erro
 	return ids, nil
 }
 
+// listedKey is the key of a context whose value is the set of all records of reservations.
+type listedKey struct{}
+
+// withListing lets the units of a large login learn from one call that they have no reservations. Each loads them again
+// before it becomes active.
+func (s *Server) withListing(ctx context.Context, units int) context.Context {
+	const many = 32
+	if s.opts.Records == nil || units < many+s.units.Count(func(*unit) bool { return true }) {
+		return ctx
+	}
+	records, err := s.opts.Records.Records(ctx, reservationPrefix)
+	if err != nil {
+		return ctx
+	}
+	listed := map[string]bool{}
+	for _, r := range records {
+		listed[r.Key] = true
+	}
+	return context.WithValue(ctx, listedKey{}, listed)
+}
+
 // recordStore is a scsi.ReservationStore.
 type recordStore struct {
 	records Records
@@ -113,6 +134,9 @@ type recordStore struct {
 
 // Load implements scsi.ReservationStore.
 func (s *recordStore) Load(ctx context.Context) ([]byte, uint64, error) {
+	if listed, has := ctx.Value(listedKey{}).(map[string]bool); has && !listed[s.key] {
+		return nil, 0, nil
+	}
 	r, err := s.records.Record(ctx, s.key)
 	if errors.Is(err, backend.ErrNotFound) {
 		return nil, 0, nil

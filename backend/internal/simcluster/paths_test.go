@@ -207,7 +207,7 @@ func TestReadOnlyGatewayOwnsNothing(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		block := make([]byte, blockBytes)
 		_, err = c.Queues[1].Do(nvmetest.Read(1, 0, block))
-		if restart(); err != nil || block[0] == 0 || errOf(c.Queues[1].Do(nvmetest.Write(1, 0, block))) == nil {
+		if restart(); err != nil || binary.BigEndian.Uint64(block) == 0 || errOf(c.Queues[1].Do(nvmetest.Write(1, 0, block))) == nil {
 			return fmt.Errorf("it writes, or reads %x: %v", block[:8], err)
 		}
 		return f.progress()
