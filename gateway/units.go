@@ -87,3 +87,9 @@ func (a *attachment) Succeeds(epoch backend.Epoch) bool {
 	t := a.export.presentTenure()
 	return t != nil && (t.Previous == epoch || a.export.volume().Epoch() == epoch)
 }
+
+// CutOff implements attach.Attachment.
+func (a *attachment) CutOff(long time.Duration) bool {
+	copysets, _ := a.Stalled(long)
+	return len(copysets) > 0 && a.export.gateway.metaWatch.silentFor() > 0
+}

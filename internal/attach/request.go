@@ -121,6 +121,8 @@ type Attachment interface {
 	Movable() bool
 	// Stalled says whether requests have got no answer for some time, and from which copysets unless it is the MDS.
 	Stalled(time.Duration) ([]backend.CopysetID, bool)
+	// CutOff says whether a copyset has given no answer for some time, and the MDS gives none either.
+	CutOff(time.Duration) bool
 	// Succeeds says that no open lies between the one with an epoch and that of the client.
 	Succeeds(backend.Epoch) bool
 	// Lose fails the requests of the client's open, because a newer one is known.

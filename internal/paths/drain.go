@@ -35,7 +35,7 @@ func (m *Mesh) Drain(ctx context.Context, name string, on *bool) ([]Remaining, e
 	names := slices.Sorted(maps.Keys(found))
 	switch {
 	case len(names) == 0:
-		return nil, fmt.Errorf("%w: no gateway %q serves the same targets as this one: see `curve-nbd gateway list`", backend.ErrNotFound, name)
+		return nil, fmt.Errorf("%w: no gateway %q with version 0.5.0 or later forwards the same protocol as this one: see `curve-nbd gateway list`", backend.ErrNotFound, name)
 	case len(names) > 1:
 		return nil, fmt.Errorf("%w: that machine has several gateways: name one of %q", backend.ErrInvalid, names)
 	case names[0] == m.Name:
@@ -54,6 +54,7 @@ func (m *Mesh) drain(_ context.Context, on *bool) (left []Remaining, _ error) {
 	for _, n := range m.allNodes() {
 		if n.mu.Lock(); news {
 			n.announceLocked()
+			n.Log.Info("gateway drain", "protocol", n.Protocol, "accepts_units", !*on)
 		}
 		n.mu.Unlock()
 		for _, p := range n.allPaths() {

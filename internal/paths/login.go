@@ -48,7 +48,7 @@ func (p *Path) open() {
 const welcomeTime = 100 * time.Millisecond
 
 // Welcome starts to open the units of new lanes, and gives them a moment. Call it just before the host learns of them. It
-// returns the lanes whose units have failed for a reason that lasts.
+// returns the lanes that cannot be used. The login must fail if one of their errors is not lasting.
 func Welcome(ctx context.Context, lanes []*Lane) map[*Lane]error {
 	brief, cancel := context.WithTimeout(ctx, welcomeTime)
 	defer cancel()
@@ -60,8 +60,8 @@ func Welcome(ctx context.Context, lanes []*Lane) map[*Lane]error {
 			limit = ctx
 		}
 		_ = p.changed.Until(limit, l.isSettled)
-		if err := p.broken.Load(); err != nil {
-			broken[l] = *err
+		if err := l.refusal(); err != nil {
+			broken[l] = err
 		}
 	}
 	for _, l := range lanes { // the host sends nothing on them before it has the answer

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -27,6 +28,7 @@ type Mesh struct {
 	Scale func() timing.Scale
 
 	nodes    sync.Map // *Node by protocol
+	origins  sync.Map // by the name of a gateway, the IP address from which it has last connected
 	draining atomic.Bool
 	// reserved counts the bytes of forwarded commands that have not got buffers of the gateway.
 	reserved atomic.Int64
@@ -68,6 +70,9 @@ func (m *Mesh) serveLink(ctx context.Context, conn net.Conn) (err error) {
 			return false, fmt.Errorf("this is gateway %s of cluster %s, with links of version %d", m.Name, m.Cluster, linkVersion)
 		}
 		v.node, v.name = node.(*Node), g.From
+		if ip, _, err := net.SplitHostPort(conn.RemoteAddr().String()); err == nil {
+			m.origins.Store(g.From, ip)
+		}
 		return true, nil
 	})
 	if v.node == nil {
@@ -83,4 +88,15 @@ func (m *Mesh) allNodes() (all []*Node) {
 		all = append(all, n.(*Node))
 	}
 	return all
+}
+
+// addressesOf returns where to look for a peer. One behind NAT does not know its outer address, but connects from it.
+func (m *Mesh) addressesOf(p *peer) []string {
+	if ip, known := m.origins.Load(p.name); known {
+		_, port, _ := net.SplitHostPort(p.addresses[0])
+		if outer := net.JoinHostPort(ip.(string), port); !slices.Contains(p.addresses, outer) {
+			return append([]string{outer}, p.addresses...)
+		}
+	}
+	return p.addresses
 }

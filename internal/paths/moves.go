@@ -29,7 +29,7 @@ const (
 	// loadPeriod is the time over which IO is counted, and the least that a unit or a link must have lasted for a move
 	// that only makes things faster.
 	loadPeriod = 10 * time.Second
-	// A gateway gets the IO of a unit if it has nine tenths of it in one period, and at least leastLoad commands.
+	// A unit follows its IO if nine tenths of it are forwarded in one period, and at least leastLoad commands by one gateway.
 	leastLoad = 5
 )
 
@@ -85,7 +85,7 @@ func (r *residence) observe(lanes []*Lane, now time.Time) {
 	}
 	r.counted, r.busiest = now, ""
 	for name, n := range loads {
-		if n >= leastLoad && n*10 >= total*9 {
+		if n >= leastLoad && loads[""]*10 <= total && n > loads[r.busiest] {
 			r.busiest = name
 		}
 	}
@@ -107,8 +107,9 @@ func (h history) after(m motive) history {
 }
 
 func (n *Node) reviewUnits(ctx context.Context) {
+	accompanied := false // a gateway that has always been alone has nothing to decide
 	for range await.Ticks(ctx, backend.MultipathHeartbeat) {
-		if len(n.allPeers()) > 0 || n.Mesh.draining.Load() {
+		if accompanied = accompanied || len(n.allPeers()) > 0; accompanied || n.Mesh.draining.Load() {
 			for _, p := range n.allPaths() {
 				p.review(ctx)
 			}
@@ -129,6 +130,7 @@ func (p *Path) review(ctx context.Context) {
 	}
 	n.publish(p, p.claimLocked())
 	lanes := p.order.lanes()
+	p.reviewIsolationLocked(lanes, now)
 	if t.observe(lanes, now); t.moving {
 		return
 	}

@@ -22,8 +22,11 @@ type tenure struct {
 	end    context.CancelCauseFunc
 	// released is closed when the handle is.
 	released chan struct{}
-	// active says that the front end has the handle. The path's lock guards it.
+	// active says that the front end has the handle. The path's lock guards it, and all below.
 	active bool
+	// elsewhere has when each host last had a lane through another gateway, and isolated says that they are sent there.
+	elsewhere map[string]time.Time
+	isolated  bool
 	residence
 }
 
@@ -136,7 +139,7 @@ func (p *Path) attach(ctx context.Context, from backend.Epoch) (*gateway.Handle,
 
 // own serves the unit with a handle until the volume leaves or ctx ends. It returns false if the unit never became active.
 func (p *Path) own(ctx context.Context, h *gateway.Handle, untouched bool) bool {
-	t := &tenure{handle: h, released: make(chan struct{})}
+	t := &tenure{handle: h, released: make(chan struct{}), elsewhere: map[string]time.Time{}}
 	p.released = t.released
 	t.life, t.end = context.WithCancelCause(ctx)
 	p.change(func() {

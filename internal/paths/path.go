@@ -213,8 +213,11 @@ func (p *Path) OtherGroups() (all []Group) {
 	if p.mu.Unlock(); p.Owned() != nil {
 		owner = ""
 	}
-	for _, r := range p.node.Portals.others() {
-		all = append(all, Group{r.Group, p.reads && !p.LastResort() || owner != "" && r.Gateway == owner})
+	others := p.node.Portals.others()
+	// A gateway before version 0.5.0 announces no name, and is taken for the owner if it is the only other one.
+	for _, r := range others {
+		owns := owner != "" && (r.Gateway == owner || r.Gateway == "" && len(others) == 1)
+		all = append(all, Group{r.Group, owns || p.reads && !p.LastResort()})
 	}
 	return all
 }

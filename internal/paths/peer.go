@@ -31,6 +31,8 @@ type news struct {
 	link          *forward.Client
 	err           error
 	linked, heard time.Time
+	// address is that of the last link that has ended.
+	address string
 	status
 	// orphans are its claims from before its link broke. gone says that their process has ended.
 	orphans map[backend.VolumeID]claim
@@ -70,7 +72,8 @@ func (n *Node) startPeer(ctx context.Context, r portalRecord) *peer {
 		for i := 0; ctx.Err() == nil; {
 			_ = attach.Retry(ctx, nil, func() error {
 				i++
-				return n.listenTo(ctx, p, p.addresses[i%len(p.addresses)])
+				addresses := n.Mesh.addressesOf(p)
+				return n.listenTo(ctx, p, addresses[i%len(addresses)])
 			}, attach.Always)
 			i-- // that address has worked
 		}
@@ -85,7 +88,10 @@ func (n *Node) listenTo(ctx context.Context, p *peer, address string) error {
 		err = n.hear(ctx, p, link)
 	}
 	last := p.news.Load()
-	next := &news{err: err, heard: last.heard, orphans: last.orphans, gone: errors.Is(err, syscall.ECONNREFUSED)}
+	next := &news{err: err, heard: last.heard, orphans: last.orphans, address: last.address, gone: last.gone}
+	if last.link != nil || address == last.address { // a refusal at an address that has never worked says nothing
+		next.address, next.gone = address, errors.Is(err, syscall.ECONNREFUSED)
+	}
 	if last.link != nil {
 		next.orphans = last.Claims
 	}

@@ -25,6 +25,8 @@ type Session struct {
 	Host string
 	// Ping asks the host for a sign of life without waiting. It returns false if it cannot. Call Pong at the answer.
 	Ping func() bool
+	// Cut ends the session.
+	Cut func(reason string)
 
 	mu sync.Mutex // guards all below
 	// asked are the doubts that the ping under way settles, and later those that need another one.

@@ -82,7 +82,7 @@ func newSession(c *conn, r *iscsi.SessionRequest) *session {
 	}
 	s.sender.session, s.units.session = s, s
 	s.wanted, s.unwant = context.WithCancel(c.ctx)
-	s.host.Host, s.host.Ping = r.Initiator, func() bool {
+	s.host.Host, s.host.Cut, s.host.Ping = r.Initiator, c.Cut, func() bool {
 		s.post(s.ping(&s.probe))
 		return true
 	}

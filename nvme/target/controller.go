@@ -73,7 +73,7 @@ func newController(q *queue, r wire.Connect) *controller {
 		server: q.server, admin: q, since: time.Now(), changed: make(chan struct{}, 1), granted: maxQueues, queues: map[uint16]*queue{},
 		keepAlive: time.Duration(r.KeepAliveMillis) * time.Millisecond, features: defaultFeatures(),
 	}
-	c.attached.controller, c.session.Host, c.session.Ping = c, r.Host, c.events.ping
+	c.attached.controller, c.session.Host, c.session.Ping, c.session.Cut = c, r.Host, c.events.ping, q.Cut
 	c.user.Store(new(""))
 	q.server.controllers.number(c)
 	return c

@@ -126,6 +126,9 @@ func (f *fabric) start(i int) error {
 	p, r := f.net.Start(name), registry.New(meta, registry.Options{Logger: log})
 	g := &pathGateway{Gateway: exports.New(meta, chunks, exports.Options{Owner: name, ReadOnly: f.readOnly[i], Logger: log}), meta: meta}
 	g.mesh = &paths.Mesh{Name: name, Addresses: []string{name + ":6690"}, Dial: p.Dial, Scale: func() timing.Scale { return 1 }}
+	if i == 2 { // as behind NAT, it knows only an address that the others cannot reach
+		g.mesh.Addresses = []string{"10.0.4.1:6690"}
+	}
 	g.server = target.NewServer(g.Gateway, r, target.Options{Shared: meta, Mesh: g.mesh, PortalGroup: uint16(i + 1), Logger: log})
 	links, portal := p.Listen(6690), paths.Advertised{Listener: p.Listen(4420), As: &net.TCPAddr{IP: net.ParseIP(name), Port: 4420}}
 	f.running.Go(func() { g.mesh.Serve(links) })
@@ -240,6 +243,7 @@ func (f *fabric) faults() []pathFault {
 	all := []pathFault{
 		{"crashes", f.crash}, {"is replaced", f.replace}, {"is drained", f.drain}, {"loses its hosts", f.cutFromHosts},
 		{"loses the other gateways", f.cutFromGateways}, {"hangs", f.hang}, {"loses its storage", f.cut},
+		{"keeps only its hosts", func(i int) func() { return together([]func(){f.cutFromGateways(i), f.cut(i)}) }},
 	}
 	if c, is := f.site.(clusterSite); is {
 		all = append(all,

@@ -89,11 +89,11 @@ func onCurveFabric(t *testing.T, units int, test func(*fabric) error) {
 
 func TestUnitFollowsItsIOButNotBackAndForth(t *testing.T) {
 	onCurveFabric(t, 1, func(f *fabric) error {
-		f.hosts[0].insists.Store(2)
 		f.hosts[1].insists.Store(3)
 		if time.Sleep(25 * time.Second); f.moves() > 0 {
-			return errors.New("it has moved, though two gateways share its IO")
+			return errors.New("it has moved, though its owner gets half of its IO")
 		}
+		f.hosts[0].insists.Store(2)
 		f.hosts[1].insists.Store(2)
 		err := f.until("it is where its IO is", func() bool { return f.owner(1) == 1 })
 		for range 140 { // the hosts run away from it
