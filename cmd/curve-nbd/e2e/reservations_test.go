@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"syscall"
 	"testing"
+	"time"
 )
 
 const (
@@ -23,11 +24,11 @@ type gatewayPair struct {
 	sides [2]*gateway
 }
 
-func serveTwice(t *testing.T) *gatewayPair {
+func serveTwice(t *testing.T, flags ...string) *gatewayPair {
 	c := clusterUp(t)
 	p := &gatewayPair{t: t}
 	for n := range p.sides {
-		p.sides[n] = c.serve("--iscsi-listen", "127.0.0.1:0", "--iscsi-portal-group", itoa(n+1), "--owner", "side "+itoa(n+1))
+		p.sides[n] = c.serve(append([]string{"--iscsi-listen", "127.0.0.1:0", "--owner", "side " + itoa(n+1)}, flags...)...)
 	}
 	g := p.sides[0]
 	g.must("volume", "create", "disk", "--size", "256M", "--block-size", "512")
@@ -38,12 +39,20 @@ func serveTwice(t *testing.T) *gatewayPair {
 	return p
 }
 
+// withEachPair runs a test with a second gateway that forwards, and with one that stands by.
+func withEachPair(t *testing.T, test func(*testing.T, *gatewayPair)) {
+	t.Parallel()
+	t.Run("forwarding", func(t *testing.T) { test(t, serveTwice(t)) })
+	t.Run("in standby", func(t *testing.T) { test(t, serveTwice(t, "--forward-listen", "off")) })
+}
+
 // hosts are two with a path to each side and a key on each; the first of them has
 // reserved the unit, and written.
 func (p *gatewayPair) hosts(off int64, data []byte) (one, two [2]*initiator) {
 	p.t.Helper()
 	for n, side := range p.sides {
 		one[n], two[n] = side.login(p.t, host1), side.login(p.t, host2)
+		one[0].mustRead() // a login does not wait for the volume
 	}
 	for n := range p.sides {
 		one[n].order(prRegister, 0, key1)
@@ -56,11 +65,18 @@ func (p *gatewayPair) hosts(off int64, data []byte) (one, two [2]*initiator) {
 	return one, two
 }
 
+func (i *initiator) mustRead() {
+	i.t.Helper()
+	if r := i.do(read10(0), nil, 512); r.status != scsiGood {
+		i.t.Fatalf("read: status %#x, sense %x", r.status, r.sense)
+	}
+}
+
 // TestFencingThroughTheOtherGateway: a host that was preempted through the gateway that
 // has not got the volume does not write through the one that has.
-func TestFencingThroughTheOtherGateway(t *testing.T) {
-	t.Parallel()
-	p := serveTwice(t)
+func TestFencingThroughTheOtherGateway(t *testing.T) { withEachPair(t, fenceThroughTheOtherGateway) }
+
+func fenceThroughTheOtherGateway(t *testing.T, p *gatewayPair) {
 	const off = 17 << 20
 	before, after := bytes.Repeat([]byte{1}, 512), bytes.Repeat([]byte{2}, 512)
 	one, two := p.hosts(off, before)
@@ -81,14 +97,18 @@ func TestFencingThroughTheOtherGateway(t *testing.T) {
 // write in its socket. Once the host was preempted through the other one, that write
 // does not land any more, wherever it goes.
 func TestFencingWhileTheGatewayIsStopped(t *testing.T) {
-	t.Parallel()
-	p := serveTwice(t)
+	withEachPair(t, fenceWhileTheGatewayIsStopped)
+}
+
+func fenceWhileTheGatewayIsStopped(t *testing.T, p *gatewayPair) {
 	const off = 33 << 20
 	before, after := bytes.Repeat([]byte{1}, 512), bytes.Repeat([]byte{2}, 512)
 	one, two := p.hosts(off, before)
 	p.sides[0].standStill()
 	one[0].start(write10(off), after, 0)
+	began := time.Now()
 	two[1].order(prPreemptAndAbort, key2, key1)
+	t.Logf("the fencing took %v", time.Since(began))
 	p.sides[0].signal(syscall.SIGCONT)
 	if r := one[0].finish(); r.status == scsiGood {
 		t.Error("the fenced host has written")

@@ -4,7 +4,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
 )
@@ -69,7 +68,7 @@ func twoTargets(t *testing.T) [2]scsiTarget {
 	mds := startCluster(t).mds
 	var both [2]scsiTarget
 	for n := range both {
-		g := newGateway(t, "--mds", mds, "--iscsi-portal-group", strconv.Itoa(n+1))
+		g := newGateway(t, "--mds", mds)
 		o := serveTarget(g, 3260+n)
 		if n == 0 {
 			g.create("disk", "128M")
@@ -80,11 +79,10 @@ func twoTargets(t *testing.T) [2]scsiTarget {
 	return both
 }
 
-// pathsThere counts the paths that serve or stand by.
+// pathsThere counts the paths that take IO.
 func pathsThere(t *testing.T) int {
 	t.Helper()
-	said := must(t, "multipath", "-ll")
-	return strings.Count(said, " ready ") + strings.Count(said, " ghost ")
+	return strings.Count(must(t, "multipath", "-ll"), " ready ")
 }
 
 // twoPaths logs in at both targets, and returns the device over both paths.
@@ -122,7 +120,7 @@ func leave(t *testing.T, paths [2]*initiator, dev string) {
 }
 
 // testMpathpersist: reservations as cluster software gives them, on all paths at once
-// and through the one in standby; whoever is preempted there does not write here.
+// and through the one that forwards; whoever is preempted there does not write here.
 func testMpathpersist(t *testing.T) {
 	startMultipath(t)
 	paths, dev := twoPaths(t, twoTargets(t))
@@ -135,17 +133,17 @@ func testMpathpersist(t *testing.T) {
 	if o := write(dev); o.code != 0 {
 		t.Errorf("who has reserved the unit cannot write: %s", o.errors)
 	}
-	active, standby := paths[0].device(), paths[1].device()
-	said := must(t, "sg_persist", "--in", "--read-keys", standby)
+	active, forwarded := paths[0].device(), paths[1].device()
+	said := must(t, "sg_persist", "--in", "--read-keys", forwarded)
 	if n := strings.Count(said, "0x1111"); n != 2 {
 		t.Errorf("%d keys of two paths:\n%s", n, said)
 	}
-	must(t, "sg_persist", "--out", "--register-ignore", "--param-sark=2222", standby)
-	must(t, "sg_persist", "--out", "--preempt-abort", "--param-rk=2222", "--param-sark=1111", "--prout-type=5", standby)
+	must(t, "sg_persist", "--out", "--register-ignore", "--param-sark=2222", forwarded)
+	must(t, "sg_persist", "--out", "--preempt-abort", "--param-rk=2222", "--param-sark=1111", "--prout-type=5", forwarded)
 	if o := write(active); o.code == 0 {
 		t.Error("who is preempted writes")
 	}
-	must(t, "sg_persist", "--out", "--clear", "--param-rk=2222", standby)
+	must(t, "sg_persist", "--out", "--clear", "--param-rk=2222", forwarded)
 	if o := write(dev); o.code != 0 {
 		t.Errorf("nobody has reserved the unit, and it cannot be written: %s", o.errors)
 	}
