@@ -59,6 +59,7 @@ needs_qemu=( # the guests of QEMU and libvirt, beside what test needs
   qemu-system-x86_64:qemu-system-x86
   cpio:cpio
   nvme:nvme-cli
+  nft:nftables
   virsh:libvirt-clients
   libvirtd:libvirt-daemon
 )

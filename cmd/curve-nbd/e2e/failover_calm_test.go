@@ -22,7 +22,7 @@ func TestBusyMachineAndDyingServersCauseNoGatewayFailover(t *testing.T) {
 	var gateways [2]*gateway
 	for i := range gateways {
 		address := freeAddress(t)
-		if gateways[i] = c.serve("--nvme-listen", address, "--nvme-portal-group", itoa(i+1)); i == 0 {
+		if gateways[i] = c.serve("--nvme-listen", address); i == 0 {
 			gateways[i].addSubsystem("db", "128M", "any")
 		}
 		h.must("nvme connect %s -n %s --keep-alive-tmo=1", nvmeFlags(address), subsystemName)
@@ -33,7 +33,7 @@ func TestBusyMachineAndDyingServersCauseNoGatewayFailover(t *testing.T) {
 		start(t, exec.Command("sh", "-c", "while :; do :; done"))
 	}
 	h.startLoad()
-	kills := 0
+	kills, before := 0, takeovers(gateways[:]...)
 	for end := time.Now().Add(scaled(0, 5*time.Minute)); time.Now().Before(end); kills++ {
 		status := c.awaitHealthy()
 		victim := status.mostLeading()
@@ -45,8 +45,8 @@ func TestBusyMachineAndDyingServersCauseNoGatewayFailover(t *testing.T) {
 		c.kill(victim)
 		time.Sleep(10 * time.Second)
 		c.must("cluster", "start", victim)
-		if h.progress(); gateways[1].takeovers() > 0 {
-			t.Fatalf("the standby has taken over after %d kills", kills+1)
+		if h.progress(); takeovers(gateways[:]...) > before {
+			t.Fatalf("the other gateway has taken over after %d kills", kills+1)
 		}
 	}
 	t.Logf("%d kills, %d reconnects; the longest IO took %v", kills, strings.Count(gateways[0].said(), "NVMe host connected")-1, h.endLoad())

@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -10,75 +11,183 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/faults"
+	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
-// failoverPair is two gateways of a cluster that serve the same targets. All their connections pass through proxies.
-type failoverPair struct {
-	*fleet
-	// outer has the proxies of the MDS and of the portals.
-	outer    *faults.Network
-	gateways [2]*gateway
-	flags    [2][]string
-	portals  [2]string
-	proxies  [2]*faults.Proxy // of the portals
+var _ = tier.Add(TestGatewayFailoverOverNVMe, tier.Failover)
+
+func TestGatewayFailoverOverNVMe(t *testing.T) {
+	startFailoverSite(t, failoverProtocol{
+		listenFlag: "--nvme-listen", target: subsystemName, firstUnit: 1, disks: "nvme?n?",
+		listPaths: "for p in /sys/class/nvme/*/nvme*; do read -r a <$p/../state; read -r b <$p/ana_state; echo $p $a $b; done",
+		direct:    "live optimized", forwarded: "live non-optimized",
+		connect: func(h *linuxHost, name string, portals []string) {
+			h.must("echo %s >/etc/nvme/hostnqn", name)
+			for _, portal := range portals {
+				h.must("nvme connect %s -n %s --keep-alive-tmo=1", nvmeFlags(portal), subsystemName)
+			}
+		},
+	}).surviveFaults()
 }
 
-func pairName(i int) string { return "gateway" + itoa(i) }
+var _ = tier.Add(TestGatewayFailoverOverISCSI, tier.Failover)
 
-func startFailoverPair(t *testing.T, protocol string) *failoverPair {
-	p := &failoverPair{outer: faults.NewNetwork(1)}
-	t.Cleanup(p.outer.Close)
-	mds, err := p.outer.Listen("mds", nowhere)
-	must(t, err)
-	p.fleet = startFleet(t, fleetOptions{copysets: 3, mdsFlags: []string{"--advertise", mds.Addr()}}) // no lease expires
-	mds.SetTarget(p.mds.listen)
-	for i := range p.gateways {
-		address := freeAddress(t)
-		portal, err := p.outer.Listen(pairName(i), address)
-		must(t, err)
-		p.portals[i], p.proxies[i] = portal.Addr(), portal
-		p.flags[i] = []string{"--mds", mds.Addr(), "--" + protocol + "-listen", address, "--" + protocol + "-portal-group", itoa(i + 1)}
-		p.startGateway(i, "unix:"+socketDir(t)+"/control.sock")
+func TestGatewayFailoverOverISCSI(t *testing.T) {
+	startFailoverSite(t, failoverProtocol{
+		listenFlag: "--iscsi-listen", target: "iqn.2026-12.io.curve:db", disks: "dm-*",
+		listPaths: "multipathd show paths raw format '%i %d %t %T %p'",
+		direct:    "active ready 50", forwarded: "active ready 10",
+		connect: func(h *linuxHost, name string, portals []string) {
+			must(t, os.WriteFile(h.dir+"/multipath.conf", []byte(guideBlock(t, "iscsi.md", "defaults {")), 0o600))
+			must(t, os.WriteFile(h.dir+"/iscsid.conf", []byte(guideBlock(t, "iscsi.md", "node.conn[0].timeo.noop_out_interval")), 0o600))
+			h.must("cp multipath.conf /etc && cp iscsid.conf /etc/iscsi && echo InitiatorName=%s >/etc/iscsi/initiatorname.iscsi", name)
+			// The other rules of udev examine a disk after each change of its paths, which keeps an emulated CPU busy for seconds.
+			h.must("(cd /lib/udev/rules.d && mkdir /tmp/rules && cp 55-dm* 55-scsi* 95-dm* /tmp/rules && mount --bind /tmp/rules $PWD)")
+			h.must("modprobe -a scsi_dh_alua iscsi_tcp sd_mod dm-multipath dm-service-time && /lib/systemd/systemd-udevd --daemon 2>/dev/null && iscsid")
+			h.must("multipathd -d -s >/dev/console 2>&1 &")
+			h.must("iscsiadm -m discovery -t sendtargets -p %s --login", portals[0])
+		},
+	}).surviveFaults()
+}
+
+// siteFault is one kind of fault. It begins while one gateway owns all units.
+type siteFault struct {
+	name string
+	// inject gets the victim, which is the owner unless forwarder is set.
+	inject func(victim int) (heal func())
+	// forwarder first cuts a host from the owner. The victim is the gateway that the host then writes to.
+	forwarder bool
+	// takeover, unless 0, is the time after which other gateways must serve all units.
+	takeover time.Duration
+	// lasts is the least time under load, if the fault needs longer than usual to show.
+	lasts time.Duration
+	// longOnly marks a variant of another fault.
+	longOnly bool
+}
+
+func (s *failoverSite) faults(owner int) []siteFault {
+	const lease = 10 * time.Second
+	return []siteFault{
+		{name: "the owner loses host 0", inject: func(i int) func() { return s.net.cut(hostLink(0, i)) }},
+		{name: "the owner loses host 1", inject: func(i int) func() { return s.net.cut(hostLink(1, i)) }, longOnly: true},
+		{name: "the owner loses the next gateway", inject: func(i int) func() { return s.net.cut(s.peerLinks(i, (i+1)%3)...) }},
+		{name: "the owner loses the MDS", inject: func(i int) func() { return s.net.cut(serverLinks(i, s.mds)...) }, lasts: lease + time.Second},
+		{name: "the owner loses the chunkservers", inject: func(i int) func() { return s.net.cut(serverLinks(i, s.chunkservers)...) }},
+		{name: "the owner loses all links", inject: s.isolate, takeover: 3 * time.Second},
+		{name: "the owner is killed", inject: s.kill, takeover: time.Second},
+		{name: "the owner hangs", inject: s.hang, takeover: 3 * time.Second},
+		{name: "the owner is replaced", inject: s.replace},
+		{name: "the owner is drained", inject: s.drain},
+		{name: "the forwarder hangs", inject: s.hang, forwarder: true},
+		{name: "the forwarder loses the owner", inject: func(i int) func() { return s.net.cut(s.peerLinks(i, owner)...) }, forwarder: true},
 	}
-	return p
 }
 
-func (p *failoverPair) startGateway(i int, control string) {
-	g := launch(p.t, nil, append([]string{"serve", "--control", control}, p.flags[i]...)...)
-	p.net.Identify(g.cmd.Process.Pid, pairName(i))
-	p.outer.Identify(g.cmd.Process.Pid, pairName(i))
-	g.control, p.gateways[i] = control, g
-	g.waitReady()
+func (s *failoverSite) isolate(i int) (heal func()) {
+	return s.net.cut(slices.Concat([]link{hostLink(0, i), hostLink(1, i)}, s.peerLinks(i, (i+1)%3), s.peerLinks(i, (i+2)%3),
+		serverLinks(i, s.mds), serverLinks(i, s.chunkservers))...)
 }
 
-// killGateway also closes the portal, as the death of its process would. A proxy may take a dying process for alive, and
-// then accepts a connection only to reset it. After that, open-iscsi before 2.1.9 may never log in again.
-func (p *failoverPair) killGateway(i int) (heal func()) {
-	g := p.gateways[i]
-	must(p.t, p.proxies[i].Refuse(true))
+func (s *failoverSite) kill(i int) (heal func()) {
+	g := s.gateways[i]
 	g.signal(syscall.SIGKILL)
 	return func() {
 		g.wait()
-		p.startGateway(i, g.control)
-		must(p.t, p.proxies[i].Refuse(false))
+		s.startGateway(i, g.control)
 	}
 }
 
-func (p *failoverPair) stopGateway(i int) (heal func()) {
-	p.gateways[i].signal(syscall.SIGSTOP)
-	return func() { p.gateways[i].signal(syscall.SIGCONT) }
+func (s *failoverSite) hang(i int) (heal func()) {
+	s.gateways[i].signal(syscall.SIGSTOP)
+	return func() { s.gateways[i].signal(syscall.SIGCONT) }
 }
 
-// cutGateway holds all bytes from and to a gateway, and delivers them when it is healed.
-func (p *failoverPair) cutGateway(i int) (heal func()) {
-	p.net.Block(pairName(i), faults.Anyone)
-	p.outer.Block(pairName(i), faults.Anyone)
-	return func() { p.net.Heal(); p.outer.Heal() }
+func (s *failoverSite) replace(i int) (heal func()) {
+	g := s.gateways[i]
+	s.startGateway(i, g.control, "--replace")
+	return func() { g.wait() }
 }
 
-func (g *gateway) takeovers() int { return strings.Count(g.said(), "the logical unit is active") }
+func (s *failoverSite) drain(i int) (heal func()) {
+	s.gateways[i].must("gateway", "drain")
+	return func() { s.gateways[i].must("gateway", "drain", "--undo") }
+}
+
+// surviveFaults injects each fault once. The long form, of make test-kernel, does so with each gateway as the owner. Only
+// that form has the machine to itself, and bounds the times.
+func (s *failoverSite) surviveFaults() {
+	rounds, trials := 1, 0
+	if tier.LongKernel() {
+		rounds = len(s.gateways)
+	}
+	s.startLoad()
+	for round := range rounds {
+		for kind, f := range s.faults(0) {
+			if owner := (round + kind) % len(s.gateways); tier.LongKernel() || !f.longOnly {
+				trials++
+				s.survive(s.faults(owner)[kind], owner, trials)
+				s.awaitPaths()
+			}
+		}
+	}
+	s.net.awaitDelivery()
+	s.endPhase("at the end")
+	for i, longest := range s.endLoad() {
+		s.bound(s.phases[i].name+": the longest IO", longestIO, longest)
+	}
+	for trial := 1; trial <= trials; trial++ {
+		s.wantNoLateWrite(trial)
+	}
+	s.hosts.must(`! dmesg | grep -E "error,? (on )?dev ($own|$shared),|Call Trace"`)
+}
+
+// longestIO is the bound while a working way exists. Each fault lasts longer, so that its end cannot save an IO in time.
+const longestIO = 5 * time.Second
+
+func (s *failoverSite) survive(f siteFault, owner, trial int) {
+	victim, release := owner, s.gather(owner)
+	if host := trial % len(s.hosts); f.forwarder {
+		defer release()
+		defer s.net.cut(hostLink(host, owner))()
+		s.hosts.progress()
+		victim = s.awaitWrites(host, "to a forwarder", func(bytes []int) bool { return bytes[owner] == 0 })
+	}
+	before := takeovers(s.others(owner)...)
+	s.startProbes(trial)
+	if s.endPhase("between faults"); !f.forwarder {
+		release() // at the last moment, since units then begin to spread
+	}
+
+	name, began := fmt.Sprintf("trial %d, gateway %d: %s", trial, victim, f.name), time.Now()
+	s.t.Logf("%s at %s", name, began.Format("15:04:05.000"))
+	heal := f.inject(victim)
+	if f.takeover > 0 {
+		s.bound("the takeover", f.takeover, poll.Wait{Limit: patience, Every: 10 * time.Millisecond}.Until(s.t, "other gateways serve", func() bool {
+			return takeovers(s.others(owner)...) >= before+len(siteVolumes)
+		}))
+	}
+	s.overwriteProbes(trial) // the victim or the network still has older writes, and gets to deliver them after this
+	s.hosts.progress()
+	time.Sleep(max(f.lasts, longestIO+time.Second) - time.Since(began))
+	s.endPhase(name)
+	heal()
+}
+
+func (s *failoverSite) bound(what string, limit, took time.Duration) {
+	s.t.Helper()
+	if s.t.Logf("%s took %.2f s", what, took.Seconds()); took > limit && tier.LongKernel() {
+		s.t.Errorf("that is more than %v", limit)
+	}
+}
+
+// takeovers counts how often a unit has come to one of some gateways from another one.
+func takeovers(gateways ...*gateway) (n int) {
+	for _, g := range gateways {
+		n += strings.Count(g.said(), "the logical unit is active")
+	}
+	return n
+}
 
 // guideBlock returns the block of a guide that begins with some text, so that tests use the settings that users do.
 func guideBlock(t *testing.T, guide, begins string) string {
@@ -89,80 +198,4 @@ func guideBlock(t *testing.T, guide, begins string) string {
 		t.Fatalf("%s has no %q", guide, begins)
 	}
 	return begins + rest
-}
-
-var _ = tier.Add(TestGatewayFailoverOverNVMe, tier.Failover)
-
-func TestGatewayFailoverOverNVMe(t *testing.T) {
-	h, p := bootLinuxHost(t), startFailoverPair(t, "nvme")
-	p.gateways[0].addSubsystem("db", "128M", "any")
-	for _, portal := range p.portals {
-		h.must("nvme connect %s -n %s --keep-alive-tmo=1", nvmeFlags(portal), subsystemName)
-	}
-	p.failOver(h, "/dev/nvme0n1", `test "$(sort /sys/class/nvme/*/{state,nvme*/ana_state} | xargs)" = 'inaccessible live live optimized'`)
-}
-
-var _ = tier.Add(TestGatewayFailoverOverISCSI, tier.Failover)
-
-func TestGatewayFailoverOverISCSI(t *testing.T) {
-	const iqn = "iqn.2026-12.io.curve:db"
-	h, p := bootLinuxHost(t), startFailoverPair(t, "iscsi")
-	for _, command := range []string{"volume create db --size 128M", "target create " + iqn, "lun add " + iqn + " db", "acl add " + iqn + " any"} {
-		p.gateways[0].must(strings.Fields(command)...)
-	}
-	must(t, os.WriteFile(h.dir+"/multipath.conf", []byte(guideBlock(t, "iscsi.md", "defaults {")), 0o600))
-	must(t, os.WriteFile(h.dir+"/iscsid.conf", []byte(guideBlock(t, "iscsi.md", "node.conn[0].timeo.noop_out_interval")), 0o600))
-	h.must("cp multipath.conf /etc && cp iscsid.conf /etc/iscsi && echo InitiatorName=%s-host >/etc/iscsi/initiatorname.iscsi", iqn)
-	h.must("modprobe -a scsi_dh_alua iscsi_tcp sd_mod dm-multipath dm-service-time && /lib/systemd/systemd-udevd --daemon 2>/dev/null && iscsid")
-	h.must("multipathd -d -s >/dev/console 2>&1 &")
-	for _, portal := range p.portals {
-		h.must("iscsiadm -m node -o new -T %[1]s -p %[2]s && iscsiadm -m node -T %[1]s -p %[2]s --login", iqn, portal)
-	}
-	p.failOver(h, "/dev/dm-0", `test -b /dev/dm-0 -a "$(multipathd show paths raw format %T | sort | xargs)" = 'ghost ready'`)
-}
-
-// failOver lets the active gateway fail again and again. settled is a command that tells whether the host has one
-// active path and one in standby. Only the long form, of make test-kernel, has the machine to itself and bounds the time.
-func (p *failoverPair) failOver(h *linuxHost, device, settled string) {
-	t, long, active, trials := p.t, tier.LongKernel(), 0, 1
-	if long {
-		trials = 20
-	}
-	h.until("%s", settled)
-	h.must("mkfs.ext4 -q %[1]s && mount %[1]s /mnt", device)
-	for _, fault := range []struct {
-		name   string
-		inject func(int) func()
-		bound  time.Duration
-	}{{"kill -9", p.killGateway, time.Second}, {"SIGSTOP", p.stopGateway, 3 * time.Second}, {"a cut link", p.cutGateway, 3 * time.Second}} {
-		var takeovers, pauses []time.Duration
-		for trial := range trials {
-			h.startLoad()
-			time.Sleep(time.Duration(trial) * time.Second / time.Duration(trials)) // at another point of the host's timers
-			standby := p.gateways[1-active]
-			before, began := standby.takeovers(), time.Now()
-			heal := fault.inject(active)
-			for ; standby.takeovers() == before; time.Sleep(5 * time.Millisecond) {
-				if time.Since(began) > patience {
-					t.Fatalf("no takeover after %s", fault.name)
-				}
-			}
-			takeovers = append(takeovers, time.Since(began).Round(10*time.Millisecond))
-			h.progress()
-			pauses = append(pauses, h.endLoad().Round(10*time.Millisecond))
-			// The former owner still has writes to this file, and gets to send them after it was overwritten.
-			h.must("dd if=/dev/zero of=/mnt/load bs=1M count=4 oflag=direct conv=notrunc status=none")
-			heal()
-			h.until("%s", settled)
-			h.must("dd if=/mnt/load bs=1M iflag=direct status=none | cmp -n 4M - /dev/zero")
-			active = 1 - active
-		}
-		slices.Sort(takeovers)
-		slices.Sort(pauses)
-		t.Logf("%s: the standby serves after %v; the longest IOs are %v", fault.name, takeovers, pauses)
-		if long && (slices.Max(takeovers) > fault.bound || slices.Max(pauses) > 10*time.Second) {
-			t.Errorf("that is more than %v, or the host is slow to follow", fault.bound)
-		}
-	}
-	h.checkFileSystem(device)
 }
