@@ -104,10 +104,15 @@ func (u *unit) io(image string, commands ...string) {
 // TestISCSIConformance is the quick form of scripts/iscsi-conformance.sh: the tests of
 // libiscsi in one process, but for the one that sleeps for a minute.
 func TestISCSIConformance(t *testing.T) {
-	const maxSkips = 20
 	// The unit is overwritten three times, at a bounded rate, so it is small.
 	u := serveUnitAs(t, iscsitarget.Options{MiB: 256, Removable: true, PhysicalBytes: 512}, "iscsi-test-cu")
 	t.Parallel() // most of its time it waits
+	u.conforms()
+}
+
+func (u *unit) conforms() {
+	const maxSkips = 20
+	t := u.t
 	names, err := testcu.List(testcu.Program)
 	must(t, err)
 	names = slices.DeleteFunc(names, func(n string) bool { return n == testcu.Apart })
@@ -124,7 +129,7 @@ func TestISCSIConformance(t *testing.T) {
 			t.Errorf("%s %s: %s\n%s", r.Outcome, r.Name, r.Reason, r.Output(said))
 		}
 	}
-	if len(results) != len(names) {
+	if t.Logf("%d tests, of which %d were skipped", len(results), len(skipped)); len(results) != len(names) {
 		t.Errorf("%d of %d tests were run; they said at last:\n%s", len(results), len(names), said[max(0, len(said)-2000):])
 	}
 	if len(skipped) > maxSkips && u.g != nil {
