@@ -11,7 +11,7 @@ import (
 // OpenLane greets a gateway as another one does, has it take a unit, and returns a lane with a stamp that allows writes.
 func OpenLane(ctx context.Context, link *forward.Client, protocol string, id backend.VolumeID, spec []byte) (forward.Frame, error) {
 	var got laneGrant
-	_, err := ask[bool](ctx, link, greet, greeting{Version: linkVersion, Protocol: protocol})
+	err := greeting{Protocol: protocol}.send(ctx, link)
 	if err == nil {
 		_, err = ask[bool](ctx, link, offerUnit, offer{Spec: spec, From: 1})
 	}

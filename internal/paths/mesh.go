@@ -54,7 +54,6 @@ func (m *Mesh) Serve(l net.Listener) {
 func (m *Mesh) serveLink(ctx context.Context, conn net.Conn) (err error) {
 	link := forward.NewLink(ctx, conn, m.Scale().Gateway().Renew)
 	defer func() { link.Close(err) }()
-	const maxGreeting = 4 << 10
 	f, err := link.Receive()
 	if err != nil || f.Kind != greet || f.Len > maxGreeting {
 		return cmp.Or(err, forward.ErrMalformed)
@@ -64,16 +63,16 @@ func (m *Mesh) serveLink(ctx context.Context, conn net.Conn) (err error) {
 		return err
 	}
 	v := &visitor{link: link, lanes: map[uint32]*guestLane{}}
-	answer(link, f.ID, data, func(_ context.Context, g greeting) (bool, error) {
+	answer(link, f.ID, data, func(_ context.Context, g greeting) (string, error) {
 		node, serves := m.nodes.Load(g.Protocol)
 		if !serves || g.Version != linkVersion || g.Cluster != m.Cluster || g.To != m.Name {
-			return false, fmt.Errorf("this is gateway %s of cluster %s, with links of version %d", m.Name, m.Cluster, linkVersion)
+			return "", fmt.Errorf("this is gateway %s of cluster %s, with links of version %d", m.Name, m.Cluster, linkVersion)
 		}
 		v.node, v.name = node.(*Node), g.From
 		if ip, _, err := net.SplitHostPort(conn.RemoteAddr().String()); err == nil {
 			m.origins.Store(g.From, ip)
 		}
-		return true, nil
+		return g.Padding, nil
 	})
 	if v.node == nil {
 		_, err = link.Receive() // the other side hangs up when it has read the reason

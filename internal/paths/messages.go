@@ -3,7 +3,9 @@ package paths
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/forward"
@@ -39,6 +41,20 @@ const linkVersion = 1
 type greeting struct {
 	Version                     int
 	Cluster, Protocol, From, To string
+	// Padding comes back as the reply. It is longer than a jumbo frame, so a network that drops large packets has no link,
+	// instead of one that carries heartbeats and breaks at every write.
+	Padding string
+}
+
+const greetingPadding, maxGreeting = 12 << 10, 16 << 10
+
+func (g greeting) send(ctx context.Context, link *forward.Client) error {
+	g.Version, g.Padding = linkVersion, strings.Repeat(" ", greetingPadding)
+	_, err := ask[string](ctx, link, greet, g)
+	if errors.Is(err, forward.ErrSilent) {
+		return fmt.Errorf("%w: it hangs, or the network drops large packets: compare the MTUs", err)
+	}
+	return err
 }
 
 // status is the reply to askStatus, whose request is the last Version. It comes at a change, or else as a heartbeat.

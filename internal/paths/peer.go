@@ -117,8 +117,7 @@ func (n *Node) dial(ctx context.Context, p *peer, address string) (*forward.Clie
 		return nil, err
 	}
 	link := forward.NewClient(forward.NewLink(ctx, conn, n.times().Renew))
-	_, err = ask[bool](ctx, link, greet, greeting{linkVersion, n.Mesh.Cluster, n.Protocol, n.Mesh.Name, p.name})
-	return link, err
+	return link, greeting{Cluster: n.Mesh.Cluster, Protocol: n.Protocol, From: n.Mesh.Name, To: p.name}.send(ctx, link)
 }
 
 // hear waits for the next status of a peer.
