@@ -96,14 +96,23 @@ func (p *pipes) Close() error {
 	return p.Listener.Close()
 }
 
+// serveOnPipes starts a server in virtual time, and returns a function that logs in.
+func serveOnPipes(t *testing.T, o target.Options) (*portal, func() *initiator) {
+	conns := make(chan net.Conn)
+	p := serve(t, setup{options: o, leaky: true, listen: func(l net.Listener) net.Listener { return &pipes{Listener: l, conns: conns} }})
+	return p, func() *initiator {
+		ours, theirs := net.Pipe()
+		conns <- theirs
+		i := newInitiator(t, ours)
+		i.login()
+		return i
+	}
+}
+
 func stayBusy(t *testing.T) {
 	const keepAlive = 20 * time.Millisecond
-	conns := make(chan net.Conn)
-	serve(t, setup{options: target.Options{KeepAlive: keepAlive}, leaky: true, listen: func(l net.Listener) net.Listener { return &pipes{Listener: l, conns: conns} }})
-	ours, theirs := net.Pipe()
-	conns <- theirs
-	i := newInitiator(t, ours)
-	i.login()
+	_, login := serveOnPipes(t, target.Options{KeepAlive: keepAlive})
+	i := login()
 	n := iscsi.NopOut{Immediate: true, DataLength: 512, InitiatorTaskTag: 5, TargetTransferTag: iscsi.ReservedTag, CmdSN: i.cmdSN}
 	var b iscsi.BHS
 	n.Encode(&b)
@@ -160,21 +169,19 @@ func TestStalledInitiators(t *testing.T) {
 			i.wantR2T(&c)
 		}},
 		{"with answers that it does not take", func(i *initiator) {
-			// Less than the window in all, but far more than sockets hold.
-			for range 100 {
-				c := command{cdb: read10(0, 2048), read: true, expected: mib}
-				i.start(&c)
-			}
+			i.start(&command{cdb: read10(0, 2048), read: true, expected: mib})
 			time.Sleep(400 * time.Millisecond) // what it is cut off for
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			p := serve(t, setup{options: target.Options{StallTimeout: 150 * time.Millisecond}})
-			i := p.login(t)
-			c.stall(i)
-			i.wantGone()
-			eventually(t, "its session is gone", func() bool { return len(p.server.Sessions("")) == 0 })
-			p.login(t).alive()
+			synctest.Test(t, func(t *testing.T) {
+				p, login := serveOnPipes(t, target.Options{StallTimeout: 150 * time.Millisecond})
+				i := login()
+				c.stall(i)
+				i.wantGone()
+				eventually(t, "its session is gone", func() bool { return len(p.server.Sessions("")) == 0 })
+				login().alive()
+			})
 		})
 	}
 }

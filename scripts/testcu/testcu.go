@@ -89,7 +89,8 @@ type Run struct {
 	URL, Second string
 	// Initiator, if set, is part of the names of the initiators, for runs side by side.
 	Initiator string
-	Limit     time.Duration
+	// Limit is the time after which one test counts as hung.
+	Limit time.Duration
 	// Alive, if set, says whether the target still runs.
 	Alive func() bool
 }
@@ -97,7 +98,7 @@ type Run struct {
 // Do runs the tests and returns the results of those that began, and all that they
 // said.
 func (r Run) Do(ctx context.Context) ([]Result, string, error) {
-	ctx, cancel := context.WithTimeout(ctx, r.Limit)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	args := []string{"--dataloss", "--allow-sanitize", "--test", patterns(r.Test)}
 	if r.Initiator != "" {
@@ -109,12 +110,13 @@ func (r Run) Do(ctx context.Context) ([]Result, string, error) {
 	if r.Second != "" {
 		args = append(args, r.Second)
 	}
-	var out bytes.Buffer
+	out := progress{limit: r.Limit, hung: time.AfterFunc(r.Limit, cancel)}
+	defer out.hung.Stop()
 	cmd := exec.CommandContext(ctx, cmp.Or(r.Program, Program), args...)
 	cmd.Stdout, cmd.Stderr = &out, &out
 	cmd.WaitDelay = time.Second
 	err := cmd.Run()
-	text := out.String()
+	text := out.said.String()
 	var exit *exec.ExitError
 	if err != nil && !errors.As(err, &exit) && ctx.Err() == nil {
 		return nil, text, fmt.Errorf("iscsi-test-cu: %w", err)
@@ -147,6 +149,20 @@ func (r Run) Do(ctx context.Context) ([]Result, string, error) {
 		last.Outcome, last.Reason = how, reason
 	}
 	return results, text, nil
+}
+
+// progress collects the output of a run, and restarts its timer whenever a test begins.
+type progress struct {
+	said  bytes.Buffer
+	limit time.Duration
+	hung  *time.Timer
+}
+
+func (p *progress) Write(b []byte) (int, error) {
+	if testLine.Match(b) {
+		p.hung.Reset(p.limit)
+	}
+	return p.said.Write(b)
 }
 
 // patterns is Test as the program takes it; it goes through them from the last one.
