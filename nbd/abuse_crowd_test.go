@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/client"
@@ -200,6 +201,12 @@ func (l *scarceListener) Accept() (net.Conn, error) {
 	return l.Listener.Accept()
 }
 
+// Close ends the failures, since a real listener that is closed makes no system call.
+func (l *scarceListener) Close() error {
+	l.failures.Store(0)
+	return l.Listener.Close()
+}
+
 func TestAcceptGoesOnWhenDescriptorsAreBack(t *testing.T) {
 	l := &scarceListener{}
 	l.failures.Store(5)
@@ -215,6 +222,7 @@ func TestShutdownEndsAListenerThatIsOutOfDescriptors(t *testing.T) {
 	l := &scarceListener{}
 	l.failures.Store(1 << 30)
 	tg := serve(t, setup{listen: func(inner net.Listener) net.Listener { l.Listener = inner; return l }})
+	poll.Wait{Limit: patience, Every: time.Millisecond}.Until(t, "an accept has failed", func() bool { return l.failures.Load() < 1<<30 })
 	tg.stop() // waits for Serve
 }
 
