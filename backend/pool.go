@@ -44,7 +44,7 @@ const (
 	DomainZone    FailureDomain = "zone"
 )
 
-// Pool is the definition of a set of chunkservers whose copysets have no replica elsewhere. It never changes. Its JSON
+// Pool is the definition of a set of chunkservers whose copysets have no replica elsewhere. Only Replicas can change. Its JSON
 // form is stored.
 type Pool struct {
 	Name     string        `json:"name"`

@@ -23,6 +23,10 @@ func (s *poolService) RemovePool(ctx context.Context, r *pb.PoolRequest) (*pb.Po
 	return &pb.PoolsReply{}, s.mds.RemovePool(ctx, r.GetName())
 }
 
+func (s *poolService) SetReplicas(ctx context.Context, r *pb.SetReplicasRequest) (*pb.PoolsReply, error) {
+	return &pb.PoolsReply{}, s.mds.SetReplicas(ctx, r.GetName(), int(r.GetReplicas()), r.GetMayLower())
+}
+
 func (s *poolService) ListPools(ctx context.Context, _ *pb.ListPoolsRequest) (*pb.PoolList, error) {
 	all, err := s.mds.ListPools(ctx)
 	return &pb.PoolList{Pools: each.Map(all, pb.PoolOf)}, err

@@ -69,6 +69,7 @@ var callers = map[string][]string{
 
 	Pools_CreatePool_FullMethodName:     {"admin"},
 	Pools_RemovePool_FullMethodName:     {"admin"},
+	Pools_SetReplicas_FullMethodName:    {"admin"},
 	Pools_ListPools_FullMethodName:      {"gateway", "admin", "viewer"},
 	Pools_CheckPool_FullMethodName:      {"gateway", "admin"},
 	Pools_RegisterInPool_FullMethodName: {"chunkserver"},

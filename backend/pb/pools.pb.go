@@ -9,11 +9,12 @@
 package pb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -183,6 +184,66 @@ func (x *PoolList) GetPools() []*PoolInfo {
 	return nil
 }
 
+type SetReplicasRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Replicas      int64                  `protobuf:"varint,2,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	MayLower      bool                   `protobuf:"varint,3,opt,name=may_lower,json=mayLower,proto3" json:"may_lower,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetReplicasRequest) Reset() {
+	*x = SetReplicasRequest{}
+	mi := &file_backend_pb_pools_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetReplicasRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetReplicasRequest) ProtoMessage() {}
+
+func (x *SetReplicasRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_pools_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetReplicasRequest.ProtoReflect.Descriptor instead.
+func (*SetReplicasRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_pools_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *SetReplicasRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *SetReplicasRequest) GetReplicas() int64 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+func (x *SetReplicasRequest) GetMayLower() bool {
+	if x != nil {
+		return x.MayLower
+	}
+	return false
+}
+
 type CloneIntoPoolRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RequestId     []byte                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -196,7 +257,7 @@ type CloneIntoPoolRequest struct {
 
 func (x *CloneIntoPoolRequest) Reset() {
 	*x = CloneIntoPoolRequest{}
-	mi := &file_backend_pb_pools_proto_msgTypes[4]
+	mi := &file_backend_pb_pools_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -208,7 +269,7 @@ func (x *CloneIntoPoolRequest) String() string {
 func (*CloneIntoPoolRequest) ProtoMessage() {}
 
 func (x *CloneIntoPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_pools_proto_msgTypes[4]
+	mi := &file_backend_pb_pools_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -221,7 +282,7 @@ func (x *CloneIntoPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneIntoPoolRequest.ProtoReflect.Descriptor instead.
 func (*CloneIntoPoolRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_pools_proto_rawDescGZIP(), []int{4}
+	return file_backend_pb_pools_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *CloneIntoPoolRequest) GetRequestId() []byte {
@@ -270,7 +331,7 @@ type MoveRequest struct {
 
 func (x *MoveRequest) Reset() {
 	*x = MoveRequest{}
-	mi := &file_backend_pb_pools_proto_msgTypes[5]
+	mi := &file_backend_pb_pools_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -282,7 +343,7 @@ func (x *MoveRequest) String() string {
 func (*MoveRequest) ProtoMessage() {}
 
 func (x *MoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_pools_proto_msgTypes[5]
+	mi := &file_backend_pb_pools_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -295,7 +356,7 @@ func (x *MoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveRequest.ProtoReflect.Descriptor instead.
 func (*MoveRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_pools_proto_rawDescGZIP(), []int{5}
+	return file_backend_pb_pools_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *MoveRequest) GetVolume() uint64 {
@@ -328,7 +389,7 @@ type SegmentIndexes struct {
 
 func (x *SegmentIndexes) Reset() {
 	*x = SegmentIndexes{}
-	mi := &file_backend_pb_pools_proto_msgTypes[6]
+	mi := &file_backend_pb_pools_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -340,7 +401,7 @@ func (x *SegmentIndexes) String() string {
 func (*SegmentIndexes) ProtoMessage() {}
 
 func (x *SegmentIndexes) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_pools_proto_msgTypes[6]
+	mi := &file_backend_pb_pools_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -353,7 +414,7 @@ func (x *SegmentIndexes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SegmentIndexes.ProtoReflect.Descriptor instead.
 func (*SegmentIndexes) Descriptor() ([]byte, []int) {
-	return file_backend_pb_pools_proto_rawDescGZIP(), []int{6}
+	return file_backend_pb_pools_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *SegmentIndexes) GetIndexes() []uint32 {
@@ -374,7 +435,7 @@ type SwitchSegmentRequest struct {
 
 func (x *SwitchSegmentRequest) Reset() {
 	*x = SwitchSegmentRequest{}
-	mi := &file_backend_pb_pools_proto_msgTypes[7]
+	mi := &file_backend_pb_pools_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -386,7 +447,7 @@ func (x *SwitchSegmentRequest) String() string {
 func (*SwitchSegmentRequest) ProtoMessage() {}
 
 func (x *SwitchSegmentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_pools_proto_msgTypes[7]
+	mi := &file_backend_pb_pools_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -399,7 +460,7 @@ func (x *SwitchSegmentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SwitchSegmentRequest.ProtoReflect.Descriptor instead.
 func (*SwitchSegmentRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_pools_proto_rawDescGZIP(), []int{7}
+	return file_backend_pb_pools_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *SwitchSegmentRequest) GetVolume() uint64 {
@@ -434,7 +495,11 @@ const file_backend_pb_pools_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\"\x12\n" +
 	"\x10ListPoolsRequest\"<\n" +
 	"\bPoolList\x120\n" +
-	"\x05pools\x18\x01 \x03(\v2\x1a.curve.nbd.mds.v1.PoolInfoR\x05pools\"\x8d\x01\n" +
+	"\x05pools\x18\x01 \x03(\v2\x1a.curve.nbd.mds.v1.PoolInfoR\x05pools\"a\n" +
+	"\x12SetReplicasRequest\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
+	"\breplicas\x18\x02 \x01(\x03R\breplicas\x12\x1b\n" +
+	"\tmay_lower\x18\x03 \x01(\bR\bmayLower\"\x8d\x01\n" +
 	"\x14CloneIntoPoolRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
@@ -451,12 +516,13 @@ const file_backend_pb_pools_proto_rawDesc = "" +
 	"\x14SwitchSegmentRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x123\n" +
-	"\asegment\x18\x03 \x01(\v2\x19.curve.nbd.mds.v1.SegmentR\asegment2\xe1\x06\n" +
+	"\asegment\x18\x03 \x01(\v2\x19.curve.nbd.mds.v1.SegmentR\asegment2\xb4\a\n" +
 	"\x05Pools\x12F\n" +
 	"\n" +
 	"CreatePool\x12\x1a.curve.nbd.mds.v1.PoolInfo\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12I\n" +
 	"\n" +
-	"RemovePool\x12\x1d.curve.nbd.mds.v1.PoolRequest\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12K\n" +
+	"RemovePool\x12\x1d.curve.nbd.mds.v1.PoolRequest\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12Q\n" +
+	"\vSetReplicas\x12$.curve.nbd.mds.v1.SetReplicasRequest\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12K\n" +
 	"\tListPools\x12\".curve.nbd.mds.v1.ListPoolsRequest\x1a\x1a.curve.nbd.mds.v1.PoolList\x12H\n" +
 	"\tCheckPool\x12\x1d.curve.nbd.mds.v1.PoolRequest\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12M\n" +
 	"\x0eRegisterInPool\x12!.curve.nbd.mds.v1.RegisterRequest\x1a\x18.curve.nbd.mds.v1.Server\x12Q\n" +
@@ -479,50 +545,53 @@ func file_backend_pb_pools_proto_rawDescGZIP() []byte {
 	return file_backend_pb_pools_proto_rawDescData
 }
 
-var file_backend_pb_pools_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_backend_pb_pools_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_backend_pb_pools_proto_goTypes = []any{
 	(*PoolsReply)(nil),             // 0: curve.nbd.mds.v1.PoolsReply
 	(*PoolRequest)(nil),            // 1: curve.nbd.mds.v1.PoolRequest
 	(*ListPoolsRequest)(nil),       // 2: curve.nbd.mds.v1.ListPoolsRequest
 	(*PoolList)(nil),               // 3: curve.nbd.mds.v1.PoolList
-	(*CloneIntoPoolRequest)(nil),   // 4: curve.nbd.mds.v1.CloneIntoPoolRequest
-	(*MoveRequest)(nil),            // 5: curve.nbd.mds.v1.MoveRequest
-	(*SegmentIndexes)(nil),         // 6: curve.nbd.mds.v1.SegmentIndexes
-	(*SwitchSegmentRequest)(nil),   // 7: curve.nbd.mds.v1.SwitchSegmentRequest
-	(*PoolInfo)(nil),               // 8: curve.nbd.mds.v1.PoolInfo
-	(*Segment)(nil),                // 9: curve.nbd.mds.v1.Segment
-	(*RegisterRequest)(nil),        // 10: curve.nbd.mds.v1.RegisterRequest
-	(*AllocateSegmentRequest)(nil), // 11: curve.nbd.mds.v1.AllocateSegmentRequest
-	(*Server)(nil),                 // 12: curve.nbd.mds.v1.Server
-	(*Volume)(nil),                 // 13: curve.nbd.mds.v1.Volume
+	(*SetReplicasRequest)(nil),     // 4: curve.nbd.mds.v1.SetReplicasRequest
+	(*CloneIntoPoolRequest)(nil),   // 5: curve.nbd.mds.v1.CloneIntoPoolRequest
+	(*MoveRequest)(nil),            // 6: curve.nbd.mds.v1.MoveRequest
+	(*SegmentIndexes)(nil),         // 7: curve.nbd.mds.v1.SegmentIndexes
+	(*SwitchSegmentRequest)(nil),   // 8: curve.nbd.mds.v1.SwitchSegmentRequest
+	(*PoolInfo)(nil),               // 9: curve.nbd.mds.v1.PoolInfo
+	(*Segment)(nil),                // 10: curve.nbd.mds.v1.Segment
+	(*RegisterRequest)(nil),        // 11: curve.nbd.mds.v1.RegisterRequest
+	(*AllocateSegmentRequest)(nil), // 12: curve.nbd.mds.v1.AllocateSegmentRequest
+	(*Server)(nil),                 // 13: curve.nbd.mds.v1.Server
+	(*Volume)(nil),                 // 14: curve.nbd.mds.v1.Volume
 }
 var file_backend_pb_pools_proto_depIdxs = []int32{
-	8,  // 0: curve.nbd.mds.v1.PoolList.pools:type_name -> curve.nbd.mds.v1.PoolInfo
-	9,  // 1: curve.nbd.mds.v1.SwitchSegmentRequest.segment:type_name -> curve.nbd.mds.v1.Segment
-	8,  // 2: curve.nbd.mds.v1.Pools.CreatePool:input_type -> curve.nbd.mds.v1.PoolInfo
+	9,  // 0: curve.nbd.mds.v1.PoolList.pools:type_name -> curve.nbd.mds.v1.PoolInfo
+	10, // 1: curve.nbd.mds.v1.SwitchSegmentRequest.segment:type_name -> curve.nbd.mds.v1.Segment
+	9,  // 2: curve.nbd.mds.v1.Pools.CreatePool:input_type -> curve.nbd.mds.v1.PoolInfo
 	1,  // 3: curve.nbd.mds.v1.Pools.RemovePool:input_type -> curve.nbd.mds.v1.PoolRequest
-	2,  // 4: curve.nbd.mds.v1.Pools.ListPools:input_type -> curve.nbd.mds.v1.ListPoolsRequest
-	1,  // 5: curve.nbd.mds.v1.Pools.CheckPool:input_type -> curve.nbd.mds.v1.PoolRequest
-	10, // 6: curve.nbd.mds.v1.Pools.RegisterInPool:input_type -> curve.nbd.mds.v1.RegisterRequest
-	4,  // 7: curve.nbd.mds.v1.Pools.CloneIntoPool:input_type -> curve.nbd.mds.v1.CloneIntoPoolRequest
-	5,  // 8: curve.nbd.mds.v1.Pools.ListMisplaced:input_type -> curve.nbd.mds.v1.MoveRequest
-	5,  // 9: curve.nbd.mds.v1.Pools.BeginMove:input_type -> curve.nbd.mds.v1.MoveRequest
-	11, // 10: curve.nbd.mds.v1.Pools.PrepareSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
-	7,  // 11: curve.nbd.mds.v1.Pools.SwitchSegment:input_type -> curve.nbd.mds.v1.SwitchSegmentRequest
-	5,  // 12: curve.nbd.mds.v1.Pools.EndMove:input_type -> curve.nbd.mds.v1.MoveRequest
-	0,  // 13: curve.nbd.mds.v1.Pools.CreatePool:output_type -> curve.nbd.mds.v1.PoolsReply
-	0,  // 14: curve.nbd.mds.v1.Pools.RemovePool:output_type -> curve.nbd.mds.v1.PoolsReply
-	3,  // 15: curve.nbd.mds.v1.Pools.ListPools:output_type -> curve.nbd.mds.v1.PoolList
-	0,  // 16: curve.nbd.mds.v1.Pools.CheckPool:output_type -> curve.nbd.mds.v1.PoolsReply
-	12, // 17: curve.nbd.mds.v1.Pools.RegisterInPool:output_type -> curve.nbd.mds.v1.Server
-	13, // 18: curve.nbd.mds.v1.Pools.CloneIntoPool:output_type -> curve.nbd.mds.v1.Volume
-	6,  // 19: curve.nbd.mds.v1.Pools.ListMisplaced:output_type -> curve.nbd.mds.v1.SegmentIndexes
-	13, // 20: curve.nbd.mds.v1.Pools.BeginMove:output_type -> curve.nbd.mds.v1.Volume
-	9,  // 21: curve.nbd.mds.v1.Pools.PrepareSegment:output_type -> curve.nbd.mds.v1.Segment
-	0,  // 22: curve.nbd.mds.v1.Pools.SwitchSegment:output_type -> curve.nbd.mds.v1.PoolsReply
-	0,  // 23: curve.nbd.mds.v1.Pools.EndMove:output_type -> curve.nbd.mds.v1.PoolsReply
-	13, // [13:24] is the sub-list for method output_type
-	2,  // [2:13] is the sub-list for method input_type
+	4,  // 4: curve.nbd.mds.v1.Pools.SetReplicas:input_type -> curve.nbd.mds.v1.SetReplicasRequest
+	2,  // 5: curve.nbd.mds.v1.Pools.ListPools:input_type -> curve.nbd.mds.v1.ListPoolsRequest
+	1,  // 6: curve.nbd.mds.v1.Pools.CheckPool:input_type -> curve.nbd.mds.v1.PoolRequest
+	11, // 7: curve.nbd.mds.v1.Pools.RegisterInPool:input_type -> curve.nbd.mds.v1.RegisterRequest
+	5,  // 8: curve.nbd.mds.v1.Pools.CloneIntoPool:input_type -> curve.nbd.mds.v1.CloneIntoPoolRequest
+	6,  // 9: curve.nbd.mds.v1.Pools.ListMisplaced:input_type -> curve.nbd.mds.v1.MoveRequest
+	6,  // 10: curve.nbd.mds.v1.Pools.BeginMove:input_type -> curve.nbd.mds.v1.MoveRequest
+	12, // 11: curve.nbd.mds.v1.Pools.PrepareSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
+	8,  // 12: curve.nbd.mds.v1.Pools.SwitchSegment:input_type -> curve.nbd.mds.v1.SwitchSegmentRequest
+	6,  // 13: curve.nbd.mds.v1.Pools.EndMove:input_type -> curve.nbd.mds.v1.MoveRequest
+	0,  // 14: curve.nbd.mds.v1.Pools.CreatePool:output_type -> curve.nbd.mds.v1.PoolsReply
+	0,  // 15: curve.nbd.mds.v1.Pools.RemovePool:output_type -> curve.nbd.mds.v1.PoolsReply
+	0,  // 16: curve.nbd.mds.v1.Pools.SetReplicas:output_type -> curve.nbd.mds.v1.PoolsReply
+	3,  // 17: curve.nbd.mds.v1.Pools.ListPools:output_type -> curve.nbd.mds.v1.PoolList
+	0,  // 18: curve.nbd.mds.v1.Pools.CheckPool:output_type -> curve.nbd.mds.v1.PoolsReply
+	13, // 19: curve.nbd.mds.v1.Pools.RegisterInPool:output_type -> curve.nbd.mds.v1.Server
+	14, // 20: curve.nbd.mds.v1.Pools.CloneIntoPool:output_type -> curve.nbd.mds.v1.Volume
+	7,  // 21: curve.nbd.mds.v1.Pools.ListMisplaced:output_type -> curve.nbd.mds.v1.SegmentIndexes
+	14, // 22: curve.nbd.mds.v1.Pools.BeginMove:output_type -> curve.nbd.mds.v1.Volume
+	10, // 23: curve.nbd.mds.v1.Pools.PrepareSegment:output_type -> curve.nbd.mds.v1.Segment
+	0,  // 24: curve.nbd.mds.v1.Pools.SwitchSegment:output_type -> curve.nbd.mds.v1.PoolsReply
+	0,  // 25: curve.nbd.mds.v1.Pools.EndMove:output_type -> curve.nbd.mds.v1.PoolsReply
+	14, // [14:26] is the sub-list for method output_type
+	2,  // [2:14] is the sub-list for method input_type
 	2,  // [2:2] is the sub-list for extension type_name
 	2,  // [2:2] is the sub-list for extension extendee
 	0,  // [0:2] is the sub-list for field type_name
@@ -540,7 +609,7 @@ func file_backend_pb_pools_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_pools_proto_rawDesc), len(file_backend_pb_pools_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -10,6 +10,7 @@ package pb
 
 import (
 	context "context"
+
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
@@ -23,6 +24,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Pools_CreatePool_FullMethodName     = "/curve.nbd.mds.v1.Pools/CreatePool"
 	Pools_RemovePool_FullMethodName     = "/curve.nbd.mds.v1.Pools/RemovePool"
+	Pools_SetReplicas_FullMethodName    = "/curve.nbd.mds.v1.Pools/SetReplicas"
 	Pools_ListPools_FullMethodName      = "/curve.nbd.mds.v1.Pools/ListPools"
 	Pools_CheckPool_FullMethodName      = "/curve.nbd.mds.v1.Pools/CheckPool"
 	Pools_RegisterInPool_FullMethodName = "/curve.nbd.mds.v1.Pools/RegisterInPool"
@@ -40,6 +42,7 @@ const (
 type PoolsClient interface {
 	CreatePool(ctx context.Context, in *PoolInfo, opts ...grpc.CallOption) (*PoolsReply, error)
 	RemovePool(ctx context.Context, in *PoolRequest, opts ...grpc.CallOption) (*PoolsReply, error)
+	SetReplicas(ctx context.Context, in *SetReplicasRequest, opts ...grpc.CallOption) (*PoolsReply, error)
 	ListPools(ctx context.Context, in *ListPoolsRequest, opts ...grpc.CallOption) (*PoolList, error)
 	CheckPool(ctx context.Context, in *PoolRequest, opts ...grpc.CallOption) (*PoolsReply, error)
 	// RegisterInPool is Register for a chunkserver of a named pool, which an older MDS must not accept.
@@ -74,6 +77,16 @@ func (c *poolsClient) RemovePool(ctx context.Context, in *PoolRequest, opts ...g
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(PoolsReply)
 	err := c.cc.Invoke(ctx, Pools_RemovePool_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *poolsClient) SetReplicas(ctx context.Context, in *SetReplicasRequest, opts ...grpc.CallOption) (*PoolsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PoolsReply)
+	err := c.cc.Invoke(ctx, Pools_SetReplicas_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -176,6 +189,7 @@ func (c *poolsClient) EndMove(ctx context.Context, in *MoveRequest, opts ...grpc
 type PoolsServer interface {
 	CreatePool(context.Context, *PoolInfo) (*PoolsReply, error)
 	RemovePool(context.Context, *PoolRequest) (*PoolsReply, error)
+	SetReplicas(context.Context, *SetReplicasRequest) (*PoolsReply, error)
 	ListPools(context.Context, *ListPoolsRequest) (*PoolList, error)
 	CheckPool(context.Context, *PoolRequest) (*PoolsReply, error)
 	// RegisterInPool is Register for a chunkserver of a named pool, which an older MDS must not accept.
@@ -201,6 +215,9 @@ func (UnimplementedPoolsServer) CreatePool(context.Context, *PoolInfo) (*PoolsRe
 }
 func (UnimplementedPoolsServer) RemovePool(context.Context, *PoolRequest) (*PoolsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemovePool not implemented")
+}
+func (UnimplementedPoolsServer) SetReplicas(context.Context, *SetReplicasRequest) (*PoolsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetReplicas not implemented")
 }
 func (UnimplementedPoolsServer) ListPools(context.Context, *ListPoolsRequest) (*PoolList, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListPools not implemented")
@@ -282,6 +299,24 @@ func _Pools_RemovePool_Handler(srv interface{}, ctx context.Context, dec func(in
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(PoolsServer).RemovePool(ctx, req.(*PoolRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Pools_SetReplicas_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetReplicasRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PoolsServer).SetReplicas(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Pools_SetReplicas_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PoolsServer).SetReplicas(ctx, req.(*SetReplicasRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -462,6 +497,10 @@ var Pools_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RemovePool",
 			Handler:    _Pools_RemovePool_Handler,
+		},
+		{
+			MethodName: "SetReplicas",
+			Handler:    _Pools_SetReplicas_Handler,
 		},
 		{
 			MethodName: "ListPools",

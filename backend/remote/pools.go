@@ -49,6 +49,12 @@ func (m *Meta) RemovePool(ctx context.Context, name string) error {
 	return err
 }
 
+// SetReplicas changes the replica count of a pool in the background. It lowers the count only with mayLower.
+func (m *Meta) SetReplicas(ctx context.Context, name string, replicas int, mayLower bool) error {
+	_, err := askPools(ctx, m, pb.PoolsClient.SetReplicas, &pb.SetReplicasRequest{Name: name, Replicas: int64(replicas), MayLower: mayLower})
+	return err
+}
+
 // ListPools returns the default pool, and then the others by name.
 func (m *Meta) ListPools(ctx context.Context) ([]backend.PoolInfo, error) {
 	list, err := askPools(ctx, m, pb.PoolsClient.ListPools, &pb.ListPoolsRequest{})

@@ -10,6 +10,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
@@ -54,11 +55,11 @@ func clusterInitCommand() *cli.Command {
 		Usage: "start a new cluster on this machine",
 		Description: `Checks the machine, writes its settings, and has systemd run an MDS, a chunkserver for each
 disk, and a gateway. It prints the command for the next machines. The cluster stores data
-once three machines have disks. A failure is undone, and the command can be repeated.
-With --pool, it creates that pool with three replicas.
+once it has a machine with disks for each replica. A failure is undone, and the command can
+be repeated. With --pool, it creates that pool.
 
    curve-nbd cluster init --disk /srv/d1 --disk /srv/d2`,
-		Flags: memberFlags(),
+		Flags: memberFlags(&cli.IntFlag{Name: "replicas", Value: defaultReplicas, Usage: "keep `N` copies of all data; with 1, this machine serves alone, without redundancy"}),
 		Action: func(ctx *cli.Context) error {
 			r, err := memberRequest(ctx)
 			if err == nil {
@@ -69,7 +70,12 @@ With --pool, it creates that pool with three replicas.
 			}
 			token, err := thisMachine(ctx).Invite(ctx.Context, invitationLife)
 			if err == nil {
-				say(ctx, "\nThe cluster stores data once three machines have disks. Run this on each further machine, with its\nown disks. The token gives full control of the cluster for an hour; `curve-nbd cluster token` makes another.\n")
+				if r.Replicas == 1 {
+					say(ctx, "\nThe cluster stores data now, without redundancy: the loss of a disk costs its volumes. Once three\nmachines have disks, run `curve-nbd pool set %s --replicas 3`.", backend.PoolName(r.Pool))
+				} else {
+					say(ctx, "\nThe cluster stores data once %d machines have disks.", r.Replicas)
+				}
+				say(ctx, "Run this on each further machine, with its own disks. The token gives full control of the cluster\nfor an hour; `curve-nbd cluster token` makes another.\n")
 				disk := mounts.Resolve(append(r.Disks, "/srv/d1")[0])
 				if r.Pool != "" {
 					disk += " --pool " + r.Pool
@@ -286,8 +292,11 @@ func checkSettings(command, file string) error {
 
 func memberRequest(ctx *cli.Context) (r member.Request, err error) {
 	r = member.Request{
-		Disks: ctx.StringSlice("disk"), Pool: ctx.String("pool"), Zone: ctx.String("zone"), Machine: ctx.String("machine"),
+		Disks: ctx.StringSlice("disk"), Pool: ctx.String("pool"), Replicas: ctx.Int("replicas"), Zone: ctx.String("zone"), Machine: ctx.String("machine"),
 		Group: ctx.String("control-group"), NoMDS: ctx.Bool("no-mds"), GatewayOnly: ctx.Bool("gateway-only"), NoMetrics: ctx.Bool("no-metrics"), DryRun: ctx.Bool("dry-run"),
+	}
+	if ctx.IsSet("replicas") && r.Replicas < 1 {
+		return r, usage.Errorf("--replicas %d: give 1 or more", r.Replicas)
 	}
 	if r.Group == "" {
 		r.Group = sudoersGroup()

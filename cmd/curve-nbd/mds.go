@@ -71,7 +71,7 @@ func mdsFlags() []cli.Flag {
 		optional[[]string]("join", "with an empty directory, join the MDS at `ADDR`,... (HOST:PORT) rather than begin a new cluster; later it changes nothing", ""),
 		tokenFlag(),
 		setting("copysets", 0, "make `N` copysets in all; 0 for as many as the disks need"),
-		setting("replicas", defaultReplicas, "keep `N` replicas of each chunk"),
+		setting("replicas", defaultReplicas, "keep `N` replicas of each chunk in a new cluster; see pool set"),
 		setting("min-servers", defaultReplicas, "make copysets once `N` chunkservers have joined"),
 		setting("min-machines", 1, "make no copysets before `N` machines have chunkservers"),
 		setting("lease-ttl", defaultLeaseTTL, "let others have the volumes of a gateway that was silent for `D`"),
@@ -108,6 +108,9 @@ func runMDS(ctx *cli.Context) error {
 			return usage.Errorf("--lease-ttl %s: give a time above zero", c.LeaseTTL)
 		case ctx.IsSet("offline-after") && c.Cluster.OfflineAfter <= 0:
 			return usage.Errorf("--offline-after %s: give a time above zero", c.Cluster.OfflineAfter)
+		}
+		if !ctx.IsSet("replicas") {
+			c.Cluster.Auto.Replicas = 0
 		}
 		if !ctx.IsSet("lease-ttl") {
 			c.LeaseTTL = timing.Scale(c.TimeScale).Stretch(c.LeaseTTL)

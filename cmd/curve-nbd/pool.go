@@ -10,6 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 func poolCommand() *cli.Command {
@@ -21,7 +22,7 @@ pool. Disks and volumes for which you name none are in the pool "default".
 
    curve-nbd pool create bulk
    curve-nbd pool list`,
-		Subcommands: []*cli.Command{poolCreateCommand(), poolListCommand(), poolRmCommand()},
+		Subcommands: []*cli.Command{poolCreateCommand(), poolListCommand(), poolSetCommand(), poolRmCommand()},
 	}
 }
 
@@ -33,7 +34,7 @@ func poolCreateCommand() *cli.Command {
 		Usage:     "create a pool without disks",
 		ArgsUsage: "POOL",
 		Description: `Give it disks with --pool of cluster add-disk, cluster join or chunkserver. It takes
-volumes once it has a failure domain for each replica. Its settings cannot change, and after
+volumes once it has a failure domain for each replica. That domain cannot change, and after
 the first pool, the cluster cannot go back to a release without pools.
 
    curve-nbd pool create bulk
@@ -44,15 +45,46 @@ the first pool, the cluster cannot go back to a release without pools.
 		),
 		Action: atMDSAbout(parsePool, func(ctx *cli.Context, deadline context.Context, meta *remote.Meta, name string) error {
 			pool := backend.Pool{Name: name, Replicas: ctx.Int("replicas"), Domain: backend.FailureDomain(ctx.String("failure-domain"))}
-			switch err := meta.CreatePool(deadline, pool); {
-			case err != nil:
+			if err := meta.CreatePool(deadline, pool); err != nil {
 				return err
-			case pool.Replicas == 1:
-				say(ctx, "warning: with one replica, the loss of any disk costs all volumes of the pool")
-			case pool.Replicas == 2:
-				say(ctx, "warning: a quorum of two replicas needs both, so IO waits while any disk of the pool is down")
 			}
+			warnOfFewReplicas(ctx, pool.Replicas)
 			return report(ctx, nil, "pool %[1]s is set up: give it disks with `sudo curve-nbd cluster add-disk DIR --pool %[1]s`", name)
+		}),
+	}
+}
+
+func warnOfFewReplicas(ctx *cli.Context, replicas int) {
+	switch replicas {
+	case 1:
+		say(ctx, "warning: with one replica, the loss of any disk costs all volumes of the pool")
+	case 2:
+		say(ctx, "warning: a quorum of two replicas needs both, so IO waits while any disk of the pool is down")
+	}
+}
+
+func poolSetCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "set",
+		Usage:     "change the replica count of a pool, while it serves",
+		ArgsUsage: "POOL",
+		Description: `The copysets change in the background, and "curve-nbd cluster status" says how many are
+left. A higher count needs as many failure domains, and room. A lower one needs --yes.
+
+   curve-nbd pool set default --replicas 3`,
+		Flags: topologyFlags(
+			&cli.IntFlag{Name: "replicas", Usage: "keep `N` copies of all data", DefaultText: "none"},
+			&cli.BoolFlag{Name: "yes", Usage: "confirm that a lower count deletes replicas"},
+		),
+		Action: atMDSAbout(parsePool, func(ctx *cli.Context, deadline context.Context, meta *remote.Meta, name string) error {
+			replicas := ctx.Int("replicas")
+			if !ctx.IsSet("replicas") {
+				return usage.Errorf("missing flag --replicas: give the new replica count")
+			} else if err := meta.SetReplicas(deadline, name, replicas, ctx.Bool("yes")); err != nil {
+				return err
+			}
+			warnOfFewReplicas(ctx, replicas)
+			return report(ctx, nil, "the replica count of pool %s is changing to %d: `curve-nbd cluster status` shows how far that is", name, replicas)
 		}),
 	}
 }

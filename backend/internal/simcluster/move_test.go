@@ -26,6 +26,8 @@ type twoPools struct {
 	t     *testing.T
 	owner *open
 	data  []byte
+	// rest is added to the pauses of busy clients.
+	rest time.Duration
 }
 
 func withTwoPools(t *testing.T, test func(p twoPools)) {
@@ -90,7 +92,7 @@ func (p twoPools) busy() (stop func() time.Duration) {
 	for i := range int64(clients) {
 		all.Go(func() {
 			const share = volumeBytes / (clients + 1) // one share spans both segments
-			for ; !stopped.Load(); time.Sleep(below(p.cluster, 5*time.Millisecond)) {
+			for ; !stopped.Load(); time.Sleep(p.rest + below(p.cluster, 5*time.Millisecond)) {
 				ch := change{op: pick(p.cluster, backend.OpWrite, backend.OpWrite, backend.OpZero), length: 1 + below(p.cluster, int64(3*blockBytes))}
 				if ch.off = i*share + below(p.cluster, share-ch.length); ch.op == backend.OpWrite {
 					ch.data = p.noise(ch.length)

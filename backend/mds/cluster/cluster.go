@@ -67,6 +67,7 @@ type Cluster struct {
 
 // Open returns the cluster that is stored in db.
 func Open(db store.Store, opts Options, now func() time.Time, log *slog.Logger) (*Cluster, error) {
+	asked := opts.Auto.Replicas
 	opts, err := opts.withDefaults()
 	if err != nil {
 		return nil, err
@@ -99,7 +100,7 @@ func Open(db store.Store, opts Options, now func() time.Time, log *slog.Logger) 
 		if t.copysets, err = store.Copysets(tx); err != nil {
 			return err
 		}
-		if t.pools, err = store.Pools(tx); err != nil {
+		if err = t.readPools(tx); err != nil {
 			return err
 		}
 		last, err := store.CopysetIDs.Last(tx)
@@ -117,6 +118,9 @@ func Open(db store.Store, opts Options, now func() time.Time, log *slog.Logger) 
 	t.setDissolvedAside()
 	c.stored.Store(&t)
 	c.witnesses.init(&t, c.start)
+	if has := c.definition(c.view().in("")).Replicas; asked != 0 && asked != has {
+		log.Warn("--replicas counts only for a new cluster: `curve-nbd pool set default --replicas N` changes the count", "replicas", has, "ignored", asked)
+	}
 	return c, err
 }
 
@@ -133,6 +137,8 @@ type topology struct {
 	// pools are the named pools, by name. dissolved are the copysets that have ended with their pool.
 	pools     []backend.Pool
 	dissolved []backend.CopysetID
+	// goals has the new replica count of each pool in which that changes.
+	goals map[string]int
 }
 
 // setDissolvedAside takes the dissolved copysets off the list of a topology that is not shared yet.

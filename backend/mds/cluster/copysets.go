@@ -114,6 +114,9 @@ func (c *Cluster) schedule(ctx context.Context) {
 // runSchedule is called with the lock held.
 func (c *Cluster) runSchedule(ctx context.Context) error {
 	if known := c.stored.Load(); len(known.copysets) > 0 || len(known.pools) > 0 {
+		if err := c.reviewGoals(ctx); err != nil {
+			return err
+		}
 		return errors.Join(c.carryOut(ctx, c.plan()), c.grow(ctx))
 	}
 	c.mu.Lock()

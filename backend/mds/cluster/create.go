@@ -120,7 +120,7 @@ func (c *Cluster) awaited(v *view) string {
 		return ""
 	}
 	usable := v.usable()
-	if pool := c.definition(v); v.pool != "" {
+	if pool := c.definition(v); v.pool != "" || c.stored.Load().goals[""] != 0 {
 		if n := countDistinct(c.domainsOf(usable, pool.Domain)); n < pool.Replicas {
 			return fmt.Sprintf("one %s for each replica (%d of %d are online with space)", pool.Domain, n, pool.Replicas)
 		}
@@ -211,7 +211,7 @@ func (c *Cluster) missingCopysets(v *view) ([]store.Copyset, error) {
 	if len(v.copysets) == 0 {
 		return c.firstCopysets(v)
 	}
-	replicas := v.replicasOfEach()
+	replicas := c.definition(v).Replicas
 	missing := c.wanted(v, v.staying(), replicas) - len(v.copysets)
 	if missing <= 0 || !c.isAutomatic(v) {
 		return nil, nil

@@ -155,7 +155,7 @@ func (c *Cluster) heartbeat(ctx context.Context, r backend.Report) (backend.Inst
 		return backend.Instructions{}, err
 	}
 	if c.keepReport(known, &r) {
-		if err := errors.Join(c.saveChanges(ctx, &r), c.adopt(ctx, &r), c.updateVersion(ctx)); err != nil {
+		if err := errors.Join(c.saveChanges(ctx, &r), c.adopt(ctx, &r), c.keepReplicas(ctx, &r), c.updateVersion(ctx)); err != nil {
 			return backend.Instructions{}, err
 		}
 	}

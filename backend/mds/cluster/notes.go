@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -16,7 +17,7 @@ func (c *Cluster) Notes() backend.ClusterNotes {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	v := c.view()
-	notes := backend.ClusterNotes{Awaited: c.awaited(v.in("")), Warnings: append(c.limitWarnings(v), c.scaleWarnings(v)...)}
+	notes := backend.ClusterNotes{Awaited: c.awaited(v.in("")), Warnings: slices.Concat(c.limitWarnings(v), c.scaleWarnings(v), c.countWarnings(v))}
 	if len(v.pools) > 0 {
 		notes.Awaited, notes.Pools = "", c.describePools(v)
 	}

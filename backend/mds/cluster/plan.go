@@ -66,7 +66,7 @@ func (c *Cluster) situation(v *view) schedule.View {
 			c.spread = s.Now
 		}
 	}
-	s.Spread = c.spread
+	s.Spread, s.Replicas = c.spread, c.stored.Load().goals
 	return s
 }
 
@@ -135,7 +135,7 @@ func (c *Cluster) plan() []schedule.Step {
 	c.mu.Lock()
 	v, now := c.view(), c.now()
 	due := c.opts.BalanceEvery > 0 && now.Sub(c.balanced) >= c.opts.BalanceEvery
-	if !due && (now.Before(c.nothing.Add(afterNothing)) || !slices.ContainsFunc(v.servers, isUrgent)) {
+	if !due && (now.Before(c.nothing.Add(afterNothing)) || !slices.ContainsFunc(v.servers, isUrgent) && len(c.stored.Load().goals) == 0) {
 		c.mu.Unlock()
 		return nil
 	}

@@ -39,7 +39,7 @@ func (c *Cluster) CreatePool(ctx context.Context, pool backend.Pool) error {
 	case same == pool:
 		return nil
 	case missing == nil:
-		return fmt.Errorf("%w: pool %s has %d replicas and the failure domain %s, which cannot change: create another pool, and move the volumes",
+		return fmt.Errorf("%w: pool %s has %d replicas, which `curve-nbd pool set` changes, and the failure domain %s, which cannot change",
 			backend.ErrExists, same.Name, same.Replicas, same.Domain)
 	case len(known.pools) >= maxPools:
 		return fmt.Errorf("%w: a cluster has at most %d pools beside the default one: remove one first", backend.ErrInvalid, maxPools)
@@ -79,12 +79,19 @@ func (c *Cluster) RemovePool(ctx context.Context, name string) error {
 	})
 }
 
-// changePools runs a transaction that adds or removes a pool. Call it with the lock held.
+func (t *topology) readPools(tx store.Txn) (err error) {
+	if t.pools, err = store.Pools(tx); err == nil {
+		t.goals, err = store.ReplicaGoals(tx)
+	}
+	return err
+}
+
+// changePools runs a transaction that adds, changes or removes a pool. Call it with the lock held.
 func (c *Cluster) changePools(ctx context.Context, change func(store.Txn) error) error {
 	next := *c.stored.Load()
 	err := c.db.Update(context.WithoutCancel(ctx), func(tx store.Txn) (err error) {
 		if err = change(tx); err == nil {
-			next.pools, err = store.Pools(tx)
+			err = next.readPools(tx)
 		}
 		return err
 	})

@@ -38,12 +38,15 @@ func (v *view) title() string {
 	return "pool " + backend.PoolName(v.pool)
 }
 
-// definition returns that of a view's pool. The default pool follows the options of the MDS.
+// definition returns that of a view's pool. Once it has copysets, they tell its replica count, unless that is changing.
 func (c *Cluster) definition(v *view) backend.Pool {
-	if named, err := c.stored.Load().pool(v.pool); err == nil {
-		return named
+	known := c.stored.Load()
+	pool, err := known.pool(v.pool)
+	if err != nil {
+		pool = backend.Pool{Name: backend.DefaultPool, Replicas: c.opts.Auto.Replicas, Domain: backend.DomainMachine}
 	}
-	return backend.Pool{Name: backend.DefaultPool, Replicas: cmp.Or(v.replicasOfEach(), c.opts.Auto.Replicas), Domain: backend.DomainMachine}
+	pool.Replicas = cmp.Or(known.goals[v.pool], v.replicasOfEach(), pool.Replicas)
+	return pool
 }
 
 // describePools describes all pools, without their volumes. Call it with mu held.
@@ -98,24 +101,28 @@ func (c *Cluster) CheckRoom(pool string, bytes int64) error {
 		return fmt.Errorf("%w: %s needs a running disk for each replica (%d of %d run): start its chunkservers; see `curve-nbd cluster status`",
 			backend.ErrBusy, v.title(), running, replicas)
 	}
-	if bytes > 0 && !c.fits(v, bytes) {
+	if bytes > 0 && !c.fits(v, c.definition(v), bytes, roomForChunks) {
 		return fmt.Errorf("%w: the running disks of %s have no room for %s more below %.0f %% of their size: add or start disks, or free space; see `curve-nbd df`",
 			backend.ErrNoSpace, v.title(), units.BytesSize(float64(bytes)), 100*schedule.NoChunks)
 	}
 	return nil
 }
 
+func roomForChunks(s backend.ServerInfo) float64 {
+	return max(0, schedule.NoChunks*float64(s.Capacity())-float64(s.UsedBytes))
+}
+
 // fits says whether a pool has room for all replicas of some data. A failure domain takes at most one copy, unless the
 // pool has fewer of them than replicas. Call it with mu held.
-func (c *Cluster) fits(v *view, bytes int64) bool {
-	pool, servers := c.definition(v), v.staying()
+func (c *Cluster) fits(v *view, pool backend.Pool, bytes int64, roomOn func(backend.ServerInfo) float64) bool {
+	servers := v.staying()
 	domains := c.domainsOf(servers, pool.Domain)
 	if countDistinct(domains) < pool.Replicas {
 		domains = c.domainsOf(servers, backend.DomainDisk)
 	}
 	room, copies := map[string]float64{}, 0.0
 	for i, s := range servers {
-		room[domains[i]] += max(0, schedule.NoChunks*float64(s.Capacity())-float64(s.UsedBytes))
+		room[domains[i]] += roomOn(s)
 	}
 	for _, free := range room {
 		copies += min(1, free/float64(bytes))

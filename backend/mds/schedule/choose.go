@@ -14,7 +14,7 @@ func (p *planner) limit(n Need) int {
 	switch n {
 	case Repair:
 		return p.Repairs
-	case Retire:
+	case Retire, Count:
 		return max(p.Improvements, 1)
 	}
 	return p.Improvements

@@ -7,6 +7,7 @@
 // server is full, a lost replica elsewhere is made again.
 //
 //	repair  a replica is lost; copysets with the fewest good ones come first
+//	count   an operator has changed the replica count of the pool
 //	relief  a server is nearly full
 //	apart   two replicas share a machine, or else a zone
 //	retire  a server shall be emptied
@@ -17,7 +18,7 @@
 //
 //   - No replica leaves its pool.
 //   - A copyset changes one peer at a time, and only while its members are its peers. The new one is taken
-//     in before the old one goes: no step leaves fewer good replicas.
+//     in before the old one goes: only a lower replica count leaves fewer good replicas.
 //   - Only the replacement of a lost or retiring server can leave a copyset on fewer machines, and only if no other
 //     machine can take the replica. Apart from that, a step gives up a zone only to gain a machine.
 //   - Nothing goes to a server that would be above NoReplicas with all that is on its way.

@@ -52,6 +52,10 @@ func (p *planner) describe(c *copyset, out *server, need Need) string {
 	for _, s := range p.steps {
 		switch {
 		case s.Copyset != c.ID:
+		case s.Need == Count && s.Out == 0:
+			return fmt.Sprintf("it gets a replica on %s: %v", s.In.Name(), s.Need)
+		case s.Need == Count:
+			return fmt.Sprintf("it drops its replica on %s: %v", s.Out.Name(), s.Need)
 		case s.Leader != 0:
 			return fmt.Sprintf("%s shall lead instead of %s: %v", s.Leader.Name(), c.Leader.Name(), s.Need)
 		default:

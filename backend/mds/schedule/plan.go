@@ -19,7 +19,9 @@ func Plan(v View, o Policy) (steps []Step) {
 
 func (p *planner) plan() {
 	p.replaceUnfinished()
+	p.shrink()
 	p.repair()
+	p.widen()
 	p.relieve()
 	p.separate()
 	p.retire()

@@ -21,6 +21,8 @@ type View struct {
 	Copysets []Copyset // by id
 	// Spread is when a replica last moved for the need Space.
 	Spread time.Time
+	// Replicas has the new replica count of each pool in which that changes.
+	Replicas map[string]int
 	// outage has, in the view of one pool, the servers that an outage of the whole cluster has taken.
 	outage map[backend.ServerID]bool
 }
@@ -119,18 +121,19 @@ const (
 	Space
 	Lead
 	Machines
+	Count
 )
 
 func (n Need) String() string {
 	return [...]string{"", "a replica is lost", "a server is nearly full", "two replicas share a zone", "a server retires",
-		"a server is fuller than others", "a server leads more than others", "two replicas share a machine"}[n]
+		"a server is fuller than others", "a server leads more than others", "two replicas share a machine", "the replica count changes"}[n]
 }
 
 // Step is a decision about one copyset.
 type Step struct {
 	Copyset backend.CopysetID
 	Need    Need
-	// In takes the place of Out among the peers.
+	// In takes the place of Out among the peers. For the need Count, one of them is 0.
 	Out, In backend.ServerID
 	// Leader shall lead. Such a step has no Out and In.
 	Leader backend.ServerID

@@ -32,6 +32,7 @@ import (
 //	m history                                History
 //	m writers                                the last Writers
 //	m orders                                 Orders
+//	m replicas                               the replica counts that pools are changing to
 //	m version                                the cluster version
 //
 // The root directory is 0. Other directories have no record, only their name.
@@ -61,6 +62,7 @@ const (
 	keyWriters   = "mwriters"
 	keyOrders    = "morders"
 	keyVersion   = "mversion"
+	keyReplicas  = "mreplicas"
 )
 
 // errDamaged: the checksum of a record is right, but its content makes no sense.

@@ -2,7 +2,9 @@ package store
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -37,7 +39,9 @@ func PutPool(tx Txn, p backend.Pool) error {
 }
 
 // DeletePool deletes a pool.
-func DeletePool(tx Txn, name string) error { return tx.Delete(poolKey(name)) }
+func DeletePool(tx Txn, name string) error {
+	return errors.Join(tx.Delete(poolKey(name)), PutReplicaGoal(tx, name, 0))
+}
 
 // HasHadPools says whether a pool was ever stored.
 func HasHadPools(tx Txn) (bool, error) {
@@ -72,4 +76,29 @@ func CountVolumesByPool(tx Txn) (map[string]int, error) {
 		}
 		return true, nil
 	})
+}
+
+// ReplicaGoals returns the new replica count of each pool in which that changes.
+func ReplicaGoals(tx Txn) (map[string]int, error) {
+	goals, err := getJSON[map[string]int](tx, keyReplicas, poolVersion, "replica counts")
+	for _, n := range goals {
+		if n < 1 || n > MaxReplicas {
+			return nil, fmt.Errorf("%w: a replica count of %d", errDamaged, n)
+		}
+	}
+	return goals, err
+}
+
+// PutReplicaGoal stores the new replica count of a pool, or deletes it for 0.
+func PutReplicaGoal(tx Txn, pool string, n int) error {
+	old, err := ReplicaGoals(tx)
+	if err != nil {
+		return err
+	}
+	goals := map[string]int{}
+	maps.Copy(goals, old)
+	if goals[pool] = n; n == 0 {
+		delete(goals, pool)
+	}
+	return putJSON(tx, []byte(keyReplicas), poolVersion, goals)
 }

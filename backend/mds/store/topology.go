@@ -119,10 +119,11 @@ func (c *Copyset) check() error {
 	return nil
 }
 
-// ReplacePeer returns the copyset with one peer in the place of another.
+// ReplacePeer returns the copyset with one peer in the place of another. If either is 0, the number of peers changes.
 func (c Copyset) ReplacePeer(out, in backend.ServerID) Copyset {
-	c.Peers = slices.Clone(c.Peers)
+	c.Peers = append(slices.Clone(c.Peers), 0)
 	c.Peers[slices.Index(c.Peers, out)] = in
+	c.Peers = slices.DeleteFunc(c.Peers, func(id backend.ServerID) bool { return id == 0 })
 	c.Generation++
 	return c
 }

@@ -40,7 +40,7 @@ var (
 	commandsAtMDS = []string{
 		"mds list", "mds transfer", "mds remove mds2", "mds backup NEW", "mds accept-restore",
 		"chunkserver list", "chunkserver retire cs1", "chunkserver forget cs1", "chunkserver maintain cs1",
-		"pool create bulk", "pool list", "pool rm bulk",
+		"pool create bulk", "pool list", "pool rm bulk", "pool set bulk --replicas 3",
 		"copyset list", "copyset recover 1", "leader transfer --copyset 1 --to cs2", "cluster status",
 		"cluster explain 1", "cluster speed", "cluster repair", "cluster token", "cluster remove-machine n3", "gateway list", "gateway forget n3",
 	}

@@ -30,6 +30,7 @@ var operatorCalls = map[string]events.Call{
 	"RepairLost":     {Action: "cluster repair", Changes: confirmed},
 	"RecoverCopyset": {Action: "copyset recover", Subject: "copyset", Changes: confirmed},
 	"CreatePool":     {Action: "pool create", Subject: "name"},
+	"SetReplicas":    {Action: "pool set", Subject: "name"},
 	"RemovePool":     {Action: "pool rm", Subject: "name"},
 	"AcceptRestore":  {Action: "mds accept-restore"},
 }

@@ -27,6 +27,8 @@ type Request struct {
 	Disks []string
 	// Pool is that of the new ones among the disks.
 	Pool string
+	// Replicas is the replica count of that pool in a new cluster, or 0 for three.
+	Replicas int
 	// Address has passed CheckAddress.
 	Address string
 	// Zone and Machine are the failure domains of its chunkservers.

@@ -9,12 +9,15 @@ import (
 	"github.com/opencurve/curve-nbd/internal/operate/doctor"
 )
 
-// firstPoolReplicas is the replica count of a pool that `cluster init` creates.
+// firstPoolReplicas is the default replica count of a pool that `cluster init` creates.
 const firstPoolReplicas = 3
 
 // planPool checks that the pool for new disks exists. The first machine of a cluster creates it.
-func (p *planner) planPool(ctx context.Context, pool string, founds bool) error {
+func (p *planner) planPool(ctx context.Context, pool string, founds bool, replicas int) error {
 	if backend.PoolKey(pool) == "" {
+		if founds && replicas != firstPoolReplicas && (p.cluster == nil || len(p.cluster.chunkservers) == 0) {
+			p.add(func(ctx context.Context) error { return p.cluster.SetReplicas(ctx, pool, replicas, false) }, nil, "set the replica count to %d", replicas)
+		}
 		return nil
 	} else if err := backend.CheckPoolName(pool); err != nil {
 		return err
@@ -29,7 +32,7 @@ func (p *planner) planPool(ctx context.Context, pool string, founds bool) error 
 		return fmt.Errorf("%w: there is no pool %[2]s: run `curve-nbd pool create %[2]s` on a machine of the cluster first", backend.ErrNotFound, pool)
 	}
 	p.add(func(ctx context.Context) error {
-		return p.cluster.CreatePool(ctx, backend.Pool{Name: pool, Replicas: firstPoolReplicas, Domain: backend.DomainMachine})
+		return p.cluster.CreatePool(ctx, backend.Pool{Name: pool, Replicas: replicas, Domain: backend.DomainMachine})
 	}, nil, "create the pool %s", pool)
 	return nil
 }

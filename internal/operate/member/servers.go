@@ -70,7 +70,7 @@ func (p *planner) planMDS(ctx context.Context, others []string, free *ports) (al
 // planDisks adds the steps for the chunkservers of a request's disks.
 func (p *planner) planDisks(ctx context.Context, r Request, mds []string, free *ports) error {
 	disks, err := p.checkDisks(r.Disks)
-	if err = cmp.Or(err, p.planPool(ctx, r.Pool, r.founds)); err != nil {
+	if err = cmp.Or(err, p.planPool(ctx, r.Pool, r.founds, cmp.Or(r.Replicas, firstPoolReplicas))); err != nil {
 		return err
 	}
 	pool := backend.PoolKey(r.Pool)
