@@ -229,7 +229,7 @@ func (v *Volume) Flush(ctx context.Context) error { return v.await(ctx, &Request
 // DetachBackup ends a restore. What Fill has not got is zeros from now on; if there is any, nobody may use the
 // volume meanwhile.
 func (v *Volume) DetachBackup(ctx context.Context) error {
-	err := v.detachAfter(ctx, func(*clone) error { return nil })
+	err := v.detach(ctx)
 	if err == nil && v.clone != nil {
 		if b, is := v.clone.source.(*backupSource); is {
 			b.backup.Close()

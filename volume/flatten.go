@@ -5,31 +5,87 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/copier"
 )
 
 // Flatten copies to a clone what it still reads from its source, and detaches it from that. The volume may be
 // in use. After an error, another call copies only what is left. Other volumes need nothing.
 func (v *Volume) Flatten(ctx context.Context, progress Progress) error {
-	return v.detachAfter(ctx, func(c *clone) error {
-		return bulk{size: c.source.Size(), list: c.listSource, work: c.fillPiece}.run(ctx, progress)
+	return Opens(v.only).Flatten(ctx, progress)
+}
+
+// Flatten is Volume.Flatten across several opens.
+func (do Opens) Flatten(ctx context.Context, progress Progress) error {
+	job := copier.Job{Piece: bulkPiece, Depth: bulkDepth, Write: do.Fill}
+	job.List = func(ctx context.Context, off, length int64) ([]copier.Extent, error) {
+		var found []backend.Extent
+		err := do.withSource(ctx, func(c *clone) (err error) {
+			found, err = c.sourceExtents(ctx, off, length, bulkPage)
+			return err
+		})
+		if found == nil { // somebody else has flattened it
+			found = []backend.Extent{{Length: length, Hole: true}}
+		}
+		return copier.WithoutHoles(found, err)
+	}
+	job.Read = copier.Buffered(func(ctx context.Context, data []byte, off int64) error {
+		return do.withSource(ctx, func(c *clone) error { return c.readMissing(ctx, data, off) })
+	})
+	err := do.withSource(ctx, func(c *clone) error {
+		job.End = roundUp(c.source.Size())
+		return nil
+	})
+	if err == nil && job.End > 0 {
+		err = job.RunCounted(ctx, progress)
+	}
+	if err != nil {
+		return err
+	}
+	return do(ctx, func(v *Volume) error { return v.detach(ctx) })
+}
+
+// Fill is Volume.Fill on the present open.
+func (do Opens) Fill(ctx context.Context, data []byte, off int64) error {
+	return do(ctx, func(v *Volume) error { return v.Fill(ctx, data, off) })
+}
+
+// Flush is Volume.Flush on the present open.
+func (do Opens) Flush(ctx context.Context) error {
+	return do(ctx, func(v *Volume) error { return v.Flush(ctx) })
+}
+
+// withSource takes a step that may read the source of a clone, unless the volume has none.
+func (do Opens) withSource(ctx context.Context, step func(*clone) error) error {
+	return do(ctx, func(v *Volume) error {
+		if err := v.checkOwned(); err != nil {
+			return err
+		} else if err := v.lease.enter(ctx); err != nil {
+			return err
+		}
+		defer v.gate.exit()
+		if !v.clone.enter() {
+			return nil
+		}
+		defer v.clone.exit()
+		return step(v.clone)
 	})
 }
 
-// detachAfter detaches a clone from its source, once fill has copied all of that.
-func (v *Volume) detachAfter(ctx context.Context, fill func(*clone) error) error {
-	c := v.clone
+func (v *Volume) checkOwned() error {
 	if _, snapshot := v.id.Split(); snapshot != 0 || v.follows {
 		return fmt.Errorf("flatten %q: it is %w here", v.name, backend.ErrReadOnly)
 	}
-	if err := v.AwaitClaim(ctx); err != nil || c == nil {
+	return nil
+}
+
+// detach detaches a clone that has all data of its source.
+func (v *Volume) detach(ctx context.Context) error {
+	c := v.clone
+	if err := v.checkOwned(); err != nil {
 		return err
 	}
-	if c.enter() {
-		err := fill(c)
-		c.exit()
-		if err != nil {
-			return err
-		}
+	if err := v.AwaitClaim(ctx); err != nil || c == nil {
+		return err
 	}
 	if err := v.Flush(ctx); err != nil {
 		return err
@@ -39,20 +95,16 @@ func (v *Volume) detachAfter(ctx context.Context, fill func(*clone) error) error
 	return v.traits.Clones.DetachSource(ctx, v.id, v.epoch)
 }
 
-func (c *clone) listSource(ctx context.Context, off, length int64) ([]backend.Extent, error) {
-	if !c.gate.enter() {
-		return nil, backend.ErrClosed
+// readMissing reads the blocks of the source that the clone does not have yet, and gives zeros for the others.
+func (c *clone) readMissing(ctx context.Context, data []byte, off int64) error {
+	all := parts{of: &Request{Op: backend.OpRead, Off: off, Arrived: Now(), Wanted: ctx}}
+	runs, err := c.owned.runs(all.of, off, off+int64(len(data)))
+	if err != nil {
+		return err
 	}
-	defer c.gate.exit()
-	return c.sourceExtents(ctx, off, length, bulkPage)
-}
-
-func (c *clone) fillPiece(ctx context.Context, off, end int64) error {
-	if !c.gate.enter() {
-		return backend.ErrClosed
+	clear(data)
+	for from, to := range rangesOf(runs, off, true) {
+		c.readSource(&all, data[from-off:to-off], from)
 	}
-	defer c.gate.exit()
-	off, end = roundDown(off), roundUp(end)
-	defer c.locks.unlock(c.locks.lock(off, end))
-	return c.fill(&Request{Op: backend.OpWrite, Off: off, Arrived: Now(), Wanted: ctx}, off, end)
+	return all.wait()
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/copier"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
@@ -103,17 +104,22 @@ func (m *segmentMove) fill(to *backend.Segment, progress Progress) error {
 	resume := m.pause()
 	m.mirror.Store(to)
 	resume()
-	return bulk{
-		depth: moveDepth,
-		size:  min(m.end, roundUp(m.v.Size())) - m.off,
-		list: func(ctx context.Context, off, length int64) ([]backend.Extent, error) {
-			return m.v.walker.ownExtents(ctx, m.off+off, length, bulkPage, nil)
+	return copier.Job{
+		From: copier.Checkpoint{Next: m.off}, End: min(m.end, roundUp(m.v.Size())), Piece: bulkPiece, Depth: moveDepth, Thick: true,
+		List: func(ctx context.Context, off, length int64) ([]copier.Extent, error) {
+			return copier.WithoutHoles(m.v.walker.ownExtents(ctx, off, length, bulkPage, nil))
 		},
-		work: func(ctx context.Context, off, end int64) error { return m.copyPiece(ctx, m.off+off, m.off+end) },
-	}.run(m.ctx, progress)
+		Read: func(ctx context.Context, off, length int64, use copier.Use) ([]copier.Range, error) {
+			return nil, m.copyPiece(ctx, off, off+length, use)
+		},
+		Write: func(_ context.Context, data []byte, off int64) error {
+			m.writeMirror(&Request{Op: backend.OpWrite, Off: off, Len: int64(len(data)), Data: data, Arrived: Now()})
+			return m.ctx.Err()
+		},
+	}.RunCounted(m.ctx, progress)
 }
 
-func (m *segmentMove) copyPiece(ctx context.Context, off, end int64) error {
+func (m *segmentMove) copyPiece(ctx context.Context, off, end int64, use copier.Use) error {
 	if !m.v.gate.enter() {
 		return backend.ErrClosed
 	}
@@ -125,8 +131,7 @@ func (m *segmentMove) copyPiece(ctx context.Context, off, end int64) error {
 	if err := read.wait(); err != nil {
 		return err
 	}
-	m.writeMirror(piece)
-	return m.ctx.Err()
+	return use(piece.Data, off)
 }
 
 // writeMirror applies a change to the new chunks, if they are being filled. A failure ends the attempt.

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/copier"
 )
 
 // RollBack reverts the chunks that can be, writes what a snapshot shows over all that still differs, and flushes.
@@ -24,11 +25,19 @@ func (v *Volume) RollBack(ctx context.Context, snapshot *Volume, progress Progre
 	if err := v.revert(ctx, since); err != nil {
 		return err
 	}
-	changes := func(ctx context.Context, off, length int64) ([]backend.Extent, error) {
-		return v.Changes(ctx, since, off, length, bulkPage, nil)
+	job := copier.Job{
+		End: v.Size(), Piece: bulkPiece, Depth: bulkDepth, Read: copier.Buffered(snapshot.readPadded),
+		List: func(ctx context.Context, off, length int64) ([]copier.Extent, error) {
+			return copier.WithoutHoles(v.Changes(ctx, since, off, length, bulkPage, nil))
+		},
+		Write: func(ctx context.Context, data []byte, off int64) error {
+			return v.await(ctx, &Request{Op: backend.OpWrite, Off: off, Len: int64(len(data)), Data: data})
+		},
+		Zero: func(ctx context.Context, off, length int64) error {
+			return v.await(ctx, &Request{Op: backend.OpZero, Off: off, Len: length})
+		},
 	}
-	copies := bulk{size: v.Size(), list: changes, work: rollback{to: v, from: snapshot}.copy}
-	if err := copies.run(ctx, progress); err != nil {
+	if err := job.RunCounted(ctx, progress); err != nil {
 		return err
 	}
 	return v.await(ctx, &Request{Op: backend.OpFlush})
@@ -137,29 +146,11 @@ func (v *Volume) await(ctx context.Context, r *Request) error {
 	}
 }
 
-type rollback struct{ to, from *Volume }
-
-func (r rollback) copy(ctx context.Context, off, end int64) error {
-	n := min(end, r.from.Size()) - off
-	if n <= 0 {
-		return r.zero(ctx, off, end)
-	}
-	data := make([]byte, n)
-	if err := r.from.await(ctx, &Request{Op: backend.OpRead, Off: off, Len: n, Data: data}); err != nil {
-		return err
-	}
-	if isZero(data) {
-		return r.zero(ctx, off, end)
-	}
-	if err := r.to.await(ctx, &Request{Op: backend.OpWrite, Off: off, Len: n, Data: data}); err != nil {
-		return err
-	}
-	return r.zero(ctx, off+n, end)
-}
-
-func (r rollback) zero(ctx context.Context, off, end int64) error {
-	if end = min(end, r.to.Size()); off >= end {
+// readPadded reads a range, with zeros beyond the end of the volume.
+func (v *Volume) readPadded(ctx context.Context, data []byte, off int64) error {
+	n := max(0, min(int64(len(data)), v.Size()-off))
+	if clear(data[n:]); n == 0 {
 		return nil
 	}
-	return r.to.await(ctx, &Request{Op: backend.OpZero, Off: off, Len: end - off})
+	return v.await(ctx, &Request{Op: backend.OpRead, Off: off, Len: n, Data: data[:n]})
 }

@@ -26,7 +26,7 @@ const (
 // anyMayImport are the small packages at the bottom. internal/attach is a part of the contract between front ends and backends.
 var anyMayImport = []string{
 	"backend/await", "backend/textfile", "backend/internal/rare", "backend/problem",
-	"internal/accept", "internal/attach", "internal/gpt", "internal/onset", "internal/planted", "internal/strictjson", "internal/timing", "internal/waits",
+	"internal/accept", "internal/attach", "internal/copier", "internal/gpt", "internal/onset", "internal/planted", "internal/strictjson", "internal/timing", "internal/waits",
 }
 
 // mayImport says which of our packages each of our packages may import: always
@@ -117,6 +117,7 @@ var mayImport = map[string][]string{
 	"internal/gpt":                {},
 	"internal/accept":             {},
 	"internal/waits":              {},
+	"internal/copier":             {"backend"},
 	"internal/planted":            {},
 	"internal/strictjson":         {},
 	"internal/onset":              {},

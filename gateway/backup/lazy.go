@@ -129,7 +129,7 @@ func (s *Service) runLazyRestore(ctx context.Context, run *task.Run) (any, error
 		return nil, err
 	}
 	v, err := volumetask.Flatten(ctx, s.gw, run, a.Volume, func(to *gateway.Loan) error {
-		if err := s.fill(ctx, run, a, at.RestorePoint, filler{to}); err != nil {
+		if err := s.fill(ctx, run, a, at.RestorePoint, filler{to.Do}); err != nil {
 			return err
 		}
 		return to.Do(ctx, func(v *volume.Volume) error { return v.DetachBackup(ctx) })
@@ -174,14 +174,10 @@ func (s *Service) fill(ctx context.Context, run *task.Run, a lazyArgs, at reposi
 }
 
 // filler is a repository.Sink.
-type filler struct{ loan *gateway.Loan }
+type filler struct{ volume.Opens }
 
 func (f filler) Write(ctx context.Context, data []byte, off int64) error {
-	return f.loan.Do(ctx, func(v *volume.Volume) error { return v.Fill(ctx, data, off) })
-}
-
-func (f filler) Flush(ctx context.Context) error {
-	return f.loan.Do(ctx, func(v *volume.Volume) error { return v.Flush(ctx) })
+	return f.Fill(ctx, data, off)
 }
 
 // Abandon ends the lazy restore of a volume whose backup is lost. What was not copied is zeros from now on.

@@ -93,7 +93,7 @@ func (s *Service) flatten(ctx context.Context, run *task.Run) (any, error) {
 		return nil, err
 	}
 	v, err := Flatten(ctx, s.gateway, run, args.Volume, func(clone *gateway.Loan) error {
-		return clone.Do(ctx, func(v *volume.Volume) error { return v.Flatten(ctx, run.Progress) })
+		return volume.Opens(clone.Do).Flatten(ctx, run.Progress)
 	})
 	if err != nil {
 		return nil, err

@@ -1,12 +1,9 @@
 package image
 
 import (
-	"bytes"
 	"context"
-	"fmt"
-	"io"
 
-	"golang.org/x/sync/errgroup"
+	"github.com/opencurve/curve-nbd/internal/copier"
 )
 
 // Source is an image that is read.
@@ -49,164 +46,34 @@ const (
 	maxZeros = 1 << 30
 )
 
-// piece is a stretch of an image.
-type piece struct {
-	off, length int64
-	zeros       bool
-	data        []byte // nil where it has to be read
-}
-
 // Copy copies all of src to the beginning of dst.
 func Copy(ctx context.Context, dst Sink, src Source, o Options) error {
-	c := copying{Options: o, dst: dst, src: src}
-	return c.run(ctx, func(ctx context.Context, work chan<- piece) error { return plan(ctx, src, work) })
+	_, err := o.copyTo(ctx, dst, jobOf(src, workers))
+	return err
 }
 
-// copying is a copy under way.
-type copying struct {
-	Options
-	dst Sink
-	src Source // nil where pieces come with their data
-	// free is where the buffers of such pieces go back to.
-	free chan []byte
+// copyTo completes a job with its sink, runs it, and returns how many bytes it has copied.
+func (o Options) copyTo(ctx context.Context, dst Sink, job copier.Job) (int64, error) {
+	if job.Piece, job.Write, job.Done = pieceSize, dst.WriteAt, o.Progress; !o.Blank {
+		job.Zero = dst.ZeroAt
+	}
+	end, err := job.Run(ctx)
+	if err == nil {
+		err = dst.Flush(ctx)
+	}
+	return end.Next, err
 }
 
-// run starts workers for the pieces that fill sends.
-func (c copying) run(ctx context.Context, fill func(context.Context, chan<- piece) error) error {
-	work := make(chan piece)
-	group, moving := errgroup.WithContext(ctx)
-	group.Go(func() error {
-		defer close(work)
-		return fill(moving, work)
-	})
-	for range workers {
-		group.Go(func() error { return c.work(moving, work) })
-	}
-	if err := group.Wait(); err != nil {
-		return err
-	}
-	return c.dst.Flush(ctx)
-}
-
-func (c copying) work(ctx context.Context, work <-chan piece) error {
-	var buf []byte
-	for p := range work {
-		if !p.zeros && c.src != nil {
-			if buf == nil {
-				buf = make([]byte, pieceSize)
-			}
-			p.data = buf[:p.length]
-			if err := c.src.ReadAt(ctx, p.data, p.off); err != nil {
-				return err
-			}
-		}
-		if err := c.put(ctx, p); err != nil {
-			return err
-		}
-		if c.free != nil {
-			c.free <- p.data[:cap(p.data)] // there is room for all
-		}
-		if c.Progress != nil {
-			c.Progress(p.length)
-		}
-	}
-	return nil
-}
-
-// put writes a piece, without its zeros.
-func (c copying) put(ctx context.Context, p piece) error {
-	if p.zeros {
-		return c.zero(ctx, p.off, p.length)
-	}
-	for rest, off := p.data, p.off; len(rest) > 0; {
-		n, zeros := alike(rest)
-		var err error
-		if zeros {
-			err = c.zero(ctx, off, int64(n))
-		} else {
-			err = c.dst.WriteAt(ctx, rest[:n], off)
-		}
-		if err != nil {
-			return err
-		}
-		rest, off = rest[n:], off+int64(n)
-	}
-	return nil
-}
-
-func (c copying) zero(ctx context.Context, off, length int64) error {
-	if c.Blank {
-		return nil
-	}
-	return c.dst.ZeroAt(ctx, off, length)
-}
-
-var zeroPage [pageSize]byte
-
-// alike returns how many bytes at the start of p are pages of zeros, or how many are pages
-// with data.
-func alike(p []byte) (n int, zeros bool) {
-	for n < len(p) {
-		page := p[n:min(n+pageSize, len(p))]
-		if is := bytes.Equal(page, zeroPage[:len(page)]); n == 0 {
-			zeros = is
-		} else if is != zeros {
-			break
-		}
-		n += len(page)
-	}
-	return n, zeros
-}
-
-// plan sends src in pieces that start at a page. The whole pages of a range that the Source
-// knows to be zeros are sent as zeros.
-func plan(ctx context.Context, src Source, work chan<- piece) error {
-	size := src.Size()
-	sent := int64(0)
-	send := func(to int64, zeros bool) error {
-		for sent < to {
-			p := piece{off: sent, length: min(to-sent, pieceSize-sent%pieceSize), zeros: zeros}
-			if zeros {
-				p.length = min(to-sent, maxZeros)
-			}
-			select {
-			case work <- p:
-				sent += p.length
-			case <-ctx.Done():
-				return context.Cause(ctx)
-			}
-		}
-		return nil
-	}
-	for off := int64(0); off < size; {
+// jobOf returns a job that reads src. Its extents end at pages, so only whole pages count as known zeros.
+func jobOf(src Source, depth int) copier.Job {
+	return copier.Job{End: src.Size(), Depth: depth, Read: copier.Buffered(src.ReadAt), List: func(ctx context.Context, off, left int64) ([]copier.Extent, error) {
 		length, zeros, err := src.Extent(ctx, off)
-		if err != nil {
-			return err
+		switch {
+		case zeros && length >= left:
+			return []copier.Extent{{Length: left, Kind: copier.Zeros}}, err
+		case zeros && length >= pageSize:
+			return []copier.Extent{{Length: length / pageSize * pageSize, Kind: copier.Zeros}}, err
 		}
-		if length <= 0 {
-			return fmt.Errorf("extent of %d bytes at %d: %w", length, off, io.ErrNoProgress)
-		}
-		end := size
-		if length < size-off {
-			end = off + length
-		}
-		whole := end
-		if end < size {
-			whole -= end % pageSize
-		}
-		if first := (off + pageSize - 1) / pageSize * pageSize; zeros && first < whole {
-			if err := send(first, false); err != nil {
-				return err
-			}
-			if err := send(whole, true); err != nil {
-				return err
-			}
-		} else if !zeros {
-			if err := send(whole, false); err != nil {
-				return err
-			}
-		}
-		off = end
-	}
-	return send(size, false)
+		return []copier.Extent{{Length: (min(length, left) + pageSize - 1) / pageSize * pageSize}}, err
+	}}
 }

@@ -153,20 +153,22 @@ func TestEveryByteIsPlannedOnceAndPiecesStartAtPages(t *testing.T) {
 		for i, n := range rapid.SliceOfN(rapid.IntRange(1, 3*pageSize), 1, 20).Draw(t, "extents") {
 			p = append(p, bytes.Repeat([]byte{byte(1 - i%2)}, n)...)
 		}
-		work := make(chan piece)
-		planned := make(chan error, 1)
-		go func() { planned <- plan(context.Background(), p, work); close(work) }()
-		at := int64(0)
-		for w := range work {
-			if w.off != at || w.length <= 0 || w.off%pageSize != 0 {
-				t.Errorf("piece of %d bytes at %d, expected at %d", w.length, w.off, at)
+		job, at := jobOf(p, 1), int64(0)
+		next := func(off, length int64) error {
+			if off != at || length <= 0 || off%pageSize != 0 {
+				t.Errorf("piece of %d bytes at %d, expected at %d", length, off, at)
 			}
-			if part := p[w.off : w.off+w.length]; w.zeros && bytes.Contains(part, []byte{1}) {
-				t.Errorf("piece of %d bytes at %d has data and is left out", w.length, w.off)
-			}
-			at = w.off + w.length
+			at = off + length
+			return nil
 		}
-		if err := <-planned; err != nil || at != p.Size() {
+		job.Piece, job.Write = pieceSize, func(_ context.Context, data []byte, off int64) error { return next(off, int64(len(data))) }
+		job.Zero = func(_ context.Context, off, length int64) error {
+			if bytes.Contains(p[off:off+length], []byte{1}) {
+				t.Errorf("piece of %d bytes at %d has data and is left out", length, off)
+			}
+			return next(off, length)
+		}
+		if _, err := job.Run(t.Context()); err != nil || at != p.Size() {
 			t.Errorf("%d of %d bytes planned: %v", at, p.Size(), err)
 		}
 	})

@@ -1,8 +1,8 @@
 // Package image copies disk images: files, streams, NBD exports, and every format that
 // qemu-nbd can serve.
 //
-//	Source (File, Export) ──► plan ──► pieces of 1 MiB ──► workers ──► Sink (File, Export)
-//	FromStream ───────────────────────┘                       └─────► ToStream
+//	Source (File, Export) ─┬─► package copier ─┬─► Sink (File, Export)
+//	FromStream ────────────┘                   └─► ToStream
 //
 // # Contract
 //

@@ -1,9 +1,15 @@
 package image
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
+	"sync"
+	"sync/atomic"
+
+	"github.com/opencurve/curve-nbd/internal/copier"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // growPieces is how much is read ahead of a Sink that has to grow first.
@@ -13,70 +19,53 @@ const growPieces = 16
 // that were. If grow is not nil, it is called with the size that dst needs, before that is
 // written.
 func FromStream(ctx context.Context, dst Sink, r io.Reader, o Options, grow func(ctx context.Context, size int64) error) (size int64, err error) {
-	ahead := 1
-	if grow != nil {
-		ahead = growPieces
-	}
-	c := copying{Options: o, dst: dst, free: make(chan []byte, max(workers+1, workers/2+ahead))}
-	for range cap(c.free) {
-		c.free <- nil
-	}
-	read := func(ctx context.Context, work chan<- piece) error {
-		batch := make([]piece, 0, ahead)
-		for ended := false; !ended; {
-			p, err := readPiece(ctx, r, size, c.free)
-			if ended = errors.Is(err, io.EOF); err != nil && !ended {
-				return err
-			}
-			if size += p.length; p.length > 0 {
-				batch = append(batch, p)
-			}
-			if len(batch) < ahead && !ended || len(batch) == 0 {
-				continue
-			}
-			if grow != nil {
-				if err := grow(ctx, size); err != nil {
-					return err
-				}
-			}
-			for _, p := range batch {
-				select {
-				case work <- p:
-				case <-ctx.Done():
-					return context.Cause(ctx)
-				}
-			}
-			batch = batch[:0]
-		}
-		return nil
-	}
-	err = c.run(ctx, read)
-	return size, err
+	in := &inStream{r: r, grow: grow}
+	return o.copyTo(ctx, dst, copier.Job{End: copier.Unknown, Depth: workers, List: in.list, Read: in.read})
 }
 
-// readPiece reads the next piece. The last one comes with io.EOF, and may be short or empty.
-func readPiece(ctx context.Context, r io.Reader, off int64, free <-chan []byte) (piece, error) {
-	var buf []byte
-	select {
-	case buf = <-free:
-	case <-ctx.Done():
-		return piece{}, context.Cause(ctx)
-	}
-	if buf == nil {
-		buf = make([]byte, pieceSize)
-	}
-	n := 0
-	for n < len(buf) {
-		m, err := r.Read(buf[n:])
-		n += m
-		if err != nil { // io.ErrUnexpectedEOF too: it was cut short
-			return piece{off: off, length: int64(n), data: buf[:n]}, err
+// inStream is a source that has to read its pieces in order to list them.
+type inStream struct {
+	r     io.Reader
+	grow  func(context.Context, int64) error
+	ended bool
+	// listed has the buffers of the pieces that are not written yet, by offset.
+	listed sync.Map
+}
+
+var streamBuffers = sync.Pool{New: func() any { return new([pieceSize]byte) }}
+
+func (s *inStream) list(ctx context.Context, off, _ int64) (_ []copier.Extent, err error) {
+	end := off
+	for i := 0; !s.ended && (i == 0 || s.grow != nil && i < growPieces); i++ {
+		buf, n := streamBuffers.Get().(*[pieceSize]byte), 0
+		for n < pieceSize && !s.ended {
+			more, err := s.r.Read(buf[n:])
+			// io.ReadFull would hide the io.ErrUnexpectedEOF of a stream that was cut short.
+			if n, s.ended = n+more, errors.Is(err, io.EOF); !s.ended && cmp.Or(err, ctx.Err()) != nil {
+				return nil, cmp.Or(err, context.Cause(ctx))
+			}
 		}
-		if ctx.Err() != nil {
-			return piece{}, context.Cause(ctx)
-		}
+		s.listed.Store(end, buf)
+		end += int64(n)
 	}
-	return piece{off: off, length: int64(n), data: buf}, nil
+	if end == off {
+		return nil, io.EOF
+	} else if s.grow != nil {
+		err = s.grow(ctx, end)
+	}
+	if err == io.EOF { // it must not pass for the end of the stream
+		err = io.ErrUnexpectedEOF
+	}
+	return []copier.Extent{{Length: end - off}}, err
+}
+
+func (s *inStream) read(_ context.Context, off, length int64, use copier.Use) ([]copier.Range, error) {
+	buf, _ := s.listed.LoadAndDelete(off)
+	err := use(buf.(*[pieceSize]byte)[:length], off)
+	if err == nil {
+		streamBuffers.Put(buf)
+	}
+	return nil, err
 }
 
 // readAhead is how many pieces are read at once for a stream.
@@ -84,53 +73,38 @@ const readAhead = 8
 
 // ToStream writes all of src to w, zeros too.
 func ToStream(ctx context.Context, w io.Writer, src Source, o Options) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	type reading struct {
-		piece
-		done chan error
+	out, job := &outStream{w: w, progress: o.Progress, zeros: make([]byte, pieceSize)}, jobOf(src, readAhead)
+	job.Piece, job.Thick, job.Write, job.Zero = pieceSize, true, out.write, out.zero
+	_, err := job.Run(ctx)
+	return err
+}
+
+// outStream is a sink in which each write waits for those before it.
+type outStream struct {
+	w        io.Writer
+	progress func(int64)
+	zeros    []byte
+	next     atomic.Int64
+	advanced waits.Broadcast
+}
+
+func (s *outStream) write(ctx context.Context, data []byte, off int64) error {
+	if _ = s.advanced.Until(ctx, func() bool { return s.next.Load() == off }); ctx.Err() != nil {
+		return context.Cause(ctx)
 	}
-	inOrder := make(chan reading, readAhead)
-	planned := make(chan error, 1)
-	work := make(chan piece)
-	go func() { // ends with ctx
-		defer close(work)
-		planned <- plan(ctx, src, work)
-	}()
-	go func() { // ends with work
-		defer close(inOrder)
-		for p := range work {
-			r := reading{piece: p, done: make(chan error, 1)}
-			if p.zeros {
-				r.done <- nil
-			} else {
-				r.data = make([]byte, p.length)
-				go func() { r.done <- src.ReadAt(ctx, r.data, r.off) }()
-			}
-			select {
-			case inOrder <- r:
-			case <-ctx.Done():
-			}
-		}
-	}()
-	zeros := make([]byte, pieceSize)
-	for r := range inOrder {
-		if err := <-r.done; err != nil {
-			return err
-		}
-		for left := r.length; left > 0; {
-			part := r.data
-			if r.zeros {
-				part = zeros[:min(left, pieceSize)]
-			}
-			if _, err := w.Write(part); err != nil {
-				return err
-			}
-			left -= int64(len(part))
-			if o.Progress != nil {
-				o.Progress(int64(len(part)))
-			}
-		}
+	if _, err := s.w.Write(data); err != nil {
+		return err
+	} else if s.progress != nil {
+		s.progress(int64(len(data)))
 	}
-	return <-planned
+	s.next.Add(int64(len(data)))
+	s.advanced.Wake()
+	return nil
+}
+
+func (s *outStream) zero(ctx context.Context, off, length int64) (err error) {
+	for end := off + length; off < end && err == nil; off += pieceSize {
+		err = s.write(ctx, s.zeros[:min(end-off, pieceSize)], off)
+	}
+	return err
 }

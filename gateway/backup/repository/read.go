@@ -9,6 +9,8 @@ import (
 	"sync"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/opencurve/curve-nbd/internal/copier"
 )
 
 // One request fetches up to spanSize bytes of a pack, also across gaps: requests cost time and money.
@@ -16,8 +18,6 @@ const (
 	spanSize    = 4 << 20
 	spanGap     = 256 << 10
 	spansAtOnce = 8
-	// maxRanges keeps a Damage small enough for a checkpoint.
-	maxRanges = 100
 )
 
 // Damage is what a backup has lost of its volume.
@@ -28,14 +28,25 @@ type Damage struct {
 }
 
 func (d *Damage) add(lost []Range) {
-	for _, r := range lost {
-		d.Bytes += r.Length
-		if n := len(d.Ranges); n == maxRanges || n > 0 && d.Ranges[n-1].Offset+d.Ranges[n-1].Length == r.Offset {
-			d.Ranges[n-1].Length = r.Offset + r.Length - d.Ranges[n-1].Offset
-		} else {
-			d.Ranges = append(d.Ranges, r)
-		}
+	sum := d.forCopier()
+	sum.Add(Damage{Ranges: lost}.forCopier().Ranges...)
+	*d = damageOf(sum)
+}
+
+func (d Damage) forCopier() copier.Damage {
+	c := copier.Damage{Bytes: d.Bytes}
+	for _, r := range d.Ranges {
+		c.Ranges = append(c.Ranges, copier.Range(r))
 	}
+	return c
+}
+
+func damageOf(c copier.Damage) Damage {
+	d := Damage{Bytes: c.Bytes}
+	for _, r := range c.Ranges {
+		d.Ranges = append(d.Ranges, Range(r))
+	}
+	return d
 }
 
 func (d Damage) String() string {

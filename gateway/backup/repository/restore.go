@@ -3,9 +3,9 @@ package repository
 import (
 	"context"
 	"fmt"
-	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/copier"
 )
 
 // Sink is a new volume, which reads as zeros. Write is called concurrently, and may keep data.
@@ -27,37 +27,45 @@ type RestorePoint struct {
 // Restore copies a backup, from the checkpoint on, and flushes. Damage is ErrChecksum; with skipDamaged it
 // is left as zeros, and returned.
 func (r *Repository) Restore(ctx context.Context, m *Manifest, to Sink, skipDamaged bool, journal Journal, at RestorePoint) (Damage, error) {
-	var done, unsaved atomic.Int64
-	total, numbers := m.DataBytes(), m.regionNumbers()
-	write := func(data []byte, off int64) error {
-		unsaved.Add(frameSize)
-		journal.Progress(done.Add(frameSize), total)
-		return writeSparse(ctx, to, data, off)
+	done, total := int64(0), m.DataBytes()
+	// A piece is a region, because its frames are fetched in the order of their packs.
+	job := copier.Job{Piece: regionSize, Depth: 1, IntervalBytes: max(1, r.checkpointBytes), List: m.listRegions, Write: to.Write}
+	for n, region := range m.Regions {
+		if job.End = max(job.End, (n+1)*regionSize); n < at.Next {
+			done += region.Frames * frameSize
+		}
 	}
-	for i, n := range numbers {
-		if n < at.Next {
-			done.Add(m.Regions[n].Frames * frameSize)
-			continue
+	job.From = copier.Checkpoint{Next: min(at.Next, job.End/regionSize) * regionSize, Lost: at.Skipped.forCopier()}
+	job.Read = func(ctx context.Context, off, _ int64, use copier.Use) ([]copier.Range, error) {
+		lost, err := r.readRegion(ctx, m, off/regionSize, use)
+		if err == nil && len(lost) > 0 && !skipDamaged {
+			var found Damage
+			found.add(lost)
+			err = fmt.Errorf("%w: backup %s is damaged: at least %v; restore another one, or the rest with --skip-damaged", backend.ErrChecksum, m.Name(), found)
 		}
-		lost, err := r.readRegion(ctx, m, n, write)
-		if err != nil {
-			return Damage{}, err
-		}
-		if at.Skipped.add(lost); len(lost) > 0 && !skipDamaged {
-			return Damage{}, fmt.Errorf("%w: backup %s is damaged: at least %v; restore another one, or the rest with --skip-damaged", backend.ErrChecksum, m.Name(), at.Skipped)
-		}
-		if at.Next = n + 1; unsaved.Load() < r.checkpointBytes && i < len(numbers)-1 {
-			continue
-		}
-		unsaved.Store(0)
+		return Damage{Ranges: lost}.forCopier().Ranges, err
+	}
+	job.Done = func(int64) {
+		done += frameSize
+		journal.Progress(done, total)
+	}
+	job.Commit = func(ctx context.Context, reached copier.Checkpoint) error {
 		if err := to.Flush(ctx); err != nil {
-			return Damage{}, err
+			return err
 		}
-		if err := journal.Save(ctx, at); err != nil {
-			return Damage{}, err
-		}
+		at.Next, at.Skipped = reached.Next/regionSize, damageOf(reached.Lost)
+		return journal.Save(ctx, at)
+	}
+	if _, err := job.Run(ctx); err != nil {
+		return Damage{}, err
 	}
 	return at.Skipped, nil
+}
+
+// listRegions says whether the region at an offset has data.
+func (m *Manifest) listRegions(_ context.Context, off, _ int64) ([]copier.Extent, error) {
+	_, has := m.Regions[off/regionSize]
+	return copier.WithoutHoles([]backend.Extent{{Length: regionSize, Hole: !has}}, nil)
 }
 
 func (r *Repository) readRegion(ctx context.Context, m *Manifest, n int64, use func([]byte, int64) error) (lost []Range, err error) {
@@ -69,22 +77,4 @@ func (r *Repository) readRegion(ctx context.Context, m *Manifest, n int64, use f
 		return nil, err
 	}
 	return r.readFrames(ctx, m, n, x, use)
-}
-
-// writeSparse leaves out blocks of zeros, so that the volume is as thin as the original.
-func writeSparse(ctx context.Context, to Sink, data []byte, off int64) error {
-	const block = backend.ChecksumBlock
-	for begin := 0; begin < len(data); {
-		end := begin
-		for end < len(data) && !isZero(data[end:min(end+block, len(data))]) {
-			end = min(end+block, len(data))
-		}
-		if end > begin {
-			if err := to.Write(ctx, data[begin:end], off+int64(begin)); err != nil {
-				return err
-			}
-		}
-		begin = end + block
-	}
-	return nil
 }

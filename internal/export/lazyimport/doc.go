@@ -5,7 +5,7 @@
 //
 //	an open volume ─► reader ─┐
 //	                          ├─► source (reconnects, checks the fingerprint) ─► connection ─► export
-//	the task ───────► copier ─┘
+//	the task ───────► filler ─┘
 //
 // The package sends an export only reads and block status. An export that is away, silent or changed gives
 // backend.ErrUnreachable, after which both the volume and the task try again.

@@ -67,7 +67,7 @@ func (s *Service) run(ctx context.Context, run *task.Run) (any, error) {
 		}
 		from, release := s.sources.acquire(v)
 		defer release()
-		return (&copier{from: from, to: to}).run(ctx, run.Progress)
+		return filler{from, to.Do, run.Progress}.run(ctx)
 	})
 	switch {
 	case errors.Is(err, backend.ErrNotLeader), errors.Is(err, backend.ErrOutcomeUnknown):

@@ -1,0 +1,66 @@
+package copier
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// Kind says what the copier does with a range.
+type Kind uint8
+
+const (
+	// Data is read and written.
+	Data Kind = iota
+	// Zeros are not read.
+	Zeros
+	// Same is left as the sink has it.
+	Same
+)
+
+// Extent is a range of one kind.
+type Extent struct {
+	Length int64
+	Kind   Kind
+}
+
+// WithoutHoles converts the result of a listing whose holes need no copy.
+func WithoutHoles(found []backend.Extent, err error) ([]Extent, error) {
+	all := make([]Extent, len(found))
+	for i, e := range found {
+		if all[i].Length = e.Length; e.Hole {
+			all[i].Kind = Same
+		}
+	}
+	return all, err
+}
+
+// Reader gives the data of a range to use, in any parts and in any order, also concurrently. It may leave out what the
+// sink has already. It returns the parts that cannot be read, or ErrUnreadable if it does not know which these are.
+type Reader func(ctx context.Context, off, length int64, use Use) (lost []Range, _ error)
+
+// Use takes data. After an error, the sink may still be reading it.
+type Use = func(data []byte, off int64) error
+
+// ErrUnreadable has the copier look for the blocks that a source cannot read, and go on without them.
+var ErrUnreadable = errors.New("the source cannot read a part of the range")
+
+// Buffered returns the Reader of a source that fills buffers.
+func Buffered(read func(ctx context.Context, data []byte, off int64) error) Reader {
+	buffers := sync.Pool{New: func() any { return new([]byte) }}
+	return func(ctx context.Context, off, length int64, use Use) ([]Range, error) {
+		b := buffers.Get().(*[]byte)
+		*b = slices.Grow((*b)[:0], int(length))[:length]
+		err := read(ctx, *b, off)
+		if err == nil {
+			err = use(*b, off)
+		}
+		if err == nil { // a request that was given up may keep its buffer
+			buffers.Put(b)
+		}
+		return nil, err
+	}
+}

@@ -1,0 +1,20 @@
+package volume
+
+import "context"
+
+// Long work has up to bulkDepth copies of bulkPiece bytes under way, and lists bulkPage extents at a time.
+const (
+	bulkDepth = 32
+	bulkPiece = 256 << 10
+	bulkPage  = 16 << 10
+)
+
+// Progress hears how many bytes of long work are done, one call after the other. It must not block.
+type Progress func(done, total int64)
+
+// Opens runs a step of long work on whichever open of a volume is the present one, and repeats the step if that open
+// ends meanwhile. Work that takes small steps is so not set back by clients that come and go.
+type Opens func(ctx context.Context, step func(*Volume) error) error
+
+// only is the Opens of work that ends with this open.
+func (v *Volume) only(_ context.Context, step func(*Volume) error) error { return step(v) }
