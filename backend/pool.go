@@ -73,8 +73,8 @@ const (
 
 // Pools is a Meta whose volumes can be in different pools, and move between them.
 //
-// A move first changes the pool of the volume, so that new segments are allocated there. The volume's owner then
-// copies each misplaced segment to new chunks, and has the MDS switch to them. All calls may be repeated.
+// A move first changes the pool of the volume. Package volume then copies the misplaced segments with their snapshots.
+// PrepareSegment and SwitchSegment are for an owner that copies the present content by itself. All calls may be repeated.
 type Pools interface {
 	// CheckPool returns ErrNotFound for an unknown pool, and ErrInvalid for one that lacks disks.
 	CheckPool(ctx context.Context, pool string) error
@@ -83,7 +83,7 @@ type Pools interface {
 	// Misplaced lists the segments of a volume that are outside a pool, or the first million of them.
 	Misplaced(ctx context.Context, id VolumeID, pool string) ([]SegmentIndex, error)
 	// BeginMove assigns a volume to a pool that has room for so many more bytes. It returns the errors of CheckPool,
-	// ErrNoSpace, and ErrBusy for a volume with snapshots or a source, or while too few disks of the pool run.
+	// ErrNoSpace, and ErrBusy for a volume that reads from a backup, or while too few disks of the pool run.
 	BeginMove(ctx context.Context, id VolumeID, pool string, bytes int64) (VolumeInfo, error)
 	// PrepareSegment allocates empty chunks for the copy of a segment, and frees those of any earlier copy. It returns
 	// ErrExists if the segment needs no move.
@@ -91,6 +91,6 @@ type Pools interface {
 	// SwitchSegment replaces a segment by its copy. When it returns nil, the old chunks refuse all IO. ErrConflict means
 	// that the old chunks stay. After any other error the outcome is unknown, and the owner must use neither.
 	SwitchSegment(ctx context.Context, id VolumeID, epoch Epoch, to Segment) error
-	// EndMove frees the last old chunks, and allows snapshots again. It returns ErrConflict while a segment is misplaced.
+	// EndMove has the old chunks freed, and the copies that were not used. It returns ErrConflict while a segment is misplaced.
 	EndMove(ctx context.Context, id VolumeID) error
 }

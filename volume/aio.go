@@ -136,6 +136,8 @@ func (pl *pipeline) check(r *Request) error {
 // proceed sends a request to the stage that it needs next.
 func (pl *pipeline) proceed(r *Request) {
 	switch {
+	case r.crossed != nil: // it has passed all others
+		pl.send(r)
 	case pl.attributes.lengthens(r):
 		pl.lengthen(r)
 	case pl.throttler.throttle.Load() != nil && !r.paid && r.Op != backend.OpFlush:
@@ -144,7 +146,13 @@ func (pl *pipeline) proceed(r *Request) {
 	case pl.clone != nil && pl.clone.divert(r):
 	case pl.blocks != nil && pl.blocks.divert(r):
 	case pl.mover.current.Load().divert(r):
-	case !pl.submitWhole(r):
+	default:
+		pl.send(r)
+	}
+}
+
+func (pl *pipeline) send(r *Request) {
+	if !pl.submitWhole(r) {
 		pl.aio.push(r)
 	}
 }
@@ -259,9 +267,7 @@ func (pl *pipeline) sendPlace(r *Request, segment *backend.Segment, p place, out
 
 // placeOp returns the backend operation for the part of r at p.
 func (v *common) placeOp(r *Request, segment *backend.Segment, p place) backend.Op {
-	if r.mirror != nil {
-		segment = r.mirror
-	}
+
 	op := backend.Op{
 		Kind:  r.Op,
 		Flags: r.Flags,

@@ -42,6 +42,10 @@ func (v *Volume) Changes(ctx context.Context, since *Baseline, off, length int64
 	if !since.info.ID.Precedes(v.id) {
 		return dst, fmt.Errorf("%w: %q is no earlier snapshot of %q", backend.ErrInvalid, since.info.Name, v.name)
 	}
+	return v.changes(ctx, since, off, length, maxExtents, dst)
+}
+
+func (v *Volume) changes(ctx context.Context, since *Baseline, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
 	w := v.walker
 	_, version := since.info.ID.Split()
 	isOld := func(segment backend.SegmentIndex) bool { return since.segments.get(segment) != nil }
@@ -83,7 +87,7 @@ func (w *walker) chunkChanges(ctx context.Context, chunk backend.ChunkRef, since
 	if layers == nil {
 		return nil, fmt.Errorf("%w: this storage has no snapshots", backend.ErrNotSupported)
 	}
-	err = w.router.Retry(ctx, func() (err error) {
+	err = w.segments.askAbout(ctx, chunk, func(ctx context.Context, chunk backend.ChunkRef) (err error) {
 		changes, err = layers.Changes(ctx, w.id, since, chunk)
 		return err
 	})

@@ -70,10 +70,15 @@ func (v *Volume) openSource(ctx context.Context, info backend.VolumeInfo, o Opti
 	if err != nil {
 		return nil, fmt.Errorf("open %q, the source of %q: %w", info.SourceName, v.name, err)
 	}
-	snapshot.isSource = true
-	snapshot.lease.markClaimed()
-	snapshot.start()
+	snapshot.startAsSource()
 	return snapshot, nil
+}
+
+// startAsSource starts a snapshot that has no lease.
+func (v *Volume) startAsSource() {
+	v.isSource = true
+	v.lease.markClaimed()
+	v.start()
 }
 
 // enter says whether the source is still in use. If so, it stays so until exit. c may be nil.

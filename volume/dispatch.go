@@ -121,10 +121,11 @@ func (d *dispatcher) submitPiece(p *piece) {
 func (p *piece) Requeue(o *route.Operation) { p.req.pipeline.dispatcher.resend[p.worker()].push(o) }
 
 // Unwanted implements route.Caller.
-func (p *piece) Unwanted() bool { return p.req.Unwanted() }
-
-// Disposable implements route.Caller.
-func (p *piece) Disposable() bool { return p.req.mirror != nil }
+func (p *piece) Unwanted() bool { return p.req.Unwanted() || p.isStranded() }
 
 // Finished implements route.Caller.
-func (p *piece) Finished(now time.Time) { p.req.pieceDone(p, now) }
+func (p *piece) Finished(now time.Time) {
+	if p.op.Err == nil || !p.relocate() {
+		p.req.pieceDone(p, now)
+	}
+}

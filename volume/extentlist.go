@@ -38,9 +38,15 @@ func extentsWithin(extents []backend.Extent, off, end int64) (part []backend.Ext
 
 // combine makes one list of two that cover the same range, and uses them up. data says where it has no holes.
 func combine(a, b []backend.Extent, data func(inA, inB bool) bool) (both []backend.Extent) {
+	overlay(a, b, func(n int64, inA, inB bool) { both = backend.AppendExtent(both, n, !data(inA, inB)) })
+	return both
+}
+
+// overlay says for each part of a range which of two lists have no hole there, and uses them up.
+func overlay(a, b []backend.Extent, each func(length int64, inA, inB bool)) {
 	for len(a) > 0 && len(b) > 0 {
 		n := min(a[0].Length, b[0].Length)
-		both = backend.AppendExtent(both, n, !data(!a[0].Hole, !b[0].Hole))
+		each(n, !a[0].Hole, !b[0].Hole)
 		if a[0].Length -= n; a[0].Length == 0 {
 			a = a[1:]
 		}
@@ -48,7 +54,6 @@ func combine(a, b []backend.Extent, data func(inA, inB bool) bool) (both []backe
 			b = b[1:]
 		}
 	}
-	return both
 }
 
 func union(a, b []backend.Extent) []backend.Extent {

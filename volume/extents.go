@@ -14,7 +14,7 @@ import (
 func (v *Volume) Extents(ctx context.Context, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
 	c := v.clone
 	if !c.enter() {
-		return v.pipeline.mover.extents(dst, func() ([]backend.Extent, error) { return v.walker.ownExtents(ctx, off, length, maxExtents, dst) })
+		return v.walker.ownExtents(ctx, off, length, maxExtents, dst)
 	}
 	defer c.exit()
 	if !v.lease.holeAt(Now()) { // see clone.divert
@@ -203,7 +203,7 @@ func (w *walker) checkKnown(ctx context.Context, hole backend.SegmentIndex) erro
 // chunkExtents asks the backend for the extents of one place. On replicas it repeats that while
 // there is no leader.
 func (w *walker) chunkExtents(ctx context.Context, chunk backend.ChunkRef, p place, dst []backend.Extent) ([]backend.Extent, error) {
-	err := w.router.Retry(ctx, func() (err error) {
+	err := w.segments.askAbout(ctx, chunk, func(ctx context.Context, chunk backend.ChunkRef) (err error) {
 		dst, err = w.chunks.Extents(ctx, w.id, chunk, p.ChunkOff, p.Len, dst[:0])
 		return err
 	})

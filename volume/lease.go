@@ -241,12 +241,15 @@ func (l *lease) awaitClaim(ctx context.Context) error {
 }
 
 // fenceEarlier has every copyset refuse earlier opens, also those that were closed in order.
-func (l *lease) fenceEarlier(ctx context.Context) (err error) {
+func (l *lease) fenceEarlier(ctx context.Context) error {
+	return l.fenceOn(ctx, l.segments.witnessesFrom(0, math.MaxInt32))
+}
+
+func (l *lease) fenceOn(ctx context.Context, witnesses []backend.ChunkRef) (err error) {
 	if !l.gate.enter() {
 		return backend.ErrClosed
 	}
 	defer l.gate.exit()
-	witnesses := l.segments.witnessesFrom(0, math.MaxInt32)
 	answers := make(completions, len(witnesses))
 	for _, chunk := range witnesses {
 		l.submitOwn(ctx, backend.OpFlush, chunk, answers)

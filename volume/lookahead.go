@@ -44,6 +44,8 @@ func (a *lookahead) get(ctx context.Context, p place, chunk backend.ChunkRef) []
 	}
 	if _, asked := a.known[chunk.ID]; !asked {
 		if chunks := a.chunksFrom(p); len(chunks) > 1 {
+			ctx, stop := a.walker.segments.untilMoved(ctx)
+			defer stop()
 			a.known, a.next = a.walker.traits.Surveyor.Survey(ctx, a.question, chunks), 0
 		}
 	}

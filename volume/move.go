@@ -6,257 +6,200 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/internal/copier"
+	"github.com/opencurve/curve-nbd/internal/moves"
+	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
-// A segment moves to another pool while clients use it:
-//
-//  1. The MDS allocates new chunks, and from then on every change of the segment goes to both sets of chunks.
-//  2. The data is copied piece by piece. Pieces and changes lock their ranges, so no piece lands on newer data.
-//  3. Requests for the segment pause, while the MDS switches it to the new chunks.
-//
-// Until the switch, the old chunks have every acknowledged write. So a crash, a close or a fault of the other pool only
-// costs the copy of this segment, and none of them fails a client's request.
+// A volume moves to another pool in two passes over its segments. The first copies their snapshots, up to one that the move
+// has made itself. It reads only what cannot change, so clients neither wait for it nor set it back, and until its end they
+// need nothing of the new pool. The second pass brings each segment up to date, and switches it (crossing.go).
 
 const (
-	// mirrorTimeout is how long a write to the new chunks may take. Clients wait for it, so the copy is then given up.
-	mirrorTimeout = 5 * time.Second
-	// moveDepth is how many pieces are copied at a time. A client's write queues behind all of them in the new pool.
-	moveDepth = 8
+	// moveDepth is how many pieces are copied at a time.
+	moveDepth = 16
+	// graftTimeout is how long the new pool may take for a piece, before the move reports it as unreachable.
+	graftTimeout = 20 * time.Second
 )
-
-// mover has the move of a segment that is under way.
-type mover struct {
-	current atomic.Pointer[segmentMove]
-	// switches counts the segments whose switch has begun.
-	switches atomic.Uint64
-}
-
-// segmentMove is one attempt to move the segment [off, end) of a volume.
-type segmentMove struct {
-	v        *Volume
-	off, end int64
-	// ctx ends when the attempt is given up, and its cause says why.
-	ctx    context.Context
-	giveUp context.CancelCauseFunc
-
-	// Changes lock their bytes. Each read locks a negative offset of its own, so it waits only for a pause.
-	locks    rangeLocks
-	lastRead atomic.Int64
-	// mirror has the new chunks while changes go there too. It changes only during a pause.
-	mirror atomic.Pointer[backend.Segment]
-}
 
 // MoveSegment takes a segment to the pool that backend.Pools.BeginMove has given the volume, unless it is there
 // already. The volume may be in use. After an error, the segment is whole in one of the pools, and the call may be
 // repeated.
 func (v *Volume) MoveSegment(ctx context.Context, index backend.SegmentIndex, progress Progress) error {
-	if v.traits.Pools == nil || v.follows {
-		return fmt.Errorf("move %q: %w", v.name, backend.ErrNotSupported)
-	}
-	if err := v.AwaitClaim(ctx); err != nil {
-		return err
-	}
-	m := &segmentMove{v: v, off: int64(index) * v.geometry.SegmentSize, end: (int64(index) + 1) * v.geometry.SegmentSize}
-	m.ctx, m.giveUp = context.WithCancelCause(ctx)
-	defer m.giveUp(nil)
-	if !v.pipeline.mover.current.CompareAndSwap(nil, m) {
-		return fmt.Errorf("%w: another segment of %q moves", backend.ErrBusy, v.name)
-	}
-	defer v.pipeline.mover.current.Store(nil)
-	// The answer to its allocation may have been lost.
-	from, err := v.segments.lookUp(ctx, question{topicSpace, index})
-	if err != nil {
-		return err
-	}
-	to, err := v.traits.Pools.PrepareSegment(ctx, v.id, v.epoch, index)
-	if errors.Is(err, backend.ErrExists) {
+	return Opens(v.only).Move(ctx, []backend.SegmentIndex{index}, progress)
+}
+
+// Move is Volume.MoveSegment for several segments, across several opens.
+func (do Opens) Move(ctx context.Context, segments []backend.SegmentIndex, progress Progress) error {
+	if len(segments) == 0 {
 		return nil
-	} else if err != nil {
+	}
+	var c carrier
+	if err := do(ctx, c.prepare); err != nil {
 		return err
 	}
-	if err := m.fill(&to, progress); err != nil {
-		return cmp.Or(v.Lost(), context.Cause(m.ctx), err)
-	}
-	return m.switchOver(from, &to)
-}
-
-// pause waits for the segment's requests in flight, and holds later ones back until resume.
-func (m *segmentMove) pause() (resume func()) {
-	all := m.locks.lock(math.MinInt64, math.MaxInt64)
-	return func() { m.locks.unlock(all) }
-}
-
-// fill copies the segment's data to the new chunks, and keeps them equal to the old ones from then on.
-func (m *segmentMove) fill(to *backend.Segment, progress Progress) error {
-	// Earlier requests took no locks.
-	last := m.v.pipeline.queued.lastNumber()
-	if err := waits.PollFor(m.ctx, func() bool { return !m.v.pipeline.queued.hasUpTo(last) }); err != nil {
-		return err
-	}
-	resume := m.pause()
-	m.mirror.Store(to)
-	resume()
-	return copier.Job{
-		From: copier.Checkpoint{Next: m.off}, End: min(m.end, roundUp(m.v.Size())), Piece: bulkPiece, Depth: moveDepth, Thick: true,
-		List: func(ctx context.Context, off, length int64) ([]copier.Extent, error) {
-			return copier.WithoutHoles(m.v.walker.ownExtents(ctx, off, length, bulkPage, nil))
-		},
-		Read: func(ctx context.Context, off, length int64, use copier.Use) ([]copier.Range, error) {
-			return nil, m.copyPiece(ctx, off, off+length, use)
-		},
-		Write: func(_ context.Context, data []byte, off int64) error {
-			m.writeMirror(&Request{Op: backend.OpWrite, Off: off, Len: int64(len(data)), Data: data, Arrived: Now()})
-			return m.ctx.Err()
-		},
-	}.RunCounted(m.ctx, progress)
-}
-
-func (m *segmentMove) copyPiece(ctx context.Context, off, end int64, use copier.Use) error {
-	if !m.v.gate.enter() {
-		return backend.ErrClosed
-	}
-	defer m.v.gate.exit()
-	defer m.locks.unlock(m.locks.lock(off, end))
-	piece := &Request{Op: backend.OpWrite, Off: off, Len: end - off, Data: make([]byte, end-off), Arrived: Now(), Wanted: ctx}
-	read := parts{of: piece}
-	m.v.pipeline.submitPart(read.add(backend.OpRead, off, piece.Len, piece.Data))
-	if err := read.wait(); err != nil {
-		return err
-	}
-	return use(piece.Data, off)
-}
-
-// writeMirror applies a change to the new chunks, if they are being filled. A failure ends the attempt.
-func (m *segmentMove) writeMirror(r *Request) {
-	to := m.mirror.Load()
-	if to == nil || m.ctx.Err() != nil {
-		return
-	}
-	defer time.AfterFunc(mirrorTimeout, func() {
-		m.giveUp(fmt.Errorf("%w: the new pool has not taken a write within %v", backend.ErrUnreachable, mirrorTimeout))
-	}).Stop()
-	off, end, all := max(r.Off, m.off), min(r.Off+r.Len, m.end), parts{of: r}
-	part := all.add(r.Op, off, end-off, nil)
-	if part.Flags, part.Wanted, part.mirror = r.Flags, m.ctx, to; r.Op == backend.OpWrite {
-		part.Data = r.Data[off-r.Off : end-r.Off]
-	}
-	m.v.pipeline.submitPart(part)
-	if err := all.wait(); err != nil {
-		m.giveUp(fmt.Errorf("%w: write to the new pool: %v", backend.ErrUnreachable, err))
-	}
-}
-
-// divert takes a client's request over if it touches the segment. m may be nil.
-func (m *segmentMove) divert(r *Request) bool {
-	if m == nil || r.own || r.Op == backend.OpFlush || r.Off >= m.end || r.Off+r.Len <= m.off {
-		return false
-	}
-	off, end := r.Off, r.Off+r.Len
-	if r.Op == backend.OpRead {
-		off = m.lastRead.Add(-1)
-		end = off + 1
-	}
-	lock, earlier := m.locks.enqueue(off, end)
-	m.v.resolvers.Go(func() {
-		for _, other := range earlier {
-			other.released.Wait()
+	size := c.of.geometry.SegmentSize
+	for i, index := range segments {
+		var copied int64
+		report := func(bytes int64) {
+			copied = min(size, copied+bytes)
+			progress(int64(i)*size+copied, int64(len(segments))*size)
 		}
-		m.serve(r)
-		m.locks.unlock(lock)
-		r.complete()
-	})
-	return true
-}
-
-func (m *segmentMove) serve(r *Request) {
-	all := parts{of: r}
-	part := all.add(r.Op, r.Off, r.Len, r.Data)
-	part.Flags = r.Flags
-	if m.v.pipeline.submitPart(part); r.Op.Changes() {
-		m.writeMirror(r)
-	}
-	if err := all.wait(); err != nil {
-		if r.fail(err); r.Op.Changes() { // the two sets of chunks may differ now
-			m.giveUp(fmt.Errorf("%w: a client's change has failed during the copy: %v", backend.ErrConflict, err))
+		report(0)
+		if _, err := c.advance(ctx, moves.Advance{Index: index, Bulk: true}, report); err != nil && !errors.Is(err, backend.ErrExists) {
+			return err
+		} else if copied < size {
+			report(size)
 		}
 	}
-	r.data.Store(all.data.Load())
-}
-
-// switchOver makes the new chunks those of the segment.
-func (m *segmentMove) switchOver(from, to *backend.Segment) error {
-	v := m.v
-	// Clients wait for the MDS during the pause, so it must not begin while none answers.
-	if _, err := v.meta.Segment(m.ctx, v.id, from.Index); err != nil {
-		return cmp.Or(context.Cause(m.ctx), err)
+	for _, index := range segments {
+		a := approach{carrier: &c, index: index, last: waits.Forever}
+		if err := do(ctx, func(v *Volume) error { return a.cross(ctx, v) }); err != nil && !errors.Is(err, backend.ErrExists) {
+			return err
+		}
 	}
-	if !v.gate.enter() {
-		return backend.ErrClosed
-	}
-	defer v.gate.exit()
-	// After the switch, a new owner would not fence this open on the old chunks, so they prove nothing any more.
-	v.segments.dismissWitnesses(from.Index)
-	defer m.pause()()
-	m.mirror.Store(nil)
-	err := context.Cause(m.ctx)
-	if err == nil {
-		v.pipeline.mover.switches.Add(1)
-		err = m.commit(*to)
-	}
-	if err != nil {
-		v.segments.addSegment(from)
-		return err
-	}
-	v.segments.addSegment(to)
 	return nil
 }
 
-// commit repeats the switch until its outcome is known. If the volume is lost or closed first, all its requests fail.
-func (m *segmentMove) commit(to backend.Segment) error {
-	v := m.v
-	for n := 0; ; n++ {
-		switch err := v.traits.Pools.SwitchSegment(v.ctx, v.id, v.epoch, to); {
-		case err == nil, errors.Is(err, backend.ErrConflict):
-			return err
-		case errors.Is(err, backend.ErrStaleEpoch), errors.Is(err, backend.ErrNotFound):
-			v.router.FailAll(backend.ErrStaleEpoch)
-		case !await.Sleep(v.ctx, route.Pause(n)):
-			v.router.FailAll(backend.ErrClosed)
+// carrier copies snapshots to the new pool. It needs no open of the volume.
+type carrier struct {
+	// of names the volume and its backend, and may be closed.
+	of      *common
+	planner moves.Planner
+	grafter moves.Grafter
+}
+
+func (c *carrier) prepare(v *Volume) error {
+	c.of = v.common
+	v.pipeline.mover.used.Store(true)
+	c.planner, _ = v.traits.Pools.(moves.Planner)
+	if c.grafter, _ = v.chunks.(moves.Grafter); c.planner == nil || c.grafter == nil || v.checkOwned() != nil {
+		return fmt.Errorf("move %q: %w", v.name, backend.ErrNotSupported)
+	}
+	return nil
+}
+
+// advance takes the steps that the MDS gives, and returns the last one, which has nothing to copy. done may be nil.
+func (c *carrier) advance(ctx context.Context, a moves.Advance, done func(bytes int64)) (moves.Step, error) {
+	for a.Volume = c.of.id; ; {
+		step, err := c.planner.AdvanceCopy(ctx, a)
+		if err != nil || step.Next == 0 {
+			return step, err
+		} else if err := c.copy(ctx, step, done); err != nil {
+			return step, c.explain(ctx, a, step, err)
 		}
-		if err := v.Lost(); err != nil {
-			return err
-		}
+		a.Done = step.Ticket
 	}
 }
 
-// extents repeats a listing that has met the old chunks of a segment which was switched meanwhile.
-func (mv *mover) extents(dst []backend.Extent, list func() ([]backend.Extent, error)) ([]backend.Extent, error) {
-	var last [1]backend.Extent // a listing may extend it
-	tail := dst[max(len(dst), 1)-1:]
-	for copy(last[:], tail); ; copy(tail, last[:]) {
-		before := mv.switches.Load()
-		if m := mv.current.Load(); m != nil { // wait for a switch that was counted before
-			off := m.lastRead.Add(-1)
-			m.locks.unlock(m.locks.lock(off, off+1))
-		}
-		if found, err := list(); !errors.Is(err, backend.ErrStaleEpoch) || mv.switches.Load() == before {
-			return found, err
-		}
+// explain returns ErrConflict for a step that has failed because another gateway has gone on, which frees its snapshots.
+func (c *carrier) explain(ctx context.Context, a moves.Advance, step moves.Step, err error) error {
+	if !errors.Is(err, backend.ErrNotFound) && !errors.Is(err, backend.ErrInvalid) {
+		return err
+	} else if now, _ := c.planner.AdvanceCopy(ctx, a); now.Ticket != step.Ticket {
+		return fmt.Errorf("%w: the copy of segment %d: %v", backend.ErrConflict, a.Index, err)
 	}
+	return err
+}
+
+func (c *carrier) copy(ctx context.Context, step moves.Step, done func(int64)) error {
+	from, err := c.openChunks(ctx, step)
+	if err != nil {
+		return err
+	}
+	defer from.stop()
+	graft := func(ctx context.Context, off, end int64, data []byte) (err error) {
+		for off < end && err == nil {
+			p := locate(from.geometry, off, end)
+			err, off = c.graft(ctx, moves.Graft{Snapshot: from.id, Chunk: step.To.Chunks[p.Chunk], Off: p.ChunkOff, Len: p.Len, Data: data}), off+p.Len
+		}
+		return err
+	}
+	_, err = copier.Job{
+		From: copier.Checkpoint{Next: from.Size() - from.geometry.SegmentSize}, End: from.Size(),
+		Piece: min(moves.MaxGraftData, from.geometry.ChunkSize), Depth: moveDepth, Thick: true, Done: done,
+		List: func(ctx context.Context, off, length int64) ([]copier.Extent, error) {
+			return from.listStep(ctx, step, off, length)
+		},
+		Read: copier.Buffered(func(ctx context.Context, data []byte, off int64) error {
+			all := parts{of: &Request{Arrived: Now(), Wanted: ctx}}
+			from.Submit(all.add(backend.OpRead, off, int64(len(data)), data))
+			return all.wait()
+		}),
+		Write: func(ctx context.Context, data []byte, off int64) error {
+			return graft(ctx, off, off+int64(len(data)), data)
+		},
+		Zero: func(ctx context.Context, off, length int64) error { return graft(ctx, off, off+length, nil) },
+	}.Run(ctx)
+	return cmp.Or(ctx.Err(), err)
+}
+
+func (c *carrier) graft(ctx context.Context, g moves.Graft) error {
+	ctx, cancel := timing.Within(ctx, c.of.meta, graftTimeout)
+	defer cancel()
+	err := c.grafter.Graft(ctx, g)
+	if err == nil || errors.Is(err, backend.ErrNoSpace) || errors.Is(err, backend.ErrConflict) {
+		return err
+	}
+	return fmt.Errorf("%w: write to the new pool: %v", backend.ErrUnreachable, err)
+}
+
+// openChunks opens the old chunks of a step as its snapshot shows them: one after the other, and without a source.
+func (c *carrier) openChunks(ctx context.Context, step moves.Step) (*Volume, error) {
+	info, err := c.of.traits.Clones.Source(ctx, c.of.id.At(step.Next))
+	if err != nil {
+		return nil, err
+	}
+	g := info.Geometry
+	info.Geometry = backend.Geometry{BlockSize: g.BlockSize, ChunkSize: g.ChunkSize, SegmentSize: g.SegmentSize}
+	info.Source, info.QoS, info.Size = 0, backend.QoS{}, (int64(step.From.Index)+1)*g.SegmentSize
+	lease := backend.Lease{Volume: info, Epoch: info.Epoch, Session: 1}
+	v, err := volumeOf(ctx, c.of.meta, c.of.chunks, lease, []backend.Segment{step.From}, Options{Stats: c.of.stats, Log: c.of.log})
+	if err == nil {
+		v.startAsSource()
+	}
+	return v, err
+}
+
+// uncopied lists what differs from the newest snapshot that the copy of a segment has.
+func (v *Volume) uncopied(ctx context.Context, step moves.Step, off, length int64) ([]backend.Extent, error) {
+	id, _ := v.id.Split()
+	since := &Baseline{info: backend.VolumeInfo{ID: id.At(step.Since)}}
+	if step.Since != 0 {
+		since.segments.add(&step.From)
+	}
+	return v.changes(ctx, since, off, length, bulkPage, nil)
+}
+
+// listStep also lists the holes among the changes, since they hide the data of older snapshots and of a source.
+func (v *Volume) listStep(ctx context.Context, step moves.Step, off, length int64) (all []copier.Extent, _ error) {
+	changed, err := v.uncopied(ctx, step, off, length)
+	if err != nil || len(changed) == 1 && changed[0].Hole {
+		return copier.WithoutHoles(changed, err)
+	}
+	allocated, err := v.Extents(ctx, off, lengthOf(changed), math.MaxInt, nil)
+	overlay(changed, allocated, func(length int64, changed, allocated bool) {
+		e := copier.Extent{Length: length}
+		if !changed {
+			e.Kind = copier.Same
+		} else if !allocated {
+			e.Kind = copier.Zeros
+		}
+		all = append(all, e)
+	})
+	return all, err
 }
 
 // reportMoved precedes the close of an open that has moved segments. If the metadata were restored meanwhile, nobody else
 // knows the new chunks, and the restore itself ends the move's task, usually before the next renewal.
 func (v *Volume) reportMoved() {
-	if v.pipeline.mover.switches.Load() == 0 || v.traits.Resumer == nil || v.Lost() != nil || !v.gate.enter() {
+	if !v.pipeline.mover.used.Load() || v.traits.Resumer == nil || v.Lost() != nil || !v.gate.enter() {
 		return
 	}
 	defer v.gate.exit()

@@ -1,8 +1,11 @@
 package volume
 
 import (
+	"context"
 	"slices"
 	"sync"
+
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // rangeLocks locks ranges of bytes, in the order of the calls. There is one for each request in flight at
@@ -45,4 +48,15 @@ func (l *rangeLocks) unlock(lock *rangeLock) {
 	defer l.mu.Unlock()
 	l.queue = slices.DeleteFunc(l.queue, func(other *rangeLock) bool { return other == lock })
 	lock.released.Done()
+}
+
+// lockWithin is lock with an end to the wait. unlock must follow in any case.
+func (l *rangeLocks) lockWithin(ctx context.Context, off, end int64) (unlock func(), _ error) {
+	lock, earlier := l.enqueue(off, end)
+	return func() { l.unlock(lock) }, waits.Call(ctx, nil, func() error {
+		for _, other := range earlier {
+			other.released.Wait()
+		}
+		return nil
+	})
 }

@@ -58,8 +58,8 @@ type Request struct {
 	own bool
 	// hides: it frees what the source of a clone shows, and needs a segment to note that.
 	hides bool
-	// mirror has the chunks to use in place of the segment's own, for the copy of a segment that moves.
-	mirror *backend.Segment
+	// crossed releases its lock at a segment that is about to switch to another pool, or is nil.
+	crossed func()
 	// paid: the request has taken its tokens from the throttle.
 	paid bool
 	// lock is held on the blocks of a change until it is complete, nil for none; see blockWriter.
@@ -167,6 +167,10 @@ func (r *Request) complete() {
 	}
 	r.Hole = r.Op == backend.OpRead && r.Err == nil && !r.data.Load()
 	pl := r.pipeline
+	if r.crossed != nil {
+		r.crossed()
+		r.crossed = nil
+	}
 	if r.own {
 		r.Done.RequestDone(r)
 		pl.resolvers.Done()

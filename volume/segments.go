@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"golang.org/x/time/rate"
+
 	"github.com/opencurve/curve-nbd/backend"
 )
 
@@ -16,7 +18,12 @@ type segmentMap struct {
 	*common
 	segmentTable
 
+	// reloads limits how often a snapshot that gets no answer lists its segments.
+	reloads rate.Sometimes
+
 	mu sync.Mutex // guards all below
+	// former has the segments that moves have replaced.
+	former []*backend.Segment
 	// witnesses has one chunk of each copyset of the volume. The first is on the copyset that
 	// gave the last proof.
 	witnesses []backend.ChunkRef
@@ -30,6 +37,8 @@ func (m *segmentMap) addSegment(s *backend.Segment) {
 	defer m.mu.Unlock()
 	if known := m.get(s.Index); known != nil && m.traits.Pools != nil && known.Chunks[0].ID > s.Chunks[0].ID {
 		return
+	} else if known != nil && known.Chunks[0].ID < s.Chunks[0].ID {
+		m.former = append(m.former, known)
 	}
 	m.add(s)
 	m.addWitnesses(s)

@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/internal/waits"
@@ -80,6 +82,7 @@ type common struct {
 	cloned     bool // see backend.VolumeInfo
 	hasSource  bool // it was opened as a clone
 	isSource   bool // it is the snapshot below a clone
+	relocates  bool // it is a snapshot that may move to another pool
 	meta       backend.Meta
 	chunks     backend.Chunks
 	traits     backend.Traits
@@ -131,6 +134,10 @@ func newVolume(ctx context.Context, meta backend.Meta, chunks backend.Chunks, le
 	if err != nil {
 		return nil, err
 	}
+	return volumeOf(ctx, meta, chunks, lease, segments, o)
+}
+
+func volumeOf(ctx context.Context, meta backend.Meta, chunks backend.Chunks, lease backend.Lease, segments []backend.Segment, o Options) (*Volume, error) {
 	if o.MaxRequests <= 0 {
 		o.MaxRequests = DefaultMaxRequests
 	}
@@ -145,14 +152,15 @@ func newVolume(ctx context.Context, meta backend.Meta, chunks backend.Chunks, le
 		o.TryTimeout = timing.Of(meta).Volume().Try
 	}
 	info, traits := lease.Volume, backend.TraitsOf(meta, chunks)
+	relocates := traits.Pools != nil && info.State == backend.VolumeSnapshot
 	router, err := route.New(traits.Replicas, meta, lease, route.Options{TryTimeout: o.TryTimeout, Deadline: o.Deadline,
-		AppliesRepeats: traits.AppliesRepeats, Follows: o.follows, Now: Now, Metrics: o.Stats.route, Log: o.Log, JitterSeed: o.jitterSeed})
+		AppliesRepeats: traits.AppliesRepeats, Follows: o.follows, Relocates: relocates, Now: Now, Metrics: o.Stats.route, Log: o.Log, JitterSeed: o.jitterSeed})
 	if err != nil {
 		return nil, err
 	}
 	v := assemble(&common{
 		id: info.ID, name: info.Name, epoch: lease.Epoch, geometry: info.Geometry,
-		follows: o.follows, partial: info.Partial || traits.OtherWriters, cloned: info.Cloned, hasSource: info.Source != 0,
+		follows: o.follows, relocates: relocates, partial: info.Partial || traits.OtherWriters, cloned: info.Cloned, hasSource: info.Source != 0,
 		meta: meta, chunks: chunks, traits: traits, router: router,
 		stats: o.Stats, deadline: o.Deadline, tryTimeout: o.TryTimeout, log: o.Log,
 	}, o)
@@ -177,7 +185,7 @@ func assemble(common *common, o Options) *Volume {
 	common.ctx, common.cancel = context.WithCancel(context.Background())
 	p := new(pipeline)
 	gate := &gate{drained: make(chan struct{})}
-	segments := &segmentMap{common: common, copysets: make(map[backend.CopysetID]struct{})}
+	segments := &segmentMap{common: common, reloads: rate.Sometimes{Interval: reloadEvery}, copysets: make(map[backend.CopysetID]struct{})}
 	throttler := &throttler{ctx: common.ctx, proceed: p.proceed}
 	attributes := &attributes{common: common, throttler: throttler}
 	lease := &lease{common: common, gate: gate, segments: segments, submitOwn: p.submitOwn, stalls: p.longStalls, claimed: make(chan struct{})}

@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/internal/moves"
 )
 
 // scripted is a replica that does what a test tells it: by default it is the leader
@@ -337,3 +338,9 @@ func (w *watcher) await(t testing.TB, what string, ok func(*watcher) bool) {
 }
 
 func (*scripted) Revert(context.Context, backend.Revert) error { return nil }
+
+func (*scripted) Graft(context.Context, moves.Graft) error { return nil }
+
+func (*scripted) Adopt(context.Context, backend.VolumeID, *uint64) (bool, uint64, error) {
+	return true, 0, nil
+}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset"
+	"github.com/opencurve/curve-nbd/internal/moves"
 )
 
 // replica is what the server needs of a *copyset.Replica.
@@ -42,6 +43,8 @@ type replica interface {
 	Versions(ctx context.Context) (map[backend.VolumeID]uint32, error)
 	Step(ctx context.Context, step backend.SnapshotStep) error
 	Revert(ctx context.Context, r backend.Revert) error
+	Adopt(ctx context.Context, snapshot backend.VolumeID, serial *uint64) (has bool, now uint64, err error)
+	Graft(ctx context.Context, g moves.Graft) error
 	Full(full bool)
 	FreeAhead(leader backend.ServerID)
 	Close() error

@@ -16,7 +16,7 @@ type account struct {
 	standing  store.Standing
 	snapshots []store.Snapshot
 	spare     store.Spare
-	// oldest has, for each of its copysets, the first chunk of the oldest segment there.
+	// oldest has, for each of its copysets, the birth of the oldest segment there.
 	oldest map[backend.CopysetID]backend.ChunkID
 	// firstChunks has the first chunk of each segment.
 	firstChunks map[backend.SegmentIndex]backend.ChunkRef

@@ -33,7 +33,7 @@ func (m *MDS) KeptSources(ctx context.Context, volume backend.VolumeID) (kept []
 		all, err := store.SnapshotsOf(tx, volume)
 		kept = nil
 		for _, s := range all {
-			if s.Ready() && s.Hidden {
+			if s.Ready() && s.Hidden && s.Clones > 0 {
 				kept = append(kept, s.Info(v))
 			}
 		}
@@ -226,7 +226,9 @@ func releaseSource(tx store.Txn, clone *store.Volume) error {
 	}
 	v.Clones--
 	s.Clones--
-	s.Removed = s.Removed || s.Hidden && s.Clones == 0
+	if s.Hidden {
+		s.Drop()
+	}
 	return errors.Join(store.PutVolume(tx, v), store.PutSnapshot(tx, s))
 }
 

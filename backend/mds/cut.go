@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
@@ -38,6 +39,8 @@ type cut struct {
 	names []string
 	// request is the same for all tries, "" if there is only one.
 	request string
+	// transient says that a move makes the snapshots for itself.
+	transient bool
 	// volumes and snapshots are in the order of names.
 	volumes   []backend.VolumeID
 	snapshots []backend.VolumeInfo
@@ -47,20 +50,32 @@ type cut struct {
 // CutSnapshots tries once to make snapshots on a cluster, as backend.Snapshots describes it. After
 // ErrUnreachable, another try may succeed. See WithRequest.
 func (m *MDS) CutSnapshots(ctx context.Context, names []string) ([]backend.VolumeInfo, error) {
+	return m.tryCut(ctx, &cut{names: names})
+}
+
+// cutTransient implements moves.Planner.
+func (m *MDS) cutTransient(ctx context.Context, id backend.VolumeID) error {
+	v, err := txn.Read(ctx, m.db, func(tx store.Txn) (*store.Volume, error) { return store.GetVolume(tx, id) })
+	if err == nil {
+		_, err = m.tryCut(ctx, &cut{names: []string{v.Name + "@move-" + m.now().UTC().Format("20060102-150405.000000")}, transient: true})
+	}
+	return err
+}
+
+func (m *MDS) tryCut(ctx context.Context, c *cut) ([]backend.VolumeInfo, error) {
 	if m.snapshots == nil {
 		return nil, fmt.Errorf("%w: this MDS has no chunkservers to keep snapshots", backend.ErrNotSupported)
 	}
 	if err := m.AwaitWitnesses(ctx); err != nil {
 		return nil, err
 	}
-	c := &cut{names: names}
 	if id, named := ctx.Value(requestKey{}).(store.RequestID); named {
 		c.request = hex.EncodeToString(id[:])
 	}
 	if err := m.db.View(ctx, c.lookUp); err != nil {
 		return nil, err
 	}
-	if len(c.snapshots) == len(names) {
+	if len(c.snapshots) == len(c.names) {
 		return c.snapshots, nil
 	}
 	err := m.runCut(ctx, c)
@@ -73,7 +88,9 @@ func (m *MDS) CutSnapshots(ctx context.Context, names []string) ([]backend.Volum
 		m.wakeReaper()
 		return nil, err
 	}
-	m.log.Info("snapshots created", "names", names)
+	if !c.transient {
+		m.log.Info("snapshots created", "names", c.names)
+	}
 	return c.snapshots, nil
 }
 
@@ -128,6 +145,12 @@ func (m *MDS) runCut(ctx context.Context, c *cut) (err error) {
 	for _, kind := range []backend.StepKind{backend.StepPrepare, backend.StepCut} {
 		if err := m.sendSteps(rounds, c.steps(kind), c.copysets); err != nil {
 			return err
+		}
+		if c.transient && kind == backend.StepPrepare && len(c.copysets[c.volumes[0]]) > 0 {
+			// The version is spent on the copysets, so no user's snapshot can get it after a restore.
+			if err := m.mover.fence(rounds, []backend.ChunkRef{transientMark(c.snapshots[0].ID, c.copysets[c.volumes[0]][0])}); err != nil {
+				return err
+			}
 		}
 	}
 	return m.finishCut(ctx, c)
@@ -258,6 +281,14 @@ func (m *MDS) finishCut(ctx context.Context, c *cut) error {
 				return fmt.Errorf("%w: %q was flattened meanwhile", backend.ErrConflict, v.Name)
 			}
 			s.Creating, s.Size, s.LastChunk, s.Request = false, v.Size, last, c.request
+			if s.Hidden, s.Transient = c.transient, c.transient; c.transient {
+				if v.MovingFrom == "" { // nothing would remove it
+					return errNoMoveNeeded
+				}
+				if err := store.ClaimForMoves(tx); err != nil {
+					return err
+				}
+			}
 			c.snapshots[i] = s.Info(v)
 			if err := store.PutSnapshot(tx, s); err != nil {
 				return err

@@ -194,9 +194,13 @@ func (m *MDS) markLost(tx store.Txn, v *store.Volume, a *account) error {
 // would show zeros in its place, so they become unfinished: nobody can read them, and they are freed only if no copyset
 // keeps them, or if an operator gives them up.
 func dropSegment(tx store.Txn, at store.SegmentID, chunks []backend.ChunkRef) error {
+	born, err := store.Birth(tx, at, chunks)
+	if err != nil {
+		return err
+	}
 	snapshots, err := store.SnapshotsOf(tx, at.Volume)
 	for i := 0; i < len(snapshots) && err == nil; i++ {
-		if s := &snapshots[i]; s.Ready() && chunks[0].ID <= s.LastChunk {
+		if s := &snapshots[i]; s.Ready() && born <= s.LastChunk {
 			s.Creating = true
 			err = store.PutSnapshot(tx, s)
 		}

@@ -74,7 +74,7 @@ func (m *MDS) takeInventory(ctx context.Context, r *store.Restored) (*inventory,
 	} else if err != nil {
 		return nil, err
 	}
-	if err := m.mover.askForFences(ctx, inv); err != nil {
+	if err := cmp.Or(m.mover.forgetTransients(ctx, inv, copysets), m.mover.askForFences(ctx, inv)); err != nil {
 		return nil, err
 	}
 	for _, a := range inv.inOrder() {
@@ -125,15 +125,20 @@ func (m *MDS) readAccounts(ctx context.Context, inv *inventory, unknown map[back
 	for i := 0; i < len(volumes) && err == nil; i++ {
 		a := inv.accountOf(volumes[i].ID)
 		err = m.eachPage(ctx, a.id, func(page []backend.Segment) error {
-			for _, s := range page {
-				first := s.Chunks[0]
-				a.firstChunks[s.Index] = first
-				for _, c := range s.Chunks {
-					a.oldest[c.Copyset] = min(cmp.Or(a.oldest[c.Copyset], first.ID), first.ID)
-					delete(unknown, c.ID)
+			return m.db.View(ctx, func(tx store.Txn) error {
+				for _, s := range page {
+					born, err := store.Birth(tx, store.SegmentID{Volume: a.id, Index: s.Index}, s.Chunks)
+					if err != nil {
+						return err
+					}
+					a.firstChunks[s.Index] = s.Chunks[0]
+					for _, c := range s.Chunks {
+						a.oldest[c.Copyset] = min(cmp.Or(a.oldest[c.Copyset], born), born)
+						delete(unknown, c.ID)
+					}
 				}
-			}
-			return nil
+				return nil
+			})
 		})
 	}
 	return err

@@ -148,6 +148,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	if opts.Snapshots != nil {
 		m.snapshots = opts.Snapshots
 		m.running.Go(m.runReaper)
+		m.running.Go(func() { m.mover.runSweeper(m.background) })
 	}
 	if opts.Survey != nil {
 		m.resumeBy = time.Now().Add(ResumeWithin)

@@ -6,18 +6,18 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/mds/cluster"
 	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
-// mover keeps the metadata of volumes that move to another pool, while a gateway copies their data. backend.Pools
-// describes the gateway's calls.
+// mover keeps the metadata of volumes that move to another pool, while a gateway copies their data. backend.Pools and
+// moves.Planner describe the gateway's calls.
 type mover struct {
 	db       store.Store
 	cluster  *cluster.Cluster
@@ -26,17 +26,21 @@ type mover struct {
 	fences   chunkFences // nil if volumes cannot move
 	// timeout bounds the wait for copysets, so that the caller hears which one is missing before its own timeout.
 	timeout time.Duration
+	// wasted wakes the sweeper.
+	wasted chan struct{}
 }
 
-// segmentTable lists the segments of volumes, and allocates chunks for them.
+// segmentTable is what moves need of the MDS: the segments of volumes, new chunks, and snapshots.
 type segmentTable interface {
+	cutTransient(ctx context.Context, id backend.VolumeID) error
+	wakeReaper()
 	eachPage(ctx context.Context, id backend.VolumeID, fn func([]backend.Segment) error) error
 	newChunks(tx store.Txn, v *store.Volume, index backend.SegmentIndex) ([]backend.ChunkRef, error)
 }
 
 // newMover returns a mover that refuses all moves if c is nil, or if chunks cannot fence.
 func newMover(db store.Store, c *cluster.Cluster, segments segmentTable, chunks ChunkKeeper, scale timing.Scale) *mover {
-	m := &mover{timeout: scale.Volume().Cut, db: db, cluster: c, segments: segments, chunks: chunks}
+	m := &mover{timeout: scale.Volume().Cut, db: db, cluster: c, segments: segments, chunks: chunks, wasted: make(chan struct{}, 1)}
 	if c != nil {
 		m.fences, _ = chunks.(chunkFences)
 	}
@@ -84,9 +88,9 @@ func (m *mover) changeMoving(ctx context.Context, id backend.VolumeID, change fu
 	})
 }
 
-func (m *mover) beginMove(ctx context.Context, id backend.VolumeID, pool string, bytes int64) (info backend.VolumeInfo, err error) {
+func (m *mover) beginMove(ctx context.Context, id backend.VolumeID, pool string, bytes int64, withSnapshots bool) (info backend.VolumeInfo, err error) {
 	err = m.changeMoving(ctx, id, func(tx store.Txn, v *store.Volume) error {
-		if err := cmp.Or(checkMovable(tx, v), m.cluster.CheckRoom(pool, bytes)); err != nil {
+		if err := cmp.Or(m.checkMovable(tx, v, withSnapshots), m.cluster.CheckRoom(pool, bytes)); err != nil {
 			return err
 		}
 		if v.MovingFrom == "" || v.Pool != pool {
@@ -98,33 +102,35 @@ func (m *mover) beginMove(ctx context.Context, id backend.VolumeID, pool string,
 	return info, err
 }
 
-// checkMovable refuses a volume whose chunks hold more than its present content, or less.
-func checkMovable(tx store.Txn, v *store.Volume) error {
+// maxTransient is how many snapshots a move has of its own at a time, at most.
+const maxTransient = 4
+
+func (m *mover) checkMovable(tx store.Txn, v *store.Volume, withSnapshots bool) error {
 	snapshots, err := store.SnapshotsOf(tx, v.ID)
-	var names []string
-	for _, s := range snapshots {
-		if !s.Removed && !s.Hidden {
-			names = append(names, s.Info(v).Name)
-		}
-	}
+	snapshots = slices.DeleteFunc(snapshots, func(s store.Snapshot) bool { return s.Removed })
 	switch info := v.Info(); {
 	case err != nil:
 		return err
 	case v.State != backend.VolumeActive:
 		return fmt.Errorf("%w: the volume was removed", backend.ErrNotFound)
-	case len(names) > 0:
-		return fmt.Errorf("%w: snapshots cannot move, and it has %.1000s: remove them with `volume snapshot rm`, or make a copy with `volume clone --full --pool POOL`",
-			backend.ErrBusy, strings.Join(names, ", "))
-	case v.Clones > 0:
-		return fmt.Errorf("%w: clones read from it (%d, with those in the recycle bin): flatten or purge them first", backend.ErrBusy, v.Clones)
 	case info.Source == backend.FromBackup:
 		return fmt.Errorf("%w: it still reads from %s: wait until that is copied; see `task list`", backend.ErrBusy, info.SourceName)
-	case info.Source != 0:
-		return fmt.Errorf("%w: it is a clone of %s: run `volume flatten %s` first", backend.ErrBusy, info.SourceName, v.Name)
+	case v.MovingFrom == "" && len(snapshots) > backend.MaxSnapshots-maxTransient:
+		return fmt.Errorf("%w: it has %d of at most %d snapshots, and a move needs %d more: remove some", backend.ErrBusy, len(snapshots), backend.MaxSnapshots, maxTransient)
+	case withSnapshots:
+		return m.cluster.CheckMoves()
+	case len(snapshots) > 0 || info.Source != 0:
+		return errOldGateway
 	}
 	return nil
 }
 
+var (
+	errOldGateway   = fmt.Errorf("%w: it has snapshots or is a clone, which only gateways from version 0.5.0 on can move: upgrade them", backend.ErrBusy)
+	errNoMoveNeeded = fmt.Errorf("%w: the data is in the pool of its volume", backend.ErrExists)
+)
+
+// prepareSegment serves gateways of release 4, which copy only the present content, into the spare.
 func (m *mover) prepareSegment(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, index backend.SegmentIndex) (backend.Segment, error) {
 	to := backend.Segment{Index: index}
 	owned := func(v *store.Volume) error { return checkEpoch(v, epoch) }
@@ -137,11 +143,10 @@ func (m *mover) prepareSegment(ctx context.Context, id backend.VolumeID, epoch b
 			return err
 		}
 		if old == nil || v.MovingFrom == "" || m.cluster.IsIn(v.Pool, old) {
-			return fmt.Errorf("%w: segment %d needs no move", backend.ErrExists, index)
+			return errNoMoveNeeded
 		}
-		// The removal of a snapshot is sent only to the copysets that the volume has at that time.
-		if has, err := store.HasSnapshots(tx, id); err != nil || has {
-			return cmp.Or(err, fmt.Errorf("%w: the chunkservers have not dropped its removed snapshots yet", backend.ErrBusy))
+		if has, err := store.HasSnapshots(tx, id); err != nil || has || v.Info().Source != 0 {
+			return cmp.Or(err, errOldGateway)
 		}
 		if to.Chunks, err = m.segments.newChunks(tx, v, index); err != nil {
 			return err
@@ -151,7 +156,8 @@ func (m *mover) prepareSegment(ctx context.Context, id backend.VolumeID, epoch b
 	return to, err
 }
 
-func (m *mover) switchSegment(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, to backend.Segment) error {
+// switchSegment switches to the copy with a ticket, or to the spare.
+func (m *mover) switchSegment(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, to backend.Segment, ticket uint64) error {
 	if m.fences == nil {
 		return errNoMoves
 	}
@@ -163,38 +169,65 @@ func (m *mover) switchSegment(ctx context.Context, id backend.VolumeID, epoch ba
 	if err != nil {
 		return err
 	}
+	defer m.segments.wakeReaper()
+	switched := false
 	err = m.db.Update(ctx, func(tx store.Txn) error {
 		v, err := getOpenVolume(tx, id, backend.ErrUnreachable)
 		if err != nil {
 			return err
 		}
 		old, err := store.GetSegment(tx, at)
-		spare, spareErr := store.GetSpare(tx, id)
-		switch err = cmp.Or(err, spareErr, checkEpoch(v, epoch)); {
-		case err != nil || slices.Equal(old, to.Chunks):
+		if switched, err = true, cmp.Or(err, checkEpoch(v, epoch)); err != nil || slices.Equal(old, to.Chunks) {
 			return err
-		case isFilling(spare, to):
-			return replaceSegment(tx, id, to)
-		case forgotten:
+		} else if forgotten {
 			return keepMovedSegment(tx, v, to)
 		}
-		return fmt.Errorf("%w: the copy of segment %d was given up", backend.ErrConflict, to.Index)
+		if ticket == 0 {
+			switched, err = useSpare(tx, id, to)
+		} else {
+			switched, err = m.useCopy(tx, v, to, ticket)
+		}
+		if err != nil || !switched {
+			return err
+		}
+		return replaceSegment(tx, id, to)
 	})
-	if err == nil {
-		err = m.fenceReplaced(ctx, id)
+	if err != nil {
+		return err
+	} else if !switched {
+		return fmt.Errorf("%w: the copy of segment %d lacks a snapshot, or was given up", backend.ErrConflict, to.Index)
 	}
-	return err
+	return m.fenceReplaced(ctx, id)
 }
 
-// replaceSegment gives a segment new chunks, and keeps the old ones as the volume's spare.
+// useSpare says whether a spare may become its segment. A refusal is final, since a repetition of the call may come late.
+func useSpare(tx store.Txn, id backend.VolumeID, to backend.Segment) (bool, error) {
+	spare, err := store.GetSpare(tx, id)
+	if err != nil || !isFilling(spare, to) {
+		return false, err
+	} else if has, err := store.HasSnapshots(tx, id); !has {
+		return true, err
+	}
+	return false, store.PutSpare(tx, id, store.Spare{Segment: to, State: store.SpareAbandoned})
+}
+
+// replaceSegment gives a segment new chunks, and keeps the old ones as the volume's spare until they are fenced.
 func replaceSegment(tx store.Txn, id backend.VolumeID, to backend.Segment) error {
 	at := store.SegmentID{Volume: id, Index: to.Index}
 	old, err := store.GetSegment(tx, at)
 	if err != nil {
 		return err
 	}
+	spare, err := store.GetSpare(tx, id)
+	if err == nil && spare.State != store.NoSpare && !isFilling(spare, to) {
+		err = store.PutWaste(tx, store.Waste{Volume: id, Chunks: spare.Chunks})
+	}
+	c, copyErr := store.GetCopy(tx, at)
+	if slices.Equal(c.Chunks, to.Chunks) {
+		copyErr = store.DeleteCopy(tx, c)
+	}
 	replaced := store.Spare{Segment: backend.Segment{Index: to.Index, Chunks: old}, State: store.SpareReplaced}
-	return errors.Join(store.PutSegment(tx, at, to.Chunks), store.PutSpare(tx, id, replaced))
+	return errors.Join(err, copyErr, store.KeepBirth(tx, at, old), store.PutSegment(tx, at, to.Chunks), store.PutSpare(tx, id, replaced))
 }
 
 func (m *mover) endMove(ctx context.Context, id backend.VolumeID) error {
@@ -202,20 +235,32 @@ func (m *mover) endMove(ctx context.Context, id backend.VolumeID) error {
 	if err != nil || before.MovingFrom == "" {
 		return err
 	}
-	if err := m.freeSpare(ctx, id, anyVolume); err != nil {
-		return err
-	}
 	left, err := m.misplaced(ctx, id, before.Pool)
+	arrived := func(v *store.Volume) error {
+		if len(left) > 0 || v.Pool != before.Pool {
+			return fmt.Errorf("%w: some segments are not in pool %s yet", backend.ErrConflict, backend.PoolName(v.Pool))
+		}
+		return nil
+	}
+	if err == nil {
+		err = m.changeMoving(ctx, id, func(_ store.Txn, v *store.Volume) error { return arrived(v) })
+	}
+	if err == nil {
+		err = cmp.Or(m.discardCopies(ctx, id, arrived), m.clearSpare(ctx, id))
+	}
 	if err != nil {
 		return err
 	}
-	return m.changeMoving(ctx, id, func(tx store.Txn, v *store.Volume) error {
-		if len(left) > 0 || v.Pool != before.Pool {
-			return fmt.Errorf("%w: some segments are not in pool %s yet", backend.ErrConflict, backend.PoolName(v.Pool))
-		} else if err := checkNoSpare(tx, id); err != nil {
-			return err
-		}
+	defer m.segments.wakeReaper()
+	err = m.changeMoving(ctx, id, func(tx store.Txn, v *store.Volume) error {
 		v.MovingFrom = ""
-		return store.PutVolume(tx, v)
+		return cmp.Or(arrived(v), checkNoSpare(tx, id), dropTransients(tx, id), store.PutVolume(tx, v))
 	})
+	// A healthy pool has the space of a small volume back when the move ends. No other is waited for.
+	brief, cancel := context.WithTimeout(ctx, m.timeout/2)
+	defer cancel()
+	if err != nil || m.sweep(brief, id) != nil {
+		await.Wake(m.wasted)
+	}
+	return err
 }

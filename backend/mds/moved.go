@@ -14,7 +14,7 @@ import (
 )
 
 // Restored metadata may list segments that have moved to another pool since. The copysets remember which, because the old
-// chunks stay fenced. The new chunks come from a gateway that still has the volume open, or from the recorded spare.
+// chunks stay fenced. The new chunks come from a gateway that still has the volume open, or from the recorded copy.
 
 // findFenced returns those of some chunks that a move has replaced.
 func (m *mover) findFenced(ctx context.Context, chunks []backend.ChunkRef) (map[backend.ChunkID]bool, error) {
@@ -58,18 +58,17 @@ func keepMovedSegment(tx store.Txn, v *store.Volume, s backend.Segment) error {
 	at := store.SegmentID{Volume: v.ID, Index: s.Index}
 	old, err := store.GetSegment(tx, at)
 	spare, spareErr := store.GetSpare(tx, v.ID)
-	switch {
-	case err != nil || spareErr != nil:
-		return errors.Join(err, spareErr)
+	c, copyErr := store.GetCopy(tx, at)
+	switch err = errors.Join(err, spareErr, copyErr); {
+	case err != nil:
+		return err
 	case old == nil || len(s.Chunks) == 0:
 	case s.Chunks[0].ID < old[0].ID: // the owner still waits for the answer to its switch
 		return nil
-	case isFilling(spare, s):
+	case isFilling(spare, s), slices.Equal(c.Chunks, s.Chunks):
 		return replaceSegment(tx, v.ID, s)
 	case s.Chunks[0].ID > old[0].ID:
-		if err := dropSegment(tx, at, old); err != nil {
-			return err
-		}
+		return errors.Join(store.KeepBirth(tx, at, old), store.PutWaste(tx, store.Waste{Volume: v.ID, Chunks: old}), keepNewChunks(tx, v, s))
 	}
 	return keepSegment(tx, v, s)
 }
@@ -98,7 +97,9 @@ func (m *mover) askForFences(ctx context.Context, inv *inventory) error {
 			case a.spare.State == store.SpareFilling && a.spare.Index == index && !fenced[a.spare.Chunks[0].ID]:
 				err = errors.Join(err, m.db.Update(ctx, func(tx store.Txn) error { return keepMovedSegment(tx, a.volume, a.spare.Segment) }))
 			default:
-				a.fenced = append(a.fenced, index)
+				if found, failure := m.repeatSwitch(ctx, a.volume, index, first); !found {
+					a.fenced, err = append(a.fenced, index), errors.Join(err, failure)
+				}
 			}
 		}
 		a.garbage = slices.DeleteFunc(slices.Clone(a.unplaced), func(c backend.ChunkRef) bool { return !fenced[c.ID] })
@@ -110,15 +111,32 @@ func (m *mover) askForFences(ctx context.Context, inv *inventory) error {
 	return err
 }
 
-// isUnfinishedCopy says whether the unplaced chunks of a volume are the copy of one segment, which a move was filling.
+// repeatSwitch gives a fenced segment its recorded copy, if that has replaced it and has not been replaced itself.
+func (m *mover) repeatSwitch(ctx context.Context, v *store.Volume, index backend.SegmentIndex, old backend.ChunkRef) (bool, error) {
+	c, err := txn.Read(ctx, m.db, func(tx store.Txn) (store.Copy, error) {
+		return store.GetCopy(tx, store.SegmentID{Volume: v.ID, Index: index})
+	})
+	if err != nil || c.Chunks == nil {
+		return false, err
+	}
+	mark := switchMark(old, c.Chunks[0])
+	if fenced, err := m.findFenced(ctx, []backend.ChunkRef{mark, c.Chunks[0]}); err != nil || !fenced[mark.ID] || fenced[c.Chunks[0].ID] {
+		return false, err
+	}
+	if err = m.fenceReplaced(ctx, v.ID); err == nil { // the spare is about to be replaced
+		err = m.db.Update(ctx, func(tx store.Txn) error { return keepMovedSegment(tx, v, c.Segment) })
+	}
+	return err == nil, err
+}
+
+// isUnfinishedCopy says whether the unplaced chunks of a volume are copies that a move was filling.
 // The owner proves it: it has handed back all segments, all of them can be read, and it says that the volume moves to
 // the pool of those chunks.
 func (m *mover) isUnfinishedCopy(a *account) bool {
 	if len(a.unplaced) == 0 || !a.standing.Resumed || a.isIncomplete() || a.volume.MovingFrom == "" || len(a.newerSnapshots) > 0 {
 		return false
 	}
-	span := a.unplaced[len(a.unplaced)-1].ID - a.unplaced[0].ID
-	return span < backend.ChunkID(a.volume.Geometry.ChunksPerSegment()) && m.cluster.IsIn(a.volume.Pool, a.unplaced)
+	return !slices.ContainsFunc(a.unplaced, func(c backend.ChunkRef) bool { return !m.cluster.IsIn(a.volume.Pool, []backend.ChunkRef{c}) })
 }
 
 // fenceIfPossible fences chunks, unless some chunkserver is too old for that.

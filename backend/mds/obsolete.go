@@ -33,7 +33,7 @@ func (m *MDS) settle(tx store.Txn, o backend.ObsoleteRecord) error {
 		if err != nil {
 			return err
 		}
-		s.Hidden, s.Removed = s.Clones > 0, s.Clones == 0
+		s.Drop()
 		return store.PutSnapshot(tx, s)
 	}
 	v, err := store.GetVolume(tx, o.Volume)

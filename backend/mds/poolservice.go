@@ -7,6 +7,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/moves"
 )
 
 // poolService implements pb's service Pools.
@@ -54,7 +55,7 @@ func (s *poolService) ListMisplaced(ctx context.Context, r *pb.MoveRequest) (*pb
 }
 
 func (s *poolService) BeginMove(ctx context.Context, r *pb.MoveRequest) (*pb.Volume, error) {
-	return reply(pb.VolumeOf)(s.mds.mover.beginMove(ctx, backend.VolumeID(r.GetVolume()), backend.PoolKey(r.GetPool()), r.GetBytes()))
+	return reply(pb.VolumeOf)(s.mds.mover.beginMove(ctx, backend.VolumeID(r.GetVolume()), backend.PoolKey(r.GetPool()), r.GetBytes(), r.GetWithSnapshots()))
 }
 
 func (s *poolService) PrepareSegment(ctx context.Context, r *pb.AllocateSegmentRequest) (*pb.Segment, error) {
@@ -66,9 +67,25 @@ func (s *poolService) SwitchSegment(ctx context.Context, r *pb.SwitchSegmentRequ
 	if err != nil {
 		return nil, err
 	}
-	return &pb.PoolsReply{}, s.mds.mover.switchSegment(ctx, backend.VolumeID(r.GetVolume()), backend.Epoch(r.GetEpoch()), to)
+	return &pb.PoolsReply{}, s.mds.mover.switchSegment(ctx, backend.VolumeID(r.GetVolume()), backend.Epoch(r.GetEpoch()), to, r.GetTicket())
 }
 
 func (s *poolService) EndMove(ctx context.Context, r *pb.MoveRequest) (*pb.PoolsReply, error) {
 	return &pb.PoolsReply{}, s.mds.mover.endMove(ctx, backend.VolumeID(r.GetVolume()))
+}
+
+func (s *poolService) AdvanceCopy(ctx context.Context, r *pb.AdvanceCopyRequest) (*pb.CopyStep, error) {
+	step, err := s.mds.mover.advance(ctx, moves.Advance{Volume: backend.VolumeID(r.GetVolume()), Index: backend.SegmentIndex(r.GetIndex()), Done: r.GetDone(), Bulk: r.GetBulk()})
+	if err != nil {
+		return nil, err
+	}
+	return &pb.CopyStep{From: pb.SegmentOf(step.From), To: pb.SegmentOf(step.To), Since: step.Since, Next: step.Next, Ticket: step.Ticket}, nil
+}
+
+func (s *poolService) CutTransient(ctx context.Context, r *pb.MoveRequest) (*pb.PoolsReply, error) {
+	return &pb.PoolsReply{}, s.mds.cutTransient(ctx, backend.VolumeID(r.GetVolume()))
+}
+
+func (s *poolService) SwitchCopy(ctx context.Context, r *pb.SwitchSegmentRequest) (*pb.PoolsReply, error) {
+	return s.SwitchSegment(ctx, r)
 }

@@ -47,7 +47,7 @@ func (m *MDS) DropSnapshot(ctx context.Context, id backend.VolumeID) error {
 				return fmt.Errorf("remove the last snapshot of %q: %w", v.Name, cmp.Or(err, backend.ErrRollingBack))
 			}
 		}
-		s.Hidden, s.Removed = s.Clones > 0, s.Clones == 0
+		s.Drop()
 		return store.PutSnapshot(tx, s)
 	})
 }

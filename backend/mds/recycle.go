@@ -141,7 +141,7 @@ func (m *MDS) markPurging(ctx context.Context, id backend.VolumeID, allowed func
 		return store.PutVolume(tx, v)
 	})
 	if err = cmp.Or(err, needed); err == nil {
-		err = m.mover.freeSpare(ctx, id, anyVolume)
+		err = cmp.Or(m.mover.discardCopies(ctx, id, anyVolume), m.mover.freeSpare(ctx, id, anyVolume))
 	}
 	if err != nil {
 		return fmt.Errorf("purge %s: %w", id, err)

@@ -148,6 +148,11 @@ func namesOf(accounts []*account) string {
 func (m *MDS) endRestore(ctx context.Context, inv *inventory) error {
 	for _, a := range inv.inOrder() {
 		v := a.volume
+		if v != nil && v.MovingFrom != "" { // Its copies may have got more, or been deleted, after the backup.
+			if err := m.mover.discardCopies(ctx, a.id, anyVolume); err != nil {
+				return err
+			}
+		}
 		if v == nil || !v.Partial && v.State == backend.VolumeActive && a.standing == (store.Standing{Volume: a.id}) && a.newestVersion < max(v.Version, 1) {
 			continue
 		}
@@ -164,6 +169,7 @@ func (m *MDS) endRestore(ctx context.Context, inv *inventory) error {
 	if err := m.db.Update(ctx, func(tx store.Txn) error { return store.PutRestored(tx, nil) }); err != nil {
 		return err
 	}
+	await.Wake(m.mover.wasted)
 	m.WakePurger()
 	m.wakeReaper()
 	return nil

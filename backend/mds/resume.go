@@ -104,7 +104,13 @@ func keepSegment(tx store.Txn, v *store.Volume, s backend.Segment) error {
 		return nil
 	case known != nil:
 		return fmt.Errorf("%w: segment %d of %s has other chunks", backend.ErrConflict, s.Index, v.ID)
-	case len(s.Chunks) != v.Geometry.ChunksPerSegment():
+	}
+	return keepNewChunks(tx, v, s)
+}
+
+// keepNewChunks gives a segment chunks that were allocated after the backup.
+func keepNewChunks(tx store.Txn, v *store.Volume, s backend.Segment) error {
+	if len(s.Chunks) != v.Geometry.ChunksPerSegment() {
 		return fmt.Errorf("%w: segment %d of %s with %d chunks", backend.ErrInvalid, s.Index, v.ID, len(s.Chunks))
 	}
 	restored, err := store.GetRestored(tx)
@@ -127,5 +133,5 @@ func keepSegment(tx store.Txn, v *store.Volume, s backend.Segment) error {
 			return err
 		}
 	}
-	return store.PutSegment(tx, id, s.Chunks)
+	return store.PutSegment(tx, store.SegmentID{Volume: v.ID, Index: s.Index}, s.Chunks)
 }

@@ -2,6 +2,7 @@ package mds
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -61,7 +62,7 @@ func (m *MDS) AllocateSegment(ctx context.Context, id backend.VolumeID, epoch ba
 		err = m.db.Update(ctx, func(tx store.Txn) error {
 			v, chunks, err := allocatable(tx, id, epoch, index)
 			if err == nil && chunks == nil {
-				chunks, err = m.newChunks(tx, v, index)
+				chunks, err = m.allocate(tx, v, index)
 				if err == nil {
 					err = store.PutSegment(tx, store.SegmentID{Volume: id, Index: index}, chunks)
 				}
@@ -98,6 +99,20 @@ func allocatable(tx store.Txn, id backend.VolumeID, epoch backend.Epoch, index b
 
 // onlyCopyset is the copyset of one machine.
 const onlyCopyset = 1
+
+// allocate makes the first chunks of a segment. In a volume that moves, they follow those of their neighbour, so that
+// clients need nothing of the new pool while it is filled. They go ahead if the old pool is full.
+func (m *MDS) allocate(tx store.Txn, v *store.Volume, index backend.SegmentIndex) ([]backend.ChunkRef, error) {
+	var near [1]backend.CopysetID
+	if from := backend.PoolKey(v.MovingFrom); v.MovingFrom != "" && copysetsNear(tx, v.ID, index, near[:]) == nil && m.IsIn(from, []backend.ChunkRef{{Copyset: near[0]}}) {
+		staying := *v
+		staying.Pool = from
+		if chunks, err := m.newChunks(tx, &staying, index); !errors.Is(err, backend.ErrNoSpace) {
+			return chunks, err
+		}
+	}
+	return m.newChunks(tx, v, index)
+}
 
 // newChunks makes the chunks of a segment.
 func (m *MDS) newChunks(tx store.Txn, v *store.Volume, index backend.SegmentIndex) ([]backend.ChunkRef, error) {

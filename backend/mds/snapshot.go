@@ -57,10 +57,7 @@ func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32) (backend.Vol
 	if v.Info().Source == backend.FromBackup {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: the volume still reads from a backup: wait until its restore is done; see `task list`", backend.ErrBusy)
 	}
-	if v.MovingFrom != "" {
-		return backend.VolumeInfo{}, fmt.Errorf("%w: the volume moves to pool %[2]s: wait for that; if `task list` shows no move, finish it with `volume move %[3]s --pool %[2]s`",
-			backend.ErrBusy, backend.PoolName(v.Pool), v.Name)
-	}
+
 	others, err := store.SnapshotsOf(tx, v.ID)
 	if err != nil {
 		return backend.VolumeInfo{}, err

@@ -1,6 +1,7 @@
 package mds
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -81,7 +82,14 @@ func (m *MDS) snapshotSegments(ctx context.Context, id backend.VolumeID, from ba
 		if segments, more, err = m.SegmentsFrom(ctx, s.Volume, from); more {
 			from = segments[len(segments)-1].Index + 1
 		}
-		segments = slices.DeleteFunc(segments, func(seg backend.Segment) bool { return seg.Chunks[0].ID > s.LastChunk })
+		err = cmp.Or(err, m.db.View(ctx, func(tx store.Txn) (failed error) {
+			segments = slices.DeleteFunc(segments, func(seg backend.Segment) bool {
+				has, err := hasSegment(tx, s, seg)
+				failed = cmp.Or(failed, err)
+				return !has
+			})
+			return failed
+		}))
 	}
 	return segments, more, err
 }
@@ -96,8 +104,19 @@ func snapshotSegment(tx store.Txn, id backend.VolumeID, index backend.SegmentInd
 		return nil, err
 	}
 	chunks, err := store.GetSegment(tx, store.SegmentID{Volume: s.Volume, Index: index})
-	if err == nil && (chunks == nil || chunks[0].ID > s.LastChunk) {
-		err = fmt.Errorf("%w: not allocated", backend.ErrNotFound)
+	if err != nil {
+		return nil, err
+	} else if has, err := hasSegment(tx, s, backend.Segment{Index: index, Chunks: chunks}); err != nil || !has {
+		return nil, cmp.Or(err, fmt.Errorf("%w: not allocated", backend.ErrNotFound))
 	}
-	return chunks, err
+	return chunks, nil
+}
+
+// hasSegment says whether a segment of its volume was allocated before a snapshot.
+func hasSegment(tx store.Txn, s *store.Snapshot, seg backend.Segment) (bool, error) {
+	if seg.Chunks == nil || seg.Chunks[0].ID <= s.LastChunk {
+		return seg.Chunks != nil, nil
+	}
+	born, err := store.Birth(tx, store.SegmentID{Volume: s.Volume, Index: seg.Index}, seg.Chunks)
+	return born <= s.LastChunk, err
 }

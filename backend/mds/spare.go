@@ -1,6 +1,7 @@
 package mds
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,12 +14,14 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
-// A segment that moves has a spare set of chunks: first its copy, and after the switch its old chunks. The spare is
-// recorded before its first write and until after its deletion, so no crash leaks space. The old chunks are fenced before
-// anybody may change the new ones, so a gateway that only reads, and knows nothing of the move, gets no stale data.
+// After the switch of a segment, its old chunks are the volume's spare until they are fenced. That happens before anybody
+// may change the new ones, so a gateway that only reads, and knows nothing of the move, gets no stale data. A gateway of
+// release 4 also has its copy of the segment there.
 
 // chunkFences is what moves need of Options.Chunks. remote.Chunks has it.
 type chunkFences interface {
+	Step(ctx context.Context, copyset backend.CopysetID, step backend.SnapshotStep) error
+	Adopt(ctx context.Context, copyset backend.CopysetID, snapshot backend.VolumeID, serial *uint64) (has bool, now uint64, err error)
 	FenceChunks(ctx context.Context, copyset backend.CopysetID, chunks []backend.ChunkID) error
 	FindFenced(ctx context.Context, copyset backend.CopysetID, chunks []backend.ChunkID) ([]backend.ChunkID, error)
 }
@@ -60,11 +63,8 @@ func (m *mover) freeSpare(ctx context.Context, id backend.VolumeID, allowed func
 	if err != nil || spare.State == store.NoSpare {
 		return err
 	}
-	if err := m.fence(ctx, spare.Chunks); err != nil {
+	if err := m.free(ctx, id, spare.Chunks); err != nil {
 		return err
-	}
-	if err := m.chunks.DeleteBefore(ctx, id, 1, m.cluster.Remaining(spare.Chunks)); err != nil { // no open has an epoch below 1
-		return fmt.Errorf("%w: delete the chunks that a move has left: %v", backend.ErrUnreachable, err)
 	}
 	return m.db.Update(ctx, func(tx store.Txn) error {
 		if now, err := store.GetSpare(tx, id); err != nil || !slices.Equal(now.Chunks, spare.Chunks) {
@@ -121,5 +121,30 @@ func (m *mover) fenceReplaced(ctx context.Context, id backend.VolumeID) error {
 	if err != nil || spare.State != store.SpareReplaced {
 		return err
 	}
+	now, err := txn.Read(ctx, m.db, func(tx store.Txn) ([]backend.ChunkRef, error) {
+		return store.GetSegment(tx, store.SegmentID{Volume: id, Index: spare.Index})
+	})
+	if err == nil && now != nil {
+		err = m.fence(ctx, []backend.ChunkRef{switchMark(spare.Chunks[0], now[0])})
+	}
+	if err != nil {
+		return err
+	}
 	return m.fence(ctx, spare.Chunks)
+}
+
+// clearSpare leaves a volume without a spare.
+func (m *mover) clearSpare(ctx context.Context, id backend.VolumeID) error {
+	spare, err := m.spareOf(ctx, id)
+	if err != nil || spare.State != store.SpareReplaced {
+		return cmp.Or(err, m.freeSpare(ctx, id, anyVolume))
+	} else if err := m.fenceReplaced(ctx, id); err != nil {
+		return err
+	}
+	return m.changeMoving(ctx, id, func(tx store.Txn, _ *store.Volume) error {
+		if now, err := store.GetSpare(tx, id); err != nil || !slices.Equal(now.Chunks, spare.Chunks) {
+			return err
+		}
+		return errors.Join(store.PutWaste(tx, store.Waste{Volume: id, Chunks: spare.Chunks}), store.PutSpare(tx, id, store.Spare{}))
+	})
 }

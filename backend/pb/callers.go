@@ -78,6 +78,9 @@ var callers = map[string][]string{
 	Pools_BeginMove_FullMethodName:      {"gateway"},
 	Pools_PrepareSegment_FullMethodName: {"gateway"},
 	Pools_SwitchSegment_FullMethodName:  {"gateway"},
+	Pools_AdvanceCopy_FullMethodName:    {"gateway"},
+	Pools_CutTransient_FullMethodName:   {"gateway"},
+	Pools_SwitchCopy_FullMethodName:     {"gateway"},
 	Pools_EndMove_FullMethodName:        {"gateway"},
 
 	Members_Who_FullMethodName:          {"mds", "gateway", "chunkserver", "admin", "viewer"},
@@ -117,6 +120,8 @@ var callers = map[string][]string{
 	Chunk_GetHistory_FullMethodName:      {"chunkserver"},
 	Chunk_GetVersions_FullMethodName:     {"mds"},
 	Chunk_StepSnapshot_FullMethodName:    {"mds"},
+	Chunk_AdoptSnapshot_FullMethodName:   {"mds"},
+	Chunk_GraftBlocks_FullMethodName:     {"gateway"},
 	Chunk_RevertChunks_FullMethodName:    {"gateway"},
 	Chunk_ListChanges_FullMethodName:     {"chunkserver"},
 	Chunk_GetDigest_FullMethodName:       {"chunkserver"},

@@ -13,11 +13,12 @@
 package pb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -2301,6 +2302,248 @@ func (*RevertChunksReply) Descriptor() ([]byte, []int) {
 	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{36}
 }
 
+// AdoptSnapshotRequest only asks if it has no serial.
+type AdoptSnapshotRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Copyset       uint32                 `protobuf:"varint,1,opt,name=copyset,proto3" json:"copyset,omitempty"`
+	Snapshot      uint64                 `protobuf:"varint,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	Serial        *uint64                `protobuf:"varint,3,opt,name=serial,proto3,oneof" json:"serial,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdoptSnapshotRequest) Reset() {
+	*x = AdoptSnapshotRequest{}
+	mi := &file_backend_pb_chunk_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdoptSnapshotRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdoptSnapshotRequest) ProtoMessage() {}
+
+func (x *AdoptSnapshotRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_chunk_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdoptSnapshotRequest.ProtoReflect.Descriptor instead.
+func (*AdoptSnapshotRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *AdoptSnapshotRequest) GetCopyset() uint32 {
+	if x != nil {
+		return x.Copyset
+	}
+	return 0
+}
+
+func (x *AdoptSnapshotRequest) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
+func (x *AdoptSnapshotRequest) GetSerial() uint64 {
+	if x != nil && x.Serial != nil {
+		return *x.Serial
+	}
+	return 0
+}
+
+type AdoptSnapshotReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Has           bool                   `protobuf:"varint,1,opt,name=has,proto3" json:"has,omitempty"`
+	Serial        uint64                 `protobuf:"varint,2,opt,name=serial,proto3" json:"serial,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdoptSnapshotReply) Reset() {
+	*x = AdoptSnapshotReply{}
+	mi := &file_backend_pb_chunk_proto_msgTypes[38]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdoptSnapshotReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdoptSnapshotReply) ProtoMessage() {}
+
+func (x *AdoptSnapshotReply) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_chunk_proto_msgTypes[38]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdoptSnapshotReply.ProtoReflect.Descriptor instead.
+func (*AdoptSnapshotReply) Descriptor() ([]byte, []int) {
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{38}
+}
+
+func (x *AdoptSnapshotReply) GetHas() bool {
+	if x != nil {
+		return x.Has
+	}
+	return false
+}
+
+func (x *AdoptSnapshotReply) GetSerial() uint64 {
+	if x != nil {
+		return x.Serial
+	}
+	return 0
+}
+
+// GraftBlocksRequest is a moves.Graft.
+type GraftBlocksRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Copyset       uint32                 `protobuf:"varint,1,opt,name=copyset,proto3" json:"copyset,omitempty"`
+	Snapshot      uint64                 `protobuf:"varint,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	Chunk         uint64                 `protobuf:"varint,3,opt,name=chunk,proto3" json:"chunk,omitempty"`
+	ChunkSize     int64                  `protobuf:"varint,4,opt,name=chunk_size,json=chunkSize,proto3" json:"chunk_size,omitempty"`
+	Offset        int64                  `protobuf:"varint,5,opt,name=offset,proto3" json:"offset,omitempty"`
+	Length        int64                  `protobuf:"varint,6,opt,name=length,proto3" json:"length,omitempty"`
+	Data          []byte                 `protobuf:"bytes,7,opt,name=data,proto3" json:"data,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GraftBlocksRequest) Reset() {
+	*x = GraftBlocksRequest{}
+	mi := &file_backend_pb_chunk_proto_msgTypes[39]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GraftBlocksRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GraftBlocksRequest) ProtoMessage() {}
+
+func (x *GraftBlocksRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_chunk_proto_msgTypes[39]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GraftBlocksRequest.ProtoReflect.Descriptor instead.
+func (*GraftBlocksRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{39}
+}
+
+func (x *GraftBlocksRequest) GetCopyset() uint32 {
+	if x != nil {
+		return x.Copyset
+	}
+	return 0
+}
+
+func (x *GraftBlocksRequest) GetSnapshot() uint64 {
+	if x != nil {
+		return x.Snapshot
+	}
+	return 0
+}
+
+func (x *GraftBlocksRequest) GetChunk() uint64 {
+	if x != nil {
+		return x.Chunk
+	}
+	return 0
+}
+
+func (x *GraftBlocksRequest) GetChunkSize() int64 {
+	if x != nil {
+		return x.ChunkSize
+	}
+	return 0
+}
+
+func (x *GraftBlocksRequest) GetOffset() int64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
+func (x *GraftBlocksRequest) GetLength() int64 {
+	if x != nil {
+		return x.Length
+	}
+	return 0
+}
+
+func (x *GraftBlocksRequest) GetData() []byte {
+	if x != nil {
+		return x.Data
+	}
+	return nil
+}
+
+type GraftBlocksReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GraftBlocksReply) Reset() {
+	*x = GraftBlocksReply{}
+	mi := &file_backend_pb_chunk_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GraftBlocksReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GraftBlocksReply) ProtoMessage() {}
+
+func (x *GraftBlocksReply) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_chunk_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GraftBlocksReply.ProtoReflect.Descriptor instead.
+func (*GraftBlocksReply) Descriptor() ([]byte, []int) {
+	return file_backend_pb_chunk_proto_rawDescGZIP(), []int{40}
+}
+
 type ListChangesReply_Chunk struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"fixed64,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -2311,7 +2554,7 @@ type ListChangesReply_Chunk struct {
 
 func (x *ListChangesReply_Chunk) Reset() {
 	*x = ListChangesReply_Chunk{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[37]
+	mi := &file_backend_pb_chunk_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2323,7 +2566,7 @@ func (x *ListChangesReply_Chunk) String() string {
 func (*ListChangesReply_Chunk) ProtoMessage() {}
 
 func (x *ListChangesReply_Chunk) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[37]
+	mi := &file_backend_pb_chunk_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2364,7 +2607,7 @@ type ExportChunkReply_Block struct {
 
 func (x *ExportChunkReply_Block) Reset() {
 	*x = ExportChunkReply_Block{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[38]
+	mi := &file_backend_pb_chunk_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2376,7 +2619,7 @@ func (x *ExportChunkReply_Block) String() string {
 func (*ExportChunkReply_Block) ProtoMessage() {}
 
 func (x *ExportChunkReply_Block) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[38]
+	mi := &file_backend_pb_chunk_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2418,7 +2661,7 @@ type ExportChunkReply_Done struct {
 
 func (x *ExportChunkReply_Done) Reset() {
 	*x = ExportChunkReply_Done{}
-	mi := &file_backend_pb_chunk_proto_msgTypes[39]
+	mi := &file_backend_pb_chunk_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2430,7 +2673,7 @@ func (x *ExportChunkReply_Done) String() string {
 func (*ExportChunkReply_Done) ProtoMessage() {}
 
 func (x *ExportChunkReply_Done) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_chunk_proto_msgTypes[39]
+	mi := &file_backend_pb_chunk_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2645,7 +2888,25 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\bsnapshot\x18\x02 \x01(\x04R\bsnapshot\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06chunks\x18\x04 \x03(\x06R\x06chunks\"\x13\n" +
-	"\x11RevertChunksReply2\xcc\r\n" +
+	"\x11RevertChunksReply\"t\n" +
+	"\x14AdoptSnapshotRequest\x12\x18\n" +
+	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x1a\n" +
+	"\bsnapshot\x18\x02 \x01(\x04R\bsnapshot\x12\x1b\n" +
+	"\x06serial\x18\x03 \x01(\x04H\x00R\x06serial\x88\x01\x01B\t\n" +
+	"\a_serial\">\n" +
+	"\x12AdoptSnapshotReply\x12\x10\n" +
+	"\x03has\x18\x01 \x01(\bR\x03has\x12\x16\n" +
+	"\x06serial\x18\x02 \x01(\x04R\x06serial\"\xc3\x01\n" +
+	"\x12GraftBlocksRequest\x12\x18\n" +
+	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x1a\n" +
+	"\bsnapshot\x18\x02 \x01(\x04R\bsnapshot\x12\x14\n" +
+	"\x05chunk\x18\x03 \x01(\x04R\x05chunk\x12\x1d\n" +
+	"\n" +
+	"chunk_size\x18\x04 \x01(\x03R\tchunkSize\x12\x16\n" +
+	"\x06offset\x18\x05 \x01(\x03R\x06offset\x12\x16\n" +
+	"\x06length\x18\x06 \x01(\x03R\x06length\x12\x12\n" +
+	"\x04data\x18\a \x01(\fR\x04data\"\x12\n" +
+	"\x10GraftBlocksReply2\x8c\x0f\n" +
 	"\x05Chunk\x12X\n" +
 	"\n" +
 	"GetExtents\x12%.curve.nbd.chunk.v1.GetExtentsRequest\x1a#.curve.nbd.chunk.v1.GetExtentsReply\x12R\n" +
@@ -2669,7 +2930,9 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\tMendChunk\x12$.curve.nbd.chunk.v1.MendChunkRequest\x1a\".curve.nbd.chunk.v1.MendChunkReply\x12[\n" +
 	"\vGetVersions\x12&.curve.nbd.chunk.v1.GetVersionsRequest\x1a$.curve.nbd.chunk.v1.GetVersionsReply\x12^\n" +
 	"\fStepSnapshot\x12'.curve.nbd.chunk.v1.StepSnapshotRequest\x1a%.curve.nbd.chunk.v1.StepSnapshotReply\x12^\n" +
-	"\fRevertChunks\x12'.curve.nbd.chunk.v1.RevertChunksRequest\x1a%.curve.nbd.chunk.v1.RevertChunksReplyB+Z)github.com/opencurve/curve-nbd/backend/pbb\x06proto3"
+	"\fRevertChunks\x12'.curve.nbd.chunk.v1.RevertChunksRequest\x1a%.curve.nbd.chunk.v1.RevertChunksReply\x12a\n" +
+	"\rAdoptSnapshot\x12(.curve.nbd.chunk.v1.AdoptSnapshotRequest\x1a&.curve.nbd.chunk.v1.AdoptSnapshotReply\x12[\n" +
+	"\vGraftBlocks\x12&.curve.nbd.chunk.v1.GraftBlocksRequest\x1a$.curve.nbd.chunk.v1.GraftBlocksReplyB+Z)github.com/opencurve/curve-nbd/backend/pbb\x06proto3"
 
 var (
 	file_backend_pb_chunk_proto_rawDescOnce sync.Once
@@ -2683,7 +2946,7 @@ func file_backend_pb_chunk_proto_rawDescGZIP() []byte {
 	return file_backend_pb_chunk_proto_rawDescData
 }
 
-var file_backend_pb_chunk_proto_msgTypes = make([]protoimpl.MessageInfo, 41)
+var file_backend_pb_chunk_proto_msgTypes = make([]protoimpl.MessageInfo, 45)
 var file_backend_pb_chunk_proto_goTypes = []any{
 	(*ChunkRef)(nil),               // 0: curve.nbd.chunk.v1.ChunkRef
 	(*GetExtentsRequest)(nil),      // 1: curve.nbd.chunk.v1.GetExtentsRequest
@@ -2722,12 +2985,16 @@ var file_backend_pb_chunk_proto_goTypes = []any{
 	(*StepSnapshotReply)(nil),      // 34: curve.nbd.chunk.v1.StepSnapshotReply
 	(*RevertChunksRequest)(nil),    // 35: curve.nbd.chunk.v1.RevertChunksRequest
 	(*RevertChunksReply)(nil),      // 36: curve.nbd.chunk.v1.RevertChunksReply
-	(*ListChangesReply_Chunk)(nil), // 37: curve.nbd.chunk.v1.ListChangesReply.Chunk
-	(*ExportChunkReply_Block)(nil), // 38: curve.nbd.chunk.v1.ExportChunkReply.Block
-	(*ExportChunkReply_Done)(nil),  // 39: curve.nbd.chunk.v1.ExportChunkReply.Done
-	nil,                            // 40: curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
-	(*ReplicaReport)(nil),          // 41: curve.nbd.mds.v1.ReplicaReport
-	(*Progress)(nil),               // 42: curve.nbd.mds.v1.Progress
+	(*AdoptSnapshotRequest)(nil),   // 37: curve.nbd.chunk.v1.AdoptSnapshotRequest
+	(*AdoptSnapshotReply)(nil),     // 38: curve.nbd.chunk.v1.AdoptSnapshotReply
+	(*GraftBlocksRequest)(nil),     // 39: curve.nbd.chunk.v1.GraftBlocksRequest
+	(*GraftBlocksReply)(nil),       // 40: curve.nbd.chunk.v1.GraftBlocksReply
+	(*ListChangesReply_Chunk)(nil), // 41: curve.nbd.chunk.v1.ListChangesReply.Chunk
+	(*ExportChunkReply_Block)(nil), // 42: curve.nbd.chunk.v1.ExportChunkReply.Block
+	(*ExportChunkReply_Done)(nil),  // 43: curve.nbd.chunk.v1.ExportChunkReply.Done
+	nil,                            // 44: curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
+	(*ReplicaReport)(nil),          // 45: curve.nbd.mds.v1.ReplicaReport
+	(*Progress)(nil),               // 46: curve.nbd.mds.v1.Progress
 }
 var file_backend_pb_chunk_proto_depIdxs = []int32{
 	0,  // 0: curve.nbd.chunk.v1.GetExtentsRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
@@ -2735,14 +3002,14 @@ var file_backend_pb_chunk_proto_depIdxs = []int32{
 	0,  // 2: curve.nbd.chunk.v1.ListChunksReply.chunks:type_name -> curve.nbd.chunk.v1.ChunkRef
 	0,  // 3: curve.nbd.chunk.v1.DeleteChunksRequest.chunks:type_name -> curve.nbd.chunk.v1.ChunkRef
 	0,  // 4: curve.nbd.chunk.v1.ExportChunkRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
-	37, // 5: curve.nbd.chunk.v1.ListChangesReply.chunks:type_name -> curve.nbd.chunk.v1.ListChangesReply.Chunk
-	38, // 6: curve.nbd.chunk.v1.ExportChunkReply.blocks:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Block
-	39, // 7: curve.nbd.chunk.v1.ExportChunkReply.done:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Done
-	41, // 8: curve.nbd.chunk.v1.ServerStatus.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	42, // 9: curve.nbd.chunk.v1.ServerStatus.metadata:type_name -> curve.nbd.mds.v1.Progress
+	41, // 5: curve.nbd.chunk.v1.ListChangesReply.chunks:type_name -> curve.nbd.chunk.v1.ListChangesReply.Chunk
+	42, // 6: curve.nbd.chunk.v1.ExportChunkReply.blocks:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Block
+	43, // 7: curve.nbd.chunk.v1.ExportChunkReply.done:type_name -> curve.nbd.chunk.v1.ExportChunkReply.Done
+	45, // 8: curve.nbd.chunk.v1.ServerStatus.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	46, // 9: curve.nbd.chunk.v1.ServerStatus.metadata:type_name -> curve.nbd.mds.v1.Progress
 	26, // 10: curve.nbd.chunk.v1.GetHistoryReply.terms:type_name -> curve.nbd.chunk.v1.LogEntry
 	0,  // 11: curve.nbd.chunk.v1.MendChunkRequest.chunk:type_name -> curve.nbd.chunk.v1.ChunkRef
-	40, // 12: curve.nbd.chunk.v1.GetVersionsReply.newest:type_name -> curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
+	44, // 12: curve.nbd.chunk.v1.GetVersionsReply.newest:type_name -> curve.nbd.chunk.v1.GetVersionsReply.NewestEntry
 	1,  // 13: curve.nbd.chunk.v1.Chunk.GetExtents:input_type -> curve.nbd.chunk.v1.GetExtentsRequest
 	3,  // 14: curve.nbd.chunk.v1.Chunk.GetUsage:input_type -> curve.nbd.chunk.v1.GetUsageRequest
 	5,  // 15: curve.nbd.chunk.v1.Chunk.ListChunks:input_type -> curve.nbd.chunk.v1.ListChunksRequest
@@ -2762,27 +3029,31 @@ var file_backend_pb_chunk_proto_depIdxs = []int32{
 	31, // 29: curve.nbd.chunk.v1.Chunk.GetVersions:input_type -> curve.nbd.chunk.v1.GetVersionsRequest
 	33, // 30: curve.nbd.chunk.v1.Chunk.StepSnapshot:input_type -> curve.nbd.chunk.v1.StepSnapshotRequest
 	35, // 31: curve.nbd.chunk.v1.Chunk.RevertChunks:input_type -> curve.nbd.chunk.v1.RevertChunksRequest
-	2,  // 32: curve.nbd.chunk.v1.Chunk.GetExtents:output_type -> curve.nbd.chunk.v1.GetExtentsReply
-	4,  // 33: curve.nbd.chunk.v1.Chunk.GetUsage:output_type -> curve.nbd.chunk.v1.GetUsageReply
-	6,  // 34: curve.nbd.chunk.v1.Chunk.ListChunks:output_type -> curve.nbd.chunk.v1.ListChunksReply
-	8,  // 35: curve.nbd.chunk.v1.Chunk.FindDeleted:output_type -> curve.nbd.chunk.v1.FindDeletedReply
-	11, // 36: curve.nbd.chunk.v1.Chunk.FenceChunks:output_type -> curve.nbd.chunk.v1.ChunkIDs
-	11, // 37: curve.nbd.chunk.v1.Chunk.FindFenced:output_type -> curve.nbd.chunk.v1.ChunkIDs
-	10, // 38: curve.nbd.chunk.v1.Chunk.DeleteChunks:output_type -> curve.nbd.chunk.v1.DeleteChunksReply
-	15, // 39: curve.nbd.chunk.v1.Chunk.ExportChunk:output_type -> curve.nbd.chunk.v1.ExportChunkReply
-	14, // 40: curve.nbd.chunk.v1.Chunk.ListChanges:output_type -> curve.nbd.chunk.v1.ListChangesReply
-	17, // 41: curve.nbd.chunk.v1.Chunk.TransferLeader:output_type -> curve.nbd.chunk.v1.TransferLeaderReply
-	19, // 42: curve.nbd.chunk.v1.Chunk.GetServerStatus:output_type -> curve.nbd.chunk.v1.ServerStatus
-	21, // 43: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:output_type -> curve.nbd.chunk.v1.SnapshotCopysetReply
-	23, // 44: curve.nbd.chunk.v1.Chunk.ScrubCopyset:output_type -> curve.nbd.chunk.v1.ScrubCopysetReply
-	25, // 45: curve.nbd.chunk.v1.Chunk.GetHistory:output_type -> curve.nbd.chunk.v1.GetHistoryReply
-	28, // 46: curve.nbd.chunk.v1.Chunk.GetDigest:output_type -> curve.nbd.chunk.v1.Digest
-	30, // 47: curve.nbd.chunk.v1.Chunk.MendChunk:output_type -> curve.nbd.chunk.v1.MendChunkReply
-	32, // 48: curve.nbd.chunk.v1.Chunk.GetVersions:output_type -> curve.nbd.chunk.v1.GetVersionsReply
-	34, // 49: curve.nbd.chunk.v1.Chunk.StepSnapshot:output_type -> curve.nbd.chunk.v1.StepSnapshotReply
-	36, // 50: curve.nbd.chunk.v1.Chunk.RevertChunks:output_type -> curve.nbd.chunk.v1.RevertChunksReply
-	32, // [32:51] is the sub-list for method output_type
-	13, // [13:32] is the sub-list for method input_type
+	37, // 32: curve.nbd.chunk.v1.Chunk.AdoptSnapshot:input_type -> curve.nbd.chunk.v1.AdoptSnapshotRequest
+	39, // 33: curve.nbd.chunk.v1.Chunk.GraftBlocks:input_type -> curve.nbd.chunk.v1.GraftBlocksRequest
+	2,  // 34: curve.nbd.chunk.v1.Chunk.GetExtents:output_type -> curve.nbd.chunk.v1.GetExtentsReply
+	4,  // 35: curve.nbd.chunk.v1.Chunk.GetUsage:output_type -> curve.nbd.chunk.v1.GetUsageReply
+	6,  // 36: curve.nbd.chunk.v1.Chunk.ListChunks:output_type -> curve.nbd.chunk.v1.ListChunksReply
+	8,  // 37: curve.nbd.chunk.v1.Chunk.FindDeleted:output_type -> curve.nbd.chunk.v1.FindDeletedReply
+	11, // 38: curve.nbd.chunk.v1.Chunk.FenceChunks:output_type -> curve.nbd.chunk.v1.ChunkIDs
+	11, // 39: curve.nbd.chunk.v1.Chunk.FindFenced:output_type -> curve.nbd.chunk.v1.ChunkIDs
+	10, // 40: curve.nbd.chunk.v1.Chunk.DeleteChunks:output_type -> curve.nbd.chunk.v1.DeleteChunksReply
+	15, // 41: curve.nbd.chunk.v1.Chunk.ExportChunk:output_type -> curve.nbd.chunk.v1.ExportChunkReply
+	14, // 42: curve.nbd.chunk.v1.Chunk.ListChanges:output_type -> curve.nbd.chunk.v1.ListChangesReply
+	17, // 43: curve.nbd.chunk.v1.Chunk.TransferLeader:output_type -> curve.nbd.chunk.v1.TransferLeaderReply
+	19, // 44: curve.nbd.chunk.v1.Chunk.GetServerStatus:output_type -> curve.nbd.chunk.v1.ServerStatus
+	21, // 45: curve.nbd.chunk.v1.Chunk.SnapshotCopyset:output_type -> curve.nbd.chunk.v1.SnapshotCopysetReply
+	23, // 46: curve.nbd.chunk.v1.Chunk.ScrubCopyset:output_type -> curve.nbd.chunk.v1.ScrubCopysetReply
+	25, // 47: curve.nbd.chunk.v1.Chunk.GetHistory:output_type -> curve.nbd.chunk.v1.GetHistoryReply
+	28, // 48: curve.nbd.chunk.v1.Chunk.GetDigest:output_type -> curve.nbd.chunk.v1.Digest
+	30, // 49: curve.nbd.chunk.v1.Chunk.MendChunk:output_type -> curve.nbd.chunk.v1.MendChunkReply
+	32, // 50: curve.nbd.chunk.v1.Chunk.GetVersions:output_type -> curve.nbd.chunk.v1.GetVersionsReply
+	34, // 51: curve.nbd.chunk.v1.Chunk.StepSnapshot:output_type -> curve.nbd.chunk.v1.StepSnapshotReply
+	36, // 52: curve.nbd.chunk.v1.Chunk.RevertChunks:output_type -> curve.nbd.chunk.v1.RevertChunksReply
+	38, // 53: curve.nbd.chunk.v1.Chunk.AdoptSnapshot:output_type -> curve.nbd.chunk.v1.AdoptSnapshotReply
+	40, // 54: curve.nbd.chunk.v1.Chunk.GraftBlocks:output_type -> curve.nbd.chunk.v1.GraftBlocksReply
+	34, // [34:55] is the sub-list for method output_type
+	13, // [13:34] is the sub-list for method input_type
 	13, // [13:13] is the sub-list for extension type_name
 	13, // [13:13] is the sub-list for extension extendee
 	0,  // [0:13] is the sub-list for field type_name
@@ -2794,13 +3065,14 @@ func file_backend_pb_chunk_proto_init() {
 		return
 	}
 	file_backend_pb_mds_proto_init()
+	file_backend_pb_chunk_proto_msgTypes[37].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_chunk_proto_rawDesc), len(file_backend_pb_chunk_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   41,
+			NumMessages:   45,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

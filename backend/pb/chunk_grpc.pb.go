@@ -14,6 +14,7 @@ package pb
 
 import (
 	context "context"
+
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
@@ -44,6 +45,8 @@ const (
 	Chunk_GetVersions_FullMethodName     = "/curve.nbd.chunk.v1.Chunk/GetVersions"
 	Chunk_StepSnapshot_FullMethodName    = "/curve.nbd.chunk.v1.Chunk/StepSnapshot"
 	Chunk_RevertChunks_FullMethodName    = "/curve.nbd.chunk.v1.Chunk/RevertChunks"
+	Chunk_AdoptSnapshot_FullMethodName   = "/curve.nbd.chunk.v1.Chunk/AdoptSnapshot"
+	Chunk_GraftBlocks_FullMethodName     = "/curve.nbd.chunk.v1.Chunk/GraftBlocks"
 )
 
 // ChunkClient is the client API for Chunk service.
@@ -85,6 +88,9 @@ type ChunkClient interface {
 	StepSnapshot(ctx context.Context, in *StepSnapshotRequest, opts ...grpc.CallOption) (*StepSnapshotReply, error)
 	// RevertChunks has chunks show what a snapshot shows, without a copy. Only the leader serves it.
 	RevertChunks(ctx context.Context, in *RevertChunksRequest, opts ...grpc.CallOption) (*RevertChunksReply, error)
+	// AdoptSnapshot and GraftBlocks bring a snapshot here from another pool. Only the leader serves them.
+	AdoptSnapshot(ctx context.Context, in *AdoptSnapshotRequest, opts ...grpc.CallOption) (*AdoptSnapshotReply, error)
+	GraftBlocks(ctx context.Context, in *GraftBlocksRequest, opts ...grpc.CallOption) (*GraftBlocksReply, error)
 }
 
 type chunkClient struct {
@@ -303,6 +309,26 @@ func (c *chunkClient) RevertChunks(ctx context.Context, in *RevertChunksRequest,
 	return out, nil
 }
 
+func (c *chunkClient) AdoptSnapshot(ctx context.Context, in *AdoptSnapshotRequest, opts ...grpc.CallOption) (*AdoptSnapshotReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AdoptSnapshotReply)
+	err := c.cc.Invoke(ctx, Chunk_AdoptSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *chunkClient) GraftBlocks(ctx context.Context, in *GraftBlocksRequest, opts ...grpc.CallOption) (*GraftBlocksReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GraftBlocksReply)
+	err := c.cc.Invoke(ctx, Chunk_GraftBlocks_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ChunkServer is the server API for Chunk service.
 // All implementations must embed UnimplementedChunkServer
 // for forward compatibility.
@@ -342,6 +368,9 @@ type ChunkServer interface {
 	StepSnapshot(context.Context, *StepSnapshotRequest) (*StepSnapshotReply, error)
 	// RevertChunks has chunks show what a snapshot shows, without a copy. Only the leader serves it.
 	RevertChunks(context.Context, *RevertChunksRequest) (*RevertChunksReply, error)
+	// AdoptSnapshot and GraftBlocks bring a snapshot here from another pool. Only the leader serves them.
+	AdoptSnapshot(context.Context, *AdoptSnapshotRequest) (*AdoptSnapshotReply, error)
+	GraftBlocks(context.Context, *GraftBlocksRequest) (*GraftBlocksReply, error)
 	mustEmbedUnimplementedChunkServer()
 }
 
@@ -408,6 +437,12 @@ func (UnimplementedChunkServer) StepSnapshot(context.Context, *StepSnapshotReque
 }
 func (UnimplementedChunkServer) RevertChunks(context.Context, *RevertChunksRequest) (*RevertChunksReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method RevertChunks not implemented")
+}
+func (UnimplementedChunkServer) AdoptSnapshot(context.Context, *AdoptSnapshotRequest) (*AdoptSnapshotReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method AdoptSnapshot not implemented")
+}
+func (UnimplementedChunkServer) GraftBlocks(context.Context, *GraftBlocksRequest) (*GraftBlocksReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method GraftBlocks not implemented")
 }
 func (UnimplementedChunkServer) mustEmbedUnimplementedChunkServer() {}
 func (UnimplementedChunkServer) testEmbeddedByValue()               {}
@@ -758,6 +793,42 @@ func _Chunk_RevertChunks_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Chunk_AdoptSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AdoptSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ChunkServer).AdoptSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Chunk_AdoptSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ChunkServer).AdoptSnapshot(ctx, req.(*AdoptSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Chunk_GraftBlocks_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GraftBlocksRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ChunkServer).GraftBlocks(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Chunk_GraftBlocks_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ChunkServer).GraftBlocks(ctx, req.(*GraftBlocksRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Chunk_ServiceDesc is the grpc.ServiceDesc for Chunk service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -832,6 +903,14 @@ var Chunk_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RevertChunks",
 			Handler:    _Chunk_RevertChunks_Handler,
+		},
+		{
+			MethodName: "AdoptSnapshot",
+			Handler:    _Chunk_AdoptSnapshot_Handler,
+		},
+		{
+			MethodName: "GraftBlocks",
+			Handler:    _Chunk_GraftBlocks_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

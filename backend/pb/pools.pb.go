@@ -321,10 +321,12 @@ func (x *CloneIntoPoolRequest) GetKept() bool {
 }
 
 type MoveRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	Pool          string                 `protobuf:"bytes,2,opt,name=pool,proto3" json:"pool,omitempty"`
-	Bytes         int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Volume uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Pool   string                 `protobuf:"bytes,2,opt,name=pool,proto3" json:"pool,omitempty"`
+	Bytes  int64                  `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// with_snapshots says that the caller of BeginMove goes on with AdvanceCopy.
+	WithSnapshots bool `protobuf:"varint,4,opt,name=with_snapshots,json=withSnapshots,proto3" json:"with_snapshots,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -380,6 +382,13 @@ func (x *MoveRequest) GetBytes() int64 {
 	return 0
 }
 
+func (x *MoveRequest) GetWithSnapshots() bool {
+	if x != nil {
+		return x.WithSnapshots
+	}
+	return false
+}
+
 type SegmentIndexes struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Indexes       []uint32               `protobuf:"varint,1,rep,packed,name=indexes,proto3" json:"indexes,omitempty"`
@@ -429,6 +438,7 @@ type SwitchSegmentRequest struct {
 	Volume        uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
 	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Segment       *Segment               `protobuf:"bytes,3,opt,name=segment,proto3" json:"segment,omitempty"`
+	Ticket        uint64                 `protobuf:"varint,4,opt,name=ticket,proto3" json:"ticket,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -484,6 +494,157 @@ func (x *SwitchSegmentRequest) GetSegment() *Segment {
 	return nil
 }
 
+func (x *SwitchSegmentRequest) GetTicket() uint64 {
+	if x != nil {
+		return x.Ticket
+	}
+	return 0
+}
+
+type AdvanceCopyRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Index         uint32                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+	Done          uint64                 `protobuf:"varint,3,opt,name=done,proto3" json:"done,omitempty"`
+	Bulk          bool                   `protobuf:"varint,4,opt,name=bulk,proto3" json:"bulk,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdvanceCopyRequest) Reset() {
+	*x = AdvanceCopyRequest{}
+	mi := &file_backend_pb_pools_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdvanceCopyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdvanceCopyRequest) ProtoMessage() {}
+
+func (x *AdvanceCopyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_pools_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdvanceCopyRequest.ProtoReflect.Descriptor instead.
+func (*AdvanceCopyRequest) Descriptor() ([]byte, []int) {
+	return file_backend_pb_pools_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *AdvanceCopyRequest) GetVolume() uint64 {
+	if x != nil {
+		return x.Volume
+	}
+	return 0
+}
+
+func (x *AdvanceCopyRequest) GetIndex() uint32 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *AdvanceCopyRequest) GetDone() uint64 {
+	if x != nil {
+		return x.Done
+	}
+	return 0
+}
+
+func (x *AdvanceCopyRequest) GetBulk() bool {
+	if x != nil {
+		return x.Bulk
+	}
+	return false
+}
+
+type CopyStep struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	From          *Segment               `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
+	To            *Segment               `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
+	Since         uint32                 `protobuf:"varint,3,opt,name=since,proto3" json:"since,omitempty"`
+	Next          uint32                 `protobuf:"varint,4,opt,name=next,proto3" json:"next,omitempty"`
+	Ticket        uint64                 `protobuf:"varint,5,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CopyStep) Reset() {
+	*x = CopyStep{}
+	mi := &file_backend_pb_pools_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CopyStep) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CopyStep) ProtoMessage() {}
+
+func (x *CopyStep) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_pools_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CopyStep.ProtoReflect.Descriptor instead.
+func (*CopyStep) Descriptor() ([]byte, []int) {
+	return file_backend_pb_pools_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *CopyStep) GetFrom() *Segment {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *CopyStep) GetTo() *Segment {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
+func (x *CopyStep) GetSince() uint32 {
+	if x != nil {
+		return x.Since
+	}
+	return 0
+}
+
+func (x *CopyStep) GetNext() uint32 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
+}
+
+func (x *CopyStep) GetTicket() uint64 {
+	if x != nil {
+		return x.Ticket
+	}
+	return 0
+}
+
 var File_backend_pb_pools_proto protoreflect.FileDescriptor
 
 const file_backend_pb_pools_proto_rawDesc = "" +
@@ -506,17 +667,30 @@ const file_backend_pb_pools_proto_rawDesc = "" +
 	"\bsnapshot\x18\x02 \x01(\x04R\bsnapshot\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\fR\x04name\x12\x12\n" +
 	"\x04pool\x18\x04 \x01(\tR\x04pool\x12\x12\n" +
-	"\x04kept\x18\x05 \x01(\bR\x04kept\"O\n" +
+	"\x04kept\x18\x05 \x01(\bR\x04kept\"v\n" +
 	"\vMoveRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x12\n" +
 	"\x04pool\x18\x02 \x01(\tR\x04pool\x12\x14\n" +
-	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\"*\n" +
+	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12%\n" +
+	"\x0ewith_snapshots\x18\x04 \x01(\bR\rwithSnapshots\"*\n" +
 	"\x0eSegmentIndexes\x12\x18\n" +
-	"\aindexes\x18\x01 \x03(\rR\aindexes\"y\n" +
+	"\aindexes\x18\x01 \x03(\rR\aindexes\"\x91\x01\n" +
 	"\x14SwitchSegmentRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x123\n" +
-	"\asegment\x18\x03 \x01(\v2\x19.curve.nbd.mds.v1.SegmentR\asegment2\xb4\a\n" +
+	"\asegment\x18\x03 \x01(\v2\x19.curve.nbd.mds.v1.SegmentR\asegment\x12\x16\n" +
+	"\x06ticket\x18\x04 \x01(\x04R\x06ticket\"j\n" +
+	"\x12AdvanceCopyRequest\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
+	"\x05index\x18\x02 \x01(\rR\x05index\x12\x12\n" +
+	"\x04done\x18\x03 \x01(\x04R\x04done\x12\x12\n" +
+	"\x04bulk\x18\x04 \x01(\bR\x04bulk\"\xa6\x01\n" +
+	"\bCopyStep\x12-\n" +
+	"\x04from\x18\x01 \x01(\v2\x19.curve.nbd.mds.v1.SegmentR\x04from\x12)\n" +
+	"\x02to\x18\x02 \x01(\v2\x19.curve.nbd.mds.v1.SegmentR\x02to\x12\x14\n" +
+	"\x05since\x18\x03 \x01(\rR\x05since\x12\x12\n" +
+	"\x04next\x18\x04 \x01(\rR\x04next\x12\x16\n" +
+	"\x06ticket\x18\x05 \x01(\x04R\x06ticket2\xa6\t\n" +
 	"\x05Pools\x12F\n" +
 	"\n" +
 	"CreatePool\x12\x1a.curve.nbd.mds.v1.PoolInfo\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12I\n" +
@@ -530,7 +704,11 @@ const file_backend_pb_pools_proto_rawDesc = "" +
 	"\rListMisplaced\x12\x1d.curve.nbd.mds.v1.MoveRequest\x1a .curve.nbd.mds.v1.SegmentIndexes\x12D\n" +
 	"\tBeginMove\x12\x1d.curve.nbd.mds.v1.MoveRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12U\n" +
 	"\x0ePrepareSegment\x12(.curve.nbd.mds.v1.AllocateSegmentRequest\x1a\x19.curve.nbd.mds.v1.Segment\x12U\n" +
-	"\rSwitchSegment\x12&.curve.nbd.mds.v1.SwitchSegmentRequest\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12F\n" +
+	"\rSwitchSegment\x12&.curve.nbd.mds.v1.SwitchSegmentRequest\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12O\n" +
+	"\vAdvanceCopy\x12$.curve.nbd.mds.v1.AdvanceCopyRequest\x1a\x1a.curve.nbd.mds.v1.CopyStep\x12K\n" +
+	"\fCutTransient\x12\x1d.curve.nbd.mds.v1.MoveRequest\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12R\n" +
+	"\n" +
+	"SwitchCopy\x12&.curve.nbd.mds.v1.SwitchSegmentRequest\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12F\n" +
 	"\aEndMove\x12\x1d.curve.nbd.mds.v1.MoveRequest\x1a\x1c.curve.nbd.mds.v1.PoolsReplyB+Z)github.com/opencurve/curve-nbd/backend/pbb\x06proto3"
 
 var (
@@ -545,7 +723,7 @@ func file_backend_pb_pools_proto_rawDescGZIP() []byte {
 	return file_backend_pb_pools_proto_rawDescData
 }
 
-var file_backend_pb_pools_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_backend_pb_pools_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_backend_pb_pools_proto_goTypes = []any{
 	(*PoolsReply)(nil),             // 0: curve.nbd.mds.v1.PoolsReply
 	(*PoolRequest)(nil),            // 1: curve.nbd.mds.v1.PoolRequest
@@ -556,45 +734,55 @@ var file_backend_pb_pools_proto_goTypes = []any{
 	(*MoveRequest)(nil),            // 6: curve.nbd.mds.v1.MoveRequest
 	(*SegmentIndexes)(nil),         // 7: curve.nbd.mds.v1.SegmentIndexes
 	(*SwitchSegmentRequest)(nil),   // 8: curve.nbd.mds.v1.SwitchSegmentRequest
-	(*PoolInfo)(nil),               // 9: curve.nbd.mds.v1.PoolInfo
-	(*Segment)(nil),                // 10: curve.nbd.mds.v1.Segment
-	(*RegisterRequest)(nil),        // 11: curve.nbd.mds.v1.RegisterRequest
-	(*AllocateSegmentRequest)(nil), // 12: curve.nbd.mds.v1.AllocateSegmentRequest
-	(*Server)(nil),                 // 13: curve.nbd.mds.v1.Server
-	(*Volume)(nil),                 // 14: curve.nbd.mds.v1.Volume
+	(*AdvanceCopyRequest)(nil),     // 9: curve.nbd.mds.v1.AdvanceCopyRequest
+	(*CopyStep)(nil),               // 10: curve.nbd.mds.v1.CopyStep
+	(*PoolInfo)(nil),               // 11: curve.nbd.mds.v1.PoolInfo
+	(*Segment)(nil),                // 12: curve.nbd.mds.v1.Segment
+	(*RegisterRequest)(nil),        // 13: curve.nbd.mds.v1.RegisterRequest
+	(*AllocateSegmentRequest)(nil), // 14: curve.nbd.mds.v1.AllocateSegmentRequest
+	(*Server)(nil),                 // 15: curve.nbd.mds.v1.Server
+	(*Volume)(nil),                 // 16: curve.nbd.mds.v1.Volume
 }
 var file_backend_pb_pools_proto_depIdxs = []int32{
-	9,  // 0: curve.nbd.mds.v1.PoolList.pools:type_name -> curve.nbd.mds.v1.PoolInfo
-	10, // 1: curve.nbd.mds.v1.SwitchSegmentRequest.segment:type_name -> curve.nbd.mds.v1.Segment
-	9,  // 2: curve.nbd.mds.v1.Pools.CreatePool:input_type -> curve.nbd.mds.v1.PoolInfo
-	1,  // 3: curve.nbd.mds.v1.Pools.RemovePool:input_type -> curve.nbd.mds.v1.PoolRequest
-	4,  // 4: curve.nbd.mds.v1.Pools.SetReplicas:input_type -> curve.nbd.mds.v1.SetReplicasRequest
-	2,  // 5: curve.nbd.mds.v1.Pools.ListPools:input_type -> curve.nbd.mds.v1.ListPoolsRequest
-	1,  // 6: curve.nbd.mds.v1.Pools.CheckPool:input_type -> curve.nbd.mds.v1.PoolRequest
-	11, // 7: curve.nbd.mds.v1.Pools.RegisterInPool:input_type -> curve.nbd.mds.v1.RegisterRequest
-	5,  // 8: curve.nbd.mds.v1.Pools.CloneIntoPool:input_type -> curve.nbd.mds.v1.CloneIntoPoolRequest
-	6,  // 9: curve.nbd.mds.v1.Pools.ListMisplaced:input_type -> curve.nbd.mds.v1.MoveRequest
-	6,  // 10: curve.nbd.mds.v1.Pools.BeginMove:input_type -> curve.nbd.mds.v1.MoveRequest
-	12, // 11: curve.nbd.mds.v1.Pools.PrepareSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
-	8,  // 12: curve.nbd.mds.v1.Pools.SwitchSegment:input_type -> curve.nbd.mds.v1.SwitchSegmentRequest
-	6,  // 13: curve.nbd.mds.v1.Pools.EndMove:input_type -> curve.nbd.mds.v1.MoveRequest
-	0,  // 14: curve.nbd.mds.v1.Pools.CreatePool:output_type -> curve.nbd.mds.v1.PoolsReply
-	0,  // 15: curve.nbd.mds.v1.Pools.RemovePool:output_type -> curve.nbd.mds.v1.PoolsReply
-	0,  // 16: curve.nbd.mds.v1.Pools.SetReplicas:output_type -> curve.nbd.mds.v1.PoolsReply
-	3,  // 17: curve.nbd.mds.v1.Pools.ListPools:output_type -> curve.nbd.mds.v1.PoolList
-	0,  // 18: curve.nbd.mds.v1.Pools.CheckPool:output_type -> curve.nbd.mds.v1.PoolsReply
-	13, // 19: curve.nbd.mds.v1.Pools.RegisterInPool:output_type -> curve.nbd.mds.v1.Server
-	14, // 20: curve.nbd.mds.v1.Pools.CloneIntoPool:output_type -> curve.nbd.mds.v1.Volume
-	7,  // 21: curve.nbd.mds.v1.Pools.ListMisplaced:output_type -> curve.nbd.mds.v1.SegmentIndexes
-	14, // 22: curve.nbd.mds.v1.Pools.BeginMove:output_type -> curve.nbd.mds.v1.Volume
-	10, // 23: curve.nbd.mds.v1.Pools.PrepareSegment:output_type -> curve.nbd.mds.v1.Segment
-	0,  // 24: curve.nbd.mds.v1.Pools.SwitchSegment:output_type -> curve.nbd.mds.v1.PoolsReply
-	0,  // 25: curve.nbd.mds.v1.Pools.EndMove:output_type -> curve.nbd.mds.v1.PoolsReply
-	14, // [14:26] is the sub-list for method output_type
-	2,  // [2:14] is the sub-list for method input_type
-	2,  // [2:2] is the sub-list for extension type_name
-	2,  // [2:2] is the sub-list for extension extendee
-	0,  // [0:2] is the sub-list for field type_name
+	11, // 0: curve.nbd.mds.v1.PoolList.pools:type_name -> curve.nbd.mds.v1.PoolInfo
+	12, // 1: curve.nbd.mds.v1.SwitchSegmentRequest.segment:type_name -> curve.nbd.mds.v1.Segment
+	12, // 2: curve.nbd.mds.v1.CopyStep.from:type_name -> curve.nbd.mds.v1.Segment
+	12, // 3: curve.nbd.mds.v1.CopyStep.to:type_name -> curve.nbd.mds.v1.Segment
+	11, // 4: curve.nbd.mds.v1.Pools.CreatePool:input_type -> curve.nbd.mds.v1.PoolInfo
+	1,  // 5: curve.nbd.mds.v1.Pools.RemovePool:input_type -> curve.nbd.mds.v1.PoolRequest
+	4,  // 6: curve.nbd.mds.v1.Pools.SetReplicas:input_type -> curve.nbd.mds.v1.SetReplicasRequest
+	2,  // 7: curve.nbd.mds.v1.Pools.ListPools:input_type -> curve.nbd.mds.v1.ListPoolsRequest
+	1,  // 8: curve.nbd.mds.v1.Pools.CheckPool:input_type -> curve.nbd.mds.v1.PoolRequest
+	13, // 9: curve.nbd.mds.v1.Pools.RegisterInPool:input_type -> curve.nbd.mds.v1.RegisterRequest
+	5,  // 10: curve.nbd.mds.v1.Pools.CloneIntoPool:input_type -> curve.nbd.mds.v1.CloneIntoPoolRequest
+	6,  // 11: curve.nbd.mds.v1.Pools.ListMisplaced:input_type -> curve.nbd.mds.v1.MoveRequest
+	6,  // 12: curve.nbd.mds.v1.Pools.BeginMove:input_type -> curve.nbd.mds.v1.MoveRequest
+	14, // 13: curve.nbd.mds.v1.Pools.PrepareSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
+	8,  // 14: curve.nbd.mds.v1.Pools.SwitchSegment:input_type -> curve.nbd.mds.v1.SwitchSegmentRequest
+	9,  // 15: curve.nbd.mds.v1.Pools.AdvanceCopy:input_type -> curve.nbd.mds.v1.AdvanceCopyRequest
+	6,  // 16: curve.nbd.mds.v1.Pools.CutTransient:input_type -> curve.nbd.mds.v1.MoveRequest
+	8,  // 17: curve.nbd.mds.v1.Pools.SwitchCopy:input_type -> curve.nbd.mds.v1.SwitchSegmentRequest
+	6,  // 18: curve.nbd.mds.v1.Pools.EndMove:input_type -> curve.nbd.mds.v1.MoveRequest
+	0,  // 19: curve.nbd.mds.v1.Pools.CreatePool:output_type -> curve.nbd.mds.v1.PoolsReply
+	0,  // 20: curve.nbd.mds.v1.Pools.RemovePool:output_type -> curve.nbd.mds.v1.PoolsReply
+	0,  // 21: curve.nbd.mds.v1.Pools.SetReplicas:output_type -> curve.nbd.mds.v1.PoolsReply
+	3,  // 22: curve.nbd.mds.v1.Pools.ListPools:output_type -> curve.nbd.mds.v1.PoolList
+	0,  // 23: curve.nbd.mds.v1.Pools.CheckPool:output_type -> curve.nbd.mds.v1.PoolsReply
+	15, // 24: curve.nbd.mds.v1.Pools.RegisterInPool:output_type -> curve.nbd.mds.v1.Server
+	16, // 25: curve.nbd.mds.v1.Pools.CloneIntoPool:output_type -> curve.nbd.mds.v1.Volume
+	7,  // 26: curve.nbd.mds.v1.Pools.ListMisplaced:output_type -> curve.nbd.mds.v1.SegmentIndexes
+	16, // 27: curve.nbd.mds.v1.Pools.BeginMove:output_type -> curve.nbd.mds.v1.Volume
+	12, // 28: curve.nbd.mds.v1.Pools.PrepareSegment:output_type -> curve.nbd.mds.v1.Segment
+	0,  // 29: curve.nbd.mds.v1.Pools.SwitchSegment:output_type -> curve.nbd.mds.v1.PoolsReply
+	10, // 30: curve.nbd.mds.v1.Pools.AdvanceCopy:output_type -> curve.nbd.mds.v1.CopyStep
+	0,  // 31: curve.nbd.mds.v1.Pools.CutTransient:output_type -> curve.nbd.mds.v1.PoolsReply
+	0,  // 32: curve.nbd.mds.v1.Pools.SwitchCopy:output_type -> curve.nbd.mds.v1.PoolsReply
+	0,  // 33: curve.nbd.mds.v1.Pools.EndMove:output_type -> curve.nbd.mds.v1.PoolsReply
+	19, // [19:34] is the sub-list for method output_type
+	4,  // [4:19] is the sub-list for method input_type
+	4,  // [4:4] is the sub-list for extension type_name
+	4,  // [4:4] is the sub-list for extension extendee
+	0,  // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_backend_pb_pools_proto_init() }
@@ -609,7 +797,7 @@ func file_backend_pb_pools_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_pools_proto_rawDesc), len(file_backend_pb_pools_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

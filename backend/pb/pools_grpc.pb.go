@@ -33,6 +33,9 @@ const (
 	Pools_BeginMove_FullMethodName      = "/curve.nbd.mds.v1.Pools/BeginMove"
 	Pools_PrepareSegment_FullMethodName = "/curve.nbd.mds.v1.Pools/PrepareSegment"
 	Pools_SwitchSegment_FullMethodName  = "/curve.nbd.mds.v1.Pools/SwitchSegment"
+	Pools_AdvanceCopy_FullMethodName    = "/curve.nbd.mds.v1.Pools/AdvanceCopy"
+	Pools_CutTransient_FullMethodName   = "/curve.nbd.mds.v1.Pools/CutTransient"
+	Pools_SwitchCopy_FullMethodName     = "/curve.nbd.mds.v1.Pools/SwitchCopy"
 	Pools_EndMove_FullMethodName        = "/curve.nbd.mds.v1.Pools/EndMove"
 )
 
@@ -52,6 +55,10 @@ type PoolsClient interface {
 	BeginMove(ctx context.Context, in *MoveRequest, opts ...grpc.CallOption) (*Volume, error)
 	PrepareSegment(ctx context.Context, in *AllocateSegmentRequest, opts ...grpc.CallOption) (*Segment, error)
 	SwitchSegment(ctx context.Context, in *SwitchSegmentRequest, opts ...grpc.CallOption) (*PoolsReply, error)
+	// The next three are those of moves.Planner.
+	AdvanceCopy(ctx context.Context, in *AdvanceCopyRequest, opts ...grpc.CallOption) (*CopyStep, error)
+	CutTransient(ctx context.Context, in *MoveRequest, opts ...grpc.CallOption) (*PoolsReply, error)
+	SwitchCopy(ctx context.Context, in *SwitchSegmentRequest, opts ...grpc.CallOption) (*PoolsReply, error)
 	EndMove(ctx context.Context, in *MoveRequest, opts ...grpc.CallOption) (*PoolsReply, error)
 }
 
@@ -173,6 +180,36 @@ func (c *poolsClient) SwitchSegment(ctx context.Context, in *SwitchSegmentReques
 	return out, nil
 }
 
+func (c *poolsClient) AdvanceCopy(ctx context.Context, in *AdvanceCopyRequest, opts ...grpc.CallOption) (*CopyStep, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CopyStep)
+	err := c.cc.Invoke(ctx, Pools_AdvanceCopy_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *poolsClient) CutTransient(ctx context.Context, in *MoveRequest, opts ...grpc.CallOption) (*PoolsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PoolsReply)
+	err := c.cc.Invoke(ctx, Pools_CutTransient_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *poolsClient) SwitchCopy(ctx context.Context, in *SwitchSegmentRequest, opts ...grpc.CallOption) (*PoolsReply, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PoolsReply)
+	err := c.cc.Invoke(ctx, Pools_SwitchCopy_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *poolsClient) EndMove(ctx context.Context, in *MoveRequest, opts ...grpc.CallOption) (*PoolsReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(PoolsReply)
@@ -199,6 +236,10 @@ type PoolsServer interface {
 	BeginMove(context.Context, *MoveRequest) (*Volume, error)
 	PrepareSegment(context.Context, *AllocateSegmentRequest) (*Segment, error)
 	SwitchSegment(context.Context, *SwitchSegmentRequest) (*PoolsReply, error)
+	// The next three are those of moves.Planner.
+	AdvanceCopy(context.Context, *AdvanceCopyRequest) (*CopyStep, error)
+	CutTransient(context.Context, *MoveRequest) (*PoolsReply, error)
+	SwitchCopy(context.Context, *SwitchSegmentRequest) (*PoolsReply, error)
 	EndMove(context.Context, *MoveRequest) (*PoolsReply, error)
 	mustEmbedUnimplementedPoolsServer()
 }
@@ -242,6 +283,15 @@ func (UnimplementedPoolsServer) PrepareSegment(context.Context, *AllocateSegment
 }
 func (UnimplementedPoolsServer) SwitchSegment(context.Context, *SwitchSegmentRequest) (*PoolsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method SwitchSegment not implemented")
+}
+func (UnimplementedPoolsServer) AdvanceCopy(context.Context, *AdvanceCopyRequest) (*CopyStep, error) {
+	return nil, status.Error(codes.Unimplemented, "method AdvanceCopy not implemented")
+}
+func (UnimplementedPoolsServer) CutTransient(context.Context, *MoveRequest) (*PoolsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method CutTransient not implemented")
+}
+func (UnimplementedPoolsServer) SwitchCopy(context.Context, *SwitchSegmentRequest) (*PoolsReply, error) {
+	return nil, status.Error(codes.Unimplemented, "method SwitchCopy not implemented")
 }
 func (UnimplementedPoolsServer) EndMove(context.Context, *MoveRequest) (*PoolsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method EndMove not implemented")
@@ -465,6 +515,60 @@ func _Pools_SwitchSegment_Handler(srv interface{}, ctx context.Context, dec func
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Pools_AdvanceCopy_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AdvanceCopyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PoolsServer).AdvanceCopy(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Pools_AdvanceCopy_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PoolsServer).AdvanceCopy(ctx, req.(*AdvanceCopyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Pools_CutTransient_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MoveRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PoolsServer).CutTransient(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Pools_CutTransient_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PoolsServer).CutTransient(ctx, req.(*MoveRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Pools_SwitchCopy_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SwitchSegmentRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PoolsServer).SwitchCopy(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Pools_SwitchCopy_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PoolsServer).SwitchCopy(ctx, req.(*SwitchSegmentRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Pools_EndMove_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(MoveRequest)
 	if err := dec(in); err != nil {
@@ -533,6 +637,18 @@ var Pools_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SwitchSegment",
 			Handler:    _Pools_SwitchSegment_Handler,
+		},
+		{
+			MethodName: "AdvanceCopy",
+			Handler:    _Pools_AdvanceCopy_Handler,
+		},
+		{
+			MethodName: "CutTransient",
+			Handler:    _Pools_CutTransient_Handler,
+		},
+		{
+			MethodName: "SwitchCopy",
+			Handler:    _Pools_SwitchCopy_Handler,
 		},
 		{
 			MethodName: "EndMove",

@@ -26,7 +26,7 @@ const (
 // anyMayImport are the small packages at the bottom. internal/attach is a part of the contract between front ends and backends.
 var anyMayImport = []string{
 	"backend/await", "backend/textfile", "backend/internal/rare", "backend/problem",
-	"internal/accept", "internal/attach", "internal/copier", "internal/gpt", "internal/onset", "internal/planted", "internal/strictjson", "internal/timing", "internal/waits",
+	"internal/accept", "internal/attach", "internal/copier", "internal/gpt", "internal/moves", "internal/onset", "internal/planted", "internal/strictjson", "internal/timing", "internal/waits",
 }
 
 // mayImport says which of our packages each of our packages may import: always
@@ -51,7 +51,7 @@ var mayImport = map[string][]string{
 	"backend/mds/cluster":         {"backend", "backend/internal/each", "backend/internal/latch", "backend/internal/machine", "backend/mds/schedule", "backend/mds/store", "backend/internal/lineage", "backend/internal/version", "backend/mds/internal/txn"},
 	"backend/mds/schedule":        {"backend"},
 	"backend/mds/keeper":          {"backend", "backend/mds/store", "backend/pb", "backend/mds/internal/txn", "backend/internal/filesys"},
-	"backend/mds/store":           {"backend", "backend/disk", "backend/internal/machine", "backend/internal/lineage"},
+	"backend/mds/store":           {"backend", "backend/internal/version", "backend/disk", "backend/internal/machine", "backend/internal/lineage"},
 	"backend/mds/replicated":      {"backend", "backend/disk", "backend/mds/store", "backend/copyset/raftgroup", "backend/copyset/raftlog", "backend/copyset/raftnet", "backend/pb", "backend/socket", "backend/internal/latch", "backend/internal/leadership", "backend/internal/raftnode", "backend/internal/stall", "backend/internal/version", "backend/mds/internal/txn", "backend/internal/each", "backend/internal/filesys"},
 	"backend/pb":                  {"backend", "backend/internal/bulk", "backend/socket", "backend/internal/each"},
 	"backend/copyset":             {"backend", "backend/beat", "backend/disk", "backend/internal/filesys", "backend/chunkstore", "backend/copyset/...", "backend/internal/..."},
@@ -117,6 +117,7 @@ var mayImport = map[string][]string{
 	"internal/gpt":                {},
 	"internal/accept":             {},
 	"internal/waits":              {},
+	"internal/moves":              {"backend"},
 	"internal/copier":             {"backend"},
 	"internal/planted":            {},
 	"internal/strictjson":         {},

@@ -37,9 +37,9 @@ func volumeMoveCommand() *cli.Command {
 		Name:      "move",
 		Usage:     "take a volume to another pool, while clients use it",
 		ArgsUsage: "NAME",
-		Description: `The volume keeps its name and its ID. The move is a task, and goes on after Ctrl-C or a
-crash. If it is cancelled or fails, the data goes back. A volume with snapshots or clones
-cannot move, and gets none while it moves.
+		Description: `The volume keeps its name, its ID and its snapshots, and its clones go on reading from
+it. The move is a task, and goes on after Ctrl-C or a crash. If it is cancelled or fails,
+the volume stays in its pool.
 
    curve-nbd volume move pg-data --pool bulk
    curve-nbd volume move pg-data --pool default --detach`,

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
@@ -12,8 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// A move needs no checkpoint, because the metadata say which segments are outside the volume's pool. To undo it, the
-// volume gets its former pool back, and the same work runs again.
+// A move needs no checkpoint, because the metadata say how far each segment is copied. To undo it, the volume gets its
+// former pool back, and the same work runs again. That copies nothing unless segments have been switched.
 
 const kindMove = "move"
 
@@ -36,7 +37,7 @@ func (s *Service) StartMove(ctx context.Context, name, pool string) (task.Task, 
 		return task.Task{}, err
 	}
 	spec := task.Spec{Kind: kindMove, Subject: v.Name + " to pool " + backend.PoolName(pool), Volume: v.Name, Resource: "pool of " + v.ID.String()}
-	if err := s.runner.CheckFree(ctx, spec.Resource); err != nil {
+	if err := cmp.Or(s.runner.CheckFree(ctx, spec.Resource), s.checkReaders(ctx, v)); err != nil {
 		return task.Task{}, err
 	}
 	if v, err = s.gateway.BeginMove(ctx, v, pool); err != nil {
@@ -48,6 +49,15 @@ func (s *Service) StartMove(ctx context.Context, name, pool string) (task.Task, 
 		err = fmt.Errorf("the volume can be used, but no task moves its data: repeat the command: %w", err)
 	}
 	return started, err
+}
+
+func (s *Service) checkReaders(ctx context.Context, v backend.VolumeInfo) error {
+	if s.CheckReaders == nil || s.gateway.Traits().Pools == nil || v.State == backend.VolumeSnapshot {
+		return nil
+	} else if snapshots, err := s.gateway.Snapshots(ctx, v.Name); err != nil || len(snapshots)+v.Clones == 0 {
+		return err
+	}
+	return s.CheckReaders(ctx)
 }
 
 func (s *Service) move(ctx context.Context, run *task.Run) (any, error) {
@@ -80,15 +90,11 @@ func (s *Service) undoMove(ctx context.Context, run *task.Run) error {
 func (s *Service) gather(ctx context.Context, run *task.Run, id backend.VolumeID) (Moved, error) {
 	pools := s.gateway.Traits().Pools
 	v, err := s.gateway.VolumeByID(ctx, id)
-	var misplaced []backend.SegmentIndex
-	if err == nil {
-		misplaced, err = pools.Misplaced(ctx, id, v.Pool)
-	}
 	if err == nil {
 		err = s.gateway.RenewNow(ctx, v.Name)
 	}
 	if err == nil {
-		err = s.gateway.Borrow(ctx, v, func(loan *gateway.Loan) error { return moveSegments(ctx, run, loan, v, misplaced) })
+		err = s.gateway.Borrow(ctx, v, func(loan *gateway.Loan) error { return moveSegments(ctx, run, pools, loan.Do, v) })
 	}
 	if err == nil {
 		err = pools.EndMove(ctx, id)
@@ -98,22 +104,22 @@ func (s *Service) gather(ctx context.Context, run *task.Run, id backend.VolumeID
 	}
 	if elsewhere, is := errors.AsType[*gateway.ElsewhereError](err); is {
 		err = cmp.Or(run.HandOver(ctx, elsewhere.Owner), err)
-	} else if errors.Is(err, backend.ErrConflict) {
+	} else if errors.Is(err, backend.ErrConflict) || errors.Is(err, backend.ErrNotSupported) { // an upgrade may be under way
 		err = task.Again(err)
 	}
 	return Moved{v.Name, backend.PoolName(v.Pool)}, againIfPassing(err)
 }
 
-// moveSegments reports its progress as the offset in the volume up to which all has moved.
-func moveSegments(ctx context.Context, run *task.Run, loan *gateway.Loan, of backend.VolumeInfo, segments []backend.SegmentIndex) error {
-	for _, index := range segments {
-		off := int64(index) * of.Geometry.SegmentSize
-		err := loan.Do(ctx, func(v *volume.Volume) error {
-			return v.MoveSegment(ctx, index, func(done, _ int64) { run.Progress(min(off+done, of.Size), of.Size) })
-		})
-		if err != nil {
+// moveSegments also moves those that clients allocate meanwhile.
+func moveSegments(ctx context.Context, run *task.Run, pools backend.Pools, opens volume.Opens, v backend.VolumeInfo) error {
+	for last := []backend.SegmentIndex(nil); ; {
+		misplaced, err := pools.Misplaced(ctx, v.ID, v.Pool)
+		if err != nil || slices.Equal(misplaced, last) {
+			return err
+		}
+		err = opens.Move(ctx, misplaced, func(done, total int64) { run.Progress(min(v.Size, max(0, v.Size-total)+done), v.Size) })
+		if last = misplaced; err != nil {
 			return err
 		}
 	}
-	return nil
 }

@@ -76,7 +76,7 @@ func (u *user) changeState() {
 	allow(len(s.snapshots) > 0, 2, "a rollback", u.rollBack)
 	allow(len(s.snapshots) > 0 && s.snapshots[0].depth < backend.MaxSourceDepth/2, 3, "a clone", u.clone)
 	allow(u.parent != nil, 2, "the removal of a volume", u.removeParent)
-	allow(u.c.pooled && s.backup == nil && s.depth == 0 && len(s.snapshots) == 0, 8, "a move", u.move)
+	allow(u.c.pooled && s.backup == nil, 6, "a move", u.move)
 	chosen := pick(u.c, possible...)
 	u.c.log.Info("COMMAND: "+chosen.name, "volume", s.name)
 	u.step(chosen.name, chosen.run)

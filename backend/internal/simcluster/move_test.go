@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/internal/moves"
 	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/volume"
 )
@@ -141,7 +142,8 @@ func TestMoveToAPoolThatHasStoppedFailsNoClient(t *testing.T) {
 		for _, m := range p.servers[3:] {
 			m.stop(false)
 		}
-		for _, bound := range []time.Duration{6 * time.Second, 100 * time.Millisecond} { // a repetition holds nobody up
+		for range 2 {
+			const bound = 100 * time.Millisecond
 			ended := make(chan error)
 			go func() { ended <- p.owner.moveTo(secondPool) }()
 			time.Sleep(500 * time.Millisecond)
@@ -152,7 +154,7 @@ func TestMoveToAPoolThatHasStoppedFailsNoClient(t *testing.T) {
 			}
 			p.refused(<-ended, backend.ErrUnreachable, "")
 		}
-		p.refused(errOf(p.meta.CreateSnapshots(p.life, []string{"v@s"})), backend.ErrBusy, "volume move v --pool bulk")
+		p.must(errOf(p.meta.CreateSnapshots(p.life, []string{"v@s"})))
 		for _, m := range p.servers[3:] {
 			m.start()
 		}
@@ -173,17 +175,14 @@ func TestNextOwnerWaitsUntilTheOldChunksAreFenced(t *testing.T) {
 		defer reader.Close(p.life)
 		p.must(errOf(p.meta.BeginMove(p.life, p.owner.ID(), secondPool, 0)))
 		p.must(p.owner.MoveSegment(p.life, 1, noProgress))
-		err = p.owner.MoveSegment(p.life, 0, func(done, total int64) {
-			if done == total { // the MDS records the switch, but cannot fence
-				for _, m := range p.servers[:3] {
-					p := m.process.Load()
-					p.die()
-					p.net.Kill()
-				}
-				time.AfterFunc(time.Second, p.owner.g.crash)
-			}
-		})
-		if err == nil {
+		step := p.copyOnly(0)
+		for _, m := range p.servers[:3] { // the MDS records the switch, but cannot fence
+			p := m.process.Load()
+			p.die()
+			p.net.Kill()
+		}
+		err = p.meta.SwitchCopy(p.life, p.owner.ID(), p.owner.Epoch(), step)
+		if p.owner.g.crash(); err == nil {
 			t.Fatal("the switch has ended without a fence")
 		}
 		p.refused(errOf(other.open("v", backend.OpenTakeOver, nil)), backend.ErrUnreachable, "fence")
@@ -199,26 +198,41 @@ func TestNextOwnerWaitsUntilTheOldChunksAreFenced(t *testing.T) {
 	})
 }
 
-func TestCancelledCopyOfASegmentChangesNothing(t *testing.T) {
-	withTwoPools(t, func(p twoPools) {
-		p.must(errOf(p.meta.BeginMove(p.life, p.owner.ID(), secondPool, 0)))
-		ctx, cancel := context.WithCancel(p.life)
-		defer cancel()
-		stop := p.busy()
-		for _, interrupt := range []func(){func() { _ = p.meta.EndMove(p.life, p.owner.ID()) }, cancel} {
-			var progress volume.Progress = func(done, _ int64) {
-				if done == 0 {
-					interrupt()
-				}
-			}
-			if p.owner.MoveSegment(ctx, 0, progress) == nil {
-				t.Error("the segment has moved")
-			}
+// copyOnly copies a segment without switching it, and returns the step for that.
+func (p twoPools) copyOnly(index backend.SegmentIndex) moves.Step {
+	p.t.Helper()
+	p.must(errOf(p.meta.BeginMove(p.life, p.owner.ID(), secondPool, 0)))
+	calls := 0
+	p.must(volume.Opens(func(ctx context.Context, step func(*volume.Volume) error) error {
+		if calls++; calls > 1 {
+			return nil
 		}
-		err := p.owner.moveTo(backend.DefaultPool)
+		return p.owner.only(ctx, step)
+	}).Move(p.life, []backend.SegmentIndex{index}, noProgress))
+	step, err := p.meta.AdvanceCopy(p.life, moves.Advance{Volume: p.owner.ID(), Index: index})
+	p.must(err)
+	return step
+}
+
+func TestCancelledMoveNeedsNothingOfTheNewPool(t *testing.T) {
+	withTwoPools(t, func(p twoPools) {
+		stop := p.busy()
+		p.copyOnly(0)
+		p.copyOnly(1)
 		stop()
-		p.must(err)
+		grown, err := p.meta.ResizeVolume(p.life, "v", 2*volumeBytes)
+		p.owner.SetInfo(grown)
+		p.must(errors.Join(err, p.owner.write(volumeBytes, p.data[:1])))
+		for _, m := range p.servers[3:] {
+			m.stop(false)
+		}
+		p.must(p.owner.moveTo(backend.DefaultPool))
+		p.must(errOf(p.meta.CreateSnapshots(p.life, []string{"v@s"})))
 		p.wantData(p.owner)
+		for _, m := range p.servers[3:] {
+			m.start()
+		}
+		time.Sleep(15 * time.Second)
 		p.wantEmpty(secondPool)
 	})
 }
@@ -248,11 +262,10 @@ func TestPoolsRefuseWhatCannotWork(t *testing.T) {
 
 		snapshots, err := p.meta.CreateSnapshots(p.life, []string{"v@monday"})
 		p.must(err)
-		p.refused(move(p.owner.ID(), secondPool, 1), backend.ErrBusy, "v@monday")
+
 		clone, err := p.meta.CloneIntoPool(p.life, snapshots[0].ID, "c", secondPool, false)
 		p.must(errors.Join(err, errOf(p.meta.RemoveSnapshot(p.life, "v@monday"))))
-		p.refused(move(p.owner.ID(), secondPool, 1), backend.ErrBusy, "flatten or purge")
-		p.refused(move(clone.ID, "", 1), backend.ErrBusy, "volume flatten c")
+
 		if v, _ := p.meta.Volume(p.life, "v"); v.Pool != "" || v.MovingFrom != "" || clone.Pool != secondPool {
 			t.Errorf("the volume is %+v, and its clone %+v", v, clone)
 		}

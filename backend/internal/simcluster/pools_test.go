@@ -49,6 +49,8 @@ func (c *cluster) checkPools(all []backend.CopysetInfo) {
 	}
 }
 
+func (o *open) only(_ context.Context, step func(*volume.Volume) error) error { return step(o.Volume) }
+
 func noProgress(_, _ int64) {}
 
 // moveTo takes the steps that the task of a gateway takes.
@@ -59,8 +61,8 @@ func (o *open) moveTo(pool string) error {
 	if err == nil {
 		misplaced, err = g.meta.Misplaced(g.life, o.ID(), pool)
 	}
-	for i := 0; i < len(misplaced) && err == nil; i++ {
-		err = o.MoveSegment(g.life, misplaced[i], noProgress)
+	if err == nil {
+		err = volume.Opens(o.only).Move(g.life, misplaced, noProgress)
 	}
 	if err == nil {
 		err = g.meta.EndMove(g.life, o.ID())

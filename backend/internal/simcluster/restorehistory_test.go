@@ -169,7 +169,7 @@ func (h *history) flatten(v *tracked) error {
 	return v.owner.Flatten(h.life, noProgress)
 }
 
-// unburden does what an operator must do before a move: it flattens the volume and its clones, and removes its snapshots.
+// unburden flattens a volume and its clones, and removes its snapshots.
 func (h *history) unburden(v *tracked) (err error) {
 	for _, c := range h.having(func(c *tracked) bool { return c == v || c.source != nil && c.source.of == v && !c.recycled }) {
 		err = errors.Join(err, h.flatten(c))
@@ -189,7 +189,10 @@ func (h *history) move(v *tracked) error {
 		}
 	}
 	info, err := h.meta.Volume(h.life, v.name)
-	if err = errors.Join(err, h.unburden(v)); err != nil {
+	if h.oneIn(3) {
+		err = errors.Join(err, h.unburden(v))
+	}
+	if err != nil {
 		return err
 	}
 	pool := secondPool
@@ -204,7 +207,7 @@ func (h *history) move(v *tracked) error {
 	for i := 0; i < len(misplaced) && err == nil; i++ {
 		var moving sync.WaitGroup
 		moving.Go(func() { err = v.owner.MoveSegment(h.life, misplaced[i], noProgress) })
-		time.Sleep(below(h.cluster, 10*time.Millisecond))
+		time.Sleep(below(h.cluster, 50*time.Millisecond))
 		h.midway()
 		moving.Wait()
 		if v.moved = true; h.oneIn(6) {

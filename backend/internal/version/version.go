@@ -21,8 +21,10 @@ const (
 	Release3 = 3
 	// Release4 has pools, and fences the chunks that have moved between them.
 	Release4 = 4
+	// Release5 takes the snapshots of volumes that move.
+	Release5 = 5
 	// Current is the version of this program.
-	Current = Release4
+	Current = Release5
 )
 
 // Feature is something that a replica of an earlier version cannot apply.
@@ -44,6 +46,7 @@ var (
 	// LargeState is a raft snapshot of more than 256 MiB.
 	LargeState = Feature{Name: "large raft snapshots", Since: Release3}
 	Pools      = Feature{Name: "pools", Since: Release4}
+	Grafts     = Feature{Name: "moves with snapshots", Since: Release5, Optional: true}
 )
 
 // Missing returns the error for a server that lacks the feature.
@@ -59,7 +62,7 @@ func Lacking(version uint32) (names []string) {
 	}{
 		{Snapshots, "snapshots"}, {Clones, "clones"}, {Reverts, "rollbacks without a copy"},
 		{Digests, "the comparison of replicas"}, {WriteOnce, "writing large payloads only once"},
-		{LargeState, "snapshots of copysets above 3 TiB"}, {Pools, "pools"},
+		{LargeState, "snapshots of copysets above 3 TiB"}, {Pools, "pools"}, {Grafts, "moves with snapshots"},
 	} {
 		if version < f.Since {
 			names = append(names, f.text)

@@ -44,8 +44,8 @@ func (c *Cluster) CreatePool(ctx context.Context, pool backend.Pool) error {
 	case len(known.pools) >= maxPools:
 		return fmt.Errorf("%w: a cluster has at most %d pools beside the default one: remove one first", backend.ErrInvalid, maxPools)
 	}
-	if lowest, of := c.oldestServer(); lowest < version.Pools.Since {
-		return fmt.Errorf("%w and start it, or retire and forget it", version.Pools.Missing(of))
+	if err := c.require(version.Pools); err != nil {
+		return err
 	}
 	return c.changePools(ctx, func(tx store.Txn) error { return store.PutPool(tx, pool) })
 }
@@ -120,7 +120,7 @@ func (c *Cluster) ListPools(ctx context.Context) ([]backend.PoolInfo, error) {
 // definition in its directory, so it brings back a pool that restored metadata lack. Call it with the lock held.
 func (c *Cluster) admitToPool(ctx context.Context, info backend.ServerInfo) (backend.Pool, error) {
 	known := c.stored.Load()
-	if pooled, err := txn.Read(ctx, c.db, store.HasHadPools); err != nil || pooled && info.Version < version.Pools.Since {
+	if oldest, err := txn.Read(ctx, c.db, store.OldestServer); err != nil || info.Version < oldest {
 		// It would serve the chunks that a move has fenced, and only this error makes it exit.
 		return backend.Pool{}, cmp.Or(err, fmt.Errorf("%w: a cluster with pools takes no chunkserver of an older release: upgrade it", backend.ErrNotFound))
 	}

@@ -183,7 +183,7 @@ func (m *Member) recordMember(ctx context.Context, t *term, r *pb.JoinRequest) (
 		if one.ID != 0 {
 			return nil
 		}
-		if pooled, err := store.HasHadPools(tx); err != nil || pooled && r.GetVersion() < version.Pools.Since {
+		if oldest, err := store.OldestServer(tx); err != nil || r.GetVersion() < oldest {
 			return cmp.Or(err, fmt.Errorf("%w: a cluster with pools takes no MDS of an older release: upgrade it", backend.ErrNotSupported))
 		}
 		if len(all) >= maxMembers {

@@ -1,6 +1,8 @@
 package store
 
 import (
+	"cmp"
+	"math"
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -37,6 +39,15 @@ func ReleaseCopysets(tx Txn, copysets map[backend.CopysetID]bool) (neededBy []st
 		}
 		if needs[v.ID] && v.State != VolumePurging {
 			neededBy = append(neededBy, v.Name)
+		}
+		copies, err := CopiesOf(tx, v.ID, math.MaxInt)
+		for _, c := range copies {
+			if slices.ContainsFunc(c.Chunks, isThere) {
+				err = cmp.Or(err, DiscardCopy(tx, c))
+			}
+		}
+		if err != nil {
+			return nil, err
 		}
 		spare, err := GetSpare(tx, v.ID)
 		if spare.State == SpareFilling && slices.ContainsFunc(spare.Chunks, isThere) {

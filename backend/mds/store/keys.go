@@ -13,6 +13,9 @@ import (
 //	v <volume id:8>                          Volume
 //	s <volume id:8> <segment index:4>        segment: its chunks
 //	x <volume id:8>                          Spare
+//	y <volume id:8> <segment index:4>        Copy
+//	b <volume id:8> <segment index:4>        id of the first chunk that a moved segment has had:8
+//	w <volume id:8> <first chunk id:8>       chunks that a move has left, as in a segment
 //	i <volume id:8>                          Standing
 //	p <volume id:8> <version:4>              Snapshot
 //	r <recycled at, unix ns:8> <volume id:8> recycle bin, oldest first; the uptime then:8, or no value
@@ -51,6 +54,9 @@ const (
 	keyToken    = 't'
 	keyPool     = 'o'
 	keySpare    = 'x'
+	keyCopy     = 'y'
+	keyBirth    = 'b'
+	keyWaste    = 'w'
 	keyStanding = 'i'
 
 	keyFormat    = "mformat"

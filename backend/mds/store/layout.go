@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/opencurve/curve-nbd/backend/internal/version"
+
 	"github.com/opencurve/curve-nbd/backend"
 )
 
@@ -13,13 +15,15 @@ import (
 // that would allocate chunks without looking at the copysets; layoutGroup keeps those out that
 // would change the file without the raft group that it belongs to. layoutSnapshots, of one machine,
 // keeps those out that would overwrite what snapshots show. layoutPools follows layoutGroup, and keeps those out
-// that would mix the disks of several pools.
+// that would mix the disks of several pools. layoutMoves follows it, and keeps those out that would show holes in
+// the snapshots of a moved volume.
 const (
 	layoutMachine   = 1
 	layoutCluster   = 2
 	layoutGroup     = 3
 	layoutSnapshots = 4
 	layoutPools     = 5
+	layoutMoves     = 6
 )
 
 // Claim prepares an empty store, and checks that any other is the store of that id ("" for
@@ -38,8 +42,8 @@ func Claim(tx Txn, storeID string) (ofCluster bool, err error) {
 		}
 		return false, nameCluster(tx)
 	}
-	if len(layout) != 1 || layout[0] < layoutMachine || layout[0] > layoutPools {
-		return false, fmt.Errorf("%w: metadata layout % x: this program knows %d to %d: use the program that wrote it", backend.ErrNotSupported, layout, layoutMachine, layoutPools)
+	if len(layout) != 1 || layout[0] < layoutMachine || layout[0] > layoutMoves {
+		return false, fmt.Errorf("%w: metadata layout % x: this program knows %d to %d: use the program that wrote it", backend.ErrNotSupported, layout, layoutMachine, layoutMoves)
 	}
 	found, err := tx.Get([]byte(keyStoreID))
 	if err != nil {
@@ -55,7 +59,7 @@ func Claim(tx Txn, storeID string) (ofCluster bool, err error) {
 }
 
 func isOfCluster(layout byte) bool {
-	return layout == layoutCluster || layout == layoutGroup || layout == layoutPools
+	return layout == layoutCluster || layout == layoutGroup || layout >= layoutPools
 }
 
 // ClaimForCluster notes that the store is that of a cluster of chunkservers. ErrInvalid if
@@ -128,4 +132,27 @@ func ClusterID(tx Txn) (string, error) {
 		err = fmt.Errorf("%w: id of the cluster of %d bytes", errDamaged, len(id))
 	}
 	return id, err
+}
+
+// hasLayout says whether the store has at least a layout.
+func hasLayout(tx Txn, least byte) (bool, error) {
+	layout, err := tx.Get([]byte(keyFormat))
+	return len(layout) == 1 && layout[0] >= least, err
+}
+
+func raiseLayout(tx Txn, least byte) error {
+	if has, err := hasLayout(tx, least); err != nil || has {
+		return err
+	}
+	return tx.Put([]byte(keyFormat), []byte{least})
+}
+
+// OldestServer returns the lowest version of an MDS or a chunkserver that may join: see package version.
+func OldestServer(tx Txn) (uint32, error) {
+	if has, err := hasLayout(tx, layoutMoves); err != nil || has {
+		return version.Grafts.Since, err
+	} else if has, err := hasLayout(tx, layoutPools); err != nil || has {
+		return version.Pools.Since, err
+	}
+	return 0, nil
 }

@@ -1,7 +1,6 @@
 package store
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"maps"
@@ -32,7 +31,7 @@ func PutPool(tx Txn, p backend.Pool) error {
 	if err := ClaimForCluster(tx); err != nil {
 		return err
 	}
-	if err := tx.Put([]byte(keyFormat), []byte{layoutPools}); err != nil {
+	if err := raiseLayout(tx, layoutPools); err != nil {
 		return err
 	}
 	return putJSON(tx, poolKey(p.Name), poolVersion, p)
@@ -45,8 +44,7 @@ func DeletePool(tx Txn, name string) error {
 
 // HasHadPools says whether a pool was ever stored.
 func HasHadPools(tx Txn) (bool, error) {
-	layout, err := tx.Get([]byte(keyFormat))
-	return bytes.Equal(layout, []byte{layoutPools}), err
+	return hasLayout(tx, layoutPools)
 }
 
 // Pools returns the pools by name, without the default pool.

@@ -2,6 +2,7 @@ package store
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"math/bits"
 
@@ -37,7 +38,9 @@ func PutSegment(tx Txn, id SegmentID, chunks []backend.ChunkRef) error {
 }
 
 // DeleteSegment deletes a segment.
-func DeleteSegment(tx Txn, id SegmentID) error { return tx.Delete(id.key()) }
+func DeleteSegment(tx Txn, id SegmentID) error {
+	return errors.Join(tx.Delete(id.key()), tx.Delete(id.keyOf(keyBirth)))
+}
 
 // ScanSegments calls fn for the segments of all volumes, in order, from the given one on,
 // while it returns more.

@@ -36,10 +36,19 @@ type Snapshot struct {
 
 	// The rest is for a cluster.
 
-	// LastChunk: segments whose chunks have higher ids are newer than the snapshot.
+	// LastChunk: segments with a higher Birth are newer than the snapshot.
 	LastChunk backend.ChunkID `json:"last_chunk,omitempty"`
 	// Request is the id of the request that made it, in hex.
 	Request string `json:"request,omitempty"`
+	// Pins counts the copies of a move that need it, and keep it as clones do. Transient says that a move has made it.
+	Pins      int  `json:"pins,omitempty"`
+	Transient bool `json:"transient,omitempty"`
+}
+
+// Drop takes the snapshot from its users. It is removed unless a clone or a move needs it.
+func (s *Snapshot) Drop() {
+	s.Hidden = s.Clones > 0 || s.Pins > 0
+	s.Removed = s.Removed || !s.Hidden
 }
 
 // Named says whether users see the snapshot.

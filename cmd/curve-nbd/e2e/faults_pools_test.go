@@ -13,7 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
@@ -53,6 +52,23 @@ func writeLatencies(t *testing.T, fio *exec.Cmd) (p99, longest time.Duration) {
 	return l.Percentile["99.000000"], l.Max
 }
 
+// addHistory gives the volume v snapshots that differ in its last MiB, and two clones. It returns their check.
+func (g *gateway) addHistory(snapshots int, size int64) (check func(*gateway)) {
+	off, marks := uint64(size-1<<20), map[string]byte{"c0": 1, "c1": 2}
+	for i := range snapshots {
+		name := fmt.Sprint("v@", i)
+		g.brieflyOpen("v", func(v marked) { v.write(off, byte(i+1)) })
+		g.must("volume", "snapshot", "create", name)
+		marks[name] = byte(i + 1)
+	}
+	g.mustAll("volume clone v@0 c0", "volume clone v@1 c1")
+	return func(g *gateway) {
+		for name, mark := range marks {
+			g.brieflyOpen(name, func(v marked) { v.want(off, mark) })
+		}
+	}
+}
+
 var _ = tier.Add(TestVolumeMovesThereAndBackThroughKills, tier.Faults)
 
 func TestVolumeMovesThereAndBackThroughKills(t *testing.T) {
@@ -63,11 +79,11 @@ func TestVolumeMovesThereAndBackThroughKills(t *testing.T) {
 	disks := c.addBulkPool(bulk+"/1", bulk+"/2", bulk+"/3")
 	g := c.serve()
 	g.must("volume", "create", "v", fmt.Sprint(size), "--segment-size", fmt.Sprint(size/8))
-	content := []string{"--rw=write", "--bs=1m", "--iodepth=4", fmt.Sprint("--size=", size)}
+	content := []string{"--rw=write", "--bs=1m", "--iodepth=4", fmt.Sprint("--size=", size-1<<20)}
 	writeLatencies(t, g.fioOn("v", append(content, "--do_verify=0")...))
-	chunks := c.chunksIn("default")
-	awaitMoved := func(from string, eighths int64) {
-		g.eventually("the move stands still", func() bool { return c.chunksIn(from) <= chunks*(8-eighths)/8 })
+	chunks, views := c.chunksIn("default"), g.addHistory(inForm(4, 20), size)
+	awaitCopied := func(to string, eighths int64) {
+		g.eventually("the move stands still", func() bool { return c.chunksIn(to) >= chunks*eighths/8 })
 	}
 	for _, way := range []struct{ from, to, files string }{{"default", "bulk", c.Path("cs*")}, {"bulk", "default", bulk + "/*"}} {
 		id := g.startTask("volume move v --pool " + way.to)
@@ -77,15 +93,16 @@ func TestVolumeMovesThereAndBackThroughKills(t *testing.T) {
 			func() { disks[0].restart() },
 			func() { c.kill("cs1"); c.must("cluster", "start", "cs1") },
 		} {
-			awaitMoved(way.from, int64(i+1))
-			t.Logf("kill %d with %d of %d chunks left in %s", i+1, c.chunksIn(way.from), chunks, way.from)
+			awaitCopied(way.to, int64(2*i+2))
+			t.Logf("kill %d with %d of %d chunks in %s", i+1, c.chunksIn(way.to), chunks, way.to)
 			kill()
 		}
 		g.must("task", "wait", id)
+		views(g)
 		writeLatencies(t, g.fioOn("v", append(content, "--verify_only")...))
 		c.await("the source's space is free", func(v clusterJSON) bool {
 			files, _ := filepath.Glob(way.files + "/chunks/??/????????????????")
-			return len(files) == 0 && v.In(way.from).Capacity().UsedBytes < size/4+256<<20 // the logs stay
+			return len(files) == 0 && c.chunksIn(way.from) == 0 && v.In(way.from).Capacity().UsedBytes < size/4+256<<20 // the logs stay
 		})
 		if from, to := c.chunksIn(way.from), c.chunksIn(way.to); from != 0 || to != chunks {
 			t.Errorf("of %d chunks, %s has %d, and %s %d", chunks, way.from, from, way.to, to)
@@ -97,18 +114,11 @@ func TestVolumeMovesThereAndBackThroughKills(t *testing.T) {
 	disks[1].standStill()
 	id := g.startTask("volume move v --pool bulk")
 	g.eventually("the move does not begin", func() bool { return c.chunksIn("bulk") > 0 })
-	cancel := exec.Command(program, "task", "cancel", id, "--control", g.control)
-	cancel.Env = cleanEnv()
-	must(t, cancel.Start())
-	g.eventually("the volume does not turn back", func() bool { return mustJSON[[]api.Volume](g, "volume", "list")[0].Pool == "" })
-	if list := g.must("task", "list"); !strings.Contains(list, "stopping") {
-		t.Errorf("no task is stopping:\n%s", list)
-	}
-	disks[0].signal(syscall.SIGCONT)
-	disks[1].signal(syscall.SIGCONT)
-	must(t, cancel.Wait())
+	g.must("task", "cancel", id)
 	wantExit(t, g.cli("task", "wait", id), exitFailure, "cancelled")
 	g.wantInPool("", "v")
+	disks[0].signal(syscall.SIGCONT)
+	disks[1].signal(syscall.SIGCONT)
 	writeLatencies(t, g.fioOn("v", append(content, "--verify_only")...))
 
 	c.awaitHealthy()
@@ -118,6 +128,7 @@ func TestVolumeMovesThereAndBackThroughKills(t *testing.T) {
 		_, took := writeLatencies(t, g.steadyWrites("v", inForm(2*time.Second, 10*time.Second), fmt.Sprint("--size=", size), "--iodepth=16"))
 		longest = max(longest, took)
 	}
+	views(g)
 	if t.Logf("under load, the move took at most %v, and the longest write %v", time.Since(began), longest); longFaults && longest > time.Second {
 		t.Errorf("a write has waited for %v", longest)
 	}

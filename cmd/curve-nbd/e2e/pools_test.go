@@ -118,7 +118,10 @@ func TestLifeOfAPool(t *testing.T) {
 	g.wantInPool("bulk", "v", "near", "copy", "copy2", "imported", "restored2", "lazy")
 	g.wantInPool("", "far", "restored")
 	marked{g.open("copy2"), t}.want(0, 3)
-	wantExit(t, g.cli("volume", "move", "v", "--pool", "default"), exitBusy, "v@s")
+	near := marked{other.open("near"), t}
+	g.must("volume", "move", "v", "--pool", "default")
+	near.want(0, 3)
+	g.must("volume", "move", "v", "--pool", "bulk")
 	wantExit(t, c.cli("pool", "rm", "bulk"), exitBusy, "volume move")
 	space := mustJSON[struct{ Pools []map[string]any }](g, "df")
 	if len(space.Pools) != 2 || space.Pools[0]["promised_bytes"] != float64(4<<30) || space.Pools[1]["name"] != "bulk" {

@@ -32,8 +32,7 @@ const (
 type Caller interface {
 	// Unwanted says whether nobody waits for the outcome any more.
 	Unwanted() bool
-	// Disposable says that an unwanted change may be given up, as nobody will read its chunk if it lands later.
-	Disposable() bool
+
 	// Requeue has a dispatch worker call o.Resubmit. It must not block.
 	Requeue(o *Operation)
 	// Finished is called once, when the Op has its outcome, on any goroutine. It must not block.

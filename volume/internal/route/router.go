@@ -45,6 +45,7 @@ type Router struct {
 	session    backend.SessionID
 	grant      backend.Grant
 	follows    bool // see Options
+	relocates  bool // likewise
 	tryTimeout time.Duration
 	deadline   time.Duration
 	now        func() time.Time
@@ -107,6 +108,8 @@ type Options struct {
 	AppliesRepeats bool
 	// Follows: the lease is another gateway's, so its end is not worth a line in the log.
 	Follows bool
+	// Relocates says that ErrStaleEpoch fails only its own operation, since the chunk may have moved to another pool.
+	Relocates bool
 	// Now is the clock that is read for each answer.
 	Now     func() time.Time
 	Metrics *Metrics
@@ -132,6 +135,7 @@ func New(replicas backend.Replicas, meta backend.Meta, lease backend.Lease, o Op
 		tryTimeout: o.TryTimeout,
 		deadline:   o.Deadline,
 		follows:    o.Follows,
+		relocates:  o.Relocates,
 		now:        o.Now,
 		metrics:    o.Metrics,
 		log:        o.Log.With("volume", lease.Volume.Name),

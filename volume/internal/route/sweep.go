@@ -134,7 +134,9 @@ func (c *copyset) handleError(o *Operation, now time.Time) {
 	current := o.version == c.route.version
 	switch row.action {
 	case retryLost:
-		c.router.FailAll(err)
+		if !c.router.relocates {
+			c.router.FailAll(err)
+		}
 		o.finalErr = err
 		c.giveUp(o)
 		return
@@ -226,7 +228,7 @@ func (c *copyset) expired(o *Operation, clock *sweepClock) error {
 	if err := c.router.Fatal(); err != nil {
 		return err
 	}
-	if (!o.changes() || errors.Is(o.lastErr, backend.ErrNoSpace) || o.caller.Disposable()) && o.caller.Unwanted() {
+	if (!o.changes() || errors.Is(o.lastErr, backend.ErrNoSpace)) && o.caller.Unwanted() {
 		return c.expiredError(o, "nobody waits for it")
 	}
 	if c.isFull(o, clock) {

@@ -9,9 +9,9 @@ import (
 
 // A command is the data of one raft entry. Integers are little endian:
 //
-//	 0  version   u8   1; 2 for step and move, 3 for revert, which a program must not skip
-//	 1  kind      u8   1 batch, 2 fence, 3 delete, 4 barrier, 5 digest, 6 step, 7 move, 8 revert
-//	 2  count     u16  operations of a batch, chunks of a delete, items of the last three, else 0
+//	 0  version   u8   1; 2 for step and move, 3 for revert, 4 for adopt and graft, which a program must not skip
+//	 1  kind      u8   1 batch, 2 fence, 3 delete, 4 barrier, 5 digest, 6 step, 7 move, 8 revert, 9 adopt, 10 graft
+//	 2  count     u16  operations of a batch, chunks of a delete, items of kinds 6 to 8, else 0
 //	 4  reserved  u32  0
 //	 8  origin    u64  random tag of the process that proposed it
 //	16  number    u64  of the proposal, counted by that process
@@ -38,12 +38,12 @@ import (
 // chunk id u64, chunk size u64. A barrier has no body: a new leader's first command,
 // behind which all of its predecessors' is applied. A digest's body is tag u64, chunk id u64: every replica
 // notes the checksums that the chunk has after this entry. Programs that do not know it ignore it. Steps,
-// moves and reverts are in layerformat.go.
+// moves and reverts are in layerformat.go, and the last two kinds in graft.go.
 //
 // The replica that proposed a command finds the waiting operations by origin and number. They
 // have no other use.
 const (
-	CommandVersion    = 3
+	CommandVersion    = 4
 	commandHeaderSize = 24
 	opHeaderSize      = 64
 	fenceBodySize     = 16
@@ -74,13 +74,17 @@ const (
 	KindStep
 	KindMove
 	KindRevert
+	KindAdopt
+	KindGraft
 )
 
 // version is the oldest that has the kind.
 func (k Kind) version() byte {
 	switch {
-	case k >= KindRevert:
+	case k >= KindAdopt:
 		return CommandVersion
+	case k >= KindRevert:
+		return 3
 	case k >= KindStep:
 		return 2
 	}
@@ -203,6 +207,12 @@ func DecodeCommand(data []byte) (Command, error) {
 		return c, err
 	case KindRevert:
 		_, err := c.Revert()
+		return c, err
+	case KindAdopt:
+		_, _, err := c.Adoption()
+		return c, err
+	case KindGraft:
+		_, err := c.Graft()
 		return c, err
 	case KindBarrier:
 		if c.Count != 0 || len(c.Body) != 0 {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/moves"
 )
 
 const testChunkSize = 64 << 10
@@ -153,6 +154,8 @@ func FuzzDecodeCommand(f *testing.F) {
 	f.Add(sealed(NewCommand(0), KindBarrier, 0))
 	f.Add(sealed(EncodeStep(backend.SnapshotStep{Kind: backend.StepKeep, Volume: 3, Version: 9, Keep: []uint32{2, 5}}), KindStep, 2))
 	f.Add(sealed((&Move{View: 3, Serial: 4, Chunk: 8, Blocks: []Block{{Index: 1, Hole: true}, {Index: 2, Data: bytes.Repeat([]byte{1, 2}, BlockBytes/2)}}}).Encode(), KindMove, 2))
+	f.Add(sealed(EncodeAdoption(backend.VolumeID(7).At(2), 3), KindAdopt, 0))
+	f.Add(sealed(EncodeGraft(moves.Graft{Snapshot: backend.VolumeID(7).At(2), Chunk: backend.ChunkRef{ID: 8, Size: 1 << 20}, Len: 4096}), KindGraft, 0))
 	f.Add(sealed(EncodeRevert(backend.Revert{Snapshot: backend.VolumeID(7).At(2), Epoch: 4, Chunks: []backend.ChunkID{8}}), KindRevert, 1))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		c, err := DecodeCommand(data)
@@ -180,6 +183,12 @@ func FuzzDecodeCommand(f *testing.F) {
 		case KindRevert:
 			r, _ := c.Revert()
 			again = EncodeRevert(r)
+		case KindAdopt:
+			snapshot, serial, _ := c.Adoption()
+			again = EncodeAdoption(snapshot, serial)
+		case KindGraft:
+			g, _ := c.Graft()
+			again = EncodeGraft(g)
 		case KindMove:
 			m, _ := c.Move()
 			again = m.Encode()

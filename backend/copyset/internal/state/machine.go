@@ -68,6 +68,16 @@ func (m *Machine) Apply(w *Writes, index uint64, c *Command, run func() error) (
 			step, _ := c.Step()
 			outcome = m.applyStep(step)
 		}
+	case KindAdopt:
+		if err = run(); err == nil {
+			snapshot, serial, _ := c.Adoption()
+			outcome = m.applyAdoption(snapshot, serial)
+		}
+	case KindGraft:
+		if err = w.makeRoom(); err == nil {
+			g, _ := c.Graft()
+			outcome = m.applyGraft(w, g)
+		}
 	case KindMove:
 		mv, _ := c.Move()
 		return m.applyMove(w, mv)

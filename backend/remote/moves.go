@@ -1,0 +1,69 @@
+package remote
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
+	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/moves"
+)
+
+var (
+	_ moves.Planner = (*Meta)(nil)
+	_ moves.Grafter = (*Chunks)(nil)
+)
+
+// checkMembersMove refuses a move while an MDS runs that could not serve the metadata afterwards.
+func (m *Meta) checkMembersMove(ctx context.Context) error {
+	members, err := m.MDS(ctx)
+	for _, one := range members {
+		if one.Alive && one.Version != 0 && one.Version < version.Grafts.Since {
+			return fmt.Errorf("%w: mds%d does not know %s: upgrade it", backend.ErrNotSupported, one.ID, version.Grafts.Name)
+		}
+	}
+	if errors.Is(err, backend.ErrNotSupported) { // an MDS without a group
+		return nil
+	}
+	return err
+}
+
+// AdvanceCopy returns the next step of a move. It is for package volume, like CutTransient and SwitchCopy.
+func (m *Meta) AdvanceCopy(ctx context.Context, a moves.Advance) (moves.Step, error) {
+	r, err := askPools(ctx, m, pb.PoolsClient.AdvanceCopy, &pb.AdvanceCopyRequest{Volume: uint64(a.Volume), Index: uint32(a.Index), Done: a.Done, Bulk: a.Bulk})
+	if err != nil {
+		return moves.Step{}, err
+	}
+	from, err := r.GetFrom().ToBackend()
+	to, toErr := r.GetTo().ToBackend()
+	return moves.Step{From: from, To: to, Since: r.GetSince(), Next: r.GetNext(), Ticket: r.GetTicket()}, cmp.Or(err, toErr)
+}
+
+// CutTransient makes a snapshot for a move.
+func (m *Meta) CutTransient(ctx context.Context, id backend.VolumeID) error {
+	_, err := askPools(ctx, m, pb.PoolsClient.CutTransient, &pb.MoveRequest{Volume: uint64(id)})
+	return err
+}
+
+// SwitchCopy replaces a segment by its copy.
+func (m *Meta) SwitchCopy(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, last moves.Step) error {
+	_, err := askPools(ctx, m, pb.PoolsClient.SwitchCopy, &pb.SwitchSegmentRequest{Volume: uint64(id), Epoch: uint64(epoch), Segment: pb.SegmentOf(last.To), Ticket: last.Ticket})
+	return err
+}
+
+// Adopt is that of copyset.Replica.
+func (c *Chunks) Adopt(ctx context.Context, copyset backend.CopysetID, snapshot backend.VolumeID, serial *uint64) (has bool, now uint64, _ error) {
+	reply, err := askLeader(ctx, c, copyset, pb.ChunkClient.AdoptSnapshot, &pb.AdoptSnapshotRequest{Copyset: uint32(copyset), Snapshot: uint64(snapshot), Serial: serial})
+	return reply.GetHas(), reply.GetSerial(), err
+}
+
+// Graft is that of copyset.Replica.
+func (c *Chunks) Graft(ctx context.Context, g moves.Graft) error {
+	_, err := askLeader(ctx, c, g.Chunk.Copyset, pb.ChunkClient.GraftBlocks, &pb.GraftBlocksRequest{
+		Copyset: uint32(g.Chunk.Copyset), Snapshot: uint64(g.Snapshot), Chunk: uint64(g.Chunk.ID), ChunkSize: g.Chunk.Size, Offset: g.Off, Length: g.Len, Data: g.Data,
+	})
+	return err
+}

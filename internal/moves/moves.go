@@ -1,0 +1,82 @@
+// Package moves is the contract by which a gateway, the MDS and the copysets take a volume to another pool with its snapshots.
+//
+// Each segment gets a copy in the new pool. The gateway fills it one snapshot after the other, oldest first, and never
+// copies what clients can still change. When the segment has not changed since the newest snapshot, the volume's owner has
+// the MDS switch to the copy. docs/design/pools.md has the reasons.
+package moves
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// Planner is the MDS's part. All calls may be repeated.
+type Planner interface {
+	// AdvanceCopy returns the next step for the copy of a segment, which it allocates at the first call. It returns
+	// backend.ErrExists if the segment needs no move.
+	AdvanceCopy(ctx context.Context, a Advance) (Step, error)
+	// CutTransient makes a snapshot that users do not see, and that lasts while the move needs it.
+	CutTransient(ctx context.Context, id backend.VolumeID) error
+	// SwitchCopy replaces a segment by its copy, for an owner that holds its changes and has seen none since last.Since.
+	// When it returns nil, the old chunks refuse all IO. backend.ErrConflict means that they stay. After any other error
+	// the outcome is unknown, and the owner must use neither.
+	SwitchCopy(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, last Step) error
+}
+
+// Advance asks for a step.
+type Advance struct {
+	Volume backend.VolumeID
+	Index  backend.SegmentIndex
+	// Done is the Ticket of the step that was just carried out, or 0.
+	Done uint64
+	// Bulk ends the steps at the first transient snapshot, which is made if there is none. Otherwise they end at the newest one.
+	Bulk bool
+}
+
+// Step is the copy of what one snapshot has changed in one segment.
+type Step struct {
+	From, To backend.Segment
+	// Since is the version of the newest snapshot that the copy has, and Next that of the one to copy. Either is 0 for none.
+	Since, Next uint32
+	// Ticket identifies the state of the copy, and is never used for another one. So a call that comes late has no effect.
+	Ticket uint64
+}
+
+// Grafter is the copysets' part for a gateway.
+type Grafter interface {
+	// Graft is durable when it returns. It returns backend.ErrConflict if the copy was given up.
+	Graft(ctx context.Context, g Graft) error
+}
+
+// Graft writes whole blocks of a chunk as a snapshot shows them. These never change, so it needs no epoch, and is right
+// however late or often it is applied.
+type Graft struct {
+	Snapshot backend.VolumeID
+	Chunk    backend.ChunkRef
+	Off, Len int64
+	// Data is empty for a hole.
+	Data []byte
+}
+
+// MaxGraftData bounds the data of a Graft.
+const MaxGraftData = 256 << 10
+
+// Check reports, as backend.ErrInvalid, why a graft has no meaning.
+func (g Graft) Check() error {
+	whole := g.Len > 0 && (g.Off|g.Len)%backend.ChecksumBlock == 0 && (len(g.Data) == 0 || int64(len(g.Data)) == g.Len)
+	if !whole || len(g.Data) > MaxGraftData || g.Chunk.ID > backend.MaxLayeredChunk || !backend.ValidChunkSize(g.Chunk.Size) {
+		return fmt.Errorf("%w: graft of %d bytes with %d of data at %d of %v", backend.ErrInvalid, g.Len, len(g.Data), g.Off, g.Chunk.ID)
+	}
+	return cmp.Or(CheckSnapshot(g.Snapshot), g.Chunk.CheckRange(g.Off, g.Len))
+}
+
+// CheckSnapshot returns backend.ErrInvalid unless id is that of a snapshot.
+func CheckSnapshot(id backend.VolumeID) error {
+	if _, version := id.Split(); version == 0 || version >= backend.MaxVersion {
+		return fmt.Errorf("%w: %v is no snapshot", backend.ErrInvalid, id)
+	}
+	return nil
+}

@@ -1,0 +1,167 @@
+package volume
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"math"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
+)
+
+// Nobody tells the readers of a snapshot that its volume has moved, and an open clone is such a reader. They notice it when
+// the old chunks refuse them, or when these do not answer because their pool was removed. The MDS then says where the chunks
+// are, and the operation is repeated there. The owner of the volume does the same for a listing that its own switch overtakes.
+
+const (
+	// strandedAfter is how long an operation waits before the MDS is asked, and reloadEvery how often that is repeated.
+	strandedAfter = 300 * time.Millisecond
+	reloadEvery   = 5 * time.Second
+)
+
+// placeOf returns the segment in which this open has found a chunk, and its index there, or nil.
+func (m *segmentMap) placeOf(chunk backend.ChunkRef) (_ *backend.Segment, i int) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	has := func(s *backend.Segment) bool { // the ids of a segment's chunks are consecutive
+		i = int(chunk.ID - s.Chunks[0].ID)
+		return i >= 0 && i < len(s.Chunks)
+	}
+	for _, s := range m.former {
+		if has(s) {
+			return s, i
+		}
+	}
+	for s := m.next(0); s != nil; s = m.next(s.Index + 1) {
+		if has(s) {
+			return s, i
+		} else if s.Index == math.MaxUint32 {
+			break
+		}
+	}
+	return nil, 0
+}
+
+func (m *segmentMap) replacements() int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return len(m.former)
+}
+
+// successor returns the chunk that has replaced another one, as far as this open knows, or else that one.
+func (m *segmentMap) successor(chunk backend.ChunkRef) backend.ChunkRef {
+	if m.replacements() == 0 {
+		return chunk
+	} else if s, i := m.placeOf(chunk); s != nil {
+		return m.get(s.Index).Chunks[i]
+	}
+	return chunk
+}
+
+// findSuccessor is successor for a chunk that has refused an operation, and waits for the MDS while that is wanted.
+func (m *segmentMap) findSuccessor(ctx context.Context, chunk backend.ChunkRef, wanted func() bool) (backend.ChunkRef, error) {
+	old, i := m.placeOf(chunk)
+	if next := m.successor(chunk); next != chunk || old == nil {
+		return next, nil
+	}
+	var now backend.Segment
+	err := m.retryMeta(wanted, func() (err error) {
+		now, err = m.meta.Segment(ctx, m.id, old.Index)
+		return err
+	})
+	if errors.Is(err, backend.ErrNotFound) {
+		return chunk, nil
+	} else if err != nil {
+		return chunk, err
+	}
+	if m.relocates { // an owner that has lost the volume must not learn where it could still write
+		m.addSegment(&now)
+	}
+	return now.Chunks[i], nil
+}
+
+// reload lists the segments of a snapshot again. After an error, a later call has another try.
+func (m *segmentMap) reload(ctx context.Context) {
+	segments, _ := m.meta.Segments(ctx, m.id)
+	for i := range segments {
+		m.addSegment(&segments[i])
+	}
+}
+
+// isStranded says whether a piece waits for a chunk that has moved. It does not block.
+func (p *piece) isStranded() bool {
+	m := p.req.pipeline.segments
+	if !m.relocates || Now().Sub(p.sentAt) < strandedAfter {
+		return false
+	}
+	m.reloads.Do(func() { m.resolvers.Go(func() { m.reload(m.ctx) }) })
+	return m.successor(p.op.Chunk) != p.op.Chunk
+}
+
+// relocate takes a piece that has failed if its chunk may have moved, and sends it to the new one.
+func (p *piece) relocate() bool {
+	r, pl := p.req, p.req.pipeline
+	if !pl.relocates || pl.router.Fatal() != nil || !errors.Is(p.op.Err, backend.ErrStaleEpoch) && pl.segments.successor(p.op.Chunk) == p.op.Chunk {
+		return false
+	}
+	pl.resolvers.Go(func() {
+		wanted := func() bool { return pl.waitsTooLong(r, question{topic: topicSegment}) == nil }
+		next, err := pl.segments.findSuccessor(pl.ctx, p.op.Chunk, wanted)
+		if next != p.op.Chunk {
+			p.op.Chunk, p.op.Err, p.sentAt = next, nil, Now()
+			pl.dispatcher.submitPiece(p)
+			return
+		}
+		if p.op.Err = cmp.Or(err, p.op.Err); errors.Is(p.op.Err, backend.ErrStaleEpoch) { // the snapshot was removed
+			pl.router.FailAll(p.op.Err)
+		}
+		r.pieceDone(p, Now())
+	})
+	return true
+}
+
+// untilMoved returns the context for a call to the chunks of a snapshot. It ends if the call waits and some of them have moved.
+func (m *segmentMap) untilMoved(ctx context.Context) (_ context.Context, stop func()) {
+	if !m.relocates {
+		return ctx, func() {}
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	before := m.replacements()
+	timer := time.AfterFunc(strandedAfter, func() {
+		defer cancel()
+		for m.reload(ctx); m.replacements() == before && await.Sleep(ctx, reloadEvery); {
+			m.reload(ctx)
+		}
+	})
+	return ctx, func() {
+		timer.Stop()
+		cancel()
+	}
+}
+
+// askAbout repeats a call about a chunk while its copyset has no leader, and follows the chunk to another pool.
+func (m *segmentMap) askAbout(ctx context.Context, chunk backend.ChunkRef, ask func(context.Context, backend.ChunkRef) error) error {
+	for {
+		asking, stop := m.untilMoved(ctx)
+		if m.relocates {
+			chunk = m.successor(chunk)
+		}
+		err := m.router.Retry(asking, func() error { return ask(asking, chunk) })
+		moved := asking.Err() != nil
+		switch stop(); {
+		case err == nil || ctx.Err() != nil:
+			return err
+		case moved:
+			continue
+		case !errors.Is(err, backend.ErrStaleEpoch) || m.traits.Pools == nil || m.follows || m.router.Fatal() != nil:
+			return err
+		}
+		next, failure := m.findSuccessor(ctx, chunk, func() bool { return ctx.Err() == nil })
+		if next == chunk {
+			return cmp.Or(failure, err)
+		}
+		chunk = next
+	}
+}
