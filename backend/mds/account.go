@@ -2,6 +2,7 @@ package mds
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
@@ -20,6 +21,8 @@ type account struct {
 	oldest map[backend.CopysetID]backend.ChunkID
 	// firstChunks has the first chunk of each segment.
 	firstChunks map[backend.SegmentIndex]backend.ChunkRef
+	// births has the store.Birth of each segment.
+	births map[backend.SegmentIndex]backend.ChunkID
 
 	// unplaced chunks exist, but are in no segment. They are sorted by id. A chunk does not know its offset, so any
 	// unallocated segment may be theirs. Chunks go from here to garbage only with a proof that nobody can need them.
@@ -32,6 +35,8 @@ type account struct {
 	fenced []backend.SegmentIndex
 	// purged says that a copyset has deleted the volume, and orphaned that the source of this clone is gone.
 	purged, orphaned bool
+	// stranded says that the source of this clone exists, but has moved to chunks that the metadata do not know.
+	stranded bool
 	// deletedSnapshots are those that users still see, although their data is gone.
 	deletedSnapshots []backend.VolumeInfo
 }
@@ -65,13 +70,14 @@ func (a *account) knownOn(copyset backend.CopysetID) []backend.VolumeID {
 	return ids
 }
 
-// unknownSnapshots returns the ids, up to a version, of the snapshots that may have been finished after the backup.
+// unknownSnapshots returns the ids, up to a version, of the snapshots that may have been finished after the backup. It adds
+// those that were given up under their clones: only their deletion on the copysets shows that the clones were flattened.
 func (a *account) unknownSnapshots(upTo uint32) (ids []backend.VolumeID) {
 	if a.volume == nil {
 		return nil
 	}
 	for _, s := range a.snapshots {
-		if s.Creating && !s.Removed && s.Version <= upTo {
+		if (s.Creating && !s.Removed || s.Removed && s.Clones > 0) && s.Version <= upTo {
 			ids = append(ids, a.id.At(s.Version))
 		}
 	}
@@ -82,8 +88,8 @@ func (a *account) unknownSnapshots(upTo uint32) (ids []backend.VolumeID) {
 }
 
 // conclude applies the set of deleted volumes and snapshots to the account, and adds to that set the snapshots that
-// went with them. It must be called for a source before its clones.
-func (a *account) conclude(deleted map[backend.VolumeID]bool) {
+// went with them. It adds to moved those that cannot be read. It must be called for a source before its clones.
+func (a *account) conclude(deleted, moved map[backend.VolumeID]bool) {
 	if a.purged = deleted[a.id]; a.purged {
 		a.garbage, a.unplaced, a.newerSnapshots, a.fenced = append(a.garbage, a.unplaced...), nil, nil, nil
 	}
@@ -91,10 +97,16 @@ func (a *account) conclude(deleted map[backend.VolumeID]bool) {
 		return
 	}
 	a.orphaned = !a.purged && deleted[a.volume.Info().Source]
+	a.stranded = moved[a.volume.Info().Source]
 	for _, s := range a.snapshots {
 		info := s.Info(a.volume)
 		if a.purged || deleted[info.Source] || !s.Ready() && !a.newerSnapshots[s.Version] {
 			deleted[info.ID] = true
+		}
+		shows := func(index backend.SegmentIndex) bool { return a.births[index] <= s.LastChunk }
+		moved[info.ID] = !deleted[info.ID] && (moved[info.Source] || !s.Ready() || slices.ContainsFunc(a.fenced, shows))
+		if s.Removed {
+			delete(a.newerSnapshots, s.Version)
 		}
 		if deleted[info.ID] && !a.purged && s.Named() {
 			a.deletedSnapshots = append(a.deletedSnapshots, info)
@@ -113,7 +125,7 @@ func (a *account) exists() bool {
 // A source is deleted only after its clones were flattened or purged. So an orphaned clone is whole if all its chunks
 // are in its segments. Without any segment, nothing shows which of the two has happened.
 func (a *account) isLost() bool {
-	return a.exists() && (a.standing.Lost || len(a.fenced) > 0 || a.orphaned && (len(a.unplaced) > 0 || len(a.firstChunks) == 0))
+	return a.exists() && (a.standing.Lost || a.stranded || len(a.fenced) > 0 || a.orphaned && (len(a.unplaced) > 0 || len(a.firstChunks) == 0))
 }
 
 // isPartial says whether a segment that the metadata lack may hold data. An owner that has resumed knows all segments,

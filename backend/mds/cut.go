@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // On a cluster, snapshots are made in two rounds over the copysets of their volumes. A copyset takes the
@@ -122,11 +123,22 @@ func (c *cut) lookUp(tx store.Txn) error {
 	return nil
 }
 
+// takeTurn reserves a volume for a cut. A move and a user wait for each other. Two tries of users do not, since they may be
+// for the same request.
+func (m *MDS) takeTurn(ctx context.Context, id backend.VolumeID, c *cut) (taken bool) {
+	_ = waits.PollFor(ctx, func() bool {
+		other, busy := m.cutting.LoadOrStore(id, c)
+		taken = !busy
+		return taken || !c.transient && !other.(*cut).transient
+	})
+	return taken
+}
+
 func (m *MDS) runCut(ctx context.Context, c *cut) (err error) {
 	rounds, cancel := context.WithTimeout(ctx, m.scale.Volume().Cut)
 	defer cancel()
 	for _, id := range c.volumes {
-		if _, busy := m.cutting.LoadOrStore(id, nil); busy {
+		if !m.takeTurn(rounds, id, c) {
 			return fmt.Errorf("%w: another snapshot of %v is being made", backend.ErrConflict, id)
 		}
 		defer m.cutting.Delete(id)

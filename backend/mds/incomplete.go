@@ -161,6 +161,8 @@ func (m *MDS) admitRestored(tx store.Txn, v *store.Volume, inv *inventory) error
 		return nil
 	case r.BackupAt == 0: // Who restores a backup has chosen to go on with what it knows. Nobody has chosen an old copy.
 		return errPartial
+	case a.stranded: // The owner of its source may still hand the segments back.
+		return errPartial
 	case a.isLost():
 		return m.markLost(tx, v, a)
 	}

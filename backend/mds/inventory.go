@@ -40,6 +40,7 @@ func (inv *inventory) accountOf(id backend.VolumeID) *account {
 	if inv.accounts[id] == nil {
 		inv.accounts[id] = &account{
 			id: id, oldest: map[backend.CopysetID]backend.ChunkID{}, firstChunks: map[backend.SegmentIndex]backend.ChunkRef{}, newerSnapshots: map[uint32]bool{},
+			births: map[backend.SegmentIndex]backend.ChunkID{},
 		}
 	}
 	return inv.accounts[id]
@@ -77,8 +78,9 @@ func (m *MDS) takeInventory(ctx context.Context, r *store.Restored) (*inventory,
 	if err := cmp.Or(m.mover.forgetTransients(ctx, inv, copysets), m.mover.askForFences(ctx, inv)); err != nil {
 		return nil, err
 	}
+	moved := map[backend.VolumeID]bool{}
 	for _, a := range inv.inOrder() {
-		a.conclude(inv.deleted)
+		a.conclude(inv.deleted, moved)
 	}
 	return inv, nil
 }
@@ -131,7 +133,7 @@ func (m *MDS) readAccounts(ctx context.Context, inv *inventory, unknown map[back
 					if err != nil {
 						return err
 					}
-					a.firstChunks[s.Index] = s.Chunks[0]
+					a.firstChunks[s.Index], a.births[s.Index] = s.Chunks[0], born
 					for _, c := range s.Chunks {
 						a.oldest[c.Copyset] = min(cmp.Or(a.oldest[c.Copyset], born), born)
 						delete(unknown, c.ID)

@@ -58,3 +58,24 @@ func TestLowerReplicaCountDropsTheReplicasOfAFailedDisk(t *testing.T) {
 		p.wantData(p.owner)
 	})
 }
+
+func TestRestoredMetadataKeepAHigherReplicaCount(t *testing.T) {
+	tier.SkipQuick(t)
+	wantThree := func(r *restoreRun) {
+		time.Sleep(10 * time.Second)
+		twoPools{nemesis: r.nemesis, t: r.t}.awaitReplicas("", 3)
+	}
+	restoreAfter(t, *firstSeed, func(r *restoreRun) {
+		r.midway = func() {}
+		r.must(r.create())
+		r.must(r.write(r.all[0]))
+		r.takeBackup()
+		for range 2 {
+			r.must(r.await("a chunkserver starts", r.addServer("").serves))
+		}
+		time.Sleep(2 * time.Second)
+		r.must(r.meta.SetReplicas(r.life, "default", 3, false))
+		r.replicas = 3
+		wantThree(r)
+	}, wantThree)
+}

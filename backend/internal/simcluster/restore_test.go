@@ -47,12 +47,12 @@ func TestRollbackToARevivedSnapshotUndoesZerosThatHaveMoved(t *testing.T) {
 		r.takeBackup()
 		clear(clone.blocks)
 		r.must(clone.owner.do(&volume.Request{Op: backend.OpZero, Len: volumeBytes}))
-		r.must(r.move(clone))
+		r.must(errors.Join(r.unburden(clone), r.move(clone)))
 	})
 }
 
 // restoreAfter runs a history that takes a backup of the metadata, restores that backup, and checks the outcome.
-func restoreAfter(t *testing.T, seed uint64, makeHistory func(*restoreRun)) {
+func restoreAfter(t *testing.T, seed uint64, makeHistory func(*restoreRun), further ...func(*restoreRun)) {
 	rare.Simulate()
 	virtual.Run(t, func(t *testing.T) {
 		r := &restoreRun{t: t, history: history{nemesis: &nemesis{cluster: newCluster(seed, "", t.TempDir()), copysets: firstCopysets}}}
@@ -66,6 +66,9 @@ func restoreAfter(t *testing.T, seed uint64, makeHistory func(*restoreRun)) {
 		makeHistory(r)
 		r.restore()
 		r.acceptAndCheck()
+		for _, check := range further {
+			check(r)
+		}
 	})
 }
 

@@ -189,7 +189,7 @@ func (h *history) move(v *tracked) error {
 		}
 	}
 	info, err := h.meta.Volume(h.life, v.name)
-	if h.oneIn(3) {
+	if err = errors.Join(err, h.openVolume(v)); h.oneIn(3) {
 		err = errors.Join(err, h.unburden(v))
 	}
 	if err != nil {
@@ -210,6 +210,9 @@ func (h *history) move(v *tracked) error {
 		time.Sleep(below(h.cluster, 50*time.Millisecond))
 		h.midway()
 		moving.Wait()
+		for _, other := range h.all {
+			other.touched = other.touched || other.readsFrom(v)
+		}
 		if v.moved = true; h.oneIn(6) {
 			return err
 		}
@@ -262,4 +265,9 @@ func (h *history) purge(v *tracked) error {
 		return err
 	}
 	return h.meta.PurgeDone(h.life, v.id)
+}
+
+// readsFrom says whether v is a volume, or may need its chunks as a snapshot or a clone.
+func (v *tracked) readsFrom(volume *tracked) bool {
+	return v != nil && (v == volume || v.of.readsFrom(volume) || v.source.readsFrom(volume))
 }
