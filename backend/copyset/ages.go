@@ -140,6 +140,10 @@ func (r *replay) noteDeletions(entry *raft.Log, stepped map[backend.VolumeID]boo
 	case state.KindStep:
 		step, _ := c.Step()
 		stepped[step.Volume] = true
+	case state.KindAdopt:
+		snapshot, _, _ := c.Adoption()
+		volume, _ := snapshot.Split()
+		stepped[volume] = true
 	case state.KindDelete:
 		for i := range c.Count {
 			r.deleted[c.Deleted(i).ID] = struct{}{}

@@ -155,9 +155,18 @@ func (f *fsm) gatherCommand(w *wave, log *raft.Log, c *state.Command, p *proposa
 		}
 	case state.KindBarrier:
 	default:
-		return f.state.Apply(&w.Writes, log.Index, c, func() error { return f.runWave(w) })
+		outcome, err = f.state.Apply(&w.Writes, log.Index, c, func() error { return f.runWave(w) })
 	}
-	return nil, err
+	if c.Kind == state.KindGraft && outcome == nil && err == nil { // its write is the last of the wave
+		g, _ := c.Graft()
+		if p != nil {
+			w.answers[len(w.answers)-1].graft = g.Chunk.ID
+		}
+		if placed := f.holdPayload(w, log).ExtentOf(len(log.Data)-len(g.Data), g.Off, int64(len(g.Data))); placed.Count > 0 {
+			w.placed = append(w.placed, placedSlot{w.N - 1, placed})
+		}
+	}
+	return outcome, err
 }
 
 func (f *fsm) gatherBatch(w *wave, log *raft.Log, c *state.Command, p *proposal) {

@@ -13,6 +13,12 @@ import (
 // payloadParts returns the parts of an entry that chunks can adopt, if the log writes them to places.
 func payloadParts(data []byte) (parts []places.Part) {
 	c, err := state.DecodeCommand(data)
+	if err == nil && c.Kind == state.KindGraft {
+		g, _ := c.Graft()
+		if part := places.PartOf(len(data)-len(g.Data), g.Off, int64(len(g.Data))); part.Count > 0 {
+			return []places.Part{part}
+		}
+	}
 	if err != nil || c.Kind != state.KindBatch {
 		return nil
 	}

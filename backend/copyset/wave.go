@@ -46,6 +46,8 @@ type (
 	answer struct {
 		p   *proposal
 		err error
+		// graft is the chunk that the proposal writes to, if it is a graft.
+		graft backend.ChunkID
 	}
 )
 
@@ -89,6 +91,12 @@ func (w *wave) write(store *chunkstore.Store) {
 
 // refuse records why the change in a slot is not made, or only in part.
 func (w *wave) refuse(slot int, err error) {
+	chunk, _ := state.SplitLayerID(w.Ops[slot].Chunk.ID)
+	for i := range w.answers {
+		if a := &w.answers[i]; a.graft != 0 && a.graft == chunk {
+			a.err = err
+		}
+	}
 	for i := range w.outcomes {
 		if o := &w.outcomes[i]; o.slot == slot {
 			o.err = err

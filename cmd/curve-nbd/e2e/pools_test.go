@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
@@ -20,6 +21,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
@@ -258,4 +260,40 @@ func TestClusterWhoseDisksAreAllInANamedPool(t *testing.T) {
 	must(t, os.WriteFile(first.Root+"/image", []byte("data"), 0o600))
 	first.says("volume import " + first.Root + "/image v --pool fast")
 	wantExit(t, cli(t, first.env(), "volume", "create", "w", "1G"), exitUsage, "pool default")
+}
+
+func TestOneMachineGrowsToThreeAndIsSwitchedOff(t *testing.T) {
+	t.Parallel()
+	first := newBox(t, "127.38.19.1")
+	first.request.Replicas = 1
+	must(t, first.run(first.Init(t.Context(), first.request)))
+	status := func() string { return cli(t, first.env(), "cluster", "status").stdout }
+	waitFor(t, "the cluster warns", func() bool { return strings.Contains(status(), "no redundancy") })
+	wantExit(t, cli(t, first.env(), "pool", "set", "default", "--replicas", "3"), exitUsage, "as many machines")
+	first.says("volume create v 1G")
+	const chunks, chunkSize = 64, 16 << 20
+	v, round := marked{first.units["curve-nbd.service"].open("v"), t}, byte(0)
+	rewrite := func() {
+		for i := range uint64(chunks) {
+			v.want(i*chunkSize, round)
+			v.write(i*chunkSize, round+1)
+		}
+		round++
+	}
+	var last *box
+	for _, address := range []string{"127.38.19.2", "127.38.19.3"} {
+		rewrite()
+		last = newBox(t, address)
+		must(t, last.run(last.join(first)))
+	}
+	first.says("pool set default --replicas 3")
+	poll.Wait{Limit: 5 * time.Minute, Every: 200 * time.Millisecond}.Until(t, "all copysets have three replicas", func() bool {
+		rewrite()
+		return !strings.Contains(status(), "is changing")
+	})
+	for _, server := range first.units {
+		server.killAndWait()
+	}
+	v = marked{last.units["curve-nbd.service"].open("v"), t}
+	rewrite()
 }

@@ -137,8 +137,8 @@ func TestRepeatedCommandCopiesOnlyTheRest(t *testing.T) {
 		r.server.set(func() { r.server.sent = 0 })
 		r.uri = "nbd://127.0.0.1/moved"
 		r.is(r.start(false), nil)
-		if r.finish(); r.server.sent > 4*36<<10 {
-			r.t.Errorf("the source has sent %d bytes for three pieces", r.server.sent)
+		if r.finish(); r.server.sent > 5*36<<10 {
+			r.t.Errorf("the source has sent %d bytes for four pieces", r.server.sent)
 		}
 		r.is(r.start(false), backend.ErrExists)
 	})

@@ -100,7 +100,7 @@ func (r *rig) start(acceptChanged bool) error {
 // startAndCopyHalf returns between the two rounds of the task.
 func (r *rig) startAndCopyHalf() {
 	r.is(r.start(false), nil)
-	time.Sleep(2*pieceDelay + time.Second)
+	time.Sleep(pieceDelay + time.Second)
 	if t := r.wait(0); t.Position <= earlyZeros || t.Position > late {
 		r.t.Fatalf("the task is %+v", t)
 	}
