@@ -18,7 +18,7 @@ func TestStatusSaysWhatAnUpgradeWaitsFor(t *testing.T) {
 	f.servers[1].Version = version.Release2
 	want := []string{
 		"an earlier release runs on cs2", "v3 runs on mds1, cs1", "the leading MDS does not know the version of cs3",
-		"these features wait for the upgrade of cs2: writing large payloads only once, snapshots of copysets above 3 TiB, pools",
+		"these features wait for the upgrade of cs2: writing large payloads only once, snapshots of copysets above 3 TiB, pools, moves with snapshots",
 	}
 	if s := f.status(); !slices.Equal(s.Upgrade, want) || s.State != "healthy" {
 		t.Errorf("%s: %q, want %q", s.State, s.Upgrade, want)
