@@ -147,7 +147,7 @@ func (f *fsm) gather(w *wave, log *raft.Log) error {
 func (f *fsm) gatherCommand(w *wave, log *raft.Log, c *state.Command, p *proposal) (outcome, err error) {
 	switch c.Kind {
 	case state.KindBatch:
-		f.gatherBatch(w, log, c, p)
+		err = f.gatherBatch(w, log, c, p)
 	case state.KindDigest:
 		if err = f.runWave(w); err == nil {
 			tag, chunk := c.Digest()
@@ -169,13 +169,23 @@ func (f *fsm) gatherCommand(w *wave, log *raft.Log, c *state.Command, p *proposa
 	return outcome, err
 }
 
-func (f *fsm) gatherBatch(w *wave, log *raft.Log, c *state.Command, p *proposal) {
+// gatherBatch adds the changes of a batch to the wave. After a failure, the replica cannot go on.
+func (f *fsm) gatherBatch(w *wave, log *raft.Log, c *state.Command, p *proposal) (failure error) {
 	rest, payload := c.Body, f.holdPayload(w, log)
 	for i := range c.Count {
 		op := &w.Ops[w.N+1] // the slot before it is for emptying the chunk
 		rest, _ = state.DecodeOp(rest, op)
+		if failure == nil && f.state.EndsEpoch(&w.Writes, op.Volume, op.Epoch) {
+			decoded := *op
+			failure = f.runWave(w)
+			op = &w.Ops[w.N+1]
+			*op = decoded
+		}
 		had, placed := w.N, payload.ExtentOf(dataIndex(log.Data, rest, op), op.Off, int64(len(op.Data)))
-		err := f.state.Admit(&w.Writes, op)
+		err := failure
+		if err == nil {
+			err = f.state.Admit(&w.Writes, op)
+		}
 		if placed.Count > 0 && w.N > had {
 			w.placed = append(w.placed, placedSlot{w.N - 1, placed})
 		}
@@ -187,6 +197,7 @@ func (f *fsm) gatherBatch(w *wave, log *raft.Log, c *state.Command, p *proposal)
 			w.outcomes = append(w.outcomes, outcome{op: p.ops[i], err: err, slot: slot})
 		}
 	}
+	return failure
 }
 
 // record gives the journal the changes that the present entry has added to the wave.

@@ -54,6 +54,11 @@ func (m *Machine) Apply(w *Writes, index uint64, c *Command, run func() error) (
 	switch c.Kind {
 	case KindFence:
 		volume, epoch := c.fence()
+		if m.EndsEpoch(w, volume, epoch) {
+			if err := run(); err != nil {
+				return nil, err
+			}
+		}
 		if epoch == DeletedEpoch {
 			m.Volumes.Delete(volume)
 			m.Layers.forget(volume)
@@ -86,6 +91,13 @@ func (m *Machine) Apply(w *Writes, index uint64, c *Command, run func() error) (
 		return m.applyRevert(w, revert)
 	}
 	return outcome, err
+}
+
+// EndsEpoch says whether a command with this epoch must wait until the operations in w are made. A new owner reads as
+// soon as its epoch is admitted, and what it reads must stay, so no change of the old owner may be left to make then.
+func (m *Machine) EndsEpoch(w *Writes, volume backend.VolumeID, epoch backend.Epoch) bool {
+	return w.N > 0 && epoch > m.Volumes.EpochOf(volume) &&
+		slices.ContainsFunc(w.Ops[:w.N], func(op backend.Op) bool { return op.Volume == volume })
 }
 
 // Publish shows readers the chunks and layers of w. Call it when all its operations are made.
