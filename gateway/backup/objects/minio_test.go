@@ -3,6 +3,7 @@ package objects
 import (
 	"errors"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"syscall"
@@ -36,13 +37,19 @@ func startMinIO(t *testing.T) Location {
 	go func() { _ = server.Wait(); close(ended) }()
 	t.Cleanup(func() { _ = server.Process.Kill(); <-ended })
 	l := Location{URL: "s3://plain", Endpoint: "http://" + free.Addr().String(), Region: "here", AccessKey: "user", SecretKey: "password"}
-	for client := connect(t, l, time.Hour).(*bucket).client(); client.MakeBucket(t.Context(), "plain", minio.MakeBucketOptions{}) != nil; {
+	// MinIO takes requests before it has loaded the settings of its buckets, and that load can undo a change of them.
+	ready := func() bool {
+		r, err := http.Head(l.Endpoint + "/minio/health/cluster")
+		return err == nil && r.Body.Close() == nil && r.StatusCode == http.StatusOK
+	}
+	for !ready() {
 		select {
 		case <-ended:
 			t.Fatal("MinIO has ended")
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
+	succeed(t, connect(t, l, time.Hour).(*bucket).client().MakeBucket(t.Context(), "plain", minio.MakeBucketOptions{}))
 	return l
 }
 
