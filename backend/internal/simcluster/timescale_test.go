@@ -50,7 +50,11 @@ func (r *record) allTerms() map[replicaID]uint64 {
 
 func TestStretchedClusterOnASlowNetworkHoldsNoElection(t *testing.T) {
 	withLoad(t, 4, 100*time.Millisecond, func(n *nemesis) error {
-		time.Sleep(15 * time.Second) // the MDS may still balance the first leaders
+		// If one server has won both first elections, the MDS transfers one leadership after five minutes.
+		for end := time.Now().Add(tier.Size(0, 6*time.Minute)); n.record.leader(1) == n.record.leader(2) && time.Now().Before(end); {
+			time.Sleep(time.Second)
+		}
+		time.Sleep(15 * time.Second)
 		before := n.record.allTerms()
 		for end := time.Now().Add(tier.Size(time.Second, 10*time.Minute)); time.Now().Before(end); {
 			if err := n.awaitClients(4); err != nil {
