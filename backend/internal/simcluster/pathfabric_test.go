@@ -78,7 +78,7 @@ func withFabric(seed uint64, at site, units int, test func(*fabric) error) (err 
 		if err := f.start(i); err != nil {
 			return err
 		}
-		defer f.crash(i)
+		defer func() { f.crash(i) }()
 	}
 	if err := f.export(units); err != nil {
 		return err
