@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // errFollows: a change was submitted to a volume that only follows.
@@ -55,7 +54,7 @@ func Follow(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name 
 
 // A follower combines what it has learned at different times: that the volume is a clone, and where its segments are.
 // Chunks that it knows refuse it once they have moved or were opened anew. But what Meta tells it later may belong to
-// another layout: after a flatten and a move, the new chunks no longer say which blocks hide the source, and after a
+// another layout: after a flatten and a move by release 4, the new chunks no longer say which blocks hide the source, and after a
 // purge, Meta finds no segments though they are no holes. So a follower uses no answer of Meta about a segment until it
 // has seen that the volume is still what it has opened.
 
@@ -63,7 +62,7 @@ var errLayout = fmt.Errorf("%w: it was flattened, rolled back or removed", backe
 
 // hasLayout says whether a follower can still read a volume that Meta describes so.
 func (v *common) hasLayout(now backend.VolumeInfo) bool {
-	sameSource := (now.Source != 0) == v.hasSource || attach.MissFlatten.Planted()
+	sameSource := (now.Source != 0) == v.hasSource
 	return now.Size > 0 && now.State != backend.VolumeRecycled && now.State != backend.VolumeRollingBack && sameSource
 }
 

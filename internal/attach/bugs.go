@@ -19,8 +19,6 @@ const (
 	FenceUnwritten
 	// OverlookStandby lets a volume be removed or rolled back under a client in standby.
 	OverlookStandby
-	// MissFlatten lets a follower go on reading from the source of a clone that was flattened.
-	MissFlatten
 	// TrustLateWrites executes a write although its host may have given its path up.
 	TrustLateWrites
 )

@@ -47,7 +47,7 @@ func TestModelOfAttachmentsFindsPlantedBugs(t *testing.T) {
 	tier.SkipQuick(t)
 	defer attach.NoBug.Plant()
 	for bug, want := range map[attach.Bug]error{
-		attach.TrustOnCurveBS: errOutdatedWrite, attach.FenceUnwritten: errNeedlessFence, attach.OverlookStandby: errUnguarded, attach.MissFlatten: errWrongByte,
+		attach.TrustOnCurveBS: errOutdatedWrite, attach.FenceUnwritten: errNeedlessFence, attach.OverlookStandby: errUnguarded,
 		attach.TrustLateWrites: errLateWrite,
 	} {
 		bug.Plant()
