@@ -3,6 +3,8 @@ package repository
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/copier"
@@ -62,10 +64,18 @@ func (r *Repository) Restore(ctx context.Context, m *Manifest, to Sink, skipDama
 	return at.Skipped, nil
 }
 
-// listRegions says whether the region at an offset has data.
-func (m *Manifest) listRegions(_ context.Context, off, _ int64) ([]copier.Extent, error) {
-	_, has := m.Regions[off/regionSize]
-	return copier.WithoutHoles([]backend.Extent{{Length: regionSize, Hole: !has}}, nil)
+// listRegions describes the regions that have data, from an offset on, and the gaps between them.
+func (m *Manifest) listRegions(_ context.Context, off, _ int64) (all []copier.Extent, _ error) {
+	for _, n := range slices.Sorted(maps.Keys(m.Regions)) {
+		gap := n*regionSize - off
+		if gap > 0 {
+			all = append(all, copier.Extent{Length: gap, Kind: copier.Same})
+		}
+		if gap >= 0 {
+			all, off = append(all, copier.Extent{Length: regionSize}), off+gap+regionSize
+		}
+	}
+	return all, nil
 }
 
 func (r *Repository) readRegion(ctx context.Context, m *Manifest, n int64, use func([]byte, int64) error) (lost []Range, err error) {
