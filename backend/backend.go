@@ -105,6 +105,9 @@ type VolumeInfo struct {
 	// Pool gets its new segments, and is "" for the default pool. Until a move there has ended, MovingFrom is the PoolName
 	// of the pool before.
 	Pool, MovingFrom string
+	// Mirror is the id of the mirror to which it belongs, or "". Shown names the snapshot that clients get in place of a
+	// VolumeSecondary, once a round is complete.
+	Mirror, Shown string
 }
 
 // OpenMode says whether an open may take the volume from another owner. A volume has one owner at a
@@ -118,7 +121,7 @@ const (
 	OpenTakeOver
 	// OpenMove takes the volume, unless its owner uses it as a disk (Open.Disk).
 	OpenMove
-	// OpenRollback is OpenExclusive, and the only mode for a volume that is VolumeRollingBack.
+	// OpenRollback is OpenExclusive, and the only mode for a volume that is VolumeRollingBack. It also opens a VolumeSecondary.
 	OpenRollback
 	// OpenBackground is for work that can wait. It takes the volume only from a dead open of the same
 	// owner, or from one that has been silent for twice the lease time. Every open takes the volume from it.

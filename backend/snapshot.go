@@ -19,7 +19,10 @@ const VolumeSnapshot VolumeState = "snapshot"
 // shows.
 const VolumeRollingBack VolumeState = "rolling-back"
 
-// ErrRollingBack refuses to open such a volume.
+// VolumeSecondary is the state of an active volume that receives the changes of a volume in another store.
+const VolumeSecondary VolumeState = "secondary"
+
+// ErrRollingBack refuses to open a volume in the state VolumeRollingBack.
 var ErrRollingBack = fmt.Errorf("%w: it is being rolled back; if `task list` does not show that, repeat `volume snapshot rollback` "+
 	"without --discard: a new snapshot then keeps what the volume holds now", ErrBusy)
 

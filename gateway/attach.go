@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 )
 
 // attemptTimeout bounds one attempt to attach if another may follow, so that the front end hears why it waits.
@@ -51,13 +52,19 @@ func (g *Gateway) attachUnlessOutdated(ctx context.Context, r attach.Request) (*
 	}
 	r.Policy = g.adapt(r)
 	v, err := g.find(ctx, r)
-	if err == nil {
-		err = g.checkIdentity(ctx, r.Identity, v)
+	if err != nil {
+		return nil, err
 	}
+	if snapshot, err := g.standIn(ctx, r, v); err != nil {
+		return nil, err
+	} else if snapshot != "" {
+		return g.attachStandIn(ctx, r, snapshot)
+	}
+	err = g.checkIdentity(ctx, r.Identity, v)
 	switch {
 	case err != nil:
 		return nil, err
-	case r.Rollback && v.State != backend.VolumeRollingBack:
+	case r.Rollback && pairing.CheckWhole(v.State) == nil:
 		if err := g.checkUnguarded(v); err != nil {
 			return nil, err
 		}
@@ -104,7 +111,7 @@ func (g *Gateway) adapt(r attach.Request) attach.Policy {
 // find looks up the volume of a request. An open export can do without an answer of the MDS, so that more clients can
 // connect to it while that is away. Only the name and the id are known then.
 func (g *Gateway) find(ctx context.Context, r attach.Request) (backend.VolumeInfo, error) {
-	if e := g.lookup(strings.TrimPrefix(r.Volume, "/")); e != nil && !r.Rollback && (r.Claim == attach.AtOnce || r.Claim == attach.ByWriting) {
+	if e := g.lookup(strings.TrimPrefix(r.Volume, "/")); e != nil && e.refusal == nil && !r.Rollback && (r.Claim == attach.AtOnce || r.Claim == attach.ByWriting) {
 		if e.proveOwner(ctx); e.refresh(ctx) == nil {
 			return backend.VolumeInfo{Name: e.name, ID: e.id}, nil
 		}
@@ -148,7 +155,7 @@ func (g *Gateway) acquire(ctx context.Context, v backend.VolumeInfo, r attach.Re
 			g.mu.Unlock()
 			return fresh, fresh.open(ctx, r)
 		case !e.opened || e.closing:
-		case r.Rollback && v.State == backend.VolumeRollingBack && e.refusal == nil:
+		case r.Rollback && pairing.CheckWhole(v.State) != nil && e.refusal == nil:
 			// These clients were cut off from the MDS when the rollback began. They wait for its end, so it cannot wait for theirs.
 			fresh.aside = true
 			g.mu.Unlock()

@@ -6,7 +6,7 @@ import (
 	"math"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/gateway/internal/progress"
+	"github.com/opencurve/curve-nbd/internal/progress"
 	"github.com/opencurve/curve-nbd/volume"
 )
 

@@ -144,10 +144,10 @@ func (g *Gateway) Describe(ctx context.Context, name string) (Info, error) {
 		g.opts.Disk.CheckDisk() // Info.ReadOnly depends on it
 	}
 	// An open export needs no answer of Meta, so clients can connect to it while the MDS is away.
-	if e := g.lookup(strings.TrimPrefix(name, "/")); e != nil && e.refresh(ctx) == nil {
+	if e := g.lookup(strings.TrimPrefix(name, "/")); e != nil && e.refusal == nil && e.refresh(ctx) == nil {
 		return e.info(), nil
 	}
-	v, err := g.meta.Volume(ctx, name)
+	v, err := g.shown(ctx, name)
 	if err != nil {
 		return Info{}, err
 	}

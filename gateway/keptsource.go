@@ -22,7 +22,7 @@ func (g *Gateway) KeptSources(ctx context.Context, name string) ([]backend.Volum
 		return nil, nil
 	}
 	v, err := g.meta.Volume(ctx, name)
-	if err != nil || v.Restored { // to look at a restored volume would fence an owner that the metadata have forgotten
+	if err != nil || v.Restored || v.State == backend.VolumeSecondary { // to look at a restored volume would fence an owner that the metadata have forgotten
 		return nil, err
 	}
 	kept, err := g.traits.Kept.KeptSources(ctx, v.ID)

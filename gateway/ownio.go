@@ -33,6 +33,11 @@ func (h *Handle) Write(ctx context.Context, data []byte, off int64) error {
 	return h.await(ctx, &volume.Request{Op: backend.OpWrite, Off: off, Len: int64(len(data)), Data: data, Wanted: ctx})
 }
 
+// Zero is Write for zeros that take no space.
+func (h *Handle) Zero(ctx context.Context, off, length int64) error {
+	return h.await(ctx, &volume.Request{Op: backend.OpZero, Off: off, Len: length, Wanted: ctx})
+}
+
 // Flush makes durable what was written.
 func (h *Handle) Flush(ctx context.Context) error {
 	return h.await(ctx, &volume.Request{Op: backend.OpFlush})

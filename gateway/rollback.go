@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/volume"
 )
@@ -111,6 +112,9 @@ func (g *Gateway) withRollback(ctx context.Context, name string, do func(rollbac
 	}
 	defer snapshot.Release()
 	of, _, _ := backend.SplitSnapshot(snapshot.export.name)
+	if v, _ := g.meta.Volume(ctx, of); v.State == backend.VolumeSecondary {
+		return fmt.Errorf("volume %q: %w", of, pairing.ErrSecondary)
+	}
 	h, err := g.Attach(ctx, attach.Request{
 		Volume: of, Policy: attach.Policy{Ends: true}, Kind: attach.Task, Client: "rollback", Refusal: backend.ErrRollingBack, Rollback: true,
 	})

@@ -10,8 +10,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/internal/lookup"
-	"github.com/opencurve/curve-nbd/gateway/internal/progress"
 	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/progress"
 )
 
 // Operations on volumes, by name. Meta does them, and the gateway updates its open exports.

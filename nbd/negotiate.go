@@ -150,6 +150,8 @@ func (n *negotiation) option(ctx context.Context, option uint32, data []byte) er
 		return n.metaContext(ctx, option, data)
 	case optStartTLS:
 		return n.startTLS(data)
+	case OptMirror:
+		return n.mirror(ctx, data)
 	default:
 		return n.reply(option, repErrUnsupported, "option %d is not supported", option)
 	}
@@ -222,7 +224,8 @@ func (n *negotiation) enter(ctx context.Context, name string) error {
 	if err := n.openExport(ctx, n.request(name, writes)); err != nil {
 		return err
 	}
-	if n.metaExport == n.handle.Info().Name {
+	// The name of a mirror's secondary leads to a snapshot, which the next round may just have replaced.
+	if got := n.handle.Info().Name; n.metaExport == got || strings.HasPrefix(got, name+"@") && strings.HasPrefix(n.metaExport, name+"@") {
 		n.contexts = n.selected
 	}
 	return nil

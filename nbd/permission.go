@@ -21,6 +21,8 @@ type Access interface {
 type stay struct {
 	volume string
 	writes bool
+	// next is a further volume of a mirror.
+	next *stay
 }
 
 var errNotAllowed = errors.New("not allowed")
@@ -66,8 +68,10 @@ func (c *conn) checkPermission() error {
 	if access == nil || now == nil || c.certificate.Load() == nil {
 		return nil
 	}
-	if read, write := access.May(c.client, now.volume); !read || now.writes && !write {
-		return errNotAllowed
+	for ; now != nil; now = now.next {
+		if read, write := access.May(c.client, now.volume); !read || now.writes && !write {
+			return errNotAllowed
+		}
 	}
 	return nil
 }

@@ -2,6 +2,8 @@ package nbd
 
 import (
 	"cmp"
+	"context"
+	"io"
 	"log/slog"
 	"time"
 
@@ -22,6 +24,8 @@ type Options struct {
 	// again may be in the handshake.
 	MaxConnections int
 	Logger         *slog.Logger
+	// Mirrors, if set, serves the connections that ask for OptMirror.
+	Mirrors func(context.Context, io.ReadWriteCloser, MirrorPermit)
 }
 
 // Defaults of Options.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 )
 
 // errFollows: a change was submitted to a volume that only follows.
@@ -25,8 +26,8 @@ func Follow(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name 
 	if info, err = meta.Volume(ctx, name); err != nil {
 		return nil, info, err
 	}
-	if info.State == backend.VolumeRollingBack {
-		return nil, info, fmt.Errorf("follow volume %q: %w", name, backend.ErrRollingBack)
+	if err := pairing.CheckWhole(info.State); err != nil {
+		return nil, info, fmt.Errorf("follow volume %q: %w", name, err)
 	}
 	// Sessions number changes. As there are none, any session will do.
 	lease := backend.Lease{Volume: info, Epoch: info.Epoch, Session: 1}
@@ -63,7 +64,7 @@ var errLayout = fmt.Errorf("%w: it was flattened, rolled back or removed", backe
 // hasLayout says whether a follower can still read a volume that Meta describes so.
 func (v *common) hasLayout(now backend.VolumeInfo) bool {
 	sameSource := (now.Source != 0) == v.hasSource
-	return now.Size > 0 && now.State != backend.VolumeRecycled && now.State != backend.VolumeRollingBack && sameSource
+	return now.Size > 0 && now.State != backend.VolumeRecycled && pairing.CheckWhole(now.State) == nil && sameSource
 }
 
 // checkLayout returns ErrStaleEpoch if a follower has to follow its volume anew.

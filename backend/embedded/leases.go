@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 )
 
 // memoryLeases are leases that are kept in memory because the metadata cannot be written. So
@@ -45,8 +46,8 @@ func (l *memoryLeases) enable(cause error) {
 func (l *memoryLeases) open(v backend.VolumeInfo, owner string, mode backend.OpenMode) (backend.Lease, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if v.State == backend.VolumeRollingBack {
-		return backend.Lease{}, fmt.Errorf("open volume %q: %w", v.Name, backend.ErrRollingBack)
+	if err := pairing.CheckWhole(v.State); err != nil {
+		return backend.Lease{}, fmt.Errorf("open volume %q: %w", v.Name, err)
 	}
 	last := l.held[v.ID]
 	if last.owner != "" && last.owner != owner && mode != backend.OpenTakeOver {

@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
@@ -221,7 +222,7 @@ func (m *MDS) beginCut(tx store.Txn, c *cut, used map[backend.VolumeID]uint32) e
 		if _, err := abandonUnfinished(tx, c.volumes[i]); err != nil {
 			return err
 		}
-		info, err := m.beginSnapshot(tx, name, used[c.volumes[i]])
+		info, err := m.beginSnapshot(tx, name, used[c.volumes[i]], c.transient)
 		if err != nil {
 			return fmt.Errorf("create snapshot %.80q: %w", name, err)
 		}
@@ -293,7 +294,9 @@ func (m *MDS) finishCut(ctx context.Context, c *cut) error {
 				return fmt.Errorf("%w: %q was flattened meanwhile", backend.ErrConflict, v.Name)
 			}
 			s.Creating, s.Size, s.LastChunk, s.Request = false, v.Size, last, c.request
-			if s.Hidden, s.Transient = c.transient, c.transient; c.transient {
+			if s.Hidden, s.Transient = s.Hidden || c.transient, c.transient; v.Mirror.Secondary && !s.Hidden { // It was demoted meanwhile.
+				return pairing.ErrSecondary
+			} else if c.transient {
 				if v.MovingFrom == "" { // nothing would remove it
 					return errNoMoveNeeded
 				}

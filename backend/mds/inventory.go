@@ -75,7 +75,7 @@ func (m *MDS) takeInventory(ctx context.Context, r *store.Restored) (*inventory,
 	} else if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(m.mover.forgetTransients(ctx, inv, copysets), m.mover.askForFences(ctx, inv)); err != nil {
+	if err := cmp.Or(m.mover.forgetTransients(ctx, inv, copysets), m.mover.askForFences(ctx, inv), m.doubtDemoted(ctx, inv, copysets)); err != nil {
 		return nil, err
 	}
 	moved := map[backend.VolumeID]bool{}

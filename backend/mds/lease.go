@@ -8,6 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 )
 
 // acquire gives owner the lease of v under a new epoch, which fences the earlier opener. taken
@@ -29,6 +30,9 @@ func (m *MDS) acquire(v *store.Volume, owner string, mode backend.OpenMode) (tak
 		return false, backend.ErrRollingBack
 	}
 	background := mode == backend.OpenBackground
+	if v.Mirror.Secondary && mode != backend.OpenRollback && !background {
+		return false, pairing.ErrSecondary
+	}
 	held := v.Lease != nil && !v.Lease.Background
 	// An owner that is not heard from may still serve its clients, so work that can wait gives it longer.
 	if held && background && (m.renewals.alive(v) || v.Lease.Owner() != owner && m.renewals.heardLately(v)) {
@@ -130,7 +134,7 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 				return store.Request{}, err
 			}
 		}
-		if mode == backend.OpenRollback && !v.RollingBack {
+		if mode == backend.OpenRollback && !v.RollingBack && !v.Mirror.Secondary {
 			if err := m.checkUnused(tx, v, owner); err != nil {
 				return store.Request{}, err
 			}

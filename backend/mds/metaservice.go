@@ -46,6 +46,9 @@ func (s *metaService) GetVolume(ctx context.Context, r *pb.GetVolumeRequest) (*p
 	if err != nil {
 		return nil, err
 	}
+	if v.State == backend.VolumeSecondary && !r.GetKnowsMirrors() {
+		return nil, fmt.Errorf("%w: %q is the secondary of a mirror, which this gateway cannot read: upgrade it", backend.ErrNotSupported, v.Name)
+	}
 	if v.Source != 0 && !r.GetKnowsClones() { // gateways ask this before every open
 		return nil, fmt.Errorf("%w: %q is a clone, which this gateway cannot read: upgrade it", backend.ErrNotSupported, v.Name)
 	}

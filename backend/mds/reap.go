@@ -47,6 +47,9 @@ func (m *MDS) DropSnapshot(ctx context.Context, id backend.VolumeID) error {
 				return fmt.Errorf("remove the last snapshot of %q: %w", v.Name, cmp.Or(err, backend.ErrRollingBack))
 			}
 		}
+		if err := checkUnpinned(tx, v, s); err != nil {
+			return err
+		}
 		s.Drop()
 		return store.PutSnapshot(tx, s)
 	})

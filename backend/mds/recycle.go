@@ -32,6 +32,9 @@ func (m *MDS) RemoveVolume(ctx context.Context, name string) (backend.VolumeInfo
 		if err != nil {
 			return nil, err
 		}
+		if v.Mirror.ID != "" {
+			return nil, fmt.Errorf("%w: it has a mirror: end that with `volume mirror rm` first", backend.ErrBusy)
+		}
 		if err := m.endLease(tx, v); err != nil {
 			return nil, err
 		}

@@ -153,6 +153,11 @@ func (m *MDS) endRestore(ctx context.Context, inv *inventory) error {
 				return err
 			}
 		}
+		if v != nil && v.Mirror.ID != "" {
+			if err := m.reviewMirror(ctx, a.id, 0); err != nil {
+				return err
+			}
+		}
 		if v == nil || !v.Partial && v.State == backend.VolumeActive && a.standing == (store.Standing{Volume: a.id}) && a.newestVersion < max(v.Version, 1) {
 			continue
 		}

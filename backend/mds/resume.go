@@ -18,6 +18,9 @@ func (m *MDS) ResumeVolume(ctx context.Context, r backend.Resumption) error {
 	if err := store.CheckOwner(r.Owner); err != nil {
 		return err
 	}
+	if r.Opened.State == backend.VolumeSecondary { // The metadata may not know that it holds half a round.
+		return fmt.Errorf("%w: the open of a secondary ends with a restore of the metadata", backend.ErrStaleEpoch)
+	}
 	err := m.db.Update(ctx, func(tx store.Txn) error {
 		v, err := store.GetVolume(tx, r.Volume)
 		if errors.Is(err, backend.ErrNotFound) {
@@ -54,7 +57,7 @@ func (m *MDS) ResumeVolume(ctx context.Context, r backend.Resumption) error {
 			return err
 		}
 		v.Epoch, v.Lease, v.Restored = r.Epoch, store.NewLease(r.Owner), false
-		return errors.Join(noteResumed(tx, v, r.Opened.Partial), store.PutVolume(tx, v))
+		return errors.Join(noteResumed(tx, v, r.Opened.Partial), store.PutVolume(tx, v), resumeAsPrimary(tx, v))
 	})
 	if err != nil {
 		return fmt.Errorf("resume %s after a restore: %w", r.Volume, err)

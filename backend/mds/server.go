@@ -78,6 +78,7 @@ func NewServerOf(cluster string, current func(context.Context) (*MDS, error)) *S
 	s.grpc.RegisterService(served(pb.Limits_ServiceDesc, current, func(m *MDS) any { return &limitService{mds: m} }), nil)
 	s.grpc.RegisterService(served(pb.Pools_ServiceDesc, current, func(m *MDS) any { return &poolService{mds: m} }), nil)
 	s.grpc.RegisterService(served(pb.Attachments_ServiceDesc, current, func(m *MDS) any { return &attachmentService{mds: m} }), nil)
+	s.grpc.RegisterService(served(pb.Mirrors_ServiceDesc, current, func(m *MDS) any { return &mirrorService{mds: m} }), nil)
 	pb.RegisterNetworkServer(s.grpc, probe.Service{})
 	healthpb.RegisterHealthServer(s.grpc, s.health)
 	reflection.Register(s.grpc)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 )
 
 // Versions says which versions of a volume there are.
@@ -31,7 +32,7 @@ func (m *MDS) BeginSnapshots(ctx context.Context, names []string) (begun []backe
 			return err
 		}
 		for _, name := range names {
-			info, err := m.beginSnapshot(tx, name, 0)
+			info, err := m.beginSnapshot(tx, name, 0, false)
 			if err != nil {
 				return fmt.Errorf("create snapshot %.80q: %w", name, err)
 			}
@@ -42,14 +43,18 @@ func (m *MDS) BeginSnapshots(ctx context.Context, names []string) (begun []backe
 	return begun, err
 }
 
-// beginSnapshot gives the snapshot a version above used.
-func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32) (backend.VolumeInfo, error) {
+// beginSnapshot gives the snapshot a version above used. transient says that it is for a move.
+func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32, transient bool) (backend.VolumeInfo, error) {
 	v, snapshot, err := volumeOfSnapshot(tx, name)
 	if err != nil {
 		return backend.VolumeInfo{}, err
 	}
 	if err := checkPartial(tx, v); err != nil { // The snapshot would show zeros where the volume has lost data.
 		return backend.VolumeInfo{}, err
+	}
+	hidden := transient || v.Mirror.ID != "" && pairing.IsSealName(snapshot)
+	if v.Mirror.Secondary && !hidden {
+		return backend.VolumeInfo{}, pairing.ErrSecondary
 	}
 	if v.Info().Importing() {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: the volume still reads from an NBD export: wait until its import is done; see `task list`", backend.ErrBusy)
@@ -68,7 +73,7 @@ func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32) (backend.Vol
 			return backend.VolumeInfo{}, fmt.Errorf("%w: choose another name", backend.ErrExists)
 		}
 	}
-	s := &store.Snapshot{Volume: v.ID, Version: max(v.Version, used+1), Name: snapshot, Size: v.Size, Creating: true, CreatedAt: m.now().UnixNano()}
+	s := &store.Snapshot{Volume: v.ID, Version: max(v.Version, used+1), Name: snapshot, Size: v.Size, Creating: true, Hidden: hidden && !transient, CreatedAt: m.now().UnixNano()}
 	if len(others) >= backend.MaxSnapshots {
 		hidden := len(slices.DeleteFunc(others, func(s store.Snapshot) bool { return !s.Hidden }))
 		return backend.VolumeInfo{}, fmt.Errorf("%w: a volume has at most %d snapshots, and %d of them are kept only for clones, which may be in the recycle bin: "+
@@ -280,6 +285,9 @@ func (m *MDS) MarkRollback(ctx context.Context, id backend.VolumeID, epoch backe
 		v, err := store.GetVolume(tx, id)
 		if err == nil {
 			err = checkEpoch(v, epoch)
+		}
+		if err == nil && v.Mirror.Secondary {
+			err = pairing.ErrSecondary
 		}
 		if err == nil && underWay {
 			err = cmp.Or(checkAccepted(tx), checkPartial(tx, v))

@@ -1,6 +1,7 @@
 package mds
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math"
@@ -9,6 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 )
 
 // CreateVolume implements backend.Meta.
@@ -35,26 +37,30 @@ func (m *MDS) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backen
 // create adds a volume or a clone under a clean name. describe fills in the rest of its record.
 func (m *MDS) create(ctx context.Context, kind, name string, describe func(store.Txn, *store.Volume) error) (backend.VolumeInfo, error) {
 	info, err := m.updateVolumeOnce(ctx, store.CreateRequest, func(tx store.Txn) (*store.Volume, error) {
-		id, err := store.VolumeIDs.Take(tx, 1)
-		if err != nil {
-			return nil, err
-		}
-		v := &store.Volume{ID: backend.VolumeID(id), Name: name, State: backend.VolumeActive, CreatedAt: m.now().UnixNano()}
-		if err := describe(tx, v); err != nil {
-			return nil, err
-		}
-		if err := m.CheckRoom(v.Pool, 0); err != nil {
-			return nil, err
-		}
-		if err := link(tx, name, v.ID); err != nil {
-			return nil, err
-		}
-		return v, store.PutVolume(tx, v)
+		return m.addVolume(tx, name, describe)
 	})
 	if err != nil {
 		return info, fmt.Errorf("create %s %q: %w", kind, name, err)
 	}
 	return info, nil
+}
+
+func (m *MDS) addVolume(tx store.Txn, name string, describe func(store.Txn, *store.Volume) error) (*store.Volume, error) {
+	id, err := store.VolumeIDs.Take(tx, 1)
+	if err != nil {
+		return nil, err
+	}
+	v := &store.Volume{ID: backend.VolumeID(id), Name: name, State: backend.VolumeActive, CreatedAt: m.now().UnixNano()}
+	if err := describe(tx, v); err != nil {
+		return nil, err
+	}
+	if err := m.CheckRoom(v.Pool, 0); err != nil {
+		return nil, err
+	}
+	if err := link(tx, name, v.ID); err != nil {
+		return nil, err
+	}
+	return v, store.PutVolume(tx, v)
 }
 
 // updateVolumeOnce is updateOnce for a change of one volume, which it describes.
@@ -148,6 +154,9 @@ func (m *MDS) ResizeVolume(ctx context.Context, name string, size int64) (backen
 		if size < v.Size {
 			return false, fmt.Errorf("%w: from %d to %d bytes would lose data: a volume only grows", backend.ErrInvalid, v.Size, size)
 		}
+		if v.Mirror.Secondary {
+			return false, pairing.ErrSecondary
+		}
 		changed := size != v.Size
 		v.Size = size
 		return changed, nil
@@ -206,7 +215,7 @@ func (m *MDS) RenameVolume(ctx context.Context, id backend.VolumeID, newName str
 		if err := link(tx, name, id); err != nil {
 			return err
 		}
-		return store.PutVolume(tx, v)
+		return cmp.Or(store.PutVolume(tx, v), editMirror(tx, v, nil))
 	})
 	if err != nil {
 		return backend.VolumeInfo{}, fmt.Errorf("rename %s to %q: %w", id, name, err)

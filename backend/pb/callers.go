@@ -102,6 +102,9 @@ var callers = map[string][]string{
 	Attachments_ReportAttachments_FullMethodName: {"gateway"},
 	Attachments_ListAttachments_FullMethodName:   {"gateway", "admin"},
 
+	Mirrors_PutMirror_FullMethodName:    {"gateway"},
+	Mirrors_DateSnapshot_FullMethodName: {"gateway"},
+
 	Diagnostics_GetDiagnostics_FullMethodName: {"mds", "admin"},
 
 	MetadataCopies_ListCopies_FullMethodName: {"admin"},

@@ -20,11 +20,12 @@
 package pb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -271,6 +272,8 @@ type Volume struct {
 	// See backend.VolumeInfo.
 	Pool          string `protobuf:"bytes,21,opt,name=pool,proto3" json:"pool,omitempty"`
 	MovingFrom    string `protobuf:"bytes,22,opt,name=moving_from,json=movingFrom,proto3" json:"moving_from,omitempty"`
+	Mirror        string `protobuf:"bytes,23,opt,name=mirror,proto3" json:"mirror,omitempty"`
+	Shown         string `protobuf:"bytes,24,opt,name=shown,proto3" json:"shown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -438,6 +441,20 @@ func (x *Volume) GetMovingFrom() string {
 	return ""
 }
 
+func (x *Volume) GetMirror() string {
+	if x != nil {
+		return x.Mirror
+	}
+	return ""
+}
+
+func (x *Volume) GetShown() string {
+	if x != nil {
+		return x.Shown
+	}
+	return ""
+}
+
 type CreateVolumeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RequestId     []byte                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
@@ -526,7 +543,9 @@ type GetVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// An older gateway would read zeros in place of the source, so the MDS refuses it clones.
-	KnowsClones   bool `protobuf:"varint,2,opt,name=knows_clones,json=knowsClones,proto3" json:"knows_clones,omitempty"`
+	KnowsClones bool `protobuf:"varint,2,opt,name=knows_clones,json=knowsClones,proto3" json:"knows_clones,omitempty"`
+	// It would also show half a round of a mirror.
+	KnowsMirrors  bool `protobuf:"varint,3,opt,name=knows_mirrors,json=knowsMirrors,proto3" json:"knows_mirrors,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -571,6 +590,13 @@ func (x *GetVolumeRequest) GetName() []byte {
 func (x *GetVolumeRequest) GetKnowsClones() bool {
 	if x != nil {
 		return x.KnowsClones
+	}
+	return false
+}
+
+func (x *GetVolumeRequest) GetKnowsMirrors() bool {
+	if x != nil {
+		return x.KnowsMirrors
 	}
 	return false
 }
@@ -7720,7 +7746,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\n" +
 	"iops_burst\x18\x02 \x01(\x03R\tiopsBurst\x12\x10\n" +
 	"\x03bps\x18\x03 \x01(\x03R\x03bps\x12\x1b\n" +
-	"\tbps_burst\x18\x04 \x01(\x03R\bbpsBurst\"\xa2\x04\n" +
+	"\tbps_burst\x18\x04 \x01(\x03R\bbpsBurst\"\xd0\x04\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x1d\n" +
@@ -7744,7 +7770,9 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x05grant\x18\x14 \x01(\fR\x05grant\x12\x12\n" +
 	"\x04pool\x18\x15 \x01(\tR\x04pool\x12\x1f\n" +
 	"\vmoving_from\x18\x16 \x01(\tR\n" +
-	"movingFrom\"\xdc\x01\n" +
+	"movingFrom\x12\x16\n" +
+	"\x06mirror\x18\x17 \x01(\tR\x06mirror\x12\x14\n" +
+	"\x05shown\x18\x18 \x01(\tR\x05shown\"\xdc\x01\n" +
 	"\x13CreateVolumeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x12\n" +
@@ -7753,10 +7781,11 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"size_bytes\x18\x03 \x01(\x03R\tsizeBytes\x126\n" +
 	"\bgeometry\x18\x04 \x01(\v2\x1a.curve.nbd.mds.v1.GeometryR\bgeometry\x12'\n" +
 	"\x03qos\x18\x05 \x01(\v2\x15.curve.nbd.mds.v1.QosR\x03qos\x12\x12\n" +
-	"\x04pool\x18\x06 \x01(\tR\x04pool\"I\n" +
+	"\x04pool\x18\x06 \x01(\tR\x04pool\"n\n" +
 	"\x10GetVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12!\n" +
-	"\fknows_clones\x18\x02 \x01(\bR\vknowsClones\"c\n" +
+	"\fknows_clones\x18\x02 \x01(\bR\vknowsClones\x12#\n" +
+	"\rknows_mirrors\x18\x03 \x01(\bR\fknowsMirrors\"c\n" +
 	"\x12CloneVolumeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +

@@ -77,6 +77,8 @@ const (
 	SnapshotsFailing Kind = "snapshots-failing"
 	BackupFailing    Kind = "backup-failing"
 	BackupPlaceHung  Kind = "backup-place-hung"
+	MirrorBehind     Kind = "mirror-behind"
+	MirrorStopped    Kind = "mirror-stopped"
 	CurveBSRefusal   Kind = "curvebs-refusal"
 	CurveBSShared    Kind = "curvebs-shared"
 	CurveBSFenceGap  Kind = "curvebs-fence-gap"
@@ -110,7 +112,7 @@ var bySeverity = map[Severity][]Kind{
 		GatewayDown, GatewayNotServing, PortalGroupShared, PathStandby, ClockSkew,
 		DiskFailing, DiskHung, DiskSlow, DiskFull, DiskNearlyFull, StorageFull, DamageFound,
 		LeaderUnheard, OneReplica, ReplicasTogether, ReplicaBehind, ReplicaFailed, WritesStuck,
-		VolumeIncomplete, SwapOnVolume, VhostFailing, SnapshotsFailing, BackupFailing, BackupPlaceHung, CurveBSShared, CurveBSFenceGap,
+		VolumeIncomplete, SwapOnVolume, VhostFailing, SnapshotsFailing, BackupFailing, BackupPlaceHung, MirrorBehind, MirrorStopped, CurveBSShared, CurveBSFenceGap,
 		CertificateExpiring, CertificateExpired, CertificateRefused, CertificateUnusable, AuthorityOutdated, ViewStale, Unclassified,
 	},
 	Planned: {Maintenance, Retiring},

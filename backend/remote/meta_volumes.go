@@ -47,7 +47,7 @@ func (m *Meta) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backe
 
 // Volume implements backend.Meta.
 func (m *Meta) Volume(ctx context.Context, name string) (backend.VolumeInfo, error) {
-	return converted(ask(ctx, m, pb.MetaClient.GetVolume, &pb.GetVolumeRequest{Name: []byte(name), KnowsClones: true}))
+	return converted(ask(ctx, m, pb.MetaClient.GetVolume, &pb.GetVolumeRequest{Name: []byte(name), KnowsClones: true, KnowsMirrors: true}))
 }
 
 // askPages is askVolume for calls that answer with pages of volumes. next changes req so that it

@@ -17,12 +17,12 @@ var (
 	_ moves.Grafter = (*Chunks)(nil)
 )
 
-// checkMembersMove refuses a move while an MDS runs that could not serve the metadata afterwards.
-func (m *Meta) checkMembersMove(ctx context.Context) error {
+// checkMembersKnow refuses a feature while an MDS runs that could not serve the metadata afterwards.
+func (m *Meta) checkMembersKnow(ctx context.Context, f version.Feature) error {
 	members, err := m.MDS(ctx)
 	for _, one := range members {
-		if one.Alive && one.Version != 0 && one.Version < version.Grafts.Since {
-			return fmt.Errorf("%w: mds%d does not know %s: upgrade it", backend.ErrNotSupported, one.ID, version.Grafts.Name)
+		if one.Alive && one.Version != 0 && one.Version < f.Since {
+			return fmt.Errorf("%w: mds%d does not know %s: upgrade it", backend.ErrNotSupported, one.ID, f.Name)
 		}
 	}
 	if errors.Is(err, backend.ErrNotSupported) { // an MDS without a group

@@ -81,7 +81,7 @@ func (m *Meta) Misplaced(ctx context.Context, id backend.VolumeID, pool string) 
 
 // BeginMove implements backend.Pools.
 func (m *Meta) BeginMove(ctx context.Context, id backend.VolumeID, pool string, bytes int64) (backend.VolumeInfo, error) {
-	if err := m.checkMembersMove(ctx); err != nil {
+	if err := m.checkMembersKnow(ctx, version.Grafts); err != nil {
 		return backend.VolumeInfo{}, err
 	}
 	return converted(askPools(ctx, m, pb.PoolsClient.BeginMove, &pb.MoveRequest{Volume: uint64(id), Pool: pool, Bytes: bytes, WithSnapshots: true}))

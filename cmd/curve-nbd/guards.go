@@ -36,8 +36,11 @@ var confirmations = map[string]confirmation{
 		always: "This puts the volume back to the snapshot. A new snapshot keeps what it holds now.",
 		flag:   "discard", withFlag: "This puts the volume back to the snapshot, and discards what no snapshot holds." + noWayBack,
 	},
-	"backup rm":        {always: "This deletes the backup." + noWayBack},
-	"backup target rm": {always: "This forgets the target with its key and its credentials. Its backups stay, but encrypted ones need a copy of the key."},
+	"volume mirror promote": {flag: "force", withFlag: "This goes on without the writes that the other site has not sent, and cannot stop its clients."},
+	"volume mirror demote":  {flag: "force", withFlag: "This lets the other site replace what the volumes hold. A new snapshot keeps that."},
+	"volume mirror rm":      {always: "This ends the mirror at this site. The volumes stay, but a new mirror needs a full copy."},
+	"backup rm":             {always: "This deletes the backup." + noWayBack},
+	"backup target rm":      {always: "This forgets the target with its key and its credentials. Its backups stay, but encrypted ones need a copy of the key."},
 	"backup prune": {
 		always: "This deletes the data that no backup needs. All backups stay.",
 		flag:   "all-clusters", withFlag: "This deletes the data that no finished backup needs. It damages a backup that another cluster is making now.",

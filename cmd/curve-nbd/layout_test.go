@@ -26,7 +26,7 @@ const (
 // anyMayImport are the small packages at the bottom. internal/attach is a part of the contract between front ends and backends.
 var anyMayImport = []string{
 	"backend/await", "backend/textfile", "backend/internal/rare", "backend/problem",
-	"internal/accept", "internal/attach", "internal/copier", "internal/gpt", "internal/moves", "internal/onset", "internal/planted", "internal/strictjson", "internal/timing", "internal/waits",
+	"internal/accept", "internal/attach", "internal/copier", "internal/gpt", "internal/moves", "internal/onset", "internal/pairing", "internal/planted", "internal/progress", "internal/strictjson", "internal/timing", "internal/waits",
 }
 
 // mayImport says which of our packages each of our packages may import: always
@@ -79,11 +79,11 @@ var mayImport = map[string][]string{
 	"gateway/control/controlpb":   {"backend/pb"},
 	"gateway/api":                 {"backend", "backend/pb", "gateway/control/controlpb"},
 	"gateway/backup":              {"backend", "gateway", "gateway/api", "gateway/backup/...", "gateway/schedule", "gateway/task", "gateway/volumetask", "volume", "gateway/internal/..."},
-	"gateway/backup/objects":      {"backend", "gateway/backup/internal/awsconfig", "gateway/backup/internal/silence", "gateway/internal/progress"},
+	"gateway/backup/objects":      {"backend", "gateway/backup/internal/awsconfig", "gateway/backup/internal/silence", "internal/progress"},
 	"gateway/backup/repository":   {"backend", "gateway/backup/objects"},
 	"gateway/schedule":            {"backend", "backend/records", "gateway/internal/..."},
 	"gateway/task":                {"backend", "backend/records", "gateway/internal/..."},
-	"gateway/volumetask":          {"backend", "gateway", "gateway/task", "volume", "gateway/internal/progress"},
+	"gateway/volumetask":          {"backend", "gateway", "gateway/task", "volume"},
 	"gateway/stream":              {"backend", "backend/socket"},
 	"gateway/stream/streamtest":   {},
 	"nbd":                         {"backend", "backend/socket", "volume", "gateway", "gateway/stream", "nbd/..."},
@@ -119,6 +119,9 @@ var mayImport = map[string][]string{
 	"internal/waits":              {},
 	"internal/moves":              {"backend"},
 	"internal/copier":             {"backend"},
+	"internal/pairing":            {"backend"},
+	"internal/progress":           {},
+	"internal/export/mirror":      {"backend", "backend/pb", "backend/records", "gateway", "gateway/api", "nbd", "nbd/client", "internal/export/lazyimport", "internal/text/plain"},
 	"internal/planted":            {},
 	"internal/strictjson":         {},
 	"internal/onset":              {},
@@ -150,7 +153,7 @@ var mayImport = map[string][]string{
 	"internal/connect/endpoint":      {"backend", "backend/identity", "backend/socket", "gateway/control", "internal/text/usage"},
 	"internal/connect/certs":         {"backend", "backend/identity", "internal/text/usage"},
 	"internal/connect/store":         {"backend/...", "gateway", "internal/connect/certs", "internal/connect/endpoint"},
-	"internal/daemon":                {"nvme/target", "internal/paths", "backend/...", "gateway/...", "iscsi/...", "nbd/...", "internal/operate/admin", "internal/connect/certs", "internal/host/systemd", "internal/export/handover", "internal/observe/clusterwatch", "internal/connect/endpoint", "internal/connect/store", "internal/text/usage", "internal/host/mounts", "internal/connect/roster", "internal/observe/events", "internal/operate/monitor", "internal/observe/rates", "internal/operate/web", "internal/export/lazyimport", "internal/observe/health", "internal/host/site", "internal/host/boot", "internal/host/clock", "internal/connect/gatewayname", "internal/export/vhosttable", "vhost", "internal/host/stack", "internal/host/shutdown"},
+	"internal/daemon":                {"nvme/target", "internal/paths", "backend/...", "gateway/...", "iscsi/...", "nbd/...", "internal/operate/admin", "internal/connect/certs", "internal/host/systemd", "internal/export/handover", "internal/observe/clusterwatch", "internal/connect/endpoint", "internal/connect/store", "internal/text/usage", "internal/host/mounts", "internal/connect/roster", "internal/observe/events", "internal/operate/monitor", "internal/observe/rates", "internal/operate/web", "internal/export/lazyimport", "internal/observe/health", "internal/host/site", "internal/host/boot", "internal/host/clock", "internal/connect/gatewayname", "internal/export/vhosttable", "internal/export/mirror", "vhost", "internal/host/stack", "internal/host/shutdown"},
 	"internal/observe/clusterwatch":  {"backend/...", "internal/host/clock", "internal/connect/endpoint", "internal/observe/events", "internal/observe/health", "internal/connect/roster", "internal/host/site"},
 	"internal/host/systemd":          {},
 	"internal/export/handover":       {"backend", "backend/embedded", "nbd", "nbd/device", "nbd/kernel", "vhost"},

@@ -39,6 +39,7 @@ pg-data or team/db-1; every volume is offered as the NBD export of that name.
 			volumeCloneCommand(),
 			volumeFlattenCommand(),
 			volumeMoveCommand(),
+			volumeMirrorCommand(),
 			volumeScheduleCommand(),
 			volumeAttachInfoCommand(),
 			volumeClientsCommand(),
@@ -91,6 +92,10 @@ func (v volumeView) Table(t table.Writer) {
 	}
 	if v.Clones > 0 {
 		t.AppendRow(table.Row{"Clones", v.Clones})
+	}
+	if m := v.Mirror; m != nil {
+		t.AppendRow(table.Row{"Mirror", m.Role + ", " + m.State})
+		t.AppendRow(table.Row{"Mirror lag", lagText(*m)})
 	}
 	t.AppendRow(table.Row{"State", v.State})
 	t.AppendRow(table.Row{"Epoch", v.Epoch})

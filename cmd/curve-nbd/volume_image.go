@@ -157,9 +157,10 @@ func volumeCopyCommand() *cli.Command {
 		Aliases:   []string{"cp"},
 		Usage:     "copy a volume, also between gateways",
 		ArgsUsage: "NAME NEW-NAME",
-		Description: `Copies a volume with its size, settings and data. Parts without data take no space in
-the copy either. The copy gets its name when it is complete and on stable storage; one
-that fails, or that you stop with Ctrl-C, leaves nothing behind.
+		Description: `Copies a volume with its size, settings, data and snapshots, and names what stays with
+the source. Parts without data take no space in the copy either. The copy gets its name
+when it is complete and on stable storage; one that fails, or that you stop with Ctrl-C,
+leaves nothing behind.
 
 ` + curveCopyHelp + `
 
@@ -178,6 +179,7 @@ command warns you; unmount the volume first for a consistent copy.
 
 ` + lazyHelp,
 		Flags: resultFlags(append(lazyFlags(), volumePoolFlag("that of the source, at the same gateway"),
+			&cli.BoolFlag{Name: "no-snapshots", Usage: "copy only what the volume holds now"},
 			&cli.StringFlag{Name: "from", Usage: "copy from the gateway at `unix:PATH`", DefaultText: "that of --control"},
 			&cli.StringFlag{Name: "to", Usage: "copy to the gateway at `unix:PATH`", DefaultText: "that of --control"},
 		)...),
@@ -203,7 +205,7 @@ func copyVolume(ctx *cli.Context) error {
 	}
 	working, stop := untilSignal(ctx)
 	defer stop()
-	made, err := admin.Copy(working, from, to, ctx.Args().First(), ctx.Args().Get(1), pool)
+	made, err := admin.Copy(working, from, to, admin.CopyOptions{Name: ctx.Args().First(), NewName: ctx.Args().Get(1), Pool: pool, NoSnapshots: ctx.Bool("no-snapshots")})
 	if made == nil {
 		return err
 	}

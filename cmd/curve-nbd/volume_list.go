@@ -118,7 +118,14 @@ func volumeInfoCommand() *cli.Command {
 			view.AllocatedBytes = &allocated
 			one := []api.Volume{api.Volume(view)}
 			if err == nil {
-				err = withGateway(ctx, func(deadline context.Context, gw *control.Client) error { return addAttached(deadline, gw, one) })
+				err = withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
+					if v.Mirror != "" {
+						if all, _ := admin.Mirrors(deadline, gw, v.Name); len(all) > 0 { // The mirror may just have ended.
+							one[0].Mirror = &all[0]
+						}
+					}
+					return addAttached(deadline, gw, one)
+				})
 			}
 			return showOrFail(ctx, volumeView(one[0]), err)
 		},

@@ -36,6 +36,8 @@ type Volume struct {
 	MovingFrom string `json:"moving_from,omitempty"`
 	// AlsoAttached names, in `volume list` and `volume info`, the gateways besides Owner at which it has clients.
 	AlsoAttached string `json:"also_attached,omitempty"`
+	// Mirror describes its mirror, in `volume info` and on the page.
+	Mirror *Mirror `json:"mirror,omitempty"`
 }
 
 // VolumeOf describes a volume.

@@ -12,7 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
-	"github.com/opencurve/curve-nbd/gateway/internal/progress"
+	"github.com/opencurve/curve-nbd/internal/progress"
 )
 
 const manifestsAtOnce = 8

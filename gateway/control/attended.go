@@ -16,8 +16,8 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/gateway/internal/progress"
 	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/internal/progress"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/gateway/internal/progress"
+	"github.com/opencurve/curve-nbd/internal/progress"
 )
 
 func FuzzDecodeAttended(f *testing.F) {

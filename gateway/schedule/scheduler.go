@@ -163,7 +163,7 @@ func (s *Scheduler) turn(ctx context.Context, r *record, v backend.VolumeInfo) {
 	switch {
 	case v.ID == 0: // it was purged
 		err = s.opts.Meta.DeleteRecord(bounded, r.key(), r.version)
-	case v.State == backend.VolumeRecycled:
+	case v.State == backend.VolumeRecycled, v.State == backend.VolumeSecondary:
 	case r.Target != "":
 		err = s.backUp(bounded, r, v)
 	default:

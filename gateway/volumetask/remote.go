@@ -10,9 +10,9 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/gateway/internal/progress"
 	"github.com/opencurve/curve-nbd/gateway/task"
 	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/progress"
 )
 
 // These kinds differ from those of our own stores, so that a gateway without a snapshot server leaves them alone.

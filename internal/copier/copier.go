@@ -1,5 +1,5 @@
 // Package copier copies a range of bytes from a source to a sink. It is the loop of every job that copies a volume: flatten,
-// rollback, restore, import, export, copy and move.
+// rollback, restore, import, export, copy, move and mirror.
 //
 //	List ─► pieces ─► Depth workers: Read ─► runs of data ─► Write
 //	  │                                └───► runs of zeros ─► Zero
@@ -23,6 +23,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -52,6 +53,8 @@ type Job struct {
 	// Depth pieces are under way at a time. They are started in order, and cross no multiple of Piece.
 	Piece int64
 	Depth int
+	// Rate limits the bytes that are written in a second, unless it is 0.
+	Rate int64
 	// Commit must make the sink durable, and then store the checkpoint. It may be nil. It is called at the end, and before
 	// that after each Interval, or each IntervalBytes that were read, unless these are 0.
 	Commit        func(context.Context, Checkpoint) error
@@ -69,7 +72,7 @@ type Checkpoint struct {
 
 // Run copies, and returns when no piece is under way any more. What cannot be read is no error, but is in the result.
 func (j Job) Run(ctx context.Context) (Checkpoint, error) {
-	r := &run{Job: j, next: j.From.Next}
+	r := &run{Job: j.limited(), next: j.From.Next}
 	for r.next < r.End {
 		if err := r.round(ctx); err != nil {
 			return r.From, err
@@ -83,6 +86,23 @@ func (j Job) Run(ctx context.Context) (Checkpoint, error) {
 		}
 	}
 	return r.From, nil
+}
+
+// limited applies Rate. The pieces that are under way then take at most about a second, so checkpoints stay on time.
+func (j Job) limited() Job {
+	if j.Rate <= 0 {
+		return j
+	}
+	j.Piece = min(j.Piece, max(1, j.Rate/int64(j.Depth)/BlockSize)*BlockSize)
+	j.Depth = int(min(int64(j.Depth), max(1, j.Rate/j.Piece)))
+	limiter, write := rate.NewLimiter(rate.Limit(j.Rate), int(j.Piece)), j.Write
+	j.Write = func(ctx context.Context, data []byte, off int64) error {
+		if err := limiter.WaitN(ctx, len(data)); err != nil {
+			return err
+		}
+		return write(ctx, data, off)
+	}
+	return j
 }
 
 // RunCounted is Run with a total for its progress. It lists twice, since the list may be too long to keep.

@@ -251,13 +251,16 @@ func (p *gatewayParts) troubles() []backend.Trouble {
 			all = append(all, f.troubles()...)
 		}
 	}
+	if mirrors := p.tasks.mirrors.Load(); mirrors != nil {
+		all = append(all, mirrors.Troubles()...)
+	}
 	return slices.Concat(all, p.tasks.troubles(), p.tasks.placeTroubles(), p.clockTroubles())
 }
 
 // start brings the front ends up last: a wrong address is found out before a client got in.
 func (p *gatewayParts) start(ctx context.Context, s *server, handed handover.State) error {
 	c := p.config
-	p.nbd = nbd.NewServer(p.gw, nbd.Options{MaxConnections: c.MaxConnections, HandshakeTimeout: c.HandshakeTimeout, StallTimeout: c.StallTimeout, Logger: s.log})
+	p.nbd = nbd.NewServer(p.gw, nbd.Options{MaxConnections: c.MaxConnections, HandshakeTimeout: c.HandshakeTimeout, StallTimeout: c.StallTimeout, Logger: s.log, Mirrors: p.openMirrors(s).Accept})
 	if err := p.startFrontEnds(ctx, s, handed, true); err != nil {
 		return err
 	}
@@ -313,6 +316,7 @@ func (p *gatewayParts) startControl(s *server) error {
 	s.running.push("tasks", closeTimeout, p.tasks.start(p.config.Store.ReadOnly))
 	server := control.NewServer(reviewedStatus{usersSnapshots{p.gw, p.tasks.schedules.Load(), p.tasks.volumes}, p.monitor, &p.tls}, p.devices, p.targets, p.access)
 	server.AddImports(p.tasks.imports.Start)
+	server.AddMirrors(mirrorCalls{service: p.tasks.mirrors.Load()})
 	server.AddVhost(p.vhost)
 	server.AddLayers(p.gw, p.tasks.volumes)
 	server.AddTasks(p.tasks.runner)

@@ -29,7 +29,7 @@ func (p *gatewayParts) startMonitor(s *server) {
 	}
 	p.monitor = monitor.New(monitor.Options{
 		Gateway: p.gw, Store: p.store, Rates: reporter, Events: p.events, Control: p.config.Control, Version: p.config.Version,
-		Site: site.Find(p.config.ConfigFile, p.store.Dir), Serving: s.ready.ready.Load,
+		Site: site.Find(p.config.ConfigFile, p.store.Dir), Serving: s.ready.ready.Load, Mirror: p.tasks.mirrors.Load().Find,
 	})
 	s.running.pushClose("monitor", p.monitor.Close)
 	s.keepRunning("events", p.events.Run)

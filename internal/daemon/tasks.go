@@ -17,10 +17,12 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/volumetask"
 	"github.com/opencurve/curve-nbd/internal/connect/store"
 	"github.com/opencurve/curve-nbd/internal/export/lazyimport"
+	"github.com/opencurve/curve-nbd/internal/export/mirror"
+	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// tasks is the background work of a gateway: flattening, rollbacks, lazy imports, backups and their schedules.
+// tasks is the background work of a gateway: flattening, rollbacks, lazy imports, mirrors, backups and their schedules.
 type tasks struct {
 	runner  *task.Runner
 	volumes *volumetask.Service
@@ -30,6 +32,7 @@ type tasks struct {
 	// prepared has backups for placeTroubles, which may be called before and during prepare.
 	prepared  atomic.Pointer[backup.Service]
 	schedules atomic.Pointer[schedule.Scheduler] // metrics may ask for troubles before prepare
+	mirrors   atomic.Pointer[mirror.Service]
 	// clockSet is closed when schedules may go by the clock.
 	clockSet chan struct{}
 }
@@ -40,6 +43,7 @@ func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, 
 	t.runner = task.New(meta, o)
 	t.volumes = volumetask.New(gw, t.runner)
 	t.imports = lazyimport.New(gw, t.sources, t.runner)
+	t.imports.Unpin = admin.Unpin
 	t.backups = backup.New(gw, meta, t.runner, log)
 	t.backups.OnExpiry(func(volume string, taken time.Time) {
 		audit.note(nil, "backup rm", volume, "expired, taken at "+taken.Format(time.RFC3339))
@@ -71,6 +75,7 @@ func (t *tasks) start(readOnly bool) (stop func(context.Context) error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var serving sync.WaitGroup
 	serving.Go(func() { t.runner.Serve(ctx) })
+	serving.Go(func() { t.mirrors.Load().Serve(ctx) })
 	if !readOnly {
 		serving.Go(func() {
 			select {
@@ -89,6 +94,7 @@ func (t *tasks) start(readOnly bool) (stop func(context.Context) error) {
 
 func (t *tasks) wake() {
 	t.runner.Wake()
+	t.mirrors.Load().Wake()
 	t.schedules.Load().Wake()
 }
 

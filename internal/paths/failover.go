@@ -7,6 +7,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 )
 
 // A gateway takes a volume when it is free, when its owner asks for that, or when the owner has failed. Silence alone is no
@@ -99,7 +100,7 @@ func (w *watch) judge(others claims) (c chance, is bool) {
 		w.stir() // held commands then report that they want the volume
 	}
 	switch wanted := w.wanted.Load(); {
-	case w.free.Load() || (w.last.Free || w.reads) && v.State != backend.VolumeRollingBack:
+	case w.free.Load() || (w.last.Free || w.reads) && pairing.CheckWhole(v.State) == nil:
 		return chance{}, true
 	case presence == backend.PresenceGone:
 		c.failure = "its connection broke"

@@ -76,6 +76,13 @@ func (r *Rules) May(client, volume string) (read, write bool) {
 	return ok, ok && !rule.ReadOnly
 }
 
+// Names says whether a rule of a client names this very volume, and not only a directory. It does no IO.
+func (r *Rules) Names(client, volume string) bool {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return slices.ContainsFunc(r.clients[client], func(rule Rule) bool { return rule.Volume == volume })
+}
+
 // Deciding returns which of a client's rules counts for a volume.
 func Deciding(rules []Rule, volume string) (found Rule, ok bool) {
 	longest := -1

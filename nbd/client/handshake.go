@@ -69,6 +69,9 @@ func Greet(ctx context.Context, conn net.Conn, clientFlags uint32) (*Handshake, 
 // read from it: the Handshake may have buffered something.
 func (h *Handshake) NetConn() net.Conn { return h.conn }
 
+// Rest reads what follows an option that ends NBD on the connection.
+func (h *Handshake) Rest() io.Reader { return h.r }
+
 // Close closes the connection without a goodbye.
 func (h *Handshake) Close() error { return h.conn.Close() }
 

@@ -36,8 +36,8 @@ func (h *Handshake) StartTLS(ctx context.Context, config *tls.Config) error {
 
 const maxCertificateFile = 4 << 20
 
-// encrypt does StartTLS with the target's certificates.
-func (t Target) encrypt(ctx context.Context, h *Handshake) error {
+// Credentials reads and checks the certificate of the client, its key, and the authority that it trusts, all in PEM.
+func (t Target) Credentials() (chain, key, trusted []byte, err error) {
 	dir := t.Certificates
 	if dir == "" {
 		dir = "/etc/pki/libnbd"
@@ -51,14 +51,24 @@ func (t Target) encrypt(ctx context.Context, h *Handshake) error {
 		failed = cmp.Or(failed, err)
 		return []byte(text)
 	}
-	chain, key, trusted := read("client-cert.pem"), read("client-key.pem"), read("ca-cert.pem")
-	own, err := tls.X509KeyPair(chain, key)
+	chain, key, trusted = read("client-cert.pem"), read("client-key.pem"), read("ca-cert.pem")
+	_, err = tls.X509KeyPair(chain, key)
 	if err != nil && bytes.Contains(key, []byte("ENCRYPTED")) {
-		return fmt.Errorf("%w: client-key.pem in %s is encrypted with a passphrase: decrypt it with `openssl pkey`", backend.ErrInvalid, dir)
+		return nil, nil, nil, fmt.Errorf("%w: client-key.pem in %s is encrypted with a passphrase: decrypt it with `openssl pkey`", backend.ErrInvalid, dir)
 	}
 	if err = cmp.Or(failed, err); err != nil {
-		return fmt.Errorf("%w: the client's certificate: %w: name its directory in the URI (?tls-certificates=DIR)", backend.ErrInvalid, err)
+		return nil, nil, nil, fmt.Errorf("%w: the client's certificate: %w: name its directory in the URI (?tls-certificates=DIR)", backend.ErrInvalid, err)
 	}
+	return chain, key, trusted, nil
+}
+
+// encrypt does StartTLS with the target's certificates.
+func (t Target) encrypt(ctx context.Context, h *Handshake) error {
+	chain, key, trusted, err := t.Credentials()
+	if err != nil {
+		return err
+	}
+	own, _ := tls.X509KeyPair(chain, key) // They are checked.
 	host, _, err := net.SplitHostPort(t.Address)
 	if err != nil {
 		return err

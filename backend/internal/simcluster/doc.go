@@ -28,6 +28,7 @@
 //
 // The failover between gateways has runs of its own, with their real exports and NVMe front ends (failover_test.go).
 // So have the rules of attachments (attach_test.go), and the restore of a backup of the metadata (restore_test.go).
+// The model of mirrors has two stores (mirror_test.go).
 //
 // # Invariants
 //

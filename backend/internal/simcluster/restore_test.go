@@ -55,8 +55,7 @@ func TestRollbackToARevivedSnapshotUndoesZerosThatHaveMoved(t *testing.T) {
 func restoreAfter(t *testing.T, seed uint64, makeHistory func(*restoreRun), further ...func(*restoreRun)) {
 	rare.Simulate()
 	virtual.Run(t, func(t *testing.T) {
-		r := &restoreRun{t: t, history: history{nemesis: &nemesis{cluster: newCluster(seed, "", t.TempDir()), copysets: firstCopysets}}}
-		r.mdsCount, r.firstServers, r.replicas, r.offlineAfter, r.recycleKeep = 1, 1, 1, time.Hour, time.Hour
+		r := newRestoreRun(t, seed)
 		defer func() {
 			if r.close(); t.Failed() || r.failed() {
 				t.Error(r.violations, r.text.String())
@@ -70,6 +69,12 @@ func restoreAfter(t *testing.T, seed uint64, makeHistory func(*restoreRun), furt
 			check(r)
 		}
 	})
+}
+
+func newRestoreRun(t *testing.T, seed uint64) *restoreRun {
+	r := &restoreRun{t: t, history: history{nemesis: &nemesis{cluster: newCluster(seed, "", t.TempDir()), copysets: firstCopysets}}}
+	r.mdsCount, r.firstServers, r.replicas, r.offlineAfter, r.recycleKeep = 1, 1, 1, time.Hour, time.Hour
+	return r
 }
 
 type restoreRun struct {

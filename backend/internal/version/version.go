@@ -47,6 +47,8 @@ var (
 	LargeState = Feature{Name: "large raft snapshots", Since: Release3}
 	Pools      = Feature{Name: "pools", Since: Release4}
 	Grafts     = Feature{Name: "moves with snapshots", Since: Release5, Optional: true}
+	// Mirrors concern only the MDS.
+	Mirrors = Feature{Name: "mirrors", Since: Release5}
 )
 
 // Missing returns the error for a server that lacks the feature.

@@ -59,6 +59,18 @@ type Volume struct {
 	// Pool and MovingFrom are those of backend.VolumeInfo.
 	Pool       string `json:"pool,omitempty"`
 	MovingFrom string `json:"moving_from,omitempty"`
+	// Mirror is zero unless the volume belongs to one.
+	Mirror Membership `json:"mirror,omitzero"`
+}
+
+// Membership is a volume's part in a mirror.
+type Membership struct {
+	ID        string `json:"id"`
+	Secondary bool   `json:"secondary,omitempty"`
+	// Shown is the name of the snapshot that the clients of a secondary get.
+	Shown string `json:"shown,omitempty"`
+	// Term is a random number that a primary keeps until it is demoted.
+	Term uint64 `json:"term,omitempty"`
 }
 
 // Lease says who has a volume open under its current epoch. Its format is older than the
@@ -179,6 +191,12 @@ func (v *Volume) Info() backend.VolumeInfo {
 	}
 	if v.RollingBack && v.State == backend.VolumeActive {
 		i.State = backend.VolumeRollingBack
+	}
+	if i.Mirror = v.Mirror.ID; v.Mirror.Secondary && v.State == backend.VolumeActive {
+		i.State = backend.VolumeSecondary
+	}
+	if v.Mirror.Shown != "" {
+		i.Shown = v.Name + "@" + v.Mirror.Shown
 	}
 	if v.RecycledAt != 0 {
 		i.RecycledAt = time.Unix(0, v.RecycledAt).UTC()

@@ -19,7 +19,7 @@ import (
 	"github.com/minio/minio-go/v7"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/gateway/internal/progress"
+	"github.com/opencurve/curve-nbd/internal/progress"
 )
 
 // maxListedBytes bounds the names of one listing. MaxListing of ours fit.

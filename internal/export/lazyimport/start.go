@@ -31,7 +31,7 @@ func (s *Service) Start(ctx context.Context, uri string, spec backend.VolumeSpec
 		return t, err
 	}
 	o := origin{Format: originFormat, URI: URI(target)}
-	if isLocal(target) {
+	if IsLocal(target) {
 		o.Host = s.sources.host
 	}
 	v, err := s.gateway.Volume(ctx, spec.Name)

@@ -21,6 +21,9 @@ const (
 
 // Service starts and runs lazy imports. Methods may be called concurrently.
 type Service struct {
+	// Unpin, if set, removes a pin at the gateway that serves a unix socket.
+	Unpin func(ctx context.Context, socket, name string) error
+
 	gateway *gateway.Gateway
 	sources *Sources
 	tasks   *task.Runner
@@ -35,6 +38,7 @@ func New(g *gateway.Gateway, sources *Sources, tasks *task.Runner) *Service {
 
 type taskArgs struct {
 	Volume backend.VolumeID `json:"volume"`
+	URI    string           `json:"uri,omitempty"`
 }
 
 // replaceTask starts the task of a volume. It cancels an earlier one, which may be bound to another machine. That loses
@@ -52,7 +56,7 @@ func (s *Service) replaceTask(ctx context.Context, v backend.VolumeInfo, o origi
 			_, _ = s.tasks.Wait(ctx, t.ID, 2*task.DefaultSilence)
 		}
 	}
-	return s.tasks.Start(ctx, task.Spec{Kind: kind, Subject: o.URI + " as " + v.Name, Resource: resource, Args: taskArgs{v.ID}, Local: o.Host != ""})
+	return s.tasks.Start(ctx, task.Spec{Kind: kind, Subject: o.URI + " as " + v.Name, Resource: resource, Args: taskArgs{v.ID, o.URI}, Local: o.Host != ""})
 }
 
 func (s *Service) run(ctx context.Context, run *task.Run) (any, error) {
@@ -70,6 +74,8 @@ func (s *Service) run(ctx context.Context, run *task.Run) (any, error) {
 		return filler{from, to.Do, run.Progress}.run(ctx)
 	})
 	switch {
+	case err == nil:
+		s.unpin(ctx, args.URI)
 	case errors.Is(err, backend.ErrNotLeader), errors.Is(err, backend.ErrOutcomeUnknown):
 		err = task.Again(err)
 	case errors.Is(err, backend.ErrNoSpace):

@@ -19,11 +19,11 @@ const maxURI = 512
 func ParseURI(uri string) (t client.Target, err error) {
 	u, err := url.Parse(uri)
 	if err != nil || u.User != nil || u.Fragment != "" || len(uri) > maxURI {
-		return t, fmt.Errorf("%w: give the source as nbd://HOST[:PORT]/EXPORT, nbds://HOST[:PORT]/EXPORT?tls-certificates=DIR or nbd+unix:///EXPORT?socket=PATH, without a user, in at most %d bytes", backend.ErrInvalid, maxURI)
+		return t, fmt.Errorf("%w: give the URI as nbd://HOST[:PORT]/EXPORT, nbds://HOST[:PORT]/EXPORT?tls-certificates=DIR or nbd+unix:///EXPORT?socket=PATH, without a user, in at most %d bytes", backend.ErrInvalid, maxURI)
 	}
 	for key := range u.Query() {
 		if key != "socket" && (key != "tls-certificates" || u.Scheme == "nbd" || u.Scheme == "nbd+unix") {
-			return t, fmt.Errorf("%w: the source has the parameter %q: nbds takes only tls-certificates, and nbd+unix only socket", backend.ErrInvalid, key)
+			return t, fmt.Errorf("%w: the URI has the parameter %q: nbds takes only tls-certificates, and nbd+unix only socket", backend.ErrInvalid, key)
 		}
 	}
 	switch t, err = client.ParseURI(uri); {
@@ -53,8 +53,8 @@ func URI(t client.Target) string {
 	return u.String()
 }
 
-// isLocal says whether the address would lead to another server on another machine.
-func isLocal(t client.Target) bool {
+// IsLocal says whether the address would lead to another server on another machine.
+func IsLocal(t client.Target) bool {
 	host, _, _ := net.SplitHostPort(t.Address)
 	ip := net.ParseIP(host)
 	return t.Network == "unix" || host == "localhost" || ip.IsLoopback() || ip.IsUnspecified()

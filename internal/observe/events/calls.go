@@ -47,6 +47,9 @@ var GatewayCalls = map[string]Call{
 	"AddBackupTarget": {"backup target add", "name", nil}, "RemoveBackupTarget": {"backup target rm", "name", nil},
 	"PruneBackups": {"backup prune", "", nil}, "CancelTask": {"task cancel", "id", nil},
 	"StartImport": {"volume import", "name", nil}, "StartMove": {"volume move", "name", nil},
+	"SetMirror": {"volume mirror set", "volumes", nil}, "RemoveMirror": {"volume mirror rm", "volume", nil},
+	"PromoteMirror": {"volume mirror promote", "volume", nil}, "DemoteMirror": {"volume mirror demote", "volume", nil},
+	"SyncMirror":   {"volume mirror sync", "volume", nil},
 	"DrainGateway": {"gateway drain", "name", nil},
 	"MuteProblem":  {"health mute", "subject", nil}, "UnmuteProblem": {"health unmute", "subject", nil},
 }

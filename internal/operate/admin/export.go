@@ -52,6 +52,9 @@ func Export(ctx context.Context, g Gateway, o ExportOptions) (*backend.VolumeInf
 // openSource opens a volume that is to be copied, and warns if it is in use.
 func (g Gateway) openSource(ctx context.Context, name string) (*image.Export, backend.VolumeInfo, error) {
 	v, err := g.idle(ctx, name)
+	if v.Shown != "" {
+		v, err = g.idle(ctx, v.Shown)
+	}
 	if errors.Is(err, backend.ErrBusy) {
 		g.Notes.add("note: %s is in use: of what is written meanwhile the copy may lack some", plain.Name(v.Name))
 	} else if err != nil {

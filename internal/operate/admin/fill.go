@@ -216,62 +216,12 @@ func (g Gateway) clearName(ctx context.Context, name string) error {
 func (g Gateway) idle(ctx context.Context, name string) (backend.VolumeInfo, error) {
 	return g.whenClosed(ctx, idleLimit, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		v, err := gw.Volume(deadline, name)
-		if err == nil && v.Owner != "" {
+		if err == nil && v.Owner != "" && v.Shown == "" {
 			err = fmt.Errorf("%w: the volume is open by %s, and `volume clients` shows for whom; if that gateway was killed, try again when its lease has expired (10 s by default, 50 s on CurveBS)",
 				backend.ErrBusy, v.Owner)
 		}
 		return v, err
 	})
-}
-
-// Copy copies a volume with its settings, as far as the target's backend allows. The gateways may be the same. It
-// returns the copy if that is complete, even with an error from closing the source.
-func Copy(ctx context.Context, from, to Gateway, name, newName, pool string) (*backend.VolumeInfo, error) {
-	src, v, err := from.openSource(ctx, name)
-	if err != nil {
-		return nil, err
-	}
-	made, err := to.fillCopy(ctx, from, src, backend.VolumeSpec{Name: newName, Size: src.Size(), Geometry: v.Geometry, QoS: v.QoS, Pool: poolOfCopy(from, to, v, pool)})
-	if err != nil {
-		src.Abandon()
-		return nil, err
-	}
-	return &made, src.Close(ctx)
-}
-
-// poolOfCopy keeps a copy in the pool of its source, unless the user has chosen one. Another gateway may not have that pool.
-func poolOfCopy(from, to Gateway, source backend.VolumeInfo, chosen string) string {
-	if chosen == "" && from.Address == to.Address {
-		return source.Pool
-	}
-	return chosen
-}
-
-func (g Gateway) fillCopy(ctx context.Context, from Gateway, src *image.Export, spec backend.VolumeSpec) (made backend.VolumeInfo, err error) {
-	source, err := Call(ctx, from, CurveBSOf)
-	if err != nil {
-		return made, err
-	}
-	target, err := Call(ctx, g, CurveBSOf)
-	if err != nil {
-		return made, err
-	}
-	if err := g.adaptCopy(ctx, &spec, src, source != nil, target != nil); err != nil {
-		return made, err
-	}
-	made, err = g.makeVolume(ctx, spec, target != nil, func(f *filling) error {
-		return g.measured("copy", src.Size(), func(o image.Options) error {
-			o.Blank = !target.GetDirtyHoles()
-			if err := image.Copy(ctx, f.data, src, o); err != nil {
-				return err
-			}
-			return f.zeroLastChunks(ctx, target, src.Size())
-		})
-	})
-	if err == nil && target != nil {
-		g.noteLarger(target, made, src.Size())
-	}
-	return made, err
 }
 
 // Create creates an empty volume.

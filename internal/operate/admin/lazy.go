@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/control"
@@ -27,7 +28,9 @@ func ImportLazily(ctx context.Context, g Gateway, source string, spec backend.Vo
 	t, err := Call(ctx, g, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
 		return gw.StartImport(deadline, lazyimport.URI(target), spec, acceptChanged)
 	})
-	if err == nil {
+	if err == nil && lazyimport.IsPin(target.Export) {
+		g.Notes.add("note: %s can be used now. Until task %s is done, keep the gateway of the source running. The task reads the clone %s there, and then removes it", plain.Name(spec.Name), t.Id, target.Export)
+	} else if err == nil {
 		g.Notes.add("note: %s can be used now. Until task %s is done, keep the source running, and let no mount, virtual machine or other client write to it", plain.Name(spec.Name), t.Id)
 	}
 	return t, err
@@ -40,6 +43,9 @@ func CopyLazily(ctx context.Context, from, to Gateway, name, newName, pool strin
 	})
 	if isUnreachable(err) {
 		return nil, err
+	}
+	if earlier, err := lazyimport.ParseURI(existing.SourceName); err == nil && lazyimport.IsPin(earlier.Export) && !acceptChanged {
+		name = earlier.Export
 	}
 	v, err := from.idle(ctx, name)
 	switch busy := errors.Is(err, backend.ErrBusy); {
@@ -60,6 +66,39 @@ func CopyLazily(ctx context.Context, from, to Gateway, name, newName, pool strin
 	if err != nil {
 		return nil, err
 	}
-	source := lazyimport.URI(client.Target{Network: "unix", Address: control.DataPath(socket), Export: v.Name})
-	return ImportLazily(ctx, to, source, backend.VolumeSpec{Name: newName, Geometry: v.Geometry, QoS: v.QoS, Pool: poolOfCopy(from, to, v, pool)}, acceptChanged)
+	target := client.Target{Network: "unix", Address: control.DataPath(socket), Export: v.Name}
+	if curveBS == nil && existing.ID == 0 {
+		if target.Export, err = from.pin(ctx, v.Name); err != nil {
+			return nil, err
+		}
+	}
+	t, err := ImportLazily(ctx, to, lazyimport.URI(target), backend.VolumeSpec{Name: newName, Geometry: v.Geometry, QoS: v.QoS, Pool: poolOfCopy(from, to, v, pool)}, acceptChanged)
+	if err == nil {
+		from.noteLeftBehind(ctx, name, nil)
+	} else if target.Export != v.Name {
+		if _, missing := to.idle(ctx, newName); errors.Is(missing, backend.ErrNotFound) || errors.Is(missing, backend.ErrInvalid) { // Otherwise a volume may read the pin.
+			err = errors.Join(err, from.DiscardWhenClosed(ctx, target.Export))
+		}
+	}
+	return t, err
+}
+
+// pin returns the name of a new clone that keeps what a volume holds now, or that of the volume if it cannot have one.
+func (g Gateway) pin(ctx context.Context, name string) (string, error) {
+	clone, err := Clone(ctx, g, name, lazyimport.NewPin(name), "")
+	if errors.Is(err, backend.ErrNotSupported) || errors.Is(err, backend.ErrReadOnly) {
+		return name, nil
+	} else if err != nil {
+		return "", fmt.Errorf("a lazy copy reads a clone of its source, so that nothing can change it: %w", err)
+	}
+	return clone.Name, nil
+}
+
+// Unpin purges the pin of a lazy copy at the gateway whose private NBD socket has this path.
+func Unpin(ctx context.Context, socket, name string) error {
+	path, ours := strings.CutSuffix(socket, control.DataPath(""))
+	if !ours {
+		return nil
+	}
+	return Gateway{Address: "unix:" + path, Timeout: closeLimit}.DiscardWhenClosed(ctx, name)
 }

@@ -44,6 +44,8 @@ type Options struct {
 	// Site is where the gateway runs, and Serving reports whether it takes new work.
 	Site    site.Site
 	Serving func() bool
+	// Mirror, if set, describes the mirror with an id, or returns nil.
+	Mirror func(id string) *api.Mirror
 }
 
 // Monitor answers views. Its methods may be called concurrently.

@@ -143,6 +143,9 @@ func (m *Monitor) volumes(ctx context.Context, q query) (VolumePage, error) {
 		if v.AllocatedBytes = m.sizes.of(info.Name); !c.backups[info.ID].IsZero() {
 			v.LastBackupAt = timeText(c.backups[info.ID])
 		}
+		if m.Mirror != nil {
+			v.Mirror = m.Mirror(info.Mirror)
+		}
 		page.Volumes = append(page.Volumes, v)
 	}
 	return page, nil

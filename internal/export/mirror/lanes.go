@@ -1,0 +1,89 @@
+package mirror
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+)
+
+// lanes are the connections of a round. Linux's default buffers let one connection carry about 3 MB for each round trip, which
+// is 60 MB/s between distant sites. So a round that has much to send opens more, and data takes whichever is free.
+type lanes struct {
+	// first also carries the requests.
+	first *caller
+	join  func(context.Context) (*caller, error)
+	free  chan *caller
+	sent  atomic.Int64
+
+	widen   sync.Once
+	joining sync.WaitGroup
+	mu      sync.Mutex // guards others
+	others  []*caller
+}
+
+const (
+	maxLanes   = 16
+	widenAfter = 4 << 20
+)
+
+func newLanes(first *caller) *lanes {
+	l := &lanes{first: first, free: make(chan *caller, maxLanes)}
+	l.free <- first
+	return l
+}
+
+func (l *lanes) write(_ context.Context, data []byte, off int64) error {
+	return l.send(frame{kindData, off, int64(len(data))}, data)
+}
+
+func (l *lanes) zero(_ context.Context, off, length int64) error {
+	return l.send(frame{kindZeros, off, length}, nil)
+}
+
+func (l *lanes) send(f frame, payload []byte) error {
+	if l.sent.Add(headerBytes+int64(len(payload))) > widenAfter {
+		l.widen.Do(func() {
+			for range maxLanes - 1 {
+				l.joining.Go(l.add)
+			}
+		})
+	}
+	c := <-l.free
+	defer func() { l.free <- c }()
+	return orCause(c.life, c.write(f, payload))
+}
+
+// add does without a lane that fails, as one does that a load balancer takes to another gateway.
+func (l *lanes) add() {
+	if c, err := l.join(l.first.life); err == nil {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.others = append(l.others, c)
+		l.free <- c
+	}
+}
+
+// drain returns when the secondary has written all that the further lanes have carried. On the first, any request does that.
+func (l *lanes) drain() error {
+	l.mu.Lock()
+	others := l.others
+	l.mu.Unlock()
+	var calls errgroup.Group
+	for _, c := range others {
+		calls.Go(func() error {
+			_, err := c.call(request{Step: stepDrain})
+			return err
+		})
+	}
+	return calls.Wait()
+}
+
+func (l *lanes) close() {
+	l.first.close()
+	l.joining.Wait()
+	for _, c := range l.others {
+		c.close()
+	}
+}

@@ -1,0 +1,131 @@
+package mirror
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/internal/pairing"
+)
+
+// round takes the secondary to the round that is pending, or else to the present. It says whether it was the present.
+// final says that the worker holds the volumes.
+func (w *worker) round(final bool) (present bool, err error) {
+	defer func() { err = failedRound(err) }()
+	// No snapshot is made while the other site is away.
+	c, err := w.connect(w.ctx, w.record().Peer)
+	if err != nil {
+		return false, err
+	}
+	t := &transfer{worker: w, lanes: newLanes(c)}
+	defer t.lanes.close()
+	round, present, err := w.nextRound(final)
+	if err != nil {
+		return false, err
+	}
+	return present, orCause(c.life, t.run(round))
+}
+
+// catchUp sends rounds until the secondary has all that was written before the call.
+func (w *worker) catchUp(final bool) (err error) {
+	for present := false; !present && err == nil; {
+		present, err = w.round(final)
+	}
+	return err
+}
+
+// nextRound makes the snapshots of a round, unless an interrupted one can go on or nothing has changed.
+func (w *worker) nextRound(final bool) (_ pairing.Round, present bool, _ error) {
+	r, now := w.record(), w.Now()
+	all, err := w.histories(w.ctx, r)
+	if err != nil || !slices.ContainsFunc(all, func(h history) bool { return h.named(r.Pending.Name).ID == 0 }) {
+		return r.Pending, false, err
+	}
+	if !final && w.isIdle(r, all) {
+		return pairing.Round{Name: pairing.SnapshotOf(all[0].at(r.Members[0].Shown)).Name, AsOf: now}, true, nil
+	}
+	now = w.Now()
+	round := pairing.Round{Name: pairing.NewName(pairing.KindRound, now), AsOf: now}
+	if err := w.commit(func(u *pairing.Update) { u.Record.Pending = round }); err != nil {
+		return round, false, err
+	}
+	names := r.Names()
+	for i := range names {
+		names[i] += "@" + round.Name
+	}
+	_, err = w.Gateway.CreateSnapshots(w.ctx, names)
+	return round, true, err
+}
+
+// isIdle says whether the last round still has all writes and snapshots. After an error, a new round is the safe choice.
+func (w *worker) isIdle(r pairing.Record, all []history) bool {
+	for i, m := range r.Members {
+		last := all[i].at(m.Shown)
+		if !isRound(i, last) || last.ID != all[i][len(all[i])-1].ID {
+			return false
+		}
+		h, err := w.read(w.ctx, m.Name, m.Volume)
+		if err != nil {
+			return false
+		}
+		differs, err := w.differs(w.ctx, h, last)
+		differs = differs || h.Info().Size != last.Size
+		if h.Release(); differs || err != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// hello introduces a mirror to the other site.
+func (s *Service) hello(ctx context.Context, r pairing.Record) (h hello, err error) {
+	h = hello{Protocol: protocol, Mirror: r.ID, Every: r.Every}
+	if h.Store, err = s.Meta.ClusterID(ctx); err != nil || r.Peer.Answered || len(r.Peer.Names) == 0 {
+		return h, err
+	}
+	for i, m := range r.Members {
+		v, err := s.Gateway.Volume(ctx, m.Name)
+		if err != nil {
+			return h, err
+		}
+		snapshots, err := s.Gateway.Snapshots(ctx, m.Name)
+		if err != nil {
+			return h, err
+		} else if len(snapshots) > 0 { // The secondary grows as the volume has.
+			v.Size = snapshots[0].Size
+		}
+		h.Pool, h.Volumes = r.Peer.Pool, append(h.Volumes, volumeSpec{r.Peer.Names[i], v.Size, v.Geometry})
+	}
+	return h, nil
+}
+
+// ask makes a connection for a single request.
+func (s *Service) ask(ctx context.Context, r pairing.Record, step step, add func(*hello)) error {
+	h, err := s.hello(ctx, r)
+	if err != nil {
+		return err
+	}
+	c, err := s.connect(ctx, r.Peer)
+	if err != nil {
+		return err
+	}
+	defer c.close()
+	add(&h)
+	_, err = c.call(request{Step: step, Hello: h})
+	return err
+}
+
+// release tells the other site that this one has written nothing after its last round.
+func (w *worker) release() error {
+	r := w.record()
+	all, err := w.histories(w.ctx, r)
+	if err == nil {
+		err = w.ask(w.ctx, r, stepRelease, func(h *hello) { h.Round.Name = pairing.SnapshotOf(all[0].at(r.Members[0].Shown)).Name })
+	}
+	if err != nil {
+		return failedRound(fmt.Errorf("this site is a secondary now, and keeps trying to tell the other one, where `promote --force` would lose nothing: %w", err))
+	}
+	return w.commit(func(u *pairing.Update) {
+		u.Record.State, u.Record.Error, u.Record.Refused = pairing.Secondary, "", false
+	})
+}

@@ -1,0 +1,160 @@
+package pairing
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+const (
+	// Prefix and the id of a mirror are the key of its record.
+	Prefix = "mirror/"
+	// Format is the version of a Record.
+	Format = 1
+	// MaxMembers bounds the volumes of one mirror, so that the list of all their snapshots fits into one message.
+	MaxMembers = 32
+	// MinEvery and MaxEvery bound the time between two rounds.
+	MinEvery, MaxEvery = time.Second, 30 * 24 * time.Hour
+)
+
+// State is the role of a site. In all but Primary, clients cannot write, and see the snapshots of Member.Shown.
+type State string
+
+const (
+	// Primary is the site whose clients write, and which sends rounds.
+	Primary State = "primary"
+	// Releasing is a former primary that has sent its last round, and still has to say so.
+	Releasing State = "releasing"
+	// Secondary takes the rounds that follow the one which it shows.
+	Secondary State = "secondary"
+	// Released is a secondary that has all that the other site has written, and may be promoted without force.
+	Released State = "released"
+	// Yielded is a secondary whose own state is kept as a snapshot, so it takes a round of any history.
+	Yielded State = "yielded"
+	// Doubtful is a secondary after a restore of the metadata. Its volumes may hold writes that no snapshot has.
+	Doubtful State = "doubtful"
+	// Promoting takes no more rounds, and discards the unfinished one.
+	Promoting State = "promoting"
+)
+
+// Receives says whether a site in this state takes rounds.
+func (s State) Receives() bool {
+	return s == Releasing || s == Secondary || s == Released || s == Yielded
+}
+
+// Record is one site's part of a mirror.
+type Record struct {
+	Format int `json:"format"`
+	// ID is random, and the same at both sites. So is the order of the Members.
+	ID      string   `json:"id"`
+	State   State    `json:"state"`
+	Members []Member `json:"members"`
+	// Peer is where this site sends rounds while it is the primary. Every and BPS are their interval and their rate limit.
+	Peer  Peer          `json:"peer,omitzero"`
+	Every time.Duration `json:"every"`
+	BPS   int64         `json:"bps,omitempty"`
+	// Pending is the round that the primary has begun, and the secondary has not confirmed.
+	Pending Round `json:"pending,omitzero"`
+	// The secondary has every write that was acknowledged before AsOf, by the clock of the primary. Fresh is that time by
+	// this site's clock or, during the first copy, the time of its last progress.
+	AsOf  time.Time `json:"as_of,omitzero"`
+	Fresh time.Time `json:"fresh,omitzero"`
+	// Tried is when the last round began, Sent how many bytes it has sent, and Error why it has failed. Refused says that
+	// only a command can end that error.
+	Tried   time.Time `json:"tried,omitzero"`
+	Sent    int64     `json:"sent,omitempty"`
+	Error   string    `json:"error,omitempty"`
+	Refused bool      `json:"refused,omitempty"`
+	// Worker is a random token of whoever works on the mirror now, at the Gateway.
+	Worker  string `json:"worker,omitempty"`
+	Gateway string `json:"gateway,omitempty"`
+	// Nonce is new in each update, so that the MDS recognises one whose answer was lost.
+	Nonce string `json:"nonce,omitempty"`
+}
+
+// Member is a volume of a mirror.
+type Member struct {
+	Volume backend.VolumeID `json:"volume"`
+	// Name is kept up to date by the MDS.
+	Name string `json:"name"`
+	// Shown is the version of the snapshot of the last complete round, or 0.
+	Shown uint32 `json:"shown,omitempty"`
+	// Shared has the versions of the snapshots that both sites have had. A secondary removes these when the primary has.
+	Shared []uint32 `json:"shared,omitempty"`
+	// Partial says what the volume of a secondary holds while a snapshot arrives.
+	Partial Partial `json:"partial,omitzero"`
+}
+
+// Partial describes a volume that durably holds the snapshot Of up to the offset Next. Behind that, each block is as in Of
+// or as in Base, which is zero for an empty volume.
+type Partial struct {
+	Of   Snapshot `json:"of"`
+	Base Snapshot `json:"base,omitzero"`
+	Next int64    `json:"next,omitempty"`
+}
+
+// Round is a snapshot of all members, which has every write that was acknowledged before AsOf.
+type Round struct {
+	Name string    `json:"name"`
+	AsOf time.Time `json:"as_of"`
+}
+
+// Peer says how to reach the other site.
+type Peer struct {
+	// Gateways are NBD URIs without an export. They are tried in turn.
+	Gateways []string `json:"gateways"`
+	// Host is the only machine on which they lead to that site, or "" for any.
+	Host string `json:"host,omitempty"`
+	// Names and Pool are for the volumes there, which may be created until the site has once Answered.
+	Names    []string `json:"names"`
+	Pool     string   `json:"pool,omitempty"`
+	Answered bool     `json:"answered,omitempty"`
+	// The certificate of this site, its key, and the authority of the other site are in PEM.
+	Certificate string `json:"certificate,omitempty"`
+	Key         string `json:"key,omitempty"`
+	Authority   string `json:"authority,omitempty"`
+}
+
+// ValidID says whether a text can be the id of a mirror.
+func ValidID(id string) bool {
+	return len(id) >= 16 && len(id) <= 64 && strings.Trim(id, "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567") == ""
+}
+
+// Check returns backend.ErrInvalid for a record that cannot be stored.
+func (r Record) Check() error {
+	switch {
+	case len(r.Members) == 0 || len(r.Members) > MaxMembers:
+		return fmt.Errorf("%w: a mirror has 1 to %d volumes", backend.ErrInvalid, MaxMembers)
+	case r.Every < MinEvery || r.Every > MaxEvery:
+		return fmt.Errorf("%w: --every is %v: give %v to %.0fh", backend.ErrInvalid, r.Every, MinEvery, MaxEvery.Hours())
+	case r.Format != Format, !ValidID(r.ID), r.BPS < 0, len(r.Peer.Gateways) > 0 && len(r.Peer.Names) != len(r.Members),
+		!r.State.Receives() && r.State != Primary && r.State != Doubtful && r.State != Promoting:
+		return fmt.Errorf("%w: the description of the mirror is malformed", backend.ErrInvalid)
+	}
+	return nil
+}
+
+// Decode reads a stored record.
+func Decode(stored backend.Record) (r Record, _ error) {
+	if len(stored.Data) > backend.MaxRecordData || json.Unmarshal(stored.Data, &r) != nil || r.Check() != nil || Prefix+r.ID != stored.Key {
+		return Record{}, fmt.Errorf("%w: the record %s is damaged, or of a newer release: upgrade this program", backend.ErrNotSupported, stored.Key)
+	}
+	return r, nil
+}
+
+// Whole says whether each volume has a snapshot of a complete round.
+func (r Record) Whole() bool {
+	return !slices.ContainsFunc(r.Members, func(m Member) bool { return m.Shown == 0 })
+}
+
+// Names lists the volumes.
+func (r Record) Names() (all []string) {
+	for _, m := range r.Members {
+		all = append(all, m.Name)
+	}
+	return all
+}

@@ -1,0 +1,66 @@
+package pairing
+
+import (
+	"crypto/rand"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// Snapshot identifies the same contents at both sites, by the name and the time that travel with them. Versions cannot:
+// they differ between stores, and repeat after a restore of the metadata.
+type Snapshot struct {
+	Name string `json:"name"`
+	// Time is in Unix nanoseconds.
+	Time int64 `json:"time"`
+}
+
+// SnapshotOf returns the identity of a snapshot.
+func SnapshotOf(v backend.VolumeInfo) Snapshot {
+	_, name, _ := backend.SplitSnapshot(v.Name)
+	return Snapshot{name, v.CreatedAt.UnixNano()}
+}
+
+// Alias is the snapshot under the name that it gets where a different one has its own.
+func (s Snapshot) Alias() Snapshot {
+	suffix := time.Unix(0, s.Time).UTC().Format("_20060102-150405.000")
+	return Snapshot{fmt.Sprintf("%.80s%s", strings.TrimSuffix(s.Name, suffix), suffix), s.Time}
+}
+
+// Is says whether two snapshots have the same contents.
+func (s Snapshot) Is(other Snapshot) bool { return s.Time == other.Time && s.Alias() == other.Alias() }
+
+// In says whether a list has the snapshot.
+func (s Snapshot) In(list []Snapshot) bool { return slices.ContainsFunc(list, s.Is) }
+
+// NewName returns a name for a snapshot that no other site chooses, even with the same clock.
+func NewName(kind string, now time.Time) string {
+	return kind + now.UTC().Format("-20060102-150405-") + strings.ToLower(rand.Text()[:6])
+}
+
+// The kinds of names are for a round, and for the state that a site has given up.
+const KindRound, KindDiverged = "mirror", "diverged"
+
+var roundName = regexp.MustCompile(`^` + KindRound + `-\d{8}-\d{6}-[a-z2-7]{6}$`)
+
+// IsRound says whether a mirror has made the snapshot for itself.
+func (s Snapshot) IsRound() bool { return roundName.MatchString(s.Name) }
+
+// SealName is the name under which the present worker makes snapshots that stay hidden until Update.Seal.
+func (r Record) SealName() string { return "sealing-" + r.Worker }
+
+// IsSealName says whether a name is the SealName of any worker.
+func IsSealName(name string) bool {
+	worker, is := strings.CutPrefix(name, "sealing-")
+	return is && ValidID(worker)
+}
+
+// Pins says whether a snapshot must stay, because clients see it or the next round may begin at it.
+func (r Record) Pins(id backend.VolumeID, s Snapshot) bool {
+	return s.IsRound() && (s.Name == r.Pending.Name || r.State == Yielded) ||
+		slices.ContainsFunc(r.Members, func(m Member) bool { return m.Volume.At(m.Shown) == id })
+}
