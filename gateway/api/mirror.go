@@ -3,7 +3,7 @@ package api
 // Mirror is one site's view of volumes that are kept at two sites.
 type Mirror struct {
 	Volumes []string `json:"volumes"`
-	// Role is primary or secondary. docs/reference/json.md lists the states.
+	// Role is primary or secondary. docs/guide/second-site.md lists the states.
 	Role  string `json:"role"`
 	State string `json:"state"`
 	// To has the gateways to which this site sends while it is the primary.

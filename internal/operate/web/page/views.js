@@ -85,6 +85,14 @@ async function overview(get, _, o) {
   };
 }
 
+/**
+ * The column of mirrors is shown only if one of the volumes has one.
+ * @param {{mirror?: object}[]} all
+ */
+const mirrorColumn = (all) => (all.some((v) => v.mirror)
+  ? [word("Mirror", ({ mirror: m }) => (m ? `${m.role}, ${m.state}${m.lag_seconds === undefined ? "" : `, lag ${count(m.lag_seconds)} s`}` : "–"))]
+  : []);
+
 /** @type {View} */
 async function volumes(get, { search = "", sort = "-queue", offset = "0" }) {
   const page = await get("volumes", { search, sort, offset, limit: pageSize }), first = Number(offset);
@@ -98,7 +106,7 @@ async function volumes(get, { search = "", sort = "-queue", offset = "0" }) {
   });
   return {
     above: section(`Volumes ${page.total ? `${count(first + 1)} to ${count(first + page.volumes.length)} of ${count(page.total)}` : ""}`,
-      table(columns, page.volumes.map((v) => ({ ...v, ...v.load })), "There are no such volumes."),
+      table([...columns, ...mirrorColumn(page.volumes)], page.volumes.map((v) => ({ ...v, ...v.load })), "There are no such volumes."),
       element("div", { class: "pager" },
         first + pageSize < page.total && link("Next page", "volumes", { search, sort, offset: first + pageSize }),
         first > 0 && link("Previous page", "volumes", { search, sort, offset: Math.max(first - pageSize, 0) }))),
@@ -116,7 +124,7 @@ async function volume(get, query, o) {
       element("section", {}, table([
         loadColumns[0], word("State", () => v.state), word("Clients", () => v.clients), text("Owner", () => v.owner || "–"),
         word("Limits", () => limits || "–"), word("Clone of", () => v.source ?? "–"), word("Created", () => time(v.created_at)),
-        word("Last backup", () => time(v.last_backup_at)), ...poolColumn(o),
+        word("Last backup", () => time(v.last_backup_at)), ...poolColumn(o), ...mirrorColumn([v]),
       ], [v], "")),
       tiles(v.load, tile("Used", bytes(v.allocated_bytes), `of ${bytes(v.size_bytes)}`)),
     ],
