@@ -54,6 +54,7 @@ needs_test=(
   zsh:zsh
   fish:fish
   openssl:openssl
+  pg_ctlcluster:postgresql
 )
 needs_qemu=( # the guests of QEMU and libvirt, beside what test needs
   qemu-system-x86_64:qemu-system-x86

@@ -174,7 +174,7 @@ func (s *snapshots) close(id backend.VolumeID) {
 func (s *snapshots) checkClosed(volume backend.VolumeID) error {
 	for id := range s.open {
 		if of, version := id.Split(); of == volume {
-			return fmt.Errorf("%w: its snapshot of version %d is open: `status` shows its clients, and `task list` a backup that reads it", backend.ErrBusy, version)
+			return fmt.Errorf("%w: its snapshot of version %d is open: `status` shows its clients, such as a mirror or a lazy copy, and `task list` a backup that reads it", backend.ErrBusy, version)
 		}
 	}
 	return nil

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
@@ -62,13 +63,22 @@ func openBy(v *store.Volume, err error) error {
 
 // endLease takes the lease from an opener that is not alive. ErrBusy if the volume or one of its snapshots is in use.
 func (m *MDS) endLease(tx store.Txn, v *store.Volume) error {
-	if err := cmp.Or(m.checkUnread(v.ID), m.checkUnused(tx, v, "")); err != nil {
+	if err := cmp.Or(checkUncopied(tx, v), m.checkUnread(v.ID), m.checkUnused(tx, v, "")); err != nil {
 		return err
 	}
 	if v.Lease != nil {
 		v.Lease, v.Unclosed = nil, true
 	}
 	return nil
+}
+
+// checkUncopied returns ErrBusy while a lazy copy in another store needs a snapshot of the volume.
+func checkUncopied(tx store.Txn, v *store.Volume) error {
+	all, err := infosOfSnapshots(tx, v)
+	if i := slices.IndexFunc(all, func(s backend.VolumeInfo) bool { return pairing.IsPin(s.Name) }); i >= 0 {
+		return fmt.Errorf("%w: a lazy copy reads it: wait for that task in the other store or, if it was given up, run `volume snapshot rm %s --force`", backend.ErrBusy, all[i].Name)
+	}
+	return err
 }
 
 // checkUnused returns ErrBusy, and names the clients, while any gateway but the caller has the lease of a volume, or a

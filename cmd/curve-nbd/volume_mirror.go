@@ -8,11 +8,13 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/internal/operate/admin"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
@@ -97,7 +99,8 @@ func mirrorSetCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "set",
 		Usage:     "create or change a mirror",
-		ArgsUsage: "VOLUME...",
+		ArgsUsage: "VOLUME ...",
+		Args:      true,
 		Description: `Creates the secondary at the other site, and starts the first copy. Several volumes share
 the moment of each round; the URI then names a directory, or nothing. At a secondary, --to
 says where it sends once it is promoted.
@@ -116,11 +119,17 @@ volume allow. The certificate is stored with the mirror, so every gateway can se
 		),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
+			if ctx.NArg() == 0 {
+				_, err := cmdline.Arguments(ctx, "VOLUME")
+				return err
+			}
 			r := &controlpb.SetMirrorRequest{Volumes: ctx.Args().Slice(), Url: ctx.StringSlice("to"), Pool: ctx.String("pool")}
 			if ctx.IsSet("every") {
 				r.EveryNs = new(int64(ctx.Duration("every")))
 			}
-			if ctx.IsSet("bps") {
+			if ctx.String("bps") == "0" {
+				r.Bps = new(int64)
+			} else if ctx.IsSet("bps") {
 				bps, err := plain.ParseSize("--bps", ctx.String("bps"))
 				if r.Bps = &bps; err != nil {
 					return err
@@ -144,6 +153,11 @@ func mirrorAction(call admin.MirrorCall[*controlpb.MirrorRequest]) cli.ActionFun
 		}
 		if err == nil && ctx.Command.Name == "rm" {
 			say(ctx, "the mirror of %s has ended at this site", strings.Join(m.Volumes, " and "))
+			if m.State == string(pairing.Doubtful) {
+				say(ctx, "warning: if this site was the secondary when its metadata were lost, it may hold half a round")
+			} else if m.Role == string(pairing.Secondary) && m.LagSeconds == nil {
+				say(ctx, "warning: no round was complete, so only zeros are left, beside the snapshots that had arrived")
+			}
 			return showToPrograms(ctx, mirrorView(m))
 		}
 		return showOrFail(ctx, mirrorView(m), err)

@@ -2,17 +2,20 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"os"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/gateway/volumetask"
 	"github.com/opencurve/curve-nbd/internal/operate/admin"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
@@ -138,9 +141,12 @@ background, once no clone reads from it. Fails with exit code 4 while a client
 has it open.
 
    curve-nbd volume snapshot rm pg-data@monday`,
-		Flags:        resultFlags(),
+		Flags:        resultFlags(&cli.BoolFlag{Name: "force", Usage: "remove it although a lazy copy may still need it"}),
 		BashComplete: completeSnapshots,
 		Action: atGateway(func(ctx *cli.Context, deadline context.Context, gw *control.Client) error {
+			if pairing.IsPin(ctx.Args().First()) && !ctx.Bool("force") {
+				return fmt.Errorf("%w: a lazy copy in another store reads this snapshot, and removes it when it is done; if that copy was given up, add --force", backend.ErrBusy)
+			}
 			removed, err := gw.RemoveSnapshot(deadline, ctx.Args().First())
 			if err != nil {
 				return err

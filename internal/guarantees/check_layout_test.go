@@ -1,5 +1,11 @@
 package guarantees
 
+import (
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/gateway/volumetask"
+)
+
 // These checks show that a client follows the changes of where its volume's data are.
 
 func flattenReachesWriter(c *cell) {
@@ -19,6 +25,16 @@ func moveReachesWriter(c *cell) {
 	c.want(cl, "mine")
 	c.write(cl, "moved")
 	c.machine().wantStored("moved")
+}
+
+func moveReachesClone(c *cell) {
+	m := c.machine()
+	source, _, _ := backend.SplitSnapshot(m.useClone())
+	cl := m.attach(plain)
+	must(c, cl.write(block("mine"), blockSize))
+	must(c, m.runTask(func(s *volumetask.Service) (task.Task, error) { return s.StartMove(c.ctx, source, otherPool) }))
+	c.wantAt(cl, "mine", blockSize)
+	c.wantWorking(cl, "original")
 }
 
 // followedClone returns a gateway that holds a clone, and a client elsewhere that has read from the clone's source.

@@ -50,7 +50,7 @@ func (d diskIO) read(p []byte, off int64) error  { return diskAnswer(d.disk.Read
 func (d diskIO) write(p []byte, off int64) error { return diskAnswer(d.disk.WriteAt(p, off)) }
 
 func diskAnswer(_ int, err error) error {
-	if errors.Is(err, backend.ErrStaleEpoch) || errors.Is(err, backend.ErrChecksum) {
+	if errors.Is(err, backend.ErrStaleEpoch) || errors.Is(err, backend.ErrChecksum) || errors.Is(err, backend.ErrReadOnly) {
 		return fmt.Errorf("%w: %w", errRefused, err)
 	}
 	return err

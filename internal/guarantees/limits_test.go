@@ -27,6 +27,10 @@ var (
 		"A directory has one gateway, so no path to it is forwarded."}
 	noPools = &limit{nil, of(onDirectory, onCurveBS),
 		"Only a cluster of curve-nbd moves volumes between pools."}
+	noMirrors = &limit{nil, of(onCurveBS),
+		"CurveBS cannot tell which blocks have changed, so it has no mirrors."}
+	unitsWait = &limit{allTargets, nil,
+		"A unit is not ready while its volume is a secondary."}
 	noChecksums = &limit{nil, of(onCurveBS),
 		"CurveBS stores the data, and gives the gateway no checksums to verify."}
 	unseenElsewhere = &limit{nil, of(onCurveBS),

@@ -82,8 +82,20 @@ var promises = []promise{{
 		{"A reader gets zeros after another gateway has flattened, trimmed and moved its clone.", moveReachesReader, of(noPools, standbyPath)},
 		{"A reader whose gateway was stopped during a rollback gets the snapshot's data.", rollbackReachesReader, of(newIdentity)},
 		{"A writer whose gateway was stopped during a rollback is outdated.", rollbackOutdates, of(nbdReconnects, otherPath, opensAnew, newIdentity)},
+		{"The writer of a clone keeps its data through a move of its source.", moveReachesClone, of(noPools, noCommands)},
 		{"The next request after a resize can use the new space. A device must first get its size, within a second.", growthHere, of(nbdFixedSize, noCommands)},
 		{"That also holds for a resize at another gateway.", growthElsewhere, of(oneGateway, nbdFixedSize, unseenElsewhere)},
+	},
+}, {
+	title: "A mirror never shows half a round",
+	rules: []rule{
+		{"A client of a secondary gets the last complete round, and cannot write.", secondaryShowsARound, of(noMirrors, unitsWait)},
+		{"A volume with a client is not demoted.", clientKeepsThePrimary, of(noMirrors, noCommands)},
+		{"A promoted volume has the last complete round, and takes writes.", promotedWorks, of(noMirrors)},
+		{"A writer whose gateway was stopped while its volume received a round is outdated after the promotion.", demotionOutdates, of(noMirrors, nbdReconnects, otherPath, opensAnew)},
+	},
+	elsewhere: []citation{
+		{"That holds through crashes, partitions and restores, and two primaries never overwrite each other.", "backend/internal/simcluster", "TestMirrorsShowWholeRoundsAndLoseNothing"},
 	},
 }, {
 	title: "A second running guest on a disk is refused",

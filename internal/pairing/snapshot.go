@@ -42,10 +42,18 @@ func NewName(kind string, now time.Time) string {
 	return kind + now.UTC().Format("-20060102-150405-") + strings.ToLower(rand.Text()[:6])
 }
 
-// The kinds of names are for a round, and for the state that a site has given up.
-const KindRound, KindDiverged = "mirror", "diverged"
+// The kinds of names are for a round, for the state that a site has given up, and for what a lazy copy reads.
+const KindRound, KindDiverged, KindPin = "mirror", "diverged", "lazy-copy"
 
-var roundName = regexp.MustCompile(`^` + KindRound + `-\d{8}-\d{6}-[a-z2-7]{6}$`)
+const nameEnd = `-\d{8}-\d{6}-[a-z2-7]{6}$`
+
+var roundName, pinName = regexp.MustCompile(`^` + KindRound + nameEnd), regexp.MustCompile(KindPin + nameEnd)
+
+// IsPin says whether the name of a snapshot or a clone is that of the source of a lazy copy.
+func IsPin(name string) bool { return pinName.MatchString(name) }
+
+// Travels says whether copies and mirrors carry the snapshot. They leave out those that only serve another transfer.
+func (s Snapshot) Travels() bool { return !s.IsRound() && !IsPin(s.Name) }
 
 // IsRound says whether a mirror has made the snapshot for itself.
 func (s Snapshot) IsRound() bool { return roundName.MatchString(s.Name) }

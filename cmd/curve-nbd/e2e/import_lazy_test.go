@@ -5,12 +5,14 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
@@ -78,15 +80,45 @@ func (g *gateway) wantVolume(volume string, want []byte) {
 	}
 }
 
-func TestLazyCopyRefusesAnotherVolumeOfTheSameName(t *testing.T) {
+var _ = tier.Add(TestLazyCopyKeepsItsSource, tier.Quick)
+
+func TestLazyCopyKeepsItsSource(t *testing.T) {
 	t.Parallel()
 	from, model := slowSource(t)
 	to := serve(t, nil, "--data-dir", t.TempDir())
 	command := []string{"volume", "copy", "--lazy", "old", "new", "--from", from.control}
+	from.must("volume", "snapshot", "create", "old@monday")
 	user := from.open("old")
 	wantExit(t, to.cli(command...), exitBusy, "unmount")
 	user.Close()
+	wantExit(t, to.cli(command...), 0, "the snapshots monday")
+	to.killAndWait()
 	from.awaitNoExports()
+	wantExit(t, from.cli("volume", "rm", "old", "--purge"), exitBusy, "lazy copy")
+	wantExit(t, from.cli("volume", "rename", "old", "other"), exitBusy, "lazy copy")
+	wantExit(t, from.cli("volume", "snapshot", "rm", mustJSON[[]api.Volume](from, "volume", "snapshot", "list", "old")[1].Name), exitBusy, "--force")
+	from.must("volume", "set", "old", "--bps", "0")
+	from.scribble("old", slices.Clone(model), rand.New(rand.NewPCG(1, 2)))
+	from.must("volume", "set", "old", "--bps", "1M")
+	to = to.serveAgain()
+	id := mustJSON[api.Task](to, command...).ID
+	from.must("volume", "set", "old", "--bps", "0")
+	to.mustAll("volume set new --bps 0", "task wait "+id)
+	to.must("task", "wait", mustJSON[api.Task](to, "volume", "copy", "--lazy", "old@monday", "monday", "--from", from.control).ID)
+	from.removeWhenClosed("old")
+	if left := mustJSON[[]api.Volume](from, "volume", "list"); len(left) > 0 {
+		t.Errorf("the source still has %v", left)
+	}
+	to.wantVolume("new", model)
+	to.wantVolume("monday", model)
+}
+
+func TestLazyImportRefusesAnotherVolumeOfTheSameName(t *testing.T) {
+	t.Parallel()
+	from, model := slowSource(t)
+	to := serve(t, nil, "--data-dir", t.TempDir())
+	uri := func(name string) string { return "nbd+unix:///" + name + "?socket=" + from.unixExport(name).Address }
+	command := []string{"volume", "import", "--lazy", uri("old"), "new", "--bps", "1M"}
 	wantExit(t, to.cli(command...), 0, "write to it")
 	if v := mustJSON[api.Volume](to, "volume", "info", "new"); !v.Importing || v.Restoring || v.BPS != 1<<20 {
 		t.Errorf("the copy is %+v", v)
@@ -110,7 +142,7 @@ func TestLazyCopyRefusesAnotherVolumeOfTheSameName(t *testing.T) {
 	wantExit(t, to.cli(command...), exitExists, "--accept-changed")
 
 	to.must("volume", "set", "new", "--bps", "0")
-	command[3] = "moved"
+	command[3] = uri("moved")
 	id := mustJSON[api.Task](to, command...).ID
 	from.wantVolume("moved", model)
 	to.scribble("new", model, rand.New(rand.NewPCG(1, 2)))

@@ -120,6 +120,8 @@ type answer struct {
 	Worker    string               `json:"worker,omitempty"`
 	Snapshots [][]pairing.Snapshot `json:"snapshots,omitempty"`
 	Next      int64                `json:"next,omitempty"`
+	// Empty says that the secondary has no complete round, as when it replaces one that was lost.
+	Empty bool `json:"empty,omitempty"`
 }
 
 // refusal is an error that lasts until somebody runs a command.

@@ -78,7 +78,7 @@ func (r *receiver) run(l *link) (err error) {
 		return err
 	}
 	r.prune(r.ctx, r.record(), r.ours, r.isRemoved)
-	reply := answer{Worker: r.record().Worker, Snapshots: identitiesOf(r.ours)}
+	reply := answer{Worker: r.record().Worker, Snapshots: identitiesOf(r.ours), Empty: !r.record().Whole()}
 	for err == nil {
 		var q request
 		if q, err = r.intake.exchange(l, reply); err != nil {

@@ -92,15 +92,12 @@ func (g group) yield() (kept string, _ error) {
 			return "", err
 		}
 	}
-	now := g[0].w.Now()
 	return g.keep(func(r *pairing.Record, m *pairing.Member, version uint32) {
 		r.State, r.Pending, r.Error, r.Refused, m.Shared = pairing.Yielded, pairing.Round{}, "", false, nil
 		if was != pairing.Doubtful {
 			m.Shown = version
 		}
-		if was == pairing.Primary {
-			r.Fresh = now
-		}
+		
 	})
 }
 
@@ -137,7 +134,9 @@ func (s *Service) Promote(ctx context.Context, volume string, force bool) (api.M
 				return err
 			}
 			return g.commit(func(u *pairing.Update) {
-				u.Record.State, u.Record.Tried, u.Record.Fresh, u.Record.Error, u.Record.Refused = pairing.Primary, time.Time{}, s.Now(), "", false
+				if u.Record.State, u.Record.Tried, u.Record.Error, u.Record.Refused = pairing.Primary, time.Time{}, "", false; planned {
+u.Record.Fresh = s.Now()
+}
 			})
 		})
 		return kept, err

@@ -41,7 +41,9 @@ func (s *Service) Set(ctx context.Context, to Settings) (m api.Mirror, _ error) 
 	}
 	apply := func(now *stored) error {
 		now.Every, now.BPS, now.Peer = *cmp.Or(to.Every, &now.Every), *cmp.Or(to.BPS, &now.BPS), r.Peer
-		now.Tried, now.Error, now.Refused = time.Time{}, "", false
+		if now.Tried = (time.Time{}); len(to.To) > 0 {
+			now.Error, now.Refused = "", false
+		}
 		return now.Check()
 	}
 	if err = apply(&r); err == nil && len(to.To) > 0 {

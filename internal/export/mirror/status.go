@@ -117,7 +117,7 @@ func (s *Service) Troubles() (all []backend.Trouble) {
 		case r.Refused || r.State == pairing.Doubtful:
 			all = append(all, backend.TroubleOf(problem.New(problem.MirrorStopped, subject, "the mirror of %s has stopped", names).Explained("", m.Error), r.Fresh))
 		case s.lag(r.Record) > allowance(r.Record):
-			what := "its secondary lacks the writes since " + m.SyncedAt
+			what := "its last complete round is older than " + allowance(r.Record).String()
 			if m.SyncedAt == "" {
 				what = "its first copy makes no progress"
 			}

@@ -43,6 +43,11 @@ func (t *transfer) run(round pairing.Round) error {
 	if err != nil || len(theirs.Snapshots) != len(ours) {
 		return cmp.Or(err, errMalformed)
 	}
+	if theirs.Empty && r.Whole() {
+		if err := t.commit(func(u *pairing.Update) { t.beginAnew(&u.Record, round) }); err != nil {
+			return err
+		}
+	}
 	t.lanes.join = func(ctx context.Context) (*caller, error) { return t.join(ctx, h, theirs.Worker) }
 	for i := range ours {
 		if err := t.sendMissing(i, ours[i], round.Name, &theirs.Snapshots[i]); err != nil {
@@ -66,13 +71,21 @@ func (t *transfer) run(round pairing.Round) error {
 	return err
 }
 
+// beginAnew makes a round the first copy.
+func (t *transfer) beginAnew(r *pairing.Record, round pairing.Round) {
+	r.Pending, r.AsOf, r.Fresh = round, time.Time{}, t.Now()
+	for i := range r.Members {
+		r.Members[i].Shown = 0
+	}
+}
+
 func (t *transfer) noteProgress(r *pairing.Record) {
 	r.Peer.Answered = true
 	t.Service.noteProgress(r, t.lanes.sent.Load())
 }
 
 func (s *Service) noteProgress(r *pairing.Record, sent int64) {
-	if r.Sent, r.Error, r.Refused = sent, "", false; r.AsOf.IsZero() {
+	if r.Sent, r.Error, r.Refused = sent, "", false; !r.Whole() {
 		r.Fresh = s.Now()
 	}
 }
@@ -103,7 +116,7 @@ func (t *transfer) sendMissing(member int, ours history, round string, theirs *[
 		base = ours[first-1]
 	}
 	for _, next := range ours[first : last+1] {
-		if isRound(member, next) && next != ours[last] {
+		if !pairing.SnapshotOf(next).Travels() && next != ours[last] {
 			continue
 		} else if err := t.sendSnapshot(member, next, base); err != nil {
 			return fmt.Errorf("send %s: %w", next.Name, err)

@@ -80,7 +80,7 @@ func (g Gateway) dateSnapshot(ctx context.Context, id backend.VolumeID, at time.
 	})
 }
 
-// usersSnapshots lists the snapshots of a volume, without those of a mirror's rounds. A snapshot has none.
+// usersSnapshots lists the snapshots of a volume, without those of transfers. A snapshot has none.
 func (g Gateway) usersSnapshots(ctx context.Context, name string) ([]backend.VolumeInfo, error) {
 	if _, _, isSnapshot := backend.SplitSnapshot(name); isSnapshot {
 		return nil, nil
@@ -89,7 +89,7 @@ func (g Gateway) usersSnapshots(ctx context.Context, name string) ([]backend.Vol
 	if errors.Is(err, backend.ErrNotSupported) {
 		return nil, nil
 	}
-	return slices.DeleteFunc(all, func(s backend.VolumeInfo) bool { return pairing.SnapshotOf(s).IsRound() }), err
+	return slices.DeleteFunc(all, func(s backend.VolumeInfo) bool { return !pairing.SnapshotOf(s).Travels() }), err
 }
 
 // openSnapshots opens those that precede the last stage. The caller closes them, also after an error.

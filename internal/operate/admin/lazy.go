@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/internal/export/lazyimport"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/text/usage"
 	"github.com/opencurve/curve-nbd/nbd/client"
@@ -28,8 +30,8 @@ func ImportLazily(ctx context.Context, g Gateway, source string, spec backend.Vo
 	t, err := Call(ctx, g, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
 		return gw.StartImport(deadline, lazyimport.URI(target), spec, acceptChanged)
 	})
-	if err == nil && lazyimport.IsPin(target.Export) {
-		g.Notes.add("note: %s can be used now. Until task %s is done, keep the gateway of the source running. The task reads the clone %s there, and then removes it", plain.Name(spec.Name), t.Id, target.Export)
+	if err == nil && pairing.IsPin(target.Export) {
+		g.Notes.add("note: %s can be used now. Until task %s is done, keep the gateway of the source running. The task reads %s there, and then removes it", plain.Name(spec.Name), t.Id, target.Export)
 	} else if err == nil {
 		g.Notes.add("note: %s can be used now. Until task %s is done, keep the source running, and let no mount, virtual machine or other client write to it", plain.Name(spec.Name), t.Id)
 	}
@@ -44,7 +46,7 @@ func CopyLazily(ctx context.Context, from, to Gateway, name, newName, pool strin
 	if isUnreachable(err) {
 		return nil, err
 	}
-	if earlier, err := lazyimport.ParseURI(existing.SourceName); err == nil && lazyimport.IsPin(earlier.Export) && !acceptChanged {
+	if earlier, err := lazyimport.ParseURI(existing.SourceName); err == nil && pairing.IsPin(earlier.Export) && !acceptChanged {
 		name = earlier.Export
 	}
 	v, err := from.idle(ctx, name)
@@ -68,7 +70,7 @@ func CopyLazily(ctx context.Context, from, to Gateway, name, newName, pool strin
 	}
 	target := client.Target{Network: "unix", Address: control.DataPath(socket), Export: v.Name}
 	if curveBS == nil && existing.ID == 0 {
-		if target.Export, err = from.pin(ctx, v.Name); err != nil {
+		if target.Export, err = from.pin(ctx, cmp.Or(v.Shown, v.Name)); err != nil {
 			return nil, err
 		}
 	}
@@ -77,28 +79,42 @@ func CopyLazily(ctx context.Context, from, to Gateway, name, newName, pool strin
 		from.noteLeftBehind(ctx, name, nil)
 	} else if target.Export != v.Name {
 		if _, missing := to.idle(ctx, newName); errors.Is(missing, backend.ErrNotFound) || errors.Is(missing, backend.ErrInvalid) { // Otherwise a volume may read the pin.
-			err = errors.Join(err, from.DiscardWhenClosed(ctx, target.Export))
+			err = errors.Join(err, from.unpin(ctx, target.Export))
 		}
 	}
 	return t, err
 }
 
-// pin returns the name of a new clone that keeps what a volume holds now, or that of the volume if it cannot have one.
-func (g Gateway) pin(ctx context.Context, name string) (string, error) {
-	clone, err := Clone(ctx, g, name, lazyimport.NewPin(name), "")
-	if errors.Is(err, backend.ErrNotSupported) || errors.Is(err, backend.ErrReadOnly) {
-		return name, nil
-	} else if err != nil {
-		return "", fmt.Errorf("a lazy copy reads a clone of its source, so that nothing can change it: %w", err)
+// pin returns the name of what keeps a source as it is now, or that of the source if its store cannot do that.
+func (g Gateway) pin(ctx context.Context, source string) (pin string, err error) {
+	if pin = lazyimport.NewPin(source); strings.Contains(pin, "@") {
+		_, err = CreateSnapshots(ctx, g, []string{pin}, false)
+	} else {
+		_, err = Clone(ctx, g, source, pin, "")
 	}
-	return clone.Name, nil
+	if errors.Is(err, backend.ErrNotSupported) || errors.Is(err, backend.ErrReadOnly) {
+		return source, nil
+	} else if err != nil {
+		return "", fmt.Errorf("keep the source of the lazy copy from changing: %w", err)
+	}
+	return pin, nil
 }
 
-// Unpin purges the pin of a lazy copy at the gateway whose private NBD socket has this path.
+func (g Gateway) unpin(ctx context.Context, pin string) error {
+	_, err := g.whenClosed(ctx, closeLimit, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+		if strings.Contains(pin, "@") {
+			return gw.RemoveSnapshot(ctx, pin)
+		}
+		return Discard(ctx, gw, pin)
+	})
+	return err
+}
+
+// Unpin removes the pin of a lazy copy at the gateway whose private NBD socket has this path.
 func Unpin(ctx context.Context, socket, name string) error {
 	path, ours := strings.CutSuffix(socket, control.DataPath(""))
 	if !ours {
 		return nil
 	}
-	return Gateway{Address: "unix:" + path, Timeout: closeLimit}.DiscardWhenClosed(ctx, name)
+	return Gateway{Address: "unix:" + path, Timeout: closeLimit}.unpin(ctx, name)
 }

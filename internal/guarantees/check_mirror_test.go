@@ -1,0 +1,71 @@
+package guarantees
+
+import (
+	"crypto/rand"
+	"errors"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/export/mirror"
+	"github.com/opencurve/curve-nbd/internal/pairing"
+)
+
+// These checks show what clients get of a volume whose mirror changes its role. The other site never answers.
+
+func (m *machine) mirrors() *mirror.Service {
+	return mirror.New(mirror.Options{Gateway: m.gateway, Meta: m.link.meta, Name: m.name, Now: time.Now, Log: m.logger()})
+}
+
+func (m *machine) demote() error {
+	r := pairing.Record{Format: pairing.Format, ID: rand.Text(), State: pairing.Primary, Every: time.Hour, Members: []pairing.Member{{Volume: m.info().ID}}}
+	must(m, errorOf(m.link.meta.(pairing.Store).PutMirror(m.ctx, pairing.Update{Record: r})))
+	return errorOf(m.mirrors().Demote(m.ctx, m.volume, true))
+}
+
+// midRound returns a machine whose volume is a secondary that shows "original", and has got a part of the next round.
+func midRound(c *cell) *machine {
+	m := c.machine()
+	m.fill("original")
+	must(c, m.demote())
+	m.receivePart()
+	return m
+}
+
+func (m *machine) receivePart() {
+	h, err := m.gateway.Attach(m.ctx, attach.Request{Volume: m.volume, Policy: attach.Policy{Ends: true}, Kind: attach.Task, Rollback: true, Refusal: backend.ErrBusy})
+	must(m, err)
+	defer h.Release()
+	must(m, h.Write(m.ctx, block("half"), 0))
+}
+
+func secondaryShowsARound(c *cell) {
+	cl := midRound(c).attach(plain)
+	c.want(cl, "original")
+	c.wantRefusal("a write", cl.write(block("mine"), 0))
+}
+
+func clientKeepsThePrimary(c *cell) {
+	m, cl := c.writer()
+	if err := m.demote(); !errors.Is(err, backend.ErrBusy) {
+		c.Fatalf("the demotion ends with %v", err)
+	}
+	c.wantWorking(cl, "mine")
+}
+
+func promotedWorks(c *cell) {
+	m := midRound(c)
+	must(c, errorOf(m.mirrors().Promote(c.ctx, c.volume, true)))
+	c.wantWorking(m.attach(plain), "original")
+}
+
+func demotionOutdates(c *cell) {
+	whileStopped := c.planStop()
+	m, cl := c.writer()
+	whileStopped(m, func(other *machine) {
+		must(c, other.demote())
+		other.receivePart()
+		must(c, errorOf(other.mirrors().Promote(c.ctx, c.volume, true)))
+	})
+	c.wantFenced(cl)
+}
