@@ -167,6 +167,9 @@ func (p *Path) planLocked(lanes []*Lane, now time.Time) *move {
 		if len(to) == 0 && why != drained {
 			return nil
 		}
+		if why == spread { // the emptiest gateway comes first, or another would get more than its share and pass it on
+			slices.SortStableFunc(to, func(a, b candidate) int { return len(a.Claims) - len(b.Claims) })
+		}
 		return &move{p, t, to, offer{Volume: p.opts.Volume, Spec: p.opts.Spec, Units: n.units(), history: t.after(why)}}
 	}
 	stayed := now.Sub(t.arrived)
@@ -184,6 +187,7 @@ func (p *Path) planLocked(lanes []*Lane, now time.Time) *move {
 	case stayed < loadPeriod || t.Moves > 0 && stayed < rest.At(t.Moves-1):
 	case t.busiest != "":
 		return plan(worked, func(c candidate) bool { return !c.Draining && c.name == t.busiest })
+	case slices.ContainsFunc(n.allPeers(), (*peer).isNew): // gateways that start together get their shares together
 	case !t.Settled && !n.spreading.Load() && slices.ContainsFunc(n.allPeers(), func(o *peer) bool { return n.outweighs(o.news.Load()) }):
 		return plan(spread, func(c candidate) bool { return n.outweighs(c.news) && c.hosts == countHosts(lanes, "") })
 	}
@@ -192,7 +196,12 @@ func (p *Path) planLocked(lanes []*Lane, now time.Time) *move {
 
 // outweighs says whether a unit less here and one more at a peer would be better.
 func (n *Node) outweighs(peer *news) bool {
-	return peer.link != nil && !peer.Draining && time.Since(peer.linked) > loadPeriod && n.units() >= len(peer.Claims)+2
+	return peer.link != nil && !peer.Draining && n.units() >= len(peer.Claims)+2
+}
+
+func (o *peer) isNew() bool {
+	news := o.news.Load()
+	return news.link != nil && time.Since(news.linked) <= loadPeriod
 }
 
 // candidate is a gateway to which a unit may go.
