@@ -18,6 +18,12 @@ func TestLastReleaseWorksWithThisProgram(t *testing.T) {
 	old := buildCommit(t, release4)
 	must(t, os.Symlink(sharedTLSDir(), filepath.Join(filepath.Dir(old), "tls")))
 	t.Run("gateways during a rolling upgrade", func(t *testing.T) { upgradeUnderMixedGateways(t, old) })
+	t.Run("it is no target of a mirror", func(t *testing.T) {
+		a, b := serve(t, nil, "--data-dir", t.TempDir()), withProgram(old, func() *mirrorSite { return newMirrorSite(t, "--data-dir", t.TempDir()) })
+		a.mustAll("volume create v 1M")
+		wantExit(t, a.cli("volume", "mirror", "set", "v", "--to", b.uri("v")), exitFailure, "upgrade")
+		a.mustAll("volume rm v")
+	})
 	t.Run("replace on one machine", func(t *testing.T) { replaceGatewayOf(t, old, "--data-dir", t.TempDir()) })
 	t.Run("replace in a cluster", func(t *testing.T) {
 		mds, _, err := withProgram(old, func() *cluster { return clusterUp(t, "--copysets", "3") }).Servers()

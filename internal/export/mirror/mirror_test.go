@@ -8,6 +8,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -74,7 +75,11 @@ func TestBothSitesReportAMirrorThatIsBehindWhateverTheirClocks(t *testing.T) {
 	withSites(t, func(t *testing.T, ctx context.Context, a, b *site) {
 		b.Now = func() time.Time { return time.Now().Add(time.Hour) }
 		a.ok(a.Set(ctx, toOther))
-		go a.Serve(ctx)
+		var rounds sync.WaitGroup
+		serving, stop := context.WithCancel(ctx)
+		rounds.Go(func() { a.Serve(serving) })
+		defer rounds.Wait()
+		defer stop()
 		for range 2 {
 			a.breakAt.Store(0)
 			if time.Sleep(10 * time.Minute); len(a.problems())+len(b.problems()) > 0 {

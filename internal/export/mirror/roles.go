@@ -97,7 +97,7 @@ func (g group) yield() (kept string, _ error) {
 		if was != pairing.Doubtful {
 			m.Shown = version
 		}
-		
+
 	})
 }
 
@@ -134,9 +134,9 @@ func (s *Service) Promote(ctx context.Context, volume string, force bool) (api.M
 				return err
 			}
 			return g.commit(func(u *pairing.Update) {
-				if u.Record.State, u.Record.Tried, u.Record.Error, u.Record.Refused = pairing.Primary, time.Time{}, "", false; planned {
-u.Record.Fresh = s.Now()
-}
+				if u.Record.State, u.Record.Tried, u.Record.Error, u.Record.Refused = pairing.Primary, (time.Time{}), "", false; planned {
+					u.Record.Fresh = s.Now()
+				}
 			})
 		})
 		return kept, err
