@@ -39,6 +39,7 @@ All gateways of a cluster have the same targets. A change reaches them within se
 			targetListCommand(),
 			targetInfoCommand(),
 			targetSessionsCommand(),
+			targetPortalsCommand(),
 			targetRmCommand(),
 		},
 	}

@@ -2,22 +2,19 @@ package control
 
 import (
 	"context"
-	"fmt"
-	"net/netip"
 
-	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
 // AddPaths serves the calls of Client.Paths. drain only looks if on is nil. Call it before Serve.
-func (s *Server) AddPaths(drain func(ctx context.Context, gateway string, on *bool) ([]*controlpb.RemainingUnit, error), portals func(context.Context, netip.AddrPort) []string) {
+func (s *Server) AddPaths(drain func(ctx context.Context, gateway string, on *bool) ([]*controlpb.RemainingUnit, error), portals func(context.Context, *controlpb.PortalsRequest) ([]string, error)) {
 	controlpb.RegisterPathsServer(s.grpc, &pathService{drain: drain, portals: portals})
 }
 
 type pathService struct {
 	controlpb.UnsafePathsServer
 	drain   func(context.Context, string, *bool) ([]*controlpb.RemainingUnit, error)
-	portals func(context.Context, netip.AddrPort) []string
+	portals func(context.Context, *controlpb.PortalsRequest) ([]string, error)
 }
 
 func (s *pathService) DrainGateway(ctx context.Context, r *controlpb.DrainRequest) (*controlpb.RemainingUnits, error) {
@@ -31,11 +28,8 @@ func (s *pathService) ListRemaining(ctx context.Context, r *controlpb.DrainReque
 }
 
 func (s *pathService) ListPortals(ctx context.Context, r *controlpb.PortalsRequest) (*controlpb.PortalList, error) {
-	reached, err := netip.ParseAddrPort(r.GetReached())
-	if err != nil {
-		return nil, fmt.Errorf("%w: the portal %q: NVMe hosts need an IP address", backend.ErrInvalid, r.GetReached())
-	}
-	return &controlpb.PortalList{Addresses: s.portals(ctx, reached)}, nil
+	addresses, err := s.portals(ctx, r)
+	return &controlpb.PortalList{Addresses: addresses}, err
 }
 
 // Paths has the calls about the gateways that serve the same targets.

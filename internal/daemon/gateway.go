@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -185,24 +186,26 @@ func (c *GatewayConfig) start(ctx context.Context, s *server) error {
 
 // gatewayParts connects the parts of a gateway, and sets the order in which they start and stop.
 type gatewayParts struct {
-	config         *GatewayConfig
-	store          *store.Store
-	successor      *handover.Successor
-	gw             *gateway.Gateway
-	nbd            *nbd.Server
-	devices        *devices
-	vhost          *vhosttable.Table
-	targets        *targets
-	portals        targetServers
-	mesh           atomic.Pointer[paths.Mesh]
-	nvme           atomic.Pointer[nvme.Server]
-	access         permissions
-	tasks          tasks
-	tls            nbdTLS
-	monitor        *monitor.Monitor
-	backupsRefused prometheus.Counter
-	events         *events.Writer
-	clock          *clock.Clock
+	config    *GatewayConfig
+	store     *store.Store
+	successor *handover.Successor
+	gw        *gateway.Gateway
+	nbd       *nbd.Server
+	devices   *devices
+	vhost     *vhosttable.Table
+	targets   *targets
+	portals   targetServers
+	mesh      atomic.Pointer[paths.Mesh]
+	nvme      atomic.Pointer[nvme.Server]
+	// portalListeners has the []net.Listener of "iscsi" and "nvme".
+	portalListeners sync.Map
+	access          permissions
+	tasks           tasks
+	tls             nbdTLS
+	monitor         *monitor.Monitor
+	backupsRefused  prometheus.Counter
+	events          *events.Writer
+	clock           *clock.Clock
 	// name is nil for a data directory, and with --owner.
 	name *gatewayname.Name
 	// started has the front ends that run. Troubles may be asked for while it grows.
@@ -322,7 +325,7 @@ func (p *gatewayParts) startControl(s *server) error {
 	server.AddTasks(p.tasks.runner)
 	server.AddBackups(p.tasks.backups, p.tasks.schedules.Load(), p.tasks.runner)
 	server.AddViews(s.withDiagnostics(p.monitor.View))
-	server.AddPaths(p.drainUnits, p.nvmePortals)
+	server.AddPaths(p.drainUnits, p.listPortals)
 	server.AddMutes(p.monitor.Mute)
 	server.AddAudit(p.events.Report)
 	server.Intercept(p.audit)

@@ -114,9 +114,19 @@ func (p *gatewayParts) drainUnits(ctx context.Context, gateway string, on *bool)
 	return left, err
 }
 
-func (p *gatewayParts) nvmePortals(ctx context.Context, reached netip.AddrPort) []string {
-	if s := p.nvme.Load(); s != nil {
-		return s.Portals(ctx, net.TCPAddrFromAddrPort(reached))
+func (p *gatewayParts) listPortals(ctx context.Context, r *controlpb.PortalsRequest) ([]string, error) {
+	if r.GetIscsi() && p.config.Store.HasCluster() {
+		return paths.Announced(ctx, p.store.Meta, "iscsi")
+	} else if r.GetIscsi() {
+		own, _ := p.portalListeners.Load("iscsi")
+		listeners, _ := own.([]net.Listener)
+		return paths.PortalsOf(listeners), nil
 	}
-	return nil
+	reached, err := netip.ParseAddrPort(r.GetReached())
+	if err != nil {
+		return nil, fmt.Errorf("%w: the portal %q: NVMe hosts need an IP address", backend.ErrInvalid, r.GetReached())
+	} else if s := p.nvme.Load(); s != nil {
+		return s.Portals(ctx, net.TCPAddrFromAddrPort(reached)), nil
+	}
+	return nil, nil
 }

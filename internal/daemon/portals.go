@@ -86,6 +86,7 @@ func portalsOf(protocol string, addresses []string, group, highest uint16, newSe
 			return running, err
 		}
 		p.advertise(listeners)
+		p.portalListeners.Store(f.name, listeners)
 		if p.config.Store.HasCluster() {
 			if group, err = paths.AssignGroup(ctx, p.store.Meta, f.name, p.config.Store.Owner, listeners, group, highest); err == nil {
 				s.log.Info("serving "+protocol, "portal_group", group)

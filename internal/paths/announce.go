@@ -3,6 +3,7 @@ package paths
 import (
 	"context"
 	"encoding/json"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -94,4 +95,23 @@ func (s *Portals) Troubles(flag string) []backend.Trouble {
 	p := problem.New(problem.PortalGroupShared, problem.Subject{}, "the gateway at %.200s has portal group %d too", strings.Join(rival.Cause, ", "), s.group)
 	p = p.Explained("discovery lists only one of the two, so hosts may have no path to fail over to", "restart one of them without "+flag+", or with another group")
 	return []backend.Trouble{backend.TroubleOf(p, rival.Since)}
+}
+
+// Announced returns the portals of all gateways for a protocol. Those of a gateway that has crashed stay for some minutes.
+func Announced(ctx context.Context, shared Records, protocol string) (all []string, _ error) {
+	s := NewPortals(protocol, 0, shared, nil)
+	err := s.refresh(ctx)
+	for _, r := range s.others() {
+		all = append(all, r.Addresses...)
+	}
+	return all, err
+}
+
+// PortalsOf returns the portals that a gateway with these listeners would announce.
+func PortalsOf(listeners []net.Listener) []string {
+	s := NewPortals("", 0, nil, nil)
+	for _, l := range listeners {
+		s.AddListener(l)
+	}
+	return s.addresses()
 }

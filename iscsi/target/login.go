@@ -69,6 +69,7 @@ func (c *conn) loginStep(l *iscsi.Login) (step iscsi.LoginStep, err error) {
 		return step, err
 	}
 	c.asked++
+	c.probed = c.asked == 1 && request.ISID == probeISID
 	c.Heard()
 	step = l.Receive(&request, data)
 	return step, c.answerLogin(&step)

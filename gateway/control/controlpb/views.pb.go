@@ -9,11 +9,12 @@
 package controlpb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -438,7 +439,9 @@ func (x *RemainingUnit) GetWhy() []byte {
 type PortalsRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The portal of this gateway that the host reaches, as IP:PORT.
-	Reached       string `protobuf:"bytes,1,opt,name=reached,proto3" json:"reached,omitempty"`
+	Reached string `protobuf:"bytes,1,opt,name=reached,proto3" json:"reached,omitempty"`
+	// Asks for those of iSCSI, which needs no listener at this gateway.
+	Iscsi         bool `protobuf:"varint,2,opt,name=iscsi,proto3" json:"iscsi,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -478,6 +481,13 @@ func (x *PortalsRequest) GetReached() string {
 		return x.Reached
 	}
 	return ""
+}
+
+func (x *PortalsRequest) GetIscsi() bool {
+	if x != nil {
+		return x.Iscsi
+	}
+	return false
 }
 
 type PortalList struct {
@@ -551,9 +561,10 @@ const file_gateway_control_controlpb_views_proto_rawDesc = "" +
 	"\x05units\x18\x01 \x03(\v2#.curve.nbd.control.v1.RemainingUnitR\x05units\"9\n" +
 	"\rRemainingUnit\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\fR\x06volume\x12\x10\n" +
-	"\x03why\x18\x02 \x01(\fR\x03why\"*\n" +
+	"\x03why\x18\x02 \x01(\fR\x03why\"@\n" +
 	"\x0ePortalsRequest\x12\x18\n" +
-	"\areached\x18\x01 \x01(\tR\areached\"*\n" +
+	"\areached\x18\x01 \x01(\tR\areached\x12\x14\n" +
+	"\x05iscsi\x18\x02 \x01(\bR\x05iscsi\"*\n" +
 	"\n" +
 	"PortalList\x12\x1c\n" +
 	"\taddresses\x18\x01 \x03(\tR\taddresses2U\n" +

@@ -10,6 +10,7 @@ package controlpb
 
 import (
 	context "context"
+
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
@@ -389,7 +390,7 @@ type PathsClient interface {
 	// DrainGateway returns at once, and ListRemaining shows how far the gateway has got.
 	DrainGateway(ctx context.Context, in *DrainRequest, opts ...grpc.CallOption) (*RemainingUnits, error)
 	ListRemaining(ctx context.Context, in *DrainRequest, opts ...grpc.CallOption) (*RemainingUnits, error)
-	// ListPortals returns those of NVMe, as discovery does.
+	// ListPortals returns those of NVMe, as discovery does, or all of iSCSI.
 	ListPortals(ctx context.Context, in *PortalsRequest, opts ...grpc.CallOption) (*PortalList, error)
 }
 
@@ -440,7 +441,7 @@ type PathsServer interface {
 	// DrainGateway returns at once, and ListRemaining shows how far the gateway has got.
 	DrainGateway(context.Context, *DrainRequest) (*RemainingUnits, error)
 	ListRemaining(context.Context, *DrainRequest) (*RemainingUnits, error)
-	// ListPortals returns those of NVMe, as discovery does.
+	// ListPortals returns those of NVMe, as discovery does, or all of iSCSI.
 	ListPortals(context.Context, *PortalsRequest) (*PortalList, error)
 	mustEmbedUnimplementedPathsServer()
 }

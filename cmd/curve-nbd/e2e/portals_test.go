@@ -1,0 +1,35 @@
+package e2e
+
+import (
+	"encoding/json"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/opencurve/curve-nbd/internal/tier"
+)
+
+var _ = tier.Add(TestPortalIsReadyOnlyForAnInitiatorThatMayLogIn, tier.Quick)
+
+func TestPortalIsReadyOnlyForAnInitiatorThatMayLogIn(t *testing.T) {
+	t.Parallel()
+	type portal struct {
+		Address string
+		Ready   bool
+	}
+	const host = "iqn.1993-08.org.debian:01:host1"
+	address := freeAddress(t)
+	g := serve(t, nil, "--data-dir", t.TempDir(), "--iscsi-listen", address)
+	wantExit(t, g.cli("target", "portals", vm1, host), exitNotFound, "")
+	g.mustAll("target create "+vm1, "acl add "+vm1+" "+host)
+	for initiator, ready := range map[string]bool{host: true, host + "2": false} {
+		var got []portal
+		must(t, json.Unmarshal([]byte(g.must("target", "portals", vm1, initiator, "-o", "json")), &got))
+		if !slices.Equal(got, []portal{{address, ready}}) {
+			t.Errorf("%s has %v", initiator, got)
+		}
+	}
+	if strings.Contains(g.said(), "broke its login off") {
+		t.Error("the gateway warns of a probe")
+	}
+}
