@@ -50,13 +50,15 @@ func TestReplicaCountChangesWhileClientsWrite(t *testing.T) {
 
 func TestLowerReplicaCountDropsTheReplicasOfAFailedDisk(t *testing.T) {
 	tier.SkipQuick(t)
-	withTwoPools(t, func(p twoPools) {
-		p.servers[1].stop(false)
-		time.Sleep(10 * time.Second)
-		p.must(p.meta.SetReplicas(p.life, "default", 1, true))
-		p.awaitReplicas("", 1)
-		p.wantData(p.owner)
-	})
+	for i, ago := range []time.Duration{0, 0, 0, 10 * time.Second} { // before and after the MDS has noticed
+		withTwoPools(t, func(p twoPools) {
+			p.servers[i%3].stop(false)
+			time.Sleep(ago)
+			p.must(p.meta.SetReplicas(p.life, "default", 1, true))
+			p.awaitReplicas("", 1)
+			p.wantData(p.owner)
+		})
+	}
 }
 
 func TestRestoredMetadataKeepAHigherReplicaCount(t *testing.T) {

@@ -32,6 +32,17 @@ func (p *planner) shrink() {
 	}
 }
 
+// keepLeaving takes the drop of a replica back if one that was to stay has failed, and drops that one instead. The leader
+// removes no voter that its quorum needs, so the change would never end.
+func (p *planner) keepLeaving() {
+	for _, c := range p.copysets {
+		failed := slices.IndexFunc(c.peers, func(s *server) bool { return s.State == Gone || s.State == Silent })
+		if p.now.Replicas[c.Pool] != 0 && len(c.Leaving) > 0 && len(c.Copying) == 0 && failed >= 0 && !c.moved {
+			p.steps, c.moved = append(p.steps, Step{Copyset: c.ID, Need: Count, Out: c.peers[failed].ID, In: c.Leaving[0]}), true
+		}
+	}
+}
+
 // unfitness is highest for the replica that the copyset can best do without.
 func (c *copyset) unfitness(s *server) int {
 	switch {

@@ -19,6 +19,7 @@ func Plan(v View, o Policy) (steps []Step) {
 
 func (p *planner) plan() {
 	p.replaceUnfinished()
+	p.keepLeaving()
 	p.shrink()
 	p.repair()
 	p.widen()
