@@ -174,6 +174,9 @@ func (m mirrorView) Table(t table.Writer) { mirrorList{api.Mirror(m)}.Table(t) }
 func (list mirrorList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Volumes", "Role", "State", "Lag", "Every", render.Minor("Round"), render.Minor("To"), "Note"})
 	for _, m := range list {
+		if m.Running && m.Error == "" {
+			m.Error = "a round or a command is running"
+		}
 		t.AppendRow(table.Row{strings.Join(m.Volumes, ", "), m.Role, m.State, lagText(m), time.Duration(m.EverySeconds) * time.Second, plain.Size(m.SentBytes), orDash(strings.Join(m.To, ", ")), m.Error})
 	}
 }

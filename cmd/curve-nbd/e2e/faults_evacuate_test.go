@@ -30,18 +30,22 @@ var _ = tier.Add(TestVolumeInUseLeavesItsPoolWithSnapshotsClonesAndBackups, tier
 
 func TestVolumeInUseLeavesItsPoolWithSnapshotsClonesAndBackups(t *testing.T) {
 	parallelInShortForm(t)
-	nbdtest.NeedTools(t, "fio")
+	nbdtest.NeedTools(t, "fio", "nbdcopy")
 	size, place := inForm[int64](256<<20, 2<<30), t.TempDir()
 	c := clusterUp(t, "--copysets", "3")
 	disks, g := c.addBulkPool(t.TempDir(), t.TempDir(), t.TempDir()), c.serve()
 	g.mustAll(fmt.Sprint("volume create v --pool bulk --segment-size ", size/8, " --size ", size))
 	writeLatencies(t, g.fioOn("v", "--rw=write", "--bs=1m", "--iodepth=4", "--do_verify=0"))
-	chunks, views := c.chunksIn("bulk"), g.addHistory(inForm(4, 20), size)
+	chunks := c.chunksIn("bulk")
+	g.addHistory(inForm(4, 20), size)
 	g.mustAll("volume move c0 --pool default", "volume move c1 --pool default", "backup target add nas "+place,
 		"backup create v --to nas", "volume schedule set v --every 1m --keep-last 9 --to nas")
 	checksums := func() (all []string) {
-		for _, s := range mustJSON[[]api.Volume](g, "volume", "snapshot", "list", "v")[:inForm(4, 20)] {
-			all = append(all, fmt.Sprint(s.Name, s.CreatedAt, checksumOfExport(t, g.unixExport(s.Name))))
+		snapshots := mustJSON[[]api.Volume](g, "volume", "snapshot", "list", "v")[:inForm(4, 20)]
+		for _, s := range append(snapshots, api.Volume{Name: "c0"}, api.Volume{Name: "c1"}) {
+			o := runTool(t, "bash", "-o", "pipefail", "-c", `nbdcopy "$0" - | cksum`, "nbd+unix:///"+s.Name+"?socket="+g.unixExport("").Address)
+			wantExit(t, o, 0, "")
+			all = append(all, s.Name+s.CreatedAt+o.stdout)
 		}
 		return all
 	}
@@ -92,9 +96,8 @@ func TestVolumeInUseLeavesItsPoolWithSnapshotsClonesAndBackups(t *testing.T) {
 	}
 	c.must("pool", "rm", "bulk")
 	if !slices.Equal(checksums(), before) {
-		t.Error("a snapshot has changed")
+		t.Error("a snapshot or a clone has changed")
 	}
-	views(g)
 	g.mustAll("volume schedule rm v --to nas")
 	g.eventually("no backup can be made", func() bool { return g.cli("backup", "create", "v", "--to", "nas").code == 0 })
 	var added int64

@@ -110,6 +110,22 @@ func TestPrimaryClaimsNoRoundOfASiteThatWasReplaced(t *testing.T) {
 	})
 }
 
+func TestPromotionLeavesNoSnapshotOfAnUnfinishedRound(t *testing.T) {
+	withSites(t, func(t *testing.T, ctx context.Context, a, b *site) {
+		a.ok(a.Gateway.CreateVolume(ctx, backend.VolumeSpec{Name: "first", Size: 4096}))
+		a.ok(a.Set(ctx, Settings{Volumes: []string{"first", "v"}, To: toOther.To}))
+		a.sync(fullCopy)
+		a.fill(0, 2<<20, 2)
+		a.breakAt.Store(a.sent.Load() + 1<<20)
+		_, _ = a.Sync(ctx, "v")
+		before, _ := b.Gateway.Snapshots(ctx, "first")
+		b.ok(b.Promote(ctx, "v", true))
+		if after, _ := b.Gateway.Snapshots(ctx, "first"); len(before) != 2 || len(after) != 1 || after[0].ID != before[0].ID {
+			t.Errorf("of %v, these are left: %v", before, after)
+		}
+	})
+}
+
 func TestFullTargetIsRefused(t *testing.T) {
 	withSites(t, func(t *testing.T, ctx context.Context, a, b *site) {
 		b.Room = func() int64 { return volumeBytes / 2 }

@@ -134,11 +134,17 @@ func (s *Service) Promote(ctx context.Context, volume string, force bool) (api.M
 				return err
 			}
 			return g.commit(func(u *pairing.Update) {
-				if u.Record.State, u.Record.Tried, u.Record.Error, u.Record.Refused = pairing.Primary, (time.Time{}), "", false; planned {
+				u.Record.State, u.Record.Tried, u.Record.Error, u.Record.Refused = pairing.Primary, time.Time{}, "", false
+				if planned {
 					u.Record.Fresh = s.Now()
 				}
 			})
 		})
+		// Some volumes may have the snapshot of a round that the others have not got.
+		r := w.record()
+		if all, _ := w.histories(ctx, r); err == nil {
+			s.prune(ctx, r, all, func(i int, v backend.VolumeInfo) bool { return isRound(i, v) && versionOf(v) > r.Members[i].Shown })
+		}
 		return kept, err
 	})
 	if !planned {
