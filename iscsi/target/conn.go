@@ -86,13 +86,15 @@ func (c *conn) sayEnd(loggedIn bool, err error) {
 		log.Log(c.ctx, warn, "initiator cut off", "reason", cut)
 	case cause == stream.ErrCrowded: // there may be thousands
 		log.Debug("initiator cut off", "reason", cause)
+	case !loggedIn && c.probed:
+		log.Debug("the portal was probed", "error", err)
 	case errors.Is(err, errOver):
 		log.Info("initiator logged out")
 	case !loggedIn && errors.As(err, &refused):
 		log.Log(c.ctx, warn, "login refused", "status", refused.Status, "reason", refused.Err)
 	case !loggedIn && errors.Is(err, os.ErrDeadlineExceeded):
 		log.Log(c.ctx, warn, "initiator cut off", "reason", "login took too long", "limit", c.server.opts.LoginTimeout)
-	case !loggedIn && c.probed, !loggedIn && c.asked == 0 && (errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)):
+	case !loggedIn && c.asked == 0 && (errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)):
 		log.Debug("connection ended before a login") // somebody looks whether the port is open
 	case !loggedIn && !c.Draining():
 		log.Log(c.ctx, warn, "initiator broke its login off", "error", err)
