@@ -48,6 +48,8 @@ step "go vet" go vet "${packages[@]}"
 step "go vet, with planted bugs" go vet -tags planted "${planted[@]}"
 step "go vet, as make test builds" go vet -tags planted,quick "${planted[@]}"
 step "staticcheck" go tool staticcheck -tags planted "${planted[@]}"
+step "flake8" /usr/bin/flake8 --max-line-length 120 scripts/cinder/{curve_cinder,tests}
+step "mypy" /usr/bin/mypy --config-file scripts/cinder/pyproject.toml --cache-dir .cache/mypy scripts/cinder/curve_cinder
 step "import directions and layout" go test -count=1 -run '^TestLayout' ./cmd/curve-nbd
 step "released commands, JSON, metrics, routes and Go names" go test -count=1 -run '^TestSurface' ./cmd/curve-nbd
 step "generated code is up to date" scripts/gen.sh --check

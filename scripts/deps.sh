@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs what a target needs and this machine lacks, with apt-get:
 #
-#   scripts/deps.sh run|quick|test|qemu|monitoring|minio|helm|clients|bench|ceph|iscsi|check
+#   scripts/deps.sh run|quick|test|qemu|monitoring|minio|helm|openstack|clients|bench|ceph|iscsi|check
 #
 # Debian 12 with git, make and Go is the starting point. Quick and silent when
 # nothing is missing, so every make target calls it. A "need" is a command to
@@ -76,7 +76,9 @@ needs_ceph=(ceph-mon:ceph-mon ceph-osd:ceph-osd rbd:ceph-common) # the sets clus
 needs_iscsi=( # scripts/iscsi-conformance.sh
   tgtd:tgt iscsi-test-cu:libiscsi-bin qemu-img:qemu-utils "@/usr/lib/$(uname -m)-linux-gnu/qemu/block-iscsi.so:qemu-block-extra"
 )
-needs_check=(protoc:protobuf-compiler)
+needs_openstack=(pytest-3:python3-pytest rabbitmq-server:rabbitmq-server) # the Cinder driver
+for part in cinder keystone glance tempest; do needs_openstack+=("@/usr/lib/python3/dist-packages/$part:python3-$part"); done
+needs_check=(protoc:protobuf-compiler @/usr/bin/flake8:flake8 @/usr/bin/mypy:mypy)
 
 from_conda() { # from_conda PROGRAM PACKAGE: for what Debian lacks
   local dir=${XDG_CACHE_HOME:-$HOME/.cache}/curve-nbd/$1
@@ -94,12 +96,13 @@ case "$target" in
   monitoring) needs=("${needs_monitoring[@]}") ;;
   minio) from_conda minio minio-server; exit ;;
   helm) from_conda helm kubernetes-helm; exit ;;
+  openstack) needs=("${needs_openstack[@]}") ;;
   clients) needs=("${needs_clients[@]}") ;;
   bench) needs=("${needs_bench[@]}") ;;
   ceph) needs=("${needs_ceph[@]}") ;;
   iscsi) needs=("${needs_iscsi[@]}") ;;
   check) needs=("${needs_check[@]}") ;;
-  *) echo "usage: scripts/deps.sh run|quick|test|qemu|monitoring|minio|helm|clients|bench|ceph|iscsi|check" >&2; exit 2 ;;
+  *) echo "usage: scripts/deps.sh run|quick|test|qemu|monitoring|minio|helm|openstack|clients|bench|ceph|iscsi|check" >&2; exit 2 ;;
 esac
 
 # mkfs and mount live in sbin, which is not on every user's PATH.

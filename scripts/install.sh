@@ -45,6 +45,7 @@ if [[ $prefix == /usr ]]; then # where Debian's packages have theirs
 fi
 manual=$prefix/share/man/man8/curve-nbd.8
 monitoring=$prefix/share/curve-nbd/monitoring
+cinder=$prefix/share/curve-nbd/cinder
 etc=/etc/curve
 
 # live: with systemd here, and for this machine.
@@ -66,7 +67,7 @@ if [[ $uninstall ]]; then
   for unit in "${units[@]}" "${wanted[@]}"; do rm -f "$DESTDIR$unit_dir/$unit"; done
   for unit in "${servers[@]}"; do rm -rf "$DESTDIR$unit_dir/$unit"{,.d}; done
   for file in "$bin" "$users" "$rule" "${completions[@]}" "$manual"; do rm -f "$DESTDIR$file"; done
-  rm -rf "$DESTDIR$monitoring"
+  rm -rf "$DESTDIR$monitoring" "$DESTDIR$cinder"
   reload_managers
   exit 0
 fi
@@ -82,6 +83,8 @@ for unit in "${servers[@]}"; do place 0644 "$here/systemd/server.conf" "$unit_di
 place 0644 "$here/systemd/sysusers.conf" "$users"
 place 0644 "$here/udev/60-curve-nbd.rules" "$rule"
 install -D -m 0644 -t "$DESTDIR$monitoring" "$here"/monitoring/*
+place 0644 "$here/cinder/pyproject.toml" "$cinder/pyproject.toml"
+install -D -m 0644 -t "$DESTDIR$cinder/curve_cinder" "$here"/cinder/curve_cinder/*.py
 for shell in "${!completions[@]}"; do
   place 0644 /dev/null "${completions[$shell]}"
   "${NATIVE_BINARY:-$binary}" completion "$shell" >"$DESTDIR${completions[$shell]}"

@@ -67,7 +67,7 @@ with_nfpm() { # with_nfpm FORMAT FILE
 tarball() { # tarball FILE: it has the layout of a checkout, so that install.sh works in it
   local name=curve-nbd-$VERSION
   install -D -m 0755 "$binary" "$work/$name/bin/curve-nbd"
-  cp -r --parents LICENSE scripts/{install.sh,etc,monitoring,systemd,udev} "$work/$name"
+  cp -r --parents LICENSE scripts/{install.sh,etc,monitoring,systemd,udev} scripts/cinder/{pyproject.toml,curve_cinder/*.py} "$work/$name"
   copy_docs "$work/$name"
   tar -C "$work" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE_DATE_EPOCH" -c "$name" | gzip -n >"$1"
 }

@@ -100,6 +100,7 @@ var mayImport = map[string][]string{
 	"scripts/bench":               {"backend", "gateway/control/...", "internal/connect/endpoint", "backend/identity", "backend/playground", "nbd/client", "nvme/nvmetest", "scripts/iscsitarget", "vhost/vhosttest"},
 	"scripts/iscsi-conformance":   {"scripts/iscsitarget", "scripts/testcu"},
 	"scripts/charttest":           {},
+	"scripts/cinder/e2e":          {},
 	"scripts/iscsitarget":         {},
 	"scripts/testcu":              {},
 	"cmd/curve-nbd":               {"nvme", "backend/...", "volume", "gateway/...", "iscsi/...", "nbd/...", "internal/...", internal + "..."},

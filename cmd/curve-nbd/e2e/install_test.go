@@ -65,6 +65,11 @@ func TestInstallScript(t *testing.T) {
 		"/opt/curve/share/bash-completion/completions/curve-nbd", "/opt/curve/share/curve-nbd/monitoring/alerts.yml",
 		"/opt/curve/share/curve-nbd/monitoring/dashboard.json", "/opt/curve/share/man/man8/curve-nbd.8",
 		"/opt/curve/share/zsh/site-functions/_curve-nbd")
+	driver, _ := fs.Glob(os.DirFS("../../../scripts"), "cinder/curve_cinder/*.py")
+	for _, file := range append(driver, "cinder/pyproject.toml") {
+		want = append(want, "/opt/curve/share/curve-nbd/"+file)
+	}
+	slices.Sort(want)
 	if got := i.files(); !slices.Equal(got, want) {
 		t.Fatalf("installed %q, want %q", got, want)
 	}

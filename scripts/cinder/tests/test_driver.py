@@ -1,0 +1,160 @@
+"""Calls the driver itself, to see its exceptions and to stop it between two commands."""
+
+import itertools
+import os
+import subprocess
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import pytest
+from cinder import coordination, exception, objects
+from cinder.common.config import CONF
+from cinder.volume.configuration import Configuration
+
+from cloud import CHAP_KEY, Cloud
+from curve_cinder.driver import CurveDriver
+from curve_cinder.options import OPTIONS
+from rest import connector, disk_io
+from servers import Server, until
+from storage import PROGRAM, Cluster, Gateway
+
+
+@pytest.fixture(scope="module", autouse=True)
+def configured(cloud: Cloud) -> Iterator[None]:
+    CONF(["--config-file", str(cloud.conf)])
+    coordination.COORDINATOR.start()
+    yield
+    coordination.COORDINATOR.stop()
+
+
+def driver_for(control: str, **options: object) -> CurveDriver:
+    group = str(uuid.uuid4())
+    configuration = Configuration(OPTIONS, group)
+    for name, value in {"control": control, "program": PROGRAM, "chap_key": CHAP_KEY, "directory": "direct",
+                        "portal_networks": ["127.0.0.0/8"], **options}.items():
+        CONF.set_override("curve_" + name, value, group)
+    driver = CurveDriver(configuration=configuration)
+    driver.check_for_setup_error()
+    return driver
+
+
+def new_volume(size: int = 10, type_id: Any = None) -> Any:
+    return objects.Volume(id=str(uuid.uuid4()), _name_id=None, size=size, host="node@curve#default",
+                          status="available", volume_type_id=type_id)
+
+
+class Crash(BaseException):
+    pass
+
+
+def through_crashes(call: Callable[..., Any], *args: object) -> Any:
+    """Let a call die after one command, then after two, and so on. Repeat it once more after it has succeeded."""
+    def mortal(argv: list[str], **options: Any) -> Any:
+        if next(commands) == life:
+            raise Crash()
+        return real(argv, **options)
+
+    real = subprocess.run
+    for life in itertools.count(1):
+        commands = itertools.count()
+        with suppress(Crash), mock.patch("subprocess.run", mortal):
+            call(*args)
+            break
+    return call(*args)
+
+
+@pytest.fixture(params=["cluster", "directory", "curvebs"])
+def gateway(request: Any, cluster: Cluster, curvebs: Gateway, home: Path, cleanup: ExitStack) -> Gateway:
+    if request.param != "directory":
+        return cluster.admin if request.param == "cluster" else curvebs
+    alone = Gateway(home, "alone", "--data-dir", home / "alone")
+    cleanup.callback(alone.kill)
+    return alone
+
+
+def test_every_call_can_be_repeated_after_a_crash(gateway: Gateway) -> None:
+    def io(volume: Any, *commands: str) -> None:
+        assert not disk_io(through_crashes(driver.initialize_connection, volume, connector("one"))["data"], *commands)
+        through_crashes(driver.terminate_connection, volume, connector("one"))
+
+    driver, first, restored, clone, managed = driver_for(gateway.control), *map(new_volume, (10, 12, 11, 11))
+    snapshot = objects.Snapshot(id=str(uuid.uuid4()), volume=first, provider_id=None)
+    through_crashes(driver.create_volume, first)
+    io(first, "write -P 1 0 1M")
+    through_crashes(driver.create_snapshot, snapshot)
+    through_crashes(driver.extend_volume, first, 11)
+    io(first, "write -P 2 0 1M", "write -P 2 10G 1M")
+    through_crashes(driver.create_volume_from_snapshot, restored, snapshot)
+    through_crashes(driver.create_cloned_volume, clone, first)
+    through_crashes(driver.revert_to_snapshot, None, first, snapshot)
+    io(first, "read -P 1 0 1M")
+    through_crashes(driver.delete_snapshot, snapshot)
+    through_crashes(driver.delete_volume, first)
+    through_crashes(driver.manage_existing, managed, {"source-name": clone.name})
+    io(restored, "read -P 1 0 1M", "read -P 0 11G 1M")
+    io(managed, "read -P 2 0 1M", "read -P 2 10G 1M")
+    for volume in restored, managed:
+        through_crashes(driver.delete_volume, volume)
+    assert gateway("volume list direct") + gateway("volume snapshot list") + gateway("target list") == []
+
+
+@pytest.mark.parametrize("option, value", [
+    ("chap_key", "short"), ("directory", "../x"), ("directory", ""), ("portal_networks", ["10.0.0.1/8"])])
+def test_wrong_option_is_named(option: str, value: object) -> None:
+    with pytest.raises(exception.InvalidInput, match="curve_" + option):
+        driver_for("", **{option: value})
+
+
+def test_gateway_that_is_away_deletes_nothing_and_takes_nothing(home: Path) -> None:
+    driver = driver_for(f"unix:{home}/nobody")
+    assert driver.get_volume_stats()["backend_state"] == "down"
+    for call in driver.create_volume, driver.delete_volume:
+        with pytest.raises(exception.VolumeBackendAPIException, match="serve"):
+            call(new_volume())
+
+
+def test_curvebs_that_shows_deleted_data_needs_consent(home: Path, cleanup: ExitStack) -> None:
+    old = Gateway(home, "dirty", "--data-dir", home / "dirty", *os.environ["CURVE_TEST_DIRTY_CURVEBS"].split())
+    cleanup.callback(old.kill)
+    assert driver_for(old.control).get_volume_stats()["backend_state"] == "down"
+    assert driver_for(old.control, allow_dirty_holes=True).get_volume_stats()["backend_state"] == "up"
+
+
+@pytest.mark.parametrize("specs, qos, cure", [
+    ({"curve:pool": "bulk"}, {}, "curve_pool"), ({}, {"read_iops_sec": 5}, "front-end"),
+    ({}, {"total_iops_sec": "-1"}, "whole number"), ({}, {"total_bytes_sec_max": 9}, "set that too")])
+def test_unknown_spec_makes_no_volume(cloud: Cloud, cluster: Cluster, specs: Any, qos: Any, cure: str) -> None:
+    volume = new_volume(type_id=cloud.cinder.new_type(cure, specs, **qos))
+    with pytest.raises(exception.InvalidQoSSpecs if qos else exception.InvalidVolumeType, match=cure):
+        driver_for(cluster.admin.control).create_volume(volume)
+    assert not cluster.admin("volume list")
+
+
+def test_refused_calls_leave_a_volume_as_it_was(cluster: Cluster, home: Path) -> None:
+    driver, volume, admin = driver_for(cluster.admin.control), new_volume(), cluster.admin
+    driver.create_volume(volume)
+    for initiator in "any", "--help", "iqn.a b", "iqn.$(x)", None:
+        with pytest.raises((exception.InvalidConnectorException, exception.VolumeBackendAPIException)):
+            driver.initialize_connection(volume, {"initiator": initiator})
+        assert not admin("target list")
+
+    disk = driver.initialize_connection(volume, connector("one"))["data"]
+    assert not disk_io(disk, "write -P 1 0 700M")
+    with pytest.raises(exception.VolumeBackendAPIException, match="no space"):
+        driver.migrate_volume(None, volume, {"host": "node@curve#bulk"})
+    assert "pool" not in admin("volume list")[0] and not disk_io(disk, "read -P 1 0 700M")
+    driver.terminate_connection(volume, None)
+    assert not admin("target list")
+
+    uri = f"nbd+unix:///direct/{volume.name}?socket={admin.nbd}"
+    client = Server(home / "client.log", "qemu-io", "-f", "raw", "-c", "sleep 600000", uri)
+    until("the client has the volume", lambda: admin("status")["exports"])
+    with pytest.raises(exception.VolumeIsBusy, match="busy"):
+        driver.delete_volume(volume)
+    client.kill()
+    driver.delete_volume(volume)
+    assert not admin("volume list")

@@ -1,0 +1,96 @@
+"""os-brick in a Linux guest, with the settings of the iSCSI guide."""
+
+import json
+import re
+import shutil
+import subprocess
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from cloud import GUIDE, HERE
+from rest import Rest, connector
+from servers import PATIENCE, until
+from storage import Cluster
+
+Shell = Callable[[str], str]
+
+
+@pytest.fixture
+def guest(tmp_path: Path) -> Iterator[Shell]:
+    def answer() -> str:
+        said = ""
+        while not (line := qemu.stdout.readline()).startswith("status "):
+            assert line, said
+            said += line
+        assert line.split()[1] == "0", said
+        return said.strip()
+
+    def shell(line: str) -> str:
+        print(line, file=qemu.stdin, flush=True)
+        return answer()
+
+    with subprocess.Popen([HERE.parents[1] / "initiator-guest.sh", tmp_path], text=True,
+                          stdin=subprocess.PIPE, stdout=subprocess.PIPE) as qemu:
+        limit = threading.Timer(2 * PATIENCE, qemu.kill)
+        limit.start()
+        try:
+            answer()
+            yield shell
+        finally:
+            limit.cancel()
+            qemu.kill()
+
+
+def start_initiator(guest: Shell, share: Path) -> None:
+    blocks = re.findall("```text\n(.*?)```", GUIDE.with_name("iscsi.md").read_text(), re.S)
+    for name, block in zip(("multipath.conf", "iscsid.conf"), blocks):
+        (share / name).write_text(block)
+    shutil.copy(HERE / "brick.py", share)
+    guest("cp multipath.conf /etc && cp iscsid.conf /etc/iscsi")
+    guest(f"echo InitiatorName={connector('one')['initiator']} >/etc/iscsi/initiatorname.iscsi")
+    guest("modprobe -a scsi_dh_alua iscsi_tcp sd_mod dm-multipath dm-service-time")
+    guest("/lib/systemd/systemd-udevd --daemon && iscsid")
+    guest("multipathd -d -s >/dev/console 2>&1 &")
+
+
+def test_io_survives_a_kill_growth_and_a_retype(cinder: Rest, cluster: Cluster, guest: Shell, tmp_path: Path) -> None:
+    def passes() -> int:
+        assert not (tmp_path / "failed").exists(), (tmp_path / "fio.log").read_text()
+        return len((tmp_path / "passes").read_text())
+
+    def await_io(paths: int) -> None:
+        until("the paths work", lambda: guest("multipathd show paths raw format %t").count("active") == paths, 2)
+        before = passes()
+        until("fio goes on", lambda: passes() > before + 1)
+
+    start_initiator(guest, tmp_path)
+    volume = cinder.create("volume", size=1)
+    info = f"volume info cinder/volume-{volume}"
+    with cinder.attached(volume) as connection:
+        (tmp_path / "connection.json").write_text(json.dumps(connection))
+        guest("python3 brick.py connect")
+        device = json.loads((tmp_path / "device.json").read_text())
+        fio = (f"fio --name=v --filename=/dev/disk/by-id/dm-uuid-mpath-{device['multipath_id']} --direct=1 --size=4m "
+               "--rw=randwrite --bs=32k --verify=crc32c --verify_state_save=0")
+        guest(f"{fio} --offset=8m && touch passes")
+        guest(f"until test -e stop; do {fio} --rate_iops=40 >>fio.log 2>&1 || touch failed; echo >>passes; done &")
+        await_io(paths=2)
+
+        owner = cluster.portals["ab".index(cluster.admin(info)["owner"])]
+        owner.kill()
+        await_io(paths=1)
+        owner.start()
+        await_io(paths=2)
+
+        cinder.act(volume, "os-extend", "in-use", new_size=2)
+        guest(f"python3 brick.py extend && {fio} --offset=2044m")
+        bulk = cinder.new_type("bulk", {"volume_backend_name": "curve", "curve_pool": "bulk"})
+        cinder.act(volume, "os-retype", "in-use", new_type=bulk, migration_policy="on-demand")
+        assert cluster.admin(info)["pool"] == "bulk"
+        await_io(paths=2)
+
+        guest(f"touch stop && wait $! && {fio} --offset=8m --verify_only && {fio} --offset=2044m --verify_only")
+        guest("test ! -e failed && python3 brick.py disconnect && ! iscsiadm -m session")
