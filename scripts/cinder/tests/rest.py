@@ -68,12 +68,12 @@ class Rest:
         found = self.get(f"{kind}s/{id}")
         return found[kind]["status"] if found else "gone"
 
-    def settled(self, kind: str, id: str, every: float = 0.3) -> str:
+    def settled(self, kind: str, id: str) -> str:
         """Wait until Cinder has stopped working on a thing, and return its status."""
         def final() -> str:
             status = self.status(kind, id)
             return "" if status.endswith("ing") and not status.startswith(("error", "attach")) else status
-        return until(f"the {kind} {id} has settled", final, every)
+        return until(f"the {kind} {id} has settled", final)
 
     def create(self, kind: str, want: str = "available", at: str = "", **fields: Any) -> str:
         id = self.post(at or kind + "s", **{kind: fields})[kind]["id"]

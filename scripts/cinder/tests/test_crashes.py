@@ -1,6 +1,7 @@
 """Calls are repeated after cinder-volume has died in them."""
 
 import re
+import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -25,19 +26,29 @@ def test_fifty_volumes_leave_nothing_through_two_kills(cinder: Rest, cloud: Clou
         with cinder.attached(volume) as disk:
             assert not disk_io(disk, "write -P 5 0 64k", "read -P 5 0 64k")
 
+    def outcome(volume: str) -> str:
+        """Give up on a request two minutes after a restart: OpenStack loses those that a dead service had fetched."""
+        began = time.monotonic()
+        until(f"{volume} has settled", every=5, holds=lambda: began < restarted < time.monotonic() - 120
+              or cinder.status("volume", volume) not in ("creating", "deleting"))
+        return cinder.status("volume", volume)
+
     def life(_: int) -> None:
         status = ""
         while status != "available":  # Cinder sets a volume to error if it has died while creating it.
             volume = cinder.post("volumes", volume={"size": 1})["volume"]["id"]
-            if (status := cinder.settled("volume", volume, every=5)) == "available":
+            if (status := outcome(volume)) == "available":
                 insist(lambda: use(volume))
-            cinder.call("DELETE", f"volumes/{volume}")
-            assert cinder.settled("volume", volume, every=5) == "gone"
+            left = "deleting"
+            while left == "deleting":
+                cinder.call("DELETE", f"volumes/{volume}?force=true")
+                left = outcome(volume)
+            assert left == "gone"
 
     def commands(words: str) -> int:
         return len(re.findall("Running .*" + words.replace(" ", "', '"), service.log.read_text()))
 
-    service = cloud.volume_service
+    service, restarted = cloud.volume_service, 0.0
     kills = {words: commands(words) + 10 for words in ("chap set", "volume rm")}
     with ThreadPoolExecutor(50) as pool:
         lives = pool.map(life, range(50))
@@ -46,5 +57,6 @@ def test_fifty_volumes_leave_nothing_through_two_kills(cinder: Rest, cloud: Clou
             service.kill()
             service.start()
             service.await_log("Driver post RPC initialization completed")
+            restarted = time.monotonic()
         list(lives)
     assert not cinder.get("volumes")["volumes"]

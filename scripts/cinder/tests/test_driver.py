@@ -34,7 +34,7 @@ def configured(cloud: Cloud) -> Iterator[None]:
 def driver_for(control: str, **options: object) -> CurveDriver:
     group = str(uuid.uuid4())
     configuration = Configuration(OPTIONS, group)
-    for name, value in {"control": control, "program": PROGRAM, "chap_key": CHAP_KEY, "directory": "direct",
+    for name, value in {"control": control, "program": PROGRAM, "chap_key": CHAP_KEY,
                         "portal_networks": ["127.0.0.0/8"], **options}.items():
         CONF.set_override("curve_" + name, value, group)
     driver = CurveDriver(configuration=configuration)
@@ -99,7 +99,7 @@ def test_every_call_can_be_repeated_after_a_crash(gateway: Gateway) -> None:
     io(managed, "read -P 2 0 1M", "read -P 2 10G 1M")
     for volume in restored, managed:
         through_crashes(driver.delete_volume, volume)
-    assert gateway("volume list direct") + gateway("volume snapshot list") + gateway("target list") == []
+    assert gateway("volume list") + gateway("volume snapshot list") + gateway("target list") == []
 
 
 @pytest.mark.parametrize("option, value", [
@@ -150,7 +150,7 @@ def test_refused_calls_leave_a_volume_as_it_was(cluster: Cluster, home: Path) ->
     driver.terminate_connection(volume, None)
     assert not admin("target list")
 
-    uri = f"nbd+unix:///direct/{volume.name}?socket={admin.nbd}"
+    uri = f"nbd+unix:///cinder/{volume.name}?socket={admin.nbd}"
     client = Server(home / "client.log", "qemu-io", "-f", "raw", "-c", "sleep 600000", uri)
     until("the client has the volume", lambda: admin("status")["exports"])
     with pytest.raises(exception.VolumeIsBusy, match="busy"):
