@@ -76,7 +76,7 @@ needs_ceph=(ceph-mon:ceph-mon ceph-osd:ceph-osd rbd:ceph-common) # the sets clus
 needs_iscsi=( # scripts/iscsi-conformance.sh
   tgtd:tgt iscsi-test-cu:libiscsi-bin qemu-img:qemu-utils "@/usr/lib/$(uname -m)-linux-gnu/qemu/block-iscsi.so:qemu-block-extra"
 )
-needs_openstack=(pytest-3:python3-pytest rabbitmq-server:rabbitmq-server) # the Cinder driver
+needs_openstack=(pytest-3:python3-pytest rabbitmq-server:rabbitmq-server lsscsi:lsscsi) # the Cinder driver
 for part in cinder keystone glance tempest; do needs_openstack+=("@/usr/lib/python3/dist-packages/$part:python3-$part"); done
 needs_check=(protoc:protobuf-compiler @/usr/bin/flake8:flake8 @/usr/bin/mypy:mypy)
 

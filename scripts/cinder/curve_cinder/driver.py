@@ -217,8 +217,10 @@ class CurveDriver(driver.VolumeDriver):
 
     def initialize_connection(self, volume: Volume, connector: Fields, **kwargs: Any) -> Fields:
         self.validate_connector(connector)
+        # Unless it is told the block size, a unit takes that of a partition table, which the guest can change.
+        block_size = 512 if self._store.curvebs else self._gateway.get("volume info", self._name(volume))["block_size"]
         with locked_target(volume) as target:
-            data = self._targets.admit(target, self._name(volume), initiator_of(connector))
+            data = self._targets.admit(target, self._name(volume), block_size, initiator_of(connector))
         return {"driver_volume_type": "iscsi",
                 "data": {**data, "volume_id": volume.id, "discard": not self._store.curvebs}}
 

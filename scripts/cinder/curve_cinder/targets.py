@@ -30,7 +30,7 @@ class Targets:
         self._key = key.encode()
         self._networks = [ipaddress.ip_network(network) for network in networks]
 
-    def admit(self, target: str, volume: str, initiator: str) -> Fields:
+    def admit(self, target: str, volume: str, block_size: int, initiator: str) -> Fields:
         """Let a host in, and return what os-brick needs.
 
         The access entry comes last, and the secret never changes. So a gateway that admits the host also knows the
@@ -42,7 +42,7 @@ class Targets:
         found = self._find(target) or self._gateway.get("target create", target)
         try:
             with suppress(Exists):
-                self._gateway.run("lun add", target, volume, lun=0)
+                self._gateway.run("lun add", target, volume, lun=0, single_id=True, block_size=block_size)
             self._gateway.run("chap set", target, user=user, initiator=initiator, secret_file="-", stdin=secret)
             self._gateway.run("acl add", target, initiator)
             portals = self._ready_portals(target, initiator)
@@ -52,7 +52,7 @@ class Targets:
                     self.dismiss(target, initiator)
             raise
         return {
-            "target_discovered": False,
+            "target_discovered": False, "logical_block_size": str(block_size), "physical_block_size": "4096",
             "target_portal": portals[0], "target_iqn": target, "target_lun": 0,
             "target_portals": portals, "target_iqns": [target] * len(portals), "target_luns": [0] * len(portals),
             "auth_method": "CHAP", "auth_username": user, "auth_password": secret,

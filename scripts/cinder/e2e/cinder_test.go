@@ -28,7 +28,7 @@ func TestDriverUnderOpenStack(t *testing.T) {
 
 	// The namespaces end all servers and mounts, however the tests end.
 	cmd := exec.CommandContext(t.Context(), "unshare", append([]string{
-		"--pid", "--kill-child", "--mount-proc", "pytest-3", "-p", "no:cacheprovider", "--basetemp", dir + "/t", "--tb=short", "-vrP", "--durations=10",
+		"--pid", "--kill-child", "--mount-proc", "pytest-3", "-p", "no:cacheprovider", "--basetemp", dir + "/t", "--tb=short", "-vrP", "--disable-warnings",
 	}, strings.Fields(*pytest)...)...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = "..", t.Output(), t.Output()
 	cmd.Env = append(os.Environ(), "PYTHONDONTWRITEBYTECODE=1", "PYTHONPATH=.", "CURVE_TEST_PROGRAM="+dir+"/curve-nbd",

@@ -114,6 +114,7 @@ class Cloud:
             "DEFAULT": {
                 **from_guide("cinder.conf")["DEFAULT"], "enabled_backends": ",".join(backends), "host": "node",
                 "state_path": self.home, "api_paste_config": HERE / "paste.ini", "my_ip": "127.0.0.1",
+                "resource_query_filters_file": HERE / "filters.json",
                 "transport_url": f"rabbit://guest:guest@127.0.0.1:{self.ports['rabbit']}/",
                 "osapi_volume_listen": "127.0.0.1", "osapi_volume_listen_port": self.ports["cinder"],
                 "osapi_volume_workers": 1, "scheduler_driver_init_wait_time": 1, "backend_stats_polling_interval": 10,

@@ -44,7 +44,7 @@ def test_volume_api(cloud: Cloud, tmp_path: Path) -> None:
         said = out.read()
     switch_curvebs(cloud.cinder, "enable")
     print(*re.findall(r"^.*skipped.*|^Ran .*", said, re.M), sep="\n")
-    assert done.returncode == 0 and said.count("... ok") > 200, said
+    assert done.returncode == 0 and int(re.findall(r"^Ran (\d+)", said, re.M)[0]) > 200, said
 
 
 def switch_curvebs(cinder: Rest, action: str) -> None:

@@ -56,7 +56,8 @@ def test_images_come_and_go_through_glance(cinder: Rest, cloud: Cloud, cluster: 
     file = tmp_path / "image"
     run("qemu-img", "create", "-f", "qcow2", file, "64M")
     run("qemu-io", "-c", "write -P 7 60M 4M", file)
-    image = cloud.glance.post("images", disk_format="qcow2", container_format="bare")["id"]
+    # Cinder 26 refuses to upload a volume whose image has had no property.
+    image = cloud.glance.post("images", disk_format="qcow2", container_format="bare", os_distro="debian")["id"]
     cloud.glance.call("PUT", f"images/{image}/file", data=file.read_bytes())
     volume = cinder.create("volume", size=1, imageRef=image)
     cinder.io(volume, "read -P 7 60M 4M", "write -P 8 1023M 1M")
