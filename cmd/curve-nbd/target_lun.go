@@ -70,6 +70,7 @@ volume. Without either, it has those of its volume, or 512 bytes on CurveBS.`,
 			&cli.IntFlag{Name: lunFlag, Usage: "use number `N`", DefaultText: "the lowest that is free; over NVMe, a new one"},
 			&cli.BoolFlag{Name: "read-only", Usage: "refuse writes"},
 			&cli.BoolFlag{Name: "removable", Usage: "let initiators eject and load the volume like a medium"},
+			&cli.BoolFlag{Name: "single-id", Usage: "report only the NAA identifier, so that scsi_id and multipathd agree on the WWID"},
 			&cli.StringFlag{Name: physicalFlag, Usage: "report physical blocks of `512|4096` bytes", DefaultText: "4096"},
 			&cli.StringFlag{Name: "block-size", Usage: "logical blocks of `512|4096` bytes", DefaultText: "the GPT's, else the volume's, or 512 on CurveBS"},
 		),
@@ -77,6 +78,7 @@ volume. Without either, it has those of its volume, or 512 bytes on CurveBS.`,
 		Action: func(ctx *cli.Context) error {
 			req := &controlpb.AddUnitRequest{
 				Target: ctx.Args().First(), Volume: ctx.Args().Get(1), Number: registry.AnyNumber, ReadOnly: ctx.Bool("read-only"), Removable: ctx.Bool("removable"),
+				SingleId: ctx.Bool("single-id"),
 			}
 			var err error
 			if ctx.IsSet(physicalFlag) {

@@ -27,6 +27,7 @@ type Unit struct {
 	VolumeID      uint64 `json:"volume_id"`
 	ReadOnly      bool   `json:"read_only"`
 	Removable     bool   `json:"removable"`
+	SingleID      bool   `json:"single_id,omitempty"`
 	PhysicalBlock int64  `json:"physical_block_bytes"`
 	// LogicalBlock is 0 where the unit has the blocks of its volume.
 	LogicalBlock int64 `json:"logical_block_bytes,omitempty"`
@@ -82,7 +83,7 @@ func TargetOf(t *controlpb.Target) Target {
 func UnitOf(target string, u *controlpb.Unit) Unit {
 	return Unit{
 		Target: storedName(target), Number: u.Number, Volume: u.Volume, VolumeID: u.VolumeId,
-		ReadOnly: u.ReadOnly, Removable: u.Removable, PhysicalBlock: u.PhysicalBlockBytes, LogicalBlock: u.LogicalBlockBytes,
+		ReadOnly: u.ReadOnly, Removable: u.Removable, SingleID: u.SingleId, PhysicalBlock: u.PhysicalBlockBytes, LogicalBlock: u.LogicalBlockBytes,
 	}
 }
 

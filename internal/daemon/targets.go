@@ -86,7 +86,7 @@ func (t *targets) AddUnit(ctx context.Context, req *controlpb.AddUnitRequest) (*
 		return nil, err
 	}
 	u, err := t.registry.AddUnit(ctx, req.Target, registry.Unit{
-		Volume: req.Volume, Number: int(req.Number), ReadOnly: req.ReadOnly, Removable: req.Removable, PhysicalBlock: req.PhysicalBlockBytes,
+		Volume: req.Volume, Number: int(req.Number), ReadOnly: req.ReadOnly, Removable: req.Removable, SingleID: req.SingleId, PhysicalBlock: req.PhysicalBlockBytes,
 		LogicalBlock: logical,
 	})
 	return unitMessage(u), err
@@ -227,7 +227,7 @@ func (t *targets) message(target *registry.Target, err error) (*controlpb.Target
 func unitMessage(u registry.Unit) *controlpb.Unit {
 	return &controlpb.Unit{
 		Number: int32(u.Number), Volume: u.Volume, VolumeId: uint64(u.ID),
-		ReadOnly: u.ReadOnly, Removable: u.Removable, PhysicalBlockBytes: u.PhysicalBlock, LogicalBlockBytes: u.LogicalBlock,
+		ReadOnly: u.ReadOnly, Removable: u.Removable, SingleId: u.SingleID, PhysicalBlockBytes: u.PhysicalBlock, LogicalBlockBytes: u.LogicalBlock,
 	}
 }
 

@@ -359,7 +359,7 @@ func TestRecordsThatCannotBeReadAreNotServed(t *testing.T) {
 		want error
 	}{
 		"damaged": {`{"format":1,"name":"` + vm1 + `","users":[{"name":"u","secret":"` + secretText + `"}],"more":1}`, backend.ErrIO},
-		"newer":   {`{"format":3,"only_on_mondays":true}`, backend.ErrNotSupported},
+		"newer":   {`{"format":4,"only_on_mondays":true}`, backend.ErrNotSupported},
 	} {
 		t.Run(name, func(t *testing.T) {
 			meta := openMeta(t)

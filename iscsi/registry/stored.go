@@ -25,10 +25,13 @@ const (
 
 // storedFormat is the version of the format. Records of later versions are refused: what this
 // program does not know of a target may be a restriction.
-const storedFormat = 2
+const storedFormat = 3
 
-// formatOf is the oldest format that has all of these. Format 2 has the initiators of users.
-func formatOf(users []Credential) int {
+// formatOf is the oldest format that has all of these. Format 2 has the initiators of users, and 3 SingleID.
+func formatOf(users []Credential, units ...Unit) int {
+	if slices.ContainsFunc(units, func(u Unit) bool { return u.SingleID }) {
+		return 3
+	}
 	if slices.ContainsFunc(users, func(c Credential) bool { return c.Initiator != "" }) {
 		return 2
 	}
@@ -59,6 +62,7 @@ type storedUnit struct {
 	PhysicalBlock int64 `json:"physical_block,omitempty"`
 	// LogicalBlock is in the records for CurveBS, and otherwise only if it differs from that of the volume.
 	LogicalBlock int64 `json:"logical_block,omitempty"`
+	SingleID     bool  `json:"single_id,omitempty"`
 }
 
 // storedAccess tells null, all units, from [], none.
@@ -87,7 +91,7 @@ func (t *Target) encode() ([]byte, error) {
 		return nil, err
 	}
 	s := storedTarget{
-		Format: formatOf(t.Users), Name: t.Name, Alias: t.Alias, CreatedAt: t.CreatedAt.UnixNano(),
+		Format: formatOf(t.Users, t.Units...), Name: t.Name, Alias: t.Alias, CreatedAt: t.CreatedAt.UnixNano(),
 		Units: make([]storedUnit, len(t.Units)), Access: make([]storedAccess, len(t.Access)),
 		Users: storeUsers(t.Users), Mutual: storeMutual(t.Mutual), Retired: t.retired,
 	}

@@ -83,6 +83,8 @@ func (t *Target) checkNamespaces() error {
 		case !t.IsSubsystem():
 		case u.Number < 1 || u.Number > MaxUnits:
 			return fmt.Errorf("%w: unit %d: the units of an NVMe subsystem are numbered by their namespace ids: use 1 to %d", backend.ErrInvalid, u.Number, MaxUnits)
+		case u.SingleID:
+			return fmt.Errorf("%w: only iSCSI has a choice of identifiers: leave --single-id out", backend.ErrInvalid)
 		case u.Removable:
 			return fmt.Errorf("%w: NVMe has no removable namespaces: leave --removable out", backend.ErrInvalid)
 		}

@@ -19,6 +19,7 @@ const (
 func TestSubsystemKeepsItsRecordAndFollowsTheRulesOfNVMe(t *testing.T) {
 	for cure, spoil := range map[string]func(*Target){
 		"use 1 to 1024":          func(s *Target) { s.Units[0].Number = 0 },
+		"leave --single-id out":  func(s *Target) { s.Units[0].SingleID = true },
 		"leave --removable out":  func(s *Target) { s.Units[0].Removable = true },
 		"use nqn.YYYY-MM":        func(s *Target) { s.Access[0].Initiator = "iqn.2026-12.io.curve:host" },
 		"without spaces":         func(s *Target) { s.Name += "\x1b" },

@@ -40,6 +40,8 @@ type Unit struct {
 	PhysicalBlock int64
 	// LogicalBlock is the size of a logical block, 512 or 4096; 0 for that of the volume.
 	LogicalBlock int64
+	// SingleID has an iSCSI unit report only its NAA identifier.
+	SingleID bool
 }
 
 // DefaultPhysicalBlock is the size that volumes are written in most efficiently.
@@ -48,7 +50,7 @@ const DefaultPhysicalBlock = backend.ChecksumBlock
 // Alike says whether two units of one volume have the same settings. They must, as they are
 // one logical unit.
 func (u Unit) Alike(v Unit) bool {
-	return u.Removable == v.Removable && u.PhysicalBlock == v.PhysicalBlock && u.LogicalBlock == v.LogicalBlock
+	return u.Removable == v.Removable && u.PhysicalBlock == v.PhysicalBlock && u.LogicalBlock == v.LogicalBlock && u.SingleID == v.SingleID
 }
 
 // nature has the settings that must be the same.
@@ -56,6 +58,9 @@ func (u Unit) nature() string {
 	kind := "fixed"
 	if u.Removable {
 		kind = "removable"
+	}
+	if u.SingleID {
+		kind += ", with --single-id"
 	}
 	if u.LogicalBlock != 0 {
 		kind += fmt.Sprintf(", with logical blocks of %d", u.LogicalBlock)

@@ -18,6 +18,7 @@ func TestUnitsOfAVolumeAreAlike(t *testing.T) {
 		"as they are by default": {registry.Unit{}, registry.Unit{PhysicalBlock: 4096}, nil, ""},
 		"one only reads":         {registry.Unit{}, registry.Unit{ReadOnly: true}, nil, ""},
 		"both removable":         {registry.Unit{Removable: true}, registry.Unit{Removable: true}, nil, ""},
+		"one with a single id":   {registry.Unit{SingleID: true}, registry.Unit{}, backend.ErrInvalid, "--single-id"},
 		"one removable":          {registry.Unit{Removable: true}, registry.Unit{}, backend.ErrInvalid, "unit 3 of target " + vm1 + " and removable"},
 		"blocks differ":          {registry.Unit{}, registry.Unit{PhysicalBlock: 512}, backend.ErrInvalid, "this one would be fixed, with physical blocks of 512"},
 		"no such block":          {registry.Unit{}, registry.Unit{PhysicalBlock: 1024}, backend.ErrInvalid, "alike"},

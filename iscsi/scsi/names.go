@@ -67,8 +67,10 @@ func (u *Unit) identification(n *Nexus) []byte {
 	var naa [8]byte
 	binary.BigEndian.PutUint64(naa[:], u.names.naa)
 	b := designator(nil, codeBinary, ofUnit|designatorNAA, naa[:])
-	b = designator(b, codeASCII, ofUnit|designatorT10, append(fixed(vendor, 8), u.names.serial...))
-	b = designator(b, codeUTF8, ofUnit|designatorName, nameString("naa."+hex.EncodeToString(naa[:])))
+	if !u.singleID {
+		b = designator(b, codeASCII, ofUnit|designatorT10, append(fixed(vendor, 8), u.names.serial...))
+		b = designator(b, codeUTF8, ofUnit|designatorName, nameString("naa."+hex.EncodeToString(naa[:])))
+	}
 	b = designator(b, codeBinary, ofPort|designatorPort, []byte{0, 0, byte(n.port.ID >> 8), byte(n.port.ID)})
 	if g := groupWith(u.allGroups(), n.port.ID); g != nil {
 		b = designator(b, codeBinary, ofPort|designatorGroup, []byte{0, 0, byte(g.ID >> 8), byte(g.ID)})

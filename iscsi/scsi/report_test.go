@@ -65,12 +65,15 @@ func TestNamesDeriveFromTheIdentity(t *testing.T) {
 		t.Errorf("NAA %#x is not locally assigned", one.names.naa)
 	}
 	n := &Nexus{port: Port{ID: 0x102, Name: "iqn.x,t,0x0102", Device: "iqn.x"}}
-	var kinds []string
-	for b := one.identification(n); len(b) > 0; b = b[4+int(b[3]):] {
-		kinds = append(kinds, fmt.Sprintf("%02x/%02x", b[0], b[1]))
-	}
-	if got := fmt.Sprint(kinds); got != "[01/03 02/01 03/08 51/94 53/98 53/a8]" {
-		t.Errorf("designators %s", got)
+	for single, want := range map[bool]string{false: "[01/03 02/01 03/08 51/94 53/98 53/a8]", true: "[01/03 51/94 53/98 53/a8]"} {
+		var kinds []string
+		one.singleID = single
+		for b := one.identification(n); len(b) > 0; b = b[4+int(b[3]):] {
+			kinds = append(kinds, fmt.Sprintf("%02x/%02x", b[0], b[1]))
+		}
+		if got := fmt.Sprint(kinds); got != want {
+			t.Errorf("designators %s", got)
+		}
 	}
 }
 

@@ -27,6 +27,9 @@ type Options struct {
 	ReadOnly bool
 	// Removable lets initiators eject and load the medium.
 	Removable bool
+	// SingleID leaves out the T10 identifier and the name string. Of these and a locally assigned NAA, udev's scsi_id prefers
+	// the NAA, but the kernel and sg3_utils do not, so programs on one host disagree about the WWID.
+	SingleID bool
 	// PhysicalBlock is the size that READ CAPACITY(16) reports: BlockSize, or
 	// backend.ChecksumBlock, which is the default. Some initiators refuse a unit whose
 	// physical blocks are larger than its logical ones.
@@ -76,6 +79,7 @@ type Unit struct {
 	protected   bool
 	elsewhere   bool // Options.PortsElsewhere
 	removable   bool
+	singleID    bool
 	ejected     atomic.Bool // the medium; changed with mu held
 	physical    int64
 	absent      bool // NewAbsent
@@ -141,6 +145,7 @@ func New(ctx context.Context, o Options) (*Unit, error) {
 		protected:    o.ReadOnly,
 		elsewhere:    o.PortsElsewhere,
 		removable:    o.Removable,
+		singleID:     o.SingleID,
 		physical:     o.PhysicalBlock,
 		blockSize:    o.BlockSize,
 		mediumBlock:  mediumBlock,

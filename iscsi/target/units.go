@@ -111,7 +111,7 @@ func (u *unit) Start(ctx context.Context) error {
 		Size: v.Size, BlockSize: v.Geometry.BlockSize, ReadOnly: u.key.readOnly,
 		NoTrim: u.server.gateway.Traits().NoTrim, LogicalBlock: u.from.LogicalBlock,
 		Identity:  fmt.Sprintf("cluster %s volume %d", u.server.opts.Cluster, v.ID),
-		Removable: u.from.Removable, PhysicalBlock: u.from.PhysicalBlock, Busy: u.sanitize,
+		Removable: u.from.Removable, SingleID: u.from.SingleID, PhysicalBlock: u.from.PhysicalBlock, Busy: u.sanitize,
 		Groups:      []scsi.PortGroup{groupOf(paths.Group{ID: u.server.opts.PortalGroup, Optimized: !u.path.LastResort()})},
 		OtherGroups: u.otherGroups, Enforced: u.isEnforced,
 		PortsElsewhere: u.server.opts.Shared,

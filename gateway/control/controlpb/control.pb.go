@@ -15,12 +15,14 @@
 package controlpb
 
 import (
-	pb "github.com/opencurve/curve-nbd/backend/pb"
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+
+	pb "github.com/opencurve/curve-nbd/backend/pb"
 )
 
 const (
@@ -2041,6 +2043,7 @@ type Unit struct {
 	PhysicalBlockBytes int64                  `protobuf:"varint,6,opt,name=physical_block_bytes,json=physicalBlockBytes,proto3" json:"physical_block_bytes,omitempty"`
 	// 0 for the block size of the volume.
 	LogicalBlockBytes int64 `protobuf:"varint,7,opt,name=logical_block_bytes,json=logicalBlockBytes,proto3" json:"logical_block_bytes,omitempty"`
+	SingleId          bool  `protobuf:"varint,8,opt,name=single_id,json=singleId,proto3" json:"single_id,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -2122,6 +2125,13 @@ func (x *Unit) GetLogicalBlockBytes() int64 {
 		return x.LogicalBlockBytes
 	}
 	return 0
+}
+
+func (x *Unit) GetSingleId() bool {
+	if x != nil {
+		return x.SingleId
+	}
+	return false
 }
 
 // Access lets an initiator, or "any", see all units or the listed ones.
@@ -2625,6 +2635,7 @@ type AddUnitRequest struct {
 	PhysicalBlockBytes int64                  `protobuf:"varint,6,opt,name=physical_block_bytes,json=physicalBlockBytes,proto3" json:"physical_block_bytes,omitempty"`
 	// For a volume on CurveBS; 0 for 512.
 	LogicalBlockBytes int64 `protobuf:"varint,7,opt,name=logical_block_bytes,json=logicalBlockBytes,proto3" json:"logical_block_bytes,omitempty"`
+	SingleId          bool  `protobuf:"varint,8,opt,name=single_id,json=singleId,proto3" json:"single_id,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -2706,6 +2717,13 @@ func (x *AddUnitRequest) GetLogicalBlockBytes() int64 {
 		return x.LogicalBlockBytes
 	}
 	return 0
+}
+
+func (x *AddUnitRequest) GetSingleId() bool {
+	if x != nil {
+		return x.SingleId
+	}
+	return false
 }
 
 // The unit is a number or a volume. With force it is removed even if initiators that see
@@ -3245,7 +3263,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\x05units\x18\x04 \x03(\v2\x1a.curve.nbd.control.v1.UnitR\x05units\x124\n" +
 	"\x06access\x18\x05 \x03(\v2\x1c.curve.nbd.control.v1.AccessR\x06access\x121\n" +
 	"\x05login\x18\x06 \x01(\v2\x1b.curve.nbd.control.v1.LoginR\x05login\x129\n" +
-	"\bsessions\x18\a \x03(\v2\x1d.curve.nbd.control.v1.SessionR\bsessions\"\xf0\x01\n" +
+	"\bsessions\x18\a \x03(\v2\x1d.curve.nbd.control.v1.SessionR\bsessions\"\x8d\x02\n" +
 	"\x04Unit\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x05R\x06number\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x1b\n" +
@@ -3253,7 +3271,8 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12\x1c\n" +
 	"\tremovable\x18\x05 \x01(\bR\tremovable\x120\n" +
 	"\x14physical_block_bytes\x18\x06 \x01(\x03R\x12physicalBlockBytes\x12.\n" +
-	"\x13logical_block_bytes\x18\a \x01(\x03R\x11logicalBlockBytes\"Y\n" +
+	"\x13logical_block_bytes\x18\a \x01(\x03R\x11logicalBlockBytes\x12\x1b\n" +
+	"\tsingle_id\x18\b \x01(\bR\bsingleId\"Y\n" +
 	"\x06Access\x12\x1c\n" +
 	"\tinitiator\x18\x01 \x01(\tR\tinitiator\x12\x1b\n" +
 	"\tall_units\x18\x02 \x01(\bR\ballUnits\x12\x14\n" +
@@ -3288,7 +3307,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\x13RemoveTargetRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x13\n" +
-	"\x11RemoveTargetReply\"\xf5\x01\n" +
+	"\x11RemoveTargetReply\"\x92\x02\n" +
 	"\x0eAddUnitRequest\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x16\n" +
@@ -3296,7 +3315,8 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\tread_only\x18\x04 \x01(\bR\breadOnly\x12\x1c\n" +
 	"\tremovable\x18\x05 \x01(\bR\tremovable\x120\n" +
 	"\x14physical_block_bytes\x18\x06 \x01(\x03R\x12physicalBlockBytes\x12.\n" +
-	"\x13logical_block_bytes\x18\a \x01(\x03R\x11logicalBlockBytes\"U\n" +
+	"\x13logical_block_bytes\x18\a \x01(\x03R\x11logicalBlockBytes\x12\x1b\n" +
+	"\tsingle_id\x18\b \x01(\bR\bsingleId\"U\n" +
 	"\x11RemoveUnitRequest\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x12\n" +
 	"\x04unit\x18\x02 \x01(\tR\x04unit\x12\x14\n" +
