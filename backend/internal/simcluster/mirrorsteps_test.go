@@ -133,6 +133,9 @@ func (s *mirrorSite) demote(force bool) {
 func (s *mirrorSite) promote(force bool) {
 	planned := s.status().State == "released"
 	m, err := s.command("promotes", force, (*mirror.Service).Promote)
+	if err == nil && s.head == nil {
+		s.checkWhole(s.contents(""), m.SyncedAt)
+	}
 	if s.observe(force); err != nil {
 		return
 	}
@@ -148,7 +151,7 @@ func (s *mirrorSite) observe(forced bool) {
 	}
 	got := s.contents("")
 	if s.head == nil {
-		s.checkWhole(got, status.SyncedAt)
+		s.checkWhole(got, "") // The time in the status may be that of a round which this site has sent since.
 		s.become(&got)
 		return
 	}
