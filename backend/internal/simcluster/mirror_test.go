@@ -52,6 +52,25 @@ func TestRestoredMetadataOfADemotedSiteShowNoHalfRound(t *testing.T) {
 	})
 }
 
+func TestGrowthThatRestoredMetadataHaveForgottenLeavesNoDataInARound(t *testing.T) {
+	withMirror(t, 3, func(m *mirrorStory) {
+		a, b, ctx := m.sites[0], m.sites[1], m.t.Context()
+		a.snapshot()
+		m.must(errOf(a.any().mirrors.Sync(ctx, "a")))
+		b.promote(true)
+		for _, s := range m.sites {
+			m.must(errOf(s.any().ResizeVolume(ctx, "a", volumeBytes)))
+		}
+		a.change(0, 16)
+		a.snapshot()
+		a.restore()
+		m.insist(func() error { return errOf(a.any().mirrors.Demote(ctx, "a", true)) })
+		a.observe(true)
+		m.insist(func() error { return errOf(b.any().mirrors.Sync(ctx, "a")) })
+		a.check()
+	})
+}
+
 const mirrorBlocks, mirrorStride = 16, volumeBytes / 16
 
 var mirrored = []string{"a", "b"}
@@ -231,7 +250,7 @@ func (s *mirrorSite) checkWhole(got contents, at string) {
 	until, was := s.until[got]
 	s.demand(was, "site %d shows %v, which no primary has had", s.number, got)
 	current := slices.ContainsFunc(s.sites[:], func(o *mirrorSite) bool { return o.head != nil && *o.head == got })
-	s.demand(current || until.UTC().Format(time.RFC3339) >= at, "site %d claims the writes up to %s, and shows the state that ended at %v", s.number, at, until)
+	s.demand(current || until.UTC().Format(time.RFC3339) >= at, "site %d claims the writes up to %s, and shows %v, which ended at %v", s.number, at, got, until)
 }
 
 func (s *mirrorSite) checkSnapshots() {

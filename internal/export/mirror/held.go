@@ -101,14 +101,22 @@ func (h *held) grow(size int64) error {
 	return h.w.Gateway.RenewNow(h.w.ctx, h.Name)
 }
 
-// rewind makes the volume durably equal to one of its snapshots or, for the zero value, empty.
+// rewind makes the volume durably equal to one of its snapshots or, for the zero value, empty. The end is zeroed last,
+// because a rollback restores whole chunks, with whatever they had beyond the snapshot's size.
 func (h *held) rewind(to backend.VolumeInfo) error {
+	err := group{h}.commit(func(u *pairing.Update) { u.Record.Members[h.member].Partial = pairing.Partial{} })
+	if err == nil && to.ID != 0 {
+		err = h.rollBack(to)
+	}
+	if err != nil {
+		return err
+	}
+	return h.emptyFrom(to.Size)
+}
+
+func (h *held) rollBack(to backend.VolumeInfo) error {
 	w := h.w
-	if err := (group{h}).commit(func(u *pairing.Update) { u.Record.Members[h.member].Partial = pairing.Partial{} }); err != nil {
-		return err
-	} else if err := h.emptyFrom(to.Size); err != nil || to.ID == 0 {
-		return err
-	} else if differs, err := w.differs(w.ctx, h.Handle, to); err != nil || !differs {
+	if differs, err := w.differs(w.ctx, h.Handle, to); err != nil || !differs {
 		return err
 	}
 	snapshot, err := w.read(w.ctx, to.Name, to.ID)
