@@ -66,7 +66,7 @@ func probe(ctx context.Context, path string) error {
 		return fmt.Errorf("%w: no gateway answers at unix:%s: start one with `curve-nbd serve`, or name its socket with --control or CURVE_CONTROL",
 			ErrUnreachable, path)
 	case errors.Is(err, fs.ErrPermission):
-		return fmt.Errorf("%w: no permission to use unix:%s: run as the user who runs the gateway", ErrUnreachable, path)
+		return fmt.Errorf("%w: no permission to use unix:%s: run as the user who runs the gateway, or as a member of its --control-group", ErrUnreachable, path)
 	}
 	return fmt.Errorf("%w: unix:%s: %w", ErrUnreachable, path, err)
 }

@@ -13,7 +13,7 @@ from cinder.volume import driver, volume_utils
 from oslo_log import log
 
 from . import VERSION
-from .gateway import Busy, Failed, Fields, Gateway, Invalid
+from .gateway import Busy, Failed, Fields, Gateway, Invalid, Unreachable, repeated_on
 from .options import OPTIONS
 from .specs import limits_of
 from .store import DEFAULT_POOL, Store, Wanted, pool_of
@@ -23,7 +23,11 @@ LOG = log.getLogger(__name__)
 
 GIB = 1 << 30
 NAME = re.compile(r"(?!\.+$)[A-Za-z0-9_.-]{1,200}")
+# Schedules, backups, mirrors and lazy copies remove their snapshots by themselves.
+TRANSIENT = re.compile(r"(auto|backup|mirror|lazy-copy)-[0-9a-f]{8}-.*")
 INITIATOR = re.compile(r"(iqn|eui|naa)\.[!-~]{1,219}")
+
+patient = repeated_on(Unreachable)
 
 
 def whole_gib(volume: Fields) -> int:
@@ -70,7 +74,7 @@ class CurveDriver(driver.VolumeDriver):
         if len(options.curve_chap_key or "") < 16:
             raise exception.InvalidInput(reason="curve_chap_key needs 16 characters: use `openssl rand -hex 16`")
         if not all(NAME.fullmatch(part) for part in options.curve_directory.split("/")):
-            raise exception.InvalidInput(reason="curve_directory must be a name like cinder or cloud/volumes")
+            raise exception.InvalidInput(reason=f"curve_directory is {options.curve_directory!r}: use a name like a/b")
         try:
             self._targets = Targets(self._gateway, options.curve_chap_key, options.curve_portal_networks)
         except ValueError as error:
@@ -78,8 +82,8 @@ class CurveDriver(driver.VolumeDriver):
 
     def _update_volume_stats(self) -> None:
         try:
-            volumes = self._store.volumes(self.configuration.curve_directory)
-            pools = [self._pool_stats(pool, volumes) for pool in self._store.pools()]
+            volumes = patient(self._store.volumes)(self.configuration.curve_directory)
+            pools = [self._pool_stats(pool, volumes) for pool in patient(self._store.pools)()]
         except Failed as error:
             LOG.error("The backend takes no new volumes: %s", error)
             pools = [{"pool_name": DEFAULT_POOL, "backend_state": "down",
@@ -118,17 +122,21 @@ class CurveDriver(driver.VolumeDriver):
 
     # Volumes
 
+    @patient
     def create_volume(self, volume: Volume) -> None:
         self._store.create(self._wanted(volume))
 
+    @patient
     def create_cloned_volume(self, volume: Volume, src_vref: Volume) -> None:
         if src_vref.status == "in-use" and not self._store.has_snapshots:
             raise Failed(data="a clone of an attached volume needs a snapshot: see `serve --curve-snapshot-server`")
         self._store.clone(self._name(src_vref), self._wanted(volume))
 
+    @patient
     def create_volume_from_snapshot(self, volume: Volume, snapshot: Snapshot) -> None:
         self._store.clone(self._snapshot_name(snapshot), self._wanted(volume))
 
+    @patient
     def delete_volume(self, volume: Volume) -> None:
         self._targets.dismiss(target_of(volume))
         try:
@@ -142,14 +150,17 @@ class CurveDriver(driver.VolumeDriver):
     def clean_volume_file_locks(cls, volume_id: str) -> None:
         coordination.synchronized_remove(f"{volume_id}-curve-target")
 
+    @patient
     def extend_volume(self, volume: Volume, new_size: int) -> None:
         self._store.grow(self._gateway.get("volume info", self._name(volume)), new_size * GIB)
 
+    @patient
     def retype(self, ctxt: context.RequestContext, volume: Volume, new_type: Fields, diff: Fields,
                host: Fields) -> bool:
         self._store.adjust(self._wanted(volume, new_type["id"], host["host"]))
         return True
 
+    @patient
     def migrate_volume(self, ctxt: context.RequestContext, volume: Volume, host: Fields) -> tuple[bool, None]:
         if volume_utils.extract_host(host["host"]) != volume_utils.extract_host(volume.host):
             return False, None
@@ -158,6 +169,7 @@ class CurveDriver(driver.VolumeDriver):
 
     # Images pass through a sparse file, so that Cinder's own checks see them and this machine needs no initiator.
 
+    @patient
     def copy_image_to_volume(self, ctxt: context.RequestContext, volume: Volume, image_service: Any, image_id: str,
                              disable_sparse: bool = False) -> None:
         with image_utils.temporary_file() as file:
@@ -165,6 +177,7 @@ class CurveDriver(driver.VolumeDriver):
                                      size=volume.size, run_as_root=False)
             self._store.overwrite(self._name(volume), file)
 
+    @patient
     def copy_volume_to_image(self, ctxt: context.RequestContext, volume: Volume, image_service: Any,
                              image_meta: Fields) -> None:
         with image_utils.temporary_file() as file:
@@ -173,9 +186,11 @@ class CurveDriver(driver.VolumeDriver):
 
     # Snapshots. Cinder keeps groups by itself, and needs the driver only for their common moment.
 
+    @patient
     def create_snapshot(self, snapshot: Snapshot) -> None:
         self._store.create_snapshots([self._snapshot_name(snapshot)])
 
+    @patient
     def create_group_snapshot(self, ctxt: context.RequestContext, group_snapshot: GroupSnapshot,
                               snapshots: list[Snapshot]) -> tuple[None, None]:
         if not volume_utils.is_group_a_cg_snapshot_type(group_snapshot):
@@ -190,15 +205,16 @@ class CurveDriver(driver.VolumeDriver):
         if not source_vols or not volume_utils.is_group_a_cg_snapshot_type(group):
             raise NotImplementedError()
         moment = [f"{self._name(source)}@group-{group.id}" for source in source_vols]
-        self._store.create_snapshots(moment)
+        patient(self._store.create_snapshots)(moment)
         try:
             for snapshot, volume in zip(moment, volumes):
-                self._store.clone(snapshot, self._wanted(volume))
+                patient(self._store.clone)(snapshot, self._wanted(volume))
         finally:
             for snapshot in moment:
-                self._store.remove_snapshot(snapshot)
+                patient(self._store.remove_snapshot)(snapshot)
         return None, None
 
+    @patient
     def delete_snapshot(self, snapshot: Snapshot) -> None:
         try:
             self._store.remove_snapshot(self._snapshot_name(snapshot))
@@ -206,6 +222,7 @@ class CurveDriver(driver.VolumeDriver):
             LOG.warning("%s", error)
             raise exception.SnapshotIsBusy(str(error))
 
+    @patient
     def revert_to_snapshot(self, ctxt: context.RequestContext, volume: Volume, snapshot: Snapshot) -> None:
         self._store.roll_back(self._snapshot_name(snapshot))
 
@@ -215,6 +232,7 @@ class CurveDriver(driver.VolumeDriver):
         if not INITIATOR.fullmatch(initiator_of(connector)):
             raise exception.InvalidConnectorException(missing="initiator, from /etc/iscsi/initiatorname.iscsi")
 
+    @patient
     def initialize_connection(self, volume: Volume, connector: Fields, **kwargs: Any) -> Fields:
         self.validate_connector(connector)
         # Unless it is told the block size, a unit takes that of a partition table, which the guest can change.
@@ -224,6 +242,7 @@ class CurveDriver(driver.VolumeDriver):
         return {"driver_volume_type": "iscsi",
                 "data": {**data, "volume_id": volume.id, "discard": not self._store.curvebs}}
 
+    @patient
     def terminate_connection(self, volume: Volume, connector: Optional[Fields], **kwargs: Any) -> bool:
         """Say whether the volume has other attachments. Without a connector, all hosts lose it."""
         with locked_target(volume) as target:
@@ -246,9 +265,11 @@ class CurveDriver(driver.VolumeDriver):
 
     # Existing volumes and snapshots
 
+    @patient
     def manage_existing_get_size(self, volume: Volume, existing_ref: Fields) -> int:
         return whole_gib(self._unmanaged_volume(volume, existing_ref))
 
+    @patient
     def manage_existing(self, volume: Volume, existing_ref: Fields) -> None:
         found, wanted = self._unmanaged_volume(volume, existing_ref), self._wanted(volume)
         if pool_of(found) != wanted.pool:
@@ -263,14 +284,20 @@ class CurveDriver(driver.VolumeDriver):
             self._store.rename(wanted.name, found["name"])
             raise
 
+    @patient
     def unmanage(self, volume: Volume) -> None:
         self._targets.dismiss(target_of(volume))
 
+    @patient
     def manage_existing_snapshot_get_size(self, snapshot: Snapshot, existing_ref: Fields) -> int:
         return whole_gib(self._referenced(self._name(snapshot.volume) + "@", existing_ref))
 
+    @patient
     def manage_existing_snapshot(self, snapshot: Snapshot, existing_ref: Fields) -> Fields:
         name = self._referenced(self._name(snapshot.volume) + "@", existing_ref)["name"].partition("@")[2]
+        if TRANSIENT.fullmatch(name):
+            raise exception.ManageExistingInvalidReference(
+                existing_ref=existing_ref, reason="curve-nbd will remove this snapshot: manage a `volume clone` of it")
         for other in objects.SnapshotList.get_all_for_volume(context.get_admin_context(), snapshot.volume_id):
             if other.id != snapshot.id and name == (other.provider_id or other.name):
                 raise exception.ManageExistingAlreadyManaged(volume_ref=name)

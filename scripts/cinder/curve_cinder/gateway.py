@@ -1,9 +1,12 @@
 """Runs curve-nbd, and turns its exit codes into exceptions."""
 
+import functools
 import json
 import subprocess
+import time
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, TypeVar, cast
 
 from cinder import exception
 from oslo_log import log
@@ -33,9 +36,35 @@ class Exists(Failed):
     pass
 
 
-ERRORS = {2: Invalid, 3: NotFound, 4: Busy, 5: Exists}
+class Unreachable(Failed):
+    pass
+
+
+ERRORS = {2: Invalid, 3: NotFound, 4: Busy, 5: Exists, 6: Unreachable}
 # A command with this exit code has printed its result, which lists a problem.
 DEGRADED = 7
+# This outlasts the restart of a gateway, a failover of the MDS, and the lease of a gateway that has crashed.
+PATIENCE_SECONDS = 15
+
+Call = TypeVar("Call", bound=Callable[..., Any])
+
+
+def repeated_on(passing: type[Failed]) -> Callable[[Call], Call]:
+    """Repeat a whole call for a while if it fails in a way that usually ends by itself."""
+    def decorate(call: Call) -> Call:
+        @functools.wraps(call)
+        def repeat(*args: Any, **kwargs: Any) -> Any:
+            deadline = 0.0
+            while True:
+                try:
+                    return call(*args, **kwargs)
+                except passing:
+                    deadline = deadline or time.monotonic() + PATIENCE_SECONDS
+                    if time.monotonic() > deadline:
+                        raise
+                time.sleep(1)
+        return cast(Call, repeat)
+    return decorate
 
 
 @dataclass

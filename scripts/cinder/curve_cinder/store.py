@@ -1,16 +1,13 @@
 """Volumes and snapshots, by their names in curve-nbd. Each method may be repeated after a crash at any point."""
 
-import time
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Optional
 
-from .gateway import Busy, Exists, Failed, Fields, Gateway, Invalid, NotFound
+from .gateway import Busy, Exists, Failed, Fields, Gateway, Invalid, NotFound, repeated_on
 from .specs import Limits
 
 DEFAULT_POOL = "default"
-# A volume stays open for a moment after a detach, or for a lease of 10 s if its gateway has crashed.
-CLOSING_SECONDS = 15
 OWN_TASKS = {"flatten", "rollback", "move", "curve-snapshot", "curve-clone", "curve-flatten", "curve-rollback"}
 
 
@@ -93,20 +90,25 @@ class Store:
             raise
 
     def _clone_or_copy(self, source: str, name: str, pool: Optional[str]) -> None:
-        # Flattening does not shorten the chain of an older snapshot, so a clone may still be refused as too deep.
+        """If a clone is refused as too deep, flatten its source. A snapshot cannot be flattened, and is copied."""
         if self.has_snapshots:
             with suppress(Invalid):
                 self._gateway.run("volume clone", source, name, pool=pool)
                 return
-        self._gateway.run("volume copy", source, name, pool=pool, no_snapshots=True)
+        if self.has_snapshots and "@" not in source:
+            self._await_tasks(source)
+            self._gateway.run("volume flatten", source)
+            self._gateway.run("volume clone", source, name, pool=pool)
+        else:
+            self._gateway.run("volume copy", source, name, pool=pool, no_snapshots=True)
 
     def _is_deep(self, clone: Fields) -> bool:
-        """Follow the sources. The depth of one that is deleted is unknown, and counts as too much."""
+        """Follow the sources. One that is deleted stays in the recycle bin while it has clones."""
         for _ in range(self._max_depth):
-            source = self.find(clone["source"].partition("@")[0])
-            if not source or "source" not in source:
-                return not source
-            clone = source
+            name = clone["source"].partition("@")[0]
+            clone = self.find(name) or {v["name"]: v for v in self._gateway.all("volume list --recycled")}.get(name, {})
+            if "source" not in clone:
+                return False
         return True
 
     def adjust(self, wanted: Wanted) -> None:
@@ -155,14 +157,9 @@ class Store:
         self._await_tasks(snapshot.partition("@")[0], snapshot)
         self._once_closed("volume snapshot rollback", snapshot, discard=True)
 
+    @repeated_on(Busy)
     def _once_closed(self, command: str, *operands: str, **flags: object) -> None:
-        """Run a command that needs a volume without clients."""
-        deadline = time.monotonic() + CLOSING_SECONDS
-        while time.monotonic() < deadline:
-            with suppress(Busy):
-                self._gateway.run(command, *operands, stdin="", **flags)
-                return
-            time.sleep(0.5)
+        """Run a command that needs a volume without clients. It stays open for a moment after a detach."""
         self._gateway.run(command, *operands, stdin="", **flags)
 
     def _tasks(self, *subjects: str) -> list[str]:

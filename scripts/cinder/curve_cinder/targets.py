@@ -81,7 +81,7 @@ class Targets:
         while late := [p["address"] for p in self._gateway.all("target portals", target, initiator) if p["ready"]]:
             if time.monotonic() > deadline:
                 raise Failed(data=f"{late} still admit {initiator}: let these gateways reach the MDS, or stop them")
-            time.sleep(0.3)
+            time.sleep(1)
 
     def _find(self, target: str) -> Optional[Fields]:
         with suppress(NotFound):
@@ -93,7 +93,7 @@ class Targets:
         ready = [p["address"] for p in portals if p["ready"]]
         others = "; ".join(f"{p['address']}: {p['error']}" for p in portals if not p["ready"])
         if not ready:
-            raise Failed(data=f"no iSCSI portal is ready ({others or 'there is none'}): run a gateway with "
+            raise Failed(data=f"no iSCSI portal is ready ({others or 'none is offered'}): run a gateway with "
                               "--iscsi-listen at an address that this machine reaches, within curve_portal_networks")
         if others:
             LOG.warning("%s gets fewer paths to %s: %s", initiator, target, others)

@@ -1,7 +1,6 @@
-"""Runs in a guest, and calls os-brick as Nova does: brick.py METHOD, with the file connection.json."""
+"""Runs in a guest, and calls os-brick as Nova does: it takes the next step for each line of stdin."""
 
 import json
-import sys
 from pathlib import Path
 
 from os_brick import privileged
@@ -12,10 +11,9 @@ if __name__ == "__main__":
     lockutils.set_defaults("/run/lock")
     privileged.default.set_client_mode(False)  # This is root already.
     connector = ISCSIConnector(None, use_multipath=True, device_scan_attempts=6)
-    connection, device = json.loads(Path("connection.json").read_text()), Path("device.json")
-    if sys.argv[1] == "connect":
-        device.write_text(json.dumps(connector.connect_volume(connection)))
-    elif sys.argv[1] == "extend":
-        connector.extend_volume(connection)
-    else:
-        connector.disconnect_volume(connection, json.loads(device.read_text()))
+    input()
+    connection = json.loads(Path("connection.json").read_text())
+    device = connector.connect_volume(connection)
+    input(device["multipath_id"] + "\n")
+    input(f"{connector.extend_volume(connection)}\n")
+    print(connector.disconnect_volume(connection, device))

@@ -118,7 +118,7 @@ class Cloud:
                 "transport_url": f"rabbit://guest:guest@127.0.0.1:{self.ports['rabbit']}/",
                 "osapi_volume_listen": "127.0.0.1", "osapi_volume_listen_port": self.ports["cinder"],
                 "osapi_volume_workers": 1, "scheduler_driver_init_wait_time": 1, "backend_stats_polling_interval": 10,
-                "service_down_time": 600, "default_volume_type": "curve",
+                "service_down_time": 600, "rpc_response_timeout": 120, "default_volume_type": "curve",
                 "cinder_internal_tenant_project_id": self.cinder.project, "cinder_internal_tenant_user_id": "admin",
             },
             "cinder_sys_admin": {"helper_command": "privsep-helper"},

@@ -3,6 +3,7 @@
 import itertools
 import os
 import subprocess
+import time
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
@@ -112,9 +113,29 @@ def test_wrong_option_is_named(option: str, value: object) -> None:
 def test_gateway_that_is_away_deletes_nothing_and_takes_nothing(home: Path) -> None:
     driver = driver_for(f"unix:{home}/nobody")
     assert driver.get_volume_stats()["backend_state"] == "down"
-    for call in driver.create_volume, driver.delete_volume:
-        with pytest.raises(exception.VolumeBackendAPIException, match="serve"):
-            call(new_volume())
+    with pytest.raises(exception.VolumeBackendAPIException, match="serve"):
+        driver.delete_volume(new_volume())
+
+
+def test_call_waits_for_a_gateway_that_restarts(cluster: Cluster) -> None:
+    driver, volume = driver_for(cluster.admin.control), new_volume()
+    cluster.admin.kill()
+    with mock.patch("curve_cinder.gateway.time", wraps=time) as clock:
+        clock.sleep.side_effect = lambda _: cluster.admin.start()
+        driver.create_volume(volume)
+    assert cluster.admin("volume list")
+    driver.delete_volume(volume)
+
+
+def test_deleted_sources_count_towards_the_depth(cluster: Cluster) -> None:
+    driver, volumes = driver_for(cluster.admin.control), [new_volume() for _ in range(7)]
+    driver.create_volume(volumes[0])
+    for source, clone in zip(volumes, volumes[1:]):
+        driver.create_cloned_volume(clone, source)
+        driver.delete_volume(source)
+    flattened = {task["subject"] for task in cluster.admin("task list") if task["kind"] == "flatten"}
+    driver.delete_volume(volumes[-1])
+    assert [f"cinder/{volume.name}" in flattened for volume in volumes].index(True) == 5
 
 
 def test_curvebs_that_shows_deleted_data_needs_consent(home: Path, cleanup: ExitStack) -> None:

@@ -1,6 +1,7 @@
 """os-brick in a Linux guest, with the settings of the iSCSI guide."""
 
 import json
+import os
 import re
 import shutil
 import subprocess
@@ -10,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from cloud import GUIDE, HERE
+from cloud import GUIDE, HERE, Cloud
 from rest import Rest, connector
 from servers import PATIENCE, until
 from storage import Cluster
@@ -33,7 +34,7 @@ def guest(tmp_path: Path) -> Iterator[Shell]:
         return answer()
 
     with subprocess.Popen([HERE.parents[1] / "initiator-guest.sh", tmp_path], text=True,
-                          stdin=subprocess.PIPE, stdout=subprocess.PIPE) as qemu:
+                          env={**os.environ, "GUEST_CPUS": "1"}, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as qemu:
         limit = threading.Timer(2 * PATIENCE, qemu.kill)
         limit.start()
         try:
@@ -71,12 +72,12 @@ def test_io_survives_a_kill_growth_and_a_retype(cinder: Rest, cluster: Cluster, 
     info = f"volume info cinder/volume-{volume}"
     with cinder.attached(volume) as connection:
         (tmp_path / "connection.json").write_text(json.dumps(connection))
-        guest("python3 brick.py connect")
-        device = json.loads((tmp_path / "device.json").read_text())
-        fio = (f"fio --name=v --filename=/dev/disk/by-id/dm-uuid-mpath-{device['multipath_id']} --direct=1 --size=4m "
+        guest("coproc python3 brick.py; brick() { echo >&${COPROC[1]} && read -u $COPROC && echo $REPLY; }")
+        wwid = guest("brick").split()[-1]
+        fio = (f"fio --name=v --filename=/dev/disk/by-id/dm-uuid-mpath-{wwid} --direct=1 --size=4m "
                "--rw=randwrite --bs=32k --verify=crc32c --verify_state_save=0 --allow_file_create=0")
         guest(f"{fio} --offset=8m && touch passes")
-        guest(f"until test -e stop; do {fio} --rate_iops=40 >>fio.log 2>&1 || touch failed; echo >>passes; done &")
+        guest(f"until test -e stop; do {fio} --rate_iops=20 >>fio.log 2>&1 || touch failed; echo >>passes; done &")
         await_io(paths=2)
 
         owner = cluster.portals["ab".index(cluster.admin(info)["owner"])]
@@ -86,11 +87,20 @@ def test_io_survives_a_kill_growth_and_a_retype(cinder: Rest, cluster: Cluster, 
         await_io(paths=2)
 
         cinder.act(volume, "os-extend", "in-use", new_size=2)
-        guest(f"python3 brick.py extend && {fio} --offset=2044m")
+        assert guest("brick").split()[-1] == str(2 << 30)
+        guest(f"{fio} --offset=2044m")
         bulk = cinder.new_type("bulk", {"volume_backend_name": "curve", "curve_pool": "bulk"})
         cinder.act(volume, "os-retype", "in-use", new_type=bulk, migration_policy="on-demand")
         assert cluster.admin(info)["pool"] == "bulk"
         await_io(paths=2)
 
         guest(f"touch stop && wait $! && {fio} --offset=8m --verify_only && {fio} --offset=2044m --verify_only")
-        guest("test ! -e failed && python3 brick.py disconnect && ! iscsiadm -m session")
+        guest("test ! -e failed && brick && ! iscsiadm -m session")
+
+
+def test_glance_store_keeps_an_image_in_a_volume(cinder: Rest, cloud: Cloud, guest: Shell, tmp_path: Path) -> None:
+    start_initiator(guest, tmp_path)
+    for file in HERE / "image_store.py", cloud.home / "glance.conf":
+        shutil.copy(file, tmp_path)
+    guest("echo 10.0.2.15 guest >>/etc/hosts && hostname guest && python3 image_store.py")
+    until("the image's volume is gone", lambda: not cinder.get("volumes")["volumes"])

@@ -133,5 +133,8 @@ def test_manage_takes_only_free_volumes_of_the_directory(cinder: Rest, cluster: 
     cinder.act(volume, "os-unmanage", "gone")
     volume = manage(f"volume-{volume}")
     cinder.io(volume, "read -P 1 2047M 1M")
+    cluster.admin(f"volume schedule set cinder/volume-{volume} --every 24h --keep-last 1")
+    scheduled = until("the schedule runs", lambda: cluster.admin("volume snapshot list")[1:])[0]["name"].split("@")[1]
+    cinder.create("snapshot", "error", "manageable_snapshots", volume_id=volume, ref={"source-name": scheduled})
     snapshot = cinder.create("snapshot", at="manageable_snapshots", volume_id=volume, ref={"source-name": "monday"})
     cinder.io(cinder.create("volume", snapshot_id=snapshot), "read -P 0 2047M 1M")
