@@ -41,7 +41,7 @@ func runMirror(c config) error {
 		name, store string
 		run         func(*mirrorBench)
 	}{{"distance", "file", (*mirrorBench).distance}, {"changes", "cluster", (*mirrorBench).changes}, {"idle", "file", (*mirrorBench).idle}, {"idle", "cluster", (*mirrorBench).idle}} {
-		if err == nil && filter.MatchString(part.name) {
+		if err == nil && filter.MatchString(part.name+", "+part.store) {
 			fmt.Printf("\nmirror, %s, %s:\n", part.name, part.store)
 			err = withSites(c, part.store, part.run)
 		}

@@ -106,9 +106,10 @@ class Store:
         """Follow the sources. One that is deleted stays in the recycle bin while it has clones."""
         for _ in range(self._max_depth):
             name = clone["source"].partition("@")[0]
-            clone = self.find(name) or {v["name"]: v for v in self._gateway.all("volume list --recycled")}.get(name, {})
-            if "source" not in clone:
+            found = self.find(name) or {v["name"]: v for v in self._gateway.all("volume list --recycled")}.get(name)
+            if not found or "source" not in found:
                 return False
+            clone = found
         return True
 
     def adjust(self, wanted: Wanted) -> None:

@@ -50,7 +50,7 @@ def start_initiator(guest: Shell, share: Path) -> None:
     for name, block in zip(("multipath.conf", "iscsid.conf"), blocks):
         (share / name).write_text(block)
     shutil.copy(HERE / "brick.py", share)
-    guest("cp multipath.conf /etc && cp iscsid.conf /etc/iscsi")
+    guest("cp multipath.conf /etc && mount -t tmpfs tmpfs /etc/iscsi && cp iscsid.conf /etc/iscsi")
     guest(f"echo InitiatorName={connector('one')['initiator']} >/etc/iscsi/initiatorname.iscsi")
     guest("modprobe -a scsi_dh_alua iscsi_tcp sd_mod dm-multipath dm-service-time")
     guest("/lib/systemd/systemd-udevd --daemon && iscsid")
