@@ -126,6 +126,9 @@ func (b *mirrorBench) inTurn(names [2]string, run func(round, which int) float64
 		}
 		ratios = append(ratios, times[0][round]/times[1][round])
 	}
+	if b.err != nil {
+		return
+	}
 	printSpread("seconds, "+names[0], times[0])
 	printSpread("seconds, "+names[1], times[1])
 	printSpread("the first divided by the second", ratios)
