@@ -13,6 +13,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/nbd/client"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
@@ -194,4 +195,8 @@ func TestLazyImportsThatCannotWork(t *testing.T) {
 	qemuNBD(t, image, socket)
 	wantExit(t, g.cli("volume", "import", "--lazy", uri, "v"), exitNoServer, "--persistent")
 	wantExit(t, g.cli("volume", "info", "v"), exitNotFound, "")
+}
+
+func (g *gateway) unixExport(volume string) client.Target {
+	return client.Target{Network: "unix", Address: strings.TrimPrefix(g.address("nbd"), "unix:"), Export: volume}
 }

@@ -57,10 +57,6 @@ func TestFileSystemMovesInFromCurveBS(t *testing.T) {
 	g.removeWhenClosed(name)
 }
 
-func (g *gateway) unixExport(volume string) client.Target {
-	return client.Target{Network: "unix", Address: strings.TrimPrefix(g.address("nbd"), "unix:"), Export: volume}
-}
-
 // moveFileSystem moves ext4 to a cluster under verified load, and kills the servers of both sides meanwhile. It
 // measures time and needs 6 GiB, so its tests are not parallel.
 func moveFileSystem(t *testing.T, old oldStore) {
