@@ -148,12 +148,3 @@ func (f *fleet) awaitProblem(says string) {
 		return true
 	})
 }
-
-// awaitHealth waits until `health` says something, or that all is well for "".
-func (g *gateway) awaitHealth(says string) {
-	g.t.Helper()
-	g.eventually(fmt.Sprintf("health does not say %q", says), func() bool {
-		o := g.cli("health")
-		return (o.code == 0) == (says == "") && strings.Contains(o.stdout, says)
-	})
-}

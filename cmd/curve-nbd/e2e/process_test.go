@@ -349,3 +349,12 @@ func must(t testing.TB, err error) {
 		t.Fatal(err)
 	}
 }
+
+// awaitHealth waits until `health` says something, or that all is well for "".
+func (g *gateway) awaitHealth(says string) {
+	g.t.Helper()
+	g.eventually(fmt.Sprintf("health does not say %q", says), func() bool {
+		o := g.cli("health")
+		return (o.code == 0) == (says == "") && strings.Contains(o.stdout, says)
+	})
+}
