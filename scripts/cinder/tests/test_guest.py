@@ -76,7 +76,7 @@ def test_io_survives_a_kill_growth_and_a_retype(cinder: Rest, cluster: Cluster, 
         wwid = guest("brick").split()[-1]
         fio = (f"fio --name=v --filename=/dev/disk/by-id/dm-uuid-mpath-{wwid} --direct=1 --size=4m "
                "--rw=randwrite --bs=32k --verify=crc32c --verify_state_save=0 --allow_file_create=0")
-        guest(f"{fio} --offset=8m && touch passes")
+        guest(f"udevadm settle && {fio} --offset=8m && touch passes")
         guest(f"until test -e stop; do {fio} --rate_iops=20 >>fio.log 2>&1 || touch failed; echo >>passes; done &")
         await_io(paths=2)
 
