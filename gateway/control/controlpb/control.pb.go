@@ -15,14 +15,12 @@
 package controlpb
 
 import (
+	pb "github.com/opencurve/curve-nbd/backend/pb"
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-
-	pb "github.com/opencurve/curve-nbd/backend/pb"
 )
 
 const (

@@ -10,12 +10,10 @@ package controlpb
 
 import (
 	context "context"
-
+	pb "github.com/opencurve/curve-nbd/backend/pb"
 	grpc "google.golang.org/grpc"
 	codes "google.golang.org/grpc/codes"
 	status "google.golang.org/grpc/status"
-
-	pb "github.com/opencurve/curve-nbd/backend/pb"
 )
 
 // This is a compile-time assertion to ensure that this generated file
