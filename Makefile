@@ -2,7 +2,6 @@
 # the targets install what else they need.
 
 FUZZTIME ?= 30s
-TEST_TIMEOUT ?= 40m
 GO ?= go
 PREFIX ?= /usr/local
 IMAGE ?= localhost/curve-nbd:latest
@@ -58,7 +57,7 @@ run:
 
 test:
 	@scripts/deps.sh quick
-	@TEST_TIMEOUT=$(TEST_TIMEOUT) scripts/test.sh
+	@scripts/test.sh
 
 test-all:
 	@scripts/deps.sh test
@@ -67,7 +66,7 @@ test-all:
 	@scripts/deps.sh minio
 	@scripts/deps.sh helm
 	@scripts/deps.sh openstack
-	@TEST_TIMEOUT=$(TEST_TIMEOUT) scripts/test.sh all
+	@scripts/test.sh all
 
 test-faults:
 	@scripts/deps.sh test
