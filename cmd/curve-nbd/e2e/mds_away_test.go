@@ -36,6 +36,8 @@ var (
 		"backup create idle --to NEW", "backup list t", "backup restore t idle/latest back", "backup verify t", "backup rm t idle/latest",
 		"backup abandon idle --yes", "backup prune t", "backup target add t NEW", "backup target list", "backup target rm t",
 		"volume schedule set idle --every 1h --keep-last 1", "volume schedule list", "volume schedule rm idle",
+		"volume mirror set idle --every 1h", "volume mirror list", "volume mirror sync idle", "volume mirror demote idle",
+		"volume mirror promote idle", "volume mirror rm idle", "target portals " + vm1 + " " + vm1 + "-host",
 	}
 	commandsAtMDS = []string{
 		"mds list", "mds transfer", "mds remove mds2", "mds backup NEW", "mds accept-restore",
