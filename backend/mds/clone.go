@@ -126,7 +126,7 @@ func retainSource(tx store.Txn, id backend.VolumeID, usable func(*store.Snapshot
 		err = fmt.Errorf("%w: the snapshot was removed", backend.ErrNotFound)
 	}
 	if err == nil {
-		err = cmp.Or(checkAccepted(tx), checkDepth(tx, s.Info(v)))
+		err = cmp.Or(checkAccepted(tx), checkChain(tx, s.Info(v)))
 	}
 	if err != nil {
 		return backend.VolumeInfo{}, err
@@ -136,7 +136,8 @@ func retainSource(tx store.Txn, id backend.VolumeID, usable func(*store.Snapshot
 	return s.Info(v), errors.Join(store.PutVolume(tx, v), store.PutSnapshot(tx, s))
 }
 
-func checkDepth(tx store.Txn, source backend.VolumeInfo) error {
+// checkChain refuses a source whose own sources go too deep, or cannot all be read.
+func checkChain(tx store.Txn, source backend.VolumeInfo) error {
 	for depth, id := 1, source.Source; id != 0; depth++ {
 		if depth == backend.MaxSourceDepth {
 			volume, _, _ := backend.SplitSnapshot(source.Name)
@@ -146,6 +147,9 @@ func checkDepth(tx store.Txn, source backend.VolumeInfo) error {
 		v, s, err := store.GetSnapshot(tx, id)
 		if err != nil {
 			return err
+		}
+		if !s.Ready() {
+			return fmt.Errorf("%w: a restore of the metadata has lost %s, on which this snapshot depends: restore a backup instead", backend.ErrIO, s.Info(v).Name)
 		}
 		id = s.Info(v).Source
 	}
