@@ -31,6 +31,9 @@ var _ = tier.Add(TestVolumeInUseLeavesItsPoolWithSnapshotsClonesAndBackups, tier
 func TestVolumeInUseLeavesItsPoolWithSnapshotsClonesAndBackups(t *testing.T) {
 	parallelInShortForm(t)
 	nbdtest.NeedTools(t, "fio", "nbdcopy")
+	if longFaults {
+		t.Setenv("TMPDIR", "/var/tmp") // Six replicas and the backups take 20 GB, which is too much for /dev/shm.
+	}
 	size, place := inForm[int64](256<<20, 2<<30), t.TempDir()
 	c := clusterUp(t, "--copysets", "3")
 	disks, g := c.addBulkPool(t.TempDir(), t.TempDir(), t.TempDir()), c.serve()
