@@ -30,8 +30,10 @@ type fakeKernel struct {
 	// not become usable.
 	fail      error
 	wrongSize bool
-	users     []string
-	claimed   bool
+	// sawWrongSize is called when somebody looks at such a device.
+	sawWrongSize func()
+	users        []string
+	claimed      bool
 	// underWay, when set, is what a change of size waits for.
 	underWay     func(*fakeDevice)
 	frozen, hung bool
@@ -198,6 +200,7 @@ func (k *fakeKernel) Connection(index int) (kernel.State, error) {
 	st := kernel.State{Connected: true, Backend: d.config.Backend, PID: int64(index) + 100, Size: d.size, ReadOnly: d.config.ReadOnly || k.protected}
 	if k.wrongSize {
 		st.Size = 0
+		k.sawWrongSize()
 	}
 	return st, nil
 }

@@ -71,7 +71,7 @@ func TestMapRefusesAndLeavesNothingBehind(t *testing.T) {
 		{"large blocks", func(_ *rig, s *Spec) { s.BlockSize = 8192 }, backend.ErrInvalid, "blocks of 8192 bytes"},
 		{"timeout below a second", func(_ *rig, s *Spec) { s.Timeout = time.Millisecond }, backend.ErrInvalid, "timeout"},
 		{"re-attach below the timeout", func(_ *rig, s *Spec) { s.Reattach = s.Timeout / 2 }, backend.ErrInvalid, "re-attach"},
-		{"never usable", func(r *rig, _ *Spec) { r.kernel.wrongSize = true }, context.DeadlineExceeded, "did not become usable"},
+		{"never usable", func(r *rig, _ *Spec) { r.kernel.wrongSize = true }, context.Canceled, "did not become usable"},
 		{"closed", func(r *rig, _ *Spec) { r.Close() }, backend.ErrClosed, "shutting down"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -79,8 +79,9 @@ func TestMapRefusesAndLeavesNothingBehind(t *testing.T) {
 			s := spec("a")
 			c.prep(r, &s)
 			before, devices := len(r.Devices()), len(r.kernel.devices)
-			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
+			r.kernel.sawWrongSize = cancel
 			_, err := r.Map(ctx, s)
 			if err == nil || c.want != nil && !errors.Is(err, c.want) || !strings.Contains(err.Error(), c.says) {
 				t.Errorf("refused with %v, want %v and %q", err, c.want, c.says)
