@@ -1,6 +1,7 @@
 package guarantees
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 )
@@ -66,14 +67,23 @@ func (c *forwardedClient) close() {
 	}
 }
 
-func (c *forwardedClient) read(p []byte, off int64) error  { return c.verify(c.busy.read(p, off)) }
-func (c *forwardedClient) write(p []byte, off int64) error { return c.verify(c.busy.write(p, off)) }
+func (c *forwardedClient) read(p []byte, off int64) error  { return c.forward(c.busy.read, p, off) }
+func (c *forwardedClient) write(p []byte, off int64) error { return c.forward(c.busy.write, p, off) }
 
-// verify returns the result of a command, unless the relay may have executed it by itself.
-func (c *forwardedClient) verify(result error) error {
+// forward returns the result of a command that the relay has forwarded. Even a drained gateway opens a free volume
+// that a host waits for, if no other one does. It must then pass the unit on, and the command is sent once more.
+func (c *forwardedClient) forward(command func([]byte, int64) error, p []byte, off int64) error {
+	if result := command(p, off); c.checkRelayOwnsNothing() == nil || result != nil {
+		return result
+	}
+	eventually(c.busy.server.m.cell, c.checkRelayOwnsNothing)
+	return cmp.Or(command(p, off), c.checkRelayOwnsNothing())
+}
+
+func (c *forwardedClient) checkRelayOwnsNothing() error {
 	relay := c.busy.server
 	if owned, err := relay.mesh.Drain(relay.m.ctx, "", nil); err != nil || len(owned) > 0 {
 		return fmt.Errorf("the command was not forwarded: the relay owns %v, with error %v", owned, err)
 	}
-	return result
+	return nil
 }
