@@ -227,7 +227,7 @@ func (r *restoreRun) checkAll(when string, withBin bool) {
 	for _, v := range r.all {
 		name, isListed := names[v.id]
 		unharmed := when == whenAccepted && v.atBackup != nil && !v.deleted && !slices.Contains(r.givenUp, cmp.Or(v.of, v).id)
-		mustRead := (isListed || withBin) && (v.undisturbed() || unharmed) || isListed && v.owner != nil
+		mustRead := (isListed || withBin) && (v.undisturbed() || unharmed) || isListed && v.owner != nil && !v.stranded()
 		err := backend.ErrNotFound
 		if isListed {
 			err = r.check(when, v, name)

@@ -34,6 +34,16 @@ func (v *tracked) undisturbed() bool {
 	return v == nil || v.atBackup != nil && !v.touched && v.source.undisturbed() && (v.of == nil || !v.of.deleted && v.of.source.undisturbed())
 }
 
+// stranded says whether a source of this clone has moved after the backup, and has no owner. Nobody can then tell
+// restored metadata where that source is, since the owner of a clone knows only the clone's own segments.
+func (v *tracked) stranded() bool {
+	if v.source == nil {
+		return false
+	}
+	from := v.source.of
+	return from.moved && from.owner == nil || from.stranded()
+}
+
 // history runs random commands on the volumes of a cluster, one at a time, and keeps their models.
 type history struct {
 	*nemesis
