@@ -29,7 +29,7 @@ run() { # run LOG FLAG... PACKAGE...: does nothing without a package
 # The stages run one after the other: servers in real time must not compete with tests that only compute.
 if [[ ${1:-} == all ]]; then
   export CURVE_REQUIRE_TOOLS=1
-  : "${TEST_TIMEOUT:=2h}" # for one package: on two cores, the simulations of the cluster alone take 40 minutes
+  : "${TEST_TIMEOUT:=2h}" # This is for one package. On two busy cores, the simulations of the cluster take over half an hour.
   find_tests planted
   CGO_ENABLED=1 run units -tags planted -race -p 3 "${units[@]}"
   # With the race detector, simulations take fewer steps or are not built at all.
