@@ -69,7 +69,7 @@ needs_clients=( # scripts/clients.sh, beside what test needs
   qemu-storage-daemon:qemu-system-common
 )
 needs_bench=(
-  fio:fio nbdkit:nbdkit qemu-nbd:qemu-utils nbdinfo:libnbd-bin python3:python3-minimal ip:iproute2
+  fio:fio nbdkit:nbdkit qemu-nbd:qemu-utils nbdinfo:libnbd-bin python3:python3-minimal ip:iproute2 fusermount3:fuse3 pg_ctlcluster:postgresql
   qemu-storage-daemon:qemu-system-common tgtd:tgt iscsi-perf:libiscsi-bin "@/usr/lib/$(uname -m)-linux-gnu/qemu/block-iscsi.so:qemu-block-extra"
 )
 needs_ceph=(ceph-mon:ceph-mon ceph-osd:ceph-osd rbd:ceph-common) # the sets cluster and sustained of the bench

@@ -14,7 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/identity"
 )
 
-// cephConf is a cluster on loopback. It encrypts if ours does, and otherwise checksums its messages. BlueStore has its settings for
+// cephConf is a cluster on loopback. It encrypts if ours does, and otherwise checksums its messages. The OSDs have their settings for
 // flash, whatever the disk says of itself. The client has no cache.
 const cephConf = `[global]
 fsid = {fsid}
@@ -36,6 +36,8 @@ osd crush chooseleaf type = 0
 osd pool default size = 3
 osd pool default pg autoscale mode = off
 osd memory target = 2147483648
+osd recovery sleep hdd = 0
+osd recovery max active hdd = 10
 osd op num shards = 8
 osd op num threads per shard = 2
 bluestore block size = {size}
@@ -46,17 +48,23 @@ rbd cache = false
 const (
 	cephID      = "6f1f6a52-3c0e-4b57-9a55-0c1d2e3f4a5"
 	cephMonitor = "[v2:127.0.0.1:25300]"
+
+	placementGroups = 64
 )
 
 // ceph is a Ceph cluster of one monitor and three OSDs, with an image that fio uses through librbd.
 type ceph struct {
 	*server
 	dir, mode string
-	daemons   []*exec.Cmd
-	err       error // of the first step that failed
+	// spareBytes is the room of an OSD for more than the image bench.
+	spareBytes int64
+	daemons    []*exec.Cmd
+	err        error // of the first step that failed
 }
 
-func cephServer(c config) *server {
+func cephServer(c config) *server { return newCeph(c).server }
+
+func newCeph(c config) *ceph {
 	mode := "secure"
 	if c.tls == identity.ModeOff {
 		mode = "crc"
@@ -65,7 +73,7 @@ func cephServer(c config) *server {
 	s := &server{name: "Ceph RBD", socket: dir, size: int64(c.sizeMiB) << 20, env: []string{"CEPH_CONF=" + dir + "/ceph.conf"}}
 	cluster := &ceph{server: s, dir: dir, mode: mode}
 	s.startCeph, s.down = cluster.up, cluster.kill
-	return s
+	return cluster
 }
 
 func (c *ceph) up() error {
@@ -75,7 +83,7 @@ func (c *ceph) up() error {
 	if err := os.MkdirAll(c.dir, 0o700); err != nil {
 		return err
 	}
-	block, keyring := c.size*5/4+768<<20, c.dir+"/keyring"
+	block, keyring := c.diskBytes(), c.dir+"/keyring"
 	conf := strings.NewReplacer("{fsid}", cephID+"f", "{mon}", cephMonitor, "{dir}", c.dir, "{size}", fmt.Sprint(block), "{mode}", c.mode)
 	c.err = os.WriteFile(c.dir+"/ceph.conf", []byte(conf.Replace(cephConf)), 0o600)
 	c.do("ceph-authtool", "--create-keyring", keyring, "--gen-key", "-n", "mon.", "--cap", "mon", "allow *")
@@ -87,19 +95,25 @@ func (c *ceph) up() error {
 	c.spawn("ceph-mon", "a")
 	for i := range 3 {
 		id := strconv.Itoa(i)
-		c.do("mkdir", c.dir+"/osd"+id)
-		// Written once, so that BlueStore does not pay for the allocations of the file system below it.
-		c.do("dd", "if=/dev/zero", "of="+c.dir+"/osd"+id+"/block", "bs=4M", fmt.Sprint("count=", block>>22+1), "oflag=direct")
 		c.do("ceph", "osd", "new", cephID+id)
-		c.do("ceph-osd", "-i", id, "--mkfs", "--osd-uuid", cephID+id)
+		c.formatOSD(id)
 		c.spawn("ceph-osd", id)
 	}
 	// A pool would also serve with two.
 	c.do("sh", "-c", "until ceph osd stat | grep -q '3 up'; do sleep 1; done")
-	c.do("ceph", "osd", "pool", "create", "rbd", "64", "64", "replicated")
+	c.do("ceph", "osd", "pool", "create", "rbd", fmt.Sprint(placementGroups), fmt.Sprint(placementGroups), "replicated")
 	c.do("rbd", "pool", "init", "rbd")
 	c.do("rbd", "create", "bench", "--size", fmt.Sprint(c.size>>20))
 	return c.err
+}
+
+func (c *ceph) diskBytes() int64 { return c.size*5/4 + 768<<20 + c.spareBytes }
+
+func (c *ceph) formatOSD(id string) {
+	c.do("mkdir", c.dir+"/osd"+id)
+	// Written once, so that BlueStore does not pay for the allocations of the file system below it.
+	c.do("dd", "if=/dev/zero", "of="+c.dir+"/osd"+id+"/block", "bs=4M", fmt.Sprint("count=", c.diskBytes()>>22+1), "oflag=direct")
+	c.do("ceph-osd", "-i", id, "--mkfs", "--osd-uuid", cephID+id)
 }
 
 func (c *ceph) command(ctx context.Context, argv ...string) *exec.Cmd {

@@ -34,13 +34,13 @@ func startCluster(c config, ours func(flags ...string) *server) (*server, *playg
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	began := time.Now()
-	status, err := cluster.Up(ctx, playground.Options{Copysets: c.copysets, TLS: c.tls, TLSDir: c.tlsDir()})
+	status, err := cluster.Up(ctx, playground.Options{Copysets: c.copysets, TLS: c.tls, TLSDir: c.tlsDir(), Metrics: c.profiles})
 	if err != nil {
 		return nil, nil, err
 	}
 	fmt.Fprintf(os.Stderr, "cluster%s: up in %v\n", c.label, time.Since(began).Round(time.Millisecond))
 	s := ours("--mds", status.MDS[0].Address)
-	s.mds = status.MDS[0].Address
+	s.mds, s.cluster = status.MDS[0].Address, cluster
 	s.env = append(s.env, "CURVE_TLS="+string(c.tls))
 	for _, cs := range status.Chunkservers {
 		s.others = append(s.others, process{cs.ID, cs.PID})

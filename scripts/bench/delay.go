@@ -27,8 +27,6 @@ const (
 	maxPacket        = 65535
 )
 
-func (w workload) delayed() bool { return strings.HasSuffix(w.name, "with delay") }
-
 func network() string {
 	name, _ := os.Readlink("/proc/thread-self/ns/net")
 	return name
@@ -40,11 +38,7 @@ func isolated() bool { return network() != "" && os.Getenv(isolatedVariable) == 
 // outside.
 func isolate() error {
 	if isolated() {
-		// BBR sizes its window by the shortest round trip of the last ten seconds, which may be from before the delay.
-		// Reno is the one algorithm that every namespace may choose.
-		if err := os.WriteFile("/proc/sys/net/ipv4/tcp_congestion_control", []byte("reno"), 0); err != nil {
-			fmt.Fprintln(os.Stderr, "the machine's congestion control stays in use:", err)
-		}
+
 		return ip("link set lo up", "rule add pref 20 lookup local", "rule del pref 0")
 	}
 	runtime.LockOSThread() // only this thread moves, and exec ends the others
@@ -67,14 +61,16 @@ func ip(commands ...string) error {
 	return nil
 }
 
-// withDelay delays all packets, also those of open connections, while do runs. The process must be isolated.
-func withDelay(delay time.Duration, do func() error) error {
+// withDelay delays all packets while do runs, and gives new connections a congestion control, "" for the machine's. The
+// process must be isolated. Connections should begin inside do: BBR sizes its window by the shortest round trip of the last
+// ten seconds, so one that has known the network without the delay starves.
+func withDelay(delay time.Duration, algorithm string, do func() error) error {
 	tun, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return fmt.Errorf("open /dev/net/tun: %w", err)
 	}
 	defer unix.Close(tun)
-	if err := setUpDevice(tun); err != nil {
+	if err := setUpDevice(tun, algorithm); err != nil {
 		return err
 	}
 	if err := ip("rule add pref 10 iif lo lookup 10"); err != nil {
@@ -88,7 +84,7 @@ func withDelay(delay time.Duration, do func() error) error {
 	return errors.Join(err, <-ended)
 }
 
-func setUpDevice(tun int) error {
+func setUpDevice(tun int, algorithm string) error {
 	request, err := unix.NewIfreq(delayDevice)
 	if err != nil {
 		return err
@@ -102,7 +98,11 @@ func setUpDevice(tun int) error {
 			return err
 		}
 	}
-	return ip(fmt.Sprintf("link set %s mtu %d txqueuelen 10000 up", delayDevice, maxPacket), "route add 127.0.0.1 dev "+delayDevice+" src 127.0.0.1 table 10")
+	route := "route add 127.0.0.1 dev " + delayDevice + " src 127.0.0.1 table 10"
+	if algorithm != "" {
+		route += " congctl " + algorithm
+	}
+	return ip(fmt.Sprintf("link set %s mtu %d txqueuelen 10000 up", delayDevice, maxPacket), route)
 }
 
 // returnPackets writes each packet back to the device after the delay, until over is set and none waits. It sleeps in

@@ -54,7 +54,7 @@ func TestDelayHitsAnOpenConnectionInBothDirections(t *testing.T) {
 	const delay = 50 * time.Millisecond
 	for range 2 {
 		roundTrip()
-		must(withDelay(delay, func() error {
+		must(withDelay(delay, "", func() error {
 			if took := roundTrip(); took < 2*delay {
 				t.Errorf("a round trip took %v with a delay of %v each way", took, delay)
 			}

@@ -39,6 +39,8 @@ type config struct {
 	units       int
 	copysets    int
 	tls, oldTLS identity.Mode
+	// profiles has our servers answer requests for profiles.
+	profiles bool
 	// given has the names of the flags that were set.
 	given map[string]bool
 }
@@ -57,11 +59,11 @@ func main() {
 	flag.StringVar(&c.bin, "bin", "bin/curve-nbd", "the curve-nbd to measure")
 	flag.StringVar(&c.old, "old", "", "another curve-nbd to measure in turn with it, such as that of the parent commit")
 	flag.StringVar(&c.dir, "dir", "", "where the files of the file servers go (default: a new directory in .cache)")
-	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; those of the set wide have 96 GiB, most of it holes; default of the set sustained: 4096, of the sets file and nvme: 256")
+	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; default of the three life sets: 2048, of the set sustained: 4096, of the sets file and nvme: 256")
 	flag.IntVar(&c.rounds, "rounds", 7, "times that each server runs each workload")
-	flag.DurationVar(&c.runtime, "time", time.Second, "length of one run; default of the set sustained: 20s")
-	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file,vhost", "which comparisons: memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, forwarded, login, mirror, vhost, vhost-cluster, vhost-neighbours")
-	flag.DurationVar(&c.age, "age", 10*time.Minute, "how long the set aged kills and restarts servers before it measures; default of the set soak: 1h")
+	flag.DurationVar(&c.runtime, "time", time.Second, "length of one run; default of the set sustained: 20s; the rows of the life sets have their own")
+	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file,vhost", "which comparisons: life, life-cluster, life-delay, goroutines, memory, file, tls, cluster, sustained, copysets, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, forwarded, login, mirror, vhost, vhost-cluster, vhost-neighbours")
+	flag.DurationVar(&c.age, "age", time.Hour, "how long the set soak runs its mixed load")
 	flag.IntVar(&c.copysets, "copysets", 0, "copysets of the cluster, 0 for its default")
 	flag.StringVar((*string)(&c.tls), "tls", "require", "--tls of the cluster, and so whether Ceph encrypts; default of the set sustained: off")
 	flag.StringVar((*string)(&c.oldTLS), "old-tls", "require", "--tls of the cluster of -old")
@@ -69,7 +71,7 @@ func main() {
 	flag.StringVar(&c.server, "server", "", "only servers whose name contains one of these words, divided by commas")
 	flag.StringVar(&c.jsonFile, "json", "", "write every single result to this file too")
 	flag.StringVar(&c.chartFile, "chart", "", "draw the ratios to the fastest peers in this SVG file")
-	flag.StringVar(&c.profileDir, "profile", "", "in the set forwarded, write CPU profiles of both gateways to this directory")
+	flag.StringVar(&c.profileDir, "profile", "", "in the sets forwarded and goroutines, write CPU profiles of the servers to this directory")
 	flag.IntVar(&c.units, "units", 1000, "units of the target in the set login")
 	flag.Parse()
 	c.given = make(map[string]bool)
@@ -117,6 +119,25 @@ func run(c config) error {
 		c := c
 		fill := workload{name: "fill", rw: "write", bs: "1M", depth: 8, numJobs: 1}
 		switch set {
+		case "life", "life-cluster":
+			store := map[string]string{"life": "file", "life-cluster": "cluster"}[set]
+			table, err := runLife(c, store, lifeRows(store == "cluster"))
+			if err != nil {
+				return err
+			} else if len(table.names) > 0 {
+				comparisons = append(comparisons, table)
+			}
+			continue
+		case "life-delay":
+			if err := runDelayed(c); err != nil {
+				return err
+			}
+			continue
+		case "goroutines":
+			if err := runGoroutines(c); err != nil {
+				return err
+			}
+			continue
 		case "vhost-neighbours":
 			if err := runNeighbours(c); err != nil {
 				return err
@@ -141,8 +162,7 @@ func run(c config) error {
 			if !c.given["size"] { // nobody flushes, and the kernel throttles all writers if too many pages are dirty
 				c.sizeMiB = 256
 			}
-		case "wide":
-			c.sizeMiB, fill = wideMiB, wideFill
+
 		case "mirror":
 			if err := runMirror(c); err != nil {
 				return err
@@ -154,7 +174,7 @@ func run(c config) error {
 			}
 			continue
 		case "soak":
-			if err := runSoak(c.sustained("sustained"), interrupted); err != nil {
+			if err := runSoak(c.sustained(), interrupted); err != nil {
 				return err
 			}
 			continue
@@ -163,8 +183,8 @@ func run(c config) error {
 				return err
 			}
 			continue
-		case "sustained", "sustained-tls", "copysets":
-			c = c.sustained(set)
+		case "sustained", "copysets":
+			c = c.sustained()
 			if c.dir, err = os.MkdirTemp(dir, ""); err != nil {
 				return err
 			}
@@ -231,7 +251,7 @@ func compare(c config, results *results, fill workload, interrupted <-chan os.Si
 		if _, err := s.run(fill, 0, c.sizeMiB); err != nil {
 			return fmt.Errorf("fill %s: %w", s.name, err)
 		}
-		if set == "file" || set == "nvme" || set == "wide" {
+		if set == "file" || set == "nvme" {
 			idle, err := s.connectIdle()
 			if err != nil {
 				return fmt.Errorf("connect to %s: %w", s.name, err)
@@ -257,10 +277,7 @@ func runRounds(c config, results *results, interrupted <-chan os.Signal) error {
 	defer pinAll(cachedDirs(c, set), unix.Mlock)()
 	warmed := false
 	for _, w := range workloads(set, filter) {
-		if w.delayed() && !isolated() {
-			fmt.Fprintf(os.Stderr, "%s: NOT RUN: it needs root and ip, and cannot run with CURVEBS_MDS\n", w.name)
-			continue
-		}
+
 		if servers[0].steady && !warmed && !w.cold() && strings.Contains(w.rw, "read") { // cached reads come last
 			for _, s := range servers {
 				release, err := s.warm(c)

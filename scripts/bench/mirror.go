@@ -143,7 +143,7 @@ func (b *mirrorBench) distance() {
 	b.write(b.from, "--rw=write --bs=1M")
 	b.inTurn([2]string{"first copy with 25 ms each way", "without delay"}, func(_, which int) (took float64) {
 		if b.err == nil {
-			b.err = withDelay(siteDelay*time.Duration(1-which), func() error { took = b.firstCopy(); return b.err })
+			b.err = withDelay(siteDelay*time.Duration(1-which), "", func() error { took = b.firstCopy(); return b.err })
 		}
 		b.do(b.from, "volume mirror rm bench")
 		b.do(b.to, "volume mirror rm bench", "volume rm bench --purge")

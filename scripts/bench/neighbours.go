@@ -51,8 +51,8 @@ func runNeighbours(c config) error {
 	defer pinAll(cachedDirs(c, "vhost"), unix.Mlock)()
 	fmt.Println("\n| the neighbour | p99 of 4k reads at depth 1 beside a guest | beside an NBD client |\n|---|---|---|")
 	for _, w := range []workload{
-		{"4k reads, 1 queue or connection", "randread", "4k", floodDepth, 1, "", 0}, {"4k reads, 4 of them", "randread", "4k", floodDepth, 4, "", 0},
-		{"4k writes, 1", "randwrite", "4k", floodDepth, 1, "", 0}, {"4k writes, 4", "randwrite", "4k", floodDepth, 4, "", 0},
+		{"4k reads, 1 queue or connection", "randread", "4k", floodDepth, 1, ""}, {"4k reads, 4 of them", "randread", "4k", floodDepth, 4, ""},
+		{"4k writes, 1", "randwrite", "4k", floodDepth, 1, ""}, {"4k writes, 4", "randwrite", "4k", floodDepth, 4, ""},
 	} {
 		if chosen, err := regexp.MatchString(c.workload, w.name); err != nil {
 			return err

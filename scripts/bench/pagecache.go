@@ -77,14 +77,7 @@ func (s *server) measure(c config, w workload) (r result, err error) {
 			return r, err
 		}
 	}
-	if !w.delayed() {
-		return s.run(w, c.runtime, c.sizeMiB)
-	}
-	err = withDelay(oneWayDelay, func() (err error) {
-		r, err = s.run(w, c.runtime, c.sizeMiB)
-		return err
-	})
-	return r, err
+	return s.run(w, c.runtime, c.sizeMiB)
 }
 
 // dropCache ignores files that the servers remove meanwhile.

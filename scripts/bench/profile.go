@@ -9,6 +9,8 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -24,15 +26,27 @@ type profiler struct {
 
 type profiled struct{ name, socket string }
 
+// profiledAt returns the server that has this --http-listen.
+func profiledAt(name, address string) profiled {
+	_, port, _ := net.SplitHostPort(address)
+	return profiled{name, filepath.Join(endpoint.RuntimeDirs()[0], "debug-"+port+".sock")}
+}
+
+func profiledProcess(p process) profiled {
+	line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", p.pid)) // Saving reports a process that is gone.
+	args := strings.Split(string(line), "\x00")
+	return profiledAt(p.name, args[slices.Index(args, "--http-listen")+1])
+}
+
 // add must be called before the gateway starts.
 func (p *profiler) add(name string, s *server) error {
 	if p.dir == "" {
 		return nil
 	}
 	address, err := freeAddress()
-	_, port, _ := net.SplitHostPort(address)
+
 	s.argv = append(s.argv, "--http-listen", address)
-	p.gateways = append(p.gateways, profiled{name, filepath.Join(endpoint.RuntimeDirs()[0], "debug-"+port+".sock")})
+	p.gateways = append(p.gateways, profiledAt(name, address))
 	return errors.Join(err, os.MkdirAll(p.dir, 0o755))
 }
 
@@ -40,15 +54,16 @@ func (p *profiler) add(name string, s *server) error {
 func (p *profiler) during(name string, runtime time.Duration, run func() error) error {
 	var profiling errgroup.Group
 	for _, g := range p.gateways {
-		profiling.Go(func() error { return g.save(filepath.Join(p.dir, name+"-"+g.name+".pprof"), runtime) })
+		profiling.Go(func() error { return g.save("profile", filepath.Join(p.dir, name+"-"+g.name+".pprof"), runtime) })
 	}
 	return errors.Join(run(), profiling.Wait())
 }
 
-func (g profiled) save(file string, runtime time.Duration) error {
+// save writes a CPU "profile" or an execution "trace" to a file.
+func (g profiled) save(kind, file string, runtime time.Duration) error {
 	dial := func(context.Context, string, string) (net.Conn, error) { return net.Dial("unix", g.socket) }
 	client := http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
-	answer, err := client.Get(fmt.Sprintf("http://gateway/debug/pprof/profile?seconds=%.0f", max(1, runtime.Seconds())))
+	answer, err := client.Get(fmt.Sprintf("http://gateway/debug/pprof/%s?seconds=%.0f", kind, max(1, runtime.Seconds())))
 	if err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
+	"github.com/opencurve/curve-nbd/backend/playground"
 	nbdclient "github.com/opencurve/curve-nbd/nbd/client"
 	"github.com/opencurve/curve-nbd/scripts/iscsitarget"
 )
@@ -59,6 +60,7 @@ type server struct {
 	around func(w workload, run func() error) error
 	// control is the address of our gateway's control socket, and mds that of its cluster.
 	control, mds string
+	cluster      *playground.Cluster
 	// others are processes that serve with it; down ends them.
 	others []process
 	down   func()
@@ -124,17 +126,13 @@ func serversOf(set string, c config) ([]*server, error) {
 			file(mk("qemu-nbd", "qemu-nbd", "-f", "raw", "-t", "-e", "16", "-k", "{sock}", "{dir}.img")),
 			file(mk("go-nbd file", self, "go-nbd", "{sock}", "file", "{dir}.img")),
 		}, nil
-	case "wide":
-		return []*server{
-			ours("--data-dir", "{dir}"),
-			file(mk("nbdkit file", "nbdkit", "-f", "-U", "{sock}", "file", "{dir}.img")),
-		}, nil
+
 	case "tls":
 		return withTLS(c, ours("--memory", "--nbd-tls", "require"),
 			mk("nbdkit tls", "nbdkit", "-f", "--tls=require", "--tls-verify-peer", "--tls-certificates="+c.tlsDir(), "-U", "{sock}", "memory", size))
 	case "cluster":
 		return clusterServers(c, ours)
-	case "sustained", "sustained-tls":
+	case "sustained":
 		return sustainedServers(c, ours)
 	case "vhost", "vhost-cluster":
 		return vhostServers(set, c, ours)
@@ -142,12 +140,11 @@ func serversOf(set string, c config) ([]*server, error) {
 		return nvmeServers(c)
 	case "copysets":
 		return copysetServers(c)
-	case "aged":
-		return agedServers(c, ours)
+
 	case "iscsi-memory", "iscsi-file":
 		return iscsiServers(set, c)
 	}
-	return nil, fmt.Errorf("no comparison %q: choose memory, file, wide, tls, cluster, sustained, sustained-tls, copysets, aged, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, forwarded, login, mirror, vhost, vhost-cluster or vhost-neighbours", set)
+	return nil, fmt.Errorf("no comparison %q: choose life, life-cluster, life-delay, goroutines, memory, file, tls, cluster, sustained, copysets, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, forwarded, login, mirror, vhost, vhost-cluster or vhost-neighbours", set)
 }
 
 func (s *server) start() error {
@@ -287,6 +284,8 @@ type result struct {
 	P99Millis float64 `json:"p99_ms,omitempty"`
 	// DiskBytes is how many bytes the disk wrote for each byte that the client wrote, or the same for reads. 0 if unknown.
 	DiskBytes float64 `json:"disk_bytes_per_byte,omitempty"`
+	// DiskFlushes is how often the disk flushed its cache for each request.
+	DiskFlushes float64 `json:"disk_flushes_per_io,omitempty"`
 	// Steady is the rate in the last quarter of the run, divided by that in the second one. 0 if unknown.
 	Steady float64 `json:"steady,omitempty"`
 }
@@ -317,15 +316,11 @@ func (s *server) fio(w workload, runtime time.Duration, sizeMiB int) (result, er
 	if s.startCeph != nil {
 		args = slices.Replace(args, 1, 3, "--ioengine=rbd", "--pool=rbd", "--rbdname=bench")
 	}
-	if w.rw == wideFill.rw {
-		args = append(args, "--number_ios="+strconv.Itoa(sizeMiB/16)) // or fio goes round until all is full
-	}
+
 	if strings.HasSuffix(w.name, "unaligned") {
 		args = append(args, "--blockalign=4k", "--norandommap")
 	}
-	if w.gib > 0 {
-		sizeMiB = w.gib << 10
-	}
+
 	args = append(args, "--size="+strconv.Itoa(sizeMiB)+"M", "--group_reporting", "--output-format=json", "--output="+out)
 	if runtime > 0 {
 		args = append(args, fmt.Sprintf("--runtime=%dms", runtime.Milliseconds()))

@@ -22,8 +22,11 @@ const (
 
 // fioSide is what fio says of reads, or of writes.
 type fioSide struct {
-	IOPS    float64
-	Latency struct{ Percentile map[string]float64 } `json:"clat_ns"`
+	IOPS     float64
+	Runtime  int64
+	Requests float64                                 `json:"total_ios"`
+	Bytes    float64                                 `json:"io_bytes"`
+	Latency  struct{ Percentile map[string]float64 } `json:"clat_ns"`
 }
 
 func (s fioSide) medianMillis() float64 { return s.Latency.Percentile["50.000000"] / 1e6 }
@@ -36,17 +39,27 @@ func (t *trial) fioArgs(volume, job string) []string {
 	return slices.Concat([]string{"--name=bench", "--thread", "--output-format=json"}, engine, strings.Fields(job))
 }
 
-// job runs fio on a volume.
-func (t *trial) job(volume, format string, args ...any) fioSide {
-	out, _ := t.output("fio", t.fioArgs(volume, fmt.Sprintf(format, args...))...)
-	var report struct {
-		Jobs [1]struct{ Read, Write fioSide }
-	}
+// fioJob is what fio says of a job.
+type fioJob struct {
+	Read, Write fioSide
+	Millis      int64 `json:"job_runtime"`
+}
+
+// wholeJob runs fio on a volume.
+func (t *trial) wholeJob(volume, job string) fioJob {
+	out, _ := t.output("fio", t.fioArgs(volume, job)...)
+	var report struct{ Jobs [1]fioJob }
 	t.ok(json.Unmarshal(out[max(0, bytes.IndexByte(out, '{')):], &report))
-	if j := report.Jobs[0]; j.Read.IOPS > 0 {
+	return report.Jobs[0]
+}
+
+// job runs fio on a volume, and returns its reads if there were any, and otherwise its writes.
+func (t *trial) job(volume, format string, args ...any) fioSide {
+	j := t.wholeJob(volume, fmt.Sprintf(format, args...))
+	if j.Read.IOPS > 0 {
 		return j.Read
 	}
-	return report.Jobs[0].Write
+	return j.Write
 }
 
 // rate returns the IOPS of one run.

@@ -38,9 +38,7 @@ func runSoak(c config, interrupted <-chan os.Signal) error {
 		case <-ctx.Done():
 		}
 	}()
-	if !c.given["age"] {
-		c.age = time.Hour
-	}
+
 	var both []soaked
 	for i, age := range []time.Duration{c.age, min(c.age, time.Minute)} {
 		c.label = []string{" soaked", " young"}[i]

@@ -10,8 +10,6 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/playground"
@@ -19,11 +17,11 @@ import (
 
 // The set "sustained" shows what a cluster does after the first seconds: its volume does not fit into the
 // raft log, all of it was written before, its servers were killed and restarted, and runs are long. Neither
-// side encrypts; in the set "sustained-tls" both do.
+// side encrypts.
 
 // sustained returns c with the defaults of this set.
-func (c config) sustained(set string) config {
-	if set != "sustained-tls" && !c.given["tls"] {
+func (c config) sustained() config {
+	if !c.given["tls"] {
 		c.tls, c.oldTLS = identity.ModeOff, identity.ModeOff
 	}
 	if !c.given["size"] {
@@ -65,27 +63,6 @@ func copysetServers(c config) (servers []*server, err error) {
 		servers = append(servers, cluster[0])
 	}
 	return servers, nil
-}
-
-// Fields of a disk's statistics, from Linux's Documentation/block/stat.rst.
-const (
-	sectorsRead    = 2
-	sectorsWritten = 6
-)
-
-// diskBytes returns how many bytes the disk below dir has read or written so far, and 0 if that is not one block device.
-func diskBytes(dir string, field int) float64 {
-	var st unix.Stat_t
-	if unix.Stat(dir, &st) != nil {
-		return 0
-	}
-	text, _ := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/stat", unix.Major(st.Dev), unix.Minor(st.Dev)))
-	fields := strings.Fields(string(text))
-	if len(fields) <= field {
-		return 0
-	}
-	sectors, _ := strconv.ParseFloat(fields[field], 64)
-	return sectors * 512
 }
 
 // restartOthers kills each server of the cluster and starts it again, one after the other.

@@ -22,12 +22,12 @@ import (
 // export is filled by fio beforehand, through another interface.
 
 var vhostWorkloads = []workload{
-	{"4k randread QD1", "randread", "4k", 1, 1, "", 0},
-	{"4k randread QD32", "randread", "4k", 32, 1, "", 0},
-	{"1M randread QD8", "randread", "1M", 8, 1, "", 0},
-	{"4k randwrite QD1", "randwrite", "4k", 1, 1, "", 0},
-	{"4k randwrite QD32", "randwrite", "4k", 32, 1, "", 0},
-	{"1M randwrite QD8", "randwrite", "1M", 8, 1, "", 0},
+	{"4k randread QD1", "randread", "4k", 1, 1, ""},
+	{"4k randread QD32", "randread", "4k", 32, 1, ""},
+	{"1M randread QD8", "randread", "1M", 8, 1, ""},
+	{"4k randwrite QD1", "randwrite", "4k", 1, 1, ""},
+	{"4k randwrite QD32", "randwrite", "4k", 32, 1, ""},
+	{"1M randwrite QD8", "randwrite", "1M", 8, 1, ""},
 }
 
 // vhostServers returns our front end, and qemu-storage-daemon in front of our NBD server and of a peer.

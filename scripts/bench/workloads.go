@@ -15,8 +15,6 @@ type workload struct {
 	// sync is "fua" where every write is to be durable, "flush" where a flush comes
 	// after as many writes as the queue is deep.
 	sync string
-	// gib is how much of the export it goes over; 0 for all.
-	gib int
 }
 
 // workloads are those of a set whose names match filter.
@@ -29,14 +27,12 @@ func workloads(set string, filter *regexp.Regexp) []workload {
 		all = append(slices.Clone(iscsiWorkloads), durableWorkloads...)
 	case "vhost", "vhost-cluster", "nvme", "forwarded":
 		all = vhostWorkloads
-	case "wide":
-		all = wideWorkloads
-	case "sustained", "aged":
+
+	case "sustained":
 		all = sustainedWorkloads
 	case "copysets":
 		all = copysetWorkloads
-	case "sustained-tls":
-		all = encryptedWorkloads
+
 	}
 	var chosen []workload
 	for _, w := range all {
@@ -49,69 +45,50 @@ func workloads(set string, filter *regexp.Regexp) []workload {
 
 var (
 	nbdWorkloads = []workload{
-		{"4k randread QD1", "randread", "4k", 1, 1, "", 0},
-		{"4k randwrite QD1", "randwrite", "4k", 1, 1, "", 0},
-		{"4k randread QD32", "randread", "4k", 32, 1, "", 0},
-		{"4k randwrite QD32", "randwrite", "4k", 32, 1, "", 0},
-		{"4k randread QD128", "randread", "4k", 128, 1, "", 0},
-		{"4k randwrite QD128", "randwrite", "4k", 128, 1, "", 0},
-		{"4k randread QD32 x 4 connections", "randread", "4k", 32, 4, "", 0},
-		{"4k randwrite QD32 x 4 connections", "randwrite", "4k", 32, 4, "", 0},
-		{"128k read QD16", "read", "128k", 16, 1, "", 0},
-		{"128k write QD16", "write", "128k", 16, 1, "", 0},
-		{"1M read QD16", "read", "1M", 16, 1, "", 0},
-		{"1M write QD16", "write", "1M", 16, 1, "", 0},
+		{"4k randread QD1", "randread", "4k", 1, 1, ""},
+		{"4k randwrite QD1", "randwrite", "4k", 1, 1, ""},
+		{"4k randread QD32", "randread", "4k", 32, 1, ""},
+		{"4k randwrite QD32", "randwrite", "4k", 32, 1, ""},
+		{"4k randread QD128", "randread", "4k", 128, 1, ""},
+		{"4k randwrite QD128", "randwrite", "4k", 128, 1, ""},
+		{"4k randread QD32 x 4 connections", "randread", "4k", 32, 4, ""},
+		{"4k randwrite QD32 x 4 connections", "randwrite", "4k", 32, 4, ""},
+		{"128k read QD16", "read", "128k", 16, 1, ""},
+		{"128k write QD16", "write", "128k", 16, 1, ""},
+		{"1M read QD16", "read", "1M", 16, 1, ""},
+		{"1M write QD16", "write", "1M", 16, 1, ""},
 	}
 	iscsiWorkloads = []workload{
-		{"4k randread QD1", "randread", "4k", 1, 1, "", 0},
-		{"4k randwrite QD1", "randwrite", "4k", 1, 1, "", 0},
-		{"4k randread QD32", "randread", "4k", 32, 1, "", 0},
-		{"4k randwrite QD32", "randwrite", "4k", 32, 1, "", 0},
-		{"128k read QD8", "read", "128k", 8, 1, "", 0},
-		{"128k write QD8", "write", "128k", 8, 1, "", 0},
-		{"1M read QD4", "read", "1M", 4, 1, "", 0},
-		{"1M write QD4", "write", "1M", 4, 1, "", 0},
+		{"4k randread QD1", "randread", "4k", 1, 1, ""},
+		{"4k randwrite QD1", "randwrite", "4k", 1, 1, ""},
+		{"4k randread QD32", "randread", "4k", 32, 1, ""},
+		{"4k randwrite QD32", "randwrite", "4k", 32, 1, ""},
+		{"128k read QD8", "read", "128k", 8, 1, ""},
+		{"128k write QD8", "write", "128k", 8, 1, ""},
+		{"1M read QD4", "read", "1M", 4, 1, ""},
+		{"1M write QD4", "write", "1M", 4, 1, ""},
 	}
 	durableWorkloads = []workload{
-		{"4k randwrite FUA QD1", "randwrite", "4k", 1, 1, "fua", 0},
-		{"4k randwrite FUA QD32", "randwrite", "4k", 32, 1, "fua", 0},
-		{"4k randwrite QD32, flush after 32", "randwrite", "4k", 32, 1, "flush", 0},
+		{"4k randwrite FUA QD1", "randwrite", "4k", 1, 1, "fua"},
+		{"4k randwrite FUA QD32", "randwrite", "4k", 32, 1, "fua"},
+		{"4k randwrite QD32, flush after 32", "randwrite", "4k", 32, 1, "flush"},
 	}
 	sustainedWorkloads = []workload{
-		{"1M write QD16", "write", "1M", 16, 1, "", 0},
-		{"1M write QD16, with delay", "write", "1M", 16, 1, "", 0},
-		{"128k write QD16", "write", "128k", 16, 1, "", 0},
-		{"1M randwrite QD16, unaligned", "randwrite", "1M", 16, 1, "", 0},
-		{"4k randwrite QD1", "randwrite", "4k", 1, 1, "", 0},
-		{"4k randwrite QD32", "randwrite", "4k", 32, 1, "", 0},
-		{"4k randwrite QD128", "randwrite", "4k", 128, 1, "", 0},
-		{"4k randwrite QD1, with delay", "randwrite", "4k", 1, 1, "", 0},
-		{"4k randwrite QD32, with delay", "randwrite", "4k", 32, 1, "", 0},
-		{"1M read QD16, cold", "read", "1M", 16, 1, "", 0},
-		{"4k randread QD32, cold", "randread", "4k", 32, 1, "", 0},
-		{"1M read QD16", "read", "1M", 16, 1, "", 0},
-		{"4k randread QD1", "randread", "4k", 1, 1, "", 0},
-		{"4k randread QD32", "randread", "4k", 32, 1, "", 0},
-		{"4k randread QD128", "randread", "4k", 128, 1, "", 0},
-		{"4k randread QD1, with delay", "randread", "4k", 1, 1, "", 0},
+		{"1M write QD16", "write", "1M", 16, 1, ""},
+		{"128k write QD16", "write", "128k", 16, 1, ""},
+		{"1M randwrite QD16, unaligned", "randwrite", "1M", 16, 1, ""},
+		{"4k randwrite QD1", "randwrite", "4k", 1, 1, ""},
+		{"4k randwrite QD32", "randwrite", "4k", 32, 1, ""},
+		{"4k randwrite QD128", "randwrite", "4k", 128, 1, ""},
+		{"1M read QD16, cold", "read", "1M", 16, 1, ""},
+		{"4k randread QD32, cold", "randread", "4k", 32, 1, ""},
+		{"1M read QD16", "read", "1M", 16, 1, ""},
+		{"4k randread QD1", "randread", "4k", 1, 1, ""},
+		{"4k randread QD32", "randread", "4k", 32, 1, ""},
+		{"4k randread QD128", "randread", "4k", 128, 1, ""},
 	}
-	encryptedWorkloads = []workload{
-		{"1M write QD16", "write", "1M", 16, 1, "", 0},
-	}
+
 	copysetWorkloads = []workload{
-		{"4k randwrite QD32", "randwrite", "4k", 32, 1, "", 0},
-	}
-	wideWorkloads = []workload{
-		{"4k randwrite QD32 in 16 GiB", "randwrite", "4k", 32, 1, "", 16},
-		{"4k randwrite QD32 in 96 GiB", "randwrite", "4k", 32, 1, "", 96},
-		{"4k randread QD32 in 16 GiB", "randread", "4k", 32, 1, "", 16},
-		{"4k randread QD32 in 96 GiB", "randread", "4k", 32, 1, "", 96},
+		{"4k randwrite QD32", "randwrite", "4k", 32, 1, ""},
 	}
 )
-
-// The set "wide" has a working set that is large and mostly holes: what it costs to have
-// many chunks in use, which is nothing for a server of one file. A block in each chunk
-// comes first.
-const wideMiB = 96 << 10
-
-var wideFill = workload{name: "fill", rw: "write:16380k", bs: "4k", depth: 8, numJobs: 1}

@@ -1,0 +1,161 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+)
+
+// The sets "life", "life-cluster" and "life-delay" have the loads that a volume meets in its life: new and thin, flushed
+// often, not cached, with snapshots, and as a clone. One machine runs beside qemu-nbd on qcow2, which is thin and has
+// snapshots too, and a cluster beside Ceph RBD. Nothing is locked in memory. Each run begins with empty caches and an idle
+// disk, and the time of a run that writes includes its writeback.
+
+// lifeRow is a line of the table.
+type lifeRow struct {
+	name string
+	// length is that of a run, unless -time is given.
+	length time.Duration
+	// prepare returns the volume for the next run.
+	prepare func(*subject) string
+	run     func(s *subject, volume string, length time.Duration) result
+}
+
+const (
+	headline = time.Minute
+	brief    = 4 * time.Second
+
+	logWrites     = "--rw=write --bs=8k --fsync=1"
+	flushedWrites = "--rw=randwrite --bs=4k --iodepth=32 --fsync=32"
+	transactions  = "--rw=randrw --rwmixread=70 --bs=16k --iodepth=16 --fsync=16"
+	largeWrites   = "--rw=write --bs=1M --iodepth=16"
+)
+
+// lifeRows come in the order of a volume's life, because the later ones leave snapshots behind.
+func lifeRows(cluster bool) []lifeRow {
+	full, cloneLimit := (*subject).full, ""
+	if cluster {
+		cloneLimit = " --io_size=6m" // Ceph copies 4 MiB for each first write, and would run out of space.
+	}
+	rows := []lifeRow{
+		{"128k reads, depth 1", brief, full, passes("--rw=read --bs=128k")},
+		{"1M reads, depth 1", brief, full, passes("--rw=read --bs=1M")},
+		{"1M reads, depth 16", headline, full, passes("--rw=read --bs=1M --iodepth=16")},
+		{"4k random reads, depth 1", brief, full, passes("--rw=randread --bs=4k")},
+		{"4k random reads, depth 32", headline, full, passes("--rw=randread --bs=4k --iodepth=32")},
+		{"1M writes, depth 16", headline, full, passes(largeWrites)},
+		{"4k random writes, depth 32", 90 * time.Second, full, passes("--rw=randwrite --bs=4k --iodepth=32")},
+		{"8k log writes, each flushed", brief, full, passes(logWrites)},
+		{"16k reads and writes 70/30, flush after 16", brief, full, passes(transactions)},
+		{"4k random writes, flush after 32", headline, full, passes(flushedWrites)},
+		{"32k random writes, flush after 256", headline, full, passes("--rw=randwrite --bs=32k --iodepth=16 --fsync=256")},
+	}
+	if cluster {
+		rows = append(rows, lifeRow{"rebuild of a lost disk, in MiB", 0, full, (*subject).rebuild})
+	}
+	return append(rows, []lifeRow{
+		{"pgbench on ext4, in transactions", headline, (*subject).database, (*subject).pgbench},
+		{"clone: 16k reads and writes 70/30, flush after 16", brief, (*subject).newClone, onePass(transactions + cloneLimit)},
+		{"snapshot: 8k log writes, each flushed", brief, (*subject).afterSnapshot, onePass(logWrites)},
+		{"snapshot: 4k random writes, flush after 32", brief, (*subject).afterSnapshot, onePass(flushedWrites)},
+		{"24 snapshots: 1M reads, depth 4", headline, (*subject).withHistory, passes("--rw=read --bs=1M --iodepth=4")},
+		{"24 snapshots: 4k random reads, depth 32", brief, (*subject).withHistory, passes("--rw=randread --bs=4k --iodepth=32")},
+		{"new, 100 GiB: 8k log writes, each flushed", brief, (*subject).thin, onePass(logWrites)},
+		{"new, 100 GiB: 4k random writes, flush after 32", brief, (*subject).thin, onePass(flushedWrites)},
+	}...)
+}
+
+func delayRows(algorithm string) []lifeRow {
+	full := (*subject).full
+	return []lifeRow{
+		{algorithm + ": 1M writes, depth 16", headline, full, passes(largeWrites)},
+		{algorithm + ": 1M reads, depth 16", brief, full, passes("--rw=read --bs=1M --iodepth=16")},
+		{algorithm + ": 8k log writes, each flushed", brief, full, passes(logWrites)},
+		{algorithm + ": 4k random writes, depth 32", brief, full, passes("--rw=randwrite --bs=4k --iodepth=32")},
+	}
+}
+
+// runDelayed starts new clusters for each congestion control, because a connection keeps the one that it began with.
+func runDelayed(c config) error {
+	if !isolated() {
+		return errors.New("the set life-delay needs root and ip, and cannot run with CURVEBS_MDS")
+	}
+	for _, algorithm := range []string{"bbr", "cubic"} {
+		err := withDelay(oneWayDelay, algorithm, func() error {
+			_, err := runLife(c, "cluster", delayRows(algorithm))
+			return err
+		})
+		if err != nil {
+			return fmt.Errorf("%s: %w", algorithm, err)
+		}
+	}
+	return nil
+}
+
+// runLife measures the rows that -workload selects, on the store "file" or "cluster", and prints each when it is complete.
+func runLife(c config, store string, rows []lifeRow) (*results, error) {
+	filter, err := regexp.Compile(c.workload)
+	if err != nil {
+		return nil, fmt.Errorf("-workload: %w", err)
+	}
+	table := newResults("life-"+store, nil)
+	if rows = slices.DeleteFunc(rows, func(r lifeRow) bool { return !filter.MatchString(r.name) }); len(rows) == 0 {
+		return table, nil
+	}
+	err = withSubjects(c, store, func(subjects []*subject) {
+		for _, s := range subjects {
+			table.servers = append(table.servers, s.served)
+		}
+		table.printLifeHead(os.Stdout)
+		for _, row := range rows {
+			if c.given["time"] {
+				row.length = c.runtime
+			}
+			for turn := range c.rounds * len(subjects) {
+				s := subjects[(turn+turn/len(subjects))%len(subjects)] // Another one goes first in each round.
+				volume := row.prepare(s)
+				s.use(volume)
+				s.settle()
+				if table.add(workload{name: row.name}, s.served, row.run(s, volume, row.length)); !s.ok(nil) {
+					return
+				}
+			}
+			table.printLifeRow(os.Stdout, row.name)
+		}
+	})
+	if err == nil && c.jsonFile != "" {
+		err = table.save(c.jsonFile)
+	}
+	return table, err
+}
+
+func (r *results) printLifeHead(w io.Writer) {
+	var names []string
+	for _, s := range r.servers {
+		names = append(names, s.name)
+	}
+	fmt.Fprintf(w, "\n| %s | ratio | per second | p99 in ms | servers' CPU in µs | disk bytes for each byte | disk flushes for each request |\n|%s\n",
+		strings.Join(names, " / "), strings.Repeat("---|", 7))
+}
+
+func (r *results) printLifeRow(w io.Writer, name string) {
+	runs := r.runs[name]
+	var ratios []string
+	for _, s := range r.servers[1:] {
+		ratios = append(ratios, ratioOf(runs[r.servers[0].name], runs[s.name], iops).String())
+	}
+	each := func(format string, of func(result) float64) string {
+		var medians []string
+		for _, s := range r.servers {
+			medians = append(medians, fmt.Sprintf(format, median(runs[s.name], of)))
+		}
+		return strings.Join(medians, " / ")
+	}
+	fmt.Fprintf(w, "| %s | %s | %s | %s | %s | %s | %s |\n", name, strings.Join(ratios, " / "), each("%.0f", iops), each("%.1f", p99), each("%.0f", cpu),
+		each("%.1f", func(r result) float64 { return r.DiskBytes }), each("%.2f", func(r result) float64 { return r.DiskFlushes }))
+}
