@@ -3,8 +3,10 @@ package gateway
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
 
+	"github.com/opencurve/curve-nbd/internal/hugepage"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -21,7 +23,9 @@ type Buffer struct {
 	// Data is at least as long as was asked for.
 	Data []byte
 	// Head is room for the protocol header that goes out in front of Data.
-	Head   [64]byte
+	Head [64]byte
+	// huge is the memory of Data if that is from package hugepage.
+	huge   *[]byte
 	size   int64
 	pool   *bufferPool
 	class  int
@@ -122,7 +126,23 @@ func (p *bufferPool) lend(class int, client, export *volume.Limits) *Buffer {
 	p.makeRoom(size)
 	p.held += size
 	p.mu.Unlock()
-	return &Buffer{Data: make([]byte, size), size: size, class: class, client: client, export: export, pool: p}
+	b := &Buffer{size: size, class: class, client: client, export: export, pool: p}
+	if size == MaxBuffer { // The store of a data directory reads directly into it.
+		b.huge = hugepage.Get(MaxBuffer)
+	}
+	if b.huge != nil {
+		b.Data = slices.Clip(*b.huge)
+	} else {
+		b.Data = make([]byte, size)
+	}
+	return b
+}
+
+// drop gives up a buffer that is not lent. Caller holds mu.
+func (p *bufferPool) drop(b *Buffer) {
+	if p.held -= b.size; b.huge != nil {
+		hugepage.Free(b.huge)
+	}
 }
 
 // makeRoom drops kept buffers, the largest first, so that a change of the request size does
@@ -131,7 +151,7 @@ func (p *bufferPool) makeRoom(size int64) {
 	for class := len(p.free) - 1; class > 0 && p.held+size > p.limit; class-- {
 		for len(p.free[class]) > 0 && p.held+size > p.limit {
 			last := len(p.free[class]) - 1
-			p.held -= p.free[class][last].size
+			p.drop(p.free[class][last])
 			p.free[class][last] = nil
 			p.free[class] = p.free[class][:last]
 		}
@@ -142,7 +162,7 @@ func (p *bufferPool) put(b *Buffer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.held > p.limit {
-		p.held -= b.size
+		p.drop(b)
 		return
 	}
 	p.free[b.class] = append(p.free[b.class], b)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/hugepage"
 )
 
 // request is one operation of a client, from its frame to its reply.
@@ -17,6 +18,8 @@ type request struct {
 	id uint64
 	// reply ends with the frame for the reply to a read: room for the header, then op.Data.
 	reply *[]byte
+	// huge: reply is from package hugepage, not from pb.Pool.
+	huge bool
 	// head is the frame for all other replies.
 	head [pb.ReplySize]byte
 	// began is when it came, zero if it is not timed.
@@ -65,8 +68,7 @@ func (st *ioStream) startOp(frame []byte) error {
 	r.admitted = size
 	switch r.op.Kind {
 	case backend.OpRead:
-		r.reply = pb.Pool.Get(dataStart(size) + int(size))
-		r.op.Data = (*r.reply)[dataStart(size):]
+		r.makeReply(size)
 	case backend.OpWrite:
 		r.op.Data = frame[pb.OpSize:]
 	}
@@ -78,6 +80,20 @@ func (st *ioStream) startOp(frame []byte) error {
 	// r may be in use for another request now. The replica has copied the payload of a change, or keeps its
 	// buffer of package bulk.
 	return nil
+}
+
+// hugeFrom is the size from which the store may read directly, which is faster into huge pages.
+const hugeFrom = 256 << 10
+
+func (r *request) makeReply(size int64) {
+	n := dataStart(size) + int(size)
+	if size >= hugeFrom {
+		r.reply = hugepage.Get(n)
+	}
+	if r.huge = r.reply != nil; !r.huge {
+		r.reply = pb.Pool.Get(n)
+	}
+	r.op.Data = (*r.reply)[dataStart(size):]
 }
 
 // dataStart returns where the data of a read begins in its buffer. A large buffer begins at a page boundary, and so
@@ -201,7 +217,9 @@ func (r *request) frame() []byte {
 }
 
 func (r *request) recycle() {
-	if r.reply != nil {
+	if r.huge {
+		hugepage.Put(r.reply)
+	} else if r.reply != nil {
 		pb.Pool.Put(r.reply)
 	}
 	*r = request{}

@@ -19,6 +19,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/aio"
 	"github.com/opencurve/curve-nbd/backend/mds/keeper"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/internal/timing"
@@ -133,6 +134,9 @@ func (s *Server) openDisk() (err error) {
 	chunks := s.opts.Chunks
 	chunks.Logger = s.log
 	chunks.WriteBehind, chunks.Replicated = true, true
+	if s.opts.Log.NoAIO {
+		aio.RefuseBatches()
+	}
 	if s.store, err = chunkstore.Open(s.fs, s.dir.chunksDir(), chunks); err != nil {
 		return err
 	}

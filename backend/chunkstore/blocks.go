@@ -7,6 +7,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/hugepage"
 )
 
 // BlockSize is the unit of checksums, in bytes. Replicas compare and repair a chunk block by block.
@@ -108,6 +109,10 @@ func (s *scrubber) Blocks(ctx context.Context, ref backend.ChunkRef, vol backend
 		return false, fmt.Errorf("%w: blocks %d to %d of a chunk of %d", backend.ErrInvalid, first, first+count, blocks)
 	}
 	step := blockStep{lost: lost}
+	if buf := hugepage.Get(exportStep * blockSize); buf != nil {
+		defer hugepage.Put(buf)
+		step.data = *buf
+	}
 	for done := 0; done < count || done == 0; done += exportStep {
 		n := min(exportStep, count-done)
 		was := have[min(done, len(have)):min(done+n, len(have))]
@@ -119,7 +124,7 @@ func (s *scrubber) Blocks(ctx context.Context, ref backend.ChunkRef, vol backend
 		for i := range step.n {
 			var data []byte
 			if !step.hole[i] {
-				data = step.data[i*blockSize : (i+1)*blockSize]
+				data = step.data[(step.block[i]-first-done)*blockSize:][:blockSize]
 			}
 			if err := emit(step.block[i], data); err != nil {
 				return exists, err
@@ -154,6 +159,8 @@ func (s *scrubber) copyBlocks(ctx context.Context, ref backend.ChunkRef, vol bac
 	if step.data == nil {
 		step.data = make([]byte, exportStep*blockSize)
 	}
+	// If reading all at once fails, the blocks are read one by one, to find the damaged ones.
+	allRead := exists && readRuns(mayWait, c.appendRuns(nil, step.data[:count*blockSize], first)...) == nil
 	for i := range count {
 		sum, was := uint32(0), uint64(0)
 		if exists {
@@ -168,8 +175,11 @@ func (s *scrubber) copyBlocks(ctx context.Context, ref backend.ChunkRef, vol bac
 		at := step.n
 		step.block[at], step.hole[at] = first+i, sum == 0
 		if sum != 0 {
-			data := step.data[at*blockSize : (at+1)*blockSize]
-			if err := c.readBlocks(data, first+i, mayWait); err != nil {
+			data := step.data[i*blockSize:][:blockSize]
+			if !allRead {
+				err = c.readBlocks(data, first+i, mayWait)
+			}
+			if err != nil {
 				s.countDamage(err)
 				if !step.lost || !isDamage(err) {
 					return exists, err

@@ -1,6 +1,7 @@
 package chunkstore
 
 import (
+	"slices"
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend/disk"
@@ -33,19 +34,59 @@ func (m *misses) add(off, size int64) (cache bool) {
 	return (*m.counts.Load())[off/largeRead].Add(1)%cacheEvery == 2
 }
 
-// readRun fills p with whole blocks that have space, and verifies them. It chooses between the page cache and the
-// disk. Caller holds mu, so no write comes between.
-func (c *chunk) readRun(p []byte, block int, how access) error {
-	off, length := int64(block)*blockSize, int64(len(p))
+// run is whole blocks of a chunk that have space, from block on, and the memory for them.
+type run struct {
+	c     *chunk
+	p     []byte
+	block int
+}
+
+func (r run) fileOff() int64 { return r.c.lay.dataOff + int64(r.block)*blockSize }
+
+func isLarge(bytes int) bool { return int64(bytes) >= rare.Size(largeRead, blockSize) }
+
+// readRuns fills the runs of one request, and verifies them. It chooses between the page cache and the disk once for
+// all. Caller holds the mu of each chunk, so no write comes between.
+func readRuns(how access, runs ...run) error {
 	switch {
-	case length < rare.Size(largeRead, blockSize) || filesys.Uncached(c.file, c.lay.dataOff+off, length) <= length/2:
+	case !areCold(runs):
 	case how == noWait:
 		return disk.ErrWouldBlock
-	case c.misses.add(off, c.lay.size):
-	case filesys.ReadDirect(c.file, p, c.lay.dataOff+off) == nil && c.verify(p, block) == nil:
+	case runs[0].c.misses.add(int64(runs[0].block)*blockSize, runs[0].c.lay.size):
+	case readDirect(runs):
 		readDirectly.Reached()
 		return nil
 	}
 	// This also judges what a direct read has failed at: the cache may have the only good copy of a block.
-	return c.readBlocks(p, block, how)
+	for _, r := range runs {
+		if err := r.c.readBlocks(r.p, r.block, how); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func areCold(runs []run) bool {
+	total := 0
+	for _, r := range runs {
+		total += len(r.p)
+	}
+	if !isLarge(total) {
+		return false
+	}
+	missing := 0
+	for i, cached := 0, 0; missing <= total/2 && cached < total/2; i++ {
+		r := runs[i]
+		n := int(filesys.Uncached(r.c.file, r.fileOff(), int64(len(r.p))))
+		missing, cached = missing+n, cached+len(r.p)-n
+	}
+	return missing > total/2
+}
+
+func readDirect(runs []run) (verified bool) {
+	var reads filesys.Reads
+	for _, r := range runs {
+		reads.Add(r.c.file, r.p, r.fileOff())
+	}
+	return reads.Finish() == nil && !slices.ContainsFunc(runs, func(r run) bool { return r.c.verify(r.p, r.block) != nil })
 }

@@ -1,15 +1,17 @@
 package chunkstore
 
 import (
+	"slices"
 	"sync"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 )
 
 // flusher serves flush operations. A volume has one run at a time, and flushes that arrive meanwhile share the
 // next run:
 //
-//	Submit ── volume.waiting ──► flush worker: beginRun, give each dirty chunk to
+//	Submit ── volume.waiting ──► flush worker: beginRun, flush the dirty chunks together or give each to
 //	a sync worker, wait, complete the operations of the run, repeat while some wait.
 //
 // The volume is in the flush workers' queue at most once (volume.flushing).
@@ -77,8 +79,16 @@ func (f *flusher) flushWorker() {
 // runFlush flushes the chunks of the run and completes its operations.
 func (f *flusher) runFlush(vol *volume) {
 	f.counters.flushRuns.Add(1)
-	for i, c := range vol.runList {
-		if i == len(vol.runList)-1 {
+	singly := vol.runList
+	if len(singly) > 1 && !f.opts.WriteBehind {
+		startWriteback(vol.runList)
+		singly = nil
+		for some := range slices.Chunk(vol.runList, filesys.MaxSyncs) {
+			singly = f.flushTogether(vol, some, singly)
+		}
+	}
+	for i, c := range singly {
+		if i == len(singly)-1 {
 			f.flushForRun(vol, c) // do the last one here: a lone chunk needs no other goroutine
 			break
 		}
@@ -102,6 +112,20 @@ func (f *flusher) runFlush(vol *volume) {
 	}
 }
 
+// startWriteback gives the disk the changes of all chunks at once. The fsyncs that follow then find their data written at
+// about the same time, and the kernel serves those that wait together with one flush of the disk's cache.
+func startWriteback(chunks []*chunk) {
+	for _, c := range chunks {
+		if !c.sync.TryLock() {
+			continue // It is being synced, or closed.
+		}
+		if c.file != nil {
+			c.file.StartSync(c.lay.dataOff, c.lay.size)
+		}
+		c.sync.Unlock()
+	}
+}
+
 func (f *flusher) syncWorker() {
 	for job := range f.syncers {
 		f.flushForRun(job.vol, job.c)
@@ -115,12 +139,39 @@ func (f *flusher) flushForRun(vol *volume, c *chunk) {
 	}
 	c.sync.Lock()
 	defer c.sync.Unlock()
-	err := f.syncer.flushChunk(c, true)
+	vol.noteFlush(c, f.syncer.flushChunk(c, true))
+}
+
+// flushTogether flushes chunks with shared flushes of the disk's cache. It holds the locks of all, so it waits for none,
+// and it opens no directory, for which other files may have to be closed. It appends to left what it skips for these reasons.
+func (f *flusher) flushTogether(vol *volume, chunks, left []*chunk) []*chunk {
+	all := make([]chunkFlush, 0, len(chunks))
+	for _, c := range chunks {
+		switch {
+		case !c.sync.TryLock():
+			left = append(left, c)
+		case c.entryDirty:
+			c.sync.Unlock()
+			left = append(left, c)
+		default:
+			all = append(all, f.syncer.beginFlush(c, true))
+		}
+	}
+	f.syncer.flushFiles(all)
+	for i, one := range all {
+		vol.noteFlush(one.c, f.syncer.endFlush(&all[i]))
+		one.c.sync.Unlock()
+	}
+	return left
+}
+
+// noteFlush records the outcome for one chunk of the run. Caller holds its sync.
+func (v *volume) noteFlush(c *chunk, err error) {
 	if err == nil {
 		return
 	}
 	failed := err // a copy, so that only a failure allocates
-	vol.runError.CompareAndSwap(nil, &failed)
+	v.runError.CompareAndSwap(nil, &failed)
 	// Queue the chunk again: the next flush must try again, or fail too.
 	c.mu.RLock()
 	c.queue()

@@ -15,10 +15,12 @@ const (
 	pieceBlocks = pieceBytes / blockSize
 )
 
+func pieceSize() int64 { return rare.Size(pieceBytes, 4*blockSize) }
+
 // piecesOf cuts p, which is at off of a chunk, at the multiples of pieceBytes. It yields each piece with its offset.
 func piecesOf(p []byte, off int64) iter.Seq2[int64, []byte] {
 	return func(yield func(int64, []byte) bool) {
-		for size := rare.Size(pieceBytes, 4*blockSize); len(p) > 0; {
+		for size := pieceSize(); len(p) > 0; {
 			n := min(size-off%size, int64(len(p)))
 			if !yield(off, p[:n]) {
 				return

@@ -141,7 +141,7 @@ func (c *chunk) read(p []byte, off int64, how access) (hole bool, err error) {
 				break
 			}
 			hole = false
-			err = c.readRun(p[:n], block, how)
+			err = readRuns(how, run{c, p[:n], block})
 		}
 		if err != nil {
 			return false, err

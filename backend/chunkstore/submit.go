@@ -26,6 +26,8 @@ type queues struct {
 	writers []chan change
 	readers chan *backend.Op
 	workers sync.WaitGroup
+	// gathering has a token for each Gather that may wait for the disk. These run on the goroutines of their callers.
+	gathering chan struct{}
 	// pending counts the submitted changes in flight, by hashed chunk id. Try does not touch a
 	// chunk that has one.
 	pending [pendingSlots]atomic.Int32
@@ -38,6 +40,7 @@ type change struct {
 }
 
 func (q *queues) start() {
+	q.gathering = make(chan struct{}, q.opts.ReadWorkers)
 	q.readers = make(chan *backend.Op, q.opts.QueueDepth)
 	for range q.opts.ReadWorkers {
 		q.workers.Go(q.readWorker)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 )
 
 // syncer makes the changes of one chunk durable, in the order that crash safety needs: new blocks of a layer,
@@ -73,72 +74,127 @@ func (s *syncer) flushWhole(c *chunk) error {
 // flushChunk makes the changes of c durable: data, due table pages, and the directory entry. forRun
 // says that c was removed from its volume's list. Caller holds sync.
 func (s *syncer) flushChunk(c *chunk, forRun bool) error {
-	buf := tableBufs.Get().(*tableBuf)
-	defer tableBufs.Put(buf)
+	one := [1]chunkFlush{s.beginFlush(c, forRun)}
+	s.flushFiles(one[:])
+	return s.endFlush(&one[0])
+}
+
+// chunkFlush is the flush of one chunk, whose sync is held from beginFlush to endFlush.
+type chunkFlush struct {
+	c *chunk
+	// gen is the last change that it covers.
+	gen uint64
+	// buf has the table pages to write, as they were at the beginning.
+	pages uint32
+	buf   *tableBuf
+	// syncs: the file must be synced. dataFirst: also before the table is written.
+	syncs, dataFirst bool
+	err              error
+}
+
+func (s *syncer) beginFlush(c *chunk, forRun bool) chunkFlush {
 	c.mu.RLock()
+	defer c.mu.RUnlock()
+	f := chunkFlush{c: c, gen: c.gen}
 	if c.gone {
-		c.mu.RUnlock()
-		return nil // it was flushed before it was removed from memory
+		return f // it was flushed before it was removed from memory
 	}
 	if forRun {
 		c.queued = false
 	}
-	gen, pages := c.gen, c.duePages
-	if s.opts.Replicated {
-		pages |= c.dirtyPages // so that data which a dirty file loses does not pass for a hole
+	if f.pages = c.duePages; s.opts.Replicated {
+		f.pages |= c.dirtyPages // so that data which a dirty file loses does not pass for a hole
 	}
-	for left, i := pages, 0; left != 0; left &= left - 1 {
+	if f.pages != 0 {
+		f.buf = tableBufs.Get().(*tableBuf)
+	}
+	for left, i := f.pages, 0; left != 0; left, i = left&(left-1), i+1 {
 		page := bits.TrailingZeros32(left)
-		copy(buf[i*pageSize:], c.table.pages(page, page+1))
-		i++
+		copy(f.buf[i*pageSize:], c.table.pages(page, page+1))
 	}
-	c.dirtyPages &^= pages
-	c.duePages = 0
-	newBlocks := c.newBlocks
-	c.newBlocks = false
-	c.mu.RUnlock()
+	f.syncs = c.file != nil && (f.gen != c.flushedGen || f.pages != 0 || !c.synced)
+	f.dataFirst = f.syncs && c.newBlocks && !s.opts.planted.has(entriesFirst)
+	c.dirtyPages &^= f.pages
+	c.duePages, c.newBlocks = 0, false
 	if p := c.poison.Load(); p != nil {
-		return p
+		f.err = p
 	}
-	if c.file != nil && (gen != c.flushedGen || pages != 0 || !c.synced) {
-		if newBlocks && !s.opts.planted.has(entriesFirst) {
-			if err := s.syncFile(c); err != nil {
-				return s.poison(c, err)
-			}
+	return f
+}
+
+// flushFiles makes data and table pages durable. All chunks take each step together. One that fails drops out.
+func (s *syncer) flushFiles(all []chunkFlush) {
+	s.syncFiles(all, func(f chunkFlush) bool { return f.dataFirst })
+	for i := range all {
+		if f := &all[i]; f.syncs && f.err == nil && !s.opts.planted.has(skipTableWrite) {
+			f.err = f.writeTablePages()
 		}
-		if err := s.flushFile(c, pages, buf); err != nil {
-			return err
+	}
+	s.syncFiles(all, func(f chunkFlush) bool { return f.syncs })
+}
+
+// syncFiles syncs the chosen files, and poisons the chunks for which that fails.
+func (s *syncer) syncFiles(all []chunkFlush, chosen func(chunkFlush) bool) {
+	ended := func(f *chunkFlush, err error) {
+		if err != nil {
+			f.err = s.poison(f.c, disk.Error(fmt.Sprintf("sync %v", f.c.id), err))
+		}
+	}
+	var files []disk.File
+	var indexes []int
+	for i, f := range all {
+		switch {
+		case f.err != nil || !chosen(f) || s.opts.planted.has(skipDataSync):
+		case len(all) == 1:
+			ended(&all[i], f.c.file.SyncData())
+		default:
+			files, indexes = append(files, f.c.file), append(indexes, i)
+		}
+	}
+	if len(files) > 0 {
+		for i, err := range filesys.SyncTogether(files, s.opts.SyncWorkers) {
+			ended(&all[indexes[i]], err)
+		}
+	}
+}
+
+// endFlush follows flushFiles. It makes the directory entry durable, and returns the outcome.
+func (s *syncer) endFlush(f *chunkFlush) error {
+	c := f.c
+	if f.buf != nil {
+		tableBufs.Put(f.buf)
+	}
+	if f.err != nil || c.gone {
+		return f.err
+	}
+	if f.syncs {
+		c.synced = true
+		s.counters.fileSyncs.Add(1)
+		// The next sync makes the seal durable. Without it the flush is still good.
+		if err := s.writeSeal(c); err != nil {
+			s.log.Warn("cannot write the seal of a chunk", "chunk", c.id, "err", err)
 		}
 	}
 	if err := s.flushEntry(c); err != nil {
 		return err
 	}
-	c.flushedGen = gen
+	c.flushedGen = f.gen
 	return nil
 }
 
-// flushFile writes the table pages in buf, and syncs the file.
-func (s *syncer) flushFile(c *chunk, pages uint32, buf *tableBuf) error {
+// writeTablePages leaves the pages due if it fails.
+func (f *chunkFlush) writeTablePages() error {
+	c := f.c
 	length := min(pageSize, int(c.lay.tableBytes))
-	for left, i := pages, 0; left != 0 && !s.opts.planted.has(skipTableWrite); left &= left - 1 {
-		if err := c.writeTablePage(bits.TrailingZeros32(left), buf[i*pageSize:i*pageSize+length]); err != nil {
+	for left, i := f.pages, 0; left != 0; left, i = left&(left-1), i+1 {
+		if err := c.writeTablePage(bits.TrailingZeros32(left), f.buf[i*pageSize:][:length]); err != nil {
 			c.mu.RLock()
-			c.dirtyPages |= pages
-			c.duePages |= pages
+			c.dirtyPages |= f.pages
+			c.duePages |= f.pages
 			c.newBlocks = c.upper
 			c.mu.RUnlock()
 			return disk.Error(fmt.Sprintf("write the table of %v", c.id), err)
 		}
-		i++
-	}
-	if err := s.syncFile(c); err != nil {
-		return s.poison(c, err)
-	}
-	c.synced = true
-	s.counters.fileSyncs.Add(1)
-	// The next sync makes the seal durable. Without it the flush is still good.
-	if err := s.writeSeal(c); err != nil {
-		s.log.Warn("cannot write the seal of a chunk", "chunk", c.id, "err", err)
 	}
 	return nil
 }

@@ -128,6 +128,13 @@ func (l *layers) lockLayer(v view, version uint32, how access) (*chunk, error) {
 
 // readView fills p. It reports whether nothing of the range has space.
 func (l *layers) readView(v view, p []byte, off int64, how access) (hole bool, err error) {
+	if Gathers(off, int64(len(p))) {
+		if hole, done := l.gatherView(v, p, off, how); done {
+			return hole, nil
+		} else if how == noWait {
+			return false, disk.ErrWouldBlock
+		}
+	}
 	hole = true
 	for len(p) > 0 {
 		c, n, err := l.find(v, off, int64(len(p)), how)

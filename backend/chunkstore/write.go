@@ -5,6 +5,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 )
 
 // writer changes the data and the table of one chunk or layer, on the caller's goroutine. Each change locks the
@@ -76,7 +77,7 @@ func (w *writer) write(c *chunk, p []byte, off int64, how access) error {
 		return err
 	}
 	for at, piece := range piecesOf(p, off) {
-		if err := c.writePiece(piece, at); err != nil {
+		if err := c.writePiece(piece, at, w.opts.WriteBehind && how == mayWait); err != nil {
 			if at > off {
 				w.syncer.changed(c)
 			}
@@ -94,11 +95,17 @@ func (w *writer) write(c *chunk, p []byte, off int64, how access) error {
 }
 
 // writePiece stores a piece at off, and sets the table entries of the blocks that it covers whole.
-func (c *chunk) writePiece(piece []byte, off int64) error {
+// With bypass, a full piece goes past the page cache if its blocks are new, as when a replica is rebuilt.
+func (c *chunk) writePiece(piece []byte, off int64, bypass bool) (err error) {
 	var room pieceEntries
 	skip := min(-off&(blockSize-1), int64(len(piece)))
 	entries := room.of(piece[skip:], c.upper)
-	if _, err := c.file.WriteAt(piece, c.lay.dataOff+off); err != nil {
+	if bypass && int64(len(piece)) == pieceSize() && !c.anyData(off, int64(len(piece))) {
+		err = filesys.WriteUncached(c.file, piece, c.lay.dataOff+off)
+	} else {
+		_, err = c.file.WriteAt(piece, c.lay.dataOff+off)
+	}
+	if err != nil {
 		return err
 	}
 	for i, entry := range entries {

@@ -38,6 +38,11 @@ func (r *reader) eachPart(s state.Stack, op *backend.Op, do func(file backend.Ch
 			break
 		}
 	}
+	return r.unlessMoved(s, op, err)
+}
+
+// unlessMoved returns err, the outcome of a read from the layers of s, or errParked if these cannot be relied on any more.
+func (r *reader) unlessMoved(s state.Stack, op *backend.Op, err error) error {
 	if r.belowFloor(op.Chunk.ID) {
 		return errParked // now, as the floor of a layer does not count once it is removed
 	}
@@ -66,11 +71,27 @@ func (r *reader) readLayers(s state.Stack, op, q *backend.Op, read func(*backend
 	q.Hole = hole
 }
 
+// gatherLayers serves a large read from all layers at once, and reports whether it has. q then has the outcome.
+func (r *reader) gatherLayers(s state.Stack, op, q *backend.Op, wait bool) (done bool) {
+	var parts []chunkstore.Part
+	err := r.eachPart(s, op, func(file backend.ChunkRef, p state.Part) error {
+		parts = append(parts, chunkstore.Part{File: file, Off: p.Off, Data: op.Data[p.Off-op.Off:][:p.Length]})
+		return nil
+	})
+	if err == nil {
+		q.Hole, done = r.store.Gather(q.Volume, parts, wait)
+	}
+	return done && r.unlessMoved(s, op, nil) == nil
+}
+
 // tryRead serves op with q if that needs no waiting.
 func (r *reader) tryRead(op, q *backend.Op) bool {
 	s := r.state.Layers.Shown(op.Chunk.ID)
 	if len(s) == 0 {
 		return r.readHole(q) || r.store.Try(q) && q.Err == nil
+	}
+	if chunkstore.Gathers(op.Off, op.Len) {
+		return r.gatherLayers(s, op, q, false)
 	}
 	r.readLayers(s, op, q, func(q *backend.Op) error {
 		if !r.store.Try(q) {

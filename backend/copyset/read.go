@@ -168,7 +168,9 @@ func (n *readQuery) read() {
 	switch s := r.state.Layers.Shown(n.op.Chunk.ID); {
 	case len(s) > 0:
 		go func() { // reader.open counts it
-			r.readLayers(s, n.op, &n.q, r.do)
+			if !chunkstore.Gathers(n.op.Off, n.op.Len) || !r.gatherLayers(s, n.op, &n.q, true) {
+				r.readLayers(s, n.op, &n.q, r.do)
+			}
 			n.OpDone(&n.q)
 		}()
 	case r.readHole(&n.q):

@@ -1,6 +1,7 @@
 package disk
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -108,19 +109,15 @@ func (f *osFile) WriteThroughAsync(p []byte, off int64) error {
 	return aio.WriteDurable(f.direct.fd, p, off)
 }
 
-// ReadDirect implements filesys.ReadDirect. Its descriptor lasts for one read, which costs little beside a large read,
-// so that an open chunk takes no second one.
-func (f *osFile) ReadDirect(p []byte, off int64) error {
-	if !aligned(p, off) {
-		return errNoDirectIO
-	}
-	fd, err := reopenDirect(f.fd, unix.O_RDONLY)
-	if err != nil {
-		return err
-	}
-	defer unix.Close(fd)
-	_, err = (&osFile{fd: fd}).ReadAt(p, off)
-	return err
+// OpenDirect serves filesys.Reads. Its descriptor lasts for one request, which costs little beside a large read, so that
+// an open chunk takes no second one.
+func (f *osFile) OpenDirect() (int, error) { return reopenDirect(f.fd, unix.O_RDONLY) }
+
+// WriteUncached implements filesys.WriteUncached.
+func (f *osFile) WriteUncached(p []byte, off int64) error {
+	once := &osFile{fd: f.fd, fs: f.fs}
+	_, err := once.WriteDirect(p, off)
+	return cmp.Or(err, once.direct.close())
 }
 
 var errNoDirectIO = fmt.Errorf("%w: direct IO", errors.ErrUnsupported)

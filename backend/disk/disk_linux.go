@@ -248,6 +248,9 @@ func (f *osFile) WriteOut(off, length int64) error {
 // call might succeed although data is lost.
 func (f *osFile) SyncData() error { return unix.Fdatasync(f.fd) }
 
+// SyncDescriptor implements filesys.SyncDescriptor.
+func (f *osFile) SyncDescriptor() (int, bool) { return f.fd, true }
+
 // DropCache implements filesys.DropCache.
 func (f *osFile) DropCache() error {
 	if err := unix.Fadvise(f.fd, 0, 0, unix.FADV_DONTNEED); err != unix.ENOSYS {

@@ -1,4 +1,5 @@
-// Package aio makes durable direct writes with Linux AIO, and waits for them in Go's poller.
+// Package aio makes durable direct writes with Linux AIO, and waits for them in Go's poller. It also makes batches of
+// direct reads and of fdatasyncs (batch.go).
 //
 // A goroutine that blocks in write and fdatasync keeps its thread. Go's monitor thread notices that, and wakes another
 // thread for the other goroutines, which for a small write costs more CPU time than the write itself. Here the kernel
@@ -14,11 +15,9 @@ import (
 	"io"
 	"os"
 	"runtime"
-	"sync"
 	"syscall"
 	"unsafe"
 
-	"golang.org/x/sys/cpu"
 	"golang.org/x/sys/unix"
 )
 
@@ -27,52 +26,21 @@ import (
 // After errors.ErrUnsupported, the kernel has refused the request, and the caller writes in another way. Any other
 // error counts as a failed fsync: nothing is known about the range.
 func WriteDurable(fd int, p []byte, off int64) error {
-	q, err := takeQueue()
+	q, err := queues.take(newQueue)
 	if err != nil {
 		return err
 	}
-	defer q.release()
+	defer queues.put(q)
 	return q.write(fd, p, off)
 }
 
-// queues has the queues that are not in use. They last as long as the process, because destroying one takes tens of
-// milliseconds. There are as many as there have been writes at the same time.
-var queues struct {
-	mu   sync.Mutex
-	idle []*queue
-	// refusal is why the kernel gives no more queues: it lacks AIO, seccomp forbids it, or fs.aio-max-nr is used up.
-	refusal error
-}
-
-func takeQueue() (*queue, error) {
-	queues.mu.Lock()
-	defer queues.mu.Unlock()
-	if last := len(queues.idle) - 1; last >= 0 {
-		q := queues.idle[last]
-		queues.idle = queues.idle[:last]
-		return q, nil
-	}
-	if queues.refusal != nil {
-		return nil, queues.refusal
-	}
-	q, err := newQueue()
-	if err != nil {
-		queues.refusal = refused(err)
-	}
-	return q, queues.refusal
-}
-
-func (q *queue) release() {
-	queues.mu.Lock()
-	defer queues.mu.Unlock()
-	queues.idle = append(queues.idle, q)
-}
+var queues contexts[queue]
 
 func refused(cause error) error { return fmt.Errorf("%w: Linux AIO: %v", errors.ErrUnsupported, cause) }
 
 // request is struct iocb of linux/aio_abi.h, on a little-endian machine.
 type request struct {
-	_              uint64
+	tag            uint64
 	_, rwFlags     uint32
 	opcode, _      uint16
 	fd             uint32
@@ -89,7 +57,7 @@ const (
 
 // completion is struct io_event.
 type completion struct {
-	_, _ uint64
+	tag, _ uint64
 	// result is the number of bytes that were written, or an errno with a minus sign.
 	result int64
 	_      int64
@@ -111,9 +79,6 @@ type queue struct {
 }
 
 func newQueue() (*queue, error) {
-	if cpu.IsBigEndian {
-		return nil, errors.New("this is a big-endian machine")
-	}
 	fd, err := unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
 	if err != nil {
 		return nil, os.NewSyscallError("eventfd", err)
@@ -123,11 +88,7 @@ func newQueue() (*queue, error) {
 	if q.poller, err = event.SyscallConn(); err != nil {
 		return nil, errors.Join(err, event.Close())
 	}
-	if _, _, errno := unix.Syscall(unix.SYS_IO_SETUP, 1, uintptr(unsafe.Pointer(&q.context)), 0); errno != 0 {
-		return nil, errors.Join(os.NewSyscallError("io_setup", errno), event.Close())
-	}
-	// A seccomp filter may forbid this call alone. That must show before a write is in flight.
-	if _, _, err := q.collect(); err != nil {
+	if q.context, err = newContext(1); err != nil {
 		return nil, errors.Join(err, event.Close())
 	}
 	return q, nil

@@ -105,8 +105,16 @@ func Uncached(f disk.File, off, length int64) int64 {
 // first writes the range's dirty pages back. It fails unless p and off are aligned to the disk's sectors, and the file
 // has the whole range. The default is errors.ErrUnsupported.
 func ReadDirect(f disk.File, p []byte, off int64) error {
-	if kind, ok := f.(interface{ ReadDirect([]byte, int64) error }); ok {
-		return kind.ReadDirect(p, off)
+	var one Reads
+	one.Add(f, p, off)
+	return one.Finish()
+}
+
+// WriteUncached is WriteDirect for one of many open files: it keeps no second descriptor. The default is WriteAt.
+func WriteUncached(f disk.File, p []byte, off int64) error {
+	if kind, ok := f.(interface{ WriteUncached([]byte, int64) error }); ok {
+		return kind.WriteUncached(p, off)
 	}
-	return errors.ErrUnsupported
+	_, err := f.WriteAt(p, off)
+	return err
 }

@@ -23,19 +23,23 @@ func (f *File) Uncached(off, length int64) (missing int64) {
 	return missing
 }
 
-// ReadDirect implements filesys.ReadDirect.
-func (f *File) ReadDirect(b []byte, off int64) error {
+// AddReads serves filesys.Reads.
+func (f *File) AddReads(to *filesys.Reads, b []byte, off int64) error {
 	m := f.mapping.Load()
 	if m == nil {
-		return filesys.ReadDirect(f.File, b, off)
+		to.Add(f.File, b, off)
+		return nil
 	}
 	for p := range f.pieces(m, off, int64(len(b))) {
-		err := f.withPiece(p, off, ifExists, func(in disk.File, at int64) error { return filesys.ReadDirect(in, b[p.from:p.to], at) })
+		err := f.withPiece(p, off, ifExists, func(in disk.File, at int64) error {
+			to.Add(in, b[p.from:p.to], at)
+			return nil
+		})
 		if err != nil {
 			return err
 		}
 	}
-	f.applyMasks(m, b, off)
+	to.Then(func() { f.applyMasks(m, b, off) })
 	return nil
 }
 
@@ -50,4 +54,13 @@ func (f *File) withPiece(p piece, off int64, how access, do func(in disk.File, a
 	}
 	defer in.done()
 	return do(in.File, p.place.offset()+p.off)
+}
+
+// WriteUncached implements filesys.WriteUncached. A file with a map uses the page cache.
+func (f *File) WriteUncached(b []byte, off int64) error {
+	if f.mapping.Load() == nil {
+		return filesys.WriteUncached(f.File, b, off)
+	}
+	_, err := f.WriteAt(b, off)
+	return err
 }

@@ -1,6 +1,10 @@
 package places
 
-import "maps"
+import (
+	"maps"
+
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
+)
 
 // SyncData implements disk.File. The order is: the changes in places, the data that was copied home, the map, and
 // then the masks. Only then are the former places released, and the data punched that places hide. After an error, the
@@ -105,4 +109,10 @@ func (f *File) punchHidden(m *mapping, durable Map) {
 			first = end
 		}
 	}
+}
+
+// SyncDescriptor implements filesys.SyncDescriptor.
+func (f *File) SyncDescriptor() (int, bool) {
+	fd, ok := filesys.SyncDescriptor(f.File)
+	return fd, ok && f.mapping.Load() == nil
 }
