@@ -29,7 +29,8 @@ type ioService struct {
 	verify      pb.VerifyFunc
 	log         *slog.Logger
 
-	streams atomic.Int64
+	// greeting counts the streams that have sent no HELLO yet, and the other two those that have.
+	greeting, streams, sideStreams atomic.Int64
 	// running are the goroutines of the streams, except gRPC's.
 	running sync.WaitGroup
 	// requests are those that are not complete.

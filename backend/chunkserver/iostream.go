@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -65,11 +66,19 @@ type ioStream struct {
 // serve returns when the client is gone, or with the reason for which it is refused. The caller must
 // then end the stream, for which the sender may wait.
 func (st *ioStream) serve(ctx context.Context) error {
-	defer st.streams.Add(-1)
-	if st.streams.Add(1) > st.maxStreams {
-		return fmt.Errorf("%w: %d streams of clients are open, the limit", backend.ErrOverload, st.maxStreams)
+	hello, err := st.receiveHello()
+	if err != nil {
+		return err
 	}
-	if err := st.shakeHands(); err != nil {
+	open, limit := &st.streams, st.maxStreams
+	if hello.Side { // With a limit of their own, they never keep a client out.
+		open, limit = &st.sideStreams, limit/4
+	}
+	if err := countWithin(open, limit); err != nil {
+		return err
+	}
+	defer open.Add(-1)
+	if err := st.shakeHands(hello); err != nil {
 		return err
 	}
 	defer st.leaders.unsubscribe(st)
@@ -77,7 +86,7 @@ func (st *ioStream) serve(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	st.running.Go(func() { st.send(ctx) })
-	err := st.receive(ctx)
+	err = st.receive(ctx)
 	if !errors.Is(err, backend.ErrInvalid) {
 		return nil // the client ended the stream, nothing is wrong
 	}
@@ -85,12 +94,16 @@ func (st *ioStream) serve(ctx context.Context) error {
 	return err
 }
 
-// shakeHands receives HELLO and answers WELCOME. Updates from then on are sent after it.
-func (st *ioStream) shakeHands() error {
-	hello, err := st.receiveHello()
-	if err != nil {
-		return err
+func countWithin(streams *atomic.Int64, limit int64) error {
+	if streams.Add(1) > limit {
+		streams.Add(-1)
+		return fmt.Errorf("%w: %d streams of clients are open, the limit", backend.ErrOverload, limit)
 	}
+	return nil
+}
+
+// shakeHands answers HELLO with WELCOME. Updates from then on are sent after it.
+func (st *ioStream) shakeHands(hello pb.Hello) error {
 	st.client = hello.Client
 	if hello.Cluster != "" && st.cluster != "" && hello.Cluster != st.cluster {
 		return fmt.Errorf("%w: this is cluster %q, the client means %q", backend.ErrInvalid, st.cluster, hello.Cluster)
@@ -106,6 +119,10 @@ func (st *ioStream) shakeHands() error {
 
 // receiveHello has a time limit. After that, its goroutine goes on until the stream ends.
 func (st *ioStream) receiveHello() (pb.Hello, error) {
+	if err := countWithin(&st.greeting, st.maxStreams); err != nil {
+		return pb.Hello{}, err
+	}
+	defer st.greeting.Add(-1)
 	var frame []byte
 	got := make(chan error, 1)
 	st.running.Go(func() {

@@ -59,6 +59,9 @@ type DataConn struct {
 	large    *[]byte
 	// afterLarge: the next frame is probably large too, so what is read ahead would have to be copied.
 	afterLarge bool
+	// inPieces: see RepliesInPieces. rest is what Piece has yet to return of the last frame.
+	inPieces bool
+	rest     int
 	// joined has the prefixes and small frames that vector points to.
 	joined []byte
 	vector [][]byte
@@ -121,12 +124,39 @@ func (d *DataConn) frame(size int) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if d.from--; Type(first[0]) != TypeOp {
+	if d.from--; Type(first[0]) == TypeReply && d.inPieces {
+		d.rest = size - ReplySize
+		return d.next(ReplySize)
+	} else if Type(first[0]) != TypeOp {
 		return d.next(size)
 	}
 	ahead := d.in[d.from:min(d.to, d.from+size)]
 	d.from += len(ahead)
 	return bulk.Read(io.MultiReader(bytes.NewReader(ahead), d.conn), size)
+}
+
+// RepliesInPieces has Receive return only the header of a large REPLY. The caller then takes the Rest with Piece, and so
+// copies it to its destination while it is in the processor's cache.
+func (d *DataConn) RepliesInPieces() { d.inPieces = true }
+
+// Rest returns how many bytes of the last frame have not been returned yet.
+func (d *DataConn) Rest() int { return d.rest }
+
+// Piece returns some of these bytes. They are valid until the next call.
+func (d *DataConn) Piece() ([]byte, error) {
+	const pieceBytes = 64 << 10
+	if d.from == d.to {
+		if len(d.in) < pieceBytes {
+			d.in = make([]byte, pieceBytes)
+		}
+		n, err := io.ReadAtLeast(d.conn, d.in[:pieceBytes], 1)
+		if d.from, d.to = 0, n; err != nil {
+			return nil, err
+		}
+	}
+	n := min(d.rest, d.to-d.from)
+	d.rest -= n
+	return d.next(n)
 }
 
 // next returns the next n bytes.

@@ -74,7 +74,7 @@ func readRoutes(b []byte, count uint32) ([]Route, error) {
 
 // helloHead is the fixed part of HELLO:
 //
-//	0 type=1 | 1 zero | 2 version u16 | 4 length of cluster u16 | 6 length of client u16
+//	0 type=1 | 1 side u8 | 2 version u16 | 4 length of cluster u16 | 6 length of client u16
 //	8 cluster, client: UTF-8
 const helloHead = 8
 
@@ -85,12 +85,16 @@ type Hello struct {
 	Cluster string
 	// Client is who it is, in words for the server's log.
 	Client string
+	// Side marks a further stream, which the client can do without. Chunkservers up to release 4 refuse it.
+	Side bool
 }
 
 // AppendHello appends a HELLO frame, with names cut to MaxName.
 func AppendHello(b []byte, h Hello) []byte {
 	cluster, client := cutName(h.Cluster), cutName(h.Client)
-	b = append(b, byte(TypeHello), 0)
+	if b = append(b, byte(TypeHello), 0); h.Side {
+		b[len(b)-1] = 1
+	}
 	b = le.AppendUint16(b, h.Version)
 	b = le.AppendUint16(b, uint16(len(cluster)))
 	b = le.AppendUint16(b, uint16(len(client)))
@@ -110,14 +114,14 @@ func ReadHello(b []byte) (Hello, error) {
 	if err := checkHead(b, TypeHello, helloHead); err != nil {
 		return Hello{}, err
 	}
-	h := Hello{Version: le.Uint16(b[2:])}
+	h := Hello{Version: le.Uint16(b[2:]), Side: b[1] == 1}
 	if h.Version != Version {
 		return h, badVersion(h.Version)
 	}
 	cluster, client := int(le.Uint16(b[4:])), int(le.Uint16(b[6:]))
 	switch {
-	case b[1] != 0:
-		return h, badFrame("reserved byte of HELLO is not zero")
+	case b[1] > 1:
+		return h, badFrame("reserved bits of HELLO are not zero")
 	case cluster > MaxName || client > MaxName:
 		return h, badFrame("names of %d and %d bytes, at most %d", cluster, client, MaxName)
 	case len(b) != helloHead+cluster+client:

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -33,6 +34,8 @@ type Options struct {
 	// Streams is how many streams are kept to each chunkserver; a copyset's
 	// operations go over one of them. Default 1.
 	Streams int
+	// Cores is how many cores the client has. With four or more, deep reads get further streams. Default 1.
+	Cores int
 	// MaxOps and MaxBytes bound what is in flight on one stream: operations not
 	// answered yet, and bytes not sent yet. What comes beyond completes with
 	// ErrOverload. Defaults 8192 and 64 MiB.
@@ -156,6 +159,9 @@ func (c *Chunks) submit(op *backend.Op) error {
 	if op.Kind == backend.OpWrite {
 		copy((*frame)[pb.OpSize:], op.Data)
 	}
+	if op.Kind == backend.OpRead && len(s.sides) > 0 && s.laneForRead(l, op.Len).submit(op, frame) == nil {
+		return nil
+	}
 	if err := l.submit(op, frame); err != nil {
 		pb.Pool.Put(frame)
 		s.connectSoon()
@@ -174,7 +180,7 @@ func complete(op *backend.Op, err error) {
 // Cancel implements backend.Replicas.
 func (c *Chunks) Cancel(op *backend.Op) {
 	s := (*c.servers.Load())[op.Server]
-	if s != nil && s.lane(op.Chunk.Copyset).cancel(op) {
+	if s != nil && slices.ContainsFunc(s.allLanes(), func(l *lane) bool { return l.cancel(op) }) {
 		complete(op, errCancelled)
 	}
 }
@@ -219,7 +225,7 @@ func (c *Chunks) Close() error {
 	defer timeout.Stop()
 	expired := false
 	for _, s := range *c.servers.Load() {
-		for _, l := range s.lanes {
+		for _, l := range s.allLanes() {
 			idle := l.refuse()
 			if expired {
 				continue

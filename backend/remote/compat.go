@@ -13,11 +13,11 @@ import (
 // This file serves chunkservers of releases 1 and 2 during a rolling upgrade.
 
 // openFrames opens a data connection on raw, or a gRPC stream if the chunkserver is of release 1.
-func (k *link) openFrames(raw net.Conn) (pb.Stream, error) {
+func (k *link) openFrames(life context.Context, raw net.Conn) (pb.Stream, error) {
 	data, err := pb.OpenData(raw)
 	if errors.Is(err, pb.ErrOnlyGRPC) {
 		raw.Close()
-		return pb.OpenIO(k.life, k.conn)
+		return pb.OpenIO(life, k.conn)
 	}
 	return data, err
 }

@@ -238,6 +238,15 @@ func (l *lane) countDoneLocked() {
 	}
 }
 
+// deliver copies a piece of a reply into its read, unless that was cancelled or does not match the reply.
+func (l *lane) deliver(r pb.Reply, at int, piece []byte) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if slot := l.slots.get(r.Request); slot != nil && slot.op != nil && slot.op.Kind == backend.OpRead && len(slot.op.Data) == r.Length {
+		copy(slot.op.Data[at:], piece)
+	}
+}
+
 // claim takes the operation that a reply answers out of its slot; nil for one that
 // was cancelled.
 func (l *lane) claim(request uint64) (*backend.Op, error) {

@@ -61,7 +61,10 @@ func (k *link) open(limit, life context.Context) (err error) {
 	o.ConnectTimeout = timing.Of(k.s.c.where).Stretch(o.ConnectTimeout)
 	k.conn, err = grpc.NewClient("passthrough:///"+k.address, clientOptions(o, k.s.dial)...)
 	for err == nil && len(k.streams) < len(k.s.lanes) {
-		err = k.openStream(limit)
+		var st *stream
+		if st, k.welcome, err = k.openStream(limit, k.life, false); err == nil {
+			k.streams = append(k.streams, st)
+		}
 	}
 	if !stop() {
 		return fmt.Errorf("%s: no answer within %v", k.address, o.ConnectTimeout)
@@ -72,31 +75,30 @@ func (k *link) open(limit, life context.Context) (err error) {
 	return nil
 }
 
-func (k *link) openStream(limit context.Context) error {
+func (k *link) openStream(limit, life context.Context, side bool) (_ *stream, welcome pb.Welcome, _ error) {
 	raw, err := k.s.dial(limit, k.address)
 	if err != nil {
-		return err
+		return nil, welcome, err
 	}
-	context.AfterFunc(k.life, func() { raw.Close() })
+	context.AfterFunc(life, func() { raw.Close() })
 	st := new(stream)
 	_, st.encrypted = raw.RemoteAddr().(backend.Peer)
-	if st.Stream, err = k.openFrames(raw); err != nil {
-		return err
+	if st.Stream, err = k.openFrames(life, raw); err != nil {
+		return nil, welcome, err
 	}
 	// If that fails, Receive has the reason.
-	_ = st.Send(pb.AppendHello(nil, pb.Hello{Version: pb.Version, Cluster: k.s.c.opts.Cluster, Client: k.s.c.opts.Client}))
+	_ = st.Send(pb.AppendHello(nil, pb.Hello{Version: pb.Version, Cluster: k.s.c.opts.Cluster, Client: k.s.c.opts.Client, Side: side}))
 	frame, err := st.Receive()
 	if err != nil {
-		return errors.New(err.Error()) // a refusal of the stream must not pass for the outcome of an operation
+		return nil, welcome, errors.New(err.Error()) // a refusal of the stream must not pass for the outcome of an operation
 	}
-	if k.welcome, err = pb.ReadWelcome(frame); err != nil {
-		return err
+	if welcome, err = pb.ReadWelcome(frame); err != nil {
+		return nil, welcome, err
 	}
-	if k.welcome.Server != k.s.id {
-		return fmt.Errorf("%w: %v answers where %v should be", backend.ErrNotFound, k.welcome.Server, k.s.id)
+	if welcome.Server != k.s.id {
+		return nil, welcome, fmt.Errorf("%w: %v answers where %v should be", backend.ErrNotFound, welcome.Server, k.s.id)
 	}
-	k.streams = append(k.streams, st)
-	return nil
+	return st, welcome, nil
 }
 
 // serve puts the link to use until it breaks, and returns when all of its goroutines
@@ -116,6 +118,9 @@ func (k *link) serve() error {
 	for i, l := range s.lanes {
 		running.Go(func() { l.send(k.life) })
 		running.Go(func() { k.abort(k.receive(l, k.streams[i])) })
+	}
+	for _, side := range s.sides {
+		running.Go(func() { k.keepSide(side) })
 	}
 	k.abort(k.watch())
 	k.close()
@@ -161,13 +166,19 @@ func (k *link) close() {
 
 // receive is the receiver's loop for one stream; it returns why the stream ended.
 func (k *link) receive(l *lane, st *stream) error {
+	data, _ := st.Stream.(*pb.DataConn)
+	if data != nil {
+		data.RepliesInPieces()
+	}
 	for {
 		frame, err := st.Receive()
 		if err != nil {
 			return err
 		}
 		st.silent.Store(0)
-		if pb.Type(frame[0]) == pb.TypeReply {
+		if data != nil && data.Rest() > 0 {
+			err = largeReply(l, frame, data)
+		} else if pb.Type(frame[0]) == pb.TypeReply {
 			err = k.reply(l, frame)
 		} else {
 			err = k.updateRoutes(frame)
@@ -207,6 +218,28 @@ func (k *link) reply(l *lane, frame []byte) error {
 	}
 	complete(op, err)
 	return nil
+}
+
+// largeReply receives the data of a read. The operation stays in its slot until all is there, so that it can be cancelled if
+// the server hangs in the middle.
+func largeReply(l *lane, header []byte, from *pb.DataConn) error {
+	r, err := pb.ReadReply(header, len(header)+from.Rest())
+	if err != nil {
+		return err
+	}
+	for from.Rest() > 0 {
+		at := r.Length - from.Rest()
+		piece, err := from.Piece()
+		if err != nil {
+			return err
+		}
+		l.deliver(r, at, piece)
+	}
+	op, err := l.claim(r.Request)
+	if op != nil {
+		complete(op, fill(op, r, nil))
+	}
+	return err
 }
 
 // fill gives a successful read its data.

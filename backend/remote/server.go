@@ -50,6 +50,9 @@ type server struct {
 	c     *Chunks
 	id    backend.ServerID
 	lanes []*lane
+	sides []sideLane
+	// turn is the lane that reads take at present: 0 for their own, and then the side lanes.
+	turn atomic.Int32
 
 	// kick has a token when somebody wants the server.
 	kick chan struct{}
@@ -74,6 +77,9 @@ func newServer(c *Chunks, id backend.ServerID) *server {
 	s := &server{c: c, id: id, kick: make(chan struct{}, 1)}
 	for range c.opts.Streams {
 		s.lanes = append(s.lanes, newLane(s))
+	}
+	for range sideLanesFor(c.opts.Cores) {
+		s.sides = append(s.sides, newSideLane(s))
 	}
 	s.connectSoon()
 	return s

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime"
 	"sync"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -55,7 +56,7 @@ func Connect(ctx context.Context, c Cluster, o Options) (*Store, error) {
 		return nil, errors.Join(err, meta.Close())
 	}
 	links.CatchUp(ctx, meta.Addresses())
-	chunks := remote.NewChunks(meta, remote.Options{Client: o.Owner, Dial: links.Dial(identity.Chunkserver), Logger: o.Log})
+	chunks := remote.NewChunks(meta, remote.Options{Client: o.Owner, Cores: runtime.GOMAXPROCS(0), Dial: links.Dial(identity.Chunkserver), Logger: o.Log})
 	following, unfollow := context.WithCancel(context.Background())
 	var follower sync.WaitGroup
 	follower.Go(func() { links.Follow(following, meta.Addresses) })

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"runtime"
 	"sync"
 	"time"
 
@@ -133,7 +134,7 @@ func ConnectCluster(ctx context.Context, c Config, tls certs.Config, log *slog.L
 		return nil, errors.Join(err, meta.Close())
 	}
 	links.CatchUp(ctx, meta.Addresses())
-	chunks := remote.NewChunks(meta, remote.Options{Client: c.Owner, Dial: links.Dial(identity.Chunkserver), Logger: log})
+	chunks := remote.NewChunks(meta, remote.Options{Client: c.Owner, Cores: runtime.GOMAXPROCS(0), Dial: links.Dial(identity.Chunkserver), Logger: log})
 	following, unfollow := context.WithCancel(context.Background())
 	var follower sync.WaitGroup
 	follower.Go(func() { links.Follow(following, meta.Addresses) })
