@@ -298,7 +298,7 @@ type Speed string
 const (
 	// SpeedQuiet: as little as lost replicas allow.
 	SpeedQuiet Speed = "quiet"
-	// SpeedNormal: what clients do not notice.
+	// SpeedNormal: what clients do not notice, and for lost replicas what they can bear.
 	SpeedNormal Speed = "normal"
 	// SpeedFast: all there is.
 	SpeedFast Speed = "fast"

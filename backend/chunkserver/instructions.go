@@ -134,7 +134,12 @@ func (e *executor) runTask(ctx context.Context, wanted backend.Instruction, wipe
 		if r == nil || r.Status().Leader != e.id() {
 			return nil
 		}
-		if _, err := r.Reconcile(ctx, wanted.Peers, wanted.Rebuild); err != nil || !e.shallHandOver(wanted) {
+		learners := len(r.Status().Learners)
+		_, err := r.Reconcile(ctx, wanted.Peers, wanted.Rebuild)
+		if len(r.Status().Learners) < learners {
+			e.reportSoon() // The next copy may wait for this one.
+		}
+		if err != nil || !e.shallHandOver(wanted) {
 			return err
 		}
 		e.log.Info("another server shall lead", "copyset", uint32(id), "to", uint32(wanted.Leader), "because", "it leads fewer copysets")

@@ -17,6 +17,8 @@ const (
 	// repairRate is kept for lost replicas, whatever clients do: until they are made again, the next fault may
 	// lose data.
 	repairRate = 20 << 20
+	// firstRepairRate is what a repair begins with.
+	firstRepairRate = 100 << 20
 	// patientRate is what is left for copies that nobody needs. They begin with it.
 	patientRate = 1 << 20
 	// startFactor is how much faster copies become in each of their first seconds.
@@ -31,6 +33,8 @@ const (
 	slowerBy = 1.3
 	// noticeable is the latency below which nobody minds.
 	noticeable = 2 * time.Millisecond
+	// bearable is how long one request in a hundred may take while lost replicas are rebuilt.
+	bearable = 50 * time.Millisecond
 )
 
 // pace decides how fast replicas are copied from and to this server. It watches how long clients wait. While they
@@ -96,13 +100,28 @@ func (p copyPace) WaitN(ctx context.Context, bytes int) error { return p.wait(ct
 func (p *pace) run(ctx context.Context) {
 	for await.Sleep(ctx, beat.Until(paceEvery)) {
 		seen := p.clients.take()
-		r := p.governor.look(&seen, p.copied.Swap(0))
+		copied := p.copied.Swap(0)
+		r, urgent := p.governor.look(&seen, copied), nextRepairRate(float64(p.repair.Limit()), &seen, copied)
 		if p.chosenSpeed() == backend.SpeedQuiet {
-			r = min(r, repairRate/4)
+			r, urgent = min(r, repairRate/4), repairRate
 		}
-		p.repair.SetLimit(rate.Limit(max(r, repairRate)))
+		p.repair.SetLimit(rate.Limit(max(r, urgent)))
 		p.patient.SetLimit(rate.Limit(max(r, patientRate)))
 	}
+}
+
+// nextRepairRate returns the rate for lost replicas, after a second in which so many bytes were copied. Redundancy is worth
+// a delay that clients notice, so it doubles for as long as their latency is bearable.
+func nextRepairRate(was float64, seen *histogram, copied int64) float64 {
+	switch {
+	case seen.p99() > bearable:
+		was = min(was, float64(copied)) / 2
+	case copied == 0: // The next copyset may follow in a moment.
+		was = max(0.9*was, firstRepairRate)
+	default:
+		was = max(0.9*was, 2*min(was, float64(copied)))
+	}
+	return max(was, repairRate)
 }
 
 // governor finds the rate that clients do not notice. It has no clock: look is called once a second.

@@ -133,3 +133,20 @@ func TestLoadsAreAveraged(t *testing.T) {
 		t.Errorf("a minute later they are %.1f", l.of(1))
 	}
 }
+
+func TestRebuildIsAsFastAsClientsCanBear(t *testing.T) {
+	const disk = 1000 << 20
+	rate := nextRepairRate(repairRate, clientsAt(time.Millisecond, 500), 0)
+	for _, phase := range []struct {
+		p99     time.Duration
+		seconds int
+		want    float64
+	}{{20 * time.Millisecond, 5, 2 * disk}, {80 * time.Millisecond, 1, disk / 2}, {80 * time.Millisecond, 20, repairRate}} {
+		for range phase.seconds {
+			rate = nextRepairRate(rate, clientsAt(phase.p99, 500), int64(min(rate, disk)))
+		}
+		if rate != phase.want {
+			t.Errorf("after %d s with a p99 of %v, the rate is %.0f MiB/s", phase.seconds, phase.p99, rate/(1<<20))
+		}
+	}
+}

@@ -23,6 +23,9 @@ import (
 // peerIdle is how long an unused connection to another chunkserver is kept.
 const peerIdle = time.Minute
 
+// exportWindow is how much of a chunk may be on its way.
+const exportWindow = 2 << 20
+
 // peerRedial finds a peer again within a second of its return, or five if packets were dropped. Calls fail at once
 // between two tries, and gRPC's own pauses grow to two minutes.
 var peerRedial = grpc.ConnectParams{
@@ -77,6 +80,7 @@ func (p *peers) client(id backend.ServerID) (pb.ChunkClient, error) {
 		grpc.WithIdleTimeout(peerIdle),
 		grpc.WithConnectParams(peerRedial),
 		grpc.WithDisableServiceConfig(),
+		grpc.WithInitialWindowSize(exportWindow), grpc.WithInitialConnWindowSize(connWindow),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxControlMessage)),
 	}
 	if p.dial != nil {
@@ -107,7 +111,7 @@ func (p *peers) Export(ctx context.Context, server backend.ServerID, id backend.
 		Chunk:  &pb.ChunkRef{Id: uint64(ref.ID), Copyset: uint32(ref.Copyset), Size: ref.Size},
 		Volume: uint64(req.Volume), MinApplied: req.MinApplied, Only: req.Only,
 		FirstBlock: uint32(req.First), BlockCount: uint32(req.Count), Fingerprints: req.Have, Have: holesOf(req.Have), Lost: req.Lost,
-	})
+	}, grpc.ForceCodecV2(new(exportCodec)))
 	if err != nil {
 		return copyset.ExportInfo{}, pb.FromStatus(server.String(), err)
 	}

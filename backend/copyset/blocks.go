@@ -192,7 +192,7 @@ func (w *blockWriter) distrust(blocks []int) error {
 // change makes one change of whole blocks, waiting while the disk is full.
 func (w *blockWriter) change(kind backend.OpKind, off, length int64, data []byte) error {
 	for {
-		err := w.space.do(&backend.Op{
+		err := w.space.doQueued(&backend.Op{
 			Kind: kind, Volume: w.vol, Epoch: state.StoreEpoch, Chunk: w.ref, Off: off, Len: length, Data: data,
 		})
 		if !errors.Is(err, backend.ErrNoSpace) {

@@ -97,6 +97,11 @@ func (c *core) do(op *backend.Op) error {
 	if c.store.Try(op) {
 		return op.Err
 	}
+	return c.doQueued(op)
+}
+
+// doQueued is do without Try, so that the store sends a large write to the disk at once.
+func (c *core) doQueued(op *backend.Op) error {
 	done := make(waits.Done[backend.Op], 1)
 	op.Done = done
 	c.store.Submit(op)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
+	"github.com/opencurve/curve-nbd/internal/hugepage"
 )
 
 var (
@@ -132,6 +133,10 @@ func (n *installer) checkFile(ctx context.Context, ref backend.ChunkRef, vol bac
 // copyFrom writes the blocks that a peer sends, and returns which these were.
 func (n *installer) copyFrom(ctx context.Context, server backend.ServerID, req ExportRequest) (sent BlockSet, info ExportInfo, err error) {
 	w := blockWriter{space: n.space, ref: req.Chunk, vol: req.Volume}
+	if buf := hugepage.Get(0); buf != nil { // It is aligned for direct writes.
+		defer hugepage.Put(buf)
+		w.data = *buf
+	}
 	info, err = n.export(ctx, server, req, n.timeout, func(b Block) error {
 		n.pulled.Add(1)
 		if !n.resync.complete { // later rounds are never paced, or the follower could stay behind for ever

@@ -8,7 +8,9 @@ import (
 	"strings"
 
 	"github.com/urfave/cli/v2"
+	"google.golang.org/grpc/experimental"
 
+	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
 	"github.com/opencurve/curve-nbd/internal/daemon/background"
@@ -18,6 +20,7 @@ import (
 )
 
 func main() {
+	experimental.SetDefaultBufferPool(pb.Pool) // gRPC's own clears 1 MiB for each message above 32 KiB.
 	starter := background.FindStarter()
 	code := run(context.Background(), os.Args, os.Stdout, os.Stderr)
 	starter.Tell(code)

@@ -129,7 +129,7 @@ func clusterSpeedCommand() *cli.Command {
 prints the present speed.
 
    quiet    as little as lost replicas allow
-   normal   as much as clients do not notice
+   normal   as much as clients do not notice; for lost replicas, up to a p99 of 50 ms
    fast     all there is, and more copies at a time
 
    curve-nbd cluster speed fast`,

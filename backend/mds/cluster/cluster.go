@@ -59,8 +59,10 @@ type Cluster struct {
 	scheduled time.Time // when the scheduler last ran
 	balanced  time.Time // when it last looked for improvements
 	nothing   time.Time // when it last found nothing to do
-	spread    time.Time // when a replica last moved to make servers more equal
-	grown     time.Time // when it last looked for missing copysets, or a new server joined
+	// planned is what was stored at the last plan. A change of it, such as a retirement, ends the scheduler's rest.
+	planned *topology
+	spread  time.Time // when a replica last moved to make servers more equal
+	grown   time.Time // when it last looked for missing copysets, or a new server joined
 	// first has the highest id of each pool's first copysets, if this MDS has created them.
 	first map[string]backend.CopysetID
 }

@@ -282,6 +282,9 @@ func (c *Cluster) keep(known *topology, r *backend.Report, heartbeat bool) bool 
 			s.leads++
 			c.led[status.Copyset] = s.at
 			c.noteLeader(status.Copyset, lead{r.Server, s.at})
+			if was := before[status.Copyset]; was != nil && len(status.Learners) < len(was.status.Learners) {
+				c.scheduled, c.nothing = time.Time{}, time.Time{} // A copy has ended, so the next one can begin.
+			}
 		}
 		now := &replica{status: status, heartbeat: s.heartbeat, previous: previous}
 		now.compare(before[status.Copyset])

@@ -77,7 +77,7 @@ func serverFor(s *backend.ServerInfo) schedule.Server {
 	case s.State == backend.ServerOffline:
 		one.State = schedule.Gone
 	case s.State == backend.ServerRetiring, s.State == backend.ServerRetired:
-		one.State = schedule.Retiring
+		one.State, one.GivenUp = schedule.Retiring, s.Silent
 	case s.Silent:
 		one.State = schedule.Silent
 	case !s.MaintainedUntil.IsZero():
@@ -135,11 +135,12 @@ func (c *Cluster) plan() []schedule.Step {
 	c.mu.Lock()
 	v, now := c.view(), c.now()
 	due := c.opts.BalanceEvery > 0 && now.Sub(c.balanced) >= c.opts.BalanceEvery
-	if !due && (now.Before(c.nothing.Add(afterNothing)) || !slices.ContainsFunc(v.servers, isUrgent) && len(c.stored.Load().goals) == 0) {
+	if !due && (now.Before(c.nothing.Add(afterNothing)) && c.planned == c.stored.Load() || !slices.ContainsFunc(v.servers, isUrgent) && len(c.stored.Load().goals) == 0) {
 		c.mu.Unlock()
 		return nil
 	}
 	policy, known := c.policy(), c.situation(v)
+	c.planned = c.stored.Load()
 	if due {
 		c.balanced = now
 	} else {

@@ -36,7 +36,7 @@ func (p *planner) needOf(c *copyset) (out *server, need Need) {
 		need Need
 		bad  func(*server) bool
 	}{
-		{Repair, func(s *server) bool { return s.State == Gone }},
+		{Repair, func(s *server) bool { return s.State == Gone || s.GivenUp }},
 		{Relief, func(s *server) bool { return s.needsRelief() }},
 		{apart, func(s *server) bool { return s == crowded }},
 		{Retire, func(s *server) bool { return s.State == Retiring }},

@@ -161,7 +161,7 @@ func (c *copyset) canChange() bool {
 // heard is how many replicas are on servers that report.
 func (c *copyset) heard() (n int) {
 	for _, s := range c.peers {
-		if s.State != Gone && s.State != Silent {
+		if s.State != Gone && s.State != Silent && !s.GivenUp {
 			n++
 		}
 	}

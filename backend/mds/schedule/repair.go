@@ -7,7 +7,7 @@ import (
 
 // repair replaces the replicas that are lost, those of the copysets with the fewest others first.
 func (p *planner) repair() {
-	isLost := func(s *server) bool { return s.State == Gone && !p.waits[s.ID] }
+	isLost := func(s *server) bool { return s.State == Gone && !p.waits[s.ID] || s.GivenUp }
 	var lost []*copyset
 	for _, c := range p.copysets {
 		if c.canChange() && slices.ContainsFunc(c.peers, isLost) {

@@ -61,6 +61,8 @@ type Server struct {
 	Excused bool
 	// CutOff: it reports, but no copy gets through to it.
 	CutOff bool
+	// GivenUp: it retires and is silent, as when a dead disk is replaced. Its replicas count as lost.
+	GivenUp bool
 	// Pool is "" for the default pool. Place and Grow take a view with only one pool.
 	Pool string
 }
