@@ -41,7 +41,7 @@ func newGRPC(io *ioService, c *control) (*grpc.Server, *health.Server) {
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: keepaliveMin, PermitWithoutStream: true}),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: keepaliveAfter, Timeout: keepaliveTimeout}),
 		experimental.BufferPool(pb.Pool),
-		grpc.WriteBufferSize(2*paceBurst), grpc.SharedWriteBuffer(true), // one system call for each message of an export
+		grpc.WriteBufferSize(2*paceBurst), // one system call for each message of an export
 		grpc.ChainUnaryInterceptor(pb.AuthorizeUnary, withStatus),
 		grpc.StreamInterceptor(pb.AuthorizeStream),
 		grpc.WaitForHandlers(true), // Stop ends their contexts; the replicas close after it

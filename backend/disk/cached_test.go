@@ -36,13 +36,13 @@ func TestDirectReadSeesDirtyPagesAndCachesNothing(t *testing.T) {
 		if dirty, all := f.Uncached(100, 5000), f.Uncached(0, mib); dirty != 0 || all != mib*3/4 {
 			t.Errorf("mincore %v: the cache lacks %d of the dirty bytes and %d of all, want 0 and three quarters", withMincore, dirty, all)
 		}
-		if err := f.ReadDirect(got, 0); err != nil || !bytes.Equal(got, want) {
+		if err := readDirect(f, got, 0); err != nil || !bytes.Equal(got, want) {
 			t.Errorf("a direct read returns other data than was written: %v", err)
 		}
 		if n := f.Uncached(mib/2, mib/2); n != mib/2 {
 			t.Errorf("a direct read has cached %d bytes", mib/2-n)
 		}
-		if err := f.ReadDirect(got, 4096); err == nil {
+		if err := readDirect(f, got, 4096); err == nil {
 			t.Error("a direct read beyond the end succeeds")
 		}
 	}
@@ -66,4 +66,15 @@ func TestCachedPagesAreSeenThroughOverlayFS(t *testing.T) {
 	if n := f.(*osFile).Uncached(0, 1<<20); n != 0 {
 		t.Errorf("the cache is said to lack %d bytes that have just been written", n)
 	}
+}
+
+func readDirect(f *osFile, p []byte, off int64) error {
+	fd, err := f.OpenDirect()
+	if err != nil {
+		return err
+	}
+	direct := &osFile{fd: fd}
+	defer direct.Close()
+	_, err = direct.ReadAt(p, off)
+	return err
 }
