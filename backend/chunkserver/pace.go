@@ -39,7 +39,8 @@ const (
 
 // pace decides how fast replicas are copied from and to this server. It watches how long clients wait. While they
 // do not wait longer than they did without copies, copies become faster; else slower at once. A server that sends and
-// one that receives each have their own pace, and the slower one counts.
+// one that receives each have their own pace, and the slower one counts. Lost replicas may delay clients more: up to a
+// p99 of bearable.
 type pace struct {
 	clients latencies
 	// repair is for replicas that are missing, patient for those that only make the cluster better.

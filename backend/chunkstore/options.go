@@ -21,7 +21,8 @@ type Options struct {
 	// CleanAfter is how long a chunk must be idle before its dirty mark is removed. Default 30 s.
 	CleanAfter time.Duration
 	// These are numbers of goroutines: how many changes and how many reads run at the same time,
-	// how many volumes are flushed, and how many files are synced. Defaults 16, 16, 4, 16.
+	// how many volumes are flushed, and how many files are synced. Defaults 16, 16, 4, 16. With Linux AIO, a
+	// flush syncs more files than SyncWorkers at once.
 	WriteWorkers, ReadWorkers, FlushWorkers, SyncWorkers int
 	// QueueDepth bounds the operations that wait: for each write worker, for all read workers
 	// together, and for all flushes together. Default 256.
