@@ -9,6 +9,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // The database has PostgreSQL's default settings, and 300 MiB of tables, which is more than its shared buffers.
@@ -73,7 +75,7 @@ func (s *subject) withDatabase(volume string, format bool, use func(dir string))
 	if format {
 		s.output("mkfs.ext4", "-q", "-E", fmt.Sprintf("root_owner=%d:%[1]d,nodiscard,lazy_itable_init=0,lazy_journal_init=0", nobody), device)
 	}
-	defer func() { s.ok(syscall.Unmount(dir+"/ext4", 0)) }()
+	defer func() { s.ok(os.NewSyscallError("unmount ext4", syscall.Unmount(dir+"/ext4", 0))) }()
 	if !s.ok(syscall.Mount(device, dir+"/ext4", "ext4", 0, "")) {
 		return
 	}
@@ -81,8 +83,25 @@ func (s *subject) withDatabase(volume string, format bool, use func(dir string))
 		s.postgres(dir, "initdb")
 	}
 	s.postgres(dir, "pg_ctl", "start", "-l", "server.log", "-o", "-h '' -k "+dir)
-	defer s.postgres(dir, "pg_ctl", "stop")
+	defer s.stopPostgres(dir)
 	use(dir)
+}
+
+// stopPostgres returns when the server's process has ended. pg_ctl waits only until the server has removed its pid file, and
+// for a moment after that the server still keeps the file system from being unmounted.
+func (s *subject) stopPostgres(dir string) {
+	var pid int
+	text, _ := os.ReadFile(dir + "/ext4/data/postmaster.pid") // pg_ctl reports a server that does not run.
+	_, _ = fmt.Sscan(string(text), &pid)
+	process, err := unix.PidfdOpen(pid, 0)
+	if s.postgres(dir, "pg_ctl", "stop"); err != nil {
+		s.ok(os.NewSyscallError("pidfd_open", err))
+		return
+	}
+	defer unix.Close(process)
+	for err = unix.EINTR; err == unix.EINTR; {
+		_, err = unix.Poll([]unix.PollFd{{Fd: int32(process), Events: unix.POLLIN}}, int(time.Minute.Milliseconds()))
+	}
 }
 
 // nobody is the user of PostgreSQL, which refuses to be root.
