@@ -15,7 +15,7 @@ const (
 	chartRow       = 16
 )
 
-var chartTemplate = template.Must(template.New("chart").Parse(`<svg xmlns="http://www.w3.org/2000/svg" width="900" height="{{.Height}}" font-family="sans-serif" font-size="12">
+var chartTemplate = template.Must(template.New("chart").Parse(`<svg xmlns="http://www.w3.org/2000/svg" width="960" height="{{.Height}}" font-family="sans-serif" font-size="12">
 <rect width="100%" height="100%" fill="white"/>
 <text x="10" y="20" font-size="14">Speed of curve-nbd, as a multiple of the fastest peer in each row</text>
 {{range .Titles}}<text x="10" y="{{.Y}}" font-weight="bold">{{.Label}}</text>

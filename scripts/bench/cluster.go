@@ -59,6 +59,22 @@ func startCluster(c config, ours func(flags ...string) *server) (*server, *playg
 	return s, cluster, nil
 }
 
+// keepLogs copies the logs of a cluster, whose directory is removed at the end of the run. It returns a remark for an error
+// that says where they are, and "" for a server without a cluster.
+func (s *server) keepLogs() string {
+	if s.cluster == nil {
+		return ""
+	}
+	dir, err := os.MkdirTemp("", "bench-logs-")
+	if err == nil {
+		err = os.CopyFS(dir, os.DirFS(s.cluster.Path("logs")))
+	}
+	if err != nil {
+		return fmt.Sprintf("; the cluster's logs cannot be kept: %v", err)
+	}
+	return "; the cluster's logs are in " + dir
+}
+
 // fileArgs turn a workload into fio's own IO on a file: as many jobs as the queue
 // is deep, each of which syncs what it wrote before it goes on.
 func (s *server) fileArgs(w workload) []string {

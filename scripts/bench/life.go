@@ -27,7 +27,9 @@ type lifeRow struct {
 }
 
 const (
+	// headline is the length of the rows that README quotes. With it in all rows, five rounds would take over four hours.
 	headline = time.Minute
+	medium   = 10 * time.Second
 	brief    = 4 * time.Second
 
 	logWrites     = "--rw=write --bs=8k --fsync=1"
@@ -39,45 +41,52 @@ const (
 // lifeRows come in the order of a volume's life, because the later ones leave snapshots behind.
 func lifeRows(cluster bool) []lifeRow {
 	full, cloneLimit := (*subject).full, ""
+	flushed, streams, writes, database := headline, medium, medium, medium
 	if cluster {
+		flushed, streams, writes, database = brief, headline, 90*time.Second, headline
 		cloneLimit = " --io_size=6m" // Ceph copies 4 MiB for each first write, and would run out of space.
 	}
 	rows := []lifeRow{
 		{"128k reads, depth 1", brief, full, passes("--rw=read --bs=128k")},
 		{"1M reads, depth 1", brief, full, passes("--rw=read --bs=1M")},
-		{"1M reads, depth 16", headline, full, passes("--rw=read --bs=1M --iodepth=16")},
+		{"1M reads, depth 16", streams, full, passes("--rw=read --bs=1M --iodepth=16")},
 		{"4k random reads, depth 1", brief, full, passes("--rw=randread --bs=4k")},
-		{"4k random reads, depth 32", headline, full, passes("--rw=randread --bs=4k --iodepth=32")},
-		{"1M writes, depth 16", headline, full, passes(largeWrites)},
-		{"4k random writes, depth 32", 90 * time.Second, full, passes("--rw=randwrite --bs=4k --iodepth=32")},
+		{"4k random reads, depth 32", brief, full, passes("--rw=randread --bs=4k --iodepth=32")},
+		{"1M writes, depth 16", medium, full, passes(largeWrites)},
+		{"4k random writes, depth 32", writes, full, passes("--rw=randwrite --bs=4k --iodepth=32")},
 		{"8k log writes, each flushed", brief, full, passes(logWrites)},
 		{"16k reads and writes 70/30, flush after 16", brief, full, passes(transactions)},
-		{"4k random writes, flush after 32", headline, full, passes(flushedWrites)},
-		{"32k random writes, flush after 256", headline, full, passes("--rw=randwrite --bs=32k --iodepth=16 --fsync=256")},
+		{"4k random writes, flush after 32", flushed, full, passes(flushedWrites)},
+		{"32k random writes, flush after 256", medium, full, passes("--rw=randwrite --bs=32k --iodepth=16 --fsync=256")},
 	}
 	if cluster {
 		rows = append(rows, lifeRow{"rebuild of a lost disk, in MiB", 0, full, (*subject).rebuild})
 	}
 	return append(rows, []lifeRow{
-		{"pgbench on ext4, in transactions", headline, (*subject).database, (*subject).pgbench},
+		{"pgbench on ext4, in transactions", database, (*subject).database, (*subject).pgbench},
 		{"clone: 16k reads and writes 70/30, flush after 16", brief, (*subject).newClone, onePass(transactions + cloneLimit)},
 		{"snapshot: 8k log writes, each flushed", brief, (*subject).afterSnapshot, onePass(logWrites)},
 		{"snapshot: 4k random writes, flush after 32", brief, (*subject).afterSnapshot, onePass(flushedWrites)},
-		{"24 snapshots: 1M reads, depth 4", headline, (*subject).withHistory, passes("--rw=read --bs=1M --iodepth=4")},
+		{"24 snapshots: 1M reads, depth 4", medium, (*subject).withHistory, passes("--rw=read --bs=1M --iodepth=4")},
 		{"24 snapshots: 4k random reads, depth 32", brief, (*subject).withHistory, passes("--rw=randread --bs=4k --iodepth=32")},
 		{"new, 100 GiB: 8k log writes, each flushed", brief, (*subject).thin, onePass(logWrites)},
 		{"new, 100 GiB: 4k random writes, flush after 32", brief, (*subject).thin, onePass(flushedWrites)},
 	}...)
 }
 
+// delayRows has the small requests only under Linux's default, because the large ones show what a congestion control costs.
 func delayRows(algorithm string) []lifeRow {
 	full := (*subject).full
-	return []lifeRow{
-		{algorithm + ": 1M writes, depth 16", headline, full, passes(largeWrites)},
+	rows := []lifeRow{
+		{algorithm + ": 1M writes, depth 16", medium, full, passes(largeWrites)},
 		{algorithm + ": 1M reads, depth 16", brief, full, passes("--rw=read --bs=1M --iodepth=16")},
-		{algorithm + ": 8k log writes, each flushed", brief, full, passes(logWrites)},
-		{algorithm + ": 4k random writes, depth 32", brief, full, passes("--rw=randwrite --bs=4k --iodepth=32")},
 	}
+	if algorithm != "cubic" {
+		return rows
+	}
+	return append(rows,
+		lifeRow{algorithm + ": 8k log writes, each flushed", brief, full, passes(logWrites)},
+		lifeRow{algorithm + ": 4k random writes, depth 32", brief, full, passes("--rw=randwrite --bs=4k --iodepth=32")})
 }
 
 // runDelayed starts new clusters for each congestion control, because a connection keeps the one that it began with.
@@ -121,15 +130,17 @@ func runLife(c config, store string, rows []lifeRow) (*results, error) {
 				volume := row.prepare(s)
 				s.use(volume)
 				s.settle()
-				if table.add(workload{name: row.name}, s.served, row.run(s, volume, row.length)); !s.ok(nil) {
+				one := row.run(s, volume, row.length)
+				if !s.ok(nil) {
 					return
 				}
+				table.add(workload{name: row.name}, s.served, one)
 			}
 			table.printLifeRow(os.Stdout, row.name)
 		}
 	})
-	if err == nil && c.jsonFile != "" {
-		err = table.save(c.jsonFile)
+	if c.jsonFile != "" { // An error in a late row must not cost the results of an hour.
+		err = errors.Join(err, table.save(c.jsonFile))
 	}
 	return table, err
 }

@@ -417,7 +417,7 @@ func (s *server) cpuTimes() ([]time.Duration, error) {
 	for _, p := range append(own, s.others...) {
 		t, err := cpuTime(p.pid)
 		if err != nil {
-			return nil, fmt.Errorf("%s is gone: %s", p.name, log())
+			return nil, fmt.Errorf("%s is gone: %w%s\n%s", p.name, err, s.keepLogs(), log())
 		}
 		times = append(times, t)
 	}
