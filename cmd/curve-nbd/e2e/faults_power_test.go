@@ -3,7 +3,9 @@
 package e2e
 
 import (
+	"bytes"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"os"
 	"os/exec"
@@ -12,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/nbdtest"
@@ -52,6 +55,54 @@ func TestPowerCutsOfRealDisksLoseNoAcknowledgedWrite(t *testing.T) {
 		f.awaitHealthy()
 	}
 	f.compareReplicas()
+}
+
+var _ = tier.Add(TestPowerCutOfOneMachineLosesNoFlushedWrite, tier.Faults)
+
+// A flush of many chunks submits its fdatasyncs with Linux AIO, which the simulated disks do not have. The power fails right
+// after such a flush, so that no later sync can make up for it. Every other time, the writes go to the layers of a snapshot.
+func TestPowerCutOfOneMachineLosesNoFlushedWrite(t *testing.T) {
+	parallelInShortForm(t)
+	const chunks, block = 150, 4096 // One submission takes 128 chunks.
+	dir := socketDir(t)
+	disk := newVolatileDisk(t, dir+"/disk")
+	boot := func() *gateway {
+		return serve(t, nil, "--data-dir", disk.dir+"/data", "--nbd-listen", "unix:"+socketDir(t)+"/nbd.sock")
+	}
+	g := boot()
+	g.must("volume", "create", "db", "--size", fmt.Sprint(chunks*backend.DefaultChunkSize))
+	content := rand.NewChaCha8([32]byte{})
+	random, flushed := rand.New(content), map[uint64][]byte{}
+	for cut := range scaled(2, 6) {
+		if cut%2 == 1 {
+			g.must("volume", "snapshot", "create", fmt.Sprint("db@s", cut))
+		}
+		conn := g.open("db")
+		for range 2 { // The first flush may have to create files, which it does one by one.
+			for chunk := range uint64(chunks) {
+				off, data := chunk*backend.DefaultChunkSize+random.Uint64N(8)*block, make([]byte, block)
+				_, _ = content.Read(data)
+				must(t, conn.Write(t.Context(), data, off, 0))
+				flushed[off] = data
+			}
+			must(t, conn.Flush(t.Context()))
+		}
+		must(t, disk.cache.Process.Signal(syscall.SIGSTOP))
+		g.signal(syscall.SIGKILL)
+		disk.loseCache()
+		g.wait()
+		disk.detach()
+		disk.attach()
+
+		g = boot()
+		conn, got := g.open("db"), make([]byte, block)
+		for off, want := range flushed {
+			if err := conn.Read(t.Context(), got, off, 0); err != nil || !bytes.Equal(got, want) {
+				t.Fatalf("after power cut %d, the flushed block at %d is lost: %v", cut+1, off, err)
+			}
+		}
+		must(t, conn.Disconnect(t.Context()))
+	}
 }
 
 // volatileDisk is ext4 on a disk that keeps all writes in a cache until it gets a flush. The cache is that of an nbdkit
