@@ -38,7 +38,13 @@ type clusterJSON struct{ topology.Status }
 // clusterUp starts a cluster.
 func clusterUp(t *testing.T, args ...string) *cluster {
 	t.Helper()
-	c := &cluster{&playground.Cluster{Dir: filepath.Join(socketDir(t), "c")}, t}
+	return clusterUpIn(t, socketDir(t), args...)
+}
+
+// clusterUpIn is clusterUp with its files below a directory.
+func clusterUpIn(t *testing.T, dir string, args ...string) *cluster {
+	t.Helper()
+	c := &cluster{&playground.Cluster{Dir: filepath.Join(dir, "c")}, t}
 	t.Cleanup(c.end)
 	c.must(append([]string{"cluster", "up", "--base-port", basePort(t)}, args...)...)
 	return c
