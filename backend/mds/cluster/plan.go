@@ -45,8 +45,12 @@ func (c *Cluster) noteLeader(id backend.CopysetID, now lead) {
 // situation is the cluster as the scheduler sees it. Call it with mu held; what it returns stays valid.
 func (c *Cluster) situation(v *view) schedule.View {
 	s := schedule.View{Now: c.now(), Servers: make([]schedule.Server, len(v.servers)), Copysets: make([]schedule.Copyset, len(v.copysets))}
+	early := earlySuccessors(v.servers)
 	for i, name := range c.machinesOf(v.servers) {
 		s.Servers[i] = serverFor(&v.servers[i])
+		if s.Servers[i].State == schedule.Ready && early[v.servers[i].ID] {
+			s.Servers[i].State = schedule.Unwell
+		}
 		s.Servers[i].Machine = name
 		if s.Servers[i].SilentSince.IsZero() {
 			s.Servers[i].SilentSince = c.start
@@ -68,6 +72,21 @@ func (c *Cluster) situation(v *view) schedule.View {
 	}
 	s.Spread, s.Replicas = c.spread, c.stored.Load().goals
 	return s
+}
+
+// earlySuccessors returns the servers that have the address of an older one which does not count as silent yet, as in the
+// first seconds after a disk was replaced. They get no replicas. Otherwise such a server would pass for added space, and the
+// moves that fill it would delay the repair.
+func earlySuccessors(byID []backend.ServerInfo) map[backend.ServerID]bool {
+	early, inUse := map[backend.ServerID]bool{}, map[string]bool{}
+	for _, s := range byID {
+		if inUse[s.Address] {
+			early[s.ID] = true
+		} else if !s.Silent {
+			inUse[s.Address] = true
+		}
+	}
+	return early
 }
 
 func serverFor(s *backend.ServerInfo) schedule.Server {

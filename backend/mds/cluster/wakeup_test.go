@@ -1,6 +1,7 @@
 package cluster_test
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -96,5 +97,42 @@ func TestTheNextCopyOfARepairBeginsWhenOneEnds(t *testing.T) {
 	r.copied[first[0]] = true
 	if r.report(); len(r.begun()) != 2 {
 		t.Error("the heartbeat that reports the end of the first copy does not start the second")
+	}
+}
+
+// The new server joins before the MDS has missed the old one, and is much emptier than all others. That may be at any moment
+// of the five seconds between two rounds of balancing.
+func TestTheFirstCopyToAQuicklyReplacedDiskIsARepair(t *testing.T) {
+	for moment := range 10 {
+		r := &slowRepair{t: t, now: newClock(), copied: map[backend.CopysetID]bool{}}
+		r.m = newCluster(t, store.NewMemory(), r.now, cluster.Options{MaxMoves: 1})
+		join := func(port int) {
+			s := serverOf(len(r.servers)+1, "zone")
+			s.Address = fmt.Sprint("10.0.0.1:", port)
+			r.servers = append(r.servers, register(t, r.m, s))
+		}
+		join(7001)
+		join(7002)
+		join(7003)
+		createCopysets(t, r.m, 6, 3)
+		var replicas []backend.ReplicaStatus
+		for _, c := range copysets(t, r.m) {
+			replicas = append(replicas, backend.ReplicaStatus{Copyset: c.ID, State: backend.ReplicaOK, Leader: 2, Term: 2, Voters: c.Peers})
+		}
+		old := report(r.servers[0], replicas...)
+		old.FreeBytes *= 2 // So the others are the fullest.
+		for range 40 + moment {
+			r.pass(halfSecond)
+			beat(t, r.m, old)
+		}
+		join(7001)
+		if r.pass(10 * time.Second); len(r.begun()) == 0 {
+			t.Errorf("moment %d: no repair has begun", moment)
+		}
+		for _, c := range copysets(t, r.m) {
+			if slices.Contains(c.Peers, 4) && slices.Contains(c.Peers, 1) {
+				t.Errorf("moment %d: %v has the peers %v: a healthy replica moves, and the lost one stays", moment, c.ID, c.Peers)
+			}
+		}
 	}
 }
