@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/filesys"
 )
 
 // recovery makes tables match their data after a crash, when the entries of a chunk with the dirty mark may be
@@ -105,7 +106,7 @@ func (r *recovery) check(c *chunk, first, last int) error {
 			return nil
 		}
 		data := buf[:(end-first)*blockSize]
-		if err := c.readFile(data, c.lay.dataOff+int64(first)*blockSize); err != nil {
+		if err := c.readSparse(data, c.lay.dataOff+int64(first)*blockSize); err != nil {
 			return err
 		}
 		adopted := 0
@@ -130,6 +131,16 @@ func (r *recovery) check(c *chunk, first, last int) error {
 			}
 		}
 	}
+}
+
+// readSparse is readFile that does not read the hole with which a range may begin. Most of a snapshot layer or of a thin chunk is
+// a hole, and the kernel would fill the page cache with its zeros.
+func (c *chunk) readSparse(p []byte, off int64) error {
+	hole := filesys.HoleAt(c.file, off, int64(len(p)))
+	if clear(p[:hole]); hole == int64(len(p)) {
+		return nil
+	}
+	return c.readFile(p[hole:], off+hole)
 }
 
 // needsCheck says whether the block must be checked before op changes it. Caller holds mu.

@@ -1,10 +1,13 @@
 package chunkstore_test
 
 import (
+	"bytes"
 	"sync/atomic"
 	"testing"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 )
 
@@ -73,5 +76,31 @@ func TestAfterACrashIdleChunksAreChecked(t *testing.T) {
 	}
 	if n := r.store.Stats().ReconciledChunks; n != 0 {
 		t.Errorf("%d chunks have the mark of a crash", n)
+	}
+}
+
+func TestCheckAfterACrashDoesNotReadHoles(t *testing.T) {
+	r, want := newLargeRig(t), make([]byte, backend.DefaultChunkSize)
+	for _, off := range []int{1<<20 - block, 9<<20 - 2*block, len(want) - block} {
+		must(t, r.do(backend.OpWrite, want[off:][:copy(want[off:], content(uint64(off), block))], off))
+	}
+	must(t, r.do(backend.OpFlush, nil, 0))
+	crashed := r.Crash(1)
+	after, err := chunkstore.Open(crashed, storeDir, chunkstore.Options{Logger: quiet})
+	must(t, err)
+	defer after.Close()
+	var read atomic.Int64
+	crashed.OnCall(func(c crashfs.Call) error {
+		if c.Op == crashfs.OpRead {
+			read.Add(int64(c.Len))
+		}
+		return nil
+	})
+	op := &backend.Op{Kind: backend.OpRead, Volume: 1, Chunk: backend.ChunkRef{ID: 1, Size: backend.DefaultChunkSize}, Len: int64(len(want)), Data: make([]byte, len(want))}
+	if must(t, testkit.Do(after, op)); !bytes.Equal(op.Data, want) {
+		t.Error("flushed blocks between holes are lost")
+	}
+	if after.Stats().ReconciledChunks != 1 || read.Load() > 128<<10 {
+		t.Errorf("%d chunks were checked, and %d bytes were read for three blocks", after.Stats().ReconciledChunks, read.Load())
 	}
 }

@@ -78,3 +78,30 @@ func readDirect(f *osFile, p []byte, off int64) error {
 	_, err = direct.ReadAt(p, off)
 	return err
 }
+
+func TestHolesEndWhereDataBegins(t *testing.T) {
+	const mib = 1 << 20
+	t.Setenv("TMPDIR", "/var/tmp")
+	created, err := OS().Create(filepath.Join(t.TempDir(), "f"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := created.(*osFile)
+	defer f.Close()
+	if kind := f.kind(); kind != unix.EXT4_SUPER_MAGIC && kind != unix.XFS_SUPER_MAGIC {
+		need.Missing(t, "/var/tmp is neither ext4 nor XFS")
+	}
+	if _, err := f.WriteAt([]byte("data"), 8*mib); err != nil {
+		t.Fatal(err)
+	}
+	for _, when := range []string{"before the sync", "after the sync"} {
+		for _, c := range []struct{ off, hole int64 }{{0, 4 * mib}, {6 * mib, 2 * mib}, {8 * mib, 0}, {9 * mib, 4 * mib}} {
+			if hole := f.HoleAt(c.off, 4*mib); hole != c.hole {
+				t.Errorf("%s: the hole at %d has %d bytes, want %d", when, c.off, hole, c.hole)
+			}
+		}
+		if err := f.SyncData(); err != nil {
+			t.Fatal(err)
+		}
+	}
+}

@@ -112,6 +112,21 @@ func (f *osFile) ExpectSize(size int64) {
 	}
 }
 
+// HoleAt implements filesys.HoleAt. Data that passed for a hole would be lost, so it asks only the file systems that are
+// tested. ZFS has had versions that reported holes in files with recent writes.
+func (f *osFile) HoleAt(off, length int64) int64 {
+	switch f.kind() {
+	case unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.TMPFS_MAGIC:
+		data, err := unix.Seek(f.fd, off, unix.SEEK_DATA)
+		if err == unix.ENXIO { // No data follows.
+			return length
+		} else if err == nil {
+			return min(data-off, length)
+		}
+	}
+	return 0
+}
+
 // Preallocate implements filesys.Preallocate.
 func (f *osFile) Preallocate(size int64) {
 	_ = unix.Fallocate(f.fd, 0, 0, size) // otherwise each write allocates its blocks

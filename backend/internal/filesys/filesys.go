@@ -101,6 +101,15 @@ func Uncached(f disk.File, off, length int64) int64 {
 	return 0
 }
 
+// HoleAt returns how many of the bytes of a range, from its start on, have no data in the file system, and so would read
+// as zeros. It may return less than that. The default is 0.
+func HoleAt(f disk.File, off, length int64) int64 {
+	if kind, ok := f.(interface{ HoleAt(off, length int64) int64 }); ok {
+		return kind.HoleAt(off, length)
+	}
+	return 0
+}
+
 // ReadDirect fills p from the disk, and adds nothing to the page cache. It sees all earlier writes, because the kernel
 // first writes the range's dirty pages back. It fails unless p and off are aligned to the disk's sectors, and the file
 // has the whole range. The default is errors.ErrUnsupported.

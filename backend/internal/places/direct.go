@@ -23,6 +23,14 @@ func (f *File) Uncached(off, length int64) (missing int64) {
 	return missing
 }
 
+// HoleAt implements filesys.HoleAt. A file with a map may have data where its own file has none.
+func (f *File) HoleAt(off, length int64) int64 {
+	if f.mapping.Load() != nil {
+		return 0
+	}
+	return filesys.HoleAt(f.File, off, length)
+}
+
 // AddReads serves filesys.Reads.
 func (f *File) AddReads(to *filesys.Reads, b []byte, off int64) error {
 	m := f.mapping.Load()

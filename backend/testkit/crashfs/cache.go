@@ -60,6 +60,19 @@ func (f *file) Uncached(off, length int64) (missing int64) {
 	return missing
 }
 
+// HoleAt counts whole units.
+func (f *file) HoleAt(off, length int64) (hole int64) {
+	d := f.fs.disk
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for size := int64(d.opts.Unit); hole < length; hole += size - (off+hole)%size {
+		if u := f.ino.units[(off+hole)/size]; u != nil && u.cached != nil {
+			break
+		}
+	}
+	return min(hole, length)
+}
+
 // ReadDirect reads whole units. Where a failed sync has left data only in the cache, it returns what the disk has.
 func (f *file) ReadDirect(p []byte, off int64) error {
 	if _, err := f.ReadAt(p, off); err != nil {
