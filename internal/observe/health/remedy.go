@@ -41,6 +41,8 @@ func (e Evidence) withRemedy(p problem.Problem) problem.Problem {
 	switch badDisk := p.Kind == problem.DiskFailing || p.Kind == problem.DiskHung || p.Kind == problem.DiskSlow; {
 	case p.Kind == problem.MDSDown && !restored: // after a restore, the judge's advice protects the newer metadata
 		p.Do = mdsRemedy(at, id)
+	case p.Kind == problem.ChunkserverDown && p.Facts.Copysets == 0 && is(backend.ServerOffline) && e.Cluster.Err == nil:
+		p.Do = "if its disk was replaced, run " + admin(at, "chunkserver forget "+id) + "; otherwise, " + chunkserverRemedy(at, id)
 	case p.Kind == problem.ChunkserverDown:
 		p.Do = chunkserverRemedy(at, id)
 	case badDisk && p.Subject.Type == problem.Chunkserver && !is(backend.ServerRetiring):

@@ -69,6 +69,14 @@ func TestRemediesAreTheCommandsOfTheInstallation(t *testing.T) {
 	}
 }
 
+func TestAChunkserverWhoseReplicasAreRebuiltCanBeForgotten(t *testing.T) {
+	e := threeMachines(site.ByHand).lose("cs2")
+	e.Cluster.Problems[0].Facts.Copysets = 0
+	if got := commandsOf(e.Problems(now)); len(got) == 0 || got[0] != "curve-nbd chunkserver forget cs2" {
+		t.Errorf("commands %q", got)
+	}
+}
+
 func TestAfterARestoreNobodyIsToldToRemoveTheMDSThatIsDown(t *testing.T) {
 	e := threeMachines(site.Package)
 	e.Cluster.Problems = []problem.Problem{problem.New(problem.MetadataRestored, problem.MDS.Named("mds1"), "restored")}
