@@ -87,12 +87,11 @@ func (n *installer) learnChanges(ctx context.Context, min uint64) (err error) {
 	return nil
 }
 
-// trustOwnFiles notes that the files of this replica have all that it has applied.
+// trustOwnFiles notes that the files of this replica have all that it has applied. That includes the chunks that are
+// empty and have no file: if they were compared, a peer that takes such a file for lost would pass its loss on.
 func (n *installer) trustOwnFiles() {
 	for _, id := range n.state.Chunks.Ids() {
-		if _, exists := n.store.Age(id); exists {
-			n.resync.stale[id] = nil
-		}
+		n.resync.stale[id] = nil
 	}
 }
 

@@ -1,6 +1,7 @@
 package copyset
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -145,5 +146,37 @@ func TestCatchUpEndsThoughClientsWriteFasterThanTheFollowerCopies(t *testing.T) 
 			}
 		}
 		g.wantSameChunks()
+	})
+}
+
+// A chunk that was first written after a snapshot has a layer, but no file of its own. Both peers of the absent follower have
+// lost that knowledge, as they do when their raft snapshots rot, and take the file for lost.
+func TestCatchUpKeepsTheLastCopyOfAnEmptyChunk(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, func(o *Options) { o.TrailingLogs = 1 })
+		c, m := g.client(1), g.follower()
+		g.cut(1)
+		c.write(1, 0, pattern(1, BlockBytes))
+		g.snapshotAll()
+		if _, exists := m.store.Age(1); exists || !m.replica.Load().state.Chunks.Shown(1) {
+			t.Fatal("the chunk has a file, or does not exist")
+		}
+		g.stop(m.id)
+		for i := range 4 {
+			c.write(2, 0, pattern(byte(i), BlockBytes))
+		}
+		g.leaveBehind()
+		for _, peer := range g.members {
+			if peer != m {
+				g.restart(peer.id)
+				peer.store.Expect(1, 1)
+			}
+		}
+		g.start(m, nil)
+		g.awaitAllApplied()
+		if !bytes.Equal(contentOf(t, m, 1), make([]byte, testChunkSize)) {
+			t.Fatal("the follower's chunk is not empty")
+		}
+		c.want(1, BlockBytes, make([]byte, BlockBytes))
 	})
 }
