@@ -23,7 +23,9 @@ type Leadership struct {
 	serves atomic.Bool
 	// broken says that it takes no lease any more.
 	broken atomic.Bool
-	report Report
+	// unlinked says that the links know of its end. leaseMu guards it.
+	unlinked bool
+	report   Report
 }
 
 // Role is what a member does as the leader. The Node calls its methods on one goroutine, in order.
@@ -109,6 +111,7 @@ func (n *Node) runLeadership() {
 func (n *Node) elected() {
 	l := &Leadership{Term: n.leader.Elected()}
 	l.Ctx, l.cancel = context.WithCancel(n.life)
+	context.AfterFunc(l.Ctx, func() { n.unlink(l) })
 	n.leadership.current.Store(l)
 	n.configure()
 	n.takeLease(l)
@@ -143,6 +146,17 @@ func (n *Node) whileLeading(l *Leadership, change func()) {
 	}
 }
 
+// unlink tells the links, once, that a leadership is over. It does not wait for the Role, which may be waiting for
+// a hung disk: as long as the links lead, they renew the followers' promises, and these hold back all votes.
+func (n *Node) unlink(l *Leadership) {
+	n.leadership.leaseMu.Lock()
+	defer n.leadership.leaseMu.Unlock()
+	if !l.unlinked {
+		l.unlinked = true
+		n.opts.Links.Follow()
+	}
+}
+
 // deposed ends the leadership, if there is one.
 func (n *Node) deposed() {
 	l := n.leadership.current.Swap(nil)
@@ -150,9 +164,7 @@ func (n *Node) deposed() {
 		return
 	}
 	l.cancel()
-	n.leadership.leaseMu.Lock()
-	n.opts.Links.Follow()
-	n.leadership.leaseMu.Unlock()
+	n.unlink(l)
 	n.opts.Role.Deposed(l)
 }
 
