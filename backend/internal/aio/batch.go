@@ -16,9 +16,8 @@ const MaxBatch = 128
 
 // Call is a read of a file that is open with O_DIRECT, or an fdatasync if it has no buffer.
 type Call struct {
-	FD int
-	// Into has the buffers that the read fills one after the other. None is empty.
-	Into [][]byte
+	FD   int
+	Into []byte
 	Off  int64
 	// Err is the outcome. After ErrRefused nothing was done, and the caller makes the system call itself.
 	Err error
@@ -28,7 +27,7 @@ type Call struct {
 var ErrRefused = errors.New("the kernel refuses AIO")
 
 const (
-	opRead     = 7 // IOCB_CMD_PREADV
+	opRead     = 0 // IOCB_CMD_PREAD
 	opSyncData = 3 // IOCB_CMD_FDSYNC
 )
 
@@ -58,19 +57,11 @@ func Do(calls []Call) {
 	}
 }
 
-// Len is the number of bytes that c reads.
-func (c *Call) Len() (n int64) {
-	for _, p := range c.Into {
-		n += int64(len(p))
-	}
-	return n
-}
-
 func (c *Call) end(result int64) {
 	switch {
 	case result < 0:
 		c.Err = syscall.Errno(-result)
-	case result < c.Len():
+	case result < int64(len(c.Into)):
 		c.Err = io.ErrUnexpectedEOF
 	default:
 		c.Err = nil
@@ -100,7 +91,8 @@ func (b *batch) submit(calls []Call) int {
 		r := &b.requests[i]
 		*r, b.list[i] = request{tag: uint64(i), opcode: opSyncData, fd: uint32(c.FD)}, r
 		if len(c.Into) > 0 {
-			r.opcode, r.offset, r.buf, r.bytes = opRead, c.Off, b.pin(c.Into), uint64(len(c.Into))
+			b.buffers.Pin(&c.Into[0])
+			r.opcode, r.offset, r.buf, r.bytes = opRead, c.Off, uint64(uintptr(unsafe.Pointer(&c.Into[0]))), uint64(len(c.Into))
 		}
 	}
 	n, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, b.context, uintptr(len(calls)), uintptr(unsafe.Pointer(&b.list)))
@@ -108,18 +100,6 @@ func (b *batch) submit(calls []Call) int {
 		return 0
 	}
 	return int(n)
-}
-
-// pin returns the address of an array of struct iovec for the buffers. All stay in place until the batch has ended.
-func (b *batch) pin(buffers [][]byte) (address uint64) {
-	vector := make([]unix.Iovec, len(buffers))
-	for i, p := range buffers {
-		b.buffers.Pin(&p[0])
-		vector[i].Base = &p[0]
-		vector[i].SetLen(len(p))
-	}
-	b.buffers.Pin(&vector[0])
-	return uint64(uintptr(unsafe.Pointer(&vector[0])))
 }
 
 // RefuseBatches has Do refuse all calls of this process from now on. A process that has used AIO takes longer to end.

@@ -68,34 +68,6 @@ func TestBatches(t *testing.T) {
 				t.Errorf("a read beyond the end: %v", err)
 			}
 		})
-		t.Run("ranges that are close share a request "+name, func(t *testing.T) {
-			got := disk.AlignedBuffer(blocks * block)[:blocks*block]
-			if errors.Is(ReadDirect(files[0], got, 0), unix.EINVAL) {
-				t.Skip("this file system has no direct IO")
-			}
-			for _, c := range []struct{ ranges, step, requests int }{
-				{blocks, 1, 1},
-				{4, 1 + maxGap/block, 1},
-				{4, 2 + maxGap/block, 4},
-				{sinkBytes/block + 3, 2, 3}, // The last two gaps find the sink full.
-				{4, -1, 4},
-			} {
-				clear(got)
-				want := make([]byte, len(got))
-				var reads Reads
-				for i := range c.ranges {
-					at := (i*c.step + blocks) % blocks * block
-					reads.Add(files[0], got[at:][:block], int64(at))
-					copy(want[at:][:block], contents[0][at:])
-				}
-				if len(reads.calls) != c.requests {
-					t.Errorf("%+v: there are %d requests", c, len(reads.calls))
-				}
-				if err := reads.Finish(); err != nil || !bytes.Equal(got, want) {
-					t.Errorf("%+v: the ranges are wrong, or the memory between them was written to: %v", c, err)
-				}
-			}
-		})
 		aio.RefuseBatches()
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"iter"
-	"math/bits"
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -111,21 +110,6 @@ func (s Stack) Source(block int, upTo uint32) uint32 {
 	return 0
 }
 
-// shownFrom is Source for the 64 blocks in one word of the maps: it has a bit for each whose source is that version.
-func (s Stack) shownFrom(version uint32, word int, upTo uint32) uint64 {
-	var covered uint64
-	for _, l := range slices.Backward(s) {
-		switch {
-		case l.Version > upTo:
-		case l.Version == version:
-			return l.Blocks[word] &^ covered
-		default:
-			covered, upTo = covered|l.Blocks[word], cmp.Or(l.Link, upTo)
-		}
-	}
-	return ^covered
-}
-
 // home returns the layer that gets all that is written in a span: its oldest, which may be yet to make.
 func (s Stack) home(in Span) uint32 {
 	if i, _ := s.Find(in.from); in.from != 0 && i < len(s) && s[i].Version <= in.upTo {
@@ -181,10 +165,8 @@ func (s Stack) Parts(upTo uint32, off, length int64) iter.Seq[Part] {
 		for at, end := off, off+length; at < end; {
 			version := s.Source(int(at/BlockBytes), upTo)
 			next := at - at%BlockBytes + BlockBytes
-			for ended := false; next < end && !ended; {
-				word, bit := int(next/BlockBytes/64), int(next/BlockBytes%64)
-				run := bits.TrailingZeros64(^(s.shownFrom(version, word, upTo) >> bit))
-				next, ended = next+int64(run)*BlockBytes, bit+run < 64
+			for next < end && s.Source(int(next/BlockBytes), upTo) == version {
+				next += BlockBytes
 			}
 			if !yield(Part{version, at, min(next, end) - at}) {
 				return
