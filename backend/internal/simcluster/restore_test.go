@@ -51,6 +51,24 @@ func TestRollbackToARevivedSnapshotUndoesZerosThatHaveMoved(t *testing.T) {
 	})
 }
 
+// A snapshot from before a flatten still reads from the source. So it is lost with that source, while its volume is not.
+func TestFlattenedCloneOutlivesASourceThatWasGivenUp(t *testing.T) {
+	restoreAfter(t, *firstSeed, func(r *restoreRun) {
+		r.midway = func() {}
+		r.must(r.create())
+		source := r.all[0]
+		r.must(errors.Join(r.snapshot(source), r.clone(source)))
+		clone := r.all[2]
+		r.must(errors.Join(r.snapshot(clone), r.flatten(clone), r.closeVolume(clone)))
+		r.takeBackup()
+		r.must(errors.Join(r.moveSegments(source, false), r.closeVolume(source)))
+	}, func(r *restoreRun) {
+		if source, clone := r.all[0].id, r.all[2].id; !slices.Contains(r.givenUp, source) || slices.Contains(r.givenUp, clone) {
+			r.t.Errorf("%v were given up, want %v and not %v", r.givenUp, source, clone)
+		}
+	})
+}
+
 // restoreAfter runs a history that takes a backup of the metadata, restores that backup, and checks the outcome.
 func restoreAfter(t *testing.T, seed uint64, makeHistory func(*restoreRun), further ...func(*restoreRun)) {
 	rare.Simulate()
@@ -226,7 +244,7 @@ func (r *restoreRun) checkAll(when string, withBin bool) {
 	names := r.listed()
 	for _, v := range r.all {
 		name, isListed := names[v.id]
-		unharmed := when == whenAccepted && v.atBackup != nil && !v.deleted && !slices.Contains(r.givenUp, cmp.Or(v.of, v).id)
+		unharmed := when == whenAccepted && v.atBackup != nil && !v.deleted && !r.wasGivenUp(v)
 		mustRead := (isListed || withBin) && (v.undisturbed() || unharmed) || isListed && v.owner != nil && !v.stranded()
 		err := backend.ErrNotFound
 		if isListed {
@@ -238,6 +256,14 @@ func (r *restoreRun) checkAll(when string, withBin bool) {
 			r.t.Errorf("%s, %v is no problem, although: %v", when, v.id, err)
 		}
 	}
+}
+
+// wasGivenUp says whether the operator has named a volume. A snapshot goes with its volume, and with a source that has
+// moved.
+func (r *restoreRun) wasGivenUp(v *tracked) bool {
+	return slices.ContainsFunc(r.all, func(named *tracked) bool {
+		return slices.Contains(r.givenUp, named.id) && (named == cmp.Or(v.of, v) || named.moved && v.of.readsFrom(named))
+	})
 }
 
 func (r *restoreRun) isProblem(name string) bool {

@@ -192,14 +192,17 @@ func (h *history) unburden(v *tracked) (err error) {
 }
 
 // move takes a volume to the other pool. Some moves stop after a part of the segments, and are finished by the next.
-func (h *history) move(v *tracked) error {
+func (h *history) move(v *tracked) error { return h.moveSegments(v, h.oneIn(3)) }
+
+// moveSegments is a move. With alone, the volume first loses its snapshots and clones.
+func (h *history) moveSegments(v *tracked, alone bool) error {
 	if !h.pooled {
 		if err := h.addPool(); err != nil {
 			return err
 		}
 	}
 	info, err := h.meta.Volume(h.life, v.name)
-	if err = errors.Join(err, h.openVolume(v)); h.oneIn(3) {
+	if err = errors.Join(err, h.openVolume(v)); alone {
 		err = errors.Join(err, h.unburden(v))
 	}
 	if err != nil {
