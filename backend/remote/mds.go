@@ -236,8 +236,11 @@ func (m *Meta) learn(at *mdsConn) {
 func (m *Meta) seek() {
 	c := &m.mds
 	for {
-		leader := m.askWhoLeads(m.life)
+		leader, term := m.askWhoLeads(m.life)
 		c.mu.Lock()
+		if len(c.slow) > 0 {
+			m.leaderNamedLocked(leader, term)
+		}
 		for call := range c.slow {
 			if leader != "" && leader != call.at.address && c.leadLocked(leader) {
 				call.cancel()
@@ -254,9 +257,9 @@ func (m *Meta) seek() {
 	}
 }
 
-// askWhoLeads returns the address of the leader of the highest term that any MDS knows, "" for
+// askWhoLeads returns the highest term that any MDS knows, and the address of its leader, "" for
 // none. It does not wait for those that are slow already.
-func (m *Meta) askWhoLeads(ctx context.Context) (leader string) {
+func (m *Meta) askWhoLeads(ctx context.Context) (leader string, term uint64) {
 	c := &m.mds
 	c.mu.Lock()
 	var others []*mdsConn
@@ -270,13 +273,12 @@ func (m *Meta) askWhoLeads(ctx context.Context) (leader string) {
 		}
 	}
 	c.mu.Unlock()
-	var term uint64
 	for _, who := range c.askAll(ctx, others) {
-		if who.GetTerm() > term {
+		if who.GetTerm() > term || who.GetTerm() == term && leader == "" {
 			term, leader = who.GetTerm(), who.GetLeaderAddress()
 		}
 	}
-	return leader
+	return leader, term
 }
 
 // askAll asks some MDS who leads. Those that do not answer soon are left out.

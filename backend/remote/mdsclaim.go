@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -40,27 +39,36 @@ func (c *mdsClaims) due(term uint64, after time.Duration) bool {
 	return due && c.allowed.Load()
 }
 
-// redirected hears that a follower has named the leader. When that has been of no use for long, and the leader does
-// not even say who it is, redirected asks the follower in the background to take over.
-func (m *Meta) redirected(follower *mdsConn, to *backend.OtherMDSError) {
-	if to.Address == "" || !m.claims.due(to.Term, m.mds.times().Call) {
+// leaderNamed hears that a follower has named the leader, in answer to a call or to the question who leads. When that has
+// been of no use for long, and the leader does not even say who it is, leaderNamed asks in the background for a takeover.
+// It asks all followers, because the partition may also keep some of them from the leader.
+func (m *Meta) leaderNamed(address string, term uint64) {
+	m.mds.mu.Lock()
+	defer m.mds.mu.Unlock()
+	m.leaderNamedLocked(address, term)
+}
+
+func (m *Meta) leaderNamedLocked(address string, term uint64) {
+	if address == "" || !m.claims.due(term, m.mds.times().Call) {
 		return
 	}
 	c := &m.mds
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	i := slices.IndexFunc(c.all, func(one *mdsConn) bool { return one.address == to.Address })
+	i := slices.IndexFunc(c.all, func(one *mdsConn) bool { return one.address == address })
 	if c.closed || i < 0 {
 		return
 	}
-	leader := c.all[i]
+	leader, followers := c.all[i], slices.Concat(c.all[:i], c.all[i+1:])
 	m.background.Go(func() {
 		if len(c.askAll(m.life, []*mdsConn{leader})) > 0 {
 			return
 		}
 		ctx, cancel := context.WithTimeout(pb.ForCluster(m.life, c.ownCluster()), c.times().Call)
 		defer cancel()
-		// An MDS up to release 3 does not know the call. After any failure, it is made again when it is due.
-		_, _ = pb.NewMembersClient(follower.conn).Claim(ctx, &pb.ClaimRequest{Term: to.Term})
+		var claims sync.WaitGroup
+		for _, follower := range followers {
+			// An MDS up to release 3 does not know the call. After any failure, it is made again when it is due.
+			claims.Go(func() { _, _ = pb.NewMembersClient(follower.conn).Claim(ctx, &pb.ClaimRequest{Term: term}) })
+		}
+		claims.Wait()
 	})
 }

@@ -162,7 +162,7 @@ func (m *Meta) call(ctx context.Context, do func(context.Context, *grpc.ClientCo
 		err := m.attempt(ctx, at, do)
 		if other := leaderElsewhere(err); other != nil {
 			last = err
-			m.redirected(at, other)
+			m.leaderNamed(other.Address, other.Term)
 			if hops++; other.Address != "" && hops%maxHops != 0 && m.mds.lead(other.Address) {
 				tries--
 				continue
