@@ -48,6 +48,8 @@ type fakeKernel struct {
 	inFlight uint64
 	// stateTakes delays State. Set it while no manager runs.
 	stateTakes time.Duration
+	// hangUpTakes is how long after a Disconnect the server sees the end of the connections.
+	hangUpTakes time.Duration
 }
 
 type fakeDevice struct {
@@ -163,7 +165,7 @@ func (k *fakeKernel) Disconnect(index int) error {
 	if d := k.devices[index]; d != nil {
 		for _, s := range d.sockets {
 			if s != nil {
-				s.Close()
+				time.AfterFunc(k.hangUpTakes, func() { s.Close() })
 			}
 		}
 	}

@@ -42,9 +42,7 @@ func (m *Manager) HandOver() []Handed {
 
 // detachSockets ends the serving of a device, and returns its sockets.
 func (m *mapping) detachSockets() []*os.File {
-	m.mu.Lock()
-	links := slices.Clone(m.links)
-	m.mu.Unlock()
+	links := m.served()
 	files := make([]*os.File, len(links))
 	var detaching sync.WaitGroup
 	for i, a := range links {

@@ -50,8 +50,16 @@ func TestMappedDeviceWorksUntilItIsUnmapped(t *testing.T) {
 	if records, err := loadState(r.path); err != nil || len(records) != 0 {
 		t.Errorf("written down: %+v, %v", records, err)
 	}
-	// Nobody holds the volume any more.
-	r.until("the volume can go", func() bool { _, err := r.gateway.RemoveVolume(t.Context(), "a", false); return err == nil })
+}
+
+func TestVolumeCanBeRemovedRightAfterItsUnmap(t *testing.T) {
+	r := newRig(t)
+	r.kernel.hangUpTakes = 100 * time.Millisecond
+	r.mapped(spec("a"))
+	_, err := r.Unmap(t.Context(), "a", false)
+	must(t, err)
+	_, err = r.gateway.RemoveVolume(t.Context(), "a", false)
+	must(t, err)
 }
 
 func TestMapRefusesAndLeavesNothingBehind(t *testing.T) {

@@ -79,6 +79,13 @@ func (m *mapping) attach(ours net.Conn, handle *gateway.Handle) error {
 	return nil
 }
 
+// served returns the connections that have not ended.
+func (m *mapping) served() []*nbd.Attachment {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.Clone(m.links)
+}
+
 // adopt gives the server the sockets that another gateway has served.
 func (m *mapping) adopt(ctx context.Context) error {
 	for len(m.handed) > 0 {

@@ -44,7 +44,16 @@ func (m *Manager) Unmap(ctx context.Context, target string, force bool) (Device,
 		return d.device(), err
 	}
 	forgotten := make(chan struct{})
-	go func() { defer close(forgotten); m.forget(d) }()
+	go func() {
+		defer close(forgotten)
+		m.forget(d)
+		// Each connection keeps the volume open too. After the flush they are idle, but with force their requests may be stuck.
+		if !force {
+			for _, a := range d.served() {
+				<-a.Ended()
+			}
+		}
+	}()
 	if err := m.gone(ctx, d); err != nil {
 		return d.device(), err
 	}
@@ -77,10 +86,7 @@ func (m *mapping) detach(ctx context.Context) error {
 
 // cut breaks the connections.
 func (m *mapping) cut() {
-	m.mu.Lock()
-	links := slices.Clone(m.links)
-	m.mu.Unlock()
-	for _, a := range links {
+	for _, a := range m.served() {
 		a.Cut("its device is being unmapped")
 	}
 }
