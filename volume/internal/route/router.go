@@ -192,12 +192,13 @@ func (r *Router) Submit(op *backend.Op, caller Caller, now time.Time) {
 		o.complete(time.Now())
 		return
 	}
+	// The router is woken first: Submit may wait for a server that hangs, and the operation must time out meanwhile.
+	if wake || !r.awake.Load() {
+		r.Wake()
+	}
 	if send {
 		r.replicas.Submit(op)
 		o.unpin()
-	}
-	if wake || !r.awake.Load() {
-		r.Wake()
 	}
 }
 
