@@ -207,6 +207,44 @@ func TestSilentLeaderIsReplacedAndItsLeaseEndsFirst(t *testing.T) {
 	})
 }
 
+// The followers notice a silence at different pings, so their turns can coincide. The request for the
+// silent leader's vote stays open for over a second, and the next election must not wait for it.
+func TestSplitVoteDoesNotWaitForTheSilentLeader(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		m := newMuffler()
+		c := newCluster(t, 3, 1, func(c *cluster) {
+			c.dial, c.sync = m.dial, time.Millisecond
+			// A follower that has stood by raft's own timeout begins with a pre-vote, which splits nothing.
+			c.tune = func(conf *raft.Config) { conf.HeartbeatTimeout, conf.ElectionTimeout = time.Second, time.Second }
+		})
+		c.stableLeader(0)
+		time.Sleep(campaignMax) // until the losers of the first election have stopped waiting for its winner
+		l := c.stableLeader(0)
+		term := l.replicas[0].raft.CurrentTerm()
+		m.silence(l.id, true)
+		time.Sleep(l.net.opts.Ping) // a ping that is still on its way would end the campaign
+		turn := l.net.opts.Suspect + l.net.opts.Ping
+		for _, s := range c.servers {
+			if g := s.replicas[0].group; s != l {
+				g.mu.Lock()
+				g.camp = campaign{on: true, leaderLost: true, term: term, due: g.net.now().add(turn), step: g.step()}
+				g.net.clock.at(g.camp.due, g)
+				g.mu.Unlock()
+			}
+		}
+		took := eventually(t, "the term of the split vote is over", func() bool {
+			return slices.ContainsFunc(c.servers, func(s *server) bool { return s.replicas[0].raft.CurrentTerm() > term+1 })
+		})
+		if most := 4 * l.net.times.Stagger; took-turn > most {
+			t.Errorf("the candidates gave up %v after the split vote, want %v at most", took-turn, most)
+		}
+		next, _ := c.newLeader(l, 0)
+		if err := c.apply(next, 0, []byte("x")); err != nil {
+			t.Error("the new leader cannot commit:", err)
+		}
+	})
+}
+
 // Raft's leader gives up where no answers come within its lease. They come late on a
 // starved machine, but they come.
 func TestLeaderOutlastsLateAnswers(t *testing.T) {

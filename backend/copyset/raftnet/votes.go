@@ -21,9 +21,11 @@ type votes struct {
 	// granted is when raft last voted for another replica, in grantedTerm.
 	granted     instant
 	grantedTerm uint64
-	// term is the one in which raft last asked for votes, denied how many were not granted.
+	// term is the one in which raft last asked for votes, and denied the voters that did not grant theirs.
+	// lost: that election cannot be won any more.
 	term   uint64
-	denied int
+	denied []backend.ServerID
+	lost   bool
 	// adopted is the last term that adoptTermLocked has given raft.
 	adopted uint64
 }
@@ -158,7 +160,7 @@ func (g *Group) RequestVote(id raft.ServerID, _ raft.ServerAddress, args *raft.R
 	g.mu.Lock()
 	g.observeLocked(args.Term)
 	if g.votes.term != args.Term {
-		g.votes.term, g.votes.denied = args.Term, 0
+		g.votes.term, g.votes.denied, g.votes.lost = args.Term, nil, false
 	}
 	g.mu.Unlock()
 	err := g.awaitPromises(args.Term)
@@ -174,7 +176,7 @@ func (g *Group) RequestVote(id raft.ServerID, _ raft.ServerAddress, args *raft.R
 			g.noteSupport(ParsePeer(id), args.Term)
 		}
 	}
-	if (err != nil || !c.granted) && g.electionLost(args.Term) && g.nobodyWon(args.Term) {
+	if (err != nil || !c.granted) && g.electionLost(ParsePeer(id), args.Term) && g.nobodyWon(args.Term) {
 		// As a candidate, raft would ignore TimeoutNow until its election timeout. A newer
 		// term, in which nobody has voted, makes it a follower that can stand again at once.
 		*resp = raft.RequestVoteResponse{RPCHeader: responseHeader, Term: max(c.termOr(0), args.Term+1)}
@@ -192,15 +194,26 @@ func (g *Group) noteSupport(id backend.ServerID, term uint64) {
 }
 
 // electionLost counts a denied vote. It returns true for the one that loses an election in a
-// campaign.
-func (g *Group) electionLost(term uint64) bool {
+// campaign. A suspected voter that has not voted counts as a denial too: the request to it fails only
+// when its link is closed, and until then a split vote would keep both candidates waiting.
+func (g *Group) electionLost(voter backend.ServerID, term uint64) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if !g.camp.on || g.votes.term != term {
+	v := &g.votes
+	if !g.camp.on || v.term != term || v.lost {
 		return false
 	}
-	g.votes.denied++
-	return g.votes.denied == len(g.voters)-len(g.voters)/2
+	v.denied = append(v.denied, voter)
+	possible := 0
+	for _, id := range g.voters {
+		p := g.net.peer(id)
+		silent := p != nil && p.suspected.Load() && g.memberLocked(id).supports < term
+		if !silent && !slices.Contains(v.denied, id) {
+			possible++
+		}
+	}
+	v.lost = possible <= len(g.voters)/2
+	return v.lost
 }
 
 // nobodyWon waits a while for a winner of the election of term to show up. It returns false if
