@@ -159,9 +159,14 @@ func (s *unattended) theft() {
 	if refused := s.refusals("stolen"); refused != "0" {
 		s.t.Fatalf("%s ports refuse a member", refused)
 	}
+	const gateway = "systemctl show --property MainPID curve-nbd"
+	before := s.on(1, gateway)
 	s.t.Log(s.on(2, "curve-nbd cluster remove-machine --stolen "+s.subnet+"3"))
 	s.wantLockedOut("stolen")
 	s.verified(1)
+	if after := s.on(1, gateway); after != before {
+		s.t.Errorf("the lockout has restarted a gateway that stays: it had %s, and has %s", before, after)
+	}
 	s.rig("cut", 3)
 	s.prepare("new", 4)
 	s.join(4)
