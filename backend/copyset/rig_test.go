@@ -302,13 +302,17 @@ func (g *rig) dump() string {
 	return b.String()
 }
 
-// leader waits for a leader that is ready.
+// leader waits for a leader that is ready. A replica keeps its leadership for a moment after raft has ended it.
 func (g *rig) leader() *member {
 	g.t.Helper()
 	var found *member
 	g.until("there is a leader", func() bool {
 		for _, m := range g.members {
-			if r := m.replica.Load(); r != nil && r.lead.Load() != nil {
+			r := m.replica.Load()
+			if r == nil {
+				continue
+			}
+			if l := r.lead.Load(); l != nil && l.Ctx.Err() == nil {
 				found = m
 				return true
 			}
