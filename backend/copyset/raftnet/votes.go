@@ -21,8 +21,8 @@ type votes struct {
 	// granted is when raft last voted for another replica, in grantedTerm.
 	granted     instant
 	grantedTerm uint64
-	// term is the one in which raft last asked for votes, and denied the voters that did not grant theirs.
-	// lost: that election cannot be won any more.
+	// term is the one in which raft last asked for votes. denied lists the voters that did not grant theirs, and
+	// lost says that the others, without the suspected ones, are no quorum.
 	term   uint64
 	denied []backend.ServerID
 	lost   bool
