@@ -8,9 +8,11 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/records"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Ledger decides whether a client that returns to a volume is outdated.
@@ -27,7 +29,9 @@ type Ledger struct {
 	Traits  backend.Traits
 	// Gateway is the name under which this gateway opens volumes.
 	Gateway string
-	Log     *slog.Logger
+	// Patience is how long an open that has begun goes on after its caller has cancelled it.
+	Patience time.Duration
+	Log      *slog.Logger
 }
 
 // EntryKey is the key of the record with a volume's entry. It exists only while a writer may return.
@@ -131,7 +135,10 @@ func (l *Ledger) outdates(p Purpose, v backend.VolumeInfo, since backend.Epoch) 
 // Open calls open for a volume that was just looked up, and vouches for it if a writer may return. For an outdated
 // client it returns ErrOutdated, and disturbs nobody. The caller must still ask Tenure.Admits afterwards, as another
 // writer may have come in between. If an error follows the open, the lease stays until it expires.
-func (l *Ledger) Open(ctx context.Context, v backend.VolumeInfo, p Purpose, open func() (backend.Lease, error)) (backend.Lease, *Tenure, error) {
+//
+// The MDS may grant a lease although its caller has given up, and nobody could close a lease whose answer was dropped. So
+// a cancellation does not interrupt an open that has begun: the caller gets the lease, and can give it back.
+func (l *Ledger) Open(ctx context.Context, v backend.VolumeInfo, p Purpose, open func(context.Context) (backend.Lease, error)) (backend.Lease, *Tenure, error) {
 	t := &Tenure{ledger: l, volume: v.ID, turn: make(chan struct{}, 1), off: l.Traits.NoEpochs || v.State == backend.VolumeSnapshot}
 	if TrustOnCurveBS.Planted() && l.Traits.OtherWriters && !p.Fenced {
 		t.off, p.Stamp = true, 0
@@ -159,10 +166,12 @@ func (l *Ledger) Open(ctx context.Context, v backend.VolumeInfo, p Purpose, open
 	} else if err = nil; len(stored.Data) > 0 {
 		err = l.edit(ctx, v.ID, l.withdrawn)
 	}
-	if err := l.doWithout(v.ID, err); err != nil {
+	if err := cmp.Or(l.doWithout(v.ID, err), ctx.Err()); err != nil {
 		return backend.Lease{}, nil, err
 	}
-	lease, err := open()
+	ctx, stop := waits.Linger(ctx, l.Patience)
+	defer stop()
+	lease, err := open(ctx)
 	if err != nil || t.off {
 		t.opened, t.epoch = lease.Epoch, lease.Epoch
 		return lease, t, err

@@ -84,6 +84,27 @@ func Call(ctx context.Context, late error, call func() error) error {
 	return Answer(ctx, late, func(done func(error)) { go func() { done(call()) }() })
 }
 
+// Linger returns the context for a step that should not be left half done. It keeps the deadline of ctx, but follows a
+// cancellation only after d.
+func Linger(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+	late, cancel := withDeadlineOf(ctx, context.WithoutCancel(ctx))
+	stop := context.AfterFunc(ctx, func() {
+		Nap(late, d, nil)
+		cancel()
+	})
+	return late, func() {
+		stop()
+		cancel()
+	}
+}
+
+func withDeadlineOf(model, parent context.Context) (context.Context, context.CancelFunc) {
+	if deadline, has := model.Deadline(); has {
+		return context.WithDeadline(parent, deadline)
+	}
+	return context.WithCancel(parent)
+}
+
 // IsClosed says whether a channel, on which nothing is ever sent, is closed.
 func IsClosed(c <-chan struct{}) bool {
 	select {
