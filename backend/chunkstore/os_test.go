@@ -18,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 	"github.com/opencurve/curve-nbd/internal/need"
 )
 
@@ -62,7 +63,25 @@ func TestTrimReturnsSpaceToTheFileSystem(t *testing.T) {
 	}
 }
 
+// Only a simulated disk is certain to miss. Linux starts to read a missing page even with RWF_NOWAIT, and a fast
+// virtual disk often delivers it before the system call returns.
 func TestTryDeclinesBlocksOutsideTheCache(t *testing.T) {
+	s, err := chunkstore.Open(crashfs.New(crashfs.Options{MissEvery: 1}), storeDir, chunkstore.Options{Logger: quiet})
+	must(t, err)
+	defer s.Close()
+	data := content(1, block)
+	mustDo(t, s, diskOp(backend.OpWrite, 0, data))
+	mustDo(t, s, diskOp(backend.OpFlush, 0, nil))
+	read := diskOp(backend.OpRead, 0, make([]byte, block))
+	if s.Try(read) {
+		t.Fatal("Try has waited for the disk")
+	}
+	if err := testkit.SubmitAndWait(s, read); err != nil || !bytes.Equal(read.Data, data) {
+		t.Errorf("submitted read: error %v, content right: %v", err, bytes.Equal(read.Data, data))
+	}
+}
+
+func TestTryServesBlocksThatAreBackInTheCache(t *testing.T) {
 	t.Setenv("TMPDIR", "/var/tmp") // tmpfs has everything in the cache
 	dir := t.TempDir()
 	s := openIn(t, dir)
@@ -78,11 +97,9 @@ func TestTryDeclinesBlocksOutsideTheCache(t *testing.T) {
 	must(t, err)
 	defer f.Close()
 	must(t, unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED))
-	if s.Try(read) {
-		need.Missing(t, "this file system keeps its cache (tmpfs?)")
-	}
-	if err := testkit.SubmitAndWait(s, read); err != nil || !bytes.Equal(read.Data, data[512<<10:512<<10+block]) {
-		t.Errorf("submitted read: error %v, content right: %v", err, bytes.Equal(read.Data, data[512<<10:512<<10+block]))
+	clear(read.Data)
+	if err := testkit.Do(s, read); err != nil || !bytes.Equal(read.Data, data[512<<10:512<<10+block]) {
+		t.Errorf("read of an evicted block: error %v, content right: %v", err, bytes.Equal(read.Data, data[512<<10:512<<10+block]))
 	}
 	if !s.Try(read) {
 		t.Error("Try declines a block that has just been read")
