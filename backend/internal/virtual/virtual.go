@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/internal/simnet"
+	"github.com/opencurve/curve-nbd/backend/testkit/faults"
 )
 
 // standstill is the real time after which a test counts as hanging.
@@ -64,12 +65,9 @@ func Test(test func(*testing.T)) func(*testing.T) {
 	return func(t *testing.T) { Run(t, test) }
 }
 
-// Listen listens at a loopback address, where port 0 chooses a free one: in memory during Run, else by TCP.
+// Listen listens at a loopback address: in memory during Run, else by TCP. Port 0 chooses one that no other test
+// gets, even after the listener is closed, so the clients of a killed server never reach another test's server.
 func Listen(address string) (net.Listener, error) {
-	n := loopback.Load()
-	if n == nil {
-		return net.Listen("tcp", address)
-	}
 	_, text, err := net.SplitHostPort(address)
 	if err != nil {
 		return nil, err
@@ -78,10 +76,18 @@ func Listen(address string) (net.Listener, error) {
 	if err != nil {
 		return nil, err
 	}
-	if port == 0 {
-		port = 10000 + int(n.lastPort.Add(1))
+	if n := loopback.Load(); n != nil {
+		if port == 0 {
+			port = 10000 + int(n.lastPort.Add(1))
+		}
+		return n.Listen(port), nil
 	}
-	return n.Listen(port), nil
+	if port == 0 {
+		if address, err = faults.FreeAddress(); err != nil {
+			return nil, err
+		}
+	}
+	return net.Listen("tcp", address)
 }
 
 // Dial connects to a listener of Listen.
