@@ -109,7 +109,7 @@ var mayImport = map[string][]string{
 	"backend/internal/rare":       {},
 	"backend/internal/simcluster": {},
 	"backend/internal/simnet":     {},
-	"backend/internal/virtual":    {"backend/internal/simnet"},
+	"backend/internal/virtual":    {"backend/internal/simnet", "backend/testkit/faults"},
 	"backend/internal/raftnode":   {"backend", "backend/internal/latch", "backend/internal/leadership", "backend/copyset/raftgroup", "backend/copyset/raftnet"},
 
 	"gateway/internal/...": {"backend"},
