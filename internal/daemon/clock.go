@@ -22,7 +22,7 @@ func followMDS(ctx context.Context, c *clock.Clock, addresses []string, links *i
 	c.Follow(ctx, meta.MDS)
 }
 
-// startClock has the clock of a gateway hear the MDS. Schedules begin once they have been asked, so that a machine
+// startClock has the clock of a gateway hear the MDS. Schedules begin once they have answered, so that a machine
 // which has booted with a wrong clock takes no turn because of that.
 func (p *gatewayParts) startClock(s *server) {
 	var ask func(context.Context) ([]backend.MDSInfo, error)
@@ -31,7 +31,7 @@ func (p *gatewayParts) startClock(s *server) {
 	}
 	p.tasks.clockSet = make(chan struct{})
 	s.keepRunning("clock", func(ctx context.Context) {
-		s.clock.Ask(ctx, ask)
+		s.clock.Learn(ctx, ask)
 		close(p.tasks.clockSet)
 		s.clock.Follow(ctx, ask)
 	})

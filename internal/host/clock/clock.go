@@ -24,6 +24,8 @@ const (
 	// askEvery is how often the MDS are asked, and freshFor how long their answers count.
 	askEvery, freshFor = 10 * time.Second, time.Minute
 	askTimeout         = 2 * time.Second
+	// learnEvery is how often the MDS are asked after a start, until they have answered.
+	learnEvery = time.Second
 )
 
 // earliest is the least time that a clock shows which was ever set.
@@ -131,8 +133,27 @@ func Majority(mds []backend.MDSInfo) (agreed time.Time, ok bool) {
 	return agreed, false
 }
 
-// Ask hears the MDS once. ask may be nil without a cluster.
-func (c *Clock) Ask(ctx context.Context, ask func(context.Context) ([]backend.MDSInfo, error)) {
+// Learn asks the MDS until the clock can be trusted after a start: a majority of them agree on the time, or all have
+// answered without agreeing. A machine that has just booted often misses their first answers, and its own clock may be
+// wrong. Without such an answer, Learn returns after Settling, as the system's time has lasted then. It returns at once
+// if ask is nil.
+func (c *Clock) Learn(ctx context.Context, ask func(context.Context) ([]backend.MDSInfo, error)) {
+	if ask == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, Settling)
+	defer cancel()
+	for range await.NowAndTicks(ctx, learnEvery) {
+		mds := c.askOnce(ctx, ask)
+		allAnswered := len(mds) > 0 && !slices.ContainsFunc(mds, func(m backend.MDSInfo) bool { return !m.Alive })
+		if _, agreed := Majority(mds); agreed || allAnswered {
+			return
+		}
+	}
+}
+
+// askOnce hears the MDS, and returns their answers. ask may be nil without a cluster.
+func (c *Clock) askOnce(ctx context.Context, ask func(context.Context) ([]backend.MDSInfo, error)) []backend.MDSInfo {
 	var mds []backend.MDSInfo
 	if ask != nil {
 		ctx, cancel := context.WithTimeout(ctx, askTimeout)
@@ -140,6 +161,7 @@ func (c *Clock) Ask(ctx context.Context, ask func(context.Context) ([]backend.MD
 		mds, _ = ask(ctx) // the next round tries again
 	}
 	c.Hear(mds)
+	return mds
 }
 
 // FollowInDoubt is Follow for servers of which a cluster has many. Once the MDS have agreed with the system's clock,
@@ -150,14 +172,14 @@ func (c *Clock) FollowInDoubt(ctx context.Context, ask func(context.Context) ([]
 		confirmed := !c.majority.at.IsZero() && agree(c.system(), c.majority.now())
 		c.mu.Unlock()
 		if !confirmed {
-			c.Ask(ctx, ask)
+			c.askOnce(ctx, ask)
 		}
 	}
 }
 
-// Follow repeats Ask until ctx ends.
+// Follow keeps asking the MDS until ctx ends.
 func (c *Clock) Follow(ctx context.Context, ask func(context.Context) ([]backend.MDSInfo, error)) {
 	for range await.NowAndTicks(ctx, askEvery) {
-		c.Ask(ctx, ask)
+		c.askOnce(ctx, ask)
 	}
 }

@@ -127,3 +127,52 @@ func TestNothingExpiresByOneOfThreeClocksThatAllDiffer(t *testing.T) {
 		}
 	})
 }
+
+func TestAMachineThatBootsLearnsTheTimeBeforeItGoesByIt(t *testing.T) {
+	const neverSet = -57 * year
+	at := func(off time.Duration) backend.MDSInfo { return backend.MDSInfo{Alive: true, Now: truth().Add(off)} }
+	silent, ofRelease3 := backend.MDSInfo{}, backend.MDSInfo{Alive: true}
+	for _, c := range []struct {
+		name string
+		// answers are those of the MDS, so long after the boot of a machine whose clock is off by own.
+		answers func(since, own time.Duration) []backend.MDSInfo
+		waits   time.Duration
+		right   bool
+	}{
+		{"the network comes up late", func(since, own time.Duration) []backend.MDSInfo {
+			if since < 5*time.Second {
+				return nil
+			}
+			return []backend.MDSInfo{silent, at(0), at(0)}
+		}, 5 * time.Second, true},
+		{"its own MDS and one other answer first", func(since, own time.Duration) []backend.MDSInfo {
+			if since < time.Minute {
+				return []backend.MDSInfo{at(own), at(0), silent}
+			}
+			return []backend.MDSInfo{at(own), at(0), at(0)}
+		}, time.Minute, true},
+		{"no MDS tells its time", func(_, _ time.Duration) []backend.MDSInfo {
+			return []backend.MDSInfo{ofRelease3, ofRelease3, ofRelease3}
+		}, 0, false},
+		{"the MDS that would decide is lost", func(_, own time.Duration) []backend.MDSInfo {
+			return []backend.MDSInfo{at(own), at(0), silent}
+		}, Settling, false},
+	} {
+		for _, own := range []time.Duration{neverSet, year} {
+			synctest.Test(t, func(t *testing.T) {
+				m, boot := new(machine), time.Now()
+				m.set(own)
+				clock := New(m.now)
+				clock.Learn(t.Context(), func(context.Context) ([]backend.MDSInfo, error) { return c.answers(time.Since(boot), own), nil })
+				if waited := time.Since(boot); waited != c.waits {
+					t.Errorf("%s: it has waited for %v, want %v", c.name, waited, c.waits)
+				}
+				want := own
+				if c.right {
+					want = 0
+				}
+				wantOff(t, clock, 0, want, "when "+c.name)
+			})
+		}
+	}
+}
