@@ -3,7 +3,6 @@ package chunkstore
 import (
 	"fmt"
 	"slices"
-	"sync"
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -24,7 +23,7 @@ type layers struct {
 
 	// versions is replaced as a whole, with publishing held.
 	versions   atomic.Pointer[versions]
-	publishing sync.Mutex
+	publishing latch.Fast
 	stacks     stacks
 	// merging is held to merge layers, or to delete chunks: a merge would make a deleted one again.
 	merging latch.Fast

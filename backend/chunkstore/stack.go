@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/latch"
 )
 
 // A chunk of a volume with snapshots is a stack of layers: one for each version in which it was
@@ -44,7 +45,7 @@ func (r *blockRange) add(block int) {
 // stack has the layers of a chunk. Lock it before any of them.
 type stack struct {
 	// mu is held shared while layers are read or changed, and exclusively to add or remove one.
-	mu sync.RWMutex
+	mu latch.FastRW
 	// layers are the versions of the layers, in ascending order. The first is always 0. A layer
 	// without a file is as good as none.
 	layers []uint32
