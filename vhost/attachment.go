@@ -42,6 +42,8 @@ type run struct {
 	writer atomic.Pointer[attach.Attachment]
 	// refusal is not nil once the guest was refused because another one ran.
 	refusal atomic.Pointer[error]
+	// stamped says that a queue has started on this connection, so that the in-flight area keeps the guest's stamp.
+	stamped atomic.Bool
 
 	starting sync.Mutex // guards begun
 	begun    bool
@@ -99,12 +101,22 @@ func (c *conn) beginRun() error {
 		return fmt.Errorf("the in-flight area cannot keep the guest's stamp: %w", err)
 	}
 	r.begun = true
+	r.stamped.Store(true)
 	if other := c.socket.server.admit(c, a, attach.Stamp(stamp)); other != nil {
 		return c.refuse(a, other)
 	} else if a.State() == attach.Writing {
 		c.refuseUnwritten()
 	}
 	return nil
+}
+
+// expectReturn is called before the volume is released. It tells the gateway if a writer may come back with an older
+// stamp than that of the volume's next open. That is so unless the client has hung up after a queue has started: only then
+// does its in-flight area have the stamp of this open.
+func (c *conn) expectReturn(a attach.Attachment) {
+	if a.State() == attach.Writing && !(isHangUp(context.Cause(c.ctx)) && c.run.stamped.Load()) {
+		a.Expect()
+	}
 }
 
 // refuse fences the connection's guest for good, in favour of another one.

@@ -16,7 +16,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend/socket"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/stream"
-	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/vhost/internal/guest"
 	"github.com/opencurve/curve-nbd/vhost/internal/wire"
 )
@@ -98,9 +97,7 @@ func (c *conn) serve(earlier []*conn) {
 		return nil
 	})
 	if c.volume != nil {
-		if !isHangUp(context.Cause(c.ctx)) && c.volume.Attachment().State() == attach.Writing {
-			c.volume.Attachment().Expect()
-		}
+		c.expectReturn(c.volume.Attachment())
 		c.volume.Release()
 	}
 }

@@ -114,3 +114,18 @@ func TestClientThatStaysSilentIsAProblem(t *testing.T) {
 	r.socket.conns()[0].silentSince.Store(new(time.Now().Add(-2 * silenceLimit)))
 	r.wantComplaint("pause and resume")
 }
+
+func TestGuestThatReconnectsBeforeItHasRunAtTheSuccessorIsNotFenced(t *testing.T) {
+	r := newRig(t, Disk{})
+	g, _ := r.connect(vhosttest.Options{})
+	r.wantWrite(g, wire.StatusOK)
+	must(t, g.Stop())
+	r.replace(context.Background())
+	until(t, "the successor has the guest", func() bool {
+		exports := r.gw.Status().Exports
+		return len(exports) > 0 && len(exports[0].Clients) > 0
+	})
+	r.disconnect(g)
+	must(t, g.Connect(r.path))
+	r.wantWrite(g, wire.StatusOK)
+}

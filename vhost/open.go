@@ -77,6 +77,7 @@ func (c *conn) tryOpen(earlier []*conn) (*openVolume, error) {
 	}
 	identity, err := h.Identity(ctx)
 	if err != nil {
+		c.expectReturn(h.Attachment())
 		h.Release()
 		return nil, err
 	}
