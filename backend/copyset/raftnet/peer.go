@@ -54,6 +54,8 @@ type peer struct {
 	// incarnation is the newest one that is known. dead: it is not alive any more.
 	incarnation uint64
 	dead        bool
+	// watched is the incarnation whose silence the pinging goroutine measures.
+	watched uint64
 	// previous is the incarnation before. Its late connections are refused.
 	previous uint64
 	// refused: the last connection attempt was refused, and none has succeeded since.

@@ -24,8 +24,16 @@ const (
 	slowMemory = time.Minute
 )
 
-// heardAgain is called when a message arrives after a silence.
+// heardAgain is called when a message arrives after a silence. If another process of the peer has sent it, the silence
+// was a restart, and says nothing about the peer's speed.
 func (p *peer) heardAgain(now instant) {
+	p.mu.Lock()
+	restarted := p.watched != p.incarnation
+	p.watched = p.incarnation
+	p.mu.Unlock()
+	if restarted {
+		return
+	}
 	if suspect := instant(p.net.opts.Suspect); p.silence >= suspect && p.silence < breakFactor*suspect {
 		if now >= p.slowUntil {
 			p.slow = 0

@@ -56,3 +56,33 @@ func TestSlowPeersAreSuspectedLater(t *testing.T) {
 		})
 	}
 }
+
+// A process that has crashed says nothing about the speed of the one that replaces it. Otherwise, a server that restarts
+// within a second would have its next hang noticed three times as late.
+func TestARestartDoesNotMakeAPeerSlow(t *testing.T) {
+	n := newPair(t, [2]Gate{}).nets[0]
+	p := &peer{net: n, id: 9}
+	now := instant(time.Hour)
+	silent := func(d time.Duration) (suspected bool) {
+		for from := now; now-from < instant(d); {
+			now = now.add(n.opts.Ping)
+			p.watch(now, n.opts.Ping)
+		}
+		return p.suspected.Load()
+	}
+	hear := func(incarnation uint64) {
+		p.noteIncarnation(incarnation)
+		p.heard.Store(int64(now))
+		silent(n.opts.Ping)
+	}
+	hear(1)
+	silent(time.Second)
+	hear(2)
+	if !silent(400 * time.Millisecond) {
+		t.Error("a peer that took a second to restart is not suspected after 400 ms of silence")
+	}
+	hear(2)
+	if silent(400 * time.Millisecond) {
+		t.Error("the new process has come back from 400 ms of silence, and is suspected after as much again")
+	}
+}
