@@ -57,7 +57,7 @@ func TestSlowPeersAreSuspectedLater(t *testing.T) {
 	}
 }
 
-// A process that has crashed says nothing about the speed of the one that replaces it. Otherwise, a server that restarts
+// The time that a restart takes says nothing about the speed of a peer. If it counted, a server that restarts
 // within a second would have its next hang noticed three times as late.
 func TestARestartDoesNotMakeAPeerSlow(t *testing.T) {
 	n := newPair(t, [2]Gate{}).nets[0]
