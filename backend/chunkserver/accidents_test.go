@@ -1,6 +1,7 @@
 package chunkserver
 
 import (
+	"errors"
 	"slices"
 	"strconv"
 	"strings"
@@ -163,4 +164,27 @@ func TestDamagedRecordOfAReplicaConcernsThatReplicaOnly(t *testing.T) {
 
 func (c *cluster) copysetDir(id backend.CopysetID) string {
 	return (&dataDir{path: "/data"}).copysetDir(id)
+}
+
+// A power cut can tear the first record of a replica, before raft has stored anything. If that counted as damage, a
+// copyset that loses one other founder would have no quorum, although nothing was lost here.
+func TestFounderWhoseFirstRecordIsTornJoinsTheQuorum(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		c := startCluster(t, 3, 1, nil)
+		c.kill(0)
+		c.kill(1)
+		dir := c.copysetDir(2)
+		if err := errors.Join(c.disks[0].MkdirAll(dir), putRecord(c.disks[0], dir, hostedName, hostedRecord{Copyset: 2})); err != nil {
+			t.Fatal(err)
+		}
+		c.flipRecord(0, dir, hostedName)
+		c.mds.edit(func(m *fakeMDS) {
+			m.instructions[2] = backend.Instruction{Copyset: 2, Peers: []backend.ServerID{1, 2, 3}}
+		})
+		c.start(0)
+		c.mds.await(t, "the new copyset to have a leader", func(m *fakeMDS) bool { return m.leaderOf(2) != 0 })
+		r := c.dial()
+		r.write(2, 200, 0, 9)
+		r.wantBlock(2, 200, 0, 9)
+	})
 }

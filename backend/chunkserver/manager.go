@@ -60,6 +60,11 @@ func (m *replicaManager) openReplica(id backend.CopysetID, p past) error {
 	var r hostedRecord
 	found, err := getRecord(m.fs, m.dir.copysetDir(id), hostedName, &r)
 	switch {
+	case errors.Is(err, backend.ErrChecksum) && !slices.Contains(m.raftLog.Groups(), id):
+		// A replica stores its record before it votes or takes an entry, so a power cut has interrupted the creation of
+		// this one. It has promised nothing, and the MDS orders it again.
+		m.log.Info("the creation of a replica was interrupted", "copyset", uint32(id))
+		return dropRecord(m.fs, m.dir.copysetDir(id), hostedName)
 	case errors.Is(err, backend.ErrChecksum):
 		m.markDamaged(id, err)
 		return nil
