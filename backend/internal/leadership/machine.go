@@ -141,8 +141,9 @@ func (m *Machine) Heard(now time.Time, followers map[backend.ServerID]Follower) 
 			return m.begin(now, 0)
 		}
 	case Stranded:
-		// Unless the others are a quorum, only this member can bring a follower up to date, however long that takes.
-		if m.term.committing.since = now; 2*len(answered) > len(f.Others)+1 {
+		// The followers that are silent here may reach those that answer, and be a quorum with them. If they are not, this
+		// member is elected again, and has twice the time to bring a follower up to date.
+		if m.term.committing.since = now; len(answered) > 0 {
 			m.begin(now, answered[m.term.committing.doublings%len(answered)])
 			return m.Tried(false) // no follower has the whole log, so no transfer can succeed
 		}
