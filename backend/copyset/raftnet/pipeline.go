@@ -84,7 +84,7 @@ func (g *Group) AppendEntriesPipeline(id raft.ServerID, _ raft.ServerAddress) (r
 
 // AppendEntries implements raft.AppendPipeline. It waits while too many are in flight, and during a pause.
 func (p *pipeline) AppendEntries(args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
-	if err := fitAppend(args); err != nil {
+	if _, err := fitAppend(args, softAppendBody); err != nil {
 		return nil, err
 	}
 	select {

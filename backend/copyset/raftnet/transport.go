@@ -2,6 +2,7 @@ package raftnet
 
 import (
 	"context"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -13,7 +14,13 @@ func (g *Group) AppendEntries(id raft.ServerID, _ raft.ServerAddress, args *raft
 	if isHeartbeat(args) {
 		return g.answerHeartbeat(to, args, resp)
 	}
-	if err := fitAppend(args); err != nil {
+	p, err := g.net.known(to)
+	if err != nil {
+		return err
+	}
+	offered := len(args.Entries)
+	size, err := fitAppend(args, p.portion.bytes())
+	if err != nil {
 		return err
 	}
 	l, err := g.dataLink(to, appendTimeout)
@@ -21,8 +28,9 @@ func (g *Group) AppendEntries(id raft.ServerID, _ raft.ServerAddress, args *raft
 		return err
 	}
 	c := &call{append: resp}
-	commit := g.durableCommit(args.LeaderCommitIndex)
+	commit, began := g.durableCommit(args.LeaderCommitIndex), time.Now()
 	err = g.roundTrip(l, typeAppend, c, appendTimeout, func(m *message) { putAppend(m, args, commit) })
+	p.portion.note(size, offered-len(args.Entries), time.Since(began), err)
 	if err == nil && resp.Term > args.Term {
 		g.mu.Lock()
 		g.adoptTermLocked(resp.Term)

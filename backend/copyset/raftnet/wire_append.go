@@ -29,25 +29,25 @@ func Placeholder(index, term uint64) raft.Log {
 	return raft.Log{Index: index, Term: term, Type: raft.LogNoop, Extensions: []byte(placeholderMark)}
 }
 
-// fitAppend removes entries that would make the message too long. Raft looks at the request again
-// after the call, and sends the rest later. A request with a Placeholder fails; on its next try, raft
-// finds the entries missing and sends its raft snapshot.
-func fitAppend(a *raft.AppendEntriesRequest) error {
-	size := appendHeadBytes
+// fitAppend removes the entries that would make the message longer than limit, except the first, and returns its size.
+// Raft looks at the request again after the call, and sends the rest later. A request with a Placeholder fails; on its
+// next try, raft finds the entries missing and sends its raft snapshot.
+func fitAppend(a *raft.AppendEntriesRequest, limit int) (size int, _ error) {
+	size = appendHeadBytes
 	for i, l := range a.Entries {
 		if string(l.Extensions) == placeholderMark {
-			return fmt.Errorf("entry %d was compacted while it was read: %w", l.Index, raft.ErrLogNotFound)
+			return 0, fmt.Errorf("entry %d was compacted while it was read: %w", l.Index, raft.ErrLogNotFound)
 		}
-		size += appendEntryBytes + len(l.Data) + len(l.Extensions)
-		if i > 0 && (size > softAppendBody || i == maxLogEntries) {
+		entry := appendEntryBytes + len(l.Data) + len(l.Extensions)
+		if i > 0 && (size+entry > limit || i == maxLogEntries) {
 			a.Entries = a.Entries[:i]
-			return nil
+			break
 		}
-		if size > maxAppendBody {
-			return fmt.Errorf("raft log entry %d is of %d bytes, at most %d can be sent", l.Index, size, maxAppendBody)
+		if size += entry; size > maxAppendBody {
+			return 0, fmt.Errorf("raft log entry %d is of %d bytes, at most %d can be sent", l.Index, size, maxAppendBody)
 		}
 	}
-	return nil
+	return size, nil
 }
 
 // putAppend writes the body of an AppendEntries.

@@ -127,11 +127,11 @@ func TestSmallMessagesSurviveTheWire(t *testing.T) {
 func TestOversizedAppendLeavesEntriesForTheNext(t *testing.T) {
 	big := make([]byte, 15<<20)
 	a := &raft.AppendEntriesRequest{Entries: []*raft.Log{{Index: 1, Data: big}, {Index: 2, Data: big}, {Index: 3, Data: big}, {Index: 4, Data: big}}}
-	if err := fitAppend(a); err != nil || len(a.Entries) != 2 {
+	if _, err := fitAppend(a, softAppendBody); err != nil || len(a.Entries) != 2 {
 		t.Errorf("%d entries, %v", len(a.Entries), err)
 	}
 	a = &raft.AppendEntriesRequest{Entries: []*raft.Log{{Index: 1, Data: make([]byte, maxAppendBody)}}}
-	if err := fitAppend(a); err == nil {
+	if _, err := fitAppend(a, softAppendBody); err == nil {
 		t.Error("an entry larger than any message was let through")
 	}
 }

@@ -27,9 +27,9 @@ func TestNewLeaderWithAHungDiskGivesWayToServersThatItDoesNotReach(t *testing.T)
 }
 
 // If the third server is really down, the leader that gives way is the only one that can be elected. Its follower must
-// still catch up, although that takes longer than the leader's first term.
+// still catch up, although that takes many times as long as the leader's first term, and as the timeout of a request.
 func TestOnlyPossibleLeaderBringsASlowFollowerUpToDate(t *testing.T) {
-	const copying = 8 * time.Second
+	const copying = time.Minute
 	withTwoPools(t, func(p twoPools) {
 		behind, elected, _ := p.stopWithOneBehind()
 		defer p.net.Congest(behind.host, simnet.Congestion{PerByte: copying / volumeBytes})()
@@ -48,12 +48,15 @@ func TestOnlyPossibleLeaderBringsASlowFollowerUpToDate(t *testing.T) {
 	})
 }
 
-// stopWithOneBehind stops the three chunkservers of the volume. The first lacks the last write of all its data.
+// stopWithOneBehind stops the three chunkservers of the volume. The first lacks the last writes of all its data.
 func (p twoPools) stopWithOneBehind() (behind, second, third *machine) {
 	behind, second, third = p.servers[0], p.servers[1], p.servers[2]
 	behind.stop(false)
 	copy(p.data, p.noise(volumeBytes))
-	p.must(p.owner.write(0, p.data))
+	const piece = 16 << 10
+	for off := 0; off < volumeBytes; off += piece {
+		p.must(p.owner.write(int64(off), p.data[off:off+piece]))
+	}
 	time.Sleep(time.Second) // both of the others have all entries
 	second.stop(false)
 	third.stop(false)
