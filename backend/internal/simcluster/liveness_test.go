@@ -241,6 +241,20 @@ func (n *nemesis) describeStalls() (text string) {
 	return text
 }
 
+// logReplicas records what each replica knows, from which one can tell why a copyset elects no leader.
+func (n *nemesis) logReplicas() {
+	for i := range n.copysets {
+		for _, m := range n.servers {
+			if node := n.record.node(m, backend.CopysetID(i+1)); node != nil && m.running() {
+				leader, term := node.Leader()
+				voters, learners := node.Members()
+				n.log.Warn("REPLICA", "host", m.host, "copyset", i+1, "term", term, "leader", leader, "last", node.LastIndex(),
+					"commit", node.CommitIndex(), "voters", voters, "learners", learners)
+			}
+		}
+	}
+}
+
 // inTime fails unless requests end within progressBound.
 func (n *nemesis) inTime(what string, requests func() error) error {
 	done := make(chan error, 1)

@@ -60,6 +60,7 @@ func simulate(t *testing.T, seed uint64, planted bug) outcome {
 			if !errors.Is(err, errViolated) {
 				n.violate("%v", err)
 			}
+			n.logReplicas()
 			_ = pprof.Lookup("goroutine").WriteTo(&stacks, 1) // a strings.Builder does not fail
 		}
 		out.Reached, out.Excused = rare.TakeCounts(), n.stalled
