@@ -265,10 +265,11 @@ func (m *placeMaps) load(c *chunk) error {
 	return nil
 }
 
-// begin gives a chunk a map, unless it has one. Caller holds mu exclusively, and the state is dirty.
+// begin prepares a chunk for adopting places: it gets a map, unless it has one, and the disk space for that. Caller holds
+// mu exclusively, and the state is dirty.
 func (m *placeMaps) begin(c *chunk) error {
 	if c.mapped {
-		return nil
+		return c.beginMap()
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -277,10 +278,17 @@ func (m *placeMaps) begin(c *chunk) error {
 	if err := c.writeHead(sector[:]); err != nil {
 		return err
 	}
+	if err := c.beginMap(); err != nil {
+		return err
+	}
+	c.mapped, m.held[c.id] = true, heldMap{open: c.mappedFile()}
+	return nil
+}
+
+func (c *chunk) beginMap() error {
 	if err := c.mappedFile().BeginMap(); err != nil {
 		return disk.Error("write the map of "+c.id.String(), err)
 	}
-	c.mapped, m.held[c.id] = true, heldMap{open: c.mappedFile()}
 	return nil
 }
 

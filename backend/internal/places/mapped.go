@@ -47,6 +47,9 @@ type mapping struct {
 	// storedMasks are those on the disk, and roomForMasks says that they have their disk space.
 	storedMasks  Masks
 	roomForMasks bool
+	// begun says that the map has its disk space. A header can announce a map that a full disk or a power cut has
+	// left a hole, so only a map that is in use is known to have it. It changes only in a change of the file.
+	begun bool
 
 	// dirtyMu guards dirty, which has for each file of places the count of changes that covers those of this chunk.
 	dirtyMu sync.Mutex
@@ -63,23 +66,30 @@ func (f *File) SetMap(stored Map, masks Masks) {
 		m.now[i].Store(uint32(p))
 	}
 	m.masks, m.storedMasks, m.roomForMasks = Masks{}, masks, len(masks) > 0
+	m.begun = stored.Count() > 0 || len(masks) > 0
 	maps.Copy(m.masks, masks)
 	// A power cut may have come between a map and its masks.
 	maps.DeleteFunc(m.masks, func(i int64, _ mask) bool { return stored[i] == 0 })
 	f.mapping.Store(m)
 }
 
-// BeginMap gives the file an empty map, and the disk space for it and for masks. What the file has now will be durable before the
-// map names a place.
+// BeginMap prepares the file for Adopt. Unless its map is in use, it gives the file an empty one, and the disk space for
+// it and for masks, so that SyncData needs none. What the file has now will be durable before the map names a place.
 func (f *File) BeginMap() error {
+	m := f.mapping.Load()
+	if m != nil && m.begun {
+		return nil
+	}
 	if _, err := f.File.WriteAt(zeros[:MapBytes(f.lay.Size)+MaskBytes(f.lay.Size)], f.lay.MapOff); err != nil {
 		return err
 	}
-	f.SetMap(make(Map, f.lay.Size/Size), nil)
-	m := f.mapping.Load()
+	if m == nil {
+		f.SetMap(make(Map, f.lay.Size/Size), nil)
+		m = f.mapping.Load()
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.homeFirst, m.roomForMasks = true, true
+	m.homeFirst, m.roomForMasks, m.begun = true, true, true
 	return nil
 }
 
@@ -115,7 +125,7 @@ func (f *File) HasRetired() bool {
 	return len(m.retired) > 0
 }
 
-// Adopt is a write of the extent that moves no data. The file must have a map.
+// Adopt is a write of the extent that moves no data. Call BeginMap first.
 func (f *File) Adopt(e Extent) {
 	m := f.mapping.Load()
 	m.mu.Lock()
