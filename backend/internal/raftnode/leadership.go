@@ -98,6 +98,7 @@ func (n *Node) runLeadership() {
 			if l.Ctx.Err() == nil {
 				l.serves.Store(true)
 				n.opts.Role.Serve(l)
+				n.leader.Changed.Wake()
 			}
 		case <-ended:
 			n.deposed()

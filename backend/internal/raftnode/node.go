@@ -81,7 +81,7 @@ func (n *Node) startRaft() error {
 	fsm := &machine{BatchingFSM: o.Machine, node: n, started: make(chan struct{})}
 	defer close(fsm.started)
 	rf, err := n.log.start(func() (*raft.Raft, error) {
-		return raft.NewRaft(conf, fsm, n.log, &n.log.ballots, o.Snapshots, transport{candidacy{o.Links, n.leaderIsSilent}, n.log})
+		return raft.NewRaft(conf, fsm, n.log, &n.log.ballots, o.Snapshots, transport{votersFirst{candidacy{o.Links, n.leaderIsSilent}, n}, n.log})
 	})
 	if err != nil {
 		return err
