@@ -191,13 +191,23 @@ func (s *raftStorage) entry(index uint64) (Entry, error) {
 	return Entry{log.Index, log.Term}, err
 }
 
-// storeHistory notes the terms up to an entry, behind which the log may then be cut.
+// storeHistory notes the terms up to an entry, behind which the log may then be cut. It never shortens what it has
+// stored: a raft snapshot that is taken here may end after a newer one was installed, and the log no longer has the terms
+// between them.
 func (s *raftStorage) storeHistory(h History, index uint64) error {
-	value := encodeHistory(h.until(index))
-	if was, err := s.log.Get(historyKey); err == nil && bytes.Equal(was, value) {
+	s.historyMu.Lock()
+	defer s.historyMu.Unlock()
+	if index < s.historyUpTo {
 		return nil
 	}
-	return s.log.Set(historyKey, value)
+	value := encodeHistory(h.until(index))
+	if was, err := s.log.Get(historyKey); err != nil || !bytes.Equal(was, value) {
+		if err := s.log.Set(historyKey, value); err != nil {
+			return err
+		}
+	}
+	s.historyUpTo = index
+	return nil
 }
 
 func encodeHistory(h History) []byte {

@@ -2,10 +2,13 @@ package copyset
 
 import (
 	"bytes"
+	"errors"
 	"math"
 	"reflect"
 	"testing"
+	"testing/synctest"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 )
 
@@ -79,6 +82,43 @@ func TestHistoryOutlivesTheLog(t *testing.T) {
 			if first <= past[0].Index {
 				t.Errorf("the log of member %d still begins at %d", id, first)
 			}
+		}
+	})
+}
+
+// A raft snapshot that waits for a hung disk may end after the replica has installed a newer one. If the history lost the
+// terms between the two, this replica would, as the leader, make a follower believe that committed entries were lost.
+func TestOvertakenRaftSnapshotLeavesTheHistoryAlone(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g := newFakeRig(t, 3, nil)
+		c := g.client(1)
+		c.write(1, 0, pattern(1, 512))
+		g.awaitAllApplied()
+		first, behind := g.leader(), g.follower()
+		r := behind.replica.Load()
+		g.isolate(behind)
+		synctest.Wait()
+		slow, err := r.fsm.Snapshot()
+		g.must(err)
+		sink, err := r.storage.snaps.Create(1, r.Applied(), r.node.Term(), r.node.Configuration(), 1, nil)
+		g.must(err)
+
+		behind.replica.Store(nil) // the rig does not wait for it
+		g.makeLeader(g.third(first, behind))
+		c.write(1, 0, pattern(2, 512))
+		leader := g.leader().replica.Load()
+		missed := Entry{leader.Applied(), leader.node.Term()}
+		c.write(1, 0, pattern(3, 512))
+		g.leaveBehind()
+		behind.replica.Store(r)
+		g.rejoin(behind)
+		g.awaitAllApplied()
+
+		if err := errors.Join(slow.Persist(sink), sink.Close()); !errors.Is(err, backend.ErrInvalid) {
+			t.Errorf("the older raft snapshot: %v, want that it was overtaken", err)
+		}
+		if h, err := r.History(); err != nil || !h.Has(missed) {
+			t.Errorf("the history %+v lacks %+v (error: %v)", h, missed, err)
 		}
 	})
 }

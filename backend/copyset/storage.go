@@ -10,6 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // groupLog is what a replica needs of its log. *raftlog.Group implements it.
@@ -46,6 +47,9 @@ type raftStorage struct {
 	committed atomic.Uint64
 	// abandoned says that a raft snapshot is under way for which nobody waits any more.
 	abandoned atomic.Bool
+	// historyMu is held while the history is stored. It guards historyUpTo, the last entry for which that was done.
+	historyMu   waits.Mutex
+	historyUpTo uint64
 }
 
 // checkUnreadable refuses to open the replica if an unreadable raft snapshot had data that is
