@@ -83,7 +83,7 @@ func (m *membership) claim(ctx context.Context) error {
 	if leader == 0 || leader == m.opts.Self {
 		return m.notLeader()
 	}
-	if m.installing.Load() { // it cannot win, and the election would interrupt its catch-up
+	if m.installing.Load() || !m.node.Votes() { // it cannot win, and the election would interrupt its catch-up
 		return fmt.Errorf("%w: %v is catching up with %v", backend.ErrBusy, m.opts.Self, m.opts.ID)
 	}
 	ctx, cancel := context.WithTimeout(ctx, m.times.Transfer)

@@ -65,7 +65,8 @@ type Facts struct {
 	Serves, Broken bool
 	// Compares says that the followers can be asked how their disks are.
 	Compares bool
-	// Claimant is a follower that has asked for the leadership on behalf of a client or of a repair, or 0.
+	// Claimant is a follower that has asked for the leadership on behalf of a client or of a repair, or 0. Only the
+	// claim of a voter counts.
 	Claimant backend.ServerID
 	// Leaving says that this member is to be removed from the group.
 	Leaving bool

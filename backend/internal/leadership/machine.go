@@ -107,7 +107,7 @@ func (m *Machine) why(now time.Time, f Facts) Reason {
 	switch {
 	case f.Broken:
 		return Broken
-	case f.Claimant != 0 && f.Serves && now.Sub(m.term.began) >= t.LeastTerm && f.Stuck <= t.Stall/2:
+	case slices.Contains(f.Others, f.Claimant) && f.Serves && now.Sub(m.term.began) >= t.LeastTerm && f.Stuck <= t.Stall/2:
 		return Claimed // a stuck leader is silent even for clients that reach it
 	case f.Unhealthy && (f.Stall > 0 || !m.sharedStall):
 		return Hung

@@ -8,7 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 )
 
-// votersFirst is a transport that sends learners no entries before the leader serves.
+// votersFirst is a transport that lets only voters be elected, and sends learners no entries before the leader serves.
 //
 // A learner never campaigns, but it refuses its vote to a shorter log. A former leader that alone has the learner's
 // promotion needs that vote. If the learner were the only one to get the first entry of a later term, it would refuse
@@ -17,6 +17,16 @@ import (
 type votersFirst struct {
 	Transport
 	node *Node
+}
+
+// RequestVote implements raft.Transport. After a TimeoutNow, raft campaigns even as a learner, and a learner that led could
+// not be promoted. An answer with a newer term makes it a follower again.
+func (t votersFirst) RequestVote(id raft.ServerID, to raft.ServerAddress, req *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	if t.node.raft.Load() == nil || !t.node.Votes() {
+		*resp = raft.RequestVoteResponse{RPCHeader: req.RPCHeader, Term: req.Term + 1}
+		return nil
+	}
+	return t.Transport.RequestVote(id, to, req, resp)
 }
 
 // AppendEntries implements raft.Transport. It also holds back requests without entries, except for heartbeats, because

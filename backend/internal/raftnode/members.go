@@ -2,6 +2,7 @@ package raftnode
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -27,6 +28,9 @@ func (n *Node) Voters() []backend.ServerID {
 	voters, _ := n.Members()
 	return voters
 }
+
+// Votes says whether this member is a voter of the newest configuration.
+func (n *Node) Votes() bool { return slices.Contains(n.Voters(), n.opts.Self) }
 
 // Alone says whether this member is the only voter.
 func (n *Node) Alone() bool {
