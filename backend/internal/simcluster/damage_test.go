@@ -47,7 +47,7 @@ var (
 			return keep(d.files(copysetsDir), func(p string) bool { return strings.HasPrefix(path.Base(p), "snapshot-") })
 		}),
 		newFileKind("a log segment", func(d *drive) []string {
-			return keep(d.files(logDir), func(p string) bool { return strings.HasSuffix(p, ".segment") })
+			return keep(d.files(logDir), isSegment)
 		}),
 	}
 	serverReplaced = rare.Mark("fault: a chunkserver is replaced")
@@ -153,7 +153,7 @@ func (d *drive) content(file string) (data []byte) {
 	return data
 }
 
-// usedBytes returns an offset in each block of a file that has more than zeros.
+// usedBytes returns an offset in each block of a file that has more than zeros, but none in the tail of the raft log.
 func (d *drive) usedBytes(file string) (offsets []int64) {
 	data := d.content(file)
 	for off := 0; off < len(data); off += blockBytes {
@@ -161,7 +161,7 @@ func (d *drive) usedBytes(file string) (offsets []int64) {
 			offsets = append(offsets, int64(off+below(d.c, used)))
 		}
 	}
-	return offsets
+	return slices.DeleteFunc(offsets, func(off int64) bool { return d.tail.contains(file, off) })
 }
 
 // replace takes a chunkserver away for good, and adds an empty one.

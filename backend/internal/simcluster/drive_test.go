@@ -32,6 +32,7 @@ type drive struct {
 	hangs atomic.Int32
 	// dataRead counts the bytes that were read from chunk files and places.
 	dataRead atomic.Int64
+	tail     logTail
 }
 
 func (d *drive) init(c *cluster) {
@@ -55,6 +56,9 @@ func (d *drive) mount(life context.Context) *crashfs.FS {
 		}
 		for d.hangs.Load() > 0 && life.Err() == nil {
 			await.Sleep(life, 100*time.Millisecond)
+		}
+		if life.Err() == nil {
+			d.tail.note(fs, call)
 		}
 		return nil
 	})

@@ -7,7 +7,8 @@
 //     Gateways may crash at any time.
 //   - During the random faults, the disk of one chunkserver may also rot, and lose files while its process is down:
 //     chunks, layers, places, raft snapshots and segments of the log. Or that chunkserver is lost for good. The disks
-//     of the other chunkservers and of the MDS keep all that was synced.
+//     of the other chunkservers and of the MDS keep all that was synced. The last round of writes to the log does not
+//     rot until something on the disk proves that it was synced, because it would look like a torn write.
 //   - That chunkserver loses more than data only if the MDS never gives a silent server up. Otherwise a copyset could
 //     lose two of its three replicas.
 //   - In the liveness phase, the faults of a minority of each raft group last, and the damaged chunkserver never counts
