@@ -199,9 +199,9 @@ func run(c config) error {
 				return err
 			}
 			before[0].old = true
-			servers = slices.Insert(servers, 1, before[0])
+			servers = slices.Insert(servers, 1, keepServers(before, func(s *server) bool { return s.old })...)
 		}
-		servers = slices.DeleteFunc(servers, func(s *server) bool { return !c.wants(s.name) })
+		servers = keepServers(servers, func(s *server) bool { return c.wants(s.name) })
 		if len(servers) == 0 {
 			return fmt.Errorf("no server of %s is called %q", set, c.server)
 		}
@@ -238,6 +238,18 @@ func (c config) builds() []config {
 
 func (c config) wants(server string) bool {
 	return slices.ContainsFunc(strings.Split(c.server, ","), func(word string) bool { return strings.Contains(server, word) })
+}
+
+// keepServers returns the wanted servers and stops the others, since a cluster runs from the moment its server is made.
+func keepServers(servers []*server, wanted func(*server) bool) (kept []*server) {
+	for _, s := range servers {
+		if wanted(s) {
+			kept = append(kept, s)
+		} else {
+			s.stop()
+		}
+	}
+	return kept
 }
 
 // compare starts the servers of a set, fills their exports and runs every
