@@ -197,8 +197,12 @@ func (g *Group) takeTurnLocked() bool {
 	return true
 }
 
-// injectLocked makes raft stand at once, by sending it a TimeoutNow.
+// injectLocked makes raft stand at once, by sending it a TimeoutNow. A candidate would ignore that until its election
+// timeout, which grows with each turn. So one that waits in a lost election first gets a newer term, and becomes a follower.
 func (g *Group) injectLocked() {
+	if g.votes.stranded {
+		g.adoptTermLocked(g.votes.term + 1)
+	}
 	in := g.net.newInbound(g, nil, typeTimeoutNow, 0)
 	in.rpc.Command = &raft.TimeoutNowRequest{RPCHeader: headerOf(g.net.opts.Self)}
 	if g.inbox.put(in) != nil {

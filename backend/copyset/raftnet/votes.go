@@ -26,6 +26,8 @@ type votes struct {
 	term   uint64
 	denied []backend.ServerID
 	lost   bool
+	// stranded: raft has lost that election and is still its candidate, because a newer term would have deposed the winner.
+	stranded bool
 	// adopted is the last term that adoptTermLocked has given raft.
 	adopted uint64
 }
@@ -160,27 +162,35 @@ func (g *Group) RequestVote(id raft.ServerID, _ raft.ServerAddress, args *raft.R
 	g.mu.Lock()
 	g.observeLocked(args.Term)
 	if g.votes.term != args.Term {
-		g.votes.term, g.votes.denied, g.votes.lost = args.Term, nil, false
+		g.votes.term, g.votes.denied, g.votes.lost, g.votes.stranded = args.Term, nil, false, false
 	}
 	g.mu.Unlock()
+	var c *call
 	err := g.awaitPromises(args.Term)
-	if err != nil {
-		return err
+	if err == nil {
+		c, err = g.control(ParsePeer(id), typeVote, voteTimeout, func(m *message) {
+			m.q.arena = appendVote(m.q.arena, args.Term, args.LastLogIndex, args.LastLogTerm, args.LeadershipTransfer)
+		})
 	}
-	c, err := g.control(ParsePeer(id), typeVote, voteTimeout, func(m *message) {
-		m.q.arena = appendVote(m.q.arena, args.Term, args.LastLogIndex, args.LastLogTerm, args.LeadershipTransfer)
-	})
 	if err == nil {
 		*resp = raft.RequestVoteResponse{RPCHeader: responseHeader, Term: c.term, Granted: c.granted}
 		if c.granted {
 			g.noteSupport(ParsePeer(id), args.Term)
 		}
 	}
-	if (err != nil || !c.granted) && g.electionLost(ParsePeer(id), args.Term) && g.nobodyWon(args.Term) {
+	if err == nil && c.granted || errors.Is(err, raft.ErrTransportShutdown) || !g.electionLost(ParsePeer(id), args.Term) {
+		return err
+	}
+	if g.nobodyWon(args.Term) {
 		// As a candidate, raft would ignore TimeoutNow until its election timeout. A newer
 		// term, in which nobody has voted, makes it a follower that can stand again at once.
 		*resp = raft.RequestVoteResponse{RPCHeader: responseHeader, Term: max(c.termOr(0), args.Term+1)}
 		return nil
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.votes.term == args.Term {
+		g.votes.stranded = true
 	}
 	return err
 }
@@ -193,14 +203,14 @@ func (g *Group) noteSupport(id backend.ServerID, term uint64) {
 	m.supports = max(m.supports, term)
 }
 
-// electionLost counts a denied vote. It returns true for the one that loses an election in a
-// campaign. A suspected voter that has not voted counts as a denial too: the request to it fails only
+// electionLost counts a denied vote. It returns true for the one that loses an election, which begins a campaign unless
+// the winner is known. A suspected voter that has not voted counts as a denial too: the request to it fails only
 // when its link is closed, and until then a split vote would keep both candidates waiting.
 func (g *Group) electionLost(voter backend.ServerID, term uint64) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	v := &g.votes
-	if !g.camp.on || v.term != term || v.lost {
+	if v.term != term || v.lost {
 		return false
 	}
 	v.denied = append(v.denied, voter)
@@ -213,6 +223,9 @@ func (g *Group) electionLost(voter backend.ServerID, term uint64) bool {
 		}
 	}
 	v.lost = possible <= len(g.voters)/2
+	if v.lost && !g.camp.on && g.follows.term < term {
+		g.beginLocked(false)
+	}
 	return v.lost
 }
 
@@ -220,8 +233,11 @@ func (g *Group) electionLost(voter backend.ServerID, term uint64) bool {
 // there is one, because a newer term would depose it.
 func (g *Group) nobodyWon(term uint64) bool {
 	g.mu.Lock()
-	leave := g.afterVoteLocked()
+	leave, won := g.afterVoteLocked(), g.follows.term >= term
 	g.mu.Unlock()
+	if won {
+		return false
+	}
 	timer := time.NewTimer(leave/2 + jitter(leave/2))
 	defer timer.Stop()
 	select {

@@ -248,7 +248,7 @@ func (n *nemesis) logReplicas() {
 			if node := n.record.node(m, backend.CopysetID(i+1)); node != nil && m.running() {
 				leader, term := node.Leader()
 				voters, learners := node.Members()
-				n.log.Warn("REPLICA", "host", m.host, "copyset", i+1, "term", term, "leader", leader, "last", node.LastIndex(),
+				n.log.Warn("REPLICA", "host", m.host, "copyset", i+1, "term", node.Term(), "leader", leader, "of_term", term, "last", node.LastIndex(),
 					"commit", node.CommitIndex(), "voters", voters, "learners", learners)
 			}
 		}
