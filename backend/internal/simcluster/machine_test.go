@@ -47,6 +47,8 @@ type process struct {
 	// serving is set when the program has started, and closed is closed when it has returned.
 	serving atomic.Bool
 	closed  chan struct{}
+	// listedChunks returns the files that the replicas of a chunkserver list. It is set before serving.
+	listedChunks func() []backend.ChunkID
 	// predecessor is closed when the program of the process before this one has returned. It is nil for the first.
 	predecessor <-chan struct{}
 }

@@ -68,6 +68,7 @@ func (p *process) runChunkserver() error {
 		return err
 	}
 	p.serverID.Store(uint32(s.ID()))
+	p.listedChunks = s.ListedChunks
 	p.serving.Store(true)
 	<-p.life.Done()
 	return nil

@@ -150,6 +150,12 @@ func (n *nemesis) compareReplicas() error {
 		}
 		quiet = !slices.ContainsFunc(all, n.hasMovedOn)
 	}
+	listed := map[*machine][]backend.ChunkID{}
+	for _, m := range n.servers {
+		if m.serves() {
+			listed[m] = m.process.Load().listedChunks()
+		}
+	}
 	for _, m := range n.machines() {
 		m.stop(true)
 	}
@@ -164,6 +170,9 @@ func (n *nemesis) compareReplicas() error {
 		var err error
 		if files[m.id()], err = m.readChunks(held); err != nil {
 			return fmt.Errorf("%s: %w", m.host, err)
+		}
+		if n.stalled { // a chunkserver keeps its orphaned files while one of its replicas has no leader
+			maps.DeleteFunc(files[m.id()], func(id backend.ChunkID, _ []byte) bool { return !slices.Contains(listed[m], id) })
 		}
 	}
 	for _, info := range all {

@@ -1,0 +1,15 @@
+//go:build planted
+
+package chunkserver
+
+import "github.com/opencurve/curve-nbd/backend"
+
+// ListedChunks returns the chunks and layers that the running replicas list. The simulation tells orphaned files by it.
+func (s *Server) ListedChunks() (listed []backend.ChunkID) {
+	for _, id := range s.hosts.ids() {
+		if r := s.replicas.get(id); r != nil {
+			listed = append(listed, r.ChunkIDs()...)
+		}
+	}
+	return listed
+}
