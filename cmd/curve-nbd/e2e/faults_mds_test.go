@@ -19,6 +19,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 var _ = tier.Add(TestAnotherMDSTakesOver, tier.Faults)
@@ -39,6 +40,8 @@ func TestAnotherMDSTakesOver(t *testing.T) {
 			u.signal(pid, syscall.SIGKILL)
 			u.awaitLeaderBut(leader)
 			u.c.must("cluster", "start", leader)
+			// An MDS that starts votes only when its former promises have run out. The next kill would measure that wait.
+			time.Sleep(timing.Scale(1).MDS().Promise)
 		}, 150 * time.Millisecond, 500 * time.Millisecond},
 		{"stopped", func(u *mdsUsers, leader string, pid int) {
 			u.signal(pid, syscall.SIGSTOP)
