@@ -198,7 +198,7 @@ func (g *Group) takeTurnLocked() bool {
 }
 
 // injectLocked makes raft stand at once, by sending it a TimeoutNow. A candidate would ignore that until its election
-// timeout, which grows with each turn. So one that waits in a lost election first gets a newer term, and becomes a follower.
+// timeout, which may be a minute. So one that waits in a lost election first gets a newer term, and becomes a follower.
 func (g *Group) injectLocked() {
 	if g.votes.stranded {
 		g.adoptTermLocked(g.votes.term + 1)

@@ -111,7 +111,8 @@
 // When the leader of a group is dead or silent, the voters stand for election one after the other.
 // The sequence differs from group to group. A voter stands only if a majority is in reach, and if
 // it has not heard of another candidate, is not voting for one, and has not just done so. This
-// repeats until there is a leader.
+// repeats until there is a leader. A candidate that loses an election without learning of a winner
+// begins a campaign too, as after a failed leadership transfer.
 //
 // The voters stand 40 ms apart. On a slow disk, as the Gate reports it, they leave as much time as
 // a vote takes: otherwise all vote for themselves before they hear of each other. The distance
