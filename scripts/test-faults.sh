@@ -4,13 +4,14 @@
 #
 #   RUN                  narrows it down (go test -run)
 #   CURVE_FAULTS_SCALE   multiplies trials and outages in e2e: 5 is a soak test of two hours
-#   TMPDIR               is where the servers keep their data: /dev/shm if that has 8 GiB free
+#   TMPDIR               is where the servers keep their data: /dev/shm if that has 18 GiB free
 set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/testenv.sh
 export CURVE_REQUIRE_TOOLS=1 CURVE_TIER=faults
 # The bounds on stalls are for the program. A disk that all servers share may stand still for longer by itself.
-files_in_memory
+# The test that moves a volume between two pools needs the most space, about 17 GiB.
+files_in_memory 18
 build_program
 find_tests planted internal/tier
 

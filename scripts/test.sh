@@ -12,7 +12,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/testenv.sh
 # Hundreds of servers that sync all the time would mostly wait for the disk.
-files_in_memory
+files_in_memory 8
 
 logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT

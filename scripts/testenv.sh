@@ -12,9 +12,9 @@ build_program() {
   export CURVE_TEST_PROGRAM=$PWD/bin/curve-nbd
 }
 
-# files_in_memory puts temporary files into /dev/shm, if that has 8 GiB free and may hold programs.
+# files_in_memory GIB puts temporary files into /dev/shm, if that has GIB GiB free and may hold programs.
 files_in_memory() {
-  if [[ -z ${TMPDIR:-} && -w /dev/shm && $(df --output=avail -BG /dev/shm | tail -n 1 | tr -dc 0-9) -ge 8 ]] &&
+  if [[ -z ${TMPDIR:-} && -w /dev/shm && $(df --output=avail -BG /dev/shm | tail -n 1 | tr -dc 0-9) -ge $1 ]] &&
     ! grep -q ' /dev/shm .*noexec' /proc/mounts; then
     export TMPDIR=/dev/shm
   fi
