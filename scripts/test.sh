@@ -12,7 +12,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 source scripts/testenv.sh
 # Hundreds of servers that sync all the time would mostly wait for the disk.
-files_in_memory 8
+# The end-to-end tests of `make test-all` hold about 11 GiB, and more if the large ones happen to run together.
+if [[ ${1:-} == all ]]; then files_in_memory 16; else files_in_memory 8; fi
 
 logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT
