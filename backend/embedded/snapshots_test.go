@@ -122,7 +122,20 @@ func TestSnapshotsThatCannotBe(t *testing.T) {
 		takeSnapshots(t, b, fmt.Sprintf("v@%d", i))
 	}
 	_, err = snapshots(b).CreateSnapshots(t.Context(), []string{"v@more"})
-	wantErr(t, err, backend.ErrInvalid, "256")
+	wantErr(t, err, backend.ErrInvalid, "at most 256 snapshots: remove some")
+	// A removed snapshot that a clone needs still counts, and the error says so.
+	source, err := b.Meta().Volume(t.Context(), "v@0")
+	if err == nil {
+		_, err = b.Meta().(backend.Clones).CloneVolume(t.Context(), source.ID, "clone")
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := snapshots(b).RemoveSnapshot(t.Context(), "v@0"); err != nil {
+		t.Fatal(err)
+	}
+	_, err = snapshots(b).CreateSnapshots(t.Context(), []string{"v@more"})
+	wantErr(t, err, backend.ErrInvalid, "1 of them", "flatten clones")
 	closeVolume(t, b, lease)
 
 	_, err = snapshots(openMemory(t, embedded.Options{})).CreateSnapshots(t.Context(), []string{"v@a"})

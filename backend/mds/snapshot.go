@@ -75,9 +75,7 @@ func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32, transient bo
 	}
 	s := &store.Snapshot{Volume: v.ID, Version: max(v.Version, used+1), Name: snapshot, Size: v.Size, Creating: true, Hidden: hidden && !transient, CreatedAt: m.now().UnixNano()}
 	if len(others) >= backend.MaxSnapshots {
-		hidden := len(slices.DeleteFunc(others, func(s store.Snapshot) bool { return !s.Hidden }))
-		return backend.VolumeInfo{}, fmt.Errorf("%w: a volume has at most %d snapshots, and %d of them are kept only for clones, which may be in the recycle bin: "+
-			"remove snapshots, flatten clones, or purge the clones in `volume recycled` with `volume recover` and `volume rm --purge`", backend.ErrInvalid, backend.MaxSnapshots, hidden)
+		return backend.VolumeInfo{}, tooManySnapshots(others)
 	}
 	if s.Version >= backend.MaxVersion {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: a volume gets at most %d snapshots in its life: go on with a `volume copy`", backend.ErrInvalid, backend.MaxVersion-1)
@@ -87,6 +85,22 @@ func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32, transient bo
 		return backend.VolumeInfo{}, err
 	}
 	return s.Info(v), store.PutSnapshot(tx, s)
+}
+
+// tooManySnapshots is the error for a volume that has backend.MaxSnapshots. Users cannot list the snapshots that stay
+// only for clones, so it counts these, and says how to release them.
+func tooManySnapshots(all []store.Snapshot) error {
+	forClones := 0
+	for _, s := range all {
+		if s.Hidden && s.Clones > 0 {
+			forClones++
+		}
+	}
+	if forClones == 0 {
+		return fmt.Errorf("%w: a volume has at most %d snapshots: remove some with `volume snapshot rm`", backend.ErrInvalid, backend.MaxSnapshots)
+	}
+	return fmt.Errorf("%w: a volume has at most %d snapshots, and %d of them are kept only for clones, which may be in the recycle bin: "+
+		"remove snapshots, flatten clones, or purge the clones in `volume recycled` with `volume recover` and `volume rm --purge`", backend.ErrInvalid, backend.MaxSnapshots, forClones)
 }
 
 // volumeOfSnapshot returns the volume that the name of a snapshot begins with.
