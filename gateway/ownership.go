@@ -93,7 +93,9 @@ func (g *Gateway) openVolume(ctx context.Context, v backend.VolumeInfo, mode bac
 		return nil, nil, err
 	}
 	t.Previous = lease.Previous
-	open, err := volume.OpenLeased(ctx, g.meta, g.chunks, lease, g.options())
+	o := g.options()
+	o.Mode = mode
+	open, err := volume.OpenLeased(ctx, g.meta, g.chunks, lease, o)
 	return open, t, err
 }
 

@@ -110,7 +110,7 @@ func Open(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name st
 }
 
 // OpenLeased opens a volume under a lease that the caller has just got from meta, and takes that lease over, also if it
-// fails. It ignores Options.Mode.
+// fails. Options.Mode says how the caller has got the lease, and affects only the log.
 func OpenLeased(ctx context.Context, meta backend.Meta, chunks backend.Chunks, lease backend.Lease, o Options) (*Volume, error) {
 	v, err := newVolume(ctx, meta, chunks, lease, o)
 	claim := lease.Taken && backend.TraitsOf(meta, chunks).Replicas != nil
@@ -154,7 +154,8 @@ func volumeOf(ctx context.Context, meta backend.Meta, chunks backend.Chunks, lea
 	info, traits := lease.Volume, backend.TraitsOf(meta, chunks)
 	relocates := traits.Pools != nil && info.State == backend.VolumeSnapshot
 	router, err := route.New(traits.Replicas, meta, lease, route.Options{TryTimeout: o.TryTimeout, Deadline: o.Deadline,
-		AppliesRepeats: traits.AppliesRepeats, Follows: o.follows, Relocates: relocates, Now: Now, Metrics: o.Stats.route, Log: o.Log, JitterSeed: o.jitterSeed})
+		AppliesRepeats: traits.AppliesRepeats, Follows: o.follows, Yields: o.Mode == backend.OpenBackground, Relocates: relocates,
+		Now: Now, Metrics: o.Stats.route, Log: o.Log, JitterSeed: o.jitterSeed})
 	if err != nil {
 		return nil, err
 	}

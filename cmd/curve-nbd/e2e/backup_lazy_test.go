@@ -289,6 +289,25 @@ func TestBackupStaysForAVolumeInTheRecycleBin(t *testing.T) {
 	u.do("backup rm " + bucketURL + " v/latest")
 }
 
+func TestClientOfALazyRestoreIsNotLoggedAsATakeover(t *testing.T) {
+	t.Parallel()
+	u := &s3User{clusterUp(t, "--copysets", "3").serve(), s3test.Start(t)}
+	data := u.backUpRuns(bucketURL)
+	release := u.holdRestores()
+	id := u.detach("backup restore --lazy " + bucketURL + " v/latest w")
+	u.eventually("the task does not open the volume", func() bool { return mustJSON[api.Volume](u.gateway, "volume", "info", "w").Owner != "" })
+	conn := u.open("w")
+	data[5<<30] = 2
+	must(t, conn.Write(t.Context(), seededRun(5<<30, 2), 5<<30, 0))
+
+	release()
+	u.do("task wait " + id)
+	data.check(u.gateway, "w")
+	if log := u.said(); strings.Contains(log, "taken the volume over") {
+		t.Errorf("the only gateway reports a takeover:\n%s", log)
+	}
+}
+
 func TestLazyRestoreFollowsItsVolumeToAnotherGateway(t *testing.T) {
 	t.Parallel()
 	c := clusterUp(t, "--copysets", "3")

@@ -45,6 +45,7 @@ type Router struct {
 	session    backend.SessionID
 	grant      backend.Grant
 	follows    bool // see Options
+	yields     bool // likewise
 	relocates  bool // likewise
 	tryTimeout time.Duration
 	deadline   time.Duration
@@ -108,6 +109,9 @@ type Options struct {
 	AppliesRepeats bool
 	// Follows: the lease is another gateway's, so its end is not worth a line in the log.
 	Follows bool
+	// Yields says that the open is for background work. Any client takes the volume from it, also one of the same
+	// gateway, so that is not logged as a takeover.
+	Yields bool
 	// Relocates says that ErrStaleEpoch fails only its own operation, since the chunk may have moved to another pool.
 	Relocates bool
 	// Now is the clock that is read for each answer.
@@ -135,6 +139,7 @@ func New(replicas backend.Replicas, meta backend.Meta, lease backend.Lease, o Op
 		tryTimeout: o.TryTimeout,
 		deadline:   o.Deadline,
 		follows:    o.Follows,
+		yields:     o.Yields,
 		relocates:  o.Relocates,
 		now:        o.Now,
 		metrics:    o.Metrics,
@@ -376,11 +381,14 @@ func (r *Router) Fatal() error {
 }
 
 func (r *Router) logFatal(err error) {
-	if errors.Is(err, backend.ErrStaleEpoch) {
+	switch {
+	case !errors.Is(err, backend.ErrStaleEpoch):
+		r.log.Error("all requests of the volume fail", "error", err)
+	case r.yields:
+		r.log.Info("background work has yielded the volume to a newer open")
+	default:
 		r.log.Warn("another gateway has taken the volume over", "error", err)
-		return
 	}
-	r.log.Error("all requests of the volume fail", "error", err)
 }
 
 // illegalMove reports a bug. The volume stays in service.
