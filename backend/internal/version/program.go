@@ -17,7 +17,7 @@ var stamp string
 
 // Number is the version of these sources. scripts/package.sh reads this line, and a test compares the chart and the
 // changelog with it.
-const Number = "0.5.0"
+const Number = "0.6.0"
 
 // Program returns the version of this program as `curve-nbd version` prints it: Number, and behind a "+" the commit or else
 // a part of the build id. Two different programs must never seem the same, or an upgrade would skip a server.
