@@ -39,6 +39,10 @@ func (b *Backend) Troubles() []backend.Trouble { return b.troubles.List() }
 func (b *Backend) watch() {
 	for range await.NowAndTicks(b.background, checkDiskEvery) {
 		b.CheckDisk()
+		// An update without changes writes nothing, and fails once any commit has.
+		if err := b.db.Update(b.background, func(store.Txn) error { return nil }); err != nil {
+			b.metadataFailed(err)
+		}
 	}
 }
 

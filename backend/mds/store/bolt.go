@@ -51,6 +51,8 @@ type boltFile struct {
 	preallocated atomic.Int64 // see Preallocate
 
 	queue *Queue
+	// unconfirmed is nil unless a commit is under way, or the last one has failed.
+	unconfirmed atomic.Pointer[unconfirmed]
 
 	mu     sync.Mutex
 	failed error // set by the first commit whose outcome is unknown
@@ -224,7 +226,11 @@ func (s *boltFile) View(ctx context.Context, fn func(Txn) error) error {
 		return err
 	}
 	return s.run(false, func(tx *bolt.Tx) error {
-		return fn(&boltTxn{bucket: tx.Bucket(bucketName)})
+		view := &boltTxn{bucket: tx.Bucket(bucketName)}
+		if u := s.unconfirmed.Load(); u != nil && u.id == tx.ID() {
+			return fn(confirmedTxn{view, u.before})
+		}
+		return fn(view)
 	})
 }
 
@@ -370,13 +376,17 @@ func (tx *boltTxn) undo() error {
 	return nil
 }
 
-func (tx *boltTxn) Scan(prefix, from []byte, fn func(key, value []byte) (bool, error)) error {
-	start := prefix
+// scanStart returns the least key that a Scan may list.
+func scanStart(prefix, from []byte) []byte {
 	if bytes.Compare(from, prefix) > 0 {
-		start = from
+		return from
 	}
+	return prefix
+}
+
+func (tx *boltTxn) Scan(prefix, from []byte, fn func(key, value []byte) (bool, error)) error {
 	c := tx.bucket.Cursor()
-	for k, stored := c.Seek(start); k != nil && bytes.HasPrefix(k, prefix); k, stored = c.Next() {
+	for k, stored := c.Seek(scanStart(prefix, from)); k != nil && bytes.HasPrefix(k, prefix); k, stored = c.Next() {
 		value, err := openValue(k, stored)
 		if err != nil {
 			return err

@@ -108,25 +108,32 @@ func (s *boltFile) Update(ctx context.Context, fn func(Txn) error) error {
 
 // commit runs a group in one transaction.
 func (s *boltFile) commit(group []*Pending) error {
-	err := s.run(true, func(tx *bolt.Tx) error {
-		b := tx.Bucket(bucketName)
-		changed := false
-		for _, m := range group {
-			old, err := s.runOne(b, m)
-			if err != nil {
-				return err
-			}
-			changed = changed || len(old) > 0
-		}
-		if !changed {
-			return errNothingToCommit
-		}
-		return nil
-	})
+	err := s.run(true, func(tx *bolt.Tx) error { return s.stage(tx, group) })
+	if err == nil {
+		s.unconfirmed.Store(nil)
+	}
 	if errors.Is(err, errNothingToCommit) {
 		return nil
 	}
 	return err
+}
+
+// stage makes the changes of a group in tx, and hides them from Views.
+func (s *boltFile) stage(tx *bolt.Tx, group []*Pending) error {
+	b := tx.Bucket(bucketName)
+	var replaced []keyValue
+	for _, m := range group {
+		old, err := s.runOne(b, m)
+		if err != nil {
+			return err
+		}
+		replaced = append(replaced, old...)
+	}
+	if len(replaced) == 0 {
+		return errNothingToCommit
+	}
+	s.unconfirmed.Store(&unconfirmed{id: tx.ID(), before: earliest(replaced)})
+	return nil
 }
 
 // runOne runs the function of one Update, and returns what its changes replaced. If the function

@@ -206,11 +206,8 @@ func (s *State) collect(b *bolt.Bucket, old []keyValue) Changes {
 	if len(old) == 0 {
 		return nil
 	}
-	// The first value that was replaced is what the key had before.
-	slices.SortStableFunc(old, func(a, b keyValue) int { return bytes.Compare(a.key, b.key) })
-	old = slices.CompactFunc(old, func(a, b keyValue) bool { return bytes.Equal(a.key, b.key) })
 	changes, any := newChanges(s.Mark().Hash), false
-	for _, kv := range old {
+	for _, kv := range earliest(old) {
 		now := b.Get(kv.key)
 		if bytes.Equal(now, kv.value) && (now == nil) == (kv.value == nil) {
 			continue
