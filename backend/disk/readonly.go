@@ -29,6 +29,8 @@ func (readOnlyFile) WriteAt([]byte, int64) (int, error)     { return 0, unix.ERO
 func (readOnlyFile) WriteDirect([]byte, int64) (int, error) { return 0, unix.EROFS }
 func (readOnlyFile) WriteThrough([]byte, int64) error       { return unix.EROFS }
 func (readOnlyFile) WriteThroughAsync([]byte, int64) error  { return unix.EROFS }
+func (readOnlyFile) WriteUncached([]byte, int64) error      { return unix.EROFS }
+func (readOnlyFile) SyncDescriptor() (int, bool)            { return 0, false }
 func (readOnlyFile) PunchHole(int64, int64) error           { return unix.EROFS }
 func (readOnlyFile) StartSync(int64, int64)                 {}
 func (readOnlyFile) WriteOut(int64, int64) error            { return unix.EROFS }
