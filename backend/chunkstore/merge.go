@@ -35,12 +35,14 @@ func (l *layers) mergeAll(ctx context.Context, volume backend.VolumeID, ref back
 		return nil
 	}
 	m := merge{layers: l, stack: l.stacks.use(ref.ID, volume), volume: volume, chunk: ref}
-	for m.findPair() {
+	var failed error
+	for from := uint32(0); ctx.Err() == nil && m.findPair(from); {
 		if err := m.run(ctx); err != nil {
-			return fmt.Errorf("merge layers %d and %d of %v: %w", m.lower, m.upper, ref.ID, err)
+			failed = cmp.Or(failed, fmt.Errorf("merge layers %d and %d of %v: %w", m.lower, m.upper, ref.ID, err))
+			from = m.upper // A layer that cannot be read must not keep the newer ones from being merged.
 		}
 	}
-	return nil
+	return cmp.Or(failed, ctx.Err())
 }
 
 // merge makes one layer of two neighbours. The one with fewer blocks of its own is copied into the
@@ -56,8 +58,8 @@ type merge struct {
 	buf     []byte
 }
 
-// findPair finds two neighbours that no snapshot tells apart. It forgets layers without a file.
-func (m *merge) findPair() bool {
+// findPair finds two neighbours that no snapshot tells apart, from a version on. It forgets layers without a file.
+func (m *merge) findPair(from uint32) bool {
 	st := m.stack
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -73,7 +75,7 @@ func (m *merge) findPair() bool {
 	m.setLayers(st, slices.DeleteFunc(slices.Clone(st.layers), func(v uint32) bool { return v != 0 && !hasFile(v) }))
 	for i, upper := range st.layers[1:] {
 		m.lower, m.upper = st.layers[i], upper
-		if hasFile(m.lower) && !versions.apart(m.lower, m.upper) {
+		if m.lower >= from && hasFile(m.lower) && !versions.apart(m.lower, m.upper) {
 			return true
 		}
 	}
@@ -236,7 +238,8 @@ func (m *merge) copy(ctx context.Context, from, to uint32, blocks []bool) error 
 	return nil
 }
 
-// read returns some of the wanted blocks from first on, as far as the layer has them.
+// read returns some of the wanted blocks from first on, as far as the layer has them. LostBlock stands for each
+// damaged one, so that the damage moves to the other layer.
 func (m *merge) read(from uint32, first int, wanted []bool) ([]byte, error) {
 	c, err := m.cache.lockForRead(m.layer(from), m.volume, 0, m.chunk.Size)
 	if c == nil {
@@ -249,8 +252,20 @@ func (m *merge) read(from uint32, first int, wanted []bool) ([]byte, error) {
 	}
 	m.buf = slices.Grow(m.buf[:0], (end-first)*blockSize)[:(end-first)*blockSize]
 	_, err = c.read(m.buf, int64(first)*blockSize, mayWait)
+	if !isDamage(err) {
+		return m.buf, err
+	}
 	m.countDamage(err)
-	return m.buf, err
+	for block := first; block < end; block++ {
+		content := m.buf[(block-first)*blockSize:][:blockSize]
+		err := c.readBlocks(content, block, mayWait)
+		if isDamage(err) {
+			copy(content, LostBlock)
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	return m.buf, nil
 }
 
 // put writes blocks to a layer. The upper one keeps those that it has.

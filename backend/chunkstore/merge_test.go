@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
@@ -152,4 +154,59 @@ func TestReadsFindWhatWasMergedOutOfTheOldestLayer(t *testing.T) {
 	r.setVersions(v)
 	r.merge()
 	r.wantContent(0, want)
+}
+
+// rot flips a bit in a block of a file.
+func (r *rig) rot(path string, index int64) {
+	r.Helper()
+	_, _, dataOff := chunkstore.Layout(modelChunkSize)
+	must(r, r.fs.Flip(path, dataOff+index*block+100, 3))
+}
+
+func TestMergeCarriesDamageAlong(t *testing.T) {
+	for name, newer := range map[string]int64{"up": 14, "down": 2} {
+		t.Run(name, func(t *testing.T) {
+			r, want := openLayers(t, crashfs.New(crashfs.Options{}), chunkstore.Versions{Head: 1}), content(1, 16*block)
+			r.write(0, want)
+			r.setVersions(chunkstore.Versions{Head: 2, Snapshots: []uint32{1}})
+			r.write(0, want[:newer*block])
+			r.rot(testChunkPath, 15)
+			r.rot(storeDir+"/34/0000020000001234", 0)
+			r.setVersions(chunkstore.Versions{Head: 2})
+			r.merge()
+			if files := r.store.Stats().Chunks; files != 1 {
+				t.Errorf("%d files are left", files)
+			}
+			r.wantContent(block, want[block:15*block])
+			for _, damaged := range []int64{0, 15} {
+				_, err := r.read(damaged*block, block)
+				r.wantError("read of a damaged block", err, backend.ErrChecksum)
+			}
+		})
+	}
+}
+
+func TestUnreadableLayerKeepsNoOthersFromBeingMerged(t *testing.T) {
+	v := chunkstore.Versions{Head: 1}
+	r := openLayers(t, crashfs.New(crashfs.Options{}), v)
+	r.write(0, content(1, 2*block))
+	for range 5 {
+		v.Snapshots, v.Head = append(v.Snapshots, v.Head), v.Head+1
+		r.setVersions(v)
+		r.write(0, content(uint64(v.Head), block))
+	}
+	r.fs.OnCall(func(c crashfs.Call) error {
+		if c.Op == crashfs.OpRead && c.Path == testChunkPath {
+			return unix.EIO
+		}
+		return nil
+	})
+	r.setVersions(chunkstore.Versions{Head: v.Head})
+	r.wantError("merge", r.store.Merge(t.Context(), 1, testChunk), backend.ErrIO)
+	if files := r.store.Stats().Chunks; files != 2 {
+		t.Errorf("%d files are left", files)
+	}
+	r.fs.OnCall(nil)
+	r.merge()
+	r.wantContent(block, content(1, 2*block)[block:])
 }
