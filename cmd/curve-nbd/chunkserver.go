@@ -37,7 +37,7 @@ everything durable and exits with 0. kill -9 loses nothing that was acknowledged
    curve-nbd chunkserver retire cs2
 
 On another machine than the MDS, its first start needs --join TOKEN: see curve-nbd token create.`,
-		Flags:  slices.Concat(chunkserverFlags(), linkFlags(), logFlags()),
+		Flags:  slices.Concat(chunkserverFlags(), plantedChunkserverFlags(), linkFlags(), logFlags()),
 		Action: runChunkserver,
 		Subcommands: []*cli.Command{
 			chunkserverListCommand(),
@@ -68,9 +68,7 @@ func chunkserverFlags() []cli.Flag {
 		setting("scrub-every", 7*24*time.Hour, "read and verify everything once in `D`, and repair what is damaged; 0 for never"),
 		setting("accept-older", false, "use a data directory from a backup though the cluster went on since: only if all other replicas are lost"),
 		openChunksFlag(),
-		// For tests. The first shows that they notice a store that applies late duplicates.
-		&cli.BoolFlag{Name: "unfenced", Hidden: true},
-		&cli.DurationFlag{Name: "snapshot-every", Hidden: true},
+		&cli.DurationFlag{Name: "snapshot-every", Hidden: true}, // for tests
 		cmdline.ConfigFlag(),
 	}
 }

@@ -67,6 +67,9 @@ func commandSurface(commands []*cli.Command, parent string) (lines []string) {
 		}
 		for _, f := range c.Flags {
 			name, fields := f.Names()[0], reflect.ValueOf(f).Elem()
+			if cmdline.HasFlag(plantedChunkserverFlags(), name) {
+				continue
+			}
 			at := fmt.Sprintf("flag %s --%s", path, name)
 			lines = append(lines, at+" "+strings.TrimSuffix(fields.Type().Name(), "Flag"))
 			for _, alias := range f.Names()[1:] {

@@ -6,9 +6,11 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -216,9 +218,30 @@ func (f *fleet) variables() []string {
 
 func (f *fleet) launch(s *fleetServer) {
 	f.t.Helper()
-	s.daemon = launch(f.whole, f.variables(), s.args(s)...)
+	path := program
+	if slices.Contains(s.args(s), "--unfenced") {
+		path = plantedProgram(f.t)
+	}
+	s.daemon = launchProgram(f.whole, path, f.variables(), s.args(s)...)
 	f.identify(s.daemon.cmd.Process.Pid, s.name)
 }
+
+// plantedProgram returns a build of the program with the tag planted, which has the flag --unfenced.
+func plantedProgram(t *testing.T) string {
+	t.Helper()
+	path, err := buildPlanted()
+	must(t, err)
+	return path
+}
+
+var buildPlanted = sync.OnceValues(func() (string, error) {
+	path := program + "-planted"
+	out, err := exec.Command("go", "build", "-tags", "planted", "-o", path, "..").CombinedOutput()
+	if err != nil {
+		return "", fmt.Errorf("build the program with the tag planted: %w\n%s", err, out)
+	}
+	return path, nil
+})
 
 func (f *fleet) identify(pid int, name string) {
 	if !f.o.anonymous {

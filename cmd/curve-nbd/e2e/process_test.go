@@ -154,7 +154,12 @@ func serveAt(t *testing.T, control string, variables []string, args ...string) *
 // launch starts a server of any role and does not wait for it.
 func launch(t *testing.T, variables []string, args ...string) *gateway {
 	t.Helper()
-	cmd := exec.Command(program, args...)
+	return launchProgram(t, program, variables, args...)
+}
+
+func launchProgram(t *testing.T, path string, variables []string, args ...string) *gateway {
+	t.Helper()
+	cmd := exec.Command(path, args...)
 	cmd.Env = append(cleanEnv(), variables...)
 	// With autogroups, Linux divides CPU time among sessions first, and each server of `cluster up` has its own. In the
 	// session of the tests, all other servers and the proxies together would get as much as one of those.

@@ -6,28 +6,68 @@ import (
 	"strings"
 )
 
-// goNames lists the exported names of the package with their types.
+// library is the one package that other programs may use, and sentinels is the package of the errors that it returns.
+const library, sentinels = "gateway/vdisk", "backend"
+
+// goNames lists the exported names of the library, the errors, and the types of this module that these lead to.
 func (l *lister) goNames() {
-	scope := l.Types.Scope()
-	for _, name := range scope.Names() {
-		o := scope.Lookup(name)
-		if !o.Exported() {
-			continue
-		}
-		at := "go " + l.relative(l.Types) + " " + name
-		switch o := o.(type) {
-		case *types.Const:
-			value := ""
-			if named, ok := o.Type().(*types.Named); ok && named.Obj().Pkg() == l.Types {
-				value = "= " + o.Val().ExactString() // the values of an enumeration are stored and sent
+	l.listed = map[types.Object]bool{}
+	for _, name := range l.Types.Scope().Names() {
+		l.goName(l.Types.Scope().Lookup(name))
+	}
+	for _, p := range l.Types.Imports() {
+		for _, name := range p.Scope().Names() {
+			if l.relative(p) == sentinels && strings.HasPrefix(name, "Err") {
+				l.goName(p.Scope().Lookup(name))
 			}
-			l.add("%s const %s %s", at, l.typeText(o.Type()), value)
-		case *types.Var:
-			l.add("%s var %s", at, l.typeText(o.Type()))
-		case *types.Func:
-			l.add("%s %s", at, l.typeText(o.Type()))
-		case *types.TypeName:
-			l.goType(at, o)
+		}
+	}
+}
+
+func (l *lister) goName(o types.Object) {
+	if !o.Exported() || l.listed[o] || !strings.HasPrefix(o.Pkg().Path(), l.Module.Path+"/") {
+		return
+	}
+	l.listed[o] = true
+	at := "go " + l.relative(o.Pkg()) + " " + o.Name()
+	switch o := o.(type) {
+	case *types.Const:
+		l.add("%s const %s = %s", at, l.typeText(o.Type()), o.Val().ExactString())
+	case *types.Var:
+		l.add("%s var %s", at, l.typeText(o.Type()))
+	case *types.Func:
+		l.add("%s %s", at, l.typeText(o.Type()))
+	case *types.TypeName:
+		l.goType(at, o)
+		l.goConstants(o)
+	}
+}
+
+// goConstants lists the values of an enumeration.
+func (l *lister) goConstants(of *types.TypeName) {
+	scope := of.Pkg().Scope()
+	for _, name := range scope.Names() {
+		if c, ok := scope.Lookup(name).(*types.Const); ok && c.Type() == of.Type() {
+			l.goName(c)
+		}
+	}
+}
+
+// follow lists the named types that t is made of.
+func (l *lister) follow(t types.Type) {
+	switch t := types.Unalias(t).(type) {
+	case *types.Named:
+		l.goName(t.Obj())
+	case *types.Map:
+		l.follow(t.Key())
+		l.follow(t.Elem())
+	case interface{ Elem() types.Type }:
+		l.follow(t.Elem())
+	case *types.Signature:
+		for _, tuple := range []*types.Tuple{t.Params(), t.Results()} {
+			for v := range tuple.Variables() {
+				l.follow(v.Type())
+			}
 		}
 	}
 }
@@ -42,10 +82,9 @@ func (l *lister) goType(at string, o *types.TypeName) {
 			}
 		}
 	case *types.Interface:
-		// A further method breaks the implementations of other programs, so all names are on one
-		// line. The interfaces of gRPC grow with their services.
+		// A further method breaks the implementations of other programs, so all names are on one line.
 		var names []string
-		closed := l.generated(o)
+		closed := false
 		for m := range u.Methods() {
 			closed = closed || !m.Exported()
 			names = append(names, m.Name())
@@ -63,9 +102,8 @@ func (l *lister) goType(at string, o *types.TypeName) {
 	if !types.IsInterface(o.Type()) {
 		all = types.NewMethodSet(types.NewPointer(o.Type()))
 	}
-	isMessage := all.Lookup(nil, "ProtoReflect") != nil
 	for m := range all.Methods() {
-		if !m.Obj().Exported() || isMessage && l.generated(m.Obj()) { // these follow from the fields
+		if !m.Obj().Exported() {
 			continue
 		}
 		kind := "method"
@@ -76,21 +114,12 @@ func (l *lister) goType(at string, o *types.TypeName) {
 	}
 }
 
-func (l *lister) generated(o types.Object) bool {
-	return strings.HasSuffix(l.Fset.Position(o.Pos()).Filename, ".pb.go")
-}
-
-// typeText writes a type without the names of parameters, on which no caller depends.
+// typeText writes a type without the names of parameters, on which no caller depends. It lists the types that it names.
 func (l *lister) typeText(t types.Type) string {
-	qualify := func(p *types.Package) string {
-		if p == l.Types {
-			return ""
-		}
-		return l.relative(p)
-	}
+	l.follow(t)
 	s, ok := t.(*types.Signature)
 	if !ok {
-		return types.TypeString(t, qualify)
+		return types.TypeString(t, l.relative)
 	}
 	list := func(tuple *types.Tuple, variadic bool) string {
 		var all []string
@@ -104,7 +133,7 @@ func (l *lister) typeText(t types.Type) string {
 	}
 	text := "func"
 	for p := range s.TypeParams().TypeParams() {
-		text += fmt.Sprintf("[%s %s]", p, types.TypeString(p.Constraint(), qualify))
+		text += fmt.Sprintf("[%s %s]", p, types.TypeString(p.Constraint(), l.relative))
 	}
 	text += list(s.Params(), s.Variadic())
 	if s.Results().Len() > 0 {

@@ -1,4 +1,4 @@
-// Package surface lists what programs outside this module can depend on: exported Go names, JSON
+// Package surface lists what programs outside this module can depend on: the names of the Go library, JSON
 // fields, metrics, routes and environment variables. It reads the sources. Each fact is one line,
 // so an addition is a new line and an incompatible change is a missing line.
 package surface
@@ -32,7 +32,7 @@ func Of(dir string, patterns ...string) ([]string, error) {
 		}
 		l.Package = p
 		path := l.relative(p.Types)
-		if p.Name != "main" && !slices.Contains(strings.Split(path, "/"), "internal") {
+		if path == library {
 			l.goNames()
 		}
 		if !strings.HasPrefix(path, "scripts/") {
@@ -62,6 +62,8 @@ type lister struct {
 	*packages.Package
 	lines    []string
 	problems []error
+	// listed has the Go names whose lines are added.
+	listed map[types.Object]bool
 }
 
 func (l *lister) add(format string, args ...any) {
