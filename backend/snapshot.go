@@ -104,7 +104,7 @@ func (s SnapshotStep) Check() error {
 // Reverter is Chunks that can roll back without a copy.
 type Reverter interface {
 	// Revert is durable, and may be repeated. After an error it may still take effect, until the copyset
-	// has seen a newer epoch. ErrStaleEpoch; ErrNotSupported while a server is too old.
+	// has seen a newer epoch. ErrStaleEpoch.
 	Revert(ctx context.Context, copyset CopysetID, r Revert) error
 }
 

@@ -15,8 +15,8 @@ import (
 )
 
 // After the switch of a segment, its old chunks are the volume's spare until they are fenced. That happens before anybody
-// may change the new ones, so a gateway that only reads, and knows nothing of the move, gets no stale data. A gateway of
-// release 4 also has its copy of the segment there.
+// may change the new ones, so a gateway that only reads, and knows nothing of the move, gets no stale data. Metadata of
+// version 0.4.0 may also have an unfinished copy of the segment there.
 
 // chunkFences is what moves need of Options.Chunks. remote.Chunks has it.
 type chunkFences interface {

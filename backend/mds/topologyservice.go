@@ -6,6 +6,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -19,12 +20,18 @@ func (s *topologyService) Register(ctx context.Context, r *pb.RegisterRequest) (
 	if err := checkCaller(ctx, r.GetUuid()); err != nil {
 		return nil, err
 	}
+	if r.GetVersion() < version.Oldest {
+		return nil, version.TooOld(backend.ErrNotFound, "this chunkserver") // only ErrNotFound makes it exit
+	}
 	return reply(pb.ServerOf)(s.mds.Register(ctx, r.ToBackend()))
 }
 
 func (s *topologyService) Heartbeat(ctx context.Context, r *pb.HeartbeatRequest) (*pb.HeartbeatReply, error) {
 	if err := checkCaller(ctx, r.GetUuid()); err != nil {
 		return nil, err
+	}
+	if r.GetVersion() < version.Oldest {
+		return nil, version.TooOld(backend.ErrNotSupported, "this chunkserver")
 	}
 	return reply(pb.InstructionsOf)(s.mds.Heartbeat(ctx, r.ToBackend()))
 }

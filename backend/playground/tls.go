@@ -25,8 +25,7 @@ func (f *file) tlsDir() string { return cmp.Or(f.TLSDir, identity.DefaultDir()) 
 // links are those of a command.
 func (f *file) links() (*identity.Links, error) { return identity.CommandLinks(f.tlsDir(), f.mode()) }
 
-// tlsSettings prepares the certificates for a server. Its settings are variables, which release 1
-// ignores.
+// tlsSettings prepares the certificates for a server. It returns the settings as variables.
 func (f *file) tlsSettings() (variables []string, err error) {
 	if f.mode() != identity.ModeOff {
 		_, err = identity.Found(f.tlsDir())

@@ -96,7 +96,7 @@ const (
 const (
 	// ViewStale means that a gateway cannot renew the figures that it shows.
 	ViewStale Kind = "view-stale"
-	// Unclassified is trouble that a server of an older release has described only in words.
+	// Unclassified is trouble that is described only in words.
 	Unclassified Kind = "unclassified"
 )
 

@@ -4,10 +4,12 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/mds/cluster"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
@@ -20,7 +22,7 @@ func register(t *testing.T, m *remote.Meta, from, to int) []backend.ServerInfo {
 	var servers []backend.ServerInfo
 	for i := from; i <= to; i++ {
 		s, err := m.Register(t.Context(), backend.ServerInfo{
-			UUID: fmt.Sprint("uuid-", i), Address: fmt.Sprintf("cs%d:6800", i), PeerAddress: fmt.Sprintf("cs%d:6801", i), Zone: fmt.Sprint("z", i), PID: i,
+			UUID: fmt.Sprint("uuid-", i), Address: fmt.Sprintf("cs%d:6800", i), PeerAddress: fmt.Sprintf("cs%d:6801", i), Zone: fmt.Sprint("z", i), PID: i, Version: version.Current,
 		})
 		must(t, err)
 		servers = append(servers, s)
@@ -39,7 +41,7 @@ func TestTopologyOverTheNetworkIsTheMDSs(t *testing.T) {
 		t.Errorf("9 replicas: %v, want ErrInvalid", err)
 	}
 	report := backend.Report{
-		Server: servers[0].ID, UUID: servers[0].UUID, UsedBytes: 5, FreeBytes: 1 << 40, Trouble: "bad\xffdisk", Draining: true,
+		Server: servers[0].ID, UUID: servers[0].UUID, UsedBytes: 5, FreeBytes: 1 << 40, Trouble: "bad\xffdisk", Draining: true, Version: version.Current,
 		Replicas: []backend.ReplicaStatus{{
 			Copyset: 2, State: backend.ReplicaDamaged, Leader: 3, Term: 9, Voters: []backend.ServerID{1, 2, 3}, Learners: []backend.ServerID{4}, Committed: 8, Applied: 7,
 		}},
@@ -161,5 +163,20 @@ func TestLongListsComeInPages(t *testing.T) {
 	}
 	if got, err := m.Segments(t.Context(), v.ID); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("%d segments, %v, want the %d that were allocated", len(got), err, len(want))
+	}
+}
+
+func TestChunkserverFromBeforeTheLastReleaseIsRefused(t *testing.T) {
+	s := serveMDS(t, store.NewMemory(), "", mds.Options{Cluster: &cluster.Options{}})
+	t.Cleanup(func() { s.stop(t) })
+	m := dialMeta(t, remote.MetaOptions{}, s.addr)
+	old := register(t, m, 1, 1)[0]
+	old.Version = version.Oldest - 1
+	_, atStart := m.Register(t.Context(), old)
+	_, running := m.Heartbeat(t.Context(), backend.Report{Server: old.ID, UUID: old.UUID, Version: old.Version})
+	for _, err := range []error{atStart, running} {
+		if !strings.Contains(fmt.Sprint(err), "upgrade the whole cluster to 0.5.0 first") {
+			t.Errorf("got %v, want a refusal with the upgrade step", err)
+		}
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
@@ -22,6 +24,11 @@ func (m *Meta) TimeScale() int { return int(m.mds.scale.Load()) }
 func (m *Meta) learnScale(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, options ...grpc.CallOption) error {
 	var trailer metadata.MD
 	err := call(ctx, method, req, reply, conn, append(slices.Clip(options), grpc.Trailer(&trailer))...)
+	// Every MDS from version 0.5.0 on names its scale. These two calls precede all work of a chunkserver or with a volume.
+	isFirst := method == pb.Topology_Register_FullMethodName || method == pb.Meta_GetVolume_FullMethodName
+	if err == nil && isFirst && len(trailer.Get(pb.TimeScaleKey)) == 0 {
+		return pb.ToStatus(version.TooOld(backend.ErrNotSupported, "the leading MDS"))
+	}
 	for _, text := range trailer.Get(pb.TimeScaleKey) {
 		if n, err := strconv.Atoi(text); err == nil {
 			m.mds.scale.Store(int32(timing.Scale(n).Valid()))

@@ -71,7 +71,6 @@ func TestEachFaultOfAClusterHasItsKindAndSubject(t *testing.T) {
 		{problem.ReplicaBehind, "cs3", func(f *facts) {
 			editReplica(f, 3, func(r *backend.ReplicaStatus) { r.BehindSince = time.Unix(1e9, 0) })
 		}},
-		{problem.Unclassified, "cs1", func(f *facts) { f.servers[0].Trouble = "words of release 3 that no phrase matches" }},
 	} {
 		t.Run(string(c.kind), func(t *testing.T) {
 			f := healthyFacts()
@@ -88,35 +87,6 @@ func kindsOf(all []Problem) (kinds []problem.Kind) {
 		kinds = append(kinds, p.Kind)
 	}
 	return kinds
-}
-
-func TestTextsOfRelease3YieldEveryKindThatTheyName(t *testing.T) {
-	for text, want := range map[string][]problem.Kind{
-		"": nil,
-		"no backup of the metadata: permission denied":                                    {problem.MetadataBackupFailing},
-		"no backup of the metadata: permission denied; the disk hangs for 3s":             {problem.DiskHung, problem.MetadataBackupFailing},
-		"the disk is full: committed changes of the metadata wait for space; disk full":   {problem.DiskFull},
-		"the metadata differ: copying them from another MDS":                              {problem.MDSDiverged},
-		"the metadata are those of a copy: nothing is purged before `mds accept-restore`": {problem.MetadataRestored},
-		"something else": {problem.Unclassified},
-	} {
-		f := healthyFacts()
-		addMDS(f, backend.MDSInfo{Alive: true, Voter: true, Trouble: text})
-		if got := kindsOf(f.status().Problems); !slices.Equal(got, want) {
-			t.Errorf("an MDS that says %q has %v, want %v", text, got, want)
-		}
-	}
-	for text, want := range map[string][]problem.Kind{
-		"writes to the disk fail: EIO; copyset 7 has failed: EIO":               {problem.DiskFailing, problem.ReplicaFailed},
-		"the disk is slow: a sync takes 1s; no write gets through in copyset 7": {problem.DiskSlow, problem.WritesStuck},
-		"other chunkservers do not reach it: check its --advertise-peer":        {problem.ChunkserverUnreachable},
-	} {
-		f := healthyFacts()
-		f.servers[0].Trouble = text
-		if got := kindsOf(f.status().Problems); !slices.Equal(got, want) {
-			t.Errorf("a chunkserver that says %q has %v, want %v", text, got, want)
-		}
-	}
 }
 
 func TestKindOfALaterReleaseKeepsItsSeverity(t *testing.T) {

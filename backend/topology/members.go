@@ -15,7 +15,7 @@ type Member struct {
 	Term    uint64 `json:"term"`
 	Applied uint64 `json:"applied"`
 	Trouble string `json:"trouble"`
-	// Version is what `curve-nbd version` prints there. It is "" if that is not known, as up to release 2.
+	// Version is what `curve-nbd version` prints there. It is "" if that is not known.
 	Version string `json:"version"`
 }
 

@@ -79,12 +79,13 @@ func TestClusterStatusFindsWhatIsWrong(t *testing.T) {
 			f.chunkservers = append(f.chunkservers, Server{ID: "cs4"})
 		}, nil},
 		{"forgotten and stopped", func(f *facts) { f.chunkservers = append(f.chunkservers, Server{ID: "cs4"}) }, nil},
-		{"disk full", func(f *facts) { f.servers[0].Trouble = "disk full" }, []string{"disk full"}},
+		{"disk full", func(f *facts) { complain(f, 1, problem.DiskFull, "disk full") }, []string{"disk full"}},
 		{"too full for new chunks", func(f *facts) {
 			f.servers[0].UsedBytes, f.servers[0].FreeBytes, f.servers[0].ReserveBytes = 93<<30, 7<<30, 3<<30
 		}, []string{"cs1 is 93 % full"}},
 		{"writes wait for space", func(f *facts) {
-			f.servers[0].Trouble, f.servers[2].Trouble = "disk full", "disk full"
+			complain(f, 1, problem.DiskFull, "disk full")
+			complain(f, 3, problem.DiskFull, "disk full")
 			f.copysets[0].StalledGateway = "host7"
 		}, []string{"cs1", "cs3", "copyset 7 has no majority with space"}},
 		{"two replicas in one of two zones", func(f *facts) { f.servers[0].Zone = "cs2" }, nil},
@@ -338,10 +339,17 @@ func TestStatusNamesTheServerThatWouldSaveAnUnfinishedRepair(t *testing.T) {
 	}
 }
 
+// complain has a chunkserver report a problem.
+func complain(f *facts, id backend.ServerID, kind problem.Kind, what string) {
+	s := &f.servers[id-1]
+	s.Trouble, s.OnlyLostData = what, kind == problem.DataLost
+	s.Problems = problem.ListOf(problem.New(kind, problem.Subject{}, "%s", what))
+}
+
 func TestStatusSaysWhatTroubleCostsClients(t *testing.T) {
-	for trouble, means := range map[string]string{"damage": "are lost", "disk full": "first write"} {
+	for kind, means := range map[problem.Kind]string{problem.DataLost: "are lost", problem.DiskFull: "first write"} {
 		f := healthyFacts()
-		f.servers[0].Trouble, f.servers[0].OnlyLostData = trouble, trouble == "damage"
+		complain(f, 1, kind, "trouble")
 		f.copysets[0].Replicas[1] = backend.ReplicaStatus{State: backend.ReplicaOK, Lost: []backend.LostRange{{Len: 4096}}}
 		if p := f.status().Problems[0]; !strings.Contains(p.Means, means) || strings.Contains(p.Do, "retire") {
 			t.Errorf("%#v", p)
@@ -351,7 +359,7 @@ func TestStatusSaysWhatTroubleCostsClients(t *testing.T) {
 
 func TestStatusDoesNotCallDataLostThatAnAbsentServerMayHave(t *testing.T) {
 	f := healthyFacts()
-	f.servers[0].Trouble, f.servers[0].OnlyLostData = "damaged data waits for cs3", true
+	complain(f, 1, problem.DataLost, "damaged data waits for cs3")
 	f.servers[2].State, f.servers[2].Silent = backend.ServerOffline, true
 	r := f.copysets[0].Replicas[1]
 	r.State = backend.ReplicaCatchingUp
@@ -393,10 +401,12 @@ func TestNetworkIsBlamedOnlyIfNoServerReportsTrouble(t *testing.T) {
 			f.copysets[0].Replicas[3] = r
 		},
 	} {
-		for _, trouble := range []string{"", "disk full", "a write to the disk hangs for 2s", "copyset 7: the disk is full: committed changes wait for space"} {
+		for _, trouble := range []problem.Kind{"", problem.DiskFull, problem.DiskHung} {
 			f := healthyFacts()
 			wait(f)
-			f.servers[2].Trouble = trouble
+			if trouble != "" {
+				complain(f, 3, trouble, "trouble")
+			}
 			problems := f.status().Problems
 			if blamed := slices.ContainsFunc(problems, func(p Problem) bool { return strings.Contains(p.Do, "network") }); blamed != (trouble == "") {
 				t.Errorf("%s, and cs3 reports %q: %#v", name, trouble, problems)

@@ -91,7 +91,7 @@ func lostMachine(all []*health.Machine, name string) (*health.Machine, error) {
 	}
 	switch named := slices.DeleteFunc(all, func(m *health.Machine) bool { return m.Name != name && m.Host != name }); {
 	case len(named) == 0:
-		return nil, fmt.Errorf("%w: the cluster knows no machine %q, but %s; for servers of version 0.3.0, use `curve-nbd mds remove` and `curve-nbd chunkserver retire`",
+		return nil, fmt.Errorf("%w: the cluster knows no machine %q, but %s; a server that has never named its machine takes `curve-nbd mds remove` or `curve-nbd chunkserver retire`",
 			backend.ErrNotFound, name, cmp.Or(strings.Join(known, ", "), "only servers that do not name theirs"))
 	case len(named) > 1:
 		return nil, fmt.Errorf("%w: several machines are called %q: give the address of one of %s", backend.ErrInvalid, name, strings.Join(known, ", "))
@@ -148,11 +148,6 @@ func lockOut(ctx *cli.Context, links *identity.Links, e health.Evidence, m *heal
 		return nil
 	}
 	say(ctx, "the certificate authority is new, and all tokens have ended: back up the --tls-dir of an MDS again")
-	for id, s := range e.Ledger.Servers {
-		if s.Site.Machine == "" && s.SilentSince == "" {
-			say(ctx, "warning: %s is of an older release, and trusts the machine's key until it is upgraded", id)
-		}
-	}
 	return nil
 }
 

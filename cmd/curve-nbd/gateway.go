@@ -27,7 +27,7 @@ func gatewayCommand() *cli.Command {
 			Aliases: []string{"ls"},
 			Usage:   "list the gateways of a cluster, with their versions",
 			Description: `A gateway is "down" after 15 s of silence, and "stopped" if it was shut down. It stays in the
-list for a day. Gateways before version 0.3.0 are not listed; volume list shows them as owners.
+list for a day.
 
    curve-nbd gateway list`,
 			Flags: topologyFlags(outputFlag()),

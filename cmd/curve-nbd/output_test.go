@@ -14,6 +14,7 @@ import (
 	"github.com/goccy/go-yaml"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/api"
@@ -49,11 +50,15 @@ func judged(serving bool, s gateway.Status, stallAfter time.Duration) healthView
 }
 
 func troubledStatus() gateway.Status {
+	const readOnly = "the file system of /data is read-only"
+	began, failed := time.Unix(1700000000, 0), time.Unix(1700000001, 0).UTC()
+	errs := problem.New(problem.VolumeErrors, problem.Volume.Named("pg"), "requests of volume pg fail: input/output error").From(failed)
+	errs.Facts.Requests = 1273
 	return gateway.Status{
-		Version: "v1.2.3", PID: 42, StartedAt: time.Unix(1700000000, 0), DataDir: "/data", ReadOnly: true,
+		Version: "v1.2.3", PID: 42, StartedAt: began, DataDir: "/data", ReadOnly: true,
 		Troubles: []gateway.Trouble{
-			{What: "the file system of /data is read-only", Since: time.Unix(1700000000, 0)},
-			{Volume: "pg", What: "input/output error", Requests: 1273, Since: time.Unix(1700000001, 0).UTC()},
+			{What: readOnly, Since: began, Problem: backend.Trouble{What: readOnly, Since: began}.AsProblem()},
+			{Volume: "pg", What: "input/output error", Requests: 1273, Since: failed, Problem: errs},
 		},
 	}
 }

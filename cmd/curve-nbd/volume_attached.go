@@ -35,8 +35,8 @@ or to any. Each is in one of these states:
    outdated    another writer has had the volume, so all its requests fail
    ended       it has lost the volume for another reason
 
-A gateway before version 0.5.0 does not report its clients. The connections of an NBD client,
-which volume disconnect asks for, are listed by curve-nbd status.
+The connections of an NBD client, which volume disconnect asks for, are listed by
+curve-nbd status.
 
    curve-nbd volume clients
    curve-nbd volume clients vm1-root -o json`,

@@ -8,8 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
-// CheckPool returns why the gateway cannot make a volume in a pool. Call it before a request that names one, because a
-// gateway of release 3 would ignore the name.
+// CheckPool returns why the gateway cannot make a volume in a pool.
 func (c *Client) CheckPool(ctx context.Context, pool string) error {
 	if pool == "" {
 		return nil

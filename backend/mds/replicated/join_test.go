@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/mds/replicated"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
@@ -224,7 +225,7 @@ func TestASilentLearnerChangesNoNumberOfVoters(t *testing.T) {
 			silent := startOne(t)
 			silent.stop()
 			for _, started := range []bool{false, true} {
-				if _, err := service.Join(t.Context(), &pb.JoinRequest{Uuid: "silent", Address: silent.address, Started: started}); err != nil {
+				if _, err := service.Join(t.Context(), &pb.JoinRequest{Uuid: "silent", Address: silent.address, Started: started, Version: version.Current}); err != nil {
 					t.Fatal(err)
 				}
 			}

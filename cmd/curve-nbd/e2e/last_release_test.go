@@ -5,6 +5,7 @@ package e2e
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/opencurve/curve-nbd/internal/tier"
@@ -15,21 +16,44 @@ var _ = tier.Add(TestLastReleaseWorksWithThisProgram, tier.Faults)
 // TestLastReleaseWorksWithThisProgram runs both programs together. It changes program, so it must not be parallel.
 func TestLastReleaseWorksWithThisProgram(t *testing.T) {
 	tier.Only(t, tier.Faults) // it builds another program
-	old := buildCommit(t, release4)
+	old := buildCommit(t, lastRelease)
 	must(t, os.Symlink(sharedTLSDir(), filepath.Join(filepath.Dir(old), "tls")))
 	t.Run("gateways during a rolling upgrade", func(t *testing.T) { upgradeUnderMixedGateways(t, old) })
-	t.Run("it is no target of a mirror", func(t *testing.T) {
-		a, b := serve(t, nil, "--data-dir", t.TempDir()), withProgram(old, func() *mirrorSite { return newMirrorSite(t, "--data-dir", t.TempDir()) })
-		a.mustAll("volume create v 1M")
-		wantExit(t, a.cli("volume", "mirror", "set", "v", "--to", b.uri("v")), exitFailure, "upgrade")
-		a.mustAll("volume rm v")
-	})
 	t.Run("replace on one machine", func(t *testing.T) { replaceGatewayOf(t, old, "--data-dir", t.TempDir()) })
 	t.Run("replace in a cluster", func(t *testing.T) {
 		mds, _, err := withProgram(old, func() *cluster { return clusterUp(t, "--copysets", "3") }).Servers()
 		must(t, err)
 		replaceGatewayOf(t, old, "--mds", mds[0].Address)
 	})
+}
+
+var _ = tier.Add(TestOlderReleaseIsRefused, tier.Faults)
+
+// TestOlderReleaseIsRefused changes program, so it must not be parallel.
+func TestOlderReleaseIsRefused(t *testing.T) {
+	tier.Only(t, tier.Faults) // it builds another program
+	const refusal = "older than 0.5.0"
+	old := buildCommit(t, release4)
+	must(t, os.Symlink(sharedTLSDir(), filepath.Join(filepath.Dir(old), "tls")))
+	joinWith := func(path string, c *cluster) outcome {
+		mds, _, err := c.Servers()
+		must(t, err)
+		return withProgram(path, func() outcome {
+			return cli(t, nil, "chunkserver", "--data-dir", t.TempDir(), "--mds", mds[0].Address, "--listen", freeAddress(t), "--peer-listen", freeAddress(t))
+		})
+	}
+	wantRefusal := func(who string, o outcome) {
+		if o.code == 0 || !strings.Contains(o.stderr, refusal) {
+			t.Errorf("%s: exit code %d: %s", who, o.code, o.stderr)
+		}
+	}
+	present := clusterUp(t, "--copysets", "3")
+	present.serve("--owner", "new").must("volume", "create", "v", "--size", "1M")
+	oldGateway := withProgram(old, func() *gateway { return present.serve("--owner", "old") })
+	wantRefusal("an old chunkserver", joinWith(old, present))
+	wantRefusal("an old gateway at the MDS", withProgram(old, func() outcome { return oldGateway.cli("volume", "info", "v") }))
+	wantRefusal("an old gateway at a command", oldGateway.cli("volume", "list"))
+	wantRefusal("an old MDS", joinWith(program, withProgram(old, func() *cluster { return clusterUp(t, "--copysets", "3") })))
 }
 
 // withProgram has do start its servers and commands from another program.
@@ -39,17 +63,25 @@ func withProgram[T any](other string, do func() T) T {
 	return do()
 }
 
-// upgradeUnderMixedGateways upgrades one server after the other, below a gateway of each program.
+// upgradeUnderMixedGateways upgrades one server after the other, below a gateway of each program, each with a verified load.
 func upgradeUnderMixedGateways(t *testing.T, old string) {
-	c := withProgram(old, func() *cluster { return clusterUp(t, "--copysets", "3") })
+	c := withProgram(old, func() *cluster { return clusterUp(t, "--copysets", "3", "--mds", "3") })
 	oldGateway := withProgram(old, func() *gateway { return c.serve("--owner", "old") })
 	newGateway := c.serve("--owner", "new")
 	handBackAndForth(t, "old-servers", oldGateway, newGateway)
-	for _, id := range []string{"cs1", "mds1", "cs2", "cs3"} {
+	loads := []*verifiedLoad{oldGateway.startLoad("load-of-old"), newGateway.startLoad("load-of-new")}
+	for _, id := range []string{"cs1", "mds1", "cs2", "mds2", "cs3", "mds3"} {
 		c.must("cluster", "stop", id)
 		c.must("cluster", "start", id)
 		c.awaitHealthy()
 		handBackAndForth(t, "after-"+id, oldGateway, newGateway)
+		for _, l := range loads {
+			l.progress(200)
+		}
+	}
+	for _, l := range loads {
+		l.end()
+		l.verify(l.g)
 	}
 	withProgram(old, func() string { return newGateway.must("volume", "list") })
 }

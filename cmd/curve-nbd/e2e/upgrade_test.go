@@ -17,8 +17,11 @@ const firstCluster = "b90c05c"
 // release3 is the last commit whose raft log began a segment at each start.
 const release3 = "19e3e39d"
 
-// release4 is the last release. It is the first with pools, and the first that hands its clients to a successor.
+// release4 is the first release with pools, and the newest that this program refuses to work with.
 const release4 = "e5591e7f"
+
+// lastRelease is version 0.5.0.
+const lastRelease = "fd42391a"
 
 var _ = tier.Add(TestDirectoriesOfAnOldProgramOpen, tier.Faults)
 
@@ -26,7 +29,7 @@ var _ = tier.Add(TestDirectoriesOfAnOldProgramOpen, tier.Faults)
 // meanwhile, so it must not be parallel.
 func TestDirectoriesOfAnOldProgramOpen(t *testing.T) {
 	tier.Only(t, tier.Faults) // it builds another program
-	for _, commit := range []string{firstCluster, release3, release4} {
+	for _, commit := range []string{firstCluster, release3, release4, lastRelease} {
 		t.Run(commit, func(t *testing.T) { openDirectoriesOf(t, commit) })
 	}
 }

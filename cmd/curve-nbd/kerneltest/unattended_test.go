@@ -173,23 +173,15 @@ func (s *unattended) theft() {
 	s.recovered("a theft", 1, 2, 4)
 }
 
-const (
-	release3 = "19e3e39d"
-	release4 = "e5591e7f"
-)
+// lastRelease is version 0.5.0.
+const lastRelease = "fd42391a"
 
-var _ = tier.Add(TestMachinesUpgradeFromRelease3, tier.Machines)
+var _ = tier.Add(TestMachinesUpgradeFromTheLastRelease, tier.Machines)
 
-// TestMachinesUpgradeFromRelease3 follows docs/guide/upgrade.md. In release 3, the gateways of these machines are one owner.
-func TestMachinesUpgradeFromRelease3(t *testing.T) { upgradeMachinesFrom(t, release3) }
-
-var _ = tier.Add(TestMachinesUpgradeFromRelease4, tier.Machines)
-
-func TestMachinesUpgradeFromRelease4(t *testing.T) { upgradeMachinesFrom(t, release4) }
-
-func upgradeMachinesFrom(t *testing.T, commit string) {
+// TestMachinesUpgradeFromTheLastRelease follows docs/guide/upgrade.md. It needs the history of the repository.
+func TestMachinesUpgradeFromTheLastRelease(t *testing.T) {
 	s := &unattended{site: newSite(t)}
-	s.host("git clone -q -n . $0/source && git -C $0/source checkout -q %s && COMPRESSION=none $0/source/scripts/deb.sh $0/old", commit)
+	s.host("git clone -q -n . $0/source && git -C $0/source checkout -q %s && COMPRESSION=none $0/source/scripts/deb.sh $0/old", lastRelease)
 	s.setUp("old")
 	for _, n := range []int{3, 1, 2} {
 		s.on(n, "dpkg -i new/*.deb; curve-nbd cluster restart")

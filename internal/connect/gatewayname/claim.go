@@ -27,7 +27,7 @@ const (
 // Cluster is what a gateway asks about its name.
 type Cluster struct {
 	Records backend.RecordStore
-	// Gateways is roster.List. An MDS of release 2 has no such list.
+	// Gateways is roster.List.
 	Gateways func(context.Context) ([]roster.Gateway, error)
 	// Address is this machine's address on the route to the MDS, "" if that is unknown.
 	Address string
@@ -100,7 +100,7 @@ func (n *Name) isAnnounced(ctx context.Context, silent time.Duration) (bool, err
 		asked := time.Since(began)
 		g, listed, err := n.announced(ctx)
 		switch {
-		case err != nil && !errors.Is(err, backend.ErrNotSupported): // an MDS of 0.2.0 has no list, and the record decides
+		case err != nil:
 			if !await.Sleep(ctx, listenEvery) {
 				return false, fmt.Errorf("ask whether another gateway has this one's name: %w", err)
 			}

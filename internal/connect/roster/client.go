@@ -73,7 +73,7 @@ func Forget(ctx context.Context, links *identity.Links, mds []string, g Gateway)
 		return err
 	})
 	if errors.Is(err, backend.ErrDenied) {
-		return fmt.Errorf("%w: this needs the certificate of an admin, and MDS of version 0.4.0 or later; `curve-nbd health mute gateway-down` works with these too", backend.ErrDenied)
+		return fmt.Errorf("%w: this needs the certificate of an admin", backend.ErrDenied)
 	}
 	return err
 }

@@ -89,7 +89,7 @@ func explain(gateway string, err error) error {
 	case refused && option.Option == client.OptStartTLS:
 		return refuse(backend.ErrInvalid, "%s offers no TLS: start that gateway with --nbd-tls require", gateway)
 	case refused && option.Reply == client.RepErrUnsup:
-		return refuse(backend.ErrNotSupported, "%s takes no mirrors: it must be a gateway of curve-nbd newer than 0.4, so upgrade it", gateway)
+		return refuse(backend.ErrNotSupported, "%s takes no mirrors: it must be a gateway of curve-nbd, so check the address, or upgrade it", gateway)
 	case refused && option.Reply == client.RepErrTLSReqd:
 		return refuse(backend.ErrDenied, "%s takes mirrors only over TLS: %s", gateway, certificateCure)
 	case errors.As(err, new(x509.HostnameError)):

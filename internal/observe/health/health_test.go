@@ -232,7 +232,6 @@ func TestReportsOfOtherGateways(t *testing.T) {
 		report *pb.LoadReport
 		want   string
 	}{
-		"release 3":            {&pb.LoadReport{Volumes: volumes, Problems: [][]byte{[]byte("disk full")}}, ", unclassified n2, volume-stalled slow"},
 		"it finds no problem":  {&pb.LoadReport{Volumes: volumes, ProblemList: []byte("[]")}, ""},
 		"it repeats a problem": {&pb.LoadReport{ProblemList: problem.ListOf(failing).Encode()}, ""},
 		"its list is damaged":  {&pb.LoadReport{ProblemList: []byte("[")}, ", unclassified n2"},
@@ -242,7 +241,9 @@ func TestReportsOfOtherGateways(t *testing.T) {
 		e.Own, e.Reports, e.Gateways[2].State, c.report.Host = []problem.Problem{failing}, []*pb.LoadReport{c.report}, roster.Stopped, []byte("n2")
 		wantNames(t, name, e.Problems(now), "backup-failing pg"+c.want)
 	}
-	if got := StalledVolumes(&pb.LoadReport{Volumes: volumes}); !slices.Equal(got, []string{"slow"}) {
+	testkit.ExpectProblem(t, reported(&pb.LoadReport{Host: []byte("n2"), ProblemList: []byte("[")}), problem.Unclassified, "n2")
+	stalls := problem.ListOf(failing, problem.New(problem.VolumeStalled, problem.Volume.Named("slow"), "stalls"))
+	if got := StalledVolumes(&pb.LoadReport{ProblemList: stalls.Encode()}); !slices.Equal(got, []string{"slow"}) {
 		t.Errorf("stalled: %q", got)
 	}
 }

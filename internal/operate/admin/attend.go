@@ -49,7 +49,7 @@ func (g Gateway) attend(ctx context.Context, a control.Attended, ask func(contex
 }
 
 // watch shows the progress of a task until ctx ends, and returns its bar, if it has begun one. It calls silent when
-// the gateway has not answered for Timeout. An older gateway answers that it does not know the task.
+// the gateway has not answered for Timeout.
 func (g Gateway) watch(ctx context.Context, gw *control.Client, a control.Attended, silent func(error)) (bar Progress) {
 	for pause, heard := quietTime, time.Now().Add(quietTime); await.Sleep(ctx, pause); pause = restartPoll {
 		deadline, cancel := context.WithTimeout(ctx, g.Timeout)

@@ -77,7 +77,19 @@ func (g Gateway) Ask(ctx context.Context, ask func(context.Context, *control.Cli
 		return err
 	}
 	defer func() { err = errors.Join(err, gw.Close()) }()
+	if err := checkNotTooOld(deadline, gw); err != nil {
+		return err
+	}
 	return ask(deadline, gw)
+}
+
+// checkNotTooOld refuses a gateway from before version 0.5.0, which would ignore parts of a request.
+func checkNotTooOld(deadline context.Context, gw *control.Client) error {
+	list, err := gw.ListDevices(deadline, &controlpb.ListDevicesRequest{})
+	if err == nil && !list.AnyCurveUser { // the caller's own call reports any other failure
+		return fmt.Errorf("%w: the running gateway is older than 0.5.0: replace it with this program, by `systemctl reload curve-nbd` or `curve-nbd serve --replace`", backend.ErrNotSupported)
+	}
+	return nil
 }
 
 // Call is Ask for a function with a result.
@@ -107,7 +119,7 @@ func (g Gateway) open(ctx context.Context, volume string) (*image.Export, error)
 	case errors.As(err, &refused) && refused.Reply == client.RepErrPolicy:
 		return nil, fmt.Errorf("%w: %s", backend.ErrBusy, refused.Message)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
-		return nil, fmt.Errorf("%w: no gateway serves data at unix:%s: is it of an older version?", control.ErrUnreachable, control.DataPath(path))
+		return nil, fmt.Errorf("%w: no gateway serves data at unix:%s", control.ErrUnreachable, control.DataPath(path))
 	case err == nil:
 		e.TrustHoles()
 	}

@@ -12,7 +12,6 @@ import (
 func TestOnlyVolumesThatAreClearlyNamedAreGivenUp(t *testing.T) {
 	accepted := backend.Restore{Held: []backend.KeptData{{Volume: 5, Name: "old"}}}
 	current := backend.Restore{At: time.Unix(1, 0), Held: accepted.Held, Kept: []backend.KeptData{{Volume: 1, Name: "db"}, {Volume: 2, Name: "db"}, {Volume: 3, Name: "vm"}, {Volume: 4}}}
-	older := backend.Restore{Newer: []backend.NewerChunks{{Volume: 2, Name: "db"}, {Volume: 4}}}
 	for name, c := range map[string]struct {
 		of    backend.Restore
 		names []string
@@ -25,8 +24,6 @@ func TestOnlyVolumesThatAreClearlyNamedAreGivenUp(t *testing.T) {
 		"a held one":             {accepted, []string{"old"}, []backend.VolumeID{5}, nil},
 		"an empty name":          {current, []string{""}, nil, backend.ErrNotFound},
 		"one that is not listed": {current, []string{"vm", "typo"}, nil, backend.ErrNotFound},
-		"some, at an older MDS":  {older, []string{"db"}, nil, backend.ErrBusy},
-		"all, at an older MDS":   {older, []string{"db", "4"}, []backend.VolumeID{2, 4}, nil},
 	} {
 		if got, err := VolumesToGiveUp(c.of, c.names); !errors.Is(err, c.err) || !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %v, %v, want %v, %v", name, got, err, c.want, c.err)

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/curvebs"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -111,20 +110,15 @@ func (n names) linesOf(deadline context.Context, d *controlpb.Device) func(curve
 }
 
 // direct adds the user and cluster of a name to a request.
-func (n names) direct(deadline context.Context, name curvetab.Image, req *controlpb.MapVolumeRequest) (err error) {
+func (n names) direct(name curvetab.Image, req *controlpb.MapVolumeRequest) (err error) {
 	if req.CurveMds, err = n.mdsOf(name); req.CurveMds == nil {
 		return err
 	}
 	if file := n.Setting("curve-password-file"); name.User == curvebs.Root && file != "" {
 		req.CurvePasswordFile, err = filepath.Abs(file)
 	}
-	if req.CurveUser = name.User; n.list.AnyCurveUser || err != nil {
-		return err
-	}
-	if cluster, err := n.clusterOf(deadline, name); err != nil || cluster == n.served.GetClusterId() && name.User == n.served.GetUser() {
-		return err
-	}
-	return fmt.Errorf("%w: the running gateway is older than 0.5.0, and maps only the volumes of its own user and cluster: upgrade it", backend.ErrNotSupported)
+	req.CurveUser = name.User
+	return err
 }
 
 // defaultCurveConf is where Curve's tools find the cluster of a name without a client.conf.

@@ -98,7 +98,7 @@ func (n *nodeRig) answer(gateway *grpc.ClientConn, call grpc.ServerStream) (err 
 		err = call.RecvMsg(req)
 		delete(n.devices, req.Target)
 	case "ListDevices":
-		reply = &controlpb.DeviceList{Devices: slices.Collect(maps.Values(n.devices))}
+		reply = &controlpb.DeviceList{Devices: slices.Collect(maps.Values(n.devices)), AnyCurveUser: true}
 	default:
 		req := new(emptypb.Empty)
 		if err = call.RecvMsg(req); err == nil {

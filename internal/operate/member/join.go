@@ -182,7 +182,7 @@ func (p *planner) getsMDS(ctx context.Context, r Request) (bool, error) {
 		return !r.NoMDS, nil
 	case i >= 0 && !c.mds[i].Alive:
 		return false, fmt.Errorf("%w: the cluster still counts on mds%[2]d at this machine's address: "+
-			"if this machine was reinstalled, give its old disks with --disk; if they are lost too, run `curve-nbd cluster remove-machine %s` on another machine first, or for an MDS of version 0.3.0 `curve-nbd mds remove mds%[2]d`",
+			"if this machine was reinstalled, give its old disks with --disk; if they are lost too, run `curve-nbd cluster remove-machine %s` on another machine first",
 			backend.ErrExists, c.mds[i].ID, host)
 	case i >= 0 || r.NoMDS || len(c.mds) >= wantedMDS:
 		return false, nil

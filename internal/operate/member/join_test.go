@@ -117,7 +117,7 @@ func TestReinstalledMachineMustFirstHaveItsOldMDSRemoved(t *testing.T) {
 	must(t, boxes[2].Stop(t.Context(), mdsUnit))
 	b := s.newBox()
 	b.request.Address = boxes[2].request.Address
-	b.refuses(backend.ErrExists, "mds remove", func() error { return b.run(b.setUp()) })
+	b.refuses(backend.ErrExists, "cluster remove-machine", func() error { return b.run(b.setUp()) })
 }
 
 func TestJoinRefusesWhileAServerCannotBeReached(t *testing.T) {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -47,7 +46,7 @@ func (p *planner) findFormerSelf(ctx context.Context, disks []string) (*formerSe
 		return nil, nil
 	}
 	ledger, err := health.NewLedgerReader(p.cluster.Meta).Read(ctx)
-	if err != nil && !errors.Is(err, backend.ErrNotSupported) { // an MDS of 0.3.0 keeps none
+	if err != nil {
 		return nil, fmt.Errorf("ask the cluster what this machine was before: %w", err)
 	}
 	former, found := &formerSelf{chunkservers: map[string]backend.ServerInfo{}}, false
