@@ -61,6 +61,9 @@ func (g *Gateway) attachUnlessOutdated(ctx context.Context, r attach.Request) (*
 		return g.attachStandIn(ctx, r, snapshot)
 	}
 	err = g.checkIdentity(ctx, r.Identity, v)
+	if err == nil {
+		err = g.screen(ctx, r.Writer, v.Name, v.ID)
+	}
 	switch {
 	case err != nil:
 		return nil, err

@@ -24,6 +24,8 @@ type attachment struct {
 	unwritten atomic.Bool
 	// missed says that a request has failed since the state became final.
 	missed atomic.Bool
+	// goodbye says that its Writer leaves for good when it is released.
+	goodbye atomic.Bool
 	// left is closed when it no longer keeps the export open.
 	left chan struct{}
 
@@ -151,6 +153,7 @@ func (a *attachment) release() {
 	listed := a.unlistLocked()
 	e.vacated = e.vacated || a.Sole && a.state == attach.Writing
 	e.mu.Unlock()
+	a.unlistWriter(!listed)
 	if a.entry.remove(listed && e.kept.Load()); listed {
 		a.leave()
 	}

@@ -52,6 +52,8 @@ type export struct {
 	attached []*attachment
 	// tenure is nil unless the export owns its volume.
 	tenure *attach.Tenure
+	// lists has copies of lists of writers, by their names. They were read since the present open began.
+	lists map[string]attach.Writers
 	// vacated says that a writer whose policy has Sole has left the present open.
 	vacated bool
 	// While the export does not own its volume, owner is who does, and missing is not nil if the name does not lead to it.
@@ -271,7 +273,7 @@ func (e *export) endTenure(ctx context.Context) {
 	defer cancel()
 	switch t := e.presentTenure(); {
 	case t == nil:
-	case e.kept.Load() || e.awaited.Load():
+	case e.kept.Load() || e.awaited.Load() || e.awaitsListed():
 		_ = t.Keep(ctx)
 	default:
 		_ = t.End(ctx)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/onset"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -71,6 +72,8 @@ type Gateway struct {
 	stats     *stats
 	clients   clients
 	roll      *roll
+	book      *attach.Book
+	refused   onset.Board[refusedKey, *attach.Refusal]
 	failing   failing
 	metaWatch metaWatch
 	reach     reach
@@ -107,6 +110,7 @@ func New(meta backend.Meta, chunks backend.Chunks, o Options) *Gateway {
 		chunks:  chunks,
 		traits:  backend.TraitsOf(meta, chunks),
 		opts:    o,
+		book:    attach.NewBook(meta, o.Owner, o.Logger),
 		log:     o.Logger,
 		limits:  volume.NewLimits(nil, o.MaxRequests, o.MaxBytes),
 		stages:  volume.NewStats(o.Metrics),
@@ -235,6 +239,7 @@ func (g *Gateway) Close(ctx context.Context) error {
 		<-a.left
 	}
 	g.roll.close()
+	g.book.Close()
 	g.failing.close()
 	return errors.Join(errs...)
 }

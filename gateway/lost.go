@@ -57,6 +57,6 @@ func (e *export) whyLostLocked(failing []*attachment) string {
 		names = append(names, strings.TrimSpace(string(a.Kind)+" "+a.Client))
 	}
 	slices.Sort(names)
-	return fmt.Sprintf("%s: stop them (%s); `volume disconnect %s` cuts off all its clients here, but an NBD client that reconnects counts as a new one",
+	return fmt.Sprintf("%s: stop them (%s); `volume disconnect %s` cuts off all its clients here",
 		why, strings.Join(slices.Compact(names), ", "), e.name)
 }

@@ -46,14 +46,20 @@ func (e *export) provide(ctx context.Context, n need) error {
 	case state == attach.Standby && n.claim:
 		err = e.own(ctx, backend.OpenExclusive, attach.Purpose{})
 	case state == attach.Standby && n.change, state == attach.Holding && n.change && e.needsNewEpoch():
-		err = e.takeOver(ctx)
+		err = e.gateway.screen(ctx, n.Writer, e.name, e.id) // an outdated client must not fence the rightful writer
+		if err == nil {
+			err = e.takeOver(ctx)
+		}
 	case state == attach.Standby && n.refused == e.volume():
 		return e.followAnew(ctx)
 	case n.refused == e.volume(): // the open still owns the volume, so the error is about something else
 		return errNoOtherOpen
 	}
 	if err == nil && n.change && n.State() == attach.Holding {
-		return e.letWrite(ctx, n.attachment)
+		err = e.letWrite(ctx, n.attachment)
+	}
+	if errors.Is(err, attach.ErrOutdated) {
+		return n.outdate(ctx)
 	}
 	return err
 }
@@ -123,6 +129,9 @@ func (e *export) ownFound(ctx context.Context, info backend.VolumeInfo, mode bac
 	if e.replace(v, t); e.state().Disk {
 		e.noteDisk(ctx)
 	}
+	ctx, cancel := context.WithTimeout(ctx, g.times().Renew)
+	defer cancel()
+	_, _ = e.refreshList(ctx, e.name) // without a copy, the first write needs the MDS
 	return nil
 }
 
@@ -163,7 +172,10 @@ func (e *export) letWrite(ctx context.Context, a *attachment) (err error) {
 	if t == nil {
 		return nil
 	}
-	if a.Sole || len(writers) == 0 {
+	if a.Kind != attach.Unit { // each of its hosts enters by itself
+		err = e.enlist(ctx, t, attach.Entrant{Writer: a.Writer})
+	}
+	if err == nil && (a.Sole || len(writers) == 0) {
 		err = t.Begin(ctx)
 	}
 	if errors.Is(err, backend.ErrStaleEpoch) {
@@ -255,6 +267,7 @@ func (e *export) replace(next *volume.Volume, t *attach.Tenure) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	former := e.current.Swap(next)
+	e.lists = map[string]attach.Writers{}
 	if e.tenure, e.vacated = t, false; t != nil {
 		e.owner, e.missing = "", nil
 		for _, a := range e.attached {

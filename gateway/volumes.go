@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -136,6 +137,9 @@ func (g *Gateway) RenameVolume(ctx context.Context, name, newName string) (backe
 	if err := g.shutOut(ctx, old); err != nil {
 		return old, err
 	}
+	if err := g.outdateFormer(ctx, old, newName); err != nil {
+		return old, err
+	}
 	v, err := g.meta.RenameVolume(ctx, old.ID, newName)
 	if errors.Is(err, backend.ErrBusy) {
 		return v, g.openHere(old.Name, err)
@@ -219,6 +223,7 @@ func (g *Gateway) RemoveVolume(ctx context.Context, name string, purge bool) (ba
 		return v, err
 	}
 	g.stats.forget(v.Name)
+	g.amend(ctx, old.Name, []string{old.Name}, slices.Clone) // this drops the writers whose processes have ended
 	g.log.Info("volume removed", "volume", v.Name, "id", uint64(v.ID), "purge", purge)
 	if !purge {
 		return v, nil
@@ -296,6 +301,9 @@ func (g *Gateway) RecoverVolume(ctx context.Context, idOrName, newName string) (
 	if !ok {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: the recycle bin holds no volume with id or name %q: `volume recycled` lists it",
 			backend.ErrNotFound, idOrName)
+	}
+	if err := g.outdateFormer(ctx, found, newName); err != nil {
+		return found, err
 	}
 	v, err := g.meta.RecoverVolume(ctx, found.ID, newName)
 	if errors.Is(err, backend.ErrExists) && newName == "" {

@@ -29,6 +29,9 @@ type conn struct {
 	// readOnly: the client may not write. stay is for the watchdog.
 	readOnly bool
 	stay     atomic.Pointer[stay]
+	// isProcess says that the client is known by its process. wrote and disconnected say that it has sent a change, and
+	// NBD_CMD_DISC.
+	isProcess, wrote, disconnected bool
 	// handle is set once the handshake has picked an export.
 	handle *gateway.Handle
 	// siblings, if not nil, are the client's connections, this one among them. over is
@@ -129,5 +132,6 @@ func (c *conn) finish() {
 	if c.siblings != nil {
 		c.siblings.remove(c)
 	}
+	c.noteEnd()
 	c.handle.Release()
 }

@@ -231,15 +231,16 @@ func (n *negotiation) enter(ctx context.Context, name string) error {
 	return nil
 }
 
-// request describes the client to the gateway. NBD does not say which connections belong to one client, so all those of
-// one process, or of one host and certificate, count as one.
+// request describes the client to the gateway.
 func (c *conn) request(name string, writes bool) attach.Request {
 	r := attach.Request{Volume: name, Policy: attach.Reader, Kind: attach.NBD, Client: c.Peer().Address}
 	if from, isTCP := c.Socket.RemoteAddr().(*net.TCPAddr); isTCP {
 		r.Client = from.IP.String()
 	}
-	if r.Client = strings.TrimSpace(r.Client + " " + c.client); writes {
-		r.Policy, r.Key = attach.Roaming, "nbd "+r.Client
+	r.Client = strings.TrimSpace(r.Client + " " + c.client)
+	if writes {
+		r.Policy, r.Writer = attach.Roaming, c.identify()
+		r.Key, c.isProcess = fmt.Sprint("nbd ", r.Writer), r.Writer.Process.PID != 0
 	}
 	return r
 }

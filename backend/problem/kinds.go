@@ -69,6 +69,7 @@ const (
 	VolumeStalled    Kind = "volume-stalled"
 	VolumeErrors     Kind = "volume-errors"
 	VolumeLost       Kind = "volume-lost"
+	ClientOutdated   Kind = "client-outdated"
 	VolumeIncomplete Kind = "volume-incomplete"
 	VolumeUnmapped   Kind = "volume-unmapped"
 	SwapOnVolume     Kind = "swap-on-volume"
@@ -104,7 +105,7 @@ const (
 var bySeverity = map[Severity][]Kind{
 	Outage: {
 		ClusterDown, NoMDS, MetadataLost, DiskReadOnly, DataAwaited, DataLost, NoCopysets, NoQuorum, NoLeader, CopysetFull, CopysetStalled,
-		VolumeStalled, VolumeErrors, VolumeLost, VolumeUnmapped, SourceAway, CurveBSRefusal,
+		VolumeStalled, VolumeErrors, VolumeLost, ClientOutdated, VolumeUnmapped, SourceAway, CurveBSRefusal,
 	},
 	Degraded: {
 		MachineDown, MDSDown, MDSNoVote, MDSDiverged, MetadataRestored, MetadataBackupFailing,

@@ -86,7 +86,7 @@ var mayImport = map[string][]string{
 	"gateway/volumetask":          {"backend", "gateway", "gateway/task", "volume"},
 	"gateway/stream":              {"backend", "backend/socket"},
 	"gateway/stream/streamtest":   {},
-	"nbd":                         {"backend", "backend/socket", "volume", "gateway", "gateway/stream", "nbd/..."},
+	"nbd":                         {"backend", "backend/process", "backend/socket", "volume", "gateway", "gateway/stream", "nbd/..."},
 	"nbd/kernel":                  {"backend"},
 	"nbd/device":                  {"backend", "backend/records", "gateway", "nbd", "nbd/kernel"},
 	"nbd/nbdtest":                 {"internal/need"},
@@ -114,7 +114,7 @@ var mayImport = map[string][]string{
 
 	"gateway/internal/...": {"backend"},
 
-	"internal/attach":             {"backend", "backend/records"},
+	"internal/attach":             {"backend", "backend/process", "backend/records"},
 	"internal/hugepage":           {},
 	"internal/gpt":                {},
 	"internal/accept":             {},

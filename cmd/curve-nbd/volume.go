@@ -44,6 +44,7 @@ pg-data or team/db-1; every volume is offered as the NBD export of that name.
 			volumeAttachInfoCommand(),
 			volumeClientsCommand(),
 			volumeDisconnectCommand(),
+			volumeAdmitCommand(),
 			volumeAllowCommand(),
 			volumeDisallowCommand(),
 			volumeAllowedCommand(),

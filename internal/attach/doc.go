@@ -5,6 +5,8 @@
 //   - State.After is the table of what can become of an attachment.
 //   - A client that has written keeps a Stamp. When it returns to its volume, the Ledger decides whether another
 //     writer has had the volume since, in which case the client is outdated for good.
+//   - A client that cannot keep a stamp is a Writer. The Book lists it until it says goodbye, and every new writer marks
+//     it as outdated there.
 //   - Gateways report their attachments to the Registry, so that nobody removes a volume under a client elsewhere.
 //   - Retry is the loop in which an attachment waits for its volume.
 //

@@ -4,14 +4,12 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/records"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
@@ -74,20 +72,14 @@ func (l *Ledger) covers(e entry, v backend.VolumeInfo) bool {
 
 // edit replaces the entry of a volume, or deletes it if change returns the zero value.
 func (l *Ledger) edit(ctx context.Context, id backend.VolumeID, change func(entry) entry) error {
-	errNone := errors.New("there is no entry to delete")
-	busy := fmt.Errorf("%w: other gateways keep opening %v", backend.ErrUnreachable, id)
-	_, err := records.Edit(ctx, l.Records, EntryKey(id), busy, func(old backend.Record) ([]byte, error) {
-		if next := change(decodeEntry(old.Data)); next.Version != 0 {
-			return json.Marshal(next)
-		} else if old.Version == 0 {
-			return nil, errNone
+	return editRecord(ctx, l.Records, EntryKey(id), func(old backend.Record) []byte {
+		next := change(decodeEntry(old.Data))
+		if next.Version == 0 {
+			return nil
 		}
-		return nil, nil
+		data, _ := json.Marshal(next) // it has only plain fields
+		return data
 	})
-	if errors.Is(err, errNone) {
-		return nil
-	}
-	return err
 }
 
 // doWithout drops a lasting failure to vouch, since a volume must open on a full or read-only disk too.

@@ -88,6 +88,10 @@ type Request struct {
 	Client string
 	// Key, if set, is the same for all connections of one client. They have one cache, so they share one attachment.
 	Key string
+	// Writer is set for a client that brings no stamp when it connects anew. If it is outdated, Attach fails with a *Refusal.
+	Writer Writer
+	// HasHost says whether a host has a session with a unit.
+	HasHost func(name string) bool
 	// Stamp is that of the client's earlier attachment. If it is outdated, Attach fails with ErrOutdated.
 	Stamp Stamp
 	// Stays makes Attach return an attachment in the state Outdated instead. A client that was disconnected would come
@@ -108,7 +112,7 @@ type Request struct {
 	Again func(error) bool
 }
 
-// Attachment is what a front end can learn of an attachment and tell it, apart from requests. Only Size waits.
+// Attachment is what a front end can learn of an attachment and tell it, apart from requests. Only Size and Enter wait.
 type Attachment interface {
 	State() State
 	// Stamp returns what the client's next gateway must be shown.
@@ -117,6 +121,11 @@ type Attachment interface {
 	Return(Stamp)
 	// Expect says that the client will come back after it has been released.
 	Expect()
+	// Goodbye says whether its Writer leaves for good when it is released.
+	Goodbye(said bool)
+	// Enter must succeed before a host reads from a unit, and with writes before it writes. It returns a *Refusal for a
+	// host that is outdated.
+	Enter(ctx context.Context, host Entrant, writes bool) error
 	// Movable says that no client of the volume needs this very gateway to own it.
 	Movable() bool
 	// Stalled says whether requests have got no answer for some time, and from which copysets unless it is the MDS.

@@ -241,3 +241,18 @@ func loginMessage(l registry.Login) *controlpb.Login {
 	}
 	return m
 }
+
+// admit serves `volume admit`, which also covers the numbers that the volume has in targets.
+func (t *targets) admit(ctx context.Context, volume, client string) (wasOutdated bool, _ error) {
+	v, err := t.gateway.Volume(ctx, volume)
+	if err == nil {
+		err = t.registry.Refresh(ctx)
+	}
+	if err != nil {
+		return false, err
+	}
+	if host, err := registry.ParseName(client); err == nil {
+		client = host
+	}
+	return t.gateway.Admit(ctx, v.Name, client, t.registry.UnitsOf(v.ID))
+}

@@ -36,7 +36,7 @@ func (s *forwardedServer) stop(handOver bool) {
 
 func (s *forwardedServer) attach(access) client {
 	c := &forwardedClient{idle: s.owner.admit()}
-	c.busy = &initiator{server: s.relay, target: c.idle.target, name: c.idle.name}
+	c.busy = &initiator{server: s.relay, target: c.idle.target, host: c.idle.host}
 	c.resume(false)
 	return c
 }
@@ -51,20 +51,24 @@ func (c *forwardedClient) resume(bool) {
 	probe := func(path blockIO) error { return path.read(block(""), m.kind.size-blockSize) }
 	c.idle.resume(false)
 	err := probe(c.idle)
-	if c.busy.resume(false); !errors.Is(err, errStandby) {
+	if c.busy.resume(false); !errors.Is(err, errRefused) {
 		must(m, err)
 		must(m, probe(c))
 	}
 }
 
-// close spares an NVMe target the wait for a host that has only hung up, which the direct path covers.
+func (c *forwardedClient) name() string { return c.idle.host }
+
+// leave logs out on the forwarded path last, so that the relay must tell the owner.
+func (c *forwardedClient) leave() {
+	c.idle.leave()
+	c.idle.close()
+	c.busy.leave()
+}
+
 func (c *forwardedClient) close() {
-	for _, path := range of(c.busy, c.idle) {
-		if s, is := path.session.(nvmeSession); is {
-			s.shutDown()
-		}
-		path.close()
-	}
+	c.busy.close()
+	c.idle.close()
 }
 
 func (c *forwardedClient) read(p []byte, off int64) error  { return c.forward(c.busy.read, p, off) }

@@ -57,6 +57,13 @@ func loginISCSI(address, target, initiator string) (session, error) {
 
 func (s *iscsiSession) close() { s.conn.Close() }
 
+func (s *iscsiSession) logout() {
+	request := iscsi.LogoutRequest{Immediate: true, InitiatorTaskTag: s.cmdSN, CmdSN: s.cmdSN}
+	for err := s.send(request.Encode, nil); err == nil; { // the target closes the connection after its answer
+		_, _, err = s.receive()
+	}
+}
+
 func (s *iscsiSession) send(encode func(*iscsi.BHS), data []byte) error {
 	pdu := make([]byte, iscsi.BHSSize+iscsi.Padded(len(data)))
 	encode((*iscsi.BHS)(pdu))

@@ -28,8 +28,8 @@ func loginNVMe(address, subsystem, host string) (session, error) {
 
 func (s nvmeSession) close() { s.controller.Close() }
 
-// shutDown tells the target that the host will not reconnect, as `nvme disconnect` does.
-func (s nvmeSession) shutDown() {
+// logout tells the target that the host will not reconnect, as `nvme disconnect` does.
+func (s nvmeSession) logout() {
 	const fabrics, setProperty, configuration, normalShutdown = 0x7f, 0, 0x14, 0x464001
 	c := nvmetest.Command{Opcode: fabrics, Namespace: setProperty, Dwords: [6]uint32{0, configuration, normalShutdown}}
 	_, _ = s.controller.Queues[0].Do(c) // the session may be closed already

@@ -40,6 +40,7 @@ type portal interface {
 // session is an initiator's login to a target with one unit, whose blocks have 512 bytes.
 type session interface {
 	blockIO
+	logout()
 	close()
 }
 
@@ -96,24 +97,45 @@ func (s *targetServer) attach(access) client {
 func (s *targetServer) admit() *initiator {
 	m := s.m
 	s.initiators++
-	c := &initiator{server: s, target: s.prefix + m.volume, name: fmt.Sprintf("%shost-%d-%d", s.prefix, m.portalGroup, s.initiators)}
-	if _, err := s.targets.Create(m.ctx, c.target, ""); !errors.Is(err, backend.ErrExists) {
-		must(m, err)
-		must(m, errorOf(s.targets.AddUnit(m.ctx, c.target, registry.Unit{Number: registry.AnyNumber, Volume: m.volume, LogicalBlock: 512})))
-	}
-	must(m, errorOf(s.targets.Allow(m.ctx, c.target, c.name, nil)))
+	c := &initiator{server: s, target: s.target(), host: fmt.Sprintf("%shost-%d-%d", s.prefix, m.portalGroup, s.initiators)}
+	s.allow(c.host)
 	return c
+}
+
+func (s *targetServer) target() string { return s.prefix + s.m.volume }
+
+// allow lets a host in, and first makes the target unless it is there.
+func (s *targetServer) allow(host string) {
+	m := s.m
+	if _, err := s.targets.Create(m.ctx, s.target(), ""); !errors.Is(err, backend.ErrExists) {
+		must(m, err)
+		must(m, errorOf(s.targets.AddUnit(m.ctx, s.target(), registry.Unit{Number: registry.AnyNumber, Volume: m.volume, LogicalBlock: 512})))
+	}
+	must(m, errorOf(s.targets.Allow(m.ctx, s.target(), host, nil)))
+}
+
+// targetServer returns nil unless the front end is a target.
+func (m *machine) targetServer() *targetServer {
+	if s, isForwarded := m.server.(*forwardedServer); isForwarded {
+		return s.owner
+	}
+	s, _ := m.server.(*targetServer)
+	return s
 }
 
 type initiator struct {
 	session
 	server       *targetServer
-	target, name string
+	target, host string
 }
+
+func (c *initiator) name() string { return c.host }
+
+func (c *initiator) leave() { c.logout() }
 
 func (c *initiator) resume(bool) {
 	c.server.m.neighbours.awaitLinks(c.server.m.cell)
-	s, err := c.server.login(c.server.address, c.target, c.name)
+	s, err := c.server.login(c.server.address, c.target, c.host)
 	must(c.server.m, err)
 	c.session = s
 }

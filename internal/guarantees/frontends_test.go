@@ -48,6 +48,8 @@ const (
 	migrating
 	// sharing may run beside other clients of its gateway.
 	sharing
+	// distant is migrating, and comes from another machine if the protocol allows that.
+	distant
 )
 
 // errRefused is wrapped by the error of a request that the server has answered with a failure.
@@ -64,8 +66,15 @@ type client interface {
 	blockIO
 	// resume does what the real client does when its gateway is back, after a handover or without one.
 	resume(handedOver bool)
-	// close may be repeated.
+	// close says no goodbye, if the client is named. It may be repeated.
 	close()
+}
+
+// named is a client that the gateway knows by its name.
+type named interface {
+	name() string
+	// leave is close after a disconnect or a logout.
+	leave()
 }
 
 // pauser is a client that tells its server when it stops to run, as the source of a migration.

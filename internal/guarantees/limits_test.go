@@ -44,12 +44,16 @@ var (
 
 	oneDevice = &limit{of(viaDevice), nil,
 		"Within one host, the source and the destination of a migration open the same device, so the gateway takes no part."}
-	nbdReconnects = &limit{of(viaNBD), nil,
-		"An NBD client that reconnects brings nothing that tells it from a new client."}
+	keepsItsStamp = &limit{of(viaDevice, viaVhost, viaLibrary), nil,
+		"A device, a guest and a program know their volume and their stamp themselves, so the gateway needs no list of them, and never refuses a new one."}
+	noUnits = &limit{of(viaDevice, viaNBD, viaVhost, viaLibrary), nil,
+		"Only targets have units and hosts."}
 	nbdFixedSize = &limit{of(viaNBD), nil,
 		"NBD tells a client the size only when it connects."}
-	otherPath = &limit{allTargets, nil,
-		"The other writer may be the same host on another path, so an initiator may write again once its gateway has the volume back."}
+	ownRecords = &limit{forwardedPaths, of(onCurveBS),
+		"On CurveBS, a multipath host is outdated only by a writer whose gateway shares the MDS group. Any other open looks like a failover."}
+	unitHolds = &limit{allTargets, nil,
+		"A unit has its volume while any host is logged in."}
 	standbyPath = &limit{allTargets, nil,
 		"A gateway forwards only to one that serves the same unit. While another gateway has the volume for a task or for another kind of client, the path is in standby and serves no IO."}
 	opensAnew = &limit{of(viaLibrary), nil,

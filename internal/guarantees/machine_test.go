@@ -104,12 +104,28 @@ func (c *cell) planStop() func(m *machine, do func(other *machine)) {
 
 func (m *machine) attach(a access) client {
 	m.Helper()
+	switch {
+	case a != distant || m.front == viaNBD:
+	case m.kind == onCurveBS:
+		a = plain
+	default:
+		a = migrating
+	}
 	cl := m.server.attach(a)
 	m.clients = append(m.clients, cl)
 	return cl
 }
 
+// detach ends a client in order.
 func (m *machine) detach(cl client) {
+	if n, isNamed := cl.(named); isNamed {
+		n.leave()
+	}
+	m.drop(cl)
+}
+
+// drop ends a client as a crash does.
+func (m *machine) drop(cl client) {
 	cl.close()
 	m.clients = slices.DeleteFunc(m.clients, func(other client) bool { return other == cl })
 }

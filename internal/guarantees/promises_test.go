@@ -46,11 +46,14 @@ var promises = []promise{{
 }, {
 	title: "An outdated client never writes again",
 	rules: []rule{
-		{"A client that has written fails once another writer has had the volume, also after that one has left.", outdatedWhileConnected, of(oneGateway, otherPath)},
-		{"It still fails after `serve --replace`. NBD needs a unix socket without TLS.", fenceSurvivesReplace, of(oneGateway, otherPath, opensAnew)},
-		{"It fails if the other writer came during `serve --replace`. NBD needs a unix socket without TLS.", outdatedDuringReplace, of(otherPath, opensAnew)},
-		{"It fails if the other writer came after a crash of its gateway. A guest must bring its in-flight area.", outdatedAfterCrash, of(nbdReconnects, otherPath, opensAnew)},
-		{"It fails if the other writer came while its gateway was stopped, and after each further restart.", outdatedAfterRestart, of(nbdReconnects, otherPath, opensAnew)},
+		{"A client that has written fails once another writer has had the volume, also after that one has left.", outdatedWhileConnected, of(oneGateway, ownRecords)},
+		{"It still fails after `serve --replace`.", fenceSurvivesReplace, of(oneGateway, ownRecords, opensAnew)},
+		{"It fails if the other writer came during `serve --replace`.", outdatedDuringReplace, of(ownRecords, opensAnew)},
+		{"It fails if the other writer came after a crash of its gateway.", outdatedAfterCrash, of(ownRecords, opensAnew)},
+		{"It fails if the other writer came while its gateway was stopped, and after each further restart.", outdatedAfterRestart, of(ownRecords, opensAnew)},
+		{"It fails if it has lost its connection, and the other writer came at the same gateway. `health` names the command that admits it.", outdatedAtItsOwnGateway, of(keepsItsStamp)},
+		{"It does not reach the next volume of the same name.", nextVolumeIsNotReached, of(keepsItsStamp)},
+		{"A host does not reach the next volume under the same number of a target.", nextUnitOfANumberIsNotReached, of(noUnits)},
 	},
 }, {
 	title: "Nobody is fenced without need",
@@ -61,6 +64,10 @@ var promises = []promise{{
 		{"A writer goes on after a move while its gateway was stopped.", moveIsHarmless, of(noPools)},
 		{"A client that has not written goes on after other writers, and may then write. A device needs `--standby`.", unwrittenStandsBy, of(oneGateway, noStandbyDevice, libraryWrites)},
 		{"A disk migrates back and forth between gateways, whether or not it is written in between.", migratesOften, of(oneGateway, libraryWrites, noMigration)},
+		{"A host needs no command after it has crashed together with its gateway.", hostReboots, nil},
+		{"A guest needs none after a restart, nor after a rollback while it was stopped.", stoppedGuestIsRolledBack, of(newIdentity)},
+		{"A guest needs none after a migration there and back.", guestMigratesThereAndBack, of(oneGateway, libraryWrites, noMigration)},
+		{"Hosts that share a unit never outdate each other.", hostsShareAUnit, of(noUnits)},
 	},
 }, {
 	title: "Whoever is attached counts",
@@ -71,7 +78,7 @@ var promises = []promise{{
 		{"No other gateway removes, renames or rolls back a writer's volume.", writerGuardsElsewhere, of(oneGateway)},
 		{"A gateway that cannot list a client says that its list may be incomplete.", blindnessIsAdmitted, of(lockedByLibrary)},
 		{"A socket or a target whose client has left holds nothing.", unusedHoldsNothing, of(lockedByLibrary)},
-		{"An outdated client holds nothing.", outdatedHoldsNothing, of(oneGateway, otherPath)},
+		{"An outdated client holds nothing.", outdatedHoldsNothing, of(oneGateway, unitHolds)},
 	},
 }, {
 	title: "Nobody reads by an outdated layout",
@@ -81,7 +88,7 @@ var promises = []promise{{
 		{"A reader follows a flatten at another gateway.", flattenReachesReader, of(oneGateway, standbyPath)},
 		{"A reader gets zeros after another gateway has flattened, trimmed and moved its clone.", moveReachesReader, of(noPools, standbyPath)},
 		{"A reader whose gateway was stopped during a rollback gets the snapshot's data.", rollbackReachesReader, of(newIdentity)},
-		{"A writer whose gateway was stopped during a rollback is outdated.", rollbackOutdates, of(nbdReconnects, otherPath, opensAnew, newIdentity)},
+		{"A writer whose gateway was stopped during a rollback is outdated.", rollbackOutdates, of(opensAnew, newIdentity)},
 		{"The writer of a clone keeps its data through a move of its source.", moveReachesClone, of(noPools, noCommands)},
 		{"The next request after a resize can use the new space. A device must first get its size, within a second.", growthHere, of(nbdFixedSize, noCommands)},
 		{"That also holds for a resize at another gateway.", growthElsewhere, of(oneGateway, nbdFixedSize, unseenElsewhere)},
@@ -92,7 +99,7 @@ var promises = []promise{{
 		{"A client of a secondary gets the last complete round, and cannot write.", secondaryShowsARound, of(noMirrors, unitsWait)},
 		{"A volume with a client is not demoted.", clientKeepsThePrimary, of(noMirrors, noCommands)},
 		{"A promoted volume has the last complete round, and takes writes.", promotedWorks, of(noMirrors)},
-		{"A writer whose gateway was stopped while its volume received a round is outdated after the promotion.", demotionOutdates, of(noMirrors, nbdReconnects, otherPath, opensAnew)},
+		{"A writer whose gateway was stopped while its volume received a round is outdated after the promotion.", demotionOutdates, of(noMirrors, opensAnew)},
 	},
 	elsewhere: []citation{
 		{"That holds through crashes, partitions and restores, and two primaries never overwrite each other.", "backend/internal/simcluster", "TestMirrorsShowWholeRoundsAndLoseNothing"},

@@ -20,6 +20,7 @@ const UntilOK problem.Kind = ""
 var rules = map[problem.Kind]rule{
 	problem.BackupFailing:     {failing: 20 * time.Second},
 	problem.BackupPlaceHung:   {failing: 20 * time.Second, waiting: 20 * time.Second},
+	problem.ClientOutdated:    {expiry: 5 * time.Minute},
 	problem.CurveBSRefusal:    {expiry: 3 * time.Second},
 	problem.PortalGroupShared: {expiry: 90 * time.Second}, // three announcements, as one gateway may write twice in a row
 	problem.SourceAway:        {waiting: 5 * time.Second, expiry: 16 * time.Second},

@@ -30,6 +30,8 @@ type Executor interface {
 	Plan() (Span, bool)
 	// Execute starts it, and calls Call.Executed when it is complete.
 	Execute()
+	// Refuse takes the place of Execute if the host may not use the volume, and gives the command a status for that.
+	Refuse(error)
 }
 
 // Command is one that a host has sent to this gateway, with all its data.
@@ -58,7 +60,10 @@ type Call struct {
 	way              *way
 	span             Span
 	planned, entered bool
-	// place is its index among the running calls of its lane.
+	// counted says that it reads or writes, and lacked is the first permit that has not let it.
+	counted bool
+	lacked  *permit
+	// place is its index among the running calls of the unit.
 	place int
 	// arrived is the number of the lane's refusals before the command.
 	arrived uint64
@@ -75,8 +80,12 @@ func (c *Call) Begin(wanted context.Context, l *Lane, command Command) State {
 	return c.way.State
 }
 
-// Count notes that the command is a read or a write, for the question which gateway gets the unit's IO.
-func (c *Call) Count() { c.lane.load.Add(1) }
+// Count notes that the command is a read or a write, for the questions which gateway gets the unit's IO, and whether its
+// host is outdated.
+func (c *Call) Count() {
+	c.counted = true
+	c.lane.load.Add(1)
+}
 
 func (c *Call) stale() bool { return c.way != c.lane.path.way.Load() }
 
@@ -93,7 +102,7 @@ func (c *Call) Displaced() bool {
 // TryEnter returns whether the front end may execute a command that it has planned itself. Leave or Executed must follow then.
 func (c *Call) TryEnter(s Span) bool {
 	c.span, c.planned = s, true
-	return c.way.State == Owning && !c.stale() && (!s.Effect || c.lane.path.order.enter(c) == admitted)
+	return c.way.State == Owning && !c.stale() && c.isPermitted() && (!s.Effect || c.lane.path.order.enter(c) == admitted)
 }
 
 // Leave undoes TryEnter.
@@ -178,6 +187,14 @@ func (c *Call) execute() bool {
 			c.Executed(true)
 			return true
 		}
+	}
+	if c.way.State == Owning && !c.isPermitted() {
+		err := c.seekPermit()
+		if err != nil {
+			e.Refuse(err)
+			c.Executed(true)
+		}
+		return err != nil
 	}
 	if c.way.State == Owning && c.span.Effect {
 		v = order.enter(c)

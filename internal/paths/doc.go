@@ -5,7 +5,8 @@
 //
 // A Path is one gateway's way to a volume (path.go). It opens the volume when it may (ownership.go), and decides whether
 // commands are executed here, forwarded, held or refused (way.go). A Lane is one session's use of a path (lane.go), and a
-// Call is one command on it (call.go). The owner keeps late writes out (order.go, session.go).
+// Call is one command on it (call.go). The owner keeps late writes out (order.go, session.go),
+// and outdated hosts (entry.go).
 //
 // A Node has the paths of one protocol (node.go). It finds the other gateways through their Portals, learns what they own
 // (peer.go), serves what they forward (visits.go), and gives units to them (moves.go). The nodes of a gateway share the

@@ -17,7 +17,7 @@ func OpenLane(ctx context.Context, link *forward.Client, protocol string, id bac
 	}
 	if err == nil {
 		err = waits.PollFor(ctx, func() bool {
-			got, _ = ask[laneGrant](ctx, link, attachLane, laneRequest{id, "host", []byte(`{"Port":{"ID":2}}`)})
+			got, _ = ask[laneGrant](ctx, link, attachLane, laneRequest{id, "host", "", []byte(`{"Port":{"ID":2}}`)})
 			return got.Lane != 0
 		})
 	}

@@ -15,6 +15,8 @@ import (
 type Lane struct {
 	path *Path
 	host string
+	// unit is that of attach.Entrant.
+	unit string
 	// session is nil, and from is set, if the session is at another gateway.
 	session *Session
 	from    string
@@ -27,14 +29,18 @@ type Lane struct {
 	// remote is its lane at the owner, or nil.
 	remote            atomic.Pointer[remoteLane]
 	attaching, closed atomic.Bool
+	// permit is never nil, and sought has the rights for which calls wait.
+	permit atomic.Pointer[permit]
+	sought atomic.Uint32
+	// entering says that the gateway is being asked about the lane, and entered that it has once let the host in.
+	entering, entered atomic.Bool
 	// load counts reads and writes since the owner has last looked, and refusals the writes that were refused as doubtful.
 	load, refusals atomic.Uint64
 	life           context.Context
 	stop           context.CancelFunc
 
-	// The order guards these.
-	writer  *writer
-	running []*Call
+	// running counts its calls in execution. The order guards it.
+	running int
 }
 
 // remoteLane is a lane at another gateway. It ends with its link, and when that gateway stops serving the unit.
@@ -52,9 +58,11 @@ func (r *remoteLane) detach() {
 	}
 }
 
-// Attach adds a lane for a session of this gateway. Front.Admit gets hello at the owner. Welcome must follow, and Close.
-func (p *Path) Attach(s *Session, hello []byte) *Lane {
-	l := p.addLane(&Lane{host: s.Host, session: s, hello: hello})
+// Attach adds a lane for a session of this gateway. unit is that of attach.Entrant, and Front.Admit gets hello at the
+// owner. Welcome must follow, and Close.
+func (p *Path) Attach(s *Session, unit string, hello []byte) *Lane {
+	l := p.addLane(&Lane{host: s.Host, unit: unit, session: s, hello: hello})
+	s.noteLane(l)
 	p.stir()
 	return l
 }
@@ -62,6 +70,7 @@ func (p *Path) Attach(s *Session, hello []byte) *Lane {
 func (p *Path) addLane(l *Lane) *Lane {
 	l.path, l.limits = p, gateway.ClientLimits()
 	l.life, l.stop = context.WithCancel(context.Background())
+	l.permit.Store(new(permit))
 	p.order.add(l)
 	return l
 }
@@ -95,7 +104,7 @@ func (l *Lane) follow(w *way, background *sync.WaitGroup) {
 }
 
 func (l *Lane) attachTo(w *way) error {
-	got, err := ask[laneGrant](w.link.Context(), w.link, attachLane, laneRequest{l.path.opts.ID, l.host, l.hello})
+	got, err := ask[laneGrant](w.link.Context(), w.link, attachLane, laneRequest{l.path.opts.ID, l.host, l.unit, l.hello})
 	if err == nil {
 		l.remote.Store(&remoteLane{way: w, id: got.Lane, attached: got.Stamp})
 	}

@@ -21,6 +21,7 @@ const (
 	askSize
 	offerUnit
 	drainGateway
+	logoutLane
 )
 
 // The outcomes of requests.
@@ -74,6 +75,7 @@ type claim struct {
 type laneRequest struct {
 	Volume backend.VolumeID
 	Host   string
+	Unit   string
 	Hello  []byte
 }
 

@@ -9,12 +9,13 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// A host that gives a path up repeats its unanswered writes on another one, and then writes newer data. The first copies
-// may still be in the network or in a gateway that hangs, for any time. The owner keeps them out with two rules:
+// A host that gives a path up repeats its unanswered writes on another one, and then writes newer data. So does a host that
+// takes over from a dead one. The first copies may still be in the network or in a gateway that hangs, for any time. The
+// owner keeps them out with two rules, which hold between all lanes of all hosts:
 //
-//   - A change waits for the overlapping changes that its host has in execution on other lanes.
-//   - A change that overlaps an earlier one on another lane of its host runs only if the host has been seen to use the
-//     change's own session after that. Otherwise it is in doubt, and the host is asked (session.go).
+//   - A change waits for the overlapping changes that are in execution on other lanes.
+//   - A change that overlaps an earlier one on another lane runs only if its host has been seen to use the change's own
+//     session after that. Otherwise it is in doubt, and the host is asked (session.go).
 //
 // Time is the number of the unit's last change, so no clock is involved. What the owner does not know counts as
 // overlapping: all changes before it got the volume, and those that it has forgotten.
@@ -29,27 +30,22 @@ type Span struct {
 
 func (s Span) overlaps(off, end int64) bool { return max(s.Off, off) < min(s.End, end) }
 
-// The owner remembers at least so many changes of a host. A host whose lanes take turns needs more, so that its answer
-// arrives before the changes since the question are forgotten.
+// The owner remembers at least so many changes. Lanes that take turns need more, so that the answer of a host arrives
+// before the changes since the question are forgotten.
 const fewChanges, manyChanges = 16, 2048
 
 // order has the changes to one unit.
 type order struct {
-	mu sync.Mutex // guards all below, the writers, and the running calls of their lanes
+	mu sync.Mutex // guards all below, and the running calls of the lanes
 	// now is the number of the last change, and floor stands for all changes at other gateways.
 	now, floor uint64
-	writers    map[string]*writer
-	running    int
+	// open are the lanes that are not closed, and running the calls in execution, also those of closed lanes.
+	open    []*Lane
+	running []*Call
 	// awaited says that somebody waits for a call to leave.
 	awaited bool
-}
-
-// writer is a host with all its lanes to the unit, through any gateway.
-type writer struct {
-	// lanes has those that are open, or have calls in execution.
-	lanes  []*Lane
-	recent []change
-	keep   int
+	recent  []change
+	keep    int
 	// forgotten is the last change that recent has dropped, and switched the last one on another lane than the newest.
 	forgotten, switched uint64
 }
@@ -72,36 +68,25 @@ const (
 func (o *order) add(l *Lane) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if l.writer = o.writers[l.host]; l.writer == nil {
-		l.writer = &writer{keep: fewChanges}
-		o.writers[l.host] = l.writer
-	}
-	l.writer.lanes = append(l.writer.lanes, l)
+	o.open = append(o.open, l)
 }
 
-// remove forgets a closed lane, or leaves that to its last call.
 func (o *order) remove(l *Lane) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.pruneLocked(l)
-}
-
-func (o *order) pruneLocked(l *Lane) {
-	if w := l.writer; len(l.running) == 0 && l.closed.Load() && slices.Contains(w.lanes, l) {
-		if w.lanes = slices.DeleteFunc(w.lanes, func(other *Lane) bool { return other == l }); len(w.lanes) == 0 {
-			delete(o.writers, l.host)
-		}
-	}
+	o.open = slices.DeleteFunc(o.open, func(other *Lane) bool { return other == l })
 }
 
 // lanes returns those that are open.
-func (o *order) lanes() (all []*Lane) {
+func (o *order) lanes() []*Lane {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	for _, w := range o.writers {
-		all = append(all, w.lanes...)
-	}
-	return slices.DeleteFunc(all, func(l *Lane) bool { return l.closed.Load() })
+	return slices.Clone(o.open)
+}
+
+// has says whether a host has an open lane.
+func (o *order) has(host string) bool {
+	return slices.ContainsFunc(o.lanes(), func(l *Lane) bool { return l.host == host })
 }
 
 func (o *order) stamp() uint64 {
@@ -122,66 +107,67 @@ func (o *order) inherit() {
 func (o *order) enter(c *Call) verdict {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	l, w := c.lane, c.lane.writer
-	if c.stale() || l.closed.Load() || w.blocks(c) {
+	l := c.lane
+	if c.stale() || l.closed.Load() || o.blocks(c) {
 		o.awaited = true
 		return blocked
 	}
 	if c.span.Off < c.span.End {
-		if proven := l.proven.Load(); (proven < o.floor || w.mayBeLate(c, proven)) && !attach.TrustLateWrites.Planted() {
+		proven := l.proven.Load()
+		if (proven < o.floor || o.mayBeLate(c, proven)) && !attach.TrustLateWrites.Planted() {
 			return doubted
 		}
 		o.now++
-		w.note(change{o.now, l, c.span.Off, c.span.End})
+		o.note(change{o.now, l, c.span.Off, c.span.End})
 	}
-	c.entered, c.place, l.running = true, len(l.running), append(l.running, c)
-	o.running++
+	c.entered, c.place, o.running = true, len(o.running), append(o.running, c)
+	l.running++
 	return admitted
 }
 
-func (w *writer) blocks(c *Call) bool {
-	return slices.ContainsFunc(w.lanes, func(l *Lane) bool {
-		return l != c.lane && slices.ContainsFunc(l.running, func(r *Call) bool { return c.span.overlaps(r.span.Off, r.span.End) })
+func (o *order) blocks(c *Call) bool {
+	return len(o.running) > c.lane.running && slices.ContainsFunc(o.running, func(r *Call) bool {
+		return r.lane != c.lane && c.span.overlaps(r.span.Off, r.span.End)
 	})
 }
 
 // mayBeLate says whether another lane may have changed the blocks of a call after the change with the number proven.
-func (w *writer) mayBeLate(c *Call, proven uint64) bool {
-	if n := len(w.recent); n == 0 || w.recent[n-1].lane == c.lane && w.switched <= proven {
+func (o *order) mayBeLate(c *Call, proven uint64) bool {
+	if n := len(o.recent); n == 0 || o.recent[n-1].lane == c.lane && o.switched <= proven {
 		return false
 	}
-	for _, earlier := range slices.Backward(w.recent) {
+	for _, earlier := range slices.Backward(o.recent) {
 		if earlier.number <= proven {
 			return false
-		} else if w.keep = manyChanges; earlier.lane != c.lane && c.span.overlaps(earlier.off, earlier.end) {
+		}
+		o.keep = manyChanges
+		if earlier.lane != c.lane && c.span.overlaps(earlier.off, earlier.end) {
 			return true
 		}
 	}
-	return w.forgotten > proven
+	return o.forgotten > proven
 }
 
-func (w *writer) note(c change) {
-	n := len(w.recent)
-	if n > 0 && w.recent[n-1].lane != c.lane {
-		w.switched = w.recent[n-1].number
+func (o *order) note(c change) {
+	n := len(o.recent)
+	if n > 0 && o.recent[n-1].lane != c.lane {
+		o.switched = o.recent[n-1].number
 	}
-	if n == 2*w.keep {
-		w.forgotten = w.recent[w.keep-1].number
-		w.recent = slices.Delete(w.recent, 0, w.keep)
+	if n == 2*o.keep {
+		o.forgotten = o.recent[o.keep-1].number
+		o.recent = slices.Delete(o.recent, 0, o.keep)
 	}
-	w.recent = append(w.recent, c)
+	o.recent = append(o.recent, c)
 }
 
 // leave ends a call, and says whether somebody has waited for that.
 func (o *order) leave(c *Call) (awaited bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	l := c.lane
-	last := l.running[len(l.running)-1]
-	l.running[c.place], last.place = last, c.place
-	l.running, c.entered = l.running[:len(l.running)-1], false
-	o.pruneLocked(l)
-	o.running--
+	last := o.running[len(o.running)-1]
+	o.running[c.place], last.place = last, c.place
+	o.running, c.entered = o.running[:len(o.running)-1], false
+	c.lane.running--
 	awaited, o.awaited = o.awaited, false
 	return awaited
 }
@@ -191,6 +177,6 @@ func (o *order) awaitIdle(ctx context.Context) error {
 	return waits.PollFor(ctx, func() bool {
 		o.mu.Lock()
 		defer o.mu.Unlock()
-		return o.running == 0
+		return len(o.running) == 0
 	})
 }

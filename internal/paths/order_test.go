@@ -12,7 +12,7 @@ import (
 // The order forgets old changes, and is compared with a model that keeps them all.
 func TestOrderAdmitsNoLateChangeAndDoubtsFewOthers(t *testing.T) {
 	for seed := range uint64(6) {
-		rnd, p := rand.New(rand.NewPCG(seed, 1)), &Path{order: order{writers: map[string]*writer{}}}
+		rnd, p := rand.New(rand.NewPCG(seed, 1)), &Path{order: order{keep: fewChanges}}
 		lanes := []*Lane{p.addLane(&Lane{host: "a"}), p.addLane(&Lane{host: "a"}), p.addLane(&Lane{host: "a"}), p.addLane(&Lane{host: "b"})}
 		var all []change
 		l, needless := lanes[0], 0
@@ -22,7 +22,7 @@ func TestOrderAdmitsNoLateChangeAndDoubtsFewOthers(t *testing.T) {
 			}
 			off := rnd.Int64N([]int64{1 << 10, 1 << 24}[seed%2])
 			c := &Call{lane: l, span: Span{off, off + 1 + rnd.Int64N(8), true}}
-			late := slices.ContainsFunc(all[l.proven.Load():], func(e change) bool { return e.lane != l && e.lane.host == l.host && c.span.overlaps(e.off, e.end) })
+			late := slices.ContainsFunc(all[l.proven.Load():], func(e change) bool { return e.lane != l && c.span.overlaps(e.off, e.end) })
 			verdict := p.order.enter(c)
 			if verdict == doubted {
 				if l.proven.Store(p.order.stamp()); !late {
@@ -36,8 +36,8 @@ func TestOrderAdmitsNoLateChangeAndDoubtsFewOthers(t *testing.T) {
 			p.order.leave(c)
 			all = append(all, change{0, l, c.span.Off, c.span.End})
 		}
-		if needless > 20 || len(lanes[0].writer.recent) > 2*manyChanges {
-			t.Errorf("seed %d: %d needless doubts, and %d changes are kept", seed, needless, len(lanes[0].writer.recent))
+		if needless > 20 || len(p.order.recent) > 2*manyChanges {
+			t.Errorf("seed %d: %d needless doubts, and %d changes are kept", seed, needless, len(p.order.recent))
 		}
 	}
 }

@@ -91,7 +91,7 @@ func (n *Node) NewPath(o Options) *Path {
 	p := &Path{
 		opts: o, node: n, log: n.Log.With("volume", o.Volume), relay: n.Gateway.RelayMemory(), trying: true,
 		begun: make(chan struct{}), stirred: make(chan struct{}, 1), woken: make(chan struct{}, 1),
-		order: order{now: 1, floor: 1, writers: map[string]*writer{}},
+		order: order{now: 1, floor: 1, keep: fewChanges},
 	}
 	p.begin = sync.OnceFunc(func() { close(p.begun) })
 	p.way.Store(&way{since: time.Now(), over: make(chan struct{})})

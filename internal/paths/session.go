@@ -35,6 +35,8 @@ type Session struct {
 	timeout *time.Timer
 	overdue bool
 	refused map[fingerprint]*doubt
+	// lanes has the last lane to each unit that the session has had.
+	lanes map[place]*Lane
 }
 
 // doubt is the open question whether the host has used its session after the change with some number.

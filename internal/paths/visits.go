@@ -90,6 +90,8 @@ func (v *visitor) request(f forward.Frame) error {
 		v.running.Go(func() { answer(v.link, f.ID, data, n.size) })
 	case offerUnit:
 		v.running.Go(func() { answer(v.link, f.ID, data, n.consider) })
+	case logoutLane:
+		v.running.Go(func() { answer(v.link, f.ID, data, v.logout) })
 	case drainGateway:
 		answer(v.link, f.ID, data, n.Mesh.drain)
 	default:
@@ -119,7 +121,7 @@ func (v *visitor) attach(ctx context.Context, r laneRequest) (laneGrant, error) 
 		release()
 		return laneGrant{}, errNotServed
 	}
-	l := &guestLane{Lane: p.addLane(&Lane{host: r.Host, from: v.name})}
+	l := &guestLane{Lane: p.addLane(&Lane{host: r.Host, unit: r.Unit, from: v.name})}
 	if l.guest, err = p.front.Admit(l.life, r.Hello); err != nil {
 		l.Close()
 		release()

@@ -82,6 +82,7 @@ func (p *Path) steer(ctx context.Context) {
 		w := p.tell()
 		for _, l := range p.order.lanes() {
 			l.follow(w, &attaching)
+			l.enter(w, &attaching)
 		}
 		for _, c := range held {
 			c.Route()

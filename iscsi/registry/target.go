@@ -111,3 +111,18 @@ func (t *Target) Sees(initiator string) (units []Unit, allowed bool) {
 	}
 	return units, allowed
 }
+
+// In returns the name under which hosts have the unit in a target. Its @ keeps it apart from the names of volumes.
+func (u Unit) In(target string) string { return fmt.Sprintf("%s@%d", target, u.Number) }
+
+// UnitsOf returns the Unit.In of all units of a volume.
+func (r *Registry) UnitsOf(id backend.VolumeID) (names []string) {
+	for _, t := range r.Targets() {
+		for _, u := range t.Units {
+			if u.ID == id {
+				names = append(names, u.In(t.Name))
+			}
+		}
+	}
+	return names
+}

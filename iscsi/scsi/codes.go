@@ -128,6 +128,7 @@ const (
 	ParameterListLength     Code = 0x1a00
 	MiscompareDuringVerify  Code = 0x1d00
 	InvalidOpcode           Code = 0x2000
+	NoAccessRights          Code = 0x2002
 	LBAOutOfRange           Code = 0x2100
 	InvalidFieldInCDB       Code = 0x2400
 	UnitNotSupported        Code = 0x2500

@@ -97,6 +97,7 @@ func (s *session) ping(tag *uint32) *notice {
 
 // askLogout asks the initiator to log out, as the target is going away (11.9.1).
 func (s *session) askLogout() {
+	s.wasAsked.Store(true)
 	a := iscsi.AsyncMessage{Event: iscsi.AsyncLogoutRequested, Parameter3: 1}
 	s.post(newNotice(&a, &a.Window, nil))
 }

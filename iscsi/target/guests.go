@@ -136,6 +136,8 @@ func (v *visit) Execute() {
 	}
 }
 
+func (v *visit) Refuse(err error) { refuse(&v.command, err) }
+
 func (v *visit) CommandDone(c *scsi.Command) {
 	v.unit.observe(c, v.began)
 	v.call.Executed(c.Status != scsi.Good)

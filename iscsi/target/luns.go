@@ -164,7 +164,7 @@ func (t *unitTable) open(ctx context.Context, units []registry.Unit) ([]*lun, []
 	var lanes []*paths.Lane
 	for i, l := range luns {
 		if errs[i] == nil {
-			l.lane = l.unit.path.Attach(&s.host, described)
+			l.lane = l.unit.path.Attach(&s.host, l.In(s.target), described)
 			lanes = append(lanes, l.lane)
 		}
 	}

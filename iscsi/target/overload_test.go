@@ -29,6 +29,10 @@ func (i *initiator) run(commands []*command) (ends map[byte]int) {
 	results := make(map[uint32]*result)
 	for len(open) > 0 {
 		a := i.recv()
+		if a.Opcode() == iscsi.OpNopIn { // another session has written the same blocks
+			i.pong(a)
+			continue
+		}
 		tag := a.InitiatorTaskTag()
 		if open[tag] == nil {
 			i.t.Fatalf("%v for no command: %x", a.Opcode(), a.BHS)
@@ -143,7 +147,7 @@ func TestUnaskedDataWhileTheVolumeStalls(t *testing.T) {
 		starved = append(starved, i)
 		data := pattern(256*kib, byte(n))
 		for k := range each {
-			i.start(&command{cdb: write10(k%32*512, 512), write: true, expected: len(data), data: data, attached: len(data)})
+			i.start(&command{cdb: write10((n*8+k%8)*512, 512), write: true, expected: len(data), data: data, attached: len(data)})
 		}
 	}
 	full := 0

@@ -3,6 +3,7 @@ package target
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
@@ -127,6 +128,18 @@ func (t *task) Execute() {
 	}
 }
 
+// Refuse implements paths.Executor.
+func (t *task) Refuse(err error) { refuse(&t.command, err) }
+
+// refuse gives a status that initiators neither retry nor take for the failure of a path.
+func refuse(c *scsi.Command, err error) {
+	code := scsi.NoAccessRights
+	if errors.Is(err, backend.ErrReadOnly) {
+		code = scsi.WriteProtected
+	}
+	c.Fail(scsi.DataProtect, code)
+}
+
 func (t *task) reportSize() {
 	c, u := &t.command, t.lun.unit
 	if size, err := u.path.Size(t.session.wanted); err != nil {
@@ -207,6 +220,7 @@ func (m *management) Encode(b []byte) (head []byte, out, in [][]byte) {
 }
 
 func (m *management) Plan() (paths.Span, bool)        { return paths.Span{}, true }
+func (m *management) Refuse(error)                    {}
 func (m *management) NeedsOwner() bool                { return false }
 func (m *management) Decode([]byte, int64) error      { return nil }
 func (m *management) Finish(paths.Outcome)            { m.done() }

@@ -45,6 +45,8 @@ type session struct {
 	immediates atomic.Int32
 	// wasReset: a cold reset has ended the session, and no further PDU may be served.
 	wasReset atomic.Bool
+	// wasAsked says that the gateway has asked for a logout, after which the initiator comes back with its cache.
+	wasAsked atomic.Bool
 	traffic  traffic
 	writer   stream.Writer[reply]
 	sender   sender
@@ -145,6 +147,9 @@ func (s *session) end(cause error) {
 		s.units.abortAll()
 	}
 	s.conn.cancel(errOver) // a change of units that waits for one ends
+	if s.logout != nil && !s.wasAsked.Load() {
+		s.host.Logout()
+	}
 	s.detachUnits()
 	s.writer.Close()
 	if s.logout != nil { // whoever comes after it meets nothing of this session

@@ -138,7 +138,7 @@ func (as *attachments) attach(ctx context.Context, u registry.Unit) (*attachment
 	if err != nil {
 		return nil, err
 	}
-	return &attachment{unit: u, controller: c, namespace: n, blockSize: cmp.Or(u.LogicalBlock, n.blockSize), lane: n.Attach(&c.session, nil)}, nil
+	return &attachment{unit: u, controller: c, namespace: n, blockSize: cmp.Or(u.LogicalBlock, n.blockSize), lane: n.Attach(&c.session, u.In(c.subsystem), nil)}, nil
 }
 
 func (as *attachments) close() {

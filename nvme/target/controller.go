@@ -188,6 +188,9 @@ func (c *controller) end(hungUp bool) {
 	c.cut(nil)
 	c.setExpiry(false)
 	c.events.dropRequests()
+	if c.config&configShutdown != 0 {
+		c.session.Logout()
+	}
 	for _, a := range c.attached.all() {
 		a.lane.Close()
 	}
@@ -195,7 +198,7 @@ func (c *controller) end(hungUp bool) {
 	c.server.places.promise(c, 0)
 	c.server.controllers.remove(c)
 	if hungUp && c.config&configShutdown == 0 && c.server.opts.Shared != nil && len(c.attached.all()) > 0 {
-		time.Sleep(reconnectGrace)
+		await.Sleep(c.server.life, reconnectGrace)
 	}
 	c.attached.close()
 }

@@ -78,6 +78,14 @@ func (o *operation) Execute() {
 	}
 }
 
+// Refuse implements paths.Executor.
+func (o *operation) Refuse(err error) {
+	o.status = wire.AccessDenied
+	if errors.Is(err, backend.ErrReadOnly) {
+		o.status = wire.WriteProtected
+	}
+}
+
 // deallocate trims the ranges, one after the other.
 func (o *operation) deallocate() {
 	trimmed := int64(0)

@@ -533,6 +533,102 @@ func (x *PortalList) GetAddresses() []string {
 	return nil
 }
 
+type AdmitClientRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Volume        []byte                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Client        []byte                 `protobuf:"bytes,2,opt,name=client,proto3" json:"client,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AdmitClientRequest) Reset() {
+	*x = AdmitClientRequest{}
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AdmitClientRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AdmitClientRequest) ProtoMessage() {}
+
+func (x *AdmitClientRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AdmitClientRequest.ProtoReflect.Descriptor instead.
+func (*AdmitClientRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_views_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *AdmitClientRequest) GetVolume() []byte {
+	if x != nil {
+		return x.Volume
+	}
+	return nil
+}
+
+func (x *AdmitClientRequest) GetClient() []byte {
+	if x != nil {
+		return x.Client
+	}
+	return nil
+}
+
+type ClientAdmitted struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	WasOutdated   bool                   `protobuf:"varint,1,opt,name=was_outdated,json=wasOutdated,proto3" json:"was_outdated,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ClientAdmitted) Reset() {
+	*x = ClientAdmitted{}
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ClientAdmitted) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ClientAdmitted) ProtoMessage() {}
+
+func (x *ClientAdmitted) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_views_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ClientAdmitted.ProtoReflect.Descriptor instead.
+func (*ClientAdmitted) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_views_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *ClientAdmitted) GetWasOutdated() bool {
+	if x != nil {
+		return x.WasOutdated
+	}
+	return false
+}
+
 var File_gateway_control_controlpb_views_proto protoreflect.FileDescriptor
 
 const file_gateway_control_controlpb_views_proto_rawDesc = "" +
@@ -566,7 +662,12 @@ const file_gateway_control_controlpb_views_proto_rawDesc = "" +
 	"\x05iscsi\x18\x02 \x01(\bR\x05iscsi\"*\n" +
 	"\n" +
 	"PortalList\x12\x1c\n" +
-	"\taddresses\x18\x01 \x03(\tR\taddresses2U\n" +
+	"\taddresses\x18\x01 \x03(\tR\taddresses\"D\n" +
+	"\x12AdmitClientRequest\x12\x16\n" +
+	"\x06volume\x18\x01 \x01(\fR\x06volume\x12\x16\n" +
+	"\x06client\x18\x02 \x01(\fR\x06client\"3\n" +
+	"\x0eClientAdmitted\x12!\n" +
+	"\fwas_outdated\x18\x01 \x01(\bR\vwasOutdated2U\n" +
 	"\x05Views\x12L\n" +
 	"\aGetView\x12!.curve.nbd.control.v1.ViewRequest\x1a\x1e.curve.nbd.control.v1.Document2d\n" +
 	"\x05Audit\x12[\n" +
@@ -577,7 +678,9 @@ const file_gateway_control_controlpb_views_proto_rawDesc = "" +
 	"\x05Paths\x12X\n" +
 	"\fDrainGateway\x12\".curve.nbd.control.v1.DrainRequest\x1a$.curve.nbd.control.v1.RemainingUnits\x12Y\n" +
 	"\rListRemaining\x12\".curve.nbd.control.v1.DrainRequest\x1a$.curve.nbd.control.v1.RemainingUnits\x12U\n" +
-	"\vListPortals\x12$.curve.nbd.control.v1.PortalsRequest\x1a .curve.nbd.control.v1.PortalListB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
+	"\vListPortals\x12$.curve.nbd.control.v1.PortalsRequest\x1a .curve.nbd.control.v1.PortalList2h\n" +
+	"\aWriters\x12]\n" +
+	"\vAdmitClient\x12(.curve.nbd.control.v1.AdmitClientRequest\x1a$.curve.nbd.control.v1.ClientAdmittedB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
 
 var (
 	file_gateway_control_controlpb_views_proto_rawDescOnce sync.Once
@@ -591,19 +694,21 @@ func file_gateway_control_controlpb_views_proto_rawDescGZIP() []byte {
 	return file_gateway_control_controlpb_views_proto_rawDescData
 }
 
-var file_gateway_control_controlpb_views_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_gateway_control_controlpb_views_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_gateway_control_controlpb_views_proto_goTypes = []any{
-	(*CommandReport)(nil),   // 0: curve.nbd.control.v1.CommandReport
-	(*CommandReported)(nil), // 1: curve.nbd.control.v1.CommandReported
-	(*ViewRequest)(nil),     // 2: curve.nbd.control.v1.ViewRequest
-	(*MuteRequest)(nil),     // 3: curve.nbd.control.v1.MuteRequest
-	(*UnmuteRequest)(nil),   // 4: curve.nbd.control.v1.UnmuteRequest
-	(*DrainRequest)(nil),    // 5: curve.nbd.control.v1.DrainRequest
-	(*RemainingUnits)(nil),  // 6: curve.nbd.control.v1.RemainingUnits
-	(*RemainingUnit)(nil),   // 7: curve.nbd.control.v1.RemainingUnit
-	(*PortalsRequest)(nil),  // 8: curve.nbd.control.v1.PortalsRequest
-	(*PortalList)(nil),      // 9: curve.nbd.control.v1.PortalList
-	(*Document)(nil),        // 10: curve.nbd.control.v1.Document
+	(*CommandReport)(nil),      // 0: curve.nbd.control.v1.CommandReport
+	(*CommandReported)(nil),    // 1: curve.nbd.control.v1.CommandReported
+	(*ViewRequest)(nil),        // 2: curve.nbd.control.v1.ViewRequest
+	(*MuteRequest)(nil),        // 3: curve.nbd.control.v1.MuteRequest
+	(*UnmuteRequest)(nil),      // 4: curve.nbd.control.v1.UnmuteRequest
+	(*DrainRequest)(nil),       // 5: curve.nbd.control.v1.DrainRequest
+	(*RemainingUnits)(nil),     // 6: curve.nbd.control.v1.RemainingUnits
+	(*RemainingUnit)(nil),      // 7: curve.nbd.control.v1.RemainingUnit
+	(*PortalsRequest)(nil),     // 8: curve.nbd.control.v1.PortalsRequest
+	(*PortalList)(nil),         // 9: curve.nbd.control.v1.PortalList
+	(*AdmitClientRequest)(nil), // 10: curve.nbd.control.v1.AdmitClientRequest
+	(*ClientAdmitted)(nil),     // 11: curve.nbd.control.v1.ClientAdmitted
+	(*Document)(nil),           // 12: curve.nbd.control.v1.Document
 }
 var file_gateway_control_controlpb_views_proto_depIdxs = []int32{
 	7,  // 0: curve.nbd.control.v1.RemainingUnits.units:type_name -> curve.nbd.control.v1.RemainingUnit
@@ -614,15 +719,17 @@ var file_gateway_control_controlpb_views_proto_depIdxs = []int32{
 	5,  // 5: curve.nbd.control.v1.Paths.DrainGateway:input_type -> curve.nbd.control.v1.DrainRequest
 	5,  // 6: curve.nbd.control.v1.Paths.ListRemaining:input_type -> curve.nbd.control.v1.DrainRequest
 	8,  // 7: curve.nbd.control.v1.Paths.ListPortals:input_type -> curve.nbd.control.v1.PortalsRequest
-	10, // 8: curve.nbd.control.v1.Views.GetView:output_type -> curve.nbd.control.v1.Document
-	1,  // 9: curve.nbd.control.v1.Audit.ReportCommand:output_type -> curve.nbd.control.v1.CommandReported
-	10, // 10: curve.nbd.control.v1.Mutes.MuteProblem:output_type -> curve.nbd.control.v1.Document
-	10, // 11: curve.nbd.control.v1.Mutes.UnmuteProblem:output_type -> curve.nbd.control.v1.Document
-	6,  // 12: curve.nbd.control.v1.Paths.DrainGateway:output_type -> curve.nbd.control.v1.RemainingUnits
-	6,  // 13: curve.nbd.control.v1.Paths.ListRemaining:output_type -> curve.nbd.control.v1.RemainingUnits
-	9,  // 14: curve.nbd.control.v1.Paths.ListPortals:output_type -> curve.nbd.control.v1.PortalList
-	8,  // [8:15] is the sub-list for method output_type
-	1,  // [1:8] is the sub-list for method input_type
+	10, // 8: curve.nbd.control.v1.Writers.AdmitClient:input_type -> curve.nbd.control.v1.AdmitClientRequest
+	12, // 9: curve.nbd.control.v1.Views.GetView:output_type -> curve.nbd.control.v1.Document
+	1,  // 10: curve.nbd.control.v1.Audit.ReportCommand:output_type -> curve.nbd.control.v1.CommandReported
+	12, // 11: curve.nbd.control.v1.Mutes.MuteProblem:output_type -> curve.nbd.control.v1.Document
+	12, // 12: curve.nbd.control.v1.Mutes.UnmuteProblem:output_type -> curve.nbd.control.v1.Document
+	6,  // 13: curve.nbd.control.v1.Paths.DrainGateway:output_type -> curve.nbd.control.v1.RemainingUnits
+	6,  // 14: curve.nbd.control.v1.Paths.ListRemaining:output_type -> curve.nbd.control.v1.RemainingUnits
+	9,  // 15: curve.nbd.control.v1.Paths.ListPortals:output_type -> curve.nbd.control.v1.PortalList
+	11, // 16: curve.nbd.control.v1.Writers.AdmitClient:output_type -> curve.nbd.control.v1.ClientAdmitted
+	9,  // [9:17] is the sub-list for method output_type
+	1,  // [1:9] is the sub-list for method input_type
 	1,  // [1:1] is the sub-list for extension type_name
 	1,  // [1:1] is the sub-list for extension extendee
 	0,  // [0:1] is the sub-list for field type_name
@@ -640,9 +747,9 @@ func file_gateway_control_controlpb_views_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_control_controlpb_views_proto_rawDesc), len(file_gateway_control_controlpb_views_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   12,
 			NumExtensions: 0,
-			NumServices:   4,
+			NumServices:   5,
 		},
 		GoTypes:           file_gateway_control_controlpb_views_proto_goTypes,
 		DependencyIndexes: file_gateway_control_controlpb_views_proto_depIdxs,

@@ -559,3 +559,109 @@ var Paths_ServiceDesc = grpc.ServiceDesc{
 	Streams:  []grpc.StreamDesc{},
 	Metadata: "gateway/control/controlpb/views.proto",
 }
+
+const (
+	Writers_AdmitClient_FullMethodName = "/curve.nbd.control.v1.Writers/AdmitClient"
+)
+
+// WritersClient is the client API for Writers service.
+//
+// For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
+//
+// Writers is about the NBD clients and hosts that are refused as outdated.
+type WritersClient interface {
+	AdmitClient(ctx context.Context, in *AdmitClientRequest, opts ...grpc.CallOption) (*ClientAdmitted, error)
+}
+
+type writersClient struct {
+	cc grpc.ClientConnInterface
+}
+
+func NewWritersClient(cc grpc.ClientConnInterface) WritersClient {
+	return &writersClient{cc}
+}
+
+func (c *writersClient) AdmitClient(ctx context.Context, in *AdmitClientRequest, opts ...grpc.CallOption) (*ClientAdmitted, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ClientAdmitted)
+	err := c.cc.Invoke(ctx, Writers_AdmitClient_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+// WritersServer is the server API for Writers service.
+// All implementations must embed UnimplementedWritersServer
+// for forward compatibility.
+//
+// Writers is about the NBD clients and hosts that are refused as outdated.
+type WritersServer interface {
+	AdmitClient(context.Context, *AdmitClientRequest) (*ClientAdmitted, error)
+	mustEmbedUnimplementedWritersServer()
+}
+
+// UnimplementedWritersServer must be embedded to have
+// forward compatible implementations.
+//
+// NOTE: this should be embedded by value instead of pointer to avoid a nil
+// pointer dereference when methods are called.
+type UnimplementedWritersServer struct{}
+
+func (UnimplementedWritersServer) AdmitClient(context.Context, *AdmitClientRequest) (*ClientAdmitted, error) {
+	return nil, status.Error(codes.Unimplemented, "method AdmitClient not implemented")
+}
+func (UnimplementedWritersServer) mustEmbedUnimplementedWritersServer() {}
+func (UnimplementedWritersServer) testEmbeddedByValue()                 {}
+
+// UnsafeWritersServer may be embedded to opt out of forward compatibility for this service.
+// Use of this interface is not recommended, as added methods to WritersServer will
+// result in compilation errors.
+type UnsafeWritersServer interface {
+	mustEmbedUnimplementedWritersServer()
+}
+
+func RegisterWritersServer(s grpc.ServiceRegistrar, srv WritersServer) {
+	// If the following call panics, it indicates UnimplementedWritersServer was
+	// embedded by pointer and is nil.  This will cause panics if an
+	// unimplemented method is ever invoked, so we test this at initialization
+	// time to prevent it from happening at runtime later due to I/O.
+	if t, ok := srv.(interface{ testEmbeddedByValue() }); ok {
+		t.testEmbeddedByValue()
+	}
+	s.RegisterService(&Writers_ServiceDesc, srv)
+}
+
+func _Writers_AdmitClient_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AdmitClientRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(WritersServer).AdmitClient(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Writers_AdmitClient_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(WritersServer).AdmitClient(ctx, req.(*AdmitClientRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+// Writers_ServiceDesc is the grpc.ServiceDesc for Writers service.
+// It's only intended for direct use with grpc.RegisterService,
+// and not to be introspected or modified (even as a copy)
+var Writers_ServiceDesc = grpc.ServiceDesc{
+	ServiceName: "curve.nbd.control.v1.Writers",
+	HandlerType: (*WritersServer)(nil),
+	Methods: []grpc.MethodDesc{
+		{
+			MethodName: "AdmitClient",
+			Handler:    _Writers_AdmitClient_Handler,
+		},
+	},
+	Streams:  []grpc.StreamDesc{},
+	Metadata: "gateway/control/controlpb/views.proto",
+}

@@ -50,6 +50,7 @@ var GatewayCalls = map[string]Call{
 	"SetMirror": {"volume mirror set", "volumes", nil}, "RemoveMirror": {"volume mirror rm", "volume", nil},
 	"PromoteMirror": {"volume mirror promote", "volume", nil}, "DemoteMirror": {"volume mirror demote", "volume", nil},
 	"SyncMirror":   {"volume mirror sync", "volume", nil},
+	"AdmitClient":  {"volume admit", "volume", nil},
 	"DrainGateway": {"gateway drain", "name", nil},
 	"MuteProblem":  {"health mute", "subject", nil}, "UnmuteProblem": {"health unmute", "subject", nil},
 }

@@ -132,6 +132,7 @@ const (
 	AuthRequired             = 0x191 | NoRetry
 	WriteFault               = 0x280 | NoRetry
 	ReadError                = 0x281 | NoRetry
+	AccessDenied             = 0x286 | NoRetry
 	PathError         Status = 0x300
 	Inaccessible      Status = 0x302
 )

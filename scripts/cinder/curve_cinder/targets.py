@@ -44,6 +44,7 @@ class Targets:
             with suppress(Exists):
                 self._gateway.run("lun add", target, volume, lun=0, single_id=True, block_size=block_size)
             self._gateway.run("chap set", target, user=user, initiator=initiator, secret_file="-", stdin=secret)
+            self._gateway.run("volume admit", volume, client=initiator)  # A new attachment has nothing cached.
             self._gateway.run("acl add", target, initiator)
             portals = self._ready_portals(target, initiator)
         except Failed:

@@ -1,0 +1,344 @@
+package gateway
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/attach"
+)
+
+// An NBD client or a host brings no stamp when it connects anew. So it is listed before its first write, until it says
+// goodbye. Every new writer first marks the listed ones as outdated, except for those with which it shares the volume.
+// The owner of a volume keeps a copy of its lists, so that clients can connect and write while the MDS is away.
+
+// namesOf returns the names under which a writer of a volume is listed.
+func namesOf(volume string, r attach.Entrant) []string {
+	if r.Unit == "" {
+		return []string{volume}
+	}
+	return []string{volume, r.Unit}
+}
+
+// judge returns an *attach.Refusal if a list keeps a writer from a volume, and has health report that.
+func (g *Gateway) judge(list attach.Writers, w attach.Writer, volume string, id backend.VolumeID) error {
+	entry, listed := list.Find(w)
+	if !listed || !entry.Refuses(id) {
+		return nil
+	}
+	refusal := &attach.Refusal{Writer: w, Volume: volume, Replaced: entry.Volume != id}
+	if g.refused.Fail(problem.ClientOutdated, refusedKey{volume, w}, refusal) {
+		g.log.Warn("an outdated client is refused", "volume", volume, "client", w.Name, "reason", refusal)
+	}
+	return refusal
+}
+
+type refusedKey struct {
+	volume string
+	attach.Writer
+}
+
+// refusals describes the writers that were refused lately, and may still try.
+func (g *Gateway) refusals() (all []Trouble) {
+	for key, failure := range g.refused.All() {
+		if key.Process.PID != 0 && !key.Process.Alive() {
+			continue
+		}
+		r := failure.Cause
+		p := problem.New(problem.ClientOutdated, problem.Volume.Named(key.volume), "%s", r.Cause()).
+			Explained("it cannot use the volume, because what it has cached would damage that", r.Cure()).From(failure.Since)
+		all = append(all, Trouble{Volume: key.volume, What: r.Error(), Since: failure.Since, Problem: p})
+	}
+	slices.SortFunc(all, func(a, b Trouble) int { return cmp.Compare(a.What, b.What) })
+	return all
+}
+
+// screen refuses an outdated writer before anything is opened for it. If the MDS is away, it may let one join an open
+// export: its first write is judged again.
+func (g *Gateway) screen(ctx context.Context, w attach.Writer, volume string, id backend.VolumeID) error {
+	if w == (attach.Writer{}) {
+		return nil
+	}
+	var known attach.Writers
+	e := g.lookup(volume)
+	if e != nil {
+		known, _ = e.knownList(volume)
+	}
+	list, err := g.readList(ctx, volume, known, e != nil)
+	err = cmp.Or(err, g.judge(list, w, volume, id))
+	if err == nil {
+		g.refused.OK(refusedKey{volume, w})
+	}
+	return err
+}
+
+// readList returns the list of a name. With hasCopy, it returns known unless the MDS answers soon.
+func (g *Gateway) readList(ctx context.Context, name string, known attach.Writers, hasCopy bool) (attach.Writers, error) {
+	if !hasCopy {
+		return g.book.Read(ctx, name)
+	}
+	if g.metaWatch.silentFor() > 0 {
+		return known, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, g.times().Glance)
+	defer cancel()
+	list, err := g.book.Read(ctx, name)
+	if err != nil {
+		return known, nil
+	}
+	return list, nil
+}
+
+func (e *export) knownList(name string) (list attach.Writers, known bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	list, known = e.lists[name]
+	return list, known
+}
+
+// refreshList reads a list, and keeps the copy. The caller has the export's turn.
+func (e *export) refreshList(ctx context.Context, name string) (attach.Writers, error) {
+	known, hasCopy := e.knownList(name)
+	list, err := e.gateway.readList(ctx, name, known, hasCopy)
+	if err != nil {
+		return nil, err
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.lists[name] = list
+	return list, nil
+}
+
+// amend changes some lists of a volume's writers, and their copies. It waits only briefly for the MDS, which gets the
+// change whenever it answers.
+func (g *Gateway) amend(ctx context.Context, volume string, names []string, apply func(attach.Writers) attach.Writers) {
+	var outcomes []<-chan error
+	for _, name := range names {
+		outcomes = append(outcomes, g.book.Change(context.Background(), name, apply))
+		g.amendCopy(volume, name, apply)
+	}
+	if g.metaWatch.silentFor() > 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, g.times().Renew)
+	defer cancel()
+	for _, saved := range outcomes {
+		select {
+		case <-saved: // the book logs a failure, and a full disk must not lock a client out
+		case <-ctx.Done():
+		}
+	}
+}
+
+// amendDurably is amend for a change that must be saved before the caller goes on.
+func (g *Gateway) amendDurably(ctx context.Context, volume, name string, apply func(attach.Writers) attach.Writers) error {
+	var err error
+	select {
+	case err = <-g.book.Change(ctx, name, apply):
+	case <-ctx.Done():
+	}
+	err = cmp.Or(ctx.Err(), err)
+	if err != nil {
+		return fmt.Errorf("change the list of the writers of volume %q: %w", volume, err)
+	}
+	g.amendCopy(volume, name, apply)
+	return nil
+}
+
+func (g *Gateway) amendCopy(volume, name string, apply func(attach.Writers) attach.Writers) {
+	e := g.lookup(volume)
+	if e == nil {
+		return
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	list, known := e.lists[name]
+	if known {
+		e.lists[name] = apply(list)
+	}
+}
+
+// outdateListed marks some writers in the volume's list, and returns the result. It needs the MDS only if there are any.
+func (e *export) outdateListed(ctx context.Context, list attach.Writers, which func(attach.Listed) bool) (attach.Writers, error) {
+	next := list.Outdate(e.id, which)
+	if slices.Equal(next, list) {
+		return list, nil
+	}
+	isMarked := func(l attach.Listed) bool {
+		entry, _ := next.Find(l.Writer)
+		return entry.Outdated
+	}
+	return next, e.gateway.amendDurably(ctx, e.name, e.name, func(l attach.Writers) attach.Writers { return l.Outdate(e.id, isMarked) })
+}
+
+// judgeEntrant returns the volume's list, or an *attach.Refusal. t is nil unless the export owns the volume. The caller has the turn.
+func (e *export) judgeEntrant(ctx context.Context, t *attach.Tenure, r attach.Entrant) (attach.Writers, error) {
+	list, err := e.refreshList(ctx, e.name)
+	if err == nil && t != nil {
+		list, err = e.outdateListed(ctx, list, func(l attach.Listed) bool { return l.Stamp != 0 && !t.Admits(l.Stamp, false) })
+	}
+	err = cmp.Or(err, e.gateway.judge(list, r.Writer, e.name, e.id))
+	if err == nil && r.Unit != "" {
+		var ofUnit attach.Writers
+		ofUnit, err = e.refreshList(ctx, r.Unit)
+		err = cmp.Or(err, e.gateway.judge(ofUnit, r.Writer, e.name, e.id))
+	}
+	if err == nil {
+		e.gateway.refused.OK(refusedKey{e.name, r.Writer})
+	}
+	return list, err
+}
+
+// enlist must succeed before the first write of a client under an open. r is zero for a client that keeps a stamp. The
+// caller has the turn.
+func (e *export) enlist(ctx context.Context, t *attach.Tenure, r attach.Entrant) error {
+	g := e.gateway
+	if r.Name != "" {
+		awaitClaim(ctx, e.volume()) // the former owner may be about to outdate this very client
+	} else if known, hasCopy := e.knownList(e.name); hasCopy && len(known) == 0 {
+		return nil
+	}
+	list, err := e.judgeEntrant(ctx, t, r)
+	if err != nil {
+		return err
+	}
+	_, listed := list.Find(r.Writer)
+	if !listed { // otherwise it has shared the volume with all who are not outdated
+		_, err = e.outdateListed(ctx, list, func(l attach.Listed) bool { return !(l.Host && r.Host) && !e.isHere(l.Writer) })
+	}
+	entry := attach.Listed{Writer: r.Writer, Volume: e.id}
+	if !r.Host {
+		entry.Gateway = g.opts.Owner
+	}
+	stamp := t.Stamp()
+	if err == nil && r.Name != "" && g.traits.OtherWriters && !r.Multipath { // gateways of CurveBS need not share their records
+		entry.Stamp, err = stamp, t.Keep(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	g.amend(ctx, e.name, namesOf(e.name, r), func(l attach.Writers) attach.Writers {
+		if r.Name != "" {
+			l = l.With(entry)
+		}
+		return l.Restamp(e.id, stamp)
+	})
+	return nil
+}
+
+// isHere says whether a writer is connected to the export.
+func (e *export) isHere(w attach.Writer) bool {
+	e.mu.Lock()
+	attached := e.attached
+	e.mu.Unlock()
+	return slices.ContainsFunc(attached, func(a *attachment) bool { return a.Writer == w || w.Host && a.HasHost != nil && a.HasHost(w.Name) })
+}
+
+// awaitsListed says whether a listed writer that the ledger judges may return.
+func (e *export) awaitsListed() bool {
+	list, _ := e.knownList(e.name)
+	return slices.ContainsFunc(list, func(l attach.Listed) bool { return l.Stamp != 0 && !l.Refuses(e.id) })
+}
+
+// Enter implements attach.Attachment.
+func (a *attachment) Enter(ctx context.Context, r attach.Entrant, writes bool) error {
+	e := a.export
+	writes = writes && !e.readOnly
+	if writes && a.State() == attach.Standby {
+		err := e.waiting.await(ctx, need{attachment: a, change: true})
+		if err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(e.life, cancel)()
+	done, err := e.takeTurn(ctx)
+	if err != nil {
+		return err
+	}
+	defer done()
+	t := e.presentTenure()
+	switch {
+	case !writes:
+		_, err = e.judgeEntrant(ctx, t, r)
+	case t == nil:
+		err = fmt.Errorf("%w: volume %q has just been opened elsewhere", backend.ErrUnreachable, e.name)
+	default:
+		err = e.enlist(ctx, t, r)
+	}
+	return err
+}
+
+// Goodbye implements attach.Attachment.
+func (a *attachment) Goodbye(said bool) { a.goodbye.Store(said) }
+
+// unlistWriter takes a client off the list if it has said goodbye. Another client with its name may have written since.
+func (a *attachment) unlistWriter(final bool) {
+	if !a.goodbye.Load() {
+		return
+	}
+	g, name := a.export.gateway, a.export.name
+	g.amend(context.Background(), name, []string{name}, func(l attach.Writers) attach.Writers {
+		return l.Without(func(e attach.Listed) bool {
+			return e.Writer == a.Writer && e.Gateway == g.opts.Owner && (e.Outdated || !final)
+		})
+	})
+}
+
+// Unlist takes a host off the lists of a volume and its unit when it has logged out. If it is outdated, that needs
+// proven: the session is one from before. It is for the front ends of this module.
+func (g *Gateway) Unlist(ctx context.Context, volume string, id backend.VolumeID, r attach.Entrant, proven bool) {
+	g.amend(ctx, volume, namesOf(volume, r), func(l attach.Writers) attach.Writers {
+		entry, _ := l.Find(r.Writer)
+		if entry.Volume != id || entry.Outdated && !proven {
+			return l
+		}
+		return l.Without(func(e attach.Listed) bool { return e == entry })
+	})
+	if proven {
+		g.refused.OK(refusedKey{volume, r.Writer})
+	}
+}
+
+// Admit has the outdated clients with a name count as new ones, and says whether there were any. units are the
+// attach.Entrant.Unit of the volume's units. ErrNotFound.
+func (g *Gateway) Admit(ctx context.Context, volume, client string, units []string) (wasRefused bool, _ error) {
+	v, err := g.meta.Volume(ctx, volume)
+	if err != nil {
+		return false, err
+	}
+	refused := func(l attach.Listed) bool { return l.Name == client && l.Refuses(v.ID) }
+	for _, name := range slices.Concat([]string{v.Name}, units) {
+		list, err := g.book.Read(ctx, name)
+		if err == nil && slices.ContainsFunc(list, refused) {
+			wasRefused = true
+			err = cmp.Or(g.checkNotReadOnly(), g.amendDurably(ctx, v.Name, name, func(l attach.Writers) attach.Writers { return l.Without(refused) }))
+		}
+		if err != nil {
+			return false, err
+		}
+	}
+	for key := range g.refused.All() {
+		if key.volume == v.Name && key.Name == client {
+			g.refused.OK(key)
+		}
+	}
+	return wasRefused, nil
+}
+
+// outdateFormer is called before a volume gets another name. It outdates those who have had the volume under that name
+// before, since their list has missed its writers meanwhile.
+func (g *Gateway) outdateFormer(ctx context.Context, v backend.VolumeInfo, newName string) error {
+	newName = strings.TrimPrefix(newName, "/")
+	if newName == "" || newName == v.Name {
+		return nil
+	}
+	return g.amendDurably(ctx, newName, newName, func(l attach.Writers) attach.Writers {
+		return l.Outdate(v.ID, func(attach.Listed) bool { return true })
+	})
+}
