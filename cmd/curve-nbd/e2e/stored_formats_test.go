@@ -37,7 +37,7 @@ func TestStoresOfReleasesHaveEveryFormat(t *testing.T) {
 	archives, _ := filepath.Glob("testdata/releases/release-*.tar.xz")
 	listed, found := versions{}, versions{}
 	rows := regexp.MustCompile(`(?m)^\| ([^|]+) \| (\d+) \| 0\.(\d+)\.0 \|`).FindAllStringSubmatch(string(page), -1)
-	for release := 1; release <= max(len(archives), 4); release++ {
+	for release := 1; release <= max(len(archives), 5); release++ {
 		for _, row := range rows {
 			if row[3] == strconv.Itoa(release) {
 				listed.note(row[1], row[2])
@@ -113,10 +113,11 @@ func (v versions) scanFile(path string) error {
 func (v versions) scanJSON(format string, data []byte) {
 	var head struct {
 		Format, Version int
+		V               int
 		Import          int `json:"import_format"`
 	}
 	if json.NewDecoder(bytes.NewReader(data[max(0, bytes.IndexByte(data, '{')):])).Decode(&head) == nil {
-		v.note(format, max(head.Format, head.Version, head.Import))
+		v.note(format, max(head.Format, head.Version, head.V, head.Import))
 	}
 }
 
@@ -141,12 +142,14 @@ func (v versions) scanMetadata(path string) error {
 		"q": "request record", "d": "server record", "k": "copyset record", "g": "member record", "f": "front end record",
 		"mrestored": "restore record", "mhistory": "history record", "mwriters": "writers record", "morders": "orders record",
 		"mversion": "cluster version", "o": "pool record", "x": "spare record",
+		"y": "copy record", "i": "standing record", "mreplicas": "replica goals",
 	}
 	byJSON := map[string]string{
 		"fiscsi/target/": "iSCSI target", "fnbd/client/": "NBD access rules", "ftask/": "task", "fschedule/": "schedule",
 		"fevents/": "events", "fmonitor/usage": "capacity history", "fiscsi/nvme-subsystem/": "NVMe subsystem",
 		"fvhost/": "vhost-user socket", "fbackup/source/": "source of a lazy import", "fgateway-name/": "claim of a gateway's name",
 		"fhealth/server/": "site and certificate of a server", "fhealth/mutes": "mutes", "fmonitor/problems/": "open problems",
+		"fmirror/": "mirror", "fwriter/": "writer of a volume",
 	}
 	db, err := bolt.Open(path, 0o600, &bolt.Options{ReadOnly: true})
 	if err != nil {

@@ -78,6 +78,13 @@ func TestStoresOfReleasesOpen(t *testing.T) {
 		{4, "restored-cluster", stored.openServers},
 		{4, "restored-cluster", stored.restoreMetadata},
 		{4, "cluster-with-pools", stored.openPools},
+		{5, "machine", stored.openMachine},
+		{5, "machine-with-snapshots", stored.openMachineAndBackups},
+		{5, "killed-cluster", stored.openCluster},
+		{5, "restored-cluster", stored.openServers},
+		{5, "restored-cluster", stored.restoreMetadata},
+		{5, "cluster-with-pools", stored.openPools},
+		{5, "cluster-with-mirror", stored.openMirror},
 	} {
 		t.Run(fmt.Sprintf("release %d %s", c.release, c.store), func(t *testing.T) {
 			t.Parallel()
@@ -162,6 +169,23 @@ func (s stored) openPools() {
 	}
 }
 
+// openMirror has the mirror send the write that the secondary lacks.
+func (s stored) openMirror() {
+	mds := launch(s.t, nil, "mds", "--data-dir", s.path("mds"), "--listen", freeAddress(s.t), "--replicas", "1", "--min-servers", "1").address("mds")
+	for dir, pool := range map[string]string{"cs": "default", "bulk": "bulk", "bulk2": "bulk"} {
+		launch(s.t, nil, "chunkserver", "--data-dir", s.path(dir), "--pool", pool, "--accept-older",
+			"--mds", mds, "--listen", freeAddress(s.t), "--peer-listen", freeAddress(s.t))
+	}
+	primary := s.serve("--mds", mds, "--owner", "gateway")
+	s.compare(primary)
+	second := stored{s.t, s.path("secondary"), s.unpacked}
+	secondary := second.serve("--data-dir", second.path("data"))
+	second.compare(secondary)
+	primary.must("volume", "mirror", "set", "base", "--to", "nbd+unix:///base?socket="+second.path("nbd.sock"))
+	primary.must("volume", "mirror", "sync", "base")
+	s.compareVolume(secondary, "base", "base")
+}
+
 func (s stored) restoreMetadata() {
 	must(s.t, os.RemoveAll(s.path("mds")))
 	if o := cli(s.t, nil, "mds", "restore", s.path("metadata.backup"), "--data-dir", s.path("mds")); o.code != 0 {
@@ -189,7 +213,7 @@ func (s stored) compareData(g *gateway) {
 		s.t.Fatalf("%d images were compared: %v", compared, err)
 	}
 	targets := g.must("target", "list")
-	for target, image := range map[string]string{"shared": "plain", "bound": "clone"} {
+	for target, image := range map[string]string{"shared": "plain", "bound": "clone", "single": "single"} {
 		if strings.Contains(targets, storedIQN+target) { // compareShown has checked that none is missing
 			s.compareUnit(g, target, image)
 		}

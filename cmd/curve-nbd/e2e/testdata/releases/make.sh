@@ -119,6 +119,14 @@ records() {
     done
     curve-nbd chap set $nqn:bound --user $nqn:host --initiator $nqn:host --secret-file - <<<DHHC-1:00:dGhlLXNlY3JldC1vZi10aGUtaG9zdC0zMi1ieXRlcy5f8wch:
   fi
+  if ((release > 4)); then
+    create single 1M "${small[@]}"
+    put single 4k
+    curve-nbd target create $iqn:single
+    curve-nbd lun add $iqn:single single --single-id
+    curve-nbd acl add $iqn:single $iqn:host
+    curve-nbd chap set $iqn:single --user user --secret-file - <<<secret-of-the-user
+  fi
 }
 
 show_all() {
@@ -239,6 +247,10 @@ restored_cluster() {
   kill $first && wait $first
   curve-nbd chunkserver forget cs1
   put plain 4k
+  if ((release > 4)); then # the restore holds it in the recycle bin
+    curve-nbd volume create held --size 1M "${small[@]}"
+    curve-nbd volume rm held
+  fi
   show volume list
   kill $gateway && wait $gateway
   curve-nbd mds backup metadata.backup
@@ -301,6 +313,51 @@ cluster_with_pools() {
   kill -9 $gateway $mds $default $bulk
 }
 
+# A volume with snapshots and a clone has moved to the pool bulk, whose replica count is rising from 1 to 2. It is
+# mirrored to the store in secondary/, which lacks its last write. All are killed.
+cluster_with_mirror() {
+  local servers=() second=unix:/run/secondary-control.sock
+  start() {
+    curve-nbd "$@" 2>>/run/log &
+    servers+=($!)
+  }
+  begin cluster-with-mirror/secondary
+  CURVE_CONTROL=$second start serve --data-dir data --nbd-listen unix:/run/secondary.sock
+  await curve-nbd status --control $second
+  local -x CURVE_MDS=127.0.0.1:20000
+  begin cluster-with-mirror
+  start mds --data-dir mds --listen $CURVE_MDS --replicas 1 --min-servers 1 --copysets 1
+  start chunkserver --data-dir cs --listen 127.0.0.1:20010 --peer-listen 127.0.0.1:20011
+  await curve-nbd cluster status
+  serve --owner crashed
+  create left 1M "${small[@]}"
+  qemu-io -f raw -c "write -P 0 0 4k" -c "sleep 5000" "nbd+unix:///left?socket=$nbd" &
+  await sh -c 'curve-nbd volume clients | grep -w writing'
+  kill -9 $gateway
+  serve --owner gateway
+  await curve-nbd volume rename left renamed # which notes that the former writer may return
+  mv images/left images/renamed
+  await curve-nbd pool create bulk --replicas 1 --failure-domain disk
+  start chunkserver --pool bulk --data-dir bulk --listen 127.0.0.1:20020 --peer-listen 127.0.0.1:20021
+  await sh -c 'curve-nbd copyset list | grep -w cs2'
+  layers
+  await curve-nbd volume move base --pool bulk
+  put base 12k 2M
+  snapshot base@moved
+  put base 16k
+  curve-nbd volume mirror set base --to "nbd+unix:///base?socket=/run/secondary.sock" --every 720h
+  curve-nbd volume mirror sync base
+  cp images/base* secondary/images
+  put base 20k
+  show volume snapshot list base
+  (cd secondary && CURVE_CONTROL=$second show volume snapshot list base)
+  start chunkserver --pool bulk --data-dir bulk2 --listen 127.0.0.1:20030 --peer-listen 127.0.0.1:20031
+  await sh -c 'curve-nbd chunkserver list | grep -w "cs3.*online"'
+  kill -STOP $!
+  curve-nbd pool set bulk --replicas 2
+  kill -9 $gateway "${servers[@]}"
+}
+
 trap 'tail -n 20 /run/log >&2' ERR
 set -E
 {
@@ -313,6 +370,9 @@ set -E
   fi
   if ((release > 3)); then
     cluster_with_pools
+  fi
+  if ((release > 4)); then
+    cluster_with_mirror
   fi
   wait $waiting
 } >/dev/null
