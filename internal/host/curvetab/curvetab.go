@@ -4,9 +4,9 @@
 //	+     /dev/nbd0  cbd:pool//pg-data_user_  read-only,timeout=5s
 //	-     /dev/nbd0
 //
-// The device is only preferred, and may be "any". A "-" cancels the earlier "+" lines of its device. The table is read as a log and
-// written without the lines that were cancelled. Fields are separated by white space, and
-// what a line has beyond the fourth is kept. A name has \xNN for white space and backslashes.
+// The device is only preferred, and may be "any". A "-" cancels the earlier "+" lines of its device or, with
+// "any", those of the volume that it names. The table is read as a log and written without the lines that were cancelled.
+// Fields are separated by white space, and what a line has beyond the fourth is kept. A name has \xNN for white space and backslashes.
 package curvetab
 
 import (
@@ -73,7 +73,8 @@ const maxReported = 10
 // parseTab always returns a table. The error names the bad lines, which the table keeps like comments.
 func parseTab(text string) (*Table, error) {
 	var bad []error
-	cancelled := map[string]int{} // by device: the lines before this index do not count
+	// The lines of a device, or of a volume, do not count before these indexes.
+	ofDevice, ofVolume := map[string]int{}, map[string]int{}
 	t := &Table{}
 	for i, line := range strings.Split(strings.TrimSuffix(text, "\n"), "\n") {
 		fields := tabFields(line)
@@ -87,8 +88,10 @@ func parseTab(text string) (*Table, error) {
 			if text != "" {
 				t.lines = append(t.lines, Entry{text: line})
 			}
-		case fields[0] == "-" && len(fields) >= 2:
-			cancelled[fields[1]] = len(t.lines)
+		case fields[0] == "-" && len(fields) >= 2 && fields[1] != AnyDevice:
+			ofDevice[fields[1]] = len(t.lines)
+		case fields[0] == "-" && len(fields) >= 3 && fields[2][0] != '#':
+			ofVolume[plain.Unescape(fields[2])] = len(t.lines)
 		case fields[0] == "+" && len(fields) >= 3 && fields[2][0] != '#':
 			if len(fields) == 3 || fields[3][0] == '#' || fields[3][0] == '/' {
 				fields = slices.Insert(fields, 3, "defaults")
@@ -98,14 +101,14 @@ func parseTab(text string) (*Table, error) {
 			})
 		default:
 			if t.lines = append(t.lines, Entry{text: line}); len(bad) < maxReported {
-				bad = append(bad, fmt.Errorf("%w: line %d: %.200q is skipped: write it as + DEVICE VOLUME OPTIONS", backend.ErrInvalid, i+1, line))
+				bad = append(bad, fmt.Errorf("%w: line %d: %.200q is skipped: write it as + DEVICE VOLUME OPTIONS, - DEVICE, or - any VOLUME", backend.ErrInvalid, i+1, line))
 			}
 		}
 	}
 	all := t.lines
 	t.lines = nil
 	for i, e := range all {
-		if i >= cancelled[e.Device] {
+		if e.Image == "" || i >= max(ofDevice[e.Device], ofVolume[e.Image]) {
 			t.lines = append(t.lines, e)
 		}
 	}

@@ -212,3 +212,10 @@ func TestPutLeavesOtherVolumesAndTheOrderOfMounts(t *testing.T) {
 		t.Errorf("%v, %v", req, err)
 	}
 }
+
+func TestMinusAnyCancelsOnlyItsVolume(t *testing.T) {
+	table, err := parseTab("+ any ledger defaults\n+ any web defaults\n- any web defaults\n- any\n")
+	if left := table.Entries(); len(left) != 1 || left[0].Image != "ledger" || err == nil {
+		t.Errorf("%v are left, and the line without a volume gives %v", left, err)
+	}
+}

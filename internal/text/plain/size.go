@@ -2,6 +2,7 @@ package plain
 
 import (
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 
@@ -27,6 +28,10 @@ func ParseSize(what, text string) (int64, error) {
 	// It computes in float64, which cannot tell neighbouring bytes apart from
 	// 8 PiB on; a plain count needs no unit.
 	n, err := strconv.ParseInt(trimmed, 10, 64)
+	if number := exbibytes.FindStringSubmatch(trimmed); number != nil { // go-units ends at P
+		count, _ := strconv.ParseFloat(number[1], 64)
+		trimmed = strconv.FormatFloat(count*1024, 'f', -1, 64) + "P"
+	}
 	if err != nil {
 		n, err = units.RAMInBytes(trimmed)
 	}
@@ -56,3 +61,5 @@ func SizeDoubt(text string) string {
 
 // Size is a size for people: 10GiB.
 func Size(bytes int64) string { return units.BytesSize(float64(bytes)) }
+
+var exbibytes = regexp.MustCompile(`(?i)^(\d+(?:\.\d+)?) ?E(?:i?B)?$`)
