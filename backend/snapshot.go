@@ -22,6 +22,10 @@ const VolumeRollingBack VolumeState = "rolling-back"
 // VolumeSecondary is the state of an active volume that receives the changes of a volume in another store.
 const VolumeSecondary VolumeState = "secondary"
 
+// HalfOverwritten ends the name of a volume while an import writes over it, and after that was interrupted. Such a volume
+// gets no snapshots, so no schedule, mirror or clone takes it for whole.
+const HalfOverwritten = ".partial-overwrite"
+
 // ErrRollingBack refuses to open a volume in the state VolumeRollingBack.
 var ErrRollingBack = fmt.Errorf("%w: it is being rolled back; if `task list` does not show that, repeat `volume snapshot rollback` "+
 	"without --discard: a new snapshot then keeps what the volume holds now", ErrBusy)

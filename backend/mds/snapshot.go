@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
@@ -55,6 +56,9 @@ func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32, transient bo
 	hidden := transient || v.Mirror.ID != "" && pairing.IsSealName(snapshot)
 	if v.Mirror.Secondary && !hidden {
 		return backend.VolumeInfo{}, pairing.ErrSecondary
+	}
+	if strings.HasSuffix(v.Name, backend.HalfOverwritten) && !transient {
+		return backend.VolumeInfo{}, fmt.Errorf("%w: an import has overwritten only a part of the volume: wait for it, or repeat `volume import --overwrite`", backend.ErrBusy)
 	}
 	if v.Info().Importing() {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: the volume still reads from an NBD export: wait until its import is done; see `task list`", backend.ErrBusy)

@@ -84,7 +84,8 @@ func backupListCommand() *cli.Command {
 		Aliases:   []string{"ls"},
 		Usage:     "list the backups in a place, oldest first",
 		ArgsUsage: "PLACE [VOLUME]",
-		Description: `Data is what a restore copies. Added is what the backup has sent, after compression.
+		Description: `VOLUME may also be a snapshot, or a directory with a slash at its end.
+Data is what a restore copies. Added is what the backup has sent, after compression.
 
    curve-nbd backup list s3://bucket/prefix pg-data`,
 		Flags: resultFlags(placeFlags()...),
@@ -132,9 +133,14 @@ backup what the task has not copied yet. If the task ends early, repeat the comm
 			if err != nil {
 				return err
 			}
-			return runTask(ctx, &restoredView{}, backupRequest(controlpb.BackupsClient.RestoreBackup, &controlpb.RestoreBackupRequest{
+			var restored restoredView
+			err = runTask(ctx, &restored, backupRequest(controlpb.BackupsClient.RestoreBackup, &controlpb.RestoreBackupRequest{
 				Place: place, Backup: ctx.Args().Get(1), Volume: ctx.Args().Get(2), SkipDamaged: ctx.Bool("skip-damaged"), Lazy: ctx.Bool("lazy"), Pool: pool,
 			}))
+			if strings.HasSuffix(restored.Backup, "-auto") {
+				say(ctx, "a schedule has made this backup, but %s has none: `volume schedule set` adds one", plain.Name(restored.Volume))
+			}
+			return err
 		}),
 	}
 }

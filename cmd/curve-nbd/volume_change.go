@@ -76,11 +76,26 @@ which one, or while the volume is a unit of an iSCSI target.
 }
 
 func removeVolume(ctx *cli.Context) error {
-	if ctx.Bool("purge") {
-		return purgeVolume(ctx)
+	g := gatewayOf(ctx, "control")
+	name, err := admin.PresentName(ctx.Context, g, ctx.Args().First())
+	if err != nil {
+		return err
 	}
+	schedules := admin.Schedules(ctx.Context, g, name)
+	remove := recycleVolume
+	if ctx.Bool("purge") {
+		remove = purgeVolume
+	}
+	if err := remove(ctx, name); err != nil || len(schedules) == 0 {
+		return err
+	}
+	say(ctx, "this ends its scheduled %s: the next volume of this name has no schedule until `volume schedule set`", admin.Makes(schedules...))
+	return nil
+}
+
+func recycleVolume(ctx *cli.Context, name string) error {
 	return withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
-		v, err := gw.RemoveVolume(deadline, ctx.Args().First(), false)
+		v, err := gw.RemoveVolume(deadline, name, false)
 		if err != nil {
 			return err
 		}
@@ -90,10 +105,10 @@ func removeVolume(ctx *cli.Context) error {
 	})
 }
 
-func purgeVolume(ctx *cli.Context) error {
+func purgeVolume(ctx *cli.Context, name string) error {
 	var v backend.VolumeInfo
 	err := attend(ctx, "purge", func(work context.Context, gw *control.Client) (err error) {
-		if v, err = gw.RemoveVolume(work, ctx.Args().First(), true); err == nil {
+		if v, err = gw.RemoveVolume(work, name, true); err == nil {
 			noteUnseen(work, ctx, gw)
 		}
 		return err
@@ -176,6 +191,9 @@ func renameVolume(ctx *cli.Context) error {
 	v, err := admin.Rename(ctx.Context, gatewayOf(ctx, "control"), hostOf(ctx), ctx.Args().First(), ctx.Args().Get(1))
 	if err == nil {
 		noteAtGateway(ctx, noteUnseen)
+		if schedules := admin.Schedules(ctx.Context, gatewayOf(ctx, "control"), v.Name); len(schedules) > 0 {
+			say(ctx, "its scheduled %s go with it: the next volume named %s has no schedule until `volume schedule set`", admin.Makes(schedules...), plain.Name(ctx.Args().First()))
+		}
 	}
 	return showOrFail(ctx, viewOf(v), err)
 }

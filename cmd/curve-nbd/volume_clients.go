@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -14,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/internal/text/usage"
 	"github.com/opencurve/curve-nbd/nbd/access"
 )
 
@@ -40,6 +42,11 @@ Clients without TLS are not asked who they are.
 		BashComplete: completeVolumes,
 		Action: changePermission(func(ctx *cli.Context, p *controlpb.Permission, deadline context.Context, gw *control.Client) (*controlpb.PermissionList, error) {
 			p.ReadOnly = ctx.Bool("read-only")
+			if !strings.HasSuffix(p.Volume, "/") {
+				if below, _ := gw.Volumes(deadline, p.Volume); len(below) > 0 && p.Volume != "" {
+					return nil, usage.Errorf("%q is a directory: write %s/ for all its volumes, or name one", p.Volume, plain.Name(p.Volume))
+				}
+			}
 			return gw.AllowClient(deadline, p)
 		}),
 	}

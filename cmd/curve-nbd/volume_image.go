@@ -3,7 +3,6 @@ package main
 import (
 	"errors"
 	"os"
-	"path/filepath"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -24,6 +23,9 @@ const (
 
 const curveCopyHelp = `On CurveBS 1.2 and 1.5, holes and zeros are written like data. For a user of CurveBS other
 than root, a failure leaves the unfinished volume in the recycle bin.`
+
+const oneMomentHelp = `The copy shows one moment, also of a volume in use: it reads a temporary snapshot. Where
+none can be made, as on CurveBS, it fails with exit code 4 if a client writes meanwhile.`
 
 func volumeImportCommand() *cli.Command {
 	return &cli.Command{
@@ -54,25 +56,29 @@ On CurveBS, a volume without --size gets the next size that the cluster allows.
 The volume gets its name when it is complete; an import that fails, or that you stop with
 Ctrl-C, leaves nothing behind. Exit code 5 means that the name is taken: --overwrite writes
 to that volume instead, if nobody uses it, and fills the rest of it with zeros. It checks
-the whole image first, and keeps a stream or a packed image below TMPDIR for that.
+the whole image first, and keeps a stream or a packed image below TMPDIR for that. While
+it writes, and after an interruption, the volume is called NAME.partial-overwrite: repeat
+the command to complete it.
 
 Block devices and iSCSI units of the volume have sectors of 512 bytes, or of 4096 if the
-image has a GPT for those; --block-size sets the size. Limits such as --bps hold for the
+image has a GPT for those or is such a device; --block-size sets the size. Limits such as --bps hold for the
 import too.
 
-An NBD export is always copied as it is. Of any other source, the first bytes tell the
-format. Whoever could write to a raw image, such as the user of a virtual machine, can
-make it look like another format: say --format raw for such an image.
+An NBD export, a block device and a file named .raw or .iso are copied as they are. The
+names .qcow2, .vmdk, .vhdx, .vhd, .vdi, .qed and .hds must fit the content. Only of other
+sources, such as .img and stdin, do the first bytes tell the format. A guest can forge
+those, so say --format raw for its disk.
 Images that need other files (a backing file, a parent, external data) are refused, as they
 could name any file that you may read. Damaged images are refused too.
 
-Web pages, text and raw images that are shorter than their partition table are refused, and
---overwrite also refuses a raw image whose size is neither whole sectors nor that of the
-volume. --format raw skips these checks, unpacks nothing, and copies the source as it is.
+Web pages, text, streams of other storage systems and raw images that are shorter than
+their partition table are refused. So is a file that does not end with a whole sector,
+unless it is a pipe or named as a disk image, and fills a new volume or all of an old one.
+--format raw skips these checks, unpacks nothing, and copies the source as it is.
 
 ` + lazyHelp,
 		Flags: slices.Concat([]cli.Flag{
-			&cli.StringFlag{Name: formatFlag, Usage: "the image is `" + strings.Join(image.Formats(), "|") + "`", DefaultText: "by its first bytes"},
+			&cli.StringFlag{Name: formatFlag, Usage: "the image is `" + strings.Join(image.Formats(), "|") + "`", DefaultText: "by its name, or else its first bytes"},
 			&cli.StringFlag{Name: sha256Flag, Usage: "refuse the source unless it has this `CHECKSUM`, before unpacking"},
 			&cli.BoolFlag{Name: overwriteFlag, Usage: "write over what exists"},
 			&cli.StringFlag{Name: "size", Aliases: []string{"s"}, Usage: "`SIZE` of the volume, if larger than the image", DefaultText: "the image's"},
@@ -119,14 +125,14 @@ data become holes in the file.
    curve-nbd volume export pg-data nbd://10.0.0.9/spare --overwrite
 
 The file's name tells the format (.qcow2, .vmdk, .vhdx, .vhd, .vdi); any other name means
-raw. All formats but raw need the package qemu-utils.
+raw. All formats but raw need the package qemu-utils. A disk with sectors of 4096 bytes
+can only become raw, qcow2 or qed, since the others declare 512.
 
 The file gets its name when it is complete and on stable storage; an export that fails, or
 that you stop with Ctrl-C, leaves nothing behind. Exit code 5 means that the file exists:
 --overwrite replaces it. Devices and NBD exports always need --overwrite.
 
-A volume that is in use keeps changing, and the copy has only some of the changes. The
-command warns you; unmount the volume first for a consistent copy.`,
+` + oneMomentHelp,
 		Flags: clientFlags(
 			&cli.StringFlag{Name: formatFlag, Usage: "make a `" + strings.Join(image.Formats(), "|") + "` image", DefaultText: "by the file's name"},
 			&cli.BoolFlag{Name: overwriteFlag, Usage: "write over what exists"},
@@ -137,9 +143,6 @@ command warns you; unmount the volume first for a consistent copy.`,
 }
 
 func exportVolume(ctx *cli.Context) error {
-	if packed := filepath.Ext(ctx.Args().Get(1)); slices.Contains([]string{".gz", ".xz", ".zst", ".bz2", ".zip", ".tar", ".ova"}, packed) {
-		say(ctx, "warning: the file will not be packed as %s, and is raw without --format: to compress it, export to - and use a pipe", packed)
-	}
 	working, stop := untilSignal(ctx)
 	defer stop()
 	v, err := admin.Export(working, gatewayOf(ctx, "control"), admin.ExportOptions{
@@ -174,8 +177,7 @@ and name the control socket of the other one:
    curve-nbd volume copy pg-data pg-data --to unix:/run/cluster/control.sock     # into it
    curve-nbd volume copy pg-data pg-data --from unix:/run/cluster/control.sock   # back
 
-A volume that is in use keeps changing, and the copy has only some of the changes. The
-command warns you; unmount the volume first for a consistent copy.
+` + oneMomentHelp + `
 
 ` + lazyHelp,
 		Flags: resultFlags(append(lazyFlags(), volumePoolFlag("that of the source, at the same gateway"),

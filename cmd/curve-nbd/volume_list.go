@@ -138,7 +138,8 @@ func volumeDuCommand() *cli.Command {
 		Usage:     "show the disk space that a volume takes",
 		ArgsUsage: "NAME",
 		Description: `Shows the size of a volume and the disk space that it takes, including metadata.
-Trimmed data takes no space.
+Trimmed data takes no space. The figure of a volume includes its snapshots. That of a
+snapshot is the data that it shows, which it may share with others.
 
    curve-nbd volume du pg-data
    curve-nbd volume du pg-data -o json`,
@@ -161,6 +162,10 @@ func (u usageView) Table(t table.Writer) {
 func volumeAndUsage(ctx *cli.Context) (v backend.VolumeInfo, allocated int64, err error) {
 	err = attend(ctx, "du", func(work context.Context, gw *control.Client) (err error) {
 		if v, err = gw.Volume(work, ctx.Args().First()); err != nil {
+			return err
+		}
+		if v.State == backend.VolumeSnapshot {
+			allocated, err = admin.DataBytes(work, gw, v.Name)
 			return err
 		}
 		used, err := gw.GetUsage(work, &pb.GetVolumeRequest{Name: []byte(ctx.Args().First())})

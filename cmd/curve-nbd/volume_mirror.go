@@ -151,6 +151,9 @@ func mirrorAction(call admin.MirrorCall[*controlpb.MirrorRequest]) cli.ActionFun
 		if m.Kept != "" {
 			say(ctx, "the snapshot %s keeps what %s held", m.Kept, strings.Join(m.Volumes, " and "))
 		}
+		if err == nil && (ctx.Command.Name == "demote" || ctx.Command.Name == "promote") {
+			noteSchedulesOfSite(ctx, m)
+		}
 		if err == nil && ctx.Command.Name == "rm" {
 			say(ctx, "the mirror of %s has ended at this site", strings.Join(m.Volumes, " and "))
 			if m.State == string(pairing.Doubtful) {
@@ -161,6 +164,18 @@ func mirrorAction(call admin.MirrorCall[*controlpb.MirrorRequest]) cli.ActionFun
 			return showToPrograms(ctx, mirrorView(m))
 		}
 		return showOrFail(ctx, mirrorView(m), err)
+	}
+}
+
+// noteSchedulesOfSite says which volumes are without snapshots and backups after a switch, since schedules stay at their site.
+func noteSchedulesOfSite(ctx *cli.Context, m api.Mirror) {
+	for _, volume := range m.Volumes {
+		schedules := admin.Schedules(ctx.Context, gatewayOf(ctx, "control"), volume)
+		if ctx.Command.Name == "demote" && len(schedules) > 0 {
+			say(ctx, "the scheduled %s of %s pause until this site is the primary again", admin.Makes(schedules...), plain.Name(volume))
+		} else if ctx.Command.Name == "promote" && len(schedules) == 0 {
+			say(ctx, "%s has no schedule for snapshots or backups at this site: `volume schedule set` adds one", plain.Name(volume))
+		}
 	}
 }
 

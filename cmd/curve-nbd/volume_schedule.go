@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/operate/admin"
 )
 
 func volumeScheduleCommand() *cli.Command {
@@ -40,7 +41,7 @@ gateways run them.
    curve-nbd volume schedule rm pg-data --to offsite`,
 			Flags:        resultFlags(&cli.StringFlag{Name: "to", Usage: "the one for the backup target `NAME`", DefaultText: "the one for snapshots"}),
 			BashComplete: completeVolumes,
-			Action:       scheduleAction(controlpb.BackupsClient.RemoveSchedule),
+			Action:       endingSchedule(controlpb.BackupsClient.RemoveSchedule, "ends"),
 		}},
 	}
 }
@@ -64,7 +65,7 @@ its own: snapshots named auto-TIME, and backups whose names end in -auto.
 			&cli.Int64Flag{Name: "keep-weekly", Usage: "keep the last one of each of `N` weeks"},
 		),
 		BashComplete: completeVolumes,
-		Action:       scheduleAction(controlpb.BackupsClient.SetSchedule),
+		Action:       endingSchedule(controlpb.BackupsClient.SetSchedule, "replaces"),
 	}
 }
 
@@ -77,16 +78,31 @@ func scheduleAction(call documentCall[*controlpb.ScheduleRequest]) cli.ActionFun
 	}
 }
 
+// endingSchedule is scheduleAction for a command that says which schedule it ends or replaces.
+func endingSchedule(call documentCall[*controlpb.ScheduleRequest], verb string) cli.ActionFunc {
+	return func(ctx *cli.Context) error {
+		before := admin.Schedules(ctx.Context, gatewayOf(ctx, "control"), ctx.Args().First())
+		if err := scheduleAction(call)(ctx); err != nil {
+			return err
+		}
+		for _, s := range before {
+			if s.Target == ctx.String("to") {
+				say(ctx, "this %s the schedule that made %s every %s, and kept %s", verb, admin.Makes(s), durationText(time.Duration(s.EverySeconds)*time.Second), keepsText(s))
+			}
+		}
+		return nil
+	}
+}
+
+func keepsText(s api.Schedule) string {
+	return fmt.Sprintf("%d last, %d daily, %d weekly", s.KeepLast, s.KeepDaily, s.KeepWeekly)
+}
+
 type scheduleList []api.Schedule
 
 func (list scheduleList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Volume", "Makes", "Every", "Keeps", "Next", "Error"})
 	for _, s := range list {
-		makes := "snapshots"
-		if s.Target != "" {
-			makes = "backups to " + s.Target
-		}
-		keeps := fmt.Sprintf("%d last, %d daily, %d weekly", s.KeepLast, s.KeepDaily, s.KeepWeekly)
-		t.AppendRow(table.Row{s.Volume, makes, time.Duration(s.EverySeconds) * time.Second, keeps, s.NextAt, s.Error})
+		t.AppendRow(table.Row{s.Volume, admin.Makes(s), time.Duration(s.EverySeconds) * time.Second, keepsText(s), s.NextAt, s.Error})
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -36,8 +37,25 @@ func lookUp(ctx context.Context, repo *repository.Repository, ref repository.Ref
 	return describe(m), nil
 }
 
-// List returns the backups of a volume, or of all for "", oldest first.
-func (s *Service) List(ctx context.Context, in Target, volume string) ([]api.Backup, error) {
+// List returns the backups of a volume, of a snapshot, of the volumes in a directory, or all for "", oldest first.
+func (s *Service) List(ctx context.Context, in Target, name string) ([]api.Backup, error) {
+	volume, snapshot, isSnapshot := backend.SplitSnapshot(name)
+	if volume != "" && !isSnapshot && s.isDirectory(ctx, volume) {
+		list, err := s.listVolume(ctx, in, "")
+		dir := strings.TrimSuffix(volume, "/") + "/"
+		return slices.DeleteFunc(list, func(b api.Backup) bool { return b.Volume != volume && !strings.HasPrefix(b.Volume, dir) }), err
+	}
+	list, err := s.listVolume(ctx, in, volume)
+	return slices.DeleteFunc(list, func(b api.Backup) bool { return isSnapshot && b.Snapshot != snapshot }), err
+}
+
+// isDirectory goes by a final slash, and else by this store: to ask the backups would take all their manifests.
+func (s *Service) isDirectory(ctx context.Context, name string) bool {
+	below, _ := s.gw.Volumes(ctx, name)
+	return len(below) > 0 || strings.HasSuffix(name, "/")
+}
+
+func (s *Service) listVolume(ctx context.Context, in Target, volume string) ([]api.Backup, error) {
 	repo, err := s.reach(ctx, &in, false)
 	if err != nil {
 		return nil, err

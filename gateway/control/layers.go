@@ -92,6 +92,16 @@ func (s *layerService) GetHead(ctx context.Context, req *pb.GetVolumeRequest) (*
 	return &controlpb.Head{Data: data}, err
 }
 
+func (s *layerService) LendSnapshot(ctx context.Context, req *pb.GetVolumeRequest) (*pb.Volume, error) {
+	v, err := s.tasks.LendSnapshot(ctx, string(req.GetName()))
+	return pb.VolumeOf(v), err
+}
+
+func (s *layerService) GetChangeMark(ctx context.Context, req *pb.GetVolumeRequest) (*controlpb.ChangeMark, error) {
+	epoch, changes, err := s.gateway.ChangeMark(ctx, string(req.GetName()))
+	return &controlpb.ChangeMark{Epoch: uint64(epoch), Changes: changes}, err
+}
+
 // rangesOf leaves out the holes among extents that begin at off.
 func rangesOf(extents []backend.Extent, off int64) *controlpb.ChangePage {
 	page := &controlpb.ChangePage{}

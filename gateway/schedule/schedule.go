@@ -9,7 +9,6 @@ package schedule
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"time"
 
@@ -145,15 +144,13 @@ func (s *Scheduler) List(ctx context.Context) (list []Schedule, err error) {
 	return list, err
 }
 
-// ListVolume is List for one volume, or for all if it is "". A name that no volume has gives an empty list.
+// ListVolume is List for one volume, or for all if it is "". ErrNotFound, ErrInvalid.
 func (s *Scheduler) ListVolume(ctx context.Context, volume string) (list []Schedule, err error) {
 	if volume == "" {
 		return s.List(ctx)
 	}
 	of, err := s.find(ctx, volume, "")
-	if errors.Is(err, backend.ErrNotFound) || errors.Is(err, backend.ErrInvalid) {
-		return nil, nil
-	} else if err != nil {
+	if err != nil {
 		return nil, err
 	}
 	all, err := s.records(ctx, of.key())

@@ -42,18 +42,23 @@ func NewName(kind string, now time.Time) string {
 	return kind + now.UTC().Format("-20060102-150405-") + strings.ToLower(rand.Text()[:6])
 }
 
-// The kinds of names are for a round, for the state that a site has given up, and for what a lazy copy reads.
-const KindRound, KindDiverged, KindPin = "mirror", "diverged", "lazy-copy"
+// The kinds of names are for a round, for the state that a site has given up, for what a lazy copy reads, and for what
+// an export or another copy reads.
+const KindRound, KindDiverged, KindPin, KindLent = "mirror", "diverged", "lazy-copy", "temporary"
 
 const nameEnd = `-\d{8}-\d{6}-[a-z2-7]{6}$`
 
 var roundName, pinName = regexp.MustCompile(`^` + KindRound + nameEnd), regexp.MustCompile(KindPin + nameEnd)
 
+var lentName = regexp.MustCompile(`^` + KindLent + nameEnd)
+
 // IsPin says whether the name of a snapshot or a clone is that of the source of a lazy copy.
 func IsPin(name string) bool { return pinName.MatchString(name) }
 
 // Travels says whether copies and mirrors carry the snapshot. They leave out those that only serve another transfer.
-func (s Snapshot) Travels() bool { return !s.IsRound() && !IsPin(s.Name) }
+func (s Snapshot) Travels() bool {
+	return !s.IsRound() && !IsPin(s.Name) && !lentName.MatchString(s.Name)
+}
 
 // IsRound says whether a mirror has made the snapshot for itself.
 func (s Snapshot) IsRound() bool { return roundName.MatchString(s.Name) }

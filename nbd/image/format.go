@@ -2,6 +2,7 @@ package image
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -68,14 +69,7 @@ func KnownFormat(name string) error {
 }
 
 // FormatOfName is the format by a file's extension, Raw for an unknown one.
-func FormatOfName(name string) string {
-	for _, f := range formats {
-		if strings.HasSuffix(strings.ToLower(name), "."+f.extension) {
-			return f.name
-		}
-	}
-	return Raw
-}
+func FormatOfName(name string) string { return cmp.Or(namedFormat(name), Raw) }
 
 // Detect returns the format of an image by its first bytes, as QEMU would. A guest that
 // writes the first bytes of its raw disk can make it look like another format, so call Check

@@ -3,6 +3,7 @@ package image
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"fmt"
 	"mime"
 	"net/http"
@@ -25,6 +26,8 @@ const sectorSize = 512
 const (
 	convertIt = "convert it first, with `qemu-img convert -O qcow2`"
 	extractIt = "extract the disk image from it first"
+	restoreIt = "restore it with its own program, and import the disk that this gives"
+	decryptIt = "decrypt it first"
 	checkIt   = "check the path or the link"
 	insist    = "--format raw skips this check, but copies the source byte for byte and unpacks nothing"
 )
@@ -62,6 +65,34 @@ var signatures = []struct{ magic, name, cure string }{
 	{"COWD", "a sparse VMDK of ESX", "it may need a parent, so convert its descriptor (the small .vmdk file) with `qemu-img convert -O qcow2`"},
 	{"Bochs Virtual HD Image", "a Bochs image", convertIt},
 	{"#!/bin/sh\n#V2.0 Format", "a cloop image", convertIt},
+	{"btrfs-stream\x00", "a stream of btrfs send", restoreIt},
+	{"rbd diff v", "a stream of rbd export-diff", restoreIt},
+	{"rbd image v", "an export of rbd in its format 2", "export it again without --export-format"},
+	{"xFSdump0", "an archive of xfsdump", restoreIt},
+	{"\x00ntfsclone-image", "an image of ntfsclone", restoreIt},
+	{"PaRtImAgE-VoLuMe", "a Partimage image", restoreIt},
+	{"FsA0", "an archive of FSArchiver", restoreIt},
+	{"XBSTCK01", "a stream of xbstream", restoreIt},
+	{"PGDMP", "a dump of PostgreSQL", restoreIt},
+	{"curve-nbd backup", "a backup of an MDS", "use `curve-nbd mds restore`"},
+	{"QEVM\x00\x00\x00", "the memory of a virtual machine", checkIt},
+	{"LibvirtQemud", "the memory of a virtual machine", checkIt},
+	{"Salted__", "a file that OpenSSL has encrypted", decryptIt},
+	{"age-encryption.org/", "a file that age has encrypted", decryptIt},
+	{"\x7fELF", "a program or a core dump", checkIt},
+	{"\xed\xab\xee\xdb", "an RPM package", checkIt},
+	{"xar!\x00", "a xar archive", extractIt},
+}
+
+// innerSignatures are those that do not stand at the beginning. Each has a form for either byte order.
+var innerSignatures = []struct {
+	at          int
+	magic, name string
+}{
+	{8, "\xac\xcb\xba\xf5\x02\x00\x00\x00", "a stream of zfs send"},
+	{8, "\x00\x00\x00\x02\xf5\xba\xcb\xac", "a stream of zfs send"},
+	{24, "\x6c\xea\x00\x00", "an archive of dump"},
+	{24, "\x00\x00\xea\x6c", "an archive of dump"},
 }
 
 // mediaTypes are those of documents and archives that a server may declare, or that
@@ -91,6 +122,11 @@ func checkRawHead(head []byte) error {
 			return noDisk(s.name, s.cure)
 		}
 	}
+	for _, s := range innerSignatures {
+		if bytes.HasPrefix(head[min(s.at, len(head)):], []byte(s.magic)) {
+			return noDisk(s.name, restoreIt)
+		}
+	}
 	if _, err := tar.NewReader(bytes.NewReader(head)).Next(); err == nil {
 		return noDisk("a tar archive, such as an .ova", extractIt)
 	}
@@ -117,12 +153,28 @@ func checkRawText(head []byte, size int64) error {
 	return nil
 }
 
+// checkPartialSector judges a file that ends within a sector. Most files do, and no real disk does, so it passes only
+// with no sign of being anything else, and with the name of a disk image or, like a pipe, none.
+func checkPartialSector(name string, head []byte, size int64) error {
+	found, err := Detect(head)
+	err = cmp.Or(err, checkRawText(head, size))
+	switch {
+	case err != nil:
+		return err
+	case found != Raw:
+		return fmt.Errorf("%w: the file is named as a raw image, but its content is %s: say --format %[2]s", backend.ErrInvalid, found)
+	case !isNamedDisk(name) && name != "" && !strings.HasPrefix(name, "/dev/"):
+		return fmt.Errorf("%w: its %d bytes are no whole sectors, so it is probably no disk image, or cut short: %s; %s", backend.ErrInvalid, size, checkIt, insist)
+	}
+	return nil
+}
+
 // mayBeDisk is false for the files that accompany a disk in an archive. In doubt it is true, so that the archive is
 // refused instead of imported in part.
 func mayBeDisk(name string, head []byte, size int64) bool {
 	const small, appleDouble = 1 << 20, "\x00\x05\x16\x07"
 	switch {
-	case unwrap.Is(head), slices.ContainsFunc(formats, func(f format) bool { return f.is(head) }):
+	case namedFormat(name) == Raw && size%sectorSize == 0, unwrap.Is(head), slices.ContainsFunc(formats, func(f format) bool { return f.is(head) }):
 		return true
 	case bytes.Contains(head, []byte(vmdkParent)): // the descriptor of a disk that is incomplete
 		return true
@@ -137,8 +189,5 @@ func mayBeDisk(name string, head []byte, size int64) bool {
 // looksLikeDisk asks for some sign of a disk. A raw image may have none but its name.
 func looksLikeDisk(name string, head []byte) bool {
 	size, _ := layout.RawSize(head)
-	named := slices.ContainsFunc(strings.Split(strings.ToLower(path.Base(name)), "."), func(part string) bool {
-		return slices.Contains([]string{"disk", "raw", "img", "iso", "vhd"}, part)
-	})
-	return named || size > 0 || slices.ContainsFunc(formats, func(f format) bool { return f.is(head) })
+	return isNamedDisk(name) || size > 0 || slices.ContainsFunc(formats, func(f format) bool { return f.is(head) })
 }

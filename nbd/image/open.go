@@ -12,8 +12,11 @@ import (
 	"os"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/nbd/image/internal/layout"
 	"github.com/opencurve/curve-nbd/nbd/image/internal/unwrap"
 )
 
@@ -26,6 +29,12 @@ type Image struct {
 	source Source // nil for a stream
 	stream *bufio.Reader
 	closes []func(context.Context) error
+	// name is that of the file, or the path of its URL.
+	name string
+	// sector is the logical sector size of a block device, and otherwise 0.
+	sector int64
+	// probed says that only the first bytes have told the format.
+	probed bool
 	// declared is the media type that a web server has named.
 	declared string
 	sum      *checksum
@@ -38,7 +47,7 @@ type Image struct {
 
 // OpenOptions say what is expected of an image.
 type OpenOptions struct {
-	// Format is one of Formats, or "" to detect it. With Raw, nothing is unpacked or checked for being a disk.
+	// Format is one of Formats, or "" to go by the name, and else by the first bytes. With Raw, nothing is unpacked or checked for being a disk.
 	Format string
 	// SHA256, if not "", is the checksum of the source before unpacking, in hexadecimal.
 	SHA256 string
@@ -80,6 +89,7 @@ func (i *Image) open(ctx context.Context, where string) error {
 	case where == Stdin:
 		return i.openFile(ctx, os.Stdin)
 	case !isURI || strings.Contains(scheme, "/"):
+		i.name = where
 		f, err := OpenFile(ctx, where, os.O_RDONLY)
 		if errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("%w: %w", backend.ErrNotFound, err)
@@ -140,6 +150,9 @@ func (i *Image) openFile(ctx context.Context, f *os.File) error {
 		return fmt.Errorf("%w: %s is a directory", backend.ErrInvalid, f.Name())
 	}
 	kind := info.Mode() & os.ModeType
+	if kind == os.ModeDevice {
+		i.Format, i.sector = cmp.Or(i.Format, Raw), SectorOfDevice(f)
+	}
 	if at, err := f.Seek(0, io.SeekCurrent); kind != 0 && kind != os.ModeDevice || err != nil || at != 0 {
 		return i.openStream(ctx, i.sum.checked(waiting{ctx, f}), -1, nil)
 	}
@@ -157,7 +170,7 @@ func (i *Image) openFile(ctx context.Context, f *os.File) error {
 	if err != nil {
 		return err
 	}
-	if i.Format != Raw && unwrap.Is(s.Head) {
+	if !i.isOpaque(i.name) && unwrap.Is(s.Head) {
 		return i.openStream(ctx, s, size, f)
 	}
 	detect := i.Format == ""
@@ -167,7 +180,7 @@ func (i *Image) openFile(ctx context.Context, f *os.File) error {
 	if err := i.serve(ctx, f); err != nil {
 		return err
 	}
-	if raw, ok := i.source.(*File); ok && (detect && info.Mode().IsRegular() || i.fixedVHD) {
+	if raw, ok := i.source.(*File); ok && (detect || i.fixedVHD) {
 		if err = raw.checkEnd(s.Head); err == nil && i.fixedVHD && raw.size == size {
 			err = errNoVHDFooter
 		}
@@ -182,16 +195,21 @@ func (i *Image) judge(head []byte, size int64) (err error) {
 	if len(head) < HeadSize {
 		size = int64(len(head))
 	}
-	if i.Format == "vpc" && !bytes.HasPrefix(head, []byte(vhdMagic)) { // a fixed VHD is a raw disk and a footer
-		i.Format, i.fixedVHD = Raw, true
-	}
 	if i.Format == "" {
-		if i.Format, err = Detect(head); i.Format == Raw {
-			err = cmp.Or(checkMediaType(i.declared), checkRawText(head, size))
+		i.probed = namedFormat(i.name) == ""
+		i.Format, err = chooseFormat(i.name, head)
+		if i.Format == Raw {
+			err = cmp.Or(checkMediaType(i.declared), err)
+		}
+		if i.Format == Raw && i.probed {
+			err = cmp.Or(checkRawText(head, size), err)
 		}
 		if err != nil {
 			return err
 		}
+	}
+	if i.Format == "vpc" && !bytes.HasPrefix(head, []byte(vhdMagic)) { // a fixed VHD is a raw disk and a footer
+		i.Format, i.fixedVHD = Raw, true
 	}
 	return Check(i.Format, head)
 }
@@ -200,6 +218,9 @@ func (i *Image) judge(head []byte, size int64) (err error) {
 func (i *Image) serve(ctx context.Context, f *os.File) error {
 	if i.Format != Raw {
 		if err := wholeImage(ctx, f, i.Format); err != nil {
+			return err
+		}
+		if err := i.checkNotInsideDisk(f); err != nil {
 			return err
 		}
 		q, err := OpenQEMU(ctx, f, i.Format, false)
@@ -224,13 +245,24 @@ func (i *Image) serve(ctx context.Context, f *os.File) error {
 	return nil
 }
 
+// checkNotInsideDisk refuses a probed qcow2 image that may as well be a raw disk on which a guest keeps that image. Such a
+// file has the size of a disk, and goes on far beyond the image's last cluster.
+func (i *Image) checkNotInsideDisk(f *os.File) error {
+	const mib = 1 << 20
+	size, err := f.Seek(0, io.SeekEnd)
+	if err == nil && i.probed && i.Format == "qcow2" && size%mib == 0 && size-layout.Qcow2End(f, size) > mib {
+		return fmt.Errorf("%w: this is a qcow2 image, or a raw disk that begins with one: say --format qcow2 or --format raw", backend.ErrInvalid)
+	}
+	return err
+}
+
 // openStream unwraps a stream and looks at the beginning of the image. file, if not nil, has the same bytes.
 func (i *Image) openStream(ctx context.Context, r io.Reader, size int64, file io.ReaderAt) error {
 	s, err := unwrap.NewStream(i.limit(r), size)
 	if err == nil && i.Format != Raw {
-		s.File = file
+		s.Name, s.File = i.name, file
 		s, err = unwrap.Open(s, unwrap.Options{
-			IsDisk: mayBeDisk, IsCertain: looksLikeDisk,
+			IsOpaque: i.isOpaque, IsDisk: mayBeDisk, IsCertain: looksLikeDisk,
 			Limit: func(r io.Reader) io.Reader { return i.limit(interruptible(ctx, r)) },
 			Spool: func(r io.Reader) (io.ReaderAt, int64, error) { return i.spool(ctx, r, Options{}) },
 		})
@@ -239,7 +271,7 @@ func (i *Image) openStream(ctx context.Context, r io.Reader, size int64, file io
 		return err
 	}
 	if s.Wrapped {
-		i.declared = "" // it described the wrapper
+		i.name, i.declared = s.Name, "" // they described the wrapper
 	}
 	detect := i.Format == ""
 	if err := i.judge(s.Head, s.Size); err != nil {
@@ -277,23 +309,46 @@ func (i *Image) CopyTo(ctx context.Context, dst Sink, o Options, grow func(conte
 	return FromStream(ctx, dst, i.stream, o, grow)
 }
 
-// BlockSize is the block size that a disk with this image needs: 4096 if its GPT was written
-// for that, and 512 otherwise. With another one a kernel finds no partitions, and some file
-// systems do not mount.
+// BlockSize is the block size that a disk with this image needs: that of its GPT, or else of its block device, or else 512.
+// With another one a kernel finds no partitions, and some file systems do not mount.
 func (i *Image) BlockSize(ctx context.Context) (int64, error) {
-	const signature, small, large = "EFI PART", 512, 4096
-	var head []byte
-	var err error
+	otherwise := cmp.Or(i.sector, sectorSize)
 	if i.source != nil {
-		head = make([]byte, min(i.size, 2*large)) // servers may want whole blocks
-		err = i.source.ReadAt(ctx, head, 0)
-	} else if head, err = i.stream.Peek(2 * large); errors.Is(err, io.EOF) {
+		return SectorOf(ctx, i.source, otherwise)
+	}
+	head, err := i.stream.Peek(gptHead)
+	if errors.Is(err, io.EOF) {
 		err = nil
 	}
-	if err == nil && len(head) == 2*large && strings.HasPrefix(string(head[large:]), signature) && !strings.HasPrefix(string(head[small:]), signature) {
-		return large, nil
+	return sectorOfGPT(head, otherwise), err
+}
+
+// gptHead covers the header of a GPT for either sector size.
+const gptHead = 2 * 4096
+
+// SectorOf returns the sector size that the GPT of a disk was written for, or otherwise if it has none.
+func SectorOf(ctx context.Context, disk Source, otherwise int64) (int64, error) {
+	head := make([]byte, min(disk.Size(), gptHead)) // servers may want whole blocks
+	err := disk.ReadAt(ctx, head, 0)
+	return sectorOfGPT(head, otherwise), err
+}
+
+func sectorOfGPT(head []byte, otherwise int64) int64 {
+	for _, sector := range []int64{sectorSize, 4096} {
+		if len(head) == gptHead && bytes.HasPrefix(head[sector:], []byte("EFI PART")) {
+			return sector
+		}
 	}
-	return small, err
+	return otherwise
+}
+
+// SectorOfDevice returns the logical sector size of a block device, or 0 if it is neither of those that volumes have.
+func SectorOfDevice(f *os.File) int64 {
+	sector, err := unix.IoctlGetUint32(int(f.Fd()), unix.BLKSSZGET)
+	if err != nil || sector != sectorSize && sector != 4096 {
+		return 0
+	}
+	return int64(sector)
 }
 
 // Close closes the image.

@@ -11,30 +11,34 @@ import (
 	"github.com/opencurve/curve-nbd/nbd/image/internal/unwrap"
 )
 
-var errNoVHDFooter = fmt.Errorf("%w: it is no vpc image, or a fixed one that was cut short: leave --format out, or download or copy it again", backend.ErrInvalid)
+var errNoVHDFooter = fmt.Errorf("%w: it is no vpc image, or a fixed one that was cut short: download or copy it again, or name its real format with --format", backend.ErrInvalid)
 
-// rawDiskSize checks a file that was detected as raw, by its head, its last sector and its size. It returns the
+// rawDiskSize checks a file that was taken for raw, by its name, its head, its last sector and its size. It returns the
 // size without the footer of a fixed VHD.
-func rawDiskSize(head, last []byte, size int64) (int64, error) {
+func rawDiskSize(name string, head, last []byte, size int64) (int64, error) {
 	const appleTrailer = "koly\x00\x00\x00\x04\x00\x00\x02\x00"
-	if bytes.HasPrefix(last, []byte(appleTrailer)) {
+	mayHaveTrailer := namedFormat(name) != Raw
+	if mayHaveTrailer && bytes.HasPrefix(last, []byte(appleTrailer)) {
 		return 0, noDisk("an Apple disk image", "convert it first, with `qemu-img convert -f dmg -O qcow2`")
 	}
-	if layout.IsVHDFooter(last, size) {
+	if mayHaveTrailer && layout.IsVHDFooter(last, size) {
 		return size - sectorSize, nil
 	}
 	if want, by := layout.RawSize(head); want > uint64(size) {
 		return 0, fmt.Errorf("%w: the image was cut short: it has %d bytes, and its %s needs %d: download or copy it again; %s",
 			backend.ErrInvalid, size, by, want, insist)
 	}
-	return size, checkRawText(head, size)
+	if size%sectorSize != 0 {
+		return size, checkPartialSector(name, head, size)
+	}
+	return size, nil
 }
 
 // checkEnd applies rawDiskSize to a file.
 func (f *File) checkEnd(head []byte) (err error) {
 	last := make([]byte, min(f.size, sectorSize))
 	if _, err = f.file.ReadAt(last, f.size-int64(len(last))); err == nil {
-		f.size, err = rawDiskSize(head, last, f.size)
+		f.size, err = rawDiskSize(f.file.Name(), head, last, f.size)
 	}
 	return err
 }
@@ -51,7 +55,7 @@ func rawDisk(s *unwrap.Stream, fixedVHD bool) io.Reader {
 			if fixedVHD && !layout.IsVHDFooter(last, done+int64(len(last))) {
 				return 0, errNoVHDFooter
 			}
-			if size, err := rawDiskSize(s.Head, last, done+int64(len(last))); err != nil || size == done {
+			if size, err := rawDiskSize(s.Name, s.Head, last, done+int64(len(last))); err != nil || size == done {
 				return 0, cmp.Or(err, checkMemberSize(s, size), io.EOF)
 			}
 		default:

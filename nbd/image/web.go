@@ -47,7 +47,7 @@ func (i *Image) openWeb(ctx context.Context, uri string) error {
 		}
 		return err
 	}
-	i.declared = resp.Header.Get("Content-Type")
+	i.name, i.declared = req.URL.Path, resp.Header.Get("Content-Type")
 	body, size, err := i.decodeBody(resp, watch)
 	if err != nil {
 		return err
@@ -73,6 +73,7 @@ func (i *Image) decodeBody(resp *http.Response, watch func() (stop func() bool))
 		if err != nil || encoding != "deflate" && encoding != unwrap.Compression(s.Head) {
 			return s, s.Size, err
 		}
+		i.name = unwrap.Unpacked(i.name)
 		decoded, err := unwrap.Decompress(s, encoding)
 		return decoded, -1, err
 	}

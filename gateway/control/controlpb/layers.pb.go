@@ -87,6 +87,58 @@ func (x *CloneVolumeRequest) GetPool() string {
 	return ""
 }
 
+type ChangeMark struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Epoch         uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Changes       uint64                 `protobuf:"varint,2,opt,name=changes,proto3" json:"changes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeMark) Reset() {
+	*x = ChangeMark{}
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeMark) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeMark) ProtoMessage() {}
+
+func (x *ChangeMark) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeMark.ProtoReflect.Descriptor instead.
+func (*ChangeMark) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ChangeMark) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *ChangeMark) GetChanges() uint64 {
+	if x != nil {
+		return x.Changes
+	}
+	return 0
+}
+
 type CloneDepth struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// How many sources a read may have to look through.
@@ -99,7 +151,7 @@ type CloneDepth struct {
 
 func (x *CloneDepth) Reset() {
 	*x = CloneDepth{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[1]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -111,7 +163,7 @@ func (x *CloneDepth) String() string {
 func (*CloneDepth) ProtoMessage() {}
 
 func (x *CloneDepth) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[1]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -124,7 +176,7 @@ func (x *CloneDepth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneDepth.ProtoReflect.Descriptor instead.
 func (*CloneDepth) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{1}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *CloneDepth) GetSources() int32 {
@@ -152,7 +204,7 @@ type StartRollbackRequest struct {
 
 func (x *StartRollbackRequest) Reset() {
 	*x = StartRollbackRequest{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[2]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -164,7 +216,7 @@ func (x *StartRollbackRequest) String() string {
 func (*StartRollbackRequest) ProtoMessage() {}
 
 func (x *StartRollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[2]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -177,7 +229,7 @@ func (x *StartRollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRollbackRequest.ProtoReflect.Descriptor instead.
 func (*StartRollbackRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{2}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *StartRollbackRequest) GetSnapshot() string {
@@ -204,7 +256,7 @@ type StartMoveRequest struct {
 
 func (x *StartMoveRequest) Reset() {
 	*x = StartMoveRequest{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[3]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -216,7 +268,7 @@ func (x *StartMoveRequest) String() string {
 func (*StartMoveRequest) ProtoMessage() {}
 
 func (x *StartMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[3]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -229,7 +281,7 @@ func (x *StartMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartMoveRequest.ProtoReflect.Descriptor instead.
 func (*StartMoveRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{3}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *StartMoveRequest) GetName() string {
@@ -258,7 +310,7 @@ type ListChangesRequest struct {
 
 func (x *ListChangesRequest) Reset() {
 	*x = ListChangesRequest{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[4]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -270,7 +322,7 @@ func (x *ListChangesRequest) String() string {
 func (*ListChangesRequest) ProtoMessage() {}
 
 func (x *ListChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[4]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -283,7 +335,7 @@ func (x *ListChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChangesRequest.ProtoReflect.Descriptor instead.
 func (*ListChangesRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{4}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *ListChangesRequest) GetSnapshot() string {
@@ -318,7 +370,7 @@ type ChangePage struct {
 
 func (x *ChangePage) Reset() {
 	*x = ChangePage{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[5]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -330,7 +382,7 @@ func (x *ChangePage) String() string {
 func (*ChangePage) ProtoMessage() {}
 
 func (x *ChangePage) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[5]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -343,7 +395,7 @@ func (x *ChangePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePage.ProtoReflect.Descriptor instead.
 func (*ChangePage) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{5}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ChangePage) GetRanges() []*ChangePage_Range {
@@ -370,7 +422,7 @@ type ListAllocatedRequest struct {
 
 func (x *ListAllocatedRequest) Reset() {
 	*x = ListAllocatedRequest{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[6]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -382,7 +434,7 @@ func (x *ListAllocatedRequest) String() string {
 func (*ListAllocatedRequest) ProtoMessage() {}
 
 func (x *ListAllocatedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[6]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -395,7 +447,7 @@ func (x *ListAllocatedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAllocatedRequest.ProtoReflect.Descriptor instead.
 func (*ListAllocatedRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{6}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListAllocatedRequest) GetName() string {
@@ -421,7 +473,7 @@ type Head struct {
 
 func (x *Head) Reset() {
 	*x = Head{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[7]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -433,7 +485,7 @@ func (x *Head) String() string {
 func (*Head) ProtoMessage() {}
 
 func (x *Head) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[7]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -446,7 +498,7 @@ func (x *Head) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Head.ProtoReflect.Descriptor instead.
 func (*Head) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{7}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Head) GetData() []byte {
@@ -466,7 +518,7 @@ type ChangePage_Range struct {
 
 func (x *ChangePage_Range) Reset() {
 	*x = ChangePage_Range{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[8]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -478,7 +530,7 @@ func (x *ChangePage_Range) String() string {
 func (*ChangePage_Range) ProtoMessage() {}
 
 func (x *ChangePage_Range) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[8]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -491,7 +543,7 @@ func (x *ChangePage_Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePage_Range.ProtoReflect.Descriptor instead.
 func (*ChangePage_Range) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{5, 0}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{6, 0}
 }
 
 func (x *ChangePage_Range) GetOffset() int64 {
@@ -516,7 +568,11 @@ const file_gateway_control_controlpb_layers_proto_rawDesc = "" +
 	"\x12CloneVolumeRequest\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
-	"\x04pool\x18\x03 \x01(\tR\x04pool\"I\n" +
+	"\x04pool\x18\x03 \x01(\tR\x04pool\"<\n" +
+	"\n" +
+	"ChangeMark\x12\x14\n" +
+	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x18\n" +
+	"\achanges\x18\x02 \x01(\x04R\achanges\"I\n" +
 	"\n" +
 	"CloneDepth\x12\x18\n" +
 	"\asources\x18\x01 \x01(\x05R\asources\x12!\n" +
@@ -543,7 +599,7 @@ const file_gateway_control_controlpb_layers_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\"\x1a\n" +
 	"\x04Head\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data2\xd1\x06\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data2\xf6\a\n" +
 	"\x06Layers\x12Q\n" +
 	"\vCloneVolume\x12(.curve.nbd.control.v1.CloneVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12T\n" +
 	"\x0eCloneUnchanged\x12(.curve.nbd.control.v1.CloneVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12U\n" +
@@ -554,7 +610,9 @@ const file_gateway_control_controlpb_layers_proto_rawDesc = "" +
 	"\tStartMove\x12&.curve.nbd.control.v1.StartMoveRequest\x1a\x1a.curve.nbd.control.v1.Task\x12Y\n" +
 	"\vListChanges\x12(.curve.nbd.control.v1.ListChangesRequest\x1a .curve.nbd.control.v1.ChangePage\x12]\n" +
 	"\rListAllocated\x12*.curve.nbd.control.v1.ListAllocatedRequest\x1a .curve.nbd.control.v1.ChangePage\x12I\n" +
-	"\aGetHead\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a\x1a.curve.nbd.control.v1.HeadB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
+	"\aGetHead\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a\x1a.curve.nbd.control.v1.Head\x12L\n" +
+	"\fLendSnapshot\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12U\n" +
+	"\rGetChangeMark\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a .curve.nbd.control.v1.ChangeMarkB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
 
 var (
 	file_gateway_control_controlpb_layers_proto_rawDescOnce sync.Once
@@ -568,47 +626,52 @@ func file_gateway_control_controlpb_layers_proto_rawDescGZIP() []byte {
 	return file_gateway_control_controlpb_layers_proto_rawDescData
 }
 
-var file_gateway_control_controlpb_layers_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
+var file_gateway_control_controlpb_layers_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
 var file_gateway_control_controlpb_layers_proto_goTypes = []any{
 	(*CloneVolumeRequest)(nil),   // 0: curve.nbd.control.v1.CloneVolumeRequest
-	(*CloneDepth)(nil),           // 1: curve.nbd.control.v1.CloneDepth
-	(*StartRollbackRequest)(nil), // 2: curve.nbd.control.v1.StartRollbackRequest
-	(*StartMoveRequest)(nil),     // 3: curve.nbd.control.v1.StartMoveRequest
-	(*ListChangesRequest)(nil),   // 4: curve.nbd.control.v1.ListChangesRequest
-	(*ChangePage)(nil),           // 5: curve.nbd.control.v1.ChangePage
-	(*ListAllocatedRequest)(nil), // 6: curve.nbd.control.v1.ListAllocatedRequest
-	(*Head)(nil),                 // 7: curve.nbd.control.v1.Head
-	(*ChangePage_Range)(nil),     // 8: curve.nbd.control.v1.ChangePage.Range
-	(*pb.GetVolumeRequest)(nil),  // 9: curve.nbd.mds.v1.GetVolumeRequest
-	(*pb.PoolRequest)(nil),       // 10: curve.nbd.mds.v1.PoolRequest
-	(*pb.Volume)(nil),            // 11: curve.nbd.mds.v1.Volume
-	(*Task)(nil),                 // 12: curve.nbd.control.v1.Task
-	(*pb.PoolsReply)(nil),        // 13: curve.nbd.mds.v1.PoolsReply
+	(*ChangeMark)(nil),           // 1: curve.nbd.control.v1.ChangeMark
+	(*CloneDepth)(nil),           // 2: curve.nbd.control.v1.CloneDepth
+	(*StartRollbackRequest)(nil), // 3: curve.nbd.control.v1.StartRollbackRequest
+	(*StartMoveRequest)(nil),     // 4: curve.nbd.control.v1.StartMoveRequest
+	(*ListChangesRequest)(nil),   // 5: curve.nbd.control.v1.ListChangesRequest
+	(*ChangePage)(nil),           // 6: curve.nbd.control.v1.ChangePage
+	(*ListAllocatedRequest)(nil), // 7: curve.nbd.control.v1.ListAllocatedRequest
+	(*Head)(nil),                 // 8: curve.nbd.control.v1.Head
+	(*ChangePage_Range)(nil),     // 9: curve.nbd.control.v1.ChangePage.Range
+	(*pb.GetVolumeRequest)(nil),  // 10: curve.nbd.mds.v1.GetVolumeRequest
+	(*pb.PoolRequest)(nil),       // 11: curve.nbd.mds.v1.PoolRequest
+	(*pb.Volume)(nil),            // 12: curve.nbd.mds.v1.Volume
+	(*Task)(nil),                 // 13: curve.nbd.control.v1.Task
+	(*pb.PoolsReply)(nil),        // 14: curve.nbd.mds.v1.PoolsReply
 }
 var file_gateway_control_controlpb_layers_proto_depIdxs = []int32{
-	8,  // 0: curve.nbd.control.v1.ChangePage.ranges:type_name -> curve.nbd.control.v1.ChangePage.Range
+	9,  // 0: curve.nbd.control.v1.ChangePage.ranges:type_name -> curve.nbd.control.v1.ChangePage.Range
 	0,  // 1: curve.nbd.control.v1.Layers.CloneVolume:input_type -> curve.nbd.control.v1.CloneVolumeRequest
 	0,  // 2: curve.nbd.control.v1.Layers.CloneUnchanged:input_type -> curve.nbd.control.v1.CloneVolumeRequest
-	9,  // 3: curve.nbd.control.v1.Layers.GetCloneDepth:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	9,  // 4: curve.nbd.control.v1.Layers.StartFlatten:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	2,  // 5: curve.nbd.control.v1.Layers.StartRollback:input_type -> curve.nbd.control.v1.StartRollbackRequest
-	10, // 6: curve.nbd.control.v1.Layers.CheckPool:input_type -> curve.nbd.mds.v1.PoolRequest
-	3,  // 7: curve.nbd.control.v1.Layers.StartMove:input_type -> curve.nbd.control.v1.StartMoveRequest
-	4,  // 8: curve.nbd.control.v1.Layers.ListChanges:input_type -> curve.nbd.control.v1.ListChangesRequest
-	6,  // 9: curve.nbd.control.v1.Layers.ListAllocated:input_type -> curve.nbd.control.v1.ListAllocatedRequest
-	9,  // 10: curve.nbd.control.v1.Layers.GetHead:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	11, // 11: curve.nbd.control.v1.Layers.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
-	11, // 12: curve.nbd.control.v1.Layers.CloneUnchanged:output_type -> curve.nbd.mds.v1.Volume
-	1,  // 13: curve.nbd.control.v1.Layers.GetCloneDepth:output_type -> curve.nbd.control.v1.CloneDepth
-	12, // 14: curve.nbd.control.v1.Layers.StartFlatten:output_type -> curve.nbd.control.v1.Task
-	12, // 15: curve.nbd.control.v1.Layers.StartRollback:output_type -> curve.nbd.control.v1.Task
-	13, // 16: curve.nbd.control.v1.Layers.CheckPool:output_type -> curve.nbd.mds.v1.PoolsReply
-	12, // 17: curve.nbd.control.v1.Layers.StartMove:output_type -> curve.nbd.control.v1.Task
-	5,  // 18: curve.nbd.control.v1.Layers.ListChanges:output_type -> curve.nbd.control.v1.ChangePage
-	5,  // 19: curve.nbd.control.v1.Layers.ListAllocated:output_type -> curve.nbd.control.v1.ChangePage
-	7,  // 20: curve.nbd.control.v1.Layers.GetHead:output_type -> curve.nbd.control.v1.Head
-	11, // [11:21] is the sub-list for method output_type
-	1,  // [1:11] is the sub-list for method input_type
+	10, // 3: curve.nbd.control.v1.Layers.GetCloneDepth:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	10, // 4: curve.nbd.control.v1.Layers.StartFlatten:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	3,  // 5: curve.nbd.control.v1.Layers.StartRollback:input_type -> curve.nbd.control.v1.StartRollbackRequest
+	11, // 6: curve.nbd.control.v1.Layers.CheckPool:input_type -> curve.nbd.mds.v1.PoolRequest
+	4,  // 7: curve.nbd.control.v1.Layers.StartMove:input_type -> curve.nbd.control.v1.StartMoveRequest
+	5,  // 8: curve.nbd.control.v1.Layers.ListChanges:input_type -> curve.nbd.control.v1.ListChangesRequest
+	7,  // 9: curve.nbd.control.v1.Layers.ListAllocated:input_type -> curve.nbd.control.v1.ListAllocatedRequest
+	10, // 10: curve.nbd.control.v1.Layers.GetHead:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	10, // 11: curve.nbd.control.v1.Layers.LendSnapshot:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	10, // 12: curve.nbd.control.v1.Layers.GetChangeMark:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	12, // 13: curve.nbd.control.v1.Layers.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
+	12, // 14: curve.nbd.control.v1.Layers.CloneUnchanged:output_type -> curve.nbd.mds.v1.Volume
+	2,  // 15: curve.nbd.control.v1.Layers.GetCloneDepth:output_type -> curve.nbd.control.v1.CloneDepth
+	13, // 16: curve.nbd.control.v1.Layers.StartFlatten:output_type -> curve.nbd.control.v1.Task
+	13, // 17: curve.nbd.control.v1.Layers.StartRollback:output_type -> curve.nbd.control.v1.Task
+	14, // 18: curve.nbd.control.v1.Layers.CheckPool:output_type -> curve.nbd.mds.v1.PoolsReply
+	13, // 19: curve.nbd.control.v1.Layers.StartMove:output_type -> curve.nbd.control.v1.Task
+	6,  // 20: curve.nbd.control.v1.Layers.ListChanges:output_type -> curve.nbd.control.v1.ChangePage
+	6,  // 21: curve.nbd.control.v1.Layers.ListAllocated:output_type -> curve.nbd.control.v1.ChangePage
+	8,  // 22: curve.nbd.control.v1.Layers.GetHead:output_type -> curve.nbd.control.v1.Head
+	12, // 23: curve.nbd.control.v1.Layers.LendSnapshot:output_type -> curve.nbd.mds.v1.Volume
+	1,  // 24: curve.nbd.control.v1.Layers.GetChangeMark:output_type -> curve.nbd.control.v1.ChangeMark
+	13, // [13:25] is the sub-list for method output_type
+	1,  // [1:13] is the sub-list for method input_type
 	1,  // [1:1] is the sub-list for extension type_name
 	1,  // [1:1] is the sub-list for extension extendee
 	0,  // [0:1] is the sub-list for field type_name
@@ -626,7 +689,7 @@ func file_gateway_control_controlpb_layers_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_control_controlpb_layers_proto_rawDesc), len(file_gateway_control_controlpb_layers_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   9,
+			NumMessages:   10,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -33,6 +33,8 @@ const (
 	Layers_ListChanges_FullMethodName    = "/curve.nbd.control.v1.Layers/ListChanges"
 	Layers_ListAllocated_FullMethodName  = "/curve.nbd.control.v1.Layers/ListAllocated"
 	Layers_GetHead_FullMethodName        = "/curve.nbd.control.v1.Layers/GetHead"
+	Layers_LendSnapshot_FullMethodName   = "/curve.nbd.control.v1.Layers/LendSnapshot"
+	Layers_GetChangeMark_FullMethodName  = "/curve.nbd.control.v1.Layers/GetChangeMark"
 )
 
 // LayersClient is the client API for Layers service.
@@ -52,6 +54,10 @@ type LayersClient interface {
 	ListAllocated(ctx context.Context, in *ListAllocatedRequest, opts ...grpc.CallOption) (*ChangePage, error)
 	// GetHead returns the first 16 KiB of a volume or a snapshot, and takes it from no other gateway.
 	GetHead(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*Head, error)
+	// LendSnapshot makes a snapshot that is removed once nobody has it open. Open it at once.
+	LendSnapshot(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*pb.Volume, error)
+	// GetChangeMark is for a volume that the caller has open at this gateway: see Gateway.ChangeMark.
+	GetChangeMark(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*ChangeMark, error)
 }
 
 type layersClient struct {
@@ -162,6 +168,26 @@ func (c *layersClient) GetHead(ctx context.Context, in *pb.GetVolumeRequest, opt
 	return out, nil
 }
 
+func (c *layersClient) LendSnapshot(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*pb.Volume, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(pb.Volume)
+	err := c.cc.Invoke(ctx, Layers_LendSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *layersClient) GetChangeMark(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*ChangeMark, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ChangeMark)
+	err := c.cc.Invoke(ctx, Layers_GetChangeMark_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // LayersServer is the server API for Layers service.
 // All implementations must embed UnimplementedLayersServer
 // for forward compatibility.
@@ -179,6 +205,10 @@ type LayersServer interface {
 	ListAllocated(context.Context, *ListAllocatedRequest) (*ChangePage, error)
 	// GetHead returns the first 16 KiB of a volume or a snapshot, and takes it from no other gateway.
 	GetHead(context.Context, *pb.GetVolumeRequest) (*Head, error)
+	// LendSnapshot makes a snapshot that is removed once nobody has it open. Open it at once.
+	LendSnapshot(context.Context, *pb.GetVolumeRequest) (*pb.Volume, error)
+	// GetChangeMark is for a volume that the caller has open at this gateway: see Gateway.ChangeMark.
+	GetChangeMark(context.Context, *pb.GetVolumeRequest) (*ChangeMark, error)
 	mustEmbedUnimplementedLayersServer()
 }
 
@@ -218,6 +248,12 @@ func (UnimplementedLayersServer) ListAllocated(context.Context, *ListAllocatedRe
 }
 func (UnimplementedLayersServer) GetHead(context.Context, *pb.GetVolumeRequest) (*Head, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetHead not implemented")
+}
+func (UnimplementedLayersServer) LendSnapshot(context.Context, *pb.GetVolumeRequest) (*pb.Volume, error) {
+	return nil, status.Error(codes.Unimplemented, "method LendSnapshot not implemented")
+}
+func (UnimplementedLayersServer) GetChangeMark(context.Context, *pb.GetVolumeRequest) (*ChangeMark, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetChangeMark not implemented")
 }
 func (UnimplementedLayersServer) mustEmbedUnimplementedLayersServer() {}
 func (UnimplementedLayersServer) testEmbeddedByValue()                {}
@@ -420,6 +456,42 @@ func _Layers_GetHead_Handler(srv interface{}, ctx context.Context, dec func(inte
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Layers_LendSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(pb.GetVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LayersServer).LendSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Layers_LendSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LayersServer).LendSnapshot(ctx, req.(*pb.GetVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Layers_GetChangeMark_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(pb.GetVolumeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LayersServer).GetChangeMark(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Layers_GetChangeMark_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LayersServer).GetChangeMark(ctx, req.(*pb.GetVolumeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Layers_ServiceDesc is the grpc.ServiceDesc for Layers service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -466,6 +538,14 @@ var Layers_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetHead",
 			Handler:    _Layers_GetHead_Handler,
+		},
+		{
+			MethodName: "LendSnapshot",
+			Handler:    _Layers_LendSnapshot_Handler,
+		},
+		{
+			MethodName: "GetChangeMark",
+			Handler:    _Layers_GetChangeMark_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -33,6 +33,7 @@ var GatewayCalls = map[string]Call{
 	"RemoveVolume": {"volume rm", "name", nil}, "RecoverVolume": {"volume recover", "id_or_name", nil},
 	"CloneVolume": {"volume clone", "name", nil}, "CloneUnchanged": {"volume clone", "name", nil}, "StartFlatten": {"volume flatten", "name", nil},
 	"AllowClient": {"volume allow", "volume", nil}, "DisallowClient": {"volume disallow", "volume", nil},
+	"LendSnapshot":      {"volume export or copy", "name", nil},
 	"DisconnectClients": {"volume disconnect", "volume", nil}, "StartRollback": {"volume snapshot rollback", "snapshot", nil},
 	"CreateSnapshots": {"volume snapshot create", "names", nil}, "RemoveSnapshot": {"volume snapshot rm", "name", nil},
 	"SetSchedule": {"volume schedule set", "volume", nil}, "RemoveSchedule": {"volume schedule rm", "volume", nil},

@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"slices"
 	"strings"
@@ -11,7 +10,6 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
-	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/internal/copier"
@@ -36,30 +34,27 @@ type stage struct {
 // Copy copies a volume with its settings and its snapshots, as far as the target's backend allows. The gateways may be the
 // same. It returns the copy if that is complete, even with an error from closing the source.
 func Copy(ctx context.Context, from, to Gateway, o CopyOptions) (*backend.VolumeInfo, error) {
-	src, v, err := from.openSource(ctx, o.Name)
+	m, err := from.openMoment(ctx, o.Name)
 	if err != nil {
 		return nil, err
 	}
-	var stages []stage
+	var earlier []stage
 	if !o.NoSnapshots && from.hasLayers(ctx) && to.takesSnapshots(ctx) {
-		stages, err = from.openSnapshots(ctx, o.Name, v)
+		earlier, err = from.openSnapshots(ctx, o.Name, m.VolumeInfo)
 	}
-	stages = append(stages, stage{v, src})
 	var made backend.VolumeInfo
 	if err == nil {
-		made, err = to.fillCopy(ctx, from, stages, backend.VolumeSpec{Name: o.NewName, Geometry: v.Geometry, QoS: v.QoS, Pool: poolOfCopy(from, to, v, o.Pool)})
+		made, err = to.fillCopy(ctx, m, earlier, backend.VolumeSpec{Name: o.NewName, Geometry: m.of.Geometry, QoS: m.of.QoS, Pool: poolOfCopy(from, to, m.of, o.Pool)})
+	}
+	closed := m.close(ctx, err)
+	for _, s := range earlier {
+		closed = cmp.Or(closed, closeSource(ctx, s.data, err))
 	}
 	if err != nil {
-		for _, s := range stages {
-			s.data.Abandon()
-		}
 		return nil, err
 	}
-	for _, s := range stages {
-		err = cmp.Or(err, s.data.Close(ctx))
-	}
-	from.noteLeftBehind(ctx, o.Name, stages)
-	return &made, err
+	from.noteLeftBehind(ctx, o.Name, earlier)
+	return &made, closed
 }
 
 // hasLayers says whether the snapshots of a gateway can be read.
@@ -115,7 +110,8 @@ func poolOfCopy(from, to Gateway, source backend.VolumeInfo, chosen string) stri
 	return chosen
 }
 
-func (g Gateway) fillCopy(ctx context.Context, from Gateway, stages []stage, spec backend.VolumeSpec) (made backend.VolumeInfo, err error) {
+func (g Gateway) fillCopy(ctx context.Context, m *moment, earlier []stage, spec backend.VolumeSpec) (made backend.VolumeInfo, err error) {
+	from, stages := m.gateway, append(slices.Clip(earlier), m.stage)
 	source, err := Call(ctx, from, CurveBSOf)
 	if err != nil {
 		return made, err
@@ -129,7 +125,7 @@ func (g Gateway) fillCopy(ctx context.Context, from Gateway, stages []stage, spe
 	if err := g.adaptCopy(ctx, &spec, first, source != nil, target != nil); err != nil {
 		return made, err
 	}
-	made, err = g.makeVolume(ctx, spec, target != nil, func(f *filling) error {
+	fill := func(ctx context.Context, f *filling) error {
 		err := g.measured("copy", first.Size(), func(o image.Options) error {
 			o.Blank = !target.GetDirtyHoles()
 			if err := image.Copy(ctx, f.data, first, o); err != nil {
@@ -141,6 +137,9 @@ func (g Gateway) fillCopy(ctx context.Context, from Gateway, stages []stage, spe
 			err = f.advance(ctx, from, stages[i-1], stages[i])
 		}
 		return err
+	}
+	made, err = g.makeVolume(ctx, spec, target != nil, func(f *filling) error {
+		return m.read(ctx, func(ctx context.Context) error { return fill(ctx, f) })
 	})
 	if err == nil && target != nil {
 		g.noteLarger(target, made, first.Size())
@@ -191,13 +190,10 @@ func (g Gateway) noteLeftBehind(ctx context.Context, name string, copied []stage
 	if len(snapshots) > 0 {
 		left = append(left, "the snapshots "+strings.Join(snapshots, ", "))
 	}
+	for _, s := range Schedules(ctx, g, name) {
+		left = append(left, "the schedule for "+cmp.Or(s.Target, "snapshots"))
+	}
 	_ = g.Ask(ctx, func(deadline context.Context, gw *control.Client) error {
-		var schedules []api.Schedule
-		answer, _ := gw.Backups().ListSchedules(deadline, &controlpb.ScheduleRequest{Volume: name})
-		_ = json.Unmarshal(answer.GetJson(), &schedules)
-		for _, s := range schedules {
-			left = append(left, "the schedule for "+cmp.Or(s.Target, "snapshots"))
-		}
 		rules, _ := gw.ListPermissions(deadline, &controlpb.ListPermissionsRequest{})
 		for _, r := range rules.GetPermissions() {
 			if r.Volume == name {

@@ -74,7 +74,7 @@ func (g Gateway) noteBlockSize(v backend.VolumeInfo, asked int64) {
 }
 
 // adaptCopy changes the settings of a copy that goes into CurveBS, or comes out of it.
-func (g Gateway) adaptCopy(ctx context.Context, spec *backend.VolumeSpec, src *image.Export, fromCurveBS, toCurveBS bool) error {
+func (g Gateway) adaptCopy(ctx context.Context, spec *backend.VolumeSpec, src *image.Export, fromCurveBS, toCurveBS bool) (err error) {
 	switch {
 	case toCurveBS && !fromCurveBS:
 		if has, usual := spec.Geometry.WithDefaults(), backend.DefaultGeometry(); has.ChunkSize != usual.ChunkSize || has.SegmentSize != usual.SegmentSize {
@@ -86,17 +86,9 @@ func (g Gateway) adaptCopy(ctx context.Context, spec *backend.VolumeSpec, src *i
 		}
 	case fromCurveBS && !toCurveBS:
 		// The block size there is the cluster's, and says nothing of the data. So choose as import does.
-		const signature, small, large = "EFI PART", 512, 4096
-		head := make([]byte, 2*large)
-		if err := src.ReadAt(ctx, head, 0); err != nil {
-			return err
-		}
-		spec.Geometry.BlockSize = small
-		if string(head[large:][:len(signature)]) == signature && string(head[small:][:len(signature)]) != signature {
-			spec.Geometry.BlockSize = large
-		}
+		spec.Geometry.BlockSize, err = image.SectorOf(ctx, src, smallSector)
 	}
-	return nil
+	return err
 }
 
 // CurveBSOf returns the CurveBS cluster of a gateway, nil if it has another backend.

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,7 +12,6 @@ import (
 	"golang.org/x/term"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/text/usage"
 	"github.com/opencurve/curve-nbd/nbd/client"
 	"github.com/opencurve/curve-nbd/nbd/image"
@@ -32,43 +32,53 @@ type ExportOptions struct {
 // Export copies a volume to a disk image. It returns the volume if the image is complete, even with an error
 // from closing the volume.
 func Export(ctx context.Context, g Gateway, o ExportOptions) (*backend.VolumeInfo, error) {
-	if o.Format == "" {
-		o.Format = image.FormatOfName(o.To)
-	} else if err := image.KnownFormat(o.Format); err != nil {
-		return nil, err
+	out := exporting{Gateway: g, ExportOptions: o}
+	var err error
+	if !image.IsExport(o.To) {
+		out.Format, err = image.FormatForNewFile(o.To, o.Format)
 	}
-	src, v, err := g.openSource(ctx, o.Volume)
 	if err != nil {
 		return nil, err
 	}
-	if err := (exporting{g, o, src}).write(ctx); err != nil {
-		src.Abandon()
+	out.Format = cmp.Or(out.Format, image.Raw)
+	if out.moment, err = g.openMoment(ctx, o.Volume); err != nil {
 		return nil, err
 	}
-	v.Size = src.Size()
-	return &v, src.Close(ctx)
+	out.src = out.moment.data
+	out.sector, err = g.sectorOf(ctx, out.moment)
+	if err == nil {
+		err = out.write(ctx)
+	}
+	if err != nil {
+		return nil, out.moment.close(ctx, err)
+	}
+	if out.sector != smallSector {
+		g.Notes.add("note: the disk has sectors of %d bytes, which the image does not record: set that where you attach or import it", out.sector)
+	}
+	v := out.moment.of
+	v.Size = out.src.Size()
+	return &v, out.moment.close(ctx, nil)
 }
 
-// openSource opens a volume that is to be copied, and warns if it is in use.
-func (g Gateway) openSource(ctx context.Context, name string) (*image.Export, backend.VolumeInfo, error) {
-	v, err := g.idle(ctx, name)
-	if v.Shown != "" {
-		v, err = g.idle(ctx, v.Shown)
+// smallSector is the sector size that every format and every hypervisor assumes.
+const smallSector = 512
+
+// sectorOf returns the sector size that the clients of a volume see. A GPT takes precedence, and the block size of a
+// volume on CurveBS says nothing of its data.
+func (g Gateway) sectorOf(ctx context.Context, m *moment) (int64, error) {
+	if !g.hasLayers(ctx) {
+		return image.SectorOf(ctx, m.data, smallSector)
 	}
-	if errors.Is(err, backend.ErrBusy) {
-		g.Notes.add("note: %s is in use: of what is written meanwhile the copy may lack some", plain.Name(v.Name))
-	} else if err != nil {
-		return nil, v, err
-	}
-	src, err := g.open(ctx, v.Name)
-	return src, v, err
+	return image.SectorOf(ctx, m.data, cmp.Or(m.of.Geometry.BlockSize, smallSector))
 }
 
 // exporting is a volume on its way into an image.
 type exporting struct {
 	Gateway
 	ExportOptions
-	src *image.Export
+	moment *moment
+	src    *image.Export
+	sector int64
 }
 
 func (out exporting) write(ctx context.Context) error {
@@ -111,8 +121,8 @@ func (out exporting) toStream(ctx context.Context, w io.Writer) error {
 	if err := out.rawOnly(); err != nil {
 		return err
 	}
-	err := out.measured("export", out.src.Size(), func(o image.Options) error {
-		return image.ToStream(ctx, w, out.src, o)
+	err := out.moment.read(ctx, func(ctx context.Context) error {
+		return out.measured("export", out.src.Size(), func(o image.Options) error { return image.ToStream(ctx, w, out.src, o) })
 	})
 	if err != nil {
 		return orCause(ctx, err)
@@ -121,6 +131,9 @@ func (out exporting) toStream(ctx context.Context, w io.Writer) error {
 }
 
 func (out exporting) toFile(ctx context.Context) error {
+	if err := image.CheckSectors(out.Format, out.sector); err != nil {
+		return err
+	}
 	f, err := image.CreateFile(ctx, out.To, out.Format, out.src.Size(), out.Overwrite)
 	if err != nil {
 		return err
@@ -147,6 +160,10 @@ func (out exporting) toDevice(ctx context.Context) error {
 	}
 	if err := out.room(dst.Size()); err != nil {
 		return err
+	}
+	if sector := image.SectorOfDevice(f); sector != out.sector {
+		return fmt.Errorf("%w: the disk has sectors of %d bytes and %s has others, so its partitions would not be found there: to copy the bytes anyway, export to - and redirect that",
+			backend.ErrInvalid, out.sector, out.To)
 	}
 	return out.copyTo(ctx, dst, false)
 }
@@ -188,9 +205,11 @@ func (out exporting) room(size int64) error {
 }
 
 func (out exporting) copyTo(ctx context.Context, dst image.Sink, blank bool) error {
-	err := out.measured("export", out.src.Size(), func(o image.Options) error {
-		o.Blank = blank
-		return image.Copy(ctx, dst, out.src, o)
+	err := out.moment.read(ctx, func(ctx context.Context) error {
+		return out.measured("export", out.src.Size(), func(o image.Options) error {
+			o.Blank = blank
+			return image.Copy(ctx, dst, out.src, o)
+		})
 	})
 	if err == nil {
 		return nil

@@ -27,6 +27,9 @@ func Rename(ctx context.Context, g Gateway, h Host, name, newName string) (backe
 		if err != nil {
 			return before, err
 		}
+		if before.State == backend.VolumeSnapshot {
+			return before, fmt.Errorf("%w: a snapshot keeps its name: `volume clone` makes a volume of it", backend.ErrInvalid)
+		}
 		served, err := CurveBSOf(deadline, gw)
 		if err != nil {
 			return before, err

@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/text/usage"
 	"github.com/opencurve/curve-nbd/nbd/image"
 )
@@ -14,7 +17,7 @@ import (
 type ImportOptions struct {
 	// Source is a file, a block device, an NBD URI, a URL, or image.Stdin.
 	Source string
-	// Format is one of image.Formats; "" goes by the first bytes.
+	// Format is one of image.Formats; "" goes by the name, and else by the first bytes.
 	Format string
 	// SHA256, if not "", is the checksum that the source must have.
 	SHA256 string
@@ -31,7 +34,7 @@ func Import(ctx context.Context, g Gateway, o ImportOptions) (v backend.VolumeIn
 		if o.Volume != (backend.VolumeSpec{Name: o.Volume.Name}) {
 			return v, usage.Errorf("--overwrite leaves a volume its size and settings: `volume resize` can make it larger, and `volume move` changes its pool")
 		}
-		if v, err = g.idle(ctx, o.Volume.Name); err != nil {
+		if v, err = g.toOverwrite(ctx, o.Volume.Name); err != nil {
 			return v, err
 		}
 		expected.MaxSize = v.Size
@@ -58,9 +61,21 @@ func Import(ctx context.Context, g Gateway, o ImportOptions) (v backend.VolumeIn
 	}
 	in := importing{g, o, img}
 	if o.Overwrite {
-		return in.overwrite(ctx, o.Volume.Name)
+		return in.overwrite(ctx, v.Name)
 	}
 	return in.create(ctx, o.Volume)
+}
+
+// toOverwrite looks up the volume that an import is to write over.
+func (g Gateway) toOverwrite(ctx context.Context, name string) (v backend.VolumeInfo, err error) {
+	if name, err = PresentName(ctx, g, name); err != nil {
+		return v, err
+	}
+	v, err = g.idle(ctx, name)
+	if err == nil && (v.State == backend.VolumeSnapshot || v.State == backend.VolumeSecondary) {
+		err = fmt.Errorf("%s is a %s, and so %w: import into a new volume", v.Name, v.State, backend.ErrReadOnly)
+	}
+	return v, err
 }
 
 // importing is an image on its way into a volume.
@@ -126,7 +141,8 @@ func (in importing) copy(ctx context.Context, dst *image.Export, blank bool, gro
 	return size, err
 }
 
-// overwrite writes the image to a volume that exists, and zeros to the rest of it.
+// overwrite writes the image to a volume that exists, and zeros to the rest of it. Meanwhile the volume has a name that
+// says so, and it keeps that name if anything interrupts the work.
 func (in importing) overwrite(ctx context.Context, name string) (backend.VolumeInfo, error) {
 	v, err := in.idle(ctx, name)
 	if err != nil {
@@ -135,25 +151,76 @@ func (in importing) overwrite(ctx context.Context, name string) (backend.VolumeI
 	if err := in.checkWholeSectors(v); err != nil {
 		return v, err
 	}
-	dst, err := in.open(ctx, v.Name)
-	if err != nil {
-		return v, err
+	if err := room(v.Size)(ctx, in.img.Size()); err != nil {
+		return v, fmt.Errorf("%w: `volume resize` makes it larger", err)
 	}
-	fits := room(v.Size)
-	if err := fits(ctx, in.img.Size()); err != nil {
-		return v, errors.Join(fmt.Errorf("%w: `volume resize` makes it larger", err), dst.Close(ctx))
-	}
-	size, err := in.copy(ctx, dst, false, fits)
-	if err == nil {
-		if err = dst.ZeroAt(ctx, size, v.Size-size); err == nil {
-			err = dst.Flush(ctx)
+	name, wasPartial := strings.CutSuffix(v.Name, backend.HalfOverwritten)
+	partial := name + backend.HalfOverwritten
+	if !wasPartial {
+		if _, err := in.renameIdle(ctx, name, partial); err != nil {
+			return v, fmt.Errorf("%s is unchanged, because it cannot be called %s while it is overwritten: %w", name, partial, err)
 		}
+	}
+	touched, err := in.writeOver(ctx, partial)
+	if err != nil && (touched || wasPartial) {
+		return v, fmt.Errorf("%w: %s now has a part of the image and the rest of its old data, and is called %s: repeat the command", orCause(ctx, err), name, partial)
+	}
+	// It is whole, with the new data or the old: a signal comes too late.
+	v, renamed := in.RenameWhenClosed(context.WithoutCancel(ctx), partial, name)
+	if renamed != nil {
+		renamed = fmt.Errorf("the volume is whole, but still called %s: give it its name with `volume rename`: %w", partial, renamed)
+	}
+	return v, errors.Join(err, renamed)
+}
+
+// renameIdle is not interrupted by a signal, so that its outcome is known.
+func (g Gateway) renameIdle(ctx context.Context, name, newName string) (backend.VolumeInfo, error) {
+	return g.whenClosed(context.WithoutCancel(ctx), idleLimit, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+		return gw.RenameVolume(deadline, name, newName)
+	})
+}
+
+// writeOver says whether it may have changed the volume.
+func (in importing) writeOver(ctx context.Context, name string) (touched bool, _ error) {
+	dst, err := in.open(ctx, name)
+	if err != nil {
+		return false, err
+	}
+	if dst.ReadOnly() {
+		return false, errors.Join(fmt.Errorf("the gateway is %w", backend.ErrReadOnly), dst.Close(ctx))
+	}
+	size, err := in.copy(ctx, dst, false, room(dst.Size()))
+	if err == nil {
+		err = dst.ZeroAt(ctx, size, dst.Size()-size)
+	}
+	if err == nil {
+		err = dst.Flush(ctx)
 	}
 	if err != nil {
 		dst.Abandon()
-		return v, fmt.Errorf("%w: %s now has a part of the image, and the rest of its old data", orCause(ctx, err), v.Name)
+		return true, err
 	}
-	return v, dst.Close(ctx)
+	return true, dst.Close(context.WithoutCancel(ctx))
+}
+
+// PresentName returns the name under which an interrupted overwrite has left a volume, and otherwise name. It fails only
+// if the gateway or its MDS does not answer.
+func PresentName(ctx context.Context, g Gateway, name string) (string, error) {
+	err := g.Ask(ctx, func(deadline context.Context, gw *control.Client) error {
+		if _, err := gw.Volume(deadline, name); !errors.Is(err, backend.ErrNotFound) {
+			return err
+		}
+		v, err := gw.Volume(deadline, name+backend.HalfOverwritten)
+		if err == nil {
+			name = v.Name
+			g.Notes.add("note: an unfinished `volume import --overwrite` has left the volume half written, as %s", plain.Name(name))
+		}
+		return err
+	})
+	if isUnreachable(err) {
+		return name, err
+	}
+	return name, nil
 }
 
 // checkWholeSectors protects the data of v from a file that is taken for raw only because its

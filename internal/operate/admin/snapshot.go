@@ -131,3 +131,17 @@ func Snapshots(ctx context.Context, g Gateway, volume string) (found []backend.V
 	})
 	return found, err
 }
+
+// DataBytes returns how much of a volume or a snapshot is not a hole.
+func DataBytes(ctx context.Context, gw *control.Client, name string) (total int64, _ error) {
+	for off := int64(0); ; {
+		page, err := gw.Layers().ListAllocated(ctx, &controlpb.ListAllocatedRequest{Name: name, Offset: off})
+		for _, r := range page.GetRanges() {
+			total += r.Length
+		}
+		off = page.GetNextOffset()
+		if off == 0 || err != nil {
+			return total, err
+		}
+	}
+}

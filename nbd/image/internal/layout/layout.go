@@ -25,6 +25,13 @@ func Check(format string, r io.ReaderAt, size int64) error {
 	return f.err
 }
 
+// Qcow2End returns the end of the last table or cluster that the disk of a qcow2 image needs.
+func Qcow2End(r io.ReaderAt, size int64) int64 {
+	f := &file{r: r, size: uint64(size)}
+	f.qcow2()
+	return int64(f.end)
+}
+
 // DiskSize returns the size of the disk if the header has it, and otherwise 0.
 func DiskSize(format string, head []byte) int64 {
 	if len(head) < sector {
@@ -41,7 +48,9 @@ func DiskSize(format string, head []byte) int64 {
 type file struct {
 	r            io.ReaderAt
 	size, tables uint64
-	err          error
+	// end is that of the last range that is needed.
+	end uint64
+	err error
 }
 
 func (f *file) fail(err error) {
@@ -54,6 +63,8 @@ func (f *file) fail(err error) {
 func (f *file) need(off, length uint64) bool {
 	if length > 0 && (off > f.size || length > f.size-off) {
 		f.fail(fmt.Errorf("it has %d bytes, and needs at least %d", f.size, off+length))
+	} else if length > 0 {
+		f.end = max(f.end, off+length)
 	}
 	return f.err == nil
 }

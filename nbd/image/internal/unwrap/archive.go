@@ -32,15 +32,15 @@ type archive struct {
 }
 
 // open returns the first disk of the archive in s. Reading it fails at the end if there is a second one.
-func (a *archive) open(s *Stream) (io.Reader, int64, error) {
+func (a *archive) open(s *Stream) (member, error) {
 	disk, err := a.nextDisk()
 	if err == io.EOF {
 		err = invalid("the %s archive has no disk image in it: check the path or the link", a.kind)
 	}
 	if err != nil {
-		return nil, 0, s.explain(a.kind, err)
+		return disk, s.explain(a.kind, err)
 	}
-	return s.decoded(a.kind, AtEnd(a.manifest.hash(disk.content), func() error {
+	disk.content = s.decoded(a.kind, AtEnd(a.manifest.hash(disk.content), func() error {
 		second, err := a.nextDisk()
 		switch err {
 		case nil:
@@ -52,7 +52,8 @@ func (a *archive) open(s *Stream) (io.Reader, int64, error) {
 			return a.manifest.check(disk.name)
 		}
 		return err
-	})), disk.size, nil
+	}))
+	return disk, nil
 }
 
 func (a *archive) nextDisk() (member, error) {

@@ -21,7 +21,7 @@ func isTar(head []byte) bool {
 	return err == nil
 }
 
-func openTar(s *Stream, o Options) (io.Reader, int64, error) {
+func openTar(s *Stream, o Options) (member, error) {
 	var from io.Reader
 	files := tar.NewReader(ReadFunc(func(p []byte) (int, error) { return from.Read(p) }))
 	a := archive{Options: o, kind: "tar", next: func() (member, error) {

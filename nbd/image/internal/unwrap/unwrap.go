@@ -9,6 +9,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path"
+	"slices"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -25,6 +28,8 @@ const (
 // Stream is the content of a file.
 type Stream struct {
 	*bufio.Reader
+	// Name is that of the file, of a member of an archive, or either without the extension of its compression. It may be "".
+	Name string
 	// Head is the first HeadSize bytes, or all of a shorter file.
 	Head []byte
 	// Size is -1 if it is unknown.
@@ -51,6 +56,8 @@ func NewStream(r io.Reader, size int64) (*Stream, error) {
 
 // Options are the decisions that Open leaves to its caller. All are required.
 type Options struct {
+	// IsOpaque says that the content of a file with this name is no wrapper, whatever it looks like.
+	IsOpaque func(name string) bool
 	// IsDisk tells the disk in an archive from the files that accompany it.
 	IsDisk func(name string, head []byte, size int64) bool
 	// IsCertain is false for a disk that may as well be any other file. It counts only as the sole file of an archive.
@@ -74,22 +81,32 @@ func kindOf(head []byte) string {
 	return Compression(head)
 }
 
+// extensions are those of the wrappers.
+var extensions = []string{".gz", ".xz", ".zst", ".bz2", ".tar", ".tgz", ".txz", ".zip", ".ova"}
+
+// Unpacked returns a file's name without the extension of a wrapper.
+func Unpacked(name string) string {
+	if ext := path.Ext(name); slices.Contains(extensions, strings.ToLower(ext)) {
+		return strings.TrimSuffix(name, ext)
+	}
+	return name
+}
+
 // Open removes all wrappers from s.
 func Open(s *Stream, o Options) (*Stream, error) {
-	for depth := 0; Is(s.Head); depth++ {
+	for depth := 0; Is(s.Head) && !o.IsOpaque(s.Name); depth++ {
 		if depth == maxDepth {
 			return nil, invalid("the image is packed more than %d times: unpack it first", maxDepth)
 		}
-		kind, size := kindOf(s.Head), int64(-1)
-		var content io.Reader
+		kind, inner := kindOf(s.Head), member{name: Unpacked(s.Name), size: -1}
 		var err error
 		switch kind {
 		case "tar":
-			content, size, err = openTar(s, o)
+			inner, err = openTar(s, o)
 		case "zip":
-			content, size, err = openZip(s, o)
+			inner, err = openZip(s, o)
 		default:
-			content, err = Decompress(s, kind)
+			inner.content, err = Decompress(s, kind)
 		}
 		if err != nil && s.Archived {
 			return nil, fmt.Errorf("%w (this is a packed file within the outer archive: if that has a disk too, %s)", err, extractIt)
@@ -97,10 +114,10 @@ func Open(s *Stream, o Options) (*Stream, error) {
 			return nil, err
 		}
 		archived := s.Archived || kind == "tar" || kind == "zip"
-		if s, err = NewStream(o.Limit(content), size); err != nil {
+		if s, err = NewStream(o.Limit(inner.content), inner.size); err != nil {
 			return nil, err
 		}
-		s.Wrapped, s.Archived = true, archived
+		s.Name, s.Wrapped, s.Archived = inner.name, true, archived
 	}
 	return s, nil
 }

@@ -32,7 +32,7 @@ func unpack(data []byte) error {
 		return err
 	}
 	s, err = Open(s, Options{
-		IsDisk:    func(name string, _ []byte, _ int64) bool { return name == "disk" },
+		IsOpaque: func(string) bool { return false }, IsDisk: func(name string, _ []byte, _ int64) bool { return name == "disk" },
 		IsCertain: func(string, []byte) bool { return true },
 		Limit:     func(r io.Reader) io.Reader { return Limit(r, 1<<20, backend.ErrInvalid) },
 		Spool: func(r io.Reader) (io.ReaderAt, int64, error) {

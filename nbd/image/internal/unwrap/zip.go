@@ -15,17 +15,17 @@ func isZip(head []byte) bool {
 	return bytes.HasPrefix(head, []byte("PK\x03\x04")) || bytes.HasPrefix(head, []byte("PK\x05\x06"))
 }
 
-func openZip(s *Stream, o Options) (_ io.Reader, _ int64, err error) {
+func openZip(s *Stream, o Options) (_ member, err error) {
 	file, size := &zipFile{file: s.File}, s.Size
 	if s.File == nil {
 		if file.file, size, err = o.Spool(s); err != nil {
-			return nil, 0, err
+			return member{}, err
 		}
 	}
 	s.Reset(bytes.NewReader(nil)) // from here on only the file is read
 	z, err := zip.NewReader(file, size)
 	if err != nil {
-		return nil, 0, s.explain("zip", err)
+		return member{}, s.explain("zip", err)
 	}
 	file.listed = true
 	a := archive{Options: o, kind: "zip", next: func() (member, error) {

@@ -1,0 +1,135 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/nbd/image"
+)
+
+// markEvery is how often a copy without a snapshot looks for changes, so that it does not fail only at its end.
+const markEvery = time.Second
+
+// moment is a volume as it is at one time, for a copy. It is a snapshot wherever one can be made. Otherwise it is the
+// volume itself, and checkUnchanged fails once anybody has changed that.
+type moment struct {
+	stage
+	gateway Gateway
+	// of is what the user has named.
+	of backend.VolumeInfo
+	// lent says that the snapshot was made for this copy.
+	lent bool
+	// noSnapshot is why none was made, and mark is the volume's when the copy began.
+	noSnapshot error
+	mark       *controlpb.ChangeMark
+}
+
+// openMoment opens a volume or a snapshot that is to be copied. The caller must call close.
+func (g Gateway) openMoment(ctx context.Context, name string) (_ *moment, err error) {
+	m := &moment{gateway: g}
+	err = g.Ask(ctx, func(deadline context.Context, gw *control.Client) (err error) {
+		m.of, err = gw.Volume(deadline, name)
+		m.VolumeInfo = m.of
+		switch {
+		case err != nil, m.State == backend.VolumeSnapshot:
+		case m.Shown != "":
+			m.VolumeInfo, err = gw.Volume(deadline, m.Shown)
+		default:
+			var snapshot *pb.Volume
+			snapshot, m.noSnapshot = gw.Layers().LendSnapshot(deadline, &pb.GetVolumeRequest{Name: []byte(m.Name)})
+			if m.noSnapshot == nil {
+				m.VolumeInfo, m.lent = snapshot.Described(), true
+			}
+		}
+		return err
+	})
+	if err == nil && m.noSnapshot != nil {
+		_, err = g.idle(ctx, m.Name) // a client that has just left may still count
+		if errors.Is(err, backend.ErrBusy) {
+			err = nil
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	m.data, err = g.open(ctx, m.Name)
+	if err == nil {
+		err = m.checkUnchanged(ctx)
+	}
+	if err != nil {
+		return nil, m.close(ctx, err)
+	}
+	return m, nil
+}
+
+// checkUnchanged returns ErrBusy unless all that was read since its first call is of one moment.
+func (m *moment) checkUnchanged(ctx context.Context) error {
+	if m.noSnapshot == nil {
+		return nil
+	}
+	now, err := Call(ctx, m.gateway, func(deadline context.Context, gw *control.Client) (*controlpb.ChangeMark, error) {
+		return gw.Layers().GetChangeMark(deadline, &pb.GetVolumeRequest{Name: []byte(m.Name)})
+	})
+	if m.mark == nil {
+		m.mark = now
+	}
+	if err == nil && (now.Epoch != m.mark.Epoch || now.Changes != m.mark.Changes) {
+		err = fmt.Errorf("%w: the volume was changed during the copy", backend.ErrBusy)
+	}
+	if errors.Is(err, backend.ErrBusy) {
+		return fmt.Errorf("%w; stop its clients and repeat the command, because the copy cannot read a snapshot: %v", err, m.noSnapshot)
+	}
+	return err
+}
+
+// read runs a copy from the moment, and fails unless it has read one state of the volume.
+func (m *moment) read(ctx context.Context, copy func(context.Context) error) error {
+	if m.noSnapshot == nil {
+		return copy(ctx)
+	}
+	copying, end := context.WithCancelCause(ctx)
+	defer end(nil)
+	go func() {
+		for await.Sleep(copying, markEvery) {
+			if err := m.checkUnchanged(copying); errors.Is(err, backend.ErrBusy) {
+				end(err)
+			}
+		}
+	}()
+	if err := copy(copying); err != nil {
+		return orCause(copying, err)
+	}
+	return m.checkUnchanged(ctx)
+}
+
+// close ends the copy, which has failed unless err is nil. It returns err, or else the error of closing.
+func (m *moment) close(ctx context.Context, err error) error {
+	err = cmp.Or(err, closeSource(ctx, m.data, err))
+	if m.lent {
+		// If this fails, the gateway removes the snapshot a little later.
+		_, _ = m.gateway.whenClosed(context.WithoutCancel(ctx), idleLimit, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+			return gw.RemoveSnapshot(deadline, m.Name)
+		})
+	}
+	return err
+}
+
+// closeSource closes an export that was read, and does not wait for its server after a failure. It may be nil.
+func closeSource(ctx context.Context, src *image.Export, failure error) error {
+	switch {
+	case src == nil:
+	case failure != nil:
+		src.Abandon()
+	default:
+		return src.Close(ctx)
+	}
+	return nil
+}

@@ -1,0 +1,36 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"strings"
+
+	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+)
+
+// Schedules returns those of a volume, for a remark. It returns none if the gateway cannot list them.
+func Schedules(ctx context.Context, g Gateway, volume string) (all []api.Schedule) {
+	_ = g.Ask(ctx, func(deadline context.Context, gw *control.Client) error {
+		answer, err := gw.Backups().ListSchedules(deadline, &controlpb.ScheduleRequest{Volume: volume})
+		if err != nil || volume == "" {
+			return err
+		}
+		return json.Unmarshal(answer.Json, &all)
+	})
+	return all
+}
+
+// Makes says what schedules make, as in "snapshots and backups to nas".
+func Makes(schedules ...api.Schedule) string {
+	var all []string
+	for _, s := range schedules {
+		if s.Target == "" {
+			all = append(all, "snapshots")
+		} else {
+			all = append(all, "backups to "+s.Target)
+		}
+	}
+	return strings.Join(all, " and ")
+}
