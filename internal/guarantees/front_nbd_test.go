@@ -109,7 +109,7 @@ func (c *nbdClient) leave() {
 
 func (c *nbdClient) close() {
 	if c.conn != nil {
-		c.conn.Close()
+		c.conn.Abort()
 	}
 }
 

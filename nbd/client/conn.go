@@ -13,6 +13,7 @@ import (
 	"slices"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -216,17 +217,38 @@ func (c *Conn) reason() error {
 // errClosed is why requests fail after Close or Disconnect.
 var errClosed = fmt.Errorf("connection %w by this side", backend.ErrClosed)
 
-// Close closes the connection, fails what is in flight and waits for the reader.
+// goodbyePatience bounds the goodbye of Close, which waits only if the server does not read.
+const goodbyePatience = 100 * time.Millisecond
+
+// Close is Abort after a goodbye, if that can be sent at once. A gateway takes a writer that leaves without one for a
+// client that may come back with its cache.
 func (c *Conn) Close() error {
+	if c.reason() == nil && c.writeMu.TryLock() {
+		_ = c.conn.SetWriteDeadline(time.Now().Add(goodbyePatience))
+		_ = c.sayGoodbyeLocked()
+		c.fail(errClosed)
+		c.writeMu.Unlock()
+	}
+	c.Abort()
+	return nil
+}
+
+// Abort closes the connection, fails what is in flight and waits for the reader.
+func (c *Conn) Abort() {
 	c.fail(errClosed)
 	c.reader.Wait()
-	return nil
+}
+
+func (c *Conn) sayGoodbyeLocked() error {
+	c.last++
+	_, err := c.conn.Write(AppendRequest(c.header[:0], c.style, Header{Command: CmdDisconnect, Cookie: c.last}))
+	return err
 }
 
 // Disconnect sends a goodbye, and waits until everything in flight is answered and the server
 // has closed the connection. So no write is lost on the way. It does not flush.
 func (c *Conn) Disconnect(ctx context.Context) error {
-	defer c.Close()
+	defer c.Abort()
 	defer context.AfterFunc(ctx, func() { c.fail(context.Cause(ctx)) })() // it also ends a write that the server does not read
 	for range cap(c.window) {                                             // until nothing is in flight, and nothing more can start
 		select {
@@ -238,9 +260,7 @@ func (c *Conn) Disconnect(ctx context.Context) error {
 		}
 	}
 	c.writeMu.Lock()
-	c.last++
-	b := AppendRequest(c.header[:0], c.style, Header{Command: CmdDisconnect, Cookie: c.last})
-	_, err := c.conn.Write(b)
+	err := c.sayGoodbyeLocked()
 	c.writeMu.Unlock()
 	if err != nil {
 		return cmp.Or(context.Cause(ctx), err)
