@@ -208,7 +208,7 @@ func (n *negotiation) exportName(ctx context.Context, data []byte) error {
 	b := make([]byte, 10, 10+exportZeroes)
 	info := restrict(n.handle.Info(), !n.readOnly)
 	binary.BigEndian.PutUint64(b, uint64(info.Size))
-	binary.BigEndian.PutUint16(b[8:], n.transmissionFlags(info))
+	binary.BigEndian.PutUint16(b[8:], n.transmissionFlags(name, info))
 	if !n.noZeroes {
 		b = b[:10+exportZeroes]
 	}
@@ -333,7 +333,7 @@ func (n *negotiation) describe(ctx context.Context, name string) (gateway.Info, 
 func (n *negotiation) sendInfo(option uint32, req infoRequest, info gateway.Info) error {
 	b := binary.BigEndian.AppendUint16(nil, infoExport)
 	b = binary.BigEndian.AppendUint64(b, uint64(info.Size))
-	b = binary.BigEndian.AppendUint16(b, n.transmissionFlags(info))
+	b = binary.BigEndian.AppendUint16(b, n.transmissionFlags(req.Name, info))
 	if err := n.replyData(option, repInfo, b); err != nil {
 		return err
 	}
@@ -373,9 +373,13 @@ func (n *negotiation) headers(option uint32, data []byte) error {
 	return n.reply(option, repAck, "")
 }
 
-// transmissionFlags says what the export can do for this client.
-func (n *negotiation) transmissionFlags(info gateway.Info) uint16 {
-	flags := flagHasFlags | flagSendFlush | flagCanMultiConn | flagSendCache
+// transmissionFlags says what the export can do for this client, which has asked for it by a name.
+func (n *negotiation) transmissionFlags(name string, info gateway.Info) uint16 {
+	flags := flagHasFlags | flagSendFlush | flagSendCache
+	// The name of a mirror's secondary leads to the snapshot of its last round, so a further connection may get another one.
+	if strings.Contains(name, "@") || !strings.Contains(info.Name, "@") {
+		flags |= flagCanMultiConn
+	}
 	if info.ReadOnly {
 		flags |= flagReadOnly
 	} else {

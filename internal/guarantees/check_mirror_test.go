@@ -9,6 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/internal/export/mirror"
 	"github.com/opencurve/curve-nbd/internal/pairing"
+	nbdclient "github.com/opencurve/curve-nbd/nbd/client"
 )
 
 // These checks show what clients get of a volume whose mirror changes its role. The other site never answers.
@@ -43,6 +44,9 @@ func secondaryShowsARound(c *cell) {
 	cl := midRound(c).attach(plain)
 	c.want(cl, "original")
 	c.wantRefusal("a write", cl.write(block("mine"), 0))
+	if n, isNBD := cl.(*nbdClient); isNBD && n.conn.Export().Flags.Has(nbdclient.CanMultiConn) {
+		c.Fatal("the client may use further connections, which would get the next round")
+	}
 }
 
 func clientKeepsThePrimary(c *cell) {
