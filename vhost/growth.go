@@ -21,7 +21,8 @@ type growth struct {
 	// connection, and hasNewArea that it has got an in-flight area since.
 	hasPaused, hasNewArea bool
 	// overstates has the next read of the size get one block more, and be corrected at once. QEMU 7.2 interrupts its
-	// guest only if the size differs from the one that QEMU has read last, whatever the guest knows.
+	// guest only if the size differs from the one that QEMU has read last, whatever the guest knows. Later
+	// releases are told apart by ProtocolDeviceState, and never get a wrong size.
 	overstates bool
 }
 
@@ -30,7 +31,7 @@ type growth struct {
 func (c *conn) noteStart(base uint16) {
 	if g := &c.growth; base != 0 && (g.hasNewArea || !g.hasPaused) {
 		g.read.Store(0)
-		g.overstates = g.hasNewArea && c.hypervisor().isQEMU
+		g.overstates = g.hasNewArea && c.hypervisor().isQEMU && c.protocol&wire.ProtocolDeviceState == 0
 	}
 }
 

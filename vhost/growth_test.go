@@ -86,6 +86,18 @@ func growInMigration(r *rig, g *vhosttest.Guest) {
 	must(r.t, errors.Join(err, g.Start()))
 }
 
+func TestNewerQEMUIsNeverToldAWrongSize(t *testing.T) {
+	r := newRig(t, Disk{})
+	r.pretend("qemu-system-x86_64")
+	g, q := r.connect(vhosttest.Options{Protocol: wire.ProtocolDeviceState})
+	r.want(q, wire.StatusOK, wire.TypeFlush, 0)
+	growInMigration(r, g)
+	got := r.listen(g)()
+	if !slices.Equal(got, []int64{2 * volumeSize}) {
+		t.Errorf("it has heard of %v", got)
+	}
+}
+
 func TestQEMUSeesItsSizeChangeOnceAfterAMigration(t *testing.T) {
 	r := newRig(t, Disk{})
 	r.pretend("qemu-system-x86_64")

@@ -27,6 +27,8 @@ type Options struct {
 	Queues, Data int
 	// Without has virtio features that the guest does not accept.
 	Without uint64
+	// Protocol has protocol features that it accepts beyond those of QEMU 7.2.
+	Protocol uint64
 }
 
 // Guest is a virtual machine with one disk. It keeps its state between connections.
@@ -144,7 +146,7 @@ func (g *Guest) Dial(path string) (err error) {
 	const unused = wire.FeatureLogAll | wire.FeatureIOMMU | wire.FeaturePackedRing
 	g.Features &^= g.opts.Without | unused
 	g.protocol, err = ask[uint64](g, wire.GetProtocolFeatures)
-	g.protocol &= wire.ProtocolQueues | wire.ProtocolLog | wire.ProtocolBackendReq | wire.ProtocolConfig | wire.ProtocolInflight
+	g.protocol &= wire.ProtocolQueues | wire.ProtocolLog | wire.ProtocolBackendReq | wire.ProtocolConfig | wire.ProtocolInflight | g.opts.Protocol
 	return errors.Join(err, g.Send(wire.SetProtocolFeatures, nil, g.protocol), g.Send(wire.SetOwner, nil))
 }
 
