@@ -221,12 +221,17 @@ func (e *export) enlist(ctx context.Context, t *attach.Tenure, r attach.Entrant)
 	if err != nil {
 		return err
 	}
-	g.amend(ctx, e.name, namesOf(e.name, r), func(l attach.Writers) attach.Writers {
+	add := func(l attach.Writers) attach.Writers {
 		if r.Name != "" {
 			l = l.With(entry)
 		}
 		return l.Restamp(e.id, stamp)
+	}
+	lacking := slices.DeleteFunc(namesOf(e.name, r), func(name string) bool {
+		known, _ := e.knownList(name)
+		return slices.Equal(add(known), known)
 	})
+	g.amend(ctx, e.name, lacking, add)
 	return nil
 }
 
