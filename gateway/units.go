@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/volume"
 )
@@ -16,6 +18,28 @@ import (
 // Self describes the gateway. It is for the front ends of this module.
 func (g *Gateway) Self() attach.Self {
 	return attach.Self{Name: g.opts.Owner, ReadOnly: g.opts.ReadOnly, Meta: g.meta}
+}
+
+// WritesBlocksWhole says that no power cut tears an aligned write of backend.ChecksumBlock bytes. The raft log of our
+// cluster ensures that. Elsewhere it holds only for a sector.
+func (g *Gateway) WritesBlocksWhole() bool { return g.traits.Replicas != nil && !g.traits.OtherWriters }
+
+// AwaitUnitsGone returns when no gateway has a volume for a unit, or when ctx ends. Gateways learn within a second
+// or so that the last unit was removed.
+func (g *Gateway) AwaitUnitsGone(ctx context.Context, name string) {
+	for range await.NowAndTicks(ctx, renewEvery/20) {
+		v, err := g.Volume(ctx, name)
+		if err != nil {
+			return
+		}
+		all, everywhere, err := g.reports(ctx, v.ID)
+		hasUnit := attach.Names(all, func(c attach.Client) bool { return c.Kind == attach.Unit }) != ""
+		// An owner withdraws its report before it closes the volume.
+		closes := v.Owner != "" && (everywhere || !g.isOther(v.Owner)) && !slices.ContainsFunc(all, func(r attach.Report) bool { return r.Gateway == v.Owner })
+		if err != nil || !hasUnit && !closes {
+			return
+		}
+	}
 }
 
 // Reaches returns nil if this gateway gets answers for a volume from the MDS, and from the leaders of some copysets. It

@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
+	"github.com/opencurve/curve-nbd/nvme"
 )
 
 // targets is the gateway's side of the commands for iSCSI targets. Names and
@@ -77,28 +78,57 @@ func (t *targets) find(ctx context.Context, name string) (*registry.Target, erro
 }
 
 func (t *targets) RemoveTarget(ctx context.Context, req *controlpb.RemoveTargetRequest) (*controlpb.RemoveTargetReply, error) {
-	return &controlpb.RemoveTargetReply{}, t.registry.Remove(ctx, req.Name, req.Force)
+	found, _ := t.find(ctx, req.Name) // one whose record is damaged can be removed too
+	err := t.registry.Remove(ctx, req.Name, req.Force)
+	if err == nil && found != nil {
+		t.awaitRelease(ctx, found.Units...)
+	}
+	return &controlpb.RemoveTargetReply{}, err
+}
+
+// releasePatience bounds how long a command waits for all the units that it has removed.
+const releasePatience = 5 * time.Second
+
+// awaitRelease waits until the gateways have closed the volumes of removed units, so that the next command finds them free.
+func (t *targets) awaitRelease(ctx context.Context, removed ...registry.Unit) {
+	ctx, cancel := timing.Within(ctx, t.meta, releasePatience)
+	defer cancel()
+	for _, u := range removed {
+		if t.registry.Unused(u.ID) == nil {
+			t.gateway.AwaitUnitsGone(ctx, u.Volume)
+		}
+	}
 }
 
 func (t *targets) AddUnit(ctx context.Context, req *controlpb.AddUnitRequest) (*controlpb.Unit, error) {
-	logical, err := t.logicalBlock(ctx, req)
+	v, err := t.gateway.Volume(ctx, req.Volume)
+	if err != nil {
+		return nil, err
+	}
+	logical, err := t.logicalBlock(ctx, req, v)
 	if err != nil {
 		return nil, err
 	}
 	u, err := t.registry.AddUnit(ctx, req.Target, registry.Unit{
-		Volume: req.Volume, Number: int(req.Number), ReadOnly: req.ReadOnly, Removable: req.Removable, SingleID: req.SingleId, PhysicalBlock: req.PhysicalBlockBytes,
-		LogicalBlock: logical,
+		Volume: req.Volume, Number: int(req.Number), ReadOnly: req.ReadOnly, Removable: req.Removable, SingleID: req.SingleId, LogicalBlock: logical,
+		PhysicalBlock: t.physicalBlock(ctx, req, v.ID, cmp.Or(logical, v.Geometry.BlockSize)),
 	})
 	return unitMessage(u), err
 }
 
+// physicalBlock returns the registry.Unit.PhysicalBlock of a new unit. NVMe hosts get at most what no power cut tears.
+func (t *targets) physicalBlock(ctx context.Context, req *controlpb.AddUnitRequest, id backend.VolumeID, logical int64) int64 {
+	asked := cmp.Or(req.PhysicalBlockBytes, registry.DefaultPhysicalBlock)
+	if !nvme.IsName(req.Target) || t.gateway.WritesBlocksWhole() || asked != registry.DefaultPhysicalBlock {
+		return asked
+	}
+	other, _ := t.unitOf(ctx, id) // all units of a volume must agree
+	return cmp.Or(other.PhysicalBlock, logical)
+}
+
 // logicalBlock returns the registry.Unit.LogicalBlock of a new unit. The default is that of the volume's other units, or
 // else that of its GPT.
-func (t *targets) logicalBlock(ctx context.Context, req *controlpb.AddUnitRequest) (int64, error) {
-	v, err := t.gateway.Volume(ctx, req.Volume)
-	if err != nil {
-		return 0, err
-	}
+func (t *targets) logicalBlock(ctx context.Context, req *controlpb.AddUnitRequest, v backend.VolumeInfo) (_ int64, err error) {
 	size := req.LogicalBlockBytes
 	if size == 0 {
 		if other, has := t.unitOf(ctx, v.ID); has {
@@ -130,6 +160,9 @@ func (t *targets) unitOf(ctx context.Context, id backend.VolumeID) (registry.Uni
 
 func (t *targets) RemoveUnit(ctx context.Context, req *controlpb.RemoveUnitRequest) (*controlpb.Unit, error) {
 	gone, err := t.registry.RemoveUnit(ctx, req.Target, req.Unit, req.Force)
+	if err == nil {
+		t.awaitRelease(ctx, gone)
+	}
 	return unitMessage(gone), err
 }
 

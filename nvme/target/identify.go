@@ -79,12 +79,17 @@ func (c *controller) describe() *wire.Controller {
 }
 
 func (a *attachment) describe() *wire.Namespace {
-	blocks, preferred := a.blocks(), uint16(max(a.unit.PhysicalBlock/a.blockSize, 1)-1)
+	blocks, preferred := a.blocks(), uint16(max(registry.DefaultPhysicalBlock/a.blockSize, 1)-1)
 	d := &wire.Namespace{
 		NSZE: blocks, NCAP: blocks, NUSE: blocks, LBADS: log2(a.blockSize), ANAGRPID: a.id(), NGUID: a.uuid(),
-		NPWG: preferred, NPWA: preferred, NPDG: preferred, NPDA: preferred,
+		NPWG: preferred, NPWA: preferred, NPDG: preferred, NPDA: preferred, NOWS: preferred,
 		NSFEAT: 1 << 4, // the preferred sizes are valid
 		NMIC:   1,      // several controllers may have it
+	}
+	if a.controller.server.gateway.WritesBlocksWhole() { // Linux takes no more than this for the physical block
+		d.NSFEAT |= 1 << 1
+		whole := uint16(max(a.unit.PhysicalBlock/a.blockSize, 1) - 1)
+		d.NAWUN, d.NAWUPF, d.NABSN, d.NABSPF = whole, whole, whole, whole
 	}
 	if !a.controller.server.gateway.Traits().NoTrim {
 		d.DLFEAT = 1 | 1<<3 // deallocated blocks read as zeros, and Write Zeroes can deallocate

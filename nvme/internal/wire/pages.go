@@ -91,22 +91,24 @@ type Controller struct {
 
 // Namespace is the answer to IdentifyNamespace, with one format of blocks.
 type Namespace struct {
-	NSZE, NCAP, NUSE       uint64
-	NSFEAT                 uint8
-	_                      [5]byte
-	NMIC                   uint8
-	_                      [2]byte
-	DLFEAT                 uint8
-	_                      [30]byte
-	NPWG, NPWA, NPDG, NPDA uint16
-	_                      [20]byte
-	ANAGRPID               uint32
-	_                      [3]byte
-	NSATTR                 uint8
-	_                      [4]byte
-	NGUID                  [16]byte
-	_                      [10]byte
-	LBADS                  uint8
+	NSZE, NCAP, NUSE             uint64
+	NSFEAT                       uint8
+	_                            [5]byte
+	NMIC                         uint8
+	_                            [2]byte
+	DLFEAT                       uint8
+	NAWUN, NAWUPF, NACWU         uint16
+	NABSN, NABO, NABSPF          uint16
+	_                            [18]byte
+	NPWG, NPWA, NPDG, NPDA, NOWS uint16
+	_                            [18]byte
+	ANAGRPID                     uint32
+	_                            [3]byte
+	NSATTR                       uint8
+	_                            [4]byte
+	NGUID                        [16]byte
+	_                            [10]byte
+	LBADS                        uint8
 }
 
 // Health is LogHealth. Its counters have 128 bits, and a unit is 512,000 bytes.
