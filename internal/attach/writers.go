@@ -3,7 +3,9 @@ package attach
 import (
 	"encoding/json"
 	"fmt"
+	"regexp"
 	"slices"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/process"
@@ -142,7 +144,17 @@ func (r *Refusal) Cure() string {
 	if r.Process.PID != 0 {
 		return "stop that process, and start it anew"
 	}
-	return fmt.Sprintf("stop the guest or unmount the file system that has used the volume there, and then run `curve-nbd volume admit %s --client %s`", r.Volume, r.Name)
+	return fmt.Sprintf("stop the guest or unmount the file system that has used the volume there, and then run `curve-nbd volume admit %s --client %s`", shellWord(r.Volume), shellWord(r.Name))
+}
+
+var plainWord = regexp.MustCompile(`^[\w@:./-]+$`)
+
+// shellWord quotes a name that a client may have chosen, for a command that an operator will paste.
+func shellWord(name string) string {
+	if plainWord.MatchString(name) {
+		return name
+	}
+	return "'" + strings.ReplaceAll(name, "'", `'\''`) + "'"
 }
 
 func (r *Refusal) Error() string { return r.Cause() + ": " + r.Cure() }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -75,6 +76,13 @@ func TestFullListKeepsItsNewestWriters(t *testing.T) {
 	kept := decodeWriters(all.encode())
 	if len(kept) < 100 || !slices.Equal(kept, all[len(all)-len(kept):]) {
 		t.Errorf("%d writers are kept", len(kept))
+	}
+}
+
+func TestCureCanBePastedIntoAShell(t *testing.T) {
+	cure := (&Refusal{Writer: Writer{Name: "Ann's VM@10.0.0.9"}, Volume: "db/pg"}).Cure()
+	if !strings.Contains(cure, `volume admit db/pg --client 'Ann'\''s VM@10.0.0.9'`) {
+		t.Error(cure)
 	}
 }
 

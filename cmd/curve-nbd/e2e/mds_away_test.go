@@ -22,7 +22,7 @@ var (
 	commandsAtGateway = []string{
 		"volume create w --size 1M", "volume list", "volume recycled", "volume info v", "volume du v", "volume resize v 128M",
 		"volume set v --iops 100", "volume rename idle other", "volume rm idle", "volume recover idle", "volume copy idle copied",
-		"volume import FILE imported", "volume export idle NEW", "volume disconnect BUSY", "volume disconnect idle",
+		"volume import FILE imported", "volume export idle NEW", "volume disconnect BUSY", "volume disconnect idle", "volume admit idle --client vm1",
 		"volume allow db/ --client vm1", "volume allowed", "volume disallow db/ --client vm1",
 		"target create " + vm1 + "2", "target list", "target info " + vm1, "target sessions", "target rm " + vm1,
 		"lun add " + vm1 + " idle", "lun list", "lun rm " + vm1 + " 0", "lun resize " + vm1 + " 0 128M",
