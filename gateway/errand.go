@@ -26,6 +26,7 @@ func changes(r *volume.Request) bool { return r.Op.Changes() && r.Len != 0 }
 // try serves a request on the caller if the attachment has an open for it, and the outcome there is final.
 func (a *attachment) try(r *volume.Request) bool {
 	v := a.route(changes(r))
+	r.SoleWriter = a.isSoleWriter(v)
 	if v == nil || !v.Try(r) {
 		return false
 	}
@@ -41,6 +42,10 @@ func (a *attachment) submit(r *volume.Request) {
 	q.attachment, q.request = a, r
 	q.send()
 }
+
+// isSoleWriter says that the client has written through the open v, and would be outdated by any writer at another
+// gateway. The hosts of a multipath unit are not: they go on with each other's data.
+func (a *attachment) isSoleWriter(v *volume.Volume) bool { return !a.Multipath && v == a.writes.Load() }
 
 // isRefusal says whether an error is about the open, so that another one may serve the request.
 func (a *attachment) isRefusal(v *volume.Volume, err error) bool {
@@ -64,7 +69,7 @@ func (a *attachment) finalOr(err error) error {
 func (q *errand) send() {
 	a, r := q.attachment, q.request
 	if q.sentTo = a.route(changes(r)); q.sentTo != nil {
-		r.Relay = q
+		r.Relay, r.SoleWriter = q, a.isSoleWriter(q.sentTo)
 		q.sentTo.Submit(r)
 	} else if r.Err = a.export.volume().Check(r); r.Err != nil { // what is refused anyway must take nothing over
 		r.Err = a.finalOr(r.Err)

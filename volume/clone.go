@@ -23,7 +23,6 @@ type clone struct {
 	*common
 	gate       *gate
 	lease      *lease
-	parking    *parking
 	walker     *walker
 	submitPart func(*Request) // see pipeline.submitPart
 
@@ -76,7 +75,6 @@ func (v *Volume) openSource(ctx context.Context, info backend.VolumeInfo, o Opti
 
 // startAsSource starts a snapshot that has no lease.
 func (v *Volume) startAsSource() {
-	v.isSource = true
 	v.lease.markClaimed()
 	v.start()
 }
@@ -143,12 +141,6 @@ func (c *clone) try(r *Request, segment *backend.Segment, p place) bool {
 func (c *clone) divert(r *Request) bool {
 	if !c.concerns(r) {
 		return false
-	}
-	// The source does not know who owns the clone, so reading it needs the same proof as reading a hole.
-	if r.Op == backend.OpRead && !c.follows && r.hole != allHoles && !c.lease.holeAt(Now()) {
-		r.pending.Store(1) // as split does
-		c.parking.park(question{topic: topicOwner}, r)
-		return true
 	}
 	if !c.enter() {
 		return false

@@ -17,7 +17,7 @@ func (v *Volume) Extents(ctx context.Context, off, length int64, maxExtents int,
 		return v.walker.ownExtents(ctx, off, length, maxExtents, dst)
 	}
 	defer c.exit()
-	if !v.lease.holeAt(Now()) { // see clone.divert
+	if v.canLose() { // the source does not know who owns the clone
 		if err := v.ProveOwner(ctx); err != nil {
 			return dst, err
 		}
@@ -121,7 +121,7 @@ func (w *walker) walk(ctx context.Context, off, length int64, maxExtents int, ds
 	}
 	// Segments below knownTo that are not in the table are holes.
 	knownTo := int64(0)
-	if w.lease.knowsHoles(Now()) {
+	if w.knowsHoles() && !w.canLose() {
 		knownTo = math.MaxInt64
 	}
 	for end := off + length; off < end; {

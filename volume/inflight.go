@@ -14,7 +14,8 @@ type inflight struct {
 	added        uint64
 }
 
-func (l *inflight) add(r *Request) {
+// add reports whether r is the only request.
+func (l *inflight) add(r *Request) (alone bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	r.older, r.newer = l.last, nil
@@ -27,6 +28,7 @@ func (l *inflight) add(r *Request) {
 	l.requestCount++
 	l.added++
 	r.number = l.added
+	return l.requestCount == 1
 }
 
 // lastNumber returns the number of the request that was added last.

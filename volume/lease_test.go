@@ -102,8 +102,8 @@ func TestTakenVolumeWaitsUntilEarlierOpensAreRefused(t *testing.T) {
 		replicas.will(serve)
 		v.router.LeaderIs(2, 3, 2)
 		began := time.Now()
-		if err := v.AwaitClaim(ctx); err != nil || time.Since(began) < proofLasts {
-			t.Errorf("claimed after %v, %v: an earlier open's proof may last for %v", time.Since(began), err, proofLasts)
+		if err := v.AwaitClaim(ctx); err != nil || time.Since(began) < claimWait {
+			t.Errorf("claimed after %v, %v: an earlier open's proof may last for %v", time.Since(began), err, claimWait)
 		}
 		<-data.Done.(signal)
 		<-hole.Done.(signal)
@@ -141,18 +141,22 @@ func TestHolesNeedAProofThatTheVolumeIsOurs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		replicas := &barredReplicas{answer: serve}
 		v := openWith(t, &scriptedMeta{size: holed, down: true}, replicas, Options{})
-		for range 10 { // of which the first asks
+		for range 3 {
 			if r := submit(v, backend.OpRead, 1); !isDone(r) || r.Err != nil || !r.Hole {
 				t.Fatalf("read of a hole: done %t, %v", isDone(r), r.Err)
 			}
 		}
-		if ids := replicas.sent(backend.OpRead); len(ids) != 1 {
-			t.Errorf("asked copysets %v, want one", ids)
+		if ids := replicas.sent(backend.OpRead); len(ids) != 3 {
+			t.Errorf("asked copysets %v, want one for each read, although no time has passed", ids)
 		}
-		if !v.Try(&Request{Op: backend.OpRead, Off: 1 << 30, Len: 4096, Data: make([]byte, 4096)}) {
-			t.Error("Try does not go by the proof")
+		hole := Request{Op: backend.OpRead, Off: 1 << 30, Len: 4096, Data: make([]byte, 4096)}
+		if v.Try(&hole) {
+			t.Error("Try serves a hole without a proof")
 		}
-		time.Sleep(proofLasts)
+		hole.SoleWriter = true
+		if !v.Try(&hole) || !hole.Hole {
+			t.Error("the sole writer needs a proof")
+		}
 		replicas.will(refuse) // somebody has taken the volume, and may have written there
 		if r := submit(v, backend.OpRead, 1); !errors.Is(r.Err, backend.ErrStaleEpoch) {
 			t.Errorf("read of what was a hole: %v", r.Err)
@@ -257,5 +261,51 @@ func TestUpdatesOfAVolume(t *testing.T) {
 			t.Errorf("read of a lost volume: %v", r.Err)
 		}
 		meta.lost = true
+	})
+}
+
+// lastRead returns the last read of data that has reached the replicas, and counts the proofs since the last call.
+func (b *barredReplicas) lastRead() (read backend.Op, proofs int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, op := range b.ops {
+		if op.Kind == backend.OpRead && op.Len > 0 {
+			read = op
+		} else if op.Kind == backend.OpRead {
+			proofs++
+		}
+	}
+	b.ops = nil
+	return read, proofs
+}
+
+func TestSoleWriterTrustsOnlyTheLeaderThatHasItsWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		replicas := &barredReplicas{answer: serve}
+		v := openWith(t, &scriptedMeta{size: holed}, replicas, Options{})
+		wantTrusted := func(when string, want bool) {
+			t.Helper()
+			r := &Request{Op: backend.OpRead, Len: 4096, Data: make([]byte, 4096), Done: make(signal, 1), SoleWriter: true}
+			v.Submit(r)
+			<-r.Done.(signal)
+			read, proofs := replicas.lastRead()
+			if read.Flags.Has(backend.FlagTrusted) != want || proofs > 0 || r.Err != nil {
+				t.Errorf("%s: flags %#x, %d proofs, error %v", when, read.Flags, proofs, r.Err)
+			}
+		}
+		lead := func(server backend.ServerID, term uint64) {
+			v.router.LeaderIs(1, server, term)
+			synctest.Wait()
+		}
+		lead(1, 1)
+		wantTrusted("after the open", false)
+		wantTrusted("after a confirmed read", true)
+		lead(2, 2)
+		<-submit(v, backend.OpWrite, 0).Done.(signal)
+		wantTrusted("after a write to the new leader", true)
+		lead(1, 3)
+		wantTrusted("back at the first leader", false)
+		v.segments.addSegment(v.segments.get(0))
+		wantTrusted("after a move", false)
 	})
 }

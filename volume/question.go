@@ -69,16 +69,31 @@ const (
 
 // questionFor returns the question that r must wait for at a segment that is not in the table. It
 // returns false if the segment is known to be a hole, which r can serve.
-func (pk *parking) questionFor(r *Request, index backend.SegmentIndex, now time.Time) (question, bool) {
+func (pk *parking) questionFor(r *Request, index backend.SegmentIndex) (question, bool) {
 	switch {
 	case r.needsSpace():
 		return question{topicSpace, index}, true
-	case r.hole == allHoles, r.hole == int64(index), pk.lease.knowsHoles(now):
+	case r.hole == allHoles, r.hole == int64(index):
 		return question{}, false
-	case pk.follows, pk.partial:
+	case !pk.knowsHoles():
 		return question{topicSegment, index}, true
 	}
-	return question{topic: topicOwner}, true
+	// A read gets its proof beside its IO, from its submission on.
+	return question{topic: topicOwner}, r.Op.Changes() && pk.canLose()
+}
+
+// waitsBeside says that r is not held up by q, but only its completion.
+func (q question) waitsBeside(r *Request) bool {
+	return q.topic == topicOwner && r.Op == backend.OpRead
+}
+
+// abandon ends the wait of a request that has failed.
+func (q question) abandon(r *Request) {
+	if q.waitsBeside(r) {
+		r.complete()
+	} else {
+		r.windowDone() // split's count
+	}
 }
 
 // park makes r wait for the answer to q.
@@ -117,10 +132,13 @@ func (pk *parking) answer(q question) (again bool) {
 	for _, r := range answered {
 		if err != nil {
 			r.fail(err)
-			r.windowDone() // split's count
+			q.abandon(r)
 			continue
 		}
 		switch {
+		case q.waitsBeside(r):
+			r.complete()
+			continue
 		case q.topic == topicOwner:
 			r.hole = allHoles
 		case q.topic == topicSegment && segment == nil:
@@ -179,7 +197,7 @@ func (pk *parking) scheduleCheck() {
 // checkParked fails the requests that must not wait any longer. If one has waited for Meta for
 // checkOwnerAfter, it also starts checkOwner.
 func (pk *parking) checkParked() {
-	var expired []*Request
+	expired := map[*Request][]question{}
 	metaSilent := false
 	pk.mu.Lock()
 	for q, w := range pk.parked {
@@ -190,7 +208,7 @@ func (pk *parking) checkParked() {
 				return false
 			}
 			r.fail(err)
-			expired = append(expired, r)
+			expired[r] = append(expired[r], q)
 			return true
 		}
 		w.now, w.late = slices.DeleteFunc(w.now, expire), slices.DeleteFunc(w.late, expire)
@@ -205,8 +223,10 @@ func (pk *parking) checkParked() {
 		pk.resolvers.Go(pk.checkOwner)
 	}
 	pk.mu.Unlock()
-	for _, r := range expired {
-		r.windowDone() // split's count
+	for r, questions := range expired {
+		for _, q := range questions {
+			q.abandon(r)
+		}
 	}
 }
 

@@ -33,6 +33,7 @@ type segmentMap struct {
 // addSegment adds an allocated segment. Its new chunks after a move have higher ids, and a late answer of Meta must not
 // bring the old ones back.
 func (m *segmentMap) addSegment(s *backend.Segment) {
+	m.router.DistrustLeaders() // a move has filled the chunks without this open's operations
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if known := m.get(s.Index); known != nil && m.traits.Pools != nil && known.Chunks[0].ID > s.Chunks[0].ID {

@@ -20,23 +20,43 @@ func (c *control) GetExtents(ctx context.Context, req *pb.GetExtentsRequest) (*p
 	if n := len(req.GetMoreChunks()); n > maxChunksPerCall || n != len(req.GetMoreCopysets()) {
 		return nil, fmt.Errorf("%w: %d further chunks with %d copysets, at most %d", backend.ErrInvalid, n, len(req.GetMoreCopysets()), maxChunksPerCall)
 	}
-	extents, err := c.extentsOf(ctx, req, refOf(req.GetChunk()), req.GetOffset(), req.GetLength())
+	confirmed := confirmedLeaders{}
+	extents, err := c.extentsOf(ctx, confirmed, req, refOf(req.GetChunk()), req.GetOffset(), req.GetLength())
 	if err != nil {
 		return nil, err
 	}
-	reply := &pb.GetExtentsReply{FirstHole: len(extents) > 0 && extents[0].Hole, KnowsUpTo: true, MoreRuns: c.moreRuns(ctx, req)}
+	reply := &pb.GetExtentsReply{FirstHole: len(extents) > 0 && extents[0].Hole, KnowsUpTo: true, MoreRuns: c.moreRuns(ctx, confirmed, req)}
 	for _, e := range extents {
 		reply.Lengths = append(reply.Lengths, e.Length)
 	}
 	return reply, nil
 }
 
+// confirmedLeaders has the replicas whose leadership a quorum has confirmed during one call.
+type confirmedLeaders map[backend.CopysetID]replica
+
+// confirm returns the replica of a copyset once it is known to lead.
+func (l confirmedLeaders) confirm(ctx context.Context, c *control, id backend.CopysetID) (replica, error) {
+	if r := l[id]; r != nil {
+		return r, nil
+	}
+	r, err := c.replicas.find(id)
+	if err != nil {
+		return nil, err
+	}
+	if err := r.Confirm(ctx); err != nil {
+		return nil, err
+	}
+	l[id] = r
+	return r, nil
+}
+
 // extentsOf answers the question of req for one chunk.
-func (c *control) extentsOf(ctx context.Context, req *pb.GetExtentsRequest, ref backend.ChunkRef, off, length int64) ([]backend.Extent, error) {
+func (c *control) extentsOf(ctx context.Context, confirmed confirmedLeaders, req *pb.GetExtentsRequest, ref backend.ChunkRef, off, length int64) ([]backend.Extent, error) {
 	if err := ref.CheckRange(off, length); err != nil {
 		return nil, err
 	}
-	r, err := c.replicas.find(ref.Copyset)
+	r, err := confirmed.confirm(ctx, c, ref.Copyset)
 	if err != nil {
 		return nil, err
 	}
@@ -59,12 +79,12 @@ func changesOf(ctx context.Context, r replica, view backend.VolumeID, since uint
 	return r.Changes(ctx, view, since, ref)
 }
 
-// moreRuns describes the further chunks of req, each under the lease of its own copyset.
-func (c *control) moreRuns(ctx context.Context, req *pb.GetExtentsRequest) (runs []int64) {
+// moreRuns describes the further chunks of req.
+func (c *control) moreRuns(ctx context.Context, confirmed confirmedLeaders, req *pb.GetExtentsRequest) (runs []int64) {
 	began := time.Now()
 	for i, id := range req.GetMoreChunks() {
 		ref := backend.ChunkRef{ID: backend.ChunkID(id), Copyset: backend.CopysetID(req.GetMoreCopysets()[i]), Size: req.GetChunk().GetSize()}
-		extents, err := c.extentsOf(ctx, req, ref, 0, ref.Size)
+		extents, err := c.extentsOf(ctx, confirmed, req, ref, 0, ref.Size)
 		if err != nil {
 			extents = []backend.Extent{{}}
 		}

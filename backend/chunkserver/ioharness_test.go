@@ -344,3 +344,5 @@ func (*scripted) Graft(context.Context, moves.Graft) error { return nil }
 func (*scripted) Adopt(context.Context, backend.VolumeID, *uint64) (bool, uint64, error) {
 	return true, 0, nil
 }
+
+func (*scripted) Confirm(context.Context) error { return nil }

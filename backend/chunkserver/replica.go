@@ -18,6 +18,7 @@ type replica interface {
 	backend.Layers
 	Submit(op *backend.Op)
 	Try(op *backend.Op) bool
+	Confirm(ctx context.Context) error
 	Extents(ctx context.Context, vol backend.VolumeID, chunk backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error)
 	Usage(ctx context.Context, chunks []backend.ChunkRef) (int64, error)
 	Delete(ctx context.Context, vol backend.VolumeID, chunks []backend.ChunkRef) error

@@ -2,12 +2,27 @@ package copyset
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/internal/state"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
+
+// Confirm returns nil when a quorum has confirmed that this replica leads. Whatever it answers from then on includes
+// every change that was acknowledged before the call. Call it before Extents, Changes or List.
+func (r *Replica) Confirm(ctx context.Context) error {
+	l := r.lead.Load()
+	if l == nil {
+		return r.notLeader()
+	}
+	err := r.net.Confirm(ctx)
+	if errors.Is(err, backend.ErrNotLeader) || r.lead.Load() != l {
+		return r.notLeader()
+	}
+	return err
+}
 
 // Extents implements backend.Chunks. Only the leader serves it.
 func (r *Replica) Extents(ctx context.Context, vol backend.VolumeID, chunk backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error) {

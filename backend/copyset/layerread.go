@@ -228,8 +228,10 @@ func (r *reader) readConfirmed(op *backend.Op) error {
 	return r.readAsClient(op)
 }
 
-// readAsClient reads under the lease, and repairs what is damaged.
+// readAsClient reads, and repairs what is damaged. It needs no confirmation, because the data only goes into this
+// leader's own entries.
 func (r *reader) readAsClient(op *backend.Op) error {
+	op.Flags |= backend.FlagTrusted
 	if r.try(op) {
 		return nil
 	}

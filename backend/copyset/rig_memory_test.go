@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 )
 
 // memLog is a log that is always durable, and outlives its replica.
@@ -59,6 +60,20 @@ func (n *memNet) LeaseUntil() time.Time {
 		return time.Time{}
 	}
 	return time.Now().Add(time.Hour)
+}
+
+func (n *memNet) Confirm(ctx context.Context) error {
+	for n.leading.Load() && n.LeaseUntil().IsZero() && ctx.Err() == nil {
+		time.Sleep(time.Millisecond)
+	}
+	if !n.leading.Load() {
+		return backend.ErrNotLeader
+	}
+	return ctx.Err()
+}
+
+func (n *memNet) AfterConfirmation(to raftnet.Confirmer) {
+	go func() { to.Confirmed(n.Confirm(context.Background())) }()
 }
 
 func (n *memNet) AwaitLease(ctx context.Context) error {

@@ -58,6 +58,7 @@ type MDS struct {
 	*cluster.Cluster // nil on one machine
 
 	db        *observedStore
+	leased    store.Leased // nil unless this is one of several MDS
 	now       func() time.Time
 	log       *slog.Logger
 	renewals  *renewals
@@ -133,7 +134,8 @@ func New(db store.Store, opts Options) (*MDS, error) {
 		of.Survey, of.TimeScale = opts.Survey, opts.TimeScale
 		m.Cluster, err = cluster.Open(db, of, opts.Now, opts.Log)
 	}
-	if _, leased := db.(store.Leased); err == nil && leased {
+	m.leased, _ = db.(store.Leased)
+	if err == nil && m.leased != nil {
 		var sessions uint64
 		sessions, err = txn.Read(context.Background(), db, store.SessionIDs.Last)
 		m.firstEpoch = backend.Epoch(sessions)

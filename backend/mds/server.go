@@ -113,7 +113,7 @@ func served(desc grpc.ServiceDesc, current func(context.Context) (*MDS, error), 
 				return nil, pb.ToStatus(err)
 			}
 			_ = grpc.SetTrailer(ctx, metadata.Pairs(pb.TimeScaleKey, strconv.Itoa(int(m.scale)))) // it fails only if the caller is gone
-			reply, err := serve(of(m), ctx, decode, interceptor)
+			reply, err := m.confirmed(ctx, func() (any, error) { return serve(of(m), ctx, decode, interceptor) })
 			if err != nil && errors.Is(pb.ServiceError(err), backend.ErrClosed) {
 				// The term ended meanwhile: say where to ask again.
 				if _, elsewhere := current(ctx); elsewhere != nil {
@@ -124,6 +124,17 @@ func served(desc grpc.ServiceDesc, current func(context.Context) (*MDS, error), 
 		}
 	}
 	return &desc
+}
+
+// confirmed serves a call once a quorum has confirmed that this MDS leads. An MDS that has been replaced unnoticed would
+// give stale answers.
+func (m *MDS) confirmed(ctx context.Context, serve func() (any, error)) (any, error) {
+	if m.leased != nil {
+		if err := m.leased.Confirm(ctx); err != nil {
+			return nil, pb.ToStatus(err)
+		}
+	}
+	return serve()
 }
 
 // intercept names the request after its id, if it has one, and makes errors those of gRPC.

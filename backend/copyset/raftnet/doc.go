@@ -1,5 +1,5 @@
 // Package raftnet carries the raft messages of all copysets between chunkservers, notices at once
-// when a chunkserver dies, and gives leaders leases under which they read. A Net has the links of
+// when a chunkserver dies, and lets leaders confirm that they still lead. A Net has the links of
 // one chunkserver. A Group is the raft.Transport of one copyset on it.
 //
 // # Links
@@ -25,13 +25,24 @@
 // raft sends heartbeats too; they are answered here, from what votes and pings have shown
 // (answerHeartbeat). Without IO, pings are fewer (rest.go), and the leader's raft pauses (pause.go).
 //
+// # Confirmations
+//
+// Claim: if AfterConfirmation succeeds, no leader of a later term had been elected when it was called. So this leader
+// has every write that was acknowledged by then. No clock is involved.
+//
+// A follower answers a ping of the leader of term T with "promised" only if its raft has no unanswered RequestVote, and has
+// seen no term above T. The leader counts itself under the same conditions. So a quorum had not voted in a later term when
+// it answered, which was after the call. Every election needs the vote of one of these.
+//
 // # Leases
 //
+// A lease stops a leader that is cut off from serving even the reads that need no confirmation. Leaders of release 0.5.0
+// rely on it for all reads.
+//
 // Claim: while a leader's LeaseUntil is in the future, no other replica of the group has been
-// elected. So nobody has acknowledged a write that this leader does not know of. The proof does
-// not rely on raft's timeouts, nor on raft's rule not to vote while there is a leader, which
-// TimeoutNow overrides. It needs three things: the leader of a term has the votes of a majority,
-// all votes travel through this package, and clocks run at nearly the same rate.
+// elected. The proof does not rely on raft's timeouts, nor on raft's rule not to vote while there
+// is a leader, which TimeoutNow overrides. It needs three things: the leader of a term has the votes
+// of a majority, all votes travel through this package, and clocks run at nearly the same rate.
 //
 // Promise. A follower that answers a ping of the leader L of term T with "promised" holds back all
 // its votes for Options.Promise from then on:
@@ -77,10 +88,8 @@
 //     has promised.
 //   - Death. A dead process serves no reads. Peers count a process as dead when it comes back with
 //     another incarnation, or when every link from and to it has broken and its address refuses
-//     connections. Net.Close ends the leases before it closes the listener. A firewall that
-//     resets the links of a live process and refuses new ones breaks this rule: configure it to
-//     drop peer traffic, not to reject it. Even then the danger lasts only a moment, not 150 ms,
-//     because a leader stops counting the promise of a follower when the link to it breaks.
+//     connections. Net.Close ends the leases before it closes the listener. A live process behind a firewall that
+//     resets its links and refuses new ones keeps its lease until it notices a broken link.
 //
 // Silence ends no promise. A promise to a silent leader runs out before anybody suspects the
 // leader, because Suspect is longer than Promise. (A peer that was silent and came back within the
@@ -97,8 +106,7 @@
 // Stopped processes. A lease is computed from sending times on the monotonic clock. A process that
 // was stopped and runs again finds its lease expired before it reads from a socket. This needs a
 // clock that runs while the machine does not: if a machine is suspended together with its clock, a
-// lease may be used for too long. Do not suspend virtual machines that serve, and do not migrate
-// them with a pause above 70 ms.
+// lease lasts too long.
 //
 // Membership. The leader's majority is that of the newest configuration given to Configure. Each
 // voter votes by the newest configuration in its log. Raft changes one voter at a time, and

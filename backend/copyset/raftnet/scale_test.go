@@ -15,7 +15,7 @@ func TestALeaseEndsBeforeThePromiseOfAFollowerOfAnyScale(t *testing.T) {
 			g := &Group{net: n, term: 1, leading: leading{on: true, term: 1}, voters: []backend.ServerID{1, 2, 3}, voting: true}
 			n.groups.Store(&map[backend.CopysetID]*Group{7: g})
 			p, sent := &peer{net: n, id: 2}, instant(time.Hour)
-			p.sent[1] = sentPing{1, sent}
+			p.sent[1] = sentPing{seq: 1, at: sent}
 			answer := (&Net{opts: Options{TimeScale: theirs}}).pongHead(1)
 			err := p.onPong(answer.id, timing.Scale(answer.copyset), endEntries(appendEntry(beginEntries(nil), pingEntry{7, 1, statusPromised})))
 			if got, want := time.Duration(instant(g.lease.Load())-sent), timing.Scale(min(ours, theirs)).Copyset().Lease; err != nil || got != want {

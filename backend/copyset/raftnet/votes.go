@@ -112,6 +112,7 @@ func (g *Group) deliverHeldVotes() {
 
 // voteAnswered records that raft has answered a RequestVote. in is nil if raft did not get it.
 func (g *Group) voteAnswered(in *inbound, granted bool) {
+	defer g.confirm()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.votes.unanswered--

@@ -33,4 +33,10 @@ const (
 	CatchUpNeedsEveryFile
 	// ForgetChanges makes a replica forget which blocks have changed, so that every catch-up compares all data.
 	ForgetChanges
+	// TrustLease makes a leader answer every read under its lease alone.
+	TrustLease
+	// ServeUnverified makes a replica serve a block that fails its checksum after a crash, if no peer can judge it.
+	ServeUnverified
+	// DropLogTail makes a replica vote as usual after it has dropped a last write to its log that was not whole.
+	DropLogTail
 )

@@ -57,7 +57,7 @@ func (s *service) Who(ctx context.Context, r *pb.WhoRequest) (*pb.MemberList, er
 	var err error
 	if seen, office := r.GetMetadata(), s.office.Load(); seen != nil && office != nil {
 		list.Older, err = s.lacks(ctx, seen.ToBackend())
-		list.Older = list.Older && office.confirm(ctx) == nil
+		list.Older = list.Older && office.Confirm(ctx) == nil
 	}
 	return list, err
 }

@@ -57,8 +57,7 @@ func (t *term) enter() (leave func(), err error) {
 	return t.running.Done, nil
 }
 
-// View implements store.Store. What was read counts if the lease has not ended before: then nobody
-// else had been elected, and all that was acknowledged was applied here.
+// View implements store.Store. It waits while there is no lease. Only Confirm proves that it shows the newest state.
 func (t *term) View(ctx context.Context, fn func(store.Txn) error) error {
 	leave, err := t.enter()
 	if err != nil {
@@ -69,14 +68,26 @@ func (t *term) View(ctx context.Context, fn func(store.Txn) error) error {
 	if ctx.Err() != nil {
 		return err
 	}
-	if over := t.confirm(ctx); over != nil {
+	if over := t.awaitLease(ctx); over != nil {
 		return over
 	}
 	return err
 }
 
-// confirm returns nil if this member still leads, in this term.
-func (t *term) confirm(ctx context.Context) error {
+// Confirm implements store.Leased.
+func (t *term) Confirm(ctx context.Context) error {
+	defer t.m.leasing.Begin()()
+	err := t.m.links.Confirm(ctx)
+	// In this order: the confirmation may be one of a later term, but this one is over then.
+	err = cmp.Or(err, t.life.Err())
+	if err == nil || ctx.Err() != nil && t.life.Err() == nil {
+		return err
+	}
+	return t.over(err)
+}
+
+// awaitLease returns nil if this member has a lease in this term.
+func (t *term) awaitLease(ctx context.Context) error {
 	if !time.Now().Before(t.m.links.LeaseUntil()) {
 		both, cancel := context.WithCancel(ctx)
 		defer cancel()
@@ -141,7 +152,7 @@ func (t *term) commit(group []*store.Pending) error {
 		case err != nil:
 			return err
 		case changes == nil:
-			err = t.confirm(t.life)
+			err = t.Confirm(t.life)
 		default:
 			err = t.propose(changes)
 		}

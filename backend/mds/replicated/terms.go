@@ -53,7 +53,7 @@ func (m *Member) begin(t *term) {
 func (m *Member) confirmed(t *term) bool {
 	ctx, cancel := context.WithTimeout(t.life, m.opts.Heartbeat)
 	defer cancel()
-	return t.confirm(ctx) == nil
+	return t.Confirm(ctx) == nil
 }
 
 func (m *Member) endTerm(t *term) {

@@ -185,11 +185,12 @@ func (r *Router) Stop() {
 }
 
 // Submit sends a new operation to its leader, now or as soon as there is one. It sets op.Done.
-// now is a time that has just passed.
+// now is a time that has just passed. A read keeps backend.FlagTrusted only for a leader that has earned it.
 func (r *Router) Submit(op *backend.Op, caller Caller, now time.Time) {
 	o := operations.Get().(*Operation)
 	c := r.copyset(op.Chunk.Copyset)
 	o.router, o.copyset, o.op, o.caller = r, c, op, caller
+	o.mayTrust = op.Kind == backend.OpRead && op.Flags.Has(backend.FlagTrusted)
 	op.Done = o
 	send, wake, err := c.admit(o, now)
 	if err != nil {
