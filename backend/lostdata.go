@@ -12,3 +12,14 @@ type LostRange struct {
 	Name      string
 	VolumeOff int64
 }
+
+// RangesOf joins blocks of a chunk, which are in ascending order, into ranges.
+func RangesOf(volume VolumeID, chunk ChunkID, blocks []int) (ranges []LostRange) {
+	for i, block := range blocks {
+		if i == 0 || block != blocks[i-1]+1 {
+			ranges = append(ranges, LostRange{Volume: volume, Chunk: chunk, ChunkOff: int64(block) * ChecksumBlock})
+		}
+		ranges[len(ranges)-1].Len += ChecksumBlock
+	}
+	return ranges
+}

@@ -253,7 +253,7 @@ func (p *player) submit(kind, name string, chunk uint64) {
 	perChunk := scriptGeometry.ChunkSize / 4096
 	off := (int64(chunk)+p.next/perChunk*2)*scriptGeometry.ChunkSize + p.next%perChunk*4096
 	p.next++
-	r := &Request{Op: map[string]backend.OpKind{"write": backend.OpWrite, "read": backend.OpRead, "flush": backend.OpFlush}[kind]}
+	r := &Request{Op: map[string]backend.OpKind{"write": backend.OpWrite, "read": backend.OpRead, "flush": backend.OpFlush}[kind], SoleWriter: true}
 	if r.Op != backend.OpFlush {
 		r.Off, r.Len, r.Data = off, 4096, make([]byte, 4096)
 	}

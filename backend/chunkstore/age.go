@@ -14,7 +14,8 @@ import (
 //	  0  magic     8 bytes  "CurveAge"
 //	  8  chunk id  u64
 //	 16  age       u64
-//	 24  reserved  484      zeros
+//	 24  token     u64      of the shadow that has followed all changes since the dirty mark, or 0
+//	 32  reserved  476      zeros
 //	508  sum       u32      crc32c of bytes 0 to 507
 //
 // The age grows with each dirty mark, and a chunk that is made again begins above its last age. So
@@ -25,22 +26,23 @@ const (
 	ageOff   = sectorSize
 )
 
-func encodeAge(dst []byte, id backend.ChunkID, age uint64) {
+func encodeAge(dst []byte, id backend.ChunkID, age, token uint64) {
 	clear(dst[:sectorSize])
 	copy(dst, ageMagic)
 	binary.LittleEndian.PutUint64(dst[8:], uint64(id))
 	binary.LittleEndian.PutUint64(dst[16:], age)
+	binary.LittleEndian.PutUint64(dst[24:], token)
 	binary.LittleEndian.PutUint32(dst[headerSumOff:], crc32.Checksum(dst[:headerSumOff], castagnoli))
 }
 
-// decodeAge returns the age, 0 if it is not known.
-func decodeAge(src []byte, id backend.ChunkID) uint64 {
+// decodeAge returns the age and the token, 0 if they are not known.
+func decodeAge(src []byte, id backend.ChunkID) (age, token uint64) {
 	le := binary.LittleEndian
 	if string(src[:8]) != ageMagic || le.Uint64(src[8:]) != uint64(id) ||
 		le.Uint32(src[headerSumOff:]) != crc32.Checksum(src[:headerSumOff], castagnoli) {
-		return 0
+		return 0, 0
 	}
-	return le.Uint64(src[16:])
+	return le.Uint64(src[16:]), le.Uint64(src[24:])
 }
 
 // Age returns the age of a chunk's file, 0 if it is not known. It reports whether there is a file,

@@ -247,12 +247,15 @@ func (s *scrubber) verifyStep(ctx context.Context, ref backend.ChunkRef, vol bac
 	return read, nil
 }
 
-// StillDamaged says whether one of the blocks does not match its checksum, or is lost.
+// StillDamaged says whether one of the blocks does not match its checksum, is lost, or is unverified.
 func (s *scrubber) StillDamaged(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, blocks []int) (bool, error) {
 	for _, block := range blocks {
 		_, err := s.Blocks(ctx, ref, vol, block, 1, nil, false, func(int, []byte) error { return nil })
 		if err != nil {
 			return isDamage(err), err
+		}
+		if unverified, _, err := s.Unverified(ctx, ref, vol, block, 1); len(unverified) > 0 || err != nil {
+			return len(unverified) > 0, err
 		}
 	}
 	return false, nil

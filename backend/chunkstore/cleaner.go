@@ -29,7 +29,8 @@ func (m *dirtyMarks) stop() {
 	m.cleanDone.Wait()
 }
 
-// cleanIdle cleans the dirty chunks that have not changed for a number of ticks.
+// cleanIdle cleans the dirty chunks that have not changed for a number of ticks. It tends each of the others once in
+// cleanTicks.
 func (m *dirtyMarks) cleanIdle(ticks uint32) {
 	var batch []*chunk
 	for i := range m.index.shards {
@@ -40,6 +41,8 @@ func (m *dirtyMarks) cleanIdle(ticks uint32) {
 			}
 			if m.tick.Load()-c.touched.Load() >= ticks {
 				m.cleanIfIdle(c)
+			} else if (m.tick.Load()+hashChunk(c.id))%cleanTicks == 0 {
+				m.tend(c)
 			}
 		}
 		clear(batch)
@@ -59,6 +62,43 @@ func (m *dirtyMarks) cleanIfIdle(c *chunk) {
 	if err != nil && !errors.Is(err, errChanged) {
 		m.log.Error("cannot clean an idle chunk", "chunk", c.id, "err", err)
 	}
+}
+
+// tend does for a chunk that stays dirty what cleaning would do for its checksums. It checks the blocks that a crash has left
+// unchecked. Without replicas it also writes the table, so that a power cut leaves few blocks with an old checksum.
+func (m *dirtyMarks) tend(c *chunk) {
+	c.sync.Lock()
+	defer c.sync.Unlock()
+	if c.gone || c.state != stateDirty || c.poison.Load() != nil || m.frozen.Load() {
+		return
+	}
+	err := m.recovery.checkIdle(c)
+	if err == nil && !c.replicated {
+		err = m.keepTable(c)
+	}
+	if err != nil {
+		m.log.Error("cannot store the checksums of a chunk", "chunk", c.id, "err", err)
+	}
+}
+
+// keepTable writes the table of a dirty chunk without unchecked blocks, and has the shadow follow it. Caller holds sync.
+func (m *dirtyMarks) keepTable(c *chunk) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.table != nil && !c.newBlocks {
+		if err := m.tables.writeTable(c); err != nil {
+			return err
+		}
+	}
+	if c.age == 0 || c.token == m.shadow.token.Load() {
+		return nil
+	}
+	if err := m.files.reopenFile(c); err != nil {
+		return err
+	}
+	// The file may have the token even after an error, so the shadow follows the chunk in any case.
+	c.token = m.shadow.copyDirtyPages(c)
+	return m.writeDirtyHeader(c, c.age, c.token)
 }
 
 // syncManifest makes the entries of new files durable. An error loses no data.
@@ -90,6 +130,9 @@ func (m *dirtyMarks) closeChunk(c *chunk) (err error) {
 	} else {
 		for err = errChanged; errors.Is(err, errChanged); {
 			err = m.clean(c)
+		}
+		if err != nil {
+			m.shadow.void(err) // The slots are about to be freed, and the file may lack their entries.
 		}
 	}
 	c.mu.Lock()

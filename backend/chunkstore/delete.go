@@ -108,7 +108,7 @@ func (cc *chunkCache) removeFile(id backend.ChunkID) error {
 		return err
 	}
 	cc.index.removeFile(id)
-	cc.recovery.unverified.set(id, false)
+	cc.suspects.set(id, backend.LostRange{})
 	cc.forget(c)
 	return nil
 }
@@ -122,6 +122,7 @@ func (cc *chunkCache) unlink(c *chunk) error {
 	if err := cc.files.maps.remove(c); err != nil {
 		return disk.Error("remove "+c.id.String(), err)
 	}
+	cc.shadow.forget(c.id)
 	return nil
 }
 

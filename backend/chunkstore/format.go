@@ -15,7 +15,7 @@ import (
 //
 //	0       +--------------------------------------------------------------+
 //	        | header, one sector of 512; see below. Then the age (age.go).  |
-//	        | Then the unverified blocks (unverified.go). The rest is 0.    |
+//	        | Then the suspect blocks (suspect.go). The rest is 0.          |
 //	4096    +--------------------------------------------------------------+
 //	        | table: a u32 per 4 KiB block of the chunk.                    |
 //	        |   0      the block has no space and reads as zeros            |
@@ -23,7 +23,7 @@ import (
 //	        | padded with zeros to a multiple of 4096                       |
 //	sealOff +--------------------------------------------------------------+
 //	        | seal, one sector, written once after the first full sync.     |
-//	        | Rest of the page is 0.                                        |
+//	        | Then the written blocks (suspect.go). The rest is 0.          |
 //	mapOff  +--------------------------------------------------------------+
 //	        | from version 2: the map of the data that is in places instead |
 //	        | of this file, and in version 3 its masks (package places)     |
@@ -128,6 +128,8 @@ func layoutOf(chunkSize int64) layout {
 	l.dataOff = alignUp(l.sealOff+pageSize, dataAlign)
 	return l
 }
+
+func (l layout) tablePages() int { return int(alignUp(l.tableBytes, pageSize) / pageSize) }
 
 func (l layout) mapOff() int64 { return l.sealOff + pageSize }
 

@@ -21,13 +21,14 @@ type chunkCache struct {
 	tables   *tableCache
 	syncer   *syncer
 	recovery *recovery
+	shadow   *shadow
 
 	inspector *inspector
 }
 
 func (cc *chunkCache) newChunk(ref backend.ChunkRef, vol *volume) *chunk {
 	return &chunk{id: ref.ID, lay: layoutOf(ref.Size), path: cc.dir.pathOf(ref.ID), vol: vol, dirtyPos: -1,
-		upper: cc.opts.Layers && ref.ID>>layerShift != 0}
+		replicated: cc.opts.Replicated, upper: cc.opts.Layers && ref.ID>>layerShift != 0}
 }
 
 // open returns the chunk in memory, and loads it if need be. The caller locks it. If it is gone by
@@ -56,6 +57,9 @@ func (cc *chunkCache) open(ref backend.ChunkRef, vol *volume) (*chunk, error) {
 	}
 	if err := cc.load(c); err != nil {
 		cc.forget(c)
+		if isDamage(err) && !isLostFile(err) && !c.replicated {
+			cc.suspects.setUnusable(c.id, vol.id, c.lay.size)
+		}
 		return nil, err
 	}
 	if first {
@@ -102,8 +106,8 @@ func (cc *chunkCache) clearAbsent(c *chunk) {
 	cc.tables.dropTable(c)
 	c.file, c.state, c.dirtyPages, c.duePages = nil, stateAbsent, 0, 0
 	c.synced, c.sealed, c.newBlocks, c.mapped, c.masked = false, false, false, false, false
-	c.unverified, c.withheld = blockSet{}, blockSet{}
-	cc.recovery.unverified.set(c.id, false)
+	c.suspects = suspects{}
+	cc.suspects.update(c)
 	c.hiding, c.unchecked, c.uncopied = blockRange{}, blockSet{}, nil
 	c.poison.Store(nil)
 }
@@ -129,18 +133,20 @@ func (cc *chunkCache) load(c *chunk) error {
 	if err := cc.completeCreation(c, want); err != nil {
 		return err
 	}
-	age := decodeAge(head[ageOff:], c.id)
+	c.age, c.token = decodeAge(head[ageOff:], c.id)
 	c.mapped, c.masked = h.mapped, h.masked
 	if err := cc.files.maps.load(c); err != nil {
 		return err
 	}
-	cc.index.expect(c.id, age)
+	cc.index.expect(c.id, c.age)
 	if !cc.frozen.Load() {
-		cc.manifest.add(c.id, max(age, 1))
+		cc.manifest.add(c.id, max(c.age, 1))
 	}
 	c.vol = cc.volumes.get(h.volume)
 	cc.files.maps.trimmed.note(c)
-	cc.recovery.loadUnverified(c, &head)
+	if err := cc.syncer.loadSuspects(c, &head); err != nil {
+		return err
+	}
 	cc.tables.allocTable(c)
 	if err := c.readFile(c.table, tableOff); err != nil {
 		return err
@@ -173,7 +179,7 @@ func (cc *chunkCache) checkHead(c *chunk, head *[pageSize]byte, want uint64) (he
 	if h.size != c.lay.size {
 		return header{}, fmt.Errorf("%w: %v is of %d bytes, the operation says %d", backend.ErrInvalid, c.id, h.size, c.lay.size)
 	}
-	age := decodeAge(head[ageOff:], c.id)
+	age, _ := decodeAge(head[ageOff:], c.id)
 	if age != 0 && age < want {
 		return header{}, lostFileError{fmt.Errorf("%w: file of %v is an old copy: the age of %s is %d, it was %d before%s", backend.ErrChecksum, c.id, c.path, age, want, cc.manifest.cure())}
 	}

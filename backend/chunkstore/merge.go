@@ -56,6 +56,8 @@ type merge struct {
 	// removed is the file of a layer that was removed. Closing it frees its space, for which no client must wait.
 	removed disk.File
 	buf     []byte
+	// lost has the blocks for which read has returned LostBlock since the last copy.
+	lost []int
 }
 
 // findPair finds two neighbours that no snapshot tells apart, from a version on. It forgets layers without a file.
@@ -232,6 +234,10 @@ func (m *merge) copy(ctx context.Context, from, to uint32, blocks []bool) error 
 			return err
 		}
 	}
+	if len(m.lost) > 0 {
+		m.cache.judge(m.layer(to), m.volume, m.lost)
+		m.lost = nil
+	}
 	if c, _ := m.index.lookup(m.layer(to).ID); c != nil && !m.opts.planted.has(mergeUnsynced) {
 		return m.syncer.flushNow(c) // if it is gone from memory, it is durable
 	}
@@ -261,6 +267,7 @@ func (m *merge) read(from uint32, first int, wanted []bool) ([]byte, error) {
 		err := c.readBlocks(content, block, mayWait)
 		if isDamage(err) {
 			copy(content, LostBlock)
+			m.lost = append(m.lost, block)
 		} else if err != nil {
 			return nil, err
 		}

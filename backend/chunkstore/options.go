@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
@@ -41,6 +42,12 @@ type Options struct {
 	// is missing, empty or an old copy is damage, as after Expect. Open makes a missing manifest from the
 	// directory. Remove it if the directory was changed without it.
 	Manifest string
+	// Shadow is the path of a file that keeps the checksums when the process is killed, "" for none: see shadow.go. Remove it
+	// if the directory was changed without it.
+	Shadow string
+	// Recomputed, if set, is told which blocks of a chunk have got a new checksum because unflushed writes may have reached
+	// them before a power cut. It must not block, and must not call the store.
+	Recomputed func(volume backend.VolumeID, chunk backend.ChunkID, blocks []int)
 	// ReadOnly opens the directory without ever writing to it. Changes fail with
 	// backend.ErrReadOnly.
 	ReadOnly bool

@@ -47,7 +47,7 @@ func smallOptions() chunkstore.Options {
 	return chunkstore.Options{
 		WriteWorkers: 2, ReadWorkers: 1, FlushWorkers: 1, SyncWorkers: 2, QueueDepth: 32, MaxOpenChunks: 4,
 		TableMemory: 3 * modelChunkSize / block * 4, // of three chunks
-		CleanAfter:  time.Hour, Logger: quiet, Layers: true, Manifest: manifestPath,
+		CleanAfter:  time.Hour, Logger: quiet, Layers: true, Manifest: manifestPath, Shadow: "/data/shadow",
 	}
 }
 

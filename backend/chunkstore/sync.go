@@ -18,6 +18,7 @@ type syncer struct {
 	index    *index
 	manifest *manifest
 	files    *openFiles
+	shadow   *shadow
 }
 
 // tableBuf has the table pages that a flush writes.
@@ -89,7 +90,9 @@ type chunkFlush struct {
 	buf   *tableBuf
 	// syncs: the file must be synced. dataFirst: also before the table is written.
 	syncs, dataFirst bool
-	err              error
+	// suspects are the suspect blocks at the beginning, or nil unless their list is to be shortened.
+	suspects *blockSet
+	err      error
 }
 
 func (s *syncer) beginFlush(c *chunk, forRun bool) chunkFlush {
@@ -114,6 +117,10 @@ func (s *syncer) beginFlush(c *chunk, forRun bool) chunkFlush {
 	}
 	f.syncs = c.file != nil && (f.gen != c.flushedGen || f.pages != 0 || !c.synced)
 	f.dataFirst = f.syncs && c.newBlocks && !s.opts.planted.has(entriesFirst)
+	if f.syncs && c.suspects.due {
+		f.suspects, f.dataFirst = new(c.suspects.clone()), true
+		c.suspects.due = false
+	}
 	c.dirtyPages &^= f.pages
 	c.duePages, c.newBlocks = 0, false
 	if p := c.poison.Load(); p != nil {
@@ -128,9 +135,25 @@ func (s *syncer) flushFiles(all []chunkFlush) {
 	for i := range all {
 		if f := &all[i]; f.syncs && f.err == nil && !s.opts.planted.has(skipTableWrite) {
 			f.err = f.writeTablePages()
+			s.flushSuspects(f)
 		}
 	}
 	s.syncFiles(all, func(f chunkFlush) bool { return f.syncs })
+}
+
+// flushSuspects shortens the list of suspect blocks if that is due. After a failure it stays due.
+func (s *syncer) flushSuspects(f *chunkFlush) {
+	if f.suspects == nil {
+		return
+	}
+	if f.err == nil {
+		f.err = s.shortenSuspects(f.c, *f.suspects)
+	}
+	if f.err != nil {
+		f.c.mu.RLock()
+		f.c.suspects.due = true
+		f.c.mu.RUnlock()
+	}
 }
 
 // syncFiles syncs the chosen files, and poisons the chunks for which that fails.
@@ -268,6 +291,7 @@ func (s *syncer) poison(c *chunk, err error) error {
 	p := &poisonError{err: err}
 	if c.poison.CompareAndSwap(nil, p) {
 		s.counters.poisoned.Add(1)
+		s.shadow.void(err)
 		s.log.Error("a sync failed: changes and flushes of this chunk fail from now on", "chunk", c.id, "volume", c.vol.id, "err", err)
 	}
 	c.mu.Lock()

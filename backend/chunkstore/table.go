@@ -13,7 +13,8 @@ import (
 // though perhaps only in the page cache, and is read again when it is needed.
 type tableCache struct {
 	*common
-	files *openFiles
+	files  *openFiles
+	shadow *shadow
 
 	// forget removes a chunk from memory. Caller holds both locks.
 	forget func(*chunk)
@@ -124,9 +125,6 @@ func (t *tableCache) evictTable(c *chunk) table {
 // writeTable writes the dirty pages of the table to the file, without a sync, and sets tableSum.
 // Caller holds both locks.
 func (t *tableCache) writeTable(c *chunk) error {
-	if c.dirtyPages == 0 && c.tableSum != 0 {
-		return nil
-	}
 	if c.dirtyPages != 0 {
 		first, end := bits.TrailingZeros32(c.dirtyPages), bits.Len32(c.dirtyPages)
 		if _, err := c.file.WriteAt(c.table.pages(first, end), int64(tableOff+first*pageSize)); err != nil {
@@ -134,7 +132,10 @@ func (t *tableCache) writeTable(c *chunk) error {
 		}
 		c.dirtyPages, c.duePages, c.synced = 0, 0, false
 	}
-	c.tableSum = c.table.sum()
+	t.shadow.release(c)
+	if c.tableSum == 0 {
+		c.tableSum = c.table.sum()
+	}
 	return nil
 }
 
@@ -144,6 +145,7 @@ func (t *tableCache) dropTable(c *chunk) {
 		return
 	}
 	t.files.maps.noteHoles(c)
+	t.shadow.release(c)
 	c.table = nil
 	t.loaded.remove(c)
 	t.bytes.Add(-c.lay.tableBytes)

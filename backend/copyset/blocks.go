@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
@@ -65,16 +66,23 @@ func (r *Replica) Export(ctx context.Context, req ExportRequest, emit func(Block
 // exportFile emits the chosen blocks among count of a chunk that exists according to the log.
 func (r *Replica) exportFile(ctx context.Context, req ExportRequest, count int, emit func(Block) error) (info ExportInfo, err error) {
 	// Before the blocks are read: one that is mended in between must not pass for verified.
-	info.Unverified, err = r.unverifiedAmong(ctx, req, count)
-	if err == nil && len(info.Unverified) > 0 && req.Count == 0 && req.Only == nil && r.verifier.ready() {
-		// A replica is being made, and may take the place of one that knows better. What cannot be confirmed now
-		// is sent as unverified.
-		_, _ = r.verifier.confirm(ctx, wholeChunk(req.Chunk, req.Volume), askEnough)
-		info.Unverified, err = r.unverifiedAmong(ctx, req, count)
+	ready := r.verifier.ready()
+	var unwritten []int
+	info.Unverified, unwritten, err = r.unverifiedAmong(ctx, req, count)
+	if err == nil && len(info.Unverified) > 0 && req.Count == 0 && ready {
+		// The replica that catches up may take the place of one that knows better.
+		_, _ = r.verifier.confirm(ctx, chunkPart{req.Chunk, req.Volume, info.Unverified[0], info.Unverified[len(info.Unverified)-1] + 1 - info.Unverified[0]})
+		info.Unverified, unwritten, err = r.unverifiedAmong(ctx, req, count)
+	}
+	if !ready {
+		unwritten = nil // The replay may still rewrite them, here and at the caller.
 	}
 	switch {
+	case err == nil && len(unwritten) > 0 && !req.Lost:
+		err = fmt.Errorf("%w: %d blocks of %v do not match their checksums", backend.ErrChecksum, len(unwritten), req.Chunk.ID)
 	case err == nil:
-		info.Exists, err = r.sendBlocks(ctx, req, count, emit)
+		info.Unverified = slices.DeleteFunc(info.Unverified, func(block int) bool { return isAmong(unwritten, block) })
+		info.Exists, err = r.sendExcept(ctx, req, count, unwritten, emit)
 	case rare.CatchUpNeedsEveryFile.Planted():
 	case errors.Is(err, backend.ErrChecksum) && r.replay.deletedAgain(req.Chunk.ID):
 		// The files are ahead of the raft snapshot, and a leader cannot replay its log before a follower has caught up.
@@ -89,18 +97,32 @@ func (r *Replica) exportFile(ctx context.Context, req ExportRequest, count int, 
 
 // unverifiedAmong returns which of the chosen blocks among count are unverified. It asks about no others, because after
 // a crash the store must read each block that it is asked about.
-func (c *core) unverifiedAmong(ctx context.Context, req ExportRequest, count int) (unverified []int, err error) {
+func (c *core) unverifiedAmong(ctx context.Context, req ExportRequest, count int) (unverified, unwritten []int, err error) {
 	if req.Only == nil {
 		return c.store.Unverified(ctx, req.Chunk, req.Volume, req.First, count)
 	}
 	for first, n := range req.Only.runs(req.First, req.First+count) {
-		blocks, err := c.store.Unverified(ctx, req.Chunk, req.Volume, first, n)
+		blocks, unexplained, err := c.store.Unverified(ctx, req.Chunk, req.Volume, first, n)
 		if err != nil {
-			return nil, err
+			return nil, nil, err
 		}
-		unverified = append(unverified, blocks...)
+		unverified, unwritten = append(unverified, blocks...), append(unwritten, unexplained...)
 	}
-	return unverified, nil
+	return unverified, unwritten, nil
+}
+
+// sendExcept is sendBlocks, but emits chunkstore.LostBlock for some blocks, after all others.
+func (c *core) sendExcept(ctx context.Context, req ExportRequest, count int, lost []int, emit func(Block) error) (exists bool, err error) {
+	exists, err = c.sendBlocks(ctx, req, count, func(b Block) error {
+		if isAmong(lost, b.Index) {
+			return nil
+		}
+		return emit(b)
+	})
+	for i := 0; i < len(lost) && err == nil; i++ {
+		err = emit(Block{Index: lost[i], Data: chunkstore.LostBlock})
+	}
+	return exists, err
 }
 
 // sendLost emits chunkstore.LostBlock for the chosen blocks among count.

@@ -55,7 +55,7 @@ func (s *scrubber) takeDigest(index, tag uint64, chunk backend.ChunkID) {
 
 // verifiedSums refuses a chunk with unverified blocks: they must not outvote a good one.
 func (s *scrubber) verifiedSums(in chunkPart) ([]uint32, error) {
-	blocks, err := s.store.Unverified(s.ctx, in.ref, in.vol, in.first, in.count)
+	blocks, _, err := s.store.Unverified(s.ctx, in.ref, in.vol, in.first, in.count)
 	if err != nil {
 		return nil, err
 	}

@@ -111,8 +111,8 @@ func (c *fileCheck) heal(id backend.ChunkID) bool {
 		return some && lost.everywhere() // the status names the lost blocks
 	}
 	// In a chunk that was dirty, the store takes missing data for a trim. Only the peers know better.
-	v, err := c.verifier.confirm(c.ctx, wholeChunk(ref, info.Volume), askAll)
-	return err == nil && (len(v.open) == 0 || v.complete)
+	v, err := c.verifier.confirm(c.ctx, wholeChunk(ref, info.Volume))
+	return err == nil && (len(v.open) == 0 || len(v.silent) == 0)
 }
 
 // assumedAges stands in for ages that cannot be read: every chunk of the raft snapshot has a file. If one had none, its

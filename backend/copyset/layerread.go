@@ -139,7 +139,7 @@ func (r *reader) changes(op *backend.Op, since uint32, dst []backend.Extent) ([]
 	return dst, err
 }
 
-// fileExtents appends the extents of a chunk or layer. If it had to confirm holes or to repair the file, it returns
+// fileExtents appends the extents of a chunk or layer. If it had to repair the file, it returns
 // errParked instead.
 func (r *reader) fileExtents(ctx context.Context, vol backend.VolumeID, file backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error) {
 	dst, err := r.store.Extents(ctx, vol, file, off, length, dst)
@@ -149,14 +149,7 @@ func (r *reader) fileExtents(ctx context.Context, vol backend.VolumeID, file bac
 			return dst, errParked
 		}
 	}
-	if !errors.Is(err, chunkstore.ErrUnverified) {
-		return dst, err
-	}
-	in := state.BlocksOf(&backend.Op{Off: off, Len: length})
-	if _, err := r.verifier.confirm(ctx, chunkPart{file, vol, in.First, in.Last + 1 - in.First}, askEnough); err != nil {
-		return dst, fmt.Errorf("%w: compare %v with its other replicas: %v", backend.ErrIO, file.ID, err)
-	}
-	return dst, errParked
+	return dst, err
 }
 
 // leadersExtents calls find when the range of probe could be read.
@@ -212,20 +205,6 @@ func (r *reader) awaitReadable(ctx context.Context, l *leadership) error {
 		return r.sleep(leaseRetry)
 	}
 	return nil
-}
-
-// readConfirmed reads one block. It refuses an unverified one that no peer has too, while one that may know better
-// is silent: a move would replace the good copies.
-func (r *reader) readConfirmed(op *backend.Op) error {
-	volume, upTo := state.SplitView(op.Volume)
-	block := int(op.Off / BlockBytes)
-	file := state.LayerRef(op.Chunk, r.state.Layers.Shown(op.Chunk.ID).Source(block, upTo))
-	if blocks, _ := r.store.Unverified(r.ctx, file, volume, block, 1); len(blocks) > 0 { // the read repairs damage
-		if v, err := r.verifier.confirm(r.ctx, chunkPart{file, volume, block, 1}, askEnough); err != nil || len(v.open) > 0 && !v.complete {
-			return chunkstore.ErrUnverified
-		}
-	}
-	return r.readAsClient(op)
 }
 
 // readAsClient reads, and repairs what is damaged. It needs no confirmation, because the data only goes into this

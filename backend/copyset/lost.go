@@ -240,15 +240,9 @@ func (l *lostChunks) ranges() (all []backend.LostRange) {
 	gone, _ := l.split()
 	for _, c := range gone {
 		chunk, _ := state.SplitLayerID(c.ref.ID)
-		for i, block := range c.blocks {
-			switch {
-			case i > 0 && block == c.blocks[i-1]+1:
-				all[len(all)-1].Len += BlockBytes
-			case len(all) == backend.MaxLostRanges:
-				return all
-			default:
-				all = append(all, backend.LostRange{Volume: c.vol, Chunk: chunk, ChunkOff: int64(block) * BlockBytes, Len: BlockBytes})
-			}
+		all = append(all, backend.RangesOf(c.vol, chunk, c.blocks)...)
+		if len(all) >= backend.MaxLostRanges {
+			return all[:backend.MaxLostRanges]
 		}
 	}
 	return all

@@ -56,7 +56,7 @@ func (g *merger) mergeAll(l *leadership) (failed error) {
 			if !some {
 				break
 			}
-			if err := g.merge(work); errors.Is(err, chunkstore.ErrUnverified) || errors.Is(err, backend.ErrOverload) {
+			if err := g.merge(work); errors.Is(err, backend.ErrIO) || errors.Is(err, backend.ErrOverload) {
 				g.state.MergeDue.Store(true)
 				break
 			} else if err != nil {
@@ -77,9 +77,29 @@ var blocksMerged = rare.Mark("merge: blocks of a removed snapshot move to anothe
 func (g *merger) merge(work state.MergeWork) error {
 	if len(work.Blocks) > 0 {
 		blocksMerged.Reached()
-		return g.moveHome(work.View, work.Chunk, work.Blocks, g.reads.readConfirmed)
+		return g.moveWithDamage(work)
 	}
 	return g.prop.commit(g.ctx, state.KindDelete, 1, work.EncodeDelete())
+}
+
+// moveWithDamage moves chunkstore.LostBlock in the place of each block that no replica has, so that such a block does not
+// keep its layer for ever. It then reads the last of them, so that the status goes on naming the damage.
+func (g *merger) moveWithDamage(work state.MergeWork) error {
+	var again *backend.Op
+	err := g.moveHome(work.View, work.Chunk, work.Blocks, func(op *backend.Op) error {
+		err := g.reads.readAsClient(op)
+		if lost, some := errors.AsType[*lostError](err); !some || !lost.everywhere() {
+			return err
+		}
+		copy(op.Data, chunkstore.LostBlock)
+		op.Hole, again = false, new(*op)
+		return nil
+	})
+	if err == nil && again != nil {
+		again.Data = make([]byte, again.Len)
+		_ = g.reads.readAsClient(again)
+	}
+	return err
 }
 
 // moveHome moves as many of the blocks as fit into an entry.

@@ -7,14 +7,21 @@ import (
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 )
 
-// poll is what the replicas have where this one has unverified blocks.
+// poll is what the replicas have where this one has unverified blocks. It decides each block by these rules:
+//
+//   - A verified copy is right.
+//   - An unverified copy is a witness only if its replica has replayed a change of a part of the block. Nothing explains
+//     the mismatch of any other, and its replica sends it as lost.
+//   - Two witnesses that agree are right, because they have not rotted in the same way.
+//   - When all voters have answered, a single witness is right, and without any the block is lost.
 type poll struct {
-	blocks []int
+	// unwritten are those of the blocks of which this replica is no witness.
+	blocks, unwritten []int
 	// own are the fingerprints from block first on.
 	first int
 	own   []uint64
-	// asked is the number of other voters, and copies has their answers so far.
-	asked  int
+	// asked are the other voters, and copies has their answers so far.
+	asked  []backend.ServerID
 	copies []*peerCopy
 }
 
@@ -27,14 +34,13 @@ type peerCopy struct {
 
 // verdicts sorts unverified blocks.
 type verdicts struct {
-	// likely are those that a peer has too, while one that may know better has not answered. Of the open
-	// ones, nothing is known.
-	right, likely, open []int
-	// wrong are listed under a peer that has the right ones. upTo is the newest entry that these may be from.
+	// The open blocks wait for a silent voter. If there is none, their witnesses differ.
+	right, lost, open []int
+	// wrong are listed under a peer that has the right ones. upTo is the newest entry that a copy may be from.
 	wrong map[backend.ServerID][]int
 	upTo  uint64
-	// complete: all voters have answered.
-	complete bool
+	// silent are the voters that have not answered.
+	silent []backend.ServerID
 }
 
 var (
@@ -51,17 +57,22 @@ func isAmong(sorted []int, block int) bool {
 }
 
 func (p *poll) judge() verdicts {
-	v := verdicts{wrong: map[backend.ServerID][]int{}, complete: len(p.copies) == p.asked}
+	v := verdicts{wrong: map[backend.ServerID][]int{}}
+	v.silent = slices.DeleteFunc(slices.Clone(p.asked), func(id backend.ServerID) bool {
+		return slices.ContainsFunc(p.copies, func(c *peerCopy) bool { return c.server == id })
+	})
+	for _, c := range p.copies {
+		v.upTo = max(v.upTo, c.Applied)
+	}
 	for _, block := range p.blocks {
-		at := block - p.first
-		switch best, agree := p.best(block), p.having(at, p.own[at]); {
-		case best != nil && !sameContent(best.prints[at], p.own[at]):
-			v.wrong[best.server] = append(v.wrong[best.server], block)
-			v.upTo = max(v.upTo, best.Applied)
-		case best != nil, p.having(at, lostPrint) == p.asked: // or there is no other copy
+		at, witnesses := block-p.first, p.witnesses(block)
+		switch best := p.best(block, witnesses); {
+		case best != nil && sameContent(best.prints[at], p.own[at]):
 			v.right = append(v.right, block)
-		case agree > 0:
-			v.likely = append(v.likely, block)
+		case best != nil:
+			v.wrong[best.server] = append(v.wrong[best.server], block)
+		case len(witnesses) == 0 && len(v.silent) == 0:
+			v.lost = append(v.lost, block)
 		default:
 			v.open = append(v.open, block)
 		}
@@ -69,32 +80,28 @@ func (p *poll) judge() verdicts {
 	return v
 }
 
-// best returns a peer that is right about a block, nil if none is known. A verified copy counts for more than
-// any number of others, which may be copies of each other. So a majority counts only when all have answered.
-func (p *poll) best(block int) (majority *peerCopy) {
-	at := block - p.first
-	for _, c := range p.copies {
-		votes := p.having(at, c.prints[at])
-		if sameContent(c.prints[at], p.own[at]) {
-			votes++
-		}
-		switch {
-		case c.prints[at] == lostPrint:
-		case !isAmong(c.Unverified, block):
-			return c
-		case len(p.copies) == p.asked && 2*votes > p.asked+1:
-			majority = c
-		}
+// witnesses returns the copies of a block that count, this replica's last.
+func (p *poll) witnesses(block int) []*peerCopy {
+	all := slices.Clone(p.copies)
+	if !isAmong(p.unwritten, block) {
+		all = append(all, &peerCopy{ExportInfo: ExportInfo{Unverified: p.blocks}, prints: p.own})
 	}
-	return majority
+	return slices.DeleteFunc(all, func(c *peerCopy) bool { return c.prints[block-p.first] == lostPrint })
 }
 
-// having counts the peers with a content.
-func (p *poll) having(at int, content uint64) (n int) {
-	for _, c := range p.copies {
-		if sameContent(c.prints[at], content) {
-			n++
+// best returns a witness that is right about a block, nil if none is known.
+func (p *poll) best(block int, witnesses []*peerCopy) *peerCopy {
+	if i := slices.IndexFunc(witnesses, func(c *peerCopy) bool { return !isAmong(c.Unverified, block) }); i >= 0 {
+		return witnesses[i]
+	}
+	at := block - p.first
+	for i, c := range witnesses {
+		if slices.ContainsFunc(witnesses[i+1:], func(other *peerCopy) bool { return sameContent(other.prints[at], c.prints[at]) }) {
+			return c
 		}
 	}
-	return n
+	if len(witnesses) == 1 && len(p.copies) == len(p.asked) {
+		return witnesses[0]
+	}
+	return nil
 }

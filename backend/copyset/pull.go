@@ -126,7 +126,7 @@ func (n *installer) pullFrom(ctx context.Context, server backend.ServerID, req E
 
 // checkFile returns an error if the file of a chunk is missing or damaged as a whole. It reads no data to speak of.
 func (n *installer) checkFile(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID) error {
-	_, err := n.store.Unverified(ctx, ref, vol, 0, 1)
+	_, _, err := n.store.Unverified(ctx, ref, vol, 0, 1)
 	return err
 }
 

@@ -71,9 +71,9 @@ func ReleaseLock(f *os.File) error {
 func isFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
 
 func writeLockText(f *os.File, text string) error {
-	// The last two bytes stay as they are: see filesys.Stamp. A new file has the stamp.
-	const room = lockTextSize - 2
-	end := []byte("\t\n")
+	// The last three bytes stay as they are: see filesys.Stamp. A new file has the stamps.
+	const room = lockTextSize - 3
+	end := []byte("\t\t\n")
 	_, _ = f.ReadAt(end, room)
 	text = text[:min(len(text), room)]
 	_, err := f.WriteAt(append([]byte(text+strings.Repeat(" ", room-len(text))), end...), 0)

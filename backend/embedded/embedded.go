@@ -38,6 +38,10 @@ type Options struct {
 	// Expired, if set, is called for each volume that the recycle bin purges because RecycleKeep is over. It may be
 	// called before Open returns.
 	Expired func(backend.VolumeInfo)
+	// ScrubEvery is how often all data is read and verified. 0 is DefaultScrubEvery, and below 0 is never.
+	ScrubEvery time.Duration
+	// Recomputed, if set, is told once for each volume which blocks have got a new checksum after a power cut.
+	Recomputed func(volume, blocks string)
 	// Chunks configures the chunk store of a data directory.
 	Chunks chunkstore.Options
 	// Log is slog.Default() by default.
@@ -69,6 +73,9 @@ type Backend struct {
 	troubles backend.Troubles
 	reserve  *disk.Reserve // nil in memory
 	leases   memoryLeases
+	// reportedDamage is what the last report of damage was made from. Only watch uses it.
+	reportedDamage []backend.LostRange
+	recomputed     *recomputed // nil in memory
 
 	snapshots snapshots
 
@@ -118,6 +125,9 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 	if opts.Chunks.Manifest, err = d.manifestFile(cmp.Or(opts.Log, slog.Default())); err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)
 	}
+	opts.Chunks.Shadow = d.shadowFile()
+	recomputed := &recomputed{report: opts.Recomputed, byVolume: map[backend.VolumeID]*recomputedBlocks{}}
+	opts.Chunks.Recomputed = recomputed.add
 	reserve := disk.NewReserve(dir)
 	opts.Chunks.ReadOnly, opts.Chunks.Reserve, opts.Chunks.Layers = as.readOnly, reserve, true
 	chunks, err := chunkstore.Open(as.fs(), d.chunksDir(), opts.Chunks)
@@ -133,7 +143,7 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 	}
 
 	b := newBackend(m, chunks, opts)
-	b.dir, b.db, b.reserve = d, db, reserve
+	b.dir, b.db, b.reserve, b.recomputed = d, db, reserve, recomputed
 	opened = append(opened, func() error { b.stop(); return nil })
 	if !as.readOnly {
 		err = m.ForgetUnfinished(b.background)
@@ -147,6 +157,7 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 		if as.forced {
 			b.reportReadOnly()
 		}
+		b.running.Go(func() { b.watch(chunks) })
 		return b, nil
 	}
 	candidates, err := b.takeOver(chunks)
@@ -156,7 +167,8 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)
 	}
-	b.running.Go(b.watch)
+	b.running.Go(func() { b.watch(chunks) })
+	b.running.Go(func() { b.checkChunks(chunks, cmp.Or(opts.ScrubEvery, DefaultScrubEvery)) })
 	b.startPurger(opts)
 	b.running.Go(func() { b.deleteOrphans(candidates) })
 	b.running.Go(func() { b.mergeLayers(chunks) })

@@ -22,7 +22,7 @@ const manifestName = "chunks.manifest"
 func (d *dataDir) manifestFile(log *slog.Logger) (string, error) {
 	path := filepath.Join(d.path, manifestName)
 	switch {
-	case d.lock == nil || filesys.HasStamp(d.lock):
+	case d.lock == nil || filesys.ManifestStamp.IsIn(d.lock):
 		return path, nil
 	case d.readOnly:
 		return "", nil
@@ -35,8 +35,28 @@ func (d *dataDir) manifestFile(log *slog.Logger) (string, error) {
 	if err := disk.OS().SyncDir(d.path); err != nil {
 		return "", osError(err)
 	}
-	if err := filesys.Stamp(d.lock); err != nil {
+	if err := filesys.ManifestStamp.Put(d.lock); err != nil {
 		log.Warn("cannot write the lock file: the next start makes the chunk manifest anew", "err", err)
 	}
 	return path, nil
+}
+
+// shadowName is the file that keeps the checksums when the process is killed: see chunkstore.Options.Shadow.
+const shadowName = "chunks.shadow"
+
+// shadowFile returns the path of the shadow, "" if there is none to rely on. It is outdated if a release without a shadow
+// has had the directory since.
+func (d *dataDir) shadowFile() string {
+	path := filepath.Join(d.path, shadowName)
+	if d.lock != nil && filesys.ShadowStamp.IsIn(d.lock) {
+		return path
+	}
+	if d.readOnly {
+		return ""
+	}
+	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return ""
+	}
+	_ = filesys.ShadowStamp.Put(d.lock) // without it, the next start makes the shadow anew
+	return path
 }

@@ -26,6 +26,7 @@ const (
 	troubleSpace    = "space"
 	troubleMetadata = "metadata"
 	troubleFiles    = "files"
+	troubleDamage   = "damage"
 )
 
 // ReadOnly says whether volumes can only be read: because of Options.ReadOnly, or because the file
@@ -36,9 +37,13 @@ func (b *Backend) ReadOnly() bool { return b.readOnly.Load() }
 func (b *Backend) Troubles() []backend.Trouble { return b.troubles.List() }
 
 // watch checks the disk regularly until Close.
-func (b *Backend) watch() {
+func (b *Backend) watch(chunks *chunkstore.Store) {
 	for range await.NowAndTicks(b.background, checkDiskEvery) {
 		b.CheckDisk()
+		b.reportDamage(chunks)
+		if b.ReadOnly() {
+			continue
+		}
 		// An update without changes writes nothing, and fails once any commit has.
 		if err := b.db.Update(b.background, func(store.Txn) error { return nil }); err != nil {
 			b.metadataFailed(err)

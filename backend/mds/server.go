@@ -126,15 +126,19 @@ func served(desc grpc.ServiceDesc, current func(context.Context) (*MDS, error), 
 	return &desc
 }
 
-// confirmed serves a call once a quorum has confirmed that this MDS leads. An MDS that has been replaced unnoticed would
-// give stale answers.
+// confirmed serves a call, and returns when a quorum has also confirmed that this MDS leads. An MDS that has been replaced
+// unnoticed would give stale answers.
 func (m *MDS) confirmed(ctx context.Context, serve func() (any, error)) (any, error) {
-	if m.leased != nil {
-		if err := m.leased.Confirm(ctx); err != nil {
-			return nil, pb.ToStatus(err)
-		}
+	if m.leased == nil {
+		return serve()
 	}
-	return serve()
+	confirmation := make(chan error, 1)
+	go func() { confirmation <- m.leased.Confirm(ctx) }()
+	reply, err := serve()
+	if err := <-confirmation; err != nil {
+		return nil, pb.ToStatus(err)
+	}
+	return reply, err
 }
 
 // intercept names the request after its id, if it has one, and makes errors those of gRPC.

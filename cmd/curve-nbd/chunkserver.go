@@ -4,7 +4,6 @@ import (
 	"context"
 	"net"
 	"slices"
-	"time"
 
 	"github.com/urfave/cli/v2"
 
@@ -65,7 +64,7 @@ func chunkserverFlags() []cli.Flag {
 		httpListenFlag(),
 		setting("drain-timeout", daemon.DefaultDrainTimeout, "stop without having handed all leaderships over `D` after the signal"),
 		optional[string]("reserve", "take no more changes with less than `SIZE` of the disk free", "3 % of the disk, at least 1GiB"),
-		setting("scrub-every", 7*24*time.Hour, "read and verify everything once in `D`, and repair what is damaged; 0 for never"),
+		scrubEveryFlag("read and verify everything once in `D`, and repair what is damaged"),
 		setting("accept-older", false, "use a data directory from a backup though the cluster went on since: only if all other replicas are lost"),
 		openChunksFlag(),
 		&cli.DurationFlag{Name: "snapshot-every", Hidden: true}, // for tests
@@ -100,9 +99,7 @@ func chunkserverOptions(ctx *cli.Context) (o chunkserver.Options, err error) {
 		Zone: ctx.String("zone"), Machine: ctx.String("machine"), Advertise: ctx.String("advertise"), AdvertisePeer: ctx.String("advertise-peer"),
 		AcceptOlder: ctx.Bool("accept-older"), Unfenced: ctx.Bool("unfenced"), SnapshotEvery: ctx.Duration("snapshot-every"),
 	}
-	if o.ScrubEvery = ctx.Duration("scrub-every"); o.ScrubEvery <= 0 {
-		o.ScrubEvery = -1
-	}
+	o.ScrubEvery = scrubEvery(ctx)
 	if o.Pool = ctx.String("pool"); o.Pool != "" {
 		if _, err := parsePool(o.Pool); err != nil {
 			return o, err

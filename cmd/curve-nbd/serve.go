@@ -107,6 +107,7 @@ func serveFlags() []cli.Flag {
 		&cli.BoolFlag{Name: backgroundFlag, Usage: "return once the gateway serves, as a process of its own that \"curve-nbd stop\" ends; it logs to stderr or, if that is a pipe, beside the control socket"},
 		setting("read-only", false, "refuse every write, and write nothing to the data directory, which may be on a read-only disk"),
 		openChunksFlag(),
+		scrubEveryFlag("read and verify all of the data directory once in `D`"),
 		setting("max-connections", nbd.DefaultMaxConnections, "at most `N` clients on each address"),
 		setting("max-inflight-requests", int64(gateway.DefaultMaxRequests), "at most `N` requests in flight, all clients together"),
 		setting("max-inflight-bytes", plain.Size(gateway.DefaultMaxBytes), "at most `SIZE` of payload in flight, all clients together"),

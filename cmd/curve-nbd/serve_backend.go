@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/backend/curvebs"
+	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/textfile"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
@@ -39,6 +40,7 @@ func storeOf(ctx *cli.Context) (c store.Config, err error) {
 	case len(c.Owner) > maxOwner || plain.Name(c.Owner) != c.Owner:
 		err = usage.Errorf("--owner %.40q: use at most %d bytes of printable text", c.Owner, maxOwner)
 	case !c.HasCluster():
+		c.ScrubEvery = scrubEvery(ctx)
 		c.MaxOpenChunks, err = maxOpenChunks(ctx)
 	case c.Memory:
 		err = usage.Errorf("--mds and --memory name two places for the volumes: give one")
@@ -160,4 +162,16 @@ func maxOpenChunks(ctx *cli.Context) (int, error) {
 		return 0, usage.Errorf("--max-open-chunks %d: this process may open %d files, and needs some for clients: raise the limit (ulimit -Hn, LimitNOFILE= of systemd) or give less", n, limit.Cur)
 	}
 	return n, nil
+}
+
+func scrubEveryFlag(usage string) cli.Flag {
+	return setting("scrub-every", embedded.DefaultScrubEvery, usage+"; 0 for never")
+}
+
+// scrubEvery reads --scrub-every. The result is negative for never.
+func scrubEvery(ctx *cli.Context) time.Duration {
+	if every := ctx.Duration("scrub-every"); every > 0 {
+		return every
+	}
+	return -1
 }

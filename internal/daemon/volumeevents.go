@@ -20,10 +20,13 @@ func purgeEvent(v backend.VolumeInfo) events.Event {
 	return events.Event{Source: events.System, Who: "recycle bin", Action: "volume purge", Subject: v.Name, Detail: detail}
 }
 
-// recordLosses returns the settings of a store with hooks that record its purges and takeovers. The purge begins while
+// recordLosses returns the settings of a store with hooks that record its purges, takeovers and new checksums. The purge begins while
 // the store is still being opened, and the writer keeps its events until it runs.
 func recordLosses(c store.Config, journal *events.Writer) store.Config {
 	c.Expired = func(v backend.VolumeInfo) { journal.Add(purgeEvent(v)) }
+	c.Recomputed = func(volume, blocks string) {
+		journal.Add(events.Event{Source: events.System, Who: "gateway", Action: "checksums recomputed", Subject: volume, Detail: blocks})
+	}
 	if c.CurveBS != nil {
 		c.CurveBS = new(*c.CurveBS)
 		c.CurveBS.TakenOver = func(volume, from, to string) { go journal.Add(takeoverEvent(volume, from, to)) }

@@ -2,19 +2,26 @@ package filesys
 
 import "os"
 
-// The stamp is a tab before the final newline of a lock file of package disk. disk.TakeLock puts it into a new
-// file and keeps it in an existing one. Releases up to e3a6921 write a space there whenever they take the lock.
-const stampOff = 126
+// Stamp is the offset of a tab at the end of a lock file of package disk. disk.TakeLock puts all stamps into a new
+// file and keeps them in an existing one. A release that does not know a stamp writes a space there whenever it takes the lock.
+type Stamp int64
 
-// HasStamp reports that no such release has held the lock since the file was made or stamped.
-func HasStamp(lock *os.File) bool {
+const (
+	// ManifestStamp is known to the releases after e3a6921.
+	ManifestStamp Stamp = 126
+	// ShadowStamp is known to the releases after 0.5.0.
+	ShadowStamp Stamp = 125
+)
+
+// IsIn reports that no release without the stamp has held the lock since the file was made or stamped.
+func (s Stamp) IsIn(lock *os.File) bool {
 	var b [1]byte
-	n, _ := lock.ReadAt(b[:], stampOff)
+	n, _ := lock.ReadAt(b[:], int64(s))
 	return n == 0 || b[0] != ' '
 }
 
-// Stamp stamps a lock file. The stamp is durable after the next sync of the file system.
-func Stamp(lock *os.File) error {
-	_, err := lock.WriteAt([]byte{'\t'}, stampOff)
+// Put stamps a lock file. The stamp is durable after the next sync of the file system.
+func (s Stamp) Put(lock *os.File) error {
+	_, err := lock.WriteAt([]byte{'\t'}, int64(s))
 	return err
 }

@@ -12,15 +12,24 @@ type lostByChunk map[backend.ChunkID][]*backend.LostRange
 
 // nameLost says where in which volume the lost ranges are, so that somebody can write them anew.
 func nameLost(tx store.Txn, infos []backend.CopysetInfo) error {
-	volumes := map[backend.VolumeID]lostByChunk{}
+	var lists [][]backend.LostRange
 	for i := range infos {
 		for _, r := range infos[i].Replicas {
-			for j, l := range r.Lost {
-				if volumes[l.Volume] == nil {
-					volumes[l.Volume] = lostByChunk{}
-				}
-				volumes[l.Volume][l.Chunk] = append(volumes[l.Volume][l.Chunk], &r.Lost[j])
+			lists = append(lists, r.Lost)
+		}
+	}
+	return NameRanges(tx, lists...)
+}
+
+// NameRanges gives ranges of chunks the name of their volume and their offset in it.
+func NameRanges(tx store.Txn, lists ...[]backend.LostRange) error {
+	volumes := map[backend.VolumeID]lostByChunk{}
+	for _, list := range lists {
+		for i, l := range list {
+			if volumes[l.Volume] == nil {
+				volumes[l.Volume] = lostByChunk{}
 			}
+			volumes[l.Volume][l.Chunk] = append(volumes[l.Volume][l.Chunk], &list[i])
 		}
 	}
 	for id, lost := range volumes {

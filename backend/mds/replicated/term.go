@@ -152,7 +152,7 @@ func (t *term) commit(group []*store.Pending) error {
 		case err != nil:
 			return err
 		case changes == nil:
-			err = t.Confirm(t.life)
+			err = t.awaitLease(t.life)
 		default:
 			err = t.propose(changes)
 		}

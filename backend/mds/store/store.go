@@ -73,8 +73,8 @@ type Leased interface {
 	// Lease returns the term, and for how long from now on no other MDS leads. 0 if that is
 	// not known.
 	Lease() (term uint64, left time.Duration)
-	// Confirm returns nil when a quorum has confirmed that this MDS leads. From then on, transactions see every
-	// change that was acknowledged before the call. ErrClosed if the term ends first.
+	// Confirm returns nil when a quorum has confirmed that this MDS leads. Then each transaction that began after the
+	// call has seen every change that was acknowledged before it. ErrClosed if the term ends first.
 	Confirm(ctx context.Context) error
 	// Applied is the number of the last change.
 	Applied() uint64

@@ -10,6 +10,7 @@ import (
 // is, and no more data is durable than before.
 func (f *FS) Kill() *FS {
 	f.dead.Store(true)
+	f.disk.detachMappings()
 	return &FS{disk: f.disk}
 }
 

@@ -90,6 +90,8 @@ type platter struct {
 	mu   sync.Mutex
 	root *dir
 	used int64
+	// mapped has the memory of Mmap.
+	mapped map[mappedRange][]byte
 }
 
 // node is what a name means: *dir, *inode, or nil for nothing.

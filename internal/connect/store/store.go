@@ -46,10 +46,12 @@ type Config struct {
 	Owner string
 	// ChooseOwner, if set, gives the Owner of a cluster of our own, once an MDS has answered.
 	ChooseOwner func(context.Context, *remote.Meta, *identity.Links) (string, error)
-	// ReadOnly, RecycleKeep and MaxOpenChunks apply to a data directory. See embedded.Options.
+	// ReadOnly, RecycleKeep, MaxOpenChunks, ScrubEvery and Recomputed apply to a data directory. See embedded.Options.
 	ReadOnly      bool
 	RecycleKeep   time.Duration
 	MaxOpenChunks int
+	ScrubEvery    time.Duration
+	Recomputed    func(volume, blocks string)
 	// Expired, if set, is told of each volume that the recycle bin of a data directory has purged.
 	Expired func(backend.VolumeInfo)
 }
@@ -92,7 +94,7 @@ func Open(ctx context.Context, c Config, tls certs.Config, log *slog.Logger, met
 // openEmbedded opens the data directory, or a store in memory.
 func openEmbedded(c Config, opts embedded.Options) (*Store, error) {
 	opts.RecycleKeep, opts.Chunks.MaxOpenChunks, opts.ReadOnly, opts.OrReadOnly = c.RecycleKeep, c.MaxOpenChunks, c.ReadOnly, true
-	opts.Expired = c.Expired
+	opts.Expired, opts.ScrubEvery, opts.Recomputed = c.Expired, c.ScrubEvery, c.Recomputed
 	if c.Memory {
 		opts.Log.Warn("volumes are in RAM and will be lost at exit")
 		return local(embedded.OpenMemory(opts))

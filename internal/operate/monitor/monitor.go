@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"net/url"
 	"strconv"
-	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -68,8 +67,6 @@ type Monitor struct {
 	events   *cache[events.Log]
 	sizes    sizes
 	promise  promise
-
-	damagedAt atomic.Pointer[time.Time]
 }
 
 // New starts a Monitor, which runs until Close.

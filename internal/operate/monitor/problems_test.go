@@ -199,7 +199,7 @@ func TestStatusSaysWhichTroublesAreMuted(t *testing.T) {
 	})
 }
 
-func TestDamageInADataDirectoryIsShownForAnHour(t *testing.T) {
+func TestDamageInADataDirectoryIsShownUntilItIsOverwritten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, onDisk(t))
 		r.create("pg", gib)
@@ -217,9 +217,10 @@ func TestDamageInADataDirectoryIsShownForAnHour(t *testing.T) {
 		if got := view[[]events.Event](r, "events", "search=does not match"); len(got) == 0 {
 			t.Error("it has no event")
 		}
-		r.damagedAt.Store(new(time.Now().Add(-damageShown)))
-		if problem.ListOf(r.OwnProblems()...).Has(problem.DamageFound) {
-			t.Error("it is still a problem after an hour")
+		must(t, errors.Join(h.Write(t.Context(), block, 0), h.Flush(t.Context())))
+		time.Sleep(3 * time.Second)
+		if view[api.Health](r, "health", "fresh").Problems.Has(problem.DamageFound) {
+			t.Error("it is still a problem when the block is whole")
 		}
 	})
 }
