@@ -167,6 +167,8 @@ type ReplicaStatus struct {
 	StateFill float64
 	// LogFull: the copyset cannot agree on anything, because no majority has space for the log.
 	LogFull bool
+	// AwaitsVoter: the replica has lost the last write to its log, and votes for nobody until a silent voter answers.
+	AwaitsVoter bool
 	// Lost are the first ranges of which no replica has a good copy.
 	Lost []LostRange
 	// BehindSince is only in the answers of the MDS: since when the replica lacks changes that others
@@ -271,6 +273,14 @@ type LogPosition struct{ Term, Index uint64 }
 // Before says whether a log that ends at p is less up to date than one that ends at q, as raft compares them.
 func (p LogPosition) Before(q LogPosition) bool {
 	return p.Term < q.Term || p.Term == q.Term && p.Index < q.Index
+}
+
+// Later returns the more up to date of two positions.
+func (p LogPosition) Later(q LogPosition) LogPosition {
+	if p.Before(q) {
+		return q
+	}
+	return p
 }
 
 // Instructions answer a Report.

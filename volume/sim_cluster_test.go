@@ -213,7 +213,7 @@ func (s *simCluster) answer(m *simMessage, err error, value uint64) {
 	delete(s.out, op)
 	m.op = nil
 	op.Err = err
-	if err == nil && op.Kind == backend.OpRead {
+	if err == nil && op.Kind == backend.OpRead && op.Len > 0 {
 		binary.LittleEndian.PutUint64(op.Data, value)
 	}
 	s.mu.Unlock()

@@ -76,6 +76,12 @@ func (h *hosting) has(id backend.CopysetID) bool {
 	return ok
 }
 
+func (h *hosting) isDamaged(id backend.CopysetID) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.all[id] != nil
+}
+
 func (h *hosting) ids() []backend.CopysetID {
 	h.mu.Lock()
 	defer h.mu.Unlock()

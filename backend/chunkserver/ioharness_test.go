@@ -225,7 +225,8 @@ func (s *ioServer) serve(t testing.TB, lis net.Listener) {
 	status := func(bool) *pb.ServerStatus { return &pb.ServerStatus{Server: uint32(s.self)} }
 	s.grpc, _ = newGRPC(s.ioService, &control{
 		replicas: s.replicas, status: status, mayClaim: func(backend.ServerID) error { return nil },
-		pace: func(context.Context, backend.CopysetID, int) error { return nil },
+		isDamaged: func(backend.CopysetID) bool { return false },
+		pace:      func(context.Context, backend.CopysetID, int) error { return nil },
 		scrub: func(ctx context.Context, r replica, _ func(int64) error) (copyset.ScrubResult, error) {
 			return r.Scrub(ctx, nil)
 		},

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
@@ -58,11 +59,17 @@ func newRottenRig(t *testing.T, alsoCrashed ...backend.ServerID) *rottenRig {
 }
 
 func (g *rottenRig) unverified(id backend.ServerID) []int {
-	blocks, err := g.members[id].store.Unverified(g.t.Context(), chunkRef(1), testVolume, 0, testChunkSize/BlockBytes)
+	blocks, _, err := g.members[id].store.Unverified(g.t.Context(), chunkRef(1), testVolume, 0, testChunkSize/BlockBytes)
 	if err != nil {
 		g.t.Fatal(err)
 	}
 	return blocks
+}
+
+func (g *rottenRig) isLost(id backend.ServerID, block int) bool {
+	damaged, err := g.members[id].store.Damaged(g.t.Context(), chunkRef(1), testVolume, nil)
+	g.must(err)
+	return isAmong(damaged, block)
 }
 
 func (g *rottenRig) letFirstLead() {
@@ -105,23 +112,48 @@ func TestScrubMendsAndCountsRotAfterACrash(t *testing.T) {
 	g.wantAllMended()
 }
 
-func TestUnverifiedBlocksAreServedIfNobodyKnowsBetter(t *testing.T) {
+func TestReadOfAnUnverifiedBlockWaitsForAPeer(t *testing.T) {
 	g := newRottenRig(t)
 	g.letFirstLead()
-	g.client(2).want(1, 0, g.good[:4096])
-	if !isAmong(g.unverified(1), 1) {
-		t.Error("the rot passes for verified")
+	leader := g.members[1].replica.Load()
+	if err := readSecondBlock(leader); !errors.Is(err, backend.ErrIO) || leader.Problem().Kind != problem.DataAwaited {
+		t.Errorf("the read ends with %v, and the problem is %q", err, leader.Trouble())
 	}
+	g.mute.Store(0)
+	g.client(2).want(1, 0, g.good)
 }
 
-func TestCopiedRotDoesNotOutvoteTheGoodReplica(t *testing.T) {
+func readSecondBlock(r *Replica) error {
+	return r.reads.readAsClient(&backend.Op{
+		Kind: backend.OpRead, Volume: testVolume, Epoch: 1, Chunk: chunkRef(1), Off: BlockBytes, Len: BlockBytes, Data: make([]byte, BlockBytes),
+	})
+}
+
+// The replay explains the mismatch of a block that was written in part. Nothing explains that of the other one.
+func TestOnlyReplicaTellsAWriteFromRotAfterACrash(t *testing.T) {
+	t.Parallel()
+	g, want := buildRig(t, 1, &rig{replicated: true}), pattern(1, 32<<10)
+	c := g.client(1)
+	c.write(1, 0, want)
+	g.snapshotAll()
+	copy(want[512:], pattern(2, 512))
+	c.write(1, 512, pattern(2, 512))
+	g.crash(g.members[1], func() { rot(t, chunkFile(t, g.members[1], 1), dataAt+BlockBytes+7, 1) })
+	if err := readSecondBlock(g.leader().replica.Load()); !errors.Is(err, backend.ErrChecksum) {
+		t.Errorf("the read of the rotten block ends with %v", err)
+	}
+	c.want(1, 0, want[:BlockBytes])
+}
+
+func TestRotIsNotCopiedAndDoesNotOutvoteTheGoodReplica(t *testing.T) {
 	tier.SkipQuick(t)
 	g := newRottenRig(t)
 	g.mute.Store(3)
+	g.until("member 1 has replayed its log", g.members[1].replica.Load().verifier.ready)
 	r := g.members[2].replica.Load()
 	r.installing.Store(true) // as a new replica, it has no say
 	r.applyMu.Lock()
-	err := r.installs.pullFrom(t.Context(), 1, ExportRequest{Chunk: chunkRef(1), Volume: testVolume, MinApplied: 0})
+	err := r.installs.pullFrom(t.Context(), 1, ExportRequest{Chunk: chunkRef(1), Volume: testVolume, Lost: true})
 	r.applyMu.Unlock()
 	r.installing.Store(false)
 	if err != nil {
@@ -130,13 +162,16 @@ func TestCopiedRotDoesNotOutvoteTheGoodReplica(t *testing.T) {
 	g.restart(1)
 	g.restart(2)
 	g.awaitAllApplied()
-	if !isAmong(g.unverified(1), 1) || !isAmong(g.unverified(2), 1) {
-		t.Fatal("the rot passes for verified")
+	if !isAmong(g.unverified(1), 1) || !g.isLost(2, 1) {
+		t.Fatal("the rot passes for verified, or was copied")
 	}
 	if _, err := g.leader().replica.Load().Compare(t.Context(), nil); err != nil && !errors.Is(err, backend.ErrNotLeader) {
 		t.Fatal(err)
 	}
 	g.mute.Store(0)
+	if _, err := g.members[2].replica.Load().Scrub(t.Context(), nil); err != nil {
+		t.Fatal(err)
+	}
 	g.wantAllMended()
 }
 
@@ -146,24 +181,34 @@ func TestWhoIsRightAboutAnUnverifiedBlock(t *testing.T) {
 	unsure := func(content uint64) *peerCopy {
 		return &peerCopy{prints: []uint64{content}, ExportInfo: ExportInfo{Unverified: []int{0}}}
 	}
+	// The verdicts are those for a block that this replica's replay has written in part, and for any other.
 	for name, c := range map[string]struct {
-		asked  int
-		copies []*peerCopy
-		want   string
+		asked              int
+		copies             []*peerCopy
+		written, unwritten string
 	}{
-		"the only replica":             {0, nil, "right"},
-		"nobody answers":               {2, nil, "open"},
-		"a verified one agrees":        {2, []*peerCopy{sure(own)}, "right"},
-		"a verified one against two":   {2, []*peerCopy{unsure(own), sure(other)}, "wrong"},
-		"the third may know better":    {2, []*peerCopy{unsure(own)}, "likely"},
-		"all crashed, in the majority": {2, []*peerCopy{unsure(other), unsure(own)}, "right"},
-		"all crashed, in the minority": {2, []*peerCopy{unsure(other), unsure(other)}, "wrong"},
-		"all differ":                   {2, []*peerCopy{unsure(other), unsure(third)}, "open"},
-		"the others have lost it":      {2, []*peerCopy{sure(lostPrint), sure(lostPrint)}, "right"},
+		"the only replica":             {0, nil, "right", "lost"},
+		"nobody answers":               {2, nil, "open", "open"},
+		"a verified one agrees":        {2, []*peerCopy{sure(own)}, "right", "right"},
+		"a verified one against two":   {2, []*peerCopy{unsure(own), sure(other)}, "wrong", "wrong"},
+		"a witness agrees":             {2, []*peerCopy{unsure(own)}, "right", "open"},
+		"the third may know better":    {2, []*peerCopy{sure(lostPrint)}, "open", "open"},
+		"all crashed, in the majority": {2, []*peerCopy{unsure(other), unsure(own)}, "right", "open"},
+		"all crashed, in the minority": {2, []*peerCopy{unsure(other), unsure(other)}, "wrong", "wrong"},
+		"all differ":                   {2, []*peerCopy{unsure(other), unsure(third)}, "open", "open"},
+		"one witness is left":          {2, []*peerCopy{unsure(other), sure(lostPrint)}, "open", "wrong"},
+		"the others have lost it":      {2, []*peerCopy{sure(lostPrint), sure(lostPrint)}, "right", "lost"},
 	} {
-		v := (&poll{blocks: []int{0}, own: []uint64{own}, asked: c.asked, copies: c.copies}).judge()
-		if map[string]int{"right": len(v.right), "likely": len(v.likely), "open": len(v.open), "wrong": len(v.wrong)}[c.want] != 1 {
-			t.Errorf("%s: %+v, want %s", name, v, c.want)
+		p := poll{blocks: []int{0}, own: []uint64{own}, asked: []backend.ServerID{2, 3}[:c.asked], copies: c.copies}
+		for i, one := range c.copies {
+			one.server = p.asked[i]
+		}
+		for _, want := range []string{c.written, c.unwritten} {
+			v := p.judge()
+			if map[string]int{"right": len(v.right), "lost": len(v.lost), "open": len(v.open), "wrong": len(v.wrong)}[want] != 1 {
+				t.Errorf("%s, unwritten %v: %+v, want %s", name, p.unwritten, v, want)
+			}
+			p.unwritten = p.blocks
 		}
 	}
 }
@@ -203,7 +248,7 @@ func TestBlockThatRotsToZerosIsNoHole(t *testing.T) {
 	})
 }
 
-func TestCopyOfABlockThatRottedToZerosIsUnverifiedToo(t *testing.T) {
+func TestCopyOfABlockThatRottedToZerosIsLost(t *testing.T) {
 	g := newMutedRig(t)
 	g.client(1).write(1, 0, bytes.Repeat([]byte{0x5a}, BlockBytes)) // which rot turns into zeros
 	g.snapshotAll()
@@ -215,8 +260,8 @@ func TestCopyOfABlockThatRottedToZerosIsUnverifiedToo(t *testing.T) {
 	defer r.applyMu.Unlock()
 	g.must(r.store.Delete(t.Context(), testVolume, []backend.ChunkRef{chunkRef(1)}))
 	g.mute.Store(2)
-	g.must(r.installs.pullFrom(t.Context(), 1, ExportRequest{Chunk: chunkRef(1), Volume: testVolume}))
-	if got := g.unverified(2); len(got) != 1 {
-		t.Errorf("unverified blocks of the copy: %v", got)
+	g.must(r.installs.pullFrom(t.Context(), 1, ExportRequest{Chunk: chunkRef(1), Volume: testVolume, Lost: true}))
+	if !g.isLost(2, 0) {
+		t.Error("the copy of the block can be read")
 	}
 }

@@ -1,11 +1,13 @@
 package copyset
 
 import (
+	"errors"
 	"testing"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/backend/problem"
 )
 
 // A volume can move to another pool right after its last snapshot is removed, so its old chunks are fenced unmerged.
@@ -31,5 +33,22 @@ func TestFencedChunkDoesNotBlockTheMergesOfOthers(t *testing.T) {
 		if files, err := r.store.ChunkIDs(t.Context()); err != nil || len(files) != 1 || files[0] != other {
 			t.Errorf("the files are %v (%v), want only the merged chunk", files, err)
 		}
+	})
+}
+
+func TestMergeCarriesALostBlockAlong(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g, want := newRig(t, 1, nil), pattern(1, 2*BlockBytes)
+		g.cut(1)
+		g.client(1).write(1, 0, want)
+		rot(t, layerFile(g.members[1], 2), dataAt+BlockBytes+7, 1)
+		g.must(g.step(backend.StepKeep, 1))
+		leader := g.leader().replica.Load()
+		g.until("the layer is gone", func() bool { return len(leader.state.Layers.Shown(1)) == 0 })
+		g.until("the status names the block", func() bool { return leader.Problem().Kind == problem.DataLost })
+		if err := readSecondBlock(leader); !errors.Is(err, backend.ErrChecksum) {
+			t.Errorf("the read of the lost block ends with %v", err)
+		}
+		g.client(1).want(1, 0, want[:BlockBytes])
 	})
 }

@@ -1,6 +1,8 @@
 package copyset
 
 import (
+	"context"
+	"errors"
 	"fmt"
 
 	"github.com/hashicorp/raft"
@@ -18,7 +20,20 @@ func (r *Replica) nodeOptions(log groupLog) raftnode.Options {
 		Group: r.opts.ID, Self: r.opts.Self, Times: r.times, Trailing: max(r.opts.TrailingLogs, 1),
 		Machine: r.fsm, Log: committedLog{log, r.storage}, Snapshots: r.storage.snaps, Links: pacedNet{r.net, r.members},
 		Role: &role{core: r.core, prop: r.prop}, Drain: r.prop.drain, Applied: r.applied.Load, Moves: markedMoves, Failed: r.fail, Logger: r.slog,
+		Required: r.opts.RemovedAt, LogEndOf: r.logEndOf,
 	}
+}
+
+// logEndOf implements raftnode.Options.LogEndOf.
+func (c *core) logEndOf(ctx context.Context, server backend.ServerID) (backend.LogPosition, error) {
+	h, err := c.opts.Peers.History(ctx, server, c.opts.ID)
+	if errors.Is(err, backend.ErrChecksum) {
+		return backend.LogPosition{}, nil
+	}
+	if err != nil || len(h.Terms) == 0 {
+		return backend.LogPosition{}, err
+	}
+	return backend.LogPosition{Term: h.Terms[len(h.Terms)-1].Term, Index: h.Last}, nil
 }
 
 var markedMoves = map[moves.Reason]*rare.Path{moves.Unready: rare.Mark("raft: a new leader cannot apply its log, and hands over")}
@@ -49,9 +64,9 @@ func (r *Replica) startRaft() error {
 
 // inheritPromises keeps members that missed the removal of an earlier replica from counting on this one. With
 // their old configuration, they could form a quorum with it, and overwrite entries that were committed since.
+// The raft node does the same for its votes: see raftnode.Options.Required.
 func (s *raftStorage) inheritPromises() error {
 	at, key := s.opts.RemovedAt, []byte(raftgroup.KeyTerm)
-	s.net.RequireLog(at)
 	if storedNumber(s.log, key) >= at.Term {
 		return nil
 	}

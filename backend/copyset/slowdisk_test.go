@@ -35,6 +35,14 @@ func (f *slowFile) SyncData() error {
 	return f.File.SyncData()
 }
 
+func (f *slowFile) WriteThrough(p []byte, off int64) error {
+	time.Sleep(time.Duration(f.disk.sync.Load()))
+	return f.File.WriteThrough(p, off)
+}
+
+// WriteThroughAsync blocks, because virtual time does not wait for the kernel's completions.
+func (f *slowFile) WriteThroughAsync(p []byte, off int64) error { return f.WriteThrough(p, off) }
+
 // A vote waits for the disk. Where that takes long, candidates wait longer for each
 // other, and for the votes.
 func TestALeaderIsReplacedOnSlowDisks(t *testing.T) {

@@ -26,6 +26,7 @@ func (r *Replica) Status() backend.ReplicaStatus {
 	s.LogFull, s.Lost = r.logFull.Load(), r.repairs.lost.ranges()
 	s.StateFill = r.stateFill()
 	s.Leader, s.Term = r.node.Leader()
+	s.AwaitsVoter = s.Leader == 0 && len(r.node.AwaitedVoters()) > 0
 	if r.installing.Load() || r.installs.unfinished() || r.failed.Load() != nil || r.files.pending.Load() {
 		s.State = backend.ReplicaCatchingUp
 	}
@@ -54,6 +55,10 @@ func (r *Replica) Problem() problem.Problem {
 	}
 	if p := r.trouble.Load(); p != nil {
 		return *p
+	}
+	if silent := r.node.AwaitedVoters(); len(silent) > 0 && r.Leaderless() {
+		return problem.New(problem.DataAwaited, problem.Subject{}, "the last write to the raft log was torn or damaged, and %s may have the only copy: "+
+			"start it, or use `curve-nbd copyset recover %d` if it is lost", serverList(silent), uint32(r.opts.ID))
 	}
 	return r.repairs.lost.problem()
 }

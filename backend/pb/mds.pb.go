@@ -20,11 +20,12 @@
 package pb
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -3930,6 +3931,7 @@ type ReplicaReport struct {
 	LogFull       bool         `protobuf:"varint,22,opt,name=log_full,json=logFull,proto3" json:"log_full,omitempty"`
 	Lost          []*LostRange `protobuf:"bytes,23,rep,name=lost,proto3" json:"lost,omitempty"`
 	StateFill     float64      `protobuf:"fixed64,24,opt,name=state_fill,json=stateFill,proto3" json:"state_fill,omitempty"`
+	AwaitsVoter   bool         `protobuf:"varint,25,opt,name=awaits_voter,json=awaitsVoter,proto3" json:"awaits_voter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4074,6 +4076,13 @@ func (x *ReplicaReport) GetStateFill() float64 {
 		return x.StateFill
 	}
 	return 0
+}
+
+func (x *ReplicaReport) GetAwaitsVoter() bool {
+	if x != nil {
+		return x.AwaitsVoter
+	}
+	return false
 }
 
 // LostRange is a backend.LostRange.
@@ -5523,7 +5532,10 @@ type MemberList struct {
 	// See backend.MDSInfo.
 	Version uint32 `protobuf:"varint,23,opt,name=version,proto3" json:"version,omitempty"`
 	// The factor by which the sender stretches its timeouts. 0 stands for 1.
-	TimeScale     uint32 `protobuf:"varint,24,opt,name=time_scale,json=timeScale,proto3" json:"time_scale,omitempty"`
+	TimeScale uint32 `protobuf:"varint,24,opt,name=time_scale,json=timeScale,proto3" json:"time_scale,omitempty"`
+	// The last entry in the raft log of the one that answers. Servers of 0.5.0 send none.
+	LastTerm      uint64 `protobuf:"varint,25,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
+	LastIndex     uint64 `protobuf:"varint,26,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5680,6 +5692,20 @@ func (x *MemberList) GetVersion() uint32 {
 func (x *MemberList) GetTimeScale() uint32 {
 	if x != nil {
 		return x.TimeScale
+	}
+	return 0
+}
+
+func (x *MemberList) GetLastTerm() uint64 {
+	if x != nil {
+		return x.LastTerm
+	}
+	return 0
+}
+
+func (x *MemberList) GetLastIndex() uint64 {
+	if x != nil {
+		return x.LastIndex
 	}
 	return 0
 }
@@ -8044,7 +8070,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\amachine\x18\x10 \x01(\tR\amachine\x12\x18\n" +
 	"\aprogram\x18\x11 \x01(\tR\aprogram\x12\x18\n" +
 	"\aversion\x18\x12 \x01(\rR\aversion\x12.\n" +
-	"\x04pool\x18\x13 \x01(\v2\x1a.curve.nbd.mds.v1.PoolInfoR\x04pool\"\xd0\x03\n" +
+	"\x04pool\x18\x13 \x01(\v2\x1a.curve.nbd.mds.v1.PoolInfoR\x04pool\"\xf3\x03\n" +
 	"\rReplicaReport\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
@@ -8063,7 +8089,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\blog_full\x18\x16 \x01(\bR\alogFull\x12/\n" +
 	"\x04lost\x18\x17 \x03(\v2\x1b.curve.nbd.mds.v1.LostRangeR\x04lost\x12\x1d\n" +
 	"\n" +
-	"state_fill\x18\x18 \x01(\x01R\tstateFill\"\xad\x01\n" +
+	"state_fill\x18\x18 \x01(\x01R\tstateFill\x12!\n" +
+	"\fawaits_voter\x18\x19 \x01(\bR\vawaitsVoter\"\xad\x01\n" +
 	"\tLostRange\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
 	"\x05chunk\x18\x02 \x01(\x04R\x05chunk\x12!\n" +
@@ -8194,7 +8221,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\acluster\x18\x02 \x01(\tR\acluster\x12\x1a\n" +
 	"\bexpected\x18\x03 \x01(\rR\bexpected\x12\x12\n" +
 	"\x04self\x18\x04 \x01(\rR\x04self\x12\x18\n" +
-	"\aaddress\x18\x05 \x01(\tR\aaddress\"\x93\x04\n" +
+	"\aaddress\x18\x05 \x01(\tR\aaddress\"\xcf\x04\n" +
 	"\n" +
 	"MemberList\x12\x12\n" +
 	"\x04self\x18\x01 \x01(\rR\x04self\x12\x18\n" +
@@ -8216,7 +8243,10 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x06now_ns\x18\x16 \x01(\x03R\x05nowNs\x12\x18\n" +
 	"\aversion\x18\x17 \x01(\rR\aversion\x12\x1d\n" +
 	"\n" +
-	"time_scale\x18\x18 \x01(\rR\ttimeScale\"\x89\x01\n" +
+	"time_scale\x18\x18 \x01(\rR\ttimeScale\x12\x1b\n" +
+	"\tlast_term\x18\x19 \x01(\x04R\blastTerm\x12\x1d\n" +
+	"\n" +
+	"last_index\x18\x1a \x01(\x04R\tlastIndex\"\x89\x01\n" +
 	"\vJoinRequest\x12\x12\n" +
 	"\x04uuid\x18\x01 \x01(\tR\x04uuid\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +

@@ -41,5 +41,5 @@
 // are all of them.
 //
 // One case cannot be told apart: damage to the last batch, if the machine crashes within 100 ms of
-// writing it, looks like a torn write.
+// writing it, looks like a torn write. The batch is dropped, and Dropped tells its groups so.
 package raftlog

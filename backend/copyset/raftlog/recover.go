@@ -16,7 +16,7 @@ import (
 )
 
 // Open opens the log in dir, or makes it. The parent of dir must exist. Open drops a batch at the
-// end that a power cut has torn. For worse damage see Damaged.
+// end that a power cut may have torn: see Dropped. For worse damage see Damaged.
 func Open(fsys disk.FS, dir string, opts Options) (*Log, error) {
 	opts, err := opts.withDefaults()
 	if err != nil {
@@ -38,6 +38,7 @@ func Open(fsys disk.FS, dir string, opts Options) (*Log, error) {
 	if err != nil {
 		return nil, errors.Join(err, r.close(), w.marks.close())
 	}
+	l.noteDropped(r.dropped)
 	l.pool.start()
 	go w.run()
 	l.wakeWriter() // an idle log, too, frees the segments that it does not need
@@ -67,7 +68,8 @@ type recovery struct {
 	// flawed: this replay has found damage, of a group or only of a roster.
 	flawed bool
 	// tail is of the segment that is being read.
-	tail tail
+	tail    tail
+	dropped droppedRecords
 }
 
 // track is how far the records of a group were checked.
@@ -218,7 +220,7 @@ func (r *recovery) readAll() (position, error) {
 			}
 		}
 		off := r.segment(f.segment, buf, true)
-		end = at(f.seq, off)
+		end, r.dropped = at(f.seq, off), findDropped(buf, off, f.head)
 		if err := r.rewriteTail(f.segment, buf, off); err != nil {
 			return 0, err
 		}

@@ -6,10 +6,10 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-var errLogRequired = errors.New("the candidate's log ends before the removal of an earlier replica of this voter")
+var errLogRequired = errors.New("the candidate's log ends before entries that this voter may have acknowledged")
 
 // RequireLog keeps this replica from helping to elect any candidate, itself included, whose log ends before
-// the position. Call it before raft starts.
+// the position. Call it before raft starts, and afterwards only with an earlier position.
 func (g *Group) RequireLog(p backend.LogPosition) { g.required.Store(&p) }
 
 func (g *Group) lacksRequiredLog(lastTerm, lastIndex uint64) bool {

@@ -25,6 +25,7 @@ type leasingLinks struct {
 func (l *leasingLinks) Lead(term uint64)                    { l.leads.Store(term) }
 func (l *leasingLinks) Follow()                             { l.leads.Store(0) }
 func (*leasingLinks) Configure([]backend.ServerID)          {}
+func (*leasingLinks) RequireLog(backend.LogPosition)        {}
 func (*leasingLinks) OnElectionTimeout(func(time.Duration)) {}
 func (*leasingLinks) OnInstalled(func(resume func()))       {}
 func (*leasingLinks) LeaderHeard() time.Time                { return time.Time{} }

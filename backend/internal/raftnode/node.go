@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
@@ -23,6 +24,8 @@ type Node struct {
 	leader     raftgroup.Leader
 	leadership leadershipState
 	judge      judge
+	// awaited: see AwaitedVoters.
+	awaited atomic.Pointer[[]backend.ServerID]
 	// configureMu keeps an older configuration from reaching the links after a newer one.
 	configureMu sync.Mutex
 
@@ -65,9 +68,13 @@ func (n *Node) Start() error {
 			n.restart()
 		})
 	})
+	dropped := n.requireDropped()
 	if err := n.startRaft(); err != nil {
 		n.stop()
 		return err
+	}
+	if dropped != (backend.LogPosition{}) {
+		n.spawn(func() { n.regainDropped(dropped) })
 	}
 	n.opts.Links.OnElectionTimeout(n.setElectionTimeout)
 	n.spawn(n.runLeadership)

@@ -36,6 +36,10 @@ type Options struct {
 	Drain Drain
 	// Applied returns the last entry that the Machine has applied. It must not block.
 	Applied func() uint64
+	// Required is a position that the log of a candidate must reach to get this member's help, or zero.
+	Required backend.LogPosition
+	// LogEndOf asks another member for its Node.LogEnd. That is zero if the member has lost its log.
+	LogEndOf func(context.Context, backend.ServerID) (backend.LogPosition, error)
 	// Configured, unless nil, gets the newest configuration whenever it may have changed.
 	Configured func(raft.Configuration)
 	// Failed is called if the log fails. The Node changes its log no more and must be closed. Failed must not
@@ -61,6 +65,7 @@ type Links interface {
 	Transport
 	raft.WithClose
 	Configure(voters []backend.ServerID)
+	RequireLog(backend.LogPosition)
 	OnElectionTimeout(func(time.Duration))
 	OnInstalled(func(resume func()))
 	LeaderHeard() time.Time

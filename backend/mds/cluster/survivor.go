@@ -60,7 +60,7 @@ func (rs replicas) recovery(record store.Copyset, alive func(backend.ServerID) b
 			continue
 		}
 		votes = max(votes, len(mine.status.Voters)) // one that was to leave may have been lost before
-		if slices.Contains(voters, peer) {
+		if slices.Contains(voters, peer) && !mine.status.AwaitsVoter {
 			left++
 		}
 		if r.Survivor == 0 || mine.status.LogEnd > r.Has+1 {

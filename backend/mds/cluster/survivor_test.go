@@ -20,6 +20,8 @@ func TestSurvivorHasTheLongestLogOfThoseThatAreWell(t *testing.T) {
 		return r
 	}
 	damaged := &replica{status: backend.ReplicaStatus{State: backend.ReplicaDamaged}, reached: 90}
+	torn := well(50, 49)
+	torn.status.AwaitsVoter = true
 	old := well(60, 90)
 	old.outdated = true
 	record := store.Copyset{ID: 1, Peers: []backend.ServerID{1, 2, 3}, Started: true}
@@ -48,6 +50,8 @@ func TestSurvivorHasTheLongestLogOfThoseThatAreWell(t *testing.T) {
 		{"half a copy has no vote", []backend.ServerID{1, 2}, replicas{1: voter(50, 49, 1, 3, 9), 2: well(20, 19)}, nil,
 			backend.Recovery{Survivor: 1, Lost: []backend.ServerID{2, 3, 9}, Has: 49, Known: 49}},
 		{"a majority with one that was to leave", []backend.ServerID{1, 9}, replicas{1: voter(50, 49, 1, 2, 9), 9: voter(50, 49, 1, 2, 9)}, nil, backend.Recovery{}},
+		{"one has lost the end of its log", []backend.ServerID{1, 2}, replicas{1: torn, 2: well(51, 50)}, nil,
+			backend.Recovery{Survivor: 2, Lost: []backend.ServerID{1, 3}, Has: 50, Known: 50}},
 		{"a majority is well", []backend.ServerID{1, 2}, replicas{1: well(50, 49), 2: well(51, 50)}, nil, backend.Recovery{}},
 		{"only the MDS misses the leader", []backend.ServerID{1}, replicas{1: reported(2, 3, 5, 1, 2, 3)}, nil, backend.Recovery{}},
 		{"all are dead", nil, replicas{1: well(50, 49)}, nil, backend.Recovery{}},

@@ -1,6 +1,7 @@
 package replicated
 
 import (
+	"context"
 	"fmt"
 
 	"github.com/hashicorp/raft"
@@ -9,6 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
+	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
@@ -47,7 +49,7 @@ func (m *Member) startRaft() error {
 		Group: groupID, Self: m.self.ID, Times: m.times, Trailing: trailingLogs,
 		Machine: fsm{m}, Log: timedLog{m.entries, &m.reading}, Snapshots: &m.snaps, Links: m.links,
 		Role: &role{Member: m}, Drain: m.takeProposing, Applied: m.applied.Load, Moves: markedMoves,
-		Configured: m.configured, Failed: m.logFailed, Logger: memberLogger(m.log),
+		Configured: m.configured, Failed: m.logFailed, Logger: memberLogger(m.log), LogEndOf: m.logEndOf,
 	})
 	m.links.OnClaim(m.node.Claimed)
 	if err := m.node.Start(); err != nil {
@@ -57,6 +59,15 @@ func (m *Member) startRaft() error {
 		m.links.Stand()
 	}
 	return nil
+}
+
+// logEndOf implements raftnode.Options.LogEndOf.
+func (m *Member) logEndOf(ctx context.Context, id backend.ServerID) (backend.LogPosition, error) {
+	who, err := m.askWho(ctx, m.book()[id], &pb.WhoRequest{})
+	if err == nil && (who.GetCluster() != m.self.Cluster || who.GetSelf() != uint32(id) || who.GetLastIndex() == 0) {
+		err = fmt.Errorf("%w: MDS %d has not said where its log ends", backend.ErrUnreachable, id)
+	}
+	return backend.LogPosition{Term: who.GetLastTerm(), Index: who.GetLastIndex()}, err
 }
 
 // scaleKey has the time scale of the last run in the log, unless that has always been 1.

@@ -45,6 +45,8 @@ func (s *service) Who(ctx context.Context, r *pb.WhoRequest) (*pb.MemberList, er
 		Unused:    s.unused(), Program: version.Program(), Version: version.Current, Address: s.opts.Address, NowNs: time.Now().UnixNano(),
 		Self: uint32(s.self.ID), Cluster: s.self.Cluster, Applied: s.applied.Load(), Term: term,
 	}
+	end := s.node.LogEnd()
+	list.LastTerm, list.LastIndex = end.Term, end.Index
 	book := s.book()
 	for _, one := range s.node.Configuration().Servers {
 		one.Address = cmp.Or(raft.ServerAddress(book[raftnet.ParsePeer(one.ID)]), one.Address)
