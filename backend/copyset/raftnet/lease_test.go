@@ -2,6 +2,7 @@ package raftnet
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net"
@@ -349,4 +350,31 @@ func TestNoElectionDuringALease(t *testing.T) {
 	if leased == 0 {
 		t.Error("nobody ever had a lease: nothing was tested")
 	}
+}
+
+func TestLeaderThatIsCutOffHasALeaseButNoConfirmation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newVillage(t, 1)
+		for _, h := range v.homes {
+			defer v.shut(h)
+		}
+		leader := v.homes[0]
+		v.live(3 * time.Second)
+		v.stand(leader, 0)
+		v.live(time.Second)
+		if err := leader.group.Confirm(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		v.mute.silence(leader.id, true)
+		if !leader.group.LeaseUntil().After(time.Now()) {
+			t.Fatal("the leader has no lease")
+		}
+		outcome := make(chan error, 1)
+		go func() { outcome <- leader.group.Confirm(t.Context()) }()
+		time.Sleep(time.Second)
+		leader.group.Follow()
+		if err := <-outcome; !errors.Is(err, backend.ErrNotLeader) {
+			t.Errorf("the confirmation ends with %v", err)
+		}
+	})
 }

@@ -55,7 +55,7 @@ func (p *peer) suspectAfter(now instant) instant {
 // watch measures the silence of the peer. period is the time that was planned since the last call.
 func (p *peer) watch(now instant, period time.Duration) {
 	n := p.net
-	ran := p.awake.Tick(n.time(now), max(period, tickMost*n.opts.Ping))
+	ran := p.awake.Tick(n.base.Add(time.Duration(now)), max(period, tickMost*n.opts.Ping))
 	heard := instant(p.heard.Load())
 	if heard != p.lastHeard || heard == 0 {
 		p.heardAgain(now)

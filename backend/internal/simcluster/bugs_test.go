@@ -29,6 +29,9 @@ var productBugs = map[bug]rare.Bug{
 	"forget-clone-base":         rare.ForgetCloneBase,
 	"catch-up-needs-every-file": rare.CatchUpNeedsEveryFile,
 	"forget-changes":            rare.ForgetChanges,
+	"trust-lease":               rare.TrustLease,
+	"serve-unverified":          rare.ServeUnverified,
+	"drop-log-tail":             rare.DropLogTail,
 }
 
 func (b bug) known() bool {

@@ -148,6 +148,9 @@ func TestSimulationFindsPlantedBugs(t *testing.T) {
 		{"forget-clone-base", 200, "VIOLATION: .*a snapshot was made or removed meanwhile"},
 		{"catch-up-needs-every-file", 200, `(failed to restore snapshot .* is missing(?s:.*)){3}VIOLATION: .*(no progress|a refusal repeats)`},
 		{"forget-changes", 200, "VIOLATION: .*an absence costs too much"},
+		{"trust-lease", 500, "VIOLATION: registers: "},
+		{"serve-unverified", 500, "VIOLATION: .*differs from the model"},
+		{"drop-log-tail", 500, "VIOLATION: .*(is applied with term|differs from the model)"},
 		{placeholderSent, 400, "VIOLATION: .*differs: LogNoop here"},
 		{heartbeatHandlerUsed, 400, "VIOLATION: .*back from"},
 		{noRestart, 5000, `VIOLATION: .*waiting for entry \d+ of copyset \d+, which ends at`},
@@ -156,7 +159,7 @@ func TestSimulationFindsPlantedBugs(t *testing.T) {
 			ran, found, want := 0, false, regexp.MustCompile(c.want)
 			(&campaign{count: c.within, bug: c.bug}).run(t, func(out outcome) bool {
 				ran++
-				if len(out.Violations) > 0 && !found && want.MatchString(out.text) {
+				if len(out.Violations) > 0 && !found && want.MatchString(out.text+"VIOLATION: "+out.Violations[0]) {
 					t.Logf("found after %d seeds: %.300s", ran, out.Violations[0])
 					found = true
 				}

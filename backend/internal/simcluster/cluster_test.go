@@ -53,8 +53,6 @@ type cluster struct {
 	moves atomic.Int64
 	// detached has the ids of the clones that have no source any more.
 	detached sync.Map
-	// rottedBlocks has, for the content of each block in which a bit has rotted, the content before.
-	rottedBlocks sync.Map
 	// life ends with the run. tasks are all goroutines of the simulation itself.
 	life  context.Context
 	end   context.CancelFunc

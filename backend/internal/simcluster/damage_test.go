@@ -53,6 +53,8 @@ var (
 	serverReplaced = rare.Mark("fault: a chunkserver is replaced")
 )
 
+func isSegment(file string) bool { return path.Dir(file) == logDir && path.Ext(file) == ".segment" }
+
 // chunkOfFile returns the id of the chunk or layer that a file holds.
 func chunkOfFile(p string) (backend.ChunkID, bool) {
 	id, err := strconv.ParseUint(path.Base(p), 16, 64)
@@ -109,36 +111,12 @@ func (n *nemesis) harm(m *machine, kind fileKind) {
 		kind.loses.Reached()
 	} else if used := m.disk.usedBytes(file); len(used) > 0 {
 		off := pick(n.cluster, used...)
-		before := m.disk.blockAt(file, off)
 		if fs.Flip(file, off, 0) == nil { // unless the process has just freed it
-			n.rottedBlocks.Store(string(m.disk.blockAt(file, off)), before)
 			n.log.Warn("DAMAGE: a bit rots", "host", m.host, "file", file, "off", off)
 			n.rotten = append(n.rotten, m)
 			kind.rots.Reached()
 		}
 	}
-}
-
-// excuseRot undoes rot in the result of a read, once a replica has served a block that no peer could verify. That is
-// the documented exception to checksums: a crash hides rot in a chunk that is being written, and the good copy is away.
-func (c *cluster) excuseRot(off int64, data []byte) {
-	if rare.Count("confirm: a block is served although no peer can verify it") == 0 {
-		return
-	}
-	for at := int(-off & (blockBytes - 1)); at+blockBytes <= len(data); at += blockBytes {
-		if before, rotted := c.rottedBlocks.Load(string(data[at : at+blockBytes])); rotted {
-			copy(data[at:], before.([]byte))
-		}
-	}
-}
-
-// blockAt returns the block of a file that contains an offset.
-func (d *drive) blockAt(file string, off int64) []byte {
-	block := make([]byte, blockBytes)
-	if f, err := d.direct().Open(file); err == nil {
-		_, _ = f.ReadAt(block, off&^(blockBytes-1)) // what is missing counts as zeros
-	}
-	return block
 }
 
 // content returns the bytes of a file, as far as they can be read.
@@ -153,7 +131,7 @@ func (d *drive) content(file string) (data []byte) {
 	return data
 }
 
-// usedBytes returns an offset in each block of a file that has more than zeros, but none in the tail of the raft log.
+// usedBytes returns an offset in each block of a file that has more than zeros.
 func (d *drive) usedBytes(file string) (offsets []int64) {
 	data := d.content(file)
 	for off := 0; off < len(data); off += blockBytes {
@@ -161,7 +139,7 @@ func (d *drive) usedBytes(file string) (offsets []int64) {
 			offsets = append(offsets, int64(off+below(d.c, used)))
 		}
 	}
-	return slices.DeleteFunc(offsets, func(off int64) bool { return d.tail.contains(file, off) })
+	return offsets
 }
 
 // replace takes a chunkserver away for good, and adds an empty one.

@@ -32,7 +32,8 @@ type drive struct {
 	hangs atomic.Int32
 	// dataRead counts the bytes that were read from chunk files and places.
 	dataRead atomic.Int64
-	tail     logTail
+	// lastLogWrite is the last write to a segment of the raft log.
+	lastLogWrite atomic.Pointer[crashfs.Call]
 }
 
 func (d *drive) init(c *cluster) {
@@ -57,8 +58,8 @@ func (d *drive) mount(life context.Context) *crashfs.FS {
 		for d.hangs.Load() > 0 && life.Err() == nil {
 			await.Sleep(life, 100*time.Millisecond)
 		}
-		if life.Err() == nil {
-			d.tail.note(fs, call)
+		if life.Err() == nil && call.Op == crashfs.OpWrite && isSegment(call.Path) {
+			d.lastLogWrite.Store(&call)
 		}
 		return nil
 	})

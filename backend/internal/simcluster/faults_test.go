@@ -4,15 +4,15 @@
 // operator than the replacement of a chunkserver:
 //
 //   - Any number of machines may be killed, lose power, be cut off, or have a slow, hung or full disk, all at once.
-//     Gateways may crash at any time.
+//     Their clocks may stop, and firewalls may reject their connections. Gateways may crash at any time.
 //   - During the random faults, the disk of one chunkserver may also rot, and lose files while its process is down:
 //     chunks, layers, places, raft snapshots and segments of the log. Or that chunkserver is lost for good. The disks
-//     of the other chunkservers and of the MDS keep all that was synced. The last round of writes to the log does not
-//     rot until something on the disk proves that it was synced, because it would look like a torn write.
+//     of the other chunkservers and of the MDS keep all that was synced.
 //   - That chunkserver loses more than data only if the MDS never gives a silent server up. Otherwise a copyset could
 //     lose two of its three replicas.
 //   - In the liveness phase, the faults of a minority of each raft group last, and the damaged chunkserver never counts
 //     for the quorum. Once the quorum's members have the same entries, one of them may lose data too.
+//     The minority is healed only if it alone can vouch for what a power cut has torn on a member of the quorum.
 
 package simcluster
 
@@ -73,6 +73,8 @@ var (
 var machineFaults = []fault{
 	kill, powerCut, partitioned, hungDisk,
 	{"one path blocked", 4, (*nemesis).blockPath},
+	{"rejecting firewall", 3, (*nemesis).reject},
+	{"stopped clock", 2, (*nemesis).stopClock},
 	{"slow disk", 2, (*nemesis).slowDisk},
 	{"full disk", 2, (*nemesis).fillDisk},
 }
@@ -205,6 +207,21 @@ func (n *nemesis) partition(m *machine) func() {
 	var heals []func()
 	for _, host := range hosts {
 		heals = append(heals, n.net.Block(m.host, host), n.net.Block(host, m.host))
+	}
+	return func() {
+		for _, h := range heals {
+			h()
+		}
+	}
+}
+
+// reject makes a machine look dead to the other servers and to one gateway. It serves the other gateway, and notices nothing.
+func (n *nemesis) reject(m *machine) func() {
+	heals := []func(){n.net.Reject(n.anyGateway().host, m.host)}
+	for _, other := range n.machines() {
+		if other != m {
+			heals = append(heals, n.net.Reject(other.host, m.host))
+		}
 	}
 	return func() {
 		for _, h := range heals {

@@ -43,6 +43,8 @@ type gateway struct {
 type open struct {
 	*volume.Volume
 	g *gateway
+	// soleWriter is for its reads: see volume.Request.
+	soleWriter bool
 }
 
 func gatewayHost(i int) string { return fmt.Sprintf("10.0.1.%d", i+1) }
@@ -112,7 +114,7 @@ func (g *gateway) open(name string, mode backend.OpenMode, from volume.Backup) (
 	if err != nil {
 		return nil, g.explain(err)
 	}
-	o := &open{v, g}
+	o := &open{Volume: v, g: g}
 	g.mu.Lock()
 	g.opens[o] = struct{}{}
 	g.mu.Unlock()
@@ -158,9 +160,7 @@ func (o *open) do(r *volume.Request) error {
 
 func (o *open) read(off, length int64) ([]byte, error) {
 	data := make([]byte, length)
-	err := o.do(&volume.Request{Op: backend.OpRead, Off: off, Len: length, Data: data})
-	o.g.c.excuseRot(off, data)
-	return data, err
+	return data, o.do(&volume.Request{Op: backend.OpRead, Off: off, Len: length, Data: data, SoleWriter: o.soleWriter})
 }
 
 func (o *open) write(off int64, data []byte) error {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftgroup"
+	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
 	"github.com/opencurve/curve-nbd/backend/internal/raftnode"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
@@ -144,10 +145,11 @@ type replica struct {
 	started atomic.Bool
 }
 
-// opened checks the term that has survived a restart. A replica without one was removed, and is made anew.
+// opened checks the term that has survived a restart. A replica without one was removed, and is made anew. One whose
+// last write has rotted votes again only when it knows what the others have.
 func (r *replica) opened(log raftnode.Log) {
 	term, err := log.GetUint64([]byte(raftgroup.KeyTerm))
-	if err != nil {
+	if err != nil || r.logDamaged.Load() && raftlog.Dropped(log) != (backend.LogPosition{}) {
 		r.update(func(all *record) { delete(all.terms, replicaID{r.host, r.group}) })
 	}
 	r.termStored(term)

@@ -26,6 +26,7 @@ const (
 var (
 	onlyQuorum      = rare.Mark("liveness: a chunkserver stays faulty")
 	behindInQuorum  = rare.Mark("liveness: the quorum needs a chunkserver that was away")
+	victimAwaited   = rare.Mark("liveness: the quorum waits for the minority after a torn write")
 	damagedInQuorum = rare.Mark("liveness: a member of the quorum loses data")
 )
 
@@ -169,7 +170,7 @@ func (n *nemesis) dispensable(without []*machine) bool {
 // has two for a moment while a member that does not answer is replaced. Only `copyset recover` helps then.
 func (n *nemesis) quorumIsLost() bool {
 	m := n.damaged
-	return m != nil && (m.gone || m.logDamaged.Load()) && !n.dispensable([]*machine{m})
+	return m != nil && (m.gone || m.logDamaged.Load()) && !n.dispensable([]*machine{m}) || m != nil && m.gone && n.awaitsVoter()
 }
 
 // inStep says whether at least two of some chunkservers have applied all that each copyset has committed.
@@ -212,6 +213,9 @@ func (n *nemesis) awaitClients(steps int) error {
 		reached := true
 		for _, cl := range clients {
 			doing, since, done := cl.progress()
+			if doing != "" && min(time.Since(since), time.Since(began)) > progressBound/3 && n.healAwaited() {
+				began = time.Now()
+			}
 			if doing != "" && min(time.Since(since), time.Since(began)) > progressBound {
 				return fmt.Errorf("%w: %s of %s has not ended within %v%s", errNoProgress, doing, cl.name, progressBound, n.describeStalls())
 			}
@@ -228,6 +232,31 @@ func (n *nemesis) awaitClients(steps int) error {
 		}
 	}
 	return errViolated
+}
+
+// awaitsVoter says whether a raft group has no leader because a torn write may have had an entry that only a silent voter has.
+func (n *nemesis) awaitsVoter() bool {
+	for _, m := range n.machines() {
+		for group := range backend.CopysetID(n.copysets + 1) {
+			if node := n.record.node(m, group); node != nil && !m.excused.Load() && len(node.AwaitedVoters()) > 0 {
+				if leader, _ := node.Leader(); leader == 0 {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}
+
+// healAwaited ends all faults if a torn write makes the cluster wait for a machine, and says whether it did.
+func (n *nemesis) healAwaited() bool {
+	if len(n.heals) == 0 || !n.awaitsVoter() {
+		return false
+	}
+	n.log.Warn("LIVENESS: a torn write makes the quorum wait for the others")
+	victimAwaited.Reached()
+	n.healAllBut(nil)
+	return true
 }
 
 func (n *nemesis) describeStalls() (text string) {

@@ -39,11 +39,12 @@ type machine struct {
 // process is one run of a program. After its death it is closed in the background, and reaches nothing.
 type process struct {
 	*machine
-	net  *simnet.Process
-	fs   *crashfs.FS
-	log  *slog.Logger
-	life context.Context
-	die  context.CancelFunc
+	net   *simnet.Process
+	fs    *crashfs.FS
+	log   *slog.Logger
+	life  context.Context
+	die   context.CancelFunc
+	clock clock
 	// serving is set when the program has started, and closed is closed when it has returned.
 	serving atomic.Bool
 	closed  chan struct{}

@@ -114,7 +114,7 @@ func (l *load) keepMoving() {
 // follow opens a volume as a gateway in standby does. No renewal tells this open of a move.
 func (g *gateway) follow(name string) (*open, error) {
 	v, _, err := volume.Follow(g.life, g.meta, g.chunks, name, volume.Options{Log: g.log})
-	return &open{v, g}, err
+	return &open{Volume: v, g: g}, err
 }
 
 // keepFollowing reads the registers without a lease.

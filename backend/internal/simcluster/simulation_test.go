@@ -41,6 +41,7 @@ func measuresRestarts(seed uint64) bool { return seed%16 == 2 }
 func damagesSource(seed uint64) bool    { return seed%8 == 4 || seed%8 == 7 }
 func losesBlock(seed uint64) bool       { return seed%16 == 3 }
 func meetsHazards(seed uint64) bool     { return seed%16 == 11 }
+func rotsLastWrite(seed uint64) bool    { return seed%16 == 5 }
 func congestsLeaders(seed uint64) bool  { return seed%8 == 5 }
 func missesFounding(seed uint64) bool   { return seed%8 == 6 }
 func hasTwoPools(seed uint64) bool      { return seed%8 == 0 || seed%16 == 10 }
@@ -88,7 +89,7 @@ func (n *nemesis) exercise() error {
 	if damagesSource(n.seed) { // a short absence must outlast the log
 		n.firstServers, n.offlineAfter, n.logLimit, n.cleanAfter = 3, time.Hour, 128<<10, time.Second
 	}
-	if congestsLeaders(n.seed) { // a move could make the slow chunkserver a part of every quorum
+	if congestsLeaders(n.seed) || rotsLastWrite(n.seed) { // a move could make the slow chunkserver a part of every quorum
 		n.firstServers, n.offlineAfter = 3, time.Hour
 	}
 	if meetsHazards(n.seed) { // no replica may move, and a few writes must fill the log
@@ -109,6 +110,7 @@ func (n *nemesis) exercise() error {
 		{"a second pool", hasTwoPools(n.seed), n.addPool},
 		{"an absence", measuresAbsence(n.seed), n.measureAbsence},
 		{"hazards of the raft library", meetsHazards(n.seed), n.meetHazards},
+		{"rot in the last write", rotsLastWrite(n.seed), n.rotLastWrite},
 		{"the first requests", true, n.startClients},
 		{"restarts", measuresRestarts(n.seed), n.measureRestarts},
 		{"a damaged source", damagesSource(n.seed), n.damageSource},
@@ -168,8 +170,8 @@ func (n *nemesis) startClients() (err error) {
 	n.tasks.Go(n.load.run)
 	if n.pooled {
 		n.tasks.Go(n.load.keepMoving)
-		n.tasks.Go(n.load.keepFollowing)
 	}
+	n.tasks.Go(n.load.keepFollowing)
 	for _, name := range []string{"a", "b"} {
 		u := newUser(n.cluster, name)
 		n.users = append(n.users, u)

@@ -39,7 +39,11 @@ func (n *nemesis) damageSource() error {
 	}
 	time.Sleep(n.cleanAfter) // the follower applies the last write
 	n.snapshotAll(chunk.Copyset)
-	time.Sleep(2 * n.cleanAfter) // after a crash, only a peer could tell that a dirty chunk has rotted
+	// After a power cut, only a peer can tell rot in a dirty chunk from a torn write.
+	dirty := n.oneIn(3)
+	if !dirty {
+		time.Sleep(2 * n.cleanAfter)
+	}
 
 	source := n.record.leader(chunk.Copyset)
 	others := slices.DeleteFunc(slices.Clone(n.servers), func(m *machine) bool { return m == behind || m == source })
@@ -51,6 +55,9 @@ func (n *nemesis) damageSource() error {
 		third.excused.Store(true)
 		defer third.excused.Store(false)
 		n.inject(pick(n.cluster, kill, partitioned, hungDisk), third, forever)
+	}
+	if dirty {
+		n.inject(powerCut, source, forever)
 	}
 	n.harm(source, fileKind{func(d *drive) []string {
 		return keep(d.chunkFiles(), func(file string) bool { id, _ := chunkOfFile(file); return id == chunk.ID })
@@ -64,7 +71,9 @@ func (n *nemesis) damageSource() error {
 		copy(want.data[off:], block)
 		n.tasks.Go(func() { written <- o.write(off, block) })
 	}
-	if err := n.awaitClients(stepsToShow); err != nil {
+	if dirty { // the power cut may have torn what other volumes need
+		time.Sleep(3 * time.Second)
+	} else if err := n.awaitClients(stepsToShow); err != nil {
 		return err
 	}
 

@@ -127,6 +127,7 @@ func (u *user) closeVolume() {
 
 // compare reads a range, and fails the run if it differs from the model.
 func (u *user) compare(o *open, want *image, off, length int64) error {
+	o.soleWriter = o == u.owner && !u.c.oneIn(4)
 	got, err := o.read(off, length)
 	if err != nil {
 		return err

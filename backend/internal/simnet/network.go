@@ -25,6 +25,8 @@ type Network struct {
 	// blocked counts the blocks of each path. off has the hosts without power.
 	blocked map[path]int
 	off     map[string]bool
+	// rejected counts the firewalls that refuse the connections of each path.
+	rejected map[path]int
 	// congested has the hosts to which bytes travel slowly.
 	congested map[string]Congestion
 	// healed is closed and replaced whenever a path may have opened.
@@ -43,7 +45,7 @@ const (
 func New(seed uint64) *Network {
 	return &Network{
 		rnd: rand.New(rand.NewPCG(seed, 0)), listeners: map[string]*listener{}, conns: map[*conn]struct{}{},
-		blocked: map[path]int{}, off: map[string]bool{}, congested: map[string]Congestion{}, healed: make(chan struct{}),
+		blocked: map[path]int{}, rejected: map[path]int{}, off: map[string]bool{}, congested: map[string]Congestion{}, healed: make(chan struct{}),
 	}
 }
 
@@ -57,6 +59,28 @@ func (n *Network) Block(from, to string) (heal func()) {
 		defer n.mu.Unlock()
 		n.blocked[path{from, to}]--
 		n.healLocked()
+	}
+}
+
+// Reject is a firewall on the host from. It resets that host's connections with the host to, and refuses new ones, until heal
+// is called. So the other host looks dead, and itself hears only silence.
+func (n *Network) Reject(from, to string) (heal func()) {
+	unblock := n.Block(from, to)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.rejected[path{from, to}]++
+	for c := range n.conns {
+		if c.owner.host == from && c.peer.owner.host == to {
+			c.in, c.peer.in = nil, nil
+			c.endLocked()
+			c.peer.endLocked()
+		}
+	}
+	return func() {
+		n.mu.Lock()
+		n.rejected[path{from, to}]--
+		n.mu.Unlock()
+		unblock()
 	}
 }
 
@@ -191,7 +215,8 @@ func (p *Process) Dial(ctx context.Context, to string) (net.Conn, error) {
 	time.Sleep(2 * minLatency)
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for !p.dead && !(n.openLocked(p.host, host) && n.openLocked(host, p.host)) {
+	rejected := func() bool { return n.rejected[path{p.host, host}] > 0 }
+	for !p.dead && !rejected() && !(n.openLocked(p.host, host) && n.openLocked(host, p.host)) {
 		healed := n.healed
 		n.mu.Unlock()
 		select {
@@ -207,7 +232,7 @@ func (p *Process) Dial(ctx context.Context, to string) (net.Conn, error) {
 		return nil, net.ErrClosed
 	}
 	l := n.listeners[to]
-	if l == nil || len(l.backlog) == cap(l.backlog) {
+	if l == nil || rejected() || len(l.backlog) == cap(l.backlog) {
 		return nil, fmt.Errorf("dial %s: %w", to, syscall.ECONNREFUSED)
 	}
 	near, far := p.newConnLocked(address(p.host+":0")), l.owner.newConnLocked(l.address)

@@ -1,10 +1,13 @@
 package e2e
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"strconv"
 	"sync"
 	"syscall"
@@ -76,8 +79,27 @@ func crashChange(l *audit.Log, conn *client.Conn, worker uint32, block int64, da
 
 var _ = tier.Add(TestFlushedBlocksSurviveKill9, tier.Quick, tier.Faults)
 
-// TestFlushedBlocksSurviveKill9 kills the gateway under load again and again.
-// CURVE_TEST_KILLS sets how often.
+// rotBlock changes a byte of each block with that content in a data directory that is not in use.
+func rotBlock(t *testing.T, dataDir string, block []byte) {
+	t.Helper()
+	files, err := filepath.Glob(filepath.Join(dataDir, "chunks", "*", "*"))
+	must(t, err)
+	hit := false
+	for _, path := range files {
+		data, err := os.ReadFile(path)
+		must(t, err)
+		if at := bytes.Index(data, block); at >= 0 {
+			hit = true
+			must(t, flipByte(path, int64(at)+9))
+		}
+	}
+	if !hit {
+		t.Fatalf("no such block in %q", files)
+	}
+}
+
+// TestFlushedBlocksSurviveKill9 kills the gateway under load again and again. Each time, a block rots beside those that are
+// being written. Its read must fail, and no other. CURVE_TEST_KILLS sets the number of kills.
 func TestFlushedBlocksSurviveKill9(t *testing.T) {
 	t.Parallel()
 	kills := tier.Size(3, 10)
@@ -90,17 +112,29 @@ func TestFlushedBlocksSurviveKill9(t *testing.T) {
 	dataDir := t.TempDir()
 	log, err := audit.NewLog(audit.LogOptions{Blocks: crashBlocks, Seed: seed, Cached: true})
 	must(t, err)
+	var rotten uint64
 	for kill := range kills + 1 {
 		g := serve(t, nil, "--data-dir", dataDir, "--nbd-listen", "unix:"+socketDir(t)+"/nbd.sock")
 		if kill == 0 {
 			g.must("volume", "create", "crash", "--size", strconv.Itoa(crashBlocks*crashBlock))
 		}
-		if err := audit.RecoverAll(t.Context(), log, nbdDevice{g.open("crash")}); err != nil {
+		checker := g.open("crash")
+		if kill > 0 {
+			if err := checker.Read(t.Context(), make([]byte, crashBlock), rotten, 0); !errors.Is(err, backend.ErrIO) {
+				t.Fatalf("after kill %d, the read of the rotten block ends with %v", kill, err)
+			}
+			must(t, checker.WriteZeroes(t.Context(), rotten, crashBlock, client.FlagFUA))
+		}
+		if err := audit.RecoverAll(t.Context(), log, nbdDevice{checker}); err != nil {
 			t.Fatalf("after kill %d: %v", kill, err)
 		}
 		if kill == kills {
 			return
 		}
+		// No worker changes the last block of its share.
+		rotten = uint64(1+rnd.IntN(crashWorkers))*crashBlocks/crashWorkers*crashBlock - crashBlock
+		doomed := bytes.Repeat(fmt.Appendf(nil, "doomed %9d", kill), crashBlock/16)
+		must(t, checker.Write(t.Context(), doomed, rotten, 0))
 		var workers sync.WaitGroup
 		for w := range crashWorkers {
 			conn := g.open("crash")
@@ -117,5 +151,21 @@ func TestFlushedBlocksSurviveKill9(t *testing.T) {
 		g.signal(syscall.SIGKILL)
 		workers.Wait()
 		g.wait()
+		rotBlock(t, dataDir, doomed)
 	}
+}
+
+func flipByte(path string, at int64) error {
+	file, err := os.OpenFile(path, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	b := make([]byte, 1)
+	if _, err := file.ReadAt(b, at); err != nil {
+		return err
+	}
+	b[0] ^= 0x10
+	_, err = file.WriteAt(b, at)
+	return err
 }

@@ -203,21 +203,6 @@ func (f *fleet) anyFile(rnd *rand.Rand, dir string) (path string, size int64) {
 	return path, sizes[path]
 }
 
-func flipByte(path string, at int64) error {
-	file, err := os.OpenFile(path, os.O_RDWR, 0)
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-	b := make([]byte, 1)
-	if _, err := file.ReadAt(b, at); err != nil {
-		return err
-	}
-	b[0] ^= 0x10
-	_, err = file.WriteAt(b, at)
-	return err
-}
-
 func restoreChunk(f *fleet, load *faultLoad, rnd *rand.Rand, s *fleetServer) {
 	f.terminate(s)
 	path, _ := f.anyFile(rnd, filepath.Join(f.dataDir(s), "chunks"))

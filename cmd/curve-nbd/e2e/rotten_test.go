@@ -23,20 +23,7 @@ import (
 // rot changes a byte of each block with that content in the files of a server that does not run.
 func (f *fleet) rot(s *fleetServer, block []byte) {
 	f.t.Helper()
-	files, err := filepath.Glob(filepath.Join(f.dataDir(s), "chunks", "*", "*"))
-	must(f.t, err)
-	hit := false
-	for _, path := range files {
-		data, err := os.ReadFile(path)
-		must(f.t, err)
-		if at := bytes.Index(data, block); at >= 0 {
-			hit = true
-			must(f.t, flipByte(path, int64(at)+9))
-		}
-	}
-	if !hit {
-		f.t.Fatalf("%s has no such block in %q", s.name, files)
-	}
+	rotBlock(f.t, f.dataDir(s), block)
 }
 
 // A block that is damaged on all replicas is an error, not a wait, and an alarm until it is written anew.
@@ -88,7 +75,6 @@ func TestBlockThatIsDamagedOnAllReplicas(t *testing.T) {
 	status("written anew", func(o outcome) bool { return o.code == 0 })
 }
 
-// After a crash, a chunk that was being written gets new checksums, so that only the other replicas know better.
 func TestScrubMendsAChunkThatWasDirtyAtACrash(t *testing.T) {
 	t.Parallel()
 	f := startFleet(t, fleetOptions{copysets: 1, flags: []string{"--scrub-every", "5s", "--http-listen", "127.0.0.1:0"}})
