@@ -11,10 +11,7 @@ import (
 )
 
 func init() {
-	raftnet.Stopped = func(log *slog.Logger) time.Duration {
-		p := processOf(log.Handler())
-		return p.clock.stopped()
-	}
+	raftnet.InstrumentClock = func(log *slog.Logger) func() time.Duration { return processOf(log.Handler()).clock.stopped }
 }
 
 // clock is the one by which a process measures leases, promises and the silence of its peers. Timers go on when it stops.

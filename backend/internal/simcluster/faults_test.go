@@ -12,7 +12,7 @@
 //     lose two of its three replicas.
 //   - In the liveness phase, the faults of a minority of each raft group last, and the damaged chunkserver never counts
 //     for the quorum. Once the quorum's members have the same entries, one of them may lose data too.
-//     The minority is healed only if it alone can vouch for what a power cut has torn on a member of the quorum.
+//     The minority is healed only if it alone can vouch for what a crash has left on a member of the quorum.
 
 package simcluster
 

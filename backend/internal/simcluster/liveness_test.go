@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -26,7 +27,7 @@ const (
 var (
 	onlyQuorum      = rare.Mark("liveness: a chunkserver stays faulty")
 	behindInQuorum  = rare.Mark("liveness: the quorum needs a chunkserver that was away")
-	victimAwaited   = rare.Mark("liveness: the quorum waits for the minority after a torn write")
+	victimAwaited   = rare.Mark("liveness: only the minority can vouch for what a crash has left")
 	damagedInQuorum = rare.Mark("liveness: a member of the quorum loses data")
 )
 
@@ -170,7 +171,7 @@ func (n *nemesis) dispensable(without []*machine) bool {
 // has two for a moment while a member that does not answer is replaced. Only `copyset recover` helps then.
 func (n *nemesis) quorumIsLost() bool {
 	m := n.damaged
-	return m != nil && (m.gone || m.logDamaged.Load()) && !n.dispensable([]*machine{m}) || m != nil && m.gone && n.awaitsVoter()
+	return m != nil && (m.gone || m.logDamaged.Load()) && !n.dispensable([]*machine{m}) || m != nil && m.gone && (n.awaitsVoter() || n.awaitsWitness())
 }
 
 // inStep says whether at least two of some chunkservers have applied all that each copyset has committed.
@@ -248,12 +249,17 @@ func (n *nemesis) awaitsVoter() bool {
 	return false
 }
 
-// healAwaited ends all faults if a torn write makes the cluster wait for a machine, and says whether it did.
+// awaitsWitness says whether a request waits for a silent replica, the only one that can verify a block after a crash.
+func (n *nemesis) awaitsWitness() bool {
+	return rare.Count("confirm: a read waits, because no peer can verify its block") > 0 && strings.Contains(n.describeStalls(), "damaged blocks: waiting for")
+}
+
+// healAwaited ends all faults if a crash has left something that only a faulty machine can vouch for, and says whether it did.
 func (n *nemesis) healAwaited() bool {
-	if len(n.heals) == 0 || !n.awaitsVoter() {
+	if len(n.heals) == 0 || !n.awaitsVoter() && !n.awaitsWitness() {
 		return false
 	}
-	n.log.Warn("LIVENESS: a torn write makes the quorum wait for the others")
+	n.log.Warn("LIVENESS: only the minority can vouch for what a crash has left")
 	victimAwaited.Reached()
 	n.healAllBut(nil)
 	return true

@@ -71,9 +71,7 @@ func (n *nemesis) damageSource() error {
 		copy(want.data[off:], block)
 		n.tasks.Go(func() { written <- o.write(off, block) })
 	}
-	if dirty { // the power cut may have torn what other volumes need
-		time.Sleep(3 * time.Second)
-	} else if err := n.awaitClients(stepsToShow); err != nil {
+	if err := n.awaitClients(stepsToShow); err != nil {
 		return err
 	}
 
