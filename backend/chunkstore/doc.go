@@ -21,9 +21,10 @@
 //   - The mark is removed when the chunk was idle for Options.CleanAfter, and at Close. Data and
 //     table are synced first.
 //   - A chunk that has the mark after a crash is reconciled: checksums that do not match their block
-//     are computed again, of each block when it is first needed, and of the others when the chunk is
-//     idle. Flushed data is on the disk and stays. A block that was changed after its flush has its
-//     old or its new content, or a mix at the borders of sectors.
+//     are computed again, of each block when it is first needed, and of the others in the
+//     background. shadow.go and suspect.go keep damage from getting a new checksum. Flushed data is on the
+//     disk and stays. A block that was changed after its flush has its old or its new content, or a
+//     mix at the borders of sectors.
 //   - In a chunk without the mark, every mismatch is damage: backend.ErrChecksum.
 //
 // # Age

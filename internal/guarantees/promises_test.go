@@ -35,7 +35,7 @@ var promises = []promise{{
 		{"A reader sees each write that another gateway has acknowledged.", readerFollows, of(oneGateway, standbyPath)},
 	},
 	elsewhere: []citation{
-		{"That holds while servers fail, under [two conditions](../guide/concepts.md#reads-are-not-stale).", e2e, "TestRandomFaultsStayLinearizable"},
+		{"That holds while servers fail.", e2e, "TestRandomFaultsStayLinearizable"},
 	},
 }, {
 	title: "A volume has one writing gateway",

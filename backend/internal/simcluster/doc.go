@@ -11,14 +11,15 @@
 // Two users each send all kinds of requests to a volume, and compare every byte with a model (user_test.go,
 // model_test.go). They also make snapshots and clones, flatten, restore, roll back and remove volumes
 // (lifecycle_test.go). The clients of a third volume race for a few blocks, and their history must be linearizable
-// (load_test.go). The gateways take all of these volumes from each other. In some seeds, the volumes also move between
+// (load_test.go), with the reads of a gateway that only follows it.
+// The gateways take all of these volumes from each other. In some seeds, the volumes also move between
 // two pools (pools_test.go).
 //
 // # Phases of a seed
 //
 //  1. In some seeds, a chunkserver is away or restarts many times, and that must cost little (costs_test.go). In
 //     others, it catches up from a replica with a damaged chunk, which may hold up only that chunk (source_test.go).
-//     In others again, leaders are behind congested links.
+//     In others again, leaders are behind congested links, or the last write to a log rots (logtail_test.go).
 //  2. Random faults overlap, within the budget at the top of faults_test.go. Goroutines of raft may also be delayed.
 //     In some seeds, a chunkserver misses the founding of a copyset instead.
 //  3. Only a quorum of each raft group is healed, and the faults of the other machines last. Every request and command
