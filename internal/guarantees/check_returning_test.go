@@ -76,6 +76,9 @@ func guestMigratesThereAndBack(c *cell) {
 func outdatedAtItsOwnGateway(c *cell) {
 	m, cl := c.remoteWriter()
 	m.lose(cl)
+	if c.front == viaNBD { // another program of its machine says goodbye, as nbdinfo does
+		m.detach(m.attach(distant))
+	}
 	m.fill("theirs")
 	for range 2 { // a client that was refused cannot clear its name by a goodbye
 		c.wantFenced(m.startAnew(cl))

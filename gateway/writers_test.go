@@ -1,0 +1,96 @@
+package gateway
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/waits"
+)
+
+// connect attaches a client as the NBD server does. Its Release is a broken connection.
+func connect(g *Gateway, volume, client string) (*Handle, error) {
+	return g.Attach(ctx, attach.Request{Volume: volume, Policy: attach.Roaming, Key: client, Writer: attach.Writer{Name: client}})
+}
+
+func writeAndVanish(t *testing.T, g *Gateway, volume, client string) {
+	t.Helper()
+	h, err := connect(g, volume, client)
+	must(t, err)
+	defer h.Release()
+	write(t, h, 0, 1)
+}
+
+func wantRefused(t *testing.T, g *Gateway, client string) {
+	t.Helper()
+	h, err := connect(g, "v", client)
+	if err == nil {
+		h.Release()
+	}
+	if !errors.Is(err, attach.ErrOutdated) {
+		t.Errorf("%s connects with error %v", client, err)
+	}
+}
+
+func TestClientThatIsOutdatedAfterItHasReconnectedFencesNobody(t *testing.T) {
+	hosts := newHosts(t)
+	writeAndVanish(t, hosts.a, "v", "old")
+	old, err := connect(hosts.a, "v", "old")
+	must(t, err)
+	defer old.Release()
+	rightful, err := connect(hosts.b, "v", "new")
+	must(t, err)
+	defer rightful.Release()
+	write(t, rightful, 0, 2)
+	err = serve(old, backend.OpWrite, 0, block(3))
+	if !errors.Is(err, attach.ErrOutdated) || hosts.owner(t) != "b" {
+		t.Errorf("the write has error %v, and the owner is %q", err, hosts.owner(t))
+	}
+	write(t, rightful, 4096, 2)
+}
+
+func TestVolumeThatGetsItsNameBackRefusesItsFormerWriter(t *testing.T) {
+	g := newHosts(t).a
+	writeAndVanish(t, g, "v", "old")
+	_, err := g.RenameVolume(ctx, "v", "w")
+	must(t, err)
+	writeAndVanish(t, g, "w", "new")
+	_, err = g.RenameVolume(ctx, "w", "v")
+	must(t, err)
+	wantRefused(t, g, "old")
+}
+
+// recordsAway is metadata whose records cannot be reached for a while.
+type recordsAway struct {
+	backend.Meta
+	away atomic.Bool
+}
+
+func (m *recordsAway) Record(ctx context.Context, key string) (backend.Record, error) {
+	if m.away.Load() {
+		return backend.Record{}, backend.ErrUnreachable
+	}
+	return m.Meta.Record(ctx, key)
+}
+
+func TestClientBeginsToWriteWithoutTheMDSAndIsListedLater(t *testing.T) {
+	hosts := newHosts(t)
+	meta := &recordsAway{Meta: hosts.a.meta}
+	g := New(meta, hosts.a.chunks, Options{Owner: "c"})
+	defer g.Close(ctx)
+	idle, err := connect(g, "v", "idle")
+	must(t, err)
+	meta.away.Store(true)
+	writeAndVanish(t, g, "v", "old")
+	meta.away.Store(false)
+	idle.Release()
+	must(t, waits.PollFor(t.Context(), func() bool {
+		saved, _ := hosts.a.book.Read(ctx, "v")
+		return len(saved) > 0
+	}))
+	writeAndVanish(t, hosts.a, "v", "new")
+	wantRefused(t, hosts.b, "old")
+}
