@@ -175,7 +175,10 @@ func (e *export) letWrite(ctx context.Context, a *attachment) (err error) {
 	if a.Kind != attach.Unit { // each of its hosts enters by itself
 		err = e.enlist(ctx, t, attach.Entrant{Writer: a.Writer})
 	}
-	if err == nil && (a.Sole || len(writers) == 0) {
+	if err != nil {
+		return err
+	}
+	if a.Sole || len(writers) == 0 {
 		err = t.Begin(ctx)
 	}
 	if errors.Is(err, backend.ErrStaleEpoch) {

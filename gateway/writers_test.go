@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -63,14 +64,14 @@ func TestVolumeThatGetsItsNameBackRefusesItsFormerWriter(t *testing.T) {
 	wantRefused(t, g, "old")
 }
 
-// recordsAway is metadata whose records cannot be reached for a while.
+// recordsAway is metadata whose lists of writers cannot be reached for a while.
 type recordsAway struct {
 	backend.Meta
 	away atomic.Bool
 }
 
 func (m *recordsAway) Record(ctx context.Context, key string) (backend.Record, error) {
-	if m.away.Load() {
+	if m.away.Load() && strings.HasPrefix(key, "writers/") {
 		return backend.Record{}, backend.ErrUnreachable
 	}
 	return m.Meta.Record(ctx, key)
@@ -93,4 +94,25 @@ func TestClientBeginsToWriteWithoutTheMDSAndIsListedLater(t *testing.T) {
 	}))
 	writeAndVanish(t, hosts.a, "v", "new")
 	wantRefused(t, hosts.b, "old")
+}
+
+func TestRefusalOfAFirstWriteLeavesTheOpenAlone(t *testing.T) {
+	hosts := newHosts(t)
+	writeAndVanish(t, hosts.a, "v", "old")
+	writeAndVanish(t, hosts.a, "v", "new")
+	meta := &recordsAway{Meta: hosts.a.meta}
+	g := New(meta, hosts.a.chunks, Options{Owner: "c"})
+	defer g.Close(ctx)
+	meta.away.Store(true)
+	unit, err := g.Attach(ctx, attach.Request{Volume: "v", Policy: attach.SharedUnit, Kind: attach.Unit})
+	must(t, err)
+	defer unit.Release()
+	old, err := connect(g, "v", "old") // the gateway cannot know yet that it is outdated
+	must(t, err)
+	defer old.Release()
+	meta.away.Store(false)
+	err = serve(old, backend.OpWrite, 0, block(3))
+	if !errors.Is(err, attach.ErrOutdated) || unit.IsLost() {
+		t.Errorf("the write has error %v, and the unit is %s", err, unit.Attachment().State())
+	}
 }
