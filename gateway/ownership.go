@@ -78,10 +78,13 @@ func (e *export) checkLoss(ctx context.Context) error {
 // errNoOtherOpen says that a request keeps the error with which it was refused.
 var errNoOtherOpen = errors.New("no other open would serve it")
 
+func (g *Gateway) ledger() *attach.Ledger {
+	return &attach.Ledger{Records: g.meta, Traits: g.traits, Gateway: g.opts.Owner, Patience: g.times().Call, Log: g.log}
+}
+
 // lease gets the lease of a volume. Every open of this gateway goes through it, so the ledger sees them all.
 func (g *Gateway) lease(ctx context.Context, v backend.VolumeInfo, mode backend.OpenMode, p attach.Purpose) (backend.Lease, *attach.Tenure, error) {
-	ledger := &attach.Ledger{Records: g.meta, Traits: g.traits, Gateway: g.opts.Owner, Patience: g.times().Call, Log: g.log}
-	return ledger.Open(ctx, v, p, func(ctx context.Context) (backend.Lease, error) {
+	return g.ledger().Open(ctx, v, p, func(ctx context.Context) (backend.Lease, error) {
 		lease, err := g.meta.OpenVolume(ctx, v.Name, g.opts.Owner, mode)
 		if err != nil || lease.Volume.ID == v.ID {
 			return lease, err

@@ -175,11 +175,26 @@ func (e *export) outdateListed(ctx context.Context, list attach.Writers, which f
 	return next, e.gateway.amendDurably(ctx, e.name, e.name, func(l attach.Writers) attach.Writers { return l.Outdate(e.id, isMarked) })
 }
 
+// judgeStamps marks the listed writers whose stamps are outdated. t is nil unless the export owns the volume.
+func (e *export) judgeStamps(ctx context.Context, t *attach.Tenure, list attach.Writers) (attach.Writers, error) {
+	outdated := func(s attach.Stamp) bool { return !t.Admits(s, false) }
+	if t == nil {
+		v, err := e.lookUp(ctx)
+		if err == nil {
+			outdated, err = e.gateway.ledger().Judge(ctx, v)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	return e.outdateListed(ctx, list, func(l attach.Listed) bool { return l.Stamp != 0 && outdated(l.Stamp) })
+}
+
 // judgeEntrant returns the volume's list, or an *attach.Refusal. t is nil unless the export owns the volume. The caller has the turn.
 func (e *export) judgeEntrant(ctx context.Context, t *attach.Tenure, r attach.Entrant) (attach.Writers, error) {
 	list, err := e.refreshList(ctx, e.name)
-	if err == nil && t != nil {
-		list, err = e.outdateListed(ctx, list, func(l attach.Listed) bool { return l.Stamp != 0 && !t.Admits(l.Stamp, false) })
+	if err == nil && e.awaitsListed() {
+		list, err = e.judgeStamps(ctx, t, list)
 	}
 	err = cmp.Or(err, e.gateway.judge(list, r.Writer, e.name, e.id))
 	if err == nil && r.Unit != "" {

@@ -124,6 +124,19 @@ func (l *Ledger) outdates(p Purpose, v backend.VolumeInfo, since backend.Epoch) 
 	}
 }
 
+// Judge returns the test whether a stamp is outdated, for a volume that was just looked up. It opens nothing.
+func (l *Ledger) Judge(ctx context.Context, v backend.VolumeInfo) (outdated func(Stamp) bool, _ error) {
+	stored, err := l.Records.Record(ctx, EntryKey(v.ID))
+	if Unanswered(err) {
+		return nil, err
+	}
+	found := decodeEntry(stored.Data)
+	if !l.covers(found, v) {
+		found = entryAt(v.Epoch)
+	}
+	return func(s Stamp) bool { return l.outdates(Purpose{Stamp: s}, v, found.Since) }, nil
+}
+
 // Open calls open for a volume that was just looked up, and vouches for it if a writer may return. For an outdated
 // client it returns ErrOutdated, and disturbs nobody. The caller must still ask Tenure.Admits afterwards, as another
 // writer may have come in between. If an error follows the open, the lease stays until it expires.

@@ -45,6 +45,9 @@ func fenceSurvivesReplace(c *cell) {
 func wantOutdatedAtStart(m *machine, cl client, stored string) {
 	m.Helper()
 	m.start()
+	if m.front != viaNBD || m.kind != onCurveBS { // without shared records, only its first write shows that
+		m.wantRefusal("a read before any write", cl.read(block(""), 0))
+	}
 	m.wantFenced(cl)
 	m.wantStored(stored)
 }
