@@ -50,7 +50,7 @@ func (g *Gateway) refusals() (all []Trouble) {
 		}
 		r := failure.Cause
 		p := problem.New(problem.ClientOutdated, problem.Volume.Named(key.volume), "%s", r.Cause()).
-			Explained("it cannot use the volume, because what it has cached would damage that", r.Cure()).From(failure.Since)
+			Explained("what it has cached would damage the volume, so its requests fail", r.Cure()).From(failure.Since)
 		all = append(all, Trouble{Volume: key.volume, What: r.Error(), Since: failure.Since, Problem: p})
 	}
 	slices.SortFunc(all, func(a, b Trouble) int { return cmp.Compare(a.What, b.What) })

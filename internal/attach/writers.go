@@ -132,11 +132,11 @@ type Refusal struct {
 
 // Cause says what has happened.
 func (r *Refusal) Cause() string {
-	what := "another writer or a rollback has changed that volume since"
+	what := "another writer or a rollback has changed the volume"
 	if r.Replaced {
-		what = "another volume has taken the place of that one since"
+		what = "another volume has taken the place of its own"
 	}
-	return fmt.Sprintf("client %s is refused for volume %s: it has written and not disconnected or logged out, and %s", r.Name, r.Volume, what)
+	return fmt.Sprintf("client %s is refused for volume %s: it has written and not disconnected or logged out, and then %s", r.Name, r.Volume, what)
 }
 
 // Cure says what lets the writer in again.
