@@ -11,9 +11,9 @@ func mdsInitCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "init",
 		Usage: "found a cluster in an empty directory, without starting its first MDS",
-		Description: `An MDS without --join founds a cluster whenever its directory is empty, also if its disk is
-only not mounted. If a service manager starts the MDS, found the cluster once with this
-command instead, and give every MDS --join with the addresses of all. The Helm chart does so.
+		Description: `An MDS without --join founds a cluster in an empty directory, unless its --tls-dir has a note
+that the directory has had metadata. This command founds one there all the same. It also lets
+every MDS have --join with the addresses of all, as in the Helm chart.
 If there is no certificate authority yet, start this MDS once without --join, which makes one.
 
    curve-nbd mds init --data-dir /var/lib/curve-mds

@@ -26,7 +26,7 @@ const (
 
 func backupFlags() []cli.Flag {
 	return []cli.Flag{
-		optional[string]("backup-dir", "make backups of the metadata in `DIR`, on another disk", "no backups"),
+		optional[string]("backup-dir", "make backups of the metadata in `DIR`, on another disk", "with the package /var/lib/curve-nbd-backups, otherwise no backups"),
 		setting("backup-every", defaultBackupEvery, "make one every `D`"),
 		setting("backup-keep", defaultBackupKeep, "keep the last `N` backups"),
 	}

@@ -9,9 +9,9 @@ import (
 	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
-// An MDS without Join founds a cluster in an empty directory. That suits a command which somebody types, but not a
-// service: after the loss of its directory it would serve an empty cluster at the address of the real one. So the
-// package's MDS notes outside of its directory that it has run, and the chart gives Join to every MDS.
+// An MDS without Join founds a cluster in an empty directory, but only once. After the loss of its directory it would
+// otherwise serve an empty cluster at the address of the real one. So it notes outside of its directory that it has run.
+// The chart gives Join to every MDS, and a trial cluster is deleted as a whole.
 
 // FoundCluster makes dir that of the first MDS of a new cluster.
 func FoundCluster(dir string) error {
@@ -24,14 +24,25 @@ func FoundCluster(dir string) error {
 	return nil
 }
 
-func (c MDSConfig) isOfPackage() bool { return site.Find(c.ConfigFile, "").Setup == site.Package }
+func (c MDSConfig) setup() site.Setup { return site.Find(c.ConfigFile, c.DataDir).Setup }
 
-// checkFoundedOnce refuses to found a second cluster with the settings of the package's first MDS.
+// checkFoundedOnce refuses to found a second cluster in the directory of an earlier MDS.
 func (c MDSConfig) checkFoundedOnce() error {
-	if len(c.Join) > 0 || !c.isOfPackage() {
+	if len(c.Join) > 0 || c.setup() == site.Playground {
 		return nil
 	}
 	return checkNotFounded(c.DataDir, c.TLS.Dir)
+}
+
+// noteFounded leaves the note for checkFoundedOnce.
+func (c MDSConfig) noteFounded() error {
+	if c.setup() == site.Playground || c.TLS.Dir == "" {
+		return nil
+	}
+	if err := os.MkdirAll(c.TLS.Dir, 0o700); err != nil {
+		return err
+	}
+	return mounts.NoteUse(c.DataDir, c.TLS.Dir)
 }
 
 func checkNotFounded(dir, notes string) error {

@@ -29,7 +29,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/connect/certs"
 	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
 	"github.com/opencurve/curve-nbd/internal/connect/roster"
-	"github.com/opencurve/curve-nbd/internal/host/mounts"
+	"github.com/opencurve/curve-nbd/internal/host/site"
 	"github.com/opencurve/curve-nbd/internal/observe/clusterwatch"
 	"github.com/opencurve/curve-nbd/internal/observe/events"
 	"github.com/opencurve/curve-nbd/internal/observe/rates"
@@ -85,10 +85,8 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	if err != nil {
 		return errors.Join(err, clients.Close())
 	}
-	if c.isOfPackage() {
-		if err := mounts.NoteUse(c.DataDir, c.TLS.Dir); err != nil {
-			s.log.Warn("cannot note that this MDS has metadata", "error", err)
-		}
+	if err := c.noteFounded(); err != nil {
+		s.log.Warn("cannot note that this MDS has metadata", "error", err)
 	}
 	tokens.terms.Store(terms)
 	s.keepRunning("certificates", func(ctx context.Context) { links.Follow(ctx, member.Others) })
@@ -255,10 +253,21 @@ func (r termResolver) Copyset(ctx context.Context, id backend.CopysetID) (backen
 	return m.Copyset(ctx, id)
 }
 
-// startBackups makes backups on a schedule, if BackupDir asks for them.
+// packageBackups is the directory that the package's unit makes for backups.
+const packageBackups = "/var/lib/curve-nbd-backups"
+
+// backupDir returns "" if the MDS makes no backups. Only the package has a directory for them without being told.
+func (c MDSConfig) backupDir() string {
+	if c.BackupDir == "" && c.setup() == site.Package && unix.Access(packageBackups, unix.W_OK) == nil {
+		return packageBackups
+	}
+	return c.BackupDir
+}
+
+// startBackups makes backups on a schedule, if there is a directory for them.
 func (c MDSConfig) startBackups(s *server, member *replicated.Member) error {
 	schedule := backup.Schedule{
-		Dir: c.BackupDir, Every: c.BackupEvery, Keep: c.BackupKeep,
+		Dir: c.backupDir(), Every: c.BackupEvery, Keep: c.BackupKeep,
 		Make: func(path string) error {
 			of := backup.Description{Cluster: member.Cluster(), Members: member.Addresses(), At: time.Now().UTC()}
 			_, err := backup.Write(path, false, of, member.CopyTo)

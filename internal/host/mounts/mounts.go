@@ -1,4 +1,5 @@
-// Package mounts keeps a server from filling the empty directory on which its disk should be mounted.
+// Package mounts keeps a server from filling the empty directory on which its disk should be mounted, and off file
+// systems that lose synced data.
 //
 // Two things say that a disk belongs at a place: /etc/fstab, and a note of the mount point that the server wrote at
 // its last start. The notes are in the directory of the certificates, which is on the system disk and which every
@@ -104,10 +105,33 @@ func (t Table) Of(path string) (found Mount) {
 	return found
 }
 
-// Check refuses an empty data directory whose disk is not mounted. notes is the directory of the notes.
+// UnsafeOption returns the option with which a power cut can lose data that was synced, or "".
+func (m Mount) UnsafeOption() string {
+	_, noBarrier := m.Options["nobarrier"]
+	switch {
+	case noBarrier || m.Options["barrier"] == "0":
+		return "nobarrier"
+	case m.Options["data"] == "writeback":
+		return "data=writeback"
+	}
+	return ""
+}
+
+// networked are file systems whose server may confirm a sync that it has not done, which no client can see.
+var networked = []string{"nfs", "nfs4", "cifs", "smb3"}
+
+// Check refuses a data directory with an UnsafeOption, and an empty one that is on the network or whose disk is not
+// mounted. notes is the directory of the notes.
 func (t Table) Check(dir, notes string) error {
+	on := t.Of(dir)
+	if option := on.UnsafeOption(); option != "" {
+		return usage.Errorf("%s is on a file system with %s, where a power cut can lose acknowledged writes: mount %s without that option", dir, option, on.Point)
+	}
 	if entries, _ := os.ReadDir(dir); len(entries) > 0 || len(t.mounts) == 0 {
 		return nil
+	}
+	if slices.Contains(networked, on.Type) {
+		return usage.Errorf("%s is on %s, whose server may confirm writes that it has not stored: use a local disk with ext4, XFS or btrfs", dir, on.Type)
 	}
 	dir = Resolve(dir)
 	missing := func(point string) bool {

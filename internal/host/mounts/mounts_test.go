@@ -34,6 +34,19 @@ func TestAnEmptyDirectoryIsRefusedWhileItsDiskIsMissing(t *testing.T) {
 	want(without, "") // the data was moved to the system disk
 }
 
+func TestFileSystemThatLosesSyncedDataIsRefused(t *testing.T) {
+	for says, m := range map[string]Mount{
+		"nobarrier":      {Type: "ext4", Options: map[string]string{"nobarrier": ""}},
+		"data=writeback": {Type: "ext4", Options: map[string]string{"data": "writeback"}},
+		"nfs4":           {Type: "nfs4"},
+	} {
+		m.Point, m.Device = "/", "8:1"
+		if err := (Table{mounts: []Mount{m}}).Check(t.TempDir(), t.TempDir()); err == nil || !strings.Contains(err.Error(), says) {
+			t.Errorf("%s: %v", says, err)
+		}
+	}
+}
+
 func FuzzParseFstab(f *testing.F) {
 	f.Add("UUID=1 /srv/a\\040b xfs defaults\n/swap none swap sw\n#\n")
 	f.Fuzz(func(t *testing.T, text string) {

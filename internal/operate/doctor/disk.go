@@ -31,13 +31,12 @@ func Disk(table mounts.Table, dir string) Report {
 func fileSystem(m mounts.Mount, dir string) Finding {
 	f := found("file system", "%s is on %s, mounted on %s", dir, m.Type, m.Point)
 	_, readOnly := m.Options["ro"]
-	_, noBarrier := m.Options["nobarrier"]
 	switch {
 	case m.Type == "tmpfs" || m.Type == "ramfs":
 		return f.but(Failed, "a reboot loses everything in it; use a disk with ext4, XFS or btrfs")
 	case readOnly:
 		return f.but(Failed, "it is read-only; look for disk errors with dmesg, and mount it for writing")
-	case noBarrier || m.Options["data"] == "writeback":
+	case m.UnsafeOption() != "":
 		return f.but(Failed, "a power cut can lose acknowledged writes; mount it without nobarrier and data=writeback")
 	case !slices.Contains([]string{"ext4", "xfs", "btrfs"}, m.Type):
 		return f.but(Warning, "only ext4, XFS and btrfs are tested")
