@@ -95,6 +95,9 @@ func (s *Service) create(ctx context.Context, name string, a backupArgs) (t task
 		return t, err
 	}
 	defer repo.Close()
+	if err := repo.CheckLifecycle(ctx); err != nil {
+		return t, err
+	}
 	spec := task.Spec{
 		Kind: kindBackup, Subject: v.Name + " to " + a.To.URL, Volume: v.Name, Args: &a, Local: a.To.IsDir(),
 		Resource: series + " " + a.To.snapshotPrefix(),
@@ -137,6 +140,7 @@ func (s *Service) runBackup(ctx context.Context, run *task.Run) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	damage := s.reread(ctx, repo, a, m) // before the retention, which may remove the backup that it goes by
 	for _, err := range []error{s.removeOldBases(ctx, a), s.expire(ctx, repo, a, run.ID())} {
 		if errors.Is(err, backend.ErrBusy) {
 			s.log.Warn("a backup is done, but old snapshots or backups stay until the next one", "backup", m.Name(), "error", err)
@@ -144,7 +148,28 @@ func (s *Service) runBackup(ctx context.Context, run *task.Run) (any, error) {
 			run.Warn(fmt.Errorf("the backup is complete, but its retention has failed, so old data stays: %w", err))
 		}
 	}
+	if damage != nil {
+		run.Warn(damage)
+	}
 	return describe(m), nil
+}
+
+// reread checks the share of a scheduled backup's data that is due since the last one.
+func (s *Service) reread(ctx context.Context, repo *repository.Repository, a backupArgs, m *repository.Manifest) error {
+	if a.Keep == nil {
+		return nil
+	}
+	refs, err := repo.ListRecent(ctx, a.Ref.Series, a.Snapshot.Volume)
+	earlier := slices.DeleteFunc(refs[:max(slices.Index(refs, a.Ref), 0)], func(f repository.Ref) bool { return !f.Scheduled() })
+	if err == nil && len(earlier) > 0 {
+		err = repo.Reread(ctx, m, earlier[len(earlier)-1].Begun(), a.Ref.Begun())
+	}
+	if errors.Is(err, backend.ErrChecksum) {
+		return fmt.Errorf("%w: the next backup sends that data again, and `backup verify` names the backups that lack it", err)
+	} else if err != nil {
+		return fmt.Errorf("the backup is complete, but its older data could not be checked: %w", err)
+	}
+	return nil
 }
 
 func (s *Service) write(ctx context.Context, repo *repository.Repository, a backupArgs, run *task.Run, at repository.WritePoint) (*repository.Manifest, error) {

@@ -160,6 +160,9 @@ func (s *Service) AddTarget(ctx context.Context, t Target) error {
 	if err != nil {
 		return err
 	}
+	if err := repo.CheckLifecycle(ctx); err != nil {
+		return err
+	}
 	t.Retention = repo.Retention(ctx)
 	data, err := json.Marshal(t)
 	if err == nil {

@@ -20,11 +20,8 @@ const retentionTime = 5 * time.Second
 
 // RetentionOf asks a bucket for its settings. If it does not tell, only the answers to earlier deletes count.
 func RetentionOf(ctx context.Context, s Store) Retention {
-	if w, ok := s.(watched); ok {
-		s = w.Store
-	}
-	b, ok := s.(*bucket)
-	if !ok {
+	b := bucketOf(s)
+	if b == nil {
 		return ""
 	}
 	ctx, cancel := context.WithTimeout(ctx, retentionTime)
@@ -38,4 +35,13 @@ func RetentionOf(ctx context.Context, s Store) Retention {
 		return Locked
 	}
 	return Versioned
+}
+
+// bucketOf returns nil for a store that is not in S3.
+func bucketOf(s Store) *bucket {
+	if w, ok := s.(watched); ok {
+		s = w.Store
+	}
+	b, _ := s.(*bucket)
+	return b
 }

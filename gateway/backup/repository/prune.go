@@ -133,6 +133,11 @@ func (r *Repository) Retention(ctx context.Context) objects.Retention {
 	return objects.RetentionOf(ctx, r.store)
 }
 
+// CheckLifecycle refuses a store that takes old objects away by itself.
+func (r *Repository) CheckLifecycle(ctx context.Context) error {
+	return objects.CheckLifecycle(ctx, r.store)
+}
+
 // Prune deletes garbage.
 func (r *Repository) Prune(ctx context.Context, garbage Garbage) error {
 	deletes, ctx := errgroup.WithContext(ctx)

@@ -164,6 +164,23 @@ func TestDamageIsNamedSkippedAndMended(t *testing.T) {
 	}
 }
 
+func TestDamageIsFoundOnceInACycleAndMended(t *testing.T) {
+	r := newRig(t, 0)
+	r.write(0, block)
+	m := must(r.repo.Manifest(t.Context(), r.backUp()))
+	r.objects[packObject(m.Series, m.Regions[0].Index.Pack)][100]++
+	found, began := 0, time.Unix(1e9, 0)
+	for day := began; day.Sub(began) < rereadCycle; day = day.Add(24 * time.Hour) {
+		if errors.Is(r.repo.Reread(t.Context(), m, day, day.Add(24*time.Hour)), backend.ErrChecksum) {
+			found++
+		}
+	}
+	if found != 1 {
+		t.Errorf("the damage was found on %d days", found)
+	}
+	r.expect(r.backUp(), r.blocks)
+}
+
 func TestDamageOnTheWayIsNoDamageOfTheBackup(t *testing.T) {
 	r := newRig(t, 0)
 	r.write(0, block)

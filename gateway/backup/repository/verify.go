@@ -3,11 +3,13 @@ package repository
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -78,6 +80,29 @@ func (r *Repository) Verify(ctx context.Context, refs []Ref, data bool, progress
 	return findings, nil
 }
 
+// rereadCycle is the time in which Reread reads each pack once.
+const rereadCycle = 30 * 24 * time.Hour
+
+// Reread reads the packs of a backup whose turn is after from, and not after to. The turn of a pack follows from its
+// name, so no record of the last one is needed. It marks damaged packs as Verify does, and then returns backend.ErrChecksum.
+func (r *Repository) Reread(ctx context.Context, m *Manifest, from, to time.Time) (found error) {
+	for name, p := range m.Packs {
+		shift := time.Duration(binary.BigEndian.Uint64(sumOf([]byte(name))) % uint64(rereadCycle))
+		if !to.Add(shift).Truncate(rereadCycle).After(from.Add(shift)) {
+			continue
+		}
+		object := packObject(m.Series, name)
+		_, err := twice(func() (any, error) { return nil, r.readPack(ctx, object, p) })
+		if isLost(err) {
+			found, err = damaged(object), r.markDamaged(ctx, m.Series, name)
+		}
+		if err != nil {
+			return errors.Join(found, err)
+		}
+	}
+	return found
+}
+
 func (v *verifier) backup(ctx context.Context, ref Ref) (Finding, error) {
 	m, err := v.Manifest(ctx, ref)
 	if errors.Is(err, backend.ErrChecksum) {
@@ -104,7 +129,7 @@ func (v *verifier) backup(ctx context.Context, ref Ref) (Finding, error) {
 		f.Objects = append(f.Objects, packObject(m.Series, name))
 		// A listing shows a pack that is missing or has another size.
 		if _, marked := v.sizes[m.Series][name+damagedMark]; !marked && f.Unmarked == nil && v.sizes[m.Series][name] == m.Packs[name].Size {
-			f.Unmarked = v.store.Put(ctx, packObject(m.Series, name+damagedMark), []byte("damaged\n"))
+			f.Unmarked = v.markDamaged(ctx, m.Series, name)
 		}
 	}
 	return f, nil
@@ -134,8 +159,12 @@ func (v *verifier) packs(ctx context.Context, m *Manifest) error {
 	return reads.Wait()
 }
 
-func (v *verifier) readPack(ctx context.Context, object string, p pack) error {
-	data, err := v.store.Get(ctx, object, 0, p.Size)
+func (r *Repository) markDamaged(ctx context.Context, series, pack string) error {
+	return r.store.Put(ctx, packObject(series, pack+damagedMark), []byte("damaged\n"))
+}
+
+func (r *Repository) readPack(ctx context.Context, object string, p pack) error {
+	data, err := r.store.Get(ctx, object, 0, p.Size)
 	if err == nil && !bytes.Equal(sumOf(data), p.Sum) {
 		return damaged(object)
 	}
