@@ -18,6 +18,8 @@ curl)
 	name=${body#*curve-nbd-}
 	if [ -e "$API/${name%%\"*}" ]; then echo 409; else echo "$body" >"$API/${name%%\"*}" && echo 201; fi ;;
 curve-nbd)
+	[ "$1" != pool ] || { echo "$*" >"$API/pool"; exit; }
+	[ "$2" != --data-dir ] || exit 0
 	for last; do :; done
 	mkdir -p "$last"
 	case $1$last in
@@ -133,5 +135,13 @@ func TestAServerStartsOnANewDiskButNotWithoutItsDisk(t *testing.T) {
 		if failure := s.run("a", []string{"FSROOT=" + step.root}, "disk.sh"); strings.Contains(failure, "not mounted") != step.refused || !step.refused && failure != "" {
 			t.Errorf("at %s of its file system: %q", step.root, failure)
 		}
+	}
+}
+
+func TestMDSRaisesTheReplicaCountOfAClusterThatHasGrown(t *testing.T) {
+	s := newSite(t)
+	failure := s.run("a", []string{"RAISE_REPLICAS=yes"}, "mds.sh")
+	if asked, _ := os.ReadFile(s.dir + "/api/pool"); string(asked) != "pool set default --replicas 3\n" {
+		t.Errorf("the script has run %q: %s", asked, failure)
 	}
 }

@@ -64,6 +64,9 @@ spec:
             - {{ include "curve.backend" $ }}
             - {name: CURVE_TLS_DIR, value: /data/tls}
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            {{- if and (eq $role "mds") (lt (int $cluster.replicas) 3) (ge (len $cluster.chunkserver) 3) }}
+            - {name: RAISE_REPLICAS, value: "yes"}
+            {{- end }}
             # Problems name the disk as the node has it, and give commands for this namespace.
             - {name: CHART_NAMESPACE, value: {{ quote $.Release.Namespace }}}
             - {name: CHART_DATA_DIR, value: "{{ $cluster.dataDir }}/{{ $role }}"}
