@@ -21,6 +21,7 @@ func (g *Gateway) ChangeMark(ctx context.Context, name string) (_ backend.Epoch,
 	e.mu.Lock()
 	writers := len(e.writersLocked())
 	e.mu.Unlock()
+	// A front end counts its requests in batches, so only the count of a writer that has left is complete.
 	if writers > 0 || g.isOther(v.Owner) {
 		return 0, 0, fmt.Errorf("%w: a client that may write has volume %q: see `volume clients`", backend.ErrBusy, v.Name)
 	}

@@ -38,8 +38,6 @@ func (p playedCopyset) Versions(context.Context, backend.CopysetID, []backend.Vo
 	return map[backend.VolumeID]uint32{p.r.lease.Volume.ID: p.r.newest}, nil
 }
 
-func (playedCopyset) CheckClones(context.Context, backend.ServerID) error { return nil }
-
 func (p playedCopyset) Step(_ context.Context, _ backend.CopysetID, s backend.SnapshotStep) error {
 	r := p.r
 	r.mu.Lock()

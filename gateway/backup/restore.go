@@ -40,7 +40,7 @@ type RestoreOptions struct {
 	SkipDamaged, Lazy bool
 }
 
-// RestoreWith is Restore or RestoreLazily with all options.
+// RestoreWith is Restore with all options.
 func (s *Service) RestoreWith(ctx context.Context, from Target, backup, volume string, o RestoreOptions) (t task.Task, err error) {
 	if err := cmp.Or(s.gw.CheckSnapshots("be restored from a backup"), s.gw.CheckPool(ctx, o.Pool)); err != nil {
 		return task.Task{}, err

@@ -3,7 +3,7 @@
 // A method that returns a task checks first what it can: names, credentials and the key. The task then
 // waits for a store that is away, for as long as it takes. If it fails or is cancelled, it removes what it
 // has made. A backup is listed, and a restored volume has its name, only when it is complete and durable.
-// The exception is RestoreLazily.
+// The exception is a lazy restore.
 //
 // Credentials and keys are in the records of targets, of unfinished tasks, and of volumes that read from a
 // backup. No method returns them.

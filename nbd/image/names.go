@@ -29,7 +29,7 @@ func namedFormat(name string) string {
 // isNamedDisk says whether a file's name is one of those that only disk images have.
 func isNamedDisk(name string) bool {
 	return slices.ContainsFunc(strings.Split(strings.ToLower(path.Base(name)), "."), func(part string) bool {
-		return slices.Contains([]string{"disk", "raw", "img", "iso", "vhd"}, part)
+		return slices.Contains([]string{"disk", "image", "raw", "img", "iso", "vhd"}, part)
 	})
 }
 

@@ -28,7 +28,7 @@ func (b *bin) isEmptier(than *bin) bool {
 	return own < other || own == other && b.taken < than.taken
 }
 
-// fill is the choice of PlaceChunks among bins, which are in order of id. It returns those that have taken chunks.
+// fill is the choice of PlaceChunksIn among bins, which are in order of id. It returns those that have taken chunks.
 //
 // A bin takes at most twice its even share of a segment, so that a few new copysets do not get all writes.
 // Among equals, each volume begins with another bin, and consecutive chunks go to different ones.

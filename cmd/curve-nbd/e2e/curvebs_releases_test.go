@@ -62,6 +62,9 @@ func TestCurveBSImportKeepsItsHolesWhenEachChunkIsWritten(t *testing.T) {
 			t.Errorf("a hole is %+v, want zeros to be %v", hole, zeros)
 		}
 	}
+	wantExit(t, g.cli("volume", "export", v, filepath.Join(t.TempDir(), "torn.raw")), exitBusy, "stop its clients")
+	g.open(v) // keeps the export and its counters listed
+	must(t, conn.Disconnect(t.Context()))
 	before := mustJSON[api.Status](g, "status").Exports[0].ReadBytes
 	g.must("volume", "export", v, filepath.Join(t.TempDir(), "back.raw"))
 	if read := mustJSON[api.Status](g, "status").Exports[0].ReadBytes - before; read > 3*chunk {

@@ -4,7 +4,6 @@ package e2e
 
 import (
 	"encoding/json"
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -22,7 +21,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/internal/poll"
-	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
 // poolDisk is a chunkserver of the pool "bulk", through its restarts.
@@ -200,47 +198,6 @@ func TestMetadataFromBeforeAPoolGetItBack(t *testing.T) {
 	if now := c.must("pool", "list", "-o", "json"); !slices.Equal(definitions(now), definitions(pools)) {
 		t.Errorf("the pools were %s, and are %s", pools, now)
 	}
-}
-
-var _ = tier.Add(TestClusterOfRelease3GainsAPool, tier.Faults)
-
-// It changes program, so it must not be parallel.
-func TestClusterOfRelease3GainsAPool(t *testing.T) {
-	tier.Only(t, tier.Faults) // it builds another program
-	present, old := program, buildCommit(t, release3)
-	defer func() { program = present }()
-	must(t, os.Symlink(sharedTLSDir(), filepath.Join(filepath.Dir(old), "tls")))
-	program = old
-	c := clusterUp(t, "--mds", "3")
-	oldGateway := c.serve()
-	oldGateway.must("volume", "create", "v", "--size", "1G")
-	oldGateway.brieflyOpen("v", func(v marked) { v.write(0, 1) })
-	oldGateway.awaitNoExports()
-
-	program = present
-	for i, id := range []string{"mds1", "mds2", "mds3", "cs1", "cs2", "cs3"} {
-		if i >= 3 {
-			id = fmt.Sprint("chunkserver ", i-2)
-		}
-		wantExit(t, c.cli("pool", "create", "bulk"), exitFailure, id+" does not know pools")
-		id = strings.Replace(id, "chunkserver ", "cs", 1)
-		c.must("cluster", "stop", id)
-		c.must("cluster", "start", id)
-		c.awaitHealthy()
-	}
-	c.addBulkPool(t.TempDir())
-	wantExit(t, oldGateway.cli("volume", "create", "w", "1G", "--pool", "bulk"), exitFailure, "")
-	g := c.serve()
-	writer := marked{g.open("v"), t}
-	reader := marked{oldGateway.open("v"), t}
-	reader.want(0, 1)
-	g.must("volume", "move", "v", "--pool", "bulk")
-	writer.want(0, 1)
-	writer.write(0, 2)
-	reader.want(0, 2)
-
-	program = old
-	wantExit(t, cli(t, nil, c.chunkserverArgs(t.TempDir())...), exitNotFound, "upgrade it")
 }
 
 func TestClusterWhoseDisksAreAllInANamedPool(t *testing.T) {

@@ -157,9 +157,6 @@ func TestVhostAddRefusesWithTheCure(t *testing.T) {
 // runQEMU lets QEMU boot the counting guest with some options, and waits until that has written to the volume.
 func runQEMU(t *testing.T, g *gateway, volume, options string) {
 	t.Helper()
-	image := filepath.Join(t.TempDir(), "image")
-	must(t, os.WriteFile(image, append(bytes.Clone(countingBootSector), make([]byte, 8<<20-512)...), 0o600))
-	g.must("volume", "import", "--overwrite", "--format", "raw", image, volume)
 	written := func() bool {
 		for _, e := range mustJSON[struct {
 			Exports []struct {
@@ -196,6 +193,8 @@ func TestQEMUBootsWithThePrintedOptionsAndLibvirtAcceptsTheXML(t *testing.T) {
 	const iqn, initiator = "iqn.2026-11.io.curve:vm", "iqn.2026-11.io.curve:host"
 	secret, certificate := filepath.Join(t.TempDir(), "secret"), filepath.Join(t.TempDir(), "vm")
 	must(t, os.WriteFile(secret, []byte("open-sesame-1234"), 0o600))
+	image := filepath.Join(t.TempDir(), "boot.raw")
+	must(t, os.WriteFile(image, append(bytes.Clone(countingBootSector), make([]byte, 8<<20-512)...), 0o600))
 	for name, c := range map[string]struct {
 		g     *gateway
 		setup [][]string
@@ -208,7 +207,7 @@ func TestQEMUBootsWithThePrintedOptionsAndLibvirtAcceptsTheXML(t *testing.T) {
 			{"target", "create", iqn}, {"lun", "add", iqn, "iscsi"}, {"acl", "add", iqn, initiator}, {"chap", "set", iqn, "--user", "vm", "--secret-file", secret},
 		}, []string{"--via", "iscsi", "--credentials", secret}},
 	} {
-		c.g.must("volume", "create", name, "--size", "8M")
+		c.g.must("volume", "import", image, name)
 		for _, command := range c.setup {
 			c.g.must(command...)
 		}

@@ -84,10 +84,13 @@ func (m *moment) checkUnchanged(ctx context.Context) error {
 	if err == nil && (now.Epoch != m.mark.Epoch || now.Changes != m.mark.Changes) {
 		err = fmt.Errorf("%w: the volume was changed during the copy", backend.ErrBusy)
 	}
-	if errors.Is(err, backend.ErrBusy) {
-		return fmt.Errorf("%w; stop its clients and repeat the command, because the copy cannot read a snapshot: %v", err, m.noSnapshot)
+	switch {
+	case !errors.Is(err, backend.ErrBusy):
+		return err
+	case errors.Is(m.noSnapshot, backend.ErrNotSupported):
+		return fmt.Errorf("%w; this store has no snapshots that a copy can read, so stop its clients and repeat the command", err)
 	}
-	return err
+	return fmt.Errorf("%w; stop its clients and repeat the command, or make a snapshot possible: %v", err, m.noSnapshot)
 }
 
 // read runs a copy from the moment, and fails unless it has read one state of the volume.

@@ -56,7 +56,7 @@ func TestStateOfManyLayersFitsIntoARaftSnapshot(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if now, old := decoded.Chunks.Fill(MaxMapBytes), decoded.Chunks.Fill(MaxMapBytesOfRelease2); now > 0.1 || old <= 1 {
-		t.Errorf("it fills %v of the limit, and %v of that of release 2", now, old)
+	if now := decoded.Chunks.Fill(MaxMapBytes); now > 0.1 {
+		t.Errorf("it fills %v of the limit", now)
 	}
 }

@@ -35,13 +35,12 @@ const (
 	// MaxBytes bounds an encoded state. A raft snapshot file has its size in 32 bits.
 	MaxBytes int64 = 1<<32 - 1
 	// maxTableBytes is the room for all but the maps of layers: MaxChunks of up to 8 bytes, and maxVolumes of up
-	// to 32, which is a session with few changes in flight. Release 2 reads no larger state.
+	// to 32, which is a session with few changes in flight.
 	maxTableBytes = MaxChunks*8 + maxVolumes*32
 
-	// MaxMapBytes is the limit for Chunks.Fill: the maps of 80 TiB of chunk files. MaxMapBytesOfRelease2 is for 3 TiB.
-	// Both leave room for the encoding, which adds up to an eighth, and for chunks that come after the last snapshot.
-	MaxMapBytes           = 2560 << 20
-	MaxMapBytesOfRelease2 = 96 << 20
+	// MaxMapBytes is the limit for Chunks.Fill: the maps of 80 TiB of chunk files.
+	// It leaves room for the encoding, which adds up to an eighth, and for chunks that come after the last snapshot.
+	MaxMapBytes = 2560 << 20
 )
 
 // version is the oldest that can hold the state.
