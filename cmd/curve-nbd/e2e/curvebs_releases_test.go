@@ -63,8 +63,8 @@ func TestCurveBSImportKeepsItsHolesWhenEachChunkIsWritten(t *testing.T) {
 		}
 	}
 	wantExit(t, g.cli("volume", "export", v, filepath.Join(t.TempDir(), "torn.raw")), exitBusy, "stop its clients")
-	g.open(v) // keeps the export and its counters listed
 	must(t, conn.Disconnect(t.Context()))
+	g.open(v) // keeps the export and its counters listed
 	before := mustJSON[api.Status](g, "status").Exports[0].ReadBytes
 	g.must("volume", "export", v, filepath.Join(t.TempDir(), "back.raw"))
 	if read := mustJSON[api.Status](g, "status").Exports[0].ReadBytes - before; read > 3*chunk {

@@ -38,36 +38,45 @@ func (g Gateway) openMoment(ctx context.Context, name string) (_ *moment, err er
 	err = g.Ask(ctx, func(deadline context.Context, gw *control.Client) (err error) {
 		m.of, err = gw.Volume(deadline, name)
 		m.VolumeInfo = m.of
-		switch {
-		case err != nil, m.State == backend.VolumeSnapshot:
-		case m.Shown != "":
+		if err == nil && m.Shown != "" {
 			m.VolumeInfo, err = gw.Volume(deadline, m.Shown)
-		default:
-			var snapshot *pb.Volume
-			snapshot, m.noSnapshot = gw.Layers().LendSnapshot(deadline, &pb.GetVolumeRequest{Name: []byte(m.Name)})
-			if m.noSnapshot == nil {
-				m.VolumeInfo, m.lent = snapshot.Described(), true
-			}
 		}
 		return err
 	})
-	if err == nil && m.noSnapshot != nil {
-		_, err = g.idle(ctx, m.Name) // a client that has just left may still count
-		if errors.Is(err, backend.ErrBusy) {
-			err = nil
-		}
-	}
 	if err != nil {
 		return nil, err
 	}
-	m.data, err = g.open(ctx, m.Name)
-	if err == nil {
-		err = m.checkUnchanged(ctx)
+	// The volume itself is opened first, so that a snapshot gets round no refusal, such as that of an unfinished restore.
+	if m.data, err = g.open(ctx, m.Name); err != nil {
+		return nil, err
+	}
+	if m.State != backend.VolumeSnapshot {
+		err = m.hold(ctx)
 	}
 	if err != nil {
 		return nil, m.close(ctx, err)
 	}
 	return m, nil
+}
+
+// hold changes from the volume to a snapshot of it, or else takes its mark.
+func (m *moment) hold(ctx context.Context) error {
+	snapshot, err := Call(ctx, m.gateway, func(deadline context.Context, gw *control.Client) (*pb.Volume, error) {
+		return gw.Layers().LendSnapshot(deadline, &pb.GetVolumeRequest{Name: []byte(m.Name)})
+	})
+	if err != nil {
+		m.noSnapshot = err
+		// A writer that has just left may still count.
+		err = m.checkUnchanged(ctx)
+		for late := time.Now().Add(idleLimit); errors.Is(err, backend.ErrBusy) && time.Now().Before(late) && await.Sleep(ctx, closePoll); {
+			err = m.checkUnchanged(ctx)
+		}
+		return err
+	}
+	volume := m.data
+	m.VolumeInfo, m.lent = snapshot.Described(), true
+	m.data, err = m.gateway.open(ctx, m.Name)
+	return cmp.Or(err, volume.Close(ctx))
 }
 
 // checkUnchanged returns ErrBusy unless all that was read since its first call is of one moment.
