@@ -62,7 +62,7 @@ func main() {
 	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; default of the three life sets: 2048, of the set sustained: 4096, of the sets file and nvme: 256")
 	flag.IntVar(&c.rounds, "rounds", 7, "times that each server runs each workload")
 	flag.DurationVar(&c.runtime, "time", time.Second, "length of one run; default of the set sustained: 20s; the rows of the life sets have their own")
-	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file,vhost", "which comparisons: life, life-cluster, life-delay, goroutines, memory, file, tls, cluster, sustained, copysets, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, forwarded, login, mirror, vhost, vhost-cluster, vhost-neighbours")
+	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file,vhost", "which comparisons: life, life-cluster, life-delay, goroutines, memory, file, tls, cluster, sustained, copysets, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, forwarded, sole-writer, reader, login, mirror, vhost, vhost-cluster, vhost-neighbours")
 	flag.DurationVar(&c.age, "age", time.Hour, "how long the set soak runs its mixed load")
 	flag.IntVar(&c.copysets, "copysets", 0, "copysets of the cluster, 0 for its default")
 	flag.StringVar((*string)(&c.tls), "tls", "require", "--tls of the cluster, and so whether Ceph encrypts; default of the set sustained: off")

@@ -138,13 +138,15 @@ func serversOf(set string, c config) ([]*server, error) {
 		return vhostServers(set, c, ours)
 	case "nvme":
 		return nvmeServers(c)
+	case "sole-writer", "reader":
+		return confirmedServers(set, c)
 	case "copysets":
 		return copysetServers(c)
 
 	case "iscsi-memory", "iscsi-file":
 		return iscsiServers(set, c)
 	}
-	return nil, fmt.Errorf("no comparison %q: choose life, life-cluster, life-delay, goroutines, memory, file, tls, cluster, sustained, copysets, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, forwarded, login, mirror, vhost, vhost-cluster or vhost-neighbours", set)
+	return nil, fmt.Errorf("no comparison %q: choose life, life-cluster, life-delay, goroutines, memory, file, tls, cluster, sustained, copysets, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, forwarded, sole-writer, reader, login, mirror, vhost, vhost-cluster or vhost-neighbours", set)
 }
 
 func (s *server) start() error {

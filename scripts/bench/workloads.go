@@ -25,7 +25,7 @@ func workloads(set string, filter *regexp.Regexp) []workload {
 		all = iscsiWorkloads
 	case "iscsi-file":
 		all = append(slices.Clone(iscsiWorkloads), durableWorkloads...)
-	case "vhost", "vhost-cluster", "nvme", "forwarded":
+	case "vhost", "vhost-cluster", "nvme", "forwarded", "sole-writer", "reader":
 		all = vhostWorkloads
 
 	case "sustained":
