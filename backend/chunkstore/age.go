@@ -15,7 +15,8 @@ import (
 //	  8  chunk id  u64
 //	 16  age       u64
 //	 24  token     u64      of the shadow that has followed all changes since the dirty mark, or 0
-//	 32  reserved  476      zeros
+//	 32  flushes   u8       1 if, on a replica, each flush since the dirty mark has included the table
+//	 33  reserved  475      zeros
 //	508  sum       u32      crc32c of bytes 0 to 507
 //
 // The age grows with each dirty mark, and a chunk that is made again begins above its last age. So
@@ -24,6 +25,9 @@ import (
 const (
 	ageMagic = "CurveAge"
 	ageOff   = sectorSize
+	// flushesOff is that field's offset in the file. Releases before 0.6.0 leave it 0, and those before 0.4.0 did
+	// not flush the table.
+	flushesOff = ageOff + 32
 )
 
 func encodeAge(dst []byte, id backend.ChunkID, age, token uint64) {
@@ -32,6 +36,7 @@ func encodeAge(dst []byte, id backend.ChunkID, age, token uint64) {
 	binary.LittleEndian.PutUint64(dst[8:], uint64(id))
 	binary.LittleEndian.PutUint64(dst[16:], age)
 	binary.LittleEndian.PutUint64(dst[24:], token)
+	dst[flushesOff-ageOff] = 1
 	binary.LittleEndian.PutUint32(dst[headerSumOff:], crc32.Checksum(dst[:headerSumOff], castagnoli))
 }
 

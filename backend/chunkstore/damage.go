@@ -67,7 +67,7 @@ func (cc *chunkCache) judge(ref backend.ChunkRef, volume backend.VolumeID, block
 		}
 		changed = c
 		c.duePages = c.dirtyPages // A listed block must keep its right checksum.
-		return cc.syncer.suspect(c, damaged)
+		return cc.syncer.suspect(c, damaged, false)
 	})
 	if err == nil && changed != nil {
 		err = cc.syncer.flushNow(changed)

@@ -154,6 +154,7 @@ func (cc *chunkCache) load(c *chunk) error {
 	c.tableSum = c.table.sum()
 	c.synced = true // Open has synced the whole file system
 	if h.mark == markDirty {
+		c.tableLagged = head[flushesOff] == 0
 		return cc.recovery.reconcile(c)
 	}
 	if c.tableSum != h.tableSum {

@@ -98,12 +98,17 @@ func (c *chunk) trust(block int) {
 	}
 }
 
-// suspect adds blocks to the list. The next flush makes that durable before the table. Caller holds mu exclusively.
-func (s *syncer) suspect(c *chunk, blocks []int) error {
+// suspect adds blocks to the list. written says that a write may explain their mismatch. The next flush makes that durable
+// before the table. Caller holds mu exclusively.
+func (s *syncer) suspect(c *chunk, blocks []int, written bool) error {
 	for _, block := range blocks {
 		c.suspects.add(block, c.lay.blocks)
 		c.suspects.listed.add(block, c.lay.blocks)
-		c.suspects.written.remove(block)
+		if written {
+			c.suspects.written.add(block, c.lay.blocks)
+		} else {
+			c.suspects.written.remove(block)
+		}
 	}
 	c.newBlocks = true
 	s.changed(c)

@@ -81,7 +81,7 @@ func (s *scrubber) Distrust(ctx context.Context, ref backend.ChunkRef, vol backe
 	if len(blocks) == 0 {
 		return nil
 	}
-	return s.withChunk(ctx, ref, vol, blocks, func(c *chunk) error { return s.syncer.suspect(c, blocks) })
+	return s.withChunk(ctx, ref, vol, blocks, func(c *chunk) error { return s.syncer.suspect(c, blocks, false) })
 }
 
 // withChunk calls do with mu held exclusively and the file open, if the chunk has one, and has these blocks.
