@@ -106,7 +106,11 @@ func (r *registrar) register(ctx context.Context) error {
 func (r *registrar) registerFirst(ctx context.Context, must bool) (registered bool, err error) {
 	begin, said := time.Now(), ""
 	for range await.NowAndTicks(ctx, registerRetry) {
-		attempt, cancel := context.WithTimeout(ctx, r.times.Step)
+		timeout := r.times.Step
+		if must && said != "" { // the network may be slower than this server knows yet
+			timeout = r.scale.Gateway().Call
+		}
+		attempt, cancel := context.WithTimeout(ctx, timeout)
 		err = r.register(attempt)
 		cancel()
 		twin := errors.Is(err, backend.ErrBusy)
