@@ -33,6 +33,11 @@ func isNamedDisk(name string) bool {
 	})
 }
 
+// isPipeName says whether a name is none, or one that a shell gives a pipe.
+func isPipeName(name string) bool {
+	return name == "" || name == "/dev/stdin" || strings.HasPrefix(name, "/dev/fd/")
+}
+
 // isOpaque says whether a file is known by its name to begin with the bytes of the disk, as a fixed VHD does.
 func (i *Image) isOpaque(name string) bool {
 	named := namedFormat(name)

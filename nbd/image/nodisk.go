@@ -163,7 +163,7 @@ func checkPartialSector(name string, head []byte, size int64) error {
 		return err
 	case found != Raw:
 		return fmt.Errorf("%w: the file is named as a raw image, but its content is %s: say --format %[2]s", backend.ErrInvalid, found)
-	case !isNamedDisk(name) && name != "" && !strings.HasPrefix(name, "/dev/"):
+	case !isNamedDisk(name) && !isPipeName(name):
 		return fmt.Errorf("%w: its %d bytes are no whole sectors, so it is probably no disk image, or cut short: %s; %s", backend.ErrInvalid, size, checkIt, insist)
 	}
 	return nil
