@@ -169,7 +169,7 @@ func TestRequestsAreChecked(t *testing.T) {
 			return err
 		},
 		"export with too many checksums": func() error {
-			_, err := exportRequest(&pb.ExportChunkRequest{Chunk: good, FirstBlock: 255, Have: make([]uint32, 2)})
+			_, err := exportRequest(&pb.ExportChunkRequest{Chunk: good, FirstBlock: 255, Fingerprints: make([]uint64, 2)})
 			return err
 		},
 	} {

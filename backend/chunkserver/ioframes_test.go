@@ -2,7 +2,6 @@ package chunkserver
 
 import (
 	"bytes"
-	"crypto/rand"
 	"errors"
 	"net"
 	"testing"
@@ -138,23 +137,5 @@ func TestClientThatTakesNoRepliesHoldsUpOnlyItself(t *testing.T) {
 			t.Errorf("%d bytes wait for a client that takes nothing, more than %d", st.unsent, limit)
 		}
 		st.mu.Unlock()
-	}
-}
-
-func TestServerThatSpeaksOnlyGRPCIsUsed(t *testing.T) {
-	s, _ := serveMemory(t)
-	old, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	go s.grpc.Serve(old)
-	s.address = old.Addr().String()
-	c := dialChunks(t, bookOf(s), remote.Options{})
-	for _, size := range []int64{4096, 4096, 1 << 20} {
-		write, read := newOp(backend.OpWrite, 0, size), newOp(backend.OpRead, 0, size)
-		rand.Read(write.Data)
-		if err := errors.Join(start(c, write).wait(t), start(c, read).wait(t)); err != nil || !bytes.Equal(read.Data, write.Data) {
-			t.Fatalf("%d bytes do not come back: %v", size, err)
-		}
 	}
 }

@@ -74,6 +74,7 @@ func (g *rottenRig) isLost(id backend.ServerID, block int) bool {
 
 func (g *rottenRig) letFirstLead() {
 	g.until("member 1 leads", func() bool { return g.leader().replica.Load().TransferLeadership(g.t.Context(), 1) == nil })
+	g.until("member 1 serves", func() bool { return g.members[1].replica.Load().lead.Load() != nil })
 }
 
 func (g *rottenRig) wantAllMended() {

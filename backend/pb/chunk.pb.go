@@ -760,8 +760,6 @@ type ExportChunkRequest struct {
 	// Those of the asker's blocks from first_block on, 0 for a hole: blocks that
 	// match are left out.
 	Fingerprints []uint64 `protobuf:"fixed64,8,rep,packed,name=fingerprints,proto3" json:"fingerprints,omitempty"`
-	// Older programs compare CRC-32C here. Now it only says where the holes (0) are.
-	Have []uint32 `protobuf:"fixed32,6,rep,packed,name=have,proto3" json:"have,omitempty"`
 	// Send chunkstore.LostBlock in the place of a damaged block, instead of failing.
 	Lost bool `protobuf:"varint,7,opt,name=lost,proto3" json:"lost,omitempty"`
 	// A bitmap of the wanted blocks, empty for all. Such a request is not paced.
@@ -838,13 +836,6 @@ func (x *ExportChunkRequest) GetBlockCount() uint32 {
 func (x *ExportChunkRequest) GetFingerprints() []uint64 {
 	if x != nil {
 		return x.Fingerprints
-	}
-	return nil
-}
-
-func (x *ExportChunkRequest) GetHave() []uint32 {
-	if x != nil {
-		return x.Have
 	}
 	return nil
 }
@@ -2762,7 +2753,7 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x11DeleteChunksReply\"<\n" +
 	"\bChunkIDs\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x16\n" +
-	"\x06chunks\x18\x02 \x03(\x04R\x06chunks\"\xa3\x02\n" +
+	"\x06chunks\x18\x02 \x03(\x04R\x06chunks\"\x95\x02\n" +
 	"\x12ExportChunkRequest\x122\n" +
 	"\x05chunk\x18\x01 \x01(\v2\x1c.curve.nbd.chunk.v1.ChunkRefR\x05chunk\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\x04R\x06volume\x12\x1f\n" +
@@ -2773,9 +2764,8 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\vblock_count\x18\x05 \x01(\rR\n" +
 	"blockCount\x12\"\n" +
 	"\ffingerprints\x18\b \x03(\x06R\ffingerprints\x12\x12\n" +
-	"\x04have\x18\x06 \x03(\aR\x04have\x12\x12\n" +
 	"\x04lost\x18\a \x01(\bR\x04lost\x12\x12\n" +
-	"\x04only\x18\t \x03(\x04R\x04only\"\x83\x01\n" +
+	"\x04only\x18\t \x03(\x04R\x04onlyJ\x04\b\x06\x10\a\"\x83\x01\n" +
 	"\x12ListChangesRequest\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x1a\n" +
 	"\bfollower\x18\x02 \x01(\rR\bfollower\x12\x16\n" +

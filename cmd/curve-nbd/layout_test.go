@@ -110,7 +110,7 @@ var mayImport = map[string][]string{
 	"backend/internal/simcluster": {},
 	"backend/internal/simnet":     {},
 	"backend/internal/virtual":    {"backend/internal/simnet", "backend/testkit/faults"},
-	"backend/internal/raftnode":   {"backend", "backend/internal/latch", "backend/internal/leadership", "backend/copyset/raftgroup", "backend/copyset/raftnet"},
+	"backend/internal/raftnode":   {"backend", "backend/internal/latch", "backend/internal/leadership", "backend/copyset/raftgroup", "backend/copyset/raftlog", "backend/copyset/raftnet"},
 
 	"gateway/internal/...": {"backend"},
 

@@ -12,7 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/host/mounts"
 )
 
-func TestThePackagesMDSFoundsOnlyOnceUnlessItIsTold(t *testing.T) {
+func TestMDSFoundsOnlyOnceUnlessItIsTold(t *testing.T) {
 	notes := t.TempDir()
 	c := MDSConfig{DataDir: filepath.Join(t.TempDir(), "mds"), Config: Config{ConfigFile: "/etc/curve/servers/mds.yaml", TLS: certs.Config{Dir: notes}}}
 	if err := errors.Join(c.checkFoundedOnce(), FoundCluster(c.DataDir), mounts.NoteUse(c.DataDir, notes), c.checkFoundedOnce()); err != nil {
@@ -29,7 +29,10 @@ func TestThePackagesMDSFoundsOnlyOnceUnlessItIsTold(t *testing.T) {
 	}
 	joining, byHand := c, c
 	joining.Join, byHand.ConfigFile = []string{"192.0.2.1:6700"}, ""
-	if err := errors.Join(joining.checkFoundedOnce(), byHand.checkFoundedOnce(), mounts.Forget(c.DataDir, notes), c.checkFoundedOnce()); err != nil {
+	if byHand.checkFoundedOnce() == nil {
+		t.Error("an MDS without the package's settings founds a second cluster")
+	}
+	if err := errors.Join(joining.checkFoundedOnce(), mounts.Forget(c.DataDir, notes), c.checkFoundedOnce()); err != nil {
 		t.Error(err)
 	}
 }

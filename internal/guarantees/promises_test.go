@@ -28,6 +28,10 @@ var promises = []promise{{
 	rules: []rule{
 		{"The read of a damaged block fails in a directory, and repairs it in a cluster.", blockRots, of(noChecksums)},
 	},
+	elsewhere: []citation{
+		{"A kill of the gateway does not make a damaged block valid.", "backend/chunkstore", "TestKillDoesNotMakeRotValid"},
+		{"After a crash, a cluster serves no block that its replicas have not verified.", "backend/copyset", "TestReadOfAnUnverifiedBlockWaitsForAPeer"},
+	},
 }, {
 	title: "No read is stale",
 	rules: []rule{
@@ -36,6 +40,14 @@ var promises = []promise{{
 	},
 	elsewhere: []citation{
 		{"That holds while servers fail.", e2e, "TestRandomFaultsStayLinearizable"},
+		{"It holds while clocks stop and firewalls reject.", "backend/internal/simcluster", "TestClusterSurvivesFaults"},
+	},
+}, {
+	title: "A copy shows one moment",
+	elsewhere: []citation{
+		{"The export of a volume in use shows one moment, or fails.", e2e, "TestExportShowsOneMomentOrFails"},
+		{"So does `volume copy`.", e2e, "TestCopyShowsOneMoment"},
+		{"An interrupted `import --overwrite` does not pass for a whole volume.", e2e, "TestInterruptedOverwriteDoesNotPassForWhole"},
 	},
 }, {
 	title: "A volume has one writing gateway",

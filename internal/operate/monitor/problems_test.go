@@ -219,7 +219,7 @@ func TestDamageInADataDirectoryIsShownUntilItIsOverwritten(t *testing.T) {
 		}
 		must(t, errors.Join(h.Write(t.Context(), block, 0), h.Flush(t.Context())))
 		time.Sleep(3 * time.Second)
-		if view[api.Health](r, "health", "fresh").Problems.Has(problem.DamageFound) {
+		if problem.ListOf(view[api.Health](r, "health", "fresh").Problems...).Has(problem.DamageFound) {
 			t.Error("it is still a problem when the block is whole")
 		}
 	})

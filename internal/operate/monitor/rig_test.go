@@ -79,7 +79,11 @@ func newRig(t *testing.T, options ...func(*Options)) *rig {
 	for _, option := range options {
 		option(&o)
 	}
-	o.Gateway = gateway.New(o.Store.Meta, o.Store.Chunks, gateway.Options{Owner: "gw1", Logger: quiet})
+	settings := gateway.Options{Owner: "gw1", Logger: quiet}
+	if o.Store.Local != nil {
+		settings.Disk = o.Store.Local
+	}
+	o.Gateway = gateway.New(o.Store.Meta, o.Store.Chunks, settings)
 	o.Events = events.NewWriter(func(context.Context) (backend.RecordStore, error) { return o.Store.Meta, nil }, "n1", quiet)
 	var writing sync.WaitGroup
 	writing.Go(func() { o.Events.Run(t.Context()) })
