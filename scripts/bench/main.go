@@ -185,6 +185,8 @@ func run(c config) error {
 			continue
 		case "sustained", "copysets":
 			c = c.sustained()
+			fallthrough
+		case "sole-writer", "reader":
 			if c.dir, err = os.MkdirTemp(dir, ""); err != nil {
 				return err
 			}
