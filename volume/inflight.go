@@ -14,8 +14,7 @@ type inflight struct {
 	added        uint64
 }
 
-// add reports whether r is the only request.
-func (l *inflight) add(r *Request) (alone bool) {
+func (l *inflight) add(r *Request) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	r.older, r.newer = l.last, nil
@@ -28,7 +27,6 @@ func (l *inflight) add(r *Request) (alone bool) {
 	l.requestCount++
 	l.added++
 	r.number = l.added
-	return l.requestCount == 1
 }
 
 // lastNumber returns the number of the request that was added last.

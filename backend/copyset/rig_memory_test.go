@@ -76,6 +76,9 @@ func (n *memNet) AfterConfirmation(to raftnet.Confirmer) {
 	go func() { to.Confirmed(n.Confirm(context.Background())) }()
 }
 
+func (*memNet) Voter() (backend.ServerID, uint64) { return 0, 0 }
+func (*memNet) Accepts(backend.Voter) bool        { return false }
+
 func (n *memNet) AwaitLease(ctx context.Context) error {
 	t := time.NewTicker(time.Millisecond)
 	defer t.Stop()

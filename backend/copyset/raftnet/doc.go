@@ -34,6 +34,8 @@
 // seen no term above T. The leader counts itself under the same conditions. So a quorum had not voted in a later term when
 // it answered, which was after the call. Every election needs the vote of one of these.
 //
+// A client can ask the leader and a follower itself, both after its read has begun. Accepts has the same conditions.
+//
 // # Leases
 //
 // A lease stops a leader that is cut off from serving even the reads that need no confirmation. Leaders of release 0.5.0

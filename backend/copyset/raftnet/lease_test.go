@@ -378,3 +378,34 @@ func TestLeaderThatIsCutOffHasALeaseButNoConfirmation(t *testing.T) {
 		}
 	})
 }
+
+func TestVoterIsAcceptedOnlyUntilALaterElection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newVillage(t, 1)
+		for _, h := range v.homes {
+			defer v.shut(h)
+		}
+		leader := v.homes[0]
+		v.live(3 * time.Second)
+		v.stand(leader, 0)
+		v.live(time.Second)
+		named := backend.Voter{Wanted: true}
+		named.Server, named.Term = leader.group.Voter()
+		voter := v.homes[named.Server-1]
+		if voter == leader || !leader.group.Accepts(named) || !voter.group.Accepts(named) {
+			t.Fatalf("%+v is not accepted", named)
+		}
+		for _, wrong := range []backend.Voter{{Server: leader.id, Term: named.Term}, {Server: 9, Term: named.Term}, {Server: voter.id, Term: named.Term + 1}} {
+			if leader.group.Accepts(wrong) {
+				t.Errorf("the leader accepts %+v", wrong)
+			}
+		}
+		v.mute.silence(leader.id, true)
+		v.live(3 * time.Second)
+		v.stand(v.homes[2], 0)
+		v.live(time.Second)
+		if voter.group.Accepts(named) {
+			t.Error("the voter confirms a leader after a later election")
+		}
+	})
+}

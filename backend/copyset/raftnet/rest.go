@@ -35,7 +35,7 @@ const manyPeers = 16
 // isBystander says that no lease of this server depends on the peer, and that pings to all such peers would cost
 // much. It is pinged as if this server rested.
 func (p *peer) isBystander() bool {
-	return p.unasked && p.net.opts.Rest > 0 && len(*p.net.peers.Load()) > manyPeers
+	return p.unasked.Load() && p.net.opts.Rest > 0 && len(*p.net.peers.Load()) > manyPeers
 }
 
 // pace says whether a ping is due, and when to look again. The last one was sent at pinged.

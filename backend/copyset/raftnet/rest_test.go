@@ -17,7 +17,7 @@ func TestPingsSlowDownOnlyWhileNobodyNeedsThem(t *testing.T) {
 		}
 		p.net.peers.Store(&peers)
 		p.net.activity.note()
-		p.unasked = unasked
+		p.unasked.Store(unasked)
 	}
 	for _, tc := range []struct {
 		name   string

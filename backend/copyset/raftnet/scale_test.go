@@ -14,6 +14,7 @@ func TestALeaseEndsBeforeThePromiseOfAFollowerOfAnyScale(t *testing.T) {
 			n := &Net{opts: Options{Self: 1, TimeScale: ours, Lease: timing.Scale(ours).Copyset().Lease}}
 			g := &Group{net: n, term: 1, leading: leading{on: true, term: 1}, voters: []backend.ServerID{1, 2, 3}, voting: true}
 			n.groups.Store(&map[backend.CopysetID]*Group{7: g})
+			n.peers.Store(&map[backend.ServerID]*peer{})
 			p, sent := &peer{net: n, id: 2}, instant(time.Hour)
 			p.sent[1] = sentPing{seq: 1, at: sent}
 			answer := (&Net{opts: Options{TimeScale: theirs}}).pongHead(1)
