@@ -26,6 +26,10 @@ const VolumeSecondary VolumeState = "secondary"
 // gets no snapshots, so no schedule, mirror or clone takes it for whole.
 const HalfOverwritten = ".partial-overwrite"
 
+// ErrHalfOverwritten refuses a snapshot or a copy of such a volume.
+var ErrHalfOverwritten = fmt.Errorf("%w: an import has overwritten only a part of the volume: wait for it, or repeat `volume import --overwrite`; "+
+	"`volume rename` accepts the volume as it is", ErrBusy)
+
 // ErrRollingBack refuses to open a volume in the state VolumeRollingBack.
 var ErrRollingBack = fmt.Errorf("%w: it is being rolled back; if `task list` does not show that, repeat `volume snapshot rollback` "+
 	"without --discard: a new snapshot then keeps what the volume holds now", ErrBusy)

@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/docker/go-units"
@@ -40,10 +41,17 @@ func (g *Gateway) BeginRollback(ctx context.Context, name string, discard bool) 
 // estimatePatience bounds the estimate of a rollback's space, for which a command waits.
 const estimatePatience = 3 * time.Second
 
+// Room returns how many more bytes the volumes may take on this machine's disk, or math.MaxInt64 if they are elsewhere.
+func (g *Gateway) Room() int64 {
+	if disk, local := g.opts.Disk.(interface{ Room() int64 }); local {
+		return disk.Room()
+	}
+	return math.MaxInt64
+}
+
 // checkRoom refuses a rollback that would stop half way on this machine's disk.
 func (g *Gateway) checkRoom(ctx context.Context, r rollback, discard bool) error {
-	disk, local := g.opts.Disk.(interface{ Room() int64 })
-	if !local || disk.Room()/2 > r.volume.Size() {
+	if g.Room()/2 > r.volume.Size() {
 		return nil
 	}
 	newest, help := "", "free some, or try --discard, which overwrites what no snapshot has"
@@ -57,7 +65,7 @@ func (g *Gateway) checkRoom(ctx context.Context, r rollback, discard bool) error
 	ctx, cancel := timing.Within(ctx, g.meta, estimatePatience)
 	defer cancel()
 	needed, _ := r.volume.RollbackSpace(ctx, r.snapshot, newest) // a part may be too much already
-	if room := disk.Room(); needed > room {
+	if room := g.Room(); needed > room {
 		return fmt.Errorf("%w: the rollback needs %s, and the disk has %s. Nothing was changed: %s",
 			backend.ErrNoSpace, units.BytesSize(float64(needed)), units.BytesSize(float64(room)), help)
 	}

@@ -72,6 +72,9 @@ func (m *dirtyMarks) tend(c *chunk) {
 	if c.gone || c.state != stateDirty || c.poison.Load() != nil || m.frozen.Load() {
 		return
 	}
+	if c.replicated && m.tick.Load() < cleanTicks {
+		return // After a restart, the disk is needed for catching up.
+	}
 	err := m.recovery.checkIdle(c)
 	if err == nil && !c.replicated {
 		err = m.keepTable(c)

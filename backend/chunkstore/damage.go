@@ -77,7 +77,7 @@ func (cc *chunkCache) judge(ref backend.ChunkRef, volume backend.VolumeID, block
 	}
 }
 
-// Damage returns the first damaged range of each file of a store without replicas, as far as it is known. Damage ends when
+// Damage returns the first damaged ranges of each file of a store without replicas, as far as it is known. Damage ends when
 // the blocks are written or freed, and flushed.
 func (s *Store) Damage() []backend.LostRange {
 	_, ranges := s.suspects.list()

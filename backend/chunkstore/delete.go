@@ -108,7 +108,7 @@ func (cc *chunkCache) removeFile(id backend.ChunkID) error {
 		return err
 	}
 	cc.index.removeFile(id)
-	cc.suspects.set(id, backend.LostRange{})
+	cc.suspects.set(id)
 	cc.forget(c)
 	return nil
 }

@@ -94,6 +94,19 @@ func TestDamageThatWasSeenOutlastsPowerCuts(t *testing.T) {
 	}
 }
 
+func TestEveryDamagedRangeOfAFileIsListed(t *testing.T) {
+	r := newRig(t, crashfs.Options{})
+	r.write(0, content(1, 3*block))
+	must(t, r.flush())
+	for _, damaged := range []int64{0, 2} {
+		r.rot(testChunkPath, damaged)
+		r.wantDamaged(damaged)
+	}
+	if got := r.store.Damage(); len(got) != 2 || got[1].ChunkOff != 2*block {
+		t.Errorf("the damage is %+v", got)
+	}
+}
+
 func TestBlocksThatGetANewChecksumAfterAPowerCutAreNamed(t *testing.T) {
 	r := newRig(t, crashfs.Options{})
 	r.write(0, content(1, 3*block))

@@ -36,35 +36,34 @@ type suspects struct {
 	due bool
 }
 
+// maxRangesOfFile bounds the ranges that suspectChunks keeps for one file.
+const maxRangesOfFile = 16
+
 // suspectChunks has the files that are known to have suspect blocks, or to be damaged as a whole, each with its first such
-// range.
+// ranges.
 type suspectChunks struct {
 	mu   sync.Mutex
-	byID map[backend.ChunkID]backend.LostRange
+	byID map[backend.ChunkID][]backend.LostRange
 }
 
-// set notes the first range of a file. One without a length stands for none.
-func (s *suspectChunks) set(id backend.ChunkID, first backend.LostRange) {
+// set replaces the ranges of a file.
+func (s *suspectChunks) set(id backend.ChunkID, ranges ...backend.LostRange) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	switch {
-	case first.Len == 0:
+	if len(ranges) == 0 {
 		delete(s.byID, id)
-	case s.byID == nil:
-		s.byID = map[backend.ChunkID]backend.LostRange{id: first}
-	default:
-		s.byID[id] = first
+		return
 	}
+	if s.byID == nil {
+		s.byID = map[backend.ChunkID][]backend.LostRange{}
+	}
+	s.byID[id] = slices.Clone(ranges[:min(len(ranges), maxRangesOfFile)])
 }
 
 // update notes the suspect blocks of c. Caller holds mu.
 func (s *suspectChunks) update(c *chunk) {
-	var first backend.LostRange
-	if c.suspects.n > 0 {
-		chunk, _ := splitLayerID(c.id)
-		first = backend.RangesOf(c.vol.id, chunk, c.suspects.among(0, c.lay.blocks))[0]
-	}
-	s.set(c.id, first)
+	chunk, _ := splitLayerID(c.id)
+	s.set(c.id, backend.RangesOf(c.vol.id, chunk, c.suspects.among(0, c.lay.blocks))...)
 }
 
 // setUnusable notes that a file is damaged as a whole. Its volume and size may be unknown.
@@ -76,7 +75,7 @@ func (s *suspectChunks) setUnusable(id backend.ChunkID, volume backend.VolumeID,
 func (s *suspectChunks) has(id backend.ChunkID) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.byID[id].Len > 0
+	return len(s.byID[id]) > 0
 }
 
 // list returns the files in order, and their ranges.
@@ -85,7 +84,7 @@ func (s *suspectChunks) list() (ids []backend.ChunkID, ranges []backend.LostRang
 	defer s.mu.Unlock()
 	ids = slices.Sorted(maps.Keys(s.byID))
 	for _, id := range ids {
-		ranges = append(ranges, s.byID[id])
+		ranges = append(ranges, s.byID[id]...)
 	}
 	return ids, ranges
 }

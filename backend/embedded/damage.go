@@ -17,13 +17,10 @@ import (
 // maxRanges bounds the ranges that a problem or an event names.
 const maxRanges = 8
 
-// reportDamage keeps a problem up for as long as the chunk store knows of damage.
+// reportDamage keeps a problem up for as long as the chunk store knows of damage. It looks the names up each time,
+// because its cure would destroy the data of another volume that has taken a name.
 func (b *Backend) reportDamage(store *chunkstore.Store) {
 	damage := store.Damage()
-	if slices.Equal(damage, b.reportedDamage) {
-		return
-	}
-	b.reportedDamage = damage
 	if len(damage) == 0 {
 		b.troubles.End(troubleDamage)
 		return

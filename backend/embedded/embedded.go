@@ -73,8 +73,6 @@ type Backend struct {
 	troubles backend.Troubles
 	reserve  *disk.Reserve // nil in memory
 	leases   memoryLeases
-	// reportedDamage is what the last report of damage was made from. Only watch uses it.
-	reportedDamage []backend.LostRange
 	recomputed     *recomputed // nil in memory
 
 	snapshots snapshots

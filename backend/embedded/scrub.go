@@ -45,6 +45,7 @@ func (b *Backend) checkChunks(store *chunkstore.Store, every time.Duration) {
 			return
 		}
 	}
+	b.reportDamage(store)
 	b.reportRecomputed()
 	if every < 0 {
 		return

@@ -58,7 +58,7 @@ func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32, transient bo
 		return backend.VolumeInfo{}, pairing.ErrSecondary
 	}
 	if strings.HasSuffix(v.Name, backend.HalfOverwritten) && !transient {
-		return backend.VolumeInfo{}, fmt.Errorf("%w: an import has overwritten only a part of the volume: wait for it, or repeat `volume import --overwrite`", backend.ErrBusy)
+		return backend.VolumeInfo{}, backend.ErrHalfOverwritten
 	}
 	if v.Info().Importing() {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: the volume still reads from an NBD export: wait until its import is done; see `task list`", backend.ErrBusy)

@@ -3,6 +3,7 @@ package volumetask
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"time"
 
@@ -17,6 +18,8 @@ const (
 	kindLend = "temporary-snapshot"
 	// openWithin is how long a lent snapshot waits for its borrower to open it. A borrower that is slower finds it gone.
 	openWithin = 10 * time.Second
+	// lendRoom is the free space that a lent snapshot of a large volume needs, so that the volume's writers can go on.
+	lendRoom = 1 << 30
 	// lendPoll is how often the task looks whether the snapshot is gone, or free.
 	lendPoll = 500 * time.Millisecond
 )
@@ -35,6 +38,9 @@ func (s *Service) LendSnapshot(ctx context.Context, volume string) (backend.Volu
 	v, err := s.gateway.Volume(ctx, volume)
 	if err != nil {
 		return v, err
+	}
+	if s.gateway.Room() < min(v.Size, lendRoom) {
+		return v, fmt.Errorf("%w: the disk is too full for a snapshot, beside which every write needs new space", backend.ErrNoSpace)
 	}
 	args := lendArgs{v.ID, pairing.NewName(pairing.KindLent, time.Now())}
 	name := v.Name + "@" + args.Snapshot

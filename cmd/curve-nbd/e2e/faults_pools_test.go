@@ -152,6 +152,7 @@ func TestPoolOfOneReplicaOutlivesItsDisk(t *testing.T) {
 	c.must("chunkserver", "forget", "cs2")
 	c.addBulkPool(t.TempDir())
 	g.must("volume", "create", "v", "1G", "--pool", "bulk")
+	g.must("volume", "admit", "v", "--client", fmt.Sprint("pid:", os.Getpid())) // it has written to the former volume
 	marked{g.open("v"), t}.write(0, 2)
 	c.awaitHealthy()
 }

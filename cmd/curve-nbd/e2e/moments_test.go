@@ -112,6 +112,7 @@ func TestInterruptedOverwriteDoesNotPassForWhole(t *testing.T) {
 	must(t, importing.Process.Kill())
 	wantExit(t, g.cli("volume", "info", "v"), exitNotFound, "")
 	wantExit(t, g.cli("volume", "snapshot", "create", "v.partial-overwrite@s"), exitBusy, "only a part")
+	wantExit(t, g.cli("volume", "copy", "v.partial-overwrite", "w"), exitBusy, "only a part")
 	wantExit(t, g.cli("volume", "import", image, "v"), exitExists, "--overwrite")
 	g.mustAll("volume set v.partial-overwrite --bps 0")
 	g.awaitNoExports()

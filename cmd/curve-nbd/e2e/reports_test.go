@@ -110,7 +110,12 @@ func TestDamageOnOneMachineOutlastsItsClient(t *testing.T) {
 	g = serve(t, nil, "--data-dir", dir, "--http-listen", "127.0.0.1:0")
 	g.cli("volume", "export", "v", t.TempDir()+"/disk")
 	g.eventually("no event", func() bool { return strings.Contains(g.must("events"), "damage") })
-	if o := finish(t, exec.Command("curl", "-s", "--noproxy", "*", "http://"+g.address("http")+"/api/v1/overview")); !strings.Contains(o.stdout, "a read has found damaged data") {
-		t.Errorf("%+v", o)
+	shows := func(text string) func() bool {
+		return func() bool {
+			return strings.Contains(finish(t, exec.Command("curl", "-s", "--noproxy", "*", "http://"+g.address("http")+"/api/v1/overview")).stdout, text)
+		}
 	}
+	g.eventually("the page shows no damage", shows("stored data is damaged: v, 4096 bytes at offset 0"))
+	g.must("volume", "rename", "v", "broken")
+	g.eventually("the problem keeps the former name", shows("stored data is damaged: broken, 4096 bytes at offset 0"))
 }

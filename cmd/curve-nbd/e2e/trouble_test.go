@@ -260,3 +260,15 @@ func TestReadOnlyDiskIsServed(t *testing.T) {
 		})
 	}
 }
+
+func TestExportMakesNoSnapshotThatItsWritersHaveNoRoomFor(t *testing.T) {
+	t.Parallel()
+	g := serve(t, nil, "--data-dir", smallDisk(t), "--nbd-listen", "unix:"+socketDir(t)+"/nbd.sock")
+	g.must("volume", "create", "v", "1G")
+	writer := marked{g.open("v"), t}
+	writer.write(0, 1)
+	image := t.TempDir() + "/v.raw"
+	wantExit(t, g.cli("volume", "export", "v", image), exitBusy, "too full for a snapshot")
+	must(t, writer.Disconnect(t.Context()))
+	g.must("volume", "export", "v", image)
+}

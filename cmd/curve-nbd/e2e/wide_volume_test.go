@@ -58,8 +58,8 @@ func TestEmptySpaceCostsNothing(t *testing.T) {
 				if strings.Count(list, "\n") != 1 || !strings.Contains(list, "hole,zero") {
 					t.Errorf("nbdinfo --map:\n%s", list)
 				}
-				// It is asked every 20 ms whether the gateway still owns the volume, but not about 16384 segments.
-				if n := calls.Load() - before; n > 2000 {
+				// For each of nbdinfo's 4096 requests it is asked whether the gateway still owns the volume, but not about 16384 segments.
+				if n := calls.Load() - before; n > 4096+500 {
 					t.Errorf("the MDS was asked %d times about nothing", n)
 				}
 			})

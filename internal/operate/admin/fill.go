@@ -200,7 +200,7 @@ func (g Gateway) clearName(ctx context.Context, name string) error {
 				return fmt.Errorf("%w: %s is a directory, with volume %s in it", backend.ErrExists, name, v.Name)
 			case !strings.HasPrefix(v.Name, name+partialMark):
 			case v.Name == name+backend.HalfOverwritten:
-				return fmt.Errorf("%w: volume %s, which an unfinished import has left as %s: give --overwrite, or remove it", backend.ErrExists, name, v.Name)
+				return fmt.Errorf("%w: volume %s, which an unfinished import has left as %s: repeat `volume import --overwrite`, or remove it", backend.ErrExists, name, v.Name)
 			case v.Owner != "":
 				return fmt.Errorf("%w: another command fills it already, as %s", backend.ErrBusy, v.Name)
 			case time.Since(v.CreatedAt) > partialAge && isPartialOf(name, v.Name):

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -45,6 +46,9 @@ func (g Gateway) openMoment(ctx context.Context, name string) (_ *moment, err er
 	})
 	if err != nil {
 		return nil, err
+	}
+	if strings.HasSuffix(m.Name, backend.HalfOverwritten) {
+		return nil, backend.ErrHalfOverwritten
 	}
 	// The volume itself is opened first, so that a snapshot gets round no refusal, such as that of an unfinished restore.
 	if m.data, err = g.open(ctx, m.Name); err != nil {
