@@ -79,14 +79,22 @@ for offset, flags in (0, 0), (8192, nbd.CMD_FLAG_REQ_ONE):
     h.block_status(1 << 20, offset, lambda name, at, extents, err: print(extents[1], end=" "), flags)
 `
 
-// loseClone: a gateway that has lost a clone must not answer from the source, which would still serve it.
+// loseClone: a gateway that has lost a clone must not answer from the source, which would still serve it. Until it
+// has noticed the loss, its sole writer may read its own last state.
 func loseClone(t *testing.T, old, next *gateway) {
 	old.must("volume", "clone", "vm@good", "moving")
 	before := marked{old.open("moving"), t}
 	before.write(0, 4)
 	before.want(8192, 1)
 	marked{next.open("moving"), t}.write(8192, 5)
-	if got := make([]byte, 4096); before.Read(t.Context(), got, 8192, 0) == nil {
+	got := make([]byte, 4096)
+	if before.Read(t.Context(), got, 8192, 0) == nil && got[0] != 1 {
+		t.Errorf("the former owner reads %d, which it has never had", got[0])
+	}
+	if before.Write(t.Context(), got, 0, 0) == nil {
+		t.Error("the former owner writes")
+	}
+	if before.Read(t.Context(), got, 8192, 0) == nil {
 		t.Errorf("the former owner reads %d", got[0])
 	}
 }
