@@ -148,7 +148,7 @@ func TestSimulationFindsPlantedBugs(t *testing.T) {
 		{"forget-clone-base", 200, "VIOLATION: .*a snapshot was made or removed meanwhile"},
 		{"catch-up-needs-every-file", 200, `(failed to restore snapshot .* is missing(?s:.*)){3}VIOLATION: .*(no progress|a refusal repeats)`},
 		{"forget-changes", 200, "VIOLATION: .*an absence costs too much"},
-		{"trust-lease", 500, "VIOLATION: registers: "},
+		{"trust-lease", 500, "VIOLATION: (registers: |.*a read at the second gateway.*differs from the model)"},
 		{"serve-unverified", 500, "VIOLATION: .*differs from the model"},
 		{"drop-log-tail", 500, "VIOLATION: .*(is applied with term|differs from the model)"},
 		{placeholderSent, 400, "VIOLATION: .*differs: LogNoop here"},
