@@ -39,10 +39,19 @@ func (n *nemesis) damageSource() error {
 	}
 	time.Sleep(n.cleanAfter) // the follower applies the last write
 	n.snapshotAll(chunk.Copyset)
+	time.Sleep(2 * n.cleanAfter)
+	// rewrite returns a write of one block, which want already has.
+	rewrite := func() func() error {
+		off, block := blockBytes*below(n.cluster, int64(chunkBytes/blockBytes)), n.noise(blockBytes)
+		copy(want.data[off:], block)
+		return func() error { return o.write(off, block) }
+	}
 	// After a power cut, only a peer can tell rot in a dirty chunk from a torn write.
-	dirty := n.oneIn(3)
-	if !dirty {
-		time.Sleep(2 * n.cleanAfter)
+	dirty := n.oneIn(2)
+	if dirty {
+		if err := n.inTime("a write that makes the chunk dirty", rewrite()); err != nil {
+			return err
+		}
 	}
 
 	source := n.record.leader(chunk.Copyset)
@@ -67,9 +76,8 @@ func (n *nemesis) damageSource() error {
 	if n.oneIn(3) {
 		written <- nil
 	} else { // an entry for the damaged chunk must not hold up those of other volumes
-		off, block := blockBytes*below(n.cluster, int64(chunkBytes/blockBytes)), n.noise(blockBytes)
-		copy(want.data[off:], block)
-		n.tasks.Go(func() { written <- o.write(off, block) })
+		write := rewrite()
+		n.tasks.Go(func() { written <- write() })
 	}
 	if err := n.awaitClients(stepsToShow); err != nil {
 		return err
