@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
 	"github.com/opencurve/curve-nbd/internal/tier"
 )
@@ -129,14 +131,22 @@ func powerCutRound(t *testing.T, seed uint64) {
 	close(stop)
 	wg.Wait()
 	stopAll()
-	// The slow ones are a majority, and elect one of them.
+	// The slow ones are a majority, and elect one of them. But one whose last write was torn may need the fast one first.
 	late := g.members[backend.ServerID(fast.Load())]
 	for id, m := range g.members {
 		if m.fs = after[id]; m != late {
 			g.start(m, nil)
 		}
 	}
-	g.leader()
+	g.until("the slow ones elect a leader, or say that they wait for the fast one", func() bool {
+		for _, m := range g.members {
+			r := m.replica.Load()
+			if r != nil && (r.lead.Load() != nil || waitsOnlyFor(r, late.id)) {
+				return true
+			}
+		}
+		return false
+	})
 	g.start(late, nil)
 	c := g.client(2)
 	for i, s := range all {
@@ -152,6 +162,10 @@ func powerCutRound(t *testing.T, seed uint64) {
 	}
 	time.Sleep(2 * confirmEvery.First)
 	g.wantSameChunks()
+}
+
+func waitsOnlyFor(r *Replica, server backend.ServerID) bool {
+	return r.Problem().Kind == problem.DataAwaited && slices.Equal(r.node.AwaitedVoters(), []backend.ServerID{server})
 }
 
 // ackedSum is how many writes have been acknowledged, about.
