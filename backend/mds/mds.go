@@ -157,7 +157,9 @@ func New(db store.Store, opts Options) (*MDS, error) {
 		m.running.Go(m.watchRestore)
 		m.running.Go(func() {
 			m.Survey(m.background)
-			if err := m.WatchRivals(m.background); err != nil && opts.Replaced != nil {
+			err := m.WatchRivals(m.background)
+			// A leader that was deposed unnoticed takes its own successor for a rival.
+			if err != nil && opts.Replaced != nil && (m.leased == nil || m.leased.Confirm(m.background) == nil) {
 				opts.Replaced(err)
 			}
 		})
