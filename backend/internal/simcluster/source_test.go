@@ -47,7 +47,8 @@ func (n *nemesis) damageSource() error {
 		return func() error { return o.write(off, block) }
 	}
 	// After a power cut, only a peer can tell rot in a dirty chunk from a torn write.
-	dirty := n.oneIn(2)
+	away := !n.oneIn(3)
+	dirty := away && n.oneIn(2)
 	if dirty {
 		if err := n.inTime("a write that makes the chunk dirty", rewrite()); err != nil {
 			return err
@@ -60,7 +61,7 @@ func (n *nemesis) damageSource() error {
 		return fmt.Errorf("%s leads %v while it is away", source.host, chunk.Copyset)
 	}
 	third := others[0]
-	if !n.oneIn(4) {
+	if away {
 		third.excused.Store(true)
 		defer third.excused.Store(false)
 		n.inject(pick(n.cluster, kill, partitioned, hungDisk), third, forever)
