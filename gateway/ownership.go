@@ -134,7 +134,9 @@ func (e *export) ownFound(ctx context.Context, info backend.VolumeInfo, mode bac
 	}
 	ctx, cancel := context.WithTimeout(ctx, g.times().Renew)
 	defer cancel()
-	_, _ = e.refreshList(ctx, e.name) // without a copy, the first write needs the MDS
+	for _, name := range listsOf(e.name, e.id, "") {
+		_, _ = e.refreshList(ctx, name) // without a copy, the first write needs the MDS
+	}
 	return nil
 }
 

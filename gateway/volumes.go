@@ -137,9 +137,6 @@ func (g *Gateway) RenameVolume(ctx context.Context, name, newName string) (backe
 	if err := g.shutOut(ctx, old); err != nil {
 		return old, err
 	}
-	if err := g.outdateFormer(ctx, old, newName); err != nil {
-		return old, err
-	}
 	v, err := g.meta.RenameVolume(ctx, old.ID, newName)
 	if errors.Is(err, backend.ErrBusy) {
 		return v, g.openHere(old.Name, err)
@@ -301,9 +298,6 @@ func (g *Gateway) RecoverVolume(ctx context.Context, idOrName, newName string) (
 	if !ok {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: the recycle bin holds no volume with id or name %q: `volume recycled` lists it",
 			backend.ErrNotFound, idOrName)
-	}
-	if err := g.outdateFormer(ctx, found, newName); err != nil {
-		return found, err
 	}
 	v, err := g.meta.RecoverVolume(ctx, found.ID, newName)
 	if errors.Is(err, backend.ErrExists) && newName == "" {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/problem"
@@ -16,12 +15,16 @@ import (
 // goodbye. Every new writer first marks the listed ones as outdated, except for those with which it shares the volume.
 // The owner of a volume keeps a copy of its lists, so that clients can connect and write while the MDS is away.
 
-// namesOf returns the names under which a writer of a volume is listed.
-func namesOf(volume string, r attach.Entrant) []string {
-	if r.Unit == "" {
-		return []string{volume}
+// listOf names the list that stays with a volume through renames. No volume has such a name.
+func listOf(id backend.VolumeID) string { return fmt.Sprintf("\x00volume %d", uint64(id)) }
+
+// listsOf names the lists that have a writer of a volume. The volume's own list says who is outdated. Those of its name and
+// of the writer's unit keep the writer from the next volume in that place.
+func listsOf(volume string, id backend.VolumeID, unit string) []string {
+	if unit == "" {
+		return []string{listOf(id), volume}
 	}
-	return []string{volume, r.Unit}
+	return []string{listOf(id), volume, unit}
 }
 
 // judge returns an *attach.Refusal if a list keeps a writer from a volume, and has health report that.
@@ -31,14 +34,14 @@ func (g *Gateway) judge(list attach.Writers, w attach.Writer, volume string, id 
 		return nil
 	}
 	refusal := &attach.Refusal{Writer: w, Volume: volume, Replaced: entry.Volume != id}
-	if g.refused.Fail(problem.ClientOutdated, refusedKey{volume, w}, refusal) {
+	if g.refused.Fail(problem.ClientOutdated, refusedKey{id, w}, refusal) {
 		g.log.Warn("an outdated client is refused", "volume", volume, "client", w.Name, "reason", refusal)
 	}
 	return refusal
 }
 
 type refusedKey struct {
-	volume string
+	volume backend.VolumeID
 	attach.Writer
 }
 
@@ -49,9 +52,9 @@ func (g *Gateway) refusals() (all []Trouble) {
 			continue
 		}
 		r := failure.Cause
-		p := problem.New(problem.ClientOutdated, problem.Volume.Named(key.volume), "%s", r.Cause()).
+		p := problem.New(problem.ClientOutdated, problem.Volume.Named(r.Volume), "%s", r.Cause()).
 			Explained("what it has cached would damage the volume, so its requests fail", r.Cure()).From(failure.Since)
-		all = append(all, Trouble{Volume: key.volume, What: r.Error(), Since: failure.Since, Problem: p})
+		all = append(all, Trouble{Volume: r.Volume, What: r.Error(), Since: failure.Since, Problem: p})
 	}
 	slices.SortFunc(all, func(a, b Trouble) int { return cmp.Compare(a.What, b.What) })
 	return all
@@ -63,17 +66,20 @@ func (g *Gateway) screen(ctx context.Context, w attach.Writer, volume string, id
 	if w == (attach.Writer{}) {
 		return nil
 	}
-	var known attach.Writers
 	e := g.lookup(volume)
-	if e != nil {
-		known, _ = e.knownList(volume)
+	for _, name := range listsOf(volume, id, "") {
+		var known attach.Writers
+		if e != nil {
+			known, _ = e.knownList(name)
+		}
+		list, err := g.readList(ctx, name, known, e != nil)
+		err = cmp.Or(err, g.judge(list, w, volume, id))
+		if err != nil {
+			return err
+		}
 	}
-	list, err := g.readList(ctx, volume, known, e != nil)
-	err = cmp.Or(err, g.judge(list, w, volume, id))
-	if err == nil {
-		g.refused.OK(refusedKey{volume, w})
-	}
-	return err
+	g.refused.OK(refusedKey{id, w})
+	return nil
 }
 
 // readList returns the list of a name. With hasCopy, it returns known unless the MDS answers soon.
@@ -162,7 +168,7 @@ func (g *Gateway) amendCopy(volume, name string, apply func(attach.Writers) atta
 	}
 }
 
-// outdateListed marks some writers in the volume's list, and returns the result. It needs the MDS only if there are any.
+// outdateListed marks some writers of the volume's own list, and returns the result. It needs the MDS only if there are any.
 func (e *export) outdateListed(ctx context.Context, list attach.Writers, which func(attach.Listed) bool) (attach.Writers, error) {
 	next := list.Outdate(e.id, which)
 	if slices.Equal(next, list) {
@@ -172,7 +178,14 @@ func (e *export) outdateListed(ctx context.Context, list attach.Writers, which f
 		entry, _ := next.Find(l.Writer)
 		return entry.Outdated
 	}
-	return next, e.gateway.amendDurably(ctx, e.name, e.name, func(l attach.Writers) attach.Writers { return l.Outdate(e.id, isMarked) })
+	// The volume's own list comes last, because a later call that finds the marks there does nothing.
+	for _, name := range slices.Backward(listsOf(e.name, e.id, "")) {
+		err := e.gateway.amendDurably(ctx, e.name, name, func(l attach.Writers) attach.Writers { return l.Outdate(e.id, isMarked) })
+		if err != nil {
+			return nil, err
+		}
+	}
+	return next, nil
 }
 
 // judgeStamps marks the listed writers whose stamps are outdated. t is nil unless the export owns the volume.
@@ -192,18 +205,20 @@ func (e *export) judgeStamps(ctx context.Context, t *attach.Tenure, list attach.
 
 // judgeEntrant returns the volume's list, or an *attach.Refusal. t is nil unless the export owns the volume. The caller has the turn.
 func (e *export) judgeEntrant(ctx context.Context, t *attach.Tenure, r attach.Entrant) (attach.Writers, error) {
-	list, err := e.refreshList(ctx, e.name)
+	list, err := e.refreshList(ctx, listOf(e.id))
 	if err == nil && e.awaitsListed() {
 		list, err = e.judgeStamps(ctx, t, list)
 	}
 	err = cmp.Or(err, e.gateway.judge(list, r.Writer, e.name, e.id))
-	if err == nil && r.Unit != "" {
-		var ofUnit attach.Writers
-		ofUnit, err = e.refreshList(ctx, r.Unit)
-		err = cmp.Or(err, e.gateway.judge(ofUnit, r.Writer, e.name, e.id))
+	for _, name := range listsOf(e.name, e.id, r.Unit)[1:] {
+		if err == nil && r.Name != "" {
+			var other attach.Writers
+			other, err = e.refreshList(ctx, name)
+			err = cmp.Or(err, e.gateway.judge(other, r.Writer, e.name, e.id))
+		}
 	}
 	if err == nil {
-		e.gateway.refused.OK(refusedKey{e.name, r.Writer})
+		e.gateway.refused.OK(refusedKey{e.id, r.Writer})
 	}
 	return list, err
 }
@@ -214,7 +229,7 @@ func (e *export) enlist(ctx context.Context, t *attach.Tenure, r attach.Entrant)
 	g := e.gateway
 	if r.Name != "" {
 		awaitClaim(ctx, e.volume()) // the former owner may be about to outdate this very client
-	} else if known, hasCopy := e.knownList(e.name); hasCopy && len(known) == 0 {
+	} else if known, hasCopy := e.knownList(listOf(e.id)); hasCopy && len(known) == 0 {
 		return nil
 	}
 	list, err := e.judgeEntrant(ctx, t, r)
@@ -242,7 +257,7 @@ func (e *export) enlist(ctx context.Context, t *attach.Tenure, r attach.Entrant)
 		}
 		return l.Restamp(e.id, stamp)
 	}
-	lacking := slices.DeleteFunc(namesOf(e.name, r), func(name string) bool {
+	lacking := slices.DeleteFunc(listsOf(e.name, e.id, r.Unit), func(name string) bool {
 		known, _ := e.knownList(name)
 		return slices.Equal(add(known), known)
 	})
@@ -260,7 +275,7 @@ func (e *export) isHere(w attach.Writer) bool {
 
 // awaitsListed says whether a listed writer that the ledger judges may return.
 func (e *export) awaitsListed() bool {
-	list, _ := e.knownList(e.name)
+	list, _ := e.knownList(listOf(e.id))
 	return slices.ContainsFunc(list, func(l attach.Listed) bool { return l.Stamp != 0 && !l.Refuses(e.id) })
 }
 
@@ -303,7 +318,7 @@ func (a *attachment) unlistWriter(final bool) {
 		return
 	}
 	g, name := a.export.gateway, a.export.name
-	g.amend(context.Background(), name, []string{name}, func(l attach.Writers) attach.Writers {
+	g.amend(context.Background(), name, listsOf(name, a.export.id, ""), func(l attach.Writers) attach.Writers {
 		return l.Without(func(e attach.Listed) bool {
 			return e.Writer == a.Writer && e.Gateway == g.opts.Owner && (e.Outdated || !final)
 		})
@@ -313,7 +328,7 @@ func (a *attachment) unlistWriter(final bool) {
 // Unlist takes a host off the lists of a volume and its unit when it has logged out. If it is outdated, that needs
 // proven: the session is one from before. It is for the front ends of this module.
 func (g *Gateway) Unlist(ctx context.Context, volume string, id backend.VolumeID, r attach.Entrant, proven bool) {
-	g.amend(ctx, volume, namesOf(volume, r), func(l attach.Writers) attach.Writers {
+	g.amend(ctx, volume, listsOf(volume, id, r.Unit), func(l attach.Writers) attach.Writers {
 		entry, _ := l.Find(r.Writer)
 		if entry.Volume != id || entry.Outdated && !proven {
 			return l
@@ -321,7 +336,7 @@ func (g *Gateway) Unlist(ctx context.Context, volume string, id backend.VolumeID
 		return l.Without(func(e attach.Listed) bool { return e == entry })
 	})
 	if proven {
-		g.refused.OK(refusedKey{volume, r.Writer})
+		g.refused.OK(refusedKey{id, r.Writer})
 	}
 }
 
@@ -333,7 +348,7 @@ func (g *Gateway) Admit(ctx context.Context, volume, client string, units []stri
 		return false, err
 	}
 	refused := func(l attach.Listed) bool { return l.Name == client && l.Refuses(v.ID) }
-	for _, name := range slices.Concat([]string{v.Name}, units) {
+	for _, name := range slices.Concat(listsOf(v.Name, v.ID, ""), units) {
 		list, err := g.book.Read(ctx, name)
 		if err == nil && slices.ContainsFunc(list, refused) {
 			wasRefused = true
@@ -344,21 +359,9 @@ func (g *Gateway) Admit(ctx context.Context, volume, client string, units []stri
 		}
 	}
 	for key := range g.refused.All() {
-		if key.volume == v.Name && key.Name == client {
+		if key.volume == v.ID && key.Name == client {
 			g.refused.OK(key)
 		}
 	}
 	return wasRefused, nil
-}
-
-// outdateFormer is called before a volume gets another name. It outdates those who have had the volume under that name
-// before, since their list has missed its writers meanwhile.
-func (g *Gateway) outdateFormer(ctx context.Context, v backend.VolumeInfo, newName string) error {
-	newName = strings.TrimPrefix(newName, "/")
-	if newName == "" || newName == v.Name {
-		return nil
-	}
-	return g.amendDurably(ctx, newName, newName, func(l attach.Writers) attach.Writers {
-		return l.Outdate(v.ID, func(attach.Listed) bool { return true })
-	})
 }

@@ -64,6 +64,30 @@ func TestVolumeThatGetsItsNameBackRefusesItsFormerWriter(t *testing.T) {
 	wantRefused(t, g, "old")
 }
 
+func TestOnlyAnotherWriterOutdatesTheClientOfARenamedVolume(t *testing.T) {
+	g := newHosts(t).a
+	rename := func(from, to string) {
+		t.Helper()
+		_, err := g.RenameVolume(ctx, from, to)
+		must(t, err)
+	}
+	rename("v", "w")
+	writeAndVanish(t, g, "w", "old")
+	rename("w", "v")
+	rename("v", "w")
+	writeAndVanish(t, g, "w", "old")
+
+	rename("w", "x")
+	writeAndVanish(t, g, "x", "new")
+	rename("x", "v")
+	wantRefused(t, g, "old")
+	wasRefused, err := g.Admit(ctx, "v", "old", nil)
+	if !wasRefused || err != nil {
+		t.Errorf("the client was refused: %v, %v", wasRefused, err)
+	}
+	writeAndVanish(t, g, "v", "old")
+}
+
 // recordsAway is metadata whose lists of writers cannot be reached for a while.
 type recordsAway struct {
 	backend.Meta

@@ -15,7 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Book is a gateway's access to the lists of Writers. Each name of a volume has one, and so has each number in a target.
+// Book is a gateway's access to the lists of Writers. Each volume has one, and so has each name and each number in a target.
 // A list is a record that exists only while it has a writer. Its methods may be called concurrently.
 type Book struct {
 	records backend.RecordStore

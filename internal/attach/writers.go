@@ -42,7 +42,7 @@ type Listed struct {
 	Stamp Stamp `json:"stamp,omitzero"`
 }
 
-// Writers lists those of one name, the oldest first. No method changes its receiver.
+// Writers lists those of one volume, name or unit, the oldest first. No method changes its receiver.
 type Writers []Listed
 
 // Find returns the entry of a writer.
