@@ -57,9 +57,9 @@ func (e *lostError) covers(op *backend.Op) bool {
 }
 
 func (e *lostError) Error() string {
-	text := fmt.Sprintf("%v: no peer that answers has a good copy of %d damaged blocks", e.chunk, len(e.blocks))
+	text := fmt.Sprintf("%v: no replica has a good copy of %d damaged blocks, which `curve-nbd health` names", e.chunk, len(e.blocks))
 	if !e.everywhere() {
-		text += ": waiting for " + serverList(e.found.silent)
+		text = fmt.Sprintf("%v: no peer that answers has a good copy of %d damaged blocks: waiting for %s", e.chunk, len(e.blocks), serverList(e.found.silent))
 	}
 	if why := errors.Join(e.found.errs...); why != nil {
 		text += ": " + why.Error()

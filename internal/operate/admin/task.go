@@ -57,7 +57,12 @@ func FollowTask(ctx context.Context, g Gateway, t *controlpb.Task) (*controlpb.T
 		}
 		if t.Trouble != "" && t.Trouble != told {
 			told = t.Trouble
-			bar.Say("trying again: " + told)
+			switch state := task.State(t.State); {
+			case state == task.Done:
+				bar.Say("warning: " + told)
+			case !state.Ended():
+				bar.Say("trying again: " + told)
+			}
 		}
 	}
 	bar.Finish(TaskError(t))
