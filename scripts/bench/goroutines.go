@@ -121,7 +121,8 @@ func busiestIn(recorded io.Reader) (b busiest, _ error) {
 	}
 }
 
-var unnamed = regexp.MustCompile(`^(runtime|sync)\.|\.(func|gowrap)\d`)
+// unnamed also matches C functions, which have no package: a sample in one lacks the goroutine's stack.
+var unnamed = regexp.MustCompile(`^(runtime|sync)\.|\.(func|gowrap)\d|^[^.]*$`)
 
 func outermost(stack trace.Stack) (function string) {
 	for frame := range stack.Frames() {
