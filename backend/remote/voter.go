@@ -77,7 +77,8 @@ func (r *confirmedRead) OpDone(op *backend.Op) {
 	if op == r.op && r.unfinished.Load() > 1 {
 		if r.needsVoter() {
 			r.voter.lane(op.Chunk.Copyset).flush()
-			r.timeout = time.AfterFunc(timing.Of(r.c.where).RoundTrip(), func() { r.c.Cancel(&r.ask) })
+			// The question may have left only with this flush, so one round trip is no sign of trouble.
+			r.timeout = time.AfterFunc(2*timing.Of(r.c.where).RoundTrip(), func() { r.c.Cancel(&r.ask) })
 		} else {
 			r.c.Cancel(&r.ask)
 		}
