@@ -69,11 +69,11 @@ type Backend struct {
 	purger *mds.Purger // nil if the directory is read-only
 
 	// See watch and memoryLeases.
-	readOnly atomic.Bool
-	troubles backend.Troubles
-	reserve  *disk.Reserve // nil in memory
-	leases   memoryLeases
-	recomputed     *recomputed // nil in memory
+	readOnly   atomic.Bool
+	troubles   backend.Troubles
+	reserve    *disk.Reserve // nil in memory
+	leases     memoryLeases
+	recomputed *recomputed // nil in memory
 
 	snapshots snapshots
 
