@@ -86,7 +86,7 @@ check:
 	@scripts/check.sh
 
 vuln:
-	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 $(if $(VULNDB),-db '$(VULNDB)') ./cmd/curve-nbd
+	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.11.0 $(if $(VULNDB),-db '$(VULNDB)') ./cmd/curve-nbd
 
 bench:
 	@scripts/deps.sh bench
