@@ -72,12 +72,12 @@ func (m *meta) Recycled(ctx context.Context) (all []backend.VolumeInfo, err erro
 // has none, and neither has any volume of release 1.2.6.
 func removedAt(f *curvepb.File) time.Time {
 	marker := fmt.Sprintf("-%d-", f.GetId())
-	if i := strings.LastIndex(f.GetName(), marker); i >= 0 {
-		if seconds, err := strconv.ParseInt(f.GetName()[i+len(marker):], 10, 64); err == nil {
-			return time.Unix(seconds, 0)
-		}
+	_, suffix, found := strings.CutLast(f.GetName(), marker)
+	seconds, err := strconv.ParseInt(suffix, 10, 64)
+	if !found || err != nil {
+		return time.Time{}
 	}
-	return time.Time{}
+	return time.Unix(seconds, 0)
 }
 
 // RecoverVolume implements backend.Namespace.

@@ -18,12 +18,12 @@ import (
 
 // splitSnapshot returns the path of a snapshot's volume, and its label. A volume's name may have an '@' too.
 func splitSnapshot(name string) (path, label string, err error) {
-	at := strings.LastIndexByte(name, '@')
-	if at < 0 || !isLabel(name[at+1:]) {
+	volume, label, found := strings.CutLast(name, "@")
+	if !found || !isLabel(label) {
 		return "", "", fmt.Errorf("%w: %.200q: write VOLUME@SNAPSHOT, with up to 128 letters, digits, '.', '_' and '-' in SNAPSHOT", backend.ErrInvalid, name)
 	}
-	path, err = pathOf(name[:at])
-	return path, name[at+1:], cmp.Or(err, curvesnap.CheckValue(name))
+	path, err = pathOf(volume)
+	return path, label, cmp.Or(err, curvesnap.CheckValue(name))
 }
 
 var isLabel = regexp.MustCompile(`^[\w.-]{1,128}$`).MatchString

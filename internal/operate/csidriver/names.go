@@ -86,11 +86,11 @@ func find(ctx context.Context, gw *control.Client, id string, snapshot bool) (ba
 
 // findListed looks for a snapshot of CurveBS, which only lists show. It returns missing if there is none.
 func findListed(ctx context.Context, gw *control.Client, id string, missing error) (backend.VolumeInfo, error) {
-	at := strings.LastIndexByte(id, '@')
-	if remote, err := admin.HasSnapshotServer(ctx, gw); !remote || at <= 0 {
+	volume, _, found := strings.CutLast(id, "@")
+	if remote, err := admin.HasSnapshotServer(ctx, gw); !remote || !found || volume == "" {
 		return backend.VolumeInfo{}, cmp.Or(err, missing)
 	}
-	all, err := gw.Snapshots(ctx, id[:at])
+	all, err := gw.Snapshots(ctx, volume)
 	if i := slices.IndexFunc(all, func(s backend.VolumeInfo) bool { return s.Name == id }); i >= 0 {
 		return all[i], nil
 	}

@@ -25,7 +25,7 @@ func headOf(ctx context.Context, gw *control.Client, v backend.VolumeInfo) (_ me
 		if remote, err := admin.HasSnapshotServer(ctx, gw); err != nil {
 			return media.Head{}, false, err
 		} else if remote {
-			name = name[:strings.LastIndexByte(name, '@')]
+			name, _, _ = strings.CutLast(name, "@")
 		}
 	} else if v.Restored {
 		return media.Head{}, false, nil
