@@ -4,12 +4,14 @@ import (
 	"cmp"
 	"fmt"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/textfile"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/internal/connect/certs"
 	"github.com/opencurve/curve-nbd/internal/text/usage"
@@ -256,12 +258,12 @@ func tokenCreateCommand() *cli.Command {
 	return &cli.Command{
 		Name:  "create",
 		Usage: "print a token for one server",
-		Description: `Run it on the machine of an MDS. The token works once; until then it is a secret. Where others
-can see command lines, give the server a file with the token, or set CURVE_TOKEN.
+		Description: `Run it on the machine of an MDS. The token works once; until then it is a secret. Give
+the server a file with it, or set CURVE_TOKEN.
 
-   curve-nbd token create --role chunkserver
-   curve-nbd chunkserver --mds 10.0.0.1:6700 --join TOKEN ...   # on the new machine
-   curve-nbd mds --join 10.0.0.1:6700 --token TOKEN ...         # with one of --role mds`,
+   (umask 077; curve-nbd token create --role chunkserver >token)
+   curve-nbd chunkserver --mds 10.0.0.1:6700 --token ./token ...   # on the new machine
+   curve-nbd mds --join 10.0.0.1:6700 --token ./token ...          # with one of --role mds`,
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "role", Usage: "it is for a `mds|chunkserver|gateway` (required)"},
 			&cli.DurationFlag{Name: "ttl", Usage: "it expires after `D`", Value: time.Hour},
@@ -284,15 +286,15 @@ func tokenCancelCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "cancel",
 		Usage:     "end a token before it expires",
-		ArgsUsage: "TOKEN",
-		Description: `Run it on the machine of an MDS. TOKEN comes from token create or cluster token, and may be the
-name of a file with it. Machines that have joined with it stay; curve-nbd cert list shows them.
-curve-nbd cert renew ends all tokens.
+		ArgsUsage: tokenArgument,
+		Description: `Run it on the machine of an MDS. It reads the token of token create or cluster token from the
+terminal, from stdin, or from TOKEN-FILE. Machines that have joined with it stay; curve-nbd cert list
+shows them. curve-nbd cert renew ends all tokens.
 
-   curve-nbd token cancel TOKEN`,
+   curve-nbd token cancel`,
 		Flags: []cli.Flag{tlsDirFlag(), cmdline.ConfigFlag()},
 		Action: func(ctx *cli.Context) error {
-			token, err := certs.Config{Token: ctx.Args().First()}.ReadToken()
+			token, err := readToken(ctx)
 			if err == nil {
 				err = identity.CancelToken(ctx.String("tls-dir"), token)
 			}
@@ -301,9 +303,32 @@ curve-nbd cert renew ends all tokens.
 	}
 }
 
+// tokenArgument is the ArgsUsage of the commands that call readToken. Errors never repeat this argument.
+const tokenArgument = "[TOKEN-FILE]"
+
+// readToken reads a token from the terminal or stdin. An argument other than - names a file, or is the token itself.
+func readToken(ctx *cli.Context) (string, error) {
+	if given := ctx.Args().First(); given != "" && given != "-" {
+		return certs.Config{Token: given}.ReadToken()
+	}
+	typed, isTerminal, err := askHidden(ctx, "token")
+	text := string(typed)
+	if !isTerminal {
+		text, err = textfile.ReadFrom(ctx.App.Reader, "stdin", maxSecretFile)
+	}
+	if err != nil {
+		return "", usage.Errorf("read the token: %v", err)
+	}
+	token := textfile.Value(text)
+	if !strings.HasPrefix(token, identity.TokenPrefix) {
+		return "", usage.Errorf("no token was given: type it at the terminal, or give it on stdin; it is one line that begins with %q, such as from `curve-nbd cluster token`", identity.TokenPrefix)
+	}
+	return token, nil
+}
+
 func tokenFlag(aliases ...string) cli.Flag {
 	return &cli.StringFlag{
 		Name: "token", Aliases: aliases, EnvVars: cmdline.Env("token"),
-		Usage: "get the first certificate with `TOKEN`, or with the one in that file: see curve-nbd token create",
+		Usage: "get the first certificate with the token in `FILE`, or with the token itself: see curve-nbd token create",
 	}
 }

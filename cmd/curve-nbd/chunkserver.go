@@ -35,7 +35,7 @@ everything durable and exits with 0. kill -9 loses nothing that was acknowledged
    curve-nbd chunkserver list
    curve-nbd chunkserver retire cs2
 
-On another machine than the MDS, its first start needs --join TOKEN: see curve-nbd token create.`,
+On another machine than the MDS, its first start needs --token FILE: see curve-nbd token create.`,
 		Flags:  slices.Concat(chunkserverFlags(), plantedChunkserverFlags(), linkFlags(), logFlags()),
 		Action: runChunkserver,
 		Subcommands: []*cli.Command{

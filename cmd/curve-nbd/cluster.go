@@ -29,7 +29,7 @@ func clusterCommand() *cli.Command {
 		Description: `On real machines, systemd runs the servers. Run these as root:
 
    curve-nbd cluster init --disk /srv/d1          # on the first machine
-   curve-nbd cluster join TOKEN --disk /srv/d1    # on each further machine
+   curve-nbd cluster join --disk /srv/d1          # on each further machine
    curve-nbd cluster status
 
 The commands up, down, start and stop run a trial cluster on this machine instead: an MDS

@@ -14,7 +14,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/internal/connect/certs"
 	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
 	"github.com/opencurve/curve-nbd/internal/host/clock"
 	"github.com/opencurve/curve-nbd/internal/host/mounts"
@@ -54,9 +53,9 @@ func clusterInitCommand() *cli.Command {
 		Name:  "init",
 		Usage: "start a new cluster on this machine",
 		Description: `Checks the machine, writes its settings, and has systemd run an MDS, a chunkserver for each
-disk, and a gateway. It prints the command for the next machines. The cluster stores data
-once it has a machine with disks for each replica. A failure is undone, and the command can
-be repeated. With --pool, it creates that pool.
+disk, and a gateway. It prints the command for the next machines, and their token. The cluster
+stores data once it has a machine with disks for each replica. A failure is undone, and the
+command can be repeated. With --pool, it creates that pool.
 
    curve-nbd cluster init --disk /srv/d1 --disk /srv/d2`,
 		Flags: memberFlags(&cli.IntFlag{Name: "replicas", Value: defaultReplicas, Usage: "keep `N` copies of all data; with 1, this machine serves alone, without redundancy"}),
@@ -75,12 +74,12 @@ be repeated. With --pool, it creates that pool.
 				} else {
 					say(ctx, "\nThe cluster stores data once %d machines have disks.", r.Replicas)
 				}
-				say(ctx, "Run this on each further machine, with its own disks. The token gives full control of the cluster\nfor an hour; `curve-nbd cluster token` makes another.\n")
+				say(ctx, "Run this on each further machine, with its own disks, and paste the token below it when asked. The token\ngives full control of the cluster for an hour; `curve-nbd cluster token` makes another.\n")
 				disk := mounts.Resolve(append(r.Disks, "/srv/d1")[0])
 				if r.Pool != "" {
 					disk += " --pool " + r.Pool
 				}
-				_, err = fmt.Fprintf(ctx.App.Writer, "sudo curve-nbd cluster join %s --disk %s\n", token, disk)
+				_, err = fmt.Fprintf(ctx.App.Writer, "sudo curve-nbd cluster join --disk %s\n%s\n", disk, token)
 			}
 			return err
 		},
@@ -91,21 +90,21 @@ func clusterJoinCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "join",
 		Usage:     "add this machine to a cluster",
-		ArgsUsage: "TOKEN",
+		ArgsUsage: tokenArgument,
 		Description: `Checks the machine and its network, writes its settings, and has systemd run a chunkserver
-for each disk, a gateway, and an MDS if the cluster has fewer than three. TOKEN comes from
-cluster init or cluster token, and may be the name of a file with it. A failure is undone,
-and the command can be repeated. A machine that was reinstalled, and has kept its address and
-its disks, takes its former place.
+for each disk, a gateway, and an MDS if the cluster has fewer than three. It reads the token of
+cluster init or cluster token from the terminal, from stdin, or from TOKEN-FILE. A failure is
+undone, and the command can be repeated. A machine that was reinstalled, and has kept its
+address and its disks, takes its former place.
 
-   curve-nbd cluster join TOKEN --disk /srv/d1 --zone rack-2
-   curve-nbd cluster join TOKEN --gateway-only    # no other server, and no admin's rights`,
+   curve-nbd cluster join --disk /srv/d1 --zone rack-2
+   curve-nbd cluster join --gateway-only <token    # no other server, and no admin's rights`,
 		Flags: memberFlags(
 			&cli.BoolFlag{Name: "no-mds", Usage: "run no MDS here, even if the cluster has fewer than three"},
 			&cli.BoolFlag{Name: "gateway-only", Usage: "run only a gateway, and get a viewer's certificate instead of an admin's"},
 		),
 		Action: func(ctx *cli.Context) error {
-			token, err := certs.Config{Token: ctx.Args().First()}.ReadToken()
+			token, err := readToken(ctx)
 			if err != nil {
 				return err
 			}

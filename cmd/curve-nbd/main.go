@@ -60,7 +60,7 @@ Start a gateway, make a volume, and use it as a block device (as root):
 
 Or with replicas, on three machines:
    curve-nbd cluster init --disk /srv/d1          # on the first
-   curve-nbd cluster join TOKEN --disk /srv/d1    # on the others
+   curve-nbd cluster join --disk /srv/d1          # on the others
 
 Or try a cluster of processes on this machine:
    curve-nbd cluster up
@@ -144,7 +144,7 @@ func named(ctx *cli.Context, err error) error {
 		return nil
 	}
 	words := strings.TrimPrefix(ctx.Command.HelpName, ctx.App.Name+" ")
-	if arg := ctx.Args().First(); arg != "" && ctx.Command.ArgsUsage != "TOKEN" {
+	if arg := ctx.Args().First(); arg != "" && ctx.Command.ArgsUsage != tokenArgument {
 		words += " " + plain.Name(withoutSecrets(arg))
 	}
 	return fmt.Errorf("%s: %w", words, err)

@@ -38,15 +38,15 @@ Run three, and the cluster survives the loss of any one, with its disk. One lead
 another takes over if it fails. Give all three the same options but for the addresses:
 
    curve-nbd mds --data-dir /var/lib/curve-mds --listen 10.0.0.2:6700 \
-      --join 10.0.0.1:6700 --token TOKEN
+      --join 10.0.0.1:6700 --token FILE
    curve-nbd mds --data-dir /var/lib/curve-mds --listen 10.0.0.3:6700 \
-      --join 10.0.0.1:6700 --token TOKEN
+      --join 10.0.0.1:6700 --token FILE
    curve-nbd serve --mds 10.0.0.1:6700,10.0.0.2:6700,10.0.0.3:6700 ...
    curve-nbd mds list --mds 10.0.0.1:6700
 
 A second one copies all metadata but has no vote before a third joins: two would stand
 still when either fails. Copysets are made as soon as --min-servers chunkservers have
-joined. On another machine than the first MDS, its first start needs --token TOKEN: see
+joined. On another machine than the first MDS, its first start needs --token FILE: see
 curve-nbd token create.`,
 		Flags:  slices.Concat(mdsFlags(), linkFlags(), backupFlags(), logFlags()),
 		Action: runMDS,

@@ -69,7 +69,7 @@ place. The MDS itself ends, and its directory is of no use any more.
 
    curve-nbd mds remove mds2
    curve-nbd mds --data-dir /var/lib/curve-mds-new --listen 10.0.0.2:6700 \
-      --join 10.0.0.1:6700 --token TOKEN`,
+      --join 10.0.0.1:6700 --token FILE`,
 		Flags: topologyFlags(),
 		Action: atMDSAbout(parseMDS, func(ctx *cli.Context, deadline context.Context, meta *remote.Meta, id backend.ServerID) error {
 			if err := meta.RemoveMDS(deadline, id); err != nil {

@@ -167,8 +167,12 @@ const maxSecretFile = 4096
 func readSecret(ctx *cli.Context, path string) ([]byte, error) {
 	in, name := ctx.App.Reader, "stdin"
 	if path == "-" {
-		if stdin, ok := in.(*os.File); ok && term.IsTerminal(int(stdin.Fd())) {
-			return typedSecret(ctx, stdin)
+		typed, isTerminal, err := askHidden(ctx, "secret")
+		if err != nil {
+			return nil, usage.Errorf("--secret-file: read the terminal: %v", err)
+		}
+		if isTerminal {
+			return checkSecret(typed, "what was typed")
 		}
 	} else {
 		file, err := os.Open(path)
@@ -195,15 +199,16 @@ func readSecret(ctx *cli.Context, path string) ([]byte, error) {
 	return checkSecret([]byte(secret), name)
 }
 
-// typedSecret reads a secret from a terminal, which does not show it.
-func typedSecret(ctx *cli.Context, terminal *os.File) ([]byte, error) {
-	fmt.Fprint(ctx.App.ErrWriter, "secret (not shown): ")
-	secret, err := term.ReadPassword(int(terminal.Fd()))
-	fmt.Fprintln(ctx.App.ErrWriter)
-	if err != nil {
-		return nil, usage.Errorf("--secret-file: read the terminal: %v", err)
+// askHidden reads a line that the terminal does not show. It reads nothing if stdin is no terminal.
+func askHidden(ctx *cli.Context, what string) (typed []byte, isTerminal bool, err error) {
+	stdin, isFile := ctx.App.Reader.(*os.File)
+	if !isFile || !term.IsTerminal(int(stdin.Fd())) {
+		return nil, false, nil
 	}
-	return checkSecret(secret, "what was typed")
+	fmt.Fprintf(ctx.App.ErrWriter, "%s (not shown): ", what)
+	typed, err = term.ReadPassword(int(stdin.Fd()))
+	fmt.Fprintln(ctx.App.ErrWriter)
+	return typed, true, err
 }
 
 func checkSecret(secret []byte, name string) ([]byte, error) {

@@ -104,7 +104,8 @@ func TestLinuxUsesASubsystemAsTheGuideSays(t *testing.T) {
 		h.must("! %s %s", connect, options)
 		g.awaitLog(reason)
 	}
-	h.must("%s --dhchap-secret=$(<host.key) && nvme disconnect -n %s", connect, subsystemName)
+	printed := g.must("volume", "attach-info", "db", "--via", "nvme", "--credentials", "host.key")
+	h.must("%s && nvme disconnect -n %s | grep '1 controller'", strings.ReplaceAll(strings.TrimSpace(printed), "\n", " && "), subsystemName)
 	h.must("%s --dhchap-secret=$(<host.key) --dhchap-ctrl-secret=$(<subsystem.key) --hdr-digest --data-digest", connect)
 	h.until("disk=$(echo /dev/nvme?n1) && test -b $disk")
 	h.must("grep -x 3 /sys/class/nvme/*/queue_count && mkfs.ext4 -q $disk && mount $disk /mnt")

@@ -124,10 +124,13 @@ func install(t *testing.T, disk *loopDisk) (*rack, onCall) {
 	if disk != nil {
 		n3.typeIn("mount " + disk.device + " /srv/d1")
 	}
-	join := strings.TrimSpace(n1.typeIn("sudo curve-nbd cluster init --disk /srv/d1"))
-	join = join[strings.LastIndexByte(join, '\n')+1:]
-	n2.typeIn(join)
-	n3.typeIn(join)
+	printed := strings.Split(strings.TrimSpace(n1.typeIn("sudo curve-nbd cluster init --disk /srv/d1")), "\n")
+	join, token := printed[len(printed)-2], printed[len(printed)-1]
+	if strings.Contains(join, token) {
+		t.Errorf("the printed command has the token: %s", join)
+	}
+	n2.typeIn("echo " + token + " | " + join)
+	n3.typeIn(join + " " + token)
 
 	const page, prometheus = "127.0.0.1:9480", "127.0.0.1:9090"
 	discoverWithPrometheus(t, page, prometheus, "nsenter", "--target", n2.pid, "--net")

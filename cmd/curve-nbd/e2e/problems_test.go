@@ -107,7 +107,7 @@ func TestProblemsOfADeadMachineEndWithTheirRemedy(t *testing.T) {
 	awaitQuorum(true)
 	n2.typeIn(remedy[0])
 	token := strings.TrimSpace(n2.typeIn(remedy[1]))
-	in.newMachine().typeIn(strings.Replace(remedy[2], "TOKEN", token, 1))
+	in.newMachine().typeIn("echo " + token + " | " + remedy[2])
 	o.awaitCure(lost)
 	o.awaitTargets(9)
 

@@ -17,7 +17,8 @@ func TestMachinesMakeACluster(t *testing.T) {
 	s.prepare("new", 1, 2, 3)
 	s.refused(1, "curve-nbd cluster init --disk /srv/d1 --address n1", "127.0.1.1")
 	printed := s.on(1, "useradd -m alice; SUDO_USER=alice SUDO_GID=$(id -g alice) curve-nbd cluster init --disk /srv/d1")
-	join := regexp.MustCompile(`curve-nbd cluster join \S+ --disk /srv/d1`).FindString(printed)
+	lines := regexp.MustCompile(`(curve-nbd cluster join --disk /srv/d1)\n(\S+)`).FindStringSubmatch(printed)
+	join := "echo " + lines[2] + " | " + lines[1]
 	s.on(2, join)
 	s.on(3, join+" --zone rack-2")
 	s.on(1, "setpriv --reuid alice --regid alice --init-groups env HOME=/home/alice curve-nbd volume create large --size 1T")

@@ -127,11 +127,11 @@ func machineRemedy(at site.Site, disks []string) string {
 
 // join says how a machine with disks on these mount points joins a cluster of the package.
 func join(disks []string) string {
-	words := "sudo curve-nbd cluster join TOKEN"
+	words := "sudo curve-nbd cluster join"
 	for _, disk := range disks {
 		words += " --disk " + quote(disk)
 	}
-	return "`sudo curve-nbd cluster token` on the machine of an MDS prints a TOKEN, and the new machine runs `" + words + "`"
+	return "`sudo curve-nbd cluster token` on the machine of an MDS prints a token, which the new machine gives to `" + words + "`"
 }
 
 // start says how a server of a role is started again.

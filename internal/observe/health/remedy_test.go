@@ -42,7 +42,7 @@ func TestRemediesAreTheCommandsOfTheInstallation(t *testing.T) {
 			"disk":         "sudo systemctl stop unit.service; sudo curve-nbd cluster add-disk /d1",
 			"mds2":         "sudo systemctl restart unit.service; sudo curve-nbd mds remove mds2",
 			"gw2":          "sudo systemctl restart unit.service; sudo curve-nbd gateway forget n2",
-			"cs2 mds2 gw2": "sudo curve-nbd cluster remove-machine n2; sudo curve-nbd cluster token; sudo curve-nbd cluster join TOKEN --disk /d1",
+			"cs2 mds2 gw2": "sudo curve-nbd cluster remove-machine n2; sudo curve-nbd cluster token; sudo curve-nbd cluster join --disk /d1",
 		},
 		site.Chart: {
 			"cs2":          pod("describe", "chunkserver") + pod("delete", "chunkserver") + inPod + "chunkserver retire cs2",

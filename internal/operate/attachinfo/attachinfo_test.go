@@ -84,9 +84,14 @@ func TestNVMeHostGetsACommandForEachGatewayWithItsOwnSecret(t *testing.T) {
 		t.Errorf("without a secret: %v", err)
 	}
 	text, _, err := NVMeCLI(r, "my key")
-	for _, want := range []string{"-a 192.0.2.1 -s 4420 -n '" + subsystem + "'", "-a 2001:db8::2 -s 4421", "--keep-alive-tmo=1", `"$(cat 'my key')"`} {
+	for _, want := range []string{"echo 'transport=tcp,traddr=192.0.2.1,trsvcid=4420,nqn=" + subsystem, "=2001:db8::2,trsvcid=4421", "keep_alive_tmo=1", `$(cat 'my key')"`} {
 		if !strings.Contains(text, want) {
 			t.Errorf("%q lacks %q: %v", text, want, err)
 		}
+	}
+	r.User = ""
+	text, _, err = NVMeCLI(r, "")
+	if !strings.Contains(text, "-a 192.0.2.1 -s 4420 -n '"+subsystem+"' --ctrl-loss-tmo=-1 --reconnect-delay=1 --keep-alive-tmo=1") {
+		t.Errorf("without a user: %q, %v", text, err)
 	}
 }
