@@ -17,7 +17,7 @@ import (
 
 // NewImage is an image file that is being written. It is in a directory of its own beside its
 // place, and Done moves it there. It has its final name from the start, since some formats
-// store the name in the file. It reads as zeros before it is written.
+// store the name in the file. It reads as zeros before it is written. Only its owner can read it.
 type NewImage struct {
 	Sink
 	path string // where Done moves it
@@ -62,7 +62,7 @@ func CreateFile(ctx context.Context, path, format string, size int64, replace bo
 	if err := KnownFormat(format); err != nil {
 		return nil, err
 	}
-	old, err := os.Lstat(path)
+	_, err := os.Lstat(path)
 	if err == nil && !replace {
 		return nil, fmt.Errorf("%w: file %s", backend.ErrExists, path)
 	}
@@ -82,9 +82,6 @@ func CreateFile(ctx context.Context, path, format string, size int64, replace bo
 	if n.alive, err = lockDir(dir); err == nil {
 		err = n.create(ctx, format, size)
 	}
-	if err == nil && old != nil && old.Mode().IsRegular() { // the new file has the same permissions
-		err = n.file.Chmod(old.Mode().Perm())
-	}
 	if err != nil {
 		return nil, errors.Join(err, n.Abandon())
 	}
@@ -93,12 +90,7 @@ func CreateFile(ctx context.Context, path, format string, size int64, replace bo
 
 func (n *NewImage) create(ctx context.Context, format string, size int64) (err error) {
 	name := filepath.Join(n.dir, filepath.Base(n.path))
-	if format != Raw {
-		if err := Create(ctx, name, format, size); err != nil {
-			return err
-		}
-	}
-	if n.file, err = os.OpenFile(name, os.O_CREATE|os.O_RDWR, 0o666); err != nil {
+	if n.file, err = os.OpenFile(name, os.O_CREATE|os.O_RDWR, 0o600); err != nil {
 		return err
 	}
 	if format == Raw {
@@ -106,6 +98,9 @@ func (n *NewImage) create(ctx context.Context, format string, size int64) (err e
 			return err
 		}
 		n.Sink, err = NewFile(n.file)
+		return err
+	}
+	if err := Create(ctx, name, format, size); err != nil { // qemu-img fills the file that is there, which keeps its mode
 		return err
 	}
 	if n.qemu, err = OpenQEMU(ctx, n.file, format, true); err != nil {
