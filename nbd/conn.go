@@ -26,6 +26,9 @@ type conn struct {
 	// client is the name in the client's certificate, "" without TLS. The watchdog reads certificate.
 	client      string
 	certificate atomic.Pointer[x509.Certificate]
+	// judged says that Options.Admit has been asked, and unwelcome is its answer.
+	judged    bool
+	unwelcome error
 	// readOnly: the client may not write. stay is for the watchdog.
 	readOnly bool
 	stay     atomic.Pointer[stay]

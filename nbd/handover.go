@@ -152,6 +152,9 @@ func (c *conn) resume(a agreement) error {
 	if c.encryption().Required {
 		return errors.New("the client has come without TLS, which this gateway requires")
 	}
+	if err := c.checkUser(); err != nil {
+		return err
+	}
 	c.format = format{structured: a.Structured, extended: a.Extended}
 	if a.Allocation {
 		c.contexts = []metaContext{{name: allocationContext}}

@@ -132,6 +132,14 @@ func (n *negotiation) option(ctx context.Context, option uint32, data []byte) er
 		}
 		return n.reply(option, repErrTLSRequired, "this server wants TLS: use a URI that begins with nbds, and a certificate")
 	}
+	if option != optStartTLS && option != optAbort {
+		err := n.checkUser()
+		if err != nil && option == optExportName { // has no error reply
+			return errHandshakeOver
+		} else if err != nil {
+			return n.reply(option, repErrPolicy, "%v", err)
+		}
+	}
 	switch option {
 	case optExportName:
 		return n.exportName(ctx, data)

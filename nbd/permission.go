@@ -27,6 +27,20 @@ type stay struct {
 
 var errNotAllowed = errors.New("not allowed")
 
+// checkUser returns the error of Options.Admit for a client without a certificate, and logs it once.
+func (c *conn) checkUser() error {
+	if c.server.opts.Admit == nil || c.certificate.Load() != nil {
+		return nil
+	}
+	if !c.judged {
+		c.judged, c.unwelcome = true, c.server.opts.Admit(c.Listener().Addr(), c.Socket)
+		if c.unwelcome != nil && c.server.strangers.Allow() {
+			c.server.log.Warn("client refused", "remote", c.Remote(), "reason", c.unwelcome)
+		}
+	}
+	return c.unwelcome
+}
+
 // permit says whether the client may write to a volume. errNotAllowed if it may not even read. Whether
 // there is such a volume it does not learn.
 func (c *conn) permit(ctx context.Context, volume string) (writes bool, err error) {

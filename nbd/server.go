@@ -5,6 +5,7 @@ import (
 	"context"
 	"io"
 	"log/slog"
+	"net"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -26,6 +27,9 @@ type Options struct {
 	Logger         *slog.Logger
 	// Mirrors, if set, serves the connections that ask for OptMirror.
 	Mirrors func(context.Context, io.ReadWriteCloser, MirrorPermit)
+	// Admit, if set, judges each client without a certificate. An error refuses it everything but STARTTLS, and is
+	// shown to it. listener is the address of the listener that has accepted it.
+	Admit func(listener net.Addr, client net.Conn) error
 }
 
 // Defaults of Options.

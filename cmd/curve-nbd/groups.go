@@ -34,7 +34,7 @@ var (
 		"serve": {
 			{Title: "WHERE THE VOLUMES ARE", Names: "data-dir mds mds-cache memory read-only recycle-keep owner take-over"},
 			{Title: "CURVEBS", Names: "curve-"},
-			{Title: "LISTENERS", Names: "nbd-listen iscsi- nvme- http-listen control control-group"},
+			{Title: "LISTENERS", Names: "nbd-listen iscsi- nvme- http-listen page-group control control-group"},
 			{Title: "LIMITS AND TIMEOUTS", Names: "max- io-deadline handshake-timeout stall-timeout drain-timeout"},
 		},
 	}

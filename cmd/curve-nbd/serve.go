@@ -59,14 +59,17 @@ It is told when the gateway serves and when it stops, which process is the
 gateway's after --replace, and, if its watchdog asks, that the gateway answers.
 
 A listen address with port 0 picks a free port; the lines "listening ..." on
-stderr say which. HTTP has /metrics (Prometheus), /healthz and /readyz. Who may connect
-to a unix socket is up to the umask, or to what stands behind its path:
+stderr say which. HTTP has /metrics (Prometheus), /healthz and /readyz, for everybody.
 
-   curve-nbd serve --nbd-listen 'unix:/run/curve-nbd/nbd.sock?mode=0660&group=kvm'
+Without a certificate, NBD and the web page admit only some users of this machine:
+root, the gateway's user, --control-group, and the group of an NBD address or of
+--page-group. Those whom NBD admits may use every volume.
 
-NBD clients from the network encrypt and need a certificate: see curve-nbd cert. On
-unix sockets and 127.0.0.1, who reaches a listener may use every volume, unless --nbd-tls
-says otherwise. iSCSI and NVMe have access lists and CHAP, and no encryption.`,
+   curve-nbd serve --nbd-listen 'unix:/run/curve-nbd/nbd.sock?group=kvm'
+   curve-nbd serve --nbd-listen 'tcp:127.0.0.1:10809?group=kvm'
+
+NBD clients from the network encrypt and need a certificate: see curve-nbd cert.
+iSCSI and NVMe have access lists and CHAP, and no encryption.`,
 		Flags: slices.Concat(serveFlags(), curveFlags(), tlsFlags(), []cli.Flag{linkModeFlag(), tokenFlag("join")}, logFlags()),
 		Action: func(ctx *cli.Context) error {
 			if ctx.Bool(backgroundFlag) {
@@ -93,7 +96,7 @@ func serveFlags() []cli.Flag {
 		optional[time.Duration]("io-deadline", "fail a request that a cluster has not served after `D`; 0 waits for as long as it takes", "0"),
 		setting("memory", false, "keep volumes in RAM, lost at exit (instead of --data-dir)"),
 		setting("recycle-keep", embedded.DefaultRecycleKeep, "keep removed volumes for `D`; 0 frees them at once"),
-		optional[[]string]("nbd-listen", "serve NBD on `ADDR`,...: unix:PATH[?mode=M&group=G] or tcp:HOST:PORT", "nbd.sock beside the control socket"),
+		optional[[]string]("nbd-listen", "serve NBD on `ADDR`,...: unix:PATH[?mode=M&group=G] or tcp:HOST:PORT[?group=G]", "nbd.sock beside the control socket"),
 		optional[[]string]("iscsi-listen", "serve iSCSI targets on `HOST:PORT`,...; 0.0.0.0 is all of IPv4, [::] all there is", "off"),
 		setting("iscsi-portal-group", 1, "be portal group `N`; unless this is given, a cluster assigns each gateway its own"),
 		optional[[]string]("nvme-listen", "serve NVMe/TCP subsystems on `HOST:PORT`,...; the usual port is 4420", "off"),
@@ -101,6 +104,7 @@ func serveFlags() []cli.Flag {
 		optional[[]string]("portal-advertise", "behind NAT: tell iSCSI and NVMe hosts to connect to `IP[:PORT]`,...: one for all listeners, or one for each", "the listeners' own"),
 		optional[string]("forward-listen", "take the iSCSI and NVMe commands that other gateways forward on `HOST:PORT`, or off", fmt.Sprintf("port %d, or a free one, on the network of the MDS", daemon.ForwardPort)),
 		httpListenFlag(),
+		optional[string]("page-group", "let the members of `GROUP` see the web page from this machine", ""),
 		controlFlag("listen for the other commands on `unix:PATH`"),
 		optional[string]("control-group", "let the members of `GROUP` use the control socket, which gives them the rights of the gateway's user", ""),
 		&cli.BoolFlag{Name: "replace", Usage: "take over from the gateway that runs on the control socket, if one does"},
@@ -123,8 +127,8 @@ func gatewayConfig(ctx *cli.Context, shared daemon.Config) (c daemon.GatewayConf
 	group := ctx.Int("iscsi-portal-group")
 	c = daemon.GatewayConfig{
 		Config: shared, Control: ctx.String("control"), Replace: ctx.Bool("replace"), TakeOver: ctx.Bool("take-over"),
-		ControlGroup: ctx.String("control-group"),
-		NBDListen:    ctx.StringSlice("nbd-listen"), NBDTLS: ctx.String("nbd-tls"), ISCSIListen: ctx.StringSlice("iscsi-listen"),
+		ControlGroup: ctx.String("control-group"), PageGroup: ctx.String("page-group"),
+		NBDListen: ctx.StringSlice("nbd-listen"), NBDTLS: ctx.String("nbd-tls"), ISCSIListen: ctx.StringSlice("iscsi-listen"),
 		PortalAdvertise: ctx.StringSlice("portal-advertise"), ForwardListen: ctx.String("forward-listen"),
 		MaxConnections: ctx.Int("max-connections"), MaxRequests: ctx.Int64("max-inflight-requests"), IODeadline: ctx.Duration("io-deadline"),
 		HandshakeTimeout: ctx.Duration("handshake-timeout"), StallTimeout: ctx.Duration("stall-timeout"), DrainTimeout: ctx.Duration("drain-timeout"),

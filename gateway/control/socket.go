@@ -52,7 +52,7 @@ func DataPath(controlPath string) string { return controlPath + ".nbd" }
 // ListenUnix listens on a unix socket. It makes the directory (0755), replaces
 // the socket that a dead process left behind, and refuses with ErrBusy one on
 // which somebody still listens. The socket has the given mode from its first
-// moment on; mode 0 leaves that to the umask. Closing removes the socket.
+// moment on. Closing removes the socket.
 func ListenUnix(path string, mode fs.FileMode) (net.Listener, error) {
 	if _, err := SocketPath("unix:" + path); err != nil {
 		return nil, err
@@ -63,16 +63,13 @@ func ListenUnix(path string, mode fs.FileMode) (net.Listener, error) {
 	if err := removeStale(path); err != nil {
 		return nil, err
 	}
-	config := net.ListenConfig{}
-	if mode != 0 {
-		// The mode of the unbound socket is what bind gives the file, so
-		// there is no moment at which others could connect.
-		config.Control = func(_, _ string, raw syscall.RawConn) error {
-			var chmodErr error
-			err := raw.Control(func(fd uintptr) { chmodErr = unix.Fchmod(int(fd), uint32(mode.Perm())) })
-			return errors.Join(err, chmodErr)
-		}
-	}
+	// The mode of the unbound socket is what bind gives the file, so
+	// there is no moment at which others could connect.
+	config := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) error {
+		var chmodErr error
+		err := raw.Control(func(fd uintptr) { chmodErr = unix.Fchmod(int(fd), uint32(mode.Perm())) })
+		return errors.Join(err, chmodErr)
+	}}
 	listener, err := config.Listen(context.Background(), "unix", path)
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):

@@ -93,7 +93,13 @@ func (p *gatewayParts) startNBD(_ context.Context, s *server, handed handover.St
 	if err != nil {
 		return started{}, err
 	}
+	p.nbdGroups = map[string]int{}
 	for i, l := range listeners {
+		address := l.Addr().String()
+		p.nbdGroups[address] = p.config.nbdGIDs[i]
+		if l.Addr().Network() == "unix" {
+			p.nbdGroups[address] = endpoint.SocketGroup(address)
+		}
 		listeners[i] = p.nbd.Resume(l, handed.Clients)
 	}
 	if err := p.tls.secure(s, p.config.NBDTLS, listeners, p.store.Links, p.access.rules, p.gw.AddOpenNBD); err != nil {

@@ -58,14 +58,14 @@ func (c Config) doesWithoutHTTP(err error) bool {
 
 // startHTTP serves the metrics, health and profiles of an MDS or a chunkserver, if Config.HTTPListen asks for it.
 func (s *server) startHTTP(dataDir string) error {
-	err := s.startPage(nil, nil)
+	err := s.startPage(nil, nil, nil)
 	s.noteSite(site.Find(s.config.ConfigFile, dataDir))
 	return err
 }
 
 // startPage serves metrics, health and profiles, and for a gateway also the web page and the list of all servers'
-// metrics. views is nil for other servers, and cluster may be nil.
-func (s *server) startPage(views *monitor.Monitor, cluster *identity.Links) error {
+// metrics. views and admit, which judges the users of this machine, are nil for other servers. cluster may be nil.
+func (s *server) startPage(views *monitor.Monitor, cluster *identity.Links, admit func(net.Conn) error) error {
 	if s.config.HTTPListen == "" {
 		return nil
 	}
@@ -82,7 +82,7 @@ func (s *server) startPage(views *monitor.Monitor, cluster *identity.Links) erro
 	if views != nil {
 		web.Register(routes, views.View, s.config.TLS.Names...)
 		routes.HandleFunc("GET /targets", targetsHandler(views))
-		on = web.Listen(on, s.viewerCertificates(on.Addr(), cluster))
+		on = web.Listen(on, s.viewerCertificates(on.Addr(), cluster), admit)
 	}
 	s.serveHTTP("http", on, routes)
 	s.startDebug(debugPath(on.Addr()))

@@ -12,7 +12,9 @@ data_dir: /var/lib/curve-nbd
 # curve_conf: /etc/curve/client.conf
 # curve_user: alice
 
-# nbd_listen: [unix:/run/curve-nbd/nbd.sock, tcp:127.0.0.1:10809]
+# On this machine, NBD and the web page admit only root and the groups that are named here.
+# nbd_listen: ["unix:/run/curve-nbd/nbd.sock?group=kvm", "tcp:127.0.0.1:10809?group=kvm"]
+# page_group: adm
 # iscsi_listen: [127.0.0.1:3260]
 # nvme_listen: [127.0.0.1:4420]
 # http_listen: 127.0.0.1:9480

@@ -25,7 +25,7 @@ import (
 // unixAddress is PATH, or PATH?mode=0660&group=kvm.
 type unixAddress struct {
 	path string
-	mode fs.FileMode // 0 leaves it to the umask, as qemu-nbd does
+	mode fs.FileMode // 0 for 0600, or for 0660 with a group
 	gid  int         // -1 for that of the process
 }
 
@@ -83,15 +83,12 @@ func listenUnix(text string) (net.Listener, error) {
 
 // ListenControl listens on a socket for this user and, unless gid is -1, for a group.
 func ListenControl(path string, gid int) (net.Listener, error) {
-	if gid < 0 {
-		return control.ListenUnix(path, control.SocketMode)
-	}
 	return unixAddress{path: path, gid: gid}.listen()
 }
 
 func (a unixAddress) listen() (net.Listener, error) {
 	if a.gid < 0 && a.mode == 0 {
-		return control.ListenUnix(a.path, 0)
+		return control.ListenUnix(a.path, control.SocketMode)
 	}
 	if a.mode == 0 {
 		a.mode = 0o660
@@ -111,6 +108,33 @@ func (a unixAddress) listen() (net.Listener, error) {
 		return nil, fmt.Errorf("socket unix:%s: %w", a.path, err)
 	}
 	return l, nil
+}
+
+// CutGroup splits tcp:HOST:PORT?group=GROUP. Any other address stays as it is, and has the group -1.
+func CutGroup(address string) (bare string, gid int, err error) {
+	bare, option, found := strings.Cut(address, "?")
+	if !found || !strings.HasPrefix(address, "tcp:") {
+		return address, -1, nil
+	}
+	name, found := strings.CutPrefix(option, "group=")
+	if !found || strings.Contains(name, "&") {
+		return "", -1, fmt.Errorf("%w: address %q: write it as tcp:HOST:PORT?group=GROUP", backend.ErrInvalid, address)
+	}
+	gid, err = GroupID(name)
+	if err != nil {
+		return "", -1, fmt.Errorf("%w: address %q: %w", backend.ErrInvalid, address, err)
+	}
+	return bare, gid, nil
+}
+
+// SocketGroup returns the group that may connect to the file of a unix socket, or -1.
+func SocketGroup(path string) int {
+	var file syscall.Stat_t
+	err := syscall.Lstat(path, &file)
+	if err != nil || file.Mode&syscall.S_IWGRP == 0 {
+		return -1
+	}
+	return int(file.Gid)
 }
 
 // Listen listens on unix:PATH or tcp:HOST:PORT.

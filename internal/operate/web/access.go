@@ -21,14 +21,15 @@ import (
 const tlsHandshake = 22
 
 // Listen serves both HTTP and HTTPS on one port, because /metrics stays plain. certificates is called for each
-// client that begins with TLS.
-func Listen(l net.Listener, certificates func() (*identity.Source, error)) net.Listener {
-	return listener{l, certificates}
+// client that begins with TLS. admitUser is called once for each client on loopback that wants the page without a certificate.
+func Listen(l net.Listener, certificates func() (*identity.Source, error), admitUser func(net.Conn) error) net.Listener {
+	return listener{l, certificates, admitUser}
 }
 
 type listener struct {
 	net.Listener
 	certificates func() (*identity.Source, error)
+	admitUser    func(net.Conn) error
 }
 
 func (l listener) Accept() (net.Conn, error) {
@@ -36,7 +37,7 @@ func (l listener) Accept() (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &conn{Conn: raw}
+	c := &conn{Conn: raw, checkUser: sync.OnceValue(func() error { return l.admitUser(raw) })}
 	c.stream = sync.OnceValues(func() (net.Conn, error) {
 		plain := peeked{raw, bufio.NewReaderSize(raw, 16)}
 		first, err := plain.in.Peek(1)
@@ -54,8 +55,9 @@ func (l listener) Accept() (net.Conn, error) {
 // conn finds out its protocol at its first use, so that a silent client does not hold up Accept.
 type conn struct {
 	net.Conn
-	stream func() (net.Conn, error)
-	source *identity.Source
+	stream    func() (net.Conn, error)
+	source    *identity.Source
+	checkUser func() error
 }
 
 func (c *conn) Read(p []byte) (int, error)  { return c.use(net.Conn.Read, p) }
@@ -105,5 +107,5 @@ func admit(r *http.Request, names []string) error {
 	case !endpoint.MeansLoopback(host) && !slices.ContainsFunc(names, func(name string) bool { return strings.EqualFold(name, strings.TrimSuffix(host, ".")) }):
 		return fmt.Errorf("the page is not served under the name %.100q: use localhost or 127.0.0.1, or for a reverse proxy add the name to --tls-names", host)
 	}
-	return nil
+	return c.checkUser()
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"errors"
 	"log/slog"
 	"net"
 	"net/http"
@@ -48,12 +49,17 @@ func TestOnlyViewersSeeThePageFromAfar(t *testing.T) {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /metrics", func(http.ResponseWriter, *http.Request) {})
 	Register(mux, func(context.Context, string, url.Values) (any, error) { return 1, nil }, "proxied.example.org")
+	const stranger = "127.0.0.1:2" // the host in the requests of a user who is not admitted
 	for _, c := range []struct {
 		far                      bool
 		scheme, path, host, pair string
 		want                     int
 	}{
 		{false, "http", "/", "localhost:1", "", 200},
+		{false, "http", "/", stranger, "", 403},
+		{false, "https", "/api/v1/df", stranger, "", 403},
+		{false, "https", "/api/v1/df", stranger, "viewer/admin", 200},
+		{false, "http", "/metrics", stranger, "", 200},
 		{false, "http", "/", "Proxied.example.org:8080", "", 200},
 		{true, "http", "/", "proxied.example.org", "", 403},
 		{false, "http", "/api/v1/df", "[::1]:1", "", 200},
@@ -72,6 +78,11 @@ func TestOnlyViewersSeeThePageFromAfar(t *testing.T) {
 		}
 		s.Listener = Listen(s.Listener, func() (*identity.Source, error) {
 			return identity.Open(dir, identity.Options{Role: identity.Gateway, Name: "gw", Logger: slog.Default(), Hosts: func() []string { return []string{"127.0.0.1"} }})
+		}, func(net.Conn) error {
+			if c.host == stranger {
+				return errors.New("another user")
+			}
+			return nil
 		})
 		s.Start()
 		config := &tls.Config{RootCAs: x509.NewCertPool()}

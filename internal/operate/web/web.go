@@ -1,7 +1,8 @@
 // Package web serves the page of a gateway and its API, both read-only.
 //
-// A client on the same machine needs no credential, but must use a loopback name or a declared one, which defeats
-// DNS rebinding. A reverse proxy is such a client. Any other client needs TLS with the certificate of a viewer or an admin. The page's files are embedded as they are.
+// A client on the same machine is judged by its user, and must use a loopback name or a declared one, which defeats
+// DNS rebinding. A reverse proxy is such a client. Any other client needs TLS with the certificate of a viewer or an admin.
+// The page's files are embedded as they are.
 package web
 
 import (

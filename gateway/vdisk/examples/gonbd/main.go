@@ -24,6 +24,7 @@ func main() {
 	if len(os.Args) != 4 {
 		log.Fatal("usage: gonbd DIR VOLUME SOCKET")
 	}
+	syscall.Umask(0o077) // go-nbd serves whoever can open the socket
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	if err := serve(ctx, os.Args[1], os.Args[2], os.Args[3]); err != nil {

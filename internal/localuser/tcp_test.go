@@ -1,4 +1,4 @@
-package nbd
+package localuser
 
 import (
 	"net"
@@ -18,11 +18,11 @@ func TestLocalTCPClientIsKnownByItsProcess(t *testing.T) {
 	}
 	defer conn.Close()
 	from, to := conn.LocalAddr().(*net.TCPAddr), l.Addr().(*net.TCPAddr)
-	got := processAt(from, to)
+	got := ProcessAt(from, to)
 	if got != os.Getpid() {
 		t.Errorf("the client is process %d, want %d", got, os.Getpid())
 	}
-	got = processAt(to, &net.TCPAddr{IP: to.IP, Port: 1})
+	got = ProcessAt(to, &net.TCPAddr{IP: to.IP, Port: 1})
 	if got != 0 {
 		t.Errorf("a listener on the client's port passes for its process %d", got)
 	}
