@@ -18,6 +18,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/memory"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/storekey"
 )
 
 const (
@@ -54,6 +56,8 @@ type Options struct {
 	// OrReadOnly does so only if the file system is read-only, and then reports a trouble. Without
 	// it, Open refuses a read-only file system.
 	OrReadOnly bool
+	// StoreKeys seal the secrets in the records of a data directory. Without them, sealed secrets stay sealed.
+	StoreKeys *storekey.Ring
 	// Metrics gets the chunk store's counters; nil for none.
 	Metrics prometheus.Registerer
 }
@@ -69,11 +73,12 @@ type Backend struct {
 	purger *mds.Purger // nil if the directory is read-only
 
 	// See watch and memoryLeases.
-	readOnly   atomic.Bool
-	troubles   backend.Troubles
-	reserve    *disk.Reserve // nil in memory
-	leases     memoryLeases
-	recomputed *recomputed // nil in memory
+	readOnly    atomic.Bool
+	troubles    backend.Troubles
+	lostSecrets *backend.Troubles // nil in memory
+	reserve     *disk.Reserve     // nil in memory
+	leases      memoryLeases
+	recomputed  *recomputed // nil in memory
 
 	snapshots snapshots
 
@@ -115,10 +120,13 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 	}
 	opened = append(opened, db.Close)
 	opts.Chunks.Inventory = d.readInventory(db, opts.Inventory)
-	m, err := mds.New(db, mds.Options{StoreID: d.identity.UUID, Log: opts.Log})
+	lostSecrets := &backend.Troubles{Log: cmp.Or(opts.Log, slog.Default())}
+	secrets := mds.SecretOptions{Keys: opts.StoreKeys, ReadOnly: as.readOnly, Lost: func(p problem.Problem) { lostSecrets.Report("secrets", p) }}
+	m, err := mds.New(db, mds.Options{StoreID: d.identity.UUID, Log: opts.Log, Secrets: secrets})
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)
 	}
+	opened[len(opened)-1] = m.Close // which closes db
 	opts.Chunks.Logger = cmp.Or(opts.Chunks.Logger, opts.Log)
 	if opts.Chunks.Manifest, err = d.manifestFile(cmp.Or(opts.Log, slog.Default())); err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)
@@ -142,6 +150,7 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 
 	b := newBackend(m, chunks, opts)
 	b.dir, b.db, b.reserve, b.recomputed = d, db, reserve, recomputed
+	b.lostSecrets = lostSecrets
 	opened = append(opened, func() error { b.stop(); return nil })
 	if !as.readOnly {
 		err = m.ForgetUnfinished(b.background)

@@ -33,8 +33,13 @@ const (
 // system is read-only.
 func (b *Backend) ReadOnly() bool { return b.readOnly.Load() }
 
-// Troubles describes what is wrong with the disk.
-func (b *Backend) Troubles() []backend.Trouble { return b.troubles.List() }
+// Troubles describes what is wrong with the disk, and with the store key.
+func (b *Backend) Troubles() []backend.Trouble {
+	if b.lostSecrets == nil {
+		return b.troubles.List()
+	}
+	return append(b.troubles.List(), b.lostSecrets.List()...)
+}
 
 // watch checks the disk regularly until Close.
 func (b *Backend) watch(chunks *chunkstore.Store) {
@@ -47,6 +52,9 @@ func (b *Backend) watch(chunks *chunkstore.Store) {
 		// An update without changes writes nothing, and fails once any commit has.
 		if err := b.db.Update(b.background, func(store.Txn) error { return nil }); err != nil {
 			b.metadataFailed(err)
+		}
+		if s, ok := b.db.(store.Wiper); ok {
+			_ = s.Wipe() // on an error, the next check tries again
 		}
 	}
 }

@@ -42,7 +42,7 @@ func (m *MDS) LimitWarnings(ctx context.Context) (warnings []string, err error) 
 	if crowded > maxVolumeWarnings {
 		warnings = append(warnings, fmt.Sprintf("%d more volumes are near a limit of snapshots", crowded-maxVolumeWarnings))
 	}
-	return append(warnings, m.Notes().Warnings...), err
+	return slices.Concat(warnings, m.Notes().Warnings, m.warningsOfSecrets()), err
 }
 
 // limitService implements pb's service Limits.

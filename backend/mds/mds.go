@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -43,6 +44,8 @@ type Options struct {
 	Sign pb.SignFunc
 	// Snapshots lets the volumes of a cluster have snapshots.
 	Snapshots SnapshotKeeper
+	// Secrets seals the secrets in records.
+	Secrets SecretOptions
 	// StoreID is stored in a new store, and must be that of an old one, so that nobody serves
 	// the metadata of another cluster by mistake. It becomes the id of the cluster, too. If it
 	// is "", any store will do, and a new cluster gets a random id.
@@ -78,6 +81,9 @@ type MDS struct {
 	inventoryTurn waits.Mutex
 	recent        recentInventory
 
+	// secretWarnings is nil until the secrets were reviewed.
+	secretWarnings atomic.Pointer[[]string]
+
 	snapshots SnapshotKeeper
 	// cutting has the ids of the volumes of which snapshots are being made.
 	cutting      sync.Map
@@ -110,7 +116,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	if opts.LeaseTTL < 0 {
 		return nil, fmt.Errorf("%w: lease time %s: use 0 for leases that do not end", backend.ErrInvalid, opts.LeaseTTL)
 	}
-	m := &MDS{db: &observedStore{Store: db, records: newRecordJournal()}, now: opts.Now, log: opts.Log, chunks: opts.Chunks, sign: opts.Sign, renewals: newRenewals(opts.LeaseTTL, opts.Now), reaperWanted: make(chan struct{}, 1),
+	m := &MDS{db: &observedStore{Store: db, records: newRecordJournal(), keys: opts.Secrets.Keys}, now: opts.Now, log: opts.Log, chunks: opts.Chunks, sign: opts.Sign, renewals: newRenewals(opts.LeaseTTL, opts.Now), reaperWanted: make(chan struct{}, 1),
 		wakePurger: make(chan struct{}, 1), takenOver: opts.TakenOver}
 	m.scale = timing.Scale(opts.TimeScale).Valid()
 	m.owners.times = m.scale.Gateway()
@@ -120,6 +126,9 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	var ofCluster bool
 	claim := func(tx store.Txn) (err error) {
 		ofCluster, err = store.Claim(tx, opts.StoreID)
+		if err == nil && opts.Secrets.Keys != nil && !opts.Secrets.ReadOnly {
+			err = sealFromStart(tx)
+		}
 		return err
 	}
 	err := db.Update(context.Background(), claim)
@@ -151,6 +160,9 @@ func New(db store.Store, opts Options) (*MDS, error) {
 		m.snapshots = opts.Snapshots
 		m.running.Go(m.runReaper)
 		m.running.Go(func() { m.mover.runSweeper(m.background) })
+	}
+	if opts.Secrets.Keys != nil {
+		m.running.Go(func() { (&secretKeeper{SecretOptions: opts.Secrets, m: m}).run(m.background) })
 	}
 	if opts.Survey != nil {
 		m.resumeBy = time.Now().Add(ResumeWithin)

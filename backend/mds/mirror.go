@@ -42,6 +42,7 @@ func (m *MDS) PutMirror(ctx context.Context, u pairing.Update) (stored backend.R
 		stored, err = store.GetRecord(tx, key)
 		return err
 	})
+	stored = m.db.keys.Unseal(stored)
 	if errors.Is(err, errTried) {
 		return stored, nil
 	} else if len(u.Epochs) > 0 {

@@ -5,6 +5,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/backend/storekey"
 )
 
 // observedStore is the store of an MDS. It remembers what transactions have changed, so that nobody needs to read
@@ -12,6 +13,7 @@ import (
 type observedStore struct {
 	store.Store
 	records *recordJournal
+	keys    *storekey.Ring
 	// These have the volumes that may have a snapshot that is not ready, may be half purged, may be near the
 	// limit of snapshots, and may have other Versions.
 	unready, purging, crowded, reversioned worklist
@@ -44,6 +46,8 @@ type workNote struct {
 	list   *worklist
 	volume backend.VolumeID
 }
+
+func (tx *observedTxn) StoreKeys() *storekey.Ring { return tx.of.keys }
 
 func (tx *observedTxn) RecordChanged(key string) {
 	if version, err := store.RecordVersions.Last(tx); err == nil {

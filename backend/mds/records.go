@@ -23,7 +23,7 @@ func (m *MDS) Record(ctx context.Context, key string) (r backend.Record, err err
 	case r.Version == 0:
 		return backend.Record{}, fmt.Errorf("%w: no record %q", backend.ErrNotFound, key)
 	}
-	return r, nil
+	return m.db.keys.Unseal(r), nil
 }
 
 // Records implements backend.Meta. All records are of one moment.
@@ -44,13 +44,14 @@ func (m *MDS) RecordsSince(ctx context.Context, prefix string, cursor backend.Re
 		cursor.Mark = 0
 	}
 	page, err := m.listRecords(ctx, prefix, "", cursor, math.MaxInt)
-	return backend.RecordDelta{Records: page.records, Whole: !page.delta, Next: backend.RecordCursor{Journal: m.db.records.id, Mark: page.mark}}, err
+	return backend.RecordDelta{Records: page.records, Whole: !page.delta, Next: backend.RecordCursor{Journal: page.journal, Mark: page.mark}}, err
 }
 
 // recordPage is a part of a listing.
 type recordPage struct {
 	records []backend.Record
 	more    bool   // other records follow
+	journal uint64 // see backend.RecordCursor
 	mark    uint64 // no record has this version yet, or a higher one
 	delta   bool   // records are the changes since the cursor, with the deleted ones
 }
@@ -69,11 +70,12 @@ func (m *MDS) listRecords(ctx context.Context, prefix, after string, since backe
 			return err
 		}
 		keys, known := m.db.records.changed(prefix, since.Mark, last+1)
-		p = recordPage{mark: last + 1, delta: known && since.Journal == m.db.records.id}
+		journal := m.db.records.id + 2*uint64(m.db.keys.Len()) // a new key changes what records say
+		p = recordPage{mark: last + 1, journal: journal, delta: known && since.Journal == journal}
 		size := 0
 		add := func(r backend.Record) bool {
 			if p.more = size >= bytes; !p.more && (r.Version != 0 || p.delta) {
-				p.records = append(p.records, r)
+				p.records = append(p.records, m.db.keys.Unseal(r))
 				size += len(r.Key) + len(r.Data)
 			}
 			return !p.more

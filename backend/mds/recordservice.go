@@ -27,7 +27,7 @@ func (s *metaService) ListRecords(ctx context.Context, r *pb.ListRecordsRequest)
 	if err != nil {
 		return nil, err
 	}
-	return &pb.RecordPage{Records: each.Map(p.records, pb.RecordOf), More: p.more, Mark: p.mark, Journal: s.mds.db.records.id, Delta: p.delta}, nil
+	return &pb.RecordPage{Records: each.Map(p.records, pb.RecordOf), More: p.more, Mark: p.mark, Journal: p.journal, Delta: p.delta}, nil
 }
 
 func (s *metaService) PutRecord(ctx context.Context, r *pb.PutRecordRequest) (*pb.PutRecordReply, error) {

@@ -53,6 +53,7 @@ func (s *topologyService) ListCopysets(ctx context.Context, _ *pb.ListCopysetsRe
 		return nil, err
 	}
 	list, notes := pb.CopysetsOf(infos), s.mds.Notes()
+	notes.Warnings = append(notes.Warnings, s.mds.warningsOfSecrets()...)
 	list.Awaited, list.Warnings, list.Pools = notes.Awaited, notes.Warnings, each.Map(notes.Pools, pb.PoolOf)
 	return list, nil
 }

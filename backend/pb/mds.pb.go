@@ -99,6 +99,60 @@ func (OpenMode) EnumDescriptor() ([]byte, []int) {
 	return file_backend_pb_mds_proto_rawDescGZIP(), []int{0}
 }
 
+type StoreKeys struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in the file.
+	Keys []byte `protobuf:"bytes,1,opt,name=keys,proto3" json:"keys,omitempty"`
+	// Why the MDS that answers cannot write them to its file.
+	Unstored      string `protobuf:"bytes,2,opt,name=unstored,proto3" json:"unstored,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreKeys) Reset() {
+	*x = StoreKeys{}
+	mi := &file_backend_pb_mds_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreKeys) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreKeys) ProtoMessage() {}
+
+func (x *StoreKeys) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_mds_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreKeys.ProtoReflect.Descriptor instead.
+func (*StoreKeys) Descriptor() ([]byte, []int) {
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *StoreKeys) GetKeys() []byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *StoreKeys) GetUnstored() string {
+	if x != nil {
+		return x.Unstored
+	}
+	return ""
+}
+
 type Geometry struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	BlockSize     int64                  `protobuf:"varint,1,opt,name=block_size,json=blockSize,proto3" json:"block_size,omitempty"`
@@ -112,7 +166,7 @@ type Geometry struct {
 
 func (x *Geometry) Reset() {
 	*x = Geometry{}
-	mi := &file_backend_pb_mds_proto_msgTypes[0]
+	mi := &file_backend_pb_mds_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -124,7 +178,7 @@ func (x *Geometry) String() string {
 func (*Geometry) ProtoMessage() {}
 
 func (x *Geometry) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[0]
+	mi := &file_backend_pb_mds_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -137,7 +191,7 @@ func (x *Geometry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Geometry.ProtoReflect.Descriptor instead.
 func (*Geometry) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *Geometry) GetBlockSize() int64 {
@@ -188,7 +242,7 @@ type Qos struct {
 
 func (x *Qos) Reset() {
 	*x = Qos{}
-	mi := &file_backend_pb_mds_proto_msgTypes[1]
+	mi := &file_backend_pb_mds_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -200,7 +254,7 @@ func (x *Qos) String() string {
 func (*Qos) ProtoMessage() {}
 
 func (x *Qos) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[1]
+	mi := &file_backend_pb_mds_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -213,7 +267,7 @@ func (x *Qos) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Qos.ProtoReflect.Descriptor instead.
 func (*Qos) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{1}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Qos) GetIops() int64 {
@@ -279,7 +333,7 @@ type Volume struct {
 
 func (x *Volume) Reset() {
 	*x = Volume{}
-	mi := &file_backend_pb_mds_proto_msgTypes[2]
+	mi := &file_backend_pb_mds_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -291,7 +345,7 @@ func (x *Volume) String() string {
 func (*Volume) ProtoMessage() {}
 
 func (x *Volume) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[2]
+	mi := &file_backend_pb_mds_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -304,7 +358,7 @@ func (x *Volume) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Volume.ProtoReflect.Descriptor instead.
 func (*Volume) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{2}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Volume) GetId() uint64 {
@@ -468,7 +522,7 @@ type CreateVolumeRequest struct {
 
 func (x *CreateVolumeRequest) Reset() {
 	*x = CreateVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[3]
+	mi := &file_backend_pb_mds_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -480,7 +534,7 @@ func (x *CreateVolumeRequest) String() string {
 func (*CreateVolumeRequest) ProtoMessage() {}
 
 func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[3]
+	mi := &file_backend_pb_mds_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -493,7 +547,7 @@ func (x *CreateVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CreateVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{3}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *CreateVolumeRequest) GetRequestId() []byte {
@@ -551,7 +605,7 @@ type GetVolumeRequest struct {
 
 func (x *GetVolumeRequest) Reset() {
 	*x = GetVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[4]
+	mi := &file_backend_pb_mds_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -563,7 +617,7 @@ func (x *GetVolumeRequest) String() string {
 func (*GetVolumeRequest) ProtoMessage() {}
 
 func (x *GetVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[4]
+	mi := &file_backend_pb_mds_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -576,7 +630,7 @@ func (x *GetVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetVolumeRequest.ProtoReflect.Descriptor instead.
 func (*GetVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{4}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetVolumeRequest) GetName() []byte {
@@ -611,7 +665,7 @@ type CloneVolumeRequest struct {
 
 func (x *CloneVolumeRequest) Reset() {
 	*x = CloneVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[5]
+	mi := &file_backend_pb_mds_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -623,7 +677,7 @@ func (x *CloneVolumeRequest) String() string {
 func (*CloneVolumeRequest) ProtoMessage() {}
 
 func (x *CloneVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[5]
+	mi := &file_backend_pb_mds_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -636,7 +690,7 @@ func (x *CloneVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CloneVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{5}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *CloneVolumeRequest) GetRequestId() []byte {
@@ -669,7 +723,7 @@ type ListKeptSourcesRequest struct {
 
 func (x *ListKeptSourcesRequest) Reset() {
 	*x = ListKeptSourcesRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[6]
+	mi := &file_backend_pb_mds_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -681,7 +735,7 @@ func (x *ListKeptSourcesRequest) String() string {
 func (*ListKeptSourcesRequest) ProtoMessage() {}
 
 func (x *ListKeptSourcesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[6]
+	mi := &file_backend_pb_mds_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -694,7 +748,7 @@ func (x *ListKeptSourcesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListKeptSourcesRequest.ProtoReflect.Descriptor instead.
 func (*ListKeptSourcesRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{6}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ListKeptSourcesRequest) GetVolume() uint64 {
@@ -720,7 +774,7 @@ type CloneBackupRequest struct {
 
 func (x *CloneBackupRequest) Reset() {
 	*x = CloneBackupRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[7]
+	mi := &file_backend_pb_mds_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -732,7 +786,7 @@ func (x *CloneBackupRequest) String() string {
 func (*CloneBackupRequest) ProtoMessage() {}
 
 func (x *CloneBackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[7]
+	mi := &file_backend_pb_mds_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -745,7 +799,7 @@ func (x *CloneBackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneBackupRequest.ProtoReflect.Descriptor instead.
 func (*CloneBackupRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{7}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *CloneBackupRequest) GetRequestId() []byte {
@@ -806,7 +860,7 @@ type GetSourceRequest struct {
 
 func (x *GetSourceRequest) Reset() {
 	*x = GetSourceRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[8]
+	mi := &file_backend_pb_mds_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -818,7 +872,7 @@ func (x *GetSourceRequest) String() string {
 func (*GetSourceRequest) ProtoMessage() {}
 
 func (x *GetSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[8]
+	mi := &file_backend_pb_mds_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -831,7 +885,7 @@ func (x *GetSourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSourceRequest.ProtoReflect.Descriptor instead.
 func (*GetSourceRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{8}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GetSourceRequest) GetSnapshot() uint64 {
@@ -851,7 +905,7 @@ type DetachSourceRequest struct {
 
 func (x *DetachSourceRequest) Reset() {
 	*x = DetachSourceRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[9]
+	mi := &file_backend_pb_mds_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -863,7 +917,7 @@ func (x *DetachSourceRequest) String() string {
 func (*DetachSourceRequest) ProtoMessage() {}
 
 func (x *DetachSourceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[9]
+	mi := &file_backend_pb_mds_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -876,7 +930,7 @@ func (x *DetachSourceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DetachSourceRequest.ProtoReflect.Descriptor instead.
 func (*DetachSourceRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{9}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DetachSourceRequest) GetVolume() uint64 {
@@ -901,7 +955,7 @@ type DetachSourceReply struct {
 
 func (x *DetachSourceReply) Reset() {
 	*x = DetachSourceReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[10]
+	mi := &file_backend_pb_mds_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -913,7 +967,7 @@ func (x *DetachSourceReply) String() string {
 func (*DetachSourceReply) ProtoMessage() {}
 
 func (x *DetachSourceReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[10]
+	mi := &file_backend_pb_mds_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -926,7 +980,7 @@ func (x *DetachSourceReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DetachSourceReply.ProtoReflect.Descriptor instead.
 func (*DetachSourceReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{10}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{11}
 }
 
 type CutSnapshotsRequest struct {
@@ -940,7 +994,7 @@ type CutSnapshotsRequest struct {
 
 func (x *CutSnapshotsRequest) Reset() {
 	*x = CutSnapshotsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[11]
+	mi := &file_backend_pb_mds_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -952,7 +1006,7 @@ func (x *CutSnapshotsRequest) String() string {
 func (*CutSnapshotsRequest) ProtoMessage() {}
 
 func (x *CutSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[11]
+	mi := &file_backend_pb_mds_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -965,7 +1019,7 @@ func (x *CutSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*CutSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{11}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *CutSnapshotsRequest) GetRequestId() []byte {
@@ -995,7 +1049,7 @@ type ListSnapshotsRequest struct {
 
 func (x *ListSnapshotsRequest) Reset() {
 	*x = ListSnapshotsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[12]
+	mi := &file_backend_pb_mds_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1007,7 +1061,7 @@ func (x *ListSnapshotsRequest) String() string {
 func (*ListSnapshotsRequest) ProtoMessage() {}
 
 func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[12]
+	mi := &file_backend_pb_mds_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1020,7 +1074,7 @@ func (x *ListSnapshotsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotsRequest.ProtoReflect.Descriptor instead.
 func (*ListSnapshotsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{12}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListSnapshotsRequest) GetVolume() []byte {
@@ -1053,7 +1107,7 @@ type DropSnapshotRequest struct {
 
 func (x *DropSnapshotRequest) Reset() {
 	*x = DropSnapshotRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[13]
+	mi := &file_backend_pb_mds_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1065,7 +1119,7 @@ func (x *DropSnapshotRequest) String() string {
 func (*DropSnapshotRequest) ProtoMessage() {}
 
 func (x *DropSnapshotRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[13]
+	mi := &file_backend_pb_mds_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1078,7 +1132,7 @@ func (x *DropSnapshotRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropSnapshotRequest.ProtoReflect.Descriptor instead.
 func (*DropSnapshotRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{13}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DropSnapshotRequest) GetSnapshot() uint64 {
@@ -1096,7 +1150,7 @@ type DropSnapshotReply struct {
 
 func (x *DropSnapshotReply) Reset() {
 	*x = DropSnapshotReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[14]
+	mi := &file_backend_pb_mds_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1108,7 +1162,7 @@ func (x *DropSnapshotReply) String() string {
 func (*DropSnapshotReply) ProtoMessage() {}
 
 func (x *DropSnapshotReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[14]
+	mi := &file_backend_pb_mds_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1121,7 +1175,7 @@ func (x *DropSnapshotReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropSnapshotReply.ProtoReflect.Descriptor instead.
 func (*DropSnapshotReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{14}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{15}
 }
 
 type MarkRollbackRequest struct {
@@ -1135,7 +1189,7 @@ type MarkRollbackRequest struct {
 
 func (x *MarkRollbackRequest) Reset() {
 	*x = MarkRollbackRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[15]
+	mi := &file_backend_pb_mds_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1147,7 +1201,7 @@ func (x *MarkRollbackRequest) String() string {
 func (*MarkRollbackRequest) ProtoMessage() {}
 
 func (x *MarkRollbackRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[15]
+	mi := &file_backend_pb_mds_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1160,7 +1214,7 @@ func (x *MarkRollbackRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkRollbackRequest.ProtoReflect.Descriptor instead.
 func (*MarkRollbackRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{15}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *MarkRollbackRequest) GetVolume() uint64 {
@@ -1192,7 +1246,7 @@ type MarkRollbackReply struct {
 
 func (x *MarkRollbackReply) Reset() {
 	*x = MarkRollbackReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[16]
+	mi := &file_backend_pb_mds_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1204,7 +1258,7 @@ func (x *MarkRollbackReply) String() string {
 func (*MarkRollbackReply) ProtoMessage() {}
 
 func (x *MarkRollbackReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[16]
+	mi := &file_backend_pb_mds_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1217,7 +1271,7 @@ func (x *MarkRollbackReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkRollbackReply.ProtoReflect.Descriptor instead.
 func (*MarkRollbackReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{16}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{17}
 }
 
 // ListVolumesRequest asks for the volumes in a directory whose names come after
@@ -1234,7 +1288,7 @@ type ListVolumesRequest struct {
 
 func (x *ListVolumesRequest) Reset() {
 	*x = ListVolumesRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[17]
+	mi := &file_backend_pb_mds_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1246,7 +1300,7 @@ func (x *ListVolumesRequest) String() string {
 func (*ListVolumesRequest) ProtoMessage() {}
 
 func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[17]
+	mi := &file_backend_pb_mds_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1259,7 +1313,7 @@ func (x *ListVolumesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListVolumesRequest.ProtoReflect.Descriptor instead.
 func (*ListVolumesRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{17}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ListVolumesRequest) GetDir() []byte {
@@ -1294,7 +1348,7 @@ type VolumePage struct {
 
 func (x *VolumePage) Reset() {
 	*x = VolumePage{}
-	mi := &file_backend_pb_mds_proto_msgTypes[18]
+	mi := &file_backend_pb_mds_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1306,7 +1360,7 @@ func (x *VolumePage) String() string {
 func (*VolumePage) ProtoMessage() {}
 
 func (x *VolumePage) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[18]
+	mi := &file_backend_pb_mds_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1319,7 +1373,7 @@ func (x *VolumePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VolumePage.ProtoReflect.Descriptor instead.
 func (*VolumePage) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{18}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *VolumePage) GetVolumes() []*Volume {
@@ -1346,7 +1400,7 @@ type ResizeVolumeRequest struct {
 
 func (x *ResizeVolumeRequest) Reset() {
 	*x = ResizeVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[19]
+	mi := &file_backend_pb_mds_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1358,7 +1412,7 @@ func (x *ResizeVolumeRequest) String() string {
 func (*ResizeVolumeRequest) ProtoMessage() {}
 
 func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[19]
+	mi := &file_backend_pb_mds_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1371,7 +1425,7 @@ func (x *ResizeVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResizeVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ResizeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{19}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ResizeVolumeRequest) GetName() []byte {
@@ -1398,7 +1452,7 @@ type SetQosRequest struct {
 
 func (x *SetQosRequest) Reset() {
 	*x = SetQosRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[20]
+	mi := &file_backend_pb_mds_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1464,7 @@ func (x *SetQosRequest) String() string {
 func (*SetQosRequest) ProtoMessage() {}
 
 func (x *SetQosRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[20]
+	mi := &file_backend_pb_mds_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1477,7 @@ func (x *SetQosRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetQosRequest.ProtoReflect.Descriptor instead.
 func (*SetQosRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{20}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SetQosRequest) GetName() []byte {
@@ -1451,7 +1505,7 @@ type RenameVolumeRequest struct {
 
 func (x *RenameVolumeRequest) Reset() {
 	*x = RenameVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[21]
+	mi := &file_backend_pb_mds_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1463,7 +1517,7 @@ func (x *RenameVolumeRequest) String() string {
 func (*RenameVolumeRequest) ProtoMessage() {}
 
 func (x *RenameVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[21]
+	mi := &file_backend_pb_mds_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1476,7 +1530,7 @@ func (x *RenameVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenameVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RenameVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{21}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RenameVolumeRequest) GetVolume() uint64 {
@@ -1503,7 +1557,7 @@ type RemoveVolumeRequest struct {
 
 func (x *RemoveVolumeRequest) Reset() {
 	*x = RemoveVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[22]
+	mi := &file_backend_pb_mds_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1515,7 +1569,7 @@ func (x *RemoveVolumeRequest) String() string {
 func (*RemoveVolumeRequest) ProtoMessage() {}
 
 func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[22]
+	mi := &file_backend_pb_mds_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1528,7 +1582,7 @@ func (x *RemoveVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{22}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RemoveVolumeRequest) GetRequestId() []byte {
@@ -1559,7 +1613,7 @@ type ListRecycledRequest struct {
 
 func (x *ListRecycledRequest) Reset() {
 	*x = ListRecycledRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[23]
+	mi := &file_backend_pb_mds_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1571,7 +1625,7 @@ func (x *ListRecycledRequest) String() string {
 func (*ListRecycledRequest) ProtoMessage() {}
 
 func (x *ListRecycledRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[23]
+	mi := &file_backend_pb_mds_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1584,7 +1638,7 @@ func (x *ListRecycledRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRecycledRequest.ProtoReflect.Descriptor instead.
 func (*ListRecycledRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{23}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ListRecycledRequest) GetAfterNs() int64 {
@@ -1620,7 +1674,7 @@ type RecoverVolumeRequest struct {
 
 func (x *RecoverVolumeRequest) Reset() {
 	*x = RecoverVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[24]
+	mi := &file_backend_pb_mds_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1632,7 +1686,7 @@ func (x *RecoverVolumeRequest) String() string {
 func (*RecoverVolumeRequest) ProtoMessage() {}
 
 func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[24]
+	mi := &file_backend_pb_mds_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1645,7 +1699,7 @@ func (x *RecoverVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverVolumeRequest.ProtoReflect.Descriptor instead.
 func (*RecoverVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{24}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RecoverVolumeRequest) GetRequestId() []byte {
@@ -1678,7 +1732,7 @@ type PurgeVolumeRequest struct {
 
 func (x *PurgeVolumeRequest) Reset() {
 	*x = PurgeVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[25]
+	mi := &file_backend_pb_mds_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1690,7 +1744,7 @@ func (x *PurgeVolumeRequest) String() string {
 func (*PurgeVolumeRequest) ProtoMessage() {}
 
 func (x *PurgeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[25]
+	mi := &file_backend_pb_mds_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1703,7 +1757,7 @@ func (x *PurgeVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeVolumeRequest.ProtoReflect.Descriptor instead.
 func (*PurgeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{25}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PurgeVolumeRequest) GetVolume() uint64 {
@@ -1723,7 +1777,7 @@ type PurgeVolumeReply struct {
 
 func (x *PurgeVolumeReply) Reset() {
 	*x = PurgeVolumeReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[26]
+	mi := &file_backend_pb_mds_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1735,7 +1789,7 @@ func (x *PurgeVolumeReply) String() string {
 func (*PurgeVolumeReply) ProtoMessage() {}
 
 func (x *PurgeVolumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[26]
+	mi := &file_backend_pb_mds_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1748,7 +1802,7 @@ func (x *PurgeVolumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeVolumeReply.ProtoReflect.Descriptor instead.
 func (*PurgeVolumeReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{26}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PurgeVolumeReply) GetGrant() []byte {
@@ -1767,7 +1821,7 @@ type PurgeDoneRequest struct {
 
 func (x *PurgeDoneRequest) Reset() {
 	*x = PurgeDoneRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[27]
+	mi := &file_backend_pb_mds_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1779,7 +1833,7 @@ func (x *PurgeDoneRequest) String() string {
 func (*PurgeDoneRequest) ProtoMessage() {}
 
 func (x *PurgeDoneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[27]
+	mi := &file_backend_pb_mds_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1792,7 +1846,7 @@ func (x *PurgeDoneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeDoneRequest.ProtoReflect.Descriptor instead.
 func (*PurgeDoneRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{27}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *PurgeDoneRequest) GetVolume() uint64 {
@@ -1810,7 +1864,7 @@ type PurgeDoneReply struct {
 
 func (x *PurgeDoneReply) Reset() {
 	*x = PurgeDoneReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[28]
+	mi := &file_backend_pb_mds_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1822,7 +1876,7 @@ func (x *PurgeDoneReply) String() string {
 func (*PurgeDoneReply) ProtoMessage() {}
 
 func (x *PurgeDoneReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[28]
+	mi := &file_backend_pb_mds_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1835,7 +1889,7 @@ func (x *PurgeDoneReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PurgeDoneReply.ProtoReflect.Descriptor instead.
 func (*PurgeDoneReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{28}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{29}
 }
 
 type OpenVolumeRequest struct {
@@ -1850,7 +1904,7 @@ type OpenVolumeRequest struct {
 
 func (x *OpenVolumeRequest) Reset() {
 	*x = OpenVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[29]
+	mi := &file_backend_pb_mds_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1862,7 +1916,7 @@ func (x *OpenVolumeRequest) String() string {
 func (*OpenVolumeRequest) ProtoMessage() {}
 
 func (x *OpenVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[29]
+	mi := &file_backend_pb_mds_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1875,7 +1929,7 @@ func (x *OpenVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OpenVolumeRequest.ProtoReflect.Descriptor instead.
 func (*OpenVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{29}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *OpenVolumeRequest) GetRequestId() []byte {
@@ -1923,7 +1977,7 @@ type Lease struct {
 
 func (x *Lease) Reset() {
 	*x = Lease{}
-	mi := &file_backend_pb_mds_proto_msgTypes[30]
+	mi := &file_backend_pb_mds_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1935,7 +1989,7 @@ func (x *Lease) String() string {
 func (*Lease) ProtoMessage() {}
 
 func (x *Lease) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[30]
+	mi := &file_backend_pb_mds_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1948,7 +2002,7 @@ func (x *Lease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lease.ProtoReflect.Descriptor instead.
 func (*Lease) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{30}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Lease) GetVolume() *Volume {
@@ -2003,7 +2057,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[31]
+	mi := &file_backend_pb_mds_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2015,7 +2069,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[31]
+	mi := &file_backend_pb_mds_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2028,7 +2082,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{31}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RenewRequest) GetOpens() []*RenewRequest_Open {
@@ -2048,7 +2102,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[32]
+	mi := &file_backend_pb_mds_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2060,7 +2114,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[32]
+	mi := &file_backend_pb_mds_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2073,7 +2127,7 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{32}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RenewReply) GetUpdates() []*RenewReply_Update {
@@ -2106,7 +2160,7 @@ type ResumeVolumeRequest struct {
 
 func (x *ResumeVolumeRequest) Reset() {
 	*x = ResumeVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[33]
+	mi := &file_backend_pb_mds_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2118,7 +2172,7 @@ func (x *ResumeVolumeRequest) String() string {
 func (*ResumeVolumeRequest) ProtoMessage() {}
 
 func (x *ResumeVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[33]
+	mi := &file_backend_pb_mds_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2131,7 +2185,7 @@ func (x *ResumeVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVolumeRequest.ProtoReflect.Descriptor instead.
 func (*ResumeVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{33}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ResumeVolumeRequest) GetVolume() uint64 {
@@ -2205,7 +2259,7 @@ type ResumeVolumeReply struct {
 
 func (x *ResumeVolumeReply) Reset() {
 	*x = ResumeVolumeReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[34]
+	mi := &file_backend_pb_mds_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2217,7 +2271,7 @@ func (x *ResumeVolumeReply) String() string {
 func (*ResumeVolumeReply) ProtoMessage() {}
 
 func (x *ResumeVolumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[34]
+	mi := &file_backend_pb_mds_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2230,7 +2284,7 @@ func (x *ResumeVolumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeVolumeReply.ProtoReflect.Descriptor instead.
 func (*ResumeVolumeReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{34}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{35}
 }
 
 type KeepAliveRequest struct {
@@ -2242,7 +2296,7 @@ type KeepAliveRequest struct {
 
 func (x *KeepAliveRequest) Reset() {
 	*x = KeepAliveRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[35]
+	mi := &file_backend_pb_mds_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2254,7 +2308,7 @@ func (x *KeepAliveRequest) String() string {
 func (*KeepAliveRequest) ProtoMessage() {}
 
 func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[35]
+	mi := &file_backend_pb_mds_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2267,7 +2321,7 @@ func (x *KeepAliveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveRequest.ProtoReflect.Descriptor instead.
 func (*KeepAliveRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{35}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *KeepAliveRequest) GetOwner() []byte {
@@ -2285,7 +2339,7 @@ type KeepAliveReply struct {
 
 func (x *KeepAliveReply) Reset() {
 	*x = KeepAliveReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[36]
+	mi := &file_backend_pb_mds_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2297,7 +2351,7 @@ func (x *KeepAliveReply) String() string {
 func (*KeepAliveReply) ProtoMessage() {}
 
 func (x *KeepAliveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[36]
+	mi := &file_backend_pb_mds_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2310,7 +2364,7 @@ func (x *KeepAliveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeepAliveReply.ProtoReflect.Descriptor instead.
 func (*KeepAliveReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{36}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{37}
 }
 
 type CloseVolumeRequest struct {
@@ -2324,7 +2378,7 @@ type CloseVolumeRequest struct {
 
 func (x *CloseVolumeRequest) Reset() {
 	*x = CloseVolumeRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[37]
+	mi := &file_backend_pb_mds_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2336,7 +2390,7 @@ func (x *CloseVolumeRequest) String() string {
 func (*CloseVolumeRequest) ProtoMessage() {}
 
 func (x *CloseVolumeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[37]
+	mi := &file_backend_pb_mds_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2349,7 +2403,7 @@ func (x *CloseVolumeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseVolumeRequest.ProtoReflect.Descriptor instead.
 func (*CloseVolumeRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{37}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *CloseVolumeRequest) GetRequestId() []byte {
@@ -2381,7 +2435,7 @@ type CloseVolumeReply struct {
 
 func (x *CloseVolumeReply) Reset() {
 	*x = CloseVolumeReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[38]
+	mi := &file_backend_pb_mds_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2393,7 +2447,7 @@ func (x *CloseVolumeReply) String() string {
 func (*CloseVolumeReply) ProtoMessage() {}
 
 func (x *CloseVolumeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[38]
+	mi := &file_backend_pb_mds_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2406,7 +2460,7 @@ func (x *CloseVolumeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloseVolumeReply.ProtoReflect.Descriptor instead.
 func (*CloseVolumeReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{38}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{39}
 }
 
 // Segment is the chunks of one stretch of a volume: chunk i has chunk_ids[i], is
@@ -2423,7 +2477,7 @@ type Segment struct {
 
 func (x *Segment) Reset() {
 	*x = Segment{}
-	mi := &file_backend_pb_mds_proto_msgTypes[39]
+	mi := &file_backend_pb_mds_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2435,7 +2489,7 @@ func (x *Segment) String() string {
 func (*Segment) ProtoMessage() {}
 
 func (x *Segment) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[39]
+	mi := &file_backend_pb_mds_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2448,7 +2502,7 @@ func (x *Segment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Segment.ProtoReflect.Descriptor instead.
 func (*Segment) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{39}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Segment) GetIndex() uint32 {
@@ -2489,7 +2543,7 @@ type GetSegmentRequest struct {
 
 func (x *GetSegmentRequest) Reset() {
 	*x = GetSegmentRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[40]
+	mi := &file_backend_pb_mds_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2501,7 +2555,7 @@ func (x *GetSegmentRequest) String() string {
 func (*GetSegmentRequest) ProtoMessage() {}
 
 func (x *GetSegmentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[40]
+	mi := &file_backend_pb_mds_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2514,7 +2568,7 @@ func (x *GetSegmentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetSegmentRequest.ProtoReflect.Descriptor instead.
 func (*GetSegmentRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{40}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetSegmentRequest) GetVolume() uint64 {
@@ -2542,7 +2596,7 @@ type AllocateSegmentRequest struct {
 
 func (x *AllocateSegmentRequest) Reset() {
 	*x = AllocateSegmentRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[41]
+	mi := &file_backend_pb_mds_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2554,7 +2608,7 @@ func (x *AllocateSegmentRequest) String() string {
 func (*AllocateSegmentRequest) ProtoMessage() {}
 
 func (x *AllocateSegmentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[41]
+	mi := &file_backend_pb_mds_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2567,7 +2621,7 @@ func (x *AllocateSegmentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllocateSegmentRequest.ProtoReflect.Descriptor instead.
 func (*AllocateSegmentRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{41}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *AllocateSegmentRequest) GetVolume() uint64 {
@@ -2603,7 +2657,7 @@ type ListSegmentsRequest struct {
 
 func (x *ListSegmentsRequest) Reset() {
 	*x = ListSegmentsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[42]
+	mi := &file_backend_pb_mds_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2615,7 +2669,7 @@ func (x *ListSegmentsRequest) String() string {
 func (*ListSegmentsRequest) ProtoMessage() {}
 
 func (x *ListSegmentsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[42]
+	mi := &file_backend_pb_mds_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2628,7 +2682,7 @@ func (x *ListSegmentsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSegmentsRequest.ProtoReflect.Descriptor instead.
 func (*ListSegmentsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{42}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ListSegmentsRequest) GetVolume() uint64 {
@@ -2656,7 +2710,7 @@ type SegmentPage struct {
 
 func (x *SegmentPage) Reset() {
 	*x = SegmentPage{}
-	mi := &file_backend_pb_mds_proto_msgTypes[43]
+	mi := &file_backend_pb_mds_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2668,7 +2722,7 @@ func (x *SegmentPage) String() string {
 func (*SegmentPage) ProtoMessage() {}
 
 func (x *SegmentPage) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[43]
+	mi := &file_backend_pb_mds_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2681,7 +2735,7 @@ func (x *SegmentPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SegmentPage.ProtoReflect.Descriptor instead.
 func (*SegmentPage) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{43}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *SegmentPage) GetSegments() []*Segment {
@@ -2707,7 +2761,7 @@ type GetCopysetRequest struct {
 
 func (x *GetCopysetRequest) Reset() {
 	*x = GetCopysetRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[44]
+	mi := &file_backend_pb_mds_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2719,7 +2773,7 @@ func (x *GetCopysetRequest) String() string {
 func (*GetCopysetRequest) ProtoMessage() {}
 
 func (x *GetCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[44]
+	mi := &file_backend_pb_mds_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2732,7 +2786,7 @@ func (x *GetCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCopysetRequest.ProtoReflect.Descriptor instead.
 func (*GetCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{44}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *GetCopysetRequest) GetCopyset() uint32 {
@@ -2753,7 +2807,7 @@ type Copyset struct {
 
 func (x *Copyset) Reset() {
 	*x = Copyset{}
-	mi := &file_backend_pb_mds_proto_msgTypes[45]
+	mi := &file_backend_pb_mds_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2765,7 +2819,7 @@ func (x *Copyset) String() string {
 func (*Copyset) ProtoMessage() {}
 
 func (x *Copyset) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[45]
+	mi := &file_backend_pb_mds_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2778,7 +2832,7 @@ func (x *Copyset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Copyset.ProtoReflect.Descriptor instead.
 func (*Copyset) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{45}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Copyset) GetId() uint32 {
@@ -2807,7 +2861,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_backend_pb_mds_proto_msgTypes[46]
+	mi := &file_backend_pb_mds_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2819,7 +2873,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[46]
+	mi := &file_backend_pb_mds_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2832,7 +2886,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{46}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Record) GetKey() []byte {
@@ -2865,7 +2919,7 @@ type GetRecordRequest struct {
 
 func (x *GetRecordRequest) Reset() {
 	*x = GetRecordRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[47]
+	mi := &file_backend_pb_mds_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2877,7 +2931,7 @@ func (x *GetRecordRequest) String() string {
 func (*GetRecordRequest) ProtoMessage() {}
 
 func (x *GetRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[47]
+	mi := &file_backend_pb_mds_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2890,7 +2944,7 @@ func (x *GetRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRecordRequest.ProtoReflect.Descriptor instead.
 func (*GetRecordRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{47}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *GetRecordRequest) GetKey() []byte {
@@ -2916,7 +2970,7 @@ type ListRecordsRequest struct {
 
 func (x *ListRecordsRequest) Reset() {
 	*x = ListRecordsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[48]
+	mi := &file_backend_pb_mds_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2928,7 +2982,7 @@ func (x *ListRecordsRequest) String() string {
 func (*ListRecordsRequest) ProtoMessage() {}
 
 func (x *ListRecordsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[48]
+	mi := &file_backend_pb_mds_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2941,7 +2995,7 @@ func (x *ListRecordsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRecordsRequest.ProtoReflect.Descriptor instead.
 func (*ListRecordsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{48}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ListRecordsRequest) GetPrefix() []byte {
@@ -2990,7 +3044,7 @@ type RecordPage struct {
 
 func (x *RecordPage) Reset() {
 	*x = RecordPage{}
-	mi := &file_backend_pb_mds_proto_msgTypes[49]
+	mi := &file_backend_pb_mds_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3002,7 +3056,7 @@ func (x *RecordPage) String() string {
 func (*RecordPage) ProtoMessage() {}
 
 func (x *RecordPage) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[49]
+	mi := &file_backend_pb_mds_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3015,7 +3069,7 @@ func (x *RecordPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecordPage.ProtoReflect.Descriptor instead.
 func (*RecordPage) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{49}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RecordPage) GetRecords() []*Record {
@@ -3067,7 +3121,7 @@ type PutRecordRequest struct {
 
 func (x *PutRecordRequest) Reset() {
 	*x = PutRecordRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[50]
+	mi := &file_backend_pb_mds_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3079,7 +3133,7 @@ func (x *PutRecordRequest) String() string {
 func (*PutRecordRequest) ProtoMessage() {}
 
 func (x *PutRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[50]
+	mi := &file_backend_pb_mds_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3092,7 +3146,7 @@ func (x *PutRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecordRequest.ProtoReflect.Descriptor instead.
 func (*PutRecordRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{50}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *PutRecordRequest) GetRequestId() []byte {
@@ -3132,7 +3186,7 @@ type PutRecordReply struct {
 
 func (x *PutRecordReply) Reset() {
 	*x = PutRecordReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[51]
+	mi := &file_backend_pb_mds_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3144,7 +3198,7 @@ func (x *PutRecordReply) String() string {
 func (*PutRecordReply) ProtoMessage() {}
 
 func (x *PutRecordReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[51]
+	mi := &file_backend_pb_mds_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3157,7 +3211,7 @@ func (x *PutRecordReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutRecordReply.ProtoReflect.Descriptor instead.
 func (*PutRecordReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{51}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PutRecordReply) GetVersion() uint64 {
@@ -3178,7 +3232,7 @@ type DeleteRecordRequest struct {
 
 func (x *DeleteRecordRequest) Reset() {
 	*x = DeleteRecordRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[52]
+	mi := &file_backend_pb_mds_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3190,7 +3244,7 @@ func (x *DeleteRecordRequest) String() string {
 func (*DeleteRecordRequest) ProtoMessage() {}
 
 func (x *DeleteRecordRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[52]
+	mi := &file_backend_pb_mds_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3203,7 +3257,7 @@ func (x *DeleteRecordRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRecordRequest.ProtoReflect.Descriptor instead.
 func (*DeleteRecordRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{52}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *DeleteRecordRequest) GetRequestId() []byte {
@@ -3235,7 +3289,7 @@ type DeleteRecordReply struct {
 
 func (x *DeleteRecordReply) Reset() {
 	*x = DeleteRecordReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[53]
+	mi := &file_backend_pb_mds_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3247,7 +3301,7 @@ func (x *DeleteRecordReply) String() string {
 func (*DeleteRecordReply) ProtoMessage() {}
 
 func (x *DeleteRecordReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[53]
+	mi := &file_backend_pb_mds_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3260,7 +3314,7 @@ func (x *DeleteRecordReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteRecordReply.ProtoReflect.Descriptor instead.
 func (*DeleteRecordReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{53}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{54}
 }
 
 type GetClusterIDRequest struct {
@@ -3271,7 +3325,7 @@ type GetClusterIDRequest struct {
 
 func (x *GetClusterIDRequest) Reset() {
 	*x = GetClusterIDRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[54]
+	mi := &file_backend_pb_mds_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3283,7 +3337,7 @@ func (x *GetClusterIDRequest) String() string {
 func (*GetClusterIDRequest) ProtoMessage() {}
 
 func (x *GetClusterIDRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[54]
+	mi := &file_backend_pb_mds_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3296,7 +3350,7 @@ func (x *GetClusterIDRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterIDRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterIDRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{54}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{55}
 }
 
 type ClusterID struct {
@@ -3308,7 +3362,7 @@ type ClusterID struct {
 
 func (x *ClusterID) Reset() {
 	*x = ClusterID{}
-	mi := &file_backend_pb_mds_proto_msgTypes[55]
+	mi := &file_backend_pb_mds_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3320,7 +3374,7 @@ func (x *ClusterID) String() string {
 func (*ClusterID) ProtoMessage() {}
 
 func (x *ClusterID) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[55]
+	mi := &file_backend_pb_mds_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3333,7 +3387,7 @@ func (x *ClusterID) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterID.ProtoReflect.Descriptor instead.
 func (*ClusterID) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{55}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ClusterID) GetId() string {
@@ -3386,7 +3440,7 @@ type Server struct {
 
 func (x *Server) Reset() {
 	*x = Server{}
-	mi := &file_backend_pb_mds_proto_msgTypes[56]
+	mi := &file_backend_pb_mds_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3398,7 +3452,7 @@ func (x *Server) String() string {
 func (*Server) ProtoMessage() {}
 
 func (x *Server) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[56]
+	mi := &file_backend_pb_mds_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3411,7 +3465,7 @@ func (x *Server) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Server.ProtoReflect.Descriptor instead.
 func (*Server) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{56}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *Server) GetId() uint32 {
@@ -3632,7 +3686,7 @@ type PoolInfo struct {
 
 func (x *PoolInfo) Reset() {
 	*x = PoolInfo{}
-	mi := &file_backend_pb_mds_proto_msgTypes[57]
+	mi := &file_backend_pb_mds_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3644,7 +3698,7 @@ func (x *PoolInfo) String() string {
 func (*PoolInfo) ProtoMessage() {}
 
 func (x *PoolInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[57]
+	mi := &file_backend_pb_mds_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3657,7 +3711,7 @@ func (x *PoolInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolInfo.ProtoReflect.Descriptor instead.
 func (*PoolInfo) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{57}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *PoolInfo) GetName() string {
@@ -3711,7 +3765,7 @@ type ServerList struct {
 
 func (x *ServerList) Reset() {
 	*x = ServerList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[58]
+	mi := &file_backend_pb_mds_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3723,7 +3777,7 @@ func (x *ServerList) String() string {
 func (*ServerList) ProtoMessage() {}
 
 func (x *ServerList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[58]
+	mi := &file_backend_pb_mds_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3736,7 +3790,7 @@ func (x *ServerList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerList.ProtoReflect.Descriptor instead.
 func (*ServerList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{58}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ServerList) GetServers() []*Server {
@@ -3776,7 +3830,7 @@ type RegisterRequest struct {
 
 func (x *RegisterRequest) Reset() {
 	*x = RegisterRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[59]
+	mi := &file_backend_pb_mds_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3788,7 +3842,7 @@ func (x *RegisterRequest) String() string {
 func (*RegisterRequest) ProtoMessage() {}
 
 func (x *RegisterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[59]
+	mi := &file_backend_pb_mds_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3801,7 +3855,7 @@ func (x *RegisterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterRequest.ProtoReflect.Descriptor instead.
 func (*RegisterRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{59}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *RegisterRequest) GetUuid() string {
@@ -3937,7 +3991,7 @@ type ReplicaReport struct {
 
 func (x *ReplicaReport) Reset() {
 	*x = ReplicaReport{}
-	mi := &file_backend_pb_mds_proto_msgTypes[60]
+	mi := &file_backend_pb_mds_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3949,7 +4003,7 @@ func (x *ReplicaReport) String() string {
 func (*ReplicaReport) ProtoMessage() {}
 
 func (x *ReplicaReport) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[60]
+	mi := &file_backend_pb_mds_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3962,7 +4016,7 @@ func (x *ReplicaReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaReport.ProtoReflect.Descriptor instead.
 func (*ReplicaReport) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{60}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ReplicaReport) GetCopyset() uint32 {
@@ -4099,7 +4153,7 @@ type LostRange struct {
 
 func (x *LostRange) Reset() {
 	*x = LostRange{}
-	mi := &file_backend_pb_mds_proto_msgTypes[61]
+	mi := &file_backend_pb_mds_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4111,7 +4165,7 @@ func (x *LostRange) String() string {
 func (*LostRange) ProtoMessage() {}
 
 func (x *LostRange) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[61]
+	mi := &file_backend_pb_mds_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4124,7 +4178,7 @@ func (x *LostRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostRange.ProtoReflect.Descriptor instead.
 func (*LostRange) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{61}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *LostRange) GetVolume() uint64 {
@@ -4204,7 +4258,7 @@ type HeartbeatRequest struct {
 
 func (x *HeartbeatRequest) Reset() {
 	*x = HeartbeatRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[62]
+	mi := &file_backend_pb_mds_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4216,7 +4270,7 @@ func (x *HeartbeatRequest) String() string {
 func (*HeartbeatRequest) ProtoMessage() {}
 
 func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[62]
+	mi := &file_backend_pb_mds_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4229,7 +4283,7 @@ func (x *HeartbeatRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatRequest.ProtoReflect.Descriptor instead.
 func (*HeartbeatRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{62}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *HeartbeatRequest) GetServer() uint32 {
@@ -4381,7 +4435,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_backend_pb_mds_proto_msgTypes[63]
+	mi := &file_backend_pb_mds_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4393,7 +4447,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[63]
+	mi := &file_backend_pb_mds_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4406,7 +4460,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{63}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *Progress) GetHistory() string {
@@ -4458,7 +4512,7 @@ type Instruction struct {
 
 func (x *Instruction) Reset() {
 	*x = Instruction{}
-	mi := &file_backend_pb_mds_proto_msgTypes[64]
+	mi := &file_backend_pb_mds_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4470,7 +4524,7 @@ func (x *Instruction) String() string {
 func (*Instruction) ProtoMessage() {}
 
 func (x *Instruction) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[64]
+	mi := &file_backend_pb_mds_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4483,7 +4537,7 @@ func (x *Instruction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instruction.ProtoReflect.Descriptor instead.
 func (*Instruction) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{64}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Instruction) GetCopyset() uint32 {
@@ -4581,7 +4635,7 @@ type HeartbeatReply struct {
 
 func (x *HeartbeatReply) Reset() {
 	*x = HeartbeatReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[65]
+	mi := &file_backend_pb_mds_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4593,7 +4647,7 @@ func (x *HeartbeatReply) String() string {
 func (*HeartbeatReply) ProtoMessage() {}
 
 func (x *HeartbeatReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[65]
+	mi := &file_backend_pb_mds_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4606,7 +4660,7 @@ func (x *HeartbeatReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatReply.ProtoReflect.Descriptor instead.
 func (*HeartbeatReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{65}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *HeartbeatReply) GetServers() []*Server {
@@ -4666,7 +4720,7 @@ type ListServersRequest struct {
 
 func (x *ListServersRequest) Reset() {
 	*x = ListServersRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[66]
+	mi := &file_backend_pb_mds_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4678,7 +4732,7 @@ func (x *ListServersRequest) String() string {
 func (*ListServersRequest) ProtoMessage() {}
 
 func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[66]
+	mi := &file_backend_pb_mds_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4691,7 +4745,7 @@ func (x *ListServersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListServersRequest.ProtoReflect.Descriptor instead.
 func (*ListServersRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{66}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{67}
 }
 
 type ListCopysetsRequest struct {
@@ -4702,7 +4756,7 @@ type ListCopysetsRequest struct {
 
 func (x *ListCopysetsRequest) Reset() {
 	*x = ListCopysetsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[67]
+	mi := &file_backend_pb_mds_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4714,7 +4768,7 @@ func (x *ListCopysetsRequest) String() string {
 func (*ListCopysetsRequest) ProtoMessage() {}
 
 func (x *ListCopysetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[67]
+	mi := &file_backend_pb_mds_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4727,7 +4781,7 @@ func (x *ListCopysetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCopysetsRequest.ProtoReflect.Descriptor instead.
 func (*ListCopysetsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{67}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{68}
 }
 
 type CopysetDescription struct {
@@ -4760,7 +4814,7 @@ type CopysetDescription struct {
 
 func (x *CopysetDescription) Reset() {
 	*x = CopysetDescription{}
-	mi := &file_backend_pb_mds_proto_msgTypes[68]
+	mi := &file_backend_pb_mds_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4772,7 +4826,7 @@ func (x *CopysetDescription) String() string {
 func (*CopysetDescription) ProtoMessage() {}
 
 func (x *CopysetDescription) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[68]
+	mi := &file_backend_pb_mds_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4785,7 +4839,7 @@ func (x *CopysetDescription) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopysetDescription.ProtoReflect.Descriptor instead.
 func (*CopysetDescription) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{68}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *CopysetDescription) GetCopyset() *Copyset {
@@ -4906,7 +4960,7 @@ type CopysetList struct {
 
 func (x *CopysetList) Reset() {
 	*x = CopysetList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[69]
+	mi := &file_backend_pb_mds_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4918,7 +4972,7 @@ func (x *CopysetList) String() string {
 func (*CopysetList) ProtoMessage() {}
 
 func (x *CopysetList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[69]
+	mi := &file_backend_pb_mds_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4931,7 +4985,7 @@ func (x *CopysetList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopysetList.ProtoReflect.Descriptor instead.
 func (*CopysetList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{69}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *CopysetList) GetCopysets() []*CopysetDescription {
@@ -4973,7 +5027,7 @@ type CreateCopysetsRequest struct {
 
 func (x *CreateCopysetsRequest) Reset() {
 	*x = CreateCopysetsRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[70]
+	mi := &file_backend_pb_mds_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4985,7 +5039,7 @@ func (x *CreateCopysetsRequest) String() string {
 func (*CreateCopysetsRequest) ProtoMessage() {}
 
 func (x *CreateCopysetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[70]
+	mi := &file_backend_pb_mds_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4998,7 +5052,7 @@ func (x *CreateCopysetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCopysetsRequest.ProtoReflect.Descriptor instead.
 func (*CreateCopysetsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{70}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *CreateCopysetsRequest) GetCount() int64 {
@@ -5023,7 +5077,7 @@ type CreateCopysetsReply struct {
 
 func (x *CreateCopysetsReply) Reset() {
 	*x = CreateCopysetsReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[71]
+	mi := &file_backend_pb_mds_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5035,7 +5089,7 @@ func (x *CreateCopysetsReply) String() string {
 func (*CreateCopysetsReply) ProtoMessage() {}
 
 func (x *CreateCopysetsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[71]
+	mi := &file_backend_pb_mds_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5048,7 +5102,7 @@ func (x *CreateCopysetsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateCopysetsReply.ProtoReflect.Descriptor instead.
 func (*CreateCopysetsReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{71}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{72}
 }
 
 type RetireServerRequest struct {
@@ -5060,7 +5114,7 @@ type RetireServerRequest struct {
 
 func (x *RetireServerRequest) Reset() {
 	*x = RetireServerRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[72]
+	mi := &file_backend_pb_mds_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5072,7 +5126,7 @@ func (x *RetireServerRequest) String() string {
 func (*RetireServerRequest) ProtoMessage() {}
 
 func (x *RetireServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[72]
+	mi := &file_backend_pb_mds_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5085,7 +5139,7 @@ func (x *RetireServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireServerRequest.ProtoReflect.Descriptor instead.
 func (*RetireServerRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{72}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RetireServerRequest) GetServer() uint32 {
@@ -5103,7 +5157,7 @@ type RetireServerReply struct {
 
 func (x *RetireServerReply) Reset() {
 	*x = RetireServerReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[73]
+	mi := &file_backend_pb_mds_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5115,7 +5169,7 @@ func (x *RetireServerReply) String() string {
 func (*RetireServerReply) ProtoMessage() {}
 
 func (x *RetireServerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[73]
+	mi := &file_backend_pb_mds_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5128,7 +5182,7 @@ func (x *RetireServerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetireServerReply.ProtoReflect.Descriptor instead.
 func (*RetireServerReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{73}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{74}
 }
 
 type GetRestoreRequest struct {
@@ -5139,7 +5193,7 @@ type GetRestoreRequest struct {
 
 func (x *GetRestoreRequest) Reset() {
 	*x = GetRestoreRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[74]
+	mi := &file_backend_pb_mds_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5151,7 +5205,7 @@ func (x *GetRestoreRequest) String() string {
 func (*GetRestoreRequest) ProtoMessage() {}
 
 func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[74]
+	mi := &file_backend_pb_mds_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5164,7 +5218,7 @@ func (x *GetRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetRestoreRequest.ProtoReflect.Descriptor instead.
 func (*GetRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{74}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75}
 }
 
 // Restore has at most held volumes where there is nothing to accept.
@@ -5183,7 +5237,7 @@ type Restore struct {
 
 func (x *Restore) Reset() {
 	*x = Restore{}
-	mi := &file_backend_pb_mds_proto_msgTypes[75]
+	mi := &file_backend_pb_mds_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5195,7 +5249,7 @@ func (x *Restore) String() string {
 func (*Restore) ProtoMessage() {}
 
 func (x *Restore) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[75]
+	mi := &file_backend_pb_mds_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5208,7 +5262,7 @@ func (x *Restore) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore.ProtoReflect.Descriptor instead.
 func (*Restore) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *Restore) GetBackupAtNs() int64 {
@@ -5265,7 +5319,7 @@ type AcceptRestoreRequest struct {
 
 func (x *AcceptRestoreRequest) Reset() {
 	*x = AcceptRestoreRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[76]
+	mi := &file_backend_pb_mds_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5277,7 +5331,7 @@ func (x *AcceptRestoreRequest) String() string {
 func (*AcceptRestoreRequest) ProtoMessage() {}
 
 func (x *AcceptRestoreRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[76]
+	mi := &file_backend_pb_mds_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5290,7 +5344,7 @@ func (x *AcceptRestoreRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptRestoreRequest.ProtoReflect.Descriptor instead.
 func (*AcceptRestoreRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{76}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *AcceptRestoreRequest) GetGiveUp() []uint64 {
@@ -5315,7 +5369,7 @@ type AcceptRestoreReply struct {
 
 func (x *AcceptRestoreReply) Reset() {
 	*x = AcceptRestoreReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[77]
+	mi := &file_backend_pb_mds_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5327,7 +5381,7 @@ func (x *AcceptRestoreReply) String() string {
 func (*AcceptRestoreReply) ProtoMessage() {}
 
 func (x *AcceptRestoreReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[77]
+	mi := &file_backend_pb_mds_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5340,7 +5394,7 @@ func (x *AcceptRestoreReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptRestoreReply.ProtoReflect.Descriptor instead.
 func (*AcceptRestoreReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{77}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{78}
 }
 
 // Member is one MDS of a cluster. Ids are never given again.
@@ -5359,7 +5413,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_backend_pb_mds_proto_msgTypes[78]
+	mi := &file_backend_pb_mds_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5371,7 +5425,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[78]
+	mi := &file_backend_pb_mds_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5384,7 +5438,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{78}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *Member) GetId() uint32 {
@@ -5438,7 +5492,7 @@ type WhoRequest struct {
 
 func (x *WhoRequest) Reset() {
 	*x = WhoRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[79]
+	mi := &file_backend_pb_mds_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5450,7 +5504,7 @@ func (x *WhoRequest) String() string {
 func (*WhoRequest) ProtoMessage() {}
 
 func (x *WhoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[79]
+	mi := &file_backend_pb_mds_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5463,7 +5517,7 @@ func (x *WhoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhoRequest.ProtoReflect.Descriptor instead.
 func (*WhoRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{79}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *WhoRequest) GetMetadata() *Progress {
@@ -5541,7 +5595,7 @@ type MemberList struct {
 
 func (x *MemberList) Reset() {
 	*x = MemberList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[80]
+	mi := &file_backend_pb_mds_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5553,7 +5607,7 @@ func (x *MemberList) String() string {
 func (*MemberList) ProtoMessage() {}
 
 func (x *MemberList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[80]
+	mi := &file_backend_pb_mds_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5566,7 +5620,7 @@ func (x *MemberList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MemberList.ProtoReflect.Descriptor instead.
 func (*MemberList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{80}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *MemberList) GetSelf() uint32 {
@@ -5724,7 +5778,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[81]
+	mi := &file_backend_pb_mds_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5736,7 +5790,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[81]
+	mi := &file_backend_pb_mds_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5749,7 +5803,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{81}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *JoinRequest) GetUuid() string {
@@ -5798,7 +5852,7 @@ type JoinReply struct {
 
 func (x *JoinReply) Reset() {
 	*x = JoinReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[82]
+	mi := &file_backend_pb_mds_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5810,7 +5864,7 @@ func (x *JoinReply) String() string {
 func (*JoinReply) ProtoMessage() {}
 
 func (x *JoinReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[82]
+	mi := &file_backend_pb_mds_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5823,7 +5877,7 @@ func (x *JoinReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinReply.ProtoReflect.Descriptor instead.
 func (*JoinReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{82}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *JoinReply) GetId() uint32 {
@@ -5857,7 +5911,7 @@ type HandOverRequest struct {
 
 func (x *HandOverRequest) Reset() {
 	*x = HandOverRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[83]
+	mi := &file_backend_pb_mds_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5869,7 +5923,7 @@ func (x *HandOverRequest) String() string {
 func (*HandOverRequest) ProtoMessage() {}
 
 func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[83]
+	mi := &file_backend_pb_mds_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5882,7 +5936,7 @@ func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverRequest.ProtoReflect.Descriptor instead.
 func (*HandOverRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{83}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *HandOverRequest) GetTo() uint32 {
@@ -5901,7 +5955,7 @@ type HandOverReply struct {
 
 func (x *HandOverReply) Reset() {
 	*x = HandOverReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[84]
+	mi := &file_backend_pb_mds_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5913,7 +5967,7 @@ func (x *HandOverReply) String() string {
 func (*HandOverReply) ProtoMessage() {}
 
 func (x *HandOverReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[84]
+	mi := &file_backend_pb_mds_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5926,7 +5980,7 @@ func (x *HandOverReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverReply.ProtoReflect.Descriptor instead.
 func (*HandOverReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{84}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *HandOverReply) GetLeader() uint32 {
@@ -5946,7 +6000,7 @@ type ClaimRequest struct {
 
 func (x *ClaimRequest) Reset() {
 	*x = ClaimRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[85]
+	mi := &file_backend_pb_mds_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5958,7 +6012,7 @@ func (x *ClaimRequest) String() string {
 func (*ClaimRequest) ProtoMessage() {}
 
 func (x *ClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[85]
+	mi := &file_backend_pb_mds_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5971,7 +6025,7 @@ func (x *ClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimRequest.ProtoReflect.Descriptor instead.
 func (*ClaimRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{85}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ClaimRequest) GetTerm() uint64 {
@@ -5989,7 +6043,7 @@ type ClaimReply struct {
 
 func (x *ClaimReply) Reset() {
 	*x = ClaimReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[86]
+	mi := &file_backend_pb_mds_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6001,7 +6055,7 @@ func (x *ClaimReply) String() string {
 func (*ClaimReply) ProtoMessage() {}
 
 func (x *ClaimReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[86]
+	mi := &file_backend_pb_mds_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6014,7 +6068,7 @@ func (x *ClaimReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimReply.ProtoReflect.Descriptor instead.
 func (*ClaimReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{86}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{87}
 }
 
 type RemoveMemberRequest struct {
@@ -6026,7 +6080,7 @@ type RemoveMemberRequest struct {
 
 func (x *RemoveMemberRequest) Reset() {
 	*x = RemoveMemberRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[87]
+	mi := &file_backend_pb_mds_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6038,7 +6092,7 @@ func (x *RemoveMemberRequest) String() string {
 func (*RemoveMemberRequest) ProtoMessage() {}
 
 func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[87]
+	mi := &file_backend_pb_mds_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6051,7 +6105,7 @@ func (x *RemoveMemberRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberRequest.ProtoReflect.Descriptor instead.
 func (*RemoveMemberRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{87}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *RemoveMemberRequest) GetId() uint32 {
@@ -6069,7 +6123,7 @@ type RemoveMemberReply struct {
 
 func (x *RemoveMemberReply) Reset() {
 	*x = RemoveMemberReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[88]
+	mi := &file_backend_pb_mds_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6081,7 +6135,7 @@ func (x *RemoveMemberReply) String() string {
 func (*RemoveMemberReply) ProtoMessage() {}
 
 func (x *RemoveMemberReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[88]
+	mi := &file_backend_pb_mds_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6094,7 +6148,7 @@ func (x *RemoveMemberReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveMemberReply.ProtoReflect.Descriptor instead.
 func (*RemoveMemberReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{88}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{89}
 }
 
 // GetFileRequest asks for the state after that entry or a later one.
@@ -6107,7 +6161,7 @@ type GetFileRequest struct {
 
 func (x *GetFileRequest) Reset() {
 	*x = GetFileRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[89]
+	mi := &file_backend_pb_mds_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6119,7 +6173,7 @@ func (x *GetFileRequest) String() string {
 func (*GetFileRequest) ProtoMessage() {}
 
 func (x *GetFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[89]
+	mi := &file_backend_pb_mds_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6132,7 +6186,7 @@ func (x *GetFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFileRequest.ProtoReflect.Descriptor instead.
 func (*GetFileRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{89}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *GetFileRequest) GetIndex() uint64 {
@@ -6154,7 +6208,7 @@ type FilePart struct {
 
 func (x *FilePart) Reset() {
 	*x = FilePart{}
-	mi := &file_backend_pb_mds_proto_msgTypes[90]
+	mi := &file_backend_pb_mds_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6166,7 +6220,7 @@ func (x *FilePart) String() string {
 func (*FilePart) ProtoMessage() {}
 
 func (x *FilePart) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[90]
+	mi := &file_backend_pb_mds_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6179,7 +6233,7 @@ func (x *FilePart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePart.ProtoReflect.Descriptor instead.
 func (*FilePart) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{90}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *FilePart) GetData() []byte {
@@ -6215,7 +6269,7 @@ type RecoverCopysetRequest struct {
 
 func (x *RecoverCopysetRequest) Reset() {
 	*x = RecoverCopysetRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[91]
+	mi := &file_backend_pb_mds_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6227,7 +6281,7 @@ func (x *RecoverCopysetRequest) String() string {
 func (*RecoverCopysetRequest) ProtoMessage() {}
 
 func (x *RecoverCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[91]
+	mi := &file_backend_pb_mds_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6240,7 +6294,7 @@ func (x *RecoverCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoverCopysetRequest.ProtoReflect.Descriptor instead.
 func (*RecoverCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{91}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *RecoverCopysetRequest) GetCopyset() uint32 {
@@ -6270,7 +6324,7 @@ type Recovery struct {
 
 func (x *Recovery) Reset() {
 	*x = Recovery{}
-	mi := &file_backend_pb_mds_proto_msgTypes[92]
+	mi := &file_backend_pb_mds_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6282,7 +6336,7 @@ func (x *Recovery) String() string {
 func (*Recovery) ProtoMessage() {}
 
 func (x *Recovery) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[92]
+	mi := &file_backend_pb_mds_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6295,7 +6349,7 @@ func (x *Recovery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Recovery.ProtoReflect.Descriptor instead.
 func (*Recovery) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{92}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *Recovery) GetSurvivor() uint32 {
@@ -6335,7 +6389,7 @@ type ForgetServerRequest struct {
 
 func (x *ForgetServerRequest) Reset() {
 	*x = ForgetServerRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[93]
+	mi := &file_backend_pb_mds_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6347,7 +6401,7 @@ func (x *ForgetServerRequest) String() string {
 func (*ForgetServerRequest) ProtoMessage() {}
 
 func (x *ForgetServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[93]
+	mi := &file_backend_pb_mds_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6360,7 +6414,7 @@ func (x *ForgetServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetServerRequest.ProtoReflect.Descriptor instead.
 func (*ForgetServerRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{93}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ForgetServerRequest) GetServer() uint32 {
@@ -6378,7 +6432,7 @@ type ForgetServerReply struct {
 
 func (x *ForgetServerReply) Reset() {
 	*x = ForgetServerReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[94]
+	mi := &file_backend_pb_mds_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6390,7 +6444,7 @@ func (x *ForgetServerReply) String() string {
 func (*ForgetServerReply) ProtoMessage() {}
 
 func (x *ForgetServerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[94]
+	mi := &file_backend_pb_mds_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6403,7 +6457,7 @@ func (x *ForgetServerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetServerReply.ProtoReflect.Descriptor instead.
 func (*ForgetServerReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{94}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{95}
 }
 
 // GetChangesRequest says what the copy of a chunkserver has: its last change, and the hash of all.
@@ -6418,7 +6472,7 @@ type GetChangesRequest struct {
 
 func (x *GetChangesRequest) Reset() {
 	*x = GetChangesRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[95]
+	mi := &file_backend_pb_mds_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6430,7 +6484,7 @@ func (x *GetChangesRequest) String() string {
 func (*GetChangesRequest) ProtoMessage() {}
 
 func (x *GetChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[95]
+	mi := &file_backend_pb_mds_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6443,7 +6497,7 @@ func (x *GetChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangesRequest.ProtoReflect.Descriptor instead.
 func (*GetChangesRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{95}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *GetChangesRequest) GetServer() uint32 {
@@ -6485,7 +6539,7 @@ type GetChangesReply struct {
 
 func (x *GetChangesReply) Reset() {
 	*x = GetChangesReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[96]
+	mi := &file_backend_pb_mds_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6497,7 +6551,7 @@ func (x *GetChangesReply) String() string {
 func (*GetChangesReply) ProtoMessage() {}
 
 func (x *GetChangesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[96]
+	mi := &file_backend_pb_mds_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6510,7 +6564,7 @@ func (x *GetChangesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangesReply.ProtoReflect.Descriptor instead.
 func (*GetChangesReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{96}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *GetChangesReply) GetNow() *Progress {
@@ -6563,7 +6617,7 @@ type ListCopiesRequest struct {
 
 func (x *ListCopiesRequest) Reset() {
 	*x = ListCopiesRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[97]
+	mi := &file_backend_pb_mds_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6575,7 +6629,7 @@ func (x *ListCopiesRequest) String() string {
 func (*ListCopiesRequest) ProtoMessage() {}
 
 func (x *ListCopiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[97]
+	mi := &file_backend_pb_mds_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6588,7 +6642,7 @@ func (x *ListCopiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCopiesRequest.ProtoReflect.Descriptor instead.
 func (*ListCopiesRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{97}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{98}
 }
 
 type CopyList struct {
@@ -6606,7 +6660,7 @@ type CopyList struct {
 
 func (x *CopyList) Reset() {
 	*x = CopyList{}
-	mi := &file_backend_pb_mds_proto_msgTypes[98]
+	mi := &file_backend_pb_mds_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6618,7 +6672,7 @@ func (x *CopyList) String() string {
 func (*CopyList) ProtoMessage() {}
 
 func (x *CopyList) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[98]
+	mi := &file_backend_pb_mds_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6631,7 +6685,7 @@ func (x *CopyList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyList.ProtoReflect.Descriptor instead.
 func (*CopyList) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{98}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *CopyList) GetServer() uint32 {
@@ -6684,7 +6738,7 @@ type MetadataCopy struct {
 
 func (x *MetadataCopy) Reset() {
 	*x = MetadataCopy{}
-	mi := &file_backend_pb_mds_proto_msgTypes[99]
+	mi := &file_backend_pb_mds_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6696,7 +6750,7 @@ func (x *MetadataCopy) String() string {
 func (*MetadataCopy) ProtoMessage() {}
 
 func (x *MetadataCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[99]
+	mi := &file_backend_pb_mds_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6709,7 +6763,7 @@ func (x *MetadataCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MetadataCopy.ProtoReflect.Descriptor instead.
 func (*MetadataCopy) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{99}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *MetadataCopy) GetCluster() string {
@@ -6756,7 +6810,7 @@ type GetCopyRequest struct {
 
 func (x *GetCopyRequest) Reset() {
 	*x = GetCopyRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[100]
+	mi := &file_backend_pb_mds_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6768,7 +6822,7 @@ func (x *GetCopyRequest) String() string {
 func (*GetCopyRequest) ProtoMessage() {}
 
 func (x *GetCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[100]
+	mi := &file_backend_pb_mds_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6781,7 +6835,7 @@ func (x *GetCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetCopyRequest.ProtoReflect.Descriptor instead.
 func (*GetCopyRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{100}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *GetCopyRequest) GetReplaced() bool {
@@ -6802,7 +6856,7 @@ type MaintainServerRequest struct {
 
 func (x *MaintainServerRequest) Reset() {
 	*x = MaintainServerRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[101]
+	mi := &file_backend_pb_mds_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6814,7 +6868,7 @@ func (x *MaintainServerRequest) String() string {
 func (*MaintainServerRequest) ProtoMessage() {}
 
 func (x *MaintainServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[101]
+	mi := &file_backend_pb_mds_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6827,7 +6881,7 @@ func (x *MaintainServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainServerRequest.ProtoReflect.Descriptor instead.
 func (*MaintainServerRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{101}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *MaintainServerRequest) GetServer() uint32 {
@@ -6852,7 +6906,7 @@ type MaintainServerReply struct {
 
 func (x *MaintainServerReply) Reset() {
 	*x = MaintainServerReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[102]
+	mi := &file_backend_pb_mds_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6864,7 +6918,7 @@ func (x *MaintainServerReply) String() string {
 func (*MaintainServerReply) ProtoMessage() {}
 
 func (x *MaintainServerReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[102]
+	mi := &file_backend_pb_mds_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6877,7 +6931,7 @@ func (x *MaintainServerReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MaintainServerReply.ProtoReflect.Descriptor instead.
 func (*MaintainServerReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{102}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{103}
 }
 
 type ExplainCopysetRequest struct {
@@ -6889,7 +6943,7 @@ type ExplainCopysetRequest struct {
 
 func (x *ExplainCopysetRequest) Reset() {
 	*x = ExplainCopysetRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[103]
+	mi := &file_backend_pb_mds_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6901,7 +6955,7 @@ func (x *ExplainCopysetRequest) String() string {
 func (*ExplainCopysetRequest) ProtoMessage() {}
 
 func (x *ExplainCopysetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[103]
+	mi := &file_backend_pb_mds_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6914,7 +6968,7 @@ func (x *ExplainCopysetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainCopysetRequest.ProtoReflect.Descriptor instead.
 func (*ExplainCopysetRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{103}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ExplainCopysetRequest) GetCopyset() uint32 {
@@ -6935,7 +6989,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_backend_pb_mds_proto_msgTypes[104]
+	mi := &file_backend_pb_mds_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6947,7 +7001,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[104]
+	mi := &file_backend_pb_mds_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6960,7 +7014,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{104}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *Explanation) GetPlan() string {
@@ -6987,7 +7041,7 @@ type SetSpeedRequest struct {
 
 func (x *SetSpeedRequest) Reset() {
 	*x = SetSpeedRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[105]
+	mi := &file_backend_pb_mds_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6999,7 +7053,7 @@ func (x *SetSpeedRequest) String() string {
 func (*SetSpeedRequest) ProtoMessage() {}
 
 func (x *SetSpeedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[105]
+	mi := &file_backend_pb_mds_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7012,7 +7066,7 @@ func (x *SetSpeedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSpeedRequest.ProtoReflect.Descriptor instead.
 func (*SetSpeedRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{105}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *SetSpeedRequest) GetSpeed() string {
@@ -7031,7 +7085,7 @@ type SetSpeedReply struct {
 
 func (x *SetSpeedReply) Reset() {
 	*x = SetSpeedReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[106]
+	mi := &file_backend_pb_mds_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7043,7 +7097,7 @@ func (x *SetSpeedReply) String() string {
 func (*SetSpeedReply) ProtoMessage() {}
 
 func (x *SetSpeedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[106]
+	mi := &file_backend_pb_mds_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7056,7 +7110,7 @@ func (x *SetSpeedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetSpeedReply.ProtoReflect.Descriptor instead.
 func (*SetSpeedReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{106}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *SetSpeedReply) GetSpeed() string {
@@ -7076,7 +7130,7 @@ type RepairLostRequest struct {
 
 func (x *RepairLostRequest) Reset() {
 	*x = RepairLostRequest{}
-	mi := &file_backend_pb_mds_proto_msgTypes[107]
+	mi := &file_backend_pb_mds_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7088,7 +7142,7 @@ func (x *RepairLostRequest) String() string {
 func (*RepairLostRequest) ProtoMessage() {}
 
 func (x *RepairLostRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[107]
+	mi := &file_backend_pb_mds_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7101,7 +7155,7 @@ func (x *RepairLostRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairLostRequest.ProtoReflect.Descriptor instead.
 func (*RepairLostRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{107}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *RepairLostRequest) GetConfirmed() bool {
@@ -7121,7 +7175,7 @@ type RepairLostReply struct {
 
 func (x *RepairLostReply) Reset() {
 	*x = RepairLostReply{}
-	mi := &file_backend_pb_mds_proto_msgTypes[108]
+	mi := &file_backend_pb_mds_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7133,7 +7187,7 @@ func (x *RepairLostReply) String() string {
 func (*RepairLostReply) ProtoMessage() {}
 
 func (x *RepairLostReply) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[108]
+	mi := &file_backend_pb_mds_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7146,7 +7200,7 @@ func (x *RepairLostReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairLostReply.ProtoReflect.Descriptor instead.
 func (*RepairLostReply) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{108}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *RepairLostReply) GetServers() []uint32 {
@@ -7178,7 +7232,7 @@ type RenewRequest_Open struct {
 
 func (x *RenewRequest_Open) Reset() {
 	*x = RenewRequest_Open{}
-	mi := &file_backend_pb_mds_proto_msgTypes[109]
+	mi := &file_backend_pb_mds_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7190,7 +7244,7 @@ func (x *RenewRequest_Open) String() string {
 func (*RenewRequest_Open) ProtoMessage() {}
 
 func (x *RenewRequest_Open) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[109]
+	mi := &file_backend_pb_mds_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7203,7 +7257,7 @@ func (x *RenewRequest_Open) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest_Open.ProtoReflect.Descriptor instead.
 func (*RenewRequest_Open) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{31, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{32, 0}
 }
 
 func (x *RenewRequest_Open) GetVolume() uint64 {
@@ -7276,7 +7330,7 @@ type RenewRequest_Stall struct {
 
 func (x *RenewRequest_Stall) Reset() {
 	*x = RenewRequest_Stall{}
-	mi := &file_backend_pb_mds_proto_msgTypes[110]
+	mi := &file_backend_pb_mds_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7288,7 +7342,7 @@ func (x *RenewRequest_Stall) String() string {
 func (*RenewRequest_Stall) ProtoMessage() {}
 
 func (x *RenewRequest_Stall) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[110]
+	mi := &file_backend_pb_mds_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7301,7 +7355,7 @@ func (x *RenewRequest_Stall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest_Stall.ProtoReflect.Descriptor instead.
 func (*RenewRequest_Stall) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{31, 1}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{32, 1}
 }
 
 func (x *RenewRequest_Stall) GetCopyset() uint32 {
@@ -7352,7 +7406,7 @@ type RenewReply_Update struct {
 
 func (x *RenewReply_Update) Reset() {
 	*x = RenewReply_Update{}
-	mi := &file_backend_pb_mds_proto_msgTypes[111]
+	mi := &file_backend_pb_mds_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7364,7 +7418,7 @@ func (x *RenewReply_Update) String() string {
 func (*RenewReply_Update) ProtoMessage() {}
 
 func (x *RenewReply_Update) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[111]
+	mi := &file_backend_pb_mds_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7377,7 +7431,7 @@ func (x *RenewReply_Update) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply_Update.ProtoReflect.Descriptor instead.
 func (*RenewReply_Update) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{32, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{33, 0}
 }
 
 func (x *RenewReply_Update) GetVolume() *Volume {
@@ -7443,7 +7497,7 @@ type Restore_KeptData struct {
 
 func (x *Restore_KeptData) Reset() {
 	*x = Restore_KeptData{}
-	mi := &file_backend_pb_mds_proto_msgTypes[112]
+	mi := &file_backend_pb_mds_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7455,7 +7509,7 @@ func (x *Restore_KeptData) String() string {
 func (*Restore_KeptData) ProtoMessage() {}
 
 func (x *Restore_KeptData) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[112]
+	mi := &file_backend_pb_mds_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7468,7 +7522,7 @@ func (x *Restore_KeptData) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore_KeptData.ProtoReflect.Descriptor instead.
 func (*Restore_KeptData) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{76, 0}
 }
 
 func (x *Restore_KeptData) GetVolume() uint64 {
@@ -7518,7 +7572,7 @@ type Restore_ObsoleteRecord struct {
 
 func (x *Restore_ObsoleteRecord) Reset() {
 	*x = Restore_ObsoleteRecord{}
-	mi := &file_backend_pb_mds_proto_msgTypes[113]
+	mi := &file_backend_pb_mds_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7530,7 +7584,7 @@ func (x *Restore_ObsoleteRecord) String() string {
 func (*Restore_ObsoleteRecord) ProtoMessage() {}
 
 func (x *Restore_ObsoleteRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[113]
+	mi := &file_backend_pb_mds_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7543,7 +7597,7 @@ func (x *Restore_ObsoleteRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore_ObsoleteRecord.ProtoReflect.Descriptor instead.
 func (*Restore_ObsoleteRecord) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75, 1}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{76, 1}
 }
 
 func (x *Restore_ObsoleteRecord) GetVolume() uint64 {
@@ -7583,7 +7637,7 @@ type Restore_NewerChunks struct {
 
 func (x *Restore_NewerChunks) Reset() {
 	*x = Restore_NewerChunks{}
-	mi := &file_backend_pb_mds_proto_msgTypes[114]
+	mi := &file_backend_pb_mds_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7595,7 +7649,7 @@ func (x *Restore_NewerChunks) String() string {
 func (*Restore_NewerChunks) ProtoMessage() {}
 
 func (x *Restore_NewerChunks) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[114]
+	mi := &file_backend_pb_mds_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7608,7 +7662,7 @@ func (x *Restore_NewerChunks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Restore_NewerChunks.ProtoReflect.Descriptor instead.
 func (*Restore_NewerChunks) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{75, 2}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{76, 2}
 }
 
 func (x *Restore_NewerChunks) GetVolume() uint64 {
@@ -7650,7 +7704,7 @@ type GetChangesReply_Entry struct {
 
 func (x *GetChangesReply_Entry) Reset() {
 	*x = GetChangesReply_Entry{}
-	mi := &file_backend_pb_mds_proto_msgTypes[115]
+	mi := &file_backend_pb_mds_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7662,7 +7716,7 @@ func (x *GetChangesReply_Entry) String() string {
 func (*GetChangesReply_Entry) ProtoMessage() {}
 
 func (x *GetChangesReply_Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[115]
+	mi := &file_backend_pb_mds_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7675,7 +7729,7 @@ func (x *GetChangesReply_Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetChangesReply_Entry.ProtoReflect.Descriptor instead.
 func (*GetChangesReply_Entry) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{96, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{97, 0}
 }
 
 func (x *GetChangesReply_Entry) GetIndex() uint64 {
@@ -7709,7 +7763,7 @@ type Explanation_Verdict struct {
 
 func (x *Explanation_Verdict) Reset() {
 	*x = Explanation_Verdict{}
-	mi := &file_backend_pb_mds_proto_msgTypes[116]
+	mi := &file_backend_pb_mds_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7721,7 +7775,7 @@ func (x *Explanation_Verdict) String() string {
 func (*Explanation_Verdict) ProtoMessage() {}
 
 func (x *Explanation_Verdict) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_mds_proto_msgTypes[116]
+	mi := &file_backend_pb_mds_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7734,7 +7788,7 @@ func (x *Explanation_Verdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation_Verdict.ProtoReflect.Descriptor instead.
 func (*Explanation_Verdict) Descriptor() ([]byte, []int) {
-	return file_backend_pb_mds_proto_rawDescGZIP(), []int{104, 0}
+	return file_backend_pb_mds_proto_rawDescGZIP(), []int{105, 0}
 }
 
 func (x *Explanation_Verdict) GetServer() uint32 {
@@ -7755,7 +7809,10 @@ var File_backend_pb_mds_proto protoreflect.FileDescriptor
 
 const file_backend_pb_mds_proto_rawDesc = "" +
 	"\n" +
-	"\x14backend/pb/mds.proto\x12\x10curve.nbd.mds.v1\"\xaf\x01\n" +
+	"\x14backend/pb/mds.proto\x12\x10curve.nbd.mds.v1\";\n" +
+	"\tStoreKeys\x12\x12\n" +
+	"\x04keys\x18\x01 \x01(\fR\x04keys\x12\x1a\n" +
+	"\bunstored\x18\x02 \x01(\tR\bunstored\"\xaf\x01\n" +
 	"\bGeometry\x12\x1d\n" +
 	"\n" +
 	"block_size\x18\x01 \x01(\x03R\tblockSize\x12\x1d\n" +
@@ -8397,7 +8454,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x0eExplainCopyset\x12'.curve.nbd.mds.v1.ExplainCopysetRequest\x1a\x1d.curve.nbd.mds.v1.Explanation\x12N\n" +
 	"\bSetSpeed\x12!.curve.nbd.mds.v1.SetSpeedRequest\x1a\x1f.curve.nbd.mds.v1.SetSpeedReply\x12T\n" +
 	"\n" +
-	"RepairLost\x12#.curve.nbd.mds.v1.RepairLostRequest\x1a!.curve.nbd.mds.v1.RepairLostReply2\xa4\x04\n" +
+	"RepairLost\x12#.curve.nbd.mds.v1.RepairLostRequest\x1a!.curve.nbd.mds.v1.RepairLostReply2\xeb\x04\n" +
 	"\aMembers\x12A\n" +
 	"\x03Who\x12\x1c.curve.nbd.mds.v1.WhoRequest\x1a\x1c.curve.nbd.mds.v1.MemberList\x12B\n" +
 	"\x04Join\x12\x1d.curve.nbd.mds.v1.JoinRequest\x1a\x1b.curve.nbd.mds.v1.JoinReply\x12N\n" +
@@ -8406,7 +8463,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\fRemoveMember\x12%.curve.nbd.mds.v1.RemoveMemberRequest\x1a#.curve.nbd.mds.v1.RemoveMemberReply\x12I\n" +
 	"\aGetFile\x12 .curve.nbd.mds.v1.GetFileRequest\x1a\x1a.curve.nbd.mds.v1.FilePart0\x01\x12T\n" +
 	"\n" +
-	"GetChanges\x12#.curve.nbd.mds.v1.GetChangesRequest\x1a!.curve.nbd.mds.v1.GetChangesReply2\xaa\x01\n" +
+	"GetChanges\x12#.curve.nbd.mds.v1.GetChangesRequest\x1a!.curve.nbd.mds.v1.GetChangesReply\x12E\n" +
+	"\tShareKeys\x12\x1b.curve.nbd.mds.v1.StoreKeys\x1a\x1b.curve.nbd.mds.v1.StoreKeys2\xaa\x01\n" +
 	"\x0eMetadataCopies\x12M\n" +
 	"\n" +
 	"ListCopies\x12#.curve.nbd.mds.v1.ListCopiesRequest\x1a\x1a.curve.nbd.mds.v1.CopyList\x12I\n" +
@@ -8425,290 +8483,293 @@ func file_backend_pb_mds_proto_rawDescGZIP() []byte {
 }
 
 var file_backend_pb_mds_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_backend_pb_mds_proto_msgTypes = make([]protoimpl.MessageInfo, 117)
+var file_backend_pb_mds_proto_msgTypes = make([]protoimpl.MessageInfo, 118)
 var file_backend_pb_mds_proto_goTypes = []any{
 	(OpenMode)(0),                  // 0: curve.nbd.mds.v1.OpenMode
-	(*Geometry)(nil),               // 1: curve.nbd.mds.v1.Geometry
-	(*Qos)(nil),                    // 2: curve.nbd.mds.v1.Qos
-	(*Volume)(nil),                 // 3: curve.nbd.mds.v1.Volume
-	(*CreateVolumeRequest)(nil),    // 4: curve.nbd.mds.v1.CreateVolumeRequest
-	(*GetVolumeRequest)(nil),       // 5: curve.nbd.mds.v1.GetVolumeRequest
-	(*CloneVolumeRequest)(nil),     // 6: curve.nbd.mds.v1.CloneVolumeRequest
-	(*ListKeptSourcesRequest)(nil), // 7: curve.nbd.mds.v1.ListKeptSourcesRequest
-	(*CloneBackupRequest)(nil),     // 8: curve.nbd.mds.v1.CloneBackupRequest
-	(*GetSourceRequest)(nil),       // 9: curve.nbd.mds.v1.GetSourceRequest
-	(*DetachSourceRequest)(nil),    // 10: curve.nbd.mds.v1.DetachSourceRequest
-	(*DetachSourceReply)(nil),      // 11: curve.nbd.mds.v1.DetachSourceReply
-	(*CutSnapshotsRequest)(nil),    // 12: curve.nbd.mds.v1.CutSnapshotsRequest
-	(*ListSnapshotsRequest)(nil),   // 13: curve.nbd.mds.v1.ListSnapshotsRequest
-	(*DropSnapshotRequest)(nil),    // 14: curve.nbd.mds.v1.DropSnapshotRequest
-	(*DropSnapshotReply)(nil),      // 15: curve.nbd.mds.v1.DropSnapshotReply
-	(*MarkRollbackRequest)(nil),    // 16: curve.nbd.mds.v1.MarkRollbackRequest
-	(*MarkRollbackReply)(nil),      // 17: curve.nbd.mds.v1.MarkRollbackReply
-	(*ListVolumesRequest)(nil),     // 18: curve.nbd.mds.v1.ListVolumesRequest
-	(*VolumePage)(nil),             // 19: curve.nbd.mds.v1.VolumePage
-	(*ResizeVolumeRequest)(nil),    // 20: curve.nbd.mds.v1.ResizeVolumeRequest
-	(*SetQosRequest)(nil),          // 21: curve.nbd.mds.v1.SetQosRequest
-	(*RenameVolumeRequest)(nil),    // 22: curve.nbd.mds.v1.RenameVolumeRequest
-	(*RemoveVolumeRequest)(nil),    // 23: curve.nbd.mds.v1.RemoveVolumeRequest
-	(*ListRecycledRequest)(nil),    // 24: curve.nbd.mds.v1.ListRecycledRequest
-	(*RecoverVolumeRequest)(nil),   // 25: curve.nbd.mds.v1.RecoverVolumeRequest
-	(*PurgeVolumeRequest)(nil),     // 26: curve.nbd.mds.v1.PurgeVolumeRequest
-	(*PurgeVolumeReply)(nil),       // 27: curve.nbd.mds.v1.PurgeVolumeReply
-	(*PurgeDoneRequest)(nil),       // 28: curve.nbd.mds.v1.PurgeDoneRequest
-	(*PurgeDoneReply)(nil),         // 29: curve.nbd.mds.v1.PurgeDoneReply
-	(*OpenVolumeRequest)(nil),      // 30: curve.nbd.mds.v1.OpenVolumeRequest
-	(*Lease)(nil),                  // 31: curve.nbd.mds.v1.Lease
-	(*RenewRequest)(nil),           // 32: curve.nbd.mds.v1.RenewRequest
-	(*RenewReply)(nil),             // 33: curve.nbd.mds.v1.RenewReply
-	(*ResumeVolumeRequest)(nil),    // 34: curve.nbd.mds.v1.ResumeVolumeRequest
-	(*ResumeVolumeReply)(nil),      // 35: curve.nbd.mds.v1.ResumeVolumeReply
-	(*KeepAliveRequest)(nil),       // 36: curve.nbd.mds.v1.KeepAliveRequest
-	(*KeepAliveReply)(nil),         // 37: curve.nbd.mds.v1.KeepAliveReply
-	(*CloseVolumeRequest)(nil),     // 38: curve.nbd.mds.v1.CloseVolumeRequest
-	(*CloseVolumeReply)(nil),       // 39: curve.nbd.mds.v1.CloseVolumeReply
-	(*Segment)(nil),                // 40: curve.nbd.mds.v1.Segment
-	(*GetSegmentRequest)(nil),      // 41: curve.nbd.mds.v1.GetSegmentRequest
-	(*AllocateSegmentRequest)(nil), // 42: curve.nbd.mds.v1.AllocateSegmentRequest
-	(*ListSegmentsRequest)(nil),    // 43: curve.nbd.mds.v1.ListSegmentsRequest
-	(*SegmentPage)(nil),            // 44: curve.nbd.mds.v1.SegmentPage
-	(*GetCopysetRequest)(nil),      // 45: curve.nbd.mds.v1.GetCopysetRequest
-	(*Copyset)(nil),                // 46: curve.nbd.mds.v1.Copyset
-	(*Record)(nil),                 // 47: curve.nbd.mds.v1.Record
-	(*GetRecordRequest)(nil),       // 48: curve.nbd.mds.v1.GetRecordRequest
-	(*ListRecordsRequest)(nil),     // 49: curve.nbd.mds.v1.ListRecordsRequest
-	(*RecordPage)(nil),             // 50: curve.nbd.mds.v1.RecordPage
-	(*PutRecordRequest)(nil),       // 51: curve.nbd.mds.v1.PutRecordRequest
-	(*PutRecordReply)(nil),         // 52: curve.nbd.mds.v1.PutRecordReply
-	(*DeleteRecordRequest)(nil),    // 53: curve.nbd.mds.v1.DeleteRecordRequest
-	(*DeleteRecordReply)(nil),      // 54: curve.nbd.mds.v1.DeleteRecordReply
-	(*GetClusterIDRequest)(nil),    // 55: curve.nbd.mds.v1.GetClusterIDRequest
-	(*ClusterID)(nil),              // 56: curve.nbd.mds.v1.ClusterID
-	(*Server)(nil),                 // 57: curve.nbd.mds.v1.Server
-	(*PoolInfo)(nil),               // 58: curve.nbd.mds.v1.PoolInfo
-	(*ServerList)(nil),             // 59: curve.nbd.mds.v1.ServerList
-	(*RegisterRequest)(nil),        // 60: curve.nbd.mds.v1.RegisterRequest
-	(*ReplicaReport)(nil),          // 61: curve.nbd.mds.v1.ReplicaReport
-	(*LostRange)(nil),              // 62: curve.nbd.mds.v1.LostRange
-	(*HeartbeatRequest)(nil),       // 63: curve.nbd.mds.v1.HeartbeatRequest
-	(*Progress)(nil),               // 64: curve.nbd.mds.v1.Progress
-	(*Instruction)(nil),            // 65: curve.nbd.mds.v1.Instruction
-	(*HeartbeatReply)(nil),         // 66: curve.nbd.mds.v1.HeartbeatReply
-	(*ListServersRequest)(nil),     // 67: curve.nbd.mds.v1.ListServersRequest
-	(*ListCopysetsRequest)(nil),    // 68: curve.nbd.mds.v1.ListCopysetsRequest
-	(*CopysetDescription)(nil),     // 69: curve.nbd.mds.v1.CopysetDescription
-	(*CopysetList)(nil),            // 70: curve.nbd.mds.v1.CopysetList
-	(*CreateCopysetsRequest)(nil),  // 71: curve.nbd.mds.v1.CreateCopysetsRequest
-	(*CreateCopysetsReply)(nil),    // 72: curve.nbd.mds.v1.CreateCopysetsReply
-	(*RetireServerRequest)(nil),    // 73: curve.nbd.mds.v1.RetireServerRequest
-	(*RetireServerReply)(nil),      // 74: curve.nbd.mds.v1.RetireServerReply
-	(*GetRestoreRequest)(nil),      // 75: curve.nbd.mds.v1.GetRestoreRequest
-	(*Restore)(nil),                // 76: curve.nbd.mds.v1.Restore
-	(*AcceptRestoreRequest)(nil),   // 77: curve.nbd.mds.v1.AcceptRestoreRequest
-	(*AcceptRestoreReply)(nil),     // 78: curve.nbd.mds.v1.AcceptRestoreReply
-	(*Member)(nil),                 // 79: curve.nbd.mds.v1.Member
-	(*WhoRequest)(nil),             // 80: curve.nbd.mds.v1.WhoRequest
-	(*MemberList)(nil),             // 81: curve.nbd.mds.v1.MemberList
-	(*JoinRequest)(nil),            // 82: curve.nbd.mds.v1.JoinRequest
-	(*JoinReply)(nil),              // 83: curve.nbd.mds.v1.JoinReply
-	(*HandOverRequest)(nil),        // 84: curve.nbd.mds.v1.HandOverRequest
-	(*HandOverReply)(nil),          // 85: curve.nbd.mds.v1.HandOverReply
-	(*ClaimRequest)(nil),           // 86: curve.nbd.mds.v1.ClaimRequest
-	(*ClaimReply)(nil),             // 87: curve.nbd.mds.v1.ClaimReply
-	(*RemoveMemberRequest)(nil),    // 88: curve.nbd.mds.v1.RemoveMemberRequest
-	(*RemoveMemberReply)(nil),      // 89: curve.nbd.mds.v1.RemoveMemberReply
-	(*GetFileRequest)(nil),         // 90: curve.nbd.mds.v1.GetFileRequest
-	(*FilePart)(nil),               // 91: curve.nbd.mds.v1.FilePart
-	(*RecoverCopysetRequest)(nil),  // 92: curve.nbd.mds.v1.RecoverCopysetRequest
-	(*Recovery)(nil),               // 93: curve.nbd.mds.v1.Recovery
-	(*ForgetServerRequest)(nil),    // 94: curve.nbd.mds.v1.ForgetServerRequest
-	(*ForgetServerReply)(nil),      // 95: curve.nbd.mds.v1.ForgetServerReply
-	(*GetChangesRequest)(nil),      // 96: curve.nbd.mds.v1.GetChangesRequest
-	(*GetChangesReply)(nil),        // 97: curve.nbd.mds.v1.GetChangesReply
-	(*ListCopiesRequest)(nil),      // 98: curve.nbd.mds.v1.ListCopiesRequest
-	(*CopyList)(nil),               // 99: curve.nbd.mds.v1.CopyList
-	(*MetadataCopy)(nil),           // 100: curve.nbd.mds.v1.MetadataCopy
-	(*GetCopyRequest)(nil),         // 101: curve.nbd.mds.v1.GetCopyRequest
-	(*MaintainServerRequest)(nil),  // 102: curve.nbd.mds.v1.MaintainServerRequest
-	(*MaintainServerReply)(nil),    // 103: curve.nbd.mds.v1.MaintainServerReply
-	(*ExplainCopysetRequest)(nil),  // 104: curve.nbd.mds.v1.ExplainCopysetRequest
-	(*Explanation)(nil),            // 105: curve.nbd.mds.v1.Explanation
-	(*SetSpeedRequest)(nil),        // 106: curve.nbd.mds.v1.SetSpeedRequest
-	(*SetSpeedReply)(nil),          // 107: curve.nbd.mds.v1.SetSpeedReply
-	(*RepairLostRequest)(nil),      // 108: curve.nbd.mds.v1.RepairLostRequest
-	(*RepairLostReply)(nil),        // 109: curve.nbd.mds.v1.RepairLostReply
-	(*RenewRequest_Open)(nil),      // 110: curve.nbd.mds.v1.RenewRequest.Open
-	(*RenewRequest_Stall)(nil),     // 111: curve.nbd.mds.v1.RenewRequest.Stall
-	(*RenewReply_Update)(nil),      // 112: curve.nbd.mds.v1.RenewReply.Update
-	(*Restore_KeptData)(nil),       // 113: curve.nbd.mds.v1.Restore.KeptData
-	(*Restore_ObsoleteRecord)(nil), // 114: curve.nbd.mds.v1.Restore.ObsoleteRecord
-	(*Restore_NewerChunks)(nil),    // 115: curve.nbd.mds.v1.Restore.NewerChunks
-	(*GetChangesReply_Entry)(nil),  // 116: curve.nbd.mds.v1.GetChangesReply.Entry
-	(*Explanation_Verdict)(nil),    // 117: curve.nbd.mds.v1.Explanation.Verdict
+	(*StoreKeys)(nil),              // 1: curve.nbd.mds.v1.StoreKeys
+	(*Geometry)(nil),               // 2: curve.nbd.mds.v1.Geometry
+	(*Qos)(nil),                    // 3: curve.nbd.mds.v1.Qos
+	(*Volume)(nil),                 // 4: curve.nbd.mds.v1.Volume
+	(*CreateVolumeRequest)(nil),    // 5: curve.nbd.mds.v1.CreateVolumeRequest
+	(*GetVolumeRequest)(nil),       // 6: curve.nbd.mds.v1.GetVolumeRequest
+	(*CloneVolumeRequest)(nil),     // 7: curve.nbd.mds.v1.CloneVolumeRequest
+	(*ListKeptSourcesRequest)(nil), // 8: curve.nbd.mds.v1.ListKeptSourcesRequest
+	(*CloneBackupRequest)(nil),     // 9: curve.nbd.mds.v1.CloneBackupRequest
+	(*GetSourceRequest)(nil),       // 10: curve.nbd.mds.v1.GetSourceRequest
+	(*DetachSourceRequest)(nil),    // 11: curve.nbd.mds.v1.DetachSourceRequest
+	(*DetachSourceReply)(nil),      // 12: curve.nbd.mds.v1.DetachSourceReply
+	(*CutSnapshotsRequest)(nil),    // 13: curve.nbd.mds.v1.CutSnapshotsRequest
+	(*ListSnapshotsRequest)(nil),   // 14: curve.nbd.mds.v1.ListSnapshotsRequest
+	(*DropSnapshotRequest)(nil),    // 15: curve.nbd.mds.v1.DropSnapshotRequest
+	(*DropSnapshotReply)(nil),      // 16: curve.nbd.mds.v1.DropSnapshotReply
+	(*MarkRollbackRequest)(nil),    // 17: curve.nbd.mds.v1.MarkRollbackRequest
+	(*MarkRollbackReply)(nil),      // 18: curve.nbd.mds.v1.MarkRollbackReply
+	(*ListVolumesRequest)(nil),     // 19: curve.nbd.mds.v1.ListVolumesRequest
+	(*VolumePage)(nil),             // 20: curve.nbd.mds.v1.VolumePage
+	(*ResizeVolumeRequest)(nil),    // 21: curve.nbd.mds.v1.ResizeVolumeRequest
+	(*SetQosRequest)(nil),          // 22: curve.nbd.mds.v1.SetQosRequest
+	(*RenameVolumeRequest)(nil),    // 23: curve.nbd.mds.v1.RenameVolumeRequest
+	(*RemoveVolumeRequest)(nil),    // 24: curve.nbd.mds.v1.RemoveVolumeRequest
+	(*ListRecycledRequest)(nil),    // 25: curve.nbd.mds.v1.ListRecycledRequest
+	(*RecoverVolumeRequest)(nil),   // 26: curve.nbd.mds.v1.RecoverVolumeRequest
+	(*PurgeVolumeRequest)(nil),     // 27: curve.nbd.mds.v1.PurgeVolumeRequest
+	(*PurgeVolumeReply)(nil),       // 28: curve.nbd.mds.v1.PurgeVolumeReply
+	(*PurgeDoneRequest)(nil),       // 29: curve.nbd.mds.v1.PurgeDoneRequest
+	(*PurgeDoneReply)(nil),         // 30: curve.nbd.mds.v1.PurgeDoneReply
+	(*OpenVolumeRequest)(nil),      // 31: curve.nbd.mds.v1.OpenVolumeRequest
+	(*Lease)(nil),                  // 32: curve.nbd.mds.v1.Lease
+	(*RenewRequest)(nil),           // 33: curve.nbd.mds.v1.RenewRequest
+	(*RenewReply)(nil),             // 34: curve.nbd.mds.v1.RenewReply
+	(*ResumeVolumeRequest)(nil),    // 35: curve.nbd.mds.v1.ResumeVolumeRequest
+	(*ResumeVolumeReply)(nil),      // 36: curve.nbd.mds.v1.ResumeVolumeReply
+	(*KeepAliveRequest)(nil),       // 37: curve.nbd.mds.v1.KeepAliveRequest
+	(*KeepAliveReply)(nil),         // 38: curve.nbd.mds.v1.KeepAliveReply
+	(*CloseVolumeRequest)(nil),     // 39: curve.nbd.mds.v1.CloseVolumeRequest
+	(*CloseVolumeReply)(nil),       // 40: curve.nbd.mds.v1.CloseVolumeReply
+	(*Segment)(nil),                // 41: curve.nbd.mds.v1.Segment
+	(*GetSegmentRequest)(nil),      // 42: curve.nbd.mds.v1.GetSegmentRequest
+	(*AllocateSegmentRequest)(nil), // 43: curve.nbd.mds.v1.AllocateSegmentRequest
+	(*ListSegmentsRequest)(nil),    // 44: curve.nbd.mds.v1.ListSegmentsRequest
+	(*SegmentPage)(nil),            // 45: curve.nbd.mds.v1.SegmentPage
+	(*GetCopysetRequest)(nil),      // 46: curve.nbd.mds.v1.GetCopysetRequest
+	(*Copyset)(nil),                // 47: curve.nbd.mds.v1.Copyset
+	(*Record)(nil),                 // 48: curve.nbd.mds.v1.Record
+	(*GetRecordRequest)(nil),       // 49: curve.nbd.mds.v1.GetRecordRequest
+	(*ListRecordsRequest)(nil),     // 50: curve.nbd.mds.v1.ListRecordsRequest
+	(*RecordPage)(nil),             // 51: curve.nbd.mds.v1.RecordPage
+	(*PutRecordRequest)(nil),       // 52: curve.nbd.mds.v1.PutRecordRequest
+	(*PutRecordReply)(nil),         // 53: curve.nbd.mds.v1.PutRecordReply
+	(*DeleteRecordRequest)(nil),    // 54: curve.nbd.mds.v1.DeleteRecordRequest
+	(*DeleteRecordReply)(nil),      // 55: curve.nbd.mds.v1.DeleteRecordReply
+	(*GetClusterIDRequest)(nil),    // 56: curve.nbd.mds.v1.GetClusterIDRequest
+	(*ClusterID)(nil),              // 57: curve.nbd.mds.v1.ClusterID
+	(*Server)(nil),                 // 58: curve.nbd.mds.v1.Server
+	(*PoolInfo)(nil),               // 59: curve.nbd.mds.v1.PoolInfo
+	(*ServerList)(nil),             // 60: curve.nbd.mds.v1.ServerList
+	(*RegisterRequest)(nil),        // 61: curve.nbd.mds.v1.RegisterRequest
+	(*ReplicaReport)(nil),          // 62: curve.nbd.mds.v1.ReplicaReport
+	(*LostRange)(nil),              // 63: curve.nbd.mds.v1.LostRange
+	(*HeartbeatRequest)(nil),       // 64: curve.nbd.mds.v1.HeartbeatRequest
+	(*Progress)(nil),               // 65: curve.nbd.mds.v1.Progress
+	(*Instruction)(nil),            // 66: curve.nbd.mds.v1.Instruction
+	(*HeartbeatReply)(nil),         // 67: curve.nbd.mds.v1.HeartbeatReply
+	(*ListServersRequest)(nil),     // 68: curve.nbd.mds.v1.ListServersRequest
+	(*ListCopysetsRequest)(nil),    // 69: curve.nbd.mds.v1.ListCopysetsRequest
+	(*CopysetDescription)(nil),     // 70: curve.nbd.mds.v1.CopysetDescription
+	(*CopysetList)(nil),            // 71: curve.nbd.mds.v1.CopysetList
+	(*CreateCopysetsRequest)(nil),  // 72: curve.nbd.mds.v1.CreateCopysetsRequest
+	(*CreateCopysetsReply)(nil),    // 73: curve.nbd.mds.v1.CreateCopysetsReply
+	(*RetireServerRequest)(nil),    // 74: curve.nbd.mds.v1.RetireServerRequest
+	(*RetireServerReply)(nil),      // 75: curve.nbd.mds.v1.RetireServerReply
+	(*GetRestoreRequest)(nil),      // 76: curve.nbd.mds.v1.GetRestoreRequest
+	(*Restore)(nil),                // 77: curve.nbd.mds.v1.Restore
+	(*AcceptRestoreRequest)(nil),   // 78: curve.nbd.mds.v1.AcceptRestoreRequest
+	(*AcceptRestoreReply)(nil),     // 79: curve.nbd.mds.v1.AcceptRestoreReply
+	(*Member)(nil),                 // 80: curve.nbd.mds.v1.Member
+	(*WhoRequest)(nil),             // 81: curve.nbd.mds.v1.WhoRequest
+	(*MemberList)(nil),             // 82: curve.nbd.mds.v1.MemberList
+	(*JoinRequest)(nil),            // 83: curve.nbd.mds.v1.JoinRequest
+	(*JoinReply)(nil),              // 84: curve.nbd.mds.v1.JoinReply
+	(*HandOverRequest)(nil),        // 85: curve.nbd.mds.v1.HandOverRequest
+	(*HandOverReply)(nil),          // 86: curve.nbd.mds.v1.HandOverReply
+	(*ClaimRequest)(nil),           // 87: curve.nbd.mds.v1.ClaimRequest
+	(*ClaimReply)(nil),             // 88: curve.nbd.mds.v1.ClaimReply
+	(*RemoveMemberRequest)(nil),    // 89: curve.nbd.mds.v1.RemoveMemberRequest
+	(*RemoveMemberReply)(nil),      // 90: curve.nbd.mds.v1.RemoveMemberReply
+	(*GetFileRequest)(nil),         // 91: curve.nbd.mds.v1.GetFileRequest
+	(*FilePart)(nil),               // 92: curve.nbd.mds.v1.FilePart
+	(*RecoverCopysetRequest)(nil),  // 93: curve.nbd.mds.v1.RecoverCopysetRequest
+	(*Recovery)(nil),               // 94: curve.nbd.mds.v1.Recovery
+	(*ForgetServerRequest)(nil),    // 95: curve.nbd.mds.v1.ForgetServerRequest
+	(*ForgetServerReply)(nil),      // 96: curve.nbd.mds.v1.ForgetServerReply
+	(*GetChangesRequest)(nil),      // 97: curve.nbd.mds.v1.GetChangesRequest
+	(*GetChangesReply)(nil),        // 98: curve.nbd.mds.v1.GetChangesReply
+	(*ListCopiesRequest)(nil),      // 99: curve.nbd.mds.v1.ListCopiesRequest
+	(*CopyList)(nil),               // 100: curve.nbd.mds.v1.CopyList
+	(*MetadataCopy)(nil),           // 101: curve.nbd.mds.v1.MetadataCopy
+	(*GetCopyRequest)(nil),         // 102: curve.nbd.mds.v1.GetCopyRequest
+	(*MaintainServerRequest)(nil),  // 103: curve.nbd.mds.v1.MaintainServerRequest
+	(*MaintainServerReply)(nil),    // 104: curve.nbd.mds.v1.MaintainServerReply
+	(*ExplainCopysetRequest)(nil),  // 105: curve.nbd.mds.v1.ExplainCopysetRequest
+	(*Explanation)(nil),            // 106: curve.nbd.mds.v1.Explanation
+	(*SetSpeedRequest)(nil),        // 107: curve.nbd.mds.v1.SetSpeedRequest
+	(*SetSpeedReply)(nil),          // 108: curve.nbd.mds.v1.SetSpeedReply
+	(*RepairLostRequest)(nil),      // 109: curve.nbd.mds.v1.RepairLostRequest
+	(*RepairLostReply)(nil),        // 110: curve.nbd.mds.v1.RepairLostReply
+	(*RenewRequest_Open)(nil),      // 111: curve.nbd.mds.v1.RenewRequest.Open
+	(*RenewRequest_Stall)(nil),     // 112: curve.nbd.mds.v1.RenewRequest.Stall
+	(*RenewReply_Update)(nil),      // 113: curve.nbd.mds.v1.RenewReply.Update
+	(*Restore_KeptData)(nil),       // 114: curve.nbd.mds.v1.Restore.KeptData
+	(*Restore_ObsoleteRecord)(nil), // 115: curve.nbd.mds.v1.Restore.ObsoleteRecord
+	(*Restore_NewerChunks)(nil),    // 116: curve.nbd.mds.v1.Restore.NewerChunks
+	(*GetChangesReply_Entry)(nil),  // 117: curve.nbd.mds.v1.GetChangesReply.Entry
+	(*Explanation_Verdict)(nil),    // 118: curve.nbd.mds.v1.Explanation.Verdict
 }
 var file_backend_pb_mds_proto_depIdxs = []int32{
-	1,   // 0: curve.nbd.mds.v1.Volume.geometry:type_name -> curve.nbd.mds.v1.Geometry
-	2,   // 1: curve.nbd.mds.v1.Volume.qos:type_name -> curve.nbd.mds.v1.Qos
-	1,   // 2: curve.nbd.mds.v1.CreateVolumeRequest.geometry:type_name -> curve.nbd.mds.v1.Geometry
-	2,   // 3: curve.nbd.mds.v1.CreateVolumeRequest.qos:type_name -> curve.nbd.mds.v1.Qos
-	1,   // 4: curve.nbd.mds.v1.CloneBackupRequest.geometry:type_name -> curve.nbd.mds.v1.Geometry
-	3,   // 5: curve.nbd.mds.v1.VolumePage.volumes:type_name -> curve.nbd.mds.v1.Volume
-	2,   // 6: curve.nbd.mds.v1.SetQosRequest.qos:type_name -> curve.nbd.mds.v1.Qos
+	2,   // 0: curve.nbd.mds.v1.Volume.geometry:type_name -> curve.nbd.mds.v1.Geometry
+	3,   // 1: curve.nbd.mds.v1.Volume.qos:type_name -> curve.nbd.mds.v1.Qos
+	2,   // 2: curve.nbd.mds.v1.CreateVolumeRequest.geometry:type_name -> curve.nbd.mds.v1.Geometry
+	3,   // 3: curve.nbd.mds.v1.CreateVolumeRequest.qos:type_name -> curve.nbd.mds.v1.Qos
+	2,   // 4: curve.nbd.mds.v1.CloneBackupRequest.geometry:type_name -> curve.nbd.mds.v1.Geometry
+	4,   // 5: curve.nbd.mds.v1.VolumePage.volumes:type_name -> curve.nbd.mds.v1.Volume
+	3,   // 6: curve.nbd.mds.v1.SetQosRequest.qos:type_name -> curve.nbd.mds.v1.Qos
 	0,   // 7: curve.nbd.mds.v1.OpenVolumeRequest.mode:type_name -> curve.nbd.mds.v1.OpenMode
-	3,   // 8: curve.nbd.mds.v1.Lease.volume:type_name -> curve.nbd.mds.v1.Volume
+	4,   // 8: curve.nbd.mds.v1.Lease.volume:type_name -> curve.nbd.mds.v1.Volume
 	0,   // 9: curve.nbd.mds.v1.Lease.mode:type_name -> curve.nbd.mds.v1.OpenMode
-	110, // 10: curve.nbd.mds.v1.RenewRequest.opens:type_name -> curve.nbd.mds.v1.RenewRequest.Open
-	112, // 11: curve.nbd.mds.v1.RenewReply.updates:type_name -> curve.nbd.mds.v1.RenewReply.Update
-	40,  // 12: curve.nbd.mds.v1.ResumeVolumeRequest.segments:type_name -> curve.nbd.mds.v1.Segment
-	3,   // 13: curve.nbd.mds.v1.ResumeVolumeRequest.opened:type_name -> curve.nbd.mds.v1.Volume
-	40,  // 14: curve.nbd.mds.v1.SegmentPage.segments:type_name -> curve.nbd.mds.v1.Segment
-	47,  // 15: curve.nbd.mds.v1.RecordPage.records:type_name -> curve.nbd.mds.v1.Record
-	58,  // 16: curve.nbd.mds.v1.Server.pool:type_name -> curve.nbd.mds.v1.PoolInfo
-	57,  // 17: curve.nbd.mds.v1.ServerList.servers:type_name -> curve.nbd.mds.v1.Server
-	64,  // 18: curve.nbd.mds.v1.RegisterRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	58,  // 19: curve.nbd.mds.v1.RegisterRequest.pool:type_name -> curve.nbd.mds.v1.PoolInfo
-	62,  // 20: curve.nbd.mds.v1.ReplicaReport.lost:type_name -> curve.nbd.mds.v1.LostRange
-	61,  // 21: curve.nbd.mds.v1.HeartbeatRequest.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	64,  // 22: curve.nbd.mds.v1.HeartbeatRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	57,  // 23: curve.nbd.mds.v1.HeartbeatReply.servers:type_name -> curve.nbd.mds.v1.Server
-	65,  // 24: curve.nbd.mds.v1.HeartbeatReply.instructions:type_name -> curve.nbd.mds.v1.Instruction
-	64,  // 25: curve.nbd.mds.v1.HeartbeatReply.metadata:type_name -> curve.nbd.mds.v1.Progress
-	46,  // 26: curve.nbd.mds.v1.CopysetDescription.copyset:type_name -> curve.nbd.mds.v1.Copyset
-	61,  // 27: curve.nbd.mds.v1.CopysetDescription.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
-	69,  // 28: curve.nbd.mds.v1.CopysetList.copysets:type_name -> curve.nbd.mds.v1.CopysetDescription
-	58,  // 29: curve.nbd.mds.v1.CopysetList.pools:type_name -> curve.nbd.mds.v1.PoolInfo
-	115, // 30: curve.nbd.mds.v1.Restore.newer:type_name -> curve.nbd.mds.v1.Restore.NewerChunks
-	114, // 31: curve.nbd.mds.v1.Restore.obsolete:type_name -> curve.nbd.mds.v1.Restore.ObsoleteRecord
-	113, // 32: curve.nbd.mds.v1.Restore.kept:type_name -> curve.nbd.mds.v1.Restore.KeptData
-	113, // 33: curve.nbd.mds.v1.Restore.held:type_name -> curve.nbd.mds.v1.Restore.KeptData
-	64,  // 34: curve.nbd.mds.v1.WhoRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
-	79,  // 35: curve.nbd.mds.v1.MemberList.members:type_name -> curve.nbd.mds.v1.Member
-	79,  // 36: curve.nbd.mds.v1.JoinReply.members:type_name -> curve.nbd.mds.v1.Member
-	64,  // 37: curve.nbd.mds.v1.GetChangesReply.now:type_name -> curve.nbd.mds.v1.Progress
-	116, // 38: curve.nbd.mds.v1.GetChangesReply.entries:type_name -> curve.nbd.mds.v1.GetChangesReply.Entry
-	100, // 39: curve.nbd.mds.v1.CopyList.copies:type_name -> curve.nbd.mds.v1.MetadataCopy
-	64,  // 40: curve.nbd.mds.v1.MetadataCopy.progress:type_name -> curve.nbd.mds.v1.Progress
-	117, // 41: curve.nbd.mds.v1.Explanation.servers:type_name -> curve.nbd.mds.v1.Explanation.Verdict
-	111, // 42: curve.nbd.mds.v1.RenewRequest.Open.stalls:type_name -> curve.nbd.mds.v1.RenewRequest.Stall
-	3,   // 43: curve.nbd.mds.v1.RenewReply.Update.volume:type_name -> curve.nbd.mds.v1.Volume
-	4,   // 44: curve.nbd.mds.v1.Meta.CreateVolume:input_type -> curve.nbd.mds.v1.CreateVolumeRequest
-	5,   // 45: curve.nbd.mds.v1.Meta.GetVolume:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	18,  // 46: curve.nbd.mds.v1.Meta.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
-	20,  // 47: curve.nbd.mds.v1.Meta.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
-	21,  // 48: curve.nbd.mds.v1.Meta.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
-	22,  // 49: curve.nbd.mds.v1.Meta.RenameVolume:input_type -> curve.nbd.mds.v1.RenameVolumeRequest
-	23,  // 50: curve.nbd.mds.v1.Meta.RemoveVolume:input_type -> curve.nbd.mds.v1.RemoveVolumeRequest
-	12,  // 51: curve.nbd.mds.v1.Meta.CutSnapshots:input_type -> curve.nbd.mds.v1.CutSnapshotsRequest
-	13,  // 52: curve.nbd.mds.v1.Meta.ListSnapshots:input_type -> curve.nbd.mds.v1.ListSnapshotsRequest
-	14,  // 53: curve.nbd.mds.v1.Meta.DropSnapshot:input_type -> curve.nbd.mds.v1.DropSnapshotRequest
-	16,  // 54: curve.nbd.mds.v1.Meta.MarkRollback:input_type -> curve.nbd.mds.v1.MarkRollbackRequest
-	6,   // 55: curve.nbd.mds.v1.Meta.CloneVolume:input_type -> curve.nbd.mds.v1.CloneVolumeRequest
-	7,   // 56: curve.nbd.mds.v1.Meta.ListKeptSources:input_type -> curve.nbd.mds.v1.ListKeptSourcesRequest
-	6,   // 57: curve.nbd.mds.v1.Meta.CloneKept:input_type -> curve.nbd.mds.v1.CloneVolumeRequest
-	8,   // 58: curve.nbd.mds.v1.Meta.CloneBackup:input_type -> curve.nbd.mds.v1.CloneBackupRequest
-	9,   // 59: curve.nbd.mds.v1.Meta.GetSource:input_type -> curve.nbd.mds.v1.GetSourceRequest
-	10,  // 60: curve.nbd.mds.v1.Meta.DetachSource:input_type -> curve.nbd.mds.v1.DetachSourceRequest
-	24,  // 61: curve.nbd.mds.v1.Meta.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
-	25,  // 62: curve.nbd.mds.v1.Meta.RecoverVolume:input_type -> curve.nbd.mds.v1.RecoverVolumeRequest
-	26,  // 63: curve.nbd.mds.v1.Meta.PurgeVolume:input_type -> curve.nbd.mds.v1.PurgeVolumeRequest
-	28,  // 64: curve.nbd.mds.v1.Meta.PurgeDone:input_type -> curve.nbd.mds.v1.PurgeDoneRequest
-	30,  // 65: curve.nbd.mds.v1.Meta.OpenVolume:input_type -> curve.nbd.mds.v1.OpenVolumeRequest
-	32,  // 66: curve.nbd.mds.v1.Meta.Renew:input_type -> curve.nbd.mds.v1.RenewRequest
-	36,  // 67: curve.nbd.mds.v1.Meta.KeepAlive:input_type -> curve.nbd.mds.v1.KeepAliveRequest
-	34,  // 68: curve.nbd.mds.v1.Meta.ResumeVolume:input_type -> curve.nbd.mds.v1.ResumeVolumeRequest
-	38,  // 69: curve.nbd.mds.v1.Meta.CloseVolume:input_type -> curve.nbd.mds.v1.CloseVolumeRequest
-	41,  // 70: curve.nbd.mds.v1.Meta.GetSegment:input_type -> curve.nbd.mds.v1.GetSegmentRequest
-	42,  // 71: curve.nbd.mds.v1.Meta.AllocateSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
-	43,  // 72: curve.nbd.mds.v1.Meta.ListSegments:input_type -> curve.nbd.mds.v1.ListSegmentsRequest
-	45,  // 73: curve.nbd.mds.v1.Meta.GetCopyset:input_type -> curve.nbd.mds.v1.GetCopysetRequest
-	48,  // 74: curve.nbd.mds.v1.Meta.GetRecord:input_type -> curve.nbd.mds.v1.GetRecordRequest
-	49,  // 75: curve.nbd.mds.v1.Meta.ListRecords:input_type -> curve.nbd.mds.v1.ListRecordsRequest
-	51,  // 76: curve.nbd.mds.v1.Meta.PutRecord:input_type -> curve.nbd.mds.v1.PutRecordRequest
-	53,  // 77: curve.nbd.mds.v1.Meta.DeleteRecord:input_type -> curve.nbd.mds.v1.DeleteRecordRequest
-	55,  // 78: curve.nbd.mds.v1.Meta.GetClusterID:input_type -> curve.nbd.mds.v1.GetClusterIDRequest
-	60,  // 79: curve.nbd.mds.v1.Topology.Register:input_type -> curve.nbd.mds.v1.RegisterRequest
-	63,  // 80: curve.nbd.mds.v1.Topology.Heartbeat:input_type -> curve.nbd.mds.v1.HeartbeatRequest
-	67,  // 81: curve.nbd.mds.v1.Topology.ListServers:input_type -> curve.nbd.mds.v1.ListServersRequest
-	68,  // 82: curve.nbd.mds.v1.Topology.ListCopysets:input_type -> curve.nbd.mds.v1.ListCopysetsRequest
-	71,  // 83: curve.nbd.mds.v1.Topology.CreateCopysets:input_type -> curve.nbd.mds.v1.CreateCopysetsRequest
-	73,  // 84: curve.nbd.mds.v1.Topology.RetireServer:input_type -> curve.nbd.mds.v1.RetireServerRequest
-	75,  // 85: curve.nbd.mds.v1.Topology.GetRestore:input_type -> curve.nbd.mds.v1.GetRestoreRequest
-	77,  // 86: curve.nbd.mds.v1.Topology.AcceptRestore:input_type -> curve.nbd.mds.v1.AcceptRestoreRequest
-	92,  // 87: curve.nbd.mds.v1.Topology.RecoverCopyset:input_type -> curve.nbd.mds.v1.RecoverCopysetRequest
-	94,  // 88: curve.nbd.mds.v1.Topology.ForgetServer:input_type -> curve.nbd.mds.v1.ForgetServerRequest
-	102, // 89: curve.nbd.mds.v1.Topology.MaintainServer:input_type -> curve.nbd.mds.v1.MaintainServerRequest
-	104, // 90: curve.nbd.mds.v1.Topology.ExplainCopyset:input_type -> curve.nbd.mds.v1.ExplainCopysetRequest
-	106, // 91: curve.nbd.mds.v1.Topology.SetSpeed:input_type -> curve.nbd.mds.v1.SetSpeedRequest
-	108, // 92: curve.nbd.mds.v1.Topology.RepairLost:input_type -> curve.nbd.mds.v1.RepairLostRequest
-	80,  // 93: curve.nbd.mds.v1.Members.Who:input_type -> curve.nbd.mds.v1.WhoRequest
-	82,  // 94: curve.nbd.mds.v1.Members.Join:input_type -> curve.nbd.mds.v1.JoinRequest
-	84,  // 95: curve.nbd.mds.v1.Members.HandOver:input_type -> curve.nbd.mds.v1.HandOverRequest
-	86,  // 96: curve.nbd.mds.v1.Members.Claim:input_type -> curve.nbd.mds.v1.ClaimRequest
-	88,  // 97: curve.nbd.mds.v1.Members.RemoveMember:input_type -> curve.nbd.mds.v1.RemoveMemberRequest
-	90,  // 98: curve.nbd.mds.v1.Members.GetFile:input_type -> curve.nbd.mds.v1.GetFileRequest
-	96,  // 99: curve.nbd.mds.v1.Members.GetChanges:input_type -> curve.nbd.mds.v1.GetChangesRequest
-	98,  // 100: curve.nbd.mds.v1.MetadataCopies.ListCopies:input_type -> curve.nbd.mds.v1.ListCopiesRequest
-	101, // 101: curve.nbd.mds.v1.MetadataCopies.GetCopy:input_type -> curve.nbd.mds.v1.GetCopyRequest
-	3,   // 102: curve.nbd.mds.v1.Meta.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 103: curve.nbd.mds.v1.Meta.GetVolume:output_type -> curve.nbd.mds.v1.Volume
-	19,  // 104: curve.nbd.mds.v1.Meta.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
-	3,   // 105: curve.nbd.mds.v1.Meta.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 106: curve.nbd.mds.v1.Meta.SetQos:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 107: curve.nbd.mds.v1.Meta.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 108: curve.nbd.mds.v1.Meta.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
-	19,  // 109: curve.nbd.mds.v1.Meta.CutSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
-	19,  // 110: curve.nbd.mds.v1.Meta.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
-	15,  // 111: curve.nbd.mds.v1.Meta.DropSnapshot:output_type -> curve.nbd.mds.v1.DropSnapshotReply
-	17,  // 112: curve.nbd.mds.v1.Meta.MarkRollback:output_type -> curve.nbd.mds.v1.MarkRollbackReply
-	3,   // 113: curve.nbd.mds.v1.Meta.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
-	19,  // 114: curve.nbd.mds.v1.Meta.ListKeptSources:output_type -> curve.nbd.mds.v1.VolumePage
-	3,   // 115: curve.nbd.mds.v1.Meta.CloneKept:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 116: curve.nbd.mds.v1.Meta.CloneBackup:output_type -> curve.nbd.mds.v1.Volume
-	3,   // 117: curve.nbd.mds.v1.Meta.GetSource:output_type -> curve.nbd.mds.v1.Volume
-	11,  // 118: curve.nbd.mds.v1.Meta.DetachSource:output_type -> curve.nbd.mds.v1.DetachSourceReply
-	19,  // 119: curve.nbd.mds.v1.Meta.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
-	3,   // 120: curve.nbd.mds.v1.Meta.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
-	27,  // 121: curve.nbd.mds.v1.Meta.PurgeVolume:output_type -> curve.nbd.mds.v1.PurgeVolumeReply
-	29,  // 122: curve.nbd.mds.v1.Meta.PurgeDone:output_type -> curve.nbd.mds.v1.PurgeDoneReply
-	31,  // 123: curve.nbd.mds.v1.Meta.OpenVolume:output_type -> curve.nbd.mds.v1.Lease
-	33,  // 124: curve.nbd.mds.v1.Meta.Renew:output_type -> curve.nbd.mds.v1.RenewReply
-	37,  // 125: curve.nbd.mds.v1.Meta.KeepAlive:output_type -> curve.nbd.mds.v1.KeepAliveReply
-	35,  // 126: curve.nbd.mds.v1.Meta.ResumeVolume:output_type -> curve.nbd.mds.v1.ResumeVolumeReply
-	39,  // 127: curve.nbd.mds.v1.Meta.CloseVolume:output_type -> curve.nbd.mds.v1.CloseVolumeReply
-	40,  // 128: curve.nbd.mds.v1.Meta.GetSegment:output_type -> curve.nbd.mds.v1.Segment
-	40,  // 129: curve.nbd.mds.v1.Meta.AllocateSegment:output_type -> curve.nbd.mds.v1.Segment
-	44,  // 130: curve.nbd.mds.v1.Meta.ListSegments:output_type -> curve.nbd.mds.v1.SegmentPage
-	46,  // 131: curve.nbd.mds.v1.Meta.GetCopyset:output_type -> curve.nbd.mds.v1.Copyset
-	47,  // 132: curve.nbd.mds.v1.Meta.GetRecord:output_type -> curve.nbd.mds.v1.Record
-	50,  // 133: curve.nbd.mds.v1.Meta.ListRecords:output_type -> curve.nbd.mds.v1.RecordPage
-	52,  // 134: curve.nbd.mds.v1.Meta.PutRecord:output_type -> curve.nbd.mds.v1.PutRecordReply
-	54,  // 135: curve.nbd.mds.v1.Meta.DeleteRecord:output_type -> curve.nbd.mds.v1.DeleteRecordReply
-	56,  // 136: curve.nbd.mds.v1.Meta.GetClusterID:output_type -> curve.nbd.mds.v1.ClusterID
-	57,  // 137: curve.nbd.mds.v1.Topology.Register:output_type -> curve.nbd.mds.v1.Server
-	66,  // 138: curve.nbd.mds.v1.Topology.Heartbeat:output_type -> curve.nbd.mds.v1.HeartbeatReply
-	59,  // 139: curve.nbd.mds.v1.Topology.ListServers:output_type -> curve.nbd.mds.v1.ServerList
-	70,  // 140: curve.nbd.mds.v1.Topology.ListCopysets:output_type -> curve.nbd.mds.v1.CopysetList
-	72,  // 141: curve.nbd.mds.v1.Topology.CreateCopysets:output_type -> curve.nbd.mds.v1.CreateCopysetsReply
-	74,  // 142: curve.nbd.mds.v1.Topology.RetireServer:output_type -> curve.nbd.mds.v1.RetireServerReply
-	76,  // 143: curve.nbd.mds.v1.Topology.GetRestore:output_type -> curve.nbd.mds.v1.Restore
-	78,  // 144: curve.nbd.mds.v1.Topology.AcceptRestore:output_type -> curve.nbd.mds.v1.AcceptRestoreReply
-	93,  // 145: curve.nbd.mds.v1.Topology.RecoverCopyset:output_type -> curve.nbd.mds.v1.Recovery
-	95,  // 146: curve.nbd.mds.v1.Topology.ForgetServer:output_type -> curve.nbd.mds.v1.ForgetServerReply
-	103, // 147: curve.nbd.mds.v1.Topology.MaintainServer:output_type -> curve.nbd.mds.v1.MaintainServerReply
-	105, // 148: curve.nbd.mds.v1.Topology.ExplainCopyset:output_type -> curve.nbd.mds.v1.Explanation
-	107, // 149: curve.nbd.mds.v1.Topology.SetSpeed:output_type -> curve.nbd.mds.v1.SetSpeedReply
-	109, // 150: curve.nbd.mds.v1.Topology.RepairLost:output_type -> curve.nbd.mds.v1.RepairLostReply
-	81,  // 151: curve.nbd.mds.v1.Members.Who:output_type -> curve.nbd.mds.v1.MemberList
-	83,  // 152: curve.nbd.mds.v1.Members.Join:output_type -> curve.nbd.mds.v1.JoinReply
-	85,  // 153: curve.nbd.mds.v1.Members.HandOver:output_type -> curve.nbd.mds.v1.HandOverReply
-	87,  // 154: curve.nbd.mds.v1.Members.Claim:output_type -> curve.nbd.mds.v1.ClaimReply
-	89,  // 155: curve.nbd.mds.v1.Members.RemoveMember:output_type -> curve.nbd.mds.v1.RemoveMemberReply
-	91,  // 156: curve.nbd.mds.v1.Members.GetFile:output_type -> curve.nbd.mds.v1.FilePart
-	97,  // 157: curve.nbd.mds.v1.Members.GetChanges:output_type -> curve.nbd.mds.v1.GetChangesReply
-	99,  // 158: curve.nbd.mds.v1.MetadataCopies.ListCopies:output_type -> curve.nbd.mds.v1.CopyList
-	91,  // 159: curve.nbd.mds.v1.MetadataCopies.GetCopy:output_type -> curve.nbd.mds.v1.FilePart
-	102, // [102:160] is the sub-list for method output_type
-	44,  // [44:102] is the sub-list for method input_type
+	111, // 10: curve.nbd.mds.v1.RenewRequest.opens:type_name -> curve.nbd.mds.v1.RenewRequest.Open
+	113, // 11: curve.nbd.mds.v1.RenewReply.updates:type_name -> curve.nbd.mds.v1.RenewReply.Update
+	41,  // 12: curve.nbd.mds.v1.ResumeVolumeRequest.segments:type_name -> curve.nbd.mds.v1.Segment
+	4,   // 13: curve.nbd.mds.v1.ResumeVolumeRequest.opened:type_name -> curve.nbd.mds.v1.Volume
+	41,  // 14: curve.nbd.mds.v1.SegmentPage.segments:type_name -> curve.nbd.mds.v1.Segment
+	48,  // 15: curve.nbd.mds.v1.RecordPage.records:type_name -> curve.nbd.mds.v1.Record
+	59,  // 16: curve.nbd.mds.v1.Server.pool:type_name -> curve.nbd.mds.v1.PoolInfo
+	58,  // 17: curve.nbd.mds.v1.ServerList.servers:type_name -> curve.nbd.mds.v1.Server
+	65,  // 18: curve.nbd.mds.v1.RegisterRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	59,  // 19: curve.nbd.mds.v1.RegisterRequest.pool:type_name -> curve.nbd.mds.v1.PoolInfo
+	63,  // 20: curve.nbd.mds.v1.ReplicaReport.lost:type_name -> curve.nbd.mds.v1.LostRange
+	62,  // 21: curve.nbd.mds.v1.HeartbeatRequest.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	65,  // 22: curve.nbd.mds.v1.HeartbeatRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	58,  // 23: curve.nbd.mds.v1.HeartbeatReply.servers:type_name -> curve.nbd.mds.v1.Server
+	66,  // 24: curve.nbd.mds.v1.HeartbeatReply.instructions:type_name -> curve.nbd.mds.v1.Instruction
+	65,  // 25: curve.nbd.mds.v1.HeartbeatReply.metadata:type_name -> curve.nbd.mds.v1.Progress
+	47,  // 26: curve.nbd.mds.v1.CopysetDescription.copyset:type_name -> curve.nbd.mds.v1.Copyset
+	62,  // 27: curve.nbd.mds.v1.CopysetDescription.replicas:type_name -> curve.nbd.mds.v1.ReplicaReport
+	70,  // 28: curve.nbd.mds.v1.CopysetList.copysets:type_name -> curve.nbd.mds.v1.CopysetDescription
+	59,  // 29: curve.nbd.mds.v1.CopysetList.pools:type_name -> curve.nbd.mds.v1.PoolInfo
+	116, // 30: curve.nbd.mds.v1.Restore.newer:type_name -> curve.nbd.mds.v1.Restore.NewerChunks
+	115, // 31: curve.nbd.mds.v1.Restore.obsolete:type_name -> curve.nbd.mds.v1.Restore.ObsoleteRecord
+	114, // 32: curve.nbd.mds.v1.Restore.kept:type_name -> curve.nbd.mds.v1.Restore.KeptData
+	114, // 33: curve.nbd.mds.v1.Restore.held:type_name -> curve.nbd.mds.v1.Restore.KeptData
+	65,  // 34: curve.nbd.mds.v1.WhoRequest.metadata:type_name -> curve.nbd.mds.v1.Progress
+	80,  // 35: curve.nbd.mds.v1.MemberList.members:type_name -> curve.nbd.mds.v1.Member
+	80,  // 36: curve.nbd.mds.v1.JoinReply.members:type_name -> curve.nbd.mds.v1.Member
+	65,  // 37: curve.nbd.mds.v1.GetChangesReply.now:type_name -> curve.nbd.mds.v1.Progress
+	117, // 38: curve.nbd.mds.v1.GetChangesReply.entries:type_name -> curve.nbd.mds.v1.GetChangesReply.Entry
+	101, // 39: curve.nbd.mds.v1.CopyList.copies:type_name -> curve.nbd.mds.v1.MetadataCopy
+	65,  // 40: curve.nbd.mds.v1.MetadataCopy.progress:type_name -> curve.nbd.mds.v1.Progress
+	118, // 41: curve.nbd.mds.v1.Explanation.servers:type_name -> curve.nbd.mds.v1.Explanation.Verdict
+	112, // 42: curve.nbd.mds.v1.RenewRequest.Open.stalls:type_name -> curve.nbd.mds.v1.RenewRequest.Stall
+	4,   // 43: curve.nbd.mds.v1.RenewReply.Update.volume:type_name -> curve.nbd.mds.v1.Volume
+	5,   // 44: curve.nbd.mds.v1.Meta.CreateVolume:input_type -> curve.nbd.mds.v1.CreateVolumeRequest
+	6,   // 45: curve.nbd.mds.v1.Meta.GetVolume:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	19,  // 46: curve.nbd.mds.v1.Meta.ListVolumes:input_type -> curve.nbd.mds.v1.ListVolumesRequest
+	21,  // 47: curve.nbd.mds.v1.Meta.ResizeVolume:input_type -> curve.nbd.mds.v1.ResizeVolumeRequest
+	22,  // 48: curve.nbd.mds.v1.Meta.SetQos:input_type -> curve.nbd.mds.v1.SetQosRequest
+	23,  // 49: curve.nbd.mds.v1.Meta.RenameVolume:input_type -> curve.nbd.mds.v1.RenameVolumeRequest
+	24,  // 50: curve.nbd.mds.v1.Meta.RemoveVolume:input_type -> curve.nbd.mds.v1.RemoveVolumeRequest
+	13,  // 51: curve.nbd.mds.v1.Meta.CutSnapshots:input_type -> curve.nbd.mds.v1.CutSnapshotsRequest
+	14,  // 52: curve.nbd.mds.v1.Meta.ListSnapshots:input_type -> curve.nbd.mds.v1.ListSnapshotsRequest
+	15,  // 53: curve.nbd.mds.v1.Meta.DropSnapshot:input_type -> curve.nbd.mds.v1.DropSnapshotRequest
+	17,  // 54: curve.nbd.mds.v1.Meta.MarkRollback:input_type -> curve.nbd.mds.v1.MarkRollbackRequest
+	7,   // 55: curve.nbd.mds.v1.Meta.CloneVolume:input_type -> curve.nbd.mds.v1.CloneVolumeRequest
+	8,   // 56: curve.nbd.mds.v1.Meta.ListKeptSources:input_type -> curve.nbd.mds.v1.ListKeptSourcesRequest
+	7,   // 57: curve.nbd.mds.v1.Meta.CloneKept:input_type -> curve.nbd.mds.v1.CloneVolumeRequest
+	9,   // 58: curve.nbd.mds.v1.Meta.CloneBackup:input_type -> curve.nbd.mds.v1.CloneBackupRequest
+	10,  // 59: curve.nbd.mds.v1.Meta.GetSource:input_type -> curve.nbd.mds.v1.GetSourceRequest
+	11,  // 60: curve.nbd.mds.v1.Meta.DetachSource:input_type -> curve.nbd.mds.v1.DetachSourceRequest
+	25,  // 61: curve.nbd.mds.v1.Meta.ListRecycled:input_type -> curve.nbd.mds.v1.ListRecycledRequest
+	26,  // 62: curve.nbd.mds.v1.Meta.RecoverVolume:input_type -> curve.nbd.mds.v1.RecoverVolumeRequest
+	27,  // 63: curve.nbd.mds.v1.Meta.PurgeVolume:input_type -> curve.nbd.mds.v1.PurgeVolumeRequest
+	29,  // 64: curve.nbd.mds.v1.Meta.PurgeDone:input_type -> curve.nbd.mds.v1.PurgeDoneRequest
+	31,  // 65: curve.nbd.mds.v1.Meta.OpenVolume:input_type -> curve.nbd.mds.v1.OpenVolumeRequest
+	33,  // 66: curve.nbd.mds.v1.Meta.Renew:input_type -> curve.nbd.mds.v1.RenewRequest
+	37,  // 67: curve.nbd.mds.v1.Meta.KeepAlive:input_type -> curve.nbd.mds.v1.KeepAliveRequest
+	35,  // 68: curve.nbd.mds.v1.Meta.ResumeVolume:input_type -> curve.nbd.mds.v1.ResumeVolumeRequest
+	39,  // 69: curve.nbd.mds.v1.Meta.CloseVolume:input_type -> curve.nbd.mds.v1.CloseVolumeRequest
+	42,  // 70: curve.nbd.mds.v1.Meta.GetSegment:input_type -> curve.nbd.mds.v1.GetSegmentRequest
+	43,  // 71: curve.nbd.mds.v1.Meta.AllocateSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
+	44,  // 72: curve.nbd.mds.v1.Meta.ListSegments:input_type -> curve.nbd.mds.v1.ListSegmentsRequest
+	46,  // 73: curve.nbd.mds.v1.Meta.GetCopyset:input_type -> curve.nbd.mds.v1.GetCopysetRequest
+	49,  // 74: curve.nbd.mds.v1.Meta.GetRecord:input_type -> curve.nbd.mds.v1.GetRecordRequest
+	50,  // 75: curve.nbd.mds.v1.Meta.ListRecords:input_type -> curve.nbd.mds.v1.ListRecordsRequest
+	52,  // 76: curve.nbd.mds.v1.Meta.PutRecord:input_type -> curve.nbd.mds.v1.PutRecordRequest
+	54,  // 77: curve.nbd.mds.v1.Meta.DeleteRecord:input_type -> curve.nbd.mds.v1.DeleteRecordRequest
+	56,  // 78: curve.nbd.mds.v1.Meta.GetClusterID:input_type -> curve.nbd.mds.v1.GetClusterIDRequest
+	61,  // 79: curve.nbd.mds.v1.Topology.Register:input_type -> curve.nbd.mds.v1.RegisterRequest
+	64,  // 80: curve.nbd.mds.v1.Topology.Heartbeat:input_type -> curve.nbd.mds.v1.HeartbeatRequest
+	68,  // 81: curve.nbd.mds.v1.Topology.ListServers:input_type -> curve.nbd.mds.v1.ListServersRequest
+	69,  // 82: curve.nbd.mds.v1.Topology.ListCopysets:input_type -> curve.nbd.mds.v1.ListCopysetsRequest
+	72,  // 83: curve.nbd.mds.v1.Topology.CreateCopysets:input_type -> curve.nbd.mds.v1.CreateCopysetsRequest
+	74,  // 84: curve.nbd.mds.v1.Topology.RetireServer:input_type -> curve.nbd.mds.v1.RetireServerRequest
+	76,  // 85: curve.nbd.mds.v1.Topology.GetRestore:input_type -> curve.nbd.mds.v1.GetRestoreRequest
+	78,  // 86: curve.nbd.mds.v1.Topology.AcceptRestore:input_type -> curve.nbd.mds.v1.AcceptRestoreRequest
+	93,  // 87: curve.nbd.mds.v1.Topology.RecoverCopyset:input_type -> curve.nbd.mds.v1.RecoverCopysetRequest
+	95,  // 88: curve.nbd.mds.v1.Topology.ForgetServer:input_type -> curve.nbd.mds.v1.ForgetServerRequest
+	103, // 89: curve.nbd.mds.v1.Topology.MaintainServer:input_type -> curve.nbd.mds.v1.MaintainServerRequest
+	105, // 90: curve.nbd.mds.v1.Topology.ExplainCopyset:input_type -> curve.nbd.mds.v1.ExplainCopysetRequest
+	107, // 91: curve.nbd.mds.v1.Topology.SetSpeed:input_type -> curve.nbd.mds.v1.SetSpeedRequest
+	109, // 92: curve.nbd.mds.v1.Topology.RepairLost:input_type -> curve.nbd.mds.v1.RepairLostRequest
+	81,  // 93: curve.nbd.mds.v1.Members.Who:input_type -> curve.nbd.mds.v1.WhoRequest
+	83,  // 94: curve.nbd.mds.v1.Members.Join:input_type -> curve.nbd.mds.v1.JoinRequest
+	85,  // 95: curve.nbd.mds.v1.Members.HandOver:input_type -> curve.nbd.mds.v1.HandOverRequest
+	87,  // 96: curve.nbd.mds.v1.Members.Claim:input_type -> curve.nbd.mds.v1.ClaimRequest
+	89,  // 97: curve.nbd.mds.v1.Members.RemoveMember:input_type -> curve.nbd.mds.v1.RemoveMemberRequest
+	91,  // 98: curve.nbd.mds.v1.Members.GetFile:input_type -> curve.nbd.mds.v1.GetFileRequest
+	97,  // 99: curve.nbd.mds.v1.Members.GetChanges:input_type -> curve.nbd.mds.v1.GetChangesRequest
+	1,   // 100: curve.nbd.mds.v1.Members.ShareKeys:input_type -> curve.nbd.mds.v1.StoreKeys
+	99,  // 101: curve.nbd.mds.v1.MetadataCopies.ListCopies:input_type -> curve.nbd.mds.v1.ListCopiesRequest
+	102, // 102: curve.nbd.mds.v1.MetadataCopies.GetCopy:input_type -> curve.nbd.mds.v1.GetCopyRequest
+	4,   // 103: curve.nbd.mds.v1.Meta.CreateVolume:output_type -> curve.nbd.mds.v1.Volume
+	4,   // 104: curve.nbd.mds.v1.Meta.GetVolume:output_type -> curve.nbd.mds.v1.Volume
+	20,  // 105: curve.nbd.mds.v1.Meta.ListVolumes:output_type -> curve.nbd.mds.v1.VolumePage
+	4,   // 106: curve.nbd.mds.v1.Meta.ResizeVolume:output_type -> curve.nbd.mds.v1.Volume
+	4,   // 107: curve.nbd.mds.v1.Meta.SetQos:output_type -> curve.nbd.mds.v1.Volume
+	4,   // 108: curve.nbd.mds.v1.Meta.RenameVolume:output_type -> curve.nbd.mds.v1.Volume
+	4,   // 109: curve.nbd.mds.v1.Meta.RemoveVolume:output_type -> curve.nbd.mds.v1.Volume
+	20,  // 110: curve.nbd.mds.v1.Meta.CutSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	20,  // 111: curve.nbd.mds.v1.Meta.ListSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	16,  // 112: curve.nbd.mds.v1.Meta.DropSnapshot:output_type -> curve.nbd.mds.v1.DropSnapshotReply
+	18,  // 113: curve.nbd.mds.v1.Meta.MarkRollback:output_type -> curve.nbd.mds.v1.MarkRollbackReply
+	4,   // 114: curve.nbd.mds.v1.Meta.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
+	20,  // 115: curve.nbd.mds.v1.Meta.ListKeptSources:output_type -> curve.nbd.mds.v1.VolumePage
+	4,   // 116: curve.nbd.mds.v1.Meta.CloneKept:output_type -> curve.nbd.mds.v1.Volume
+	4,   // 117: curve.nbd.mds.v1.Meta.CloneBackup:output_type -> curve.nbd.mds.v1.Volume
+	4,   // 118: curve.nbd.mds.v1.Meta.GetSource:output_type -> curve.nbd.mds.v1.Volume
+	12,  // 119: curve.nbd.mds.v1.Meta.DetachSource:output_type -> curve.nbd.mds.v1.DetachSourceReply
+	20,  // 120: curve.nbd.mds.v1.Meta.ListRecycled:output_type -> curve.nbd.mds.v1.VolumePage
+	4,   // 121: curve.nbd.mds.v1.Meta.RecoverVolume:output_type -> curve.nbd.mds.v1.Volume
+	28,  // 122: curve.nbd.mds.v1.Meta.PurgeVolume:output_type -> curve.nbd.mds.v1.PurgeVolumeReply
+	30,  // 123: curve.nbd.mds.v1.Meta.PurgeDone:output_type -> curve.nbd.mds.v1.PurgeDoneReply
+	32,  // 124: curve.nbd.mds.v1.Meta.OpenVolume:output_type -> curve.nbd.mds.v1.Lease
+	34,  // 125: curve.nbd.mds.v1.Meta.Renew:output_type -> curve.nbd.mds.v1.RenewReply
+	38,  // 126: curve.nbd.mds.v1.Meta.KeepAlive:output_type -> curve.nbd.mds.v1.KeepAliveReply
+	36,  // 127: curve.nbd.mds.v1.Meta.ResumeVolume:output_type -> curve.nbd.mds.v1.ResumeVolumeReply
+	40,  // 128: curve.nbd.mds.v1.Meta.CloseVolume:output_type -> curve.nbd.mds.v1.CloseVolumeReply
+	41,  // 129: curve.nbd.mds.v1.Meta.GetSegment:output_type -> curve.nbd.mds.v1.Segment
+	41,  // 130: curve.nbd.mds.v1.Meta.AllocateSegment:output_type -> curve.nbd.mds.v1.Segment
+	45,  // 131: curve.nbd.mds.v1.Meta.ListSegments:output_type -> curve.nbd.mds.v1.SegmentPage
+	47,  // 132: curve.nbd.mds.v1.Meta.GetCopyset:output_type -> curve.nbd.mds.v1.Copyset
+	48,  // 133: curve.nbd.mds.v1.Meta.GetRecord:output_type -> curve.nbd.mds.v1.Record
+	51,  // 134: curve.nbd.mds.v1.Meta.ListRecords:output_type -> curve.nbd.mds.v1.RecordPage
+	53,  // 135: curve.nbd.mds.v1.Meta.PutRecord:output_type -> curve.nbd.mds.v1.PutRecordReply
+	55,  // 136: curve.nbd.mds.v1.Meta.DeleteRecord:output_type -> curve.nbd.mds.v1.DeleteRecordReply
+	57,  // 137: curve.nbd.mds.v1.Meta.GetClusterID:output_type -> curve.nbd.mds.v1.ClusterID
+	58,  // 138: curve.nbd.mds.v1.Topology.Register:output_type -> curve.nbd.mds.v1.Server
+	67,  // 139: curve.nbd.mds.v1.Topology.Heartbeat:output_type -> curve.nbd.mds.v1.HeartbeatReply
+	60,  // 140: curve.nbd.mds.v1.Topology.ListServers:output_type -> curve.nbd.mds.v1.ServerList
+	71,  // 141: curve.nbd.mds.v1.Topology.ListCopysets:output_type -> curve.nbd.mds.v1.CopysetList
+	73,  // 142: curve.nbd.mds.v1.Topology.CreateCopysets:output_type -> curve.nbd.mds.v1.CreateCopysetsReply
+	75,  // 143: curve.nbd.mds.v1.Topology.RetireServer:output_type -> curve.nbd.mds.v1.RetireServerReply
+	77,  // 144: curve.nbd.mds.v1.Topology.GetRestore:output_type -> curve.nbd.mds.v1.Restore
+	79,  // 145: curve.nbd.mds.v1.Topology.AcceptRestore:output_type -> curve.nbd.mds.v1.AcceptRestoreReply
+	94,  // 146: curve.nbd.mds.v1.Topology.RecoverCopyset:output_type -> curve.nbd.mds.v1.Recovery
+	96,  // 147: curve.nbd.mds.v1.Topology.ForgetServer:output_type -> curve.nbd.mds.v1.ForgetServerReply
+	104, // 148: curve.nbd.mds.v1.Topology.MaintainServer:output_type -> curve.nbd.mds.v1.MaintainServerReply
+	106, // 149: curve.nbd.mds.v1.Topology.ExplainCopyset:output_type -> curve.nbd.mds.v1.Explanation
+	108, // 150: curve.nbd.mds.v1.Topology.SetSpeed:output_type -> curve.nbd.mds.v1.SetSpeedReply
+	110, // 151: curve.nbd.mds.v1.Topology.RepairLost:output_type -> curve.nbd.mds.v1.RepairLostReply
+	82,  // 152: curve.nbd.mds.v1.Members.Who:output_type -> curve.nbd.mds.v1.MemberList
+	84,  // 153: curve.nbd.mds.v1.Members.Join:output_type -> curve.nbd.mds.v1.JoinReply
+	86,  // 154: curve.nbd.mds.v1.Members.HandOver:output_type -> curve.nbd.mds.v1.HandOverReply
+	88,  // 155: curve.nbd.mds.v1.Members.Claim:output_type -> curve.nbd.mds.v1.ClaimReply
+	90,  // 156: curve.nbd.mds.v1.Members.RemoveMember:output_type -> curve.nbd.mds.v1.RemoveMemberReply
+	92,  // 157: curve.nbd.mds.v1.Members.GetFile:output_type -> curve.nbd.mds.v1.FilePart
+	98,  // 158: curve.nbd.mds.v1.Members.GetChanges:output_type -> curve.nbd.mds.v1.GetChangesReply
+	1,   // 159: curve.nbd.mds.v1.Members.ShareKeys:output_type -> curve.nbd.mds.v1.StoreKeys
+	100, // 160: curve.nbd.mds.v1.MetadataCopies.ListCopies:output_type -> curve.nbd.mds.v1.CopyList
+	92,  // 161: curve.nbd.mds.v1.MetadataCopies.GetCopy:output_type -> curve.nbd.mds.v1.FilePart
+	103, // [103:162] is the sub-list for method output_type
+	44,  // [44:103] is the sub-list for method input_type
 	44,  // [44:44] is the sub-list for extension type_name
 	44,  // [44:44] is the sub-list for extension extendee
 	0,   // [0:44] is the sub-list for field type_name
@@ -8725,7 +8786,7 @@ func file_backend_pb_mds_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_mds_proto_rawDesc), len(file_backend_pb_mds_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   117,
+			NumMessages:   118,
 			NumExtensions: 0,
 			NumServices:   4,
 		},

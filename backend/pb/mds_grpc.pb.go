@@ -2073,6 +2073,7 @@ const (
 	Members_RemoveMember_FullMethodName = "/curve.nbd.mds.v1.Members/RemoveMember"
 	Members_GetFile_FullMethodName      = "/curve.nbd.mds.v1.Members/GetFile"
 	Members_GetChanges_FullMethodName   = "/curve.nbd.mds.v1.Members/GetChanges"
+	Members_ShareKeys_FullMethodName    = "/curve.nbd.mds.v1.Members/ShareKeys"
 )
 
 // MembersClient is the client API for Members service.
@@ -2095,6 +2096,8 @@ type MembersClient interface {
 	GetFile(ctx context.Context, in *GetFileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FilePart], error)
 	// GetChanges keeps the copy of a chunkserver up to date.
 	GetChanges(ctx context.Context, in *GetChangesRequest, opts ...grpc.CallOption) (*GetChangesReply, error)
+	// ShareKeys gives an MDS the caller's store keys, and returns all that it has.
+	ShareKeys(ctx context.Context, in *StoreKeys, opts ...grpc.CallOption) (*StoreKeys, error)
 }
 
 type membersClient struct {
@@ -2184,6 +2187,16 @@ func (c *membersClient) GetChanges(ctx context.Context, in *GetChangesRequest, o
 	return out, nil
 }
 
+func (c *membersClient) ShareKeys(ctx context.Context, in *StoreKeys, opts ...grpc.CallOption) (*StoreKeys, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StoreKeys)
+	err := c.cc.Invoke(ctx, Members_ShareKeys_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MembersServer is the server API for Members service.
 // All implementations must embed UnimplementedMembersServer
 // for forward compatibility.
@@ -2204,6 +2217,8 @@ type MembersServer interface {
 	GetFile(*GetFileRequest, grpc.ServerStreamingServer[FilePart]) error
 	// GetChanges keeps the copy of a chunkserver up to date.
 	GetChanges(context.Context, *GetChangesRequest) (*GetChangesReply, error)
+	// ShareKeys gives an MDS the caller's store keys, and returns all that it has.
+	ShareKeys(context.Context, *StoreKeys) (*StoreKeys, error)
 	mustEmbedUnimplementedMembersServer()
 }
 
@@ -2234,6 +2249,9 @@ func (UnimplementedMembersServer) GetFile(*GetFileRequest, grpc.ServerStreamingS
 }
 func (UnimplementedMembersServer) GetChanges(context.Context, *GetChangesRequest) (*GetChangesReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method GetChanges not implemented")
+}
+func (UnimplementedMembersServer) ShareKeys(context.Context, *StoreKeys) (*StoreKeys, error) {
+	return nil, status.Error(codes.Unimplemented, "method ShareKeys not implemented")
 }
 func (UnimplementedMembersServer) mustEmbedUnimplementedMembersServer() {}
 func (UnimplementedMembersServer) testEmbeddedByValue()                 {}
@@ -2375,6 +2393,24 @@ func _Members_GetChanges_Handler(srv interface{}, ctx context.Context, dec func(
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Members_ShareKeys_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StoreKeys)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MembersServer).ShareKeys(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Members_ShareKeys_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MembersServer).ShareKeys(ctx, req.(*StoreKeys))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Members_ServiceDesc is the grpc.ServiceDesc for Members service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -2405,6 +2441,10 @@ var Members_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GetChanges",
 			Handler:    _Members_GetChanges_Handler,
+		},
+		{
+			MethodName: "ShareKeys",
+			Handler:    _Members_ShareKeys_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{

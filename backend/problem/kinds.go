@@ -19,6 +19,7 @@ const (
 	MetadataLost           Kind = "metadata-lost"
 	MetadataRestored       Kind = "metadata-restored"
 	MetadataBackupFailing  Kind = "metadata-backup-failing"
+	StoreKeyMissing        Kind = "store-key-missing"
 	ChunkserverDown        Kind = "chunkserver-down"
 	ChunkserverLate        Kind = "chunkserver-late"
 	ChunkserverUnknown     Kind = "chunkserver-unknown"
@@ -108,7 +109,7 @@ var bySeverity = map[Severity][]Kind{
 		VolumeStalled, VolumeErrors, VolumeLost, ClientOutdated, VolumeUnmapped, SourceAway, CurveBSRefusal,
 	},
 	Degraded: {
-		MachineDown, MDSDown, MDSNoVote, MDSDiverged, MetadataRestored, MetadataBackupFailing,
+		MachineDown, MDSDown, MDSNoVote, MDSDiverged, MetadataRestored, MetadataBackupFailing, StoreKeyMissing,
 		ChunkserverDown, ChunkserverLate, ChunkserverUnknown, ChunkserverUnheard, ChunkserverUnreachable, RepairPaused, ServerFailed,
 		GatewayDown, GatewayNotServing, PortalGroupShared, PathStandby, ClockSkew,
 		DiskFailing, DiskHung, DiskSlow, DiskFull, DiskNearlyFull, StorageFull, DamageFound,

@@ -155,7 +155,7 @@ func (s *Status) judgeMember(m MDS) (found []Problem) {
 		add(problem.MDSNoVote, "", " has no vote yet", "it has a copy of the metadata, but cannot take over: only an odd number votes", "have another MDS join")
 	default:
 		for _, p := range m.reported.All() {
-			if p.Subject.Type == problem.Volume { // The MDS only tells of it, and is well itself.
+			if p.Subject.Type == problem.Volume || p.Subject.Type == problem.Cluster { // The MDS only tells of it, and is well itself.
 				found = append(found, p)
 				continue
 			}

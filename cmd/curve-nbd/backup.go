@@ -35,8 +35,8 @@ target. For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and, unless it is
 Amazon's, AWS_ENDPOINT_URL, or use a profile of the AWS tools. A BACKUP is
 VOLUME/latest, VOLUME/SNAPSHOT, or a name from the list.
 
-   curve-nbd backup create pg-data@monday --to s3://bucket/prefix
-   curve-nbd backup restore s3://bucket/prefix pg-data/latest pg-data-2`,
+   curve-nbd backup create pg-data@monday --to s3://bucket/prefix --key-file backup.key
+   curve-nbd backup restore s3://bucket/prefix pg-data/latest pg-data-2 --key-file backup.key`,
 		Subcommands: []*cli.Command{
 			backupCreateCommand(),
 			backupListCommand(),
@@ -57,12 +57,14 @@ func backupCreateCommand() *cli.Command {
 		ArgsUsage: "VOLUME[@SNAPSHOT]",
 		Description: `The volume may be in use. Without @SNAPSHOT it gets a snapshot backup-..., which stays
 until the next backup. While the last backup's snapshot exists, only changes are read.
-The first backup to a place decides whether all are encrypted there.
+The first backup to a place decides whether all are encrypted there. On S3 it needs
+--key-file or --no-encryption.
 
    curve-nbd backup create pg-data --to /mnt/backups
    curve-nbd backup create pg-data@monday --to s3://bucket/prefix --key-file backup.key`,
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringFlag{Name: "to", Usage: "keep it in `PLACE`: s3://BUCKET/PREFIX, a directory, or a backup target"},
+			noEncryptionFlag(),
 		}, placeFlags(), taskFlags()),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {

@@ -41,8 +41,16 @@ func placeFlags() []cli.Flag {
 	}
 }
 
+// noEncryptionFlag is for the commands that can make a new place.
+func noEncryptionFlag() cli.Flag {
+	return &cli.BoolFlag{Name: "no-encryption", Usage: "let a new place on S3 be without a key, so that whoever has the bucket can read the backups"}
+}
+
 // backupPlace reads s3://BUCKET/PREFIX, a directory, or the name of a target.
 func backupPlace(ctx *cli.Context, text string) (p *controlpb.BackupPlace, err error) {
+	if ctx.Bool("no-encryption") && ctx.IsSet("key-file") {
+		return nil, usage.Errorf("give --key-file or --no-encryption, not both")
+	}
 	p = &controlpb.BackupPlace{}
 	switch dir := strings.TrimPrefix(text, "file://"); {
 	case strings.HasPrefix(text, "s3://"):
@@ -57,7 +65,7 @@ func backupPlace(ctx *cli.Context, text string) (p *controlpb.BackupPlace, err e
 			}
 		}
 	default:
-		for _, f := range placeFlags() {
+		for _, f := range append(placeFlags(), noEncryptionFlag()) {
 			if name := f.Names()[0]; ctx.IsSet(name) {
 				return nil, usage.Errorf("--%s does not go with the name of a target, which has its own; a directory is written ./%s", name, text)
 			}
@@ -66,6 +74,9 @@ func backupPlace(ctx *cli.Context, text string) (p *controlpb.BackupPlace, err e
 	}
 	if err == nil && ctx.IsSet("key-file") {
 		p.Key, err = readBackupKey(ctx)
+	}
+	if err == nil {
+		p.NoEncryption = ctx.Bool("no-encryption")
 	}
 	return p, err
 }

@@ -24,12 +24,13 @@ and schedules need one.
 			ArgsUsage: "NAME PLACE",
 			Description: `Stores the credentials and the key in the metadata. No command shows them again, so
 keep a copy of the key on another machine. To change the credentials, repeat the command.
-The target keeps its key, and its endpoint and region unless you give others.
+The target keeps its key, and its endpoint and region unless you give others. A new
+place on S3 needs --key-file or --no-encryption.
 
    curve-nbd backup target add nas /mnt/backups
    curve-nbd backup target add offsite s3://bucket/prefix \
       --endpoint https://s3.example.com --secret-file s3.env --key-file backup.key`,
-			Flags:  resultFlags(placeFlags()...),
+			Flags:  resultFlags(append(placeFlags(), noEncryptionFlag())...),
 			Action: atPlace(addBackupTarget),
 		}, {
 			Name:    "list",

@@ -25,7 +25,7 @@ const (
 
 // anyMayImport are the small packages at the bottom. internal/attach is a part of the contract between front ends and backends.
 var anyMayImport = []string{
-	"backend/await", "backend/textfile", "backend/internal/rare", "backend/problem",
+	"backend/await", "backend/textfile", "backend/internal/rare", "backend/problem", "backend/storekey",
 	"internal/accept", "internal/attach", "internal/copier", "internal/gpt", "internal/localuser", "internal/moves", "internal/onset", "internal/pairing", "internal/planted", "internal/progress", "internal/strictjson", "internal/timing", "internal/waits",
 }
 
@@ -64,6 +64,7 @@ var mayImport = map[string][]string{
 	"backend/socket":              {},
 	"backend/records":             {"backend"},
 	"backend/textfile":            {"backend"},
+	"backend/storekey":            {"backend", "backend/disk"},
 	"backend/await":               {},
 	"backend/problem":             {},
 	"backend/internal/each":       {},

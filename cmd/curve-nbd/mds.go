@@ -48,7 +48,7 @@ A second one copies all metadata but has no vote before a third joins: two would
 still when either fails. Copysets are made as soon as --min-servers chunkservers have
 joined. On another machine than the first MDS, its first start needs --token FILE: see
 curve-nbd token create.`,
-		Flags:  slices.Concat(mdsFlags(), linkFlags(), backupFlags(), logFlags()),
+		Flags:  slices.Concat(mdsFlags(), linkFlags(), []cli.Flag{storeKeyFlag()}, backupFlags(), logFlags()),
 		Action: runMDS,
 		Subcommands: []*cli.Command{
 			mdsInitCommand(),

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// This test's own program links all that curve-nbd does, and no further module.
+// This test's own program links all that curve-nbd does, and besides only the modules with which other tests read the source.
 func TestNoticesHaveTheLicenseOfEveryLinkedModule(t *testing.T) {
 	notices, err := exec.Command(filepath.Join(repoRoot(t), "scripts/notices.sh")).CombinedOutput()
 	if err != nil {
@@ -17,7 +17,9 @@ func TestNoticesHaveTheLicenseOfEveryLinkedModule(t *testing.T) {
 	wanted := []string{"Go's standard library: LICENSE", "uPlot: LICENSE", "github.com/hashicorp/raft@", "Mozilla Public License"}
 	if build, ok := debug.ReadBuildInfo(); ok {
 		for _, module := range build.Deps {
-			wanted = append(wanted, "== "+module.Path+"@"+module.Version+": ")
+			if module.Path != "golang.org/x/tools" && module.Path != "golang.org/x/mod" {
+				wanted = append(wanted, "== "+module.Path+"@"+module.Version+": ")
+			}
 		}
 	}
 	for _, text := range wanted {

@@ -133,7 +133,12 @@ func tlsFlags() []cli.Flag {
 		},
 		tlsDirFlag(),
 		tlsNamesFlag(),
+		storeKeyFlag(),
 	}
+}
+
+func storeKeyFlag() cli.Flag {
+	return optional[string]("store-key", "the key that seals the secrets in the metadata is in `FILE`, and is made there", "store-key.pem in --tls-dir")
 }
 
 func tlsNamesFlag() cli.Flag {
@@ -146,7 +151,9 @@ func tlsDirFlag() cli.Flag {
 
 // certsOf reads the flags for the certificates of a server.
 func certsOf(ctx *cli.Context) certs.Config {
-	return certs.Config{Mode: linkMode(ctx), Dir: ctx.String("tls-dir"), Token: ctx.String("token"), Names: ctx.StringSlice("tls-names")}
+	return certs.Config{
+		Mode: linkMode(ctx), Dir: ctx.String("tls-dir"), Token: ctx.String("token"), Names: ctx.StringSlice("tls-names"), StoreKey: ctx.String("store-key"),
+	}
 }
 
 // addCachedMDS adds the MDS that have joined since the configuration file was written.

@@ -53,6 +53,24 @@ func TestATargetKeepsItsKey(t *testing.T) {
 	succeed(t, s.AddTarget(t.Context(), with(key))) // a new disk
 }
 
+func TestANewPlaceOnS3NeedsAKeyOrItsRefusal(t *testing.T) {
+	s, s3 := serviceInMemory(t), s3test.Start(t)
+	place := Target{Location: objects.Location{URL: "s3://" + s3test.Bucket + "/p", Endpoint: s3.URL, AccessKey: s3test.AccessKey, SecretKey: s3test.SecretKey}}
+	target := place
+	target.Name = "far"
+	_, unnamed := s.reach(t.Context(), &place, true)
+	for _, err := range []error{unnamed, s.AddTarget(t.Context(), target)} {
+		if !errors.Is(err, backend.ErrInvalid) || !strings.Contains(err.Error(), "--no-encryption") || s3.Puts.Load() > 0 {
+			t.Errorf("%v, after %d puts", err, s3.Puts.Load())
+		}
+	}
+	place.NoEncryption = true
+	repo, err := s.reach(t.Context(), &place, true)
+	succeed(t, err)
+	repo.Close()
+	succeed(t, s.AddTarget(t.Context(), target)) // the place exists now
+}
+
 func TestNewCredentialsLeaveATargetItsServer(t *testing.T) {
 	at := objects.Location{URL: "s3://bucket/p", Endpoint: "http://127.0.0.1:9000", Region: "r", AccessKey: "a", SecretKey: "old"}
 	// Through completeFrom, so that no request goes to the default endpoint if this fails.
@@ -66,7 +84,7 @@ func TestNewCredentialsLeaveATargetItsServer(t *testing.T) {
 func TestRepeatedAddDoesNotMoveATargetAwayFromItsBackups(t *testing.T) {
 	s := serviceInMemory(t)
 	at := func(endpoint string) Target {
-		return Target{Name: "t", Location: objects.Location{
+		return Target{Name: "t", NoEncryption: true, Location: objects.Location{
 			URL: "s3://" + s3test.Bucket + "/p", Endpoint: endpoint, AccessKey: s3test.AccessKey, SecretKey: s3test.SecretKey,
 		}}
 	}

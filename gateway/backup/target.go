@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/storekey"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
@@ -32,13 +33,18 @@ type Target struct {
 	Name string `json:"name,omitempty"`
 	objects.Location
 	// Key is empty without encryption.
-	Key []byte `json:"key,omitempty"`
+	Key storekey.Bytes `json:"key,omitempty"`
+	// NoEncryption lets a new place on S3 be without a key.
+	NoEncryption bool `json:"-"`
 	// Retention is what AddTarget has found.
 	Retention objects.Retention `json:"retention,omitempty"`
 }
 
 // open opens the repository of a place. If ctx names a caller, the place is watched for it.
 func (t Target) open(ctx context.Context, create bool) (*repository.Repository, error) {
+	if slices.ContainsFunc([]string{string(t.Key), t.AccessKey, t.SecretKey, t.SessionToken}, storekey.IsSealed) {
+		return nil, storekey.Missing("the secrets of "+t.URL, "give the credentials and the --key-file again, for a target with `backup target add`")
+	}
 	store, err := objects.Open(t.Location)
 	if err != nil {
 		return nil, err
@@ -62,7 +68,13 @@ func (t Target) openIn(ctx context.Context, store objects.Store, create bool) (*
 		ctx, cancel = context.WithTimeoutCause(ctx, directoryPatience, fmt.Errorf("%w: the file system of %s does not answer: check its mount", backend.ErrUnreachable, t.URL))
 		defer cancel()
 	}
-	return repository.Open(ctx, store, t.Key, create)
+	needsKey := create && !t.IsDir() && len(t.Key) == 0 && !t.NoEncryption
+	repo, err := repository.Open(ctx, store, t.Key, create && !needsKey)
+	if needsKey && errors.Is(err, repository.ErrEmpty) {
+		return nil, fmt.Errorf("%w: %s is a new place, and whoever has the bucket could read its backups: make a key with `openssl rand -hex 32 >backup.key`, "+
+			"keep a copy at another site, and give --key-file backup.key; or give --no-encryption", backend.ErrInvalid, t.URL)
+	}
+	return repo, err
 }
 
 // reach completes a target that has only a name, and opens it. It creates no repository for those:
@@ -126,7 +138,10 @@ func (s *Service) AddTarget(ctx context.Context, t Target) error {
 	if err != nil && !errors.Is(err, backend.ErrNotFound) {
 		return err
 	}
-	if len(old.Key) > 0 && len(t.Key) > 0 && !bytes.Equal(old.Key, t.Key) {
+	if len(old.Key) > 0 && t.NoEncryption {
+		return fmt.Errorf("%w: backup target %s is encrypted: leave --no-encryption out, or remove the target first", backend.ErrInvalid, t.Name)
+	}
+	if len(old.Key) > 0 && len(t.Key) > 0 && !storekey.IsSealed(old.Key) && !bytes.Equal(old.Key, t.Key) {
 		return fmt.Errorf("%w: wrong key: backup target %s has another one: leave --key-file out to keep it, or remove the target first", backend.ErrDenied, t.Name)
 	}
 	keepsKey := len(old.Key) > 0 && len(t.Key) == 0
@@ -142,6 +157,7 @@ func (s *Service) AddTarget(ctx context.Context, t Target) error {
 	}
 	// A server may get a new address, but a stray AWS_ENDPOINT_URL must not move a target away from its backups.
 	moves := old.URL != "" && old.Endpoint != t.Endpoint
+	t.NoEncryption = t.NoEncryption || old.URL != "" // the choice was made when it was added
 	repo, err := t.open(ctx, !keepsKey && !moves)
 	if err == nil {
 		defer repo.Close()

@@ -63,7 +63,7 @@ func (s fakeStore) Get(ctx context.Context, _ string, _, _ int64) ([]byte, error
 // open returns the store of a place after the caller that ctx names has opened its repository.
 func (f *fakePlaces) open(ctx context.Context, name string) (objects.Store, error) {
 	fault, _, _ := strings.Cut(name, "-")
-	to, store := Target{Name: name, Location: objects.Location{URL: "s3://bucket/" + name}}, fakeStore{fakePlaces: f, fault: fault}
+	to, store := Target{Name: name, NoEncryption: true, Location: objects.Location{URL: "s3://bucket/" + name}}, fakeStore{fakePlaces: f, fault: fault}
 	_, err := ctx.Value(callerKey{}).(caller).open(ctx, to, store, false)
 	return objects.Watched(store, func(ctx context.Context) (context.Context, func()) { return f.watch.places.Begin(ctx, to.id(), name) }), err
 }

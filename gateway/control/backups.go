@@ -34,7 +34,7 @@ type backupService struct {
 }
 
 func placeOf(p *controlpb.BackupPlace) backup.Target {
-	return backup.Target{Name: p.GetName(), Key: p.GetKey(), Location: objects.Location{
+	return backup.Target{Name: p.GetName(), Key: p.GetKey(), NoEncryption: p.GetNoEncryption(), Location: objects.Location{
 		URL: p.GetUrl(), Endpoint: p.GetEndpoint(), Region: p.GetRegion(),
 		AccessKey: p.GetAccessKey(), SecretKey: p.GetSecretKey(), SessionToken: p.GetSessionToken(),
 		Expires: p.GetExpires(), Profile: p.GetProfile(), InstanceRole: p.GetInstanceRole(),

@@ -25,6 +25,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds/replicated"
 	metastore "github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/internal/connect/certs"
 	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
@@ -140,6 +141,15 @@ func (c MDSConfig) open(ctx context.Context, s *server, links *identity.Links, m
 		<-opened
 		member.GiveUp(why)
 	}
+	opts.Secrets.Keys = s.config.TLS.StoreKeys()
+	opts.Secrets.Share = func(ctx context.Context) error {
+		<-opened
+		return member.ShareKeys(ctx)
+	}
+	opts.Secrets.Lost = func(p problem.Problem) {
+		<-opened
+		member.SetLostSecrets(p)
+	}
 	// A client's write may wait for the open, so the open must not wait for its event.
 	opts.TakenOver = func(volume, from, to string) { go journal.Add(takeoverEvent(volume, from, to)) }
 	opts.Survey = func(ctx context.Context, id backend.ServerID) (backend.Report, error) {
@@ -155,7 +165,7 @@ func (c MDSConfig) open(ctx context.Context, s *server, links *identity.Links, m
 	}
 	member, err = replicated.Open(ctx, c.DataDir, replicated.Options{
 		Address: address, Links: members, Dial: links.Dial(identity.MDS), Join: c.Join, Begin: terms.Begin, TimeScale: c.TimeScale,
-		Failed: func(err error) { s.report("mds", err) }, Metrics: s.metrics, Logger: s.log,
+		Failed: func(err error) { s.report("mds", err) }, Metrics: s.metrics, Logger: s.log, Keys: opts.Secrets.Keys,
 	})
 	if err != nil {
 		return nil, errors.Join(c.inDataDir(err), chunks.Close())

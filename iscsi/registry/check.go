@@ -157,12 +157,13 @@ func (c Credential) check(target string) error {
 	if err := checkText("user", c.Name, MaxUser); err != nil {
 		return err
 	}
-	if nvme.IsName(target) {
+	missing := c.Missing() != nil // it was checked before it was sealed
+	if nvme.IsName(target) && !missing {
 		if err := nvme.CheckSecret(c.Secret.RevealForStorage()); err != nil {
 			return fmt.Errorf("%w: user %q: %w", backend.ErrInvalid, c.Name, err)
 		}
 	}
-	if n := c.Secret.Len(); n < iscsi.MinSecret || n > MaxSecret {
+	if n := c.Secret.Len(); !missing && (n < iscsi.MinSecret || n > MaxSecret) {
 		return fmt.Errorf("%w: the secret of user %q has %d bytes: give %d to %d (Windows takes 12 to 16)", backend.ErrInvalid, c.Name, n, iscsi.MinSecret, MaxSecret)
 	}
 	if c.Initiator == "" {

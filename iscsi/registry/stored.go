@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/storekey"
 	"github.com/opencurve/curve-nbd/internal/strictjson"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/nvme"
@@ -73,9 +74,9 @@ type storedAccess struct {
 
 // storedCredential has the secret in base64: any bytes may be in it.
 type storedCredential struct {
-	Name      string `json:"name"`
-	Secret    []byte `json:"secret"`
-	Initiator string `json:"initiator,omitempty"`
+	Name      string         `json:"name"`
+	Secret    storekey.Bytes `json:"secret"`
+	Initiator string         `json:"initiator,omitempty"`
 }
 
 // storedDiscovery is a Login as its record has it.
@@ -230,4 +231,12 @@ func targetKey(name string) string {
 		return subsystemPrefix + name
 	}
 	return targetPrefix + name
+}
+
+// Missing returns an error if the secret cannot be used, because its store key is missing.
+func (c Credential) Missing() error {
+	if !storekey.IsSealed(c.Secret.RevealForStorage()) {
+		return nil
+	}
+	return storekey.Missing(fmt.Sprintf("the secret of user %q", c.Name), "repeat `chap set`")
 }

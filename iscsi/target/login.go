@@ -175,9 +175,13 @@ func (p *policy) access(initiator string, users []registry.Credential, mutual *r
 			p.conn.log().Warn("CHAP user of another initiator", "user", name, "of", owner)
 			return iscsi.Secret{}, false
 		}
+		if err := users[i].Missing(); err != nil {
+			p.conn.log().Warn("CHAP user without a secret", "error", err)
+			return iscsi.Secret{}, false
+		}
 		return users[i].Secret, true
 	}}
-	if mutual != nil {
+	if mutual != nil && mutual.Missing() == nil {
 		a.MutualName, a.MutualSecret = mutual.Name, mutual.Secret
 	}
 	return a

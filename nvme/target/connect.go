@@ -178,13 +178,17 @@ func (q *queue) beginExchange() error {
 	}
 	q.exchange, q.users = &dhchap.Exchange{Host: q.request.Host, Subsystem: t.Name}, nil
 	for _, user := range t.UsersFor(q.request.Host) {
+		if err := user.Missing(); err != nil { // the host may have another one
+			q.server.opts.Logger.Warn("NVMe user without a secret", "subsystem", t.Name, "error", err)
+			continue
+		}
 		secret, err := dhchap.ParseSecret(user.Secret.RevealForStorage())
 		if err != nil {
 			return err
 		}
 		q.exchange.Accepted, q.users = append(q.exchange.Accepted, secret), append(q.users, user.Name)
 	}
-	if t.Mutual != nil {
+	if t.Mutual != nil && t.Mutual.Missing() == nil {
 		q.exchange.Own = new(dhchap.Secret)
 		*q.exchange.Own, err = dhchap.ParseSecret(t.Mutual.Secret.RevealForStorage())
 	}

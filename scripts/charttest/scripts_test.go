@@ -1,12 +1,14 @@
 package charttest
 
 import (
+	"encoding/json"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/opencurve/curve-nbd/backend/storekey"
 	"github.com/opencurve/curve-nbd/backend/testkit"
 )
 
@@ -124,6 +126,27 @@ func TestInstallingAgainKeepsTheClusterAndItsAuthority(t *testing.T) {
 		t.Errorf("got %q", failure)
 	}
 	s.wantFounded("")
+}
+
+func TestTheStoreKeyIsMadeOnceAndOnlyInASecret(t *testing.T) {
+	s := newSite(t)
+	var keys []string
+	for range 2 {
+		s.install()
+		text, err := os.ReadFile(s.dir + "/api/store-key")
+		s.must(err)
+		var secret struct{ Data map[string][]byte }
+		s.must(json.Unmarshal(text, &secret))
+		keys = append(keys, string(secret.Data[storekey.FileName]))
+	}
+	ring := storekey.Load(t.TempDir() + "/key")
+	s.must(ring.Merge([]byte(keys[0])))
+	if ring.Len() != 1 || keys[0] != keys[1] {
+		t.Errorf("the Secret has had %q", keys)
+	}
+	if out, err := exec.Command("grep", "-rl", "STORE KEY", s.dir+"/a", s.dir+"/b", s.dir+"/c").Output(); err == nil {
+		t.Errorf("the key is on a node: %s", out)
+	}
 }
 
 func TestAServerStartsOnANewDiskButNotWithoutItsDisk(t *testing.T) {

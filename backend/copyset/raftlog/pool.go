@@ -29,6 +29,8 @@ type pool struct {
 	// firstDurable is the oldest segment that the newest durable header needs. Older files may be
 	// removed.
 	firstDurable atomic.Uint32
+	// wipeThrough is the number of the newest file that is to be overwritten and removed, or 0.
+	wipeThrough atomic.Uint64
 
 	// making is held while a segment is made, so that whoever needs one waits for it. It guards
 	// number.
@@ -104,13 +106,16 @@ func (p *pool) fill() bool {
 	return true
 }
 
-// count returns the number of spare segments of the present size.
+// isUsable says whether a spare segment can be used again.
+func (p *pool) isUsable(s *segment) bool { return s.size == p.opts.SegmentBytes && !p.mustWipe(s) }
+
+// count returns the number of usable spare segments.
 func (p *pool) count() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	n := 0
 	for _, s := range p.spares {
-		if s.size == p.opts.SegmentBytes {
+		if p.isUsable(s) {
 			n++
 		}
 	}
@@ -128,7 +133,7 @@ func (p *pool) pop() *segment {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for i, s := range p.spares {
-		if s.size == p.opts.SegmentBytes {
+		if p.isUsable(s) {
 			p.spares = append(p.spares[:i], p.spares[i+1:]...)
 			return s
 		}
@@ -141,7 +146,9 @@ func (p *pool) pop() *segment {
 func (p *pool) get(reserve int) (*segment, error) {
 	defer p.wake()
 	if p.count() >= max(1, reserve) {
-		return p.pop(), nil // nobody else calls pop
+		if s := p.pop(); s != nil { // nil if WipeSegments came in between
+			return s, nil
+		}
 	}
 	p.making.Lock()
 	defer p.making.Unlock()
@@ -220,14 +227,18 @@ func zeroFill(f disk.File, size int64) error {
 
 const zeroPiece = 1 << 20
 
-// trim removes the spare segments that are too many, and those of another size.
+// trim removes the spare segments that are too many, and those that are not usable.
 func (p *pool) trim() {
 	for {
 		s := p.surplus()
 		if s == nil {
 			return
 		}
-		if err := errors.Join(s.close(), p.fs.Remove(s.path)); err != nil {
+		var wipeErr error
+		if p.mustWipe(s) {
+			wipeErr = zeroFill(s.file, s.size)
+		}
+		if err := errors.Join(wipeErr, s.close(), p.fs.Remove(s.path)); err != nil {
 			p.opts.Logger.Warn("raft log cannot remove a spare segment", "path", s.path, "error", err)
 		}
 	}
@@ -265,7 +276,7 @@ func (p *pool) surplus() *segment {
 	defer p.mu.Unlock()
 	tooMany := len(p.spares) > max(p.keep(), p.countNamed()+1)
 	for i, s := range p.spares {
-		if !p.isNamed(s) && (s.size != p.opts.SegmentBytes || tooMany) {
+		if !p.isNamed(s) && (!p.isUsable(s) || tooMany) {
 			p.spares = append(p.spares[:i], p.spares[i+1:]...)
 			return s
 		}

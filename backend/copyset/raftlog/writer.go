@@ -81,7 +81,7 @@ func (w *writer) run() {
 			_ = w.marks.file.Close()
 			return
 		}
-		if w.failOn(w.releaseSpares()) {
+		if w.failOn(w.releaseSpares()) || w.failOn(w.leaveWiped()) {
 			return
 		}
 		if w.mark.durable != w.synced {

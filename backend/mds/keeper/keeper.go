@@ -175,7 +175,7 @@ func (k *Keeper) follow(ctx context.Context) (wait time.Duration, err error) {
 		switch is {
 		case upToDate:
 			k.note(&k.at, sent)
-			return k.opts.Every, nil
+			return k.opts.Every, k.state.Wipe()
 		case unwanted:
 			return unwantedEvery, nil
 		case stale:
@@ -357,7 +357,7 @@ func (k *Keeper) dropAccepted() error {
 
 // drop deletes the copy, which others keep.
 func (k *Keeper) drop() error {
-	k.close()
+	defer k.close() // which overwrites a deleted file that may have readable secrets
 	return errors.Join(filesys.RemoveIfThere(k.path(FileName)), filesys.RemoveIfThere(k.path(ReplacedName)))
 }
 

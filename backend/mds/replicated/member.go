@@ -73,6 +73,10 @@ type Member struct {
 	// used: see unused.
 	used    atomic.Bool
 	trouble backend.Troubles
+	// lostSecrets is a problem of the cluster, and no trouble of this member.
+	lostSecrets backend.Troubles
+	// sharedKeys has for the id of a member how many of this process's store keys it is known to have stored.
+	sharedKeys sync.Map
 	// See noteOnsets.
 	lostSince, joiningSince onsets
 
@@ -105,6 +109,7 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 	m.times = timing.Scale(o.TimeScale).MDS()
 	m.times.Heartbeat = o.Heartbeat
 	m.trouble = backend.Troubles{Log: m.log, Changed: func() {}}
+	m.lostSecrets.Log = m.log
 	m.life, m.stop = context.WithCancel(context.Background())
 	defer func() {
 		if err != nil {
@@ -125,6 +130,9 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 	if err := m.identify(ctx); err != nil {
 		return nil, err
 	}
+	if o.Keys != nil && o.Keys.Len() == 0 {
+		_ = m.ShareKeys(ctx) // before it can lead; runKeys tries again
+	}
 	if err := m.startRaft(); err != nil {
 		return nil, fmt.Errorf("start the raft group of the metadata: %w", err)
 	}
@@ -134,6 +142,10 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 	m.tasks.Go(m.runJoin)
 	m.tasks.Go(m.runMissing)
 	m.tasks.Go(m.runSeek)
+	if o.Keys != nil {
+		m.tasks.Go(m.runKeys)
+		m.tasks.Go(m.runWipe)
+	}
 	return m, nil
 }
 

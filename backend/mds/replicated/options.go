@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/backend/storekey"
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
@@ -36,6 +37,9 @@ type Options struct {
 	// Failed is called once if the member cannot go on and its process should end. It must not
 	// block.
 	Failed func(error)
+
+	// Keys are the store keys, which the members exchange; nil for none.
+	Keys *storekey.Ring
 
 	// FS holds the log, disk.OS() by default.
 	FS disk.FS

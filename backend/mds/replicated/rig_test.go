@@ -19,6 +19,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds/replicated"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/backend/storekey"
 	"github.com/opencurve/curve-nbd/internal/poll"
 )
 
@@ -31,6 +32,8 @@ type one struct {
 	opts    func(*replicated.Options)
 	ttl     time.Duration // of leases
 	survey  func(context.Context, backend.ServerID) (backend.Report, error)
+
+	keys *storekey.Ring // nil for an MDS of 0.5.0
 
 	member *replicated.Member
 	terms  *mds.Terms
@@ -62,14 +65,21 @@ func (o *one) start(join ...string) error {
 	o.address = on.Addr().String()
 	links, rest := replicated.Split(on)
 	log := testLog(o.t).With("mds", o.address)
+	opened := make(chan struct{})
+	defer close(opened)
+	var member *replicated.Member
+	secrets := mds.SecretOptions{Keys: o.keys, Share: func(ctx context.Context) error {
+		<-opened
+		return member.ShareKeys(ctx)
+	}}
 	o.terms = &mds.Terms{Open: func(db store.Store) (*mds.MDS, error) {
 		o.mu.Lock()
 		o.db = db
 		o.mu.Unlock()
-		return mds.New(db, mds.Options{LeaseTTL: o.ttl, Log: log, Cluster: &cluster.Options{}, Survey: o.survey})
+		return mds.New(db, mds.Options{LeaseTTL: o.ttl, Log: log, Cluster: &cluster.Options{}, Survey: o.survey, Secrets: secrets})
 	}}
 	opts := replicated.Options{
-		Address: o.address, Links: links, Dial: virtual.Dial, Join: join, Begin: o.terms.Begin, FS: o.fs, Logger: log,
+		Address: o.address, Links: links, Dial: virtual.Dial, Join: join, Begin: o.terms.Begin, FS: o.fs, Logger: log, Keys: o.keys,
 		Failed: func(err error) {
 			o.mu.Lock()
 			defer o.mu.Unlock()
@@ -82,6 +92,7 @@ func (o *one) start(join ...string) error {
 	if o.member, err = replicated.Open(o.t.Context(), o.dir, opts); err != nil {
 		return errors.Join(err, rest.Close())
 	}
+	member = o.member
 	o.terms.Await = o.member.Await
 	o.server = mds.NewServerOf(o.member.Cluster(), o.terms.Current)
 	pb.RegisterMembersServer(o.server, o.member.Service())

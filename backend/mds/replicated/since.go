@@ -50,6 +50,9 @@ func (m *Member) addTroubles(list *pb.MemberList) {
 		list.TroubleSinceNs = min(cmp.Or(list.TroubleSinceNs, since), since)
 	}
 	problems = append(problems, m.volumeProblems()...)
+	if m.office.Load() != nil {
+		problems = append(problems, m.lostSecrets.Problems()...)
+	}
 	list.Trouble, list.Problems = strings.Join(what, "; "), problem.ListOf(problems...).Encode()
 	lost, joining := m.lostSince.All(), m.joiningSince.All()
 	for _, member := range list.Members {

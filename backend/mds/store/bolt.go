@@ -50,6 +50,11 @@ type boltFile struct {
 
 	preallocated atomic.Int64 // see Preallocate
 
+	// views counts the read-only transactions, from before they begin until they have ended.
+	views atomic.Int64
+	// wiped is the page before which Wipe has overwritten all free ones.
+	wiped int
+
 	queue *Queue
 	// unconfirmed is nil unless a commit is under way, or the last one has failed.
 	unconfirmed atomic.Pointer[unconfirmed]
@@ -248,6 +253,10 @@ func (s *boltFile) Changes() (n uint64, err error) {
 func (s *boltFile) run(writable bool, fn func(*bolt.Tx) error) (err error) {
 	if err := s.usable(writable); err != nil {
 		return err
+	}
+	if !writable {
+		s.views.Add(1)
+		defer s.views.Add(-1)
 	}
 	var tx *bolt.Tx
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))

@@ -37,6 +37,7 @@ import (
 //	m orders                                 Orders
 //	m replicas                               the replica counts that pools are changing to
 //	m version                                the cluster version
+//	m sealing                                Sealing
 //
 // The root directory is 0. Other directories have no record, only their name.
 const (
@@ -69,6 +70,7 @@ const (
 	keyOrders    = "morders"
 	keyVersion   = "mversion"
 	keyReplicas  = "mreplicas"
+	keySealing   = "msealing"
 )
 
 // errDamaged: the checksum of a record is right, but its content makes no sense.

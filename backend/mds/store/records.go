@@ -113,8 +113,26 @@ func (u recordUse) subtract(r backend.Record) (recordUse, error) {
 }
 
 // ReplaceRecord stores next in the place of old. old has version 0 if the record does not
-// exist yet; next is nil to delete it. ErrInvalid if there were too many records then.
-func ReplaceRecord(tx Txn, old backend.Record, next *backend.Record) error {
+// exist yet; next is nil to delete it. It seals the secrets of next, once the metadata have only sealed ones.
+// ErrInvalid if there were too many records then.
+func ReplaceRecord(tx Txn, old backend.Record, next *backend.Record) (err error) {
+	if next != nil {
+		next = new(*next)
+		next.Data, err = sealIfBegun(tx, *next)
+	}
+	if err == nil {
+		err = replaceRecord(tx, old, next)
+	}
+	if err == nil {
+		notify(tx, observer.RecordChanged, old.Key)
+	}
+	return err
+}
+
+// ResealRecord stores a record with the same version, whose data differ only in how its secrets are sealed.
+func ResealRecord(tx Txn, old, next backend.Record) error { return replaceRecord(tx, old, &next) }
+
+func replaceRecord(tx Txn, old backend.Record, next *backend.Record) error {
 	use, err := getRecordUse(tx)
 	if err != nil {
 		return err
@@ -137,6 +155,5 @@ func ReplaceRecord(tx Txn, old backend.Record, next *backend.Record) error {
 	if err != nil {
 		return err
 	}
-	notify(tx, observer.RecordChanged, old.Key)
 	return tx.Put([]byte(keyRecordUse), use.encode())
 }

@@ -63,7 +63,7 @@ func OpenState(path string) (*State, error) {
 	s := &State{file: db.(*boltFile)}
 	mark := new(Mark)
 	err = s.file.run(false, func(tx *bolt.Tx) (err error) {
-		if b := tx.Bucket(raftBucket); b != nil {
+		if b := tx.Bucket(raftBucket); b != nil && b.Get(markKey) != nil {
 			*mark, err = decodeMark(b.Get(markKey))
 		}
 		return err
@@ -277,7 +277,7 @@ func (s *State) MoveTo(path string) error {
 }
 
 // Close waits for running transactions and closes the file.
-func (s *State) Close() error { return s.file.Close() }
+func (s *State) Close() error { return s.file.closeDeleted() }
 
 // Abandon takes the place of Close after a panic: bbolt panics on some kinds of damage, and may hold
 // its locks then. The mapping stays, which takes address space only.

@@ -133,7 +133,7 @@ func TestAlertsForFullDiskAndFailedBackup(t *testing.T) {
 		}
 		return refused
 	})
-	u.detach("backup create v --to " + bucketURL)
+	u.detach("backup create v --to " + plainBucket)
 	p.await(`ALERTS{alertname="CurveBackupFailed"}`)
 
 	launch(t, nil, "chunkserver", "--mds", c.awaitHealthy().MDS[0].Address, "--data-dir", t.TempDir(),

@@ -82,7 +82,7 @@ func TestBackupAndRestoreOutliveTheirGateway(t *testing.T) {
 	}
 	u.do("volume create v --size 10G")
 	data.write(u.gateway, "v")
-	u.survive("backup create v --to "+bucketURL, http.MethodPut, inForm[int64](2, 22), &u.s3.Received, len(data)<<20)
+	u.survive("backup create v --to "+plainBucket, http.MethodPut, inForm[int64](2, 22), &u.s3.Received, len(data)<<20)
 	u.do("backup prune " + bucketURL)
 	u.do("backup verify --data " + bucketURL)
 	u.survive("backup restore "+bucketURL+" v/latest w", http.MethodGet, inForm[int64](2, 90), &u.s3.Sent, len(data)<<20)
@@ -101,13 +101,13 @@ func TestGatewayThatWasTakenForDeadSpoilsNoTask(t *testing.T) {
 	first := &s3User{c.serve(), s3test.Start(t)}
 	first.do("volume create v --size 1G")
 	data.write(first.gateway, "v")
-	first.do("backup create v --to " + bucketURL)
+	first.do("backup create v --to " + plainBucket)
 	reached, releaseGets := first.hold(http.MethodGet, 2)
 	restore := first.detach("backup restore " + bucketURL + " v/latest w")
 	reached()
 	first.expect(exitBusy, restore, "backup rm "+bucketURL+" v/latest")
 	reached, releasePuts := first.hold(http.MethodPut, 1)
-	backup := first.detach("backup create v --to s3://bucket/other")
+	backup := first.detach("backup create v --to s3://bucket/other --no-encryption")
 	reached()
 	first.standStill()
 	first.s3.SetFault(nil)
@@ -133,7 +133,7 @@ func TestTaskOutlivesCtrlCAndCanBeCancelled(t *testing.T) {
 	u := emptyMachine(t, s3test.Start(t))
 	u.do("volume create v --size 1G")
 	seededRuns{0: 1}.write(u.gateway, "v")
-	u.do("backup target add far " + bucketURL)
+	u.do("backup target add far " + plainBucket)
 	reached, _ := u.hold(http.MethodPut, 2)
 	cmd := exec.Command(program, "backup", "create", "v", "--to", "far")
 	cmd.Env = append(cleanEnv(), u.env()...)
@@ -184,7 +184,7 @@ func TestManifestThatArrivesAfterACancelHasItsData(t *testing.T) {
 		}
 		return false
 	})
-	id := u.detach("backup create v --to " + bucketURL)
+	id := u.detach("backup create v --to " + plainBucket)
 	<-arrived
 	u.do("task cancel " + id)
 	close(proceed)
@@ -224,7 +224,7 @@ func TestBackupIsNotRestoredOverNewerData(t *testing.T) {
 	u, newer := emptyMachine(t, s3test.Start(t)), seededRuns{0: 2}
 	u.do("volume create v --size 1G")
 	seededRuns{0: 1}.write(u.gateway, "v")
-	u.do("backup create v --to " + bucketURL)
+	u.do("backup create v --to " + plainBucket)
 	reached, _ := u.hold(http.MethodGet, 1)
 	id := u.detach("backup restore " + bucketURL + " v/latest w")
 	reached()
@@ -243,7 +243,7 @@ func TestHealthNamesAScheduleWhoseBackupFails(t *testing.T) {
 	t.Parallel()
 	u := emptyMachine(t, s3test.Start(t))
 	u.do("volume create v --size 1G")
-	u.do("backup target add far " + bucketURL)
+	u.do("backup target add far " + plainBucket)
 	u.s3.SetFault(func(w http.ResponseWriter, r *http.Request) bool {
 		if r.Method == http.MethodPut {
 			s3test.Refuse(w, http.StatusForbidden, "AccessDenied", "denied")

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -103,7 +104,7 @@ func TestVolumeIsUsedWhileItIsRestored(t *testing.T) {
 			}
 			model[size-1] = 7
 			must(t, old.open("v").Write(t.Context(), model[size-1:], size-1, 0))
-			old.do("backup create v --to " + bucketURL + key)
+			old.do("backup create v --to " + bucketURL + cmp.Or(key, " --no-encryption"))
 
 			u := &s3User{start(t), old.s3}
 			release := u.holdRestores()
@@ -172,7 +173,7 @@ func TestLazyRestoreGoesOnFromAnotherPlace(t *testing.T) {
 	u.do("task cancel " + u.detach("backup restore --lazy "+bucketURL+" v/latest w"))
 	conn := u.open("w")
 	u.wantBytes(conn, seededRun(0, 1), 0)
-	u.do("backup create v --to " + bucketURL)
+	u.do("backup create v --to " + plainBucket)
 	first := mustJSON[api.Volume](u.gateway, "volume", "info", "w").Source
 	u.expect(exitExists, first, "backup restore --lazy "+bucketURL+" v/latest w")
 

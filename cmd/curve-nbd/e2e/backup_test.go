@@ -19,7 +19,9 @@ import (
 
 const (
 	bucketURL = "s3://bucket/prefix"
-	backupKey = "5ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2"
+	// plainBucket is for a command that makes the place.
+	plainBucket = bucketURL + " --no-encryption"
+	backupKey   = "5ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2e75ec2"
 )
 
 // seededRuns is what a volume holds: for each offset, the seed of a MiB that does not compress. 0 is zeros.
@@ -130,11 +132,11 @@ func TestBackupSendsOnlyChanges(t *testing.T) {
 	}
 	data.write(u.gateway, "pg-data")
 	u.do("volume snapshot create pg-data@monday")
-	u.do("backup create pg-data@monday --to " + bucketURL)
+	u.do("backup create pg-data@monday --to " + plainBucket)
 
 	u.s3.Puts.Store(0)
 	began := time.Now()
-	if u.do("backup create pg-data --to " + bucketURL); u.s3.Puts.Load() != 1 {
+	if u.do("backup create pg-data --to " + plainBucket); u.s3.Puts.Load() != 1 {
 		t.Errorf("%d objects for an unchanged volume", u.s3.Puts.Load())
 	}
 	t.Logf("an unchanged volume takes %v", time.Since(began))
@@ -142,7 +144,7 @@ func TestBackupSendsOnlyChanges(t *testing.T) {
 	changes.write(u.gateway, "pg-data")
 	maps.Copy(data, changes)
 	u.s3.Received.Store(0)
-	u.do("backup create pg-data --to " + bucketURL)
+	u.do("backup create pg-data --to " + plainBucket)
 	ratio := float64(u.s3.Received.Load()) / float64(len(changes)<<20)
 	if t.Logf("sent %.3f times what has changed", ratio); ratio > 1.3 {
 		t.Fail()
@@ -192,9 +194,9 @@ func TestBackupOfACloneIsComplete(t *testing.T) {
 	u.do("volume create image --size 4G")
 	seededRuns{0: 1, 1 << 30: 1, 2 << 30: 1}.write(u.gateway, "image")
 	u.do("volume clone image vm")
-	u.do("backup create vm --to " + bucketURL)
+	u.do("backup create vm --to " + plainBucket)
 	seededRuns{0: 2, 1 << 30: 0}.write(u.gateway, "vm")
-	u.do("backup create vm --to " + bucketURL)
+	u.do("backup create vm --to " + plainBucket)
 	u.do("backup restore " + bucketURL + " vm/latest back")
 	seededRuns{0: 2, 1 << 30: 0, 2 << 30: 1}.check(u.gateway, "back")
 }
@@ -205,7 +207,7 @@ func TestBackupMistakesAndDamage(t *testing.T) {
 	u.do("volume create v --size 1G")
 	data.write(u.gateway, "v")
 	u.expect(exitNotFound, "no backups", "backup list "+bucketURL)
-	u.do("backup target add far " + bucketURL)
+	u.do("backup target add far " + plainBucket)
 	u.do("backup create v --to far")
 
 	u.expect(exitUsage, "give --to", "backup create v")
@@ -254,7 +256,7 @@ func TestSchedulesRemoveOnlyTheirOwn(t *testing.T) {
 	t.Parallel()
 	u := emptyMachine(t, s3test.Start(t))
 	u.do("volume create v --size 1G")
-	u.do("backup target add far " + bucketURL)
+	u.do("backup target add far " + plainBucket)
 	u.do("volume snapshot create v@auto-20200101-000000")
 	u.do("backup create v --to far")
 	const rarely = " --every 1000000h --keep-last 1" // only the first turn happens

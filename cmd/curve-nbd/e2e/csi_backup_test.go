@@ -59,7 +59,7 @@ func TestCSIBackupRestoresAfterItsClusterIsGone(t *testing.T) {
 	wantCode(t, err, codes.InvalidArgument, "backup target add")
 	first.expectVolumes(1, 0)
 
-	first.do("backup target add offsite " + bucketURL)
+	first.do("backup target add offsite " + plainBucket)
 	monday, tuesday := seededRuns{0: 1, 500 << 20: 2, 900 << 20: 0}, seededRuns{0: 1, 500 << 20: 0, 900 << 20: 3}
 	monday.write(first.gateway, id)
 	reached, release := first.hold(http.MethodPut, 1)
@@ -84,7 +84,7 @@ func TestCSIBackupRestoresAfterItsClusterIsGone(t *testing.T) {
 	second := emptyMachine(t, s3)
 	q := newProvisioner(second.gateway)
 	wantCode(t, q.deleteSnapshot(ids[0]), codes.FailedPrecondition, "backup target add")
-	second.do("backup target add offsite " + bucketURL)
+	second.do("backup target add offsite " + plainBucket)
 	if list, err := q.ListSnapshots(t.Context(), &csi.ListSnapshotsRequest{SnapshotId: ids[0]}); len(list.GetEntries()) != 1 || !list.Entries[0].Snapshot.ReadyToUse {
 		t.Errorf("the import finds %v, %v", list, err)
 	}
@@ -108,7 +108,7 @@ func TestCSIDeletingAnUnfinishedBackupLeavesNothing(t *testing.T) {
 	u := emptyMachine(t, s3test.Start(t))
 	p := newProvisioner(u.gateway)
 	id := p.create("data", "")
-	u.do("backup target add offsite " + bucketURL)
+	u.do("backup target add offsite " + plainBucket)
 	seededRuns{0: 1}.write(u.gateway, id)
 	complete := p.awaitBackup("complete", id)
 	seededRuns{0: 2}.write(u.gateway, id)

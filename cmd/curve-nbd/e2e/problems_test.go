@@ -178,7 +178,7 @@ func TestProblemsOfAFailingBackupAndOfAHungS3(t *testing.T) {
 	_, o := watchTrialCluster(t)
 	o.storeData()
 	u := &s3User{o.gateway, s3test.Start(t)}
-	u.do("backup target add far " + bucketURL)
+	u.do("backup target add far " + plainBucket)
 
 	var task string
 	reached, release := u.hold(http.MethodPut, 1)

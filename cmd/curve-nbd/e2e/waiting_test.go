@@ -52,7 +52,7 @@ func TestAHungS3IsReportedWithinAMinute(t *testing.T) {
 	u := emptyMachine(t, s3test.Start(t))
 	u.must("volume", "create", "v", "--size", "8M")
 	seededRuns{0: 1}.write(u.gateway, "v")
-	u.do("backup target add far " + bucketURL)
+	u.do("backup target add far " + plainBucket)
 	reached, release := u.hold(http.MethodPut, 1)
 	id := u.detach("backup create v --to far")
 	reached()
@@ -78,7 +78,7 @@ func TestABackupThatS3KeepsRefusingIsReported(t *testing.T) {
 		data[i<<20] = 1
 	}
 	data.write(u.gateway, "v")
-	u.do("backup target add far " + bucketURL)
+	u.do("backup target add far " + plainBucket)
 	u.s3.SetFault(func(w http.ResponseWriter, r *http.Request) bool {
 		if r.Method == http.MethodPut {
 			s3test.Refuse(w, http.StatusServiceUnavailable, "SlowDown", "slow down")

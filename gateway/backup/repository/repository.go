@@ -100,10 +100,13 @@ func (r *Repository) withoutConfig(ctx context.Context, create bool) error {
 	case create:
 		return r.store.Put(ctx, configName, r.config())
 	case m == nil:
-		return fmt.Errorf("%w: there are no backups in this place: it has no %s", backend.ErrNotFound, configName)
+		return ErrEmpty
 	}
 	return nil
 }
+
+// ErrEmpty is the backend.ErrNotFound of a place that has no repository yet.
+var ErrEmpty = fmt.Errorf("%w: there are no backups in this place: it has no %s", backend.ErrNotFound, configName)
 
 func damaged(object string) error {
 	return fmt.Errorf("%w: %s is damaged", backend.ErrChecksum, object)

@@ -70,21 +70,23 @@ func (x *Document) GetJson() []byte {
 
 // BackupPlace is backup.Target. No answer has one.
 type BackupPlace struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Url           string                 `protobuf:"bytes,2,opt,name=url,proto3" json:"url,omitempty"`
-	Endpoint      string                 `protobuf:"bytes,3,opt,name=endpoint,proto3" json:"endpoint,omitempty"`
-	Region        string                 `protobuf:"bytes,4,opt,name=region,proto3" json:"region,omitempty"`
-	AccessKey     string                 `protobuf:"bytes,5,opt,name=access_key,json=accessKey,proto3" json:"access_key,omitempty"`
-	SecretKey     string                 `protobuf:"bytes,6,opt,name=secret_key,json=secretKey,proto3" json:"secret_key,omitempty"`
-	SessionToken  string                 `protobuf:"bytes,7,opt,name=session_token,json=sessionToken,proto3" json:"session_token,omitempty"`
-	Key           []byte                 `protobuf:"bytes,8,opt,name=key,proto3" json:"key,omitempty"`
-	Expires       int64                  `protobuf:"varint,9,opt,name=expires,proto3" json:"expires,omitempty"`
-	Profile       string                 `protobuf:"bytes,10,opt,name=profile,proto3" json:"profile,omitempty"`
-	InstanceRole  bool                   `protobuf:"varint,11,opt,name=instance_role,json=instanceRole,proto3" json:"instance_role,omitempty"`
-	Addressing    string                 `protobuf:"bytes,12,opt,name=addressing,proto3" json:"addressing,omitempty"`
-	DualStack     bool                   `protobuf:"varint,13,opt,name=dual_stack,json=dualStack,proto3" json:"dual_stack,omitempty"`
-	Authorities   string                 `protobuf:"bytes,14,opt,name=authorities,proto3" json:"authorities,omitempty"`
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Name         string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Url          string                 `protobuf:"bytes,2,opt,name=url,proto3" json:"url,omitempty"`
+	Endpoint     string                 `protobuf:"bytes,3,opt,name=endpoint,proto3" json:"endpoint,omitempty"`
+	Region       string                 `protobuf:"bytes,4,opt,name=region,proto3" json:"region,omitempty"`
+	AccessKey    string                 `protobuf:"bytes,5,opt,name=access_key,json=accessKey,proto3" json:"access_key,omitempty"`
+	SecretKey    string                 `protobuf:"bytes,6,opt,name=secret_key,json=secretKey,proto3" json:"secret_key,omitempty"`
+	SessionToken string                 `protobuf:"bytes,7,opt,name=session_token,json=sessionToken,proto3" json:"session_token,omitempty"`
+	Key          []byte                 `protobuf:"bytes,8,opt,name=key,proto3" json:"key,omitempty"`
+	Expires      int64                  `protobuf:"varint,9,opt,name=expires,proto3" json:"expires,omitempty"`
+	Profile      string                 `protobuf:"bytes,10,opt,name=profile,proto3" json:"profile,omitempty"`
+	InstanceRole bool                   `protobuf:"varint,11,opt,name=instance_role,json=instanceRole,proto3" json:"instance_role,omitempty"`
+	Addressing   string                 `protobuf:"bytes,12,opt,name=addressing,proto3" json:"addressing,omitempty"`
+	DualStack    bool                   `protobuf:"varint,13,opt,name=dual_stack,json=dualStack,proto3" json:"dual_stack,omitempty"`
+	Authorities  string                 `protobuf:"bytes,14,opt,name=authorities,proto3" json:"authorities,omitempty"`
+	// A new place on S3 may be without a key.
+	NoEncryption  bool `protobuf:"varint,15,opt,name=no_encryption,json=noEncryption,proto3" json:"no_encryption,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -215,6 +217,13 @@ func (x *BackupPlace) GetAuthorities() string {
 		return x.Authorities
 	}
 	return ""
+}
+
+func (x *BackupPlace) GetNoEncryption() bool {
+	if x != nil {
+		return x.NoEncryption
+	}
+	return false
 }
 
 type CreateBackupRequest struct {
@@ -743,7 +752,7 @@ const file_gateway_control_controlpb_backups_proto_rawDesc = "" +
 	"\n" +
 	"'gateway/control/controlpb/backups.proto\x12\x14curve.nbd.control.v1\x1a%gateway/control/controlpb/tasks.proto\"\x1e\n" +
 	"\bDocument\x12\x12\n" +
-	"\x04json\x18\x01 \x01(\fR\x04json\"\x96\x03\n" +
+	"\x04json\x18\x01 \x01(\fR\x04json\"\xbb\x03\n" +
 	"\vBackupPlace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x12\x1a\n" +
@@ -764,7 +773,8 @@ const file_gateway_control_controlpb_backups_proto_rawDesc = "" +
 	"addressing\x12\x1d\n" +
 	"\n" +
 	"dual_stack\x18\r \x01(\bR\tdualStack\x12 \n" +
-	"\vauthorities\x18\x0e \x01(\tR\vauthorities\"|\n" +
+	"\vauthorities\x18\x0e \x01(\tR\vauthorities\x12#\n" +
+	"\rno_encryption\x18\x0f \x01(\bR\fnoEncryption\"|\n" +
 	"\x13CreateBackupRequest\x127\n" +
 	"\x05place\x18\x01 \x01(\v2!.curve.nbd.control.v1.BackupPlaceR\x05place\x12,\n" +
 	"\x12volume_or_snapshot\x18\x02 \x01(\tR\x10volumeOrSnapshot\"\xca\x01\n" +

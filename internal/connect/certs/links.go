@@ -3,17 +3,20 @@
 package certs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/backend/storekey"
 	"github.com/opencurve/curve-nbd/backend/textfile"
 	"github.com/opencurve/curve-nbd/internal/text/usage"
 	"github.com/opencurve/curve-nbd/internal/waits"
@@ -29,6 +32,8 @@ type Config struct {
 	Token string
 	// Names are further host names and addresses for the certificate of a gateway.
 	Names []string
+	// StoreKey is the path of the store key, or "" for the one in Dir.
+	StoreKey string
 	// Now is the time of day for certificates and tokens; time.Now if it is nil.
 	Now func() time.Time
 }
@@ -63,6 +68,11 @@ func (c Config) Links(ctx context.Context, role identity.Role, mds []string, log
 		}
 	}
 	return nil, fmt.Errorf("%w: %w (%w)", backend.ErrUnreachable, missing, ctx.Err())
+}
+
+// StoreKeys reads the store key.
+func (c Config) StoreKeys() *storekey.Ring {
+	return storekey.Load(cmp.Or(c.StoreKey, filepath.Join(c.Dir, storekey.FileName)))
 }
 
 // Options describes the certificate that this machine needs for a role.

@@ -93,7 +93,7 @@ func openRecordHome(ctx context.Context, c Config, tls certs.Config, log *slog.L
 	if c.HasCluster() {
 		place = "the cluster of --mds"
 		home, err = ConnectCluster(ctx, c, tls, log)
-	} else if home, err = openEmbedded(c, embedded.Options{Log: log}); c.ReadOnly && errors.Is(err, backend.ErrNotFound) {
+	} else if home, err = openEmbedded(c, embedded.Options{Log: log, StoreKeys: tls.StoreKeys()}); c.ReadOnly && errors.Is(err, backend.ErrNotFound) {
 		log.Info("--read-only creates no data directory: iSCSI targets and access rules are kept until the exit", "dir", place)
 		home, err = local(embedded.OpenMemory(embedded.Options{Log: log}))
 	}

@@ -88,7 +88,7 @@ func Open(ctx context.Context, c Config, tls certs.Config, log *slog.Logger, met
 	case c.HasCluster():
 		return ConnectCluster(ctx, c, tls, log)
 	}
-	return openEmbedded(c, embedded.Options{Log: log, Metrics: metrics, Inventory: inventory})
+	return openEmbedded(c, embedded.Options{Log: log, Metrics: metrics, Inventory: inventory, StoreKeys: tls.StoreKeys()})
 }
 
 // openEmbedded opens the data directory, or a store in memory.

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/storekey"
 	"github.com/opencurve/curve-nbd/internal/export/lazyimport"
 	"github.com/opencurve/curve-nbd/internal/pairing"
 	"github.com/opencurve/curve-nbd/nbd"
@@ -67,6 +68,9 @@ func (s *Service) dial(ctx context.Context, p pairing.Peer, gateway string) (_ i
 }
 
 func encrypt(ctx context.Context, h *client.Handshake, t client.Target, p pairing.Peer) error {
+	if storekey.IsSealed(p.Key) { // no refusal, so that the mirror goes on by itself when the store key is back
+		return storekey.Missing("the key of the mirror", "repeat `volume mirror set --to`")
+	}
 	config := &tls.Config{RootCAs: x509.NewCertPool(), DynamicRecordSizingDisabled: true}
 	own, err := tls.X509KeyPair([]byte(p.Certificate), []byte(p.Key))
 	if err != nil || !config.RootCAs.AppendCertsFromPEM([]byte(p.Authority)) {
@@ -84,7 +88,7 @@ func explain(gateway string, err error) error {
 	option, refused := errors.AsType[*client.OptionError](err)
 	op, _ := errors.AsType[*net.OpError](err)
 	switch {
-	case isRefusal(err):
+	case isRefusal(err), errors.Is(err, storekey.ErrMissing):
 		return err
 	case refused && option.Option == client.OptStartTLS:
 		return refuse(backend.ErrInvalid, "%s offers no TLS: start that gateway with --nbd-tls require", gateway)

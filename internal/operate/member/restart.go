@@ -54,10 +54,12 @@ func (c *cluster) obstacle(ctx context.Context) string {
 	return firstObstacle(status.Problems)
 }
 
-// firstObstacle describes the first problem that forbids a restart, muted or not. An MDS whose backups fail still votes,
-// and the restart may be its cure.
+// firstObstacle describes the first problem that forbids a restart, muted or not. An MDS whose backups fail or
+// whose store key is missing still votes, and the restart may be its cure.
 func firstObstacle(all []problem.Problem) string {
-	if i := slices.IndexFunc(all, func(p problem.Problem) bool { return p.Kind != problem.MetadataBackupFailing }); i >= 0 {
+	if i := slices.IndexFunc(all, func(p problem.Problem) bool {
+		return p.Kind != problem.MetadataBackupFailing && p.Kind != problem.StoreKeyMissing
+	}); i >= 0 {
 		return string(all[i].Kind) + ": " + all[i].String()
 	}
 	return ""

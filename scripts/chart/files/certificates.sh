@@ -8,6 +8,11 @@ store() { # store NAME creates a Secret with the certificates in the directory N
     api POST json "namespaces/$(cat $account/namespace)/secrets" 409
 }
 
+# The store key is in no file on the nodes, so their disks do not open the secrets in the metadata.
+mkdir store-key
+printf -- '-----%s CURVE STORE KEY-----\n%s\n' BEGIN "$(head -c 32 /dev/urandom | base64)" END '' >store-key/store-key.pem
+store store-key >/dev/null
+
 founds=
 if [ -e /data/mds/mds/meta.db ] || [ -d /data/chunkserver/chunks ]; then
   store founded >/dev/null

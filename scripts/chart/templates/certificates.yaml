@@ -1,9 +1,9 @@
 {{- $found := list }}
-{{- range list "mds" "chunkserver" "gateway" }}
+{{- range list "mds" "chunkserver" "gateway" "store-key" }}
   {{- if lookup "v1" "Secret" $.Release.Namespace (print "curve-nbd-" .) }}{{ $found = append $found . }}{{ end }}
 {{- end }}
 {{- $new := not (lookup "v1" "ConfigMap" .Release.Namespace "curve-nbd-cluster") }}
-{{- if and .Values.cluster.nodes (or $new (lt (len $found) 3)) }}
+{{- if and .Values.cluster.nodes (or $new (lt (len $found) 4)) }}
 {{- $cluster := include "curve.cluster" . | fromJson }}
 apiVersion: v1
 kind: ServiceAccount

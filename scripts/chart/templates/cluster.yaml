@@ -63,6 +63,9 @@ spec:
           env:
             - {{ include "curve.backend" $ }}
             - {name: CURVE_TLS_DIR, value: /data/tls}
+            {{- if eq $role "mds" }}
+            - {name: CURVE_STORE_KEY, value: /store-key/store-key.pem}
+            {{- end }}
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             {{- if and (eq $role "mds") (lt (int $cluster.replicas) 3) (ge (len $cluster.chunkserver) 3) }}
             - {name: RAISE_REPLICAS, value: "yes"}
@@ -76,10 +79,16 @@ spec:
           volumeMounts:
             - {name: {{ $role }}, mountPath: /data}
             - {name: secret, mountPath: /secret}
+            {{- if eq $role "mds" }}
+            - {name: store-key, mountPath: /store-key}
+            {{- end }}
             - {name: tmp, mountPath: /tmp}
       volumes:
         {{- include "curve.diskVolumes" (list $ (list $role)) | nindent 8 }}
         - {name: secret, secret: {secretName: curve-nbd-{{ $role }}}}
+        {{- if eq $role "mds" }}
+        - {name: store-key, secret: {secretName: curve-nbd-store-key}}
+        {{- end }}
         - {name: tmp, emptyDir: {}}
 {{- end }}
 {{- end }}

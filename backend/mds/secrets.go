@@ -1,0 +1,216 @@
+package mds
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
+	"github.com/opencurve/curve-nbd/backend/mds/internal/txn"
+	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/storekey"
+)
+
+const (
+	// reviewSecretsEvery is how often the key's file is read, and sealing is tried while it waits.
+	reviewSecretsEvery = 2 * time.Second
+	// sealBytes is where one transaction of sealed records ends.
+	sealBytes = 512 << 10
+	// maxLostNamed bounds the records that a problem names.
+	maxLostNamed = 8
+)
+
+// SecretOptions say how an MDS seals the secrets in records. The zero value seals none, and opens none.
+type SecretOptions struct {
+	Keys *storekey.Ring
+	// Share gives all other MDS the keys, and returns why one may lack them. It is nil on one machine.
+	Share func(context.Context) error
+	// Lost is told the problem of the secrets that no key opens after each review, or the zero Problem.
+	Lost func(problem.Problem)
+	// ReadOnly leaves readable secrets as they are.
+	ReadOnly bool
+}
+
+// secretKeeper seals the readable secrets of 0.5.0, and finds those that no key opens. Only run uses the fields.
+type secretKeeper struct {
+	SecretOptions
+	m *MDS
+	// found is the result of the last scan, which was made with so many keys.
+	found secretScan
+	keys  int
+}
+
+type secretScan struct {
+	// readable says that a secret is not sealed. lost has the records with a secret that no key opens.
+	readable bool
+	lost     []string
+}
+
+// sealFromStart begins to seal in metadata that have no past, and no other server.
+func sealFromStart(tx store.Txn) error {
+	sealing, err := store.GetSealing(tx)
+	if err != nil || sealing.Begun {
+		return err
+	}
+	records, err := store.RecordVersions.Last(tx)
+	members, membersErr := store.Members(tx)
+	servers, serversErr := store.Servers(tx)
+	if err = cmp.Or(err, membersErr, serversErr); err != nil || records > 0 || len(members) > 1 || len(servers) > 0 {
+		return err
+	}
+	return store.PutSealing(tx, store.Sealing{Begun: true})
+}
+
+func (k *secretKeeper) run(ctx context.Context) {
+	k.keys = -1
+	for range await.NowAndTicks(ctx, reviewSecretsEvery) {
+		var warnings []string
+		if err := k.review(ctx); err != nil && ctx.Err() == nil {
+			warnings = []string{err.Error()}
+		}
+		k.m.secretWarnings.Store(&warnings)
+		if k.Lost != nil && ctx.Err() == nil {
+			k.Lost(k.problem())
+		}
+	}
+}
+
+// review returns what keeps the secrets from being safe.
+func (k *secretKeeper) review(ctx context.Context) error {
+	sealing, err := txn.Read(ctx, k.m.db, store.GetSealing)
+	if err != nil {
+		return err
+	}
+	unshared := k.shareKeys(ctx)
+	if keys := k.Keys.Len(); keys != k.keys || !sealing.Begun || len(k.found.lost) > 0 {
+		if err := k.scan(ctx); err != nil {
+			return err
+		}
+		k.keys = keys
+	}
+	switch {
+	case k.ReadOnly || sealing.Begun && k.Keys.Len() == 0:
+		return nil
+	case sealing.Begun:
+		return unshared
+	}
+	if k.Share != nil || k.found.readable {
+		err = unshared
+	}
+	if err == nil && k.Share != nil && k.m.ClusterVersion() < version.Release6 {
+		err = errors.New("a chunkserver runs 0.5.0, or has not reported since its upgrade: `curve-nbd cluster status` names it")
+	}
+	if err == nil {
+		err = k.sealAll(ctx)
+	}
+	if err != nil && k.found.readable {
+		return fmt.Errorf("secrets stay readable in the metadata, because %w", err)
+	}
+	return nil
+}
+
+// shareKeys returns why a key may not be stored where it should be. A cluster makes its key before the first secret
+// needs it, so that every MDS has it by then.
+func (k *secretKeeper) shareKeys(ctx context.Context) error {
+	if k.Share == nil {
+		return k.Keys.Refresh()
+	}
+	if k.Keys.Len() == 0 {
+		_ = k.Share(ctx) // another MDS may have one
+	}
+	return cmp.Or(k.Keys.Ensure(), k.Share(ctx))
+}
+
+func (k *secretKeeper) scan(ctx context.Context) error {
+	var found secretScan
+	err := k.m.db.View(ctx, func(tx store.Txn) error {
+		return store.ScanSecrets(tx, func(r backend.Record) {
+			readable, _ := storekey.Count(r)
+			found.readable = found.readable || readable > 0
+			if _, sealed := storekey.Count(k.Keys.Unseal(r)); sealed > 0 {
+				found.lost = append(found.lost, r.Key)
+			}
+		})
+	})
+	if err == nil && len(found.lost) < len(k.found.lost) {
+		// Gateways that follow the mark of the records list them again, and get the secrets that a new key opens.
+		err = k.m.db.Update(ctx, func(tx store.Txn) error {
+			_, err := store.RecordVersions.Take(tx, 1)
+			return err
+		})
+	}
+	if err == nil {
+		k.found = found
+	}
+	return err
+}
+
+// sealAll seals the readable secrets. Their records keep their versions, since readers see no change.
+func (k *secretKeeper) sealAll(ctx context.Context) (err error) {
+	for begun := false; err == nil && !begun; {
+		err = k.m.db.Update(ctx, func(tx store.Txn) (err error) {
+			begun, err = k.sealSome(tx)
+			return err
+		})
+	}
+	if err == nil {
+		k.m.log.Info("the secrets in the metadata are sealed", "store_key", k.Keys.Path())
+	}
+	return err
+}
+
+// sealSome seals as many records as one transaction can take. If none is left, all later ones will be sealed.
+func (k *secretKeeper) sealSome(tx store.Txn) (begun bool, _ error) {
+	var batch []backend.Record
+	size := 0
+	err := store.ScanSecrets(tx, func(r backend.Record) {
+		if readable, _ := storekey.Count(r); readable > 0 && size < sealBytes {
+			batch = append(batch, r)
+			size += len(r.Data)
+		}
+	})
+	if err != nil {
+		return false, err
+	}
+	for _, old := range batch {
+		next := old
+		next.Data, err = k.Keys.Seal(old)
+		if err == nil {
+			err = store.ResealRecord(tx, old, next)
+		}
+		if err != nil {
+			return false, err
+		}
+	}
+	if size >= sealBytes {
+		return false, nil
+	}
+	return true, store.PutSealing(tx, store.Sealing{Begun: true, Wipe: rand.Text()})
+}
+
+func (k *secretKeeper) problem() problem.Problem {
+	lost := k.found.lost
+	if len(lost) == 0 {
+		return problem.Problem{}
+	}
+	named := slices.Clone(lost[:min(len(lost), maxLostNamed)])
+	if len(lost) > len(named) {
+		named = append(named, fmt.Sprintf("%d more", len(lost)-len(named)))
+	}
+	return problem.New(problem.StoreKeyMissing, problem.Subject{}, "%s lacks the store key for the secrets of %s", k.Keys.Path(), strings.Join(named, ", ")).
+		Explained("no volume is lost, but logins, backups and mirrors that need these secrets fail",
+			"put the file back, which needs no restart; or enter the secrets again with `curve-nbd chap set`, `curve-nbd backup target add` and `curve-nbd volume mirror set`")
+}
+
+// warningsOfSecrets says why secrets are readable, or why their key is at risk.
+func (m *MDS) warningsOfSecrets() []string {
+	return *cmp.Or(m.secretWarnings.Load(), new([]string))
+}
