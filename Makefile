@@ -25,7 +25,7 @@ help:
 	@echo 'make deb     bin/curve-nbd_VERSION_ARCH.deb'
 	@echo 'make image   bin/curve-nbd-image.tar, the container image IMAGE ($(IMAGE))'
 	@echo 'make release .deb, .rpm and tarball for amd64 and arm64, with checksums, in bin/release'
-	@echo 'make install below PREFIX ($(PREFIX)), with systemd units and udev rule'
+	@echo 'make install below PREFIX ($(PREFIX)), with systemd units and udev rules'
 	@echo 'make gen     regenerate code from .proto files'
 	@echo 'make clean   remove what was built (not ./data)'
 

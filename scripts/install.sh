@@ -4,7 +4,7 @@
 #   scripts/install.sh [--prefix DIR] [BINARY]     # /usr/local, bin/curve-nbd
 #   scripts/install.sh [--prefix DIR] --uninstall
 #
-# The binary, the systemd units, the udev rule, completions for bash, zsh and fish and the
+# The binary, the systemd units, the udev rules, completions for bash, zsh and fish and the
 # manual page go below the prefix, settings into /etc/curve, where what is there already stays. A gateway that
 # runs is replaced by a hand-over. Uninstalling leaves settings and volumes. If BINARY is for another
 # architecture, NATIVE_BINARY writes the completions and the manual page.
@@ -33,7 +33,8 @@ servers=(curve-nbd-mds.service curve-nbd-chunkserver@.service)
 users=$prefix/lib/sysusers.d/curve-nbd.conf
 bin=$prefix/bin/curve-nbd
 unit_dir=$prefix/lib/systemd/system
-rule=$prefix/lib/udev/rules.d/60-curve-nbd.rules
+rule_dir=$prefix/lib/udev/rules.d
+rules=(12-curve-nbd-guests.rules 60-curve-nbd.rules)
 declare -A completions=(
   [bash]=$prefix/share/bash-completion/completions/curve-nbd
   [zsh]=$prefix/share/zsh/site-functions/_curve-nbd
@@ -66,7 +67,7 @@ if [[ $uninstall ]]; then
   fi
   for unit in "${units[@]}" "${wanted[@]}"; do rm -f "$DESTDIR$unit_dir/$unit"; done
   for unit in "${servers[@]}"; do rm -rf "$DESTDIR$unit_dir/$unit"{,.d}; done
-  for file in "$bin" "$users" "$rule" "${completions[@]}" "$manual"; do rm -f "$DESTDIR$file"; done
+  for file in "$bin" "$users" "${rules[@]/#/$rule_dir/}" "${completions[@]}" "$manual"; do rm -f "$DESTDIR$file"; done
   rm -rf "$DESTDIR$monitoring" "$DESTDIR$cinder"
   reload_managers
   exit 0
@@ -81,7 +82,7 @@ for unit in "${units[@]}" "${wanted[@]}" "${servers[@]}"; do
 done
 for unit in "${servers[@]}"; do place 0644 "$here/systemd/server.conf" "$unit_dir/$unit.d/10-server.conf"; done
 place 0644 "$here/systemd/sysusers.conf" "$users"
-place 0644 "$here/udev/60-curve-nbd.rules" "$rule"
+for rule in "${rules[@]}"; do place 0644 "$here/udev/$rule" "$rule_dir/$rule"; done
 install -D -m 0644 -t "$DESTDIR$monitoring" "$here"/monitoring/*
 place 0644 "$here/cinder/pyproject.toml" "$cinder/pyproject.toml"
 install -D -m 0644 -t "$DESTDIR$cinder/curve_cinder" "$here"/cinder/curve_cinder/*.py

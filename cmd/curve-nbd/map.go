@@ -44,6 +44,9 @@ configuration file. Where the package's unit would be that gateway, it starts th
    curve-nbd map pg-data --boot   # map it at every boot, too
    curve-nbd map --all            # all that are mapped at boot, with their mounts
 
+Map the disk of a virtual machine with --guest. The host then makes no partitions of it, and
+neither uses its labels nor activates its LVM or RAID. --standby includes --guest.
+
 For the live migration of a virtual machine, map its disk with --standby on both hosts. This is
 no shared disk: the first write on the second host takes the volume over, and the device on the
 first host then fails all requests until it is unmapped. Use such devices with O_DIRECT only.
@@ -64,6 +67,7 @@ is open elsewhere.`,
 		Flags: clientFlags(
 			&cli.StringFlag{Name: "device", Usage: "use `/dev/nbdN`", DefaultText: "any that is free"},
 			&cli.BoolFlag{Name: "read-only", Usage: "refuse writes"},
+			&cli.BoolFlag{Name: "guest", Usage: "the disk is a virtual machine's: keep the host from looking into it"},
 			&cli.BoolFlag{Name: "standby", Usage: "for live migration: attach while another machine has the volume, and take it over with the first write"},
 			&cli.IntFlag{Name: "connections", Usage: "`N` connections between kernel and gateway", Value: device.DefaultConnections},
 			&cli.Int64Flag{
@@ -149,7 +153,7 @@ func mapVolume(ctx *cli.Context) error {
 		Volume: args[0], Device: ctx.String("device"), ReadOnly: ctx.Bool("read-only"), Connections: int32(ctx.Int("connections")),
 		BlockBytes: ctx.Int64("block-size"), Shared: ctx.Bool("no-exclusive"), TryIoctl: ctx.Bool("try-ioctl") || ctx.Bool("try-netlink"),
 		TimeoutNs: int64(ctx.Duration("timeout")), ReattachTimeoutNs: int64(ctx.Duration("reattach-timeout")),
-		NbdsMax: ctx.String("nbds_max"), MaxPart: ctx.String("max_part"), Standby: ctx.Bool("standby"),
+		NbdsMax: ctx.String("nbds_max"), MaxPart: ctx.String("max_part"), Standby: ctx.Bool("standby"), Guest: ctx.Bool("guest"),
 	}, o)
 	switch {
 	case err != nil, ctx.Bool("read-only"):

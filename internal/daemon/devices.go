@@ -134,7 +134,7 @@ func (d *devices) MapVolume(ctx context.Context, req *controlpb.MapVolumeRequest
 		Volume: req.Volume, Index: kernel.AnyDevice, ReadOnly: req.ReadOnly, Connections: int(req.Connections), BlockSize: req.BlockBytes,
 		Timeout: time.Duration(req.TimeoutNs), Reattach: time.Duration(req.ReattachTimeoutNs), Shared: req.Shared, Image: req.Image, Movable: req.Movable, Standby: req.Standby,
 	}
-	spec.OrAny = req.OrAny
+	spec.OrAny, spec.Guest = req.OrAny, req.Guest
 	for _, index := range req.Reserved {
 		spec.Reserved = append(spec.Reserved, int(index))
 	}

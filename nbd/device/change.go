@@ -130,12 +130,23 @@ func (m *mapping) resize() error {
 	if err := m.answers(); err != nil {
 		return err
 	}
-	return m.ask(m.life, func() error {
+	if err := m.setSize(m.life); err != nil || !m.record.isForGuest() {
+		return err
+	}
+	// After a resize the kernel reads the partition table again. That waits for the volume, so it must not hold the turn.
+	change := m.change()
+	change.NoPartitions = true
+	return m.manager.system.Change(m.life, change)
+}
+
+// setSize tells the kernel the size of the volume.
+func (m *mapping) setSize(ctx context.Context) error {
+	return m.ask(ctx, func() error {
 		change := m.change()
 		if change.Size = m.newSize(); change.Size == 0 {
 			return nil // another check has done it
 		}
-		if err := m.manager.system.Change(m.life, change); err != nil {
+		if err := m.manager.system.Change(ctx, change); err != nil {
 			return err
 		}
 		m.mu.Lock()

@@ -41,6 +41,10 @@ func (m *mapping) connect(ctx context.Context, spec Spec) error {
 	defer s.close()
 	c := m.config(s)
 	c.Size = m.deviceSize(h.Info().Size)
+	// udev hears of a device before the kernel shows its mark, so a guest's device is empty at first.
+	if m.record.isForGuest() && !m.record.Ioctl {
+		c.Size = 0
+	}
 	err = m.ask(ctx, func() error {
 		index, err := m.connectFree(c, spec)
 		if err == nil {
@@ -55,7 +59,11 @@ func (m *mapping) connect(ctx context.Context, spec Spec) error {
 	m.mu.Lock()
 	m.size = c.Size
 	m.mu.Unlock()
-	if err = m.awaitSize(ctx, c.Size); err == nil {
+	err = m.awaitSize(ctx, c.Size)
+	if err == nil && c.Size == 0 {
+		err = m.setSize(ctx)
+	}
+	if err == nil {
 		err = m.prepare(ctx, c)
 	}
 	if err != nil {
@@ -107,6 +115,7 @@ func (m *mapping) awaitSize(ctx context.Context, size int64) error {
 // partitions at once.
 func (m *mapping) prepare(ctx context.Context, c kernel.Config) error {
 	change := m.change()
+	change.NoPartitions = m.record.isForGuest()
 	if change.Reset, change.ReadOnly = true, c.ReadOnly; m.waitsForOnly() {
 		change.Resend = m.record.Timeout
 	}

@@ -136,3 +136,27 @@ func TestOfSeveralUnmapsOneSucceedsAndTheOthersFindNothing(t *testing.T) {
 		}
 	}
 }
+
+func TestGuestsDeviceIsMarkedAndLosesItsPartitionsAfterEachResize(t *testing.T) {
+	r, guest := newRig(t), spec("a")
+	guest.Guest = true
+	d := r.mapped(guest)
+	r.mapped(spec("b"))
+	if !strings.HasPrefix(r.kernel.seen(0), "curve-nbd guest-") || strings.Contains(r.kernel.seen(1), "guest") {
+		t.Errorf("udev saw %q for a guest, and %q for the host", r.kernel.seen(0), r.kernel.seen(1))
+	}
+	isOpaqueAt := func(size int64) bool {
+		r.kernel.mu.Lock()
+		defer r.kernel.mu.Unlock()
+		return r.kernel.devices[0].config.Size == 0 && r.kernel.devices[0].unpartedAt == size && r.kernel.devices[1].unpartedAt == 0
+	}
+	if d.Size == 0 || !isOpaqueAt(d.Size) {
+		t.Errorf("the guest's device of %d bytes had a size before its mark or has partitions, or the host's has none", d.Size)
+	}
+	r.restart()
+	r.until("the device is back", func() bool { return r.kernel.working(0) })
+	_, err := r.gateway.ResizeVolume(t.Context(), "a", 2*d.Size)
+	must(t, err)
+	must(t, r.Sync(t.Context(), "a"))
+	r.until("the partitions are gone again", func() bool { return isOpaqueAt(2 * d.Size) })
+}

@@ -53,10 +53,12 @@ type fakeKernel struct {
 }
 
 type fakeDevice struct {
-	config  kernel.Config
-	sockets []net.Conn // nil for a broken one
-	size    int64
-	resend  time.Duration
+	// unpartedAt is the size at which its partitions were last removed.
+	unpartedAt int64
+	config     kernel.Config
+	sockets    []net.Conn // nil for a broken one
+	size       int64
+	resend     time.Duration
 }
 
 func must(t testing.TB, err error) {
@@ -135,6 +137,9 @@ func (k *fakeKernel) Change(_ context.Context, c kernel.Change) error {
 		k.timers++
 	}
 	k.protected = k.protected && !c.Reset
+	if c.NoPartitions {
+		d.unpartedAt = d.size
+	}
 	if c.Size == 0 {
 		return nil
 	}

@@ -17,7 +17,7 @@ func TestLinkNamesAreText(t *testing.T) {
 		}
 	}
 	long := strings.Repeat(" ", 4000)
-	if len(backendID(long)) > kernel.MaxBackend || LinkName(long) == LinkName(long+"x") {
+	if len(backendID(long, true)) > kernel.MaxBackend || LinkName(long) == LinkName(long+"x") {
 		t.Errorf("a long name is %s", LinkName(long))
 	}
 }

@@ -149,7 +149,7 @@ func (m *Manager) Map(ctx context.Context, spec Spec) (Device, error) {
 		return Device{}, err
 	}
 	d := newMapping(m, record{
-		Index: kernel.AnyDevice, Volume: info.Name, Store: spec.Store, Backend: backendID(m.linkOf(g, info.Name)), ReadOnly: spec.ReadOnly || info.ReadOnly,
+		Index: kernel.AnyDevice, Volume: info.Name, Store: spec.Store, Backend: backendID(m.linkOf(g, info.Name), spec.Guest || spec.Standby), ReadOnly: spec.ReadOnly || info.ReadOnly,
 		BlockSize: spec.BlockSize, Connections: spec.Connections, Timeout: spec.Timeout, Reattach: spec.Reattach, Since: time.Now().UTC().Truncate(time.Second),
 		Ioctl: spec.Ioctl, Image: spec.Image, Movable: spec.Movable, Standby: spec.Standby,
 	}, StateConnecting)
@@ -177,9 +177,21 @@ func (m *Manager) Map(ctx context.Context, spec Spec) (Device, error) {
 // backendID makes the identifier that the kernel shows of a mapping: a prefix for all
 // gateways, a random text for this mapping, and the volume, from which udev makes the
 // device's name.
-func backendID(volume string) string { return backendPrefix + rand.Text() + " " + LinkName(volume) }
+func backendID(volume string, guest bool) string {
+	prefix := backendPrefix
+	if guest {
+		prefix = guestPrefix
+	}
+	return prefix + rand.Text() + " " + LinkName(volume)
+}
 
-const backendPrefix = "curve-nbd "
+const (
+	backendPrefix = "curve-nbd "
+	// guestPrefix marks a device of Spec.Guest for scripts/udev, and for later gateways.
+	guestPrefix = backendPrefix + "guest-"
+)
+
+func (r *record) isForGuest() bool { return strings.HasPrefix(r.Backend, guestPrefix) }
 
 // IsBackend says whether a device that shows such a Backend is a gateway's.
 func IsBackend(text string) bool { return strings.HasPrefix(text, backendPrefix) }

@@ -231,7 +231,7 @@ func TestDevicesOfOlderGatewaysAreTakenUp(t *testing.T) {
 // down and handed over.
 func TestLongestNameFits(t *testing.T) {
 	const maxNameSize = 255
-	if id := backendID(strings.Repeat("x", maxNameSize)); len(id) > kernel.MaxBackend {
+	if id := backendID(strings.Repeat("x", maxNameSize), true); len(id) > kernel.MaxBackend {
 		t.Errorf("a Backend of %d bytes, at most %d", len(id), kernel.MaxBackend)
 	}
 }

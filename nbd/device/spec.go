@@ -57,6 +57,9 @@ type Spec struct {
 	// Standby is for the disk of a virtual machine that migrates. It can be mapped while another machine has the
 	// volume, and its first write takes the volume over from a device that has Standby too. That one fails for good.
 	Standby bool
+	// Guest is for a disk whose contents are not the host's. The device gets no partitions, and a mark by which udev
+	// leaves it alone. Standby includes it.
+	Guest bool
 	// OrAny takes another device if that of Index is taken. A device in Reserved is taken only if Index asks for it.
 	OrAny    bool
 	Reserved []int

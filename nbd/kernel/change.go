@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -34,6 +35,8 @@ type Change struct {
 	Reset bool `json:",omitempty"`
 	// ReadOnly makes Reset leave that flag. On old kernels, it is all that protects a read-only device.
 	ReadOnly bool `json:",omitempty"`
+	// NoPartitions removes the partitions that the kernel makes after a connect or a resize. It writes nothing.
+	NoPartitions bool `json:",omitempty"`
 }
 
 // Change changes a connected device, and returns when the kernel has done it. That can take
@@ -73,6 +76,31 @@ func (s System) Apply(text string) error {
 	}
 	if c.Reset {
 		err = errors.Join(err, s.reset(c))
+	}
+	if c.NoPartitions {
+		err = errors.Join(err, s.removePartitions(c.Index))
+	}
+	return err
+}
+
+// removePartitions opens a device, so that the kernel reads its table now and not at a later open, and removes the
+// partitions. The driver has no way to turn that read off for one device.
+func (s System) removePartitions(index int) error {
+	const maxPartition = 255
+	fd, err := unix.Open(s.path(DevicePath(index)), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return os.NewSyscallError("open", err)
+	}
+	defer unix.Close(fd)
+	for number := int32(1); number <= maxPartition; number++ {
+		request := unix.BlkpgIoctlArg{
+			Op: unix.BLKPG_DEL_PARTITION, Datalen: int32(unsafe.Sizeof(unix.BlkpgPartition{})),
+			Data: (*byte)(unsafe.Pointer(&unix.BlkpgPartition{Pno: number})),
+		}
+		_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.BLKPG, uintptr(unsafe.Pointer(&request)))
+		if errno != 0 && errno != unix.ENXIO {
+			err = errors.Join(err, fmt.Errorf("remove partition %d: %w", number, errno))
+		}
 	}
 	return err
 }

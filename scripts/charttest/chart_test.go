@@ -155,3 +155,13 @@ func TestOptionalPartsAppearWithTheirValuesOrTheirCRDs(t *testing.T) {
 		}
 	}
 }
+
+func TestNodesGetThePackagesRulesForGuests(t *testing.T) {
+	const name = "12-curve-nbd-guests.rules"
+	if said, err := exec.Command("diff", "../udev/"+name, "../chart/files/"+name).CombinedOutput(); err != nil {
+		t.Errorf("copy scripts/udev/%s to scripts/chart/files: %s", name, said)
+	}
+	if out, err := render(t, threeNodes); !strings.Contains(out, "curve-nbd guest-*") {
+		t.Errorf("no pod gets the rules: %v", err)
+	}
+}

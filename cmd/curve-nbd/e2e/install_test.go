@@ -61,7 +61,7 @@ func TestInstallScript(t *testing.T) {
 	want := append(slices.Clone(settings), "/etc/fish/completions/curve-nbd.fish", "/opt/curve/bin/curve-nbd",
 		units+"-chunkserver@.service", units+"-chunkserver@.service.d/10-server.conf", units+"-map-retry.service", units+"-map.service",
 		units+"-mds.service", units+"-mds.service.d/10-server.conf", units+"-shutdown.service", units+".service",
-		"/opt/curve/lib/sysusers.d/curve-nbd.conf", "/opt/curve/lib/udev/rules.d/60-curve-nbd.rules",
+		"/opt/curve/lib/sysusers.d/curve-nbd.conf", "/opt/curve/lib/udev/rules.d/12-curve-nbd-guests.rules", "/opt/curve/lib/udev/rules.d/60-curve-nbd.rules",
 		"/opt/curve/share/bash-completion/completions/curve-nbd", "/opt/curve/share/curve-nbd/monitoring/alerts.yml",
 		"/opt/curve/share/curve-nbd/monitoring/dashboard.json", "/opt/curve/share/man/man8/curve-nbd.8",
 		"/opt/curve/share/zsh/site-functions/_curve-nbd")

@@ -76,6 +76,7 @@ func deviceTests() []part {
 		{"several users and hosts on CurveBS", testCurveUsers},
 		{"README", testReadme},
 		{"what an earlier user left", testEarlierUser},
+		{"a guest's disk is opaque", testGuestDisk},
 		{"boot lines of other volumes", testBootLines},
 		{"maps at once", testMapsAtOnce},
 		{"memory pressure", testMemoryPressure},

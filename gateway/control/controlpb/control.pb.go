@@ -1670,8 +1670,10 @@ type MapVolumeRequest struct {
 	CurveMds          []string `protobuf:"bytes,17,rep,name=curve_mds,json=curveMds,proto3" json:"curve_mds,omitempty"`
 	CurveUser         string   `protobuf:"bytes,18,opt,name=curve_user,json=curveUser,proto3" json:"curve_user,omitempty"`
 	CurvePasswordFile string   `protobuf:"bytes,19,opt,name=curve_password_file,json=curvePasswordFile,proto3" json:"curve_password_file,omitempty"`
-	unknownFields     protoimpl.UnknownFields
-	sizeCache         protoimpl.SizeCache
+	// See device.Spec.
+	Guest         bool `protobuf:"varint,20,opt,name=guest,proto3" json:"guest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MapVolumeRequest) Reset() {
@@ -1835,6 +1837,13 @@ func (x *MapVolumeRequest) GetCurvePasswordFile() string {
 		return x.CurvePasswordFile
 	}
 	return ""
+}
+
+func (x *MapVolumeRequest) GetGuest() bool {
+	if x != nil {
+		return x.Guest
+	}
+	return false
 }
 
 // The target is a device, or the volume that is mapped to it. With force it is unmapped
@@ -3224,7 +3233,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\n" +
 	"DeviceList\x126\n" +
 	"\adevices\x18\x01 \x03(\v2\x1c.curve.nbd.control.v1.DeviceR\adevices\x12$\n" +
-	"\x0eany_curve_user\x18\x02 \x01(\bR\fanyCurveUser\"\xc5\x04\n" +
+	"\x0eany_curve_user\x18\x02 \x01(\bR\fanyCurveUser\"\xdb\x04\n" +
 	"\x10MapVolumeRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\tR\x06device\x12\x1b\n" +
@@ -3248,7 +3257,8 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\tcurve_mds\x18\x11 \x03(\tR\bcurveMds\x12\x1d\n" +
 	"\n" +
 	"curve_user\x18\x12 \x01(\tR\tcurveUser\x12.\n" +
-	"\x13curve_password_file\x18\x13 \x01(\tR\x11curvePasswordFile\"Z\n" +
+	"\x13curve_password_file\x18\x13 \x01(\tR\x11curvePasswordFile\x12\x14\n" +
+	"\x05guest\x18\x14 \x01(\bR\x05guest\"Z\n" +
 	"\x12UnmapDeviceRequest\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x16\n" +

@@ -261,6 +261,8 @@ func (e Entry) Request(asCurve bool) (*controlpb.MapVolumeRequest, error) {
 			req.Shared = true
 		case "standby":
 			req.Standby = true
+		case "guest":
+			req.Guest = true
 		case "try-ioctl":
 			req.TryIoctl = true
 		case "device":
@@ -284,7 +286,7 @@ func (e Entry) Request(asCurve bool) (*controlpb.MapVolumeRequest, error) {
 		case "reattach-timeout":
 			req.ReattachTimeoutNs, err = tabDuration(value)
 		default:
-			err = errors.New("there is no such option: use defaults, or read-only, no-exclusive, standby, connections=N, block-size=N, timeout=D and reattach-timeout=D with commas and no spaces")
+			err = errors.New("there is no such option: use defaults, or read-only, no-exclusive, guest, standby, connections=N, block-size=N, timeout=D and reattach-timeout=D with commas and no spaces")
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%w: option %q of %s: %w", backend.ErrInvalid, option, e.Image, err)
@@ -310,6 +312,9 @@ func EntryOf(d *controlpb.Device, asked *controlpb.MapVolumeRequest) Entry {
 	}
 	if asked.Shared {
 		options += ",no-exclusive"
+	}
+	if asked.Guest {
+		options += ",guest"
 	}
 	if asked.TryIoctl {
 		options += ",try-ioctl"

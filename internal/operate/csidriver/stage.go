@@ -120,7 +120,7 @@ func (s staging) stage(ctx context.Context, readOnly bool) error {
 		if err := s.node.detach(ctx, s.volume, s.path); err != nil {
 			return fmt.Errorf("this node has an earlier device of the volume, whose pods must end first: %w", err)
 		}
-		req := &controlpb.MapVolumeRequest{Volume: s.volume, ReadOnly: readOnly, Movable: true, Standby: isShared(s.capability)}
+		req := &controlpb.MapVolumeRequest{Volume: s.volume, ReadOnly: readOnly, Movable: true, Standby: isShared(s.capability), Guest: s.capability.GetBlock() != nil}
 		if a.Device, err = s.node.attach(ctx, req); err != nil {
 			return err
 		}

@@ -38,6 +38,7 @@ spec:
             - {name: CURVE_TLS_DIR, value: /tmp/secret}
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: CHART_NAMESPACE, value: {{ quote .Release.Namespace }}}
+            - {name: UDEV_RULES, value: {{ .Files.Get "files/12-curve-nbd-guests.rules" | toJson }}}
           # No readiness probe: Kubernetes would delete a replaced pod at once, and go on to the next node even if the
           # new gateway fails.
           startupProbe: {exec: {command: [test, -S, /tmp/nbd.sock]}, periodSeconds: 3, timeoutSeconds: 10, failureThreshold: 200}
@@ -47,6 +48,7 @@ spec:
             - {name: dev, mountPath: /dev}
             - {name: modules, mountPath: /lib/modules, readOnly: true}
             - {name: control, mountPath: /run/curve-nbd}
+            - {name: udev-rules, mountPath: /run/udev/rules.d}
             - {name: tmp, mountPath: /tmp}
             {{- if $secret }}
             - {name: secret, mountPath: /secret}
@@ -55,6 +57,7 @@ spec:
         - {name: dev, hostPath: {path: /dev}}
         - {name: modules, hostPath: {path: /lib/modules}}
         - {name: control, hostPath: {path: /run/curve-nbd-csi, type: DirectoryOrCreate}}
+        - {name: udev-rules, hostPath: {path: /run/udev/rules.d, type: DirectoryOrCreate}}
         - {name: tmp, emptyDir: {medium: Memory}}
         {{- if $secret }}
         - {name: secret, secret: {secretName: {{ quote $secret }}}}
