@@ -67,7 +67,6 @@ func chunkserverFlags() []cli.Flag {
 		scrubEveryFlag("read and verify everything once in `D`, and repair what is damaged"),
 		setting("accept-older", false, "use a data directory from a backup though the cluster went on since: only if all other replicas are lost"),
 		openChunksFlag(),
-		&cli.DurationFlag{Name: "snapshot-every", Hidden: true}, // for tests
 		cmdline.ConfigFlag(),
 	}
 }

@@ -219,14 +219,14 @@ func (f *fleet) variables() []string {
 func (f *fleet) launch(s *fleetServer) {
 	f.t.Helper()
 	path := program
-	if slices.Contains(s.args(s), "--unfenced") {
+	if slices.Contains(s.args(s), "--unfenced") || slices.Contains(s.args(s), "--snapshot-every") {
 		path = plantedProgram(f.t)
 	}
 	s.daemon = launchProgram(f.whole, path, f.variables(), s.args(s)...)
 	f.identify(s.daemon.cmd.Process.Pid, s.name)
 }
 
-// plantedProgram returns a build of the program with the tag planted, which has the flag --unfenced.
+// plantedProgram returns a build of the program with the tag planted, which has the flags --unfenced and --snapshot-every.
 func plantedProgram(t *testing.T) string {
 	t.Helper()
 	path, err := buildPlanted()

@@ -2,7 +2,7 @@
 //
 //	go run ./gateway/vdisk/examples/gonbd DIR VOLUME SOCKET
 //
-// It creates the data directory, and a volume of 1 GiB, if they are missing.
+// It creates the data directory, and a volume of 1 GiB, if they are missing. Only its user can connect.
 package main
 
 import (
@@ -14,6 +14,7 @@ import (
 	"os/signal"
 	"syscall"
 
+	nbdbackend "github.com/pojntfx/go-nbd/pkg/backend"
 	"github.com/pojntfx/go-nbd/pkg/server"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -32,6 +33,17 @@ func main() {
 	}
 }
 
+// writeThrough makes each write durable. go-nbd v0.3.2 offers no flush, so its clients count on that.
+type writeThrough struct{ nbdbackend.Backend }
+
+func (w writeThrough) WriteAt(p []byte, off int64) (int, error) {
+	n, err := w.Backend.WriteAt(p, off)
+	if err != nil {
+		return n, err
+	}
+	return n, w.Sync()
+}
+
 func serve(ctx context.Context, dir, name, socket string) (err error) {
 	store, err := vdisk.OpenDir(dir, vdisk.Options{}) // or vdisk.Connect, or vdisk.ConnectCurveBS
 	if err != nil {
@@ -45,6 +57,7 @@ func serve(ctx context.Context, dir, name, socket string) (err error) {
 	if err != nil {
 		return err
 	}
+	syscall.Umask(0o077) // the socket is the only protection
 	listener, err := net.Listen("unix", socket)
 	if err != nil {
 		return err
@@ -61,7 +74,7 @@ func serve(ctx context.Context, dir, name, socket string) (err error) {
 		}
 		go func() {
 			defer conn.Close()
-			if err := server.Handle(conn, []*server.Export{{Name: name, Backend: disk}}, nil); err != nil {
+			if err := server.Handle(conn, []*server.Export{{Name: name, Backend: writeThrough{disk}}}, nil); err != nil {
 				log.Print(err)
 			}
 		}()

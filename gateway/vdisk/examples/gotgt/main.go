@@ -1,23 +1,22 @@
 // Command gotgt serves a volume through the iSCSI target of github.com/gostor/gotgt, until Ctrl-C.
 //
-//	go run ./gateway/vdisk/examples/gotgt DIR VOLUME PORT
+//	go run ./gateway/vdisk/examples/gotgt DIR VOLUME [HOST:]PORT
 //
-// It creates the data directory, and a volume of 1 GiB, if they are missing.
-//
-// gotgt listens on every address of the machine, and asks for no password: whoever reaches the port can read
-// and change the volume.
+// It creates the data directory, and a volume of 1 GiB, if they are missing. HOST is 127.0.0.1 by default.
+// gotgt asks for no password: whoever reaches the address can read and change the volume.
 package main
 
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log"
+	"net"
 	"os"
 	"os/signal"
-	"strconv"
+	"strings"
 	"syscall"
 
+	"github.com/gostor/gotgt/pkg/api"
 	"github.com/gostor/gotgt/pkg/config"
 	_ "github.com/gostor/gotgt/pkg/port/iscsit" // registers the driver "iscsi"
 	"github.com/gostor/gotgt/pkg/scsi"
@@ -33,20 +32,24 @@ const target = "iqn.2026-11.io.curve.vdisk"
 
 func main() {
 	if len(os.Args) != 4 {
-		log.Fatal("usage: gotgt DIR VOLUME PORT")
+		log.Fatal("usage: gotgt DIR VOLUME [HOST:]PORT")
 	}
-	port, err := strconv.ParseUint(os.Args[3], 10, 16)
-	if err != nil || port == 0 {
-		log.Fatalf("%q is no port", os.Args[3])
+	run, address := isolate, os.Args[3]
+	if os.Args[0] == isolated {
+		run = serve
+	}
+	if !strings.Contains(address, ":") {
+		address = "127.0.0.1:" + address
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if err := serve(ctx, os.Args[1], os.Args[2], int(port)); err != nil {
+	if err := run(ctx, os.Args[1], os.Args[2], address); err != nil {
 		log.Fatal(err)
 	}
 }
 
-func serve(ctx context.Context, dir, name string, port int) (err error) {
+// serve runs in the process that isolate starts.
+func serve(ctx context.Context, dir, name, address string) (err error) {
 	store, err := vdisk.OpenDir(dir, vdisk.Options{}) // or vdisk.Connect, or vdisk.ConnectCurveBS
 	if err != nil {
 		return err
@@ -59,13 +62,18 @@ func serve(ctx context.Context, dir, name string, port int) (err error) {
 	if err != nil {
 		return err
 	}
-	portal := fmt.Sprintf("127.0.0.1:%d", port)
-	driver, err := newTarget(disk, portal)
+	listener, err := inherit()
 	if err != nil {
 		return err
 	}
-	log.Printf("serving iscsi://%s/%s/0, and on all other addresses, without a password", portal, target)
-	ended := make(chan error, 1)
+	port := listener.Addr().(*net.TCPAddr).Port
+	driver, err := newTarget(disk, inner(port))
+	if err != nil {
+		return err
+	}
+	log.Printf("serving iscsi://%s/%s/0, without a password", address, target)
+	ended := make(chan error, 2)
+	go func() { ended <- relay(listener, inner(port)) }()
 	go func() { ended <- driver.Run(port) }()
 	select {
 	case err := <-ended:
@@ -82,10 +90,14 @@ func newTarget(disk *vdisk.Disk, portal string) (scsi.SCSITargetDriver, error) {
 		return nil, err
 	}
 	remote.Size = uint64(size) // gotgt reads it when it makes the unit
-	// Not thin: gotgt v0.2.2 acknowledges UNMAP without calling Unmap.
 	unit := &config.BackendStorage{DeviceID: 1, Path: "RemBs:" + target, Online: true, BlockShift: 9}
 	if err := scsi.InitSCSILUMapEx(unit, target, 0, vdisk.Gotgt{Disk: disk}); err != nil {
 		return nil, err
+	}
+	// gotgt v0.2.2 would acknowledge these commands and do nothing. If they are refused, initiators write zeros.
+	commands := scsi.GetLU(target, 0).DeviceProtocol.(scsi.SBCSCSIDeviceProtocol).SCSIDeviceOps
+	for _, code := range []api.SCSICommandType{api.WRITE_SAME, api.WRITE_SAME_16, api.UNMAP} {
+		commands[code] = scsi.NewSCSIDeviceOperation(scsi.SPCIllegalOp, nil, 0)
 	}
 	driver, err := scsi.NewTargetDriver("iscsi", scsi.NewSCSITargetService())
 	if err != nil {

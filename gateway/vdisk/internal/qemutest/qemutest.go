@@ -44,7 +44,7 @@ func Check(t *testing.T, serve func(ctx context.Context, dir string) error, netw
 	}
 	args := []string{"-f", "raw", url}
 	for _, command := range []string{
-		"read -P 0x11 0 8k", "read -P 0 8k 64k",
+		"read -P 0x11 0 8k", "read -P 0 8k 64k", "write -z 0 4k", "read -P 0 0 4k",
 		"write -P 0x22 16380k 128k", "write -P 0x33 65535k 1k", // across two chunks, and up to the end
 		"flush", "read -P 0x22 16380k 128k", "read -P 0x33 65535k 1k",
 	} {
