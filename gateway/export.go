@@ -119,6 +119,7 @@ func (g *Gateway) options() volume.Options {
 		MaxRequests: g.opts.MaxRequests / 2,
 		MaxBytes:    g.opts.MaxBytes * 3 / 4,
 		Limits:      g.limits,
+		Budgets:     &g.budgets,
 		Stats:       g.stages,
 		Log:         g.log,
 		Deadline:    g.opts.Deadline,

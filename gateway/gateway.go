@@ -66,6 +66,7 @@ type Gateway struct {
 	log       *slog.Logger
 	limits    *volume.Limits
 	relayed   *volume.Limits // the part of limits for commands that other gateways execute
+	budgets   volume.Budgets
 	buffers   *bufferPool
 	shares    shares
 	stages    *volume.Stats

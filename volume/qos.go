@@ -2,6 +2,7 @@ package volume
 
 import (
 	"context"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,24 +12,72 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// throttle delays requests so that a volume keeps to its QoS. It has a token bucket for
-// requests and one for payload bytes. Flushes are never delayed: they only write what has
+// instalment bounds the bytes that a request pays for at once. So the small requests of a guest take turns with the large
+// ones that read a snapshot of its volume, and need not wait for all of such a request.
+const instalment = 64 << 10
+
+// Budgets lets all opens of a volume and of its snapshots draw on the same tokens. The zero value works.
+type Budgets struct {
+	mu  sync.Mutex // guards all, and the users of each
+	all map[budgetKey]*budget
+}
+
+// budgetKey has the QoS, because opens learn of a new one at different times.
+type budgetKey struct {
+	volume backend.VolumeID
+	qos    backend.QoS
+}
+
+// budget has a token bucket for requests and one for payload bytes.
+type budget struct {
+	iops, bps *rate.Limiter // nil: no bound
+	users     int
+}
+
+// use returns the budget of a volume or a snapshot, for use until ctx ends. A budget outlasts its users until it is full
+// again, or else each new open would get another burst.
+func (b *Budgets) use(ctx context.Context, id backend.VolumeID, q backend.QoS) *budget {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	volume, _ := id.Split()
+	found := b.all[budgetKey{volume, q}]
+	if found == nil {
+		maps.DeleteFunc(b.all, func(_ budgetKey, old *budget) bool { return old.users == 0 && isFull(old.iops) && isFull(old.bps) })
+		if b.all == nil {
+			b.all = map[budgetKey]*budget{}
+		}
+		found = &budget{iops: bucket(q.IOPS, q.IOPSBurst), bps: bucket(q.BPS, q.BPSBurst)}
+		b.all[budgetKey{volume, q}] = found
+	}
+	found.users++
+	context.AfterFunc(ctx, func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		found.users--
+	})
+	return found
+}
+
+func isFull(l *rate.Limiter) bool { return l == nil || l.Tokens() >= float64(l.Burst()) }
+
+// throttle delays requests so that a volume keeps to its QoS. Flushes are never delayed: they only write what has
 // been paid for.
 type throttle struct {
-	qos       backend.QoS
-	iops, bps *rate.Limiter // nil: no bound
-	// replaced ends when the volume gets another throttle.
+	qos backend.QoS
+	*budget
+	// replaced ends when the volume gets another throttle, or is closed.
 	replaced context.Context
 	replace  context.CancelFunc
 }
 
 // newThrottle returns nil for a QoS without bounds.
-func newThrottle(q backend.QoS) *throttle {
+func (th *throttler) newThrottle(q backend.QoS) *throttle {
 	if q.IOPS <= 0 && q.BPS <= 0 {
 		return nil
 	}
-	t := &throttle{qos: q, iops: bucket(q.IOPS, q.IOPSBurst), bps: bucket(q.BPS, q.BPSBurst)}
-	t.replaced, t.replace = context.WithCancel(context.Background())
+	t := &throttle{qos: q}
+	t.replaced, t.replace = context.WithCancel(th.ctx)
+	t.budget = th.budgets.use(t.replaced, th.id, q)
 	return t
 }
 
@@ -37,6 +86,8 @@ func newThrottle(q backend.QoS) *throttle {
 type throttler struct {
 	ctx     context.Context // ends all waits
 	proceed func(*Request)  // gets each request that has its tokens
+	id      backend.VolumeID
+	budgets *Budgets
 
 	mu        sync.Mutex               // serialises limit
 	throttle  atomic.Pointer[throttle] // nil for none
@@ -93,7 +144,7 @@ func (th *throttler) limit(q backend.QoS) {
 	if old == nil && q == (backend.QoS{}) || old != nil && old.qos == q {
 		return
 	}
-	next := newThrottle(q)
+	next := th.newThrottle(q)
 	if next != nil && th.throttled == nil {
 		th.throttled = newQueue[*Request]()
 		th.running.Go(th.run)
@@ -205,9 +256,8 @@ func (t *throttle) wait(ctx context.Context, r *Request) error {
 	if t.bps == nil {
 		return nil
 	}
-	// A request larger than the burst pays in instalments.
 	for n := cost(r); n > 0; {
-		part := min(n, int64(t.bps.Burst()))
+		part := min(n, instalment, int64(t.bps.Burst()))
 		if err := t.bps.WaitN(ctx, int(part)); err != nil {
 			return err
 		}

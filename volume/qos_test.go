@@ -87,3 +87,19 @@ func TestFlushIsNotThrottled(t *testing.T) {
 		}
 	})
 }
+
+func TestSmallRequestsTakeTurnsWithLargeOnesOfAnotherOpen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		qos, shared := backend.QoS{BPS: mib}, Options{Budgets: new(Budgets)}
+		backup, guest := open(t, plain, false, qos, shared), open(t, plain, false, qos, shared)
+		for range 3 {
+			backup.start(backend.OpRead, 0, 0, mib, make([]byte, mib))
+		}
+		synctest.Wait()
+		began := time.Now()
+		_, err := guest.do(backend.OpRead, 0, 4096, make([]byte, 4096))
+		if took := time.Since(began); err != nil || took == 0 || took > 100*time.Millisecond {
+			t.Errorf("the small read took %v: %v", took, err)
+		}
+	})
+}
