@@ -33,7 +33,7 @@ func (g *Gateway) Attach(ctx context.Context, r attach.Request) (h *Handle, err 
 func (g *Gateway) attachOnce(ctx context.Context, r attach.Request) (*Handle, error) {
 	h, err := g.attachUnlessOutdated(ctx, r)
 	if r.Stays && errors.Is(err, attach.ErrOutdated) { // as a reader, it disturbs nobody
-		if h, err = g.attachUnlessOutdated(ctx, attach.Request{Volume: r.Volume, Policy: attach.Reader, Kind: r.Kind, Client: r.Client}); err == nil {
+		if h, err = g.attachUnlessOutdated(ctx, attach.Request{Volume: r.Volume, Granted: r.Granted, Policy: attach.Reader, Kind: r.Kind, Client: r.Client}); err == nil {
 			_ = h.attachment.outdate(ctx)
 		}
 	}
@@ -54,6 +54,10 @@ func (g *Gateway) attachUnlessOutdated(ctx context.Context, r attach.Request) (*
 	v, err := g.find(ctx, r)
 	if err != nil {
 		return nil, err
+	}
+	of, _ := v.ID.Split()
+	if r.Granted != 0 && r.Granted != v.ID && r.Granted != of {
+		return nil, replacedError(v.Name)
 	}
 	if snapshot, err := g.standIn(ctx, r, v); err != nil {
 		return nil, err

@@ -195,6 +195,7 @@ func awaitClaim(ctx context.Context, v *volume.Volume) {
 func (e *export) info() Info {
 	return Info{
 		Name:      e.name,
+		ID:        e.id,
 		Size:      e.volume().Size(),
 		BlockSize: e.volume().Geometry().BlockSize,
 		ReadOnly:  e.readOnly || e.gateway.readOnly(),

@@ -136,6 +136,7 @@ func (g *Gateway) Traits() backend.Traits { return g.traits }
 // Info describes an export without opening it.
 type Info struct {
 	Name      string
+	ID        backend.VolumeID
 	Size      int64
 	BlockSize int64
 	ReadOnly  bool
@@ -157,20 +158,26 @@ func (g *Gateway) Describe(ctx context.Context, name string) (Info, error) {
 		return Info{}, err
 	}
 	readOnly := g.readOnly() || v.State == backend.VolumeSnapshot
-	return Info{Name: v.Name, Size: v.Size, BlockSize: v.Geometry.BlockSize, ReadOnly: readOnly, NoTrim: g.traits.NoTrim}, nil
+	return Info{Name: v.Name, ID: v.ID, Size: v.Size, BlockSize: v.Geometry.BlockSize, ReadOnly: readOnly, NoTrim: g.traits.NoTrim}, nil
 }
 
-// List returns the names of all exports.
-func (g *Gateway) List(ctx context.Context) ([]string, error) {
+// Listed is an export in a list.
+type Listed struct {
+	Name string
+	ID   backend.VolumeID
+}
+
+// List returns all exports.
+func (g *Gateway) List(ctx context.Context) ([]Listed, error) {
 	volumes, err := g.meta.Volumes(ctx, "")
 	if err != nil {
 		return nil, err
 	}
-	names := make([]string, len(volumes))
+	all := make([]Listed, len(volumes))
 	for i, v := range volumes {
-		names[i] = v.Name
+		all[i] = Listed{v.Name, v.ID}
 	}
-	return names, nil
+	return all, nil
 }
 
 // lookup returns the open export of that name, or nil.

@@ -75,6 +75,25 @@ func (g *Gateway) VolumeByID(ctx context.Context, id backend.VolumeID) (backend.
 	return one[0], nil
 }
 
+// NamesOf returns the present names of some volumes, by id. It lacks those that are removed, and may have others too.
+func (g *Gateway) NamesOf(ctx context.Context, ids []backend.VolumeID) (map[backend.VolumeID]string, error) {
+	names := map[backend.VolumeID]string{}
+	if g.traits.OtherWriters && len(ids) > 0 { // CurveBS finds a volume only by its name
+		all, err := g.List(ctx)
+		for _, v := range all {
+			names[v.ID] = v.Name
+		}
+		return names, err
+	}
+	found, err := lookup.Volumes(ctx, g.meta, ids...)
+	for id, v := range found {
+		if v.State != backend.VolumeRecycled {
+			names[id] = v.Name
+		}
+	}
+	return names, err
+}
+
 // ResizeVolume sets the size in bytes.
 func (g *Gateway) ResizeVolume(ctx context.Context, name string, size int64) (backend.VolumeInfo, error) {
 	if err := g.checkNotReadOnly(); err != nil {

@@ -15,9 +15,16 @@ import (
 // from another site. So mirrors need no port, certificates or access rules of their own.
 const OptMirror uint32 = 0x4356_0001
 
-// MirrorPermit returns backend.ErrDenied unless the other site may write a volume or, with create, make it. The connection
-// is cut when a permission that it has used is taken back.
-type MirrorPermit func(volume string, create bool) error
+// MirrorPeer is the other site of a mirror.
+type MirrorPeer interface {
+	// Who returns the name in its certificate, or "", and its address.
+	Who() (client, address string)
+	// MayWrite returns backend.ErrDenied unless it may write a volume. The connection is cut when that is taken back.
+	MayWrite(ctx context.Context, volume string, id backend.VolumeID) error
+	// MayCreate returns backend.ErrDenied unless it may create a volume. Created says that it has, and lets it write.
+	MayCreate(ctx context.Context, volume string) error
+	Created(ctx context.Context, volume string, id backend.VolumeID) error
+}
 
 // mirror answers OptMirror, and serves the connection to its end.
 func (n *negotiation) mirror(ctx context.Context, data []byte) error {
@@ -35,30 +42,38 @@ func (n *negotiation) mirror(ctx context.Context, data []byte) error {
 	if err := cmp.Or(n.reply(OptMirror, repAck, ""), n.Socket.SetWriteDeadline(time.Time{})); err != nil {
 		return err
 	}
-	n.server.opts.Mirrors(ctx, tunnel{n.Conn}, func(volume string, create bool) error { return n.permitMirror(ctx, volume, create) })
+	n.server.opts.Mirrors(ctx, tunnel{n.Conn}, mirrorPeer{n.conn})
 	return errHandshakeOver
 }
 
-// permitMirror lets a site create only the volumes that a rule names. One for a directory was given to use what is there.
-func (c *conn) permitMirror(ctx context.Context, volume string, create bool) error {
-	access := c.encryption().Access
-	if access == nil || c.certificate.Load() == nil {
+type mirrorPeer struct{ *conn }
+
+func (p mirrorPeer) Who() (client, address string) { return p.client, p.Remote() }
+
+func (p mirrorPeer) MayWrite(ctx context.Context, volume string, id backend.VolumeID) error {
+	if p.access() == nil {
 		return nil
 	}
-	allowed := func() bool {
-		rules, exact := access.(interface {
-			Names(client, volume string) bool
-		})
-		_, write := access.May(c.client, volume)
-		return write && (!create || exact && rules.Names(c.client, volume))
+	_, write := p.access().Check(ctx, p.client, volume, id)
+	if !write {
+		return fmt.Errorf("%w: the client %q may not write %q: `volume allow VOLUME --client NAME` there would let it", backend.ErrDenied, p.client, volume)
 	}
-	if !allowed() {
-		if access.LookAgain(ctx); !allowed() {
-			return fmt.Errorf("%w: the client %q may not write %q: `volume allow VOLUME --client NAME` there would let it, with the name of that very volume", backend.ErrDenied, c.client, volume)
-		}
-	}
-	c.stay.Store(&stay{volume: volume, writes: true, next: c.stay.Load()})
+	p.stay.Store(&stay{volume: volume, id: id, writes: true, next: p.stay.Load()})
 	return nil
+}
+
+func (p mirrorPeer) MayCreate(ctx context.Context, volume string) error {
+	if p.access() == nil || p.access().MayCreate(ctx, p.client, volume) {
+		return nil
+	}
+	return fmt.Errorf("%w: the client %q may not create %q: `volume allow VOLUME --client NAME --create` there would let it, if no volume has that name", backend.ErrDenied, p.client, volume)
+}
+
+func (p mirrorPeer) Created(ctx context.Context, volume string, id backend.VolumeID) error {
+	if p.access() == nil {
+		return nil
+	}
+	return p.access().Created(ctx, p.client, volume, id)
 }
 
 // tunnel is a connection as a plain stream of bytes.

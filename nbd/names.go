@@ -18,14 +18,14 @@ const maxListings = 4
 // clients share one list, however slowly they read it.
 type exportNames struct {
 	listings *semaphore.Weighted
-	last     atomic.Pointer[[]string]
+	last     atomic.Pointer[[]gateway.Listed]
 }
 
 func newExportNames() exportNames {
 	return exportNames{listings: semaphore.NewWeighted(maxListings)}
 }
 
-func (e *exportNames) list(ctx context.Context, g *gateway.Gateway) ([]string, error) {
+func (e *exportNames) list(ctx context.Context, g *gateway.Gateway) ([]gateway.Listed, error) {
 	if err := e.listings.Acquire(ctx, 1); err != nil {
 		return nil, err
 	}

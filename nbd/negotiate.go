@@ -225,11 +225,17 @@ func (n *negotiation) exportName(ctx context.Context, data []byte) error {
 
 // enter opens the export for the transmission phase, if there is room for one more client.
 func (n *negotiation) enter(ctx context.Context, name string) error {
-	writes, err := n.permit(ctx, name)
-	if err != nil {
-		return err
+	info, writes := gateway.Info{}, true
+	if n.access() != nil {
+		var err error
+		info, writes, err = n.permit(ctx, name)
+		if err != nil {
+			return err
+		}
 	}
-	if err := n.openExport(ctx, n.request(name, writes)); err != nil {
+	r := n.request(name, writes)
+	r.Granted, _ = info.ID.Split() // another volume may get the name meanwhile
+	if err := n.openExport(ctx, r); err != nil {
 		return err
 	}
 	// The name of a mirror's secondary leads to a snapshot, which the next round may just have replaced.
@@ -274,9 +280,9 @@ func (n *negotiation) list(ctx context.Context, data []byte) error {
 	if err != nil {
 		return n.reply(optList, repErrPolicy, "cannot list the exports: %v", err)
 	}
-	for _, name := range n.permitted(names) {
-		b := binary.BigEndian.AppendUint32(nil, uint32(len(name)))
-		if err := n.replyData(optList, repServer, append(b, name...)); err != nil {
+	for _, v := range n.permitted(names) {
+		b := binary.BigEndian.AppendUint32(nil, uint32(len(v.Name)))
+		if err := n.replyData(optList, repServer, append(b, v.Name...)); err != nil {
 			return err
 		}
 	}
@@ -330,11 +336,7 @@ const describePatience = 4 * time.Second
 func (n *negotiation) describe(ctx context.Context, name string) (gateway.Info, error) {
 	ctx, cancel := context.WithTimeout(ctx, describePatience)
 	defer cancel()
-	writes, err := n.permit(ctx, name)
-	if err != nil {
-		return gateway.Info{}, err
-	}
-	info, err := n.server.gateway.Describe(ctx, name)
+	info, writes, err := n.permit(ctx, name)
 	return restrict(info, writes), err
 }
 

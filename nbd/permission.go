@@ -1,25 +1,31 @@
 package nbd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"strings"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
 )
 
 // Access says which volumes the clients with a certificate may use. Package access has one.
 type Access interface {
-	// May does no IO.
-	May(client, volume string) (read, write bool)
-	// LookAgain brings in what was changed elsewhere.
-	LookAgain(context.Context)
+	// May says what a client may do with the volume or snapshot that has this name and id. It does no IO.
+	May(client, volume string, id backend.VolumeID) (read, write bool)
+	// Check is May for a client that connects, and may ask the metadata. With the id 0, it goes by the name alone.
+	Check(ctx context.Context, client, volume string, id backend.VolumeID) (read, write bool)
+	// MayCreate says whether a mirror may create a volume. Created says that it has, and lets it use that volume.
+	MayCreate(ctx context.Context, client, volume string) bool
+	Created(ctx context.Context, client, volume string, id backend.VolumeID) error
 }
 
 // stay is what the watchdog needs to know of a client that is in the transmission phase.
 type stay struct {
 	volume string
+	id     backend.VolumeID
 	writes bool
 	// next is a further volume of a mirror.
 	next *stay
@@ -41,35 +47,39 @@ func (c *conn) checkUser() error {
 	return c.unwelcome
 }
 
-// permit says whether the client may write to a volume. errNotAllowed if it may not even read. Whether
-// there is such a volume it does not learn.
-func (c *conn) permit(ctx context.Context, volume string) (writes bool, err error) {
-	access := c.encryption().Access
-	if access == nil || c.certificate.Load() == nil {
-		return true, nil
+// access returns nil if no rules restrict the client.
+func (c *conn) access() Access {
+	if c.certificate.Load() == nil {
+		return nil
 	}
-	read, write := access.May(c.client, volume)
-	if !read {
-		access.LookAgain(ctx)
-		read, write = access.May(c.client, volume)
+	return c.encryption().Access
+}
+
+// permit describes a volume, and says whether the client may write to it. errNotAllowed if it may not even read. Whether
+// there is such a volume it then does not learn.
+func (c *conn) permit(ctx context.Context, volume string) (info gateway.Info, writes bool, err error) {
+	info, err = c.server.gateway.Describe(ctx, volume)
+	if c.access() == nil {
+		return info, true, err
 	}
+	read, write := c.access().Check(ctx, c.client, cmp.Or(info.Name, volume), info.ID)
 	if !read && (c.client == "" || strings.ContainsAny(volume+c.client, " \t\n\"'`$;&|<>()\\")) { // no command to paste
-		return false, fmt.Errorf("%w: no rule of `volume allow` lets the client %q use %q; a client's name is its CN", errNotAllowed, c.client, volume)
+		return gateway.Info{}, false, fmt.Errorf("%w: no rule of `volume allow` lets the client %q use %q; a client's name is its CN", errNotAllowed, c.client, volume)
 	} else if !read {
-		return false, fmt.Errorf("%w: `volume allow %s --client %s` would let this client use it", errNotAllowed, volume, c.client)
+		return gateway.Info{}, false, fmt.Errorf("%w: `volume allow %s --client %s` would let this client use it", errNotAllowed, volume, c.client)
 	}
-	return write, nil
+	return info, write, err
 }
 
 // permitted are those of some volumes that the client may use.
-func (c *conn) permitted(volumes []string) []string {
-	access := c.encryption().Access
-	if access == nil || c.certificate.Load() == nil {
+func (c *conn) permitted(volumes []gateway.Listed) []gateway.Listed {
+	access := c.access()
+	if access == nil {
 		return volumes
 	}
-	var own []string
+	var own []gateway.Listed
 	for _, v := range volumes {
-		if read, _ := access.May(c.client, v); read {
+		if read, _ := access.May(c.client, v.Name, v.ID); read {
 			own = append(own, v)
 		}
 	}
@@ -78,12 +88,9 @@ func (c *conn) permitted(volumes []string) []string {
 
 // checkPermission returns an error when the client may no longer do what it could when it came.
 func (c *conn) checkPermission() error {
-	access, now := c.encryption().Access, c.stay.Load()
-	if access == nil || now == nil || c.certificate.Load() == nil {
-		return nil
-	}
-	for ; now != nil; now = now.next {
-		if read, write := access.May(c.client, now.volume); !read || now.writes && !write {
+	access := c.access()
+	for now := c.stay.Load(); access != nil && now != nil; now = now.next {
+		if read, write := access.May(c.client, now.volume, now.id); !read || now.writes && !write {
 			return errNotAllowed
 		}
 	}
@@ -93,7 +100,8 @@ func (c *conn) checkPermission() error {
 // begin notes what the client may do from now on.
 func (c *conn) begin(writes bool) {
 	c.readOnly = !writes
-	c.stay.Store(&stay{volume: c.handle.Info().Name, writes: writes})
+	info := c.handle.Info()
+	c.stay.Store(&stay{volume: info.Name, id: info.ID, writes: writes})
 }
 
 // restrict is info as a client sees it that may write, or not.

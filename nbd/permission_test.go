@@ -15,26 +15,24 @@ import (
 
 // permissions are those of vm1: "r", "rw" or nothing for each volume. Some only show after a second look.
 type permissions struct {
-	mu     sync.Mutex
-	known  map[string]string
-	fresh  map[string]string
-	looked int
+	nbd.Access // no mirror comes
+	mu         sync.Mutex
+	known      map[string]string
+	fresh      map[string]string
 }
 
-func (p *permissions) May(client, volume string) (read, write bool) {
+func (p *permissions) May(client, volume string, _ backend.VolumeID) (read, write bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	may := p.known[volume]
 	return client == "vm1" && may != "", client == "vm1" && may == "rw"
 }
 
-func (p *permissions) LookAgain(context.Context) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.looked++
-	for volume, may := range p.fresh {
-		p.known[volume] = may
+func (p *permissions) Check(_ context.Context, client, volume string, id backend.VolumeID) (read, write bool) {
+	if may := p.fresh[volume]; may != "" {
+		p.set(volume, may)
 	}
+	return p.May(client, volume, id)
 }
 
 func (p *permissions) set(volume, may string) {

@@ -26,7 +26,7 @@ type Options struct {
 	MaxConnections int
 	Logger         *slog.Logger
 	// Mirrors, if set, serves the connections that ask for OptMirror.
-	Mirrors func(context.Context, io.ReadWriteCloser, MirrorPermit)
+	Mirrors func(context.Context, io.ReadWriteCloser, MirrorPeer)
 	// Admit, if set, judges each client without a certificate. An error refuses it everything but STARTTLS, and is
 	// shown to it. listener is the address of the listener that has accepted it.
 	Admit func(listener net.Addr, client net.Conn) error

@@ -2,6 +2,7 @@ package vhost
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"fmt"
 	"math/bits"
@@ -31,7 +32,9 @@ const (
 // Disk says how guests see a volume.
 type Disk struct {
 	// Volume is the name of a volume or a snapshot.
-	Volume   string
+	Volume string
+	// Granted, if set, returns the id that the volume must have. It is called whenever a client needs the volume.
+	Granted  func(context.Context) backend.VolumeID
 	ReadOnly bool
 	// BlockSize is the logical block size: 512, the default, or 4096.
 	BlockSize int64

@@ -69,7 +69,11 @@ func (c *conn) tryOpen(earlier []*conn) (*openVolume, error) {
 			return nil, errors.New("requests of an earlier connection are still in flight: `curve-nbd status` shows what they wait for")
 		}
 	}
-	h, err := c.socket.server.gateway.Attach(ctx, c.request())
+	r := c.request()
+	if c.disk.Granted != nil {
+		r.Granted = c.disk.Granted(ctx)
+	}
+	h, err := c.socket.server.gateway.Attach(ctx, r)
 	if errors.Is(err, backend.ErrNotFound) {
 		return nil, fmt.Errorf("%w: bring the volume back with `curve-nbd volume recover`, or remove the socket with `curve-nbd vhost rm`", err)
 	} else if err != nil {

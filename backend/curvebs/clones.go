@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 	"github.com/opencurve/curve-nbd/backend/internal/curvesnap"
+	"github.com/opencurve/curve-nbd/internal/successor"
 )
 
 // CheckClone implements backend.SnapshotServer. The server acts as root, so this is also the only check that the
@@ -140,7 +141,11 @@ func (s *snapshotServer) Replace(ctx context.Context, snapshot string, old backe
 	if err := s.install(ctx, curvesnap.Recover, source, source.File, old.ID); err != nil {
 		return err
 	}
-	if now, err = s.meta.Volume(ctx, old.Name); err == nil && now.Size < old.Size {
+	now, err = s.meta.Volume(ctx, old.Name)
+	if err == nil {
+		err = successor.Note(ctx, s.meta, old.ID, now.ID)
+	}
+	if err == nil && now.Size < old.Size {
 		now, err = s.meta.ResizeVolume(ctx, old.Name, old.Size)
 	}
 	if err == nil && now.QoS != old.QoS {

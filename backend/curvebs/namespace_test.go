@@ -92,8 +92,11 @@ func TestUserListsOwnDirectoryAndTheVolumesItHasSeen(t *testing.T) {
 		h.wantNames("", top, r.name("v"))
 
 		all, err := r.host("c", asRoot).List(r.Context())
-		if err != nil || !slices.Contains(all, top) || !slices.Contains(all, r.name("v")) {
-			r.Errorf("root lists %q, %v", all, err)
+		has := func(name string) bool {
+			return slices.ContainsFunc(all, func(v gateway.Listed) bool { return v.Name == name })
+		}
+		if err != nil || !has(top) || !has(r.name("v")) {
+			r.Errorf("root lists %v, %v", all, err)
 		}
 	})
 }

@@ -29,19 +29,22 @@ func volumeAllowCommand() *cli.Command {
 		Args:      true,
 		Description: `Lets the client whose certificate has that name use a volume and read its snapshots, or all
 in a directory, whose name ends with a slash. This replaces what it was allowed before for
-the same name. Of several rules for a volume, that with the longest name counts.
+the same name. A rule for a volume counts before one for a directory, and a deeper directory
+before a higher one. It stays with its volume, and is not for a later volume of that name.
 Clients without TLS are not asked who they are.
 
    curve-nbd volume allow pg-data --client vm1
    curve-nbd volume allow db/ --client vm2
-   curve-nbd volume allow / --client backup --read-only`,
+   curve-nbd volume allow / --client backup --read-only
+   curve-nbd volume allow pg-copy --client site-a --create`,
 		Flags: resultFlags(
 			&cli.StringFlag{Name: clientFlag, Usage: "the `NAME` of curve-nbd cert client (required)"},
 			&cli.BoolFlag{Name: "read-only", Usage: "let it read only"},
+			&cli.BoolFlag{Name: "create", Usage: "let it create this volume once, as the secondary of a mirror, and then use it"},
 		),
 		BashComplete: completeVolumes,
 		Action: changePermission(func(ctx *cli.Context, p *controlpb.Permission, deadline context.Context, gw *control.Client) (*controlpb.PermissionList, error) {
-			p.ReadOnly = ctx.Bool("read-only")
+			p.ReadOnly, p.Create = ctx.Bool("read-only"), ctx.Bool("create")
 			if !strings.HasSuffix(p.Volume, "/") {
 				if below, _ := gw.Volumes(deadline, p.Volume); len(below) > 0 && p.Volume != "" {
 					return nil, usage.Errorf("%q is a directory: write %s/ for all its volumes, or name one", p.Volume, plain.Name(p.Volume))
@@ -77,7 +80,7 @@ func stillAllowed(removed *controlpb.Permission, left []*controlpb.Permission) s
 	var rules []access.Rule
 	for _, p := range left {
 		if p.Client == removed.Client {
-			rules = append(rules, access.Rule{Volume: p.Volume, ReadOnly: p.ReadOnly})
+			rules = append(rules, access.Rule{Volume: p.Volume, ReadOnly: p.ReadOnly, Create: p.Create, Removed: p.Removed})
 		}
 	}
 	rule, ok := access.Deciding(rules, removed.Volume)
@@ -140,7 +143,13 @@ type permissionList []api.Permission
 func (list permissionList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Volume", "Client", "May"})
 	for _, p := range list {
-		t.AppendRow(table.Row{plain.Name(p.Volume), p.Client, mayText(p.ReadOnly)})
+		may := mayText(p.ReadOnly)
+		if p.Create {
+			may = "create it"
+		} else if p.Removed {
+			may = "nothing: its volume was removed"
+		}
+		t.AppendRow(table.Row{plain.Name(p.Volume), p.Client, may})
 	}
 }
 

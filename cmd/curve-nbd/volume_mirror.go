@@ -106,7 +106,7 @@ the moment of each round; the URI then names a directory, or nothing. At a secon
 says where it sends once it is promoted.
 
 The other site gives this one a certificate with cert client, and allows it each name with
-volume allow. The certificate is stored with the mirror, so every gateway can send.
+volume allow --create. The certificate is stored with the mirror, so every gateway can send.
 
    curve-nbd volume mirror set pg-data --to 'nbds://site-b/pg-data?tls-certificates=site-a'
    curve-nbd volume mirror set pg-data pg-wal --to nbds://site-b --every 10s

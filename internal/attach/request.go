@@ -82,6 +82,8 @@ type Request struct {
 	Volume string
 	// Identity, if known, refuses another volume that has got the name, with ErrReplaced.
 	Identity Identity
+	// Granted, if set, refuses all but the volume with this id and its snapshots, with ErrReplaced.
+	Granted backend.VolumeID
 	Policy
 	Kind Kind
 	// Client names the client to users, and may be empty.

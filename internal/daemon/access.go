@@ -14,16 +14,16 @@ type permissions struct{ rules *access.Rules }
 
 // openPermissions opens the rules for NBD clients. They are there without TLS too: another gateway of the
 // cluster may have it. Their poll calls changed when any record has changed.
-func openPermissions(st *store.Store, changed func(), log *slog.Logger) permissions {
+func openPermissions(st *store.Store, namesOf access.NamesOf, changed func(), log *slog.Logger) permissions {
 	open := access.New
 	if st.Curve != nil {
 		open = access.NewVerbatim
 	}
-	return permissions{open(watchedMeta{st.Meta, changed}, log)}
+	return permissions{open(watchedMeta{st.Meta, changed}, namesOf, log)}
 }
 
 func (p permissions) AllowClient(ctx context.Context, req *controlpb.Permission) (*controlpb.PermissionList, error) {
-	if err := p.rules.Allow(ctx, access.Rule{Client: req.Client, Volume: req.Volume, ReadOnly: req.ReadOnly}); err != nil {
+	if err := p.rules.Allow(ctx, access.Rule{Client: req.Client, Volume: req.Volume, ReadOnly: req.ReadOnly, Create: req.Create}); err != nil {
 		return nil, err
 	}
 	return p.ListPermissions(ctx, nil)
@@ -39,7 +39,7 @@ func (p permissions) DisallowClient(ctx context.Context, req *controlpb.Permissi
 func (p permissions) ListPermissions(ctx context.Context, _ *controlpb.ListPermissionsRequest) (*controlpb.PermissionList, error) {
 	list := &controlpb.PermissionList{}
 	for _, r := range p.rules.List(ctx) {
-		list.Permissions = append(list.Permissions, &controlpb.Permission{Client: r.Client, Volume: r.Volume, ReadOnly: r.ReadOnly})
+		list.Permissions = append(list.Permissions, &controlpb.Permission{Client: r.Client, Volume: r.Volume, ReadOnly: r.ReadOnly, Create: r.Create, Removed: r.Removed})
 	}
 	return list, nil
 }

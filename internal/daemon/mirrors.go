@@ -11,12 +11,14 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/internal/export/mirror"
+	"github.com/opencurve/curve-nbd/nbd"
 )
 
 func (p *gatewayParts) openMirrors(s *server) *mirror.Service {
 	o := mirror.Options{
 		Gateway: p.gw, Meta: p.store.Meta, Name: p.config.Store.Owner, Host: p.host(), ReadOnly: p.config.Store.ReadOnly,
 		Now: time.Now, Dial: new(net.Dialer).DialContext, Log: s.log,
+		Created: func(by nbd.MirrorPeer, v backend.VolumeSpec) { p.events.Add(mirroredEvent(by, v)) },
 	}
 	if p.store.Local != nil && p.store.Dir != "" {
 		o.Room = p.store.Local.Room

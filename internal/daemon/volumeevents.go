@@ -1,12 +1,15 @@
 package daemon
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/connect/store"
 	"github.com/opencurve/curve-nbd/internal/observe/events"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/nbd"
 )
 
 // takeoverEvent says that a volume has gone from one gateway to another, which have these names as owners.
@@ -18,6 +21,13 @@ func takeoverEvent(volume, from, to string) events.Event {
 func purgeEvent(v backend.VolumeInfo) events.Event {
 	detail := fmt.Sprintf("expired, id %d, removed at %s", uint64(v.ID), v.RecycledAt.UTC().Format(time.RFC3339))
 	return events.Event{Source: events.System, Who: "recycle bin", Action: "volume purge", Subject: v.Name, Detail: detail}
+}
+
+// mirroredEvent says that another site has created the secondary of a mirror.
+func mirroredEvent(by nbd.MirrorPeer, v backend.VolumeSpec) events.Event {
+	client, address := by.Who()
+	detail := fmt.Sprintf("size %s, as the secondary of a mirror", plain.Size(v.Size))
+	return events.Event{Source: events.Person, Who: cmp.Or(client, "mirror"), From: address, Action: "volume create", Subject: v.Name, Detail: detail}
 }
 
 // recordLosses returns the settings of a store with hooks that record its purges, takeovers and new checksums. The purge begins while

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"slices"
@@ -12,18 +13,39 @@ import (
 	"github.com/opencurve/curve-nbd/backend/embedded"
 )
 
-func newRules(t *testing.T, meta Meta) *Rules {
+func newRules(t *testing.T, meta backend.Meta) *Rules {
 	t.Helper()
-	r := New(meta, slog.New(slog.DiscardHandler))
+	r := New(meta, namesIn(meta), slog.New(slog.DiscardHandler))
 	t.Cleanup(func() { r.Close() })
 	return r
 }
 
-func openMeta(t *testing.T) backend.Meta {
+func namesIn(meta backend.Meta) NamesOf {
+	return func(ctx context.Context, _ []backend.VolumeID) (map[backend.VolumeID]string, error) {
+		all, err := meta.Volumes(ctx, "")
+		names := map[backend.VolumeID]string{}
+		for _, v := range all {
+			names[v.ID] = v.Name
+		}
+		return names, err
+	}
+}
+
+func create(t *testing.T, meta backend.Meta, name string) backend.VolumeID {
+	t.Helper()
+	v, err := meta.CreateVolume(t.Context(), backend.VolumeSpec{Name: name, Size: 1 << 20})
+	must(t, err)
+	return v.ID
+}
+
+func openMeta(t *testing.T, volumes ...string) backend.Meta {
 	t.Helper()
 	b, err := embedded.OpenMemory(embedded.Options{})
 	must(t, err)
 	t.Cleanup(func() { b.Close() })
+	for _, name := range volumes {
+		create(t, b.Meta(), name)
+	}
 	return b.Meta()
 }
 
@@ -35,7 +57,7 @@ func must(t testing.TB, err error) {
 }
 
 func TestWhoMayUseWhat(t *testing.T) {
-	r := newRules(t, openMeta(t))
+	r := newRules(t, openMeta(t, "pg", "db/own", "a"))
 	for _, rule := range []Rule{
 		{Client: "vm1", Volume: "pg"}, {Client: "vm1", Volume: "/db/", ReadOnly: true}, {Client: "vm1", Volume: "db/own"},
 		{Client: "backup", Volume: "/", ReadOnly: true}, {Client: "vm3", Volume: "/"}, {Client: "vm3", Volume: "a", ReadOnly: true},
@@ -53,19 +75,19 @@ func TestWhoMayUseWhat(t *testing.T) {
 		{"backup", "pg", true, false}, {"backup", "db/1", true, false},
 		{"vm2", "pg", false, false}, {"", "pg", false, false},
 	} {
-		if read, write := r.May(c.client, c.volume); read != c.read || write != c.write {
+		if read, write := r.May(c.client, c.volume, 0); read != c.read || write != c.write {
 			t.Errorf("%s may read %s: %v, write: %v; want %v, %v", c.client, c.volume, read, write, c.read, c.write)
 		}
 	}
 }
 
 func TestRulesAreSharedAndChange(t *testing.T) {
-	meta := openMeta(t)
+	meta := openMeta(t, "pg")
 	here, there := newRules(t, meta), newRules(t, meta)
 	must(t, here.Allow(t.Context(), Rule{Client: "vm1", Volume: "pg", ReadOnly: true}))
 	must(t, here.Allow(t.Context(), Rule{Client: "vm1", Volume: "pg"})) // replaces it
 	for end := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) {
-		if _, write := there.May("vm1", "pg"); write {
+		if _, write := there.May("vm1", "pg", 0); write {
 			break
 		} else if time.Now().After(end) {
 			t.Fatal("another gateway does not learn of a rule")
@@ -78,10 +100,11 @@ func TestRulesAreSharedAndChange(t *testing.T) {
 	if left := here.List(t.Context()); len(left) != 0 {
 		t.Errorf("left are %+v", left)
 	}
-	if read, _ := here.May("vm1", "pg"); read {
+	if read, _ := here.May("vm1", "pg", 0); read {
 		t.Error("a removed rule counts")
 	}
-	for _, bad := range []Rule{{Client: "vm1"}, {Volume: "pg"}, {Client: "a\tb", Volume: "pg"}, {Client: "a/b", Volume: "pg"}, {Client: "vm1", Volume: "pg@monday"}, {Client: "vm1", Volume: "p\x00"}} {
+	for _, bad := range []Rule{{Client: "vm1"}, {Volume: "pg"}, {Client: "a\tb", Volume: "pg"}, {Client: "a/b", Volume: "pg"}, {Client: "vm1", Volume: "pg@monday"}, {Client: "vm1", Volume: "p\x00"},
+		{Client: "vm1", Volume: "db/", Create: true}, {Client: "vm1", Volume: "new", Create: true, ReadOnly: true}} {
 		if err := here.Allow(t.Context(), bad); !errors.Is(err, backend.ErrInvalid) {
 			t.Errorf("%+v: %v", bad, err)
 		}
@@ -89,7 +112,7 @@ func TestRulesAreSharedAndChange(t *testing.T) {
 }
 
 func TestChangesAtTheSameTimeAllCount(t *testing.T) {
-	r := newRules(t, openMeta(t))
+	r := newRules(t, openMeta(t, "a", "b", "c", "d"))
 	var all sync.WaitGroup
 	volumes := []string{"a", "b", "c", "d"}
 	for _, v := range volumes {
@@ -111,7 +134,7 @@ func TestChangesAtTheSameTimeAllCount(t *testing.T) {
 
 // What a newer program has written may be a restriction, so it lets nobody in.
 func TestRulesThatAreNotUnderstoodLetNobodyIn(t *testing.T) {
-	meta := openMeta(t)
+	meta := openMeta(t, "pg", "db")
 	for client, data := range map[string]string{
 		"newer": `{"format":2,"rules":[{"volume":"pg"}]}`, "field": `{"format":1,"rules":[{"volume":"pg","until":5}]}`,
 		"damaged": `{"format":1,"rules":[{"vol`, "name": `{"format":1,"rules":[{"volume":"/pg"}]}`,
@@ -123,7 +146,7 @@ func TestRulesThatAreNotUnderstoodLetNobodyIn(t *testing.T) {
 	r := newRules(t, meta)
 	r.LookAgain(t.Context())
 	for _, client := range []string{"newer", "field", "damaged", "name", "good"} {
-		if read, _ := r.May(client, "pg"); read != (client == "good") {
+		if read, _ := r.May(client, "pg", 0); read != (client == "good") {
 			t.Errorf("%s may read: %v", client, read)
 		}
 		if err := r.Allow(t.Context(), Rule{Client: client, Volume: "db"}); (err == nil) != (client == "good") {

@@ -18,6 +18,7 @@ func TestAClientNearTheLimitOfItsRulesIsNamed(t *testing.T) {
 	_, err = meta.PutRecord(t.Context(), keyPrefix+"vm", data, 0)
 	must(t, err)
 
+	create(t, meta, name(len(rules)))
 	r := newRules(t, meta)
 	must(t, r.Allow(t.Context(), Rule{Client: "vm", Volume: name(len(rules))}))
 	if got := r.LimitWarnings(); len(got) != 1 || !strings.Contains(got[0], "NBD client vm has") {

@@ -19,11 +19,23 @@ type Rule struct {
 	// are.
 	Volume   string
 	ReadOnly bool
+	// Create lets a mirror create a volume of that name, once. The rule is then for that volume, and until then for none.
+	Create bool
+	// Removed is set by List if the volume is in the recycle bin, or gone.
+	Removed bool
 
+	// If bound, the rule is for the volume with this id, whatever its name is. With the id 0, it is for none.
+	id       backend.VolumeID
+	bound    bool
 	verbatim bool // see NewVerbatim
 }
 
-// covers says whether the rule is for that volume, or for its snapshot.
+func (r Rule) isDir() bool { return strings.HasSuffix(r.Volume, "/") }
+
+// isLoose says that the rule names a volume, and is not bound yet.
+func (r Rule) isLoose() bool { return !r.bound && !r.Create && !r.isDir() }
+
+// covers says whether the name in the rule is that of a volume, of a snapshot's volume, or of a directory above them.
 func (r Rule) covers(volume string) bool {
 	if volume = strings.TrimPrefix(volume, "/"); !r.verbatim {
 		volume, _, _ = strings.Cut(volume, "@")
@@ -61,6 +73,9 @@ func (r Rule) check() (Rule, error) {
 	if strings.Contains(r.Volume, "@") && !r.verbatim {
 		return r, fmt.Errorf("%w: %q: who may use a volume may read its snapshots: name the volume", backend.ErrInvalid, r.Volume)
 	}
+	if r.Create && (r.ReadOnly || r.isDir()) {
+		return r, fmt.Errorf("%w: a mirror writes the volume that it creates: with --create, name one volume, and leave out --read-only", backend.ErrInvalid)
+	}
 	if strings.Contains(r.Client, "/") {
 		return r, fmt.Errorf("%w: client %q: there are no slashes in the name of a client", backend.ErrInvalid, r.Client)
 	}
@@ -74,10 +89,10 @@ const (
 )
 
 // keyOf writes a space, which no key may have, as a slash, which no client's name may have.
-func keyOf(client string) string { return keyPrefix + strings.ReplaceAll(client, " ", "/") }
+func keyOf(prefix, client string) string { return prefix + strings.ReplaceAll(client, " ", "/") }
 
-func clientOf(key string) string {
-	return strings.ReplaceAll(strings.TrimPrefix(key, keyPrefix), "/", " ")
+func clientOf(prefix, key string) string {
+	return strings.ReplaceAll(strings.TrimPrefix(key, prefix), "/", " ")
 }
 
 type storedRules struct {
@@ -104,7 +119,7 @@ func encode(rules []Rule) ([]byte, error) {
 
 // decode refuses what it does not know: that may be a restriction.
 func decode(record backend.Record, verbatim bool) ([]Rule, error) {
-	client := clientOf(record.Key)
+	client := clientOf(keyPrefix, record.Key)
 	var s storedRules
 	if err := strictjson.Decode(record.Data, &s); err != nil || s.Format != storedFormat {
 		return nil, fmt.Errorf("%w: record %q is damaged, or of a newer program (format %d)", backend.ErrIO, record.Key, s.Format)

@@ -1,17 +1,19 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
-	"maps"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/records"
+	"github.com/opencurve/curve-nbd/internal/successor"
 )
 
 const (
@@ -19,42 +21,74 @@ const (
 	pollEvery = 2 * time.Second
 	// lookAgain bounds a look at the metadata that somebody waits for.
 	lookAgain = 2 * time.Second
+	// firstLook bounds how long New delays the start of a gateway.
+	firstLook = time.Second
+	// bindTimeout bounds the second write of a change, which goes on when the command is interrupted.
+	bindTimeout = 10 * time.Second
+	// watched begins the keys of rules, bindings and successors.
+	watched = "nbd/"
 )
 
 // Meta is what Rules need of backend.Meta.
 type Meta interface {
+	Volume(ctx context.Context, name string) (backend.VolumeInfo, error)
 	Record(ctx context.Context, key string) (backend.Record, error)
 	RecordChanges(ctx context.Context, prefix string, mark uint64) ([]backend.Record, uint64, error)
 	PutRecord(ctx context.Context, key string, data []byte, version uint64) (uint64, error)
 	DeleteRecord(ctx context.Context, key string, version uint64) error
 }
 
+// NamesOf returns the present names of those of some volumes that are not removed.
+type NamesOf func(context.Context, []backend.VolumeID) (map[backend.VolumeID]string, error)
+
 // Rules are those of a cluster.
 type Rules struct {
 	meta     Meta
+	namesOf  NamesOf
 	log      *slog.Logger
 	verbatim bool // see NewVerbatim
 	watch    *records.Watcher
+	stop     context.CancelFunc
+	binding  sync.WaitGroup
 
-	mu sync.RWMutex // guards the maps
-	// clients has the rules of each. Such a list is replaced, never changed.
-	clients map[string][]Rule
-	// warnings has the limits that are near, by client.
-	warnings map[string][]string
+	mu         sync.RWMutex // guards the maps
+	clients    map[string]client
+	successors successor.Map
+}
+
+// client has the two records of a client, and the rules that they say. Such a list is replaced, never changed.
+type client struct {
+	listed, bound backend.Record
+	rules         []Rule
 }
 
 // New returns the rules, which it starts to read at once. Close it before the metadata.
-func New(meta Meta, log *slog.Logger) *Rules { return start(meta, log, false) }
+func New(meta Meta, namesOf NamesOf, log *slog.Logger) *Rules {
+	return start(meta, namesOf, log, false)
+}
 
 // NewVerbatim is New for a store without snapshots, whose names may have any character. There a rule for the
 // volume "a" does not cover "a@b", which is another volume.
-func NewVerbatim(meta Meta, log *slog.Logger) *Rules { return start(meta, log, true) }
+func NewVerbatim(meta Meta, namesOf NamesOf, log *slog.Logger) *Rules {
+	return start(meta, namesOf, log, true)
+}
 
-func start(meta Meta, log *slog.Logger, verbatim bool) *Rules {
-	r := &Rules{meta: meta, log: log, verbatim: verbatim, clients: map[string][]Rule{}, warnings: map[string][]string{}}
-	r.watch = records.WatchChanges(records.FeedOf(meta), keyPrefix, pollEvery, r.apply, func(err error) {
+func start(meta Meta, namesOf NamesOf, log *slog.Logger, verbatim bool) *Rules {
+	ctx, stop := context.WithCancel(context.Background())
+	r := &Rules{meta: meta, namesOf: namesOf, log: log, verbatim: verbatim, stop: stop, clients: map[string]client{}, successors: successor.Map{}}
+	r.watch = records.WatchChanges(records.FeedOf(meta), watched, pollEvery, r.apply, func(err error) {
 		if err != nil {
 			log.Debug("the rules for NBD clients cannot be read: they stay as they were", "error", err)
+		}
+	})
+	// After an upgrade, the rules are bound before a command can give a name to another volume.
+	first, cancel := context.WithTimeout(ctx, firstLook)
+	defer cancel()
+	r.LookAgain(first)
+	r.bindLoose(first)
+	r.binding.Go(func() {
+		for range await.NowAndTicks(ctx, pollEvery) {
+			r.bindLoose(ctx)
 		}
 	})
 	return r
@@ -62,36 +96,88 @@ func start(meta Meta, log *slog.Logger, verbatim bool) *Rules {
 
 // Close ends the polling.
 func (r *Rules) Close() error {
+	r.stop()
+	r.binding.Wait()
 	r.watch.Close()
 	return nil
 }
 
-// May says what a client may do with a volume, as far as is known here. The rule with the longest
-// name counts. It does no IO.
-func (r *Rules) May(client, volume string) (read, write bool) {
-	r.mu.RLock()
-	rules := r.clients[client]
-	r.mu.RUnlock()
-	rule, ok := Deciding(rules, volume)
+// May says what a client may do with the volume or snapshot that has this name and id, as far as is known here. With the
+// id 0, it goes by the name alone. It does no IO.
+func (r *Rules) May(client, volume string, id backend.VolumeID) (read, write bool) {
+	rule, ok := r.deciding(client, volume, id)
 	return ok, ok && !rule.ReadOnly
 }
 
-// Names says whether a rule of a client names this very volume, and not only a directory. It does no IO.
-func (r *Rules) Names(client, volume string) bool {
-	r.mu.RLock()
-	defer r.mu.RUnlock()
-	return slices.ContainsFunc(r.clients[client], func(rule Rule) bool { return rule.Volume == volume })
+// Check is May for a client that connects. In doubt it asks the metadata: somebody may just have allowed the client, or
+// rolled the volume back, at another gateway. A rule that cannot be bound allows nothing.
+func (r *Rules) Check(ctx context.Context, client, volume string, id backend.VolumeID) (read, write bool) {
+	rule, ok := r.deciding(client, volume, id)
+	byName, _ := r.deciding(client, volume, 0)
+	if !ok || rule.isDir() && rule != byName {
+		r.LookAgain(ctx)
+		rule, ok = r.deciding(client, volume, id)
+	}
+	if ok && rule.isLoose() {
+		binding, cancel := context.WithTimeout(ctx, lookAgain)
+		defer cancel()
+		_ = r.bind(binding, client) // the rule then stays loose
+		r.LookAgain(ctx)
+		rule, ok = r.deciding(client, volume, id)
+	}
+	ok = ok && !rule.isLoose()
+	return ok, ok && !rule.ReadOnly
 }
 
-// Deciding returns which of a client's rules counts for a volume.
+// deciding returns the rule that is bound to a volume, or else the one that counts by its name.
+func (r *Rules) deciding(client, volume string, id backend.VolumeID) (Rule, bool) {
+	id, _ = id.Split()
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return longest(r.clients[client].rules, func(rule Rule) bool {
+		if rule.bound && id != 0 {
+			return r.successors.Latest(rule.id) == id
+		}
+		return rule.covers(volume)
+	})
+}
+
+// Deciding returns which of a client's rules, as List has them, counts for a volume.
 func Deciding(rules []Rule, volume string) (found Rule, ok bool) {
-	longest := -1
+	return longest(rules, func(rule Rule) bool { return rule.covers(volume) })
+}
+
+// longest returns the fitting rule for a volume, or else for the deepest directory. Of two for one volume, it returns the
+// one that allows less.
+func longest(rules []Rule, fits func(Rule) bool) (found Rule, ok bool) {
+	best := 0
 	for _, rule := range rules {
-		if n := len(strings.TrimSuffix(rule.Volume, "/")); n > longest && rule.covers(volume) {
-			found, ok, longest = rule, true, n
+		rank := len(rule.Volume)
+		if !rule.isDir() && rule.ReadOnly {
+			rank = maxVolume + 2
+		} else if !rule.isDir() {
+			rank = maxVolume + 1
+		}
+		if rank > best && !rule.Create && !rule.Removed && fits(rule) {
+			found, ok, best = rule, true, rank
 		}
 	}
 	return found, ok
+}
+
+// MayCreate says whether a client may create a volume of that name.
+func (r *Rules) MayCreate(ctx context.Context, client, volume string) bool {
+	r.LookAgain(ctx)
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return slices.ContainsFunc(r.clients[client].rules, func(rule Rule) bool { return rule.Create && rule.Volume == volume })
+}
+
+// Created turns the right to create a volume into a rule for the volume that the client has created.
+func (r *Rules) Created(ctx context.Context, client, volume string, id backend.VolumeID) error {
+	err := r.bind(ctx, client, Rule{Volume: volume, id: id, bound: true})
+	r.LookAgain(ctx)
+	return err
 }
 
 // LookAgain is for a client that may not do what it wants: somebody may just have allowed it at
@@ -102,29 +188,43 @@ func (r *Rules) LookAgain(ctx context.Context) {
 	_ = r.watch.Refresh(ctx)
 }
 
-// List returns all rules, by client and volume.
+// List returns all rules, by client and volume. If the metadata do not answer, a volume has the name under which it
+// was allowed.
 func (r *Rules) List(ctx context.Context) []Rule {
 	r.LookAgain(ctx)
-	r.mu.RLock()
-	clients := maps.Clone(r.clients)
-	r.mu.RUnlock()
 	var all []Rule
-	for _, client := range slices.Sorted(maps.Keys(clients)) {
-		all = append(all, clients[client]...)
+	r.mu.RLock()
+	for _, c := range r.clients {
+		all = append(all, c.rules...)
 	}
+	r.mu.RUnlock()
+	ctx, cancel := context.WithTimeout(ctx, lookAgain)
+	defer cancel()
+	all, _ = r.asNamedNow(ctx, all)
+	slices.SortStableFunc(all, func(a, b Rule) int { return cmp.Or(cmp.Compare(a.Client, b.Client), cmp.Compare(a.Volume, b.Volume)) })
 	return all
 }
 
-// Allow adds a rule, or replaces the one for the same client and volume. backend.ErrInvalid.
+// Allow adds a rule, or replaces the one for the same client and volume. backend.ErrInvalid. backend.ErrNotFound if
+// there is no such volume, and with Create backend.ErrExists if there is.
 func (r *Rules) Allow(ctx context.Context, rule Rule) error {
 	rule.verbatim = r.verbatim
 	rule, err := rule.check()
-	if err != nil {
+	if err == nil && !rule.isDir() {
+		rule.id, err = r.idOf(ctx, rule.Volume)
+	}
+	rule.bound = rule.id != 0
+	switch {
+	case err != nil:
 		return err
+	case rule.Create && rule.bound:
+		return fmt.Errorf("%w: volume %q: leave out --create to allow that volume", backend.ErrExists, rule.Volume)
+	case rule.isLoose():
+		return fmt.Errorf("%w: volume %q: create it first, or give --create if the client is a mirror that is to create it", backend.ErrNotFound, rule.Volume)
 	}
 	err = r.edit(ctx, rule.Client, func(rules []Rule) ([]Rule, error) { return with(rules, rule), nil })
 	if err == nil {
-		r.log.Info("NBD client allowed", "client", rule.Client, "volume", rule.Volume, "read_only", rule.ReadOnly)
+		r.log.Info("NBD client allowed", "client", rule.Client, "volume", rule.Volume, "read_only", rule.ReadOnly, "create", rule.Create)
 	}
 	return err
 }
@@ -148,57 +248,99 @@ func (r *Rules) Disallow(ctx context.Context, client, volume string) error {
 	return err
 }
 
+func errBusy(client string) error {
+	return fmt.Errorf("%w: the rules of client %s are being changed by others all the time: try again", backend.ErrBusy, client)
+}
+
 // edit changes the rules of a client with fn, which may be called more than once.
 func (r *Rules) edit(ctx context.Context, client string, fn func([]Rule) ([]Rule, error)) error {
-	busy := fmt.Errorf("%w: the rules of client %s are being changed by others all the time: try again", backend.ErrBusy, client)
-	_, err := records.Edit(ctx, r.meta, keyOf(client), busy, func(old backend.Record) (_ []byte, err error) {
-		var rules []Rule
-		if old.Version != 0 {
-			rules, err = decode(old, r.verbatim)
+	var changed []Rule
+	r.LookAgain(ctx) // for the successors
+	_, err := records.Edit(ctx, r.meta, keyOf(keyPrefix, client), errBusy(client), func(old backend.Record) ([]byte, error) {
+		bound, err := r.recordOrNone(ctx, keyOf(bindingPrefix, client))
+		if err != nil {
+			return nil, err
 		}
-		if err == nil {
-			rules, err = fn(rules)
+		before, err := decodeBound(old, bound, r.verbatim)
+		if err != nil {
+			return nil, err
 		}
+		rules, err := fn(r.renamed(ctx, before))
+		changed = slices.DeleteFunc(slices.Clone(rules), func(rule Rule) bool { return slices.Contains(before, rule) })
 		if err != nil || len(rules) == 0 {
 			return nil, err
 		}
 		return encode(rules)
 	})
-	if err == nil {
-		r.LookAgain(context.WithoutCancel(ctx))
+	if err != nil {
+		return err
 	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), bindTimeout)
+	defer cancel()
+	err = r.bind(ctx, client, changed...)
+	r.LookAgain(ctx)
 	return err
+}
+
+// renamed returns the rules under the present names of their volumes, one for each name. The rule of a removed volume
+// gives way to another. A rule can be taken back while volumes cannot be looked up, so the names then stay.
+func (r *Rules) renamed(ctx context.Context, rules []Rule) []Rule {
+	ctx, cancel := context.WithTimeout(ctx, lookAgain)
+	defer cancel()
+	rules, _ = r.asNamedNow(ctx, rules)
+	rank := func(rule Rule) int { // of the rules for one name, the lowest stays
+		switch {
+		case rule.Removed || rule.Create:
+			return 2
+		case rule.ReadOnly:
+			return 0
+		}
+		return 1
+	}
+	slices.SortFunc(rules, func(a, b Rule) int { return cmp.Or(cmp.Compare(a.Volume, b.Volume), rank(a)-rank(b)) })
+	rules = slices.CompactFunc(rules, func(a, b Rule) bool { return a.Volume == b.Volume })
+	for i := range rules {
+		rules[i].Removed = false
+	}
+	return rules
 }
 
 // LimitWarnings describes the clients that are near the limit of their rules. It does no IO.
 func (r *Rules) LimitWarnings() (all []string) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	for _, client := range slices.Sorted(maps.Keys(r.warnings)) {
-		all = append(all, r.warnings[client]...)
+	for name, c := range r.clients {
+		all = append(all, backend.LimitWarning("NBD client "+name, len(c.listed.Data), backend.MaxRecordData, "bytes of access rules", fewerRules)...)
 	}
+	slices.Sort(all)
 	return all
 }
 
-// apply replaces the rules of the clients whose records have changed.
+// apply takes over the records that have changed.
 func (r *Rules) apply(changed []backend.Record) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, record := range changed {
-		client := clientOf(record.Key)
-		delete(r.clients, client)
-		delete(r.warnings, client)
-		if record.Version == 0 {
-			continue
+		switch {
+		case strings.HasPrefix(record.Key, successor.Prefix):
+			r.successors.Apply(record)
+		case strings.HasPrefix(record.Key, keyPrefix):
+			name := clientOf(keyPrefix, record.Key)
+			r.putLocked(name, record, r.clients[name].bound)
+		case strings.HasPrefix(record.Key, bindingPrefix):
+			name := clientOf(bindingPrefix, record.Key)
+			r.putLocked(name, r.clients[name].listed, record)
 		}
-		rules, err := decode(record, r.verbatim)
-		if err != nil {
-			r.log.Error("the rules of an NBD client do not count", "error", err)
-			continue
-		}
-		r.clients[client] = rules
-		if near := backend.LimitWarning("NBD client "+client, len(record.Data), backend.MaxRecordData, "bytes of access rules", fewerRules); near != nil {
-			r.warnings[client] = near
-		}
+	}
+}
+
+func (r *Rules) putLocked(name string, listed, bound backend.Record) {
+	rules, err := decodeBound(listed, bound, r.verbatim)
+	if err != nil {
+		r.log.Error("the rules of an NBD client do not count", "error", err)
+	}
+	r.clients[name] = client{listed, bound, rules}
+	if listed.Version == 0 && bound.Version == 0 {
+		delete(r.clients, name)
 	}
 }

@@ -68,7 +68,7 @@ func withSites(c config, store string, run func(*mirrorBench)) (err error) {
 		defer all[0].stop()
 		b.err = cmp.Or(b.err, all[0].start())
 	}
-	b.do(b.to, "cert client site --to "+c.dir+"/client", "volume allow bench --client site")
+	b.do(b.to, "cert client site --to "+c.dir+"/client", "volume allow bench --client site --create")
 	run(b)
 	return b.err
 }

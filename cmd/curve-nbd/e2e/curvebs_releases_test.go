@@ -20,6 +20,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 // deployedCurveUser is a user of the real cluster, or else of a test server as v1.2.6. Its settings name the
@@ -117,6 +118,27 @@ func TestCurveBSSnapshotCommands(t *testing.T) {
 		t.Errorf("the snapshots are %+v", left)
 	}
 	wantExit(t, u.serve("--curve-snapshot-server", freeAddress(t)).cli("volume", "snapshot", "create", v+"@c"), 6, "start it")
+}
+
+func TestCurveBSRollbackKeepsTheGrants(t *testing.T) {
+	t.Parallel()
+	nbdtest.NeedTools(t, "nbdinfo")
+	u, certificate := curveUserWithSnapshots(t, "2.8"), t.TempDir()
+	g, v := u.serve("--nbd-tls", "require"), u.name+"/v"
+	g.mustAll("volume create "+v+" 10G", "cert client vm --to "+certificate, "volume allow "+v+" --client vm", "vhost add "+v)
+	want := func(granted bool) {
+		t.Helper()
+		uri := "nbds+unix:///" + v + "?tls-hostname=localhost&tls-certificates=" + certificate + "&socket=" + g.unixExport(v).Address
+		o, rules, sockets := runTool(t, "nbdinfo", "--size", uri), g.must("volume", "allowed"), g.cli("vhost", "list")
+		if (o.code == 0) != granted || strings.Contains(rules, "removed") == granted || strings.Contains(sockets.stdout+sockets.stderr, "is gone") == granted {
+			t.Errorf("want the grants: %v\n%s%s%s%s", granted, o.stderr, rules, sockets.stdout, sockets.stderr)
+		}
+	}
+	g.mustAll("volume snapshot create "+v+"@a", "volume snapshot rollback --discard "+v+"@a", "volume snapshot rm "+v+"@a", "vhost add "+v)
+	want(true)
+	g.eventually("the volume stays open", func() bool { return g.cli("volume", "rm", v).code == 0 })
+	g.must("volume", "create", v, "10G")
+	want(false)
 }
 
 func TestCurveBSPromisesNoRecoveryOfALazyClone(t *testing.T) {

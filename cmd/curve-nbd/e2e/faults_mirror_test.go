@@ -116,9 +116,9 @@ func TestDatabaseOutlivesItsSite(t *testing.T) {
 		proxy, err := wan.Listen("site", s.listens)
 		must(t, err)
 		s.listens = proxy.Addr()
-		s.mustAll("volume allow db --client other-site")
 	}
-	a.mustAll("volume create db 2G", "volume mirror set db --every 2s --to "+b.uri("db"))
+	b.mustAll("volume allow db --client other-site --create")
+	a.mustAll("volume create db 2G", "volume allow db --client other-site", "volume mirror set db --every 2s --to "+b.uri("db"))
 	b.mustAll("volume mirror set db --to " + a.uri("db"))
 	first := startDatabase(a.gateway, "db", true)
 	first.must("pgbench", "--initialize", "--scale", inForm("2", "10"))

@@ -6,6 +6,7 @@ import (
 	"hash/crc32"
 	"math/rand/v2"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -72,7 +73,7 @@ func TestSnapshotsTravelWithCopiesAndMirrors(t *testing.T) {
 	time.Sleep(time.Second) // Times are shown in seconds.
 	a.mustAll("volume allow v --client vm", "volume copy v bare --no-snapshots")
 	wantExit(t, a.cli("volume", "copy", "v", "copy", "--to", b.control), 0, "the access of the client vm")
-	b.mustAll("volume allow far --client other-site")
+	b.mustAll("volume allow far --client other-site --create")
 	a.mustAll("volume mirror set v --to "+b.uri("far"), "volume mirror sync v")
 	want := a.history("v")
 	for _, name := range []string{"copy", "far"} {
@@ -91,8 +92,9 @@ var _ = tier.Add(TestMirrorRefusesBadInputAndChangesNothing, tier.Quick)
 func TestMirrorRefusesBadInputAndChangesNothing(t *testing.T) {
 	t.Parallel()
 	a, b := newMirrorSite(t, "--data-dir", t.TempDir()), newMirrorSite(t, "--data-dir", t.TempDir())
-	a.mustAll("volume create v 1M", "volume create w 1M", "volume allow copy --client other-site")
-	b.mustAll("volume create w 1M", "volume allow v --client other-site", "volume allow w --client other-site", "volume allow team/ --client other-site")
+	a.mustAll("volume create v 1M", "volume create w 1M", "volume allow copy --client other-site --create")
+	b.mustAll("volume allow v --client other-site --create", "volume allow w --client other-site --create", "volume create w 1M", "volume allow team/ --client other-site")
+	b.mustAll("volume create purged 1M", "volume allow purged --client other-site", "volume rm purged --purge")
 	stranger := &mirrorSite{listens: b.listens, certificate: t.TempDir() + "/certificate"}
 	wantExit(t, cli(t, []string{"CURVE_TLS_DIR=" + t.TempDir()}, "cert", "client", "other-site", "--to", stranger.certificate), 0, "")
 	foreign := socketDir(t) + "/s"
@@ -103,6 +105,7 @@ func TestMirrorRefusesBadInputAndChangesNothing(t *testing.T) {
 		"v w --to " + b.uri("v"):                 "directory",
 		"v v --to " + b.uri(""):                  "each volume once",
 		"v --to " + b.uri("team/v"):              "volume allow",
+		"v --to " + b.uri("purged"):              "--create",
 		"v --to " + a.uri("copy"):                "same store",
 		"v --to " + stranger.uri("v"):            "cert client",
 		"v --to nbd+unix:///v?socket=" + foreign: "upgrade",
@@ -118,6 +121,9 @@ func TestMirrorRefusesBadInputAndChangesNothing(t *testing.T) {
 		t.Fatal("a refused command has left something")
 	}
 	a.mustAll("volume mirror set v --to "+b.uri("v"), "volume mirror sync v")
+	b.eventually("no event says who has created the secondary", func() bool {
+		return regexp.MustCompile(`other-site.* volume create +v `).MatchString(b.must("events"))
+	})
 	round := mustJSON[[]api.Volume](b.gateway, "volume", "snapshot", "list", "v")[0].Name
 	for _, line := range []string{"rm v", "resize v 2M", "snapshot create v@s", "snapshot rm " + round, "snapshot rollback --discard " + round, "mirror promote v"} {
 		wantExit(t, b.cli(strings.Fields("volume "+line)...), exitBusy, "volume mirror")

@@ -149,7 +149,7 @@ func (v versions) scanMetadata(path string) error {
 		"fevents/": "events", "fmonitor/usage": "capacity history", "fiscsi/nvme-subsystem/": "NVMe subsystem",
 		"fvhost/": "vhost-user socket", "fbackup/source/": "source of a lazy import", "fgateway-name/": "claim of a gateway's name",
 		"fhealth/server/": "site and certificate of a server", "fhealth/mutes": "mutes", "fmonitor/problems/": "open problems",
-		"fmirror/": "mirror", "fwriter/": "writer of a volume",
+		"fmirror/": "mirror", "fwriter/": "writer of a volume", "fnbd/binding/": "volumes of NBD access rules",
 	}
 	db, err := bolt.Open(path, 0o600, &bolt.Options{ReadOnly: true})
 	if err != nil {

@@ -60,6 +60,15 @@ func TestClientsWithACertificate(t *testing.T) {
 	if o := runTool(t, "nbdinfo", "--size", "nbd://"+address+"/pg"); o.code == 0 {
 		t.Errorf("without TLS a client gets %s", o.stdout)
 	}
+	// The rule is for this volume, and for no other of its name.
+	g.mustAll("volume snapshot create pg@s", "volume snapshot rollback pg@s")
+	g.eventually("the volume stays open", func() bool { return g.cli("volume", "rename", "pg", "old").code == 0 })
+	g.must("volume", "create", "pg", "--size", "1M")
+	listed := runTool(t, "nbdinfo", "--list", "--no-content", "nbds://"+address+"?tls-certificates="+vm1).stdout
+	if uses() || strings.Contains(listed, `export="pg"`) || !strings.Contains(listed, `export="old"`) {
+		t.Errorf("the rule has stayed with the name:\n%s", listed)
+	}
+	g.mustAll("volume rm pg --purge", "volume rename old pg")
 	// Another gateway reads the volume over the network.
 	uri := "nbds://" + address + "/pg?tls-certificates=" + vm1
 	other := serve(t, nil, "--memory", "--nbd-listen", "tcp:127.0.0.1:0")

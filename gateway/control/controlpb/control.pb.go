@@ -33,10 +33,14 @@ const (
 // Permission lets an NBD client use a volume, or a directory of them, whose name ends with a
 // slash. The client's name is that in its certificate.
 type Permission struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Client        string                 `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
-	Volume        string                 `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
-	ReadOnly      bool                   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Client   string                 `protobuf:"bytes,1,opt,name=client,proto3" json:"client,omitempty"`
+	Volume   string                 `protobuf:"bytes,2,opt,name=volume,proto3" json:"volume,omitempty"`
+	ReadOnly bool                   `protobuf:"varint,3,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
+	// A mirror may create the volume, which does not exist yet.
+	Create bool `protobuf:"varint,4,opt,name=create,proto3" json:"create,omitempty"`
+	// In a list: the volume is in the recycle bin, or gone.
+	Removed       bool `protobuf:"varint,5,opt,name=removed,proto3" json:"removed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -88,6 +92,20 @@ func (x *Permission) GetVolume() string {
 func (x *Permission) GetReadOnly() bool {
 	if x != nil {
 		return x.ReadOnly
+	}
+	return false
+}
+
+func (x *Permission) GetCreate() bool {
+	if x != nil {
+		return x.Create
+	}
+	return false
+}
+
+func (x *Permission) GetRemoved() bool {
+	if x != nil {
+		return x.Removed
 	}
 	return false
 }
@@ -3086,12 +3104,14 @@ var File_gateway_control_controlpb_control_proto protoreflect.FileDescriptor
 
 const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\n" +
-	"'gateway/control/controlpb/control.proto\x12\x14curve.nbd.control.v1\x1a\x14backend/pb/mds.proto\"Y\n" +
+	"'gateway/control/controlpb/control.proto\x12\x14curve.nbd.control.v1\x1a\x14backend/pb/mds.proto\"\x8b\x01\n" +
 	"\n" +
 	"Permission\x12\x16\n" +
 	"\x06client\x18\x01 \x01(\tR\x06client\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x1b\n" +
-	"\tread_only\x18\x03 \x01(\bR\breadOnly\"T\n" +
+	"\tread_only\x18\x03 \x01(\bR\breadOnly\x12\x16\n" +
+	"\x06create\x18\x04 \x01(\bR\x06create\x12\x18\n" +
+	"\aremoved\x18\x05 \x01(\bR\aremoved\"T\n" +
 	"\x0ePermissionList\x12B\n" +
 	"\vpermissions\x18\x01 \x03(\v2 .curve.nbd.control.v1.PermissionR\vpermissions\"\x18\n" +
 	"\x16ListPermissionsRequest\"\xbd\x01\n" +

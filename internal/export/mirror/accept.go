@@ -19,14 +19,14 @@ import (
 const maxIntakes = 32
 
 // Accept serves a connection of another site until that hangs up.
-func (s *Service) Accept(ctx context.Context, conn io.ReadWriteCloser, permit nbd.MirrorPermit) {
+func (s *Service) Accept(ctx context.Context, conn io.ReadWriteCloser, peer nbd.MirrorPeer) {
 	life, fail := context.WithCancelCause(ctx)
 	l := newLink(conn, fail)
 	defer l.close()
 	var first request
 	err := l.receive(&first)
 	if err == nil {
-		err = s.serve(life, l, first, permit)
+		err = s.serve(life, l, first, peer)
 	}
 	l.end(err)
 }
@@ -44,17 +44,17 @@ func (l *link) end(err error) {
 	}
 }
 
-func (s *Service) serve(ctx context.Context, l *link, first request, permit nbd.MirrorPermit) error {
+func (s *Service) serve(ctx context.Context, l *link, first request, peer nbd.MirrorPeer) error {
 	h := first.Hello
 	if err := s.checkHello(ctx, h); err != nil {
 		return err
 	}
 	r, err := s.load(ctx, h.Mirror)
 	if errors.Is(err, backend.ErrNotFound) {
-		r, err = s.create(ctx, h, permit, first.Step == stepCheck)
+		r, err = s.create(ctx, h, peer, first.Step == stepCheck)
 	}
-	for _, name := range r.Names() {
-		err = cmp.Or(err, denied(permit(name, false)))
+	for _, m := range r.Members {
+		err = cmp.Or(err, denied(peer.MayWrite(ctx, m.Name, m.Volume)))
 	}
 	if err != nil {
 		return err
@@ -101,7 +101,7 @@ func (s *Service) checkHello(ctx context.Context, h hello) error {
 }
 
 // create makes the volumes of a new secondary. try only says whether that would work.
-func (s *Service) create(ctx context.Context, h hello, permit nbd.MirrorPermit, try bool) (stored, error) {
+func (s *Service) create(ctx context.Context, h hello, peer nbd.MirrorPeer, try bool) (stored, error) {
 	if len(h.Volumes) == 0 {
 		return stored{}, refuse(backend.ErrNotFound, "it has no such mirror any more: end the mirror here too with `volume mirror rm`, or begin a new copy with `volume mirror set --to`")
 	}
@@ -112,7 +112,7 @@ func (s *Service) create(ctx context.Context, h hello, permit nbd.MirrorPermit, 
 		return stored{}, err
 	}
 	for _, v := range h.Volumes {
-		if err := permit(v.Name, true); err != nil {
+		if err := peer.MayCreate(ctx, v.Name); err != nil {
 			return stored{}, refusal{err}
 		}
 		u.Create = append(u.Create, backend.VolumeSpec{Name: v.Name, Size: v.Size, Geometry: v.Geometry, Pool: h.Pool})
@@ -126,8 +126,21 @@ func (s *Service) create(ctx context.Context, h hello, permit nbd.MirrorPermit, 
 	case errors.Is(err, backend.ErrConflict):
 		return s.load(ctx, h.Mirror)
 	default:
-		return r, err
+		return r, cmp.Or(err, s.noteCreated(ctx, peer, r.Members, u.Create))
 	}
+}
+
+// noteCreated reports the volumes that another site has created, and makes them its own. It goes on if that site hangs up.
+func (s *Service) noteCreated(ctx context.Context, peer nbd.MirrorPeer, members []pairing.Member, specs []backend.VolumeSpec) (err error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), silence)
+	defer cancel()
+	for i, m := range members {
+		if s.Created != nil {
+			s.Created(peer, specs[i])
+		}
+		err = cmp.Or(err, peer.Created(ctx, m.Name, m.Volume))
+	}
+	return err
 }
 
 // noteRelease lets a secondary be promoted without force if it shows the last round of the other site.

@@ -162,7 +162,7 @@ func FuzzStream(f *testing.F) {
 		b.Service.Accept(t.Context(), struct {
 			io.ReadCloser
 			io.Writer
-		}{io.NopCloser(bytes.NewReader(stream)), io.Discard}, func(string, bool) error { return nil })
+		}{io.NopCloser(bytes.NewReader(stream)), io.Discard}, trustedPeer{})
 		if bytes.Equal(stream, seed) && !strings.HasPrefix(b.contents("v"), "data") {
 			t.Error("the seed is no whole round")
 		}
@@ -179,3 +179,11 @@ func FuzzRecord(f *testing.F) {
 		}
 	})
 }
+
+// trustedPeer may do everything.
+type trustedPeer struct{}
+
+func (trustedPeer) Who() (client, address string)                            { return "", "" }
+func (trustedPeer) MayWrite(context.Context, string, backend.VolumeID) error { return nil }
+func (trustedPeer) MayCreate(context.Context, string) error                  { return nil }
+func (trustedPeer) Created(context.Context, string, backend.VolumeID) error  { return nil }

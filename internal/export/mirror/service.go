@@ -19,6 +19,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/internal/pairing"
 	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/nbd"
 )
 
 const (
@@ -40,7 +41,9 @@ type Options struct {
 	Dial       func(ctx context.Context, network, address string) (net.Conn, error)
 	// Room returns the free bytes of a data directory.
 	Room func() int64
-	Log  *slog.Logger
+	// Created, if set, is told of each volume that another site has created here.
+	Created func(by nbd.MirrorPeer, v backend.VolumeSpec)
+	Log     *slog.Logger
 }
 
 // Service is a gateway's part in the mirrors of its store. Its methods may be called concurrently.

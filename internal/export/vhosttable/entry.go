@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
+	"math"
 	"path/filepath"
 	"regexp"
 
@@ -18,12 +19,16 @@ const (
 	maxEntry = 16 << 10
 	// maxPath is the longest path of a unix socket.
 	maxPath = 107
+	// noVolume is an id that no volume has.
+	noVolume backend.VolumeID = math.MaxUint64
 )
 
 // entry is the record of one socket.
 type entry struct {
 	Format int    `json:"format"`
 	Volume string `json:"volume"`
+	// ID is that of the volume for which the socket was added. Records up to 0.5.0 lack it.
+	ID backend.VolumeID `json:"id,omitempty"`
 	// Path is "" for the default, which follows the control socket.
 	Path      string `json:"path,omitempty"`
 	Group     string `json:"group,omitempty"`

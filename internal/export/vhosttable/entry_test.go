@@ -8,7 +8,7 @@ import (
 )
 
 func FuzzRecordThatDecodesIsStoredAgainUnchanged(f *testing.F) {
-	f.Add([]byte(`{"format":1,"volume":"vms/root","path":"/run/a","group":"kvm","read_only":true,"block_size":4096,"serial":"s"}`))
+	f.Add([]byte(`{"format":1,"volume":"vms/root","id":7,"path":"/run/a","group":"kvm","read_only":true,"block_size":4096,"serial":"s"}`))
 	f.Add([]byte(`{"format":2,"volume":"v"}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		e, err := decode(data)

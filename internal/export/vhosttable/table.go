@@ -2,6 +2,8 @@
 //
 // Each socket is a record under the gateway's name. So the sockets return after a restart or a boot, on any backend
 // and in a container without a disk, and no other gateway of the cluster opens them.
+//
+// A socket serves its volume while that has the name under which it was added, and never another volume of that name.
 package vhosttable
 
 import (
@@ -26,6 +28,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
 	"github.com/opencurve/curve-nbd/internal/gpt"
+	"github.com/opencurve/curve-nbd/internal/successor"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/vhost"
@@ -169,15 +172,53 @@ func (t *Table) change(ctx context.Context, do func() error) error {
 			return err
 		}
 		for _, record := range stored {
-			if e, err := decode(record.Data); err != nil {
+			e, err := decode(record.Data)
+			if err != nil {
 				t.opts.Log.Error("a vhost-user socket is left out: add it again", "volume", e.Volume, "error", err)
-			} else {
-				t.put(row{entry: e})
+				continue
 			}
+			if err := t.bind(ctx, &e); err != nil {
+				return err
+			}
+			t.put(row{entry: e})
 		}
 		t.loaded = true
 	}
 	return do()
+}
+
+// bind gives an entry without an id that of the volume that has its name now.
+func (t *Table) bind(ctx context.Context, e *entry) error {
+	if e.ID != 0 {
+		return nil
+	}
+	v, err := t.opts.Meta.Volume(ctx, e.Volume)
+	if err != nil && !errors.Is(err, backend.ErrNotFound) {
+		return err
+	}
+	e.ID = cmp.Or(v.ID, noVolume)
+	_ = t.record(ctx, *e) // recordMissing tries again, and a store that is read-only must serve too
+	return nil
+}
+
+// granted returns the id that the volume of an entry has now. On CurveBS, a rollback changes it.
+func (t *Table) granted(ctx context.Context, e entry) backend.VolumeID {
+	if !t.opts.Gateway.Traits().OtherWriters {
+		return e.ID
+	}
+	ctx, cancel := timing.Within(ctx, t.opts.Meta, lookupTimeout)
+	defer cancel()
+	successors, _ := successor.Load(ctx, t.opts.Meta) // without them, a volume that was rolled back is refused for now
+	return successors.Latest(e.ID)
+}
+
+// rowOf returns the socket of a volume. One that was added for an earlier volume of its name does not count.
+func (t *Table) rowOf(ctx context.Context, v backend.VolumeInfo) (row, bool) {
+	r, has := t.get(v.Name)
+	if !has || t.granted(ctx, r.entry) != v.ID {
+		return row{}, false
+	}
+	return r, true
 }
 
 func (t *Table) listen(e entry) (_ *vhost.Socket, err error) {
@@ -193,6 +234,7 @@ func (t *Table) listen(e entry) (_ *vhost.Socket, err error) {
 	}
 	d := e.disk()
 	d.ReadOnly = d.ReadOnly || t.opts.ReadOnly
+	d.Granted = func(ctx context.Context) backend.VolumeID { return t.granted(ctx, e) }
 	return t.opts.Server.Serve(l, d), nil
 }
 
@@ -228,7 +270,7 @@ func (t *Table) AddVhostSocket(ctx context.Context, req *controlpb.VhostSocket) 
 		return nil, err
 	}
 	r := row{entry: entry{
-		Format: format, Volume: v.Name, Path: req.Path, Group: req.Group, Shared: req.Shared, ReadOnly: req.ReadOnly || v.State == backend.VolumeSnapshot,
+		Format: format, Volume: v.Name, ID: v.ID, Path: req.Path, Group: req.Group, Shared: req.Shared, ReadOnly: req.ReadOnly || v.State == backend.VolumeSnapshot,
 		BlockSize: req.BlockBytes, Serial: req.Serial,
 	}}
 	if r.BlockSize == 0 {
@@ -240,7 +282,12 @@ func (t *Table) AddVhostSocket(ctx context.Context, req *controlpb.VhostSocket) 
 		return nil, err
 	}
 	err = t.change(ctx, func() (err error) {
-		if old, has := t.get(r.Volume); has && old.entry != r.entry {
+		old, has := t.get(r.Volume)
+		if has && t.granted(ctx, old.entry) != v.ID {
+			return fmt.Errorf("%w: an earlier volume %q still has a socket: make sure that no guest waits at it, and `vhost rm` it first", backend.ErrExists, r.Volume)
+		}
+		r.ID = cmp.Or(old.ID, r.ID) // a rollback may have changed the id
+		if has && old.entry != r.entry {
 			return fmt.Errorf("%w: %q has a socket with other settings: see `vhost list`, and `vhost rm` it first", backend.ErrExists, r.Volume)
 		} else if old.socket != nil {
 			r = old
@@ -263,7 +310,7 @@ func (t *Table) AddVhostSocket(ctx context.Context, req *controlpb.VhostSocket) 
 // defaultBlockSize is that of the volume's socket, or else that of its GPT. Without either, it is the volume's own, except
 // on CurveBS: all volumes there have blocks of 4 KiB, but ordinary images need 512.
 func (t *Table) defaultBlockSize(ctx context.Context, v backend.VolumeInfo) (int64, error) {
-	if r, has := t.get(v.Name); has {
+	if r, has := t.rowOf(ctx, v); has {
 		return r.BlockSize, nil
 	}
 	size, err := gpt.BlockSizeOf(ctx, t.opts.Gateway, v.Name)
@@ -284,9 +331,9 @@ func (t *Table) GetVhostDisk(ctx context.Context, req *controlpb.GetVhostDiskReq
 		return nil, err
 	}
 	err = t.change(ctx, func() error {
-		r, has := t.get(v.Name)
+		r, has := t.rowOf(ctx, v)
 		if !has {
-			r.entry = entry{Volume: v.Name, BlockSize: blockSize}
+			r.entry = entry{Volume: v.Name, ID: v.ID, BlockSize: blockSize}
 		}
 		if disk = t.describeWithVolume(ctx, r); !has {
 			disk.Path = ""
@@ -338,7 +385,7 @@ func (t *Table) ListVhostSockets(ctx context.Context, _ *controlpb.ListVhostSock
 func (t *Table) describeWithVolume(ctx context.Context, r row) *controlpb.VhostSocket {
 	m := t.describe(r)
 	v, err := t.opts.Meta.Volume(ctx, r.Volume)
-	if errors.Is(err, backend.ErrNotFound) {
+	if errors.Is(err, backend.ErrNotFound) || err == nil && t.granted(ctx, r.entry) != v.ID {
 		m.Problem = fmt.Sprintf("the volume %s is gone or has another name: `curve-nbd vhost rm` removes its socket", r.Volume)
 	} else if cluster, unknown := t.opts.Meta.ClusterID(ctx); err == nil && unknown == nil && m.Serial == "" {
 		m.Serial = vhost.DefaultSerial(gateway.IdentityOf(cluster, v.ID))

@@ -111,3 +111,48 @@ func TestHandedGuestWaitsForTheMetadata(t *testing.T) {
 	must(nil, table.restore(ctx))
 	must(nil, g.Sync())
 }
+
+// serves says whether a guest gets a disk at the socket of "v".
+func serves(t *testing.T, table *Table) bool {
+	g, err := vhosttest.NewGuest(vhosttest.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer g.Close()
+	_ = g.Connect(entry{Volume: "v"}.pathIn(table.opts.Dir))
+	config, _ := g.Config()
+	return config.Sectors != 0
+}
+
+func TestSocketServesNoLaterVolumeOfItsName(t *testing.T) {
+	for _, storedWithID := range []bool{true, false} {
+		table, must := newTable(t)
+		ctx, gw := t.Context(), table.opts.Gateway
+		restart := func() {
+			must(nil, table.opts.Server.Shutdown(ctx))
+			table = Open(ctx, table.opts, nil)
+		}
+		if storedWithID {
+			must(table.AddVhostSocket(ctx, &controlpb.VhostSocket{Volume: "v"}))
+		} else {
+			must(nil, table.store(ctx, "v", []byte(`{"format":1,"volume":"v","block_size":512}`)))
+			restart()
+		}
+		must(gw.RenameVolume(ctx, "v", "old"))
+		must(gw.CreateVolume(ctx, backend.VolumeSpec{Name: "v", Size: 1 << 20}))
+		restart()
+		disk, err := table.GetVhostDisk(ctx, &controlpb.GetVhostDiskRequest{Volume: "v"})
+		must(nil, err)
+		list, err := table.ListVhostSockets(ctx, nil)
+		must(nil, err)
+		_, err = table.AddVhostSocket(ctx, &controlpb.VhostSocket{Volume: "v"})
+		if serves(t, table) || disk.Path != "" || list.Sockets[0].Problem == "" || !errors.Is(err, backend.ErrExists) {
+			t.Errorf("the socket passes for that of the next volume: %v, %v, %v", disk, list, err)
+		}
+		must(gw.RemoveVolume(ctx, "v", false))
+		must(gw.RenameVolume(ctx, "old", "v"))
+		if !serves(t, table) {
+			t.Error("the socket does not serve its own volume, which has its name again")
+		}
+	}
+}

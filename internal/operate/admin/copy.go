@@ -196,7 +196,7 @@ func (g Gateway) noteLeftBehind(ctx context.Context, name string, copied []stage
 	_ = g.Ask(ctx, func(deadline context.Context, gw *control.Client) error {
 		rules, _ := gw.ListPermissions(deadline, &controlpb.ListPermissionsRequest{})
 		for _, r := range rules.GetPermissions() {
-			if r.Volume == name {
+			if r.Volume == name && !r.Removed && !r.Create {
 				left = append(left, "the access of the client "+plain.Name(r.Client))
 			}
 		}
