@@ -246,6 +246,11 @@ func (m *modelled) Reopen(t *rapid.T) {
 	}
 }
 
+func (m *modelled) Wipe(*rapid.T) {
+	m.log.WipeSegments()
+	m.log.SegmentsWiped()
+}
+
 func (m *modelled) Wait(t *rapid.T) {
 	g, ref := m.pick(t)
 	if ref.empty() {

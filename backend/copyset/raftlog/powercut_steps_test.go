@@ -22,7 +22,12 @@ func (p *powerCuts) step() error {
 	id, g := p.pick()
 	ref := p.now().of(id)
 	defer p.did()
-	switch n := p.rng.IntN(100); {
+	n := p.rng.IntN(100)
+	if n == 91 {
+		p.note("wipe")
+		p.log.WipeSegments()
+	}
+	switch {
 	case p.floods && n%2 == 0 && !ref.empty():
 		return p.flood(id, g, ref)
 	case p.kills && n%5 == 0:

@@ -233,8 +233,9 @@ func TestSecretsOfTheLastReleaseAreWiped(t *testing.T) {
 			u.wantWorking()
 		}
 		u.wantNoSecret(c.Dir)
-		c.must("mds", "backup", c.Path("backup"))
-		u.wantNoSecret(c.Dir)
+		backups := t.TempDir()
+		c.must("mds", "backup", backups+"/after")
+		u.wantNoSecret(backups)
 		u.wantWorking() // through the gateway of the last release
 	})
 }
