@@ -42,7 +42,7 @@ func (u *s3User) backUpRuns(place string) seededRuns {
 	data := seededRuns{0: 1, 1 << 20: 1, 2 << 20: 0, 300 << 20: 1, 1 << 30: 1, 5 << 30: 1, 7 << 30: 0}
 	u.do("volume create v --size 10G")
 	data.write(u.gateway, "v")
-	u.do("backup create v --to " + place)
+	u.do("backup create v --to " + strings.Replace(place, bucketURL, plainBucket, 1))
 	return data
 }
 
