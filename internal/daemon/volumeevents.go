@@ -8,7 +8,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/connect/store"
 	"github.com/opencurve/curve-nbd/internal/observe/events"
-	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/nbd"
 )
 
@@ -26,7 +25,7 @@ func purgeEvent(v backend.VolumeInfo) events.Event {
 // mirroredEvent says that another site has created the secondary of a mirror.
 func mirroredEvent(by nbd.MirrorPeer, v backend.VolumeSpec) events.Event {
 	client, address := by.Who()
-	detail := fmt.Sprintf("size %s, as the secondary of a mirror", plain.Size(v.Size))
+	detail := fmt.Sprintf("size %d, as the secondary of a mirror", v.Size)
 	return events.Event{Source: events.Person, Who: cmp.Or(client, "mirror"), From: address, Action: "volume create", Subject: v.Name, Detail: detail}
 }
 

@@ -105,10 +105,10 @@ func TestUnixSocketsHaveTheModeAndGroupThatTheirAddressSays(t *testing.T) {
 	}
 	for _, c := range []struct {
 		options string
-		mode    os.FileMode // 0 for any
+		mode    os.FileMode
 		gid     int
 	}{
-		{"", 0, own},
+		{"", 0o600, own},
 		{"?mode=0600", 0o600, own},
 		{"?mode=666", 0o666, own},
 		{"?group=" + strconv.Itoa(other), 0o660, other},
@@ -124,7 +124,7 @@ func TestUnixSocketsHaveTheModeAndGroupThatTheirAddressSays(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if gid := int(info.Sys().(*syscall.Stat_t).Gid); gid != c.gid || c.mode != 0 && info.Mode().Perm() != c.mode {
+		if gid := int(info.Sys().(*syscall.Stat_t).Gid); gid != c.gid || info.Mode().Perm() != c.mode {
 			t.Errorf("%q: mode %#o, group %d; want %#o, %d", c.options, info.Mode().Perm(), gid, c.mode, c.gid)
 		}
 		l.Close()
