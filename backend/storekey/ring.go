@@ -93,13 +93,13 @@ func (r *Ring) update(more []key, create bool) error {
 	r.add(more)
 	_, stored, err := r.read()
 	if err == nil && (len(stored) < r.Len() || create && len(stored) == 0) {
-		stored, err = r.complete()
-	}
-	if err != nil {
-		return fmt.Errorf("the store key %s: %w; mend that, or give --store-key another path", r.path, err)
+		stored, err = r.complete(stored)
 	}
 	if len(stored) > 0 {
 		r.sealer.Store(&stored[0])
+	}
+	if err != nil {
+		return fmt.Errorf("the store key %s: %w; mend that, or give --store-key another path", r.path, err)
 	}
 	return nil
 }
@@ -122,26 +122,27 @@ func (r *Ring) read() (text []byte, stored []key, err error) {
 	return []byte(content), stored, err
 }
 
-// complete appends the keys that the file lacks, or a new one if there are none at all. It returns the keys of the file.
-func (r *Ring) complete() ([]key, error) {
+// complete appends the keys that the file lacks, or a new one if there are none at all. stored are the keys
+// of the file, which it returns as they are afterwards.
+func (r *Ring) complete(stored []key) ([]key, error) {
 	dir := filepath.Dir(r.path)
 	if err := disk.MakePrivateDir(dir); err != nil {
-		return nil, err
+		return stored, err
 	}
 	lock, err := os.Open(dir) // other stores of this machine share the file
 	if err != nil {
-		return nil, err
+		return stored, err
 	}
 	defer lock.Close()
 	for err = unix.EINTR; errors.Is(err, unix.EINTR); {
 		err = unix.Flock(int(lock.Fd()), unix.LOCK_EX)
 	}
 	if err != nil {
-		return nil, err
+		return stored, err
 	}
 	text, stored, err := r.read()
 	if err != nil {
-		return nil, err
+		return stored, err
 	}
 	missing := without(r.all(), stored)
 	if r.Len() == 0 {
@@ -149,7 +150,7 @@ func (r *Ring) complete() ([]key, error) {
 		rand.Read(missing[0][:])
 	}
 	if err := replace(r.path, slices.Concat(text, []byte("\n"), encode(missing)), lock); err != nil {
-		return nil, err
+		return stored, err
 	}
 	r.add(missing)
 	return append(stored, missing...), nil
