@@ -31,6 +31,7 @@ func Libvirt(r Route, device string) (disk string, notes []string, _ error) {
 		line("  <source type='unix' path='%s'>\n    <reconnect enabled='yes' timeout='1'/>\n  </source>", r.Socket)
 		line("  <target dev='%s' bus='virtio'/>\n</disk>", device)
 		return b.String(), []string{
+			"QEMU's user must be in the group of `vhost add --group`, such as kvm: otherwise the domain waits for ever when it starts",
 			"the domain needs <memoryBacking><source type='memfd'/><access mode='shared'/></memoryBacking>",
 			"libvirt 9.0 turns reconnecting off for a disk that it hot-plugs: to outlive a crash of the gateway, the domain must be started with the disk",
 		}, nil

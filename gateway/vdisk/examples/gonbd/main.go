@@ -57,7 +57,6 @@ func serve(ctx context.Context, dir, name, socket string) (err error) {
 	if err != nil {
 		return err
 	}
-	syscall.Umask(0o077) // the socket is the only protection
 	listener, err := net.Listen("unix", socket)
 	if err != nil {
 		return err
