@@ -11,6 +11,7 @@ import (
 	"maps"
 	"path/filepath"
 	"slices"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -93,6 +94,20 @@ func (t *trust) revokedByIssuer(c *x509.Certificate) bool {
 		}
 	}
 	return false
+}
+
+// outdatedList returns a list that is past its date of renewal, and whose issuer has no current one. A cluster's own
+// lists last as long as its authority.
+func (t *trust) outdatedList(now time.Time) *x509.RevocationList {
+	for _, list := range t.lists {
+		hasCurrent := slices.ContainsFunc(t.lists, func(other *x509.RevocationList) bool {
+			return bytes.Equal(other.RawIssuer, list.RawIssuer) && (other.NextUpdate.IsZero() || other.NextUpdate.After(now))
+		})
+		if !hasCurrent {
+			return list
+		}
+	}
+	return nil
 }
 
 // maxIntermediates bounds the search for a path: authorities may have signed each other.

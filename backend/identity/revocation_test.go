@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/testkit"
 )
 
 // foreign is a certificate of other tools, with its key.
@@ -183,4 +185,16 @@ func FuzzRevocations(f *testing.F) {
 			t.Errorf("only %d lists were read, without an error", len(lists))
 		}
 	})
+}
+
+func TestOverdueRevocationListIsAProblem(t *testing.T) {
+	c := newCompany(t)
+	client := c.root.signs(t, "vm1", 10)
+	c.setLists(t, encodeRevoked(c.root.revokes(t, client)))
+	s := open(t, c.dir, options())
+	isOverdue := func(trouble backend.Trouble) bool { return trouble.Problem.Kind == problem.RevocationsOutdated }
+	if slices.ContainsFunc(s.Troubles(time.Now()), isOverdue) {
+		t.Error("a current list is reported")
+	}
+	testkit.ExpectProblem(t, testkit.ProblemsOf(s.Troubles(time.Now().Add(2*day))), problem.RevocationsOutdated, "")
 }

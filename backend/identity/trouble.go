@@ -68,6 +68,11 @@ func (s *Source) Troubles(now time.Time) (all []backend.Trouble) {
 	} else if refused := s.refused.Load(); refused != nil {
 		all = append(all, *refused)
 	}
+	if list := m.outdatedList(now); list != nil {
+		p := problem.New(problem.RevocationsOutdated, problem.Subject{}, "the revocation list of %q in %s was due for renewal on %s", list.Issuer.CommonName, s.dir, list.NextUpdate.Format(time.DateOnly))
+		p = p.Explained("clients that were revoked since then still get in", "put the current list into "+revokedFile)
+		all = append(all, backend.Trouble{What: p.Sentence(), Problem: p})
+	}
 	return all
 }
 

@@ -93,6 +93,7 @@ const (
 	CertificateRefused  Kind = "certificate-refused"
 	CertificateUnusable Kind = "certificate-unusable"
 	AuthorityOutdated   Kind = "authority-outdated"
+	RevocationsOutdated Kind = "revocations-outdated"
 )
 
 const (
@@ -115,7 +116,7 @@ var bySeverity = map[Severity][]Kind{
 		DiskFailing, DiskHung, DiskSlow, DiskFull, DiskNearlyFull, StorageFull, DamageFound,
 		LeaderUnheard, OneReplica, ReplicasTogether, ReplicaBehind, ReplicaFailed, WritesStuck,
 		VolumeIncomplete, SwapOnVolume, VhostFailing, SnapshotsFailing, BackupFailing, BackupPlaceHung, MirrorBehind, MirrorStopped, CurveBSShared, CurveBSFenceGap,
-		CertificateExpiring, CertificateExpired, CertificateRefused, CertificateUnusable, AuthorityOutdated, ViewStale, Unclassified,
+		CertificateExpiring, CertificateExpired, CertificateRefused, CertificateUnusable, AuthorityOutdated, RevocationsOutdated, ViewStale, Unclassified,
 	},
 	Planned: {Maintenance, Retiring},
 }
