@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"os"
-	"os/user"
 	"time"
 
 	"github.com/urfave/cli/v2"
@@ -42,7 +40,7 @@ func memberFlags(own ...cli.Flag) []cli.Flag {
 		&cli.StringFlag{Name: "address", Usage: "other machines reach this one at `HOST`, an IP address or a name", DefaultText: "an address that lasts, on the route to the cluster or on the default route"},
 		&cli.StringFlag{Name: "zone", Usage: "the machine can fail together with the others in zone `NAME`, such as a rack", DefaultText: "the host's name"},
 		&cli.StringFlag{Name: "machine", Usage: "this is a virtual machine on the physical host `NAME`"},
-		&cli.StringFlag{Name: "control-group", Usage: "let `GROUP` use the gateway without sudo, which is as powerful as root; give root for nobody else", DefaultText: "the personal group of the user who ran sudo"},
+		&cli.StringFlag{Name: "control-group", Usage: "let `GROUP` use the gateway without sudo, which is as powerful as root"},
 		&cli.BoolFlag{Name: "no-metrics", Usage: "serve no metrics and no web page; they are on the ports from 9480 on otherwise"},
 		dryRunFlag(),
 	}, own...)
@@ -297,23 +295,13 @@ func memberRequest(ctx *cli.Context) (r member.Request, err error) {
 	if ctx.IsSet("replicas") && r.Replicas < 1 {
 		return r, usage.Errorf("--replicas %d: give 1 or more", r.Replicas)
 	}
-	if r.Group == "" {
-		r.Group = sudoersGroup()
-	} else if _, err := endpoint.GroupID(r.Group); err != nil {
+	if _, err := endpoint.GroupID(r.Group); r.Group != "" && err != nil {
 		return r, usage.Errorf("--control-group: %v: create it with groupadd", err)
 	}
 	if ctx.IsSet("address") {
 		r.Address, err = member.CheckAddress(ctx.Context, ctx.String("address"))
 	}
 	return r, err
-}
-
-// sudoersGroup returns the group of the user who ran sudo, unless other users may share it.
-func sudoersGroup() string {
-	if group, err := user.LookupGroupId(os.Getenv("SUDO_GID")); err == nil && group.Name == os.Getenv("SUDO_USER") && group.Gid != "0" {
-		return group.Name
-	}
-	return ""
 }
 
 // changeMachine makes a plan, and prints or runs it.

@@ -16,7 +16,7 @@ func TestMachinesMakeACluster(t *testing.T) {
 	s := newCrowdedSite(t)
 	s.prepare("new", 1, 2, 3)
 	s.refused(1, "curve-nbd cluster init --disk /srv/d1 --address n1", "127.0.1.1")
-	printed := s.on(1, "useradd -m alice; SUDO_USER=alice SUDO_GID=$(id -g alice) curve-nbd cluster init --disk /srv/d1")
+	printed := s.on(1, "useradd -m alice; curve-nbd cluster init --disk /srv/d1 --control-group alice")
 	lines := regexp.MustCompile(`(curve-nbd cluster join --disk /srv/d1)\n(\S+)`).FindStringSubmatch(printed)
 	join := "echo " + lines[2] + " | " + lines[1]
 	s.on(2, join)
