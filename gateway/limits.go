@@ -33,7 +33,7 @@ func (g *Gateway) limitWarnings() (all []string) {
 		some := source()
 		all = append(all, some[:min(len(some), maxLimitWarnings)]...)
 		if len(some) > maxLimitWarnings {
-			all = append(all, fmt.Sprintf("%d more limits of this kind are near", len(some)-maxLimitWarnings))
+			all = append(all, fmt.Sprintf("%d more warnings of this kind", len(some)-maxLimitWarnings))
 		}
 	}
 	return all

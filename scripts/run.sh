@@ -51,7 +51,7 @@ try=${try//$http/"$CURVE_HTTP_LISTEN"}
 try=${try//$iscsi/"$portal"}
 printf '\nThe gateway serves the volume demo over NBD, and demo-lun over iSCSI. Try, in another terminal:\n\n%s\n\n' "$also$try"
 echo "Its web page is at http://$CURVE_HTTP_LISTEN/"
-echo "On this machine, NBD and the page admit only you and root."
+echo "On this machine, NBD and the page admit only you and root. The demo target admits every local user."
 echo 'Ctrl-C stops it; ./data keeps the volumes.'
 
 # wait returns early for every signal that is trapped.

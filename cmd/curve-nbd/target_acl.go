@@ -29,8 +29,8 @@ by mistake. To let everybody in, add "any":
    curve-nbd acl add iqn.2026-11.io.curve:vm1 any
    curve-nbd acl add iqn.2026-11.io.curve:vm1 iqn.1993-08.org.debian:01:host1
 
-Any client can claim any initiator name: where that matters, ask for a secret with
-` + "`curve-nbd chap`" + `, and use a network that you trust.`,
+Any client can claim any initiator name, so a name is accepted only once the target has a
+secret: see curve-nbd chap set. Hosts with different units need secrets of their own.`,
 		Subcommands: []*cli.Command{
 			aclAddCommand(),
 			aclListCommand(),
@@ -48,6 +48,7 @@ func aclAddCommand() *cli.Command {
 --lun. This replaces what the initiator was allowed before, at once: it loses other units
 even if it uses them. Linux has its initiator name in /etc/iscsi/initiatorname.iscsi; QEMU
 is iqn.2008-11.org.linux-kvm:NAME by default. An NVMe host has its name in /etc/nvme/hostnqn.
+A name needs a secret: run curve-nbd chap set first.
 
    curve-nbd acl add iqn.2026-11.io.curve:vm1 iqn.1993-08.org.debian:01:host1
    curve-nbd acl add iqn.2026-11.io.curve:vm1 iqn.1993-08.org.debian:01:host2 --lun 0,2

@@ -59,8 +59,8 @@ func chapSetCommand() *cli.Command {
 stands on the command line, which others can see. Empty lines are dropped.
 Initiators that are logged in stay logged in, and need the new secret at the next login.
 
-With --initiator, only that one can log in as the user. Else any host that has a secret can claim
-to be another host on the access list.
+With --initiator, only that one can log in as the user. Without it, all listed hosts share the
+secret, and must have the same units.
 
 An NVMe subsystem takes the secrets of nvme gen-dhchap-key. Give the NQN of the host as --user,
 and that of the subsystem with --mutual.
@@ -120,8 +120,8 @@ func chapRmCommand() *cli.Command {
 		Usage:     "remove a user, or the target's own secret",
 		ArgsUsage: "IQN|--discovery",
 		Args:      true,
-		Description: `Removes a user, or with --mutual the target's own secret. When the last user is gone,
-the access list alone decides who may log in.
+		Description: `Removes a user, or with --mutual the target's own secret. The last user stays while
+the access list has names. Without users, "any" admits everybody.
 
    curve-nbd chap rm iqn.2026-11.io.curve:vm1 --user u
    curve-nbd chap rm iqn.2026-11.io.curve:vm1 --mutual`,

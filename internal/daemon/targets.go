@@ -32,7 +32,7 @@ type targets struct {
 // iSCSI too: another gateway may have one. It waits for nothing: where metadata of an
 // older program keep no records, a gateway serves NBD as ever.
 func openTargets(st *store.Store, gw *gateway.Gateway, log *slog.Logger) *targets {
-	return &targets{registry: registry.New(st.Meta, registry.Options{Logger: log}), gateway: gw, meta: st.Meta, curveBS: st.Curve != nil}
+	return &targets{registry: registry.New(st.Meta, registry.Options{Logger: log, NeedProof: true}), gateway: gw, meta: st.Meta, curveBS: st.Curve != nil}
 }
 
 // freshFor bounds how long a listing waits to be as the metadata have it. A command that then asks for

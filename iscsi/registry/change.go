@@ -90,7 +90,11 @@ func (r *Registry) edit(ctx context.Context, name string, fn func(*Target) error
 		if t, err = decodeTarget(targetKey(name), data); err != nil {
 			return nil, err
 		}
-		if err := fn(t); err != nil {
+		unproven := t.unproven()
+		if err = fn(t); err == nil && r.needProof {
+			err = t.checkProven(unproven)
+		}
+		if err != nil {
 			return nil, err
 		}
 		return t.encode()

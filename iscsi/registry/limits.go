@@ -6,7 +6,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// LimitWarnings describes the targets that are near one of their limits. It does no IO.
+// LimitWarnings describes the targets that are near one of their limits, or list a name that others can claim. It does no IO.
 func (r *Registry) LimitWarnings() (all []string) {
 	for _, near := range r.warnings.Range {
 		all = append(all, near.([]string)...)
@@ -25,6 +25,9 @@ func (r *Registry) noteLimits(record backend.Record, subject string, t *Target) 
 			backend.LimitWarning(subject, len(t.Access), MaxAccess, "access list entries", cure),
 			backend.LimitWarning(subject, len(t.Users), MaxUsers, "CHAP users", "remove some"),
 			backend.LimitWarning(subject, len(record.Data), backend.MaxRecordData, "bytes of units, initiators and users", cure))
+		if names := t.unproven(); len(names) > 0 {
+			near = append(near, subject+": "+t.explainUnproven(names[0]))
+		}
 	}
 	if len(near) > 0 {
 		r.warnings.Store(record.Key, near)

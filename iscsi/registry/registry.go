@@ -34,6 +34,8 @@ type Options struct {
 	Poll time.Duration
 	// Logger is slog.Default() by default.
 	Logger *slog.Logger
+	// NeedProof refuses changes after which a client could get units by claiming another's name.
+	NeedProof bool
 }
 
 // Login has the CHAP users for discovery sessions.
@@ -48,11 +50,13 @@ type Login struct {
 type Registry struct {
 	meta Meta
 	log  *slog.Logger
+	// needProof is that of the Options.
+	needProof bool
 	// watch calls apply and health.
 	watch *records.Watcher
 
 	picture picture
-	// warnings has the limits that are near, by the key of their record.
+	// warnings has the limits that are near and the names that are unproven, by the key of their record.
 	warnings sync.Map
 	sessions atomic.Pointer[Sessions]
 
@@ -64,7 +68,7 @@ type Registry struct {
 // New returns a Registry, which starts its first Refresh at once. Until that is over it has no
 // targets. Close it before the metadata.
 func New(meta Meta, o Options) *Registry {
-	r := &Registry{meta: meta, log: cmp.Or(o.Logger, slog.Default()), watchers: make(map[int]func([]string))}
+	r := &Registry{meta: meta, log: cmp.Or(o.Logger, slog.Default()), needProof: o.NeedProof, watchers: make(map[int]func([]string))}
 	r.watch = records.WatchChanges(records.FeedOf(meta), keyPrefix, cmp.Or(o.Poll, DefaultPoll), r.apply, r.health)
 	return r
 }

@@ -105,7 +105,7 @@ func targets(n int) dimension {
 	return dimension{"Targets, each with a volume and an NBD access rule", n, grow, []operation{
 		{"target create", flat, "target create " + iqn + "NAME", smallVolume},
 		{"lun add", flat, "lun add " + iqn + "NAME NAME", nil},
-		{"acl add", flat, "acl add " + iqn + "NAME " + iqn + "host", nil},
+		{"acl add", flat, "acl add " + iqn + "NAME any", nil},
 		{"lun list of one target", flat, "lun list " + iqn + "NAME", nil},
 		{"target rm", flat, "target rm " + iqn + "NAME", nil},
 		{"volume allow, which prints all rules", linear, "volume allow NAME --client NAME -o json", nil},

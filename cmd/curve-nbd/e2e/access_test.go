@@ -26,10 +26,10 @@ func TestASecretIsOfOneInitiator(t *testing.T) {
 	const host2 = "iqn.1993-08.org.debian:01:host2"
 	secret := filepath.Join(t.TempDir(), "secret")
 	must(t, os.WriteFile(secret, []byte(sesame), 0o600))
+	g.must("chap", "set", vm1, "--user", "u1", "--secret-file", secret, "--initiator", host1)
 	for _, host := range []string{host1, host2} {
 		g.must("acl", "add", vm1, host)
 	}
-	g.must("chap", "set", vm1, "--user", "u1", "--secret-file", secret, "--initiator", host1)
 	g.must("chap", "set", vm1, "--user", "u1", "--secret-file", secret) // a new secret, for the same host
 	g.must("chap", "set", vm1, "--user", "any", "--secret-file", secret)
 	if list := g.must("chap", "list", vm1); !strings.Contains(list, host1) {
@@ -86,4 +86,17 @@ func TestProfilesAreOnASocket(t *testing.T) {
 func runTool(t *testing.T, name string, args ...string) outcome {
 	t.Helper()
 	return finish(t, exec.Command(name, args...))
+}
+
+// giveSecret gives an initiator or an NVMe host a secret of its own, which a target needs before it lists the name.
+func (g *gateway) giveSecret(target, initiator string) (secret string) {
+	g.t.Helper()
+	secret = sesame
+	if strings.HasPrefix(target, "nqn.") {
+		secret = "DHHC-1:00:dGhlLXNlY3JldC1vZi10aGUtaG9zdC0zMi1ieXRlcy5f8wch:"
+	}
+	file := filepath.Join(g.t.TempDir(), "secret")
+	must(g.t, os.WriteFile(file, []byte(secret), 0o600))
+	g.must("chap", "set", target, "--user", initiator, "--initiator", initiator, "--secret-file", file)
+	return secret
 }

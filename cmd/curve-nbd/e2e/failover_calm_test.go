@@ -23,7 +23,7 @@ func TestBusyMachineAndDyingServersCauseNoGatewayFailover(t *testing.T) {
 	for i := range gateways {
 		address := freeAddress(t)
 		if gateways[i] = c.serve("--nvme-listen", address); i == 0 {
-			gateways[i].addSubsystem("db", "128M", "any")
+			gateways[i].addSubsystem("db", "128M")
 		}
 		h.must("nvme connect %s -n %s --keep-alive-tmo=1", nvmeFlags(address), subsystemName)
 	}

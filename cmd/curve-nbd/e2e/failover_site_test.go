@@ -31,7 +31,7 @@ type failoverProtocol struct {
 	listenFlag, target string
 	firstUnit          int
 	// connect gives a host its name and its paths.
-	connect func(h *linuxHost, name string, portals []string)
+	connect func(h *linuxHost, name, secret string, portals []string)
 	// disks matches the multipath devices in /sys/block.
 	disks string
 	// listPaths prints a line for each path of each unit. That is direct or forwarded if the path works.
@@ -64,10 +64,11 @@ func startFailoverSite(t *testing.T, p failoverProtocol) *failoverSite {
 	}
 	for i, h := range s.hosts {
 		name := p.target + "-host" + itoa(i)
+		secret := g.giveSecret(p.target, name)
 		g.must("acl", "add", p.target, name, "--lun", fmt.Sprintf("%d,%d", p.firstUnit, p.firstUnit+1+i))
 		h.awaitBoot()
 		h.must("half=%d; head -c %dK /dev/urandom >/tmp/newer", i*shareMiB, 4*probeBlocks)
-		p.connect(h, name, sitePortals)
+		p.connect(h, name, secret, sitePortals)
 	}
 	s.awaitPaths()
 	s.hosts.must("disk() { grep -lx $(($1 * 2048)) /sys/block/%s/size | cut -d/ -f4; }", p.disks)

@@ -22,10 +22,10 @@ func TestGatewayFailoverOverNVMe(t *testing.T) {
 		listenFlag: "--nvme-listen", target: subsystemName, firstUnit: 1, disks: "nvme?n?",
 		listPaths: "for p in /sys/class/nvme/*/nvme*; do read -r a <$p/../state; read -r b <$p/ana_state; echo $p $a $b; done",
 		direct:    "live optimized", forwarded: "live non-optimized",
-		connect: func(h *linuxHost, name string, portals []string) {
+		connect: func(h *linuxHost, name, secret string, portals []string) {
 			h.must("echo %s >/etc/nvme/hostnqn", name)
 			for _, portal := range portals {
-				h.must("nvme connect %s -n %s --keep-alive-tmo=1", nvmeFlags(portal), subsystemName)
+				h.must("nvme connect %s -n %s --keep-alive-tmo=1 --dhchap-secret=%s", nvmeFlags(portal), subsystemName, secret)
 			}
 		},
 	}).surviveFaults()
@@ -38,10 +38,11 @@ func TestGatewayFailoverOverISCSI(t *testing.T) {
 		listenFlag: "--iscsi-listen", target: "iqn.2026-12.io.curve:db", disks: "dm-*",
 		listPaths: "multipathd show paths raw format '%i %d %t %T %p'",
 		direct:    "active ready 50", forwarded: "active ready 10",
-		connect: func(h *linuxHost, name string, portals []string) {
+		connect: func(h *linuxHost, name, secret string, portals []string) {
 			must(t, os.WriteFile(h.dir+"/multipath.conf", []byte(guideBlock(t, "iscsi.md", "defaults {")), 0o600))
 			must(t, os.WriteFile(h.dir+"/iscsid.conf", []byte(guideBlock(t, "iscsi.md", "node.conn[0].timeo.noop_out_interval")), 0o600))
 			h.must("cp multipath.conf /etc && cp iscsid.conf /etc/iscsi && echo InitiatorName=%s >/etc/iscsi/initiatorname.iscsi", name)
+			h.must(`printf 'node.session.auth.%%s\n' 'authmethod = CHAP' 'username = %s' 'password = %s' >>/etc/iscsi/iscsid.conf`, name, secret)
 			// The other rules of udev examine a disk after each change of its paths, which keeps an emulated CPU busy for seconds.
 			h.must("(cd /lib/udev/rules.d && mkdir /tmp/rules && cp 55-dm* 55-scsi* 95-dm* /tmp/rules && mount --bind /tmp/rules $PWD)")
 			h.must("modprobe -a scsi_dh_alua iscsi_tcp sd_mod dm-multipath dm-service-time && /lib/systemd/systemd-udevd --daemon 2>/dev/null && iscsid")

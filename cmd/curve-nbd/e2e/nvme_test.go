@@ -12,13 +12,13 @@ import (
 
 const subsystemName = "nqn.2026-12.io.curve:DB"
 
-// addSubsystem offers a new volume to a host.
-func (g *gateway) addSubsystem(volume, size, host string) {
+// addSubsystem offers a new volume to any host.
+func (g *gateway) addSubsystem(volume, size string) {
 	g.t.Helper()
 	g.must("volume", "create", volume, "--size", size)
 	g.must("target", "create", subsystemName)
 	g.must("lun", "add", subsystemName, volume)
-	g.must("acl", "add", subsystemName, host)
+	g.must("acl", "add", subsystemName, "any")
 }
 
 func attachNVMe(t *testing.T, address string) *nvmetest.Queue {
@@ -47,7 +47,7 @@ func lifeOfASubsystem(t *testing.T, flags []string, volume string) {
 	address, data := freeAddress(t), bytes.Repeat([]byte("data"), 128*33)
 	flags = append(flags, "--nvme-listen", address, "--replace")
 	g := serve(t, nil, flags...)
-	g.addSubsystem(volume, "10G", nvmetest.DefaultName)
+	g.addSubsystem(volume, "10G")
 	g.must("target", "create", iqn)
 	_, err := attachNVMe(t, address).Do(nvmetest.Write(1, 5<<30+512, data))
 	must(t, err)
@@ -85,7 +85,7 @@ func TestLinuxUsesASubsystemAsTheGuideSays(t *testing.T) {
 	h, address := bootLinuxHost(t), freeAddress(t)
 	flags := []string{"--data-dir", t.TempDir(), "--nvme-listen", address, "--replace"}
 	g, host := serve(t, nil, flags...), h.must("cat /etc/nvme/hostnqn")
-	g.addSubsystem("db", "256M", host)
+	g.addSubsystem("db", "256M")
 	h.must("nvme discover %s | grep %s", nvmeFlags(address), subsystemName)
 	h.must("nvme connect-all %s", nvmeFlags(address))
 	h.until("test -b /dev/nvme0n1 -o -b /dev/nvme1n1")
@@ -94,6 +94,8 @@ func TestLinuxUsesASubsystemAsTheGuideSays(t *testing.T) {
 	h.must("nvme gen-dhchap-key >host.key && nvme gen-dhchap-key --hmac=2 --nqn=%s >subsystem.key", subsystemName)
 	g.must("chap", "set", subsystemName, "--user", host, "--secret-file", h.dir+"/host.key")
 	g.must("chap", "set", subsystemName, "--user", subsystemName, "--secret-file", h.dir+"/subsystem.key", "--mutual")
+	g.must("acl", "add", subsystemName, host)
+	g.must("acl", "rm", subsystemName, "any")
 	connect := "nvme connect " + nvmeFlags(address) + " -n " + subsystemName
 	for reason, options := range map[string]string{
 		"left instead of authenticating": "",

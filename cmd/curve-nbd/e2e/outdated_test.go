@@ -20,7 +20,7 @@ func TestHostThatStaysThroughARollbackIsRefusedUntilItIsAdmitted(t *testing.T) {
 	const accessDenied = nvmetest.Failure(0x4286)
 	c, address := clusterUp(t), freeAddress(t)
 	operator, target := c.serve(), c.serve("--nvme-listen", address)
-	operator.addSubsystem("db", "1G", nvmetest.DefaultName)
+	operator.addSubsystem("db", "1G")
 	operator.must("volume", "snapshot", "create", "db@empty")
 	io := attachNVMe(t, address)
 	do := func(command nvmetest.Command, want error) {
@@ -55,7 +55,7 @@ func TestDirectoryPromisesNVMeHostsOnlyWholeSectors(t *testing.T) {
 	t.Parallel()
 	address := freeAddress(t)
 	g := serve(t, nil, "--data-dir", t.TempDir(), "--nvme-listen", address)
-	g.addSubsystem("db", "1G", nvmetest.DefaultName)
+	g.addSubsystem("db", "1G")
 	wantPhysicalBlock(t, g, address, 512)
 }
 

@@ -21,7 +21,9 @@ func TestPortalIsReadyOnlyForAnInitiatorThatMayLogIn(t *testing.T) {
 	address := freeAddress(t)
 	g := serve(t, nil, "--data-dir", t.TempDir(), "--iscsi-listen", address)
 	wantExit(t, g.cli("target", "portals", vm1, host), exitNotFound, "")
-	g.mustAll("target create "+vm1, "acl add "+vm1+" "+host)
+	g.must("target", "create", vm1)
+	g.giveSecret(vm1, host)
+	g.must("acl", "add", vm1, host)
 	for initiator, ready := range map[string]bool{host: true, host + "2": false} {
 		var got []portal
 		must(t, json.Unmarshal([]byte(g.must("target", "portals", vm1, initiator, "-o", "json")), &got))

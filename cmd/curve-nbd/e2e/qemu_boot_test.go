@@ -77,8 +77,8 @@ func (b *bootTarget) offer(volume string, flags ...string) {
 	b.g.must(append([]string{"volume", "create", volume}, flags...)...)
 	b.g.must("target", "create", bootIQN)
 	b.g.must("lun", "add", bootIQN, volume)
-	b.g.must("acl", "add", bootIQN, bootInitiator)
 	b.g.must("chap", "set", bootIQN, "--user", bootUser, "--secret-file", b.secret)
+	b.g.must("acl", "add", bootIQN, bootInitiator)
 }
 
 func (b *bootTarget) start() {

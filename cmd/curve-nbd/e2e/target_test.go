@@ -83,6 +83,7 @@ func TestLifeOfATarget(t *testing.T) {
 		t.Errorf("added %+v", added)
 	}
 	g.must("lun", "add", vm1, "images/debian", "--lun", "10", "--read-only", "--removable", "--physical-block", "4096")
+	g.giveSecret(vm1, host1)
 	access := mustJSON[[]accessJSON](g, "acl", "add", vm1, host1, "--lun", "10,0")
 	if want := []accessJSON{{vm1, host1, false, []int{0, 10}}}; !reflect.DeepEqual(access, want) {
 		t.Errorf("access %+v, want %+v", access, want)
@@ -222,7 +223,7 @@ func TestAnotherGatewayHasTheSameTargets(t *testing.T) {
 	if units := mustJSON[[]unitJSON](b, "lun", "list", vm1); len(units) != 1 || units[0].Volume != "pg" {
 		t.Errorf("the other gateway has %+v", units)
 	}
-	b.must("acl", "add", vm1, host1)
+	b.must("acl", "add", vm1, "any")
 	if access := mustJSON[[]accessJSON](a, "acl", "list", vm1); len(access) != 1 {
 		t.Errorf("the first gateway has %+v", access)
 	}
@@ -276,6 +277,7 @@ func TestBadInputOfTargetCommands(t *testing.T) {
 		{"shrink", "lun resize " + vm1 + " 0 4M", exitUsage, []string{"only grows"}},
 		{"size that is none", "lun resize " + vm1 + " 0 big", exitUsage, []string{"big"}},
 		{"initiator that is none", "acl add " + vm1 + " host1", exitUsage, []string{"host1", `"any"`}},
+		{"name without a secret", "acl add " + vm1 + " " + host1, exitUsage, []string{"anybody can claim", "chap set " + vm1}},
 		{"access to no unit", "acl add " + vm1 + " any --lun 0,7", exitNotFound, []string{"unit 7"}},
 		{"access to a word", "acl add " + vm1 + " any --lun 0,x", exitUsage, []string{`"x"`, "0,2"}},
 		{"initiator not in the list", "acl rm " + vm1 + " " + host1, exitNotFound, []string{host1}},

@@ -204,7 +204,7 @@ func TestQEMUBootsWithThePrintedOptionsAndLibvirtAcceptsTheXML(t *testing.T) {
 		"vms/nbd": {plain, nil, nil},
 		"tls":     {sealed, [][]string{{"cert", "client", "attached-vm", "--to", certificate}, {"volume", "allow", "tls", "--client", "attached-vm"}}, []string{"--credentials", certificate}},
 		"iscsi": {plain, [][]string{
-			{"target", "create", iqn}, {"lun", "add", iqn, "iscsi"}, {"acl", "add", iqn, initiator}, {"chap", "set", iqn, "--user", "vm", "--secret-file", secret},
+			{"target", "create", iqn}, {"lun", "add", iqn, "iscsi"}, {"chap", "set", iqn, "--user", "vm", "--secret-file", secret}, {"acl", "add", iqn, initiator},
 		}, []string{"--via", "iscsi", "--credentials", secret}},
 	} {
 		c.g.must("volume", "import", image, name)

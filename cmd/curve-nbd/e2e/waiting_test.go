@@ -22,7 +22,7 @@ func TestThrottledClientsLeaveTheLatencyLow(t *testing.T) {
 	g.must("volume", "set", "v", "--iops", "40", "--iops-burst", "1")
 	g.must("target", "create", vm1)
 	g.must("lun", "add", vm1, "v")
-	g.must("acl", "add", vm1, "iqn.2008-11.org.linux-kvm")
+	g.must("acl", "add", vm1, "any")
 	for _, url := range []string{"nbd://" + strings.TrimPrefix(g.address("nbd"), "tcp:") + "/v", "iscsi://" + strings.TrimPrefix(g.address("iscsi"), "tcp:") + "/" + vm1 + "/0"} {
 		// Requests of 1 MiB also wait for buffers, and larger ones are served in pieces.
 		for _, load := range []string{"-s 4k -c 32", "-s 1M -c 32", "-s 1M -c 32 -w", "-s 4M -c 8 -w"} {
