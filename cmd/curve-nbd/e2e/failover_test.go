@@ -189,14 +189,3 @@ func takeovers(gateways ...*gateway) (n int) {
 	}
 	return n
 }
-
-// guideBlock returns the block of a guide that begins with some text, so that tests use the settings that users do.
-func guideBlock(t *testing.T, guide, begins string) string {
-	text, err := os.ReadFile("../../../docs/guide/" + guide)
-	must(t, err)
-	_, rest, found := strings.Cut(string(text), "\n"+begins)
-	if rest, _, _ = strings.Cut(rest, "```"); !found {
-		t.Fatalf("%s has no %q", guide, begins)
-	}
-	return begins + rest
-}

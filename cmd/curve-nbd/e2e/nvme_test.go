@@ -3,6 +3,7 @@ package e2e
 import (
 	"bytes"
 	"net"
+	"os"
 	"strings"
 	"testing"
 
@@ -108,6 +109,9 @@ func TestLinuxUsesASubsystemAsTheGuideSays(t *testing.T) {
 	}
 	printed := g.must("volume", "attach-info", "db", "--via", "nvme", "--credentials", "host.key")
 	h.must("%s && nvme disconnect -n %s | grep '1 controller'", strings.ReplaceAll(strings.TrimSpace(printed), "\n", " && "), subsystemName)
+	_, port, _ := net.SplitHostPort(address)
+	request := strings.NewReplacer("\\\n", "", "4420", port, "nqn.2026-12.io.curve:db", subsystemName).Replace(guideBlock(t, "nvme.md", `echo "transport`))
+	h.must("%s && nvme disconnect -n %s | grep '1 controller'", strings.TrimSpace(request), subsystemName)
 	h.must("%s --dhchap-secret=$(<host.key) --dhchap-ctrl-secret=$(<subsystem.key) --hdr-digest --data-digest", connect)
 	h.until("disk=$(echo /dev/nvme?n1) && test -b $disk")
 	h.must("grep -x 3 /sys/class/nvme/*/queue_count && mkfs.ext4 -q $disk && mount $disk /mnt")
@@ -131,4 +135,15 @@ func TestLinuxUsesASubsystemAsTheGuideSays(t *testing.T) {
 	h.must("test $(blockdev --getro /dev/nvme?n2) = 1")
 	g.must("lun", "rm", subsystemName, "2", "--force")
 	h.until("! test -b /dev/nvme?n2")
+}
+
+// guideBlock returns the block of a guide that begins with some text, so that tests use the settings that users do.
+func guideBlock(t *testing.T, guide, begins string) string {
+	text, err := os.ReadFile("../../../docs/guide/" + guide)
+	must(t, err)
+	_, rest, found := strings.Cut(string(text), "\n"+begins)
+	if rest, _, _ = strings.Cut(rest, "```"); !found {
+		t.Fatalf("%s has no %q", guide, begins)
+	}
+	return begins + rest
 }

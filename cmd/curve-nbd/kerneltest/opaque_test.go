@@ -53,7 +53,9 @@ vgcreate whole $1; lvcreate -an -Zn -L 8M -n root whole`, g.device("parted", "64
 
 	g.replace()
 	g.ok("volume", "resize", "parted", "128M")
-	g.until("the partitions are gone", func() bool { return !strings.Contains(must(t, "sh", "-c", ": </dev/curve/parted; cat /proc/partitions"), "p1") })
+	g.until("the partitions are gone", func() bool {
+		return !strings.Contains(must(t, "sh", "-c", ": </dev/curve/parted; cat /proc/partitions"), "p1")
+	})
 	wantOpaque("after a handover and a resize")
 	g.ok("unmap", "--all")
 	g.ok("map", "--all", tab)
