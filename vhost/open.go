@@ -75,7 +75,7 @@ func (c *conn) tryOpen(earlier []*conn) (*openVolume, error) {
 	}
 	h, err := c.socket.server.gateway.Attach(ctx, r)
 	if errors.Is(err, backend.ErrNotFound) {
-		return nil, fmt.Errorf("%w: bring the volume back with `curve-nbd volume recover`, or remove the socket with `curve-nbd vhost rm`", err)
+		return nil, fmt.Errorf("%w: bring the volume back with `curve-nbd volume recover` or `volume rename`, or remove the socket with `curve-nbd vhost rm`", err)
 	} else if err != nil {
 		return nil, err
 	}

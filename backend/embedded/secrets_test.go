@@ -1,6 +1,7 @@
 package embedded_test
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/storekey"
 	"github.com/opencurve/curve-nbd/backend/testkit"
@@ -50,6 +52,19 @@ func TestSecretsAreSealedAndComeBackWithTheirKey(t *testing.T) {
 		r, err := b.Meta().Record(t.Context(), "iscsi/a")
 		if files := testkit.FilesWith(dir, secret); err != nil || string(r.Data) != data || r.Version != version || len(files) > 0 {
 			t.Errorf("after the upgrade: %+v, %v, and the secret is in %v", r, err, files)
+		}
+
+		check(b.Close()) // a release without a key stores a secret
+		db, err := store.OpenBolt(filepath.Join(dir, "meta", "meta.db"))
+		check(err)
+		check(db.Update(t.Context(), func(tx store.Txn) error {
+			old, err := store.GetRecord(tx, "iscsi/a")
+			return errors.Join(err, store.ResealRecord(tx, old, r))
+		}))
+		check(db.Close())
+		b = reopen(b, storekey.Load(keyFile))
+		if files := testkit.FilesWith(dir, secret); len(files) > 0 {
+			t.Errorf("after a downgrade and an upgrade, the secret is in %v", files)
 		}
 
 		check(os.Rename(keyFile, keyFile+".away"))

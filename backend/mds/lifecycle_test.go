@@ -30,7 +30,7 @@ func TestStoreOfAnotherLayoutOrClusterIsRefused(t *testing.T) {
 	if _, err := mds.New(db, mds.Options{StoreID: "two"}); !errors.Is(err, backend.ErrInvalid) {
 		t.Errorf("open as another store: %v, want ErrInvalid", err)
 	}
-	err := db.Update(t.Context(), func(tx store.Txn) error { return tx.Put([]byte("mformat"), []byte{7}) })
+	err := db.Update(t.Context(), func(tx store.Txn) error { return tx.Put([]byte("mformat"), []byte{8}) })
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,7 +6,9 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"path"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -17,6 +19,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/storekey"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 )
 
 const (
@@ -39,17 +42,19 @@ type SecretOptions struct {
 	ReadOnly bool
 }
 
-// secretKeeper seals the readable secrets of 0.5.0, and finds those that no key opens. Only run uses the fields.
+// secretKeeper seals the readable secrets that 0.5.0 has stored, also after a downgrade, and finds those that no key opens. Only run uses the fields.
 type secretKeeper struct {
 	SecretOptions
 	m *MDS
 	// found is the result of the last scan, which was made with so many keys.
 	found secretScan
 	keys  int
+	// unusable says what was wrong with the file of the keys in the last review.
+	unusable error
 }
 
 type secretScan struct {
-	// readable says that a secret is not sealed. lost has the records with a secret that no key opens.
+	// readable says that a secret is not sealed. lost names what has a secret that no key opens.
 	readable bool
 	lost     []string
 }
@@ -90,16 +95,19 @@ func (k *secretKeeper) review(ctx context.Context) error {
 		return err
 	}
 	unshared := k.shareKeys(ctx)
-	if keys := k.Keys.Len(); keys != k.keys || !sealing.Begun || len(k.found.lost) > 0 {
+	if keys := k.Keys.Len(); keys != k.keys || !sealing.Begun || k.found.readable || len(k.found.lost) > 0 {
 		if err := k.scan(ctx); err != nil {
 			return err
 		}
 		k.keys = keys
 	}
 	switch {
-	case k.ReadOnly || sealing.Begun && k.Keys.Len() == 0:
+	case k.ReadOnly:
 		return nil
-	case sealing.Begun:
+	case !sealing.Begun || k.found.readable:
+	case k.Keys.Len() == 0 || errors.Is(unshared, backend.ErrUnreachable): // an MDS that is down is a problem already
+		return nil
+	default:
 		return unshared
 	}
 	if k.Share != nil || k.found.readable {
@@ -121,12 +129,17 @@ func (k *secretKeeper) review(ctx context.Context) error {
 // needs it, so that every MDS has it by then.
 func (k *secretKeeper) shareKeys(ctx context.Context) error {
 	if k.Share == nil {
-		return k.Keys.Refresh()
+		k.unusable = k.Keys.Refresh()
+		return k.unusable
 	}
 	if k.Keys.Len() == 0 {
 		_ = k.Share(ctx) // another MDS may have one
 	}
-	return cmp.Or(k.Keys.Ensure(), k.Share(ctx))
+	k.unusable = k.Keys.Ensure()
+	if k.unusable != nil {
+		k.unusable = fmt.Errorf("the MDS that leads cannot use %w", k.unusable)
+	}
+	return cmp.Or(k.unusable, k.Share(ctx))
 }
 
 func (k *secretKeeper) scan(ctx context.Context) error {
@@ -136,7 +149,7 @@ func (k *secretKeeper) scan(ctx context.Context) error {
 			readable, _ := storekey.Count(r)
 			found.readable = found.readable || readable > 0
 			if _, sealed := storekey.Count(k.Keys.Unseal(r)); sealed > 0 {
-				found.lost = append(found.lost, r.Key)
+				found.lost = append(found.lost, subjectOf(tx, r))
 			}
 		})
 	})
@@ -151,6 +164,18 @@ func (k *secretKeeper) scan(ctx context.Context) error {
 		k.found = found
 	}
 	return err
+}
+
+// subjectOf returns the key of a record, or a description if the key has only an id.
+func subjectOf(tx store.Txn, r backend.Record) string {
+	if mirror, err := pairing.Decode(r); err == nil {
+		return "the mirror of " + mirror.Members[0].Name
+	}
+	id, _ := strconv.ParseUint(path.Base(r.Key), 10, 64)
+	if v, err := store.GetVolume(tx, backend.VolumeID(id)); err == nil && r.Key == backend.BackupRecord(v.ID) {
+		return "the lazy restore of " + v.Name
+	}
+	return r.Key
 }
 
 // sealAll seals the readable secrets. Their records keep their versions, since readers see no change.
@@ -205,9 +230,14 @@ func (k *secretKeeper) problem() problem.Problem {
 	if len(lost) > len(named) {
 		named = append(named, fmt.Sprintf("%d more", len(lost)-len(named)))
 	}
-	return problem.New(problem.StoreKeyMissing, problem.Subject{}, "%s lacks the store key for the secrets of %s", k.Keys.Path(), strings.Join(named, ", ")).
+	why := k.Keys.Path() + " is missing or damaged, or has another store key"
+	if k.unusable != nil {
+		why = k.unusable.Error()
+	}
+	return problem.New(problem.StoreKeyMissing, problem.Subject{}, "no key opens the secrets of %s: %s", strings.Join(named, ", "), why).
 		Explained("no volume is lost, but logins, backups and mirrors that need these secrets fail",
-			"put the file back, which needs no restart; or enter the secrets again with `curve-nbd chap set`, `curve-nbd backup target add` and `curve-nbd volume mirror set`")
+			"append your copy of the key to the file, which needs no restart; or enter the secrets again with `curve-nbd chap set`, "+
+				"`curve-nbd backup target add`, `curve-nbd backup restore --lazy` and `curve-nbd volume mirror set --to`")
 }
 
 // warningsOfSecrets says why secrets are readable, or why their key is at risk.

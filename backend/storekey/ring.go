@@ -44,7 +44,7 @@ type Ring struct {
 	updating sync.Mutex
 	// keys is never nil. A slice that it has pointed to is not changed.
 	keys atomic.Pointer[[]key]
-	// sealer is the first key that the file had when it was last read or written, or nil.
+	// sealer is the first key that the file had when it was last read or written, else the first that was merged, or nil.
 	sealer atomic.Pointer[key]
 }
 
@@ -91,6 +91,9 @@ func (r *Ring) update(more []key, create bool) error {
 	r.updating.Lock()
 	defer r.updating.Unlock()
 	r.add(more)
+	if len(more) > 0 { // another MDS has it, so it can seal while this file is unusable
+		r.sealer.CompareAndSwap(nil, &more[0])
+	}
 	_, stored, err := r.read()
 	if err == nil && (len(stored) < r.Len() || create && len(stored) == 0) {
 		stored, err = r.complete(stored)
@@ -119,6 +122,9 @@ func (r *Ring) read() (text []byte, stored []key, err error) {
 	}
 	stored, err = decode([]byte(content))
 	r.add(stored)
+	if info, statErr := os.Stat(r.path); statErr == nil && len(stored) > 0 && info.Mode().Perm()&0o077 != 0 {
+		_ = os.Chmod(r.path, 0o600) // a shell has made it; a Secret of Kubernetes is read-only
+	}
 	return []byte(content), stored, err
 }
 
@@ -197,18 +203,20 @@ func encode(keys []key) (text []byte) {
 	return text
 }
 
-// decode refuses a text with anything but keys, so that a wrong path never gets a key appended to it.
+// decode skips damaged keys. It refuses a text of another kind, so that a wrong path never gets a key appended to it.
 func decode(text []byte) (keys []key, _ error) {
 	if len(text) > maxFile {
 		return nil, fmt.Errorf("%w: more than %d bytes of store keys", backend.ErrInvalid, maxFile)
 	}
+	const begin = "-----BEGIN " + blockType
+	if len(bytes.TrimSpace(text)) > 0 && !bytes.Contains(text, []byte(begin)) {
+		return nil, fmt.Errorf("%w: it is no file of store keys, and must be moved away", backend.ErrInvalid)
+	}
+	text = bytes.ReplaceAll(text, []byte(begin), []byte("\n"+begin)) // a key may have been appended to an unfinished line
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if block.Type == blockType && len(block.Bytes) == len(key{}) {
 			keys = append(keys, key(block.Bytes))
 		}
-	}
-	if len(bytes.TrimSpace(text)) > 0 && (len(keys) == 0 || len(keys) != bytes.Count(text, []byte("-----BEGIN"))) {
-		return nil, fmt.Errorf("%w: it is damaged, or no file of store keys", backend.ErrInvalid)
 	}
 	return without(keys, nil), nil
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -90,15 +91,38 @@ func TestTheFileIsPrivateAndLosesNoKey(t *testing.T) {
 }
 
 func TestAWrongFileIsLeftAloneAndNoSecretIsStored(t *testing.T) {
-	good := newRing(t)
-	must(t, good.Ensure())
-	for _, text := range []string{"a note", "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n", string(good.Export()) + string(good.Export()[:50])} {
+	for _, text := range []string{"a note", "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n"} {
 		path := filepath.Join(t.TempDir(), "key")
 		must(t, os.WriteFile(path, []byte(text), 0o600))
 		_, err := Load(path).Seal(backend.Record{Key: "task/1", Data: []byte(`{"key":"a"}`)})
 		if now, _ := os.ReadFile(path); !errors.Is(err, backend.ErrInvalid) || !strings.Contains(err.Error(), path) || string(now) != text {
 			t.Errorf("%q: %v, and the file has %q", text, err, now)
 		}
+	}
+}
+
+func TestAKeyThatIsAppendedToADamagedFileCounts(t *testing.T) {
+	ring := newRing(t)
+	must(t, ring.Ensure())
+	key := ring.Export()
+	for cut := len("-----BEGIN CURVE STORE KEY"); cut < len(key); cut++ {
+		must(t, os.WriteFile(ring.Path(), slices.Concat(key[:cut], key), 0o600))
+		must(t, os.Chmod(ring.Path(), 0o644))
+		got := Load(ring.Path()).Export()
+		if info, err := os.Stat(ring.Path()); !bytes.Equal(got, key) || err != nil || info.Mode() != 0o600 {
+			t.Fatalf("cut at %d: %q, %v, %v", cut, got, info, err)
+		}
+	}
+}
+
+func TestAKeyOfAnotherMDSSealsWhileTheFileIsUnusable(t *testing.T) {
+	other, ring := newRing(t), Load("/proc/no/such/file")
+	must(t, other.Ensure())
+	if err := ring.Merge(other.Export()); err == nil {
+		t.Error("the key counts as stored")
+	}
+	if _, n := Count(other.Unseal(sealed(t, ring, "task/1", `{"key":"a"}`))); n != 0 {
+		t.Error("the other MDS cannot open the secret")
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -177,7 +178,7 @@ func readSecret(ctx *cli.Context, path string) ([]byte, error) {
 	} else {
 		file, err := os.Open(path)
 		if err != nil {
-			return nil, usage.Errorf("--secret-file: %v", err)
+			return nil, usage.Errorf("--secret-file: %v", errors.Unwrap(err)) // the path may be the secret itself
 		}
 		defer file.Close()
 		in, name = file, path

@@ -75,8 +75,6 @@ type Member struct {
 	trouble backend.Troubles
 	// lostSecrets is a problem of the cluster, and no trouble of this member.
 	lostSecrets backend.Troubles
-	// sharedKeys has for the id of a member how many of this process's store keys it is known to have stored.
-	sharedKeys sync.Map
 	// See noteOnsets.
 	lostSince, joiningSince onsets
 
@@ -131,7 +129,7 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 		return nil, err
 	}
 	if o.Keys != nil && o.Keys.Len() == 0 {
-		_ = m.ShareKeys(ctx) // before it can lead; runKeys tries again
+		_ = m.ShareKeys(ctx) // before it can lead; the leader shares them again and again
 	}
 	if err := m.startRaft(); err != nil {
 		return nil, fmt.Errorf("start the raft group of the metadata: %w", err)
@@ -143,7 +141,6 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 	m.tasks.Go(m.runMissing)
 	m.tasks.Go(m.runSeek)
 	if o.Keys != nil {
-		m.tasks.Go(m.runKeys)
 		m.tasks.Go(m.runWipe)
 	}
 	return m, nil

@@ -60,12 +60,7 @@ func (m *Member) ShareKeys(ctx context.Context) error {
 	return nil
 }
 
-// shareWith asks a member only once for each state of the ring: a member that starts asks the others by itself.
 func (m *Member) shareWith(ctx context.Context, id backend.ServerID, address string) error {
-	keys := m.opts.Keys.Len()
-	if shared, _ := m.sharedKeys.Load(id); shared == keys && keys > 0 {
-		return nil
-	}
 	var reply *pb.StoreKeys
 	err := m.askMember(ctx, address, func(ctx context.Context, c pb.MembersClient) (err error) {
 		reply, err = c.ShareKeys(pb.ForCluster(ctx, m.self.Cluster), &pb.StoreKeys{Keys: m.opts.Keys.Export()})
@@ -75,15 +70,12 @@ func (m *Member) shareWith(ctx context.Context, id backend.ServerID, address str
 	case errors.Is(err, backend.ErrNotSupported), errors.Is(err, backend.ErrDenied):
 		return fmt.Errorf("mds%d cannot take the store key: upgrade it to 0.6.0", id)
 	case err != nil:
-		return fmt.Errorf("mds%d has not confirmed that it has the store key: start it", id)
+		return fmt.Errorf("mds%d is %w, and may lack the store key: start it, or remove it", id, backend.ErrUnreachable)
 	}
-	if err := m.opts.Keys.Merge(reply.GetKeys()); err != nil {
-		return err
-	}
+	_ = m.opts.Keys.Merge(reply.GetKeys()) // the next Refresh has the error
 	if reply.GetUnstored() != "" {
-		return fmt.Errorf("mds%d cannot store %s", id, reply.GetUnstored())
+		return fmt.Errorf("mds%d cannot use %s", id, reply.GetUnstored())
 	}
-	m.sharedKeys.Store(id, keys)
 	return nil
 }
 
@@ -91,14 +83,6 @@ func (m *Member) shareWith(ctx context.Context, id backend.ServerID, address str
 func (m *Member) SetLostSecrets(p problem.Problem) {
 	p.Subject = problem.WholeCluster()
 	m.lostSecrets.Report("secrets", p)
-}
-
-// runKeys gets the keys of the others at the start, and gives them those that its file gains later.
-func (m *Member) runKeys() {
-	for range await.NowAndTicks(m.life, shareTimeout) {
-		_ = m.opts.Keys.Refresh() // the leader reports both errors
-		_ = m.ShareKeys(m.life)
-	}
 }
 
 // runWipe overwrites what file and log have left of readable secrets, once the metadata have only sealed ones.

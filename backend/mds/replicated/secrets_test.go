@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/backend/storekey"
 	"github.com/opencurve/curve-nbd/backend/testkit"
 )
@@ -115,6 +116,8 @@ func TestAnMDSHasTheStoreKeyBeforeItCanLead(t *testing.T) {
 		first.must(err)
 		second.keys = storekey.Load(filepath.Join(t.TempDir(), storekey.FileName))
 		second.must(second.start(first.address))
+		_, err = first.member.Service().Join(t.Context(), &pb.JoinRequest{Uuid: "old", Address: "127.0.0.1:1", Version: version.Release5})
+		refused(t, "an MDS of 0.5.0", err, backend.ErrNotSupported, "upgrade")
 		var stored backend.Record
 		first.must(first.store().View(t.Context(), func(tx store.Txn) (err error) {
 			stored, err = store.GetRecord(tx, "iscsi/kept")

@@ -130,7 +130,12 @@ func ReplaceRecord(tx Txn, old backend.Record, next *backend.Record) (err error)
 }
 
 // ResealRecord stores a record with the same version, whose data differ only in how its secrets are sealed.
-func ResealRecord(tx Txn, old, next backend.Record) error { return replaceRecord(tx, old, &next) }
+func ResealRecord(tx Txn, old, next backend.Record) error {
+	if err := claimForSecrets(tx); err != nil {
+		return err
+	}
+	return replaceRecord(tx, old, &next)
+}
 
 func replaceRecord(tx Txn, old backend.Record, next *backend.Record) error {
 	use, err := getRecordUse(tx)

@@ -51,5 +51,21 @@ func sealIfBegun(tx Txn, r backend.Record) ([]byte, error) {
 	if s, ok := tx.(sealer); ok {
 		keys = s.StoreKeys()
 	}
-	return keys.Seal(r)
+	data, err := keys.Seal(r)
+	if err != nil || len(data) == len(r.Data) {
+		return data, err
+	}
+	return data, claimForSecrets(tx)
 }
+
+// claimForSecrets keeps an MDS of 0.5.0 from leading a group that has a sealed secret.
+func claimForSecrets(tx Txn) error {
+	layout, err := tx.Get([]byte(keyFormat))
+	if err != nil || len(layout) != 1 || layout[0] == layoutCluster || !isOfCluster(layout[0]) {
+		return err
+	}
+	return raiseLayout(tx, layoutSealed)
+}
+
+// HasSealedSecrets says whether the metadata of a group have ever had a sealed secret.
+func HasSealedSecrets(tx Txn) (bool, error) { return hasLayout(tx, layoutSealed) }

@@ -39,7 +39,7 @@ type secretUser struct {
 // otherSite takes a mirror of the volume v.
 func otherSite(t *testing.T) *mirrorSite {
 	site := newMirrorSite(t, "--data-dir", t.TempDir())
-	site.must("volume", "allow", "v", "--client", "other-site")
+	site.must("volume", "allow", "v", "--client", "other-site", "--create")
 	return site
 }
 
@@ -237,5 +237,11 @@ func TestSecretsOfTheLastReleaseAreWiped(t *testing.T) {
 		c.must("mds", "backup", backups+"/after")
 		u.wantNoSecret(backups)
 		u.wantWorking() // through the gateway of the last release
+
+		withProgram(old, func() string { return c.must("cluster", "stop", "mds1") + c.must("cluster", "start", "mds1") })
+		c.cli("mds", "transfer", "mds1") // it ends instead of serving sealed secrets
+		u.wantWorking()
+		u.enter()
+		u.wantNoSecret(c.Dir)
 	})
 }
