@@ -6,7 +6,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// LimitWarnings describes the targets that are near one of their limits, or list a name that others can claim. It does no IO.
+// LimitWarnings describes the targets that are near one of their limits, or list a name without a secret of its own. It does no IO.
 func (r *Registry) LimitWarnings() (all []string) {
 	for _, near := range r.warnings.Range {
 		all = append(all, near.([]string)...)
@@ -26,7 +26,10 @@ func (r *Registry) noteLimits(record backend.Record, subject string, t *Target) 
 			backend.LimitWarning(subject, len(t.Users), MaxUsers, "CHAP users", "remove some"),
 			backend.LimitWarning(subject, len(record.Data), backend.MaxRecordData, "bytes of units, initiators and users", cure))
 		if names := t.unproven(); len(names) > 0 {
-			near = append(near, subject+": "+t.explainUnproven(names[0]))
+			near = append(near, subject+": "+t.explainUnproven(names[0])+andOthers(names))
+		}
+		if names := t.lockedOut(); len(names) > 0 {
+			near = append(near, subject+": "+names[0]+" cannot log in, because each secret is bound to another host: give it one with `curve-nbd chap set --initiator`"+andOthers(names))
 		}
 	}
 	if len(near) > 0 {

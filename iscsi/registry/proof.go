@@ -54,3 +54,21 @@ func (t *Target) checkProven(before []string) error {
 	}
 	return nil
 }
+
+// lockedOut returns the initiators that are listed and need a secret, but for which none is valid.
+func (t *Target) lockedOut() (names []string) {
+	for _, a := range t.Access {
+		if len(t.Users) > 0 && a.Initiator != AnyInitiator && len(t.UsersFor(a.Initiator)) == 0 {
+			names = append(names, a.Initiator)
+		}
+	}
+	return names
+}
+
+// andOthers ends a warning about the first of several names.
+func andOthers(names []string) string {
+	if len(names) == 1 {
+		return ""
+	}
+	return fmt.Sprintf("; the same holds for %d more, and all need a secret before their next login", len(names)-1)
+}

@@ -82,6 +82,8 @@ func TestNamesOfAnEarlierReleaseStayWithAWarningUntilTheyHaveSecrets(t *testing.
 	must(t, c.setUser("u", ""))
 	wantWarning("shares a secret")
 	must(t, c.setUser("u", host1))
+	wantWarning(host2 + " cannot log in")
+	must(t, c.setUser("second", host2))
 	if left := c.r.LimitWarnings(); left != nil {
 		t.Errorf("still: %v", left)
 	}
