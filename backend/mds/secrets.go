@@ -36,7 +36,7 @@ type SecretOptions struct {
 	Keys *storekey.Ring
 	// Share gives all other MDS the keys, and returns why one may lack them. It is nil on one machine.
 	Share func(context.Context) error
-	// Lost is told the problem of the secrets that no key opens after each review, or the zero Problem.
+	// Lost is told the problem of a missing key after each review, or the zero Problem.
 	Lost func(problem.Problem)
 	// ReadOnly leaves readable secrets as they are.
 	ReadOnly bool
@@ -78,12 +78,13 @@ func (k *secretKeeper) run(ctx context.Context) {
 	k.keys = -1
 	for range await.NowAndTicks(ctx, reviewSecretsEvery) {
 		var warnings []string
-		if err := k.review(ctx); err != nil && ctx.Err() == nil {
+		err := k.review(ctx)
+		if err != nil && ctx.Err() == nil {
 			warnings = []string{err.Error()}
 		}
 		k.m.secretWarnings.Store(&warnings)
 		if k.Lost != nil && ctx.Err() == nil {
-			k.Lost(k.problem())
+			k.Lost(k.problem(ctx, err))
 		}
 	}
 }
@@ -94,18 +95,22 @@ func (k *secretKeeper) review(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	unshared := k.shareKeys(ctx)
+	unshared := k.shareKeys(ctx, k.Keys.Refresh)
 	if keys := k.Keys.Len(); keys != k.keys || !sealing.Begun || k.found.readable || len(k.found.lost) > 0 {
 		if err := k.scan(ctx); err != nil {
 			return err
 		}
 		k.keys = keys
 	}
+	// A cluster makes its key before the first secret needs it, so that every MDS has it by then. A lost key may come back.
+	if k.Share != nil && k.Keys.Len() == 0 && len(k.found.lost) == 0 {
+		unshared = k.shareKeys(ctx, k.Keys.Ensure)
+	}
 	switch {
 	case k.ReadOnly:
 		return nil
 	case !sealing.Begun || k.found.readable:
-	case k.Keys.Len() == 0 || errors.Is(unshared, backend.ErrUnreachable): // an MDS that is down is a problem already
+	case k.Share == nil && k.Keys.Len() == 0, errors.Is(unshared, backend.ErrUnreachable): // an MDS that is down is a problem already
 		return nil
 	default:
 		return unshared
@@ -125,17 +130,12 @@ func (k *secretKeeper) review(ctx context.Context) error {
 	return nil
 }
 
-// shareKeys returns why a key may not be stored where it should be. A cluster makes its key before the first secret
-// needs it, so that every MDS has it by then.
-func (k *secretKeeper) shareKeys(ctx context.Context) error {
+// shareKeys reads the file with read, and returns why a key may not be stored where it should be.
+func (k *secretKeeper) shareKeys(ctx context.Context, read func() error) error {
+	k.unusable = read()
 	if k.Share == nil {
-		k.unusable = k.Keys.Refresh()
 		return k.unusable
 	}
-	if k.Keys.Len() == 0 {
-		_ = k.Share(ctx) // another MDS may have one
-	}
-	k.unusable = k.Keys.Ensure()
 	if k.unusable != nil {
 		k.unusable = fmt.Errorf("the MDS that leads cannot use %w", k.unusable)
 	}
@@ -221,8 +221,15 @@ func (k *secretKeeper) sealSome(tx store.Txn) (begun bool, _ error) {
 	return true, store.PutSealing(tx, store.Sealing{Begun: true, Wipe: rand.Text()})
 }
 
-func (k *secretKeeper) problem() problem.Problem {
+// problem returns the zero Problem if all secrets can be used, whichever MDS leads. reviewed is the error of the last review.
+func (k *secretKeeper) problem(ctx context.Context, reviewed error) problem.Problem {
 	lost := k.found.lost
+	if len(lost) == 0 && errors.Is(reviewed, backend.ErrNotSupported) {
+		if sealed, _ := txn.Read(ctx, k.m.db, store.HasSealedSecrets); sealed {
+			return problem.New(problem.StoreKeyMissing, problem.Subject{}, "%v", reviewed).
+				Explained("that MDS ends when it is elected, so the cluster may not survive the loss of another one", "upgrade it")
+		}
+	}
 	if len(lost) == 0 {
 		return problem.Problem{}
 	}

@@ -44,7 +44,8 @@ type Ring struct {
 	updating sync.Mutex
 	// keys is never nil. A slice that it has pointed to is not changed.
 	keys atomic.Pointer[[]key]
-	// sealer is the first key that the file had when it was last read or written, else the first that was merged, or nil.
+	// sealer is the last key that the file had when it was last read or written, else one that was merged, or nil. So a key
+	// that a user appends, and has a copy of, seals from then on.
 	sealer atomic.Pointer[key]
 }
 
@@ -67,6 +68,12 @@ func (r *Ring) all() []key {
 		return nil
 	}
 	return *r.keys.Load()
+}
+
+// IsUnreadable says whether there is a file from which no key can be read.
+func (r *Ring) IsUnreadable() bool {
+	_, err := os.Lstat(r.path)
+	return err == nil && r.Len() == 0 && r.Refresh() != nil
 }
 
 // Export returns all keys in the form of the file.
@@ -99,7 +106,7 @@ func (r *Ring) update(more []key, create bool) error {
 		stored, err = r.complete(stored)
 	}
 	if len(stored) > 0 {
-		r.sealer.Store(&stored[0])
+		r.sealer.Store(&stored[len(stored)-1])
 	}
 	if err != nil {
 		return fmt.Errorf("the store key %s: %w; mend that, or give --store-key another path", r.path, err)

@@ -115,6 +115,16 @@ func TestAKeyThatIsAppendedToADamagedFileCounts(t *testing.T) {
 	}
 }
 
+func TestTheKeyThatAUserHasAppendedSeals(t *testing.T) {
+	ring, saved := newRing(t), newRing(t)
+	must(t, errors.Join(ring.Ensure(), saved.Ensure()))
+	must(t, os.WriteFile(ring.Path(), slices.Concat(ring.Export(), saved.Export()), 0o600))
+	must(t, ring.Refresh())
+	if _, n := Count(saved.Unseal(sealed(t, ring, "task/1", `{"key":"a"}`))); n != 0 {
+		t.Error("the user's copy does not open a new secret")
+	}
+}
+
 func TestAKeyOfAnotherMDSSealsWhileTheFileIsUnusable(t *testing.T) {
 	other, ring := newRing(t), Load("/proc/no/such/file")
 	must(t, other.Ensure())

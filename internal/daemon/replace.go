@@ -76,6 +76,9 @@ func (c *GatewayConfig) checkSuccession(ctx context.Context, old admin.Gateway) 
 	if err := c.checkCertificates(); err != nil {
 		return err
 	}
+	if keys := c.TLS.StoreKeys(); !c.Store.HasCluster() && keys.IsUnreadable() {
+		return keys.Refresh()
+	}
 	for _, listener := range unserved(running.Listeners, addresses) {
 		c.Log.Warn("the gateway that ran also listened here: its clients find nobody now. If that is wrong, start it again with the same --...-listen flags", "listener", listener)
 	}

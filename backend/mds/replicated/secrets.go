@@ -68,7 +68,7 @@ func (m *Member) shareWith(ctx context.Context, id backend.ServerID, address str
 	})
 	switch {
 	case errors.Is(err, backend.ErrNotSupported), errors.Is(err, backend.ErrDenied):
-		return fmt.Errorf("mds%d cannot take the store key: upgrade it to 0.6.0", id)
+		return fmt.Errorf("mds%d cannot take the store key, which is %w before 0.6.0", id, backend.ErrNotSupported)
 	case err != nil:
 		return fmt.Errorf("mds%d is %w, and may lack the store key: start it, or remove it", id, backend.ErrUnreachable)
 	}
@@ -79,7 +79,7 @@ func (m *Member) shareWith(ctx context.Context, id backend.ServerID, address str
 	return nil
 }
 
-// SetLostSecrets sets the problem that this member reports, while it leads, of secrets that no key opens.
+// SetLostSecrets sets the problem that this member reports, while it leads, of a missing store key.
 func (m *Member) SetLostSecrets(p problem.Problem) {
 	p.Subject = problem.WholeCluster()
 	m.lostSecrets.Report("secrets", p)

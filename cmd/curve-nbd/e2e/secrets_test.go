@@ -134,6 +134,9 @@ func TestOneMachineSealsItsSecrets(t *testing.T) {
 	u.wantWorking()
 	u.wantNoSecret(dir)
 
+	notAKey := filepath.Join(dir, "curve-nbd.json")
+	u.expect(exitUsage, "no file of store keys", "serve --replace "+strings.Join(flags, " ")+" --store-key "+notAKey)
+
 	restartWithoutKey := func() {
 		u.stop()
 		must(t, os.Rename(key, key+".away"))
@@ -195,6 +198,9 @@ func TestMetadataAreRestoredWithTheStoreKeyAndWithout(t *testing.T) {
 				u.eventually("the restore is not accepted", func() bool { return c.cli("mds", "accept-restore", "--yes").code == 0 })
 				if keyIsLost {
 					u.wantMissing()
+					if _, err := os.Stat(key); err == nil {
+						t.Error("a new key was made while the old one may come back")
+					}
 					u.enter()
 				}
 				u.wantWorking()
@@ -239,7 +245,10 @@ func TestSecretsOfTheLastReleaseAreWiped(t *testing.T) {
 		u.wantWorking() // through the gateway of the last release
 
 		withProgram(old, func() string { return c.must("cluster", "stop", "mds1") + c.must("cluster", "start", "mds1") })
+		u.eventually("health misses the old MDS", func() bool { return strings.Contains(u.cli("health").stdout, "store-key-missing") })
 		c.cli("mds", "transfer", "mds1") // it ends instead of serving sealed secrets
+		c.must("cluster", "stop", "mds1")
+		c.must("cluster", "start", "mds1")
 		u.wantWorking()
 		u.enter()
 		u.wantNoSecret(c.Dir)
