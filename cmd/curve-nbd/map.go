@@ -126,6 +126,9 @@ func mapVolume(ctx *cli.Context) error {
 		if _, err := cmdline.Arguments(ctx); err != nil {
 			return err
 		}
+		if ctx.Bool("guest") {
+			return usage.Errorf("--guest does not go with --all: give the option guest in each line of %s", o.Tab)
+		}
 		err := admin.MapAll(ctx.Context, g, o)
 		status := "All volumes of the table are mapped."
 		if err != nil {

@@ -28,6 +28,8 @@ type Device struct {
 	Image string `json:"image,omitempty"`
 	// Standby says that it was mapped with --standby.
 	Standby bool `json:"standby,omitempty"`
+	// Guest says that the host does not look into it, because of --guest or --standby.
+	Guest bool `json:"guest,omitempty"`
 }
 
 // DeviceOf describes a device.
@@ -41,7 +43,7 @@ func DeviceOf(d *controlpb.Device) Device {
 		SizeBytes: d.SizeBytes, BlockBytes: d.BlockBytes, ReadOnly: d.ReadOnly, Connections: int(d.Connections),
 		TimeoutSeconds:  time.Duration(d.TimeoutNs).Seconds(),
 		ReattachSeconds: time.Duration(d.ReattachTimeoutNs).Seconds(),
-		AttachedSince:   timeOf(d.AttachedAtNs), AttachedBy: by, Image: d.Image, Standby: d.Standby,
+		AttachedSince:   timeOf(d.AttachedAtNs), AttachedBy: by, Image: d.Image, Standby: d.Standby, Guest: d.Guest,
 	}
 }
 

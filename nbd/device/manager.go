@@ -107,9 +107,9 @@ type Device struct {
 	Reattach        time.Duration
 	Since           time.Time
 	PID             int
-	// Ioctl, Standby and Image: see Spec.
-	Ioctl, Standby bool
-	Image          string
+	// Ioctl, Standby, Guest and Image: see Spec.
+	Ioctl, Standby, Guest bool
+	Image                 string
 	// Cluster is the id of the CurveBS cluster that has the volume, or "".
 	Cluster string
 }
@@ -124,7 +124,7 @@ func (m *mapping) device() Device {
 	return Device{
 		Path: m.path(), Volume: r.Volume, State: state, Problem: m.problem, Size: m.size, BlockSize: r.BlockSize, ReadOnly: r.ReadOnly,
 		Connections: r.Connections, Timeout: r.Timeout, Reattach: r.Reattach, Since: r.Since, PID: os.Getpid(),
-		Ioctl: r.Ioctl, Standby: r.Standby, Image: r.Image, Cluster: m.cluster(),
+		Ioctl: r.Ioctl, Standby: r.Standby, Guest: r.isForGuest(), Image: r.Image, Cluster: m.cluster(),
 	}
 }
 

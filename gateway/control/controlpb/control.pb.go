@@ -1457,7 +1457,9 @@ type Device struct {
 	// See device.Spec.
 	Standby bool `protobuf:"varint,15,opt,name=standby,proto3" json:"standby,omitempty"`
 	// The id of the CurveBS cluster that has the volume.
-	CurveCluster  string `protobuf:"bytes,16,opt,name=curve_cluster,json=curveCluster,proto3" json:"curve_cluster,omitempty"`
+	CurveCluster string `protobuf:"bytes,16,opt,name=curve_cluster,json=curveCluster,proto3" json:"curve_cluster,omitempty"`
+	// See device.Spec.
+	Guest         bool `protobuf:"varint,17,opt,name=guest,proto3" json:"guest,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1602,6 +1604,13 @@ func (x *Device) GetCurveCluster() string {
 		return x.CurveCluster
 	}
 	return ""
+}
+
+func (x *Device) GetGuest() bool {
+	if x != nil {
+		return x.Guest
+	}
+	return false
 }
 
 type DeviceList struct {
@@ -3228,7 +3237,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\bsince_ns\x18\x04 \x01(\x03R\asinceNs\x12\x18\n" +
 	"\aproblem\x18\x05 \x01(\fR\aproblem\x12\x1f\n" +
 	"\vmuted_until\x18\x06 \x01(\tR\n" +
-	"mutedUntil\"\xd5\x03\n" +
+	"mutedUntil\"\xeb\x03\n" +
 	"\x06Device\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x14\n" +
@@ -3249,7 +3258,8 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"blockBytes\x12\x14\n" +
 	"\x05image\x18\x0e \x01(\tR\x05image\x12\x18\n" +
 	"\astandby\x18\x0f \x01(\bR\astandby\x12#\n" +
-	"\rcurve_cluster\x18\x10 \x01(\tR\fcurveCluster\"j\n" +
+	"\rcurve_cluster\x18\x10 \x01(\tR\fcurveCluster\x12\x14\n" +
+	"\x05guest\x18\x11 \x01(\bR\x05guest\"j\n" +
 	"\n" +
 	"DeviceList\x126\n" +
 	"\adevices\x18\x01 \x03(\v2\x1c.curve.nbd.control.v1.DeviceR\adevices\x12$\n" +

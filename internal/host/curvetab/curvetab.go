@@ -313,9 +313,6 @@ func EntryOf(d *controlpb.Device, asked *controlpb.MapVolumeRequest) Entry {
 	if asked.Shared {
 		options += ",no-exclusive"
 	}
-	if asked.Guest {
-		options += ",guest"
-	}
 	if asked.TryIoctl {
 		options += ",try-ioctl"
 	}
@@ -330,6 +327,8 @@ func Options(d api.Device) string {
 	}
 	if d.Standby {
 		list = append(list, "standby")
+	} else if d.Guest {
+		list = append(list, "guest")
 	}
 	if d.BlockBytes != device.DefaultBlockSize {
 		list = append(list, fmt.Sprintf("block-size=%d", d.BlockBytes))
