@@ -283,7 +283,7 @@ func TestBadInputOfTargetCommands(t *testing.T) {
 		{"initiator not in the list", "acl rm " + vm1 + " " + host1, exitNotFound, []string{host1}},
 		{"user missing", "chap set " + vm1 + " --secret-file -", exitUsage, []string{"--user"}},
 		{"secret missing", "chap set " + vm1 + " --user u", exitUsage, []string{"--secret-file"}},
-		{"secret file missing", "chap set " + vm1 + " --user u --secret-file /nonexistent", exitUsage, []string{"/nonexistent"}},
+		{"secret file missing", "chap set " + vm1 + " --user u --secret-file /nonexistent", exitUsage, []string{"--secret-file: no such file"}},
 		{"secret file empty", "chap set " + vm1 + " --user u --secret-file " + file, exitUsage, []string{file, "empty"}},
 		{"secret file endless", "chap set " + vm1 + " --user u --secret-file /dev/zero", exitUsage, []string{"/dev/zero", "4096"}},
 		{"target and discovery", "chap list " + vm1 + " --discovery", exitUsage, []string{vm1}},
