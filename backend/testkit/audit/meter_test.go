@@ -157,7 +157,9 @@ const echoVariable = "AUDIT_TEST_ECHO"
 
 func TestMain(m *testing.M) {
 	if os.Getenv(echoVariable) != "" {
-		_, _ = io.Copy(os.Stdout, os.Stdin)
+		if _, err := io.Copy(os.Stdout, os.Stdin); err != nil {
+			panic(err)
+		}
 		return
 	}
 	os.Exit(m.Run())
@@ -170,6 +172,9 @@ func TestStoppedProcessReadsAsItsStop(t *testing.T) {
 	const planted, tolerance = 3 * time.Second, 100 * ms
 	server := exec.Command(os.Args[0])
 	server.Env = append(os.Environ(), echoVariable+"=1")
+	server.Stderr = os.Stderr
+	// A stopped process gets SIGHUP if its group is orphaned, as when the shell that has started the tests ends.
+	server.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	in, err := server.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -185,6 +190,7 @@ func TestStoppedProcessReadsAsItsStop(t *testing.T) {
 	quit, progress := make(chan struct{}), make(chan struct{})
 	var client sync.WaitGroup
 	client.Go(func() {
+		defer close(progress) // after an error, the test must end and say how the process has ended
 		replies := bufio.NewReader(out)
 		for {
 			k := m.Submit()
