@@ -68,7 +68,7 @@ func (m *Member) shareWith(ctx context.Context, id backend.ServerID, address str
 	})
 	switch {
 	case errors.Is(err, backend.ErrNotSupported), errors.Is(err, backend.ErrDenied):
-		return fmt.Errorf("mds%d cannot take the store key, which is %w before 0.6.0", id, backend.ErrNotSupported)
+		return fmt.Errorf("mds%d cannot take the store key, which is %w before 0.6.0: upgrade it", id, backend.ErrNotSupported)
 	case err != nil:
 		return fmt.Errorf("mds%d is %w, and may lack the store key: start it, or remove it", id, backend.ErrUnreachable)
 	}

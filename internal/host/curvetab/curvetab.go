@@ -306,7 +306,9 @@ func tabDuration(text string) (int64, error) {
 
 // EntryOf is the entry that maps the device again, with the options it was asked for.
 func EntryOf(d *controlpb.Device, asked *controlpb.MapVolumeRequest) Entry {
-	options := Options(api.DeviceOf(d))
+	mapped := api.DeviceOf(d)
+	mapped.Guest = asked.Guest
+	options := Options(mapped)
 	if asked.BlockBytes == device.DefaultBlockSize { // which options leaves out
 		options += fmt.Sprintf(",block-size=%d", device.DefaultBlockSize)
 	}
