@@ -94,7 +94,7 @@ func (c *conn) sayEnd(loggedIn bool, err error) {
 		log.Log(c.ctx, warn, "login refused", "status", refused.Status, "reason", refused.Err)
 	case !loggedIn && errors.Is(err, os.ErrDeadlineExceeded):
 		log.Log(c.ctx, warn, "initiator cut off", "reason", "login took too long", "limit", c.server.opts.LoginTimeout)
-	case !loggedIn && c.asked == 0 && (errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)):
+	case !loggedIn && c.asked == 0 && (errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || c.Draining()):
 		log.Debug("connection ended before a login") // somebody looks whether the port is open
 	case !loggedIn && !c.Draining():
 		log.Log(c.ctx, warn, "initiator broke its login off", "error", err)

@@ -82,11 +82,11 @@ func TestLogSaysWhoDidNotGetIn(t *testing.T) {
 		eventually(t, "the log says "+strings.Join(words, " "), func() bool { return l.has(words...) })
 	})
 	t.Run("says nothing", func(t *testing.T) { // as who looks whether the port is open
-		i := p.dial(t)
-		i.close()
+		left, stayed := p.dial(t), p.dial(t)
+		left.close()
 		p.login(t) // whoever came before was let in before
 		p.stop()
-		if l.has(from(i)) {
+		if l.has(from(left)) || l.has(from(stayed)) {
 			t.Errorf("the log has\n%s", l)
 		}
 	})
