@@ -99,6 +99,10 @@ func (m *member) round() {
 	}
 	for len(moves)+len(functions) > 0 {
 		a := m.recv()
+		if a.Opcode() == iscsi.OpNopIn { // the target has forgotten which blocks the other sessions wrote
+			m.pong(a)
+			continue
+		}
 		tag := a.InitiatorTaskTag()
 		if ended, ok := functions[tag]; ok {
 			delete(functions, tag)

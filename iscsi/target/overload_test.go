@@ -129,7 +129,8 @@ func TestLargestWritesOfManyAtOnce(t *testing.T) {
 // What comes unasked while the volume stalls and no memory is left goes to the spill, up
 // to its bound; the rest is told to come again. The session goes on answering.
 func TestUnaskedDataWhileTheVolumeStalls(t *testing.T) {
-	p := serve(t, setup{gateway: smallGateway, options: target.Options{KeepAlive: time.Hour}}) // these initiators expect no ping
+	// These initiators answer no ping. So each has a unit of its own: the target may ping one that shares a unit with another writer.
+	p := serve(t, setup{gateway: smallGateway, luns: []int{0, 1, 2, 3, 4}, options: target.Options{KeepAlive: time.Hour}})
 	first := p.login(t)
 	first.stalledRead(p, 0)
 	before := heap()
@@ -144,10 +145,13 @@ func TestUnaskedDataWhileTheVolumeStalls(t *testing.T) {
 			t.Fatal(l.Status)
 		}
 		i.do(command{cdb: testUnitReady()}).wants(t, checkCondition, 0x2900)
+		i.do(command{cdb: testUnitReady(), lun: 1 + n}).wants(t, checkCondition, 0x2900)
 		starved = append(starved, i)
+	}
+	for n, i := range starved {
 		data := pattern(256*kib, byte(n))
 		for k := range each {
-			i.start(&command{cdb: write10((n*8+k%8)*512, 512), write: true, expected: len(data), data: data, attached: len(data)})
+			i.start(&command{cdb: write10(k%8*512, 512), lun: 1 + n, write: true, expected: len(data), data: data, attached: len(data)})
 		}
 	}
 	full := 0
