@@ -9,9 +9,11 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/internal/curvefit"
 )
 
 type restoreArgs struct {
@@ -42,10 +44,13 @@ type RestoreOptions struct {
 
 // RestoreWith is Restore with all options.
 func (s *Service) RestoreWith(ctx context.Context, from Target, backup, volume string, o RestoreOptions) (t task.Task, err error) {
-	if err := cmp.Or(s.gw.CheckSnapshots("be restored from a backup"), s.gw.CheckPool(ctx, o.Pool)); err != nil {
+	if err := s.gw.CheckPool(ctx, o.Pool); err != nil {
 		return task.Task{}, err
 	}
-	if o.Lazy {
+	onCurveBS := s.gw.CurveBS() != nil
+	if o.Lazy && onCurveBS {
+		return t, fmt.Errorf("%w: volumes on CurveBS cannot read from a backup: leave --lazy out", backend.ErrNotSupported)
+	} else if o.Lazy {
 		return s.restoreLazily(ctx, from, backup, volume, o)
 	}
 	a := restoreArgs{From: from, Volume: strings.TrimPrefix(volume, "/"), SkipDamaged: o.SkipDamaged, Pool: o.Pool}
@@ -61,7 +66,8 @@ func (s *Service) RestoreWith(ctx context.Context, from Target, backup, volume s
 		return t, err
 	}
 	return s.tasks.Start(ctx, task.Spec{
-		Kind: kindRestore, Subject: backup + " as " + a.Volume, Resource: "name " + a.Volume, Needs: a.Ref.ID, Args: a, Local: a.From.IsDir(),
+		Kind: kindRestore, Subject: backup + " as " + a.Volume, Resource: "name " + a.Volume, Needs: a.Ref.ID, Args: a,
+		Local: a.From.IsDir() || onCurveBS, // gateways that share the records may be other users of the cluster
 	})
 }
 
@@ -101,7 +107,7 @@ func (s *Service) runRestore(ctx context.Context, run *task.Run) (any, error) {
 	defer repo.Close()
 	switch v, err := s.gw.Volume(ctx, a.Volume); {
 	case err == nil && v.ID == at.Volume: // the last gateway has died after the rename
-		return restored(m.Name(), m.Snapshot.Size, a.Volume, at.Skipped), nil
+		return restored(m.Name(), v.Size, a.Volume, at.Skipped), nil
 	case err != nil && !errors.Is(err, backend.ErrNotFound):
 		return nil, err
 	}
@@ -112,15 +118,39 @@ func (s *Service) runRestore(ctx context.Context, run *task.Run) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	at.Epoch = to.Epoch()
-	if err = run.Save(ctx, at); err == nil {
-		at.Skipped, err = repo.Restore(ctx, m, to, a.SkipDamaged, run, at)
+	size, journal := to.Info().Size, restoreJournal{run, s.gw, to}
+	var sink repository.Sink = to
+	if s.gw.Traits().DirtyHoles {
+		sink = repository.DirtySink{Sink: to}
+	}
+	if err = journal.Save(ctx, at); err == nil {
+		at.Skipped, err = repo.Restore(ctx, m, sink, a.SkipDamaged, journal, at)
 	}
 	to.Release()
 	if err == nil {
 		err = whenClosed(ctx, func() (backend.VolumeInfo, error) { return s.gw.RenameVolume(ctx, partialName(run), a.Volume) })
 	}
-	return restored(m.Name(), m.Snapshot.Size, a.Volume, at.Skipped), err
+	return restored(m.Name(), size, a.Volume, at.Skipped), err
+}
+
+// restoreJournal adds to each checkpoint the epoch that the volume has through the task's own open.
+type restoreJournal struct {
+	*task.Run
+	gw *gateway.Gateway
+	to *gateway.Handle
+}
+
+func (j restoreJournal) Save(ctx context.Context, checkpoint any) error {
+	at := checkpoint.(repository.RestorePoint)
+	at.Epoch = j.to.Epoch()
+	if j.gw.CurveBS() != nil { // there the epoch also rises while the volume is open
+		v, err := j.gw.Volume(ctx, partialName(j.Run))
+		if err = cmp.Or(err, j.to.ProveOwner(ctx)); err != nil {
+			return err
+		}
+		at.Epoch = v.Epoch
+	}
+	return j.Run.Save(ctx, at)
 }
 
 // makePartial creates the volume, or checks that it is still the one of the checkpoint.
@@ -130,7 +160,7 @@ func (s *Service) makePartial(ctx context.Context, run *task.Run, like repositor
 	}
 	v, err := s.gw.Volume(ctx, partialName(run))
 	if at.Volume == 0 && errors.Is(err, backend.ErrNotFound) {
-		v, err = s.gw.CreateVolume(ctx, backend.VolumeSpec{Name: partialName(run), Size: like.Size, Geometry: like.Geometry, Pool: pool})
+		v, err = s.createLike(ctx, backend.VolumeSpec{Name: partialName(run), Size: like.Size, Geometry: like.Geometry, Pool: pool})
 	}
 	if err != nil {
 		return err
@@ -140,6 +170,15 @@ func (s *Service) makePartial(ctx context.Context, run *task.Run, like repositor
 	}
 	at.Volume, at.Epoch = v.ID, 0 // the next open is the task's own
 	return run.Save(ctx, at)
+}
+
+// createLike creates the volume that comes closest to a spec.
+func (s *Service) createLike(ctx context.Context, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
+	if s.gw.CurveBS() == nil {
+		return s.gw.CreateVolume(ctx, spec)
+	}
+	spec.Geometry = curvefit.Geometry(spec.Geometry)
+	return curvefit.Create(ctx, s.gw, spec)
 }
 
 // usedByOthers protects what somebody has written to the volume before it was complete.
@@ -174,6 +213,11 @@ func (s *Service) undoRestore(ctx context.Context, run *task.Run) error {
 	if h, err := s.gw.Open(ctx, partialName(run)); err == nil {
 		h.Release()
 	}
-	err := whenClosed(ctx, func() (backend.VolumeInfo, error) { return s.gw.RemoveVolume(ctx, partialName(run), true) })
-	return mayPass(err)
+	return mayPass(whenClosed(ctx, func() (backend.VolumeInfo, error) {
+		v, err := s.gw.RemoveVolume(ctx, partialName(run), true)
+		if errors.Is(err, backend.ErrDenied) { // on CurveBS only root may purge
+			return s.gw.RemoveVolume(ctx, partialName(run), false)
+		}
+		return v, err
+	}))
 }

@@ -125,7 +125,7 @@ func TestCurveBSRefusesWhatNeedsSnapshots(t *testing.T) {
 	for _, line := range []string{
 		"volume snapshot create V@a", "volume snapshot create --freeze V@a", "volume snapshot diff V@a", "volume snapshot rollback V@a",
 		"volume clone V V2", "volume flatten V", "volume schedule set V --every 1h --keep-last 1",
-		"backup create V --to PLACE", "backup restore PLACE a V2", "backup restore --lazy PLACE a V2",
+		"backup create V --to PLACE", "backup restore --lazy PLACE a V2",
 	} {
 		wantExit(t, g.cli(strings.Fields(strings.NewReplacer("V", v, "PLACE", place).Replace(line))...), 1, "volumes on CurveBS cannot")
 	}

@@ -32,6 +32,9 @@ type Snapshot struct {
 	Time     time.Time        `json:"time"`
 	Size     int64            `json:"size"`
 	Geometry backend.Geometry `json:"geometry"`
+	// ClusterBlocks says that Geometry.BlockSize is that of a CurveBS cluster, and says nothing of the data. The manifest
+	// then gets the block size of the volume's GPT, or else 512 bytes, as a copy does.
+	ClusterBlocks bool `json:"cluster_blocks,omitempty"`
 }
 
 // Manifest describes a backup completely. It is stored as sealed JSON, followed by the SHA-256 of that.
@@ -42,6 +45,9 @@ type Manifest struct {
 	// Regions, by number, are those with data.
 	Regions map[int64]region `json:"regions"`
 	Packs   map[string]pack  `json:"packs"`
+	// Stored has the ascending ranges, in whole chunks, outside of which the snapshot had only holes. It is nil if that
+	// is unknown. A restore only looks ranges up in it, so a wrong one leads nowhere.
+	Stored []Range `json:"stored,omitzero"`
 }
 
 type region struct {

@@ -117,8 +117,12 @@ func (r *Repository) readFrames(ctx context.Context, m *Manifest, n int64, x ind
 		})
 	}
 	err = reads.Wait()
-	slices.SortFunc(lost, func(a, b Range) int { return cmp.Compare(a.Offset, b.Offset) })
+	sortRanges(lost)
 	return lost, err
+}
+
+func sortRanges(all []Range) {
+	slices.SortFunc(all, func(a, b Range) int { return cmp.Compare(a.Offset, b.Offset) })
 }
 
 // readSpan is readFrames for one span.

@@ -16,6 +16,9 @@ type Sink interface {
 	Flush(ctx context.Context) error
 }
 
+// DirtySink is a Sink with backend.Lacks.DirtyHoles, and a size of whole chunks. It gets the snapshot's stored zeros too.
+type DirtySink struct{ Sink }
+
 // RestorePoint is the checkpoint of Restore.
 type RestorePoint struct {
 	// Volume and Epoch are for the caller: the open through which it writes.
@@ -37,9 +40,27 @@ func (r *Repository) Restore(ctx context.Context, m *Manifest, to Sink, skipDama
 			done += region.Frames * frameSize
 		}
 	}
+	read := r.readFrames
+	if _, job.Thick = to.(DirtySink); job.Thick {
+		read, job.End = r.readChunks, m.regionCount()*regionSize
+		done, total = m.storedBefore(min(at.Next, m.regionCount())*regionSize), m.storedBefore(job.End)
+		job.List = func(_ context.Context, _, length int64) ([]copier.Extent, error) {
+			return []copier.Extent{{Length: length}}, nil
+		}
+	}
 	job.From = copier.Checkpoint{Next: min(at.Next, job.End/regionSize) * regionSize, Lost: at.Skipped.forCopier()}
 	job.Read = func(ctx context.Context, off, _ int64, use copier.Use) ([]copier.Range, error) {
-		lost, err := r.readRegion(ctx, m, off/regionSize, use)
+		n := off / regionSize
+		var lost []Range
+		x, err := r.readIndex(ctx, m, n)
+		if isLost(err) {
+			lost, err = []Range{m.rangeOf(n, 0, regionFrames)}, nil
+			if skipDamaged {
+				_, err = read(ctx, m, n, nil, use) // a DirtySink needs the zeros
+			}
+		} else if err == nil {
+			lost, err = read(ctx, m, n, x, use)
+		}
 		if err == nil && len(lost) > 0 && !skipDamaged {
 			var found Damage
 			found.add(lost)
@@ -47,8 +68,8 @@ func (r *Repository) Restore(ctx context.Context, m *Manifest, to Sink, skipDama
 		}
 		return Damage{Ranges: lost}.forCopier().Ranges, err
 	}
-	job.Done = func(int64) {
-		done += frameSize
+	job.Done = func(bytes int64) {
+		done += max(bytes, frameSize)
 		journal.Progress(done, total)
 	}
 	job.Commit = func(ctx context.Context, reached copier.Checkpoint) error {
@@ -76,15 +97,4 @@ func (m *Manifest) listRegions(_ context.Context, off, _ int64) (all []copier.Ex
 		}
 	}
 	return all, nil
-}
-
-func (r *Repository) readRegion(ctx context.Context, m *Manifest, n int64, use func([]byte, int64) error) (lost []Range, err error) {
-	x, err := r.readIndex(ctx, m, n)
-	if isLost(err) {
-		return []Range{m.rangeOf(n, 0, regionFrames)}, nil
-	}
-	if err != nil {
-		return nil, err
-	}
-	return r.readFrames(ctx, m, n, x, use)
 }

@@ -1,11 +1,13 @@
 package repository
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/gpt"
 )
 
 // Extents describes a volume from off on, in at least one and at most limit extents.
@@ -62,7 +64,7 @@ func (r *Repository) Write(ctx context.Context, ref Ref, of Snapshot, source Sou
 	if err := w.begin(ctx, of); err != nil {
 		return nil, err
 	}
-	for _, step := range []func(context.Context) error{w.choosePacks, w.writeRegions, w.checkpoint, w.commit} {
+	for _, step := range []func(context.Context) error{w.choosePacks, w.writeRegions, w.noteStored, w.chooseBlockSize, w.checkpoint, w.commit} {
 		if err := step(ctx); err != nil {
 			return nil, err
 		}
@@ -180,6 +182,19 @@ func (w *writer) writeRegions(ctx context.Context) error {
 			}
 		}
 	}
+	return nil
+}
+
+func (w *writer) chooseBlockSize(ctx context.Context) error {
+	of := &w.m.Snapshot
+	if !of.ClusterBlocks {
+		return nil
+	}
+	head := make([]byte, min(of.Size, gpt.HeadSize))
+	if err := w.source.Read(ctx, head, 0); err != nil {
+		return fmt.Errorf("look for a partition table: %w", err)
+	}
+	of.Geometry.BlockSize = cmp.Or(gpt.BlockSize(head), 512)
 	return nil
 }
 

@@ -8,37 +8,18 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/curvefit"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/nbd/image"
 )
-
-const (
-	// curveSizeUnit divides the size of every volume. curveLeastSize is the default of the smallest size; a
-	// cluster does not tell its own.
-	curveSizeUnit  = 1 << 30
-	curveLeastSize = 10 << 30
-)
-
-func curveSize(size int64) int64 { return (size + curveSizeUnit - 1) / curveSizeUnit * curveSizeUnit }
 
 // SizeRules returns the unit of a volume's size on the gateway's backend, and the least size.
 func SizeRules(ctx context.Context, gw *control.Client) (unit, least int64, err error) {
 	cluster, err := CurveBSOf(ctx, gw)
 	if cluster != nil {
-		return curveSizeUnit, curveLeastSize, err
+		return curvefit.Unit, curvefit.Least, err
 	}
 	return backend.ChecksumBlock, 0, err
-}
-
-// createAtLeast creates the smallest volume that CurveBS allows for spec.Size bytes.
-func createAtLeast(ctx context.Context, gw *control.Client, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
-	spec.Size = curveSize(spec.Size)
-	v, err := gw.CreateVolume(ctx, spec)
-	if errors.Is(err, backend.ErrInvalid) && spec.Size < curveLeastSize {
-		spec.Size = curveLeastSize
-		return gw.CreateVolume(ctx, spec)
-	}
-	return v, err
 }
 
 // zeroLastChunks zeroes what follows the data in the chunks that hold its end, on a cluster where these would show the
@@ -77,9 +58,7 @@ func (g Gateway) noteBlockSize(v backend.VolumeInfo, asked int64) {
 func (g Gateway) adaptCopy(ctx context.Context, spec *backend.VolumeSpec, src *image.Export, fromCurveBS, toCurveBS bool) (err error) {
 	switch {
 	case toCurveBS && !fromCurveBS:
-		if has, usual := spec.Geometry.WithDefaults(), backend.DefaultGeometry(); has.ChunkSize != usual.ChunkSize || has.SegmentSize != usual.SegmentSize {
-			spec.Geometry = backend.Geometry{} // the cluster has one layout, which the stripes may not fit
-		}
+		spec.Geometry = curvefit.Geometry(spec.Geometry)
 		if spec.QoS != (backend.QoS{}) {
 			g.Notes.add("note: the limits are not copied, as CurveBS gives each volume its own: see `serve --curve-limits`")
 			spec.QoS = backend.QoS{}

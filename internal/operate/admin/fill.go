@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/internal/curvefit"
 	"github.com/opencurve/curve-nbd/nbd/image"
 )
 
@@ -72,7 +73,7 @@ func (g Gateway) makeVolume(ctx context.Context, spec backend.VolumeSpec, rounds
 	f.now.Name = spec.Name
 	made, err := Call(ctx, g, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		if roundsUp {
-			return createAtLeast(deadline, gw, spec)
+			return curvefit.Create(deadline, gw, spec)
 		}
 		return gw.CreateVolume(deadline, spec)
 	})
@@ -118,7 +119,7 @@ func (f *filling) grow(ctx context.Context, size int64) error {
 		return nil
 	}
 	if f.roundsUp {
-		size = curveSize(size)
+		size = curvefit.Size(size)
 	}
 	v, err := Call(ctx, f.Gateway, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		return gw.ResizeVolume(deadline, f.now.Name, size)
