@@ -46,7 +46,7 @@ type Lacks struct {
 	// server. Operations therefore stay with a leader for much longer before they are repeated, and the backend itself
 	// must fail those on a connection that has gone silent.
 	AppliesRepeats bool
-	// NoRecovery: volumes cannot be brought back from the recycle bin.
+	// NoRecovery: only a user who may list the recycle bin can bring volumes back from it.
 	NoRecovery bool
 	// NoEpochs says that the storage neither counts opens nor refuses a former owner.
 	NoEpochs bool

@@ -6,11 +6,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/curvebs"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/gateway"
 )
 
@@ -145,6 +147,54 @@ func TestOwnerRecoversByNameAndRootByID(t *testing.T) {
 		h.wantNames("", r.name("x"))
 		r.must(errOf(root.RemoveVolume(ctx, r.name("x"), true)))
 		r.fails(errOf(root.RecoverVolume(ctx, r.name("x"), "")), backend.ErrNotFound)
+	})
+}
+
+func TestRootRecoversOnEveryRelease(t *testing.T) {
+	anywhere(t, func(r *rig) {
+		h, root, ctx := r.host("a"), r.host("b", asRoot), r.Context()
+		d := h.newDisk()
+		d.put(0, 7)
+		d.Release()
+		r.must(errOf(h.RemoveVolume(ctx, r.name("v"), false)))
+		if h.Traits().NoRecovery {
+			r.fails(errOf(h.RecoverVolume(ctx, r.name("v"), "")), backend.ErrNotSupported, "--curve-user root")
+		}
+		h.create("v")
+		r.fails(errOf(root.RecoverVolume(ctx, r.name("v"), "")), backend.ErrExists, "give a new name")
+		r.must(errOf(root.RecoverVolume(ctx, r.name("v"), r.name("w"))))
+		r.must(errOf(h.RemoveVolume(ctx, r.name("w"), false)))
+		if r.fake != nil && h.Traits().NoRecovery {
+			r.fake.LoseAnswers(curvepb.RenameFile.Name, 1)
+		}
+		r.must(errOf(root.RecoverVolume(ctx, r.name("w"), "")))
+		h.wantNames("", r.name("v"), r.name("w"))
+		d = h.open("w")
+		d.has(0, 7)
+		d.Release()
+
+		r.BeginClone(r.path("v"), r.path("clone"))
+		r.FinishLazyClone(r.path("clone"))
+		r.Remove(r.path("clone"))
+		r.fails(errOf(root.RecoverVolume(ctx, r.name("clone"), "")), backend.ErrNotSupported, "lazy clone")
+		r.must(errOf(root.RemoveVolume(ctx, r.name("w"), true)))
+		r.fails(errOf(root.RecoverVolume(ctx, r.name("w"), "")), backend.ErrNotFound)
+	})
+}
+
+func TestVolumeThatIsPurgedDuringItsRecoveryGetsNoName(t *testing.T) {
+	simulated(t, curvetest.Options{Release: "1.2.6"}, func(r *rig) {
+		h, root, ctx := r.host("a"), r.host("b", asRoot), r.Context()
+		d := h.newDisk()
+		d.put(0, 7)
+		d.Release()
+		removed, err := h.RemoveVolume(ctx, r.name("v"), false)
+		r.must(err)
+		purger := r.host("c", asRoot).cluster.Meta()
+		r.fake.SlowDown(curvepb.RenameFile.Name, 200*time.Millisecond)
+		time.AfterFunc(100*time.Millisecond, func() { _, _ = purger.PurgeVolume(ctx, removed.ID) })
+		r.fails(errOf(root.RecoverVolume(ctx, r.name("v"), "")), backend.ErrNotFound, "being purged")
+		h.wantNames("")
 	})
 }
 

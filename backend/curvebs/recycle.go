@@ -3,6 +3,7 @@ package curvebs
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -86,7 +87,41 @@ func (m *meta) RecoverVolume(ctx context.Context, id backend.VolumeID, newName s
 	if err != nil {
 		return backend.VolumeInfo{}, err
 	}
-	return m.recover(ctx, cmp.Or(newName, f.GetPathBeforeDeletion()), f.Id)
+	name := cmp.Or(newName, f.GetPathBeforeDeletion())
+	if m.release.Has(curvepb.Recovery) {
+		return m.recover(ctx, name, f.Id)
+	}
+	info, err := m.moveOutOfBin(ctx, f, name)
+	if err != nil {
+		return info, fmt.Errorf("recover volume %q: %w", strings.TrimPrefix(name, "/"), err)
+	}
+	return info, nil
+}
+
+// moveOutOfBin recovers a volume by a rename, on a release without a call for that. A rename does not look at the state
+// of the volume.
+func (m *meta) moveOutOfBin(ctx context.Context, f *curvepb.File, name string) (none backend.VolumeInfo, _ error) {
+	to, err := pathOf(name)
+	if err != nil {
+		return none, err
+	}
+	if state := f.GetState(); state == curvepb.StateLazyClone || state == curvepb.StateCloning {
+		return none, fmt.Errorf("%w, as its source may be gone: clone the snapshot again", m.mds.statusError(curvepb.LazyInBin))
+	}
+	rename := func(from, to string) error {
+		request := &curvepb.RenameRequest{Path: &from, NewPath: &to, Id: f.Id, ReplacedId: new(uint64(noSuchID))}
+		return m.mds.call(ctx, curvepb.RenameFile, request, new(curvepb.StatusResponse))
+	}
+	inBin := curvepb.RecycleBin + "/" + f.GetName()
+	err = m.inDirectory(ctx, to, func() error { return rename(inBin, to) })
+	// The volume may have its name in spite of an error, if the call was repeated.
+	switch _, now, lookUpErr := m.lookUp(ctx, to); {
+	case now.GetId() != f.GetId():
+		return none, cmp.Or(err, lookUpErr, fmt.Errorf("%w: it was moved again at once", backend.ErrNotFound))
+	case now.GetState() == curvepb.StatePurging: // since the bin was listed
+		return none, errors.Join(m.mds.statusError(curvepb.BeingPurged), rename(to, inBin))
+	}
+	return m.Volume(ctx, to)
 }
 
 // RecoverNamed implements backend.Recoverer. The old name must be free, also with a new one.

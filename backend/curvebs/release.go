@@ -44,7 +44,7 @@ func (m *mdsClient) findRelease(ctx context.Context) (curvepb.Release, error) {
 var withoutCall = map[curvepb.Calls]string{
 	curvepb.Epochs: "has no epochs, so nothing could keep a former owner from writing: " +
 		"upgrade it, use the volume read-only, or accept that risk with --curve-unfenced",
-	curvepb.Recovery:     "cannot bring a volume back from its recycle bin: that needs 1.2.7 or later",
+	curvepb.Recovery:     "lets only root bring a volume back: run `volume recover` at a gateway with --curve-user root",
 	curvepb.VolumeLimits: "has no limits for volumes: leave them out, and limit the load at the client",
 	curvepb.Poolsets:     "has no poolsets: leave --curve-poolset out",
 }

@@ -130,7 +130,7 @@ func volumeRecoverCommand() *cli.Command {
 		Usage:     "bring a volume back from the recycle bin",
 		ArgsUsage: "NAME|ID [NEW-NAME]",
 		Description: `Brings back the volume with this ID, or the last one that was removed under
-this name. Give a NEW-NAME if the old name is taken. CurveBS can do this from 1.2.7 on.
+this name. Give a NEW-NAME if the old name is taken. On CurveBS before 1.2.7, only root can.
 
    curve-nbd volume recycled
    curve-nbd volume recover pg-data
@@ -156,10 +156,10 @@ func recoverVolume(ctx *cli.Context) error {
 func wayBack(deadline context.Context, program string, gw *control.Client, v backend.VolumeInfo) string {
 	argument := fmt.Sprint(uint64(v.ID))
 	switch served, _ := admin.CurveBSOf(deadline, gw); {
-	case served.GetNoRecovery():
-		return "this release of CurveBS has no call that brings it back"
 	case served != nil && v.SourceName != "":
 		return "CurveBS cannot bring it back, since it is a clone that was not flattened"
+	case served.GetNoRecovery() && served.User != curvebs.Root:
+		return fmt.Sprintf("on this release of CurveBS, only root can bring it back, with `%s volume recover %s`", program, argument)
 	case served != nil && served.User != curvebs.Root:
 		argument = plain.Name(v.Name)
 	}

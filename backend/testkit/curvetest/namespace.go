@@ -21,6 +21,8 @@ const (
 	// clientExpiry is how long a silent client stays in the list. For as long after its start, an MDS makes no
 	// snapshot, and here also removes and renames nothing; a real one refuses these two for 5 s only.
 	clientExpiry = 50 * time.Second
+	// purgeTime is how long the MDS deletes the chunks of a volume. It then deletes the name at which the purge began.
+	purgeTime = time.Second
 )
 
 // namespace is what the MDS know.
@@ -281,11 +283,18 @@ func (n *namespace) delete(r *curvepb.DeleteRequest) int32 {
 		return n.checkMovable(at)
 	case !r.GetPurge():
 		f.PathBeforeDeletion = &at
-		n.move(at, fmt.Sprintf("%s/%s-%d-%d", curvepb.RecycleBin, f.GetName(), f.GetId(), time.Now().Unix()))
+		inBin := fmt.Sprintf("%s/%s-%d", curvepb.RecycleBin, f.GetName(), f.GetId())
+		if n.cluster.release.Has(curvepb.Recovery) {
+			inBin += fmt.Sprint("-", time.Now().Unix())
+		}
+		n.move(at, inBin)
 	case path.Dir(at) != curvepb.RecycleBin:
 		return curvepb.NotSupported
-	default:
+	case len(f.segments) == 0:
 		delete(n.files, at)
+	default:
+		f.State = new(int32(curvepb.StatePurging))
+		n.cluster.after(purgeTime, func() { delete(n.files, at) })
 	}
 	return curvepb.OK
 }
@@ -306,6 +315,10 @@ func (n *namespace) recover(r *curvepb.DeleteRequest) int32 {
 		return curvepb.Denied
 	case n.files[r.GetPath()] != nil:
 		return curvepb.Exists
+	case found.GetState() == curvepb.StatePurging:
+		return curvepb.BeingPurged
+	case found.GetState() == curvepb.StateLazyClone:
+		return curvepb.LazyInBin
 	}
 	found.PathBeforeDeletion = nil
 	n.move(curvepb.RecycleBin+"/"+found.GetName(), r.GetPath())

@@ -86,11 +86,14 @@ func TestCurveBSVolumeThatCannotBeServedCostsOnlyItself(t *testing.T) {
 	}
 	wantExit(t, g.cli("volume", "export", "wide", filepath.Join(t.TempDir(), "wide.raw")), 4, "stripe count 128")
 	wantExit(t, g.cli("volume", "info", "wide"), 0, "stripe count 128")
-	wantExit(t, g.cli("volume", "rm", "wide"), 0, "no call that brings it back")
+	wantExit(t, g.cli("volume", "rm", "wide"), 0, "` brings it back")
 	if bin := g.must("volume", "recycled"); !strings.Contains(bin, "wide") {
 		t.Errorf("the recycle bin is %s", bin)
 	}
-	wantExit(t, g.cli("volume", "recover", "wide"), 1, "1.2.7 or later")
+	g.must("volume", "recover", "wide")
+	owner := serve(t, nil, "--curve-mds", mds[0], "--curve-user", "alice", "--data-dir", t.TempDir())
+	owner.must("volume", "create", "own", "--size", "10G")
+	wantExit(t, owner.cli("volume", "rm", "own"), 0, "only root can bring it back")
 }
 
 func TestCurveBSSnapshotCommands(t *testing.T) {
@@ -145,7 +148,6 @@ func TestCurveBSPromisesNoRecoveryOfALazyClone(t *testing.T) {
 	t.Parallel()
 	u := curveUserWithSnapshots(t, "2.8")
 	g, v, clone := u.serve(), u.name+"/v", u.name+"/c"
-	g.skipOnThe12Line("v1.2.6 cannot recover any volume")
 	g.must("volume", "create", v, "--size", "10G")
 	g.must("volume", "clone", v, clone)
 	wantExit(t, g.cli("volume", "rm", clone), 0, "cannot bring it back")

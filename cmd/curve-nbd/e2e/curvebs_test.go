@@ -138,7 +138,7 @@ func TestCurveBSRecycleBinIsRoots(t *testing.T) {
 	t.Parallel()
 	u := newCurveUser(t)
 	g, v := u.serve(), u.name+"/v"
-	g.skipOnThe12Line("v1.2.6 cannot recover a volume")
+	g.skipOnThe12Line("on v1.2.6 an owner cannot recover a volume")
 	g.must("volume", "create", v, "--size", "10G")
 	wantExit(t, g.cli("volume", "rm", "--purge", v), 1, "Nothing was removed")
 	wantExit(t, g.cli("volume", "rm", v), 0, "volume recover "+v)
