@@ -56,7 +56,8 @@ func (g *Gateway) owns(name string) bool {
 }
 
 // Attachments lists who uses a volume, or for 0 any volume. everywhere is false if other gateways may have clients that
-// this one cannot see: on CurveBS, and with an MDS of release 4. It is for the commands of this module.
+// this one cannot see: on CurveBS without an MDS group of our own, and with an MDS of release 4. It is for the commands
+// of this module.
 func (g *Gateway) Attachments(ctx context.Context, id backend.VolumeID) (all []attach.Report, everywhere bool, err error) {
 	if all, everywhere, err = g.reports(ctx, id); err != nil {
 		return nil, everywhere, err
@@ -69,6 +70,11 @@ func (g *Gateway) Attachments(ctx context.Context, id backend.VolumeID) (all []a
 	for _, r := range all {
 		if names[r.Volume] == "" {
 			unnamed = append(unnamed, r.Volume)
+		}
+	}
+	if id == 0 && len(unnamed) > 0 && g.traits.OtherWriters { // CurveBS finds by its id only a volume that it has seen
+		if _, err := g.List(ctx); err != nil {
+			return nil, everywhere, err
 		}
 	}
 	found, err := lookup.Volumes(ctx, g.meta, unnamed...)
@@ -101,6 +107,18 @@ func (g *Gateway) reports(ctx context.Context, id backend.VolumeID) (all []attac
 func (g *Gateway) checkUnguarded(v backend.VolumeInfo) error {
 	if err := attach.CheckUnguarded(g.roll.reports([]backend.VolumeID{v.ID})...); err != nil {
 		return g.openHere(v.Name, fmt.Errorf("volume %q: %w", v.Name, err))
+	}
+	return nil
+}
+
+// checkUnguardedElsewhere returns ErrBusy while clients of other gateways need a volume of CurveBS. Our own MDS checks that itself.
+func (g *Gateway) checkUnguardedElsewhere(ctx context.Context, v backend.VolumeInfo) error {
+	if g.opts.CurveBS == nil {
+		return nil
+	}
+	all, _, err := g.reports(ctx, v.ID)
+	if err = cmp.Or(err, attach.CheckUnguarded(all...)); err != nil {
+		return fmt.Errorf("volume %q: %w", v.Name, err)
 	}
 	return nil
 }

@@ -59,7 +59,10 @@ func newRoll(g *Gateway) *roll {
 		times: g.times, gateway: g.opts.Owner, process: rand.Uint64(), silent: func() bool { return g.metaWatch.silentFor() > 0 }, wake: make(chan struct{}, 1),
 		entries: map[backend.VolumeID][]*rollEntry{}, unsent: map[backend.VolumeID]uint64{},
 	}
-	if l.life, l.stop = context.WithCancel(context.Background()); g.traits.Replicas != nil {
+	l.life, l.stop = context.WithCancel(context.Background())
+	if g.opts.CurveBS != nil {
+		l.registry = g.opts.CurveBS.Attachments
+	} else if g.traits.Replicas != nil {
 		l.registry, _ = g.meta.(attach.Registry)
 	}
 	return l

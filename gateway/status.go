@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -51,6 +52,8 @@ type CurveBS struct {
 	Lacks backend.Lacks
 	// SnapshotServers has the addresses of Curve's snapshot servers, if any were given.
 	SnapshotServers []string
+	// Attachments is where the cluster's gateways learn of each other's clients, or nil.
+	Attachments attach.Registry
 }
 
 // ExportStatus is one open export.

@@ -191,9 +191,12 @@ func (g *Gateway) stableExport(ctx context.Context, name string) (*export, error
 }
 
 // shutOut fences an owner that the MDS does not hear from, before its volume is removed or
-// renamed: it may only be cut off from the MDS, and still write. ErrBusy while clients here read it.
+// renamed: it may only be cut off from the MDS, and still write. ErrBusy while clients read it.
 func (g *Gateway) shutOut(ctx context.Context, v backend.VolumeInfo) error {
 	if err := g.checkUnguarded(v); err != nil {
+		return err
+	}
+	if err := g.checkUnguardedElsewhere(ctx, v); err != nil {
 		return err
 	}
 	if v.Owner == "" || g.owns(v.Name) {

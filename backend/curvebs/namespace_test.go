@@ -12,8 +12,11 @@ import (
 	"github.com/opencurve/curve-nbd/backend/curvebs"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
+	"github.com/opencurve/curve-nbd/backend/mds"
+	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 func (h *host) wantNames(dir string, want ...string) {
@@ -195,6 +198,36 @@ func TestVolumeThatIsPurgedDuringItsRecoveryGetsNoName(t *testing.T) {
 		time.AfterFunc(100*time.Millisecond, func() { _, _ = purger.PurgeVolume(ctx, removed.ID) })
 		r.fails(errOf(root.RecoverVolume(ctx, r.name("v"), "")), backend.ErrNotFound, "being purged")
 		h.wantNames("")
+	})
+}
+
+func TestGatewaysThatShareAnMDSGroupKnowEachOthersReaders(t *testing.T) {
+	anywhere(t, func(r *rig) {
+		ctx := r.Context()
+		group, err := mds.New(store.NewMemory(), mds.Options{Log: quietLog})
+		r.must(err)
+		r.Cleanup(func() { _ = group.Close() })
+		sharing := func(prefix string) option {
+			return func(_ *curvebs.Options, o *gateway.Options) {
+				o.CurveBS = &gateway.CurveBS{Attachments: attach.Foreign{Home: group, Prefix: prefix}}
+			}
+		}
+		a, b := r.host("a", sharing("one/")), r.host("b", sharing("one/"))
+		v := a.create("v")
+		reader := a.follow("v")
+		all, everywhere, err := b.Attachments(ctx, 0)
+		if r.must(err); !everywhere || len(all) != 1 || all[0].Name != v.Name || all[0].Gateway != "a" {
+			r.Errorf("the other gateway sees %+v, everywhere: %v", all, everywhere)
+		}
+		r.fails(errOf(b.RemoveVolume(ctx, v.Name, false)), backend.ErrBusy, `at "a"`)
+		r.fails(errOf(b.RenameVolume(ctx, v.Name, r.name("w"))), backend.ErrBusy, `at "a"`)
+		for _, other := range []attach.Registry{group, attach.Foreign{Home: group, Prefix: "two/"}} {
+			if all, err := other.ListAttachments(ctx, v.ID); err != nil || len(all) > 0 {
+				r.Errorf("the same id in another store has %+v, %v", all, err)
+			}
+		}
+		reader.Release()
+		r.must(errOf(b.RemoveVolume(ctx, v.Name, false)))
 	})
 }
 

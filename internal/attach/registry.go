@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -82,4 +83,49 @@ func CheckUnguarded(reports ...Report) error {
 		return fmt.Errorf("%w: it is attached to %s: stop or unmap that first; `volume disconnect` at its gateway cuts NBD and vhost-user clients off", backend.ErrBusy, names)
 	}
 	return nil
+}
+
+// Foreign is the Registry of a CurveBS cluster, kept by an MDS group of our own. That group knows nothing of the volumes,
+// so it refuses nothing: a gateway must list the reports before it removes one.
+type Foreign struct {
+	Home Registry
+	// Prefix is put before the names of gateways, and tells the clusters apart.
+	Prefix string
+}
+
+const (
+	// foreignMark is set in the ids of such volumes. No volume or snapshot of the group's own has it.
+	foreignMark = backend.VolumeID(1) << 63
+	// homePatience lets a command name the group as the cause before its own deadline.
+	homePatience = 5 * time.Second
+)
+
+// ReportAttachments implements Registry.
+func (f Foreign) ReportAttachments(ctx context.Context, reports []Report) error {
+	reports = slices.Clone(reports)
+	for i := range reports {
+		reports[i].Volume |= foreignMark
+		reports[i].Gateway = f.Prefix + reports[i].Gateway
+	}
+	return f.Home.ReportAttachments(ctx, reports)
+}
+
+// ListAttachments implements Registry.
+func (f Foreign) ListAttachments(ctx context.Context, volume backend.VolumeID) (ours []Report, _ error) {
+	if volume != 0 {
+		volume |= foreignMark
+	}
+	asking, cancel := context.WithTimeout(ctx, homePatience)
+	defer cancel()
+	all, err := f.Home.ListAttachments(asking, volume)
+	if Unanswered(err) && ctx.Err() == nil {
+		return nil, fmt.Errorf("%w: the MDS group of --mds does not say which clients other gateways have: start it (%v)", backend.ErrUnreachable, err)
+	}
+	for _, r := range all {
+		if gateway, is := strings.CutPrefix(r.Gateway, f.Prefix); is && r.Volume&foreignMark != 0 {
+			r.Volume, r.Gateway = r.Volume&^foreignMark, gateway
+			ours = append(ours, r)
+		}
+	}
+	return ours, err
 }

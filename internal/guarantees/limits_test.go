@@ -34,7 +34,7 @@ var (
 	noChecksums = &limit{nil, of(onCurveBS),
 		"CurveBS stores the data, and gives the gateway no checksums to verify."}
 	unseenElsewhere = &limit{nil, of(onCurveBS),
-		"Curve's list of clients has only addresses, and cannot tell a reader from a writer. A gateway enters it only to write, so other gateways neither see its attachments nor can wait for them."}
+		"Curve's list of clients has only addresses, and cannot tell a reader from a writer. A gateway enters it only to write, so other gateways neither see its attachments nor can wait for them, unless they share an MDS group."}
 	newIdentity = &limit{nil, of(onCurveBS),
 		"On CurveBS, a rollback puts a new volume in the place of the old one, so there is none for a client to return to. Its requests wait or fail until it is attached anew."}
 	noMigration = &limit{of(viaDevice, viaNBD, viaVhost, viaISCSI, viaNVMe), of(onCurveBS),

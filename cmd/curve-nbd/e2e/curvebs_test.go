@@ -238,6 +238,8 @@ func TestCurveBSRecordsStayApartFromADirectorysOwn(t *testing.T) {
 	wantUnit(serve(t, nil, "--data-dir", dir), "local", 1<<30)
 }
 
+var _ = tier.Add(TestCurveBSGatewaysShareTargetsThroughAnMDS, tier.Quick)
+
 func TestCurveBSGatewaysShareTargetsThroughAnMDS(t *testing.T) {
 	t.Parallel()
 	const iqn = "iqn.2026-11.io.curve:vm"
@@ -252,6 +254,23 @@ func TestCurveBSGatewaysShareTargetsThroughAnMDS(t *testing.T) {
 	if units := mustJSON[[]api.Unit](b, "lun", "list"); len(units) != 1 || units[0].LogicalBlock != 512 {
 		t.Errorf("the other gateway has the units %+v", units)
 	}
+
+	read := u.name + "/read"
+	a.must("volume", "create", read, "--size", "10G")
+	reader := a.open(read)
+	if o := b.cli("volume", "clients"); !strings.Contains(o.stdout, read) || o.stderr != "" {
+		t.Errorf("the other gateway shows %s%s", o.stdout, o.stderr)
+	}
+	wantExit(t, b.cli("volume", "rm", read), exitBusy, "it is attached to")
+	own := serve(t, nil, "--mds", status.MDS[0].Address)
+	for _, name := range []string{"w", "x", "y", "z", "last"} { // one has the same id, on the fake
+		own.must("volume", "create", name, "--size", "1G")
+	}
+	if o := own.cli("volume", "clients"); o.code != 0 || strings.Contains(o.stdout, "standby") {
+		t.Errorf("a gateway of the group's own volumes shows %s%s", o.stdout, o.stderr)
+	}
+	must(t, reader.Disconnect(t.Context()))
+	b.eventually("the reader still counts", func() bool { return b.cli("volume", "rename", read, read+"2").code == 0 })
 }
 
 var _ = tier.Add(TestCurveBSNamesChooseUserAndCluster, tier.Faults)

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,7 +11,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/curvebs"
 	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/internal/connect/certs"
 	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
 )
@@ -32,6 +35,7 @@ func openCurveBS(ctx context.Context, c Config, tls certs.Config, log *slog.Logg
 		return nil, errors.Join(err, cluster.Close())
 	}
 	*records = prefixedRecords{home.Meta, recordPrefix(about.ClusterID)}
+	about.Attachments = attachmentsAt(home.Cluster, records.prefix)
 	if o.Unfenced {
 		log.Warn("--curve-unfenced: writes carry no epoch, so a gateway that has lost a volume can still overwrite it. Use each volume on one machine only")
 	}
@@ -40,20 +44,28 @@ func openCurveBS(ctx context.Context, c Config, tls certs.Config, log *slog.Logg
 	}
 	log.Info("serving the volumes of a CurveBS cluster", "mds", o.MDS, "user", o.User, "cluster", about.ClusterID, "release", about.Release)
 	return &Store{
-		Meta: cluster.Meta(), Chunks: cluster.Chunks(), Dir: home.Dir, Curve: cluster, CurveInfo: &about, Links: home.Links, home: home.Meta,
+		Meta: cluster.Meta(), Chunks: cluster.Chunks(), Dir: home.Dir, Curve: cluster, CurveInfo: &about, Links: home.Links, home: home,
 		Close: func() error { return errors.Join(cluster.Close(), home.Close()) },
 	}, nil
 }
 
 // AlsoCurveBS returns a further client of CurveBS, whose records are where the store has its own.
 func (s *Store) AlsoCurveBS(ctx context.Context, o curvebs.Options) (*curvebs.Cluster, gateway.CurveBS, error) {
-	records := &prefixedRecords{store: s.home}
-	if o.Records = records; s.home == nil {
-		records.store = s.Meta
-	}
+	home := cmp.Or(s.home, s)
+	records := &prefixedRecords{store: home.Meta}
+	o.Records = records
 	cluster, about, err := ConnectCurveBS(ctx, o)
 	records.prefix = recordPrefix(about.ClusterID)
+	about.Attachments = attachmentsAt(home.Cluster, records.prefix)
 	return cluster, about, err
+}
+
+// attachmentsAt returns nil without an MDS group, as no other gateway can see a data directory.
+func attachmentsAt(group *remote.Meta, prefix string) attach.Registry {
+	if group == nil {
+		return nil
+	}
+	return attach.Foreign{Home: group, Prefix: prefix}
 }
 
 // ConnectCurveBS returns a client once an MDS has accepted the user. backend.ErrUnreachable, soon.

@@ -77,7 +77,7 @@ type Store struct {
 	Close func() error
 
 	// home has the records of a store on CurveBS. It is nil where Meta has them.
-	home backend.RecordStore
+	home *Store
 }
 
 // Open opens a backend. inventory is from the process that had the data directory last, nil if there is none.

@@ -43,8 +43,8 @@ func (m *Monitor) listAttachments(ctx context.Context, volume string) (Attachmen
 		}
 	}
 	reports, everywhere, err := m.Gateway.Attachments(ctx, v.ID)
-	if !everywhere && m.Store.Curve != nil {
-		found.Unseen = "CurveBS knows only the clients that have opened a volume to write, so this gateway cannot see others on other machines"
+	if !everywhere && m.Store.Curve != nil && m.Store.CurveInfo.Attachments == nil {
+		found.Unseen = "CurveBS knows only the clients that have opened a volume to write, so this gateway cannot see others on other machines, unless all gateways share --mds"
 	} else if !everywhere {
 		found.Unseen = "the MDS is of an earlier release, so this gateway cannot see clients of other gateways that have not written: upgrade the MDS"
 	}
