@@ -30,6 +30,8 @@ type Device struct {
 	Standby bool `json:"standby,omitempty"`
 	// Guest says that the host does not look into it, because of --guest or --standby.
 	Guest bool `json:"guest,omitempty"`
+	// NoExclusive says that it was mapped with --no-exclusive.
+	NoExclusive bool `json:"no_exclusive,omitempty"`
 }
 
 // DeviceOf describes a device.
@@ -43,7 +45,7 @@ func DeviceOf(d *controlpb.Device) Device {
 		SizeBytes: d.SizeBytes, BlockBytes: d.BlockBytes, ReadOnly: d.ReadOnly, Connections: int(d.Connections),
 		TimeoutSeconds:  time.Duration(d.TimeoutNs).Seconds(),
 		ReattachSeconds: time.Duration(d.ReattachTimeoutNs).Seconds(),
-		AttachedSince:   timeOf(d.AttachedAtNs), AttachedBy: by, Image: d.Image, Standby: d.Standby, Guest: d.Guest,
+		AttachedSince:   timeOf(d.AttachedAtNs), AttachedBy: by, Image: d.Image, Standby: d.Standby, Guest: d.Guest, NoExclusive: d.Shared,
 	}
 }
 

@@ -191,7 +191,7 @@ func deviceMessage(d device.Device) *controlpb.Device {
 	return &controlpb.Device{
 		Path: d.Path, Volume: d.Volume, State: d.State, Problem: d.Problem, SizeBytes: d.Size, BlockBytes: d.BlockSize, ReadOnly: d.ReadOnly,
 		Connections: int32(d.Connections), TimeoutNs: int64(d.Timeout), ReattachTimeoutNs: int64(d.Reattach),
-		AttachedAtNs: pb.NsOf(d.Since), Pid: int64(d.PID), Ioctl: d.Ioctl, Image: d.Image, Standby: d.Standby, Guest: d.Guest, CurveCluster: d.Cluster,
+		AttachedAtNs: pb.NsOf(d.Since), Pid: int64(d.PID), Ioctl: d.Ioctl, Image: d.Image, Shared: d.Shared, Standby: d.Standby, Guest: d.Guest, CurveCluster: d.Cluster,
 	}
 }
 

@@ -84,6 +84,16 @@ func TestMapTakesAFreeNumberThatIsNotReserved(t *testing.T) {
 	}
 }
 
+func TestDeviceIsStillListedAsSharedAfterARestart(t *testing.T) {
+	r, s := newRig(t), spec("a")
+	s.Shared = true
+	r.mapped(s)
+	r.restart()
+	if all := r.Devices(); len(all) != 1 || !all[0].Shared {
+		t.Errorf("the devices are %+v", all)
+	}
+}
+
 func TestStoreThatIsAwayHoldsUpOnlyItsOwnDevices(t *testing.T) {
 	store, err := embedded.OpenMemory(embedded.Options{})
 	must(t, err)

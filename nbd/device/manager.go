@@ -107,9 +107,9 @@ type Device struct {
 	Reattach        time.Duration
 	Since           time.Time
 	PID             int
-	// Ioctl, Standby, Guest and Image: see Spec.
-	Ioctl, Standby, Guest bool
-	Image                 string
+	// Ioctl, Shared, Standby, Guest and Image: see Spec.
+	Ioctl, Shared, Standby, Guest bool
+	Image                         string
 	// Cluster is the id of the CurveBS cluster that has the volume, or "".
 	Cluster string
 }
@@ -124,7 +124,7 @@ func (m *mapping) device() Device {
 	return Device{
 		Path: m.path(), Volume: r.Volume, State: state, Problem: m.problem, Size: m.size, BlockSize: r.BlockSize, ReadOnly: r.ReadOnly,
 		Connections: r.Connections, Timeout: r.Timeout, Reattach: r.Reattach, Since: r.Since, PID: os.Getpid(),
-		Ioctl: r.Ioctl, Standby: r.Standby, Guest: r.isForGuest(), Image: r.Image, Cluster: m.cluster(),
+		Ioctl: r.Ioctl, Shared: r.Shared, Standby: r.Standby, Guest: r.isForGuest(), Image: r.Image, Cluster: m.cluster(),
 	}
 }
 
@@ -151,10 +151,10 @@ func (m *Manager) Map(ctx context.Context, spec Spec) (Device, error) {
 	d := newMapping(m, record{
 		Index: kernel.AnyDevice, Volume: info.Name, Store: spec.Store, Backend: backendID(m.linkOf(g, info.Name), spec.Guest || spec.Standby), ReadOnly: spec.ReadOnly || info.ReadOnly,
 		BlockSize: spec.BlockSize, Connections: spec.Connections, Timeout: spec.Timeout, Reattach: spec.Reattach, Since: time.Now().UTC().Truncate(time.Second),
-		Ioctl: spec.Ioctl, Image: spec.Image, Movable: spec.Movable, Standby: spec.Standby,
+		Ioctl: spec.Ioctl, Image: spec.Image, Shared: spec.Shared, Movable: spec.Movable, Standby: spec.Standby,
 	}, StateConnecting)
 	d.gateway.Store(g)
-	if err := m.add(d, spec.Shared); err != nil {
+	if err := m.add(d); err != nil {
 		return Device{}, err
 	}
 	if err := d.connect(ctx, spec); err != nil {
@@ -205,14 +205,14 @@ func (m *Manager) announce(d *mapping) {
 }
 
 // add lists a mapping, in the state file first.
-func (m *Manager) add(d *mapping, shared bool) error {
+func (m *Manager) add(d *mapping) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.closed {
 		return fmt.Errorf("gateway is shutting down: %w", backend.ErrClosed)
 	}
 	for _, other := range m.all {
-		if other.record.Volume != d.record.Volume || other.cluster() != d.cluster() || shared && !other.record.Standby {
+		if other.record.Volume != d.record.Volume || other.cluster() != d.cluster() || d.record.Shared && !other.record.Standby {
 			continue
 		} else if other.record.Index == kernel.AnyDevice {
 			return fmt.Errorf("%w: %s is being mapped already", backend.ErrExists, d.record.Volume)

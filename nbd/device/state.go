@@ -52,7 +52,8 @@ type record struct {
 	// Image and Store are those of the Spec.
 	Image string `json:"image,omitempty"`
 	Store string `json:"store,omitempty"`
-	// Movable and Standby are those of the Spec.
+	// Shared, Movable and Standby are those of the Spec.
+	Shared  bool `json:"shared,omitempty"`
 	Movable bool `json:"movable,omitempty"`
 	Standby bool `json:"standby,omitempty"`
 	// Stamp is 0 until the device has been its volume's writer.

@@ -1460,6 +1460,7 @@ type Device struct {
 	CurveCluster string `protobuf:"bytes,16,opt,name=curve_cluster,json=curveCluster,proto3" json:"curve_cluster,omitempty"`
 	// See device.Spec.
 	Guest         bool `protobuf:"varint,17,opt,name=guest,proto3" json:"guest,omitempty"`
+	Shared        bool `protobuf:"varint,18,opt,name=shared,proto3" json:"shared,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1609,6 +1610,13 @@ func (x *Device) GetCurveCluster() string {
 func (x *Device) GetGuest() bool {
 	if x != nil {
 		return x.Guest
+	}
+	return false
+}
+
+func (x *Device) GetShared() bool {
+	if x != nil {
+		return x.Shared
 	}
 	return false
 }
@@ -3237,7 +3245,7 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\bsince_ns\x18\x04 \x01(\x03R\asinceNs\x12\x18\n" +
 	"\aproblem\x18\x05 \x01(\fR\aproblem\x12\x1f\n" +
 	"\vmuted_until\x18\x06 \x01(\tR\n" +
-	"mutedUntil\"\xeb\x03\n" +
+	"mutedUntil\"\x83\x04\n" +
 	"\x06Device\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x14\n" +
@@ -3259,7 +3267,8 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\x05image\x18\x0e \x01(\tR\x05image\x12\x18\n" +
 	"\astandby\x18\x0f \x01(\bR\astandby\x12#\n" +
 	"\rcurve_cluster\x18\x10 \x01(\tR\fcurveCluster\x12\x14\n" +
-	"\x05guest\x18\x11 \x01(\bR\x05guest\"j\n" +
+	"\x05guest\x18\x11 \x01(\bR\x05guest\x12\x16\n" +
+	"\x06shared\x18\x12 \x01(\bR\x06shared\"j\n" +
 	"\n" +
 	"DeviceList\x126\n" +
 	"\adevices\x18\x01 \x03(\v2\x1c.curve.nbd.control.v1.DeviceR\adevices\x12$\n" +

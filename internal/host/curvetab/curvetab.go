@@ -307,13 +307,10 @@ func tabDuration(text string) (int64, error) {
 // EntryOf is the entry that maps the device again, with the options it was asked for.
 func EntryOf(d *controlpb.Device, asked *controlpb.MapVolumeRequest) Entry {
 	mapped := api.DeviceOf(d)
-	mapped.Guest = asked.Guest
+	mapped.Guest, mapped.NoExclusive = asked.Guest, asked.Shared
 	options := Options(mapped)
 	if asked.BlockBytes == device.DefaultBlockSize { // which options leaves out
 		options += fmt.Sprintf(",block-size=%d", device.DefaultBlockSize)
-	}
-	if asked.Shared {
-		options += ",no-exclusive"
 	}
 	if asked.TryIoctl {
 		options += ",try-ioctl"
@@ -326,6 +323,9 @@ func Options(d api.Device) string {
 	var list []string
 	if d.ReadOnly {
 		list = append(list, "read-only")
+	}
+	if d.NoExclusive {
+		list = append(list, "no-exclusive")
 	}
 	if d.Standby {
 		list = append(list, "standby")

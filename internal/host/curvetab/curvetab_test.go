@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/text/usage"
@@ -62,6 +63,12 @@ func TestTabEntriesBecomeRequests(t *testing.T) {
 		if _, err := (Entry{Device: "/dev/nbd0", Image: "a", options: options}).Request(false); !errors.Is(err, backend.ErrInvalid) {
 			t.Errorf("%s: %v", options, err)
 		}
+	}
+}
+
+func TestOptionsShowNoExclusive(t *testing.T) {
+	if got := Options(api.DeviceOf(&controlpb.Device{Shared: true})); !strings.HasPrefix(got, "no-exclusive") {
+		t.Errorf("the options are %q", got)
 	}
 }
 
