@@ -4,6 +4,7 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/curvefit"
 )
 
 var (
@@ -14,12 +15,12 @@ var (
 const (
 	// maxPartialWrites bounds the blocks that are being read, modified and written, and so their memory.
 	maxPartialWrites = 256
-	// zeroWrites bounds the writes of zeros that one request has in flight.
-	zeroWrites = 8
+	// zeroWrites and zeroBytes bound the writes of zeros that one request has in flight.
+	zeroWrites, zeroBytes = 8, curvefit.ChunksAtOnce * curvefit.Chunk
 )
 
-// zeros is the payload of those writes.
-var zeros [1 << 20]byte
+// zeros is the payload of those writes. It covers a chunk, since a smaller first write to a chunk may cost a whole one too.
+var zeros [curvefit.Chunk]byte
 
 // blockWriter makes up for what a backend lacks (backend.Lacks): it writes a part of a block by reading
 // the block first, and zeroes by writing zeros.
@@ -130,7 +131,7 @@ func (b *blockWriter) skipsHoles(r *Request) bool { return !r.needsSpace() && !b
 func (b *blockWriter) writeZeros(r *Request, off, end int64) error {
 	all := parts{of: r}
 	holes := missingChunks{writer: b, request: r, block: make([]byte, b.size)}
-	for sent := 0; off < end; {
+	for writes, bytes := 0, int64(0); off < end; {
 		p := locate(b.geometry, off, end)
 		if b.skipsHoles(r) {
 			to, err := holes.skip(p, end)
@@ -144,15 +145,16 @@ func (b *blockWriter) writeZeros(r *Request, off, end int64) error {
 			}
 		}
 		n := min(p.Len, int64(len(zeros)))
-		part := all.add(backend.OpWrite, off, n, zeros[:n])
-		part.Flags = r.Flags & backend.FlagFUA
-		b.submitPart(part)
-		off += n
-		if sent++; sent%zeroWrites == 0 {
+		if writes == zeroWrites || bytes+n > zeroBytes {
 			if err := all.wait(); err != nil {
 				return err
 			}
+			writes, bytes = 0, 0
 		}
+		part := all.add(backend.OpWrite, off, n, zeros[:n])
+		part.Flags = r.Flags & backend.FlagFUA
+		b.submitPart(part)
+		off, writes, bytes = off+n, writes+1, bytes+n
 	}
 	return all.wait()
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/opencurve/curve-nbd/internal/copier"
+	"github.com/opencurve/curve-nbd/internal/curvefit"
 )
 
 // Source is an image that is read.
@@ -30,6 +31,9 @@ type Sink interface {
 type Options struct {
 	// Blank says that the Sink reads as zeros before the copy: zeros are left out.
 	Blank bool
+	// Chunks is for a Sink on CurveBS in which zeros last only where they were written. It gets whole chunks, with their
+	// zeros, since a smaller first write would cost a whole chunk too. Blank then leaves out only the source's holes.
+	Chunks bool
 	// Progress, if not nil, is called with how many more bytes of the image are done, from
 	// several goroutines at once.
 	Progress func(bytes int64)
@@ -48,14 +52,36 @@ const (
 
 // Copy copies all of src to the beginning of dst.
 func Copy(ctx context.Context, dst Sink, src Source, o Options) error {
-	_, err := o.copyTo(ctx, dst, jobOf(src, workers))
+	unit := int64(pageSize)
+	if o.Chunks {
+		unit = curvefit.Chunk
+	}
+	_, err := o.copyTo(ctx, dst, jobOf(src, workers, unit))
 	return err
+}
+
+// piece is what a worker reads and writes at a time.
+func (o Options) piece() int64 {
+	if o.Chunks {
+		return curvefit.Chunk
+	}
+	return pieceSize
 }
 
 // copyTo completes a job with its sink, runs it, and returns how many bytes it has copied.
 func (o Options) copyTo(ctx context.Context, dst Sink, job copier.Job) (int64, error) {
-	if job.Piece, job.Write, job.Done = pieceSize, dst.WriteAt, o.Progress; !o.Blank {
-		job.Zero = dst.ZeroAt
+	job.Piece, job.Write, job.Zero, job.Done = o.piece(), dst.WriteAt, dst.ZeroAt, o.Progress
+	if o.Chunks {
+		job.Thick, job.Depth = true, curvefit.ChunksAtOnce
+		job.Zero = func(ctx context.Context, off, length int64) (err error) {
+			for end := off + length; off < end && err == nil; off += curvefit.Chunk {
+				err = dst.ZeroAt(ctx, off, min(end-off, curvefit.Chunk))
+			}
+			return err
+		}
+	}
+	if o.Blank {
+		job.Zero = nil
 	}
 	end, err := job.Run(ctx)
 	if err == nil {
@@ -64,16 +90,16 @@ func (o Options) copyTo(ctx context.Context, dst Sink, job copier.Job) (int64, e
 	return end.Next, err
 }
 
-// jobOf returns a job that reads src. Its extents end at pages, so only whole pages count as known zeros.
-func jobOf(src Source, depth int) copier.Job {
+// jobOf returns a job that reads src. Its extents end at units, so only whole units count as known zeros.
+func jobOf(src Source, depth int, unit int64) copier.Job {
 	return copier.Job{End: src.Size(), Depth: depth, Read: copier.Buffered(src.ReadAt), List: func(ctx context.Context, off, left int64) ([]copier.Extent, error) {
 		length, zeros, err := src.Extent(ctx, off)
 		switch {
 		case zeros && length >= left:
 			return []copier.Extent{{Length: left, Kind: copier.Zeros}}, err
-		case zeros && length >= pageSize:
-			return []copier.Extent{{Length: length / pageSize * pageSize, Kind: copier.Zeros}}, err
+		case zeros && length >= unit:
+			return []copier.Extent{{Length: length / unit * unit, Kind: copier.Zeros}}, err
 		}
-		return []copier.Extent{{Length: (min(length, left) + pageSize - 1) / pageSize * pageSize}}, err
+		return []copier.Extent{{Length: (min(length, left) + unit - 1) / unit * unit}}, err
 	}}
 }

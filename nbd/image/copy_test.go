@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"syscall"
 	"testing"
@@ -153,7 +154,7 @@ func TestEveryByteIsPlannedOnceAndPiecesStartAtPages(t *testing.T) {
 		for i, n := range rapid.SliceOfN(rapid.IntRange(1, 3*pageSize), 1, 20).Draw(t, "extents") {
 			p = append(p, bytes.Repeat([]byte{byte(1 - i%2)}, n)...)
 		}
-		job, at := jobOf(p, 1), int64(0)
+		job, at := jobOf(p, 1, pageSize), int64(0)
 		next := func(off, length int64) error {
 			if off != at || length <= 0 || off%pageSize != 0 {
 				t.Errorf("piece of %d bytes at %d, expected at %d", length, off, at)
@@ -208,5 +209,53 @@ func TestFirstErrorEndsTheCopy(t *testing.T) {
 	cancel(errFull)
 	if err := Copy(ctx, dst, src, Options{}); !errors.Is(err, errFull) {
 		t.Errorf("cancelled: %v", err)
+	}
+}
+
+// callList is a Sink that notes the range of each call.
+type callList struct {
+	mu    sync.Mutex
+	calls [][2]int64
+}
+
+func (l *callList) WriteAt(ctx context.Context, p []byte, off int64) error {
+	return l.ZeroAt(ctx, off, int64(len(p)))
+}
+
+func (l *callList) ZeroAt(_ context.Context, off, length int64) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.calls = append(l.calls, [2]int64{off, length})
+	return nil
+}
+
+func (*callList) Flush(context.Context) error { return nil }
+
+// oneBlock is a Source with data only in its second block.
+type oneBlock int64
+
+func (s oneBlock) Size() int64                               { return int64(s) }
+func (oneBlock) ReadAt(context.Context, []byte, int64) error { return nil }
+
+func (s oneBlock) Extent(_ context.Context, off int64) (int64, bool, error) {
+	if off <= 4096 {
+		return 4096, off == 0, nil
+	}
+	return s.Size() - off, true, nil
+}
+
+func TestChunksAreSentWholeWithTheirZeros(t *testing.T) {
+	const chunk, size = 16 << 20, 48<<20 + 512
+	var fromSource, fromStream callList
+	o := Options{Chunks: true}
+	_, err := FromStream(t.Context(), &fromStream, bytes.NewReader(make([]byte, size)), o, nil)
+	if err = errors.Join(err, Copy(t.Context(), &fromSource, oneBlock(size), o)); err != nil {
+		t.Fatal(err)
+	}
+	for _, got := range [][][2]int64{fromSource.calls, fromStream.calls} {
+		slices.SortFunc(got, func(a, b [2]int64) int { return int(a[0] - b[0]) })
+		if !slices.Equal(got, [][2]int64{{0, chunk}, {chunk, chunk}, {2 * chunk, chunk}, {3 * chunk, 512}}) {
+			t.Errorf("the calls are %v", got)
+		}
 	}
 }

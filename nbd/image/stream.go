@@ -12,14 +12,15 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// growPieces is how much is read ahead of a Sink that has to grow first.
-const growPieces = 16
+// growAhead is how much is read ahead of a Sink that has to grow first.
+const growAhead = 16 << 20
 
 // FromStream copies r, up to its end, to the beginning of dst, and returns how many bytes
 // that were. If grow is not nil, it is called with the size that dst needs, before that is
 // written.
 func FromStream(ctx context.Context, dst Sink, r io.Reader, o Options, grow func(ctx context.Context, size int64) error) (size int64, err error) {
 	in := &inStream{r: r, grow: grow}
+	in.buffers.New = func() any { return new(make([]byte, o.piece())) }
 	return o.copyTo(ctx, dst, copier.Job{End: copier.Unknown, Depth: workers, List: in.list, Read: in.read})
 }
 
@@ -29,17 +30,16 @@ type inStream struct {
 	grow  func(context.Context, int64) error
 	ended bool
 	// listed has the buffers of the pieces that are not written yet, by offset.
-	listed sync.Map
+	listed  sync.Map
+	buffers sync.Pool
 }
-
-var streamBuffers = sync.Pool{New: func() any { return new([pieceSize]byte) }}
 
 func (s *inStream) list(ctx context.Context, off, _ int64) (_ []copier.Extent, err error) {
 	end := off
-	for i := 0; !s.ended && (i == 0 || s.grow != nil && i < growPieces); i++ {
-		buf, n := streamBuffers.Get().(*[pieceSize]byte), 0
-		for n < pieceSize && !s.ended {
-			more, err := s.r.Read(buf[n:])
+	for !s.ended && (end == off || s.grow != nil && end-off < growAhead) {
+		buf, n := s.buffers.Get().(*[]byte), 0
+		for n < len(*buf) && !s.ended {
+			more, err := s.r.Read((*buf)[n:])
 			// io.ReadFull would hide the io.ErrUnexpectedEOF of a stream that was cut short.
 			if n, s.ended = n+more, errors.Is(err, io.EOF); !s.ended && cmp.Or(err, ctx.Err()) != nil {
 				return nil, cmp.Or(err, context.Cause(ctx))
@@ -61,9 +61,9 @@ func (s *inStream) list(ctx context.Context, off, _ int64) (_ []copier.Extent, e
 
 func (s *inStream) read(_ context.Context, off, length int64, use copier.Use) ([]copier.Range, error) {
 	buf, _ := s.listed.LoadAndDelete(off)
-	err := use(buf.(*[pieceSize]byte)[:length], off)
+	err := use((*buf.(*[]byte))[:length], off)
 	if err == nil {
-		streamBuffers.Put(buf)
+		s.buffers.Put(buf)
 	}
 	return nil, err
 }
@@ -73,7 +73,7 @@ const readAhead = 8
 
 // ToStream writes all of src to w, zeros too.
 func ToStream(ctx context.Context, w io.Writer, src Source, o Options) error {
-	out, job := &outStream{w: w, progress: o.Progress, zeros: make([]byte, pieceSize)}, jobOf(src, readAhead)
+	out, job := &outStream{w: w, progress: o.Progress, zeros: make([]byte, pieceSize)}, jobOf(src, readAhead, pageSize)
 	job.Piece, job.Thick, job.Write, job.Zero = pieceSize, true, out.write, out.zero
 	_, err := job.Run(ctx)
 	return err

@@ -73,6 +73,41 @@ func TestCurveBSImportKeepsItsHolesWhenEachChunkIsWritten(t *testing.T) {
 	}
 }
 
+var _ = tier.Add(TestCurveBSOverwriteAndCopyStayThin, tier.Quick)
+
+func TestCurveBSOverwriteAndCopyStayThin(t *testing.T) {
+	t.Parallel()
+	const chunk = 16 << 20
+	u := deployedCurveUser(t)
+	g, v := u.serve(), u.name+"/v"
+	if !mustJSON[api.Status](g, "status").CurveBS.DirtyHoles {
+		t.Skip("this release needs no zeros to be written")
+	}
+	g.must("volume", "create", v, "--size", "10G")
+	conn := g.open(v)
+	must(t, conn.Write(t.Context(), []byte("old"), 4*chunk, 0))
+	must(t, conn.Disconnect(t.Context()))
+	g.must("volume", "import", "--overwrite", writeImage(t, chunk+4096, stretch{512, 5000}), v)
+	g.must("volume", "copy", v, v+"2")
+	for _, name := range []string{v, v + "2"} {
+		conn, got := g.open(name), make([]byte, 3)
+		if err := conn.Read(t.Context(), got, 4*chunk, 0); err != nil || string(got) != "\x00\x00\x00" {
+			t.Errorf("%s has %q beyond the image, %v", name, got, err)
+		}
+		extents, err := conn.BlockStatus(t.Context(), 0, 1<<30, 0)
+		must(t, err)
+		var stored uint64
+		for _, e := range extents {
+			if e.Flags&client.StateHole == 0 {
+				stored += e.Length
+			}
+		}
+		if stored != 3*chunk {
+			t.Errorf("%s has the extents %+v, want the image's two chunks and the old one", name, extents)
+		}
+	}
+}
+
 var _ = tier.Add(TestCurveBSVolumeThatCannotBeServedCostsOnlyItself, tier.Quick)
 
 func TestCurveBSVolumeThatCannotBeServedCostsOnlyItself(t *testing.T) {

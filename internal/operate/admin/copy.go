@@ -127,7 +127,8 @@ func (g Gateway) fillCopy(ctx context.Context, m *moment, earlier []stage, spec 
 	}
 	fill := func(ctx context.Context, f *filling) error {
 		err := g.measured("copy", first.Size(), func(o image.Options) error {
-			o.Blank = !target.GetDirtyHoles()
+			o.Chunks = target.GetDirtyHoles()
+			o.Blank = !o.Chunks || source.GetDirtyHoles() // the holes of such a source promise no zeros either
 			if err := image.Copy(ctx, f.data, first, o); err != nil {
 				return err
 			}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/text/usage"
 	"github.com/opencurve/curve-nbd/nbd/image"
@@ -59,7 +60,11 @@ func Import(ctx context.Context, g Gateway, o ImportOptions) (v backend.VolumeIn
 	if img.Size() == 0 { // most likely what should have made it has failed
 		return v, fmt.Errorf("%w: the image is empty", backend.ErrInvalid)
 	}
-	in := importing{g, o, img}
+	curveBS, err := Call(ctx, g, CurveBSOf)
+	if err != nil {
+		return v, err
+	}
+	in := importing{g, o, img, curveBS}
 	if o.Overwrite {
 		return in.overwrite(ctx, v.Name)
 	}
@@ -83,14 +88,12 @@ type importing struct {
 	Gateway
 	ImportOptions
 	img *image.Image
+	// curveBS is nil on other backends.
+	curveBS *controlpb.CurveBS
 }
 
 func (in importing) create(ctx context.Context, spec backend.VolumeSpec) (v backend.VolumeInfo, err error) {
-	curveBS, err := Call(ctx, in.Gateway, CurveBSOf)
-	if err != nil {
-		return v, err
-	}
-	size, roundsUp := in.img.MinSize(), curveBS != nil && spec.Size == 0
+	size, roundsUp := in.img.MinSize(), in.curveBS != nil && spec.Size == 0
 	if spec.Size == 0 {
 		spec.Size = size
 	} else if err := room(spec.Size)(ctx, size); err != nil {
@@ -108,16 +111,16 @@ func (in importing) create(ctx context.Context, spec backend.VolumeSpec) (v back
 		if !grows {
 			grow = room(spec.Size)
 		}
-		if size, err = in.copy(ctx, f.data, !curveBS.GetDirtyHoles(), grow); err != nil {
+		if size, err = in.copy(ctx, f.data, true, grow); err != nil {
 			return err
 		}
-		return f.zeroLastChunks(ctx, curveBS, size)
+		return f.zeroLastChunks(ctx, in.curveBS, size)
 	})
 	if err != nil {
 		return v, err
 	}
 	if in.noteBlockSize(v, in.Volume.Geometry.BlockSize); roundsUp {
-		in.noteLarger(curveBS, v, size)
+		in.noteLarger(in.curveBS, v, size)
 	}
 	return v, nil
 }
@@ -134,7 +137,8 @@ func room(volume int64) func(context.Context, int64) error {
 
 func (in importing) copy(ctx context.Context, dst *image.Export, blank bool, grow func(context.Context, int64) error) (size int64, err error) {
 	err = in.measured("import", in.img.Size(), func(o image.Options) error {
-		o.Blank = blank
+		o.Chunks = in.curveBS.GetDirtyHoles()
+		o.Blank = blank && !o.Chunks
 		size, err = in.img.CopyTo(ctx, dst, o, grow)
 		return err
 	})
@@ -191,7 +195,7 @@ func (in importing) writeOver(ctx context.Context, name string) (touched bool, _
 	}
 	size, err := in.copy(ctx, dst, false, room(dst.Size()))
 	if err == nil {
-		err = dst.ZeroAt(ctx, size, dst.Size()-size)
+		err = in.zeroRest(ctx, dst, size)
 	}
 	if err == nil {
 		err = dst.Flush(ctx)
@@ -201,6 +205,24 @@ func (in importing) writeOver(ctx context.Context, name string) (touched bool, _
 		return true, err
 	}
 	return true, dst.Close(context.WithoutCancel(ctx))
+}
+
+// zeroRest zeroes a volume from an offset on. Where zeroing would fill the holes, it leaves them as a new volume has them.
+func (in importing) zeroRest(ctx context.Context, dst *image.Export, off int64) error {
+	if !in.curveBS.GetDirtyHoles() {
+		return dst.ZeroAt(ctx, off, dst.Size()-off)
+	}
+	for off < dst.Size() {
+		length, hole, err := dst.Extent(ctx, off)
+		if err == nil && !hole {
+			err = dst.ZeroAt(ctx, off, length)
+		}
+		if err != nil {
+			return err
+		}
+		off += length
+	}
+	return nil
 }
 
 // PresentName returns the name under which an interrupted overwrite has left a volume, and otherwise name. It fails only
