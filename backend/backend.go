@@ -108,6 +108,8 @@ type VolumeInfo struct {
 	// Mirror is the id of the mirror to which it belongs, or "". Shown names the snapshot that clients get in place of a
 	// VolumeSecondary, once a round is complete.
 	Mirror, Shown string
+	// Bookmark says that a snapshot has no data any more. See Bookmarks.
+	Bookmark bool
 }
 
 // OpenMode says whether an open may take the volume from another owner. A volume has one owner at a

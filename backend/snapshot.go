@@ -51,6 +51,19 @@ type Snapshots interface {
 	MarkRollback(ctx context.Context, id VolumeID, epoch Epoch, underWay bool) error
 }
 
+// Bookmarks is Snapshots in a store that keeps the data of only one snapshot of a volume, and so neither clones nor rolls back.
+// A transfer that has read a snapshot makes it a bookmark, which Layers.Changes still takes as its older side.
+type Bookmarks interface {
+	Snapshots
+	// MakeBookmark gives up the data of a snapshot. It may be repeated. ErrBusy while the snapshot is open.
+	MakeBookmark(ctx context.Context, name string) error
+	// IsSnapshot says whether a name was that of a snapshot at the last call, as the name of a volume may have an '@' too.
+	IsSnapshot(name string) bool
+}
+
+// ErrBookmark refuses to read a bookmark.
+var ErrBookmark = fmt.Errorf("%w: it has no data, and only tells the next backup or round of a mirror what has changed: restore the backup instead", ErrNotSupported)
+
 // Layers is Chunks that knows what has changed since a snapshot.
 type Layers interface {
 	// Changes returns extents that cover a chunk. In the holes, view shows what the snapshot of the version

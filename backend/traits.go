@@ -17,13 +17,15 @@ type Traits struct {
 	Surveyor  Surveyor
 	Reach     Reach
 	Snapshots Snapshots
+	Bookmarks Bookmarks
+	Unlocker  Unlocker
 	Clones    Clones
 	Kept      KeptSources
 	Resumer   Resumer
 	Recoverer Recoverer
 	Searcher  Searcher
 	Pools     Pools
-	// SnapshotServer comes from a method of Meta with the same name. It takes the place of Snapshots and Clones.
+	// SnapshotServer comes from a method of Meta with the same name. It takes the place of Clones, and makes the snapshots that users keep.
 	SnapshotServer SnapshotServer
 }
 
@@ -39,8 +41,8 @@ type Lacks struct {
 	// Meta.Segment can tell that a segment is a hole, also to the owner. Opening a volume may fence such a
 	// program, so a gateway opens none for clients that only look or read.
 	OtherWriters bool
-	// DirtyHoles: a chunk that does not exist reads as zeros, but after the first write to it, its other
-	// blocks may have any contents. So zeros last only where they were written.
+	// DirtyHoles: a chunk that does not exist reads as zeros, but if one of the OtherWriters creates it, its other
+	// blocks may have any contents. So zeros last with every writer only where they were written.
 	DirtyHoles bool
 	// AppliesRepeats: a change that is sent again is applied again, so each repetition adds to the load of a slow
 	// server. Operations therefore stay with a leader for much longer before they are repeated, and the backend itself
@@ -64,6 +66,12 @@ type Reach interface {
 	Unreached(ctx context.Context) []Stall
 }
 
+// Unlocker is a Meta whose opens lock the OtherWriters out until they are closed.
+type Unlocker interface {
+	// Unlock ends the open of a gateway that has died, and says whether there was one. ErrBusy if the gateway runs.
+	Unlock(ctx context.Context, name string) (bool, error)
+}
+
 // Recoverer is a Meta that can recover a volume for a caller who may not list the recycle bin.
 type Recoverer interface {
 	// RecoverNamed is Meta.RecoverVolume for the newest volume that was removed under name.
@@ -81,6 +89,8 @@ func TraitsOf(meta Meta, chunks Chunks) (t Traits) {
 	t.Surveyor, _ = chunks.(Surveyor)
 	t.Reach, _ = chunks.(Reach)
 	t.Snapshots, _ = meta.(Snapshots)
+	t.Bookmarks, _ = meta.(Bookmarks)
+	t.Unlocker, _ = meta.(Unlocker)
 	t.Clones, _ = meta.(Clones)
 	t.Kept, _ = meta.(KeptSources)
 	t.Resumer, _ = meta.(Resumer)

@@ -55,6 +55,9 @@ func (g *Gateway) attachUnlessOutdated(ctx context.Context, r attach.Request) (*
 	if err != nil {
 		return nil, err
 	}
+	if v.Bookmark {
+		return nil, fmt.Errorf("snapshot %q: %w", v.Name, backend.ErrBookmark)
+	}
 	of, _ := v.ID.Split()
 	if r.Granted != 0 && r.Granted != v.ID && r.Granted != of {
 		return nil, replacedError(v.Name)

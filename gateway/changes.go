@@ -15,7 +15,7 @@ func (g *Gateway) Baseline(ctx context.Context, snapshot string) (*volume.Baseli
 	if _, err := g.snapshots(); err != nil {
 		return nil, err
 	}
-	if !g.isSnapshot(snapshot) {
+	if _, _, is := backend.SplitSnapshot(snapshot); !is {
 		return nil, fmt.Errorf("%w: write VOLUME@SNAPSHOT", backend.ErrInvalid)
 	}
 	return volume.NewBaseline(ctx, g.meta, snapshot)

@@ -232,6 +232,14 @@ func (g *Gateway) Disconnect(ctx context.Context, volume, who string) ([]Client,
 	return g.clients.view(cut), nil
 }
 
+// Free ends the open of a gateway that has died, where that keeps Curve's own client out. It says whether there was one.
+func (g *Gateway) Free(ctx context.Context, volume string) (bool, error) {
+	if g.traits.Unlocker == nil || g.traits.NoEpochs || g.opts.ReadOnly || g.isSnapshot(volume) {
+		return false, nil
+	}
+	return g.traits.Unlocker.Unlock(ctx, volume)
+}
+
 // awaitLeft waits until clients that were cut off have released their volume.
 func (all *clients) awaitLeft(ctx context.Context, cut []*client) error {
 	for _, c := range cut {

@@ -109,6 +109,8 @@ func (g *Gateway) withRollback(ctx context.Context, name string, do func(rollbac
 	switch {
 	case err != nil:
 		return err
+	case g.traits.Bookmarks != nil:
+		return g.lacks("be rolled back")
 	case !g.isSnapshot(name):
 		return fmt.Errorf("%w: write VOLUME@SNAPSHOT", backend.ErrInvalid)
 	case g.opts.ReadOnly || g.readOnly():

@@ -20,6 +20,8 @@ func (g *Gateway) shown(ctx context.Context, name string) (backend.VolumeInfo, e
 		v, err := g.meta.Volume(ctx, name)
 		if err != nil || v.State != backend.VolumeSecondary {
 			return v, err
+		} else if g.traits.Bookmarks != nil {
+			return v, fmt.Errorf("%w: %q was handed over to the other site of its mirror: use it there, or end the mirror here with `volume mirror rm`", backend.ErrBusy, v.Name)
 		} else if v.Shown == last {
 			return v, fmt.Errorf("%w: %q is the secondary of a mirror, and has no complete round: see `volume mirror list`", backend.ErrBusy, v.Name)
 		} else if s, err := g.meta.Volume(ctx, v.Shown); !errors.Is(err, backend.ErrNotFound) {

@@ -1,30 +1,29 @@
 package gateway
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
 
 // Snapshots are exports too, under the name VOLUME@SNAPSHOT, and read-only.
 
-// isSnapshot says whether a name is that of a snapshot. Without snapshots, '@' is a character like any other.
+// isSnapshot says whether a name is that of a snapshot. On CurveBS and without snapshots, a volume may have an '@' too.
 func (g *Gateway) isSnapshot(name string) bool {
+	if g.traits.Bookmarks != nil {
+		return g.traits.Bookmarks.IsSnapshot(name)
+	}
 	_, _, is := backend.SplitSnapshot(name)
 	return is && g.traits.Snapshots != nil
 }
 
 // snapshots returns what keeps the snapshots. backend.ErrNotSupported.
 func (g *Gateway) snapshots() (backend.Snapshots, error) {
-	if meta := g.traits.Snapshots; meta != nil {
-		return meta, nil
-	}
-	if g.traits.SnapshotServer != nil {
-		return nil, g.lacks("have snapshots that can be read or compared")
-	}
-	return nil, g.lacks("have snapshots")
+	return g.traits.Snapshots, g.CheckSnapshots("have snapshots")
 }
 
 // CheckSnapshots returns backend.ErrNotSupported if the volumes cannot have snapshots, and so cannot do
@@ -36,13 +35,18 @@ func (g *Gateway) CheckSnapshots(toDo string) error {
 	return g.lacks(toDo)
 }
 
+// CheckKeptSnapshots is CheckSnapshots for what needs several snapshots of a volume, such as "be rolled back".
+func (g *Gateway) CheckKeptSnapshots(toDo string) error {
+	if g.traits.Bookmarks != nil && g.traits.SnapshotServer == nil {
+		return g.lacks(toDo)
+	}
+	return g.CheckSnapshots(toDo)
+}
+
 func (g *Gateway) lacks(toDo string) error {
-	if g.opts.CurveBS != nil {
-		offer := "`volume snapshot create` and `volume clone` work, and so do"
-		if g.traits.SnapshotServer == nil {
-			offer = "snapshots and clones need a gateway with --curve-snapshot-server that is not read-only; or use"
-		}
-		return fmt.Errorf("%w: volumes on CurveBS cannot %s here: %s `volume copy`, `export` and `import`", backend.ErrNotSupported, toDo, offer)
+	if g.traits.Bookmarks != nil {
+		return fmt.Errorf("%w: volumes on CurveBS can %s only by Curve's snapshot server, through a gateway with --curve-snapshot-server that is not read-only; "+
+			"or use `backup create` and `volume copy`", backend.ErrNotSupported, toDo)
 	}
 	return fmt.Errorf("%w: the volumes of this gateway cannot %s", backend.ErrNotSupported, toDo)
 }
@@ -51,7 +55,7 @@ func (g *Gateway) lacks(toDo string) error {
 // be in use, but not in a rollback.
 func (g *Gateway) CreateSnapshots(ctx context.Context, names []string) ([]backend.VolumeInfo, error) {
 	meta, err := g.snapshots()
-	if err != nil {
+	if err = cmp.Or(err, g.checkNotReadOnly()); err != nil {
 		return nil, err
 	}
 	for _, name := range names {
@@ -68,9 +72,18 @@ func (g *Gateway) CreateSnapshots(ctx context.Context, names []string) ([]backen
 
 // Snapshots lists the snapshots of a volume, oldest first; "" for those of all volumes.
 func (g *Gateway) Snapshots(ctx context.Context, volume string) ([]backend.VolumeInfo, error) {
-	if server := g.traits.SnapshotServer; server != nil {
-		return server.Snapshots(ctx, volume)
+	own, err := g.History(ctx, volume)
+	if g.traits.SnapshotServer == nil || err != nil && !errors.Is(err, backend.ErrNotFound) { // the server's snapshots outlive their volume
+		return own, err
 	}
+	all, err := g.traits.SnapshotServer.Snapshots(ctx, volume)
+	all = append(all, own...)
+	slices.SortStableFunc(all, func(a, b backend.VolumeInfo) int { return a.CreatedAt.Compare(b.CreatedAt) })
+	return all, err
+}
+
+// History is Snapshots without those of a backend.SnapshotServer, which can be neither read nor compared.
+func (g *Gateway) History(ctx context.Context, volume string) ([]backend.VolumeInfo, error) {
 	meta, err := g.snapshots()
 	if err != nil {
 		return nil, err
@@ -78,19 +91,28 @@ func (g *Gateway) Snapshots(ctx context.Context, volume string) ([]backend.Volum
 	return meta.ListSnapshots(ctx, volume)
 }
 
+// ReleaseSnapshot says that a transfer has read a snapshot, and needs it only to find later changes.
+func (g *Gateway) ReleaseSnapshot(ctx context.Context, name string) error {
+	if g.traits.Bookmarks == nil {
+		return nil
+	}
+	g.stats.forget(name)
+	return g.traits.Bookmarks.MakeBookmark(ctx, name)
+}
+
 // RemoveSnapshot removes a snapshot. ErrBusy while a client has it open.
 func (g *Gateway) RemoveSnapshot(ctx context.Context, name string) (backend.VolumeInfo, error) {
 	if err := g.checkNotReadOnly(); err != nil {
 		return backend.VolumeInfo{}, err
-	}
-	if server := g.traits.SnapshotServer; server != nil {
-		return server.RemoveSnapshot(ctx, name)
 	}
 	meta, err := g.snapshots()
 	if err != nil {
 		return backend.VolumeInfo{}, err
 	}
 	info, err := meta.RemoveSnapshot(ctx, name)
+	if server := g.traits.SnapshotServer; server != nil && errors.Is(err, backend.ErrNotFound) {
+		return server.RemoveSnapshot(ctx, name)
+	}
 	if errors.Is(err, backend.ErrBusy) {
 		return info, g.openHere(info.Name, err)
 	}

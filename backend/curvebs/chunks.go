@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/brpc"
@@ -20,6 +21,8 @@ type chunks struct {
 	*Cluster
 	leaders
 	readIndexes sync.Map // a *readIndex for each backend.CopysetID
+	// filling has a unit for each fill in flight.
+	filling *semaphore.Weighted
 
 	inFlightMu sync.Mutex             // guards inFlight
 	inFlight   map[*backend.Op]func() // cancels
@@ -88,6 +91,9 @@ func (c *chunks) serve(ctx context.Context, op *backend.Op) error {
 	if leader == nil {
 		return fmt.Errorf("%w: the MDS has not named %v", backend.ErrNoCopyset, op.Server)
 	}
+	if _, sn := op.Volume.Split(); sn != 0 {
+		return c.serveSnapshot(ctx, leader, op)
+	}
 	if op.Kind == backend.OpRead && op.Len > 0 {
 		return c.read(ctx, leader, op)
 	}
@@ -137,25 +143,35 @@ func (c *chunks) write(ctx context.Context, s *session, leader *server, op *back
 	if block := s.file.geometry.BlockSize; (op.Off|op.Len)%block != 0 {
 		return fmt.Errorf("%w: a write of %d bytes at %d is not whole blocks of %d", backend.ErrInvalid, op.Len, op.Off, block)
 	}
-	r := request(curvepb.OpWrite, s.file, op.Chunk, op.Off, op.Len)
-	w := written{op.Chunk.ID, op.Off, op.Off + op.Len, op.Seq}
+	if c.mayFill(s.file, op.Chunk) {
+		return c.writeFirst(ctx, s, leader, op)
+	}
+	return c.send(ctx, s, leader, op.Chunk, op.Off, op.Data, op.Seq)
+}
+
+// send writes whole blocks. seq is the same each time that they are sent.
+func (c *chunks) send(ctx context.Context, s *session, leader *server, chunk backend.ChunkRef, off int64, data []byte, seq uint64) error {
+	r := request(curvepb.OpWrite, s.file, chunk, off, int64(len(data)))
+	w := written{chunk.ID, off, off + int64(len(data)), seq}
 	for {
 		conn, epoch, err := s.fence.admit(ctx, leader, w)
 		if err != nil {
 			return callError(leader, err)
 		}
-		sn, valid := s.lease.current()
+		sn, valid := s.lease.begin()
 		if !valid {
-			if err := s.awaitLease(ctx, c.topology.peers(op.Chunk.Copyset).servers); err != nil {
+			if err := s.awaitLease(ctx, c.topology.peers(chunk.Copyset).servers); err != nil {
 				return err
 			}
 			continue
 		}
-		r.Sn, r.FileId, r.Epoch = &sn, new(uint64(op.Volume)), s.fence.wire(epoch)
+		r.Sn, r.FileId, r.Epoch = &sn, new(uint64(s.file.id)), s.fence.wire(epoch)
 		var answer curvepb.ChunkResponse
 		sent := time.Now()
-		call := &brpc.Call{Method: curvepb.WriteChunk, Request: r, Response: &answer, Payload: op.Data}
-		if err := conn.Do(ctx, call); err != nil {
+		call := &brpc.Call{Method: curvepb.WriteChunk, Request: r, Response: &answer, Payload: data}
+		err = conn.Do(ctx, call)
+		s.lease.end(sn)
+		if err != nil {
 			if _, answered := errors.AsType[*brpc.RemoteError](err); !answered && !errors.Is(err, brpc.ErrNotSent) {
 				s.fence.doubt(leader, w, epoch, conn, call)
 			}
@@ -163,7 +179,7 @@ func (c *chunks) write(ctx context.Context, s *session, leader *server, op *back
 		}
 		switch status := answer.GetStatus(); status {
 		case curvepb.OK:
-			c.readIndexOf(op.Chunk.Copyset).note(leader, r, &answer, sent)
+			c.readIndexOf(chunk.Copyset).note(leader, r, &answer, sent)
 			return nil
 		case curvepb.Redirected: // a leader that steps down gives this answer for writes that are in its log
 			return fmt.Errorf("%w: %v does not lead", backend.ErrOutcomeUnknown, leader)
@@ -180,7 +196,7 @@ func (c *chunks) write(ctx context.Context, s *session, leader *server, op *back
 }
 
 // claim returns once no earlier open can change a copyset. A chunkserver checks the epoch when a write arrives,
-// so a write that has passed may still be in its log. Reading a snapshot goes through the log, behind it.
+// so a write that has passed may still be in its log.
 func (c *chunks) claim(ctx context.Context, s *session, leader *server, chunk backend.ChunkRef) error {
 	if _, _, err := s.fence.admit(ctx, leader, written{}); err != nil {
 		return callError(leader, err)
@@ -188,10 +204,38 @@ func (c *chunks) claim(ctx context.Context, s *session, leader *server, chunk ba
 	if err := s.fence.prove(ctx, c.topology.peers(chunk.Copyset).servers); err != nil {
 		return err
 	}
+	return c.barrier(ctx, leader, chunk)
+}
+
+// barrier returns once a server has proved that it leads, and has applied the writes to a chunk that are in its log.
+// Unlike other reads, that of a snapshot goes through the log and to the thread that writes the chunk.
+func (c *chunks) barrier(ctx context.Context, leader *server, chunk backend.ChunkRef) error {
 	r := request(curvepb.OpReadSnapshot, nil, chunk, 0, defaultBlockSize)
 	r.Sn = new(uint64(0)) // no snapshot has it
 	_, err := c.probe(ctx, leader, chunk.Copyset, curvepb.ReadSnapshot, r)
 	return err
+}
+
+// snsAt returns the sn of a chunk and that of its copy for a snapshot, or none if it is missing. A leader that was deposed
+// and does not know it answers too.
+func snsAt(ctx context.Context, leader *server, chunk backend.ChunkRef) ([]uint64, error) {
+	var answer curvepb.ChunkInfoResponse
+	r := &curvepb.ChunkInfoRequest{Pool: poolOf(chunk.Copyset), Copyset: numberOf(chunk.Copyset), Chunk: new(curveChunk(chunk.ID))}
+	if _, err := leader.do(ctx, &brpc.Call{Method: curvepb.GetChunkInfo, Request: r, Response: &answer}); err != nil {
+		return nil, callError(leader, err)
+	}
+	if answer.GetStatus() != curvepb.OK {
+		return nil, chunkError(leader, answer.GetStatus())
+	}
+	return answer.Sns, nil
+}
+
+// confirmedSNs is snsAt with all writes that were acknowledged, or that are in the log.
+func (c *chunks) confirmedSNs(ctx context.Context, leader *server, chunk backend.ChunkRef) ([]uint64, error) {
+	if err := c.barrier(ctx, leader, chunk); err != nil {
+		return nil, err
+	}
+	return snsAt(ctx, leader, chunk)
 }
 
 // probe makes a read whose data nobody needs, and says whether it has found its chunk.
@@ -228,6 +272,10 @@ func (c *chunks) Extents(ctx context.Context, id backend.VolumeID, chunk backend
 	f, err := c.files.get(id)
 	if err != nil {
 		return dst, errRemoved
+	}
+	if id != f.id {
+		sn, err := c.snIn(ctx, f, id, chunk)
+		return backend.AppendExtent(dst, length, sn == 0), err
 	}
 	if f.sourceOf(chunk) != nil {
 		return backend.AppendExtent(dst, length, false), nil

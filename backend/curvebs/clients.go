@@ -47,7 +47,7 @@ func (c *Cluster) clientsOf(ctx context.Context, f *file) (all []client, err err
 	for _, listed := range answer.Clients {
 		all = append(all, client{listed.GetIp(), listed.GetPort()})
 	}
-	return all, nil
+	return without(all, guard), nil
 }
 
 // list puts a client into the list of a volume, or keeps it there. It returns what is at the volume's path.

@@ -15,6 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 	"github.com/opencurve/curve-nbd/backend/internal/curvesnap"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
@@ -67,6 +68,12 @@ type Cluster struct {
 	files    *fileTable
 	meta     *meta
 	chunks   *chunks
+	notes    *recordCopy[notes]
+	mirrors  *recordCopy[pairing.Record]
+	// rereading is set while a renewal reads the records.
+	rereading atomic.Bool
+	// tending is set while tendPins has a turn under way.
+	tending atomic.Bool
 	// raised is the function of meta.OnRaise, or nil.
 	raised atomic.Pointer[func(id backend.VolumeID, opened, now backend.Epoch)]
 }
@@ -85,13 +92,15 @@ func Connect(ctx context.Context, o Options) (*Cluster, error) {
 		o.Records = noRecords{}
 	}
 	c := &Cluster{opts: o, log: cmp.Or(o.Log, slog.New(slog.DiscardHandler)), life: newLifetime(), files: newFileTable()}
+	c.notes = newRecordCopy(o.Records, notesPrefix, decodeNotes)
+	c.mirrors = newRecordCopy(o.Records, pairing.Prefix, pairing.Decode)
 	c.mds = newMDSClient(o, c.life, c.log)
 	c.topology = newTopology(c.mds, o.Dial, c.life)
 	c.meta = &meta{Cluster: c, RecordStore: o.Records}
 	if len(o.SnapshotServers) > 0 {
-		c.meta.snapshots = &snapshotServer{meta: c.meta, client: curvesnap.New(o.User, o.Dial), beginning: semaphore.NewWeighted(1)}
+		c.meta.snapshots = &snapshotServer{meta: c.meta, client: curvesnap.New(o.User, o.Dial)}
 	}
-	c.chunks = &chunks{Cluster: c, inFlight: make(map[*backend.Op]func())}
+	c.chunks = &chunks{Cluster: c, inFlight: make(map[*backend.Op]func()), filling: semaphore.NewWeighted(fillsAtOnce)}
 	if err := c.examine(ctx); err != nil {
 		c.life.end()
 		return nil, err

@@ -52,8 +52,13 @@ func (m *meta) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backe
 	return info, nil
 }
 
-// finishVolume gives a new volume its limits, and checks that it has its stripes: releases before 1.2 ignore them.
+// finishVolume gives a new volume an epoch and its limits, and checks that it has its stripes: releases before 1.2 ignore them.
 func (m *meta) finishVolume(ctx context.Context, at string, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
+	if m.release.Has(curvepb.Epochs) { // a client that opens a volume without an epoch can never be fenced
+		if err := m.mds.call(ctx, curvepb.IncreaseEpoch, &curvepb.FileRequest{Path: &at}, new(curvepb.FileResponse)); err != nil {
+			return backend.VolumeInfo{}, err
+		}
+	}
 	switch info, err := m.Volume(ctx, at); {
 	case err == nil && spec.Geometry.Striped() && !info.Geometry.Striped():
 		return info, fmt.Errorf("%w: this release of CurveBS has no stripes: leave them out", backend.ErrNotSupported)

@@ -11,6 +11,9 @@ import (
 // election is how long the test server takes to elect a leader.
 const election = 2 * time.Second
 
+// A new volume has the epoch 1, and each open or raise adds two.
+const firstOpen, perRaise = 3, 2
+
 // ledByFirst returns a disk with one block written, all of whose copysets the first chunkserver leads.
 func ledByFirst(r *rig, options ...option) (*host, disk) {
 	r.fake.Lead(0)
@@ -30,10 +33,9 @@ func (r *rig) epoch() backend.Epoch {
 func TestFailoverTakesAsLongAsTheElection(t *testing.T) {
 	for name, c := range map[string]struct {
 		fail, mend func(*curvetest.Cluster, int)
-		epoch      backend.Epoch
 	}{
-		"killed": {(*curvetest.Cluster).Kill, (*curvetest.Cluster).Restart, 1},
-		"hung":   {(*curvetest.Cluster).Hang, (*curvetest.Cluster).Resume, 2},
+		"killed": {(*curvetest.Cluster).Kill, (*curvetest.Cluster).Restart},
+		"hung":   {(*curvetest.Cluster).Hang, (*curvetest.Cluster).Resume},
 	} {
 		t.Run(name, func(t *testing.T) {
 			simulated(t, curvetest.Options{}, func(r *rig) {
@@ -51,8 +53,8 @@ func TestFailoverTakesAsLongAsTheElection(t *testing.T) {
 				r.fake.Lead(0)
 				d.has(0, 3)
 				d.put(0, 4)
-				if epoch := r.epoch(); epoch != c.epoch {
-					r.Errorf("epoch %d, want %d", epoch, c.epoch)
+				if epoch := r.epoch(); epoch != firstOpen+perRaise {
+					r.Errorf("epoch %d, want that of one raise", epoch)
 				}
 			})
 		})
@@ -74,8 +76,8 @@ func TestSlowClusterGetsEachWriteOnce(t *testing.T) {
 		for _, done := range writes {
 			r.must(<-done)
 		}
-		if entries, epoch := r.fake.LogEntries()-before, r.epoch(); entries != len(writes) || epoch != 1 {
-			r.Errorf("%d writes have made %d log entries, and the epoch has gone from 1 to %d", len(writes), entries, epoch)
+		if entries, epoch := r.fake.LogEntries()-before, r.epoch(); entries != len(writes) || epoch != firstOpen {
+			r.Errorf("%d writes have made %d log entries, and the epoch has risen to %d", len(writes), entries, epoch)
 		}
 	})
 }

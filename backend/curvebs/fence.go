@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -31,27 +33,33 @@ var tellAgain = timing.Backoff{First: 20 * time.Millisecond, Last: 2 * time.Seco
 //     writes until it has answered, has refused a connection, or has confirmed a higher epoch. So long,
 //     later writes of the same blocks wait too, unless that chunkserver is silent (doubt.go).
 //
-// So the epoch in CurveBS may rise while the volume is open. Package volume keeps the epoch of the open.
+// So the epoch in CurveBS may rise while the volume is open. Package volume keeps the epoch of the open. Until the
+// close, the MDS has a higher epoch than the chunkservers (lockout.go).
 type fence struct {
 	id   backend.VolumeID
 	name string
 	// off: the cluster gets no epochs; see Options.Unfenced.
 	off bool
-	// increase makes the MDS raise the epoch, which is from, and returns the new one and all chunkservers.
-	increase func(ctx context.Context, from uint64) (uint64, []*server, error)
-	life     *lifetime
+	// increase gets a new epoch for the writes, above from, and calls setEpoch.
+	increase func(ctx context.Context, from uint64) error
+	// atMDS is the highest epoch of the MDS that this open has made.
+	atMDS atomic.Uint64
+	// exposed says that a chunkserver was found with that epoch, since it was last raised.
+	exposed atomic.Bool
+	life    *lifetime
 	// ctx ends when the volume is lost or opened again. Its cause is the error for all writes.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 	// raising is held while the epoch is raised.
 	raising waits.Mutex
 
-	mu      sync.Mutex // guards all below, and the gates
-	epoch   uint64
-	gates   map[*server]*gate
-	doubts  []*doubt
-	retired bool            // the volume is closed
-	changed waits.Broadcast // wakes when a gate has changed
+	mu       sync.Mutex // guards all below, and the gates
+	epoch    uint64
+	gates    map[*server]*gate
+	doubts   []*doubt
+	retired  bool            // the volume is closed
+	unlocked bool            // and Curve's client may write it
+	changed  waits.Broadcast // wakes when a gate has changed
 }
 
 // gate is what the fence knows of one chunkserver.
@@ -97,26 +105,46 @@ func (f *fence) lose(why string) error {
 	return context.Cause(f.ctx)
 }
 
-// refused is called when a server has a higher epoch than sent. It returns nil if this open has raised it.
+// refused is called when the MDS has a higher epoch than sent. It returns nil if this open has raised it.
 func (f *fence) refused(ctx context.Context, sent uint64) error {
 	if !f.raising.Acquire(ctx) {
 		return fmt.Errorf("%w: %w", backend.ErrUnreachable, context.Cause(ctx))
 	}
 	defer f.raising.Unlock()
-	if f.present() > sent {
+	if f.atMDS.Load() > sent {
 		return nil
 	}
 	return f.lose("another client has raised its epoch")
 }
 
-// retire ends the raising of the epoch when the volume is closed: Curve's client may open it at any moment, and would
-// be fenced. Chunkservers that have missed the present epoch are still told.
-func (f *fence) retire() {
+// retire ends the writes and the raising of the epoch when the volume is closed: Curve's client may open it at any moment,
+// and would be fenced. With unlock, the chunkservers get the epoch of the MDS. Those that do not answer are still told.
+func (f *fence) retire(unlock bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.retired = true
+	f.retired, f.unlocked = true, unlock && !f.off
 	for _, g := range f.gates {
 		g.doubted = 0
+	}
+	f.setEpochLocked(f.epoch, slices.Collect(maps.Keys(f.gates)))
+	f.changed.Wake()
+}
+
+// servers returns the chunkservers that are told the epoch.
+func (f *fence) servers() []*server {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Collect(maps.Keys(f.gates))
+}
+
+// tellReconnected tells the chunkservers whose connections have broken, as they may have restarted.
+func (f *fence) tellReconnected() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for s, g := range f.gates {
+		if !f.off && g.wake == nil && g.conn != nil && g.conn.Broken() {
+			f.tellLocked(s)
+		}
 	}
 }
 
@@ -124,6 +152,16 @@ func (f *fence) retire() {
 func (f *fence) setEpoch(epoch uint64, servers []*server) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	f.setEpochLocked(epoch, servers)
+}
+
+func (f *fence) setEpochLocked(epoch uint64, servers []*server) {
+	if f.unlocked {
+		epoch = f.atMDS.Load()
+	}
+	if epoch == f.epoch {
+		return
+	}
 	f.epoch = epoch
 	for _, s := range servers {
 		f.tellLocked(s)
@@ -159,6 +197,10 @@ func (f *fence) admit(ctx context.Context, s *server, w written) (*brpc.Conn, ui
 			return nil, 0, err
 		}
 		f.mu.Lock()
+		if f.retired {
+			f.mu.Unlock()
+			return nil, 0, fmt.Errorf("%w: volume %q is closed", backend.ErrStaleEpoch, f.name)
+		}
 		g := f.gateLocked(s)
 		open, settled := f.isOpen(g), g.unsettled == 0 && !slices.ContainsFunc(f.doubts, w.follows)
 		conn, epoch, failed, changed := g.conn, f.epoch, g.err, f.changed.Wait()
@@ -250,11 +292,7 @@ func (f *fence) raiseAbove(doubted uint64) error {
 	if from > doubted {
 		return nil
 	}
-	epoch, servers, err := f.increase(f.ctx, from)
-	if err == nil {
-		f.setEpoch(epoch, servers)
-	}
-	return err
+	return f.increase(f.ctx, from)
 }
 
 // tell returns once a chunkserver has confirmed the present epoch. ErrStaleEpoch.
@@ -271,7 +309,7 @@ func (f *fence) tell(ctx context.Context, s *server) (*brpc.Conn, uint64, error)
 		switch {
 		case err != nil:
 		case answer.GetStatus() == curvepb.WrongEpoch:
-			if err = f.refused(ctx, epoch); err == nil {
+			if err = f.outrun(ctx, s, epoch); err == nil && f.present() > epoch {
 				continue
 			}
 		case answer.GetStatus() != curvepb.OK:
@@ -279,6 +317,30 @@ func (f *fence) tell(ctx context.Context, s *server) (*brpc.Conn, uint64, error)
 		}
 		return conn, epoch, err
 	}
+}
+
+// outrun is called when a chunkserver has a higher epoch than sent. It returns nil unless that is of another open. After a
+// restart a chunkserver has the epoch of the MDS, and then gets no write until this open has a higher one. ErrStaleEpoch.
+func (f *fence) outrun(ctx context.Context, s *server, sent uint64) error {
+	ours := f.atMDS.Load()
+	restarted, err := s.accepts(ctx, f.id, ours)
+	if err != nil {
+		return err
+	}
+	if !restarted {
+		if f.present() > sent {
+			return nil
+		}
+		return f.refused(ctx, ours)
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if g := f.gateLocked(s); f.epoch == sent && !f.retired {
+		g.doubted = sent
+		f.exposed.Store(true)
+		f.tellLocked(s)
+	}
+	return nil
 }
 
 // prove returns nil if a quorum of a copyset's peers knows no newer epoch. A new owner has told a quorum too

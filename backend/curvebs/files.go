@@ -64,6 +64,13 @@ type file struct {
 	checked sync.Map
 	// unplaced is why the MDS allocates no segment, if it does not.
 	unplaced refusal
+	fills    fills
+	// views has a *view for the sn of each snapshot that was used.
+	views sync.Map
+	// pinning is held while this client makes, tends or deletes the volume's pin.
+	pinning waits.Mutex
+	// renumbered is when the volume has got an unnamed pin, or nil if it has had a snapshot since.
+	renumbered atomic.Pointer[time.Time]
 }
 
 func (f *file) name() string { return strings.TrimPrefix(*f.path.Load(), "/") }
@@ -93,8 +100,9 @@ func (t *fileTable) note(path string, described *curvepb.File) *file {
 	return f
 }
 
-// get returns a volume that was noted. ErrNotFound.
+// get returns a volume that was noted, also for the id of one of its snapshots. ErrNotFound.
 func (t *fileTable) get(id backend.VolumeID) (*file, error) {
+	id, _ = id.Split()
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	if f := t.byID[id]; f != nil {
@@ -178,7 +186,7 @@ func (c *Cluster) lookUp(ctx context.Context, path string) (*file, *curvepb.File
 		err = errDirectory
 	}
 	if statusOf(err) == curvepb.NotFound && c.meta.snapshots != nil && strings.Contains(path, "@") {
-		err = fmt.Errorf("%w, and its snapshots can be read only through a `volume clone`", err)
+		err = fmt.Errorf("%w, and the snapshots of the snapshot server can be read only through a `volume clone`", err)
 	}
 	if err != nil {
 		return nil, nil, fmt.Errorf("volume %.200q: %w", path[1:], err)
@@ -221,8 +229,11 @@ func (c *Cluster) info(path string, f *curvepb.File) backend.VolumeInfo {
 	if f.GetState() == curvepb.StateLazyClone {
 		info.SourceName = cmp.Or(strings.TrimPrefix(f.GetCloneSource(), "/"), unknownSnapshot)
 	}
-	if c.opts.Limits {
+	if info.QoS = c.notesOf(info.ID).QoS; c.usesClusterLimits() {
 		info.QoS = qosOf(f.GetLimits())
+	}
+	if info.Mirror = c.mirrorOf(info.ID).ID; c.isDemoted(info.ID) {
+		info.State = backend.VolumeSecondary
 	}
 	return info
 }

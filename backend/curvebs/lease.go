@@ -14,6 +14,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 )
 
 const (
@@ -22,6 +23,8 @@ const (
 	// takeOverMargin is how long a takeover waits for writes that had passed the fence. A leader that is cut off
 	// steps down within 2 s.
 	takeOverMargin = 3 * time.Second
+	// leaseMargin is how long a takeover waits beyond the write lease of the former owner, whose clock may be slow.
+	leaseMargin = 500 * time.Millisecond
 	// unlistTimeout bounds the attempt to leave the list of a volume that is not open.
 	unlistTimeout = 2 * time.Second
 )
@@ -37,7 +40,13 @@ func (f *file) lock(ctx context.Context) (unlock func(), err error) {
 // OpenVolume implements backend.Leases. The client enters the volume's list before it looks for others, so
 // that of two that open at the same time, at least one sees the other.
 func (m *meta) OpenVolume(ctx context.Context, name, owner string, mode backend.OpenMode) (backend.Lease, error) {
+	if m.tryReadRecords(ctx); m.IsSnapshot(name) {
+		return m.openSnapshot(ctx, name)
+	}
 	f, _, err := m.lookUpName(ctx, name)
+	if err == nil && m.isDemoted(f.id) && mode != backend.OpenRollback {
+		err = fmt.Errorf("volume %q: %w", f.name(), pairing.ErrSecondary)
+	}
 	if err != nil {
 		return backend.Lease{}, err
 	}
@@ -119,6 +128,15 @@ func (m *meta) open(ctx context.Context, f *file, described *curvepb.File, owner
 	if err != nil {
 		return nil, err
 	}
+	s.mu.Lock()
+	s.outdated = others
+	s.mu.Unlock()
+	if !s.fence.off {
+		if len(others) > 0 || m.notesOf(f.id).Locked != 0 {
+			m.life.start(func() { m.outdateLateWrites(s) })
+		}
+		m.tryEditNotes(ctx, f, func(n *notes) { n.Locked = max(n.Locked, uint64(s.opened)) })
+	}
 	if len(others) == 0 {
 		s.fence.await(ctx, tellPatience)
 	} else if err = m.takeOver(ctx, s, others); err == nil && m.opts.TakenOver != nil {
@@ -130,6 +148,7 @@ func (m *meta) open(ctx context.Context, f *file, described *curvepb.File, owner
 	if err = cmp.Or(context.Cause(s.fence.ctx), err); err != nil {
 		s.close()
 	}
+	s.serving.Store(err == nil)
 	return described, err
 }
 
@@ -153,16 +172,19 @@ func (m *meta) beginSession(ctx context.Context, f *file, owner string, unfenced
 	if err != nil {
 		return nil, nil, err
 	}
-	var answer curvepb.FileResponse
+	var first, answer curvepb.FileResponse
 	var repeated bool
 	asked := time.Now()
 	if unfenced {
 		answer.File, err = m.lookUpAgain(ctx, f)
 	} else { // without ctx: once the epoch is raised, the chunkservers must be told even if the caller has gone
-		repeated, err = m.mds.change(m.life.ctx, curvepb.IncreaseEpoch, &curvepb.FileRequest{Path: f.path.Load()}, &answer)
+		repeated, err = m.mds.change(m.life.ctx, curvepb.IncreaseEpoch, &curvepb.FileRequest{Path: f.path.Load()}, &first)
+		if err == nil {
+			err = m.mds.call(m.life.ctx, curvepb.IncreaseEpoch, &curvepb.FileRequest{Path: f.path.Load()}, &answer)
+		}
 	}
 	switch {
-	case err != nil && (repeated || errors.Is(err, errUnanswered)):
+	case err != nil && (repeated || first.File != nil || errors.Is(err, errUnanswered)):
 		return nil, nil, fmt.Errorf("%w. If the MDS has raised the epoch, the chunkservers now refuse the writes of Curve's own client: %s", err, epochCure)
 	case err != nil:
 		return nil, nil, err
@@ -182,24 +204,41 @@ func (m *meta) beginSession(ctx context.Context, f *file, owner string, unfenced
 		}
 	}
 	s := newSession(m.Cluster, f, owner, epoch, leaseTime, unfenced)
-	if !repeated {
-		s.previous = s.opened - 1
-	}
 	s.unowned.Store(answer.GetFile().GetEpoch())
 	s.lease.extend(answer.GetFile().GetSn(), asked)
-	s.fence.setEpoch(epoch, m.topology.note(answer.Chunkservers))
+	if servers := m.topology.note(answer.Chunkservers); unfenced {
+		s.previous = s.opened - 1
+		s.fence.setEpoch(epoch, servers)
+	} else {
+		before := first.GetFile().GetEpoch() - 1
+		s.firstEpoch = before == 0 && !m.opts.ForceTakeOver
+		switch {
+		case repeated:
+		case epoch != before+2, m.lockoutHasLapsed(m.life.ctx, f, before, servers):
+			s.previous = s.opened - 1 // which counts as the open of another writer
+		default:
+			s.previous = backend.Epoch(before)
+		}
+		s.lockOut(servers)
+	}
 	f.session.Store(s)
 	return s, answer.File, nil
 }
 
 // takeOver returns once the clients that had the volume can no longer write.
 func (m *meta) takeOver(ctx context.Context, s *session, others []client) error {
-	if m.opts.ForceTakeOver {
+	margin := takeOverMargin
+	switch {
+	case m.opts.ForceTakeOver:
 		s.fence.await(ctx, tellPatience)
-	} else if err := m.awaitFence(ctx, s, others); err != nil {
-		return err
+	case slices.ContainsFunc(others, client.isCurves):
+		if err := m.awaitFence(ctx, s, others); err != nil {
+			return err
+		}
+	case s.fence.await(ctx, defaultLeaseTime) != "": // by now, the write lease of a gateway has ended
+		margin = leaseMargin
 	}
-	if err := sleep(ctx, takeOverMargin); err != nil {
+	if err := sleep(ctx, margin); err != nil {
 		return fmt.Errorf("%w: waiting for the last writes of %s: %w", backend.ErrUnreachable, describe(others), err)
 	}
 	m.log.Warn("took the volume over", "volume", s.file.name(), "from", describe(others))
@@ -244,35 +283,57 @@ func (c *Cluster) leave(ctx context.Context, f *file, who client) {
 	}
 }
 
-// CloseVolume implements backend.Leases. Chunkservers that do not know the epoch yet are still told, as they would
-// refuse the writes of Curve's client.
+// CloseVolume implements backend.Leases. It lets Curve's client write again, unless the last renewal was Drained, or
+// a mirror has handed the volume over.
 func (m *meta) CloseVolume(ctx context.Context, id backend.VolumeID, epoch backend.Epoch) error {
+	if _, sn := id.Split(); sn != 0 {
+		return m.closeSnapshot(id)
+	}
 	s, lost := m.sessionOf(id, epoch)
 	if s == nil {
 		return lost
 	}
+	s.awaited.CompareAndSwap(false, m.isDemoted(id))
 	unlock, err := s.file.lock(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
 	s.close()
+	if lost == nil && !s.fence.off && !s.awaited.Load() {
+		s.fence.await(ctx, tellPatience)
+		m.noteUnlocked(ctx, s)
+	}
 	m.leave(ctx, s.file, s.client)
 	return lost
 }
 
+func (m *meta) noteUnlocked(ctx context.Context, s *session) {
+	m.tryEditNotes(ctx, s.file, func(n *notes) {
+		if n.Locked <= s.fence.atMDS.Load() {
+			n.Locked = 0
+		}
+	})
+}
+
 // Renew implements backend.Leases.
 func (m *meta) Renew(ctx context.Context, opens []backend.Open) ([]backend.VolumeUpdate, error) {
+	if m.rereading.CompareAndSwap(false, true) { // the next renewal shows the limits that another gateway has set
+		m.life.start(func() {
+			defer m.rereading.Store(false)
+			m.tryReadRecords(m.life.ctx)
+		})
+	}
 	all := make([]backend.VolumeUpdate, len(opens))
 	var calls errgroup.Group
 	calls.SetLimit(callsAtOnce)
 	for i, open := range opens {
 		calls.Go(func() (err error) {
 			u := backend.VolumeUpdate{Open: i, Volume: backend.VolumeInfo{ID: open.Volume}}
-			if open.Follows {
+			if _, sn := open.Volume.Split(); open.Follows || sn != 0 {
 				err = m.watch(ctx, &u)
 			} else {
-				err = m.renew(ctx, open.Epoch, &u)
+				err = m.renew(ctx, open, &u)
 			}
 			if err == nil {
 				u.Mark = markOf(u)
@@ -292,9 +353,11 @@ func (m *meta) Renew(ctx context.Context, opens []backend.Open) ([]backend.Volum
 }
 
 // renew fills in the update for an owner.
-func (m *meta) renew(ctx context.Context, epoch backend.Epoch, u *backend.VolumeUpdate) error {
+func (m *meta) renew(ctx context.Context, open backend.Open, u *backend.VolumeUpdate) error {
+	epoch := open.Epoch
 	s, err := m.sessionOf(u.Volume.ID, epoch)
 	if err == nil {
+		s.awaited.CompareAndSwap(false, open.Drained)
 		var described *curvepb.File
 		if described, err = s.renew(ctx); err == nil {
 			u.Volume = m.info(*s.file.path.Load(), described)
@@ -318,7 +381,10 @@ func (m *meta) renew(ctx context.Context, epoch backend.Epoch, u *backend.Volume
 // watch fills in the update for a client that does not own the volume. It stays out of the list, so that it
 // keeps no owner out. Its reads need no epoch, so it loses only a volume that is gone.
 func (m *meta) watch(ctx context.Context, u *backend.VolumeUpdate) error {
-	f, err := m.files.get(u.Volume.ID)
+	if _, sn := u.Volume.ID.Split(); sn != 0 {
+		return m.watchSnapshot(u)
+	}
+	f, err := m.fileOf(ctx, u.Volume.ID)
 	var described *curvepb.File
 	if err == nil {
 		described, err = m.lookUpAgain(ctx, f)

@@ -138,7 +138,6 @@ func TestCurvesOwnClientIsRespectedAndReported(t *testing.T) {
 		h.create("v")
 		r.Hold(r.path("v"))
 		r.fails(errOf(r.host("b").Open(r.Context(), r.name("v"))), backend.ErrBusy, "127.0.0.1:9000")
-		r.fails(errOf(h.Open(r.Context(), r.name("v"))), backend.ErrBusy, "cannot be fenced", "--curve-force-take-over")
 		r.Release(r.path("v"))
 		d := h.open("v")
 		r.Hold(r.path("v"))
@@ -196,12 +195,13 @@ func TestVolumeThatIsRemovedBehindItsOwnerIsLost(t *testing.T) {
 	})
 }
 
-func TestTakeOverNeedsEveryChunkserverThatMayRun(t *testing.T) {
+func TestTakeOverFromCurvesClientNeedsEveryChunkserverThatMayRun(t *testing.T) {
 	simulated(t, curvetest.Options{}, func(r *rig) {
 		var wall firewall
 		old := r.host("a", wall.install).newDisk()
 		old.put(0, 1)
 		wall.block(r.MDS...)
+		r.Hold(r.path("v"))
 		r.fake.Hang(2)
 		ctx, cancel := context.WithTimeout(r.Context(), 20*time.Second)
 		defer cancel()
@@ -218,6 +218,7 @@ func TestTakeOverNeedsEveryChunkserverThatMayRun(t *testing.T) {
 		r.fenced(old, d, &wall)
 
 		r.fake.Hang(0)
+		r.Hold(r.path("v"))
 		time.AfterFunc(2*time.Minute, func() { r.fake.Kill(0) }) // it learns the epoch when it starts
 		r.host("c", takingOver).open("v").has(0, 2)
 	})

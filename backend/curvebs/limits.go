@@ -27,16 +27,17 @@ func qosOf(limits *curvepb.Limits) (qos backend.QoS) {
 	return qos
 }
 
+// usesClusterLimits says whether limits are those that the cluster has for its volumes. Otherwise they are in the notes.
+func (c *Cluster) usesClusterLimits() bool {
+	return c.opts.Limits && c.release.Has(curvepb.VolumeLimits)
+}
+
 // checkQoS returns why the limits cannot be set, or nil.
 func (m *meta) checkQoS(qos backend.QoS) error {
-	switch err := m.require(curvepb.VolumeLimits); {
-	case err != nil:
-		return err
-	case !m.opts.Limits:
-		return fmt.Errorf("%w: this gateway ignores the limits of volumes, as Curve's client does by default: start it with --curve-limits",
-			backend.ErrNotSupported)
+	switch {
 	case min(qos.IOPS, qos.IOPSBurst, qos.BPS, qos.BPSBurst) < 0:
 		return fmt.Errorf("%w: a limit is negative: use 0 for no limit", backend.ErrInvalid)
+	case !m.usesClusterLimits():
 	case qos.IOPSBurst != 0 && qos.IOPSBurst < qos.IOPS, qos.BPSBurst != 0 && qos.BPSBurst < qos.BPS:
 		return fmt.Errorf("%w: in CurveBS a burst is at least as much as the limit allows in one second", backend.ErrInvalid)
 	}
@@ -51,6 +52,15 @@ func (m *meta) SetQoS(ctx context.Context, name string, qos backend.QoS) (backen
 	f, _, err := m.lookUpName(ctx, name)
 	if err != nil {
 		return backend.VolumeInfo{}, err
+	}
+	if !m.usesClusterLimits() {
+		if err := m.editNotes(ctx, f, func(n *notes) error {
+			n.QoS = qos
+			return nil
+		}); err != nil {
+			return backend.VolumeInfo{}, fmt.Errorf("set the limits of %q: %w", f.name(), err)
+		}
+		return m.Volume(ctx, name)
 	}
 	for _, l := range []*curvepb.Limit{limitOf(curvepb.LimitIOPS, qos.IOPS, qos.IOPSBurst), limitOf(curvepb.LimitBytes, qos.BPS, qos.BPSBurst)} {
 		if err := m.mds.call(ctx, curvepb.SetLimit, &curvepb.LimitRequest{Path: f.path.Load(), Limit: l}, new(curvepb.StatusResponse)); err != nil {

@@ -42,6 +42,14 @@ func (m *meta) ClusterID(ctx context.Context) (string, error) {
 
 // Volume implements backend.Namespace.
 func (m *meta) Volume(ctx context.Context, name string) (backend.VolumeInfo, error) {
+	m.tryReadRecords(ctx)
+	if m.IsSnapshot(name) {
+		f, s, err := m.lookUpSnapshot(ctx, name)
+		if err != nil {
+			return backend.VolumeInfo{}, err
+		}
+		return s.info(f), nil
+	}
 	f, described, err := m.lookUpName(ctx, name)
 	if err != nil {
 		return backend.VolumeInfo{}, err
@@ -58,6 +66,7 @@ func (m *meta) Volume(ctx context.Context, name string) (backend.VolumeInfo, err
 func (m *meta) Volumes(ctx context.Context, dir string) ([]backend.VolumeInfo, error) {
 	var found []backend.VolumeInfo
 	var err error
+	m.tryReadRecords(ctx)
 	switch dir = strings.Trim(dir, "/"); {
 	case dir != "":
 		if dir, err = pathOf(dir); err == nil {
@@ -178,6 +187,7 @@ func (m *meta) RenameVolume(ctx context.Context, id backend.VolumeID, newName st
 	info, lookUpErr := m.Volume(ctx, to)
 	switch {
 	case lookUpErr == nil && info.ID == id:
+		m.tryEditNotes(ctx, f, func(*notes) {}) // which have its path
 		return info, nil
 	case err == nil:
 		err = fmt.Errorf("%w: it was moved again at once", errors.Join(backend.ErrNotFound, lookUpErr))

@@ -14,18 +14,21 @@ import (
 type chunkRead struct {
 	brpc.Call
 	op     *backend.Op
+	file   *file
 	leader *server
 	// owner: the read belongs to the open that has the volume, and has seen all its writes.
-	owner   bool
-	index   *readIndex
-	sent    time.Time
+	owner bool
+	index *readIndex
+	sent  time.Time
+	// fills is how many fills of the volume had ended when the read began.
+	fills   uint64
 	request *curvepb.ChunkRequest
 	answer  curvepb.ChunkResponse
 }
 
 func (c *chunks) newRead(f *file, leader *server, op *backend.Op) *chunkRead {
 	from, s := op.Off&^(f.geometry.BlockSize-1), f.session.Load()
-	r := &chunkRead{op: op, leader: leader, owner: s.live() && s.opened == op.Epoch && !c.opts.Shared, index: c.readIndexOf(op.Chunk.Copyset), sent: time.Now()}
+	r := &chunkRead{op: op, file: f, fills: f.fills.ended.Load(), leader: leader, owner: s.live() && s.opened == op.Epoch && !c.opts.Shared, index: c.readIndexOf(op.Chunk.Copyset), sent: time.Now()}
 	r.request = request(curvepb.OpRead, f, op.Chunk, from, f.geometry.WholeBlocks(op.Off+op.Len-from))
 	r.request.AppliedIndex = r.index.forRead(leader, r.owner)
 	r.Call = brpc.Call{Method: curvepb.ReadChunk, Request: r.request, Response: &r.answer, Into: op.Data, Skip: int(op.Off - from)}
@@ -49,8 +52,21 @@ func (r *chunkRead) outcome(err error) error {
 	return nil
 }
 
-// needsCheck says whether a reader has found no chunk, and must ask the MDS if its segment is still the same.
-func (r *chunkRead) needsCheck() bool { return r.op.Hole && !r.owner }
+// needsCheck says whether a read that has succeeded may be wrong all the same.
+func (r *chunkRead) needsCheck() bool {
+	if r.op.Hole {
+		return !r.owner
+	}
+	return r.file.fills.overlapped(r.op.Chunk.ID, r.fills)
+}
+
+// check asks the MDS if the segment of a missing chunk is still the same, or repeats a read that has overlapped a fill.
+func (c *chunks) check(ctx context.Context, r *chunkRead) error {
+	if r.op.Hole {
+		return c.checkSegment(ctx, r.file, r.op.Chunk)
+	}
+	return c.readAfterFill(ctx, r.file, r.leader, r.op)
+}
 
 // startRead starts a read whose leader is connected, without a goroutine. It returns false for other operations.
 func (c *chunks) startRead(op *backend.Op) bool {
@@ -59,7 +75,7 @@ func (c *chunks) startRead(op *backend.Op) bool {
 	}
 	leader := c.topology.server(op.Server)
 	f, err := c.files.get(op.Volume)
-	if leader == nil || err != nil {
+	if leader == nil || err != nil || op.Volume != f.id {
 		return false
 	}
 	conn := leader.ready()
@@ -70,7 +86,7 @@ func (c *chunks) startRead(op *backend.Op) bool {
 	c.onCancel(op, func() { conn.Cancel(&r.Call) })
 	conn.Start(&r.Call, func(err error) {
 		if err = r.outcome(err); err == nil && r.needsCheck() {
-			c.goServe(op, func(ctx context.Context) error { return c.checkSegment(ctx, f, op.Chunk) })
+			c.goServe(op, func(ctx context.Context) error { return c.check(ctx, r) })
 		} else {
 			c.complete(op, err)
 		}
@@ -87,7 +103,7 @@ func (c *chunks) read(ctx context.Context, leader *server, op *backend.Op) error
 	r := c.newRead(f, leader, op)
 	_, err = leader.do(ctx, &r.Call)
 	if err = r.outcome(err); err == nil && r.needsCheck() {
-		return c.checkSegment(ctx, f, op.Chunk)
+		return c.check(ctx, r)
 	}
 	return err
 }

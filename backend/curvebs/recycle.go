@@ -19,6 +19,9 @@ var errBinIsRoots = fmt.Errorf("%w: in CurveBS only root may list the recycle bi
 // RemoveVolume implements backend.Namespace.
 func (m *meta) RemoveVolume(ctx context.Context, name string) (backend.VolumeInfo, error) {
 	f, described, err := m.lookUpName(ctx, name)
+	if err == nil {
+		err = m.checkUnpinned(ctx, f)
+	}
 	if err != nil {
 		return backend.VolumeInfo{}, err
 	}
@@ -28,6 +31,7 @@ func (m *meta) RemoveVolume(ctx context.Context, name string) (backend.VolumeInf
 		return backend.VolumeInfo{}, fmt.Errorf("remove volume %q: %w", f.name(), err)
 	}
 	m.files.forget(f.id)
+	m.forgetSnapshots(ctx, f)
 	info := m.info(request.GetPath(), described)
 	info.State, info.RecycledAt = backend.VolumeRecycled, time.Now()
 	return info, nil
@@ -177,5 +181,8 @@ func (m *meta) PurgeVolume(ctx context.Context, id backend.VolumeID) ([]backend.
 	return nil, nil
 }
 
-// PurgeDone implements backend.Namespace. PurgeVolume leaves nothing to do.
-func (m *meta) PurgeDone(context.Context, backend.VolumeID) error { return nil }
+// PurgeDone implements backend.Namespace.
+func (m *meta) PurgeDone(ctx context.Context, id backend.VolumeID) error {
+	m.tryEditNotes(ctx, &file{id: id}, func(n *notes) { *n = notes{} })
+	return nil
+}

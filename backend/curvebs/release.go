@@ -45,7 +45,7 @@ var withoutCall = map[curvepb.Calls]string{
 	curvepb.Epochs: "has no epochs, so nothing could keep a former owner from writing: " +
 		"upgrade it, use the volume read-only, or accept that risk with --curve-unfenced",
 	curvepb.Recovery:     "lets only root bring a volume back: run `volume recover` at a gateway with --curve-user root",
-	curvepb.VolumeLimits: "has no limits for volumes: leave them out, and limit the load at the client",
+	curvepb.VolumeLimits: "has no limits for volumes, so those of `volume set` are kept with the gateway",
 	curvepb.Poolsets:     "has no poolsets: leave --curve-poolset out",
 }
 

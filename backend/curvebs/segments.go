@@ -128,7 +128,7 @@ func (c *Cluster) confirm(ctx context.Context, f *file, segments ...backend.Segm
 	return c.topology.fetchUnknown(ctx, copysets)
 }
 
-// segmentsOf returns a volume and its number of segments.
+// segmentsOf returns a volume, and the number of segments that it or its snapshot has.
 func (m *meta) segmentsOf(ctx context.Context, id backend.VolumeID) (*file, backend.SegmentIndex, error) {
 	f, err := m.files.get(id)
 	if err != nil {
@@ -138,6 +138,10 @@ func (m *meta) segmentsOf(ctx context.Context, id backend.VolumeID) (*file, back
 	if err != nil {
 		return nil, 0, err
 	}
+	_, sn := id.Split()
+	if s := m.notesOf(f.id).at(sn); s != nil {
+		return f, backend.SegmentIndex(s.Size / f.geometry.SegmentSize), nil
+	}
 	return f, segmentCount(f, described), nil
 }
 
@@ -145,10 +149,13 @@ func segmentCount(f *file, described *curvepb.File) backend.SegmentIndex {
 	return backend.SegmentIndex(described.GetLength() / uint64(f.geometry.SegmentSize))
 }
 
-// Segments implements backend.Segments.
+// Segments implements backend.Segments. A snapshot has those that its volume has now.
 func (m *meta) Segments(ctx context.Context, id backend.VolumeID) ([]backend.Segment, error) {
 	f, count, err := m.segmentsOf(ctx, id)
 	if err != nil {
+		return nil, err
+	}
+	if err := m.reallocate(ctx, f, id); err != nil {
 		return nil, err
 	}
 	var allocated curvepb.AllocatedResponse
@@ -196,7 +203,7 @@ func (m *meta) AllocateSegment(ctx context.Context, id backend.VolumeID, epoch b
 		return backend.Segment{}, err
 	}
 	for {
-		present := s.fence.present()
+		present := s.fence.atMDS.Load()
 		segment, err := m.askSegment(ctx, s.file, index, true, s.fence.wire(present))
 		if statusOf(err) == curvepb.OldEpoch {
 			if err = s.fence.refused(ctx, present); err == nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -25,7 +26,7 @@ type session struct {
 	file    *file
 	owner   string
 	client  client
-	// opened is the epoch of the lease. The fence has the present one.
+	// opened is the epoch of the lease, as the MDS had it. The fence has the present one.
 	opened backend.Epoch
 	// previous is the epoch before the open, or 0 if a repeated call may have raised it twice.
 	previous backend.Epoch
@@ -38,20 +39,32 @@ type session struct {
 	unowned atomic.Uint64
 	// listing has an element while the open is being put into the volume's list.
 	listing chan struct{}
+	// firstEpoch says that the volume had no epoch before the open.
+	firstEpoch bool
+	// serving says that the open has succeeded.
+	serving atomic.Bool
+	// awaited says that a writer will return after the close, so Curve's client stays locked out.
+	awaited atomic.Bool
+	// checking is set while checkLockout asks the chunkservers.
+	checking atomic.Bool
 
 	mu      sync.Mutex // guards all below
 	renewed time.Time
 	// others are the other clients in the volume's list, and othersSince when the first was seen.
 	others      []client
 	othersSince time.Time
+	// outdated are the others that had opened the volume before the epoch was last raised.
+	outdated []client
+	// held says that writes wait because one of the others cannot be fenced.
+	held bool
 }
 
 func newSession(c *Cluster, f *file, owner string, epoch uint64, leaseTime time.Duration, unfenced bool) *session {
 	s := &session{cluster: c, file: f, owner: owner, client: c.clientFor(owner), opened: backend.Epoch(epoch), renewed: time.Now()}
 	s.listing = make(chan struct{}, 1)
 	s.lease.duration = leaseTime
-	s.fence = &fence{id: f.id, name: f.name(), off: unfenced, increase: s.increase, life: c.life, epoch: epoch,
-		gates: make(map[*server]*gate)}
+	s.fence = &fence{id: f.id, name: f.name(), off: unfenced, increase: s.increase, life: c.life, gates: make(map[*server]*gate)}
+	s.fence.atMDS.Store(epoch)
 	s.fence.ctx, s.fence.cancel = context.WithCancelCause(c.life.ctx)
 	return s
 }
@@ -94,7 +107,7 @@ func (s *session) list(ctx context.Context) (*curvepb.File, error) {
 // the volume would then be busy for 50 s.
 func (s *session) close() {
 	s.closed.Store(true)
-	s.fence.retire()
+	s.fence.retire(!s.awaited.Load())
 	select {
 	case s.listing <- struct{}{}:
 		<-s.listing
@@ -104,7 +117,7 @@ func (s *session) close() {
 
 // refresh keeps the open in the volume's list, and returns the volume. ErrStaleEpoch.
 func (s *session) refresh(ctx context.Context) (*curvepb.File, error) {
-	present, asked := s.fence.present(), time.Now()
+	present, asked := s.fence.atMDS.Load(), time.Now()
 	described, err := s.list(ctx)
 	s.unrenewed.note(err)
 	switch {
@@ -142,12 +155,7 @@ func (s *session) renew(ctx context.Context) (*curvepb.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if len(s.others) == 0 {
-		s.othersSince = time.Now()
-	}
-	s.others = s.cluster.rivals(listed, s.owner)
+	s.checkLockout(listed)
 	return described, nil
 }
 
@@ -156,20 +164,63 @@ func (m *meta) OnRaise(tell func(id backend.VolumeID, opened, now backend.Epoch)
 	m.raised.Store(&tell)
 }
 
-// increase raises the epoch of an open volume. The MDS does not compare it with ours, so an open that has lost
-// the volume would take it back. That is why the epoch is checked before and after.
-//
-// Once an answer is lost, increase does not return before it knows the outcome: the rest of the session would
-// take the new epoch for another client's.
-func (s *session) increase(ctx context.Context, from uint64) (uint64, []*server, error) {
+// increase gives an open volume a new epoch, and outdates the other clients that are listed.
+func (s *session) increase(ctx context.Context, from uint64) error {
 	if s.fence.off { // only time can make a late write unlikely
-		return from + 1, nil, sleep(ctx, takeOverMargin)
+		err := sleep(ctx, takeOverMargin)
+		s.fence.setEpoch(from+1, nil)
+		return err
 	}
+	listed, err := s.cluster.clientsOf(ctx, s.file)
+	if err != nil {
+		return awaited(err)
+	}
+	if s.noteOthers(listed) && s.fence.exposed.Load() {
+		return s.fence.lose("Curve's own client has it open, and may have written to it through a chunkserver that has restarted")
+	}
+	before := s.fence.atMDS.Load()
+	servers, err := s.increaseOnce(ctx, before)
+	if err == nil {
+		_, err = s.increaseOnce(ctx, s.fence.atMDS.Load())
+	}
+	epoch := s.fence.atMDS.Load()
+	if err == nil {
+		s.mu.Lock()
+		s.outdated = listed
+		s.mu.Unlock()
+		s.fence.exposed.Store(false)
+		s.lockOut(servers)
+		s.cluster.log.Info("raised the epoch, to keep out a late write or Curve's own client", "volume", s.file.name(), "epoch", epoch)
+	} else {
+		s.fence.setEpoch(s.fence.present(), servers) // a volume that was closed meanwhile is unlocked with the new epoch
+	}
+	if tell := s.cluster.raised.Load(); tell != nil && epoch > before {
+		(*tell)(s.file.id, s.opened, backend.Epoch(epoch))
+	}
+	if epoch > before && !s.closed.Load() {
+		s.cluster.tryEditNotes(ctx, s.file, func(n *notes) { n.Locked = max(n.Locked, epoch) })
+	}
+	return err
+}
+
+// lockOut tells the chunkservers the epoch below that of the MDS.
+func (s *session) lockOut(servers []*server) {
+	epoch := s.fence.atMDS.Load() - 1
+	s.fence.setEpoch(epoch, servers)
+	s.cluster.life.start(func() { s.checkRaise(epoch) })
+}
+
+// increaseOnce raises the epoch at the MDS, and returns all chunkservers. The MDS does not compare it with ours, so an open
+// that has lost the volume would take it back. That is why the epoch is checked before and after.
+//
+// Once an answer is lost, increaseOnce does not return before it knows the outcome: the rest of the session would
+// take the new epoch for another client's.
+func (s *session) increaseOnce(ctx context.Context, from uint64) ([]*server, error) {
 	for unanswered := uint64(0); ; {
 		var answer curvepb.FileResponse
 		before, err := s.cluster.lookUpAgain(ctx, s.file)
 		if s.closed.Load() && unanswered == 0 {
-			return 0, nil, backend.ErrClosed
+			return nil, backend.ErrClosed
 		}
 		if err == nil {
 			err = s.checkOurs(ctx, before, from, unanswered)
@@ -185,22 +236,18 @@ func (s *session) increase(ctx context.Context, from uint64) (uint64, []*server,
 		}
 		switch {
 		case err == nil:
-			epoch := answer.File.GetEpoch()
-			s.cluster.log.Info("raised the epoch, to keep out a write that a chunkserver has not answered", "volume", s.file.name(), "epoch", epoch)
-			if tell := s.cluster.raised.Load(); tell != nil {
-				(*tell)(s.file.id, s.opened, backend.Epoch(epoch))
-			}
-			return epoch, s.cluster.topology.note(answer.Chunkservers), nil
+			s.fence.atMDS.Store(answer.File.GetEpoch())
+			return s.cluster.topology.note(answer.Chunkservers), nil
 		case errors.Is(err, backend.ErrNotFound):
-			return 0, nil, s.fence.lose("it was removed or renamed")
+			return nil, s.fence.lose("it was removed or renamed")
 		case unanswered == 0 || sleep(ctx, mdsPause) != nil:
-			return 0, nil, awaited(err)
+			return nil, awaited(err)
 		}
 	}
 }
 
 // checkOurs returns nil if this open has made the epoch of the MDS. It expects an epoch, plus at most one for each
-// call whose answer was lost. Another client that had raised the epoch would be in the list. ErrStaleEpoch.
+// call whose answer was lost. Another gateway that had raised the epoch would be in the list. ErrStaleEpoch.
 func (s *session) checkOurs(ctx context.Context, described *curvepb.File, expected, unanswered uint64) error {
 	switch epoch := described.GetEpoch(); {
 	case described.GetId() != uint64(s.file.id):
@@ -208,7 +255,7 @@ func (s *session) checkOurs(ctx context.Context, described *curvepb.File, expect
 	case epoch == expected:
 		return nil
 	case epoch > expected && epoch <= expected+unanswered:
-		if listed, err := s.cluster.completeClientsOf(ctx, s.file); err != nil || len(without(listed, s.client)) == 0 {
+		if listed, err := s.cluster.completeClientsOf(ctx, s.file); err != nil || !slices.ContainsFunc(without(listed, s.client), client.isGateway) {
 			return err
 		}
 	}

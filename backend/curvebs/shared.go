@@ -15,21 +15,25 @@ import (
 // The ports of sharing gateways lie between those of Curve's client and those of owners.
 const firstSharerPort = 12000
 
-func (c client) shares() bool { return c.port >= firstSharerPort && c.port < firstOwnerPort }
+func (c client) shares() bool    { return c.port >= firstSharerPort && c.port < firstOwnerPort }
+func (c client) owns() bool      { return c.port >= firstOwnerPort }
+func (c client) isGateway() bool { return c.port >= firstSharerPort }
+func (c client) isCurves() bool  { return !c.isGateway() }
 
 // rivals returns the entries that keep an owner from opening a volume.
 func (c *Cluster) rivals(listed []client, owner string) []client {
-	return slices.DeleteFunc(without(listed, c.clientFor(owner)), func(other client) bool { return c.opts.Shared && other.port < firstOwnerPort })
+	return slices.DeleteFunc(without(listed, c.clientFor(owner)), func(other client) bool { return c.opts.Shared && !other.owns() })
 }
 
-// outdateOwners raises the epoch once for the first sharer of a volume. A former owner that is only cut off is thereby
-// fenced, and one that restarts finds its clients outdated. Later sharers leave the epoch alone, as Curve's client may use it.
+// outdateOwners opens a volume as its owner, and closes it. A former owner that is only cut off is thereby fenced, and one
+// that restarts finds its clients outdated. Of the sharers only the first does so, as Curve's client may use the epoch.
 func (m *meta) outdateOwners(ctx context.Context, f *file, owner string) error {
 	s, _, err := m.beginSession(ctx, f, owner, false)
 	if err != nil {
 		return err
 	}
-	defer s.close()
+	s.close()
+	m.noteUnlocked(ctx, s)
 	// Two first sharers may raise it at once. The chunkservers then get the higher epoch, which is as good.
 	s.fence.await(ctx, gapPatience)
 	if ctx.Err() != nil {

@@ -16,13 +16,19 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/curvesnap"
 )
 
-// splitSnapshot returns the path of a snapshot's volume, and its label. A volume's name may have an '@' too.
-func splitSnapshot(name string) (path, label string, err error) {
+// splitLabel returns the path of a snapshot's volume, and its label. A volume's name may have an '@' too.
+func splitLabel(name string) (path, label string, err error) {
 	volume, label, found := strings.CutLast(name, "@")
 	if !found || !isLabel(label) {
 		return "", "", fmt.Errorf("%w: %.200q: write VOLUME@SNAPSHOT, with up to 128 letters, digits, '.', '_' and '-' in SNAPSHOT", backend.ErrInvalid, name)
 	}
 	path, err = pathOf(volume)
+	return path, label, err
+}
+
+// splitSnapshot is splitLabel for a name that goes to the snapshot server.
+func splitSnapshot(name string) (path, label string, err error) {
+	path, label, err = splitLabel(name)
 	return path, label, cmp.Or(err, curvesnap.CheckValue(name))
 }
 
@@ -137,13 +143,16 @@ func checkLineage(volume *curvepb.File, snapshots ...curvesnap.Snapshot) error {
 // checkRename refuses a rename that would confuse the snapshot server, which knows volumes only by their paths.
 func (m *meta) checkRename(ctx context.Context, f *file, to string) error {
 	described, err := m.lookUpAgain(ctx, f)
-	switch {
+	switch err = cmp.Or(err, m.checkUnpinned(ctx, f)); {
 	case err != nil:
 		return err
 	case described.GetState() == curvepb.StateLazyClone:
 		return fmt.Errorf("%w: it is a lazy clone, and CurveBS would forget that it needs its source: flatten it first", backend.ErrBusy)
-	case m.snapshots == nil || described.GetSn() <= 1: // it has never had a snapshot
+	case described.GetSn() <= 1+m.notesOf(f.id).Pins: // the server has never made a snapshot of it
 		return nil
+	case m.snapshots == nil:
+		return fmt.Errorf("%w: it has had snapshots that this gateway has not made, and those of Curve's snapshot server stay with the old name: "+
+			"use a gateway with --curve-snapshot-server or, if the cluster has no such server, Curve's `curve rename`", backend.ErrBusy)
 	}
 	for _, path := range []string{*f.path.Load(), to} {
 		all, err := m.snapshots.everybodysSnapshots(ctx, path)
@@ -217,10 +226,18 @@ func (s *snapshotServer) findOrBegin(ctx context.Context, name string) (curvesna
 		return found, err
 	}
 	path, label, _ := splitSnapshot(name) // find has checked the name
-	if err := s.beginning.Acquire(ctx, 1); err != nil {
+	f, _, err := s.meta.lookUp(ctx, path)
+	if err != nil {
 		return curvesnap.Snapshot{}, err
 	}
-	defer s.beginning.Release(1)
+	// The reservation keeps out the pins, and the other gateways that share the records, until the server has listed the snapshot.
+	reserved, err := s.meta.reservePin(ctx, f, forServer)
+	if errors.Is(err, errOccupied) {
+		return curvesnap.Snapshot{}, errOtherUnfinished
+	} else if err != nil {
+		return curvesnap.Snapshot{}, err
+	}
+	defer func() { _ = s.meta.dropPin(ctx, f, reserved) }() // tendPins tries again
 	all, err := s.everybodysSnapshots(ctx, path)
 	if slices.ContainsFunc(all, curvesnap.Snapshot.IsUnfinished) {
 		return curvesnap.Snapshot{}, errOtherUnfinished

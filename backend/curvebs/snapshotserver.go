@@ -11,8 +11,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/semaphore"
-
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/curvesnap"
 )
@@ -32,8 +30,6 @@ type snapshotServer struct {
 	// current is the index of the address that has answered last.
 	current  atomic.Int64
 	verdicts sync.Map // a verdict for each address
-	// beginning is held from the look at a volume's other snapshots until the server has listed the new one.
-	beginning *semaphore.Weighted
 }
 
 // verdict says whether a server belonged to this cluster at some time.

@@ -35,6 +35,8 @@ var mdsStatuses = map[int32]meaning{
 	curvepb.NotSupported:     {backend.ErrBusy, "CurveBS refuses this just after an MDS has begun to lead: try again in a minute"},
 	curvepb.NotEmpty:         {backend.ErrBusy, "the directory is not empty"},
 	curvepb.HasSnapshot:      {backend.ErrBusy, "CurveBS is making a snapshot of it: try again when that has ended"},
+	curvepb.TooEarly:         {backend.ErrBusy, "CurveBS makes no snapshot for 50 seconds after an MDS has begun to lead: try again then"},
+	curvepb.OldClient:        {backend.ErrBusy, "CurveBS refuses a snapshot while a client before version 0.0.6 has the volume open: upgrade or stop that client"},
 	curvepb.InUse:            {backend.ErrBusy, "a client has it open, or had it open within the last 50 seconds and has not closed it"},
 	curvepb.OtherID:          {backend.ErrExists, "another volume has the name"},
 	curvepb.BeingPurged:      {backend.ErrNotFound, "it is being purged"},
@@ -70,6 +72,9 @@ func (m *mdsClient) statusError(status int32) error {
 	}
 	return &statusError{status, what}
 }
+
+// isUnanswered says whether an error leaves open what the MDS has.
+func isUnanswered(err error) bool { return err != nil && !errors.Is(err, backend.ErrNotFound) }
 
 // statusOf returns the status of the MDS in an error, and OK if it has none.
 func statusOf(err error) int32 {

@@ -73,6 +73,13 @@ func (t *topology) server(id backend.ServerID) *server {
 	return t.servers[id]
 }
 
+// all returns the chunkservers that the MDS has named.
+func (t *topology) all() []*server {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return slices.Collect(maps.Values(t.servers))
+}
+
 // serverAt returns the chunkserver with a raft address, or nil if the MDS names none.
 func (t *topology) serverAt(ctx context.Context, raftAddress string) *server {
 	if s := t.knownAt(raftAddress); s != nil {

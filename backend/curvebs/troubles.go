@@ -56,8 +56,14 @@ func (s *session) troubles() []backend.Trouble {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.others) > 0 && time.Since(s.othersSince) >= gapPatience { // an open that is refused is in the list for a moment
+		effect := "its writes fail there until the volume is closed here"
+		if s.held {
+			effect = "writes wait here, as Curve's own client cannot be fenced if it has opened the volume before its first epoch"
+		} else if s.fence.off {
+			effect = "both can write to it at the same time"
+		}
 		p := problem.New(problem.CurveBSShared, problem.Volume.Named(s.file.name()), "volume %q is also open at %s", s.file.name(), describe(s.others)).
-			Explained("Curve's own client can write to it at the same time", "unmap it there or here")
+			Explained(effect, "unmap it there or here")
 		all = append(all, backend.TroubleOf(p, s.othersSince))
 	}
 	return all
@@ -91,4 +97,4 @@ func (c *Cluster) finishFences() {
 }
 
 // epochCure says how chunkservers that have missed an epoch come to know it.
-const epochCure = "restart them, or map the volume with curve-nbd once while they answer"
+const epochCure = "restart them, or run `volume disconnect` while they answer"

@@ -9,6 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // defaultLeaseTime is Curve's default for both the lease of its MDS and what its snapshot server assumes of it.
@@ -28,23 +29,84 @@ type writeLease struct {
 	expires time.Time
 	// renewal is closed when the call that writes wait for has ended. It is nil while there is none.
 	renewal chan struct{}
+	// holds counts the reasons for which no write may begin.
+	holds int
+	// inFlight counts the writes with sn, and older those with lower numbers.
+	inFlight, older int
+	changed         waits.Broadcast // wakes when holds or older has reached 0
 }
 
 // extend records the number that the MDS has given to a request which was made at asked.
 func (l *writeLease) extend(sn uint64, asked time.Time) {
+	l.learn(sn)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.sn = max(l.sn, sn)
 	if expires := asked.Add(l.duration); expires.After(l.expires) {
 		l.expires = expires
 	}
 }
 
-// current returns the newest number that is known, and whether a write may use it now.
-func (l *writeLease) current() (sn uint64, valid bool) {
+// learn has all further writes use a number, unless a higher one is known.
+func (l *writeLease) learn(sn uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.sn, time.Now().Before(l.expires)
+	if sn > l.sn {
+		l.sn, l.older, l.inFlight = sn, l.older+l.inFlight, 0
+	}
+}
+
+// current returns the newest number that is known.
+func (l *writeLease) current() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.sn
+}
+
+// begin returns the number for a write, if one may be sent now. Then end must follow.
+func (l *writeLease) begin() (sn uint64, valid bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.holds > 0 || time.Until(l.expires) <= 0 {
+		return 0, false
+	}
+	l.inFlight++
+	return l.sn, true
+}
+
+func (l *writeLease) end(sn uint64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if sn == l.sn {
+		l.inFlight--
+	} else if l.older--; l.older == 0 {
+		l.changed.Wake()
+	}
+}
+
+// hold keeps writes from beginning, or takes that back.
+func (l *writeLease) hold(held bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if held {
+		l.holds++
+	} else if l.holds--; l.holds == 0 {
+		l.changed.Wake()
+	}
+}
+
+func (l *writeLease) isHeld() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.holds > 0
+}
+
+// awaitOlder returns when no write with an earlier number is in flight.
+func (l *writeLease) awaitOlder(ctx context.Context) error {
+	return l.changed.Until(ctx, func() bool {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		return l.older == 0
+	})
 }
 
 // renewing starts renew unless it runs already, and returns a channel that is closed when it has returned.
@@ -68,6 +130,10 @@ func (l *writeLease) renewing(life *lifetime, renew func()) <-chan struct{} {
 // answer, it asks peers whether the volume was taken over, so that the writes do not wait in vain. ErrStaleEpoch.
 func (s *session) awaitLease(ctx context.Context, peers []*server) error {
 	attempted := s.lease.renewing(s.cluster.life, func() {
+		if s.lease.isHeld() {
+			_ = s.lease.changed.Until(s.fence.ctx, func() bool { return !s.lease.isHeld() })
+			return
+		}
 		ctx, cancel := context.WithTimeout(s.fence.ctx, mdsTryTimeout+askTimeout)
 		defer cancel()
 		if _, err := s.refresh(ctx); err != nil {
@@ -88,7 +154,7 @@ func (s *session) awaitLease(ctx context.Context, peers []*server) error {
 
 // refreshSN is called when a chunk has seen a higher sequence number than sent.
 func (s *session) refreshSN(ctx context.Context, sent uint64) error {
-	if sn, _ := s.lease.current(); sn > sent {
+	if s.lease.current() > sent {
 		return nil
 	}
 	if described, err := s.refresh(ctx); err != nil || described.GetSn() > sent {

@@ -327,6 +327,7 @@ type Volume struct {
 	MovingFrom    string `protobuf:"bytes,22,opt,name=moving_from,json=movingFrom,proto3" json:"moving_from,omitempty"`
 	Mirror        string `protobuf:"bytes,23,opt,name=mirror,proto3" json:"mirror,omitempty"`
 	Shown         string `protobuf:"bytes,24,opt,name=shown,proto3" json:"shown,omitempty"`
+	Bookmark      bool   `protobuf:"varint,25,opt,name=bookmark,proto3" json:"bookmark,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -506,6 +507,13 @@ func (x *Volume) GetShown() string {
 		return x.Shown
 	}
 	return ""
+}
+
+func (x *Volume) GetBookmark() bool {
+	if x != nil {
+		return x.Bookmark
+	}
+	return false
 }
 
 type CreateVolumeRequest struct {
@@ -7827,7 +7835,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\n" +
 	"iops_burst\x18\x02 \x01(\x03R\tiopsBurst\x12\x10\n" +
 	"\x03bps\x18\x03 \x01(\x03R\x03bps\x12\x1b\n" +
-	"\tbps_burst\x18\x04 \x01(\x03R\bbpsBurst\"\xd0\x04\n" +
+	"\tbps_burst\x18\x04 \x01(\x03R\bbpsBurst\"\xec\x04\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x1d\n" +
@@ -7853,7 +7861,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\vmoving_from\x18\x16 \x01(\tR\n" +
 	"movingFrom\x12\x16\n" +
 	"\x06mirror\x18\x17 \x01(\tR\x06mirror\x12\x14\n" +
-	"\x05shown\x18\x18 \x01(\tR\x05shown\"\xdc\x01\n" +
+	"\x05shown\x18\x18 \x01(\tR\x05shown\x12\x1a\n" +
+	"\bbookmark\x18\x19 \x01(\bR\bbookmark\"\xdc\x01\n" +
 	"\x13CreateVolumeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x12\n" +

@@ -64,6 +64,7 @@ The first backup to a place decides whether all are encrypted there. On S3 it ne
    curve-nbd backup create pg-data@monday --to s3://bucket/prefix --key-file backup.key`,
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringFlag{Name: "to", Usage: "keep it in `PLACE`: s3://BUCKET/PREFIX, a directory, or a backup target"},
+			&cli.BoolFlag{Name: "freeze", Usage: "freeze the file systems on the volume while its snapshot is made"},
 			noEncryptionFlag(),
 		}, placeFlags(), taskFlags()),
 		BashComplete: completeVolumes,
@@ -75,7 +76,10 @@ The first backup to a place decides whether all are encrypted there. On S3 it ne
 			if err != nil {
 				return err
 			}
-			return runTask(ctx, &backupView{}, backupRequest(controlpb.BackupsClient.CreateBackup, &controlpb.CreateBackupRequest{Place: place, VolumeOrSnapshot: ctx.Args().First()}))
+			start := backupRequest(controlpb.BackupsClient.CreateBackup, &controlpb.CreateBackupRequest{Place: place, VolumeOrSnapshot: ctx.Args().First()})
+			return showTask(ctx, &backupView{}, func() (*controlpb.Task, error) {
+				return admin.StartBackup(ctx.Context, gatewayOf(ctx, "control"), ctx.Args().First(), ctx.Bool("freeze"), start)
+			})
 		},
 	}
 }
@@ -293,7 +297,12 @@ func (list backupList) Table(t table.Writer) {
 	}
 }
 
-func (v backupView) Table(t table.Writer) { backupList{api.Backup(v)}.Table(t) }
+func (v backupView) Table(t table.Writer) {
+	backupList{api.Backup(v)}.Table(t)
+	if v.WhyAllRead != "" {
+		t.SetCaption("All data was read, as %s.", v.WhyAllRead)
+	}
+}
 
 func (v restoredView) Table(t table.Writer) {
 	var skipped []string

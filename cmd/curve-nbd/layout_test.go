@@ -218,7 +218,7 @@ var mayImport = map[string][]string{
 	"backend/internal/brpc":      {},
 	"backend/internal/curvepb":   {"backend/internal/brpc"},
 	"backend/internal/curvesnap": {"backend"},
-	"backend/curvebs":            {"backend", "backend/internal/curvesnap", "backend/internal/brpc", "backend/internal/curvepb", "backend/internal/each"},
+	"backend/curvebs":            {"backend", "backend/internal/curvesnap", "backend/internal/brpc", "backend/internal/curvepb", "backend/internal/each", "backend/records"},
 	"backend/testkit/curvetest":  {"backend/internal/brpc", "backend/internal/curvepb", "backend/internal/curvesnap", "backend/internal/virtual"},
 
 	"gateway/backup/internal/awsconfig": {},

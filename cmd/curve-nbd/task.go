@@ -72,9 +72,7 @@ func waitForTask(ctx *cli.Context) error {
 }
 
 func cancelTask(ctx *cli.Context) error {
-	t, err := followTask(ctx, func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
-		return gw.Tasks().CancelTask(deadline, &controlpb.TaskRequest{Id: ctx.Args().First()})
-	})
+	t, err := followTask(ctx, callOf(ctx, admin.CancelTask(ctx.Args().First())))
 	if err != nil {
 		return err
 	}
@@ -125,6 +123,16 @@ func taskFlags(own ...cli.Flag) []cli.Flag {
 // runTask starts a task and waits for it. It decodes the task's result into the pointer outcome, and
 // shows it. With --detach, or if outcome is nil, it shows the task.
 func runTask(ctx *cli.Context, outcome render.Result, start admin.TaskCall) error {
+	return showTask(ctx, outcome, callOf(ctx, start))
+}
+
+// callOf returns a function that makes a call at the gateway. No signal interrupts it, as the user has to learn of the task.
+func callOf(ctx *cli.Context, call admin.TaskCall) func() (*controlpb.Task, error) {
+	return func() (*controlpb.Task, error) { return admin.Call(ctx.Context, gatewayOf(ctx, "control"), call) }
+}
+
+// showTask is runTask for a task that takes more than one call to start.
+func showTask(ctx *cli.Context, outcome render.Result, start func() (*controlpb.Task, error)) error {
 	t, err := followTask(ctx, start)
 	if err == nil {
 		err = admin.TaskError(t)
@@ -144,13 +152,12 @@ func runTask(ctx *cli.Context, outcome render.Result, start admin.TaskCall) erro
 }
 
 // followTask returns the task of a call when it has ended, or at once with --detach.
-func followTask(ctx *cli.Context, first admin.TaskCall) (*controlpb.Task, error) {
+func followTask(ctx *cli.Context, first func() (*controlpb.Task, error)) (*controlpb.Task, error) {
 	wanted, stop := untilSignal(ctx)
 	defer stop()
-	g := gatewayOf(ctx, "control")
-	t, err := admin.Call(ctx.Context, g, first) // not interrupted: the user has to learn of the task
+	t, err := first()
 	if err != nil || ctx.Bool("detach") {
 		return t, err
 	}
-	return admin.FollowTask(wanted, g, t)
+	return admin.FollowTask(wanted, gatewayOf(ctx, "control"), t)
 }

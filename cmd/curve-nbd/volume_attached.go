@@ -108,8 +108,6 @@ func noteUnseen(deadline context.Context, ctx *cli.Context, gw *control.Client) 
 func noteUnrecognised(deadline context.Context, ctx *cli.Context, gw *control.Client) {
 	if served, _ := admin.CurveBSOf(deadline, gw); served.GetUnfenced() {
 		say(ctx, "warning: with --curve-unfenced, nothing stops this disk from overwriting what another machine writes: use the volume on one machine only")
-	} else if served != nil {
-		say(ctx, "note: Curve's own client raises no epoch, so this disk is not fenced if that client writes to the volume")
 	}
 }
 

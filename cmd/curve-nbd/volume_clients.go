@@ -162,6 +162,9 @@ func volumeDisconnectCommand() *cli.Command {
 no longer have it open. They may connect again. curve-nbd status lists them. For block
 devices use unmap, for iSCSI initiators and NVMe hosts acl rm.
 
+On CurveBS it also frees a volume whose gateway has died, so that Curve's own client can
+write it again. The clients of that gateway are then outdated.
+
    curve-nbd volume disconnect pg-data
    curve-nbd volume disconnect pg-data --client 10.0.0.9:40000
    curve-nbd volume disconnect pg-data --client 3`,
@@ -172,8 +175,12 @@ devices use unmap, for iSCSI initiators and NVMe hosts acl rm.
 			if err != nil {
 				return err
 			}
-			if len(cut.Clients) == 0 {
+			if cut.Freed {
+				say(ctx, "freed %s from a gateway that has died: any client can write it after a new open", plain.Name(ctx.Args().First()))
+			} else if len(cut.Clients) == 0 {
 				say(ctx, "no NBD client has %s open here", plain.Name(ctx.Args().First()))
+			}
+			if len(cut.Clients) == 0 {
 				return showToPrograms(ctx, clientList(api.ClientsOf(nil, time.Now())))
 			}
 			return show(ctx, clientList(api.ClientsOf(cut.Clients, time.Now())))

@@ -49,7 +49,7 @@ func cloneVolume(ctx *cli.Context) error {
 		return err
 	}
 	if ctx.Bool("full") {
-		t, err := followTask(ctx, startFlatten(v.Name))
+		t, err := followTask(ctx, callOf(ctx, startFlatten(v.Name)))
 		if err == nil {
 			err = admin.TaskError(t)
 		}

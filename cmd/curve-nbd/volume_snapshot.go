@@ -163,7 +163,11 @@ type snapshotList []api.Volume
 func (list snapshotList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Snapshot", "Size", "Created", "Clones"})
 	for _, s := range list {
-		t.AppendRow(table.Row{s.Name, plain.Size(s.SizeBytes), s.CreatedAt, s.Clones})
+		size := plain.Size(s.SizeBytes)
+		if s.Bookmark {
+			size = "bookmark"
+		}
+		t.AppendRow(table.Row{s.Name, size, s.CreatedAt, s.Clones})
 	}
 }
 
@@ -188,8 +192,8 @@ func snapshotDiffCommand() *cli.Command {
 		Usage:     "list what has changed since a snapshot",
 		ArgsUsage: "VOLUME@SNAPSHOT [VOLUME@LATER]",
 		Description: `Lists the ranges of bytes that were written or trimmed after a snapshot, up to a
-later one or up to now. It counts in blocks of 4 KiB, and reads no data. NBD clients
-get the same from the meta context qemu:dirty-bitmap:SNAPSHOT.
+later one or up to now. It counts in blocks of 4 KiB, on CurveBS in chunks, and reads
+no data. NBD clients get the same from the meta context qemu:dirty-bitmap:SNAPSHOT.
 
    curve-nbd volume snapshot diff pg-data@monday
    curve-nbd volume snapshot diff pg-data@monday pg-data@tuesday -o json`,

@@ -14,6 +14,8 @@ type Backup struct {
 	TakenAt string `json:"taken_at"`
 	// Unreadable: its manifest is damaged, and Name is only the ID.
 	Unreadable bool `json:"unreadable"`
+	// WhyAllRead, in the result of `backup create`, says why it has read more than the changes.
+	WhyAllRead string `json:"why_all_read,omitempty"`
 }
 
 // BackupTarget is a place for backups that has a name.

@@ -29,6 +29,8 @@ type Volume struct {
 	Restoring bool `json:"restoring,omitempty"`
 	// Importing says that Source is an NBD export, which is not copied completely.
 	Importing bool `json:"importing,omitempty"`
+	// Bookmark says that a snapshot on CurveBS has no data, and only tells what has changed since.
+	Bookmark bool `json:"bookmark,omitempty"`
 	// Clones counts the clones that read from it, or from its snapshots.
 	Clones int `json:"clones,omitempty"`
 	// Pool is left out for the default pool. MovingFrom names the former pool until a move has ended.
@@ -49,7 +51,7 @@ func VolumeOf(v backend.VolumeInfo) Volume {
 		StripeUnit: v.Geometry.StripeUnit, StripeCount: v.Geometry.StripeCount,
 		Epoch: uint64(v.Epoch), State: string(v.State), Owner: v.Owner,
 		IOPS: v.QoS.IOPS, IOPSBurst: v.QoS.IOPSBurst, BPS: v.QoS.BPS, BPSBurst: v.QoS.BPSBurst,
-		CreatedAt: timeText(v.CreatedAt), RecycledAt: timeText(v.RecycledAt), Source: v.SourceName, Clones: v.Clones,
+		CreatedAt: timeText(v.CreatedAt), RecycledAt: timeText(v.RecycledAt), Source: v.SourceName, Clones: v.Clones, Bookmark: v.Bookmark,
 		Restoring: v.Source == backend.FromBackup && !v.Importing(), Importing: v.Importing(), Pool: v.Pool, MovingFrom: v.MovingFrom,
 	}
 }

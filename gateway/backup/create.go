@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 	"github.com/opencurve/curve-nbd/gateway/schedule"
 	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 )
 
 // undoTimeout bounds how long a cancelled backup cleans up a store: it may be cancelled because the store is away.
@@ -32,7 +33,7 @@ type backupArgs struct {
 
 // snapshotPrefix begins the names of the snapshots that are made for backups to t.
 func (t Target) snapshotPrefix() string {
-	return fmt.Sprintf("backup-%.4x-", sha256.Sum256([]byte(t.Endpoint+" "+t.URL)))
+	return fmt.Sprintf("%s-%.4x-", pairing.KindBackup, sha256.Sum256([]byte(t.Endpoint+" "+t.URL)))
 }
 
 // Create starts a backup of VOLUME@SNAPSHOT. For VOLUME it makes a snapshot first, which stays until the
@@ -86,6 +87,9 @@ func (s *Service) create(ctx context.Context, name string, a backupArgs) (t task
 	if err != nil {
 		return t, err
 	}
+	if v.Bookmark {
+		return t, fmt.Errorf("snapshot %q: %w", v.Name, backend.ErrBookmark)
+	}
 	series, err := s.seriesOf(ctx, v)
 	if err != nil {
 		return t, err
@@ -106,7 +110,7 @@ func (s *Service) create(ctx context.Context, name string, a backupArgs) (t task
 		return t, err
 	}
 	if a.Own = v.State != backend.VolumeSnapshot; a.Own {
-		// If the task does not start, the next backup removes the snapshot.
+		// If the task does not start, the next backup removes the snapshot, and on CurveBS Serve does.
 		made, err := s.gw.CreateSnapshots(ctx, []string{v.Name + "@" + a.To.snapshotPrefix() + time.Now().UTC().Format(baseLayout)})
 		if err != nil {
 			return t, err
@@ -134,8 +138,12 @@ func (s *Service) runBackup(ctx context.Context, run *task.Run) (any, error) {
 	}
 	defer repo.Close()
 	m, err := repo.Manifest(ctx, a.Ref) // the last gateway may have died after it
+	var whyAllRead string
 	if errors.Is(err, backend.ErrNotFound) || errors.Is(err, backend.ErrChecksum) {
-		m, err = s.write(ctx, repo, a, run, at)
+		m, whyAllRead, err = s.write(ctx, repo, a, run, at)
+	}
+	if err == nil && a.Own {
+		err = s.release(ctx, a.Snapshot.Volume+"@"+a.Snapshot.Name)
 	}
 	if err != nil {
 		return nil, err
@@ -151,7 +159,21 @@ func (s *Service) runBackup(ctx context.Context, run *task.Run) (any, error) {
 	if damage != nil {
 		run.Warn(damage)
 	}
-	return describe(m), nil
+	done := describe(m)
+	done.WhyAllRead = whyAllRead
+	return done, nil
+}
+
+// release gives up the data of a snapshot whose backup is complete. If it is gone, the next backup reads everything.
+func (s *Service) release(ctx context.Context, name string) error {
+	err := whenClosed(ctx, func() (backend.VolumeInfo, error) { return backend.VolumeInfo{}, s.gw.ReleaseSnapshot(ctx, name) })
+	if errors.Is(err, backend.ErrStaleEpoch) {
+		err = s.removeSnapshot(ctx, name)
+	}
+	if errors.Is(err, backend.ErrNotFound) {
+		return nil
+	}
+	return err
 }
 
 // reread checks the share of a scheduled backup's data that is due since the last one.
@@ -172,22 +194,22 @@ func (s *Service) reread(ctx context.Context, repo *repository.Repository, a bac
 	return nil
 }
 
-func (s *Service) write(ctx context.Context, repo *repository.Repository, a backupArgs, run *task.Run, at repository.WritePoint) (*repository.Manifest, error) {
+func (s *Service) write(ctx context.Context, repo *repository.Repository, a backupArgs, run *task.Run, at repository.WritePoint) (_ *repository.Manifest, whyAllRead string, _ error) {
 	from, err := openSource(ctx, s.gw, a.Snapshot)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	defer from.close()
 	m, err := repo.Write(ctx, a.Ref, a.Snapshot, from, run, at)
 	if errors.Is(err, backend.ErrStaleEpoch) { // nobody takes a snapshot over, so waiting does not help
 		err = fmt.Errorf("%w: the data of a snapshot is gone, though a restored MDS may still list it: remove it with `volume snapshot rm` (%v)", backend.ErrNotFound, err)
 	}
-	return m, err
+	return m, from.whyAllRead, err
 }
 
 // removeOldBases removes the snapshots that earlier backups to the same place have made.
 func (s *Service) removeOldBases(ctx context.Context, a backupArgs) error {
-	all, err := s.gw.Snapshots(ctx, a.Snapshot.Volume)
+	all, err := s.gw.History(ctx, a.Snapshot.Volume)
 	newest := slices.IndexFunc(all, func(v backend.VolumeInfo) bool { return v.ID == a.Snapshot.ID })
 	for _, v := range all[:max(newest, 0)] {
 		_, taken, _ := strings.Cut(v.Name, "@"+a.To.snapshotPrefix())

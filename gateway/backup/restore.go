@@ -66,8 +66,7 @@ func (s *Service) RestoreWith(ctx context.Context, from Target, backup, volume s
 		return t, err
 	}
 	return s.tasks.Start(ctx, task.Spec{
-		Kind: kindRestore, Subject: backup + " as " + a.Volume, Resource: "name " + a.Volume, Needs: a.Ref.ID, Args: a,
-		Local: a.From.IsDir() || onCurveBS, // gateways that share the records may be other users of the cluster
+		Kind: kindRestore, Subject: backup + " as " + a.Volume, Resource: "name " + a.Volume, Needs: a.Ref.ID, Args: a, Local: a.From.IsDir(),
 	})
 }
 

@@ -19,6 +19,8 @@ type source struct {
 	volume   string // its present name
 	snapshot *gateway.Handle
 	opened   []*gateway.Handle
+	// whyAllRead is "" once an earlier snapshot tells what has changed.
+	whyAllRead string
 }
 
 func openSource(ctx context.Context, gw *gateway.Gateway, of repository.Snapshot) (*source, error) {
@@ -28,22 +30,26 @@ func openSource(ctx context.Context, gw *gateway.Gateway, of repository.Snapshot
 		return nil, err
 	}
 	s := &source{gw: gw, of: of, volume: cmp.Or(v.Name, of.Volume)}
+	s.whyAllRead = "the place has no earlier backup of a volume with this ID and size"
 	s.snapshot, err = s.open(ctx, of)
 	return s, err
 }
 
-// open returns ErrNotFound also if another snapshot has the name now.
+// find returns ErrNotFound also if another snapshot has the name now.
+func (s *source) find(ctx context.Context, want repository.Snapshot) (backend.VolumeInfo, error) {
+	v, err := s.gw.Volume(ctx, s.volume+"@"+want.Name)
+	if err == nil && (v.ID != want.ID || !v.CreatedAt.Equal(want.Time)) {
+		err = fmt.Errorf("%w: snapshot %s was removed, and another one has its name", backend.ErrNotFound, v.Name)
+	}
+	return v, err
+}
+
 func (s *source) open(ctx context.Context, want repository.Snapshot) (*gateway.Handle, error) {
-	name := s.volume + "@" + want.Name
-	h, err := s.gw.Attach(ctx, attach.Request{Volume: name, Policy: attach.Reader, Kind: attach.Task, Client: "backup"})
+	h, err := s.gw.Attach(ctx, attach.Request{Volume: s.volume + "@" + want.Name, Policy: attach.Reader, Kind: attach.Task, Client: "backup"})
 	if err != nil {
 		return nil, err
 	}
-	v, err := s.gw.Volume(ctx, name)
-	if err == nil && (v.ID != want.ID || !v.CreatedAt.Equal(want.Time)) {
-		err = fmt.Errorf("%w: snapshot %s was removed, and another one has its name", backend.ErrNotFound, name)
-	}
-	if err != nil {
+	if _, err := s.find(ctx, want); err != nil {
 		h.Release()
 		return nil, err
 	}
@@ -66,19 +72,24 @@ func (s *source) Allocation(ctx context.Context, off, length int64, limit int) (
 }
 
 func (s *source) Changes(ctx context.Context, other repository.Snapshot) (repository.Extents, error) {
-	older, err := s.open(ctx, other)
-	newer := s.snapshot
-	switch {
-	case errors.Is(err, backend.ErrNotFound):
+	var opened *gateway.Handle
+	v, err := s.find(ctx, other)
+	if err == nil && !v.Bookmark {
+		opened, err = s.open(ctx, other)
+	}
+	older, newer := v.Name, s.snapshot
+	switch s.whyAllRead = ""; {
+	case errors.Is(err, backend.ErrNotFound), err == nil && v.Bookmark && s.of.ID.Precedes(other.ID):
+		s.whyAllRead = fmt.Sprintf("the snapshot %s of the last backup is gone", other.Name)
 		return nil, nil
 	case err != nil:
 		return nil, err
 	case other.ID == s.of.ID:
 		return unchanged, nil
 	case s.of.ID.Precedes(other.ID):
-		older, newer = newer, older
+		older, newer = newer.Info().Name, opened
 	}
-	since, err := s.gw.Baseline(ctx, older.Info().Name)
+	since, err := s.gw.Baseline(ctx, older)
 	return func(ctx context.Context, off, length int64, limit int) ([]backend.Extent, error) {
 		return newer.Changes(ctx, since, off, length, limit, nil)
 	}, err

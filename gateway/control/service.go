@@ -33,6 +33,7 @@ type Gateway interface {
 	CheckMeta(ctx context.Context) error
 	Status() gateway.Status
 	Disconnect(ctx context.Context, volume, client string) ([]gateway.Client, error)
+	Free(ctx context.Context, volume string) (bool, error)
 }
 
 // Devices is what the server needs of whoever maps volumes to block devices. Errors
@@ -242,7 +243,11 @@ func (s *service) DisconnectClients(ctx context.Context, req *controlpb.Disconne
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
 	cut, err := s.gw.Disconnect(ctx, req.GetVolume(), req.GetClient())
-	return &controlpb.ClientList{Clients: clientsOf(cut)}, err
+	list := &controlpb.ClientList{Clients: clientsOf(cut)}
+	if err == nil && len(cut) == 0 {
+		list.Freed, err = s.gw.Free(ctx, req.GetVolume())
+	}
+	return list, err
 }
 
 func (s *service) MapVolume(ctx context.Context, req *controlpb.MapVolumeRequest) (*controlpb.Device, error) {

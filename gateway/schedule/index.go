@@ -15,8 +15,8 @@ import (
 // index is a gateway's copy of the schedules. It finds those that are due or fail without a look at the others.
 // A record in it is replaced, but never changed.
 type index struct {
-	host string
-	now  func() time.Time
+	hosts []string
+	now   func() time.Time
 
 	mu    sync.Mutex // guards all below
 	byKey map[string]*record
@@ -29,11 +29,11 @@ type index struct {
 	failed, byTask map[string]*record
 }
 
-func newIndex(now func() time.Time, host string) *index {
+func newIndex(now func() time.Time, hosts ...string) *index {
 	byKey := func(a, b *record) int { return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(a.Target, b.Target)) }
 	byNext := func(a, b *record) int { return cmp.Or(a.Next.Compare(b.Next), byKey(a, b)) }
 	return &index{
-		host: host, now: now, byKey: map[string]*record{}, failed: map[string]*record{}, byTask: map[string]*record{},
+		hosts: hosts, now: now, byKey: map[string]*record{}, failed: map[string]*record{}, byTask: map[string]*record{},
 		byNext: ordered.NewSet(byNext), elsewhere: ordered.NewSet(byNext),
 		byLast: ordered.NewSet(func(a, b *record) int { return cmp.Or(b.lastTurn().Compare(a.lastTurn()), byKey(a, b)) }),
 	}
@@ -68,7 +68,7 @@ func (x *index) add(key string, r *record) {
 	if r.Task != "" {
 		x.byTask[r.Task] = r
 	}
-	if r.Host == "" || r.Host == x.host {
+	if r.Host == "" || slices.Contains(x.hosts, r.Host) {
 		x.byNext.Add(r)
 		x.byLast.Add(r)
 	} else {

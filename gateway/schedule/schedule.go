@@ -52,7 +52,9 @@ func (s Schedule) check() error {
 type record struct {
 	Format int              `json:"format"`
 	ID     backend.VolumeID `json:"volume"`
-	// Host is the only machine that takes its turns, "" for any.
+	// LastName finds a volume of CurveBS, whose MDS cannot look an id up.
+	LastName string `json:"name,omitempty"`
+	// Host is the only machine or group of gateways that takes its turns, "" for any.
 	Host string `json:"host,omitempty"`
 	// KnownUntil is after the start of all backups that the schedule knows. It is zero until its first turn.
 	KnownUntil time.Time `json:"known_until,omitzero"`
@@ -80,8 +82,15 @@ func (s *Scheduler) Set(ctx context.Context, want Schedule) error {
 	if err := want.check(); err != nil {
 		return err
 	}
-	if gateway, ok := s.opts.Snapshots.(interface{ CheckSnapshots(string) error }); ok {
-		if err := gateway.CheckSnapshots("have schedules"); err != nil { // every turn makes a snapshot
+	if gateway, ok := s.opts.Snapshots.(interface {
+		CheckSnapshots(string) error
+		CheckKeptSnapshots(string) error
+	}); ok {
+		err := gateway.CheckSnapshots("have schedules") // every turn makes a snapshot
+		if want.Target == "" {
+			err = gateway.CheckKeptSnapshots("have scheduled snapshots")
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -170,7 +179,7 @@ func (s *Scheduler) find(ctx context.Context, volume, target string) (*record, e
 	if err != nil {
 		return nil, err
 	}
-	return &record{Format: format, ID: v.ID, Schedule: Schedule{Volume: v.Name, Target: target}}, nil
+	return &record{Format: format, ID: v.ID, LastName: v.Name, Host: s.opts.Group, Schedule: Schedule{Volume: v.Name, Target: target}}, nil
 }
 
 func (s *Scheduler) records(ctx context.Context, prefix string) (all []*record, err error) {

@@ -49,8 +49,8 @@ type Options struct {
 	Meta      backend.Meta
 	Snapshots Snapshots
 	Backups   Backups
-	// Host names this machine.
-	Host string
+	// Host names this machine. Group is that of task.Options.
+	Host, Group string
 	// Now is the time of day; time.Now if it is nil.
 	Now    func() time.Time
 	Logger *slog.Logger
@@ -78,7 +78,7 @@ func New(o Options) *Scheduler {
 	if o.Now == nil {
 		o.Now = time.Now
 	}
-	x := newIndex(o.Now, o.Host)
+	x := newIndex(o.Now, o.Host, o.Group)
 	return &Scheduler{opts: o, wake: make(chan struct{}, 1), index: x, follower: records.Follow(records.FeedOf(o.Meta), keyPrefix, x.apply)}
 }
 
@@ -147,11 +147,28 @@ func (s *Scheduler) takeTurn(ctx context.Context, r *record) error {
 	} else if err != nil {
 		return err
 	}
-	found, err := lookup.Volumes(ctx, s.opts.Meta, r.ID)
+	v, err := s.volumeOf(ctx, r)
 	if err == nil {
-		s.turn(ctx, r, found[r.ID])
+		r.LastName = v.Name
+		s.turn(ctx, r, v)
 	}
 	return err
+}
+
+// volumeOf returns the volume of a schedule, or the zero value if it was purged.
+func (s *Scheduler) volumeOf(ctx context.Context, r *record) (backend.VolumeInfo, error) {
+	found, err := lookup.Volumes(ctx, s.opts.Meta, r.ID)
+	if v, exists := found[r.ID]; exists || err != nil || s.opts.Group == "" {
+		return v, err
+	}
+	if v, err := s.opts.Meta.Volume(ctx, r.LastName); v.ID == r.ID || errors.Is(err, backend.ErrUnreachable) {
+		return v, err
+	}
+	all, err := s.opts.Meta.Volumes(ctx, "")
+	if i := slices.IndexFunc(all, func(v backend.VolumeInfo) bool { return v.ID == r.ID }); i >= 0 {
+		return all[i], nil
+	}
+	return backend.VolumeInfo{}, err
 }
 
 func (r *record) nextTurn(now time.Time) time.Time { return now.Truncate(r.Every).Add(r.Every) }

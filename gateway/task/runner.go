@@ -36,6 +36,8 @@ type Meta interface {
 type Options struct {
 	// Owner names this gateway. It is unique, and the same after a restart. Host names its machine.
 	Owner, Host string
+	// Group, if set, names the gateways that can run this one's tasks, where others share the records too.
+	Group string
 	// ReadOnly runners only show tasks.
 	ReadOnly bool
 	// Silence is how long an owner may be silent before it loses its tasks. All pauses are parts of it.
@@ -83,7 +85,7 @@ func (r *Runner) queues(rec *record) bool {
 }
 
 func (r *Runner) mayRun(rec *record) bool {
-	return rec.Host == "" || rec.Host == r.opts.Host
+	return rec.Host == "" || rec.Host == r.opts.Host || rec.Host == r.opts.Group
 }
 
 func (r *Runner) queueOf(rec *record) string {

@@ -103,7 +103,7 @@ func (t Task) Stopping() bool { return !t.State.Ended() && (t.Cancel || t.Error 
 type record struct {
 	Format int `json:"format"`
 	Task
-	// Host is the only machine that may run it, "" for any.
+	// Host is the only machine or group of gateways that may run it, "" for any.
 	Host string `json:"host,omitempty"`
 	// Claim is new each time that a gateway takes the task.
 	Claim      string          `json:"claim,omitempty"`

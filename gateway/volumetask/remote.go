@@ -95,8 +95,7 @@ func (w *remoteWork) undo(ctx context.Context, run *task.Run) error {
 	return nil
 }
 
-// start starts a task that makes or changes what has a name. ErrBusy while another one does. The task is local, since gateways
-// that share the records may be other users of the cluster: task.Options.Host must tell the users apart.
+// start starts a task that makes or changes what has a name. ErrBusy while another one does.
 func (w *remoteWork) start(ctx context.Context, kind, name string, args remoteArgs) (task.Task, error) {
 	name = strings.TrimPrefix(name, "/")
 	resource := "content of " + name
@@ -108,7 +107,7 @@ func (w *remoteWork) start(ctx context.Context, kind, name string, args remoteAr
 			return task.Task{}, err
 		}
 	}
-	return w.runner.Start(ctx, task.Spec{Kind: kind, Subject: name, Resource: resource, Args: args, Local: true})
+	return w.runner.Start(ctx, task.Spec{Kind: kind, Subject: name, Resource: resource, Args: args})
 }
 
 // run starts a task and waits for it. While the task is in trouble it reports no progress, so its caller can time out.
@@ -135,7 +134,7 @@ func (w *remoteWork) run(ctx context.Context, kind, name string, args remoteArgs
 
 func (w *remoteWork) createSnapshots(ctx context.Context, names []string) ([]backend.VolumeInfo, error) {
 	if len(names) != 1 {
-		return nil, fmt.Errorf("%w: CurveBS cannot make snapshots of several volumes at one moment: name one at a time", backend.ErrNotSupported)
+		return nil, fmt.Errorf("%w: Curve's snapshot server cannot make snapshots of several volumes at one moment: name one at a time", backend.ErrNotSupported)
 	}
 	if err := w.run(ctx, kindRemoteSnapshot, names[0], remoteArgs{NewSnapshot: names[0]}); err != nil {
 		return nil, err

@@ -16,7 +16,7 @@ import (
 
 func (p *gatewayParts) openMirrors(s *server) *mirror.Service {
 	o := mirror.Options{
-		Gateway: p.gw, Meta: p.store.Meta, Name: p.config.Store.Owner, Host: p.host(), ReadOnly: p.config.Store.ReadOnly,
+		Gateway: p.gw, Meta: p.store.Meta, Name: p.config.Store.Owner, Host: p.host(), Group: p.group(), ReadOnly: p.config.Store.ReadOnly,
 		Now: time.Now, Dial: new(net.Dialer).DialContext, Log: s.log,
 		Created: func(by nbd.MirrorPeer, v backend.VolumeSpec) { p.events.Add(mirroredEvent(by, v)) },
 	}

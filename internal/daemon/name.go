@@ -48,15 +48,24 @@ func (p *gatewayParts) named(ctx context.Context, s *server, succeeds bool) (sto
 
 // host names this machine, for work that no other can do. It is "" for a data directory, which takes its tasks
 // along to another machine.
-// On CurveBS it names the user instead: any machine can go on with a task there, but no other user.
 func (p *gatewayParts) host() (host string) {
 	switch c := p.config.Store; {
+	case c.CurveBS != nil && c.HasCluster():
+		return p.group() + " on " + certs.HostName()
 	case c.CurveBS != nil:
-		return "CurveBS user " + c.CurveBS.User
+		return p.group()
 	case p.name != nil:
 		return p.name.Machine
 	case c.HasCluster():
 		host, _ = os.Hostname()
 	}
 	return host
+}
+
+// group names the gateways that can go on with each other's work. On CurveBS they are those of one user, and elsewhere all.
+func (p *gatewayParts) group() string {
+	if c := p.config.Store.CurveBS; c != nil {
+		return "CurveBS user " + c.User
+	}
+	return ""
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/backup"
 	"github.com/opencurve/curve-nbd/gateway/schedule"
 	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/gateway/volumetask"
 	"github.com/opencurve/curve-nbd/internal/observe/events"
 )
 
@@ -49,15 +50,17 @@ func (l scheduleLog) note(err error, action, subject, detail string) {
 
 type scheduledSnapshots struct {
 	*gateway.Gateway
+	tasks *volumetask.Service
 	scheduleLog
 }
 
-func (s scheduledSnapshots) CreateSnapshots(ctx context.Context, names []string) ([]backend.VolumeInfo, error) {
-	made, err := s.Gateway.CreateSnapshots(ctx, names)
+func (s scheduledSnapshots) CreateSnapshots(ctx context.Context, names []string) (_ []backend.VolumeInfo, err error) {
 	for _, name := range names {
-		s.note(err, "volume snapshot create", name, "")
+		failure := s.tasks.BeginSnapshot(ctx, name)
+		s.note(failure, "volume snapshot create", name, "")
+		err = errors.Join(err, failure)
 	}
-	return made, err
+	return nil, err
 }
 
 func (s scheduledSnapshots) RemoveSnapshot(ctx context.Context, name string) (backend.VolumeInfo, error) {

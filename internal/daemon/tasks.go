@@ -38,8 +38,8 @@ type tasks struct {
 }
 
 // prepare makes the runner, with all kinds of work.
-func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, host string, now func() time.Time, audit scheduleLog, log *slog.Logger) {
-	o := task.Options{Owner: cmp.Or(c.Owner, "this gateway"), Host: host, ReadOnly: c.ReadOnly, Logger: log}
+func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, host, group string, now func() time.Time, audit scheduleLog, log *slog.Logger) {
+	o := task.Options{Owner: cmp.Or(c.Owner, "this gateway"), Host: host, Group: group, ReadOnly: c.ReadOnly, Logger: log}
 	t.runner = task.New(meta, o)
 	t.volumes = volumetask.New(gw, t.runner)
 	t.imports = lazyimport.New(gw, t.sources, t.runner)
@@ -50,8 +50,8 @@ func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, 
 	})
 	t.prepared.Store(t.backups)
 	t.schedules.Store(schedule.New(schedule.Options{
-		Meta: meta, Snapshots: scheduledSnapshots{gw, audit}, Backups: scheduledBackups{t.backups, audit},
-		Host: o.Host, Now: now, Logger: log, TaskErrors: t.runner.Errors,
+		Meta: meta, Snapshots: scheduledSnapshots{gw, t.volumes, audit}, Backups: scheduledBackups{t.backups, audit},
+		Host: host, Group: group, Now: now, Logger: log, TaskErrors: t.runner.Errors,
 	}))
 }
 
@@ -77,6 +77,7 @@ func (t *tasks) start(readOnly bool) (stop func(context.Context) error) {
 	serving.Go(func() { t.runner.Serve(ctx) })
 	serving.Go(func() { t.mirrors.Load().Serve(ctx) })
 	if !readOnly {
+		serving.Go(func() { t.backups.Serve(ctx) })
 		serving.Go(func() {
 			select {
 			case <-t.clockSet:

@@ -40,6 +40,9 @@ type Update struct {
 // ErrSecondary refuses what would change a secondary, or would show it in the middle of a round.
 var ErrSecondary = fmt.Errorf("%w: it is the secondary of a mirror, which only the other site changes: use a snapshot or a clone of it, or `volume mirror promote`", backend.ErrBusy)
 
+// ErrOnlySends refuses what only a store that can receive rounds does.
+var ErrOnlySends = fmt.Errorf("%w: CurveBS can be the primary of a mirror, but takes no rounds: `volume copy` moves a volume there", backend.ErrNotSupported)
+
 // CheckWhole returns why clients cannot use what a volume in this state holds now, because it may be a mixture.
 func CheckWhole(state backend.VolumeState) error {
 	switch state {

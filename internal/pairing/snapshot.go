@@ -46,6 +46,9 @@ func NewName(kind string, now time.Time) string {
 // an export or another copy reads.
 const KindRound, KindDiverged, KindPin, KindLent = "mirror", "diverged", "lazy-copy", "temporary"
 
+// KindBackup begins the name of a snapshot that was made for a backup.
+const KindBackup = "backup"
+
 const nameEnd = `-\d{8}-\d{6}-[a-z2-7]{6}$`
 
 var roundName, pinName = regexp.MustCompile(`^` + KindRound + nameEnd), regexp.MustCompile(KindPin + nameEnd)

@@ -30,6 +30,8 @@ type watch struct {
 	*Path
 	updates <-chan backend.VolumeUpdate
 	last    backend.VolumeUpdate
+	// attempted is the owner from which an attempt has failed to take the volume. That attempt may have raised the epoch.
+	attempted string
 }
 
 // seek returns the volume once this gateway has got it, or nil when ctx ends.
@@ -39,7 +41,7 @@ func (p *Path) seek(ctx context.Context) (h *gateway.Handle) {
 	}
 	updates, stop := p.node.Gateway.Follow(p.opts.ID)
 	defer p.releasing.Go(stop) // it may wait for the MDS
-	w := watch{p, updates, backend.VolumeUpdate{Volume: p.found}}
+	w := watch{Path: p, updates: updates, last: backend.VolumeUpdate{Volume: p.found}}
 	_ = attach.Retry(ctx, nil, func() error {
 		c, err := w.awaitChance(ctx)
 		if err == nil {
@@ -89,8 +91,8 @@ func (w *watch) awaitChance(ctx context.Context) (chance, error) {
 // judge returns the chance that there is now. It offers the path to hosts while the owner is silent.
 func (w *watch) judge(others claims) (c chance, is bool) {
 	presence, v := w.last.Presence, w.last.Volume
-	if t := w.node.traits; t.OtherWriters && !t.NoEpochs && !others.claimed && others.orphan >= max(v.Epoch, 1) {
-		presence, c.from = others.presence, others.orphan // the MDS of CurveBS watches nobody, so the link is the witness
+	if t := w.node.traits; t.OtherWriters && !t.NoEpochs && !others.claimed && others.orphan > 0 && (others.orphan >= v.Epoch || w.attempted != "" && w.attempted == v.Owner) {
+		presence, c.from = others.presence, max(others.orphan, v.Epoch) // the MDS of CurveBS watches nobody, so the link is the witness
 	}
 	silent := presence == backend.PresenceSilent
 	w.mu.Lock()
@@ -119,7 +121,9 @@ func (w *watch) take(ctx context.Context, c chance) (*gateway.Handle, error) {
 		}
 	}
 	h, err := w.attach(ctx, c.from)
-	if err == nil && c.failure != "" {
+	if err != nil && c.failure != "" {
+		w.attempted = w.last.Volume.Owner
+	} else if c.failure != "" {
 		w.log.Warn("the volume fails over to this gateway", "from", w.last.Volume.Owner, "reason", c.failure)
 	}
 	return h, err

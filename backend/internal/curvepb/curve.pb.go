@@ -387,7 +387,7 @@ func (x *StatusResponse) GetStatus() int32 {
 	return 0
 }
 
-// For GetFileInfo, ListDir and IncreaseFileEpoch.
+// For GetFileInfo, ListDir, IncreaseFileEpoch and CreateSnapShot.
 type FileRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          *string                `protobuf:"bytes,1,req,name=path" json:"path,omitempty"`
@@ -1946,6 +1946,159 @@ func (x *Chunk) GetCopyset() uint32 {
 	return 0
 }
 
+// A ListResponse answers it.
+type SnapshotsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          *string                `protobuf:"bytes,1,req,name=path" json:"path,omitempty"`
+	Owner         *string                `protobuf:"bytes,2,req,name=owner" json:"owner,omitempty"`
+	Sns           []uint64               `protobuf:"varint,3,rep,name=sns" json:"sns,omitempty"`
+	Signature     *string                `protobuf:"bytes,4,opt,name=signature" json:"signature,omitempty"`
+	Date          *uint64                `protobuf:"varint,5,req,name=date" json:"date,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SnapshotsRequest) Reset() {
+	*x = SnapshotsRequest{}
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SnapshotsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SnapshotsRequest) ProtoMessage() {}
+
+func (x *SnapshotsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SnapshotsRequest.ProtoReflect.Descriptor instead.
+func (*SnapshotsRequest) Descriptor() ([]byte, []int) {
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *SnapshotsRequest) GetPath() string {
+	if x != nil && x.Path != nil {
+		return *x.Path
+	}
+	return ""
+}
+
+func (x *SnapshotsRequest) GetOwner() string {
+	if x != nil && x.Owner != nil {
+		return *x.Owner
+	}
+	return ""
+}
+
+func (x *SnapshotsRequest) GetSns() []uint64 {
+	if x != nil {
+		return x.Sns
+	}
+	return nil
+}
+
+func (x *SnapshotsRequest) GetSignature() string {
+	if x != nil && x.Signature != nil {
+		return *x.Signature
+	}
+	return ""
+}
+
+func (x *SnapshotsRequest) GetDate() uint64 {
+	if x != nil && x.Date != nil {
+		return *x.Date
+	}
+	return 0
+}
+
+type DeleteSnapshotRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          *string                `protobuf:"bytes,1,req,name=path" json:"path,omitempty"`
+	Owner         *string                `protobuf:"bytes,2,req,name=owner" json:"owner,omitempty"`
+	Sn            *uint64                `protobuf:"varint,3,req,name=sn" json:"sn,omitempty"`
+	Signature     *string                `protobuf:"bytes,4,opt,name=signature" json:"signature,omitempty"`
+	Date          *uint64                `protobuf:"varint,5,req,name=date" json:"date,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DeleteSnapshotRequest) Reset() {
+	*x = DeleteSnapshotRequest{}
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DeleteSnapshotRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DeleteSnapshotRequest) ProtoMessage() {}
+
+func (x *DeleteSnapshotRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DeleteSnapshotRequest.ProtoReflect.Descriptor instead.
+func (*DeleteSnapshotRequest) Descriptor() ([]byte, []int) {
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *DeleteSnapshotRequest) GetPath() string {
+	if x != nil && x.Path != nil {
+		return *x.Path
+	}
+	return ""
+}
+
+func (x *DeleteSnapshotRequest) GetOwner() string {
+	if x != nil && x.Owner != nil {
+		return *x.Owner
+	}
+	return ""
+}
+
+func (x *DeleteSnapshotRequest) GetSn() uint64 {
+	if x != nil && x.Sn != nil {
+		return *x.Sn
+	}
+	return 0
+}
+
+func (x *DeleteSnapshotRequest) GetSignature() string {
+	if x != nil && x.Signature != nil {
+		return *x.Signature
+	}
+	return ""
+}
+
+func (x *DeleteSnapshotRequest) GetDate() uint64 {
+	if x != nil && x.Date != nil {
+		return *x.Date
+	}
+	return 0
+}
+
 type FreeSegmentRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Path          *string                `protobuf:"bytes,1,req,name=path" json:"path,omitempty"`
@@ -1959,7 +2112,7 @@ type FreeSegmentRequest struct {
 
 func (x *FreeSegmentRequest) Reset() {
 	*x = FreeSegmentRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[27]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1971,7 +2124,7 @@ func (x *FreeSegmentRequest) String() string {
 func (*FreeSegmentRequest) ProtoMessage() {}
 
 func (x *FreeSegmentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[27]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1984,7 +2137,7 @@ func (x *FreeSegmentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreeSegmentRequest.ProtoReflect.Descriptor instead.
 func (*FreeSegmentRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{27}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *FreeSegmentRequest) GetPath() string {
@@ -2039,7 +2192,7 @@ type CloneRequest struct {
 
 func (x *CloneRequest) Reset() {
 	*x = CloneRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[28]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2051,7 +2204,7 @@ func (x *CloneRequest) String() string {
 func (*CloneRequest) ProtoMessage() {}
 
 func (x *CloneRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[28]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2064,7 +2217,7 @@ func (x *CloneRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CloneRequest.ProtoReflect.Descriptor instead.
 func (*CloneRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{28}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *CloneRequest) GetPath() string {
@@ -2143,7 +2296,7 @@ type StateRequest struct {
 
 func (x *StateRequest) Reset() {
 	*x = StateRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[29]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2155,7 +2308,7 @@ func (x *StateRequest) String() string {
 func (*StateRequest) ProtoMessage() {}
 
 func (x *StateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[29]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2168,7 +2321,7 @@ func (x *StateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StateRequest.ProtoReflect.Descriptor instead.
 func (*StateRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{29}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *StateRequest) GetPath() string {
@@ -2215,7 +2368,7 @@ type ClusterRequest struct {
 
 func (x *ClusterRequest) Reset() {
 	*x = ClusterRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[30]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2227,7 +2380,7 @@ func (x *ClusterRequest) String() string {
 func (*ClusterRequest) ProtoMessage() {}
 
 func (x *ClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[30]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2240,7 +2393,7 @@ func (x *ClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterRequest.ProtoReflect.Descriptor instead.
 func (*ClusterRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{30}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{32}
 }
 
 type ClusterResponse struct {
@@ -2253,7 +2406,7 @@ type ClusterResponse struct {
 
 func (x *ClusterResponse) Reset() {
 	*x = ClusterResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[31]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2265,7 +2418,7 @@ func (x *ClusterResponse) String() string {
 func (*ClusterResponse) ProtoMessage() {}
 
 func (x *ClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[31]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2278,7 +2431,7 @@ func (x *ClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterResponse.ProtoReflect.Descriptor instead.
 func (*ClusterResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{31}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ClusterResponse) GetStatus() int32 {
@@ -2305,7 +2458,7 @@ type PoolsetsResponse struct {
 
 func (x *PoolsetsResponse) Reset() {
 	*x = PoolsetsResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[32]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2317,7 +2470,7 @@ func (x *PoolsetsResponse) String() string {
 func (*PoolsetsResponse) ProtoMessage() {}
 
 func (x *PoolsetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[32]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2330,7 +2483,7 @@ func (x *PoolsetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolsetsResponse.ProtoReflect.Descriptor instead.
 func (*PoolsetsResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{32}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *PoolsetsResponse) GetStatus() int32 {
@@ -2356,7 +2509,7 @@ type Poolset struct {
 
 func (x *Poolset) Reset() {
 	*x = Poolset{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[33]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2368,7 +2521,7 @@ func (x *Poolset) String() string {
 func (*Poolset) ProtoMessage() {}
 
 func (x *Poolset) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[33]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2381,7 +2534,7 @@ func (x *Poolset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Poolset.ProtoReflect.Descriptor instead.
 func (*Poolset) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{33}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Poolset) GetName() string {
@@ -2401,7 +2554,7 @@ type CopysetsRequest struct {
 
 func (x *CopysetsRequest) Reset() {
 	*x = CopysetsRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[34]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2413,7 +2566,7 @@ func (x *CopysetsRequest) String() string {
 func (*CopysetsRequest) ProtoMessage() {}
 
 func (x *CopysetsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[34]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2426,7 +2579,7 @@ func (x *CopysetsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopysetsRequest.ProtoReflect.Descriptor instead.
 func (*CopysetsRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{34}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *CopysetsRequest) GetPool() uint32 {
@@ -2453,7 +2606,7 @@ type CopysetsResponse struct {
 
 func (x *CopysetsResponse) Reset() {
 	*x = CopysetsResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[35]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2465,7 +2618,7 @@ func (x *CopysetsResponse) String() string {
 func (*CopysetsResponse) ProtoMessage() {}
 
 func (x *CopysetsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[35]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2478,7 +2631,7 @@ func (x *CopysetsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopysetsResponse.ProtoReflect.Descriptor instead.
 func (*CopysetsResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{35}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *CopysetsResponse) GetStatus() int32 {
@@ -2505,7 +2658,7 @@ type Copyset struct {
 
 func (x *Copyset) Reset() {
 	*x = Copyset{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[36]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2517,7 +2670,7 @@ func (x *Copyset) String() string {
 func (*Copyset) ProtoMessage() {}
 
 func (x *Copyset) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[36]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2530,7 +2683,7 @@ func (x *Copyset) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Copyset.ProtoReflect.Descriptor instead.
 func (*Copyset) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{36}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Copyset) GetId() uint32 {
@@ -2557,7 +2710,7 @@ type ChunkserverRequest struct {
 
 func (x *ChunkserverRequest) Reset() {
 	*x = ChunkserverRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[37]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2569,7 +2722,7 @@ func (x *ChunkserverRequest) String() string {
 func (*ChunkserverRequest) ProtoMessage() {}
 
 func (x *ChunkserverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[37]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2582,7 +2735,7 @@ func (x *ChunkserverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkserverRequest.ProtoReflect.Descriptor instead.
 func (*ChunkserverRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{37}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ChunkserverRequest) GetIp() string {
@@ -2609,7 +2762,7 @@ type ChunkserverResponse struct {
 
 func (x *ChunkserverResponse) Reset() {
 	*x = ChunkserverResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[38]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2621,7 +2774,7 @@ func (x *ChunkserverResponse) String() string {
 func (*ChunkserverResponse) ProtoMessage() {}
 
 func (x *ChunkserverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[38]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2634,7 +2787,7 @@ func (x *ChunkserverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkserverResponse.ProtoReflect.Descriptor instead.
 func (*ChunkserverResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{38}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *ChunkserverResponse) GetStatus() int32 {
@@ -2663,7 +2816,7 @@ type Chunkserver struct {
 
 func (x *Chunkserver) Reset() {
 	*x = Chunkserver{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[39]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2675,7 +2828,7 @@ func (x *Chunkserver) String() string {
 func (*Chunkserver) ProtoMessage() {}
 
 func (x *Chunkserver) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[39]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2688,7 +2841,7 @@ func (x *Chunkserver) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Chunkserver.ProtoReflect.Descriptor instead.
 func (*Chunkserver) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{39}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Chunkserver) GetId() uint32 {
@@ -2731,7 +2884,7 @@ type Location struct {
 
 func (x *Location) Reset() {
 	*x = Location{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[40]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2743,7 +2896,7 @@ func (x *Location) String() string {
 func (*Location) ProtoMessage() {}
 
 func (x *Location) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[40]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2756,7 +2909,7 @@ func (x *Location) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Location.ProtoReflect.Descriptor instead.
 func (*Location) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{40}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Location) GetId() uint32 {
@@ -2797,7 +2950,7 @@ type LeaderRequest struct {
 
 func (x *LeaderRequest) Reset() {
 	*x = LeaderRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[41]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2809,7 +2962,7 @@ func (x *LeaderRequest) String() string {
 func (*LeaderRequest) ProtoMessage() {}
 
 func (x *LeaderRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[41]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2822,7 +2975,7 @@ func (x *LeaderRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderRequest.ProtoReflect.Descriptor instead.
 func (*LeaderRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{41}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *LeaderRequest) GetPool() uint32 {
@@ -2848,7 +3001,7 @@ type LeaderResponse struct {
 
 func (x *LeaderResponse) Reset() {
 	*x = LeaderResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[42]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2860,7 +3013,7 @@ func (x *LeaderResponse) String() string {
 func (*LeaderResponse) ProtoMessage() {}
 
 func (x *LeaderResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[42]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2873,7 +3026,7 @@ func (x *LeaderResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaderResponse.ProtoReflect.Descriptor instead.
 func (*LeaderResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{42}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *LeaderResponse) GetLeader() *Peer {
@@ -2892,7 +3045,7 @@ type Peer struct {
 
 func (x *Peer) Reset() {
 	*x = Peer{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[43]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2904,7 +3057,7 @@ func (x *Peer) String() string {
 func (*Peer) ProtoMessage() {}
 
 func (x *Peer) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[43]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2917,7 +3070,7 @@ func (x *Peer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Peer.ProtoReflect.Descriptor instead.
 func (*Peer) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{43}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Peer) GetAddress() string {
@@ -2947,7 +3100,7 @@ type ChunkRequest struct {
 
 func (x *ChunkRequest) Reset() {
 	*x = ChunkRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[44]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2959,7 +3112,7 @@ func (x *ChunkRequest) String() string {
 func (*ChunkRequest) ProtoMessage() {}
 
 func (x *ChunkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[44]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2972,7 +3125,7 @@ func (x *ChunkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkRequest.ProtoReflect.Descriptor instead.
 func (*ChunkRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{44}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *ChunkRequest) GetOp() int32 {
@@ -3069,7 +3222,7 @@ type ChunkResponse struct {
 
 func (x *ChunkResponse) Reset() {
 	*x = ChunkResponse{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[45]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3081,7 +3234,7 @@ func (x *ChunkResponse) String() string {
 func (*ChunkResponse) ProtoMessage() {}
 
 func (x *ChunkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[45]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3094,7 +3247,7 @@ func (x *ChunkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkResponse.ProtoReflect.Descriptor instead.
 func (*ChunkResponse) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{45}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ChunkResponse) GetStatus() int32 {
@@ -3111,6 +3264,118 @@ func (x *ChunkResponse) GetAppliedIndex() uint64 {
 	return 0
 }
 
+type ChunkInfoRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Pool          *uint32                `protobuf:"varint,1,req,name=pool" json:"pool,omitempty"`
+	Copyset       *uint32                `protobuf:"varint,2,req,name=copyset" json:"copyset,omitempty"`
+	Chunk         *uint64                `protobuf:"varint,3,req,name=chunk" json:"chunk,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChunkInfoRequest) Reset() {
+	*x = ChunkInfoRequest{}
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[48]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChunkInfoRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChunkInfoRequest) ProtoMessage() {}
+
+func (x *ChunkInfoRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[48]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChunkInfoRequest.ProtoReflect.Descriptor instead.
+func (*ChunkInfoRequest) Descriptor() ([]byte, []int) {
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{48}
+}
+
+func (x *ChunkInfoRequest) GetPool() uint32 {
+	if x != nil && x.Pool != nil {
+		return *x.Pool
+	}
+	return 0
+}
+
+func (x *ChunkInfoRequest) GetCopyset() uint32 {
+	if x != nil && x.Copyset != nil {
+		return *x.Copyset
+	}
+	return 0
+}
+
+func (x *ChunkInfoRequest) GetChunk() uint64 {
+	if x != nil && x.Chunk != nil {
+		return *x.Chunk
+	}
+	return 0
+}
+
+type ChunkInfoResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Status        *int32                 `protobuf:"varint,1,req,name=status" json:"status,omitempty"`
+	Sns           []uint64               `protobuf:"varint,3,rep,name=sns" json:"sns,omitempty"` // that of the chunk, and that of its copy for a snapshot; none if it does not exist
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChunkInfoResponse) Reset() {
+	*x = ChunkInfoResponse{}
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[49]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChunkInfoResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChunkInfoResponse) ProtoMessage() {}
+
+func (x *ChunkInfoResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[49]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChunkInfoResponse.ProtoReflect.Descriptor instead.
+func (*ChunkInfoResponse) Descriptor() ([]byte, []int) {
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{49}
+}
+
+func (x *ChunkInfoResponse) GetStatus() int32 {
+	if x != nil && x.Status != nil {
+		return *x.Status
+	}
+	return 0
+}
+
+func (x *ChunkInfoResponse) GetSns() []uint64 {
+	if x != nil {
+		return x.Sns
+	}
+	return nil
+}
+
 type EpochRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	FileId        *uint64                `protobuf:"varint,1,req,name=file_id,json=fileId" json:"file_id,omitempty"`
@@ -3121,7 +3386,7 @@ type EpochRequest struct {
 
 func (x *EpochRequest) Reset() {
 	*x = EpochRequest{}
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[46]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3133,7 +3398,7 @@ func (x *EpochRequest) String() string {
 func (*EpochRequest) ProtoMessage() {}
 
 func (x *EpochRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[46]
+	mi := &file_backend_internal_curvepb_curve_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3146,7 +3411,7 @@ func (x *EpochRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EpochRequest.ProtoReflect.Descriptor instead.
 func (*EpochRequest) Descriptor() ([]byte, []int) {
-	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{46}
+	return file_backend_internal_curvepb_curve_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *EpochRequest) GetFileId() uint64 {
@@ -3319,7 +3584,19 @@ const file_backend_internal_curvepb_curve_proto_rawDesc = "" +
 	"\x06chunks\x18\x05 \x03(\v2\x17.curvenbd.curvebs.ChunkR\x06chunks\"1\n" +
 	"\x05Chunk\x12\x0e\n" +
 	"\x02id\x18\x02 \x02(\x04R\x02id\x12\x18\n" +
-	"\acopyset\x18\x03 \x02(\rR\acopyset\"\x88\x01\n" +
+	"\acopyset\x18\x03 \x02(\rR\acopyset\"\x80\x01\n" +
+	"\x10SnapshotsRequest\x12\x12\n" +
+	"\x04path\x18\x01 \x02(\tR\x04path\x12\x14\n" +
+	"\x05owner\x18\x02 \x02(\tR\x05owner\x12\x10\n" +
+	"\x03sns\x18\x03 \x03(\x04R\x03sns\x12\x1c\n" +
+	"\tsignature\x18\x04 \x01(\tR\tsignature\x12\x12\n" +
+	"\x04date\x18\x05 \x02(\x04R\x04date\"\x83\x01\n" +
+	"\x15DeleteSnapshotRequest\x12\x12\n" +
+	"\x04path\x18\x01 \x02(\tR\x04path\x12\x14\n" +
+	"\x05owner\x18\x02 \x02(\tR\x05owner\x12\x0e\n" +
+	"\x02sn\x18\x03 \x02(\x04R\x02sn\x12\x1c\n" +
+	"\tsignature\x18\x04 \x01(\tR\tsignature\x12\x12\n" +
+	"\x04date\x18\x05 \x02(\x04R\x04date\"\x88\x01\n" +
 	"\x12FreeSegmentRequest\x12\x12\n" +
 	"\x04path\x18\x01 \x02(\tR\x04path\x12\x14\n" +
 	"\x05owner\x18\x02 \x02(\tR\x05owner\x12\x16\n" +
@@ -3401,7 +3678,14 @@ const file_backend_internal_curvepb_curve_proto_rawDesc = "" +
 	"\x05epoch\x18\x13 \x01(\x04R\x05epoch\"L\n" +
 	"\rChunkResponse\x12\x16\n" +
 	"\x06status\x18\x01 \x02(\x05R\x06status\x12#\n" +
-	"\rapplied_index\x18\x03 \x01(\x04R\fappliedIndex\"=\n" +
+	"\rapplied_index\x18\x03 \x01(\x04R\fappliedIndex\"V\n" +
+	"\x10ChunkInfoRequest\x12\x12\n" +
+	"\x04pool\x18\x01 \x02(\rR\x04pool\x12\x18\n" +
+	"\acopyset\x18\x02 \x02(\rR\acopyset\x12\x14\n" +
+	"\x05chunk\x18\x03 \x02(\x04R\x05chunk\"=\n" +
+	"\x11ChunkInfoResponse\x12\x16\n" +
+	"\x06status\x18\x01 \x02(\x05R\x06status\x12\x10\n" +
+	"\x03sns\x18\x03 \x03(\x04R\x03sns\"=\n" +
 	"\fEpochRequest\x12\x17\n" +
 	"\afile_id\x18\x01 \x02(\x04R\x06fileId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x02(\x04R\x05epochB9Z7github.com/opencurve/curve-nbd/backend/internal/curvepb"
@@ -3418,61 +3702,65 @@ func file_backend_internal_curvepb_curve_proto_rawDescGZIP() []byte {
 	return file_backend_internal_curvepb_curve_proto_rawDescData
 }
 
-var file_backend_internal_curvepb_curve_proto_msgTypes = make([]protoimpl.MessageInfo, 47)
+var file_backend_internal_curvepb_curve_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
 var file_backend_internal_curvepb_curve_proto_goTypes = []any{
-	(*File)(nil),                // 0: curvenbd.curvebs.File
-	(*Limits)(nil),              // 1: curvenbd.curvebs.Limits
-	(*Limit)(nil),               // 2: curvenbd.curvebs.Limit
-	(*StatusResponse)(nil),      // 3: curvenbd.curvebs.StatusResponse
-	(*FileRequest)(nil),         // 4: curvenbd.curvebs.FileRequest
-	(*FileResponse)(nil),        // 5: curvenbd.curvebs.FileResponse
-	(*ListResponse)(nil),        // 6: curvenbd.curvebs.ListResponse
-	(*CreateRequest)(nil),       // 7: curvenbd.curvebs.CreateRequest
-	(*ExtendRequest)(nil),       // 8: curvenbd.curvebs.ExtendRequest
-	(*DeleteRequest)(nil),       // 9: curvenbd.curvebs.DeleteRequest
-	(*RenameRequest)(nil),       // 10: curvenbd.curvebs.RenameRequest
-	(*LimitRequest)(nil),        // 11: curvenbd.curvebs.LimitRequest
-	(*OpenRequest)(nil),         // 12: curvenbd.curvebs.OpenRequest
-	(*OpenResponse)(nil),        // 13: curvenbd.curvebs.OpenResponse
-	(*Lease)(nil),               // 14: curvenbd.curvebs.Lease
-	(*SourceSegments)(nil),      // 15: curvenbd.curvebs.SourceSegments
-	(*RefreshRequest)(nil),      // 16: curvenbd.curvebs.RefreshRequest
-	(*RefreshResponse)(nil),     // 17: curvenbd.curvebs.RefreshResponse
-	(*CloseRequest)(nil),        // 18: curvenbd.curvebs.CloseRequest
-	(*PathRequest)(nil),         // 19: curvenbd.curvebs.PathRequest
-	(*ClientsResponse)(nil),     // 20: curvenbd.curvebs.ClientsResponse
-	(*Client)(nil),              // 21: curvenbd.curvebs.Client
-	(*AllocatedResponse)(nil),   // 22: curvenbd.curvebs.AllocatedResponse
-	(*SegmentRequest)(nil),      // 23: curvenbd.curvebs.SegmentRequest
-	(*SegmentResponse)(nil),     // 24: curvenbd.curvebs.SegmentResponse
-	(*Segment)(nil),             // 25: curvenbd.curvebs.Segment
-	(*Chunk)(nil),               // 26: curvenbd.curvebs.Chunk
-	(*FreeSegmentRequest)(nil),  // 27: curvenbd.curvebs.FreeSegmentRequest
-	(*CloneRequest)(nil),        // 28: curvenbd.curvebs.CloneRequest
-	(*StateRequest)(nil),        // 29: curvenbd.curvebs.StateRequest
-	(*ClusterRequest)(nil),      // 30: curvenbd.curvebs.ClusterRequest
-	(*ClusterResponse)(nil),     // 31: curvenbd.curvebs.ClusterResponse
-	(*PoolsetsResponse)(nil),    // 32: curvenbd.curvebs.PoolsetsResponse
-	(*Poolset)(nil),             // 33: curvenbd.curvebs.Poolset
-	(*CopysetsRequest)(nil),     // 34: curvenbd.curvebs.CopysetsRequest
-	(*CopysetsResponse)(nil),    // 35: curvenbd.curvebs.CopysetsResponse
-	(*Copyset)(nil),             // 36: curvenbd.curvebs.Copyset
-	(*ChunkserverRequest)(nil),  // 37: curvenbd.curvebs.ChunkserverRequest
-	(*ChunkserverResponse)(nil), // 38: curvenbd.curvebs.ChunkserverResponse
-	(*Chunkserver)(nil),         // 39: curvenbd.curvebs.Chunkserver
-	(*Location)(nil),            // 40: curvenbd.curvebs.Location
-	(*LeaderRequest)(nil),       // 41: curvenbd.curvebs.LeaderRequest
-	(*LeaderResponse)(nil),      // 42: curvenbd.curvebs.LeaderResponse
-	(*Peer)(nil),                // 43: curvenbd.curvebs.Peer
-	(*ChunkRequest)(nil),        // 44: curvenbd.curvebs.ChunkRequest
-	(*ChunkResponse)(nil),       // 45: curvenbd.curvebs.ChunkResponse
-	(*EpochRequest)(nil),        // 46: curvenbd.curvebs.EpochRequest
+	(*File)(nil),                  // 0: curvenbd.curvebs.File
+	(*Limits)(nil),                // 1: curvenbd.curvebs.Limits
+	(*Limit)(nil),                 // 2: curvenbd.curvebs.Limit
+	(*StatusResponse)(nil),        // 3: curvenbd.curvebs.StatusResponse
+	(*FileRequest)(nil),           // 4: curvenbd.curvebs.FileRequest
+	(*FileResponse)(nil),          // 5: curvenbd.curvebs.FileResponse
+	(*ListResponse)(nil),          // 6: curvenbd.curvebs.ListResponse
+	(*CreateRequest)(nil),         // 7: curvenbd.curvebs.CreateRequest
+	(*ExtendRequest)(nil),         // 8: curvenbd.curvebs.ExtendRequest
+	(*DeleteRequest)(nil),         // 9: curvenbd.curvebs.DeleteRequest
+	(*RenameRequest)(nil),         // 10: curvenbd.curvebs.RenameRequest
+	(*LimitRequest)(nil),          // 11: curvenbd.curvebs.LimitRequest
+	(*OpenRequest)(nil),           // 12: curvenbd.curvebs.OpenRequest
+	(*OpenResponse)(nil),          // 13: curvenbd.curvebs.OpenResponse
+	(*Lease)(nil),                 // 14: curvenbd.curvebs.Lease
+	(*SourceSegments)(nil),        // 15: curvenbd.curvebs.SourceSegments
+	(*RefreshRequest)(nil),        // 16: curvenbd.curvebs.RefreshRequest
+	(*RefreshResponse)(nil),       // 17: curvenbd.curvebs.RefreshResponse
+	(*CloseRequest)(nil),          // 18: curvenbd.curvebs.CloseRequest
+	(*PathRequest)(nil),           // 19: curvenbd.curvebs.PathRequest
+	(*ClientsResponse)(nil),       // 20: curvenbd.curvebs.ClientsResponse
+	(*Client)(nil),                // 21: curvenbd.curvebs.Client
+	(*AllocatedResponse)(nil),     // 22: curvenbd.curvebs.AllocatedResponse
+	(*SegmentRequest)(nil),        // 23: curvenbd.curvebs.SegmentRequest
+	(*SegmentResponse)(nil),       // 24: curvenbd.curvebs.SegmentResponse
+	(*Segment)(nil),               // 25: curvenbd.curvebs.Segment
+	(*Chunk)(nil),                 // 26: curvenbd.curvebs.Chunk
+	(*SnapshotsRequest)(nil),      // 27: curvenbd.curvebs.SnapshotsRequest
+	(*DeleteSnapshotRequest)(nil), // 28: curvenbd.curvebs.DeleteSnapshotRequest
+	(*FreeSegmentRequest)(nil),    // 29: curvenbd.curvebs.FreeSegmentRequest
+	(*CloneRequest)(nil),          // 30: curvenbd.curvebs.CloneRequest
+	(*StateRequest)(nil),          // 31: curvenbd.curvebs.StateRequest
+	(*ClusterRequest)(nil),        // 32: curvenbd.curvebs.ClusterRequest
+	(*ClusterResponse)(nil),       // 33: curvenbd.curvebs.ClusterResponse
+	(*PoolsetsResponse)(nil),      // 34: curvenbd.curvebs.PoolsetsResponse
+	(*Poolset)(nil),               // 35: curvenbd.curvebs.Poolset
+	(*CopysetsRequest)(nil),       // 36: curvenbd.curvebs.CopysetsRequest
+	(*CopysetsResponse)(nil),      // 37: curvenbd.curvebs.CopysetsResponse
+	(*Copyset)(nil),               // 38: curvenbd.curvebs.Copyset
+	(*ChunkserverRequest)(nil),    // 39: curvenbd.curvebs.ChunkserverRequest
+	(*ChunkserverResponse)(nil),   // 40: curvenbd.curvebs.ChunkserverResponse
+	(*Chunkserver)(nil),           // 41: curvenbd.curvebs.Chunkserver
+	(*Location)(nil),              // 42: curvenbd.curvebs.Location
+	(*LeaderRequest)(nil),         // 43: curvenbd.curvebs.LeaderRequest
+	(*LeaderResponse)(nil),        // 44: curvenbd.curvebs.LeaderResponse
+	(*Peer)(nil),                  // 45: curvenbd.curvebs.Peer
+	(*ChunkRequest)(nil),          // 46: curvenbd.curvebs.ChunkRequest
+	(*ChunkResponse)(nil),         // 47: curvenbd.curvebs.ChunkResponse
+	(*ChunkInfoRequest)(nil),      // 48: curvenbd.curvebs.ChunkInfoRequest
+	(*ChunkInfoResponse)(nil),     // 49: curvenbd.curvebs.ChunkInfoResponse
+	(*EpochRequest)(nil),          // 50: curvenbd.curvebs.EpochRequest
 }
 var file_backend_internal_curvepb_curve_proto_depIdxs = []int32{
 	1,  // 0: curvenbd.curvebs.File.limits:type_name -> curvenbd.curvebs.Limits
 	2,  // 1: curvenbd.curvebs.Limits.limits:type_name -> curvenbd.curvebs.Limit
 	0,  // 2: curvenbd.curvebs.FileResponse.file:type_name -> curvenbd.curvebs.File
-	40, // 3: curvenbd.curvebs.FileResponse.chunkservers:type_name -> curvenbd.curvebs.Location
+	42, // 3: curvenbd.curvebs.FileResponse.chunkservers:type_name -> curvenbd.curvebs.Location
 	0,  // 4: curvenbd.curvebs.ListResponse.files:type_name -> curvenbd.curvebs.File
 	2,  // 5: curvenbd.curvebs.LimitRequest.limit:type_name -> curvenbd.curvebs.Limit
 	14, // 6: curvenbd.curvebs.OpenResponse.lease:type_name -> curvenbd.curvebs.Lease
@@ -3482,11 +3770,11 @@ var file_backend_internal_curvepb_curve_proto_depIdxs = []int32{
 	21, // 10: curvenbd.curvebs.ClientsResponse.clients:type_name -> curvenbd.curvebs.Client
 	25, // 11: curvenbd.curvebs.SegmentResponse.segment:type_name -> curvenbd.curvebs.Segment
 	26, // 12: curvenbd.curvebs.Segment.chunks:type_name -> curvenbd.curvebs.Chunk
-	33, // 13: curvenbd.curvebs.PoolsetsResponse.poolsets:type_name -> curvenbd.curvebs.Poolset
-	36, // 14: curvenbd.curvebs.CopysetsResponse.copysets:type_name -> curvenbd.curvebs.Copyset
-	40, // 15: curvenbd.curvebs.Copyset.chunkservers:type_name -> curvenbd.curvebs.Location
-	39, // 16: curvenbd.curvebs.ChunkserverResponse.chunkserver:type_name -> curvenbd.curvebs.Chunkserver
-	43, // 17: curvenbd.curvebs.LeaderResponse.leader:type_name -> curvenbd.curvebs.Peer
+	35, // 13: curvenbd.curvebs.PoolsetsResponse.poolsets:type_name -> curvenbd.curvebs.Poolset
+	38, // 14: curvenbd.curvebs.CopysetsResponse.copysets:type_name -> curvenbd.curvebs.Copyset
+	42, // 15: curvenbd.curvebs.Copyset.chunkservers:type_name -> curvenbd.curvebs.Location
+	41, // 16: curvenbd.curvebs.ChunkserverResponse.chunkserver:type_name -> curvenbd.curvebs.Chunkserver
+	45, // 17: curvenbd.curvebs.LeaderResponse.leader:type_name -> curvenbd.curvebs.Peer
 	18, // [18:18] is the sub-list for method output_type
 	18, // [18:18] is the sub-list for method input_type
 	18, // [18:18] is the sub-list for extension type_name
@@ -3505,7 +3793,7 @@ func file_backend_internal_curvepb_curve_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_internal_curvepb_curve_proto_rawDesc), len(file_backend_internal_curvepb_curve_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   47,
+			NumMessages:   51,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -38,6 +38,9 @@ var (
 	GetAllocated   = brpc.Method{Service: namespace, Name: "GetAllocatedSize"}
 	GetSegment     = brpc.Method{Service: namespace, Name: "GetOrAllocateSegment"}
 	IncreaseEpoch  = brpc.Method{Service: namespace, Name: "IncreaseFileEpoch"}
+	CreateSnapshot = brpc.Method{Service: namespace, Name: "CreateSnapShot"}
+	ListSnapshots  = brpc.Method{Service: namespace, Name: "ListSnapShot"}
+	DeleteSnapshot = brpc.Method{Service: namespace, Name: "DeleteSnapShot"}
 	GetCluster     = brpc.Method{Service: topology, Name: "GetClusterInfo"}
 	ListPoolsets   = brpc.Method{Service: topology, Name: "ListPoolset"}
 	GetChunkserver = brpc.Method{Service: topology, Name: "GetChunkServer"}
@@ -46,11 +49,10 @@ var (
 
 // Methods of an MDS that only Curve's own tools call.
 var (
-	FreeSegment    = brpc.Method{Service: namespace, Name: "DeAllocateSegment"}
-	CreateSnapshot = brpc.Method{Service: namespace, Name: "CreateSnapShot"}
-	CreateClone    = brpc.Method{Service: namespace, Name: "CreateCloneFile"}
-	QueryFlatten   = brpc.Method{Service: namespace, Name: "QueryFlattenStatus"}
-	SetCloneState  = brpc.Method{Service: namespace, Name: "SetCloneFileStatus"}
+	FreeSegment   = brpc.Method{Service: namespace, Name: "DeAllocateSegment"}
+	CreateClone   = brpc.Method{Service: namespace, Name: "CreateCloneFile"}
+	QueryFlatten  = brpc.Method{Service: namespace, Name: "QueryFlattenStatus"}
+	SetCloneState = brpc.Method{Service: namespace, Name: "SetCloneFileStatus"}
 )
 
 // Methods of a chunkserver.
@@ -59,6 +61,7 @@ var (
 	ReadChunk    = brpc.Method{Service: chunks, Name: "ReadChunk"}
 	WriteChunk   = brpc.Method{Service: chunks, Name: "WriteChunk"}
 	ReadSnapshot = brpc.Method{Service: chunks, Name: "ReadChunkSnapshot"}
+	GetChunkInfo = brpc.Method{Service: chunks, Name: "GetChunkInfo"}
 	UpdateEpoch  = brpc.Method{Service: chunks, Name: "UpdateEpoch"}
 )
 
@@ -78,6 +81,9 @@ const (
 	Denied           = 111
 	NotEmpty         = 112
 	HasSnapshot      = 120
+	NoSnapshots      = 121
+	BeingDeleted     = 122
+	NoSuchSnapshot   = 123
 	InUse            = 126
 	OtherID          = 130
 	BeingPurged      = 131

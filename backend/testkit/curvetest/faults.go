@@ -138,3 +138,24 @@ func (c *Cluster) LogEntries() (n int) {
 	})
 	return n
 }
+
+// CreateHeldChunks takes the writes that HoldLogs has kept as far as a real server is for a moment: their new chunks exist, but
+// have no data yet.
+func (c *Cluster) CreateHeldChunks() {
+	c.locked(func() {
+		for _, set := range c.store.copysets {
+			for _, e := range set.log {
+				if r := e.write; r != nil && c.store.chunks[r.GetChunk()] == nil {
+					c.store.chunks[r.GetChunk()] = c.store.chunkFor(r)
+					c.store.chunks[r.GetChunk()].sn = r.GetSn()
+				}
+			}
+		}
+	})
+}
+
+// Traffic counts the bytes that were written to chunks, and that were read from snapshots.
+func (c *Cluster) Traffic() (written, snapshotRead int64) {
+	c.locked(func() { written, snapshotRead = c.store.written, c.store.snapshotRead })
+	return written, snapshotRead
+}

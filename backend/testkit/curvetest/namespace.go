@@ -44,8 +44,8 @@ type namespace struct {
 
 type file struct {
 	*curvepb.File
-	segments    map[uint64][]*curvepb.Chunk // by offset
-	hasSnapshot bool
+	segments map[uint64][]*curvepb.Chunk // by offset
+	snapshot *curvepb.File               // nil for none
 }
 
 // signed is a request with an owner.
@@ -85,7 +85,9 @@ func (n *namespace) handlers() handlers {
 		curvepb.GetAllocated:   answering(n.getAllocated),
 		curvepb.GetSegment:     answering(n.getSegment),
 		curvepb.FreeSegment:    answering(onlyStatus(n.freeSegment)),
-		curvepb.CreateSnapshot: answering(onlyStatus(n.createSnapshot)),
+		curvepb.CreateSnapshot: answering(n.createSnapshot),
+		curvepb.ListSnapshots:  answering(n.listSnapshots),
+		curvepb.DeleteSnapshot: answering(onlyStatus(n.deleteSnapshot)),
 		curvepb.CreateClone:    answering(onlyStatus(n.createClone)),
 		curvepb.SetCloneState:  answering(onlyStatus(n.setCloneState)),
 		curvepb.GetChunkserver: answering(n.getChunkserver),
@@ -257,7 +259,7 @@ func (n *namespace) extend(r *curvepb.ExtendRequest) int32 {
 // checkMovable returns why a volume cannot be removed or renamed, or OK.
 func (n *namespace) checkMovable(at string) int32 {
 	switch {
-	case n.files[at].hasSnapshot:
+	case n.files[at].snapshot != nil:
 		return curvepb.HasSnapshot
 	case time.Since(n.started) < clientExpiry:
 		return curvepb.NotSupported

@@ -149,13 +149,16 @@ func (s *snapshotServer) create(q curvesnap.Query, answer *curvesnap.Answer) cur
 	}
 	made := &snapshot{volume: f.File, chunks: make(map[uint64]*chunk), Snapshot: curvesnap.Snapshot{UUID: rand.Text(), User: q["User"], File: q["File"],
 		Name: q["Name"], SeqNum: f.GetSn(), Time: time.Now().UnixMicro(), FileLength: int64(f.GetLength()), Progress: 5, Status: curvesnap.SnapshotPending}}
-	if f.hasSnapshot {
-		made.SeqNum--
+	s.snapshots, answer.UUID = append(s.snapshots, made), made.UUID
+	if code := s.cluster.names.snapshot(q["File"], f); code != curvepb.OK && code != curvepb.HasSnapshot {
+		made.Status = curvesnap.SnapshotFailed
+		return curvesnap.OK
 	}
-	s.snapshots, answer.UUID, f.hasSnapshot, f.Sn = append(s.snapshots, made), made.UUID, true, new(made.SeqNum+1)
+	made.SeqNum = f.snapshot.GetSn()
 	s.cluster.after(s.taskTime(), func() {
+		defer s.cluster.names.dropSnapshot(f)
 		if made.Status == snapshotCancelling {
-			f.hasSnapshot, s.snapshots = false, slices.DeleteFunc(s.snapshots, func(one *snapshot) bool { return one == made })
+			s.snapshots = slices.DeleteFunc(s.snapshots, func(one *snapshot) bool { return one == made })
 			return
 		}
 		for off, chunks := range f.segments {
@@ -169,7 +172,7 @@ func (s *snapshotServer) create(q curvesnap.Query, answer *curvesnap.Answer) cur
 				}
 			}
 		}
-		if f.hasSnapshot, made.Status, made.Progress = false, curvesnap.SnapshotDone, 100; s.s3Broken {
+		if made.Status, made.Progress = curvesnap.SnapshotDone, 100; s.s3Broken {
 			made.Status = curvesnap.SnapshotFailed
 		}
 	})

@@ -23,6 +23,8 @@ type store struct {
 	copysets []*copyset
 	chunks   map[uint64]*chunk
 	logsHeld bool
+	// written and snapshotRead count bytes.
+	written, snapshotRead int64
 }
 
 type chunkserver struct {
@@ -48,13 +50,16 @@ type copyset struct {
 
 type entry struct {
 	apply func() (code int32, payload []byte)
-	call  *call // nil once it is answered
+	call  *call                 // nil once it is answered
+	write *curvepb.ChunkRequest // nil for a read
 }
 
 type chunk struct {
 	sn     uint64
 	blocks map[uint32][]byte // by offset
-	// before is the chunk as it was when a write last raised its sn; nil if none has.
+	// leastSN is the sn of its volume when a snapshot was last deleted.
+	leastSN uint64
+	// before is the chunk as it was when a write raised its sn above that; nil if none has.
 	before *chunk
 	// unwritten is the byte in all blocks that were never written.
 	unwritten byte
@@ -74,6 +79,7 @@ func (st *store) init(c *Cluster) {
 			curvepb.GetLeader:    decoding(st.getLeader),
 			curvepb.ReadChunk:    request,
 			curvepb.ReadSnapshot: request,
+			curvepb.GetChunkInfo: answering(func(r *curvepb.ChunkInfoRequest) proto.Message { return st.chunkInfo(s, r) }),
 			curvepb.WriteChunk: func(c *call) {
 				if s.delay == nil {
 					request(c)
@@ -218,14 +224,14 @@ func (st *store) arrive(s *chunkserver, r *curvepb.ChunkRequest, c *call) {
 	case isWrite && len(c.payload) != int(r.GetSize()):
 		st.cluster.t.Errorf("a write of %d bytes has a payload of %d: this ends every real chunkserver of the copyset", r.GetSize(), len(c.payload))
 	case isWrite:
-		set.log = append(set.log, &entry{func() (int32, []byte) { return st.write(r, c.payload), nil }, c})
-	case r.GetOp() == curvepb.OpReadSnapshot: // the contents of snapshots are not kept
-		set.log = append(set.log, &entry{func() (int32, []byte) { return curvepb.NoChunk, nil }, c})
+		set.log = append(set.log, &entry{apply: func() (int32, []byte) { return st.write(r, c.payload), nil }, call: c, write: r})
+	case r.GetOp() == curvepb.OpReadSnapshot:
+		set.log = append(set.log, &entry{apply: func() (int32, []byte) { return st.readSnapshot(r) }, call: c})
 	case st.cluster.release.LeaseReads, set.hasApplied(s, r):
 		code, data := st.read(r)
 		c.answer(&curvepb.ChunkResponse{Status: &code, AppliedIndex: new(set.applied[s])}, data)
 	default:
-		set.log = append(set.log, &entry{func() (int32, []byte) { return st.read(r) }, c})
+		set.log = append(set.log, &entry{apply: func() (int32, []byte) { return st.read(r) }, call: c})
 	}
 }
 
@@ -257,12 +263,17 @@ func (st *store) write(r *curvepb.ChunkRequest, payload []byte) int32 {
 	switch {
 	case r.GetSn() == 0:
 		return curvepb.Failed
-	case r.GetSn() < ch.sn:
+	case r.GetSn() < max(ch.sn, ch.leastSN):
 		return curvepb.OldSN
-	case r.GetSn() > ch.sn && ch.sn != 0:
+	case r.GetSn() > max(ch.sn, ch.leastSN) && ch.sn != 0:
 		ch.before = ch.clone()
 	}
 	ch.sn, st.chunks[r.GetChunk()] = r.GetSn(), ch
+	st.written += int64(len(payload))
+	if len(payload) == chunkSize && ch.source == "" && bytes.Count(payload, []byte{0}) == chunkSize { // it then takes no memory
+		ch.unwritten, ch.blocks = 0, make(map[uint32][]byte)
+		return curvepb.OK
+	}
 	for i := uint32(0); i < r.GetSize(); i += blockSize {
 		ch.blocks[r.GetOffset()+i] = payload[i : i+blockSize]
 	}
@@ -273,7 +284,40 @@ func (st *store) read(r *curvepb.ChunkRequest) (code int32, data []byte) {
 	if st.chunks[r.GetChunk()] == nil && r.CloneSource == nil {
 		return curvepb.NoChunk, nil
 	}
-	ch := st.chunkFor(r)
+	return st.readFrom(st.chunkFor(r), r)
+}
+
+func (st *store) readSnapshot(r *curvepb.ChunkRequest) (code int32, data []byte) {
+	ch := st.chunks[r.GetChunk()]
+	if ch != nil && ch.sn != r.GetSn() {
+		ch = ch.before
+	}
+	if ch == nil || ch.sn != r.GetSn() {
+		return curvepb.NoChunk, nil
+	}
+	st.snapshotRead += int64(r.GetSize())
+	return st.readFrom(ch, r)
+}
+
+// chunkInfo is answered by a server that believes that it leads.
+func (st *store) chunkInfo(s *chunkserver, r *curvepb.ChunkInfoRequest) proto.Message {
+	set, data := st.copyset(r.GetPool(), r.GetCopyset()), st
+	switch {
+	case set == nil:
+		return status(curvepb.NoCopyset)
+	case set.isolated != nil && set.isolated.server == s:
+		data = set.isolated.data
+	case set.leader != s || s.catchingUp:
+		return status(curvepb.Redirected)
+	}
+	answer := &curvepb.ChunkInfoResponse{Status: new(int32(curvepb.OK))}
+	for ch := data.chunks[r.GetChunk()]; ch != nil; ch = ch.before {
+		answer.Sns = append(answer.Sns, ch.sn)
+	}
+	return answer
+}
+
+func (st *store) readFrom(ch *chunk, r *curvepb.ChunkRequest) (code int32, data []byte) {
 	source := st.chunks[st.cluster.names.chunkAt(ch.source, ch.sourceOffset)]
 	data = bytes.Repeat([]byte{cmp.Or(source, ch).unwritten}, int(r.GetSize()))
 	for i := uint32(0); i < r.GetSize(); i += blockSize {

@@ -16,6 +16,9 @@ import (
 // freeDelay is how long the chunks of a segment stay after it was freed.
 const freeDelay = 10 * time.Second
 
+// deletionTime is how long the MDS takes to delete a snapshot.
+const deletionTime = 50 * time.Millisecond
+
 // leaseTime is how often clients must refresh their session.
 const leaseTime = 5 * time.Second
 
@@ -150,7 +153,7 @@ func (n *namespace) freeSegment(r *curvepb.FreeSegmentRequest) int32 {
 		return code
 	case f.segments[r.GetOffset()] == nil:
 		return curvepb.NotAllocated
-	case f.hasSnapshot:
+	case f.snapshot != nil:
 		return curvepb.HasSnapshot
 	}
 	chunks := f.segments[r.GetOffset()]
@@ -163,20 +166,69 @@ func (n *namespace) freeSegment(r *curvepb.FreeSegmentRequest) int32 {
 	return curvepb.OK
 }
 
-func (n *namespace) createSnapshot(r *curvepb.FileRequest) int32 {
+func (n *namespace) createSnapshot(r *curvepb.FileRequest) proto.Message {
 	f, code := n.find(r)
-	if f == nil {
-		return code
-	} else if time.Since(n.started) < clientExpiry {
+	if f != nil {
+		code = n.snapshot(r.GetPath(), f)
+	}
+	if code != curvepb.OK && code != curvepb.HasSnapshot {
+		return status(code)
+	}
+	return &curvepb.FileResponse{Status: &code, File: f.snapshot}
+}
+
+// snapshot gives a volume its one snapshot.
+func (n *namespace) snapshot(at string, f *file) int32 {
+	if time.Since(n.started) < clientExpiry {
 		return curvepb.TooEarly
 	}
-	for _, l := range n.listed(r.GetPath()) {
+	for _, l := range n.listed(at) {
 		if l.version < "0.0.5.3" {
 			return curvepb.OldClient
 		}
 	}
-	f.hasSnapshot, f.Sn = true, new(f.GetSn()+1)
+	if f.snapshot != nil {
+		return curvepb.HasSnapshot
+	}
+	f.snapshot = &curvepb.File{Sn: f.Sn, Length: f.Length, Created: new(uint64(time.Now().Add(n.clockAhead).UnixMicro()))}
+	f.Sn = new(f.GetSn() + 1)
 	return curvepb.OK
+}
+
+func (n *namespace) listSnapshots(r *curvepb.SnapshotsRequest) proto.Message {
+	f, code := n.find(r)
+	answer := &curvepb.ListResponse{Status: &code}
+	if f != nil && f.snapshot != nil && slices.Contains(r.Sns, f.snapshot.GetSn()) {
+		answer.Files = append(answer.Files, f.snapshot)
+	}
+	return answer
+}
+
+func (n *namespace) deleteSnapshot(r *curvepb.DeleteSnapshotRequest) int32 {
+	f, code := n.find(r)
+	switch {
+	case f == nil:
+		return code
+	case f.snapshot == nil || f.snapshot.GetSn() != r.GetSn():
+		return curvepb.NoSuchSnapshot
+	case f.snapshot.GetState() == curvepb.StatePurging:
+		return curvepb.BeingDeleted
+	}
+	f.snapshot.State = new(int32(curvepb.StatePurging))
+	n.cluster.after(deletionTime, func() { n.dropSnapshot(f) })
+	return curvepb.OK
+}
+
+// dropSnapshot deletes what the chunks of a volume keep for its snapshot. They refuse the snapshot's sn from then on.
+func (n *namespace) dropSnapshot(f *file) {
+	for _, chunks := range f.segments {
+		for _, c := range chunks {
+			if ch := n.cluster.store.chunks[c.GetId()]; ch != nil {
+				ch.before, ch.leastSN = nil, f.GetSn()
+			}
+		}
+	}
+	f.snapshot = nil
 }
 
 func (n *namespace) createClone(r *curvepb.CloneRequest) int32 {

@@ -885,8 +885,10 @@ func (x *Client) GetVhost() bool {
 }
 
 type ClientList struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Clients       []*Client              `protobuf:"bytes,1,rep,name=clients,proto3" json:"clients,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Clients []*Client              `protobuf:"bytes,1,rep,name=clients,proto3" json:"clients,omitempty"`
+	// The volume of a gateway that had died was freed.
+	Freed         bool `protobuf:"varint,2,opt,name=freed,proto3" json:"freed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -926,6 +928,13 @@ func (x *ClientList) GetClients() []*Client {
 		return x.Clients
 	}
 	return nil
+}
+
+func (x *ClientList) GetFreed() bool {
+	if x != nil {
+		return x.Freed
+	}
+	return false
 }
 
 // The client is an address or an id; empty for all.
@@ -3193,10 +3202,11 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"read_bytes\x18\v \x01(\x04R\treadBytes\x12\x1f\n" +
 	"\vwrite_bytes\x18\f \x01(\x04R\n" +
 	"writeBytes\x12\x14\n" +
-	"\x05vhost\x18\r \x01(\bR\x05vhost\"D\n" +
+	"\x05vhost\x18\r \x01(\bR\x05vhost\"Z\n" +
 	"\n" +
 	"ClientList\x126\n" +
-	"\aclients\x18\x01 \x03(\v2\x1c.curve.nbd.control.v1.ClientR\aclients\"J\n" +
+	"\aclients\x18\x01 \x03(\v2\x1c.curve.nbd.control.v1.ClientR\aclients\x12\x14\n" +
+	"\x05freed\x18\x02 \x01(\bR\x05freed\"J\n" +
 	"\x18DisconnectClientsRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\"\x94\x01\n" +

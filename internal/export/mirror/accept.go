@@ -92,6 +92,8 @@ func (s *Service) checkHello(ctx context.Context, h hello) error {
 		return errMalformed
 	} else if err := s.checkAble(); err != nil {
 		return refusal{err}
+	} else if s.onlySends() {
+		return refusal{pairing.ErrOnlySends}
 	}
 	own, err := s.Meta.ClusterID(ctx)
 	if err == nil && own == h.Store {

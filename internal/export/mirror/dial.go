@@ -125,6 +125,7 @@ func (s *Service) peerOf(uris, volumes []string) (p pairing.Peer, _ error) {
 		if t.Export, t.Certificates = "", ""; lazyimport.IsLocal(t) {
 			p.Host = s.Host
 		}
+		p.Host = cmp.Or(p.Host, s.Group)
 		p.Gateways, p.Names = append(p.Gateways, lazyimport.URI(t)), names
 	}
 	return p, nil

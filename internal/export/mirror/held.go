@@ -145,6 +145,9 @@ func (h *held) emptyFrom(off int64) error {
 // discardUnfinished takes all volumes back to the last complete round.
 func (g group) discardUnfinished() error {
 	w := g[0].w
+	if w.onlySends() {
+		return nil
+	}
 	r := w.record()
 	all, err := w.histories(w.ctx, r)
 	for i := 0; i < len(g) && err == nil; i++ {

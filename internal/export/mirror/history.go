@@ -67,7 +67,7 @@ func identitiesOf(all []history) (lists [][]pairing.Snapshot) {
 // histories lists the snapshots of all members.
 func (s *Service) histories(ctx context.Context, r pairing.Record) (all []history, _ error) {
 	for _, m := range r.Members {
-		h, err := s.Gateway.Snapshots(ctx, m.Name)
+		h, err := s.Gateway.History(ctx, m.Name)
 		if err != nil {
 			return nil, err
 		} else if len(h) > 0 && h[0].ID != m.Volume.At(versionOf(h[0])) {

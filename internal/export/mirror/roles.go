@@ -55,6 +55,8 @@ func (s *Service) Demote(ctx context.Context, volume string, force bool) (api.Mi
 		switch {
 		case r.State == pairing.Yielded, r.State.Receives() && (force && !r.Whole() || !force && r.State != pairing.Releasing):
 			return errDone
+		case force && s.onlySends():
+			return pairing.ErrOnlySends
 		case !force && r.State != pairing.Primary && r.State != pairing.Releasing:
 			return fmt.Errorf("%w: %s", backend.ErrBusy, stateText[r.State])
 		}

@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -12,8 +13,12 @@ import (
 // final says that the worker holds the volumes.
 func (w *worker) round(final bool) (present bool, err error) {
 	defer func() { err = failedRound(err) }()
+	r := w.record()
+	if err := w.releaseRounds(r.Whole() && r.Error != ""); err != nil {
+		return false, err
+	}
 	// No snapshot is made while the other site is away.
-	c, err := w.connect(w.ctx, w.record().Peer)
+	c, err := w.connect(w.ctx, r.Peer)
 	if err != nil {
 		return false, err
 	}
@@ -23,7 +28,28 @@ func (w *worker) round(final bool) (present bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	return present, orCause(c.life, t.run(round))
+	if err := orCause(c.life, t.run(round)); err != nil {
+		return present, err
+	}
+	return present, w.releaseRounds(false)
+}
+
+// releaseRounds gives up the data of the rounds that were sent, so that their volumes can have other snapshots. With failed,
+// it also gives up the round that is pending, which the other site may have all the same.
+func (w *worker) releaseRounds(failed bool) error {
+	if !w.onlySends() {
+		return nil
+	}
+	r := w.record()
+	all, err := w.histories(w.ctx, r)
+	for i, h := range all {
+		for _, v := range h {
+			if isRound(i, v) && !v.Bookmark && (failed || pairing.SnapshotOf(v).Name != r.Pending.Name) {
+				err = errors.Join(err, w.Gateway.ReleaseSnapshot(w.ctx, v.Name))
+			}
+		}
+	}
+	return err
 }
 
 // catchUp sends rounds until the secondary has all that was written before the call.
@@ -38,7 +64,7 @@ func (w *worker) catchUp(final bool) (err error) {
 func (w *worker) nextRound(final bool) (_ pairing.Round, present bool, _ error) {
 	r, now := w.record(), w.Now()
 	all, err := w.histories(w.ctx, r)
-	if err != nil || !slices.ContainsFunc(all, func(h history) bool { return h.named(r.Pending.Name).ID == 0 }) {
+	if err != nil || !slices.ContainsFunc(all, func(h history) bool { return h.named(r.Pending.Name).ID == 0 || h.named(r.Pending.Name).Bookmark }) {
 		return r.Pending, false, err
 	}
 	if !final && w.isIdle(r, all) {
@@ -47,6 +73,9 @@ func (w *worker) nextRound(final bool) (_ pairing.Round, present bool, _ error) 
 	now = w.Now()
 	round := pairing.Round{Name: pairing.NewName(pairing.KindRound, now), AsOf: now}
 	if err := w.commit(func(u *pairing.Update) { u.Record.Pending = round }); err != nil {
+		return round, false, err
+	}
+	if err := w.releaseRounds(false); err != nil {
 		return round, false, err
 	}
 	names := r.Names()
@@ -88,7 +117,7 @@ func (s *Service) hello(ctx context.Context, r pairing.Record) (h hello, err err
 		if err != nil {
 			return h, err
 		}
-		snapshots, err := s.Gateway.Snapshots(ctx, m.Name)
+		snapshots, err := s.Gateway.History(ctx, m.Name)
 		if err != nil {
 			return h, err
 		} else if len(snapshots) > 0 { // The secondary grows as the volume has.

@@ -34,11 +34,11 @@ const (
 type Options struct {
 	Gateway *gateway.Gateway
 	Meta    backend.Meta
-	// Name is that of this gateway, and Host that of its machine.
-	Name, Host string
-	ReadOnly   bool
-	Now        func() time.Time
-	Dial       func(ctx context.Context, network, address string) (net.Conn, error)
+	// Name is that of this gateway, and Host that of its machine. Group is that of task.Options.
+	Name, Host, Group string
+	ReadOnly          bool
+	Now               func() time.Time
+	Dial              func(ctx context.Context, network, address string) (net.Conn, error)
 	// Room returns the free bytes of a data directory.
 	Room func() int64
 	// Created, if set, is told of each volume that another site has created here.
@@ -83,12 +83,15 @@ func New(o Options) *Service {
 
 func (s *Service) checkAble() error {
 	if s.store == nil {
-		return fmt.Errorf("%w: mirrors need a data directory or a cluster of curve-nbd, not CurveBS or memory: use `volume copy`", backend.ErrNotSupported)
+		return fmt.Errorf("%w: a store in memory has no mirrors: use `volume copy`", backend.ErrNotSupported)
 	} else if s.ReadOnly {
 		return fmt.Errorf("the gateway is %w: use another one", backend.ErrReadOnly)
 	}
 	return nil
 }
+
+// onlySends says whether the store keeps the data of one snapshot only, and so cannot be a secondary that takes rounds.
+func (s *Service) onlySends() bool { return s.Gateway.Traits().Bookmarks != nil }
 
 func (s *Service) apply(changed []backend.Record) {
 	s.mu.Lock()
@@ -159,7 +162,7 @@ func (s *Service) startDue(ctx context.Context, rounds *sync.WaitGroup) time.Dur
 func (s *Service) dueIn(r sighting) time.Duration {
 	seen := time.Since(r.at)
 	switch {
-	case s.ReadOnly, r.State != pairing.Primary && r.State != pairing.Releasing, len(r.Peer.Gateways) == 0, r.Peer.Host != "" && r.Peer.Host != s.Host:
+	case s.ReadOnly, r.State != pairing.Primary && r.State != pairing.Releasing, len(r.Peer.Gateways) == 0, !slices.Contains([]string{"", s.Host, s.Group}, r.Peer.Host):
 		return waits.Forever
 	case r.Worker != "":
 		return silence - seen

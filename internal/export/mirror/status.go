@@ -37,6 +37,11 @@ func allowance(r pairing.Record) time.Duration { return 3 * max(r.Every, checkpo
 
 func (s *Service) lag(r pairing.Record) time.Duration { return max(0, s.Now().Sub(r.Fresh)) }
 
+// hasRetired says whether this site has handed its volumes over, and can get nothing back.
+func (s *Service) hasRetired(r pairing.Record) bool {
+	return r.State == pairing.Secondary && s.onlySends()
+}
+
 func (s *Service) describe(r pairing.Record) api.Mirror {
 	m := api.Mirror{
 		Volumes: r.Names(), Role: string(pairing.Secondary), State: "ok", To: r.Peer.Gateways, EverySeconds: int64(r.Every.Seconds()), BPS: r.BPS,
@@ -51,6 +56,9 @@ func (s *Service) describe(r pairing.Record) api.Mirror {
 		}
 	}
 	switch {
+	case s.hasRetired(r):
+		m.State, m.LagSeconds = "retired", nil
+		m.Error = "the other site has the volumes now, and CurveBS takes no rounds: end the mirror at both sites with `volume mirror rm`"
 	case r.State != pairing.Primary && r.State != pairing.Secondary:
 		m.State = string(r.State)
 	case r.Refused:
@@ -114,6 +122,7 @@ func (s *Service) Troubles() (all []backend.Trouble) {
 	for _, r := range s.records() {
 		m, subject, names := s.describe(r.Record), problem.Volume.Named(r.Members[0].Name), strings.Join(r.Names(), ", ")
 		switch {
+		case s.hasRetired(r.Record):
 		case r.Refused || r.State == pairing.Doubtful:
 			all = append(all, backend.TroubleOf(problem.New(problem.MirrorStopped, subject, "the mirror of %s has stopped", names).Explained("", m.Error), r.Fresh))
 		case s.lag(r.Record) > allowance(r.Record):

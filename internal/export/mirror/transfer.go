@@ -116,7 +116,7 @@ func (t *transfer) sendMissing(member int, ours history, round string, theirs *[
 		base = ours[first-1]
 	}
 	for _, next := range ours[first : last+1] {
-		if !pairing.SnapshotOf(next).Travels() && next != ours[last] {
+		if (next.Bookmark || !pairing.SnapshotOf(next).Travels()) && next != ours[last] {
 			continue
 		} else if err := t.sendSnapshot(member, next, base); err != nil {
 			return fmt.Errorf("send %s: %w", next.Name, err)
@@ -143,12 +143,14 @@ func (t *transfer) sendSnapshot(member int, v, base backend.VolumeInfo) error {
 		Commit: func(_ context.Context, c copier.Checkpoint) error { return t.checkpoint(c.Next, v.Size) },
 		Done:   func(int64) { t.progress(t.lanes.sent.Load(), 0) },
 	}
-	if base.ID != 0 {
+	if base.ID != 0 && !base.Bookmark {
 		older, err := t.read(ctx, base.Name, base.ID)
 		if err != nil {
 			return err
 		}
 		defer older.Release()
+	}
+	if base.ID != 0 {
 		since, err := t.Gateway.Baseline(ctx, base.Name)
 		if err != nil {
 			return err

@@ -82,12 +82,12 @@ func HasSnapshotServer(ctx context.Context, gw *control.Client) (bool, error) {
 	return len(cluster.GetSnapshotServers()) > 0, err
 }
 
-// callSnapshotServer makes a call that our own stores answer within the timeout. If Curve's snapshot server does the
-// work, it shows the progress instead, and waits for as long as there is some.
-func callSnapshotServer[T any](ctx context.Context, g Gateway, kind, subject string, ask func(context.Context, *control.Client) (T, error)) (result T, err error) {
-	if remote, err := Call(ctx, g, HasSnapshotServer); err != nil {
+// CallSnapshots makes a call about snapshots, which our own stores answer within the timeout. On CurveBS,
+// it shows the progress instead, and waits for as long as there is some.
+func CallSnapshots[T any](ctx context.Context, g Gateway, kind, subject string, ask func(context.Context, *control.Client) (T, error)) (result T, err error) {
+	if cluster, err := Call(ctx, g, CurveBSOf); err != nil {
 		return result, err
-	} else if !remote {
+	} else if cluster == nil {
 		return Call(ctx, g, ask)
 	}
 	err = g.Attend(ctx, kind, subject, func(ctx context.Context, gw *control.Client) (err error) {

@@ -69,8 +69,8 @@ func CopyLazily(ctx context.Context, from, to Gateway, name, newName, pool strin
 		return nil, err
 	}
 	target := client.Target{Network: "unix", Address: control.DataPath(socket), Export: v.Name}
-	if curveBS == nil && existing.ID == 0 {
-		if target.Export, err = from.pin(ctx, cmp.Or(v.Shown, v.Name)); err != nil {
+	if existing.ID == 0 {
+		if target.Export, err = from.pin(ctx, cmp.Or(v.Shown, v.Name), curveBS != nil); err != nil {
 			return nil, err
 		}
 	}
@@ -85,17 +85,18 @@ func CopyLazily(ctx context.Context, from, to Gateway, name, newName, pool strin
 	return t, err
 }
 
-// pin returns the name of what keeps a source as it is now, or that of the source if its store cannot do that.
-func (g Gateway) pin(ctx context.Context, source string) (pin string, err error) {
+// pin returns the name of what keeps a source as it is now, or that of the source if its store cannot do that. On CurveBS a
+// source must have a pin, since other clients do not ask the gateway.
+func (g Gateway) pin(ctx context.Context, source string, needed bool) (pin string, err error) {
 	if pin = lazyimport.NewPin(source); strings.Contains(pin, "@") {
 		_, err = CreateSnapshots(ctx, g, []string{pin}, false)
 	} else {
 		_, err = Clone(ctx, g, source, pin, "")
 	}
-	if errors.Is(err, backend.ErrNotSupported) || errors.Is(err, backend.ErrReadOnly) {
+	if !needed && (errors.Is(err, backend.ErrNotSupported) || errors.Is(err, backend.ErrReadOnly)) {
 		return source, nil
 	} else if err != nil {
-		return "", fmt.Errorf("keep the source of the lazy copy from changing: %w", err)
+		return "", fmt.Errorf("keep the source of the lazy copy from changing, or else leave --lazy out: %w", err)
 	}
 	return pin, nil
 }

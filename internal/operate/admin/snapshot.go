@@ -24,26 +24,23 @@ func CreateSnapshots(ctx context.Context, g Gateway, names []string, freeze bool
 		return gw.CreateSnapshots(deadline, names)
 	}
 	if !freeze {
-		return callSnapshotServer(ctx, g, "curve-snapshot", strings.Join(names, " "), create)
+		return CallSnapshots(ctx, g, "curve-snapshot", strings.Join(names, " "), create)
 	}
 	if remote, err := Call(ctx, g, HasSnapshotServer); err != nil {
 		return nil, err
 	} else if remote {
-		return nil, usage.Errorf("a snapshot of CurveBS takes longer than a file system may be frozen: run sync, and leave --freeze out")
+		return nil, usage.Errorf("a snapshot of Curve's snapshot server takes longer than a file system may be frozen: use `backup create --freeze`, or run sync and leave --freeze out")
 	}
-	devices, err := Call(ctx, g, func(deadline context.Context, gw *control.Client) ([]string, error) {
-		return devicesToFreeze(deadline, gw, names)
-	})
-	if err != nil {
-		return nil, err
+	var volumes []string
+	for _, name := range names {
+		volume, _, ok := backend.SplitSnapshot(name)
+		if !ok {
+			return nil, usage.Errorf("%q: write VOLUME@SNAPSHOT", name)
+		}
+		volumes = append(volumes, volume)
 	}
-	thaw, err := kernel.System{}.Freeze(freezer, devices)
-	if err != nil {
-		return nil, err
-	}
-	made, err := Call(ctx, g, create)
-	// Before any output, which may go to a frozen file.
-	if err = errors.Join(err, thaw()); err == nil {
+	made, err := whileFrozen(ctx, g, volumes, create)
+	if err == nil {
 		return made, nil
 	}
 	for _, s := range made { // they are not what was asked for
@@ -55,23 +52,48 @@ func CreateSnapshots(ctx context.Context, g Gateway, names []string, freeze bool
 	return nil, err
 }
 
+// StartBackup makes the call that starts a backup. freeze is that of CreateSnapshots.
+func StartBackup(ctx context.Context, g Gateway, volume string, freeze bool, start TaskCall) (*controlpb.Task, error) {
+	if !freeze {
+		return CallSnapshots(ctx, g, "curve-snapshot", volume, start)
+	}
+	t, err := whileFrozen(ctx, g, []string{volume}, start)
+	if err != nil && t != nil { // it is not what was asked for
+		_, failed := Call(ctx, g, CancelTask(t.Id))
+		err = errors.Join(err, failed)
+	}
+	return t, err
+}
+
+// whileFrozen makes a call while the file systems on some volumes are frozen. It also fails if they were thawed too early.
+func whileFrozen[T any](ctx context.Context, g Gateway, volumes []string, call func(context.Context, *control.Client) (T, error)) (result T, _ error) {
+	devices, err := Call(ctx, g, func(deadline context.Context, gw *control.Client) ([]string, error) {
+		return devicesToFreeze(deadline, gw, volumes)
+	})
+	if err != nil {
+		return result, err
+	}
+	thaw, err := kernel.System{}.Freeze(freezer, devices)
+	if err != nil {
+		return result, err
+	}
+	result, err = Call(ctx, g, call)
+	return result, errors.Join(err, thaw()) // before any output, which may go to a frozen file
+}
+
 // Clone makes a volume that begins as a snapshot, or as another volume is now. pool may be "".
 func Clone(ctx context.Context, g Gateway, source, name, pool string) (backend.VolumeInfo, error) {
-	return callSnapshotServer(ctx, g, "curve-clone", name, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+	return CallSnapshots(ctx, g, "curve-clone", name, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		return gw.CloneIntoPool(ctx, source, name, pool)
 	})
 }
 
-func devicesToFreeze(ctx context.Context, gw *control.Client, snapshots []string) (paths []string, err error) {
+func devicesToFreeze(ctx context.Context, gw *control.Client, volumes []string) (paths []string, err error) {
 	mapped, err := gw.ListDevices(ctx, &controlpb.ListDevicesRequest{})
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range snapshots {
-		volume, _, ok := backend.SplitSnapshot(name)
-		if !ok {
-			return nil, usage.Errorf("%q: write VOLUME@SNAPSHOT", name)
-		}
+	for _, volume := range volumes {
 		if err := checkSnapshots(ctx, gw, volume, nil); err != nil { // before anything is frozen
 			return nil, err
 		}

@@ -17,6 +17,13 @@ const restartPoll = 200 * time.Millisecond
 // TaskCall is a call that answers with a task.
 type TaskCall func(context.Context, *control.Client) (*controlpb.Task, error)
 
+// CancelTask is the call that cancels a task.
+func CancelTask(id string) TaskCall {
+	return func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {
+		return gw.Tasks().CancelTask(deadline, &controlpb.TaskRequest{Id: id})
+	}
+}
+
 // LookAtTask asks for the state of a task.
 func LookAtTask(id string) TaskCall {
 	return func(deadline context.Context, gw *control.Client) (*controlpb.Task, error) {

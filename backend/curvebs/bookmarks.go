@@ -1,0 +1,224 @@
+package curvebs
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/pairing"
+)
+
+var _ backend.Bookmarks = (*meta)(nil)
+
+// snapshot is a pin with a name, or the bookmark that is left of one.
+type snapshot struct {
+	SN      uint64    `json:"sn"`
+	Name    string    `json:"name"`
+	Created time.Time `json:"created"`
+	Size    int64     `json:"size"`
+	// Loose says that Curve's client had the volume open. It goes on writing with this sn while it has no MDS.
+	Loose    bool `json:"loose,omitempty"`
+	Bookmark bool `json:"bookmark,omitempty"`
+}
+
+func (s snapshot) info(f *file) backend.VolumeInfo {
+	return backend.VolumeInfo{ID: f.id.At(uint32(s.SN)), Name: f.name() + "@" + s.Name, Size: s.Size, Geometry: f.geometry,
+		State: backend.VolumeSnapshot, CreatedAt: s.Created, Bookmark: s.Bookmark}
+}
+
+func (n notes) find(is func(snapshot) bool) *snapshot {
+	if i := slices.IndexFunc(n.Snapshots, is); i >= 0 {
+		return &n.Snapshots[i]
+	}
+	return nil
+}
+
+// These three return nil if there is no such snapshot.
+func (n notes) named(name string) *snapshot {
+	return n.find(func(s snapshot) bool { return s.Name == name })
+}
+func (n notes) at(sn uint32) *snapshot {
+	return n.find(func(s snapshot) bool { return s.SN == uint64(sn) })
+}
+func (n notes) pinned() *snapshot { return n.find(func(s snapshot) bool { return !s.Bookmark }) }
+
+// lookUpSnapshot returns the snapshot VOLUME@SNAPSHOT, and its volume. ErrNotFound.
+func (m *meta) lookUpSnapshot(ctx context.Context, name string) (*file, snapshot, error) {
+	volume, label, _ := backend.SplitSnapshot(name)
+	f, _, err := m.lookUpName(ctx, volume)
+	if err = cmp.Or(err, m.readRecords(ctx)); err != nil {
+		return nil, snapshot{}, err
+	}
+	s := m.notesOf(f.id).named(label)
+	if s == nil {
+		return nil, snapshot{}, fmt.Errorf("%w: volume %q has no snapshot %.200q: see `volume snapshot list`", backend.ErrNotFound, f.name(), label)
+	}
+	return f, *s, nil
+}
+
+// IsSnapshot implements backend.Bookmarks.
+func (m *meta) IsSnapshot(name string) bool {
+	volume, label, is := backend.SplitSnapshot(name)
+	return is && slices.ContainsFunc(m.notes.all(), func(n notes) bool { return n.Path == "/"+volume && n.named(label) != nil })
+}
+
+// ListSnapshots implements backend.Snapshots.
+func (m *meta) ListSnapshots(ctx context.Context, volume string) (all []backend.VolumeInfo, err error) {
+	if err := m.readRecords(ctx); err != nil {
+		return nil, err
+	}
+	var files []*file
+	if volume != "" {
+		f, _, err := m.lookUpName(ctx, volume)
+		if err != nil {
+			return nil, err
+		}
+		files = append(files, f)
+	}
+	for _, n := range m.notes.all() {
+		if volume != "" || len(n.Snapshots) == 0 {
+			continue
+		}
+		if f, err := m.fileOf(ctx, n.ID); err == nil {
+			files = append(files, f)
+		} else if isUnanswered(err) {
+			return nil, err
+		}
+	}
+	slices.SortFunc(files, func(a, b *file) int { return strings.Compare(a.name(), b.name()) })
+	for _, f := range files {
+		for _, s := range m.notesOf(f.id).Snapshots {
+			all = append(all, s.info(f))
+		}
+	}
+	return all, nil
+}
+
+// openSnapshot is OpenVolume for a snapshot.
+func (m *meta) openSnapshot(ctx context.Context, name string) (backend.Lease, error) {
+	f, s, err := m.lookUpSnapshot(ctx, name)
+	if err != nil {
+		return backend.Lease{}, err
+	}
+	if s.Bookmark {
+		return backend.Lease{}, fmt.Errorf("snapshot %q: %w", name, backend.ErrBookmark)
+	}
+	f.viewAt(uint32(s.SN)).opens.Add(1)
+	return backend.Lease{Volume: s.info(f), Session: 1}, nil
+}
+
+// closeSnapshot is CloseVolume for a snapshot.
+func (m *meta) closeSnapshot(id backend.VolumeID) error {
+	f, err := m.files.get(id)
+	if _, sn := id.Split(); err == nil {
+		f.viewAt(sn).opens.Add(-1)
+	}
+	return err
+}
+
+// watchSnapshot fills in the update for a reader of a snapshot.
+func (m *meta) watchSnapshot(u *backend.VolumeUpdate) error {
+	id, sn := u.Volume.ID.Split()
+	f, err := m.files.get(id)
+	s := m.notesOf(id).at(sn)
+	if u.Lost = err != nil || s == nil || s.Bookmark; !u.Lost {
+		u.Volume = s.info(f)
+		u.Volume.QoS = m.notesOf(id).QoS
+	}
+	return nil
+}
+
+// RemoveSnapshot implements backend.Snapshots. Only readers at this gateway keep a snapshot; others get errors.
+func (m *meta) RemoveSnapshot(ctx context.Context, name string) (backend.VolumeInfo, error) {
+	f, s, err := m.lookUpSnapshot(ctx, name)
+	if err != nil {
+		return backend.VolumeInfo{}, err
+	}
+	info := s.info(f)
+	if m.mirrorOf(f.id).Pins(info.ID, pairing.SnapshotOf(info)) {
+		return info, fmt.Errorf("remove snapshot %q: %w: the mirror needs it until its next round; `volume mirror rm` ends the mirror", info.Name, backend.ErrBusy)
+	}
+	if err = m.unpin(ctx, f, s, false); err == nil {
+		m.deleteMarks(ctx, f.id, s.SN)
+	}
+	return info, err
+}
+
+// MakeBookmark implements backend.Bookmarks.
+func (m *meta) MakeBookmark(ctx context.Context, name string) error {
+	f, s, err := m.lookUpSnapshot(ctx, name)
+	if err != nil || s.Bookmark {
+		return err
+	}
+	if err := m.saveMarks(ctx, f, s); err != nil {
+		return fmt.Errorf("snapshot %q: %w", name, err)
+	}
+	return m.unpin(ctx, f, s, true)
+}
+
+// unpinTimeout is how long the removal of a snapshot waits for the MDS to delete its pin, which then goes on in the background.
+const unpinTimeout = 3 * time.Second
+
+// unpin removes a snapshot from the notes, or leaves its bookmark there. It also deletes its pin.
+func (m *meta) unpin(ctx context.Context, f *file, s snapshot, bookmark bool) error {
+	if !s.Bookmark && f.viewAt(uint32(s.SN)).opens.Load() > 0 {
+		return fmt.Errorf("%w: a client has the snapshot %s@%s open", backend.ErrBusy, f.name(), s.Name)
+	}
+	var dropped *pin
+	err := m.editNotes(ctx, f, func(n *notes) error {
+		if dropped = nil; n.Pin != nil && n.Pin.SN == s.SN {
+			n.Pin.State, dropped = pinDeleting, n.Pin
+		}
+		if found := n.at(uint32(s.SN)); found != nil && bookmark {
+			found.Bookmark = true
+			return nil
+		}
+		n.Snapshots = slices.DeleteFunc(n.Snapshots, func(other snapshot) bool { return other.SN == s.SN })
+		return nil
+	})
+	if f.views.Delete(uint32(s.SN)); err != nil || dropped == nil {
+		return err
+	}
+	deleted := make(chan struct{})
+	m.life.start(func() {
+		defer close(deleted)
+		f.pinning.Lock()
+		defer f.pinning.Unlock()
+		_ = m.deletePin(m.life.ctx, f, *dropped) // tendPins tries again
+	})
+	select {
+	case <-deleted:
+	case <-time.After(unpinTimeout):
+	case <-ctx.Done():
+	}
+	return nil
+}
+
+// forgetSnapshots deletes the bookmarks of a volume that was removed.
+func (c *Cluster) forgetSnapshots(ctx context.Context, f *file) {
+	for _, s := range c.notesOf(f.id).Snapshots {
+		c.deleteMarks(ctx, f.id, s.SN)
+	}
+	c.tryEditNotes(ctx, f, func(n *notes) { n.Snapshots, n.Pin, n.Locked = nil, nil, 0 })
+}
+
+// checkUnpinned refuses to remove or rename a volume that has a pin or a mirror.
+func (m *meta) checkUnpinned(ctx context.Context, f *file) error {
+	if m.tryReadRecords(ctx); m.mirrorOf(f.id).ID != "" {
+		return fmt.Errorf("%w: volume %q has a mirror: end it with `volume mirror rm` first", backend.ErrBusy, f.name())
+	}
+	if s := m.notesOf(f.id).pinned(); s != nil {
+		return fmt.Errorf("%w: CurveBS keeps volume %q as it is while it has the snapshot %s: wait for its transfer, or remove it with `volume snapshot rm`",
+			backend.ErrBusy, f.name(), s.Name)
+	}
+	return nil
+}
+
+// MarkRollback implements backend.Snapshots.
+func (m *meta) MarkRollback(context.Context, backend.VolumeID, backend.Epoch, bool) error {
+	return fmt.Errorf("%w: on CurveBS only the snapshot server rolls a volume back", backend.ErrNotSupported)
+}

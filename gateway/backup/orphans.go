@@ -1,0 +1,45 @@
+package backup
+
+import (
+	"context"
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/pairing"
+)
+
+// orphanAfter is how long the snapshot of a backup may be without a task. It is longer than the start of a backup takes.
+const orphanAfter = 20 * time.Second
+
+// Serve removes the snapshots of backups whose task a crash has kept from starting, until ctx ends. It returns at once unless
+// the store has backend.Bookmarks, where such a snapshot keeps its volume from having another.
+func (s *Service) Serve(ctx context.Context) {
+	if s.gw.Traits().Bookmarks == nil {
+		return
+	}
+	var before map[backend.VolumeID]bool
+	for range await.NowAndTicks(ctx, orphanAfter) {
+		all, _ := s.gw.History(ctx, "") // after an error, the wait begins again
+		now := map[backend.VolumeID]bool{}
+		for _, v := range all {
+			if now[v.ID] = s.lacksTask(ctx, v); now[v.ID] && before[v.ID] {
+				_, err := s.gw.RemoveSnapshot(ctx, v.Name)
+				s.log.Info("removed the snapshot of a backup that has not started", "snapshot", v.Name, "error", err)
+			}
+		}
+		before = now
+	}
+}
+
+// lacksTask says whether a snapshot has data, and was made for a backup that does not run.
+func (s *Service) lacksTask(ctx context.Context, v backend.VolumeInfo) bool {
+	_, name, _ := backend.SplitSnapshot(v.Name)
+	cut := max(len(name)-len(baseLayout), 0)
+	if _, notOurs := time.Parse(baseLayout, name[cut:]); v.Bookmark || notOurs != nil || !strings.HasPrefix(name, pairing.KindBackup+"-") {
+		return false
+	}
+	series, err := s.seriesOf(ctx, v)
+	return err == nil && s.tasks.CheckFree(ctx, series+" "+name[:cut]) == nil
+}
