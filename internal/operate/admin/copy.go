@@ -129,10 +129,7 @@ func (g Gateway) fillCopy(ctx context.Context, m *moment, earlier []stage, spec 
 		err := g.measured("copy", first.Size(), func(o image.Options) error {
 			o.Chunks = target.GetDirtyHoles()
 			o.Blank = !o.Chunks || source.GetDirtyHoles() // the holes of such a source promise no zeros either
-			if err := image.Copy(ctx, f.data, first, o); err != nil {
-				return err
-			}
-			return f.zeroLastChunks(ctx, target, first.Size())
+			return image.Copy(ctx, f.data, first, o)
 		})
 		for i := 1; i < len(stages) && err == nil; i++ {
 			err = f.advance(ctx, from, stages[i-1], stages[i])
@@ -143,7 +140,7 @@ func (g Gateway) fillCopy(ctx context.Context, m *moment, earlier []stage, spec 
 		return m.read(ctx, func(ctx context.Context) error { return fill(ctx, f) })
 	})
 	if err == nil && target != nil {
-		g.noteLarger(target, made, first.Size())
+		g.noteLarger(made, first.Size())
 	}
 	return made, err
 }

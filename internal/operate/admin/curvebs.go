@@ -22,28 +22,11 @@ func SizeRules(ctx context.Context, gw *control.Client) (unit, least int64, err 
 	return backend.ChecksumBlock, 0, err
 }
 
-// zeroLastChunks zeroes what follows the data in the chunks that hold its end, on a cluster where these would show the
-// data of deleted volumes. cluster may be nil.
-func (f *filling) zeroLastChunks(ctx context.Context, cluster *controlpb.CurveBS, dataEnd int64) error {
-	if !cluster.GetDirtyHoles() {
-		return nil
-	}
-	stripe := f.now.Geometry.ChunkSize * max(1, f.now.Geometry.StripeCount)
-	if err := f.data.ZeroAt(ctx, dataEnd, (stripe-dataEnd%stripe)%stripe); err != nil {
-		return err
-	}
-	return f.data.Flush(ctx)
-}
-
 // noteLarger says that a volume is larger than what it was filled with.
-func (g Gateway) noteLarger(cluster *controlpb.CurveBS, v backend.VolumeInfo, data int64) {
-	rest := "reads as zeros"
-	if cluster.GetDirtyHoles() {
-		rest = "was never written, so this release may show old data there"
-	}
+func (g Gateway) noteLarger(v backend.VolumeInfo, data int64) {
 	if v.Size > data {
-		g.Notes.add("note: the data has %s, and %s has %s, the next size that CurveBS allows. The rest %s",
-			plain.Size(data), plain.Name(v.Name), plain.Size(v.Size), rest)
+		g.Notes.add("note: the data has %s, and %s has %s, the next size that CurveBS allows. The rest reads as zeros",
+			plain.Size(data), plain.Name(v.Name), plain.Size(v.Size))
 	}
 }
 

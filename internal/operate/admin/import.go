@@ -111,16 +111,14 @@ func (in importing) create(ctx context.Context, spec backend.VolumeSpec) (v back
 		if !grows {
 			grow = room(spec.Size)
 		}
-		if size, err = in.copy(ctx, f.data, true, grow); err != nil {
-			return err
-		}
-		return f.zeroLastChunks(ctx, in.curveBS, size)
+		size, err = in.copy(ctx, f.data, true, grow)
+		return err
 	})
 	if err != nil {
 		return v, err
 	}
 	if in.noteBlockSize(v, in.Volume.Geometry.BlockSize); roundsUp {
-		in.noteLarger(in.curveBS, v, size)
+		in.noteLarger(v, size)
 	}
 	return v, nil
 }

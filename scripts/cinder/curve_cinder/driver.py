@@ -61,8 +61,7 @@ class CurveDriver(driver.VolumeDriver):
         super().__init__(*args, **kwargs)
         self.configuration.append_config_values(OPTIONS)
         self._gateway = Gateway(self.configuration.curve_program, self.configuration.curve_control)
-        self._store = Store(self._gateway, self.configuration.curve_max_clone_depth,
-                            self.configuration.curve_allow_dirty_holes)
+        self._store = Store(self._gateway, self.configuration.curve_max_clone_depth)
 
     @staticmethod
     def get_driver_options() -> list[Any]:

@@ -11,6 +11,4 @@ OPTIONS = [
     cfg.ListOpt("curve_portal_networks", default=[], help="Offer hosts only the portals in these networks."),
     cfg.IntOpt("curve_max_clone_depth", default=4, min=0, max=7,
                help="A clone with more sources than this is flattened in the background."),
-    cfg.BoolOpt("curve_allow_dirty_holes", default=False,
-                help="Use a CurveBS cluster whose new volumes may show the data of deleted ones."),
 ]

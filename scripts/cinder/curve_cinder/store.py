@@ -26,10 +26,9 @@ def pool_of(volume: Fields) -> str:
 
 
 class Store:
-    def __init__(self, gateway: Gateway, max_depth: int, allow_dirty_holes: bool) -> None:
+    def __init__(self, gateway: Gateway, max_depth: int) -> None:
         self._gateway = gateway
         self._max_depth = max_depth
-        self._allow_dirty_holes = allow_dirty_holes
         self._status: Fields = {}
 
     @property
@@ -41,9 +40,6 @@ class Store:
     def pools(self) -> list[Fields]:
         """List the pools that may take new volumes, with their space if that is known."""
         self._status = self._gateway.get("status")
-        if self.curvebs.get("dirty_holes") and not self._allow_dirty_holes:
-            raise Failed(data="new volumes of this CurveBS release may show the data of deleted ones: "
-                              "set curve_allow_dirty_holes if the projects trust each other")
         space = {} if self.curvebs else self._gateway.get("df")
         return space.get("pools") or [{**space, "name": DEFAULT_POOL}]
 

@@ -33,7 +33,7 @@ func TestDriverUnderOpenStack(t *testing.T) {
 	cmd.Dir, cmd.Stdout, cmd.Stderr = "..", t.Output(), t.Output()
 	cmd.Env = append(os.Environ(), "PYTHONDONTWRITEBYTECODE=1", "PYTHONPATH=.", "CURVE_TEST_PROGRAM="+dir+"/curve-nbd",
 		"CURVE_TEST_CURVEBS=--curve-user cinder --curve-mds "+curveBS.MDS()[0]+" --curve-snapshot-server "+curveBS.SnapshotServer(),
-		"CURVE_TEST_DIRTY_CURVEBS=--curve-user cinder --curve-unfenced --curve-mds "+dirty.MDS()[0])
+		"CURVE_TEST_DIRTY_CURVEBS=--curve-user cinder --curve-mds "+dirty.MDS()[0])
 	// Go's cache of results watches only the files that this process looks at.
 	for _, input := range []string{"../curve_cinder", "../tests", "../../../docs/guide"} {
 		if _, err := os.ReadDir(input); err != nil {

@@ -138,11 +138,10 @@ def test_deleted_sources_count_towards_the_depth(cluster: Cluster) -> None:
     assert [f"cinder/{volume.name}" in flattened for volume in volumes].index(True) == 5
 
 
-def test_curvebs_that_shows_deleted_data_needs_consent(home: Path, cleanup: ExitStack) -> None:
+def test_curvebs_that_does_not_clear_chunks_is_used(home: Path, cleanup: ExitStack) -> None:
     old = Gateway(home, "dirty", "--data-dir", home / "dirty", *os.environ["CURVE_TEST_DIRTY_CURVEBS"].split())
     cleanup.callback(old.kill)
-    assert driver_for(old.control).get_volume_stats()["backend_state"] == "down"
-    assert driver_for(old.control, allow_dirty_holes=True).get_volume_stats()["backend_state"] == "up"
+    assert driver_for(old.control).get_volume_stats()["backend_state"] == "up"
 
 
 @pytest.mark.parametrize("specs, qos, cure", [
