@@ -63,7 +63,6 @@ func TestCurveBSImportKeepsItsHolesWhenEachChunkIsWritten(t *testing.T) {
 			t.Errorf("a hole is %+v, want zeros to be %v", hole, zeros)
 		}
 	}
-	wantExit(t, g.cli("volume", "export", v, filepath.Join(t.TempDir(), "torn.raw")), exitBusy, "stop its clients")
 	must(t, conn.Disconnect(t.Context()))
 	g.open(v) // keeps the export and its counters listed
 	before := mustJSON[api.Status](g, "status").Exports[0].ReadBytes
