@@ -12,12 +12,13 @@
 //   - There is no trim, and a write must cover whole blocks: see backend.Lacks.
 //   - Some releases do not clear new chunks, or lack calls. Connect finds out which (release.go).
 //   - Writes wait while the MDS does not renew their lease (writelease.go).
-//   - Snapshots and clones are those of Curve's snapshot server: see backend.SnapshotServer.
+//   - A volume has one snapshot that can be read: see backend.Bookmarks. Other snapshots, and clones, are those of
+//     Curve's snapshot server: see backend.SnapshotServer.
 //   - The MDS has a list of clients instead of leases (lease.go). OpenMove and OpenBackground act as
 //     OpenExclusive.
 //   - Chunkservers do not recognise a write that is sent twice, so a fence keeps a late copy out (fence.go).
 //   - Reads are not fenced. A reader that has lost the volume reads the new owner's data.
-//   - Curve's own client takes no lease. So even an owner asks the MDS before it reads a segment as a hole.
+//   - Curve's own client takes no lease. An open locks it out of writing (lockout.go), but not of allocating segments.
 //   - Records have no place in the cluster. They are kept where Options.Records says.
 //
 // docs/design/curvebs.md has the reasons.

@@ -18,17 +18,17 @@ func (m *machine) mirrors() *mirror.Service {
 	return mirror.New(mirror.Options{Gateway: m.gateway, Meta: m.link.meta, Name: m.name, Now: time.Now, Log: m.logger()})
 }
 
-func (m *machine) demote() error {
+func (m *machine) demote(force bool) error {
 	r := pairing.Record{Format: pairing.Format, ID: rand.Text(), State: pairing.Primary, Every: time.Hour, Members: []pairing.Member{{Volume: m.info().ID}}}
 	must(m, errorOf(m.link.meta.(pairing.Store).PutMirror(m.ctx, pairing.Update{Record: r})))
-	return errorOf(m.mirrors().Demote(m.ctx, m.volume, true))
+	return errorOf(m.mirrors().Demote(m.ctx, m.volume, force))
 }
 
 // midRound returns a machine whose volume is a secondary that shows "original", and has got a part of the next round.
 func midRound(c *cell) *machine {
 	m := c.machine()
 	m.fill("original")
-	must(c, m.demote())
+	must(c, m.demote(true))
 	m.receivePart()
 	return m
 }
@@ -51,7 +51,7 @@ func secondaryShowsARound(c *cell) {
 
 func clientKeepsThePrimary(c *cell) {
 	m, cl := c.writer()
-	if err := m.demote(); !errors.Is(err, backend.ErrBusy) {
+	if err := m.demote(m.gateway.Traits().Bookmarks == nil); !errors.Is(err, backend.ErrBusy) {
 		c.Fatalf("the demotion ends with %v", err)
 	}
 	c.wantWorking(cl, "mine")
@@ -67,7 +67,7 @@ func demotionOutdates(c *cell) {
 	whileStopped := c.planStop()
 	m, cl := c.writer()
 	whileStopped(m, func(other *machine) {
-		must(c, other.demote())
+		must(c, other.demote(true))
 		other.receivePart()
 		must(c, errorOf(other.mirrors().Promote(c.ctx, c.volume, true)))
 	})

@@ -27,8 +27,8 @@ var (
 		"A directory has one gateway, so no path to it is forwarded."}
 	noPools = &limit{nil, of(onDirectory, onCurveBS),
 		"Only a cluster of curve-nbd moves volumes between pools."}
-	noMirrors = &limit{nil, of(onCurveBS),
-		"CurveBS cannot tell which blocks have changed, so it has no mirrors."}
+	onlySends = &limit{nil, of(onCurveBS),
+		"CurveBS keeps one snapshot of a volume, and a secondary needs two. So it sends rounds, but takes none."}
 	unitsWait = &limit{allTargets, nil,
 		"A unit is not ready while its volume is a secondary."}
 	noChecksums = &limit{nil, of(onCurveBS),

@@ -108,10 +108,10 @@ var promises = []promise{{
 }, {
 	title: "A mirror never shows half a round",
 	rules: []rule{
-		{"A client of a secondary gets the last complete round, and cannot write.", secondaryShowsARound, of(noMirrors, unitsWait)},
-		{"A volume with a client is not demoted.", clientKeepsThePrimary, of(noMirrors, noCommands)},
-		{"A promoted volume has the last complete round, and takes writes.", promotedWorks, of(noMirrors)},
-		{"A writer whose gateway was stopped while its volume received a round is outdated after the promotion.", demotionOutdates, of(noMirrors, opensAnew)},
+		{"A client of a secondary gets the last complete round, and cannot write.", secondaryShowsARound, of(onlySends, unitsWait)},
+		{"A volume with a client is not demoted.", clientKeepsThePrimary, of(noCommands)},
+		{"A promoted volume has the last complete round, and takes writes.", promotedWorks, of(onlySends)},
+		{"A writer whose gateway was stopped while its volume received a round is outdated after the promotion.", demotionOutdates, of(onlySends, opensAnew)},
 	},
 	elsewhere: []citation{
 		{"That holds through crashes, partitions and restores, and two primaries never overwrite each other.", "backend/internal/simcluster", "TestMirrorsShowWholeRoundsAndLoseNothing"},
