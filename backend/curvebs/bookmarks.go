@@ -3,6 +3,7 @@ package curvebs
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -135,7 +136,9 @@ func (m *meta) watchSnapshot(u *backend.VolumeUpdate) error {
 // RemoveSnapshot implements backend.Snapshots. Only readers at this gateway keep a snapshot; others get errors.
 func (m *meta) RemoveSnapshot(ctx context.Context, name string) (backend.VolumeInfo, error) {
 	f, s, err := m.lookUpSnapshot(ctx, name)
-	if err != nil {
+	if volume, is := strings.CutSuffix(name, "@"+strayName); is && errors.Is(err, backend.ErrNotFound) {
+		return m.removeStray(ctx, volume)
+	} else if err != nil {
 		return backend.VolumeInfo{}, err
 	}
 	info := s.info(f)
@@ -146,6 +149,30 @@ func (m *meta) RemoveSnapshot(ctx context.Context, name string) (backend.VolumeI
 		m.deleteMarks(ctx, f.id, s.SN)
 	}
 	return info, err
+}
+
+// strayName stands for a snapshot at the MDS that the records do not know, such as the pin of a gateway whose records are lost.
+const strayName = "stray"
+
+// removeStray deletes such a snapshot, unless there is a sign that it is in use.
+func (m *meta) removeStray(ctx context.Context, volume string) (info backend.VolumeInfo, _ error) {
+	f, _, err := m.lookUpName(ctx, volume)
+	if err != nil {
+		return info, err
+	}
+	found, _, err := m.snapshotAtMDS(ctx, f)
+	if err != nil || found == nil {
+		return info, cmp.Or(err, fmt.Errorf("%w: volume %q has no snapshot at the MDS", backend.ErrNotFound, f.name()))
+	}
+	p := pin{SN: found.GetSn(), Made: true}
+	listed, err := m.entriesOf(ctx, f)
+	if err == nil && (slices.Contains(listed, guard) || m.serverHasAdopted(ctx, f, p)) {
+		err = fmt.Errorf("%w: Curve's snapshot server uses the snapshot of volume %q, or a gateway has within the last 50 seconds", backend.ErrBusy, f.name())
+	}
+	if err != nil {
+		return info, err
+	}
+	return snapshot{SN: p.SN, Name: strayName, Created: createdAt(found), Size: int64(found.GetLength())}.info(f), m.deletePin(ctx, f, p)
 }
 
 // MakeBookmark implements backend.Bookmarks.

@@ -38,7 +38,13 @@ func (c *Cluster) clientFor(owner string) client {
 	return client{c.mds.localIP(), firstOwnerPort + h.Sum32()%ownerPorts}
 }
 
-func (c *Cluster) clientsOf(ctx context.Context, f *file) (all []client, err error) {
+func (c *Cluster) clientsOf(ctx context.Context, f *file) ([]client, error) {
+	all, err := c.entriesOf(ctx, f)
+	return without(all, guard), err
+}
+
+// entriesOf is clientsOf with the guard of a pin.
+func (c *Cluster) entriesOf(ctx context.Context, f *file) (all []client, err error) {
 	var answer curvepb.ClientsResponse
 	err = c.mds.call(ctx, curvepb.FindClients, &curvepb.PathRequest{Path: f.path.Load()}, &answer)
 	if err != nil && statusOf(err) != curvepb.NotFound {
@@ -47,7 +53,7 @@ func (c *Cluster) clientsOf(ctx context.Context, f *file) (all []client, err err
 	for _, listed := range answer.Clients {
 		all = append(all, client{listed.GetIp(), listed.GetPort()})
 	}
-	return without(all, guard), nil
+	return all, nil
 }
 
 // list puts a client into the list of a volume, or keeps it there. It returns what is at the volume's path.

@@ -157,7 +157,7 @@ func (m *meta) unlistDead(ctx context.Context, f *file) (found bool, _ error) {
 	if listed, err = owners(); len(listed) > 0 {
 		err = fmt.Errorf("%w: the gateway that is %s runs, and has volume %q open: disconnect or unmap it there", backend.ErrBusy, describe(listed), f.name())
 	}
-	return true, err
+	return err == nil, err
 }
 
 // isLocked says whether a chunkserver refuses the epoch that Curve's client would get.

@@ -155,7 +155,8 @@ func (m *meta) whenVacant(ctx context.Context, f *file, call func() error) error
 		}
 		m.tryReadRecords(ctx)
 		n := m.notesOf(f.id)
-		err = fmt.Errorf("%w, and Curve's snapshot server or a gateway with other records is making or reading one: try again when that has ended", err)
+		err = fmt.Errorf("%w, and Curve's snapshot server or a gateway with other records has one: try again when that has ended; "+
+			"if neither runs, `volume snapshot rm %s@%s` removes it", err, f.name(), strayName)
 		deleting := n.Pin != nil && n.Pin.State == pinDeleting
 		if s := n.pinned(); s != nil && !s.isBrief() {
 			return fmt.Errorf("%w: remove %s@%s with `volume snapshot rm` first", errOccupied, f.name(), s.Name)

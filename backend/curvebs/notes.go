@@ -100,6 +100,8 @@ func (c *Cluster) tryReadRecords(ctx context.Context) {
 	_ = c.readRecords(ctx)
 }
 
+var errNoNotes = errors.New("there is no record to delete")
+
 // editNotes changes the notes of a volume, and deletes them once they say nothing. change may be called again.
 func (c *Cluster) editNotes(ctx context.Context, f *file, change func(*notes) error) error {
 	_, err := records.Update(ctx, c.opts.Records, notesKey(f.id), func(old backend.Record) (_ []byte, err error) {
@@ -113,6 +115,9 @@ func (c *Cluster) editNotes(ctx context.Context, f *file, change func(*notes) er
 			return nil, err
 		}
 		if n.Locked == 0 && n.QoS == (backend.QoS{}) && n.Pins == 0 && n.Pin == nil && len(n.Snapshots) == 0 {
+			if old.Version == 0 {
+				return nil, errNoNotes
+			}
 			return nil, nil
 		}
 		if n.Format, n.ID = notesFormat, f.id; f.path.Load() != nil {
@@ -120,7 +125,7 @@ func (c *Cluster) editNotes(ctx context.Context, f *file, change func(*notes) er
 		}
 		return json.Marshal(n)
 	})
-	if err != nil {
+	if err != nil && !errors.Is(err, errNoNotes) {
 		return err
 	}
 	return c.notes.follower.Refresh(ctx)

@@ -47,6 +47,8 @@ type pin struct {
 	State pinState `json:"state"`
 	// Made says that the MDS has confirmed the pin. Until then, a snapshot with its sn may be somebody else's.
 	Made bool `json:"made,omitempty"`
+	// asked says that the MDS may have got the call. It is not stored, so after a crash that is assumed.
+	asked bool
 	// The Gateway of a User has begun it at some time.
 	User    string    `json:"user"`
 	Gateway string    `json:"gateway"`
@@ -121,11 +123,11 @@ func (c *Cluster) makePin(ctx context.Context, f *file, p *pin) error {
 	if statusOf(err) == curvepb.OldClient && c.unlist(ctx, f, guard) == nil { // that of an earlier pin
 		repeated, err = create()
 	}
-	switch status := statusOf(err); {
-	case status == curvepb.HasSnapshot && !repeated:
-		p.SN = 0 // so that no snapshot is taken for this one
+	status := statusOf(err)
+	p.asked = repeated || status == curvepb.OK || status == curvepb.StorageError
+	if status == curvepb.HasSnapshot && !repeated {
 		return errOccupied
-	case err != nil && status != curvepb.HasSnapshot:
+	} else if err != nil && status != curvepb.HasSnapshot {
 		return err
 	}
 	p.SN, p.Made = answer.GetFile().GetSn(), true
@@ -149,7 +151,9 @@ func (p *pin) is(other pin) bool {
 // dropPin gives up a pin that this client has reserved. It returns once the pin is gone or ctx has ended.
 func (c *Cluster) dropPin(ctx context.Context, f *file, p pin) error {
 	defer f.pinning.Unlock()
-	p.State = pinDeleting
+	if p.State = pinDeleting; !p.asked {
+		p.SN = 0
+	}
 	noting, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
 	if err := c.editNotes(noting, f, func(n *notes) error {
@@ -170,15 +174,16 @@ func (c *Cluster) deletePin(ctx context.Context, f *file, p pin) error {
 		if isUnanswered(err) {
 			return err
 		}
-		if found == nil || found.GetSn() != p.SN || !p.Made && createdAt(found).Sub(p.Began).Abs() > makingTime {
+		if found != nil && found.GetSn() == p.SN && (p.Made || createdAt(found).Sub(p.Began).Abs() < makingTime) {
+			p.Made = true
+			if time.Since(guarded) >= tendEvery {
+				guarded, err = time.Now(), c.postGuard(ctx, f)
+			}
+			if err == nil && found.GetState() != curvepb.StatePurging && !c.serverHasAdopted(ctx, f, p) {
+				err = c.mds.call(ctx, curvepb.DeleteSnapshot, &curvepb.DeleteSnapshotRequest{Path: f.path.Load(), Sn: &p.SN}, new(curvepb.StatusResponse))
+			}
+		} else if p.Made || p.SN == 0 || err != nil || time.Since(p.Began).Abs() > mdsPatience { // until then the MDS may still serve the call
 			break
-		}
-		p.Made = true
-		if time.Since(guarded) >= tendEvery {
-			guarded, err = time.Now(), c.postGuard(ctx, f)
-		}
-		if err == nil && found.GetState() != curvepb.StatePurging && !c.serverHasAdopted(ctx, f, p) {
-			err = c.mds.call(ctx, curvepb.DeleteSnapshot, &curvepb.DeleteSnapshotRequest{Path: f.path.Load(), Sn: &p.SN}, new(curvepb.StatusResponse))
 		}
 		if status := statusOf(err); err != nil && status != curvepb.BeingDeleted && status != curvepb.NoSuchSnapshot {
 			return err

@@ -2,7 +2,6 @@ package curvebs_test
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -161,7 +160,8 @@ func TestPinAndTheSnapshotOfCurvesServerKeepEachOtherOut(t *testing.T) {
 }
 
 func TestCrashAtAnyMomentLeavesNoPinWithoutAName(t *testing.T) {
-	for delay := time.Duration(0); delay < 3*time.Second; delay += 150 * time.Millisecond {
+	const step = 75 * time.Millisecond
+	for delay := time.Duration(0); delay < 3*time.Second; delay += step {
 		simulated(t, v126, func(r *rig) {
 			records := r.newRecords()
 			h := r.host("a", records)
@@ -177,7 +177,7 @@ func TestCrashAtAnyMomentLeavesNoPinWithoutAName(t *testing.T) {
 			time.Sleep(delay)
 			h.crash()
 			working.Wait()
-			next := r.host(fmt.Sprint("a", delay%2), records)
+			next := r.host([]string{"a", "b"}[delay/step%2], records)
 			r.must(errOf(next.Snapshots(r.Context(), "")))
 			time.Sleep(2 * time.Minute)
 			if named, err := next.Snapshots(r.Context(), ""); r.HasSnapshot(r.path("v")) != (len(named) > 0) || err != nil {
@@ -185,6 +185,20 @@ func TestCrashAtAnyMomentLeavesNoPinWithoutAName(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestPinOfLostRecordsIsRemovedOnRequest(t *testing.T) {
+	simulated(t, v126, func(r *rig) {
+		h, other := r.host("a", r.newRecords()), r.host("b", r.newRecords())
+		h.create("v")
+		r.must(h.pin("v@a"))
+		r.fails(other.pin("v@b"), backend.ErrBusy, "volume snapshot rm alice/v@stray")
+		r.fails(errOf(other.RemoveSnapshot(r.Context(), r.name("v@stray"))), backend.ErrBusy, "a gateway has")
+		h.crash()
+		time.Sleep(time.Minute)
+		other.unpin("v@stray")
+		r.must(other.pin("v@b"))
+	})
 }
 
 func TestSnapshotThatIsDeletedUnderItsReaderGivesErrors(t *testing.T) {

@@ -34,7 +34,7 @@ var mdsStatuses = map[int32]meaning{
 	curvepb.NoSnapshotServer: {backend.ErrBusy, "it has had lazy clones, and the MDS cannot ask Curve's snapshot server about them: start that server"},
 	curvepb.NotSupported:     {backend.ErrBusy, "CurveBS refuses this just after an MDS has begun to lead: try again in a minute"},
 	curvepb.NotEmpty:         {backend.ErrBusy, "the directory is not empty"},
-	curvepb.HasSnapshot:      {backend.ErrBusy, "CurveBS is making a snapshot of it: try again when that has ended"},
+	curvepb.HasSnapshot:      {backend.ErrBusy, "CurveBS is making or deleting a snapshot of it: try again when that has ended; if nothing uses that snapshot, see `volume snapshot rm VOLUME@stray`"},
 	curvepb.TooEarly:         {backend.ErrBusy, "CurveBS makes no snapshot for 50 seconds after an MDS has begun to lead: try again then"},
 	curvepb.OldClient:        {backend.ErrBusy, "CurveBS refuses a snapshot while a client before version 0.0.6 has the volume open: upgrade or stop that client"},
 	curvepb.InUse:            {backend.ErrBusy, "a client has it open, or had it open within the last 50 seconds and has not closed it"},

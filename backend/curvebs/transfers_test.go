@@ -91,6 +91,9 @@ func TestBackupReadsOnlyTheChunksThatAnyClientHasChanged(t *testing.T) {
 			r.Errorf("the backups have read %d, %d and %d chunks: %q, %q", all, byThem, byUs, first.WhyAllRead, third.WhyAllRead)
 		}
 		d := r.restoreToOwn(place, second.Name)
+		if got := d.Info().BlockSize; got != backend.DefaultBlockSize {
+			r.Errorf("the restored volume has blocks of %d bytes", got)
+		}
 		for i, want := range []byte{1, 2, 1, 1, 0} {
 			d.has(int64(i)*chunk, want)
 		}
@@ -213,6 +216,7 @@ func TestMirrorLeadsOutOfCurveBS(t *testing.T) {
 		here.offline.Store(true)
 		for range 2 {
 			r.fails(errOf(here.Sync(ctx, name)), backend.ErrUnreachable)
+			time.Sleep(2 * time.Minute)
 		}
 		if here.offline.Store(false); !left || r.HasSnapshot(r.path("v")) {
 			r.Errorf("the round had its snapshot: %v; it still has it", left)

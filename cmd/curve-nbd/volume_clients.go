@@ -177,6 +177,8 @@ write it again. The clients of that gateway are then outdated.
 			}
 			if cut.Freed {
 				say(ctx, "freed %s from a gateway that has died: any client can write it after a new open", plain.Name(ctx.Args().First()))
+			} else if cut.Busy != "" {
+				say(ctx, "note: %s", cut.Busy)
 			} else if len(cut.Clients) == 0 {
 				say(ctx, "no NBD client has %s open here", plain.Name(ctx.Args().First()))
 			}

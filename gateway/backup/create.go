@@ -118,7 +118,7 @@ func (s *Service) create(ctx context.Context, name string, a backupArgs) (t task
 		v = made[0]
 	}
 	volume, snapshot, _ := backend.SplitSnapshot(v.Name)
-	a.Snapshot = repository.Snapshot{Volume: volume, Name: snapshot, ID: v.ID, Time: v.CreatedAt, Size: v.Size, Geometry: v.Geometry}
+	a.Snapshot = repository.Snapshot{Volume: volume, Name: snapshot, ID: v.ID, Time: v.CreatedAt, Size: v.Size, Geometry: v.Geometry, ClusterBlocks: s.gw.CurveBS() != nil}
 	if a.Ref, err = repo.NextRef(ctx, series, a.Snapshot, a.Keep != nil, a.Own); err != nil {
 		return t, err
 	}

@@ -244,8 +244,11 @@ func (s *service) DisconnectClients(ctx context.Context, req *controlpb.Disconne
 	defer cancel()
 	cut, err := s.gw.Disconnect(ctx, req.GetVolume(), req.GetClient())
 	list := &controlpb.ClientList{Clients: clientsOf(cut)}
-	if err == nil && len(cut) == 0 {
-		list.Freed, err = s.gw.Free(ctx, req.GetVolume())
+	if err != nil || req.GetClient() != "" {
+		return list, err
+	}
+	if list.Freed, err = s.gw.Free(ctx, req.GetVolume()); errors.Is(err, backend.ErrBusy) {
+		list.Busy, err = err.Error(), nil
 	}
 	return list, err
 }

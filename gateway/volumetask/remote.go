@@ -203,7 +203,7 @@ func (w *remoteWork) startRollback(ctx context.Context, snapshot string, discard
 	return w.start(ctx, kindRemoteRollback, v.Name, args)
 }
 
-// checkUnattached returns ErrBusy, with their names, while clients of this gateway use a volume. The MDS does not
+// checkUnattached returns ErrBusy, with their names, while clients use a volume. Curve's MDS does not
 // know of clients that only read.
 func (w *remoteWork) checkUnattached(ctx context.Context, v backend.VolumeInfo) error {
 	if v.ID == 0 { // the volume was not found
@@ -211,7 +211,7 @@ func (w *remoteWork) checkUnattached(ctx context.Context, v backend.VolumeInfo) 
 	}
 	reports, _, err := w.gateway.Attachments(ctx, v.ID)
 	if names := attach.Names(reports, attach.Client.Works); names != "" {
-		return fmt.Errorf("%w: volume %q is open here for %s: stop or unmap that first", backend.ErrBusy, v.Name, names)
+		return fmt.Errorf("%w: volume %q is open for %s: stop or unmap that first", backend.ErrBusy, v.Name, names)
 	}
 	return err
 }

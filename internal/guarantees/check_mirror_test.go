@@ -19,7 +19,7 @@ func (m *machine) mirrors() *mirror.Service {
 }
 
 func (m *machine) demote(force bool) error {
-	r := pairing.Record{Format: pairing.Format, ID: rand.Text(), State: pairing.Primary, Every: time.Hour, Members: []pairing.Member{{Volume: m.info().ID}}}
+	r := pairing.Record{Format: pairing.Format, ID: rand.Text(), State: pairing.Primary, Every: time.Hour, Members: []pairing.Member{{Volume: m.info().ID, Name: m.volume}}}
 	must(m, errorOf(m.link.meta.(pairing.Store).PutMirror(m.ctx, pairing.Update{Record: r})))
 	return errorOf(m.mirrors().Demote(m.ctx, m.volume, force))
 }

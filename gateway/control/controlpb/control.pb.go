@@ -888,7 +888,9 @@ type ClientList struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
 	Clients []*Client              `protobuf:"bytes,1,rep,name=clients,proto3" json:"clients,omitempty"`
 	// The volume of a gateway that had died was freed.
-	Freed         bool `protobuf:"varint,2,opt,name=freed,proto3" json:"freed,omitempty"`
+	Freed bool `protobuf:"varint,2,opt,name=freed,proto3" json:"freed,omitempty"`
+	// Why it was not, if another gateway has it and runs.
+	Busy          string `protobuf:"bytes,3,opt,name=busy,proto3" json:"busy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -935,6 +937,13 @@ func (x *ClientList) GetFreed() bool {
 		return x.Freed
 	}
 	return false
+}
+
+func (x *ClientList) GetBusy() string {
+	if x != nil {
+		return x.Busy
+	}
+	return ""
 }
 
 // The client is an address or an id; empty for all.
@@ -3202,11 +3211,12 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"read_bytes\x18\v \x01(\x04R\treadBytes\x12\x1f\n" +
 	"\vwrite_bytes\x18\f \x01(\x04R\n" +
 	"writeBytes\x12\x14\n" +
-	"\x05vhost\x18\r \x01(\bR\x05vhost\"Z\n" +
+	"\x05vhost\x18\r \x01(\bR\x05vhost\"n\n" +
 	"\n" +
 	"ClientList\x126\n" +
 	"\aclients\x18\x01 \x03(\v2\x1c.curve.nbd.control.v1.ClientR\aclients\x12\x14\n" +
-	"\x05freed\x18\x02 \x01(\bR\x05freed\"J\n" +
+	"\x05freed\x18\x02 \x01(\bR\x05freed\x12\x12\n" +
+	"\x04busy\x18\x03 \x01(\tR\x04busy\"J\n" +
 	"\x18DisconnectClientsRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\tR\x06client\"\x94\x01\n" +

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/opencurve/curve-nbd/internal/pairing"
 )
@@ -13,14 +14,15 @@ import (
 // final says that the worker holds the volumes.
 func (w *worker) round(final bool) (present bool, err error) {
 	defer func() { err = failedRound(err) }()
-	r := w.record()
-	if err := w.releaseRounds(r.Whole() && r.Error != ""); err != nil {
-		return false, err
-	}
 	// No snapshot is made while the other site is away.
+	r := w.record()
 	c, err := w.connect(w.ctx, r.Peer)
-	if err != nil {
+	stuck := r.Whole() && r.Error != "" && (err != nil || r.Sent == 0) && w.Now().Sub(r.Pending.AsOf) > stuckAfter
+	if released := w.releaseRounds(stuck); err != nil {
 		return false, err
+	} else if released != nil {
+		c.close()
+		return false, released
 	}
 	t := &transfer{worker: w, lanes: newLanes(c)}
 	defer t.lanes.close()
@@ -28,15 +30,20 @@ func (w *worker) round(final bool) (present bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if err := orCause(c.life, t.run(round)); err != nil {
-		return present, err
+	if err := t.run(round); errors.Is(err, errDropped) {
+		return false, nil
+	} else if err != nil {
+		return present, orCause(c.life, err)
 	}
 	return present, w.releaseRounds(false)
 }
 
-// releaseRounds gives up the data of the rounds that were sent, so that their volumes can have other snapshots. With failed,
+// stuckAfter is how long a round that makes no progress keeps the only snapshot that its volumes can have.
+const stuckAfter = time.Minute
+
+// releaseRounds gives up the data of the rounds that were sent, so that their volumes can have other snapshots. With stuck,
 // it also gives up the round that is pending, which the other site may have all the same.
-func (w *worker) releaseRounds(failed bool) error {
+func (w *worker) releaseRounds(stuck bool) error {
 	if !w.onlySends() {
 		return nil
 	}
@@ -44,7 +51,7 @@ func (w *worker) releaseRounds(failed bool) error {
 	all, err := w.histories(w.ctx, r)
 	for i, h := range all {
 		for _, v := range h {
-			if isRound(i, v) && !v.Bookmark && (failed || pairing.SnapshotOf(v).Name != r.Pending.Name) {
+			if isRound(i, v) && !v.Bookmark && (stuck || pairing.SnapshotOf(v).Name != r.Pending.Name) {
 				err = errors.Join(err, w.Gateway.ReleaseSnapshot(w.ctx, v.Name))
 			}
 		}
@@ -64,7 +71,7 @@ func (w *worker) catchUp(final bool) (err error) {
 func (w *worker) nextRound(final bool) (_ pairing.Round, present bool, _ error) {
 	r, now := w.record(), w.Now()
 	all, err := w.histories(w.ctx, r)
-	if err != nil || !slices.ContainsFunc(all, func(h history) bool { return h.named(r.Pending.Name).ID == 0 || h.named(r.Pending.Name).Bookmark }) {
+	if err != nil || !slices.ContainsFunc(all, func(h history) bool { return h.named(r.Pending.Name).ID == 0 }) {
 		return r.Pending, false, err
 	}
 	if !final && w.isIdle(r, all) {

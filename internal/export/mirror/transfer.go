@@ -3,6 +3,7 @@ package mirror
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -48,6 +49,9 @@ func (t *transfer) run(round pairing.Round) error {
 			return err
 		}
 	}
+	if t.isGivenUp(round, ours, theirs.Snapshots) {
+		return t.drop(round, ours, theirs.Snapshots)
+	}
 	t.lanes.join = func(ctx context.Context) (*caller, error) { return t.join(ctx, h, theirs.Worker) }
 	for i := range ours {
 		if err := t.sendMissing(i, ours[i], round.Name, &theirs.Snapshots[i]); err != nil {
@@ -70,6 +74,29 @@ func (t *transfer) run(round pairing.Round) error {
 	}
 	return err
 }
+
+// isGivenUp says whether the other site lacks a snapshot of a round that has no data any more.
+func (t *transfer) isGivenUp(round pairing.Round, ours []history, theirs [][]pairing.Snapshot) bool {
+	for i, h := range ours {
+		if v := h.named(round.Name); v.Bookmark && !pairing.SnapshotOf(v).In(theirs[i]) {
+			return true
+		}
+	}
+	return false
+}
+
+// drop ends a round that was given up, and removes its bookmarks unless the next round can begin at them.
+func (t *transfer) drop(round pairing.Round, ours []history, theirs [][]pairing.Snapshot) error {
+	if err := t.commit(func(u *pairing.Update) { u.Record.Pending = pairing.Round{} }); err != nil {
+		return err
+	}
+	t.prune(t.ctx, t.record(), ours, func(i int, v backend.VolumeInfo) bool {
+		return pairing.SnapshotOf(v).Name == round.Name && !pairing.SnapshotOf(v).In(theirs[i])
+	})
+	return errDropped
+}
+
+var errDropped = errors.New("the round was given up")
 
 // beginAnew makes a round the first copy.
 func (t *transfer) beginAnew(r *pairing.Record, round pairing.Round) {
