@@ -16,7 +16,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
 )
 
-// chunks is the backend.Replicas of a cluster. Each operation has a goroutine, except for the usual read (read.go).
+// chunks is the backend.Replicas of a cluster. Each operation has a goroutine, except for the usual read (read.go)
+// and the usual small write (write.go).
 type chunks struct {
 	*Cluster
 	leaders
@@ -25,7 +26,7 @@ type chunks struct {
 	filling *semaphore.Weighted
 
 	inFlightMu sync.Mutex             // guards inFlight
-	inFlight   map[*backend.Op]func() // cancels
+	inFlight   map[*backend.Op]func() // cancels; nil once it was called
 }
 
 var (
@@ -45,7 +46,7 @@ func (c *chunks) Try(*backend.Op) bool { return false }
 // Submit implements backend.Chunks.
 func (c *chunks) Submit(op *backend.Op) {
 	op.Hole = false
-	if !c.startRead(op) {
+	if !c.startRead(op) && !c.startWrite(op) {
 		c.goServe(op, func(ctx context.Context) error { return c.serve(ctx, op) })
 	}
 }
@@ -59,9 +60,13 @@ func (c *chunks) goServe(op *backend.Op, serve func(context.Context) error) {
 	}
 }
 
+// onCancel sets what cancels the next step of an operation. It calls that if the step before was cancelled too late.
 func (c *chunks) onCancel(op *backend.Op, cancel func()) {
 	c.inFlightMu.Lock()
 	defer c.inFlightMu.Unlock()
+	if before, begun := c.inFlight[op]; begun && before == nil {
+		cancel()
+	}
 	c.inFlight[op] = cancel
 }
 
@@ -77,6 +82,9 @@ func (c *chunks) complete(op *backend.Op, err error) {
 func (c *chunks) Cancel(op *backend.Op) {
 	c.inFlightMu.Lock()
 	cancel := c.inFlight[op]
+	if cancel != nil {
+		c.inFlight[op] = nil
+	}
 	c.inFlightMu.Unlock()
 	if cancel != nil {
 		cancel()
@@ -134,65 +142,6 @@ func (f *file) sourceOf(chunk backend.ChunkRef) *cloneSource {
 
 func (f *file) segmentOf(chunk backend.ChunkRef) backend.SegmentIndex {
 	return backend.SegmentIndex(chunkPosition(chunk.ID) * chunk.Size / f.geometry.SegmentSize)
-}
-
-func (c *chunks) write(ctx context.Context, s *session, leader *server, op *backend.Op) error {
-	if op.Len == 0 {
-		return nil
-	}
-	if block := s.file.geometry.BlockSize; (op.Off|op.Len)%block != 0 {
-		return fmt.Errorf("%w: a write of %d bytes at %d is not whole blocks of %d", backend.ErrInvalid, op.Len, op.Off, block)
-	}
-	if c.mayFill(s.file, op.Chunk) {
-		return c.writeFirst(ctx, s, leader, op)
-	}
-	return c.send(ctx, s, leader, op.Chunk, op.Off, op.Data, op.Seq)
-}
-
-// send writes whole blocks. seq is the same each time that they are sent.
-func (c *chunks) send(ctx context.Context, s *session, leader *server, chunk backend.ChunkRef, off int64, data []byte, seq uint64) error {
-	r := request(curvepb.OpWrite, s.file, chunk, off, int64(len(data)))
-	w := written{chunk.ID, off, off + int64(len(data)), seq}
-	for {
-		conn, epoch, err := s.fence.admit(ctx, leader, w)
-		if err != nil {
-			return callError(leader, err)
-		}
-		sn, valid := s.lease.begin()
-		if !valid {
-			if err := s.awaitLease(ctx, c.topology.peers(chunk.Copyset).servers); err != nil {
-				return err
-			}
-			continue
-		}
-		r.Sn, r.FileId, r.Epoch = &sn, new(uint64(s.file.id)), s.fence.wire(epoch)
-		var answer curvepb.ChunkResponse
-		sent := time.Now()
-		call := &brpc.Call{Method: curvepb.WriteChunk, Request: r, Response: &answer, Payload: data}
-		err = conn.Do(ctx, call)
-		s.lease.end(sn)
-		if err != nil {
-			if _, answered := errors.AsType[*brpc.RemoteError](err); !answered && !errors.Is(err, brpc.ErrNotSent) {
-				s.fence.doubt(leader, w, epoch, conn, call)
-			}
-			return callError(leader, err)
-		}
-		switch status := answer.GetStatus(); status {
-		case curvepb.OK:
-			c.readIndexOf(chunk.Copyset).note(leader, r, &answer, sent)
-			return nil
-		case curvepb.Redirected: // a leader that steps down gives this answer for writes that are in its log
-			return fmt.Errorf("%w: %v does not lead", backend.ErrOutcomeUnknown, leader)
-		case curvepb.WrongEpoch: // older or newer than its own
-			s.fence.tellAgain(leader, epoch)
-		case curvepb.OldSN:
-			if err := s.refreshSN(ctx, r.GetSn()); err != nil {
-				return err
-			}
-		default:
-			return chunkError(leader, status)
-		}
-	}
 }
 
 // claim returns once no earlier open can change a copyset. A chunkserver checks the epoch when a write arrives,

@@ -191,6 +191,44 @@ func TestStartedCallEndsExactlyOnce(t *testing.T) {
 	}
 }
 
+func TestCancelledWriteEndsOnceAndCanBeSettled(t *testing.T) {
+	for _, answered := range []bool{true, false} {
+		withPeer(t, func(p peer) {
+			call, outcomes := writeCall(4096), make(chan error, 3)
+			p.client.Start(call, func(err error) { outcomes <- err })
+			id := p.receive()
+			p.client.Cancel(call)
+			p.client.Cancel(call)
+			if answered {
+				p.send(answerFrame(id, nil))
+			}
+			if got := p.client.Settle(call, time.Second); got != answered {
+				p.Errorf("answered %v: Settle says %v", answered, got)
+			}
+			synctest.Wait()
+			if n, err := len(outcomes), <-outcomes; n != 1 || err == nil || errors.Is(err, brpc.ErrNotSent) {
+				p.Errorf("answered %v: %d outcomes, the first is %v", answered, n, err)
+			}
+		})
+	}
+}
+
+func TestWriteThatIsCancelledEarlyIsNotSent(t *testing.T) {
+	withPeer(t, func(p peer) {
+		unstarted, queued, outcomes := writeCall(4096), writeCall(4096), make(chan error, 2)
+		p.client.Cancel(unstarted)
+		p.client.Start(unstarted, func(err error) { outcomes <- err })
+		p.start(readCall(4)) // keeps the writer busy
+		p.client.Start(queued, func(err error) { outcomes <- err })
+		p.client.Cancel(queued)
+		for range 2 {
+			if err := <-outcomes; !errors.Is(err, brpc.ErrNotSent) {
+				p.Errorf("got %v", err)
+			}
+		}
+	})
+}
+
 func TestBadAnswersFailTheCall(t *testing.T) {
 	good := answerFrame(1, []byte("data"))
 	withSizes := func(all, meta uint32) []byte {

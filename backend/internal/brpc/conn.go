@@ -20,8 +20,8 @@ const (
 	writeGrace = 50 * time.Millisecond
 	// deadAfter is how long a connection may answer nothing before a call that is given up ends it.
 	deadAfter = 5 * time.Second
-	// A payload up to copyUpTo is copied behind its frame, and a larger one is written from where it is.
-	copyUpTo = 16 << 10
+	// CopyUpTo is the largest payload that is copied behind its frame. A larger one is written from where it is.
+	CopyUpTo = 16 << 10
 	// readBuffer is so small that most of a large payload goes straight to its destination.
 	readBuffer = 32 << 10
 )
@@ -43,7 +43,7 @@ type Call struct {
 
 	id    int64
 	frame []byte
-	// done receives the outcome of Do, also after the call was given up. then gets that of Start.
+	// done receives the outcome of Do, and that of any call after it was given up. then gets that of Start.
 	done chan error
 	then func(error)
 	// Guarded by Conn.mu:
@@ -133,14 +133,11 @@ func (c *Conn) Do(ctx context.Context, call *Call) error {
 		return err
 	case <-ctx.Done():
 	}
-	if sent := c.release(call, true); !sent {
-		return fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
-	}
-	return context.Cause(ctx)
+	return givenUp(c.release(call, true), context.Cause(ctx))
 }
 
-// Start is Do for a call without a payload, but does not wait, which saves two switches of goroutines. It calls
-// then once with the outcome, on any goroutine. then must not block.
+// Start is Do for a call with a payload of at most CopyUpTo, but does not wait, which saves two switches of goroutines.
+// It calls then once with the outcome, on any goroutine. then must not block.
 func (c *Conn) Start(call *Call, then func(error)) {
 	call.then = then
 	if err := c.start(call); err != nil {
@@ -148,18 +145,29 @@ func (c *Conn) Start(call *Call, then func(error)) {
 	}
 }
 
-// Cancel gives up a call after Start has returned. Unless it is complete by then, it fails.
+// Cancel gives up a call of Start, also before that has begun. Unless it is complete by then, it fails.
 func (c *Conn) Cancel(call *Call) {
 	c.mu.Lock()
-	waits := c.calls[call.id] == call
-	c.releaseLocked(call, true)
+	var then func(error)
+	if c.calls[call.id] == call && !call.abandoned {
+		then, call.then, call.done = call.then, nil, make(chan error, 1) // a late answer is for Settle
+	}
+	sent := c.releaseLocked(call, true)
 	c.mu.Unlock()
-	if waits {
-		call.then(context.Canceled)
+	if then != nil {
+		then(givenUp(sent, context.Canceled))
 	}
 }
 
-// Settle waits for the late answer to a call with a payload that Do has given up, and says whether it has
+// givenUp returns the error of a call that was given up.
+func givenUp(sent bool, cause error) error {
+	if !sent {
+		return fmt.Errorf("%w: %w", ErrNotSent, cause)
+	}
+	return cause
+}
+
+// Settle waits for the late answer to a call with a payload that was given up, and says whether it has
 // come. If it has not after patience, Settle resets the connection, which drops what is not delivered yet.
 func (c *Conn) Settle(call *Call, patience time.Duration) (answered bool) {
 	timer := time.NewTimer(patience)
@@ -186,7 +194,7 @@ func (c *Conn) start(call *Call) error {
 // enqueue makes the frame of a call. If no other call is in flight, the socket has room for a small frame. Then
 // the caller sends it, which saves waking the writer.
 func (c *Conn) enqueue(call *Call) (alone bool, err error) {
-	small, room := len(call.Payload) <= copyUpTo, 160
+	small, room := len(call.Payload) <= CopyUpTo, 160
 	if small {
 		room += len(call.Payload)
 	}
@@ -195,6 +203,9 @@ func (c *Conn) enqueue(call *Call) (alone bool, err error) {
 	defer c.mu.Unlock()
 	if c.err != nil {
 		return false, c.err
+	}
+	if call.abandoned {
+		return false, context.Canceled
 	}
 	c.lastID++
 	call.id = c.lastID

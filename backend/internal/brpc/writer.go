@@ -54,7 +54,7 @@ func (c *Conn) nextBatch(buffers net.Buffers) (_ net.Buffers, lender *Call) {
 	for ; taken < len(c.queue) && lender == nil; taken++ {
 		call := c.queue[taken]
 		call.state, buffers = callSent, append(buffers, call.frame)
-		if len(call.Payload) > copyUpTo {
+		if len(call.Payload) > CopyUpTo {
 			call.state, buffers, lender = callWriting, append(buffers, call.Payload), call
 		}
 	}
