@@ -312,3 +312,20 @@ func TestRenameThatCouldOrphanSnapshotsOfTheServerNeedsTheServer(t *testing.T) {
 		r.fails(errOf(h.RenameVolume(r.Context(), r.name("v"), r.name("w"))), backend.ErrBusy, "--curve-snapshot-server")
 	})
 }
+
+func TestDeposedLeaderHidesNoChange(t *testing.T) {
+	simulated(t, v126, func(r *rig) {
+		records := r.newRecords()
+		h, d := ledByFirst(r, records)
+		r.must(h.pin("v@a"))
+		other := r.host("b", records)
+		other.wantChanged("v@a", "v")
+		d.Release()
+		r.fake.Isolate(0)
+		time.Sleep(1100 * time.Millisecond)
+		if !r.Open(r.path("v")).PutAt(r.fake.Chunkserver(1), 0, 2) {
+			r.Fatal("the new leader takes no write")
+		}
+		other.wantChanged("v@a", "v", 0)
+	})
+}

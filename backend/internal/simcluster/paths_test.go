@@ -17,6 +17,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/virtual"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/nvme/nvmetest"
 )
 
@@ -75,6 +76,29 @@ func TestGatewaysOfCurveBSFailOverWithinFiveSeconds(t *testing.T) {
 		}
 		return err
 	})
+}
+
+func TestUnitOnCurveBSFailsOverBesideAnotherFault(t *testing.T) {
+	for name, c := range map[string]struct {
+		inject func(*curvetest.Cluster)
+		limit  time.Duration
+	}{
+		"a silent chunkserver": {func(c *curvetest.Cluster) { c.Hang(2) }, 12 * time.Second},
+		"an attempt that raises the epoch and fails": {func(c *curvetest.Cluster) {
+			c.LoseAnswers("IncreaseFileEpoch", 1000)
+			time.AfterFunc(16*time.Second, func() { c.LoseAnswers("", 0) })
+		}, 35 * time.Second},
+	} {
+		onCurveFabric(t, 1, func(f *fabric) error {
+			owner, moves := f.owner(1), f.moves()
+			c.inject(f.site.(*curveSite).cluster)
+			defer f.crash(owner)()
+			if time.Sleep(c.limit); f.moves() == moves {
+				return fmt.Errorf("after %s, the unit has not moved within %v", name, c.limit)
+			}
+			return f.progress()
+		})
+	}
 }
 
 // onCurveFabric is for tests that need much time, which costs less without raft.

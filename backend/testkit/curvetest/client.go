@@ -49,7 +49,16 @@ func (c *Client) Close() { c.Release(c.path) }
 // Put fills the block at an offset with a byte, and says whether the chunkserver has accepted that.
 func (c *Client) Put(off int64, b byte) bool {
 	c.T.Helper()
+	return c.PutAt("", off, b)
+}
+
+// PutAt is Put at one chunkserver, or for "" at the leader.
+func (c *Client) PutAt(chunkserver string, off int64, b byte) bool {
+	c.T.Helper()
 	r, servers := c.locate(c.path, off)
+	if chunkserver != "" {
+		servers = []string{chunkserver}
+	}
 	r.Op, r.Sn, r.FileId, r.Epoch = new(int32(curvepb.OpWrite)), c.file.Sn, c.file.Id, c.file.Epoch
 	return c.atLeader(servers, func() *brpc.Call {
 		return &brpc.Call{Method: curvepb.WriteChunk, Request: r, Response: new(curvepb.ChunkResponse), Payload: bytes.Repeat([]byte{b}, blockSize)}
