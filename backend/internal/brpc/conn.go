@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/socket"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
@@ -65,6 +66,7 @@ const (
 // failed.
 type Conn struct {
 	conn    net.Conn
+	socket  socket.Conn // reads and writes conn
 	wakeup  chan struct{}
 	broken  chan struct{}
 	running sync.WaitGroup
@@ -83,7 +85,7 @@ type Conn struct {
 
 // NewConn starts a client on a connection, which it owns from now on.
 func NewConn(conn net.Conn) *Conn {
-	c := &Conn{conn: conn, wakeup: make(chan struct{}, 1), broken: make(chan struct{}), calls: make(map[int64]*Call)}
+	c := &Conn{conn: conn, socket: socket.Of(conn), wakeup: make(chan struct{}, 1), broken: make(chan struct{}), calls: make(map[int64]*Call)}
 	c.released.L = &c.mu
 	c.running.Go(func() { c.fail(c.write()) })
 	c.running.Go(func() { c.fail(c.read()) })
@@ -185,8 +187,7 @@ func (c *Conn) Settle(call *Call, patience time.Duration) (answered bool) {
 func (c *Conn) start(call *Call) error {
 	alone, err := c.enqueue(call)
 	if alone {
-		_, err := c.conn.Write(call.frame)
-		c.sent(nil, err)
+		c.sent(nil, c.socket.WriteBuffers([][]byte{call.frame}))
 	}
 	return err
 }

@@ -11,7 +11,7 @@ import (
 
 // read delivers answers until the connection fails.
 func (c *Conn) read() error {
-	r := bufio.NewReaderSize(c.conn, readBuffer)
+	r := bufio.NewReaderSize(c.socket, readBuffer)
 	var meta Meta
 	for {
 		message, err := ReadFrame(r, &meta)

@@ -1,7 +1,6 @@
 package brpc
 
 import (
-	"net"
 	"runtime"
 	"slices"
 	"time"
@@ -9,7 +8,7 @@ import (
 
 // write sends the queued calls in batches, until the connection fails.
 func (c *Conn) write() error {
-	var buffers net.Buffers
+	var buffers [][]byte
 	for {
 		var lender *Call
 		if buffers, lender = c.nextBatch(buffers[:0]); len(buffers) == 0 {
@@ -21,8 +20,7 @@ func (c *Conn) write() error {
 				return nil
 			}
 		}
-		unsent := buffers
-		_, err := unsent.WriteTo(c.conn)
+		err := c.socket.WriteBuffers(buffers)
 		clear(buffers)
 		c.sent(lender, err)
 		if err != nil {
@@ -43,7 +41,7 @@ func (c *Conn) awaitBatch() {
 }
 
 // nextBatch takes calls from the queue, up to the first one whose payload is not in its frame.
-func (c *Conn) nextBatch(buffers net.Buffers) (_ net.Buffers, lender *Call) {
+func (c *Conn) nextBatch(buffers [][]byte) (_ [][]byte, lender *Call) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.sending || len(c.queue) == 0 {
