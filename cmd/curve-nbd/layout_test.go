@@ -215,7 +215,7 @@ var mayImport = map[string][]string{
 	"backend/internal/lineage":  {},
 	"backend/internal/version":  {"backend"},
 
-	"backend/internal/brpc":      {},
+	"backend/internal/brpc":      {"backend/socket"},
 	"backend/internal/curvepb":   {"backend/internal/brpc"},
 	"backend/internal/curvesnap": {"backend"},
 	"backend/curvebs":            {"backend", "backend/internal/curvesnap", "backend/internal/brpc", "backend/internal/curvepb", "backend/internal/each", "backend/records"},
