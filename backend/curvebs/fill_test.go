@@ -45,6 +45,7 @@ func TestReadDuringAFillSeesNoOldData(t *testing.T) {
 		stop, deliver := r.fake.DelayWrites(0)
 		write := d.putLater(4*chunk, 1)
 		time.Sleep(100 * time.Millisecond)
+		d.has(0, 1) // from now on, reads of the copyset stay out of its log
 		r.fake.HoldLogs(true)
 		stop()
 		deliver()

@@ -202,21 +202,20 @@ func TestPinOfLostRecordsIsRemovedOnRequest(t *testing.T) {
 }
 
 func TestSnapshotThatIsDeletedUnderItsReaderGivesErrors(t *testing.T) {
-	anywhere(t, func(r *rig) {
-		h := r.host("a", r.newRecords())
-		d := h.newDisk()
-		d.put(0, 1)
-		d.put(segment, 1)
-		r.must(h.pin("v@a"))
-		a := h.follow("v@a")
-		a.has(0, 1)
-		d.put(0, 2)
-		d.put(segment, 2)
-		r.DeleteSnapshot(r.path("v"))
-		for _, off := range []int64{0, segment} {
+	for _, off := range []int64{0, segment} { // a segment that the reader has used, and another
+		anywhere(t, func(r *rig) {
+			h := r.host("a", r.newRecords())
+			d := h.newDisk()
+			d.put(0, 1)
+			d.put(off, 1)
+			r.must(h.pin("v@a"))
+			a := h.follow("v@a")
+			a.has(0, 1)
+			d.put(off, 2)
+			r.DeleteSnapshot(r.path("v"))
 			r.fails(a.Read(r.Context(), make([]byte, block), off), backend.ErrStaleEpoch)
-		}
-	})
+		})
+	}
 }
 
 // Curve's client has lost its MDS, and goes on with the sn of the snapshot after its chunks were read.
