@@ -26,8 +26,8 @@ type snapshot struct {
 	Bookmark bool `json:"bookmark,omitempty"`
 }
 
-func (s snapshot) info(f *file) backend.VolumeInfo {
-	return backend.VolumeInfo{ID: f.id.At(uint32(s.SN)), Name: f.name() + "@" + s.Name, Size: s.Size, Geometry: f.geometry,
+func (c *Cluster) infoOf(f *file, s snapshot) backend.VolumeInfo {
+	return backend.VolumeInfo{ID: f.id.At(uint32(s.SN)), Name: f.name() + "@" + s.Name, Size: s.Size, Geometry: f.geometry, QoS: c.limitsOf(f.id, f.limits.Load()),
 		State: backend.VolumeSnapshot, CreatedAt: s.Created, Bookmark: s.Bookmark}
 }
 
@@ -93,7 +93,7 @@ func (m *meta) ListSnapshots(ctx context.Context, volume string) (all []backend.
 	slices.SortFunc(files, func(a, b *file) int { return strings.Compare(a.name(), b.name()) })
 	for _, f := range files {
 		for _, s := range m.notesOf(f.id).Snapshots {
-			all = append(all, s.info(f))
+			all = append(all, m.infoOf(f, s))
 		}
 	}
 	return all, nil
@@ -109,7 +109,7 @@ func (m *meta) openSnapshot(ctx context.Context, name string) (backend.Lease, er
 		return backend.Lease{}, fmt.Errorf("snapshot %q: %w", name, backend.ErrBookmark)
 	}
 	f.viewAt(uint32(s.SN)).opens.Add(1)
-	return backend.Lease{Volume: s.info(f), Session: 1}, nil
+	return backend.Lease{Volume: m.infoOf(f, s), Session: 1}, nil
 }
 
 // closeSnapshot is CloseVolume for a snapshot.
@@ -127,8 +127,7 @@ func (m *meta) watchSnapshot(u *backend.VolumeUpdate) error {
 	f, err := m.files.get(id)
 	s := m.notesOf(id).at(sn)
 	if u.Lost = err != nil || s == nil || s.Bookmark; !u.Lost {
-		u.Volume = s.info(f)
-		u.Volume.QoS = m.notesOf(id).QoS
+		u.Volume = m.infoOf(f, *s)
 	}
 	return nil
 }
@@ -141,7 +140,7 @@ func (m *meta) RemoveSnapshot(ctx context.Context, name string) (backend.VolumeI
 	} else if err != nil {
 		return backend.VolumeInfo{}, err
 	}
-	info := s.info(f)
+	info := m.infoOf(f, s)
 	if m.mirrorOf(f.id).Pins(info.ID, pairing.SnapshotOf(info)) {
 		return info, fmt.Errorf("remove snapshot %q: %w: the mirror needs it until its next round; `volume mirror rm` ends the mirror", info.Name, backend.ErrBusy)
 	}
@@ -172,7 +171,7 @@ func (m *meta) removeStray(ctx context.Context, volume string) (info backend.Vol
 	if err != nil {
 		return info, err
 	}
-	return snapshot{SN: p.SN, Name: strayName, Created: createdAt(found), Size: int64(found.GetLength())}.info(f), m.deletePin(ctx, f, p)
+	return m.infoOf(f, snapshot{SN: p.SN, Name: strayName, Created: createdAt(found), Size: int64(found.GetLength())}), m.deletePin(ctx, f, p)
 }
 
 // MakeBookmark implements backend.Bookmarks.

@@ -49,6 +49,8 @@ type file struct {
 	id       backend.VolumeID
 	geometry backend.Geometry
 	path     atomic.Pointer[string]
+	// limits are those that the MDS has last named.
+	limits atomic.Pointer[curvepb.Limits]
 	// source is nil unless the volume is a lazy clone, and its segments have been asked for.
 	source atomic.Pointer[cloneSource]
 	// sourceName is the snapshot that a lazy clone was made of, once the snapshot server has named it.
@@ -94,6 +96,7 @@ func (t *fileTable) note(path string, described *curvepb.File) *file {
 		t.byID[id] = f
 	}
 	f.path.Store(&path)
+	f.limits.Store(described.GetLimits())
 	if described.GetState() != curvepb.StateLazyClone {
 		f.source.Store(nil)
 	}
@@ -185,8 +188,8 @@ func (c *Cluster) lookUp(ctx context.Context, path string) (*file, *curvepb.File
 	} else if err == nil && !isVolume(answer.GetFile()) {
 		err = errDirectory
 	}
-	if statusOf(err) == curvepb.NotFound && c.meta.snapshots != nil && strings.Contains(path, "@") {
-		err = fmt.Errorf("%w, and the snapshots of the snapshot server can be read only through a `volume clone`", err)
+	if statusOf(err) == curvepb.NotFound && strings.Contains(path, "@") {
+		err = fmt.Errorf("%w, and no such snapshot that can be read: see `volume snapshot list`; those of the snapshot server need a `volume clone`", err)
 	}
 	if err != nil {
 		return nil, nil, fmt.Errorf("volume %.200q: %w", path[1:], err)
@@ -229,9 +232,7 @@ func (c *Cluster) info(path string, f *curvepb.File) backend.VolumeInfo {
 	if f.GetState() == curvepb.StateLazyClone {
 		info.SourceName = cmp.Or(strings.TrimPrefix(f.GetCloneSource(), "/"), unknownSnapshot)
 	}
-	if info.QoS = c.notesOf(info.ID).QoS; c.usesClusterLimits() {
-		info.QoS = qosOf(f.GetLimits())
-	}
+	info.QoS = c.limitsOf(info.ID, f.GetLimits())
 	if info.Mirror = c.mirrorOf(info.ID).ID; c.isDemoted(info.ID) {
 		info.State = backend.VolumeSecondary
 	}

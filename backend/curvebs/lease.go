@@ -96,7 +96,8 @@ func (m *meta) othersToFence(ctx context.Context, f *file, described *curvepb.Fi
 	case len(others) > 0 && m.opts.Shared:
 		return nil, fmt.Errorf("%w: %s has it for itself, or had it within the last 50 seconds: map it with --no-exclusive there too", backend.ErrBusy, describe(others))
 	case len(others) > 0 && !takeOver:
-		return nil, fmt.Errorf("%w: %s has it open, or had it open within the last 50 seconds: close it there, or serve --take-over",
+		return nil, fmt.Errorf("%w: %s has it open, or had it open within the last 50 seconds: close it there, or serve --take-over; "+
+			"after a gateway has died, `volume disconnect` frees it",
 			backend.ErrBusy, describe(others))
 	case len(others) > 0 && (described.GetEpoch() == 0 || m.opts.Unfenced || slices.ContainsFunc(others, client.shares)) && !m.opts.ForceTakeOver:
 		return nil, fmt.Errorf("%w: %s has it open and cannot be fenced, as no epoch is in use: stop that client, or add --curve-force-take-over",

@@ -32,6 +32,14 @@ func (c *Cluster) usesClusterLimits() bool {
 	return c.opts.Limits && c.release.Has(curvepb.VolumeLimits)
 }
 
+// limitsOf returns the limits of a volume and its snapshots, given those that the cluster has.
+func (c *Cluster) limitsOf(id backend.VolumeID, inCluster *curvepb.Limits) backend.QoS {
+	if c.usesClusterLimits() {
+		return qosOf(inCluster)
+	}
+	return c.notesOf(id).QoS
+}
+
 // checkQoS returns why the limits cannot be set, or nil.
 func (m *meta) checkQoS(qos backend.QoS) error {
 	switch {

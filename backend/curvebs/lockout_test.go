@@ -212,16 +212,20 @@ func TestTakeOverPassesASilentChunkserverAndKeepsItsLateWritesOut(t *testing.T) 
 func TestLimitsAreKeptInTheRecords(t *testing.T) {
 	anywhere(t, func(r *rig) {
 		records := r.newRecords()
-		d := r.host("a", records).newDisk()
+		h := r.host("a", records)
+		d := h.newDisk()
 		d.put(0, 1)
+		r.must(h.pin("v@s"))
 		r.must(errOf(r.host("b", records).SetQoS(r.Context(), r.name("v"), backend.QoS{IOPS: 10, IOPSBurst: 1})))
 		time.Sleep(settled)
-		began := time.Now()
-		for range 12 {
-			d.has(0, 1)
-		}
-		if took := time.Since(began); took < time.Second {
-			r.Errorf("12 reads at 10 a second took %v", took)
+		for name, d := range map[string]disk{"the volume": d, "its snapshot": r.host("c", records).follow("v@s")} {
+			began := time.Now()
+			for range 12 {
+				d.has(0, 1)
+			}
+			if took := time.Since(began); took < time.Second {
+				r.Errorf("12 reads of %s at 10 a second took %v", name, took)
+			}
 		}
 	})
 }

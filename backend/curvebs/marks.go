@@ -68,7 +68,7 @@ func decodeMarks(data []byte) marks {
 
 // saveMarks stores the marks of a snapshot as its chunks were when they were read.
 func (m *meta) saveMarks(ctx context.Context, f *file, s snapshot) error {
-	segments, err := m.Segments(ctx, s.info(f).ID)
+	segments, err := m.Segments(ctx, m.infoOf(f, s).ID)
 	if err != nil {
 		return err
 	}

@@ -59,7 +59,7 @@ func (m *meta) CreateSnapshots(ctx context.Context, names []string) (made []back
 		}
 	}
 	for _, one := range all {
-		made = append(made, one.info(one.file))
+		made = append(made, m.infoOf(one.file, one.snapshot))
 	}
 	return made, nil
 }
@@ -157,12 +157,13 @@ func (m *meta) whenVacant(ctx context.Context, f *file, call func() error) error
 		n := m.notesOf(f.id)
 		err = fmt.Errorf("%w, and Curve's snapshot server or a gateway with other records has one: try again when that has ended; "+
 			"if neither runs, `volume snapshot rm %s@%s` removes it", err, f.name(), strayName)
-		deleting := n.Pin != nil && n.Pin.State == pinDeleting
 		if s := n.pinned(); s != nil && !s.isBrief() {
 			return fmt.Errorf("%w: remove %s@%s with `volume snapshot rm` first", errOccupied, f.name(), s.Name)
 		} else if s != nil {
-			err = fmt.Errorf("%w, and a transfer reads %s@%s: try again when that has ended; see `task list`", errOccupied, f.name(), s.Name)
-		} else if deleting {
+			err = fmt.Errorf("%w, and a transfer reads %s@%s: try again when that has ended; see `task list` and `volume mirror list`", errOccupied, f.name(), s.Name)
+		} else if n.Pin != nil && n.Pin.State == pinMaking {
+			err = fmt.Errorf("%w, and %s is making one, or has died at that: try again in a minute", errOccupied, n.Pin.Gateway)
+		} else if n.Pin != nil {
 			err = fmt.Errorf("%w, and its MDS is still deleting the last one: try again, and see `curve_ops_tool status` if that lasts", errOccupied)
 		}
 		progress.Report(ctx, int64(time.Since(began)/time.Second), 0)

@@ -48,7 +48,7 @@ func (m *meta) Volume(ctx context.Context, name string) (backend.VolumeInfo, err
 		if err != nil {
 			return backend.VolumeInfo{}, err
 		}
-		return s.info(f), nil
+		return m.infoOf(f, s), nil
 	}
 	f, described, err := m.lookUpName(ctx, name)
 	if err != nil {

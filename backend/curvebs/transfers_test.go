@@ -97,6 +97,7 @@ func TestBackupReadsOnlyTheChunksThatAnyClientHasChanged(t *testing.T) {
 		for i, want := range []byte{1, 2, 1, 1, 0} {
 			d.has(int64(i)*chunk, want)
 		}
+		r.must(errOf(b.Remove(r.Context(), place, first.Name)))
 		h.unpin("v@" + third.Snapshot)
 		if last, read := r.backUp(b, place); read != 4 || last.WhyAllRead == "" {
 			r.Errorf("without its bookmark a backup has read %d chunks: %q", read, last.WhyAllRead)

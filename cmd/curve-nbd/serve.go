@@ -42,7 +42,7 @@ exits with 0. A second signal, a second or more later, stops it at once, with 1.
    curve-nbd serve --nvme-listen 127.0.0.1:4420            # those whose names begin with nqn.
 
 With --curve-mds or --curve-conf it offers the volumes of a CurveBS cluster instead. Then
---data-dir keeps only the iSCSI targets and access rules; with --mds, gateways share them.
+--data-dir keeps only records, such as targets and schedules; with --mds, gateways share them.
 
    curve-nbd serve --curve-mds 10.0.0.1:6666,10.0.0.2:6666 --curve-user alice
    curve-nbd serve --curve-conf /etc/curve/client.conf --curve-user alice

@@ -21,11 +21,11 @@ const (
 	sha256Flag    = "sha256"
 )
 
-const curveCopyHelp = `On CurveBS 1.2 and 1.5, holes and zeros are written like data. For a user of CurveBS other
+const curveCopyHelp = `On CurveBS 1.2 and 1.5, the zeros of an image are written like data. For a user of CurveBS other
 than root, a failure leaves the unfinished volume in the recycle bin.`
 
 const oneMomentHelp = `The copy shows one moment, also of a volume in use: it reads a temporary snapshot. Where
-none can be made, as on CurveBS, it fails with exit code 4 if a client writes meanwhile.`
+none can be made, it fails with exit code 4 if a client writes meanwhile.`
 
 func volumeImportCommand() *cli.Command {
 	return &cli.Command{

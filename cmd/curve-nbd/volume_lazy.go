@@ -18,7 +18,7 @@ const (
 const lazyHelp = `With --lazy the command shows a task and returns, and the volume can be used at once.
 The source must be an NBD export, or a volume of another store. The gateway reads from it
 what the task has not copied yet, and never writes to it. It copies no snapshots. Nothing may
-write to an NBD export or a volume of CurveBS until the task is done. If the task ends early
+write to an NBD export until the task is done. If the task ends early
 or the source moves, repeat the command; the volume then keeps its size and its settings.`
 
 // lazyFlags are shared by `volume import` and `volume copy`.

@@ -27,8 +27,9 @@ func volumeSnapshotCommand() *cli.Command {
 		Description: `A snapshot shows for ever what its volume was at one moment. It takes no space
 until the volume changes. It is a read-only export of the name VOLUME@SNAPSHOT.
 
-On CurveBS, snapshots need serve --curve-snapshot-server. There a snapshot is a copy in
-S3, of one volume, without --freeze and diff, and can be read only through a clone.
+On CurveBS a volume has one such snapshot at a time. With serve --curve-snapshot-server, a
+snapshot is instead a copy in S3, of one volume, without --freeze and diff, and can be read
+only through a clone.
 
    curve-nbd volume snapshot create pg-data@monday
    curve-nbd volume export pg-data@monday monday.qcow2`,

@@ -144,6 +144,32 @@ func (v *vault) StartScheduled(context.Context, string, string, Keep) (string, e
 	return "task", nil
 }
 
+// slowVault is busy with a backup for five minutes.
+type slowVault struct{ vault }
+
+func (v *slowVault) StartScheduled(ctx context.Context, volume, target string, keep Keep) (string, error) {
+	if time.Since(time.Unix(v.last.Load(), 0)) < 5*time.Minute {
+		return "", backend.ErrBusy
+	}
+	return v.vault.StartScheduled(ctx, volume, target, keep)
+}
+
+func TestTurnThatMeetsTheFirstBackupIsNoFailure(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := must(embedded.OpenMemory(embedded.Options{}))
+		t.Cleanup(func() { store.Close() })
+		ctx := t.Context()
+		must(store.Meta().CreateVolume(ctx, backend.VolumeSpec{Name: "v", Size: 1}))
+		s := New(Options{Meta: store.Meta(), Backups: new(slowVault), Logger: slog.New(slog.DiscardHandler)})
+		time.Sleep(59 * time.Minute)
+		must(0, s.Set(ctx, Schedule{Volume: "v", Target: "nas", Every: time.Hour, Keep: Keep{Last: 1}}))
+		go s.Serve(ctx)
+		if time.Sleep(90 * time.Second); must(s.List(ctx))[0].Error != "" {
+			t.Errorf("the schedule is %+v", must(s.List(ctx)))
+		}
+	})
+}
+
 func TestOldCopyOfAScheduleDisplacesNoBackup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := must(embedded.OpenMemory(embedded.Options{}))

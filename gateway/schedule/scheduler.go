@@ -211,12 +211,17 @@ func (s *Scheduler) backUp(ctx context.Context, r *record, v backend.VolumeInfo)
 			"Restore what you need, then `volume schedule set` lets it go on", r.Target, last.UTC().Format(time.RFC3339))
 	}
 	later := func(t time.Time) time.Time { return slices.MaxFunc([]time.Time{t, last}, time.Time.Compare) }
+	// The first turn is at once, so the second may come a moment later.
+	earlier, justBegun := r.Task, time.Since(r.KnownUntil).Abs() < r.Every/2
 	r.KnownUntil = later(time.Now().Add(retryAfter)) // the gateway may die once the task exists
 	if err := s.put(ctx, r); err != nil {
 		return err
 	}
 	r.Task, err = s.opts.Backups.StartScheduled(ctx, v.Name, r.Target, r.widened())
 	r.KnownUntil = later(time.Now())
+	if earlier != "" && justBegun && errors.Is(err, backend.ErrBusy) {
+		r.Task, err = earlier, nil
+	}
 	return err
 }
 

@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -70,6 +72,33 @@ func TestCurveBSImportKeepsItsHolesWhenEachChunkIsWritten(t *testing.T) {
 	if read := mustJSON[api.Status](g, "status").Exports[0].ReadBytes - before; read > 3*chunk {
 		t.Errorf("an export of two chunks has read %d bytes", read)
 	}
+}
+
+var _ = tier.Add(TestCurveBSExportIsOneMomentOrRefused, tier.Quick)
+
+func TestCurveBSExportIsOneMomentOrRefused(t *testing.T) {
+	t.Parallel()
+	u := newCurveUser(t)
+	g, v, file := u.serve(), u.name+"/v", filepath.Join(t.TempDir(), "v.raw")
+	g.must("volume", "create", v, "--size", "10G")
+	theirs := curvetest.Tools{T: t, MDS: strings.Split(u.mds, ",")}.Open("/" + v)
+	theirs.Put(0, 1)
+	g.must("volume", "snapshot", "create", v+"@only")
+	g.must("volume", "export", v, file+".idle")
+	theirs.Refresh()
+	theirs.Close()
+
+	// The client is in no list, as one that comes and goes within a second.
+	var done atomic.Bool
+	var writing sync.WaitGroup
+	writing.Go(func() {
+		for n := int64(1); !done.Load(); n++ {
+			theirs.Put(n%4096*4096, byte(n/4096+2))
+		}
+	})
+	defer writing.Wait()
+	defer done.Store(true)
+	wantExit(t, g.cli("volume", "export", v, file), 4, "was changed during the copy")
 }
 
 var _ = tier.Add(TestCurveBSOverwriteAndCopyStayThin, tier.Quick)

@@ -117,18 +117,19 @@ func TestCurveBSOverNBD(t *testing.T) {
 	wantExit(t, g.cli("volume", "list"), 0, "only root")
 }
 
-func TestCurveBSRefusesWhatNeedsSnapshots(t *testing.T) {
+func TestCurveBSRefusesWhatNeedsTheSnapshotServer(t *testing.T) {
 	t.Parallel()
 	u := newCurveUser(t)
 	g, v, place := u.serve(), u.name+"/v", filepath.Join(t.TempDir(), "backups")
 	g.must("volume", "create", v, "--size", "10G")
-	for _, line := range []string{
-		"volume snapshot create V@a", "volume snapshot create --freeze V@a", "volume snapshot diff V@a", "volume snapshot rollback V@a",
-		"volume clone V V2", "volume flatten V", "volume schedule set V --every 1h --keep-last 1",
-		"backup create V --to PLACE", "backup restore --lazy PLACE a V2",
-	} {
-		wantExit(t, g.cli(strings.Fields(strings.NewReplacer("V", v, "PLACE", place).Replace(line))...), 1, "volumes on CurveBS cannot")
+	g.must("volume", "snapshot", "create", v+"@a")
+	g.must("volume", "snapshot", "diff", v+"@a")
+	for _, line := range []string{"volume snapshot rollback V@a", "volume clone V V2", "volume flatten V", "volume schedule set V --every 1h --keep-last 1"} {
+		wantExit(t, g.cli(strings.Fields(strings.ReplaceAll(line, "V", v))...), 1, "--curve-snapshot-server")
 	}
+	wantExit(t, g.cli("backup", "restore", "--lazy", place, "a", v+"2"), 1, "leave --lazy out")
+	wantExit(t, g.cli("backup", "create", v, "--to", place), 4, "volume snapshot rm")
+	wantExit(t, g.cli("backup", "create", "--freeze", v, "--to", place), 2, "has not mapped")
 	if left := g.must("task", "list", "-o", "json") + g.must("volume", "schedule", "list", "-o", "json"); left != "[]\n[]\n" {
 		t.Errorf("work is left for later: %s", left)
 	}

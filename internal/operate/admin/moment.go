@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/nbd/image"
 )
 
@@ -120,10 +122,53 @@ func (m *moment) read(ctx context.Context, copy func(context.Context) error) err
 			}
 		}
 	}()
-	if err := copy(copying); err != nil {
+	curveBS, err := Call(ctx, m.gateway, CurveBSOf)
+	if err == nil && curveBS != nil {
+		m.gateway.Notes.add("note: %s is read three times, to show that nobody changes it, as it can have no snapshot now: %v", plain.Name(m.Name), m.noSnapshot)
+		err = m.betweenDigests(copying, copy)
+	} else if err == nil {
+		err = copy(copying)
+	}
+	if err != nil {
 		return orCause(copying, err)
 	}
 	return m.checkUnchanged(ctx)
+}
+
+// betweenDigests runs a copy, and fails unless the volume has the same data before and after. Curve's own client can write
+// and leave without a trace at the gateway or the MDS.
+func (m *moment) betweenDigests(ctx context.Context, copy func(context.Context) error) error {
+	before, err := m.digest(ctx)
+	if err == nil {
+		err = copy(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	after, err := m.digest(ctx)
+	if err == nil && after != before {
+		err = fmt.Errorf("%w: the volume was changed during the copy; stop its clients and repeat the command, or make a snapshot possible", backend.ErrBusy)
+	}
+	return err
+}
+
+// digest hashes the data of the volume with their offsets.
+func (m *moment) digest(ctx context.Context) (string, error) {
+	sum, piece := sha256.New(), make([]byte, 4<<20)
+	for off := int64(0); off < m.data.Size(); {
+		length, zeros, err := m.data.Extent(ctx, off)
+		for at, end := off, off+length; err == nil && !zeros && at < end; at += int64(len(piece)) {
+			data := piece[:min(int64(len(piece)), end-at)]
+			err = m.data.ReadAt(ctx, data, at)
+			fmt.Fprintln(sum, at)
+			sum.Write(data)
+		}
+		if err != nil {
+			return "", err
+		}
+		off += length
+	}
+	return string(sum.Sum(nil)), nil
 }
 
 // close ends the copy, which has failed unless err is nil. It returns err, or else the error of closing.
