@@ -60,3 +60,23 @@ func testCurveBSLinks(t *testing.T) {
 	g.starts = true
 	wantLink(t, `alice/a\x20b@c+\x1b\x24数`, g.device("alice/a b@c+\x1b$数", "10G"))
 }
+
+func testFrozenBackupOnCurveBS(t *testing.T) {
+	g, _ := startOnCurveBS(t)
+	g.create("alice/db", "10G")
+	dev, dir, place := g.ok("map", "alice/db"), t.TempDir(), filepath.Join(t.TempDir(), "backups")
+	must(t, "mkfs.ext4", "-q", dev, "8M")
+	must(t, "mount", dev, dir)
+	if err := os.WriteFile(filepath.Join(dir, "file"), []byte("not synced"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	g.starts = true // the command starts its program again
+	g.ok("backup", "create", "alice/db", "--to", place, "--freeze")
+	must(t, "umount", dir)
+	g.ok("backup", "restore", place, "alice/db/latest", "alice/restored")
+	restored := g.ok("map", "alice/restored", "--read-only")
+	if got := must(t, "debugfs", "-R", "cat file", restored); !strings.Contains(got, "not synced") { // it ignores the journal
+		t.Errorf("the backup has %q", got)
+	}
+	g.ok("unmap", "--all")
+}

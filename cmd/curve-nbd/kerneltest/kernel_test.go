@@ -74,6 +74,7 @@ func deviceTests() []part {
 		{"table of what boots", testBootTable},
 		{"Curve's scripts on CurveBS", testCurvesScripts},
 		{"several users and hosts on CurveBS", testCurveUsers},
+		{"frozen backup on CurveBS", testFrozenBackupOnCurveBS},
 		{"README", testReadme},
 		{"what an earlier user left", testEarlierUser},
 		{"a guest's disk is opaque", testGuestDisk},
