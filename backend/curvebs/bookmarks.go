@@ -206,6 +206,9 @@ func (m *meta) unpin(ctx context.Context, f *file, s snapshot, bookmark bool) er
 		n.Snapshots = slices.DeleteFunc(n.Snapshots, func(other snapshot) bool { return other.SN == s.SN })
 		return nil
 	})
+	if errors.Is(err, backend.ErrNoSpace) && dropped != nil && !bookmark { // tendPins notes it once there is room
+		err = nil
+	}
 	if f.views.Delete(uint32(s.SN)); err != nil || dropped == nil {
 		return err
 	}

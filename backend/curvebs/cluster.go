@@ -70,8 +70,8 @@ type Cluster struct {
 	chunks   *chunks
 	notes    *recordCopy[notes]
 	mirrors  *recordCopy[pairing.Record]
-	// rereading is set while a renewal reads the records.
-	rereading atomic.Bool
+	// rereading is when reread has begun, and nil while it does not run.
+	rereading atomic.Pointer[time.Time]
 	// tending is set while tendPins has a turn under way.
 	tending atomic.Bool
 	// raised is the function of meta.OnRaise, or nil.

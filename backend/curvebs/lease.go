@@ -319,12 +319,7 @@ func (m *meta) noteUnlocked(ctx context.Context, s *session) {
 
 // Renew implements backend.Leases.
 func (m *meta) Renew(ctx context.Context, opens []backend.Open) ([]backend.VolumeUpdate, error) {
-	if m.rereading.CompareAndSwap(false, true) { // the next renewal shows the limits that another gateway has set
-		m.life.start(func() {
-			defer m.rereading.Store(false)
-			m.tryReadRecords(m.life.ctx)
-		})
-	}
+	m.reread() // the next renewal shows the limits that another gateway has set
 	all := make([]backend.VolumeUpdate, len(opens))
 	var calls errgroup.Group
 	calls.SetLimit(callsAtOnce)

@@ -142,7 +142,8 @@ func (f *file) isRenumbered() bool {
 }
 
 func errNoGroup(f *file, others []client) error {
-	return fmt.Errorf("%w: %s has volume %q open, and on CurveBS only the gateway that writes several volumes can give them one moment: run the command there",
+	return fmt.Errorf("%w: %s has volume %q open, and on CurveBS only the gateway that writes several volumes can give them one moment: "+
+		"run the command there if it is a gateway, or else take the volumes one by one",
 		backend.ErrBusy, describe(others), f.name())
 }
 

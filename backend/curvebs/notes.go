@@ -86,11 +86,27 @@ func (c *Cluster) notesOf(id backend.VolumeID) notes { return c.notes.get(notesK
 
 // readRecords brings the copies of the records up to date. After an error they stay as they were.
 func (c *Cluster) readRecords(ctx context.Context) error {
-	if err := c.notes.follower.Refresh(ctx); err != nil {
-		return err
+	err := c.notes.follower.Refresh(ctx)
+	if err == nil {
+		c.tendPins()
+		err = c.mirrors.follower.Refresh(ctx)
 	}
-	c.tendPins()
-	return c.mirrors.follower.Refresh(ctx)
+	if err != nil {
+		c.reread()
+	}
+	return err
+}
+
+// reread reads the records in the background, until that succeeds. Troubles reports it if that takes long.
+func (c *Cluster) reread() {
+	if !c.rereading.CompareAndSwap(nil, new(time.Now())) {
+		return
+	}
+	c.life.start(func() {
+		defer c.rereading.Store(nil)
+		for c.readRecords(c.life.ctx) != nil && sleep(c.life.ctx, notesTimeout) == nil {
+		}
+	})
 }
 
 // tryReadRecords is readRecords for a caller that can do with the old copies.

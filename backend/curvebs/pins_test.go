@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/curvebs"
 	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
+	"github.com/opencurve/curve-nbd/gateway"
 )
 
 func (h *host) pin(names ...string) error {
@@ -326,5 +328,46 @@ func TestDeposedLeaderHidesNoChange(t *testing.T) {
 			r.Fatal("the new leader takes no write")
 		}
 		other.wantChanged("v@a", "v", 0)
+	})
+}
+
+// faultyRecords fail with an error while one is set. ErrNoSpace fails only changes.
+type faultyRecords struct {
+	backend.RecordStore
+	err atomic.Pointer[error]
+}
+
+func (f *faultyRecords) RecordChanges(ctx context.Context, prefix string, mark uint64) ([]backend.Record, uint64, error) {
+	if err := f.err.Load(); err != nil && *err != backend.ErrNoSpace {
+		return nil, 0, *err
+	}
+	return f.RecordStore.RecordChanges(ctx, prefix, mark)
+}
+
+func (f *faultyRecords) PutRecord(ctx context.Context, key string, data []byte, version uint64) (uint64, error) {
+	if err := f.err.Load(); err != nil {
+		return 0, *err
+	}
+	return f.RecordStore.PutRecord(ctx, key, data, version)
+}
+
+func TestRecordsThatFailAreReportedAndKeepNoPin(t *testing.T) {
+	simulated(t, v126, func(r *rig) {
+		var records faultyRecords
+		h := r.host("a", r.newRecords(), func(o *curvebs.Options, _ *gateway.Options) { records.RecordStore, o.Records = o.Records, &records })
+		d := h.newDisk()
+		d.put(0, 1)
+		r.must(h.pin("v@a"))
+		records.err.Store(&backend.ErrUnreachable)
+		r.eventually("the report", func() bool { return h.troubled("--mds") })
+		d.put(0, 2)
+		records.err.Store(&backend.ErrNoSpace)
+		r.eventually("the end of the report", func() bool { return !h.troubled("") })
+		if h.unpin("v@a"); r.HasSnapshot(r.path("v")) {
+			r.Error("a full disk has kept the pin")
+		}
+		records.err.Store(nil)
+		time.Sleep(time.Minute)
+		r.must(h.pin("v@a"))
 	})
 }

@@ -245,3 +245,22 @@ func TestMirrorLeadsOutOfCurveBS(t *testing.T) {
 		}
 	})
 }
+
+func TestMirrorOfAVolumeThatWasReplacedLeavesTheNewOneAloneAndCanBeEnded(t *testing.T) {
+	simulated(t, curvetest.Options{}, func(r *rig) {
+		ctx, name, own := r.Context(), r.name("v"), r.ownStore()
+		h, g := r.host("a", r.newRecords()), gateway.New(own.Meta(), own.Chunks(), gateway.Options{})
+		r.Cleanup(func() { _ = g.Close(context.Background()) })
+		here, there := r.siteOf(h.Gateway, h.cluster.Meta()), r.siteOf(g, own.Meta())
+		h.create("v")
+		r.must(errOf(here.Set(ctx, mirror.Settings{Volumes: []string{name}, To: []string{there.uri}})))
+		r.must(errOf(here.Sync(ctx, name)))
+		r.Remove(r.path("v"))
+		h.create("v")
+		r.fails(errOf(here.Sync(ctx, name)), backend.ErrNotFound, "volume mirror rm")
+		r.must(errOf(here.Remove(ctx, name)))
+		if left, err := here.List(ctx, ""); len(left) > 0 || err != nil || r.HasSnapshot(r.path("v")) {
+			r.Errorf("a snapshot or a mirror is left: %v, %v", left, err)
+		}
+	})
+}

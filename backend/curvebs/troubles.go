@@ -33,9 +33,17 @@ func (r *refusal) troubles(volume, consequence string) []backend.Trouble {
 	return []backend.Trouble{backend.TroubleOf(p.Explained("", "see `curve_ops_tool status`, and the log of Curve's MDS"), f.Since)}
 }
 
-// Troubles reports volumes whose IO waits for the MDS, that another client has open too, or whose epoch a
+// recordsAwayAfter is longer than an MDS group of curve-nbd takes to fail over.
+const recordsAwayAfter = 5 * time.Second
+
+// Troubles reports records that are away, and volumes whose IO waits for the MDS, that another client has open too, or whose epoch a
 // chunkserver does not know. The last kind outlasts the open.
 func (c *Cluster) Troubles() (all []backend.Trouble) {
+	if since := c.rereading.Load(); since != nil && time.Since(*since) >= recordsAwayAfter {
+		p := problem.New(problem.NoMDS, problem.WholeCluster(), "the MDS group of --mds, which has the records for CurveBS, is away").
+			Explained("open volumes work, but none can be opened, and backups and mirrors wait", "start that MDS, or mend the network to it")
+		all = append(all, backend.TroubleOf(p, *since))
+	}
 	for _, f := range c.files.all() {
 		all = append(all, f.unplaced.troubles(f.name(), fmt.Sprintf("the first write to each GiB of volume %q waits", f.name()))...)
 		s := f.session.Load()

@@ -21,7 +21,9 @@ func (s *Service) Serve(ctx context.Context) {
 	}
 	var before map[backend.VolumeID]bool
 	for range await.NowAndTicks(ctx, orphanAfter) {
-		all, _ := s.gw.History(ctx, "") // after an error, the wait begins again
+		listing, cancel := context.WithTimeout(ctx, orphanAfter/4)
+		all, _ := s.gw.History(listing, "") // after an error, the wait begins again
+		cancel()
 		now := map[backend.VolumeID]bool{}
 		for _, v := range all {
 			if now[v.ID] = s.lacksTask(ctx, v); now[v.ID] && before[v.ID] {

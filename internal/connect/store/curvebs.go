@@ -122,3 +122,13 @@ func openRecordHome(ctx context.Context, c Config, tls certs.Config, log *slog.L
 	}
 	return home, nil
 }
+
+// CurveTroubles describes what is wrong with CurveBS, and with the data directory that has its records.
+func (s *Store) CurveTroubles() []backend.Trouble {
+	all := s.Curve.Troubles()
+	if disk := s.home.Local; disk != nil {
+		disk.CheckDisk()
+		all = append(all, disk.Troubles()...)
+	}
+	return all
+}

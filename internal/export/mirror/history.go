@@ -2,6 +2,7 @@ package mirror
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -68,7 +69,12 @@ func identitiesOf(all []history) (lists [][]pairing.Snapshot) {
 func (s *Service) histories(ctx context.Context, r pairing.Record) (all []history, _ error) {
 	for _, m := range r.Members {
 		h, err := s.Gateway.History(ctx, m.Name)
-		if err != nil {
+		if err == nil && s.onlySends() {
+			err = s.checkSame(ctx, m)
+		}
+		if errors.Is(err, backend.ErrNotFound) && s.onlySends() {
+			return nil, fmt.Errorf("%w: %q was removed or renamed behind its mirror: undo that, or run `volume mirror rm %[2]s`", backend.ErrNotFound, m.Name)
+		} else if err != nil {
 			return nil, err
 		} else if len(h) > 0 && h[0].ID != m.Volume.At(versionOf(h[0])) {
 			return nil, fmt.Errorf("%w: %q was renamed", backend.ErrBusy, m.Name)
@@ -76,6 +82,15 @@ func (s *Service) histories(ctx context.Context, r pairing.Record) (all []histor
 		all = append(all, h)
 	}
 	return all, nil
+}
+
+// checkSame returns ErrNotFound if another volume has got the name of a member. Curve's tools know of no mirrors, and allow that.
+func (s *Service) checkSame(ctx context.Context, m pairing.Member) error {
+	v, err := s.Gateway.Volume(ctx, m.Name)
+	if err == nil && v.ID != m.Volume {
+		return backend.ErrNotFound
+	}
+	return err
 }
 
 // prune removes snapshots that the mirror does not pin. One that a client has open stays until a later round.

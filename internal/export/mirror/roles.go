@@ -166,10 +166,10 @@ func (s *Service) Remove(ctx context.Context, volume string) (api.Mirror, error)
 	}, func(w *worker) (_ string, err error) {
 		r := w.record()
 		remove := func(u *pairing.Update) { u.Remove = true }
-		switch r.State {
-		case pairing.Primary:
+		switch _, gone := w.histories(ctx, r); {
+		case r.State == pairing.Primary, s.onlySends() && errors.Is(gone, backend.ErrNotFound):
 			err = w.commit(remove)
-		case pairing.Doubtful:
+		case r.State == pairing.Doubtful:
 			return "", w.holdAll(func(g group) error { return g.commit(remove) })
 		default:
 			err = w.holdAll(func(g group) error {

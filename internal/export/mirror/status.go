@@ -73,6 +73,13 @@ func (s *Service) describe(r pairing.Record) api.Mirror {
 
 func (s *Service) mirrorOf(ctx context.Context, volume string) (id string, _ error) {
 	v, err := s.Gateway.Volume(ctx, volume)
+	if v.Mirror == "" && s.onlySends() && s.follower.Refresh(ctx) == nil { // its volume may have been removed behind it
+		for _, r := range s.records() {
+			if slices.Contains(r.Names(), strings.TrimPrefix(volume, "/")) {
+				return r.ID, nil
+			}
+		}
+	}
 	if err == nil && v.Mirror == "" {
 		err = fmt.Errorf("%w: %q has no mirror: see `volume mirror list`", backend.ErrNotFound, v.Name)
 	}
