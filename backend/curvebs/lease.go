@@ -300,16 +300,19 @@ func (m *meta) CloseVolume(ctx context.Context, id backend.VolumeID, epoch backe
 		return err
 	}
 	defer unlock()
-	s.close()
 	if lost == nil && !s.fence.off && !s.awaited.Load() {
+		m.unlock(ctx, s)
 		s.fence.await(ctx, tellPatience)
-		m.noteUnlocked(ctx, s)
+	} else {
+		s.close()
 	}
 	m.leave(ctx, s.file, s.client)
 	return lost
 }
 
-func (m *meta) noteUnlocked(ctx context.Context, s *session) {
+// unlock closes an open. The notes come first, or a crash would make the close look like a lockout that has lapsed.
+func (m *meta) unlock(ctx context.Context, s *session) {
+	defer s.close()
 	m.tryEditNotes(ctx, s.file, func(n *notes) {
 		if n.Locked <= s.fence.atMDS.Load() {
 			n.Locked = 0

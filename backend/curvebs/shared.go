@@ -32,8 +32,7 @@ func (m *meta) outdateOwners(ctx context.Context, f *file, owner string) error {
 	if err != nil {
 		return err
 	}
-	s.close()
-	m.noteUnlocked(ctx, s)
+	m.unlock(ctx, s)
 	// Two first sharers may raise it at once. The chunkservers then get the higher epoch, which is as good.
 	s.fence.await(ctx, gapPatience)
 	if ctx.Err() != nil {

@@ -42,8 +42,11 @@ func (f *fakeCurveBS) connect(ctx context.Context, owner string) (*link, error) 
 		return nil, err
 	}
 	l := wire.link(c.Meta(), c.Chunks(), func() { c.Close() })
-	cut := l.sever
-	l.sever = func() error { return errors.Join(f.forkRecords(ctx, owner), cut()) }
+	l.sever = func() error {
+		defer l.close()
+		wire.cut() // first, as after a crash CurveBS has nothing that is later than the records
+		return f.forkRecords(ctx, owner)
+	}
 	return l, nil
 }
 

@@ -78,13 +78,17 @@ func (c *cable) dial(ctx context.Context, address string) (net.Conn, error) {
 func (c *cable) link(meta backend.Meta, chunks backend.Chunks, closeClient func()) *link {
 	closeClient = sync.OnceFunc(closeClient)
 	return &link{meta: meta, chunks: chunks, close: closeClient, sever: func() error {
-		defer closeClient()
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.severed = true
-		for _, conn := range c.conns {
-			conn.Close()
-		}
+		c.cut()
+		closeClient()
 		return nil
 	}}
+}
+
+func (c *cable) cut() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.severed = true
+	for _, conn := range c.conns {
+		conn.Close()
+	}
 }
