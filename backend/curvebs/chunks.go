@@ -242,6 +242,16 @@ func (c *chunks) Extents(ctx context.Context, id backend.VolumeID, chunk backend
 // electionTime is longer than an election in CurveBS takes.
 const electionTime = 5 * time.Second
 
+// throughElection repeats a call for as long as its copyset may be electing a leader.
+func throughElection(ctx context.Context, call func() error) error {
+	for began := time.Now(); ; {
+		err := call()
+		if !errors.Is(err, backend.ErrUnreachable) || time.Since(began) > electionTime || sleep(ctx, mdsPause) != nil {
+			return err
+		}
+	}
+}
+
 // Usage implements backend.Chunks. CurveBS gives every chunk its whole size, on each replica; one is counted.
 func (c *chunks) Usage(ctx context.Context, refs []backend.ChunkRef) (int64, error) {
 	var total atomic.Int64
@@ -249,15 +259,13 @@ func (c *chunks) Usage(ctx context.Context, refs []backend.ChunkRef) (int64, err
 	calls.SetLimit(callsAtOnce)
 	for _, chunk := range refs {
 		calls.Go(func() error {
-			for began := time.Now(); ; {
+			return throughElection(ctx, func() error {
 				exists, err := c.exists(ctx, chunk)
 				if exists {
 					total.Add(chunk.Size)
 				}
-				if !errors.Is(err, backend.ErrUnreachable) || time.Since(began) > electionTime || sleep(ctx, mdsPause) != nil {
-					return err
-				}
-			}
+				return err
+			})
 		})
 	}
 	err := calls.Wait()

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -49,8 +48,8 @@ func errSnapshotGone(f *file) error {
 
 // presentSNs returns the sn of a chunk and that of its copy for a snapshot, with all writes that were acknowledged.
 func (c *chunks) presentSNs(ctx context.Context, chunk backend.ChunkRef) (sns []uint64, err error) {
-	for began := time.Now(); ; {
-		err = c.atLeader(ctx, chunk.Copyset, func(ctx context.Context, s *server) (err error) {
+	err = throughElection(ctx, func() error {
+		return c.atLeader(ctx, chunk.Copyset, func(ctx context.Context, s *server) (err error) {
 			if c.readIndexOf(chunk.Copyset).forRead(s, false) == nil {
 				sns, err = c.confirmedSNs(ctx, s, chunk)
 			} else {
@@ -58,10 +57,8 @@ func (c *chunks) presentSNs(ctx context.Context, chunk backend.ChunkRef) (sns []
 			}
 			return err
 		})
-		if !errors.Is(err, backend.ErrUnreachable) || time.Since(began) > electionTime || sleep(ctx, mdsPause) != nil {
-			return sns, err
-		}
-	}
+	})
+	return sns, err
 }
 
 // newestUpTo returns the highest of some sns that is not above a limit, or 0.
