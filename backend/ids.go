@@ -42,6 +42,9 @@ type CopysetID uint32
 // Epoch counts the opens of a volume. The open with the largest epoch owns the volume.
 type Epoch uint64
 
+// PurgedEpoch fences all opens of a volume that was purged while its snapshots still serve clones. No open gets it.
+const PurgedEpoch = ^Epoch(0) - 1
+
 // ServerID identifies a chunkserver, from 1. It never changes; 0 is none.
 type ServerID uint32
 

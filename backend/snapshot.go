@@ -8,8 +8,11 @@ import (
 	"time"
 )
 
-// MaxSnapshots is how many snapshots a volume can have at a time.
+// MaxSnapshots is how many snapshots a volume can have at a time, apart from those that its mirror makes.
 const MaxSnapshots = 256
+
+// MaxStoredSnapshots includes those of a mirror.
+const MaxStoredSnapshots = MaxSnapshots + 16
 
 // VolumeSnapshot is the state of a VolumeInfo that describes a snapshot. Its Name is
 // VOLUME@SNAPSHOT, and its ID one of VolumeID.At.
@@ -72,6 +75,12 @@ type Layers interface {
 	Changes(ctx context.Context, view VolumeID, since uint32, chunk ChunkRef) ([]Extent, error)
 }
 
+// Skimmer is Layers that can rule out changes for many chunks at once, without IO.
+type Skimmer interface {
+	// MayHaveChanged returns false only if Layers.Changes would find nothing in any of the chunks, and would not fail.
+	MayHaveChanged(view VolumeID, since uint32, chunks []ChunkRef) bool
+}
+
 // SplitSnapshot splits the name VOLUME@SNAPSHOT. ok is false for the name of a volume.
 func SplitSnapshot(name string) (volume, snapshot string, ok bool) {
 	return strings.Cut(strings.TrimPrefix(name, "/"), "@")
@@ -111,7 +120,7 @@ const SnapshotPause = time.Second
 func (s SnapshotStep) Check() error {
 	_, ofSnapshot := s.Volume.Split()
 	ok := s.Kind >= StepPrepare && s.Kind <= StepKeep && ofSnapshot == 0 && s.Version >= 1 && s.Version < MaxVersion &&
-		len(s.Keep) <= MaxSnapshots && (s.Kind == StepKeep || len(s.Keep) == 0)
+		len(s.Keep) <= MaxStoredSnapshots && (s.Kind == StepKeep || len(s.Keep) == 0)
 	last := uint32(0)
 	for _, version := range s.Keep {
 		ok, last = ok && version > last && version <= s.Version, version
@@ -120,6 +129,20 @@ func (s SnapshotStep) Check() error {
 		return fmt.Errorf("%w: step %d for version %d of %v, with %d snapshots to keep", ErrInvalid, s.Kind, s.Version, s.Volume, len(s.Keep))
 	}
 	return nil
+}
+
+// Linker is a Meta that rolls a whole volume back in one step, which needs no space and reads no data.
+type Linker interface {
+	// LinkVolume durably has a volume show what its snapshot to shows, or nothing if to is the id of the volume. All
+	// snapshots stay as they are. Only the owner may call it, with no change under way. ErrStaleEpoch.
+	LinkVolume(ctx context.Context, to VolumeID, epoch Epoch) error
+}
+
+// Link is what a rollback leaves in a volume of a Linker. Below the layers of the versions from From on come those up to
+// the version To, or none if To is 0.
+type Link struct {
+	From uint32 `json:"from"`
+	To   uint32 `json:"to"`
 }
 
 // Reverter is Chunks that can roll back without a copy.

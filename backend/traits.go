@@ -13,7 +13,9 @@ type Traits struct {
 	// The optional interfaces are nil where the backend does not have them.
 	Replicas  Replicas
 	Layers    Layers
+	Skimmer   Skimmer
 	Reverter  Reverter
+	Linker    Linker
 	Surveyor  Surveyor
 	Reach     Reach
 	Snapshots Snapshots
@@ -85,7 +87,9 @@ func TraitsOf(meta Meta, chunks Chunks) (t Traits) {
 	}
 	t.Replicas, _ = chunks.(Replicas)
 	t.Layers, _ = chunks.(Layers)
+	t.Skimmer, _ = chunks.(Skimmer)
 	t.Reverter, _ = chunks.(Reverter)
+	t.Linker, _ = meta.(Linker)
 	t.Surveyor, _ = chunks.(Surveyor)
 	t.Reach, _ = chunks.(Reach)
 	t.Snapshots, _ = meta.(Snapshots)

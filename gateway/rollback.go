@@ -72,7 +72,7 @@ func (g *Gateway) checkRoom(ctx context.Context, r rollback, discard bool) error
 	return nil
 }
 
-// FinishRollback copies back what has changed since the snapshot. All snapshots stay. It may be repeated:
+// FinishRollback takes back what has changed since the snapshot. All snapshots stay. It may be repeated:
 // after a success it does nothing, since clients may have written the volume again.
 func (g *Gateway) FinishRollback(ctx context.Context, name string, progress volume.Progress) error {
 	of, _, _ := backend.SplitSnapshot(name)

@@ -61,13 +61,16 @@ func (g *Gateway) attachStandIn(ctx context.Context, r attach.Request, snapshot 
 	return h, err
 }
 
-// Rewind makes a volume equal to one of its snapshots, and flushes it. It is for the mirrors of this module, which have the
+// Rewind is volume.Volume.RollBack or, without a snapshot, DropLayers. It is for the mirrors of this module, which have the
 // volume for themselves.
 func (h *Handle) Rewind(ctx context.Context, snapshot *Handle, progress volume.Progress) error {
 	if err := (rollback{attachment: h.attachment}).begin(ctx); err != nil {
 		return err
 	}
 	return h.ask(ctx, func(v *volume.Volume, ctx context.Context) error {
+		if snapshot == nil {
+			return v.DropLayers(ctx)
+		}
 		return v.RollBack(ctx, snapshot.export.volume(), progress)
 	})
 }

@@ -11,6 +11,8 @@ import (
 type Baseline struct {
 	info     backend.VolumeInfo
 	segments segmentTable
+	// anySegment says that the storage can compare any segment with the snapshot, so that segments is not needed.
+	anySegment bool
 }
 
 // NewBaseline looks the snapshot VOLUME@SNAPSHOT up.
@@ -24,6 +26,9 @@ func NewBaseline(ctx context.Context, meta backend.Meta, name string) (*Baseline
 
 // BaselineOf is NewBaseline for a snapshot that has been looked up, and need not have a name any more.
 func BaselineOf(ctx context.Context, meta backend.Meta, info backend.VolumeInfo) (*Baseline, error) {
+	if _, oneMachine := meta.(backend.Linker); oneMachine {
+		return &Baseline{info: info, anySegment: true}, nil
+	}
 	segments, err := meta.Segments(ctx, info.ID)
 	if err != nil {
 		return nil, err
@@ -48,7 +53,7 @@ func (v *Volume) Changes(ctx context.Context, since *Baseline, off, length int64
 func (v *Volume) changes(ctx context.Context, since *Baseline, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
 	w := v.walker
 	_, version := since.info.ID.Split()
-	isOld := func(segment backend.SegmentIndex) bool { return since.segments.get(segment) != nil }
+	isOld := func(segment backend.SegmentIndex) bool { return since.anySegment || since.segments.get(segment) != nil }
 	isNew := func(segment backend.SegmentIndex) bool { return !isOld(segment) }
 	changed := w.lookAhead(backend.Survey{Changes: true, Since: version}, off, length, maxExtents, isOld)
 	layered := w.lookAhead(backend.Survey{Changes: true}, off, length, maxExtents, isNew)
@@ -56,7 +61,7 @@ func (v *Volume) changes(ctx context.Context, since *Baseline, off, length int64
 	// No copyset knows the snapshot of an unwritten clone, so restored metadata may have it although it was removed. The
 	// clone may then have been flattened and moved, which leaves no trace of the blocks that it has zeroed.
 	untraced := w.replicated() && since.info.Source != 0 && since.segments.next(0) == nil && (v.clone == nil || v.clone.flat.Load())
-	return w.walk(ctx, off, length, maxExtents, dst, w.byWholeChunks(off+length, func(p place, chunk backend.ChunkRef) ([]backend.Extent, error) {
+	describe := w.byWholeChunks(off+length, func(p place, chunk backend.ChunkRef) ([]backend.Extent, error) {
 		if isOld(p.Segment) {
 			return w.wholeChanges(ctx, changed, p, chunk, version)
 		}
@@ -70,7 +75,26 @@ func (v *Volume) changes(ctx context.Context, since *Baseline, off, length int64
 		}
 		withSpace, err := w.wholeExtents(ctx, allocated, p, chunk)
 		return union(inLayers, withSpace), err
-	}))
+	})
+	return w.walk(ctx, off, length, maxExtents, dst, w.skimming(off+length, version, describe))
+}
+
+// skimming passes in one step over each segment that has not changed since a version, so that a large volume with few
+// changes is compared quickly. The walk ends at end.
+func (w *walker) skimming(end int64, since uint32, describe describer) describer {
+	if w.traits.Skimmer == nil {
+		return describe
+	}
+	last, size := int64(-1), w.geometry.SegmentSize
+	return func(chunk *backend.ChunkRef, p place, room []backend.Extent) ([]backend.Extent, error) {
+		if chunk != nil && int64(p.Segment) != last {
+			last = int64(p.Segment)
+			if !w.traits.Skimmer.MayHaveChanged(w.id, since, w.segments.get(p.Segment).Chunks) {
+				return backend.AppendExtent(room, min(end-p.Off, size-p.Off%size), true), nil
+			}
+		}
+		return describe(chunk, p, room)
+	}
 }
 
 // wholeChanges is chunkChanges during a walk.

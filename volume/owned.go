@@ -13,7 +13,7 @@ import (
 const maxOwnedMaps = 8192
 
 // ownedBlocks knows which blocks a clone has changed or filled. It is only a cache: the layers of the chunks
-// have the truth, so there is nothing to save, and a crash loses nothing. A block that is owned stays so.
+// have the truth, so there is nothing to save, and a crash loses nothing. Only a rollback takes a block from the clone.
 type ownedBlocks struct {
 	*common
 	segments  *segmentMap
@@ -72,6 +72,15 @@ func (o *ownedBlocks) mapLocked(chunk backend.ChunkRef) *ownedMap {
 	m := &ownedMap{loading: make(chan struct{}, 1), bits: make([]uint64, (chunk.Size/blockSize+63)/64)}
 	o.maps[chunk.ID] = m
 	return m
+}
+
+// forgetOwned drops what is known of the blocks of a clone, after a rollback. c may be nil.
+func (c *clone) forgetOwned() {
+	if c != nil {
+		c.owned.mu.Lock()
+		defer c.owned.mu.Unlock()
+		clear(c.owned.maps)
+	}
 }
 
 // all says whether a range is known to be owned.

@@ -61,15 +61,22 @@ func (cc *chunkCache) removeFiles(chunks []backend.ChunkRef) error {
 	if err := cc.manifest.remove(ids...); err != nil { // one sync for all
 		return err
 	}
-	var touched [subdirs]bool
 	for _, ref := range chunks {
-		touched[uint8(ref.ID)] = true
 		if !cc.index.knows(ref.ID) {
 			continue
 		}
 		if err := cc.removeFile(ref.ID); err != nil {
 			return err
 		}
+	}
+	return cc.syncRemovals(chunks)
+}
+
+// syncRemovals makes it durable that files of some chunks were removed, whichever layers these were.
+func (cc *chunkCache) syncRemovals(chunks []backend.ChunkRef) error {
+	var touched [subdirs]bool
+	for _, ref := range chunks {
+		touched[uint8(ref.ID)] = true
 	}
 	for i, yes := range touched {
 		if !yes || cc.files.dir.removalsDurable(i) {

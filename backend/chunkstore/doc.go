@@ -41,7 +41,7 @@
 //
 // The metadata know the versions, and SetVersions tells the store. All volumes go over to new versions
 // at one moment, and no change waits for that. Merge gives back what no snapshot shows any more.
-// Operations on volumes that never had a snapshot do not look at layers.
+// Operations on volumes that never had a snapshot do not look at layers. A rollback links versions (links.go).
 //
 // After a power cut, a block that is new in a layer must be there whole, or not at all, because what it
 // does not have would be zeros instead of the older data. ext4 (with data=ordered, the default), XFS

@@ -81,7 +81,7 @@ func (s *Store) MergeDuring(ref backend.ChunkRef, v Versions, data []byte) error
 	}
 	s.layers.publish(map[backend.VolumeID]Versions{1: v})
 	s.layers.setLayers(st, append(st.layers, v.Head))
-	all := st.viewOf(ref, 1)
+	all := s.layers.viewOf(st, ref, 1)
 	_, err := s.layers.changeLayer(&backend.Op{Kind: backend.OpWrite, Volume: 1, Chunk: all.layer(v.Head), Len: int64(len(data)), Data: data}, all.below())
 	st.mu.RUnlock()
 	return errors.Join(err, <-merged)

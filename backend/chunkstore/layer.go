@@ -65,7 +65,7 @@ func (l *layers) change(op *backend.Op) (*chunk, error) {
 	st := l.stacks.use(op.Chunk.ID, op.Volume)
 	top := l.lockTop(st, volume)
 	defer st.mu.RUnlock()
-	all := st.viewOf(op.Chunk, volume)
+	all := l.viewOf(st, op.Chunk, volume)
 	in := *op
 	in.Chunk = all.layer(top)
 	in.Volume = volume

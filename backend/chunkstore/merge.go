@@ -306,9 +306,8 @@ func (m *merge) remove(version uint32) error {
 		}
 		return err
 	})
-	m.dropShortcuts(m.stack) // also for version 0, which stays among the layers without its file
-	if err == nil && version != 0 {
-		m.setLayers(m.stack, slices.DeleteFunc(slices.Clone(m.stack.layers), func(v uint32) bool { return v == version }))
+	if err == nil {
+		m.forgetLayer(m.stack, version)
 	}
 	return err
 }

@@ -88,6 +88,12 @@ func (l *layers) setLayers(st *stack, layers []uint32) {
 	}
 }
 
+// forgetLayer follows the removal of a layer's file. Version 0 stays among the layers. Caller holds the stack's mu exclusively.
+func (l *layers) forgetLayer(st *stack, version uint32) {
+	st.layers = slices.DeleteFunc(slices.Clone(st.layers), func(v uint32) bool { return v == version && v != 0 })
+	l.dropShortcuts(st)
+}
+
 // dropShortcuts forgets all that was learnt. Caller holds the stack's mu exclusively.
 func (l *layers) dropShortcuts(st *stack) {
 	l.shortcutBytes.Add(-int64(len(st.shortcuts.lacking)))

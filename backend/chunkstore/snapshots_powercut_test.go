@@ -1,7 +1,9 @@
 package chunkstore_test
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -34,7 +36,7 @@ func (m *model) setVersions(id backend.VolumeID, v chunkstore.Versions) {
 	m.versions[id] = v
 }
 
-// snapshotStep takes, removes or reads a snapshot, or merges layers.
+// snapshotStep takes, removes or reads a snapshot, rolls back, or deletes or merges layers.
 func (p *powerCuts) snapshotStep() error {
 	volume := backend.VolumeID(1 + p.rng.IntN(2))
 	n := p.rng.IntN(100)
@@ -44,8 +46,13 @@ func (p *powerCuts) snapshotStep() error {
 		return p.takeSnapshot(volume)
 	case n < 45 && known > 0:
 		return p.removeSnapshot(volume, p.rng.IntN(known))
-	case n < 75 && len(p.model.snapshots) > 0:
-		return p.check(p.model.snapshots[p.rng.IntN(len(p.model.snapshots))])
+	case n < 60 && (known > 0 || n < 48):
+		return p.rollBack(volume, append([]uint32{0}, p.model.versions[volume].Snapshots...)[p.rng.IntN(known+1)])
+	case n < 70:
+		return p.dropUnreached(volume)
+	case n < 80 && len(p.model.snapshots) > 0:
+		c := p.model.snapshots[p.rng.IntN(len(p.model.snapshots))]
+		return errors.Join(p.check(c), p.checkChanges(c))
 	}
 	p.note("merge")
 	for _, c := range p.model.chunks {
@@ -94,6 +101,70 @@ func (p *powerCuts) removeSnapshot(volume backend.VolumeID, i int) error {
 	p.model.snapshots = slices.DeleteFunc(slices.Clone(p.model.snapshots), func(c *modelChunk) bool { return c.volume == volume.At(version) })
 	p.model.mu.Unlock()
 	return p.store.SetVersions(context.Background(), map[backend.VolumeID]chunkstore.Versions{volume: v})
+}
+
+// rollBack links a volume to a snapshot, or to nothing for 0.
+func (p *powerCuts) rollBack(volume backend.VolumeID, to uint32) error {
+	p.note("roll %v back to %d", volume, to)
+	v := p.model.versions[volume]
+	v.Head++
+	v.Links = append(slices.Clone(v.Links), backend.Link{From: v.Head, To: to})
+	p.model.mu.Lock()
+	p.model.versions[volume] = v
+	for _, c := range p.model.chunks {
+		if c.volume != volume {
+			continue
+		}
+		clear(c.now)
+		for _, shown := range p.model.snapshots {
+			if shown.volume == volume.At(to) && shown.ref == c.ref {
+				copy(c.now, shown.now)
+			}
+		}
+		for u := range c.may {
+			c.may[u] = []uint64{p.model.hash(c.now[u*p.model.unit:][:p.model.unit])}
+		}
+	}
+	p.model.mu.Unlock()
+	return p.store.SetVersions(context.Background(), map[backend.VolumeID]chunkstore.Versions{volume: v})
+}
+
+func (p *powerCuts) dropUnreached(volume backend.VolumeID) error {
+	v := p.model.versions[volume]
+	if len(v.Links) == 0 {
+		return nil
+	}
+	idle := v.IdleLinks()
+	p.note("drop what %v does not reach, and the links %v", volume, idle)
+	for _, c := range p.model.chunks {
+		if c.volume != volume {
+			continue
+		}
+		if err := p.store.DropUnreached(context.Background(), volume, []backend.ChunkRef{c.ref}); err != nil {
+			return err
+		}
+	}
+	v.Links = slices.DeleteFunc(slices.Clone(v.Links), func(l backend.Link) bool { return slices.Contains(idle, l) })
+	p.model.setVersions(volume, v)
+	return p.store.SetVersions(context.Background(), map[backend.VolumeID]chunkstore.Versions{volume: v})
+}
+
+// checkChanges demands that a chunk is as in a snapshot wherever the store says that it has not changed.
+func (p *powerCuts) checkChanges(then *modelChunk) error {
+	volume, since := then.volume.Split()
+	now := p.model.chunks[slices.IndexFunc(p.model.chunks, func(c *modelChunk) bool { return c.ref == then.ref })]
+	changes, err := p.store.Changes(context.Background(), volume, since, then.ref)
+	if !p.store.MayHaveChanged(volume, since, []backend.ChunkRef{then.ref}) {
+		changes = []backend.Extent{{Length: then.ref.Size, Hole: true}}
+	}
+	off := int64(0)
+	for _, e := range changes {
+		if e.Hole && !bytes.Equal(now.now[off:][:e.Length], then.now[off:][:e.Length]) {
+			return fmt.Errorf("%v has changed at %d since %v, and the store denies that", then.ref.ID, off, then.volume)
+		}
+		off += e.Length
+	}
+	return err
 }
 
 // TestSnapshotsSurviveEveryPowerCut is TestFlushedBlocksSurviveEveryPowerCut with snapshots: each

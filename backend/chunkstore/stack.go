@@ -113,6 +113,18 @@ func (x *stacks) lookup(id backend.ChunkID) *stack {
 	return x.of[id]
 }
 
+// among returns the stacks that some chunks have.
+func (x *stacks) among(chunks []backend.ChunkRef) (found []*stack) {
+	x.mu.RLock()
+	defer x.mu.RUnlock()
+	for _, ref := range chunks {
+		if st := x.of[ref.ID]; st != nil {
+			found = append(found, st)
+		}
+	}
+	return found
+}
+
 // foundFile notes a file that Open has found.
 func (l *layers) foundFile(file backend.ChunkID) {
 	id, version := splitLayerID(file)

@@ -151,7 +151,7 @@ func (t *inline) tryReadLayers(op *backend.Op) bool {
 		return false
 	}
 	defer st.mu.RUnlock()
-	hole, err := t.layers.readView(st.viewOf(op.Chunk, op.Volume), op.Data, op.Off, noWait)
+	hole, err := t.layers.readView(t.layers.viewOf(st, op.Chunk, op.Volume), op.Data, op.Off, noWait)
 	if errors.Is(err, disk.ErrWouldBlock) {
 		return false
 	}
@@ -175,7 +175,7 @@ func (t *inline) tryWriteLayers(op *backend.Op) bool {
 		return false
 	}
 	if sink, some := t.layers.sinkOf(st, op); some {
-		top, err := t.layers.lockLayer(st.viewOf(op.Chunk, volume), st.top(), noWait)
+		top, err := t.layers.lockLayer(t.layers.viewOf(st, op.Chunk, volume), st.top(), noWait)
 		if top == nil || err != nil {
 			return false
 		}

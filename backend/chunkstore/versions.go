@@ -20,17 +20,20 @@ type Versions struct {
 	Snapshots []uint32
 	// Clone: a source shows through where no layer has a block, so freed blocks must always hide.
 	Clone bool
+	// Links are in ascending order of From, which is at most Head: see links.go.
+	Links []backend.Link
 }
 
-// shown says whether a snapshot shows what a layer holds now, so that the layer must not change.
+// shown says whether a snapshot or a link rests on what a layer holds now, so that the layer must not change.
 func (v *Versions) shown(layer uint32) bool {
-	return len(v.Snapshots) > 0 && v.Snapshots[len(v.Snapshots)-1] >= layer
+	return len(v.Snapshots) > 0 && v.Snapshots[len(v.Snapshots)-1] >= layer || len(v.Links) > 0 && v.Links[len(v.Links)-1].From > layer
 }
 
-// apart says whether a snapshot shows the lower one of two layers, but not the upper one.
+// apart says whether a snapshot or an end of a link lies between two layers, so that they must not be merged.
 func (v *Versions) apart(lower, upper uint32) bool {
-	i, _ := slices.BinarySearch(v.Snapshots, lower)
-	return i < len(v.Snapshots) && v.Snapshots[i] < upper
+	between := func(last uint32) bool { return lower <= last && last < upper }
+	return slices.ContainsFunc(v.Snapshots, between) ||
+		slices.ContainsFunc(v.Links, func(l backend.Link) bool { return between(l.To) || between(l.From-1) })
 }
 
 // versions has the volumes that have, or had, snapshots. Operations on others never look at layers.
@@ -103,7 +106,7 @@ func (l *layers) publish(of map[backend.VolumeID]Versions) {
 			maps.Copy(shard, fresh[i])
 			fresh[i], copied[i] = shard, true
 		}
-		v.Snapshots = slices.Clone(v.Snapshots)
+		v.Snapshots, v.Links = slices.Clone(v.Snapshots), slices.Clone(v.Links)
 		fresh[i][id] = &v
 	}
 	l.versions.Store(&fresh)

@@ -1,7 +1,9 @@
 package chunkstore
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -13,16 +15,18 @@ import (
 type view struct {
 	chunk  backend.ChunkRef
 	volume backend.VolumeID
-	// layers are the oldest ones of stack.
-	layers []uint32
-	stack  *stack
+	// layers are the oldest ones of stack. The view shows those that versions reach from upTo.
+	layers   []uint32
+	stack    *stack
+	versions *Versions
+	upTo     uint32
 }
 
 // viewOf returns what a volume or a snapshot shows of a chunk. Caller holds the stack's mu.
-func (st *stack) viewOf(ref backend.ChunkRef, id backend.VolumeID) view {
+func (l *layers) viewOf(st *stack, ref backend.ChunkRef, id backend.VolumeID) view {
 	volume, snapshot := id.Split()
-	v := view{chunk: ref, volume: volume, layers: st.layers, stack: st}
-	for snapshot != 0 && v.layers[len(v.layers)-1] > snapshot {
+	v := view{chunk: ref, volume: volume, layers: st.layers, stack: st, versions: l.versionsOf(id), upTo: cmp.Or(snapshot, present)}
+	for v.layers[len(v.layers)-1] > v.upTo {
 		v.layers = v.layers[:len(v.layers)-1]
 	}
 	return v
@@ -80,14 +84,23 @@ func (l *layers) find(v view, off, n int64, how access) (*chunk, int64, error) {
 	for i := len(v.layers) - 1; i >= 0; i-- {
 		var learn bool
 		i, n, learn = v.stack.skip(i, off, n)
+		// A layer that a link skips is looked at only for the shortcuts, which all views share.
+		skipped := !v.versions.reaches(v.upTo, v.layers[i])
+		if skipped && !learn {
+			continue
+		}
 		c, err := l.lockLayer(v, v.layers[i], how)
-		if err != nil {
+		if err != nil && (!skipped || errors.Is(err, disk.ErrWouldBlock)) {
 			return nil, 0, err
 		}
-		if learn && c != nil {
+		if c == nil {
+			continue
+		}
+		if learn {
 			l.learn(v.stack, i, c)
 		}
-		if c == nil {
+		if skipped {
+			c.mu.RUnlock()
 			continue
 		}
 		var has content
@@ -165,7 +178,7 @@ func (l *layers) read(op *backend.Op) (err error) {
 	st := l.stacks.use(op.Chunk.ID, op.Volume)
 	st.mu.RLock()
 	defer st.mu.RUnlock()
-	op.Hole, err = l.readView(st.viewOf(op.Chunk, op.Volume), op.Data, op.Off, mayWait)
+	op.Hole, err = l.readView(l.viewOf(st, op.Chunk, op.Volume), op.Data, op.Off, mayWait)
 	return err
 }
 
@@ -194,7 +207,7 @@ func (l *layers) extents(id backend.VolumeID, ref backend.ChunkRef, off, length 
 	st := l.stacks.use(ref.ID, id)
 	st.mu.RLock()
 	defer st.mu.RUnlock()
-	v := st.viewOf(ref, id)
+	v := l.viewOf(st, ref, id)
 	for length > 0 {
 		c, n, err := l.find(v, off, length, mayWait)
 		if err != nil {
@@ -220,36 +233,61 @@ func (s *Store) Changes(ctx context.Context, id backend.VolumeID, since uint32, 
 	return s.layers.changes(id, since, ref)
 }
 
-// changes returns the blocks that the layers newer than a snapshot have, as extents.
+var _ backend.Skimmer = (*Store)(nil)
+
+// MayHaveChanged implements backend.Skimmer.
+func (s *Store) MayHaveChanged(id backend.VolumeID, since uint32, chunks []backend.ChunkRef) bool {
+	// In this order: the layers above a snapshot are merged only once it is gone.
+	newer := s.HasLayersAbove(since, chunks)
+	v := s.layers.versionsOf(id)
+	return newer || v == nil || len(v.Links) > 0 || !slices.Contains(v.Snapshots, since)
+}
+
+// HasLayersAbove says whether one of some chunks has a layer that is newer than a version. It does no IO.
+func (s *Store) HasLayersAbove(version uint32, chunks []backend.ChunkRef) bool {
+	return slices.ContainsFunc(s.layers.stacks.among(chunks), func(st *stack) bool {
+		st.mu.RLock()
+		defer st.mu.RUnlock()
+		return st.top() > version
+	})
+}
+
+// changes returns, as extents, the blocks of the layers that only one of a view and an older snapshot shows.
 func (l *layers) changes(id backend.VolumeID, since uint32, ref backend.ChunkRef) (changes []backend.Extent, err error) {
 	var all view
-	if l.stacks.lookup(ref.ID) != nil {
+	if v := l.versionsOf(id); v != nil && (l.stacks.lookup(ref.ID) != nil || len(v.Links) > 0 && !l.blank(ref.ID)) {
 		st := l.stacks.use(ref.ID, id)
 		st.mu.RLock()
 		defer st.mu.RUnlock()
-		all = st.viewOf(ref, id)
+		all = l.viewOf(st, ref, id)
 	}
 	volume, _ := id.Split()
 	if v := l.versionsOf(id); since != 0 && (v == nil || !slices.Contains(v.Snapshots, since)) {
 		return nil, fmt.Errorf("%w: the snapshot to compare with was removed: %v", backend.ErrInvalid, volume.At(since))
 	}
-	newer, _ := slices.BinarySearch(all.layers, since+1)
-	if newer == len(all.layers) {
-		return backend.AppendExtent(nil, ref.Size, true), nil
-	}
-	changed := make([]bool, ref.Size/blockSize)
-	for _, version := range all.layers[newer:] {
-		c, err := l.lockLayer(all, version, mayWait)
-		if err != nil {
-			return nil, err
-		}
-		if c == nil {
+	var changed []bool
+	for _, version := range all.layers {
+		if all.versions.reaches(all.upTo, version) == all.versions.reaches(since, version) || since == 0 && version == 0 {
 			continue
+		}
+		c, err := l.lockLayer(all, version, mayWait)
+		switch {
+		case isDamage(err) && since != 0: // Any block may have been in the file, and the view may not need it any more.
+			return backend.AppendExtent(nil, ref.Size, false), nil
+		case err != nil:
+			return nil, err
+		case c == nil:
+			continue
+		case changed == nil:
+			changed = make([]bool, ref.Size/blockSize)
 		}
 		for block := range changed {
 			changed[block] = changed[block] || c.state != stateAbsent && c.contentOf(block) != inherited
 		}
 		c.mu.RUnlock()
+	}
+	if changed == nil {
+		return backend.AppendExtent(nil, ref.Size, true), nil
 	}
 	for _, yes := range changed {
 		changes = backend.AppendExtent(changes, blockSize, !yes)

@@ -1,22 +1,18 @@
 package embedded
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"sync"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
-	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 var _ backend.Snapshots = fencingMeta{}
@@ -54,7 +50,7 @@ func (b *Backend) loadVersions(ctx context.Context, also ...backend.VolumeID) er
 	of := make(map[backend.VolumeID]chunkstore.Versions, len(versions))
 	for id, v := range versions {
 		of[id] = chunkstore.Versions(v)
-		if before := s.loaded[id].Snapshots; starting || len(before) > len(v.Snapshots) || !slices.Equal(before, v.Snapshots[:len(before)]) {
+		if before := s.loaded[id].Snapshots; starting || !slices.Equal(v.Links, s.loaded[id].Links) || len(before) > len(v.Snapshots) || !slices.Equal(before, v.Snapshots[:len(before)]) {
 			s.unmerged[id] = true
 		}
 	}
@@ -139,6 +135,27 @@ func (m fencingMeta) RemoveSnapshot(ctx context.Context, name string) (backend.V
 	return info, nil
 }
 
+var _ backend.Linker = fencingMeta{}
+
+// LinkVolume implements backend.Linker. The space comes back in the background, unless the disk is full: the next write
+// would then fail for lack of it.
+func (m fencingMeta) LinkVolume(ctx context.Context, to backend.VolumeID, epoch backend.Epoch) error {
+	b := m.b
+	store, ok := b.chunks.(*chunkstore.Store)
+	if !ok {
+		return fmt.Errorf("%w: volumes in memory cannot be rolled back", backend.ErrNotSupported)
+	}
+	b.snapshots.mu.Lock()
+	err := errors.Join(m.AddLink(ctx, to, epoch), b.loadVersions(context.WithoutCancel(ctx)))
+	b.snapshots.mu.Unlock()
+	if full, _, _ := b.reserve.Full(); err == nil && full != "" {
+		id, _ := to.Split()
+		_ = b.dropUnreached(ctx, store, id) // the background repeats it, and reports a failure
+		b.CheckDisk()
+	}
+	return err
+}
+
 // Volume implements backend.Meta.
 func (m fencingMeta) Volume(ctx context.Context, name string) (backend.VolumeInfo, error) {
 	if _, _, ok := backend.SplitSnapshot(name); ok {
@@ -206,70 +223,4 @@ func (m fencingMeta) Segments(ctx context.Context, id backend.VolumeID) ([]backe
 func (m fencingMeta) SegmentsFrom(ctx context.Context, id backend.VolumeID, from backend.SegmentIndex) ([]backend.Segment, bool, error) {
 	volume, _ := id.Split()
 	return m.MDS.SegmentsFrom(ctx, volume, from)
-}
-
-const (
-	// mergeRetry is the pause after layers could not be merged.
-	mergeRetry = 10 * time.Minute
-	// The merger rests after each chunk, for the time of its work divided by mergePause. Most of that
-	// time it has only waited for the disk.
-	mergePause = 4
-)
-
-// mergeLayers gives back the space of removed snapshots until Close.
-func (b *Backend) mergeLayers(store *chunkstore.Store) {
-	// The first round is for what the last process has left.
-	for pause := time.Duration(0); waits.Nap(b.background, pause, b.mds.Reapable()); {
-		pause = waits.Forever
-		if err := b.mergeAll(store); err != nil && b.background.Err() == nil {
-			b.log.Error("the space of removed snapshots is not free yet", "retry_in", mergeRetry, "err", err)
-			pause = mergeRetry
-		}
-	}
-}
-
-// mergeAll merges the layers of the volumes that have lost a snapshot. If one fails, it goes on with the others,
-// and returns the first error.
-func (b *Backend) mergeAll(store *chunkstore.Store) (first error) {
-	s := &b.snapshots
-	s.mu.Lock()
-	first = b.forgetRemoved(b.background) // sources go with their last clone
-	due := s.unmerged
-	s.unmerged = map[backend.VolumeID]bool{}
-	s.mu.Unlock()
-	for id := range due {
-		if err := b.mergeVolume(store, id); err != nil {
-			first = cmp.Or(first, err)
-			s.mu.Lock()
-			s.unmerged[id] = true
-			s.mu.Unlock()
-		}
-	}
-	return first
-}
-
-// mergeVolume goes on with the other chunks if one fails, and returns the first error.
-func (b *Backend) mergeVolume(store *chunkstore.Store, id backend.VolumeID) (first error) {
-	segments, err := b.mds.Segments(b.background, id)
-	if err != nil && !errors.Is(err, backend.ErrNotFound) { // it was purged meanwhile
-		return err
-	}
-	for _, segment := range segments {
-		for _, chunk := range segment.Chunks {
-			began := time.Now()
-			first = cmp.Or(first, store.Merge(b.background, id, chunk))
-			if err := b.rest(time.Since(began) / mergePause); err != nil {
-				return err
-			}
-		}
-	}
-	return first
-}
-
-// rest waits, unless that is too short to matter.
-func (b *Backend) rest(d time.Duration) error {
-	if d >= time.Millisecond {
-		await.Sleep(b.background, d)
-	}
-	return b.background.Err()
 }

@@ -35,6 +35,8 @@ type account struct {
 	fenced []backend.SegmentIndex
 	// purged says that a copyset has deleted the volume, and orphaned that the source of this clone is gone.
 	purged, orphaned bool
+	// shrunk says that the volume was purged, and that only the snapshots of its clones are left.
+	shrunk bool
 	// stranded says that the source of this clone exists, but has moved to chunks that the metadata do not know.
 	stranded bool
 	// deletedSnapshots are those that users still see, although their data is gone.
@@ -116,7 +118,7 @@ func (a *account) conclude(deleted, moved map[backend.VolumeID]bool) {
 
 // exists says whether the metadata know the volume, and nobody has begun to purge it.
 func (a *account) exists() bool {
-	return a.volume != nil && !a.purged && a.volume.State != store.VolumePurging
+	return a.volume != nil && !a.purged && !a.shrunk && a.volume.State != store.VolumePurging
 }
 
 // isLost says whether data that the volume had at the backup is gone from where the metadata have it, and they cannot
@@ -152,7 +154,7 @@ func (a *account) obsolete() (found []backend.ObsoleteRecord) {
 	}
 	switch {
 	case a.volume == nil || a.volume.State == store.VolumePurging:
-	case a.purged:
+	case a.purged, a.shrunk:
 		note(a.id, a.name(), backend.FateDeleted)
 	case len(a.fenced) > 0:
 		note(a.id, a.name(), backend.FateMoved)

@@ -102,13 +102,14 @@ func expiredBy(cutoff time.Duration) func(store.Txn, *store.Volume) error {
 }
 
 // interrupted returns the volumes whose purge has begun, and can go on.
-func (m *MDS) interrupted(ctx context.Context) (ids []backend.VolumeID, err error) {
-	err = m.db.purging.review(ctx, m.db, func(_ store.Txn, v *store.Volume) (bool, error) {
-		begun := v.State == store.VolumePurging && v.Clones == 0 // the end of its last clone lists it again
-		if begun {
+func (p *Purger) interrupted(ctx context.Context) (ids []backend.VolumeID, err error) {
+	err = p.mds.db.purging.review(ctx, p.mds.db, func(_ store.Txn, v *store.Volume) (bool, error) {
+		// The end of a clone lists a volume again.
+		due := v.State == store.VolumePurging && (v.Clones == 0 || v.Clones != p.shrunk[v.ID].clones)
+		if due {
 			ids = append(ids, v.ID)
 		}
-		return begun, nil
+		return due, nil
 	})
 	return ids, err
 }

@@ -155,7 +155,7 @@ func (m *MDS) admitRestored(tx store.Txn, v *store.Volume, inv *inventory) error
 		return err
 	case a == nil || a.volume == nil:
 		return fmt.Errorf("%w: a gateway is still telling the restored metadata of it: try again", backend.ErrBusy)
-	case a.purged:
+	case a.purged, a.shrunk:
 		return fmt.Errorf("%w: it was purged after the backup of the metadata: `curve-nbd mds accept-restore --yes` takes it off the list", backend.ErrNotFound)
 	case !a.isPartial():
 		return nil

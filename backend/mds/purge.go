@@ -66,6 +66,8 @@ type Purger struct {
 	// the bin was listed are younger than all of them. noteAt is the uptime at which it is to be stored next.
 	waiting []removal
 	noteAt  time.Duration
+	// shrunk has the purged volumes with clones that this purger has dealt with.
+	shrunk map[backend.VolumeID]shrinkage
 }
 
 // StartPurger starts a Purger. Close stops it.
@@ -73,7 +75,7 @@ func (m *MDS) StartPurger(opts PurgeOptions) *Purger {
 	ctx, cancel := context.WithCancel(m.background)
 	p := &Purger{
 		mds: m, keep: max(cmp.Or(opts.Keep, DefaultRecycleKeep), 0), delete: opts.Delete, expired: opts.Expired,
-		pace: rate.NewLimiter(purgeRate, purgeBatch), cancel: cancel, done: make(chan struct{}),
+		pace: rate.NewLimiter(purgeRate, purgeBatch), cancel: cancel, done: make(chan struct{}), shrunk: map[backend.VolumeID]shrinkage{},
 	}
 	m.running.Go(func() {
 		defer close(p.done)
@@ -147,7 +149,7 @@ func (p *Purger) due(ctx context.Context, cutoff time.Duration) (ids []backend.V
 	for ; len(p.waiting) > 0 && p.waiting[0].at <= cutoff; p.waiting = p.waiting[1:] {
 		ids = append(ids, p.waiting[0].id)
 	}
-	begun, err := p.mds.interrupted(ctx)
+	begun, err := p.interrupted(ctx)
 	return append(ids, slices.DeleteFunc(begun, func(id backend.VolumeID) bool { return slices.Contains(ids, id) })...), err
 }
 
@@ -177,6 +179,10 @@ func (p *Purger) purge(ctx context.Context, id backend.VolumeID, cutoff time.Dur
 	if p.expired != nil && marked != nil && (err == nil || errors.Is(err, backend.ErrBusy)) {
 		p.expired(*marked)
 	}
+	if errors.Is(err, errCloned) {
+		return p.shrink(ctx, id)
+	}
+	delete(p.shrunk, id)
 	switch {
 	case errors.Is(err, backend.ErrBusy), errors.Is(err, backend.ErrInvalid), errors.Is(err, backend.ErrNotFound):
 		return nil // recovered, or purged by somebody else, since it was listed

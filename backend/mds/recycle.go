@@ -114,6 +114,7 @@ func (m *MDS) PurgeVolume(ctx context.Context, id backend.VolumeID) ([]backend.S
 	m.purgedByCaller.Store(id, m.now()) // first, as the purger may see the mark at once
 	if err := m.markPurging(ctx, id, anyTime); err != nil {
 		m.purgedByCaller.Delete(id)
+		m.WakePurger() // it frees what no clone reads
 		return nil, err
 	}
 	return m.Segments(ctx, id)

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/internal/pairing"
 )
@@ -22,6 +23,8 @@ type Versions struct {
 	Snapshots []uint32
 	// Clone: one of the versions has a source.
 	Clone bool
+	// Links are those of rollbacks, in ascending order of From.
+	Links []backend.Link
 }
 
 // BeginSnapshots notes that snapshots are being made, and gives their volumes new versions. The
@@ -78,7 +81,7 @@ func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32, transient bo
 		}
 	}
 	s := &store.Snapshot{Volume: v.ID, Version: max(v.Version, used+1), Name: snapshot, Size: v.Size, Creating: true, Hidden: hidden && !transient, CreatedAt: m.now().UnixNano()}
-	if len(others) >= backend.MaxSnapshots {
+	if m.isAtLimit(v, snapshot, others) {
 		return backend.VolumeInfo{}, tooManySnapshots(others)
 	}
 	if s.Version >= backend.MaxVersion {
@@ -89,6 +92,22 @@ func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32, transient bo
 		return backend.VolumeInfo{}, err
 	}
 	return s.Info(v), store.PutSnapshot(tx, s)
+}
+
+// isAtLimit says whether a volume with some snapshots can get no further one of a name. Those that its mirror makes have a
+// reserve of their own, so that users cannot stop it. Chunkservers of 0.5.0 refuse a step that lists so many.
+func (m *MDS) isAtLimit(v *store.Volume, name string, others []store.Snapshot) bool {
+	if v.Mirror.ID == "" || m.snapshots != nil && m.ClusterVersion() < version.Release6 {
+		return len(others) >= backend.MaxSnapshots
+	}
+	isRound := func(name string) bool { return pairing.Snapshot{Name: name}.IsRound() }
+	ofUsers := 0
+	for _, s := range others {
+		if s.Hidden || !isRound(s.Name) {
+			ofUsers++
+		}
+	}
+	return len(others) >= backend.MaxStoredSnapshots || ofUsers >= backend.MaxSnapshots && !isRound(name) && !pairing.IsSealName(name)
 }
 
 // tooManySnapshots is the error for a volume that has backend.MaxSnapshots. Users cannot list the snapshots that stay
@@ -267,7 +286,7 @@ func (m *MDS) versionsIn(ctx context.Context, list *worklist) (map[backend.Volum
 			return false, nil
 		}
 		snapshots, err := store.SnapshotsOf(tx, v.ID)
-		versions := Versions{Head: v.Version}
+		versions := Versions{Head: v.Version, Links: v.Links}
 		if v.Origin != nil && v.Origin.Source != 0 {
 			versions.Snapshots, versions.Clone = []uint32{backend.CloneBase}, true
 		}

@@ -101,5 +101,5 @@ func keptForClones(v backend.VolumeInfo) string {
 	if v.Clones == 0 {
 		return ""
 	}
-	return fmt.Sprintf("; its space comes back when its clones (%d) are flattened or purged", v.Clones)
+	return fmt.Sprintf("; what its clones (%d) read stays until they are flattened or purged", v.Clones)
 }

@@ -69,6 +69,48 @@ func TestFlattenedCloneOutlivesASourceThatWasGivenUp(t *testing.T) {
 	})
 }
 
+// The purged source of a clone goes back to the snapshot of that clone. Restored metadata must not show it so.
+func TestPurgeFreesWhatNoCloneReadsAndARestoreKnowsOfIt(t *testing.T) {
+	restoreAfter(t, *firstSeed, func(r *restoreRun) {
+		r.midway = func() {}
+		r.must(r.create())
+		source := r.all[0]
+		usage := func() (bytes int64) {
+			time.Sleep(10 * time.Second)
+			segments, err := r.meta.Segments(r.life, source.id)
+			r.must(err)
+			for batch := range backend.ChunkBatches(segments) {
+				n, err := r.operator.Usage(r.life, batch)
+				bytes += n
+				r.must(err)
+			}
+			return bytes
+		}
+		r.must(errors.Join(r.write(source), r.snapshot(source), r.clone(source)))
+		cloned := usage()
+		for range 2 {
+			r.must(errors.Join(r.write(source), r.snapshot(source)))
+			r.must(source.owner.write(0, r.noise(volumeBytes/4)))
+			r.must(source.owner.write(volumeBytes/4*3, r.noise(volumeBytes/4)))
+			r.must(source.owner.do(&volume.Request{Op: backend.OpFlush}))
+			for i := range source.blocks {
+				source.blocks[i] = 7
+				r.must(source.owner.write(int64(i)*chunkBytes, bytes.Repeat([]byte{7}, blockBytes)))
+			}
+		}
+		r.takeBackup()
+		full := usage()
+		r.must(errors.Join(r.remove(source), unless(backend.ErrBusy, r.purge(source))))
+		if left := usage(); left > cloned+(full-cloned)/4 {
+			r.t.Errorf("the volume took %d bytes when it was cloned and %d in the end, and its purge leaves %d", cloned, full, left)
+		}
+	}, func(r *restoreRun) {
+		if names := r.listed(); names[r.all[0].id] != "" || names[r.all[2].id] == "" {
+			r.t.Errorf("the volumes are %v", names)
+		}
+	})
+}
+
 // restoreAfter runs a history that takes a backup of the metadata, restores that backup, and checks the outcome.
 func restoreAfter(t *testing.T, seed uint64, makeHistory func(*restoreRun), further ...func(*restoreRun)) {
 	rare.Simulate()

@@ -15,7 +15,9 @@ import (
 )
 
 const (
-	volumeVersion   = 1
+	// A record with links has linkedVersion, which keeps programs out that would show the layers that they skip.
+	volumeVersion, linkedVersion = 1, 2
+
 	maxVolumeRecord = 64 << 10 // bytes
 	maxOwnerSize    = 255      // bytes
 )
@@ -34,6 +36,8 @@ type Volume struct {
 	State    backend.VolumeState `json:"state"`
 	// Version is what clients write. It grows with each snapshot, and is 0 before the first.
 	Version uint32 `json:"version,omitempty"`
+	// Links are what rollbacks on one machine have left, in ascending order of From.
+	Links []backend.Link `json:"links,omitempty"`
 	// RollingBack: see backend.VolumeRollingBack.
 	RollingBack bool `json:"rolling_back,omitempty"`
 	// Origin is nil unless the volume began as a clone.
@@ -166,6 +170,13 @@ func (v *Volume) check() error {
 			return err
 		}
 	}
+	last := uint32(0)
+	for _, link := range v.Links {
+		if link.From <= last || link.From > v.Version || link.To >= link.From {
+			return fmt.Errorf("link from version %d to %d is out of order", link.From, link.To)
+		}
+		last = link.From
+	}
 	if err := v.Origin.check(v.ID); err != nil {
 		return err
 	}
@@ -220,12 +231,18 @@ func (v *Volume) encode() ([]byte, error) {
 	if len(body) >= maxVolumeRecord {
 		return nil, fmt.Errorf("%w: record of %s takes %d bytes: at most %d", backend.ErrInvalid, v.ID, len(body), maxVolumeRecord)
 	}
+	if len(v.Links) > 0 {
+		return append([]byte{linkedVersion}, body...), nil
+	}
 	return append([]byte{volumeVersion}, body...), nil
 }
 
 func decodeVolume(b []byte) (*Volume, error) {
-	v := new(Volume)
-	if err := decodeJSON(b, volumeVersion, maxVolumeRecord, "volume", v); err != nil {
+	v, version := new(Volume), byte(volumeVersion)
+	if len(b) > 0 && b[0] >= linkedVersion {
+		version = linkedVersion
+	}
+	if err := decodeJSON(b, version, maxVolumeRecord, "volume", v); err != nil {
 		return nil, err
 	}
 	if err := v.check(); err != nil {

@@ -47,7 +47,7 @@ func EncodeStep(s backend.SnapshotStep) []byte {
 }
 
 func (c *Command) Step() (s backend.SnapshotStep, err error) {
-	if c.Count > backend.MaxSnapshots || len(c.Body) != stepHeaderSize+4*c.Count {
+	if c.Count > backend.MaxStoredSnapshots || len(c.Body) != stepHeaderSize+4*c.Count {
 		return s, badCommand("step with %d versions in %d bytes", c.Count, len(c.Body))
 	}
 	s = backend.SnapshotStep{Volume: backend.VolumeID(le.Uint64(c.Body)), Version: le.Uint32(c.Body[8:]), Kind: backend.StepKind(c.Body[12])}

@@ -194,7 +194,7 @@ func (m *Machine) applyDelete(w *Writes, c *Command) error {
 
 func (m *Machine) StaleEpoch(volume backend.VolumeID, epoch backend.Epoch) error {
 	seen := m.Volumes.EpochOf(volume)
-	if seen == DeletedEpoch || IsSnapshot(volume) {
+	if seen >= backend.PurgedEpoch || IsSnapshot(volume) {
 		return fmt.Errorf("%w: %v is deleted", backend.ErrStaleEpoch, volume)
 	}
 	return fmt.Errorf("%w: %v is at epoch %d, the operation at %d", backend.ErrStaleEpoch, volume, seen, epoch)
