@@ -153,6 +153,11 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 		if err := m.admitRestored(tx, v, inv); err != nil {
 			return store.Request{}, err
 		}
+		if mode == backend.OpenRollback {
+			if err := endFormerWorker(tx, v, owner); err != nil {
+				return store.Request{}, err
+			}
+		}
 		taken, err := m.acquire(v, owner, mode)
 		if err != nil {
 			return store.Request{}, err

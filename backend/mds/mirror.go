@@ -109,6 +109,9 @@ func (m *MDS) updateMember(tx store.Txn, v *store.Volume, u pairing.Update) erro
 	if err == nil && secondary && !v.Mirror.Secondary { // A reader may have come since the open.
 		err = m.checkUnused(tx, v, v.Lease.Owner())
 	}
+	if err == nil && u.Room > 0 {
+		err = m.CheckSpace(v.Pool, u.Room)
+	}
 	if size := u.Sizes[v.ID]; err == nil && size > v.Size {
 		v.Size = size
 		err = cmp.Or(store.CheckSize(size, v.Geometry), store.PutVolume(tx, v))
@@ -152,6 +155,9 @@ func putMirror(tx store.Txn, r pairing.Record) error {
 		v, err := store.GetVolume(tx, member.Volume)
 		if err != nil {
 			return err
+		}
+		if r.State == pairing.Primary || r.State == pairing.Doubtful { // Clients may write, or may have written.
+			member.Equals = 0
 		}
 		next := store.Membership{ID: r.ID, Secondary: r.State != pairing.Primary}
 		if member.Name = v.Name; !next.Secondary {
@@ -216,6 +222,19 @@ func editMirror(tx store.Txn, v *store.Volume, change func(*pairing.Record) erro
 		err = change(&r)
 	}
 	return cmp.Or(err, putMirror(tx, r))
+}
+
+// endFormerWorker ends the lease of a secondary if the opener is the gateway that now works on its mirror. A gateway that was
+// replaced may be cut off from the chunkservers, and then renews its lease for as long as its requests wait. The caller stores v.
+func endFormerWorker(tx store.Txn, v *store.Volume, opener string) error {
+	if !v.Mirror.Secondary || v.Lease == nil || v.Lease.Owner() == opener {
+		return nil
+	}
+	r, err := mirrorOf(tx, v)
+	if r.Worker != "" && r.Gateway == opener {
+		v.Lease, v.Unclosed = nil, true
+	}
+	return err
 }
 
 // checkUnpinned refuses the removal of a snapshot that a mirror needs.

@@ -80,6 +80,7 @@ const (
 	BackupFailing    Kind = "backup-failing"
 	BackupPlaceHung  Kind = "backup-place-hung"
 	MirrorBehind     Kind = "mirror-behind"
+	MirrorFailing    Kind = "mirror-failing"
 	MirrorStopped    Kind = "mirror-stopped"
 	CurveBSRefusal   Kind = "curvebs-refusal"
 	CurveBSShared    Kind = "curvebs-shared"
@@ -115,7 +116,7 @@ var bySeverity = map[Severity][]Kind{
 		GatewayDown, GatewayNotServing, PortalGroupShared, PathStandby, ClockSkew,
 		DiskFailing, DiskHung, DiskSlow, DiskFull, DiskNearlyFull, StorageFull, DamageFound,
 		LeaderUnheard, OneReplica, ReplicasTogether, ReplicaBehind, ReplicaFailed, WritesStuck,
-		VolumeIncomplete, SwapOnVolume, VhostFailing, SnapshotsFailing, BackupFailing, BackupPlaceHung, MirrorBehind, MirrorStopped, CurveBSShared, CurveBSFenceGap,
+		VolumeIncomplete, SwapOnVolume, VhostFailing, SnapshotsFailing, BackupFailing, BackupPlaceHung, MirrorBehind, MirrorFailing, MirrorStopped, CurveBSShared, CurveBSFenceGap,
 		CertificateExpiring, CertificateExpired, CertificateRefused, CertificateUnusable, AuthorityOutdated, RevocationsOutdated, ViewStale, Unclassified,
 	},
 	Planned: {Maintenance, Retiring},

@@ -28,7 +28,7 @@ type Update struct {
 	Epochs map[backend.VolumeID]backend.Epoch
 	// Sizes makes some of those volumes larger.
 	Sizes map[backend.VolumeID]int64
-	// Create makes the volumes of a new secondary, which will need about Room bytes.
+	// Create makes the volumes of a new secondary. The update is refused unless the volumes can get about Room more bytes.
 	Create []backend.VolumeSpec
 	Room   int64
 	// Seal has snapshots with the record's SealName, and the names and times under which they become visible.

@@ -69,11 +69,27 @@ type Record struct {
 	Sent    int64     `json:"sent,omitempty"`
 	Error   string    `json:"error,omitempty"`
 	Refused bool      `json:"refused,omitempty"`
+	// DryRun says that a round has failed by its contents, so the next is read through and measured before any of it is
+	// sent. Pause, unless it is 0, is how long that one waits.
+	DryRun bool          `json:"dry_run,omitempty"`
+	Pause  time.Duration `json:"pause,omitempty"`
+	// Lacking names some of the snapshots of Member.Omitted.
+	Lacking []string `json:"lacking,omitempty"`
+	// Other is what the other site has last said of itself.
+	Other Contact `json:"other,omitzero"`
 	// Worker is a random token of whoever works on the mirror now, at the Gateway.
 	Worker  string `json:"worker,omitempty"`
 	Gateway string `json:"gateway,omitempty"`
 	// Nonce is new in each update, so that the MDS recognises one whose answer was lost.
 	Nonce string `json:"nonce,omitempty"`
+}
+
+// Contact is what a site learns from the connections of the other one.
+type Contact struct {
+	// Rival says that both sites are primaries.
+	Rival bool `json:"rival,omitempty"`
+	// Expires is the end of the certificate with which the other site connects, in Unix seconds, or 0.
+	Expires int64 `json:"expires,omitempty"`
 }
 
 // Member is a volume of a mirror.
@@ -85,6 +101,11 @@ type Member struct {
 	Shown uint32 `json:"shown,omitempty"`
 	// Shared has the versions of the snapshots that both sites have had. A secondary removes these when the primary has.
 	Shared []uint32 `json:"shared,omitempty"`
+	// Omitted has the versions of the snapshots that the primary does not send, because they cannot be read or the
+	// secondary has too many.
+	Omitted []uint32 `json:"omitted,omitempty"`
+	// Equals, unless it is 0, is the version of a snapshot to which the volume of a secondary is known to be equal.
+	Equals uint32 `json:"equals,omitempty"`
 	// Partial says what the volume of a secondary holds while a snapshot arrives.
 	Partial Partial `json:"partial,omitzero"`
 }

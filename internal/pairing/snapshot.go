@@ -77,6 +77,12 @@ func IsSealName(name string) bool {
 
 // Pins says whether a snapshot must stay, because clients see it or the next round may begin at it.
 func (r Record) Pins(id backend.VolumeID, s Snapshot) bool {
-	return s.IsRound() && (s.Name == r.Pending.Name || r.State == Yielded) ||
-		slices.ContainsFunc(r.Members, func(m Member) bool { return m.Volume.At(m.Shown) == id })
+	volume, version := id.Split()
+	i := slices.IndexFunc(r.Members, func(m Member) bool { return m.Volume == volume })
+	if i < 0 {
+		return false
+	}
+	// A site that has yielded does not know which of its earlier rounds the other one has.
+	fromBefore := r.State == Yielded && !slices.Contains(r.Members[i].Shared, version)
+	return version == r.Members[i].Shown || s.IsRound() && (s.Name == r.Pending.Name || fromBefore)
 }

@@ -9,11 +9,14 @@ import (
 	"net"
 	"os/exec"
 	"sync"
+	"sync/atomic"
 	"testing/synctest"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/embedded"
 	exports "github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/internal/export/mirror"
@@ -32,6 +35,15 @@ type mirrorSite struct {
 	head *contents
 	// keeps has the snapshots that the site must still have.
 	keeps map[string]bool
+	// rotten has the writes whose blocks were damaged here.
+	rotten map[position]uint32
+	// full says that a directory has no space, which its reserve finds.
+	full    atomic.Bool
+	reserve *disk.Reserve
+	// cutOff is the gateway that does not reach its cluster, or -1.
+	cutOff int
+	// disturbed says that a fault has met the last command.
+	disturbed bool
 }
 
 type mirrorGateway struct {
@@ -41,8 +53,14 @@ type mirrorGateway struct {
 	kill    func()
 }
 
-func (s *mirrorSite) other() *mirrorSite  { return s.sites[1-s.number] }
-func (s *mirrorSite) any() *mirrorGateway { return s.gateways[s.rnd.IntN(len(s.gateways))] }
+func (s *mirrorSite) other() *mirrorSite { return s.sites[1-s.number] }
+
+func (s *mirrorSite) any() *mirrorGateway {
+	if s.cutOff >= 0 {
+		return s.gateways[1-s.cutOff]
+	}
+	return s.gateways[s.rnd.IntN(len(s.gateways))]
+}
 
 // host is a loopback address, since the model has no certificates.
 func (s *mirrorSite) host(i int) string { return fmt.Sprintf("127.0.%d.%d", s.number, i+1) }
@@ -56,6 +74,7 @@ func (s *mirrorSite) uris() (all []string) {
 
 func (s *mirrorSite) found(isCluster bool) {
 	s.keeps, s.dir, s.gateways = map[string]bool{}, s.t.TempDir(), make([]*mirrorGateway, 1)
+	s.rotten, s.cutOff = map[position]uint32{}, -1
 	if isCluster {
 		s.cluster, s.gateways = newRestoreRun(s.t, s.rnd.Uint64()), make([]*mirrorGateway, 2)
 		s.must(s.cluster.startSettled())
@@ -76,7 +95,8 @@ func (s *mirrorSite) close() {
 
 func (s *mirrorSite) connect(i int) (meta backend.Meta, chunks backend.Chunks, kill, free func()) {
 	if s.cluster == nil {
-		b, err := embedded.Open(s.dir, embedded.Options{Log: slog.New(slog.DiscardHandler)})
+		s.reserve = disk.NewReserveOf(s.space)
+		b, err := embedded.Open(s.dir, embedded.Options{Log: slog.New(slog.DiscardHandler), Chunks: chunkstore.Options{Reserve: s.reserve}})
 		s.must(err)
 		return b.Meta(), b.Chunks(), func() {}, func() { _ = b.Close() }
 	}
@@ -89,10 +109,14 @@ func (s *mirrorSite) start(i int) {
 	meta, chunks, kill, free := s.connect(i)
 	life, die := context.WithCancel(context.Background())
 	g, p := exports.New(meta, chunks, exports.Options{Owner: s.host(i)}), s.wan.Start(s.host(i))
-	m := mirror.New(mirror.Options{
+	o := mirror.Options{
 		Gateway: g, Meta: meta, Name: s.host(i), Now: time.Now, Log: slog.New(slog.DiscardHandler),
 		Dial: func(ctx context.Context, _, address string) (net.Conn, error) { return p.Dial(ctx, address) },
-	})
+	}
+	if s.cluster == nil {
+		o.Room = s.reserve.Room
+	}
+	m := mirror.New(o)
 	server, l := nbd.NewServer(g, nbd.Options{Mirrors: m.Accept}), p.Listen(10809)
 	var parts sync.WaitGroup
 	parts.Go(func() { _ = server.Serve(l) })

@@ -32,13 +32,16 @@ func (s *mirrorSite) write() {
 	s.note("site %d writes %v", s.number, *s.head)
 }
 
-func (s *mirrorSite) change(volume, blocks int) {
+func (s *mirrorSite) change(volume, blocks int) { s.changeBlocks(volume, blocks, s.rnd.Int64N) }
+
+// changeBlocks changes some blocks, each of which choose picks among so many.
+func (s *mirrorSite) changeBlocks(volume, blocks int, choose func(int64) int64) {
 	ctx := s.t.Context()
 	var h *exports.Handle
 	s.insist(func() (err error) { h, err = s.any().Open(ctx, mirrored[volume]); return err })
 	defer h.Release()
 	for n := range blocks {
-		next, block := *s.head, s.rnd.Int64N(h.Info().Size/mirrorStride)
+		next, block := *s.head, choose(h.Info().Size/mirrorStride)
 		if s.writes++; n%4 == 1 {
 			next[volume][block] = 0
 			s.must(h.Zero(ctx, block*mirrorStride, mirrorStride))
@@ -113,7 +116,8 @@ func (s *mirrorSite) command(what string, force bool, call func(*mirror.Service,
 	ctx, cancel := context.WithTimeout(g.life, 5*time.Minute)
 	defer cancel()
 	s.running.Go(func() { m, err = call(g.mirrors, ctx, "b", force); close(ended) })
-	if s.rnd.IntN(3) == 0 {
+	s.disturbed = s.rnd.IntN(3) == 0
+	if s.disturbed {
 		time.Sleep(time.Duration(s.rnd.Int64N(int64(10 * time.Millisecond << s.rnd.IntN(9)))))
 		[]func(){s.crash, s.other().crash, s.partition, s.other().partition}[s.rnd.IntN(4)]()
 	}
@@ -131,8 +135,10 @@ func (s *mirrorSite) demote(force bool) {
 }
 
 func (s *mirrorSite) promote(force bool) {
-	planned := s.status().State == "released"
+	before := s.status()
+	planned := before.State == "released"
 	m, err := s.command("promotes", force, (*mirror.Service).Promote)
+	s.demand(err == nil || !force || s.disturbed || before.LagSeconds == nil, "a site with a complete round is not promoted")
 	if err == nil && s.head == nil {
 		s.checkWhole(s.contents(""), m.SyncedAt)
 	}

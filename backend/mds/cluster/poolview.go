@@ -108,6 +108,21 @@ func (c *Cluster) CheckRoom(pool string, bytes int64) error {
 	return nil
 }
 
+// CheckSpace returns backend.ErrNoSpace if so many more bytes of data would fill the disks of a pool. It does no IO, and c
+// may be nil.
+func (c *Cluster) CheckSpace(pool string, bytes int64) error {
+	if c == nil {
+		return nil
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	v := c.view().in(pool)
+	if !c.fits(v, c.definition(v), bytes, func(s backend.ServerInfo) float64 { return float64(max(0, s.FreeBytes-s.ReserveBytes)) }) {
+		return fmt.Errorf("%w: the disks of %s have no room for %s more", backend.ErrNoSpace, v.title(), units.BytesSize(float64(bytes)))
+	}
+	return nil
+}
+
 func roomForChunks(s backend.ServerInfo) float64 {
 	return max(0, schedule.NoChunks*float64(s.Capacity())-float64(s.UsedBytes))
 }

@@ -61,6 +61,9 @@ func (s *Service) serve(ctx context.Context, l *link, first request, peer nbd.Mi
 	}
 	switch first.Step {
 	case stepCheck, stepCreate:
+		if h.Role != "" {
+			return s.noteContact(ctx, r, h)
+		}
 		if len(r.Members) == 1 && len(h.Volumes) == 1 && h.Volumes[0].Name != r.Members[0].Name {
 			return refuse(backend.ErrInvalid, "the volume of this mirror is named %s there: use that name in --to", r.Members[0].Name)
 		}
@@ -68,7 +71,13 @@ func (s *Service) serve(ctx context.Context, l *link, first request, peer nbd.Mi
 	case stepRelease:
 		return s.noteRelease(ctx, h)
 	case stepOffer:
+		h.Role = pairing.Primary
+		if err := s.noteContact(ctx, r, h); err != nil {
+			return err
+		}
 		return s.receive(ctx, l, h)
+	case stepDiscard:
+		return s.discard(ctx, h)
 	case stepJoin:
 		if in, found := s.intakes.Load(h.Mirror + h.Worker); found {
 			return in.(*intake).serveLane(l)

@@ -20,19 +20,13 @@ import (
 	"github.com/opencurve/curve-nbd/nbd/client"
 )
 
-// connect reaches one of the gateways of the other site.
-func (s *Service) connect(ctx context.Context, p pairing.Peer) (c *caller, err error) {
-	if len(p.Gateways) == 0 {
-		return nil, fmt.Errorf("%w: %s", backend.ErrInvalid, noPeer)
+// connect reaches one gateway of the other site.
+func (s *Service) connect(ctx context.Context, p pairing.Peer, gateway string) (*caller, error) {
+	conn, err := s.dial(ctx, p, gateway)
+	if err != nil {
+		return nil, explain(gateway, err)
 	}
-	for _, gateway := range p.Gateways {
-		var conn io.ReadWriteCloser
-		if conn, err = s.dial(ctx, p, gateway); err == nil {
-			return newCaller(ctx, conn, gateway), nil
-		}
-		err = explain(gateway, err)
-	}
-	return nil, err
+	return newCaller(ctx, conn, gateway), nil
 }
 
 const noPeer = "this site has no address of the other one: give it with `volume mirror set --to`, or end the mirror with `volume mirror rm`"

@@ -9,6 +9,9 @@
 //	    seal ──────────────────────────────►  makes a snapshot with the same name and time
 //	  publish ─────────────────────────────►  shows the round, for all volumes at once
 //
+// A round that fails by its contents is discarded and replaced (plan.go). Between rounds, both sites check their addresses
+// (check.go).
+//
 // Each site has a pairing.Record. Whoever works on it, for a round or a command, is its one worker (worker.go). The epochs
 // of the volumes fence the writes of a former worker, and the version of the record fences all else.
 //

@@ -56,7 +56,7 @@ func decodeFrame(b [headerBytes]byte) (frame, error) {
 	return f, nil
 }
 
-// step says what a request asks for. A connection begins with one of the first five.
+// step says what a request asks for. A connection begins with one of the first six.
 type step string
 
 const (
@@ -66,6 +66,8 @@ const (
 	stepOffer  step = "offer"
 	// stepRelease says that the site has become a secondary after the round that it names.
 	stepRelease step = "release"
+	// stepDiscard frees what an unfinished round has taken, because it will not go on.
+	stepDiscard step = "discard"
 	// stepJoin adds a connection for data to a round.
 	stepJoin  step = "join"
 	stepBegin step = "begin"
@@ -84,6 +86,8 @@ type request struct {
 	Member  int             `json:"member,omitempty"`
 	Size    int64           `json:"size,omitempty"`
 	Partial pairing.Partial `json:"partial,omitzero"`
+	// Room, unless it is 0, is the space that the rest of the round needs.
+	Room int64 `json:"room,omitempty"`
 	// Age is the time since the AsOf of the round that is published, so that the clocks of the sites need not agree.
 	Age time.Duration `json:"age,omitempty"`
 }
@@ -103,6 +107,12 @@ type hello struct {
 	Pool    string       `json:"pool,omitempty"`
 	// Worker is that of the secondary, for stepJoin.
 	Worker string `json:"worker,omitempty"`
+	// Role is that of the site that checks its address, and is empty for an address that is not stored yet.
+	Role pairing.State `json:"role,omitempty"`
+	// Expires is the end of the site's certificate, in Unix seconds.
+	Expires int64 `json:"expires,omitempty"`
+	// Error says why the round is discarded.
+	Error string `json:"error,omitempty"`
 }
 
 type volumeSpec struct {

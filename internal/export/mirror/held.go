@@ -24,6 +24,7 @@ type held struct {
 // hold opens a member, and fences whoever had it. The caller must Release it, and must commit before its first write: only
 // that proves that the volume was not promoted before the open.
 func (w *worker) hold(member int) (*held, error) {
+	defer w.storage.call()()
 	r, began := w.record(), time.Now()
 	m := r.Members[member]
 	h, err := w.Gateway.Attach(w.ctx, attach.Request{
@@ -73,6 +74,7 @@ func (g group) commit(change func(*pairing.Update)) error {
 // seal makes a snapshot of each volume. It is hidden until an update has proved that it shows only this worker's writes.
 func (g group) seal(as pairing.Snapshot, change func(r *pairing.Record, m *pairing.Member, version uint32)) error {
 	w := g[0].w
+	defer w.storage.call()()
 	var names []string
 	for _, h := range g {
 		names = append(names, h.Name+"@"+w.record().SealName())
@@ -85,7 +87,7 @@ func (g group) seal(as pairing.Snapshot, change func(r *pairing.Record, m *pairi
 		u.Seal = map[backend.VolumeID]pairing.Snapshot{}
 		for i, h := range g {
 			m := &u.Record.Members[h.member]
-			u.Seal[made[i].ID], m.Partial = as, pairing.Partial{}
+			u.Seal[made[i].ID], m.Partial, m.Equals = as, pairing.Partial{}, versionOf(made[i])
 			change(&u.Record, m, versionOf(made[i]))
 		}
 	})
@@ -104,18 +106,32 @@ func (h *held) grow(size int64) error {
 // rewind makes the volume durably equal to one of its snapshots or, for the zero value, empty. The end is zeroed last,
 // because a rollback restores whole chunks, with whatever they had beyond the snapshot's size.
 func (h *held) rewind(to backend.VolumeInfo) error {
-	err := group{h}.commit(func(u *pairing.Update) { u.Record.Members[h.member].Partial = pairing.Partial{} })
-	if err == nil && to.ID != 0 {
-		err = h.rollBack(to)
+	defer h.w.storage.call()()
+	if to.ID != 0 && versionOf(to) == h.w.record().Members[h.member].Equals && h.Info().Size == to.Size {
+		return nil
 	}
-	if err != nil {
+	if err := h.holds(pairing.Partial{}, 0); err != nil {
+		return err
+	}
+	if err := h.rollBack(to); err != nil {
 		return err
 	}
 	return h.emptyFrom(to.Size)
 }
 
+// holds notes what the volume will hold, before it is changed. It fails unless the store has room for so many more bytes.
+func (h *held) holds(p pairing.Partial, room int64) error {
+	return group{h}.commit(func(u *pairing.Update) {
+		m := &u.Record.Members[h.member]
+		m.Partial, m.Equals, u.Room = p, 0, room
+	})
+}
+
 func (h *held) rollBack(to backend.VolumeInfo) error {
 	w := h.w
+	if to.ID == 0 {
+		return h.Rewind(w.ctx, nil, w.progress)
+	}
 	if differs, err := w.differs(w.ctx, h.Handle, to); err != nil || !differs {
 		return err
 	}
@@ -142,7 +158,8 @@ func (h *held) emptyFrom(off int64) error {
 	}.RunCounted(h.w.ctx, h.w.progress)
 }
 
-// discardUnfinished takes all volumes back to the last complete round.
+// discardUnfinished takes all volumes back to the last complete round. Some of them may have the snapshot of the next one,
+// which goes too. The snapshots of users stay.
 func (g group) discardUnfinished() error {
 	w := g[0].w
 	if w.onlySends() {
@@ -152,6 +169,9 @@ func (g group) discardUnfinished() error {
 	all, err := w.histories(w.ctx, r)
 	for i := 0; i < len(g) && err == nil; i++ {
 		err = g[i].rewind(all[i].at(r.Members[i].Shown))
+	}
+	if err == nil {
+		w.prune(w.ctx, r, all, func(i int, v backend.VolumeInfo) bool { return isRound(i, v) && versionOf(v) > r.Members[i].Shown })
 	}
 	return err
 }

@@ -17,6 +17,7 @@ import (
 // intake writes the data that the lanes of a round bring to the volume whose snapshot arrives.
 type intake struct {
 	ctx      context.Context
+	storage  *watchdog
 	memory   *semaphore.Weighted
 	received atomic.Int64
 	lanes    atomic.Int32
@@ -35,8 +36,8 @@ const (
 // buffers has a pool for each power of two.
 var buffers [21]sync.Pool
 
-func newIntake(ctx context.Context) *intake {
-	return &intake{ctx: ctx, memory: semaphore.NewWeighted(intakeBytes), users: semaphore.NewWeighted(intakeRequests)}
+func newIntake(ctx context.Context, storage *watchdog) *intake {
+	return &intake{ctx: ctx, storage: storage, memory: semaphore.NewWeighted(intakeBytes), users: semaphore.NewWeighted(intakeRequests)}
 }
 
 // redirect releases the present volume, and sends further data to another one, or refuses it for nil.
@@ -58,6 +59,7 @@ func (in *intake) use(end int64, request func(*gateway.Handle) error) error {
 	if in.volume == nil || end > in.size {
 		return errMalformed
 	}
+	defer in.storage.call()()
 	return request(in.volume)
 }
 

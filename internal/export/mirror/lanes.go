@@ -17,10 +17,13 @@ type lanes struct {
 	free  chan *caller
 	sent  atomic.Int64
 
-	widen   sync.Once
-	joining sync.WaitGroup
-	mu      sync.Mutex // guards others
-	others  []*caller
+	widen sync.Once
+	// life is that of the further lanes, which stopJoining ends.
+	life        context.Context
+	stopJoining context.CancelFunc
+	joining     sync.WaitGroup
+	mu          sync.Mutex // guards others
+	others      []*caller
 }
 
 const (
@@ -30,6 +33,7 @@ const (
 
 func newLanes(first *caller) *lanes {
 	l := &lanes{first: first, free: make(chan *caller, maxLanes)}
+	l.life, l.stopJoining = context.WithCancel(first.life)
 	l.free <- first
 	return l
 }
@@ -57,7 +61,7 @@ func (l *lanes) send(f frame, payload []byte) error {
 
 // add does without a lane that fails, as one does that a load balancer takes to another gateway.
 func (l *lanes) add() {
-	if c, err := l.join(l.first.life); err == nil {
+	if c, err := l.join(l.life); err == nil {
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		l.others = append(l.others, c)
@@ -80,8 +84,9 @@ func (l *lanes) drain() error {
 	return calls.Wait()
 }
 
+// close closes the further lanes.
 func (l *lanes) close() {
-	l.first.close()
+	l.stopJoining()
 	l.joining.Wait()
 	for _, c := range l.others {
 		c.close()

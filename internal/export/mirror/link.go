@@ -56,9 +56,12 @@ func (l *link) close() {
 	l.silent.Stop()
 }
 
+// linkBroken begins the error of a link.
+const linkBroken = "the other site has become"
+
 func (l *link) broken(err error) error {
 	if err != nil {
-		err = fmt.Errorf("the other site has become %w: %v", backend.ErrUnreachable, err)
+		err = fmt.Errorf(linkBroken+" %w: %v", backend.ErrUnreachable, err)
 		l.fail(err)
 	}
 	return err
@@ -101,7 +104,7 @@ func (l *link) decode(f frame, message any) error {
 }
 
 // maxValues keeps a message of empty values from taking many times its size once it is decoded.
-const maxValues = 3 * pairing.MaxMembers * backend.MaxSnapshots
+const maxValues = 3 * pairing.MaxMembers * backend.MaxStoredSnapshots
 
 func (l *link) receive(message any) error {
 	f, err := l.next()

@@ -3,12 +3,15 @@ package mirror
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/pairing"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // receive takes a round. It replaces the worker of an earlier one, whose link may have broken unnoticed.
@@ -23,10 +26,14 @@ func (s *Service) receive(ctx context.Context, l *link, h hello) error {
 		} else if r.State != pairing.Yielded {
 			r.State = pairing.Secondary
 		}
-		r.Every, r.Tried, r.Sent = h.Every, s.Now(), 0
+		if strings.HasPrefix(r.Error, linkBroken) {
+			clearFailure(&r.Record)
+		}
+		r.Every, r.Tried, r.Sent, r.Other.Expires = h.Every, s.Now(), 0, h.Expires
 		return nil
 	}, func(w *worker) error {
-		r := &receiver{worker: w, offer: h, intake: newIntake(w.ctx)}
+		w.storage.armed.Store(true)
+		r := &receiver{worker: w, offer: h, intake: newIntake(w.ctx, &w.storage)}
 		key := h.Mirror + w.record().Worker
 		s.intakes.Store(key, r.intake)
 		defer s.intakes.Delete(key)
@@ -36,17 +43,43 @@ func (s *Service) receive(ctx context.Context, l *link, h hello) error {
 	})
 }
 
+// discard frees what a round has taken that the primary has given up, and notes why that one has failed.
+func (s *Service) discard(ctx context.Context, h hello) error {
+	return s.work(ctx, h.Mirror, func(r *stored) error {
+		r.Error, r.Sent = "the primary reports: "+textOf(errors.New(h.Error)), 0
+		return checkReceives(r.Record)
+	}, func(w *worker) error {
+		w.storage.armed.Store(true)
+		return w.holdAll(group.discardUnfinished)
+	})
+}
+
+func giveUpCommand(r pairing.Record) string {
+	return fmt.Sprintf("`volume mirror demote %s --force`", r.Members[0].Name)
+}
+
+func rivalText(r pairing.Record) string {
+	return "both sites are primaries: choose the one that goes on, and at the other run " + giveUpCommand(r) + ", which keeps its state as a snapshot"
+}
+
+// checkReceives tells the primary why this site takes no rounds.
+func checkReceives(r pairing.Record) error {
+	switch {
+	case r.State == pairing.Doubtful:
+		return refuse(backend.ErrBusy, "its metadata were restored: %s there keeps what it holds as a snapshot, and lets the mirror go on", giveUpCommand(r))
+	case !r.State.Receives():
+		return refuse(backend.ErrBusy, "%s", rivalText(r))
+	}
+	return nil
+}
+
 // checkOffer is the rule that keeps two sites from overwriting each other: a round must continue the history that this site
 // shows, unless a command has given that up.
 func (s *Service) checkOffer(ctx context.Context, r pairing.Record, h hello) error {
-	giveUp := fmt.Sprintf("`volume mirror demote %s --force`", r.Members[0].Name)
-	switch {
-	case len(h.Snapshots) != len(r.Members):
+	if len(h.Snapshots) != len(r.Members) {
 		return errMalformed
-	case r.State == pairing.Doubtful:
-		return refuse(backend.ErrBusy, "its metadata were restored: %s there keeps what it holds as a snapshot, and lets the mirror go on", giveUp)
-	case !r.State.Receives():
-		return refuse(backend.ErrBusy, "both sites are primaries: choose the one that goes on, and at the other run %s, which keeps its state as a snapshot", giveUp)
+	} else if err := checkReceives(r); err != nil {
+		return err
 	}
 	ours, err := s.histories(ctx, r)
 	for i := range ours {
@@ -56,7 +89,7 @@ func (s *Service) checkOffer(ctx context.Context, r pairing.Record, h hello) err
 		}
 		if shown := ours[i].at(r.Members[i].Shown); shown.ID != 0 && r.State != pairing.Yielded && !pairing.SnapshotOf(shown).In(h.Snapshots[i][:last+1]) {
 			return refuse(backend.ErrBusy, "it shows %s, which the primary does not have, so the common snapshot is lost. "+
-				"If the primary's state is to go on, %s at the secondary keeps that one as a snapshot; otherwise promote the secondary", shown.Name, giveUp)
+				"If the primary's state is to go on, %s at the secondary keeps that one as a snapshot; otherwise promote the secondary", shown.Name, giveUpCommand(r))
 		}
 	}
 	return err
@@ -125,7 +158,10 @@ func (r *receiver) begin(q request) (next int64, err error) {
 	if r.volume, r.began = h, q; err != nil {
 		return 0, err
 	}
-	return q.Partial.Next, group{h}.commit(func(u *pairing.Update) { u.Record.Members[q.Member].Partial = q.Partial })
+	if r.Room != nil && q.Room > r.Room() {
+		return 0, fmt.Errorf("%w: the round needs %s, and its disk has %s", backend.ErrNoSpace, plain.Size(q.Room), plain.Size(r.Room()))
+	}
+	return q.Partial.Next, h.holds(q.Partial, q.Room)
 }
 
 func (r *receiver) checkpoint(next int64) error {

@@ -7,12 +7,20 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/chunkstore"
+	"github.com/opencurve/curve-nbd/backend/disk"
 	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/testkit"
@@ -28,6 +36,55 @@ type site struct {
 	conns chan net.Conn
 	// sent counts the bytes that it has written to its connections. They break when it reaches breakAt.
 	sent, breakAt atomic.Int64
+	// silence says that nothing at silentHost answers.
+	silence atomic.Bool
+	// The files in dir may take capacity bytes, unless that is 0.
+	dir      string
+	capacity atomic.Int64
+	reserve  *disk.Reserve
+}
+
+func (s *site) space() (disk.Space, error) {
+	if s.capacity.Load() == 0 {
+		return disk.Space{}, nil
+	}
+	return disk.Space{Total: s.capacity.Load(), Free: max(0, s.capacity.Load()-s.used())}, nil
+}
+
+func (s *site) chunkFiles() []string {
+	files, _ := filepath.Glob(filepath.Join(s.dir, "chunks", "*", "*"))
+	return files
+}
+
+func (s *site) used() (bytes int64) {
+	for _, file := range s.chunkFiles() {
+		var st unix.Stat_t
+		if unix.Stat(file, &st) == nil {
+			bytes += st.Blocks * 512
+		}
+	}
+	return bytes
+}
+
+// rot damages the blocks that are filled with a byte.
+func (s *site) rot(with byte) {
+	for _, file := range s.chunkFiles() {
+		content, err := os.ReadFile(file)
+		s.ok(nil, err)
+		if at := bytes.Index(content, bytes.Repeat([]byte{with}, 4096)); at >= 0 {
+			f, err := os.OpenFile(file, os.O_WRONLY, 0)
+			s.ok(nil, err)
+			s.ok(f.WriteAt([]byte("rot"), int64(at)))
+			s.ok(nil, f.Close())
+		}
+	}
+}
+
+// serve lets the site send rounds and check its addresses by itself, until the test ends.
+func (s *site) serve() {
+	var serving sync.WaitGroup
+	serving.Go(func() { s.Serve(s.t.Context()) })
+	s.t.Cleanup(serving.Wait)
 }
 
 func (s *site) Accept() (net.Conn, error) {
@@ -54,10 +111,16 @@ func (c counted) Write(p []byte) (int, error) {
 
 func newSite(t testing.TB) *site {
 	s, log := &site{t: t, conns: make(chan net.Conn)}, slog.New(slog.DiscardHandler)
-	store, err := embedded.Open(t.TempDir(), embedded.Options{Log: log})
+	s.dir, s.reserve = t.TempDir(), disk.NewReserveOf(s.space)
+	// Each store would otherwise count on all descriptors of the process.
+	store, err := embedded.Open(s.dir, embedded.Options{Log: log, Chunks: chunkstore.Options{Reserve: s.reserve, MaxOpenChunks: 1024}})
 	s.ok(nil, err)
 	g := gateway.New(store.Meta(), store.Chunks(), gateway.Options{})
-	s.Service = New(Options{Gateway: g, Meta: store.Meta(), Now: time.Now, Log: log, Dial: func(context.Context, string, string) (net.Conn, error) {
+	s.Service = New(Options{Gateway: g, Meta: store.Meta(), Now: time.Now, Room: s.reserve.Room, Log: log, Dial: func(ctx context.Context, _, address string) (net.Conn, error) {
+		if strings.HasPrefix(address, silentHost) && s.silence.Load() {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
 		near, far := net.Pipe()
 		s.other.conns <- far
 		return counted{near, s}, nil
@@ -71,7 +134,7 @@ func newSite(t testing.TB) *site {
 	return s
 }
 
-const volumeBytes = 32 << 20
+const volumeBytes, silentHost = 32 << 20, "127.0.0.2"
 
 var toOther = Settings{Volumes: []string{"v"}, To: []string{"nbd://127.0.0.1"}}
 

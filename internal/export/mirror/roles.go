@@ -95,11 +95,11 @@ func (g group) yield() (kept string, _ error) {
 		}
 	}
 	return g.keep(func(r *pairing.Record, m *pairing.Member, version uint32) {
-		r.State, r.Pending, r.Error, r.Refused, m.Shared = pairing.Yielded, pairing.Round{}, "", false, nil
+		clearFailure(r)
+		r.State, r.Pending, r.Lacking, m.Shared, m.Omitted = pairing.Yielded, pairing.Round{}, nil, nil, nil
 		if was != pairing.Doubtful {
 			m.Shown = version
 		}
-
 	})
 }
 
@@ -136,17 +136,13 @@ func (s *Service) Promote(ctx context.Context, volume string, force bool) (api.M
 				return err
 			}
 			return g.commit(func(u *pairing.Update) {
-				u.Record.State, u.Record.Tried, u.Record.Error, u.Record.Refused = pairing.Primary, time.Time{}, "", false
+				clearFailure(&u.Record)
+				u.Record.State, u.Record.Tried = pairing.Primary, time.Time{}
 				if planned {
 					u.Record.Fresh = s.Now()
 				}
 			})
 		})
-		// Some volumes may have the snapshot of a round that the others have not got.
-		r := w.record()
-		if all, _ := w.histories(ctx, r); err == nil {
-			s.prune(ctx, r, all, func(i int, v backend.VolumeInfo) bool { return isRound(i, v) && versionOf(v) > r.Members[i].Shown })
-		}
 		return kept, err
 	})
 	if !planned {

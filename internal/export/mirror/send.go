@@ -12,30 +12,41 @@ import (
 
 // round takes the secondary to the round that is pending, or else to the present. It says whether it was the present.
 // final says that the worker holds the volumes.
-func (w *worker) round(final bool) (present bool, err error) {
-	defer func() { err = failedRound(err) }()
+func (w *worker) round(final bool) (present bool, _ error) {
+	w.storage.armed.Store(true)
+	defer w.storage.armed.Store(false)
+	r, reached := w.record(), false
+	failing := r.Whole() && r.Error != "" && w.Now().Sub(r.Pending.AsOf) > stuckAfter
 	// No snapshot is made while the other site is away.
-	r := w.record()
-	c, err := w.connect(w.ctx, r.Peer)
-	stuck := r.Whole() && r.Error != "" && (err != nil || r.Sent == 0) && w.Now().Sub(r.Pending.AsOf) > stuckAfter
-	if released := w.releaseRounds(stuck); err != nil {
-		return false, err
-	} else if released != nil {
-		c.close()
-		return false, released
-	}
-	t := &transfer{worker: w, lanes: newLanes(c)}
-	defer t.lanes.close()
-	round, present, err := w.nextRound(final)
-	if err != nil {
-		return false, err
-	}
-	if err := t.run(round); errors.Is(err, errDropped) {
+	err := w.atPeer(w.ctx, r.Peer, func(c *caller) (err error) {
+		if !reached {
+			if err := w.releaseRounds(failing && r.Sent == 0); err != nil {
+				return err
+			}
+		}
+		reached = true
+		var round pairing.Round
+		if round, present, err = w.nextRound(final); err != nil {
+			return err
+		}
+		t := &transfer{worker: w, lanes: newLanes(c), round: round}
+		defer t.lanes.close()
+		if err = t.run(); isOfContents(err) {
+			return err
+		}
+		return orCause(c.life, err)
+	})
+	switch {
+	case !reached:
+		_ = w.releaseRounds(failing) // the next attempt repeats it
+	case errors.Is(err, errDropped):
 		return false, nil
-	} else if err != nil {
-		return present, orCause(c.life, err)
+	case isOfContents(err):
+		_ = w.ask(w.ctx, r, stepDiscard, func(h *hello) { h.Error = textOf(err) }) // else the next round does that
+	case err == nil:
+		err = w.releaseRounds(false)
 	}
-	return present, w.releaseRounds(false)
+	return present, failedRound(err)
 }
 
 // stuckAfter is how long a round that makes no progress keeps the only snapshot that its volumes can have.
@@ -59,16 +70,22 @@ func (w *worker) releaseRounds(stuck bool) error {
 	return err
 }
 
-// catchUp sends rounds until the secondary has all that was written before the call.
-func (w *worker) catchUp(final bool) (err error) {
-	for present := false; !present && err == nil; {
-		present, err = w.round(final)
+// catchUp sends rounds until the secondary has all that was written before the call. A round that fails by its contents may
+// be older than their cure, so the first such round is replaced at once.
+func (w *worker) catchUp(final bool) error {
+	for replaced := w.record().DryRun; ; {
+		present, err := w.round(final)
+		if isOfContents(err) && !replaced && w.ctx.Err() == nil {
+			replaced = true
+		} else if present || err != nil {
+			return err
+		}
 	}
-	return err
 }
 
 // nextRound makes the snapshots of a round, unless an interrupted one can go on or nothing has changed.
 func (w *worker) nextRound(final bool) (_ pairing.Round, present bool, _ error) {
+	defer w.storage.call()()
 	r, now := w.record(), w.Now()
 	all, err := w.histories(w.ctx, r)
 	if err != nil || !slices.ContainsFunc(all, func(h history) bool { return h.named(r.Pending.Name).ID == 0 }) {
@@ -115,7 +132,7 @@ func (w *worker) isIdle(r pairing.Record, all []history) bool {
 
 // hello introduces a mirror to the other site.
 func (s *Service) hello(ctx context.Context, r pairing.Record) (h hello, err error) {
-	h = hello{Protocol: protocol, Mirror: r.ID, Every: r.Every}
+	h = hello{Protocol: protocol, Mirror: r.ID, Every: r.Every, Expires: expiryOf(r.Peer)}
 	if h.Store, err = s.Meta.ClusterID(ctx); err != nil || r.Peer.Answered || len(r.Peer.Names) == 0 {
 		return h, err
 	}
@@ -141,14 +158,11 @@ func (s *Service) ask(ctx context.Context, r pairing.Record, step step, add func
 	if err != nil {
 		return err
 	}
-	c, err := s.connect(ctx, r.Peer)
-	if err != nil {
-		return err
-	}
-	defer c.close()
 	add(&h)
-	_, err = c.call(request{Step: step, Hello: h})
-	return err
+	return s.atPeer(ctx, r.Peer, func(c *caller) error {
+		_, err := c.call(request{Step: step, Hello: h})
+		return err
+	})
 }
 
 // release tells the other site that this one has written nothing after its last round.
@@ -162,6 +176,7 @@ func (w *worker) release() error {
 		return failedRound(fmt.Errorf("this site is a secondary now, and keeps trying to tell the other one, where `promote --force` would lose nothing: %w", err))
 	}
 	return w.commit(func(u *pairing.Update) {
-		u.Record.State, u.Record.Error, u.Record.Refused = pairing.Secondary, "", false
+		clearFailure(&u.Record)
+		u.Record.State, u.Record.Lacking = pairing.Secondary, nil
 	})
 }

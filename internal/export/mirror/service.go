@@ -26,8 +26,8 @@ const (
 	// heartbeat is how often a worker renews its record and a link carries a ping. After silence, either counts as dead.
 	heartbeat = 2 * time.Second
 	silence   = 5 * heartbeat
-	// A gateway sends so many first copies at a time, and beside them so many other rounds.
-	maxFirstCopies, maxRounds = 2, 8
+	// retryPause is the time between two attempts of a gateway after a failure.
+	retryPause = 3 * heartbeat
 )
 
 // Options of New. All but Room are needed.
@@ -56,12 +56,16 @@ type Service struct {
 	// intakes has the rounds that arrive here, by mirror and worker, and receiving counts them.
 	intakes   sync.Map
 	receiving atomic.Int32
+	peers     peers
 
-	mu      sync.Mutex // guards all below, which are by the id of the mirror
+	mu      sync.Mutex // guards all below; the maps are by the id of the mirror
 	known   map[string]sighting
 	workers map[string]*worker
-	// sending says of each round that Serve has started whether it is a first copy.
-	sending map[string]bool
+	// started has the mirrors for which Serve runs a round or a check.
+	started map[string]bool
+	checks  map[string]check
+	// stalledAt is when a round has last failed because this gateway got no answer from its chunkservers.
+	stalledAt time.Time
 }
 
 // sighting is a record, and when this gateway has first seen its version or has last failed to work on it.
@@ -69,11 +73,16 @@ type sighting struct {
 	stored
 	at     time.Time
 	failed bool
+	// unrecorded is the error of that attempt, which the record could not take.
+	unrecorded string
+	// expires is expiryOf the record.
+	expires int64
 }
 
 // New returns a service that starts no round until Serve.
 func New(o Options) *Service {
-	s := &Service{Options: o, wake: make(chan struct{}, 1), known: map[string]sighting{}, workers: map[string]*worker{}, sending: map[string]bool{}}
+	s := &Service{Options: o, wake: make(chan struct{}, 1), known: map[string]sighting{}, workers: map[string]*worker{}, started: map[string]bool{}, checks: map[string]check{}}
+	s.peers.all = map[string]*peer{}
 	if o.Gateway.Traits().Layers != nil {
 		s.store, _ = o.Meta.(pairing.Store)
 	}
@@ -98,9 +107,14 @@ func (s *Service) apply(changed []backend.Record) {
 	defer s.mu.Unlock()
 	for _, one := range changed {
 		if r, err := pairing.Decode(one); err == nil {
-			s.known[r.ID] = sighting{stored: stored{r, one.Version}, at: time.Now()}
-		} else if delete(s.known, strings.TrimPrefix(one.Key, pairing.Prefix)); one.Version != 0 {
-			s.Log.Error("a mirror cannot be read", "error", err)
+			s.known[r.ID] = sighting{stored: stored{r, one.Version}, at: time.Now(), expires: expiryOf(r.Peer)}
+		} else {
+			id := strings.TrimPrefix(one.Key, pairing.Prefix)
+			delete(s.known, id)
+			delete(s.checks, id)
+			if one.Version != 0 {
+				s.Log.Error("a mirror cannot be read", "error", err)
+			}
 		}
 	}
 }
@@ -137,41 +151,60 @@ func (s *Service) Serve(ctx context.Context) {
 	}
 }
 
-// startDue starts the rounds that have waited longest, and returns when the next is due.
+// startDue starts the rounds that have waited longest, and the checks, and returns when the next is due.
 func (s *Service) startDue(ctx context.Context, rounds *sync.WaitGroup) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	next, places := waits.Forever, map[bool]int{true: maxFirstCopies, false: maxRounds}
-	for _, first := range s.sending {
-		places[first]--
-	}
+	next, used := waits.Forever, map[string]bool{}
 	for _, r := range slices.SortedFunc(maps.Values(s.known), func(a, b sighting) int { return a.Tried.Compare(b.Tried) }) {
-		_, started := s.sending[r.ID]
-		if wait, first := s.dueIn(r), !r.Whole(); wait > 0 {
+		used[keyOf(r.Peer)] = true
+		if s.started[r.ID] || s.ReadOnly || len(r.Peer.Gateways) == 0 || !slices.Contains([]string{"", s.Host, s.Group}, r.Peer.Host) {
+			continue
+		}
+		wait, kind, run := s.dueIn(r), workRound, s.takeTurn
+		if wait != waits.Forever && time.Since(s.stalledAt) < stallCounts {
+			wait += heartbeat
+		}
+		if checkIn := s.checkDueIn(r); wait > 0 && checkIn < wait {
+			wait, kind, run = checkIn, workCheck, s.check
+		} else if !r.Whole() {
+			kind = workFirstCopy
+		}
+		if wait > 0 {
 			next = min(next, wait)
-		} else if !started && places[first] > 0 {
-			places[first]--
-			s.sending[r.ID] = first
-			rounds.Go(func() { s.takeTurn(ctx, r) })
+		} else if s.peers.take(r.Peer, kind) {
+			s.started[r.ID] = true
+			rounds.Go(func() {
+				run(ctx, r)
+				s.peers.release(r.Peer, kind)
+				s.mu.Lock()
+				defer s.mu.Unlock()
+				delete(s.started, r.ID)
+				s.Wake()
+			})
 		}
 	}
+	s.peers.keep(used)
 	return next
 }
 
 // dueIn goes by the time of day, so that a restart delays no round, but never waits longer than an interval for a wrong clock.
+// The caller holds mu.
 func (s *Service) dueIn(r sighting) time.Duration {
 	seen := time.Since(r.at)
 	switch {
-	case s.ReadOnly, r.State != pairing.Primary && r.State != pairing.Releasing, len(r.Peer.Gateways) == 0, !slices.Contains([]string{"", s.Host, s.Group}, r.Peer.Host):
+	case r.State != pairing.Primary && r.State != pairing.Releasing:
 		return waits.Forever
 	case r.Worker != "":
 		return silence - seen
-	case r.failed, r.Error != "" && r.Gateway == s.Name: // Another gateway may reach the other site, and gets the first try.
-		return 3*heartbeat - seen
-	case r.Error != "":
-		return heartbeat - seen
-	case r.State == pairing.Releasing, r.Pending.Name != "":
-		return 0
+	case r.failed, r.Error != "":
+		pause := heartbeat
+		if r.failed || r.Gateway == s.Name { // Another gateway may reach the other site, and gets the first try.
+			pause = retryPause
+		}
+		return max(max(pause, r.Pause)-seen, retryPause-time.Since(s.peers.get(r.Peer).away))
+	case r.State == pairing.Releasing, r.Pending.Name != "", r.DryRun, s.checkOf(r.Record).lasts():
+		return -seen
 	}
 	return r.Every - max(seen, s.Now().Sub(r.Tried))
 }
@@ -193,11 +226,14 @@ func (s *Service) takeTurn(ctx context.Context, due sighting) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.checks[due.ID] = check{address: addressOf(due.Record), at: time.Now()}
 	if s.known[due.ID].version == due.version {
-		s.known[due.ID] = sighting{due.stored, time.Now(), true}
+		due.at, due.failed, due.unrecorded = time.Now(), true, ""
+		if err != nil && ctx.Err() == nil && !errors.Is(err, errReplaced) {
+			due.unrecorded = textOf(err)
+		}
+		s.known[due.ID] = due
 	}
-	delete(s.sending, due.ID)
-	s.Wake()
 }
 
 // DateSnapshot gives the copy of a snapshot the time of its original.

@@ -41,8 +41,9 @@ func (s *Service) Set(ctx context.Context, to Settings) (m api.Mirror, _ error) 
 	}
 	apply := func(now *stored) error {
 		now.Every, now.BPS, now.Peer = *cmp.Or(to.Every, &now.Every), *cmp.Or(to.BPS, &now.BPS), r.Peer
-		if now.Tried = (time.Time{}); len(to.To) > 0 {
-			now.Error, now.Refused = "", false
+		now.Tried, now.Pause = time.Time{}, 0
+		if len(to.To) > 0 {
+			clearFailure(&now.Record)
 		}
 		return now.Check()
 	}

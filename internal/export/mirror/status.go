@@ -12,7 +12,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/internal/pairing"
 )
@@ -42,18 +41,40 @@ func (s *Service) hasRetired(r pairing.Record) bool {
 	return r.State == pairing.Secondary && s.onlySends()
 }
 
+// failureOf returns why no round of a mirror arrives, or "".
+func (s *Service) failureOf(r pairing.Record) string {
+	switch {
+	case r.State == pairing.Primary && r.Other.Rival && !r.Refused:
+		return rivalText(r)
+	case r.State == pairing.Primary && len(r.Peer.Gateways) == 0:
+		return noPeer
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if seen := s.known[r.ID]; seen.Nonce == r.Nonce && seen.unrecorded != "" {
+		return seen.unrecorded
+	}
+	return r.Error
+}
+
+func isRefused(r pairing.Record) bool {
+	return r.Refused || r.State == pairing.Primary && r.Other.Rival
+}
+
 func (s *Service) describe(r pairing.Record) api.Mirror {
+	failure := s.failureOf(r)
 	m := api.Mirror{
 		Volumes: r.Names(), Role: string(pairing.Secondary), State: "ok", To: r.Peer.Gateways, EverySeconds: int64(r.Every.Seconds()), BPS: r.BPS,
-		Running: r.Worker != "", SentBytes: r.Sent, Error: cmp.Or(stateText[r.State], r.Error),
+		Running: r.Worker != "", SentBytes: r.Sent, Error: cmp.Or(stateText[r.State], failure),
 	}
 	if r.Whole() {
 		m.SyncedAt, m.LagSeconds = timeText(r.AsOf), new(int64(s.lag(r).Seconds()))
 	}
 	if r.State == pairing.Primary {
-		if m.Role = string(r.State); len(m.To) == 0 {
-			m.Error = noPeer
-		}
+		m.Role = string(r.State)
+	}
+	if others := s.weaknesses(r); m.Error == "" && len(others) > 0 {
+		m.Error = others[0].What
 	}
 	switch {
 	case s.hasRetired(r):
@@ -61,12 +82,14 @@ func (s *Service) describe(r pairing.Record) api.Mirror {
 		m.Error = "the other site has the volumes now, and CurveBS takes no rounds: end the mirror at both sites with `volume mirror rm`"
 	case r.State != pairing.Primary && r.State != pairing.Secondary:
 		m.State = string(r.State)
-	case r.Refused:
+	case isRefused(r):
 		m.State = "refused"
 	case s.lag(r) > allowance(r):
 		m.State = "behind"
 	case !r.Whole():
 		m.State = "copying"
+	case failure != "":
+		m.State = "failing"
 	}
 	return m
 }
@@ -109,8 +132,9 @@ func (s *Service) records() []sighting {
 // Find describes a mirror as this gateway has last read it, or returns nil. It does no IO.
 func (s *Service) Find(id string) *api.Mirror {
 	s.mu.Lock()
-	defer s.mu.Unlock()
-	if r, known := s.known[id]; known {
+	r, known := s.known[id]
+	s.mu.Unlock()
+	if known {
 		return new(s.describe(r.Record))
 	}
 	return nil
@@ -120,26 +144,6 @@ func (s *Service) describeAll() []api.Mirror {
 	all := []api.Mirror{}
 	for _, r := range s.records() {
 		all = append(all, s.describe(r.Record))
-	}
-	return all
-}
-
-// Troubles lists the mirrors that are behind, or that wait for a command. It does no IO.
-func (s *Service) Troubles() (all []backend.Trouble) {
-	for _, r := range s.records() {
-		m, subject, names := s.describe(r.Record), problem.Volume.Named(r.Members[0].Name), strings.Join(r.Names(), ", ")
-		switch {
-		case s.hasRetired(r.Record):
-		case r.Refused || r.State == pairing.Doubtful:
-			all = append(all, backend.TroubleOf(problem.New(problem.MirrorStopped, subject, "the mirror of %s has stopped", names).Explained("", m.Error), r.Fresh))
-		case s.lag(r.Record) > allowance(r.Record):
-			what := "its last complete round is older than " + allowance(r.Record).String()
-			if m.SyncedAt == "" {
-				what = "its first copy makes no progress"
-			}
-			do := "look at `curve-nbd volume mirror list` at the primary; if rounds take too long, raise --bps or --every"
-			all = append(all, backend.TroubleOf(problem.New(problem.MirrorBehind, subject, "the mirror of %s is behind: %s", names, what).Explained("", cmp.Or(m.Error, do)), r.Fresh.Add(allowance(r.Record))))
-		}
 	}
 	return all
 }

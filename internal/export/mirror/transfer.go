@@ -5,12 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
+	"sync"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/copier"
 	"github.com/opencurve/curve-nbd/internal/pairing"
+	"github.com/opencurve/curve-nbd/internal/progress"
+	"github.com/opencurve/curve-nbd/volume"
 )
 
 const (
@@ -26,83 +28,115 @@ const (
 type transfer struct {
 	*worker
 	lanes *lanes
+	round pairing.Round
+	// ours has the snapshots of each member, and theirs those that the secondary had at the offer.
+	ours   []history
+	theirs [][]pairing.Snapshot
 }
 
-func (t *transfer) run(round pairing.Round) error {
+func (t *transfer) run() error {
+	if err := t.offer(); err != nil {
+		return err
+	}
+	if t.isGivenUp() {
+		return cmp.Or(t.drop(false), errDropped)
+	}
+	plan, err := t.plan()
+	for i := 0; i < len(plan) && err == nil; i++ {
+		err = t.send(plan[i])
+	}
+	if err = orCause(t.lanes.first.life, err); err != nil {
+		return t.replaceAfter(err)
+	}
+	return t.publish(plan)
+}
+
+// offer learns which snapshots the secondary has.
+func (t *transfer) offer() error {
 	r := t.record()
 	h, err := t.hello(t.ctx, r)
 	if err != nil {
 		return err
 	}
-	ours, err := t.histories(t.ctx, r)
+	t.ours, err = t.histories(t.ctx, r)
 	// The commit proves that this is the history of a primary.
 	if err = cmp.Or(err, t.commit(func(u *pairing.Update) { u.Record.Sent = 0 })); err != nil {
 		return err
 	}
-	h.Round, h.Snapshots = round, identitiesOf(ours)
-	theirs, err := t.lanes.first.call(request{Step: stepOffer, Hello: h})
-	if err != nil || len(theirs.Snapshots) != len(ours) {
+	h.Round, h.Snapshots = t.round, identitiesOf(t.ours)
+	reply, err := t.lanes.first.call(request{Step: stepOffer, Hello: h})
+	if err != nil || len(reply.Snapshots) != len(t.ours) {
 		return cmp.Or(err, errMalformed)
 	}
-	if theirs.Empty && r.Whole() {
-		if err := t.commit(func(u *pairing.Update) { t.beginAnew(&u.Record, round) }); err != nil {
-			return err
-		}
+	t.theirs = reply.Snapshots
+	t.lanes.join = func(ctx context.Context) (*caller, error) { return t.join(ctx, h, reply.Worker) }
+	if reply.Empty && r.Whole() {
+		return t.commit(func(u *pairing.Update) { t.beginAnew(&u.Record) })
 	}
-	if t.isGivenUp(round, ours, theirs.Snapshots) {
-		return t.drop(round, ours, theirs.Snapshots)
-	}
-	t.lanes.join = func(ctx context.Context) (*caller, error) { return t.join(ctx, h, theirs.Worker) }
-	for i := range ours {
-		if err := t.sendMissing(i, ours[i], round.Name, &theirs.Snapshots[i]); err != nil {
-			return err
-		}
-	}
-	if _, err := t.lanes.first.call(request{Step: stepPublish, Age: t.Now().Sub(round.AsOf)}); err != nil {
+	return nil
+}
+
+// publish has the secondary show the round.
+func (t *transfer) publish(sent []parcel) error {
+	if _, err := t.lanes.first.call(request{Step: stepPublish, Age: t.Now().Sub(t.round.AsOf)}); err != nil {
 		return err
 	}
-	err = t.commit(func(u *pairing.Update) {
+	for _, p := range sent {
+		t.theirs[p.member] = append(t.theirs[p.member], pairing.SnapshotOf(p.of))
+	}
+	err := t.commit(func(u *pairing.Update) {
 		r := &u.Record
 		t.noteProgress(r)
-		r.Pending, r.AsOf, r.Fresh = pairing.Round{}, round.AsOf, round.AsOf
-		for i := range r.Members {
-			r.Members[i].Shown, r.Members[i].Shared = versionOf(ours[i].named(round.Name)), ours[i].shared(nil, theirs.Snapshots[i])
+		r.Pending, r.AsOf, r.Fresh, r.Lacking = pairing.Round{}, t.round.AsOf, t.round.AsOf, nil
+		for i, h := range t.ours {
+			m := &r.Members[i]
+			m.Shown, m.Shared = versionOf(h.named(t.round.Name)), h.shared(nil, t.theirs[i])
+			m.Omitted = h.shared(m.Omitted, nil)
+			if len(m.Omitted) > 0 {
+				r.Lacking = append(r.Lacking, h.at(m.Omitted[0]).Name)
+			}
 		}
 	})
 	if err == nil {
-		t.prune(t.ctx, t.record(), ours, isRound)
+		t.prune(t.ctx, t.record(), t.ours, isRound)
 	}
 	return err
 }
 
 // isGivenUp says whether the other site lacks a snapshot of a round that has no data any more.
-func (t *transfer) isGivenUp(round pairing.Round, ours []history, theirs [][]pairing.Snapshot) bool {
-	for i, h := range ours {
-		if v := h.named(round.Name); v.Bookmark && !pairing.SnapshotOf(v).In(theirs[i]) {
+func (t *transfer) isGivenUp() bool {
+	for i, h := range t.ours {
+		if v := h.named(t.round.Name); v.Bookmark && !pairing.SnapshotOf(v).In(t.theirs[i]) {
 			return true
 		}
 	}
 	return false
 }
 
-// drop ends a round that was given up, and removes its bookmarks unless the next round can begin at them.
-func (t *transfer) drop(round pairing.Round, ours []history, theirs [][]pairing.Snapshot) error {
-	if err := t.commit(func(u *pairing.Update) { u.Record.Pending = pairing.Round{} }); err != nil {
+// drop ends a round that will not be complete, and removes its snapshots unless the next round can begin at them. failed says
+// that its contents are the reason, and that the secondary will discard it.
+func (t *transfer) drop(failed bool) error {
+	err := t.commit(func(u *pairing.Update) {
+		u.Record.Pending = pairing.Round{}
+		u.Record.DryRun = u.Record.DryRun || failed
+	})
+	if err != nil {
 		return err
 	}
-	t.prune(t.ctx, t.record(), ours, func(i int, v backend.VolumeInfo) bool {
-		return pairing.SnapshotOf(v).Name == round.Name && !pairing.SnapshotOf(v).In(theirs[i])
+	t.prune(t.ctx, t.record(), t.ours, func(i int, v backend.VolumeInfo) bool {
+		s := pairing.SnapshotOf(v)
+		return s.Name == t.round.Name && (failed || !s.In(t.theirs[i]))
 	})
-	return errDropped
+	return nil
 }
 
 var errDropped = errors.New("the round was given up")
 
 // beginAnew makes a round the first copy.
-func (t *transfer) beginAnew(r *pairing.Record, round pairing.Round) {
-	r.Pending, r.AsOf, r.Fresh = round, time.Time{}, t.Now()
+func (t *transfer) beginAnew(r *pairing.Record) {
+	r.Pending, r.AsOf, r.Fresh = t.round, time.Time{}, t.Now()
 	for i := range r.Members {
-		r.Members[i].Shown = 0
+		r.Members[i].Shown, r.Members[i].Omitted = 0, nil
 	}
 }
 
@@ -112,16 +146,16 @@ func (t *transfer) noteProgress(r *pairing.Record) {
 }
 
 func (s *Service) noteProgress(r *pairing.Record, sent int64) {
-	if r.Sent, r.Error, r.Refused = sent, "", false; !r.Whole() {
+	clearFailure(r)
+	r.Sent = sent
+	if !r.Whole() {
 		r.Fresh = s.Now()
 	}
 }
 
 // join makes a further connection to the gateway that receives the round.
 func (t *transfer) join(ctx context.Context, h hello, worker string) (*caller, error) {
-	p := t.record().Peer
-	p.Gateways = []string{t.lanes.first.gateway}
-	c, err := t.connect(ctx, p)
+	c, err := t.connect(ctx, t.record().Peer, t.lanes.first.gateway)
 	if err != nil {
 		return nil, err
 	}
@@ -131,72 +165,67 @@ func (t *transfer) join(ctx context.Context, h hello, worker string) (*caller, e
 	return c, err
 }
 
-// sendMissing sends the snapshots after the newest one that both sites have, up to that of the round, and adds them to theirs.
-func (t *transfer) sendMissing(member int, ours history, round string, theirs *[]pairing.Snapshot) error {
-	last := slices.Index(ours, ours.named(round))
-	first := last + 1
-	for first > 0 && !pairing.SnapshotOf(ours[first-1]).In(*theirs) {
-		first--
-	}
-	var base backend.VolumeInfo
-	if first > 0 {
-		base = ours[first-1]
-	}
-	for _, next := range ours[first : last+1] {
-		if (next.Bookmark || !pairing.SnapshotOf(next).Travels()) && next != ours[last] {
-			continue
-		} else if err := t.sendSnapshot(member, next, base); err != nil {
-			return fmt.Errorf("send %s: %w", next.Name, err)
+// send sends one snapshot, from where an earlier attempt has come to.
+func (t *transfer) send(p parcel) error {
+	return t.withJob(p, func(job copier.Job) error {
+		begin := request{Step: stepBegin, Member: p.member, Size: p.of.Size, Room: p.room, Partial: pairing.Partial{Of: pairing.SnapshotOf(p.of)}}
+		if p.base.ID != 0 {
+			begin.Partial.Base, job.Zero = pairing.SnapshotOf(p.base), t.lanes.zero
 		}
-		base, *theirs = next, append(*theirs, pairing.SnapshotOf(next))
-	}
-	return nil
+		resume, err := t.lanes.first.call(begin)
+		if err != nil || resume.Next < 0 || resume.Next >= p.of.Size {
+			return cmp.Or(err, errMalformed)
+		}
+		job.From.Next, job.Interval, job.Rate, job.Write = resume.Next, checkpointEvery, t.record().BPS, t.lanes.write
+		job.Commit = func(_ context.Context, c copier.Checkpoint) error { return t.checkpoint(c.Next, p.of.Size) }
+		job.Done = func(int64) { progress.Report(t.ctx, t.lanes.sent.Load(), 0) }
+		_, err = job.Run(t.lanes.first.life)
+		return err
+	})
 }
 
-// sendSnapshot sends what differs from base or, if that is the zero value, all data. Both stay open, so nobody removes them.
-func (t *transfer) sendSnapshot(member int, v, base backend.VolumeInfo) error {
-	ctx := t.lanes.first.life
-	from, err := t.read(ctx, v.Name, v.ID)
+// withJob calls do with a job that reads what a parcel has. Its snapshots stay open meanwhile, so nobody removes them.
+func (t *transfer) withJob(p parcel, do func(copier.Job) error) (err error) {
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("send %s: %w", p.of.Name, err)
+		}
+	}()
+	ctx, opened := t.lanes.first.life, sync.OnceFunc(t.storage.call())
+	defer opened()
+	from, err := t.read(ctx, p.of.Name, p.of.ID)
 	if err != nil {
 		return err
 	}
 	defer from.Release()
-	begin := request{Step: stepBegin, Member: member, Size: v.Size, Partial: pairing.Partial{Of: pairing.SnapshotOf(v)}}
-	job := copier.Job{
-		End: v.Size, Piece: piece, Depth: depth, Interval: checkpointEvery, Rate: t.record().BPS, Read: copier.Buffered(from.Read), Write: t.lanes.write,
-		List: func(ctx context.Context, off, length int64) ([]copier.Extent, error) {
-			return copier.WithoutHoles(from.Extents(ctx, off, length, extentPage, nil))
-		},
-		Commit: func(_ context.Context, c copier.Checkpoint) error { return t.checkpoint(c.Next, v.Size) },
-		Done:   func(int64) { t.progress(t.lanes.sent.Load(), 0) },
-	}
-	if base.ID != 0 && !base.Bookmark {
-		older, err := t.read(ctx, base.Name, base.ID)
+	if p.base.ID != 0 && !p.base.Bookmark {
+		older, err := t.read(ctx, p.base.Name, p.base.ID)
 		if err != nil {
 			return err
 		}
 		defer older.Release()
 	}
-	if base.ID != 0 {
-		since, err := t.Gateway.Baseline(ctx, base.Name)
-		if err != nil {
+	var since *volume.Baseline
+	if p.base.ID != 0 {
+		if since, err = t.Gateway.Baseline(ctx, p.base.Name); err != nil {
 			return err
 		}
-		begin.Partial.Base, job.Zero = pairing.SnapshotOf(base), t.lanes.zero
-		allocated := job.List
-		job.List = func(ctx context.Context, off, length int64) ([]copier.Extent, error) {
-			if off >= base.Size {
-				return allocated(ctx, off, length)
+	}
+	opened()
+	return do(copier.Job{
+		End: p.of.Size, Piece: piece, Depth: depth,
+		Read: copier.Buffered(func(ctx context.Context, data []byte, off int64) error {
+			defer t.storage.call()()
+			return from.Read(ctx, data, off)
+		}),
+		List: func(ctx context.Context, off, length int64) ([]copier.Extent, error) {
+			defer t.storage.call()()
+			if off >= p.base.Size {
+				return copier.WithoutHoles(from.Extents(ctx, off, length, extentPage, nil))
 			}
-			return copier.WithoutHoles(from.Changes(ctx, since, off, base.Size-off, extentPage, nil))
-		}
-	}
-	resume, err := t.lanes.first.call(begin)
-	if job.From.Next = resume.Next; err != nil || resume.Next < 0 || resume.Next >= v.Size {
-		return cmp.Or(err, errMalformed)
-	}
-	_, err = job.Run(ctx)
-	return err
+			return copier.WithoutHoles(from.Changes(ctx, since, off, p.base.Size-off, extentPage, nil))
+		},
+	})
 }
 
 // checkpoint has the secondary store how far a snapshot has arrived, or at its end seal it.

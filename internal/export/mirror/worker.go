@@ -29,6 +29,8 @@ type worker struct {
 
 	mu      waits.Mutex // guards current, and is held during an update
 	current stored
+
+	storage watchdog
 }
 
 // stored is a record with its version.
@@ -81,6 +83,7 @@ func (s *Service) work(ctx context.Context, id string, admit func(*stored) error
 	defer s.enlist(id, w)()
 	w.beating.Go(func() {
 		for await.Sleep(w.ctx, heartbeat) && w.commit(func(*pairing.Update) {}) == nil {
+			w.checkStorage()
 		}
 	})
 	err := do(w)
@@ -93,7 +96,10 @@ func (s *Service) work(ctx context.Context, id string, admit func(*stored) error
 }
 
 // progress tells a command that waits how far the worker is.
-func (w *worker) progress(done, total int64) { progress.Report(w.ctx, done, total) }
+func (w *worker) progress(done, total int64) {
+	w.storage.ended.Add(1)
+	progress.Report(w.ctx, done, total)
+}
 
 // record returns the record as the worker has last stored it. Its slices must not be changed.
 func (w *worker) record() pairing.Record {
@@ -135,10 +141,18 @@ func (w *worker) retire(ctx context.Context, outcome error, failed bool) {
 	defer cancel()
 	if r, err := w.load(ctx, w.current.ID); err == nil && r.Worker == w.current.Worker {
 		if r.Worker = ""; failed {
-			r.Error, r.Refused = textOf(outcome), isRefusal(outcome)
+			r.Error, r.Refused, r.Pause = textOf(outcome), isRefusal(outcome), 0
+			if isOfContents(outcome) {
+				r.Pause = min(max(pauseFactor*w.Now().Sub(r.Tried), retryPause), maxPause)
+			}
 		}
 		_, _ = w.put(ctx, pairing.Update{Record: r.Record, Version: r.version})
 	}
+}
+
+// clearFailure notes that whatever kept the rounds from working is over.
+func clearFailure(r *pairing.Record) {
+	r.Error, r.Refused, r.Pause, r.Other.Rival = "", false, 0, false
 }
 
 func failedRound(err error) error {
