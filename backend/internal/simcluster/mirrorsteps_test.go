@@ -10,12 +10,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	exports "github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/internal/export/mirror"
+	"github.com/opencurve/curve-nbd/internal/pairing"
 )
 
 func (s *mirrorSite) write() {
@@ -161,15 +163,24 @@ func (s *mirrorSite) observe(forced bool) {
 		s.become(&got)
 		return
 	}
-	s.demand(got == *s.head, "the demoted site shows %v, want %v", got, *s.head)
+	name, newest := "", time.Time{}
+	if forced { // A round of the other site may have arrived already.
+		all, err := s.any().Snapshots(s.t.Context(), "a")
+		s.must(err)
+		for _, v := range all {
+			if _, short, _ := backend.SplitSnapshot(v.Name); strings.HasPrefix(short, pairing.KindDiverged) && v.CreatedAt.After(newest) {
+				name, newest = short, v.CreatedAt
+			}
+		}
+		s.demand(got == *s.head || s.status().State != "yielded", "the site that has yielded shows %v, want %v", got, *s.head)
+		got = s.contents("@" + name)
+	}
+	s.demand(got == *s.head, "the demoted site has kept %v, want %v", got, *s.head)
 	if s.become(nil); !forced {
 		s.handedOver = &got
 		s.demand(s.other().contents("") == got, "the other site lacks the last round")
 		return
 	}
-	v, err := s.any().Volume(s.t.Context(), "a")
-	s.must(err)
-	_, name, _ := backend.SplitSnapshot(v.Shown)
 	s.snapshots[name], s.keeps[name] = got, true
 }
 

@@ -81,7 +81,13 @@ func (s *Service) check(ctx context.Context, r sighting) {
 // of a worker alone, since the other site comes again.
 func (s *Service) noteContact(ctx context.Context, r stored, h hello) error {
 	sends := h.Role == pairing.Primary
-	if other := (pairing.Contact{Rival: sends && r.State == pairing.Primary, Expires: h.Expires}); other != r.Other && r.Worker == "" && r.version != 0 {
+	other := pairing.Contact{Rival: sends && r.State == pairing.Primary, Expires: h.Expires}
+	// A primary checks only while its rounds work, so an error of this site is then that of an attempt which nobody repeats.
+	outdated := sends && h.Round.Name == "" && r.State.Receives() && r.Error != ""
+	if (other != r.Other || outdated) && r.Worker == "" && r.version != 0 {
+		if outdated {
+			clearFailure(&r.Record)
+		}
 		r.Other = other
 		_, _ = s.put(ctx, pairing.Update{Record: r.Record, Version: r.version})
 	}

@@ -148,8 +148,11 @@ func isRefusal(err error) bool { return errors.As(err, new(refusal)) }
 // textOf makes an error fit for a record and a terminal.
 func textOf(err error) string { return plain.Name(fmt.Sprintf("%.1000v", err)) }
 
+// answers begins an error of the other site.
+const answers = "the other site answers: "
+
 func (a answer) err() error {
-	err := a.Status.Err("the other site answers: " + textOf(errors.New(a.Error)))
+	err := a.Status.Err(answers + textOf(errors.New(a.Error)))
 	if err != nil && a.Refused {
 		return refusal{err}
 	}

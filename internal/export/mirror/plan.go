@@ -41,8 +41,11 @@ func (e contentsError) Unwrap() error { return e.error }
 
 func isOfContents(err error) bool { return errors.As(err, new(contentsError)) }
 
-func isUnreadable(err error) bool {
-	return errors.Is(err, backend.ErrChecksum) || errors.Is(err, backend.ErrIO)
+// isUnreadable says whether an error is that of a block that this site cannot read. A cluster knows its damaged blocks by
+// their checksums; its IO errors are those of requests that were given up.
+func (t *transfer) isUnreadable(err error) bool {
+	badSector := errors.Is(err, backend.ErrIO) && t.Gateway.Traits().Replicas == nil
+	return t.lanes.first.life.Err() == nil && (errors.Is(err, backend.ErrChecksum) || badSector)
 }
 
 // replaceAfter drops the round if its contents are the cause of an error, and then adds the cure to that.
@@ -51,8 +54,10 @@ func (t *transfer) replaceAfter(err error) error {
 	switch {
 	case errors.Is(err, backend.ErrNoSpace):
 		cure = "free space at the secondary, or trim the volume and remove its new snapshots at the primary"
-	case isUnreadable(err):
-		cure = "overwrite or trim the damaged blocks that `health` names at the primary, or else see `health` at the secondary"
+	case t.isUnreadable(err):
+		cure = "overwrite or trim the damaged blocks that `health` names at the primary"
+	case errors.Is(err, backend.ErrChecksum):
+		cure = "replace the damaged disk of the secondary if this lasts"
 	}
 	if cure == "" || t.drop(true) != nil {
 		return err
@@ -82,7 +87,7 @@ func (t *transfer) plan() (all []parcel, _ error) {
 			}
 			p.of = v
 			bytes, err := t.dryRun(p)
-			if optional && (there >= maxTravelled || isUnreadable(err) && t.lanes.first.life.Err() == nil) {
+			if optional && (there >= maxTravelled || t.isUnreadable(err)) {
 				t.Log.Warn("a mirror omits a snapshot", "snapshot", v.Name, "at_the_secondary", there, "error", err)
 				omitted[i] = append(omitted[i], versionOf(v))
 				continue

@@ -46,7 +46,7 @@ func (s *Service) receive(ctx context.Context, l *link, h hello) error {
 // discard frees what a round has taken that the primary has given up, and notes why that one has failed.
 func (s *Service) discard(ctx context.Context, h hello) error {
 	return s.work(ctx, h.Mirror, func(r *stored) error {
-		r.Error, r.Sent = "the primary reports: "+textOf(errors.New(h.Error)), 0
+		r.Error, r.Sent = textOf(errors.New("the primary has dropped a round: "+strings.ReplaceAll(h.Error, answers, ""))), 0
 		return checkReceives(r.Record)
 	}, func(w *worker) error {
 		w.storage.armed.Store(true)

@@ -16,6 +16,9 @@ const renewWithin = 14 * 24 * time.Hour
 // Troubles lists what is wrong with the mirrors. It does no IO.
 func (s *Service) Troubles() (all []backend.Trouble) {
 	for _, r := range s.records() {
+		if time.Since(r.at) > silence { // A worker that lives renews the record.
+			r.Worker = ""
+		}
 		if !s.hasRetired(r.Record) {
 			all = append(all, s.obstacles(r.Record)...)
 			all = append(all, s.weaknesses(r.Record)...)

@@ -62,6 +62,6 @@ func (w *worker) checkStorage() {
 		w.Service.mu.Lock()
 		w.stalledAt = time.Now()
 		w.Service.mu.Unlock()
-		w.cancel(fmt.Errorf("the chunkservers are %w for the gateway %s since %v: see `cluster status` at its site", backend.ErrUnreachable, w.Name, d.stalled))
+		w.cancel(fmt.Errorf("the storage of the gateway %s is %w, or has stalled for %v: see `health` at that gateway", w.Name, backend.ErrUnreachable, d.stalled))
 	}
 }
