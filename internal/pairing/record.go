@@ -75,6 +75,8 @@ type Record struct {
 	Pause  time.Duration `json:"pause,omitempty"`
 	// Lacking names some of the snapshots of Member.Omitted.
 	Lacking []string `json:"lacking,omitempty"`
+	// WayBack is what the secondary has last told the primary of why its own address does not work, or "".
+	WayBack string `json:"way_back,omitempty"`
 	// Other is what the other site has last said of itself.
 	Other Contact `json:"other,omitzero"`
 	// Worker is a random token of whoever works on the mirror now, at the Gateway.

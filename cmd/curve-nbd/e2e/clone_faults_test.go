@@ -87,6 +87,7 @@ func TestFlattenOutlivesTheOwnerOfItsClone(t *testing.T) {
 	})
 }
 
+// Only a flattened clone is rolled back by a copy.
 func TestFullDiskLeavesNoHalfRollback(t *testing.T) {
 	t.Parallel()
 	small := t.TempDir()
@@ -96,14 +97,15 @@ func TestFullDiskLeavesNoHalfRollback(t *testing.T) {
 	t.Cleanup(func() { _ = syscall.Unmount(small, syscall.MNT_DETACH) })
 	u := &s3User{serve(t, nil, "--data-dir", filepath.Join(small, "data")), s3test.Start(t)}
 	old, newer := firstMiBs(6, 1), firstMiBs(6, 2)
-	u.do("volume create v --size 1G")
-	old.write(u.gateway, "v")
-	u.do("volume snapshot create v@old")
+	u.do("volume create source --size 1G")
+	old.write(u.gateway, "source")
+	u.mustAll("volume clone source v", "volume snapshot create v@old", "volume flatten v")
 	newer.write(u.gateway, "v")
 
 	u.do("volume set v --bps 4K --bps-burst 1M") // so that it stands still after a part
+	before := u.allocated("v")
 	id := u.detach("volume snapshot rollback v@old")
-	u.eventually("nothing is copied", func() bool { return u.allocated("v") > 12<<20+256<<10 })
+	u.eventually("nothing is copied", func() bool { return u.allocated("v") > before+256<<10 })
 	var disk syscall.Statfs_t
 	filler := filepath.Join(small, "filler")
 	must(t, errors.Join(syscall.Statfs(small, &disk), os.WriteFile(filler, make([]byte, int64(disk.Bavail)*disk.Bsize-1<<20), 0o600)))

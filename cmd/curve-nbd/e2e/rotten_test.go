@@ -118,6 +118,7 @@ func TestScrubMendsAChunkThatWasDirtyAtACrash(t *testing.T) {
 
 var _ = tier.Add(TestRollbackToADamagedSnapshotHasAWayOut, tier.Faults)
 
+// Only a flattened clone is rolled back by a copy, which reads the snapshot.
 func TestRollbackToADamagedSnapshotHasAWayOut(t *testing.T) {
 	t.Parallel()
 	files, alone := &fleet{t: t, dir: t.TempDir()}, &fleetServer{name: "data"}
@@ -125,9 +126,9 @@ func TestRollbackToADamagedSnapshotHasAWayOut(t *testing.T) {
 		return serve(t, nil, "--data-dir", files.dataDir(alone), "--nbd-listen", "unix:"+socketDir(t)+"/nbd.sock")
 	}
 	g := start()
-	g.must("volume", "create", "v", "--size", "64M")
+	g.mustAll("volume create source --size 64M", "volume clone source v")
 	g.brieflyOpen("v", func(v marked) { v.write(0, 1) })
-	g.must("volume", "snapshot", "create", "v@old")
+	g.mustAll("volume snapshot create v@old", "volume flatten v")
 	g.brieflyOpen("v", func(v marked) { v.write(0, 2) })
 	g.stop()
 	files.rot(alone, bytes.Repeat([]byte{1}, 4096))

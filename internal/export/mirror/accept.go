@@ -28,14 +28,13 @@ func (s *Service) Accept(ctx context.Context, conn io.ReadWriteCloser, peer nbd.
 	if err == nil {
 		err = s.serve(life, l, first, peer)
 	}
-	l.end(err)
+	l.end(answer{WayBack: s.wayBackError(first.Hello.Mirror)}, err)
 }
 
 // end sends the last answer. It waits until the other site hangs up: to close a connection with unread data would reset it,
 // and the answer could be lost.
-func (l *link) end(err error) {
+func (l *link) end(a answer, err error) {
 	defer time.AfterFunc(silence, func() { _ = l.conn.Close() }).Stop()
-	a := answer{}
 	if err != nil {
 		a = answer{Status: pb.StatusOf(err), Error: fmt.Sprintf("%.1000v", err), Refused: isRefusal(err)}
 	}

@@ -12,7 +12,7 @@ import (
 
 // A secondary does not use its way back until the day that it is needed, and a primary may send only once a day. So each site
 // that has an address asks the other one regularly whether it would be let in, and says what its role is. The check of a
-// primary that fails starts a round, which records the cause. A secondary reports its own.
+// primary that fails starts a round, which records the cause. A secondary reports its own, also to the primary.
 
 const (
 	checkEvery = 30 * time.Second
@@ -65,8 +65,11 @@ func (s *Service) check(ctx context.Context, r sighting) {
 	}
 	limited, cancel := context.WithTimeout(ctx, time.Duration(len(r.Peer.Gateways))*checkTimeout)
 	defer cancel()
-	r.Peer.Answered = true // so that the other site creates nothing
-	err := s.ask(limited, r.Record, stepCheck, func(h *hello) { h.Role = role })
+	reply, err := s.ask(limited, r.Record, stepCheck, func(h *hello) { h.Role, h.Volumes = role, nil })
+	if err == nil && role == pairing.Primary && reply.wayBack() != r.WayBack {
+		r.WayBack = reply.wayBack()
+		_, _ = s.put(ctx, pairing.Update{Record: r.Record, Version: r.version}) // the next check repeats it
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
@@ -75,6 +78,17 @@ func (s *Service) check(ctx context.Context, r sighting) {
 		c.since = last.since
 	}
 	s.checks[r.ID] = c
+}
+
+// wayBackError says why the address of a secondary does not work, or returns "".
+func (s *Service) wayBackError(id string) string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r := s.known[id]
+	if c := s.checkOf(r.Record); r.State.Receives() && c.lasts() {
+		return textOf(c.err)
+	}
+	return ""
 }
 
 // noteContact stores what the other site says of itself, and tells it if this one would take no round. It leaves the record

@@ -202,10 +202,13 @@ func TestFaultsShowBetweenRounds(t *testing.T) {
 			s.silence.Store(true)
 			time.Sleep(90 * time.Second)
 			s.expect(problem.MirrorFailing, "unreachable")
-			s.other.expect("", "")
+			if s == b {
+				a.expect(problem.MirrorFailing, "the way back")
+			}
 			s.silence.Store(false)
 			time.Sleep(time.Minute)
-			s.expect("", "")
+			a.expect("", "")
+			b.expect("", "")
 		}
 	})
 }

@@ -132,6 +132,8 @@ type answer struct {
 	Next      int64                `json:"next,omitempty"`
 	// Empty says that the secondary has no complete round, as when it replaces one that was lost.
 	Empty bool `json:"empty,omitempty"`
+	// WayBack is in the last answer of a connection. It says why the secondary could not send, if it has an address.
+	WayBack string `json:"way_back,omitempty"`
 }
 
 // refusal is an error that lasts until somebody runs a command.
@@ -147,6 +149,8 @@ func isRefusal(err error) bool { return errors.As(err, new(refusal)) }
 
 // textOf makes an error fit for a record and a terminal.
 func textOf(err error) string { return plain.Name(fmt.Sprintf("%.1000v", err)) }
+
+func (a answer) wayBack() string { return textOf(errors.New(a.WayBack)) }
 
 // answers begins an error of the other site.
 const answers = "the other site answers: "

@@ -137,7 +137,7 @@ func (s *Service) Promote(ctx context.Context, volume string, force bool) (api.M
 			}
 			return g.commit(func(u *pairing.Update) {
 				clearFailure(&u.Record)
-				u.Record.State, u.Record.Tried = pairing.Primary, time.Time{}
+				u.Record.State, u.Record.Tried, u.Record.WayBack = pairing.Primary, time.Time{}, ""
 				if planned {
 					u.Record.Fresh = s.Now()
 				}

@@ -42,7 +42,7 @@ func (w *worker) round(final bool) (present bool, _ error) {
 	case errors.Is(err, errDropped):
 		return false, nil
 	case isOfContents(err):
-		_ = w.ask(w.ctx, r, stepDiscard, func(h *hello) { h.Error = textOf(err) }) // else the next round does that
+		_, _ = w.ask(w.ctx, r, stepDiscard, func(h *hello) { h.Error = textOf(err) }) // else the next round does that
 	case err == nil:
 		err = w.releaseRounds(false)
 	}
@@ -153,16 +153,17 @@ func (s *Service) hello(ctx context.Context, r pairing.Record) (h hello, err err
 }
 
 // ask makes a connection for a single request.
-func (s *Service) ask(ctx context.Context, r pairing.Record, step step, add func(*hello)) error {
+func (s *Service) ask(ctx context.Context, r pairing.Record, step step, add func(*hello)) (reply answer, _ error) {
 	h, err := s.hello(ctx, r)
 	if err != nil {
-		return err
+		return reply, err
 	}
 	add(&h)
-	return s.atPeer(ctx, r.Peer, func(c *caller) error {
-		_, err := c.call(request{Step: step, Hello: h})
+	err = s.atPeer(ctx, r.Peer, func(c *caller) (err error) {
+		reply, err = c.call(request{Step: step, Hello: h})
 		return err
 	})
+	return reply, err
 }
 
 // release tells the other site that this one has written nothing after its last round.
@@ -170,7 +171,7 @@ func (w *worker) release() error {
 	r := w.record()
 	all, err := w.histories(w.ctx, r)
 	if err == nil {
-		err = w.ask(w.ctx, r, stepRelease, func(h *hello) { h.Round.Name = pairing.SnapshotOf(all[0].at(r.Members[0].Shown)).Name })
+		_, err = w.ask(w.ctx, r, stepRelease, func(h *hello) { h.Round.Name = pairing.SnapshotOf(all[0].at(r.Members[0].Shown)).Name })
 	}
 	if err != nil {
 		return failedRound(fmt.Errorf("this site is a secondary now, and keeps trying to tell the other one, where `promote --force` would lose nothing: %w", err))

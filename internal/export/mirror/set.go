@@ -58,7 +58,11 @@ func (s *Service) Set(ctx context.Context, to Settings) (m api.Mirror, _ error) 
 	}
 	return s.command(ctx, to.Volumes[0], apply, func(w *worker) (string, error) {
 		// The volumes should be there when the command returns. If this fails, the first round makes them or reports why.
-		if r := w.record(); r.State == pairing.Primary && len(to.To) > 0 && w.ask(w.ctx, r, stepCreate, func(*hello) {}) == nil {
+		r := w.record()
+		if r.State != pairing.Primary || len(to.To) == 0 {
+			return "", nil
+		}
+		if _, err := w.ask(w.ctx, r, stepCreate, func(*hello) {}); err == nil {
 			return "", w.commit(func(u *pairing.Update) { u.Record.Peer.Answered = true })
 		}
 		return "", nil
@@ -104,7 +108,7 @@ func (s *Service) probe(ctx context.Context, r pairing.Record) error {
 	}
 	for _, gateway := range r.Peer.Gateways {
 		r.Peer.Gateways = []string{gateway}
-		if err := s.ask(ctx, r, stepCheck, func(h *hello) { h.Room = room }); err != nil {
+		if _, err := s.ask(ctx, r, stepCheck, func(h *hello) { h.Room = room }); err != nil {
 			return err
 		}
 	}

@@ -78,15 +78,17 @@ func (t *transfer) offer() error {
 
 // publish has the secondary show the round.
 func (t *transfer) publish(sent []parcel) error {
-	if _, err := t.lanes.first.call(request{Step: stepPublish, Age: t.Now().Sub(t.round.AsOf)}); err != nil {
+	reply, err := t.lanes.first.call(request{Step: stepPublish, Age: t.Now().Sub(t.round.AsOf)})
+	if err != nil {
 		return err
 	}
 	for _, p := range sent {
 		t.theirs[p.member] = append(t.theirs[p.member], pairing.SnapshotOf(p.of))
 	}
-	err := t.commit(func(u *pairing.Update) {
+	err = t.commit(func(u *pairing.Update) {
 		r := &u.Record
 		t.noteProgress(r)
+		r.WayBack = reply.wayBack()
 		r.Pending, r.AsOf, r.Fresh, r.Lacking = pairing.Round{}, t.round.AsOf, t.round.AsOf, nil
 		for i, h := range t.ours {
 			m := &r.Members[i]

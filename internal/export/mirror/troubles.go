@@ -56,10 +56,14 @@ func (s *Service) obstacles(r pairing.Record) []backend.Trouble {
 // weaknesses has the problems that a mirror can have while its rounds arrive.
 func (s *Service) weaknesses(r pairing.Record) (all []backend.Trouble) {
 	s.mu.Lock()
-	wayBack, expires := s.checkOf(r), s.known[r.ID].expiryFor(r.Peer)
+	expires := s.known[r.ID].expiryFor(r.Peer)
 	s.mu.Unlock()
-	if r.State.Receives() && wayBack.lasts() {
-		all = append(all, troubleOf(r, problem.MirrorFailing, wayBack.since, textOf(wayBack.err), "the way back of the mirror of %s does not work"))
+	wayBack := s.wayBackError(r.ID)
+	if r.State == pairing.Primary && r.WayBack != "" {
+		wayBack = "the secondary reports: " + r.WayBack
+	}
+	if wayBack != "" {
+		all = append(all, troubleOf(r, problem.MirrorFailing, time.Time{}, wayBack, "the way back of the mirror of %s does not work"))
 	}
 	if len(r.Lacking) > 0 {
 		all = append(all, troubleOf(r, problem.MirrorFailing, time.Time{}, "they are damaged, or it has too many: remove them here, and run `curve-nbd volume mirror sync`",
