@@ -177,7 +177,7 @@ func (l *layers) anyFile(v view) bool {
 	return false
 }
 
-// flushLayers makes all layers durable.
+// flushLayers makes all layers durable, and also the removal of those that the stack has forgotten.
 func (l *layers) flushLayers(v view) error {
 	for _, version := range v.layers {
 		if c, _ := l.index.lookup(layerID(v.chunk.ID, version)); c != nil {
@@ -186,7 +186,7 @@ func (l *layers) flushLayers(v view) error {
 			}
 		}
 	}
-	return nil
+	return l.cache.syncRemovals([]backend.ChunkRef{v.chunk})
 }
 
 // changeLayer changes one layer. op.Chunk refers to it, and below has those below it.

@@ -229,3 +229,27 @@ func TestDataWithTheChecksumOfZerosIsData(t *testing.T) {
 	r.write(block, want[:8])
 	r.wantContent(0, slices.Concat(want, want))
 }
+
+// A trim of a whole chunk removes its only layer, and a merge then forgets that layer before the removal is durable.
+func TestForcedTrimOfALayerThatWasJustRemovedIsDurable(t *testing.T) {
+	r := newRig(t, crashfs.Options{})
+	versions := map[backend.VolumeID]chunkstore.Versions{1: {Head: 2, Snapshots: []uint32{1}}}
+	must(t, r.store.SetVersions(t.Context(), versions))
+	r.write(0, content(1, block))
+	must(t, r.store.FlushVolume(1))
+	versions[1] = chunkstore.Versions{Head: 2}
+	must(t, r.store.SetVersions(t.Context(), versions))
+	must(t, testkit.Do(r.store, &backend.Op{Kind: backend.OpTrim, Volume: 1, Chunk: testChunk, Len: testChunk.Size}))
+	must(t, r.store.Merge(t.Context(), 1, testChunk))
+	must(t, testkit.Do(r.store, &backend.Op{Kind: backend.OpTrim, Flags: backend.FlagFUA, Volume: 1, Chunk: testChunk, Len: block}))
+	for seed := range uint64(16) {
+		s, err := chunkstore.Open(r.fs.Crash(seed), storeDir, smallOptions())
+		must(t, err)
+		must(t, s.SetVersions(t.Context(), versions))
+		got := (&rig{store: s}).show(t, 1, block)
+		must(t, s.Close())
+		if !bytes.Equal(got, make([]byte, block)) {
+			t.Fatalf("seed %d: the trimmed block is back", seed)
+		}
+	}
+}
