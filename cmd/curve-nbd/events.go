@@ -26,7 +26,7 @@ event is one line, also with -o json.
    curve-nbd events "snapshot rm"
    curve-nbd events --volume pg-data --follow`,
 		Flags: resultFlags(
-			&cli.StringFlag{Name: "volume", Usage: "show only the events of the volume `NAME`"},
+			&cli.StringFlag{Name: "volume", Usage: "show only the events of the volume that has the `NAME`, or had it last"},
 			&cli.IntFlag{Name: "limit", Usage: "show the newest `N` events; 0 for all", Value: 50},
 			&cli.BoolFlag{Name: "follow", Aliases: []string{"f"}, Usage: "go on to show new events"},
 		),

@@ -19,7 +19,7 @@ func takeoverEvent(volume, from, to string) events.Event {
 // purgeEvent says that the time of a volume in the recycle bin is over.
 func purgeEvent(v backend.VolumeInfo) events.Event {
 	detail := fmt.Sprintf("expired, id %d, removed at %s", uint64(v.ID), v.RecycledAt.UTC().Format(time.RFC3339))
-	return events.Event{Source: events.System, Who: "recycle bin", Action: "volume purge", Subject: v.Name, Detail: detail}
+	return events.Event{Source: events.System, Who: "recycle bin", Action: events.VolumePurged, Subject: v.Name, Detail: detail, VolumeID: v.ID}
 }
 
 // mirroredEvent says that another site has created the secondary of a mirror.

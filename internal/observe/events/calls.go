@@ -29,8 +29,8 @@ type Call struct {
 // GatewayCalls are the changes on a control socket, by method.
 var GatewayCalls = map[string]Call{
 	"CreateVolume": {"volume create", "name", nil}, "ResizeVolume": {"volume resize", "name", nil},
-	"SetQos": {"volume set", "name", nil}, "RenameVolume": {"volume rename", "name", nil},
-	"RemoveVolume": {"volume rm", "name", nil}, "RecoverVolume": {"volume recover", "id_or_name", nil},
+	"SetQos": {"volume set", "name", nil}, "RenameVolume": {volumeRenamed, "name", nil},
+	"RemoveVolume": {VolumeRemoved, "name", nil}, "RecoverVolume": {volumeRecovered, "id_or_name", nil},
 	"CloneVolume": {"volume clone", "name", nil}, "CloneUnchanged": {"volume clone", "name", nil}, "StartFlatten": {"volume flatten", "name", nil},
 	"AllowClient": {"volume allow", "volume", nil}, "DisallowClient": {"volume disallow", "volume", nil},
 	"LendSnapshot":      {"volume export or copy", "name", nil},
@@ -89,7 +89,9 @@ func (w *Writer) Audit(calls map[string]Call, caller func(context.Context) (who,
 			if f := m.Descriptor().Fields().ByName(call.Subject); f != nil {
 				subjects = texts(m, f)
 			}
-			if v, ok := reply.(*pb.Volume); ok && call.Subject == "id_or_name" {
+			v, _ := reply.(*pb.Volume)
+			e.VolumeID = backend.VolumeID(v.GetId())
+			if call.Action == volumeRecovered { // The request may have only an ID.
 				subjects = []string{string(v.GetName())}
 			}
 			for _, e.Subject = range subjects {

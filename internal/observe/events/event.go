@@ -6,10 +6,10 @@
 package events
 
 import (
-	"path"
 	"strings"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
@@ -49,6 +49,9 @@ type Event struct {
 	// Problem is the kind of the problem that has begun or ended. The Detail begins with it too, because a server of
 	// release 3 drops this field when it stores further events.
 	Problem problem.Kind `json:"problem,omitempty"`
+	// VolumeID is set if a command has returned the volume that it has changed, and for a purge. A server of an earlier
+	// release drops it.
+	VolumeID backend.VolumeID `json:"volume_id,omitempty"`
 }
 
 // bounded escapes and shortens the texts, so that a page always fits into a record.
@@ -68,33 +71,21 @@ func (e Event) bounded() Event {
 type Filter struct {
 	// After leaves out the events up to this ID, unless the log ends before it, as after a restore of the metadata.
 	After uint64
-	// Text must occur in an event, in any case and with any name of a command. Volume must be its subject, its source or its result.
-	Text, Volume string
+	// Before, unless it is 0, leaves out the events from this ID on.
+	Before uint64
+	// Text must occur in an event, in any case and with any name of a command.
+	Text string
+	// Volume chooses the events of the volume that has this name or had it last, also those under its other names.
+	Volume string
 	// Limit keeps only the newest events.
 	Limit int
 }
 
-func (e *Event) concerns(volume string) bool {
-	names := func(text string) bool {
-		rest, ok := strings.CutPrefix(strings.TrimPrefix(text, "/"), strings.TrimPrefix(volume, "/"))
-		return ok && (rest == "" || strings.ContainsAny(rest[:1], "@ ,"))
-	}
-	for _, label := range []string{"new name ", "source ", "unit "} {
-		if _, rest, ok := strings.Cut(e.Detail, label); ok && names(rest) {
-			return true
-		}
-	}
-	return names(e.Subject) || e.Action == "backup rm" && path.Dir(e.Subject) == volume || strings.HasSuffix(e.Subject, " as "+volume)
-}
-
-func (f Filter) matches(e *Event) bool {
-	if f.Volume != "" && !e.concerns(f.Volume) {
-		return false
-	}
-	if f.Text == "" {
+func (e *Event) contains(text string) bool {
+	if text == "" {
 		return true
 	}
-	text, line := strings.ToLower(f.Text), strings.ToLower(strings.Join([]string{e.Who, e.From, e.Action, e.Subject, e.Detail}, " "))
+	text, line := strings.ToLower(text), strings.ToLower(strings.Join([]string{e.Who, e.From, e.Action, e.Subject, e.Detail}, " "))
 	return strings.Contains(line, text) || strings.Contains(withFirstNames(line), withFirstNames(text))
 }
 

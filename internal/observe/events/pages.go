@@ -142,12 +142,16 @@ func (l Log) Find(f Filter) []Event {
 	if len(l) > 0 && l[len(l)-1].ID < f.After {
 		f.After = 0
 	}
+	var volume *lineage
+	if f.Volume != "" {
+		volume = l.lineageOf(f.Volume)
+	}
 	found := []Event{}
 	for _, e := range slices.Backward(l) {
 		if e.ID <= f.After || f.Limit > 0 && len(found) == f.Limit {
 			break
 		}
-		if f.matches(e) {
+		if (f.Before == 0 || e.ID < f.Before) && (volume == nil || volume.has(e)) && e.contains(f.Text) {
 			found = append(found, *e)
 		}
 	}
