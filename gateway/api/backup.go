@@ -66,6 +66,7 @@ type Pruned struct {
 // Schedule makes snapshots of a volume, or backups if it has a target.
 type Schedule struct {
 	Volume       string `json:"volume"`
+	VolumeID     uint64 `json:"volume_id"`
 	Target       string `json:"target"`
 	EverySeconds int64  `json:"every_seconds"`
 	KeepLast     int    `json:"keep_last"`

@@ -151,7 +151,7 @@ func (s *backupService) ListSchedules(ctx context.Context, req *controlpb.Schedu
 	list := []api.Schedule{}
 	for _, one := range all {
 		list = append(list, api.Schedule{
-			Volume: one.Volume, Target: one.Target, EverySeconds: int64(one.Every / time.Second),
+			Volume: one.Volume, VolumeID: uint64(one.VolumeID), Target: one.Target, EverySeconds: int64(one.Every / time.Second),
 			KeepLast: one.Keep.Last, KeepDaily: one.Keep.Daily, KeepWeekly: one.Keep.Weekly,
 			NextAt: one.Next.UTC().Format(time.RFC3339), Task: one.Task, Error: cmp.Or(one.Error, errorOf[one.Task]),
 		})

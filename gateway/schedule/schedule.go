@@ -27,8 +27,9 @@ const (
 
 // Schedule is for one volume. A volume can have one for snapshots, and one for each backup target.
 type Schedule struct {
-	// Volume is the present name; the schedule goes by the id.
-	Volume string `json:"-"`
+	// Volume is the present name; the schedule goes by VolumeID, which Set ignores.
+	Volume   string           `json:"-"`
+	VolumeID backend.VolumeID `json:"-"`
 	// Target is the name of a backup target, "" for snapshots.
 	Target string        `json:"target,omitempty"`
 	Every  time.Duration `json:"every"`
@@ -146,7 +147,7 @@ func (s *Scheduler) List(ctx context.Context) (list []Schedule, err error) {
 	volumes, err := s.opts.Meta.Volumes(ctx, "")
 	for _, v := range volumes {
 		for _, one := range of[v.ID] {
-			one.Volume = v.Name
+			one.Volume, one.VolumeID = v.Name, v.ID
 			list = append(list, one)
 		}
 	}
@@ -164,7 +165,7 @@ func (s *Scheduler) ListVolume(ctx context.Context, volume string) (list []Sched
 	}
 	all, err := s.records(ctx, of.key())
 	for _, r := range all {
-		r.Volume = of.Volume
+		r.Volume, r.VolumeID = of.Volume, of.ID
 		list = append(list, r.Schedule)
 	}
 	return list, err

@@ -55,7 +55,7 @@ func run(ctx context.Context) error {
 	for i := 0; i < 10_000 && err == nil; i++ {
 		_, err = gw.CreateVolume(ctx, backend.VolumeSpec{Name: fmt.Sprint("v", i), Size: 1 << 30})
 	}
-	for _, view := range []string{"overview", "volumes?sort=-queue", "volumes?search=7341", "events?search=failover", "history", "df", "iostat"} {
+	for _, view := range []string{"overview", "volumes?sort=-queue", "volumes?search=7341", "events?search=failover", "history", "df", "iostat", "volumes?unprotected", "directories", "events?volume=vm-7341"} {
 		var took []time.Duration
 		for i := 0; i < 20 && err == nil; i++ {
 			began := time.Now()
@@ -95,7 +95,7 @@ func measure(ctx context.Context, socket string, viewers int) (iops float64, err
 		watching.Go(func() error {
 			await.Sleep(ctx, time.Duration(i)*100*time.Millisecond)
 			for range await.NowAndTicks(ctx, time.Second) {
-				views := [][]string{{"volumes?sort=-queue"}, {"events?limit=5", "events?search=failover", fmt.Sprint("history?after=", time.Now().Unix()-3)}}
+				views := [][]string{{"volumes?sort=-queue"}, {"events?limit=5", "mirrors?limit=5", "volumes?unprotected&limit=1", "events?search=failover", fmt.Sprint("history?after=", time.Now().Unix()-3)}}
 				for _, view := range append(views[i%2], "overview") {
 					if err := get(view); err != nil {
 						return err

@@ -15,6 +15,12 @@ type Attachments struct {
 	Unseen string `json:"unseen"`
 }
 
+// Clients is the view "clients". Unseen is that of Attachments.
+type Clients struct {
+	List[Attachment]
+	Unseen string `json:"unseen"`
+}
+
 // Attachment is one use of a volume or a snapshot.
 type Attachment struct {
 	Volume  string `json:"volume"`
@@ -31,6 +37,19 @@ func (m *Monitor) attachments(ctx context.Context, volume string) (found Attachm
 		return err
 	})
 	return found, err
+}
+
+// clients is attachments from a cache, and counts the readers of a volume's snapshots as its clients.
+func (m *Monitor) clients(ctx context.Context, q query) (Clients, error) {
+	all := m.attached.latest(ctx, q.fresh)
+	var chosen []Attachment
+	for _, a := range all.value.Clients {
+		if volume, _, _ := backend.SplitSnapshot(a.Volume); q.chooses(volume) {
+			chosen = append(chosen, a)
+		}
+	}
+	list, err := listOf(chosen, q, all)
+	return Clients{list, all.value.Unseen}, err
 }
 
 func (m *Monitor) listAttachments(ctx context.Context, volume string) (Attachments, error) {

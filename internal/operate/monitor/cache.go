@@ -43,6 +43,14 @@ type loaded[T any] struct {
 	err   error
 }
 
+// staleSeconds is the age of a value that could not be renewed, and else 0.
+func (l loaded[T]) staleSeconds() int64 {
+	if l.err == nil || l.at.IsZero() {
+		return 0
+	}
+	return max(1, secondsSince(l.at))
+}
+
 var errLoading = fmt.Errorf("the metadata are %w, or slow: try again", backend.ErrUnreachable)
 
 // get returns soon, with an older value if need be.

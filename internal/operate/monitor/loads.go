@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/internal/observe/health"
 	"github.com/opencurve/curve-nbd/internal/observe/rates"
@@ -16,6 +17,8 @@ import (
 type loads struct {
 	IOStat
 	byVolume map[string]NamedLoad
+	// clients counts the connections to each volume and to its snapshots.
+	clients map[string]int
 	// others are the reports of the other gateways.
 	others []*pb.LoadReport
 }
@@ -23,18 +26,22 @@ type loads struct {
 func (m *Monitor) loadLoads(ctx context.Context) (loads, error) {
 	reports, partial := m.Rates.Loads(ctx)
 	slices.SortFunc(reports, func(a, b *pb.LoadReport) int { return slices.Compare(a.Owner, b.Owner) })
-	l := loads{IOStat: IOStat{At: timeText(time.Now()), Partial: partial, Gateways: []NamedLoad{}}, byVolume: map[string]NamedLoad{}}
+	l := loads{IOStat: IOStat{At: timeText(time.Now()), Partial: partial, Gateways: []NamedLoad{}}, byVolume: map[string]NamedLoad{}, clients: map[string]int{}}
 	var total *pb.Load
 	sums := map[string]*pb.Load{} // several gateways may read a volume
 	for _, r := range reports {
-		g := NamedLoad{Name: string(r.Host), Load: loadOf(r.Total)}
+		g := NamedLoad{Name: string(r.Host), Owner: string(r.Owner), Load: loadOf(r.Total)}
 		stalls := health.StalledVolumes(r)
 		for _, v := range r.Volumes {
 			name := string(v.Name)
 			known := l.byVolume[name]
 			sums[name] = rates.Sum(sums[name], v.Load)
 			stalled := slices.Contains(stalls, name)
-			l.byVolume[name] = NamedLoad{name, loadOf(sums[name]), known.Clients + int(v.Clients), known.Throttled || v.Throttled, known.Stalled || stalled}
+			l.byVolume[name] = NamedLoad{
+				Name: name, Load: loadOf(sums[name]), Clients: known.Clients + int(v.Clients), Throttled: known.Throttled || v.Throttled, Stalled: known.Stalled || stalled,
+			}
+			volume, _, _ := backend.SplitSnapshot(name)
+			l.clients[volume] += int(v.Clients)
 			g.Clients += int(v.Clients)
 		}
 		if total, l.Gateways = rates.Sum(total, r.Total), append(l.Gateways, g); string(r.Owner) != m.Rates.Owner {
@@ -54,7 +61,11 @@ func loadOf(l *pb.Load) Load {
 }
 
 func (m *Monitor) history(ctx context.Context, q query) []Sample {
-	h := m.Rates.History(ctx, &pb.LoadHistoryRequest{Volume: []byte(q.volume), After: int64(q.after)})
+	after := int64(q.after)
+	if v := m.catalog.peek().value.find(q.volume); v != nil { // Rates go by name, and earlier ones are of another volume.
+		after = max(after, v.CreatedAt.Unix())
+	}
+	h := m.Rates.History(ctx, &pb.LoadHistoryRequest{Volume: []byte(q.volume), After: after})
 	samples := make([]Sample, len(h.Loads))
 	for i, l := range h.Loads {
 		samples[i] = Sample{h.First + int64(i), loadOf(l)}

@@ -23,7 +23,9 @@ type Load struct {
 
 // NamedLoad is the load of a volume, or of a gateway with its host name.
 type NamedLoad struct {
-	Name      string `json:"name"`
+	Name string `json:"name"`
+	// Owner is the name of a gateway in a cluster. It tells those of one machine apart.
+	Owner     string `json:"owner,omitempty"`
 	Load      `yaml:",inline"`
 	Clients   int  `json:"clients"`
 	Throttled bool `json:"throttled"`
@@ -87,8 +89,11 @@ type Overview struct {
 	// StaleSeconds is the age of the figures that could not be renewed, 0 if all are current.
 	StaleSeconds int64 `json:"stale_seconds"`
 	// Backend is directory, memory, cluster or curvebs.
-	Backend string      `json:"backend"`
-	Host    string      `json:"host"`
+	Backend string `json:"backend"`
+	Host    string `json:"host"`
+	// Owner is the gateway's name in a cluster, and Control the address at which commands reach it.
+	Owner   string      `json:"owner"`
+	Control string      `json:"control"`
 	Version string      `json:"version"`
 	Volumes int         `json:"volumes"`
 	Total   Load        `json:"total"`
@@ -105,6 +110,53 @@ type Volume struct {
 	Stalled      bool   `json:"stalled"`
 	Snapshots    int    `json:"snapshots"`
 	LastBackupAt string `json:"last_backup_at"`
+	// AllocatedAgeSeconds says how long ago AllocatedBytes was measured.
+	AllocatedAgeSeconds *int64 `json:"allocated_age_seconds,omitempty"`
+	// Schedules is nil if they are not known.
+	Schedules []api.Schedule `json:"schedules"`
+}
+
+// List is a part of a long list. Total counts all items that match.
+type List[T any] struct {
+	Total int `json:"total"`
+	Items []T `json:"items"`
+	// StaleSeconds is the age of a list that could not be renewed, and else 0.
+	StaleSeconds int64 `json:"stale_seconds"`
+}
+
+// Recycled is an item of the view "recycled".
+type Recycled struct {
+	api.Volume
+	// RemovedBy is "" if no event says it.
+	RemovedBy string `json:"removed_by"`
+	// NameTaken says that another volume has the name, so that a recovery needs a new one.
+	NameTaken bool `json:"name_taken"`
+}
+
+// Directory is an item of the view "directories": sums over the volumes in and below a directory.
+type Directory struct {
+	Name           string  `json:"name"`
+	Volumes        int     `json:"volumes"`
+	Snapshots      int     `json:"snapshots"`
+	SizeBytes      int64   `json:"size_bytes"`
+	IOPS           float32 `json:"iops"`
+	BytesPerSecond float32 `json:"bytes_per_second"`
+	// AllocatedBytes covers only the Measured volumes. The oldest of their figures is AllocatedAgeSeconds old.
+	Measured            int   `json:"measured"`
+	AllocatedBytes      int64 `json:"allocated_bytes"`
+	AllocatedAgeSeconds int64 `json:"allocated_age_seconds"`
+	// Unprotected counts the volumes with neither a schedule nor a mirror. It is nil if the schedules are not known.
+	Unprotected *int `json:"unprotected"`
+}
+
+// TargetBackups is an element of the view "backups": the backups of a volume in one target, the newest first.
+type TargetBackups struct {
+	Target string       `json:"target"`
+	Total  int          `json:"total"`
+	Items  []api.Backup `json:"items"`
+	// ListedAt is "" until the target has answered. Error is that of a later attempt.
+	ListedAt string `json:"listed_at"`
+	Error    string `json:"error"`
 }
 
 // VolumePage is the view "volumes". Total counts all volumes that match.

@@ -8,8 +8,12 @@ import (
 	"context"
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
+
+	lru "github.com/hashicorp/golang-lru/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/identity"
@@ -65,13 +69,20 @@ type Monitor struct {
 	usage    *cache[histories]
 	tasks    *cache[[]Task]
 	events   *cache[events.Log]
-	sizes    sizes
-	promise  promise
+	attached *cache[Attachments]
+	recycled *cache[[]backend.VolumeInfo]
+
+	schedules     *cache[schedulesByVolume]
+	backupTargets *cache[[]api.BackupTarget]
+	listings      listings
+
+	sizes   sizes
+	promise promise
 }
 
 // New starts a Monitor, which runs until Close.
 func New(o Options) *Monitor {
-	m := &Monitor{Options: o, sizes: sizes{wanted: make(chan string, maxPage), known: map[string]size{}}}
+	m := &Monitor{Options: o, sizes: sizes{wanted: make(chan *backend.VolumeInfo, queueOfShown), known: map[backend.VolumeID]size{}}}
 	m.life, m.end = context.WithCancel(context.Background())
 	m.status, m.glances = newCache(m, time.Second, m.loadStatus), newCache(m, time.Second, m.loadGlance)
 	m.ledger = newCache(m, time.Second, fromMeta(m, health.NewLedgerReader(o.Store.Meta).Read))
@@ -79,9 +90,15 @@ func New(o Options) *Monitor {
 	m.loads, m.tasks = newCache(m, minRest, m.loadLoads), newCache(m, 5*time.Second, m.taskLoader())
 	m.catalog, m.usage = newCache(m, 30*time.Second, fromMeta(m, m.loadCatalog)), newCache(m, time.Minute, fromMeta(m, m.loadUsage))
 	m.events = newCache(m, time.Second, fromMeta(m, events.NewReader(o.Store.Meta).Read))
+	m.attached = newCache(m, 5*time.Second, func(ctx context.Context) (Attachments, error) { return m.attachments(ctx, "") })
+	m.recycled = newCache(m, 30*time.Second, fromMeta(m, m.loadRecycled))
+	m.schedules = newCache(m, 30*time.Second, fromMeta(m, m.loadSchedules))
+	m.backupTargets = newCache(m, 5*time.Second, fromMeta(m, m.loadBackupTargets))
+	m.listings.list = m.listBackups
+	m.listings.caches, _ = lru.New[listingKey, *cache[[]api.Backup]](maxListings) // fails for a size of 0
 	m.spawn(func(ctx context.Context) { o.Rates.Run(ctx, o.Gateway, m.reportedProblems) })
 	m.spawn(m.journalProblems)
-	m.spawn(func(ctx context.Context) { m.sizes.measure(ctx, o.Gateway.Usage) })
+	m.spawn(func(ctx context.Context) { m.sizes.measure(ctx, m.usageOf) })
 	m.spawn(m.recordUsage)
 	if o.Store.Local != nil {
 		m.spawn(m.watchDamage)
@@ -133,7 +150,7 @@ func (m *Monitor) View(ctx context.Context, name string, values url.Values) (any
 	case "cluster":
 		return m.clusterStatus(ctx, q)
 	case "gateways":
-		return m.gateways.answer(ctx, q.fresh)
+		return m.gatewayList(ctx, q)
 	case "tasks":
 		return m.tasks.answer(ctx, q.fresh)
 	case "iostat":
@@ -149,23 +166,40 @@ func (m *Monitor) View(ctx context.Context, name string, values url.Values) (any
 		return m.volumes(ctx, q)
 	case "attachments":
 		return m.attachments(ctx, q.volume)
+	case "clients":
+		return m.clients(ctx, q)
+	case "directories":
+		return m.directories(ctx, q)
+	case "recycled":
+		return m.recycledVolumes(ctx, q)
+	case "mirrors":
+		return m.mirrors(ctx, q)
+	case "schedules":
+		return m.scheduleList(ctx, q)
+	case "backup-targets":
+		return m.backupTargets.answer(ctx, q.fresh)
+	case "backups":
+		return m.backups(ctx, q)
 	case "snapshots":
 		c, err := m.catalog.answer(ctx, q.fresh)
 		return api.VolumesOf(c.snapshots[q.volume]), err
 	case "events":
 		log, err := m.events.answer(ctx, q.fresh)
-		return log.Find(events.Filter{After: uint64(q.after), Text: q.search, Volume: q.volume, Limit: q.limit}), err
+		return log.Find(events.Filter{After: uint64(q.after), Before: uint64(q.before), Text: q.search, Volume: q.volume, Limit: q.limit}), err
 	}
-	return nil, fmt.Errorf("%w: no view %.40q: use overview, status, health, cluster, gateways, tasks, iostat, history, df, volumes, attachments, snapshots or events", backend.ErrNotFound, name)
+	return nil, fmt.Errorf("%w: no view %.40q: use overview, status, health, cluster, gateways, tasks, iostat, history, df, volumes, attachments, "+
+		"clients, directories, recycled, mirrors, schedules, backup-targets, backups, snapshots or events", backend.ErrNotFound, name)
 }
 
 // query has the parameters of all views.
 type query struct {
 	search, volume, sort string
 	pool                 string
-	after, offset, limit int
-	fresh, cluster       bool
-	stallAfter           time.Duration
+	// directory is "" or ends in a slash.
+	directory                    string
+	after, before, offset, limit int
+	fresh, cluster, unprotected  bool
+	stallAfter                   time.Duration
 }
 
 const (
@@ -174,8 +208,11 @@ const (
 )
 
 func parseQuery(values url.Values) (q query, err error) {
-	q = query{search: values.Get("search"), volume: values.Get("volume"), sort: values.Get("sort"), fresh: values.Has("fresh"), limit: defaultLimit}
-	q.pool = backend.PoolKey(values.Get("pool"))
+	q = query{search: strings.TrimSpace(values.Get("search")), volume: values.Get("volume"), sort: values.Get("sort"), fresh: values.Has("fresh"), limit: defaultLimit}
+	q.pool, q.unprotected = backend.PoolKey(values.Get("pool")), values.Has("unprotected")
+	if directory := strings.Trim(values.Get("directory"), "/"); directory != "" {
+		q.directory = directory + "/"
+	}
 	if q.cluster, q.stallAfter = values.Has("cluster"), health.StallAfter; values.Has("stall_after") {
 		if q.stallAfter, err = time.ParseDuration(values.Get("stall_after")); err != nil {
 			return q, fmt.Errorf("%w: stall_after %.40q: give a duration such as 30s", backend.ErrInvalid, values.Get("stall_after"))
@@ -184,7 +221,7 @@ func parseQuery(values url.Values) (q query, err error) {
 	if max(len(q.search), len(q.volume)) > maxParameter {
 		return q, fmt.Errorf("%w: give at most %d bytes for search and volume", backend.ErrInvalid, maxParameter)
 	}
-	for name, into := range map[string]*int{"after": &q.after, "offset": &q.offset, "limit": &q.limit} {
+	for name, into := range map[string]*int{"after": &q.after, "before": &q.before, "offset": &q.offset, "limit": &q.limit} {
 		if text := values.Get(name); text != "" {
 			if *into, err = strconv.Atoi(text); err != nil || *into < 0 {
 				return q, fmt.Errorf("%w: %s %.40q: give a whole number, 0 or more", backend.ErrInvalid, name, text)
@@ -221,18 +258,42 @@ func (m *Monitor) loadCluster(ctx context.Context) (topology.Status, error) {
 	return status, status.Err
 }
 
+// unknown is the state of a server about which no MDS can be asked.
+const unknown = "unknown"
+
 // clusterStatus does not let the last status pass for the present one.
 func (m *Monitor) clusterStatus(ctx context.Context, q query) (topology.Status, error) {
 	status, err := m.cluster.answer(ctx, q.fresh)
 	if last := m.cluster.peek(); last.err != nil {
 		p := topology.NoMDS(last.err).From(last.at)
-		p.Means = "the servers are shown as they were then"
+		p.Means = "the states of the servers are unknown, and their figures are shown as they were then"
 		status = health.Evidence{Cluster: status, Ledger: m.ledger.peek().value}.Status(time.Now())
+		for i := range status.MDS {
+			status.MDS[i].State, status.MDS[i].Leader = unknown, false
+		}
+		for i := range status.Chunkservers {
+			status.Chunkservers[i].State = unknown
+		}
 		status.SetProblems([]problem.Problem{p})
 		return status, err
 	}
 	e := health.Evidence{Cluster: status, Gateways: m.gateways.latest(ctx, q.fresh).value, Ledger: m.ledger.latest(ctx, q.fresh).value}
 	return e.Status(time.Now()), err
+}
+
+// gatewayList does not let a gateway pass for online that only was so in the last list.
+func (m *Monitor) gatewayList(ctx context.Context, q query) ([]roster.Gateway, error) {
+	list, err := m.gateways.answer(ctx, q.fresh)
+	if m.gateways.peek().err == nil {
+		return list, err
+	}
+	list = slices.Clone(list)
+	for i, g := range list {
+		if g.State == roster.Online && g.Owner != m.Rates.Owner {
+			list[i].State = unknown
+		}
+	}
+	return list, err
 }
 
 func (m *Monitor) loadGateways(ctx context.Context) ([]roster.Gateway, error) {

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/internal/observe/health"
@@ -25,8 +24,8 @@ func (m *Monitor) overview(ctx context.Context) Overview {
 	f := m.find(ctx, query{stallAfter: health.StallAfter})
 	asking.Wait()
 	o := Overview{
-		Backend: m.backend(), Host: m.Rates.Host, Version: m.Version, Volumes: len(volumes.value.volumes), Total: f.load.Total,
-		Busiest: []NamedLoad{}, Problems: f.problems, Warnings: []string{},
+		Backend: m.backend(), Host: m.Rates.Host, Owner: m.Rates.Owner, Control: m.Control, Version: m.Version,
+		Volumes: len(volumes.value.volumes), Total: f.load.Total, Busiest: []NamedLoad{}, Problems: f.problems, Warnings: []string{},
 		Space: m.space(f.cluster.value, volumes.value.promised, usage),
 	}
 	for _, v := range f.load.Volumes[:min(len(f.load.Volumes), maxBusiest)] {
@@ -39,9 +38,7 @@ func (m *Monitor) overview(ctx context.Context) Overview {
 		o.Warnings = append(o.Warnings, "rates cover only this gateway, because no MDS collects them: it has just started, or needs an upgrade")
 	}
 	o.Warnings = append(o.Warnings, fillingWarning(o.Space)...)
-	o.noteAge(f.own.at, f.own.err)
-	o.noteAge(volumes.at, volumes.err)
-	o.noteAge(f.cluster.at, f.cluster.err)
+	o.StaleSeconds = max(f.own.staleSeconds(), volumes.staleSeconds(), f.cluster.staleSeconds())
 	if volumes.err != nil && len(o.Problems) == 0 {
 		o.Problems = append(o.Problems, m.staleProblem(volumes.err))
 	}
@@ -59,13 +56,6 @@ func (m *Monitor) backend() string {
 		return "directory"
 	}
 	return "memory"
-}
-
-// noteAge notes the age of figures that could not be renewed.
-func (o *Overview) noteAge(at time.Time, err error) {
-	if err != nil && !at.IsZero() {
-		o.StaleSeconds = max(o.StaleSeconds, 1, int64(time.Since(at).Seconds()))
-	}
 }
 
 // summarize derives State, Severity and Summary from the Problems.

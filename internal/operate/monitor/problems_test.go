@@ -81,6 +81,9 @@ func TestLastViewOfAClusterDoesNotPassForThePresentOne(t *testing.T) {
 		if testkit.ExpectProblem(t, only(s.Problems), problem.NoMDS, "cluster"); s.Chunkservers[0].Host != "n1" {
 			t.Errorf("the servers are %+v", s.Chunkservers)
 		}
+		if s.MDS[0].State != unknown || s.MDS[0].Leader || s.Chunkservers[0].State != unknown {
+			t.Errorf("the servers pass for running: %+v, %+v", s.MDS, s.Chunkservers)
+		}
 
 		r.meta.away.Store(true) // now the gateway notices it too
 		if o := r.wantSummary(problem.Outage, "Outage: the MDS is away."); o.StaleSeconds < 120 {

@@ -68,12 +68,15 @@ func (m *Monitor) promised(ctx context.Context, pool string) (s Space, err error
 type sizesByPool map[string]int64
 
 func (sums sizesByPool) add(pool string, size int64) {
-	sums[pool] += min(size, math.MaxInt64-sums[pool])
+	sums[pool] = saturatedSum(sums[pool], size)
 }
+
+// saturatedSum adds two sizes, and stops at the largest number.
+func saturatedSum(a, b int64) int64 { return a + min(b, math.MaxInt64-a) }
 
 func (sums sizesByPool) total() (all int64) {
 	for _, sum := range sums {
-		all += min(sum, math.MaxInt64-all)
+		all = saturatedSum(all, sum)
 	}
 	return all
 }

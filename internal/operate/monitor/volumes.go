@@ -11,15 +11,10 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/records"
 	"github.com/opencurve/curve-nbd/gateway/api"
 )
 
-const (
-	maxPage = 1000
-	// backupPrefix and a volume's ID are the key of a record with the time of its last backup, in RFC 3339.
-	backupPrefix = "monitor/backup/"
-)
+const maxPage = 1000
 
 // catalog has all volumes, by name.
 type catalog struct {
@@ -56,51 +51,28 @@ func (m *Monitor) loadCatalog(ctx context.Context) (c catalog, err error) {
 	return c, err
 }
 
-func backupKey(id backend.VolumeID) string { return fmt.Sprint(backupPrefix, uint64(id)) }
-
-// NoteBackup records a finished backup, unless its volume has a newer one.
-func (m *Monitor) NoteBackup(ctx context.Context, b api.Backup) error {
-	v, err := m.Gateway.Volume(ctx, b.Volume)
-	if err == nil {
-		_, err = records.Update(ctx, m.Store.Meta, backupKey(v.ID), func(old backend.Record) ([]byte, error) {
-			return []byte(max(string(old.Data), b.TakenAt)), nil
-		})
+// find returns nil if no volume has the name.
+func (c catalog) find(name string) *backend.VolumeInfo {
+	i, found := slices.BinarySearchFunc(c.volumes, name, func(v backend.VolumeInfo, name string) int { return cmp.Compare(v.Name, name) })
+	if !found {
+		return nil
 	}
-	return err
-}
-
-// forgetBackups deletes the records of volumes that were purged.
-func (m *Monitor) forgetBackups(ctx context.Context) error {
-	stored, err := m.Store.Meta.Records(ctx, backupPrefix)
-	if len(stored) == 0 {
-		return err
-	}
-	live, err := m.Gateway.Volumes(ctx, "")
-	recycled, binErr := m.Gateway.Recycled(ctx)
-	needed := map[string]bool{}
-	for _, v := range append(live, recycled...) {
-		needed[backupKey(v.ID)] = true
-	}
-	for err = cmp.Or(err, binErr); err == nil && len(stored) > 0; stored = stored[1:] {
-		if !needed[stored[0].Key] {
-			err = m.Store.Meta.DeleteRecord(ctx, stored[0].Key, stored[0].Version)
-		}
-	}
-	return err
+	return &c.volumes[i]
 }
 
 // sortKey returns the value by which a column sorts. Equal volumes sort by name.
-func (m *Monitor) sortKey(column string, c catalog, load map[string]NamedLoad) (func(*backend.VolumeInfo) float64, error) {
+func (m *Monitor) sortKey(column string, c catalog, loads loads) (func(*backend.VolumeInfo) float64, error) {
 	type info = *backend.VolumeInfo
+	load := loads.byVolume
 	keys := map[string]func(info) float64{
 		"name":       func(info) float64 { return 0 },
 		"size":       func(v info) float64 { return float64(v.Size) },
-		"used":       func(v info) float64 { return float64(*cmp.Or(m.sizes.of(v.Name), new(int64))) },
+		"used":       func(v info) float64 { return float64(m.sizes.of(v, queueOfHidden).bytes) },
 		"iops":       func(v info) float64 { return float64(load[v.Name].ReadIOPS + load[v.Name].WriteIOPS) },
 		"throughput": func(v info) float64 { return float64(load[v.Name].ReadBytes + load[v.Name].WriteBytes) },
 		"p99":        func(v info) float64 { return float64(load[v.Name].P99) },
 		"queue":      func(v info) float64 { return float64(load[v.Name].Queue) },
-		"clients":    func(v info) float64 { return float64(load[v.Name].Clients) },
+		"clients":    func(v info) float64 { return float64(loads.clients[v.Name]) },
 		"snapshots":  func(v info) float64 { return float64(len(c.snapshots[v.Name])) },
 		"backup":     func(v info) float64 { return float64(c.backups[v.ID].Unix()) },
 	}
@@ -112,39 +84,45 @@ func (m *Monitor) sortKey(column string, c catalog, load map[string]NamedLoad) (
 
 func (m *Monitor) volumes(ctx context.Context, q query) (VolumePage, error) {
 	c, err := m.catalog.answer(ctx, q.fresh)
-	load, search := m.loads.get().value.byVolume, strings.ToLower(q.search)
+	loads, schedules := m.loads.get().value, m.schedules.latest(ctx, q.fresh)
 	column, descending := strings.CutPrefix(cmp.Or(q.sort, "name"), "-")
-	key, keyErr := m.sortKey(column, c, load)
+	key, keyErr := m.sortKey(column, c, loads)
+	if q.unprotected && schedules.at.IsZero() {
+		err = cmp.Or(err, schedules.err)
+	}
 	if err = cmp.Or(keyErr, err); err != nil {
 		return VolumePage{}, err
 	}
 	type row struct {
-		key   float64
-		index int
+		key  float64
+		info *backend.VolumeInfo
 	}
 	rows, sign := make([]row, 0, len(c.volumes)), 1.0
 	if descending {
 		sign = -1
 	}
 	for i := range c.volumes {
-		if v := &c.volumes[i]; (q.volume == "" || q.volume == v.Name) && (search == "" || strings.Contains(strings.ToLower(v.Name), search)) {
-			rows = append(rows, row{sign * key(v), i})
+		if v := &c.volumes[i]; q.chooses(v.Name) && !(q.unprotected && schedules.value.protects(v)) {
+			rows = append(rows, row{sign * key(v), v})
 		}
 	}
-	if slices.SortStableFunc(rows, func(a, b row) int { return cmp.Compare(a.key, b.key) }); q.sort == "-name" {
+	slices.SortStableFunc(rows, func(a, b row) int { return cmp.Compare(a.key, b.key) })
+	if q.sort == "-name" {
 		slices.Reverse(rows)
 	}
 	page := VolumePage{Total: len(rows), Volumes: []Volume{}}
-	rows = rows[min(q.offset, len(rows)):]
-	for _, r := range rows[:min(len(rows), cmp.Or(q.limit, maxPage), maxPage)] {
-		info := c.volumes[r.index]
-		l := load[info.Name]
-		v := Volume{Volume: api.VolumeOf(info), Load: l.Load, Clients: l.Clients, Throttled: l.Throttled, Stalled: l.Stalled, Snapshots: len(c.snapshots[info.Name])}
-		if v.AllocatedBytes = m.sizes.of(info.Name); !c.backups[info.ID].IsZero() {
-			v.LastBackupAt = timeText(c.backups[info.ID])
+	for _, r := range pageOf(rows, q) {
+		info, l := r.info, loads.byVolume[r.info.Name]
+		v := Volume{Volume: api.VolumeOf(*info), Load: l.Load, Clients: loads.clients[info.Name], Throttled: l.Throttled, Stalled: l.Stalled, Snapshots: len(c.snapshots[info.Name])}
+		v.Mirror = m.mirrorOf(info)
+		if used := m.sizes.of(info, queueOfShown); used.measured {
+			v.AllocatedBytes, v.AllocatedAgeSeconds = &used.bytes, new(secondsSince(used.at))
 		}
-		if m.Mirror != nil {
-			v.Mirror = m.Mirror(info.Mirror)
+		if last := c.backups[info.ID]; !last.IsZero() {
+			v.LastBackupAt = timeText(last)
+		}
+		if !schedules.at.IsZero() {
+			v.Schedules = append([]api.Schedule{}, schedules.value[info.ID]...)
 		}
 		page.Volumes = append(page.Volumes, v)
 	}

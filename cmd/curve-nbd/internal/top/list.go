@@ -44,15 +44,22 @@ const (
 // Loads lists volumes or gateways.
 func Loads(kind string, loads []monitor.NamedLoad) List {
 	l := List{titles: []string{kind, "queue", "limit", "r/s", "w/s", "read/s", "write/s", "p99-ms", "clients"}}
+	uses := map[string]int{}
 	for _, v := range loads {
-		limit := word("")
+		uses[v.Name]++
+	}
+	for _, v := range loads {
+		name, limit := v.Name, word("")
+		if uses[name] > 1 { // Gateways of one machine have the same host name.
+			name = cmp.Or(v.Owner, name)
+		}
 		if v.Stalled {
 			limit = cell{"stalled", 2}
 		} else if v.Throttled {
 			limit = cell{"throttled", 1}
 		}
 		l.rows = append(l.rows, []cell{
-			word(v.Name), number(v.Queue, 1), limit, number(v.ReadIOPS, 0), number(v.WriteIOPS, 0),
+			word(name), number(v.Queue, 1), limit, number(v.ReadIOPS, 0), number(v.WriteIOPS, 0),
 			size(int64(v.ReadBytes)), size(int64(v.WriteBytes)), number(v.P99*1000, 2), number(v.Clients, 0),
 		})
 	}
