@@ -1,6 +1,6 @@
 // The charts of the last 15 minutes.
 import { element, section } from "./dom.js";
-import { count, duration, rate, time } from "./format.js";
+import { clock, count, duration, rate } from "./format.js";
 
 const height = 170;
 const kinds = [
@@ -20,7 +20,7 @@ export class Charts {
   constructor(parent) {
     this.plots = kinds.map((kind) => {
       const holder = element("div", { role: "img", "aria-label": `${kind.title} over time` });
-      parent.append(section(kind.title, holder));
+      parent.append(section([kind.title, element("small", {}, "time in UTC")], holder));
       const plot = new uPlot(this.options(kind), [[], [], []], holder);
       new ResizeObserver(() => requestAnimationFrame(() => plot.setSize({ width: holder.clientWidth || 300, height }))).observe(holder);
       return plot;
@@ -30,7 +30,6 @@ export class Charts {
   /** @param {typeof kinds[0]} kind */
   options(kind) {
     const axis = { stroke: color("soft"), grid: { stroke: color("line"), width: 1 }, ticks: { show: false } };
-    const clock = (/** @type {number} */ at) => time(at * 1000).slice(-8);
     const lines = Object.keys(kind.series).map((label, i) => ({
       label, stroke: color(i ? "second" : "first"), width: 1.5, points: { show: false }, value: (_, v) => (v == null ? "–" : kind.format(v)),
     }));
@@ -42,7 +41,7 @@ export class Charts {
         y: { range: (_, __, most) => [0, Math.max(most * 1.15, kind.least)] },
       },
       axes: [
-        { ...axis, size: 28, space: 80, values: (_, all) => all.map(clock) },
+        { ...axis, size: 28, space: 80, values: (plot, all) => all.map((at) => (plot.data[0].length > 0 ? clock(at * 1000) : "")) },
         { ...axis, ...steps, size: 72, values: (_, all) => all.map((v) => (v ? kind.format(v) : "0")) },
       ],
       series: [{}, ...lines],
@@ -68,9 +67,11 @@ export class Charts {
   /** @type {(samples: Record<string, number>[], failovers: Charts["failovers"]) => void} */
   show(samples, failovers) {
     this.failovers = failovers;
+    // A point without values after the last sample before a gap makes uPlot end the line there.
+    const points = samples.flatMap((s, i) => (samples[i + 1]?.at > s.at + 1 ? [s, { at: s.at + 1 }] : [s]));
     this.plots.forEach((plot, i) => {
-      plot.setData(["at", ...Object.values(kinds[i].series)].map((key) => samples.map((s) => s[key])));
-      if (plot.cursor.idx == null && samples.length > 0) plot.setLegend({ idx: samples.length - 1 });
+      plot.setData(["at", ...Object.values(kinds[i].series)].map((key) => points.map((p) => p[key] ?? null)));
+      if (plot.cursor.idx == null) plot.setLegend({ idx: points.length > 0 ? points.length - 1 : null });
     });
   }
 }

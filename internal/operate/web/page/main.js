@@ -1,30 +1,41 @@
 // Shows the view that the address names, and renews it every second while the page is visible.
+import { get } from "./api.js";
 import { Charts } from "./charts.js";
-import { update } from "./dom.js";
+import { controlSetting, copy } from "./commands.js";
+import { soft, update } from "./dom.js";
 import { duration, time } from "./format.js";
-import { views } from "./views.js";
+import { backups } from "./views/backups.js";
+import { directories } from "./views/directories.js";
+import { events } from "./views/events.js";
+import { machines } from "./views/machines.js";
+import { overview } from "./views/overview.js";
+import { protection } from "./views/protection.js";
+import { recycled } from "./views/recycled.js";
+import { tasks } from "./views/tasks.js";
+import { volume } from "./views/volume.js";
+import { volumes } from "./views/volumes.js";
+
+const views = new Map(Object.entries({ overview, volumes, volume, directories, protection, backups, recycled, machines, tasks, events }));
+const searchable = ["volumes", "directories", "protection", "backups", "recycled", "events"];
 
 const part = Object.fromEntries([...document.querySelectorAll("[id]")].map((e) => [e.id, e]));
 const charts = new Charts(part.charts);
-let past = { key: "", samples: [] }, round = 0, timer = 0, heard = 0, shown = "";
+let past = { key: "", samples: [] }, round = 0, timer = 0;
 
-/** @type {import("./views.js").Get} */
-async function get(name, query = {}) {
-  const answer = await fetch(`api/v1/${name}?${new URLSearchParams(query)}`, { signal: AbortSignal.timeout(5000) });
-  if (answer.ok) return answer.json();
-  throw new Error(answer.status === 403 ? await answer.text() : (await answer.json()).error);
-}
+/** The address whose content is on the page, and when that was loaded. It is null while there is none.
+ * @type {ReturnType<typeof route> & {at: number} | null} */
+let shown = null;
 
-/** @returns {{name: string, query: Record<string, string>}} */
+/** @returns {{address: string, name: string, query: Record<string, string>}} */
 function route() {
   const [name, query] = location.hash.slice(1).split("?");
-  return { name: views.has(name) ? name : "overview", query: Object.fromEntries(new URLSearchParams(query)) };
+  return { address: location.hash, name: views.has(name) ? name : "overview", query: Object.fromEntries(new URLSearchParams(query)) };
 }
 
 /** Loads the samples that are new. Without an MDS they cover one gateway, so the two kinds are never joined.
- * @type {(volume: string, stale: boolean, isCurrent: () => boolean) => Promise<void>} */
-async function renewCharts(volume, stale, isCurrent) {
-  const key = `${stale} ${volume}`, known = past.key === key ? past.samples : [];
+ * @type {(charted: import("./parts.js").Charted, stale: boolean, isCurrent: () => boolean) => Promise<void>} */
+async function renewCharts({ volume, id }, stale, isCurrent) {
+  const key = `${stale} ${id} ${volume}`, known = past.key === key ? past.samples : [];
   const [added, log] = await Promise.all([get("history", { volume, after: known.at(-1)?.at ?? 0 }), get("events", { search: "failover" }).catch(() => [])]);
   if (!isCurrent()) return;
   past = { key, samples: [...known, ...added].filter((s, _, all) => s.at > all.at(-1).at - 900) };
@@ -38,32 +49,58 @@ function showState(state, sentence) {
   document.title = `curve-nbd: ${state}`;
 }
 
-/** @type {(name: string, content: Awaited<ReturnType<import("./views.js").View>>) => void} */
-function showContent(name, content) {
-  update(part.above, content.above);
-  update(part.below, content.below);
-  part.charts.hidden = content.chartsOf === undefined;
-  document.body.dataset.view = shown = name;
+/** @type {(o: any) => void} */
+function showGateway(o) {
+  showState(o.severity || o.state, o.summary);
+  update(part.about, [
+    soft(`Gateway on ${o.host}, version ${o.version}`),
+    soft("Run the commands on that machine. If they do not find this gateway: ", controlSetting(o.control)),
+  ]);
+}
+
+/** @type {(at: ReturnType<typeof route>, content: Awaited<ReturnType<import("./parts.js").View>>) => void} */
+function showContent(at, content) {
+  const holdRows = shown?.address === at.address;
+  update(part.above, content.above, holdRows);
+  update(part.below, content.below, holdRows);
+  part.charts.hidden = !content.charted;
+  part.content.className = "";
+  document.body.dataset.view = at.name;
+  shown = { ...at, at: Date.now() };
+}
+
+function clearContent() {
+  showContent(route(), { above: [] });
+  charts.show([], []);
+  shown = null;
+}
+
+/** Greys out what is on the page, or removes it if it belongs to another address. Returns the notice.
+ * @type {(error: Error) => string} */
+function showFailure(error) {
+  if (shown?.address !== location.hash) clearContent();
+  part.content.className = "old";
+  return `${error.message}. ${shown ? `The figures are from ${time(shown.at)}, and the` : "The"} page keeps trying.`;
 }
 
 async function renew() {
   clearTimeout(timer);
   if (document.hidden) return;
-  const own = ++round, isCurrent = () => own === round, { name, query } = route();
-  let overview, notice = "";
+  const own = ++round, isCurrent = () => own === round, at = route();
+  let o, notice = "";
   try {
-    overview = await get("overview");
-    heard = Date.now();
-    showState(overview.severity || overview.state, overview.summary);
-    update(part.about, `Gateway on ${overview.host}, version ${overview.version}`);
-    if (overview.stale_seconds) notice = `The metadata do not answer. Volumes, machines and capacity are ${duration(overview.stale_seconds)} old, and rates may cover only this gateway.`;
-    const content = await views.get(name)(get, query, overview);
-    if (isCurrent()) showContent(name, content);
-    if (content.chartsOf !== undefined) await renewCharts(content.chartsOf, overview.stale_seconds > 0, isCurrent);
+    o = await get("overview");
+    if (!isCurrent()) return;
+    showGateway(o);
+    if (o.stale_seconds) notice = `The metadata do not answer. Volumes, machines and capacity are ${duration(o.stale_seconds)} old, and rates may cover only this gateway.`;
+    const content = await views.get(at.name)(at.query, o);
+    if (!isCurrent()) return;
+    showContent(at, content);
+    if (content.charted) await renewCharts(content.charted, o.stale_seconds > 0, isCurrent);
   } catch (error) {
-    if (!overview) showState("outage", "The gateway does not answer, or refuses this viewer.");
-    if (isCurrent() && shown !== name) showContent(name, { above: [] });
-    notice = overview ? error.message : `${error.message}. The figures are from ${time(heard)}, and the page keeps trying.`;
+    if (!isCurrent()) return;
+    if (!o) showState("outage", "The gateway does not answer, or refuses this viewer.");
+    notice = showFailure(error);
   }
   if (!isCurrent()) return;
   part.notice.hidden = notice === "";
@@ -74,15 +111,24 @@ async function renew() {
 function navigate() {
   const { name, query } = route();
   for (const a of document.querySelectorAll("nav a")) a.setAttribute("aria-current", String(a.hash.startsWith(`#${name}`)));
-  part.search.hidden = name !== "volumes" && name !== "events";
+  part.search.hidden = !searchable.includes(name);
   part.search.value = query.search ?? "";
+  // Another page or order of the same list stays until the answer is there, so that its links keep the focus.
+  if (shown?.name !== name || shown.query.volume !== query.volume) clearContent();
   renew();
 }
 
 part.search.addEventListener("input", () => {
   const { name, query } = route();
-  history.replaceState(null, "", `#${name}?${new URLSearchParams({ ...query, offset: "0", search: part.search.value })}`);
+  const filters = Object.entries(query).filter(([parameter]) => !/offset$|^before$/.test(parameter));
+  history.replaceState(null, "", `#${name}?${new URLSearchParams({ ...Object.fromEntries(filters), search: part.search.value })}`);
   renew();
+});
+addEventListener("click", async ({ target }) => {
+  if (target.matches(".pager a")) target.closest("section").scrollIntoView();
+  if (!target.matches(".command button")) return;
+  update(part.copied, (await copy(target)) ? "Copied" : "The command is selected: press Ctrl-C");
+  part.copied.animate({ opacity: [1, 1, 0] }, 2000);
 });
 addEventListener("keyup", (event) => event.key === "/" && part.search.focus());
 addEventListener("hashchange", navigate);
