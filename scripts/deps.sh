@@ -64,7 +64,7 @@ needs_qemu=( # the guests of QEMU and libvirt, beside what test needs
   virsh:libvirt-clients
   libvirtd:libvirt-daemon
 )
-needs_monitoring=(prometheus:prometheus promtool:prometheus chromium:chromium tmux:tmux) # alerts, the page and top
+needs_monitoring=(prometheus:prometheus promtool:prometheus chromium:chromium nginx:nginx tmux:tmux) # alerts, the page and top
 needs_clients=( # scripts/clients.sh, beside what test needs
   qemu-storage-daemon:qemu-system-common
 )

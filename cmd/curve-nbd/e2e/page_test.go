@@ -3,99 +3,44 @@
 package e2e
 
 import (
-	"context"
 	"fmt"
 	"math"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/chromedp"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/internal/poll"
 )
 
-// browser has the page of a gateway open in Chromium. Any message in its console fails the test.
-type browser struct {
-	t   *testing.T
-	ctx context.Context
-}
-
-func openPage(g *gateway) browser {
-	t := g.t
-	runTool(t, "chromium", "--version")
-	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.NoSandbox, chromedp.Flag("no-proxy-server", true), chromedp.Flag("host-resolver-rules", "MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"))
-	process, end := chromedp.NewExecAllocator(t.Context(), options...)
-	ctx, closeTab := chromedp.NewContext(process)
-	messages, done := chromedp.Console(ctx), make(chan struct{})
-	go func() {
-		defer close(done)
-		for m, err := range messages {
-			if err != nil {
-				return
-			}
-			t.Errorf("in the console: %v (%s)", m, m.URL)
-		}
-	}()
-	t.Cleanup(func() { closeTab(); end(); <-done })
-	must(t, chromedp.Do(ctx, chromedp.Navigate("http://"+g.address("http"))))
-	return browser{t, ctx}
-}
-
-func (b browser) evaluate(format string, args ...any) string {
-	b.t.Helper()
-	text, err := chromedp.Run(b.ctx, chromedp.Evaluate[string](fmt.Sprintf(format, args...)))
-	must(b.t, err)
-	return text
-}
-
-// await waits until the text of an element is right, and logs how long that took.
-func (b browser) await(selector, what string, right func(text string) bool) {
-	b.t.Helper()
-	what = fmt.Sprintf("%s shows %q", selector, what)
-	took := poll.Wait{Limit: time.Minute, Every: 100 * time.Millisecond}.Until(b.t, what, func() bool {
-		return right(b.evaluate("document.querySelector(%q)?.innerText ?? ''", selector))
-	}, func() string { return b.evaluate("document.body.innerText") })
-	b.t.Logf("%s after %.1f s", what, took.Seconds())
-}
-
-func (b browser) shows(selector, part string) {
-	b.t.Helper()
-	b.await(selector, part, func(text string) bool { return strings.Contains(text, part) })
-}
-
-func (b browser) visit(view, part string) {
-	b.t.Helper()
-	b.evaluate("location.hash = %q", view)
-	b.shows(fmt.Sprintf("[data-view=%s] main", strings.Split(view, "?")[0]), part)
-}
-
-// tour visits every view on a wide and on a narrow screen. With CURVE_SCREENSHOTS, it saves pictures in that directory.
+// tour takes a picture of every view.
 func (b browser) tour(state string) {
-	for _, stop := range [][2]string{{"volumes", "pg-data"}, {"volume?volume=pg-data", "pg-data@monday"}, {"machines", "cs3"}, {"tasks", "done"}, {"events", "volume create"}, {"overview", "% used"}} {
+	for _, stop := range [][2]string{
+		{"volumes", "pg-data"}, {"volume?volume=pg-data", "pg-data@monday"}, {"directories", "all volumes"}, {"protection", "ci-cache"}, {"backups", "pg-data"},
+		{"recycled", "Removed volumes"}, {"machines", "cs3"}, {"tasks", "done"}, {"events", "volume create"}, {"overview", "% used"},
+	} {
 		b.visit(stop[0], stop[1])
-		for _, width := range []int64{390, 1280} {
-			must(b.t, chromedp.Do(b.ctx, chromedp.EmulateViewport(width, 600)))
-			scheme := &emulation.MediaFeature{Name: "prefers-color-scheme", Value: map[int64]string{390: "dark", 1280: "light"}[width]}
-			_, err := chromedp.Call(b.ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: []*emulation.MediaFeature{scheme}})
-			must(b.t, err)
-			if over := b.evaluate("String(document.documentElement.scrollWidth > %d)", width); over != "false" {
-				b.t.Errorf("%s is wider than %d pixels", stop[0], width)
-			}
-			if dir := os.Getenv("CURVE_SCREENSHOTS"); dir != "" {
-				time.Sleep(1100 * time.Millisecond) // the charts follow the width and the colors
-				picture, err := chromedp.Run(b.ctx, chromedp.FullScreenshot(100))
-				must(b.t, err)
-				must(b.t, os.WriteFile(filepath.Join(dir, fmt.Sprintf("%s-%d-%s.png", state, width, strings.Split(stop[0], "?")[0])), picture, 0o644))
-			}
-		}
+		b.picture(state + "-" + strings.Split(stop[0], "?")[0])
+	}
+}
+
+// servePage starts a gateway with a data directory and a page.
+func servePage(t *testing.T, more ...string) *gateway {
+	return serve(t, nil, append([]string{"--data-dir", t.TempDir(), "--http-listen", "127.0.0.1:0"}, more...)...)
+}
+
+// createVolumes makes vm-0000 and so on.
+func (g *gateway) createVolumes(n int) {
+	gw, err := control.Dial(g.t.Context(), g.control)
+	must(g.t, err)
+	defer gw.Close()
+	for i := range n {
+		_, err := gw.CreateVolume(g.t.Context(), backend.VolumeSpec{Name: fmt.Sprintf("vm-%04d", i), Size: 1 << 30})
+		must(g.t, err)
 	}
 }
 
@@ -160,14 +105,8 @@ func TestPageShowsTheWholeClusterThroughFaults(t *testing.T) {
 }
 
 func TestPageFindsOneOfManyVolumes(t *testing.T) {
-	g := serve(t, nil, "--data-dir", t.TempDir(), "--http-listen", "127.0.0.1:0")
-	gw, err := control.Dial(t.Context(), g.control)
-	must(t, err)
-	defer gw.Close()
-	for i := range 10_000 {
-		_, err := gw.CreateVolume(t.Context(), backend.VolumeSpec{Name: fmt.Sprintf("vm-%04d", i), Size: 1 << 30})
-		must(t, err)
-	}
+	g := servePage(t)
+	g.createVolumes(10_000)
 	const markup = "<img src=x onerror=console.log(1)>"
 	g.must("target", "create", vm1, "--alias", markup)
 	b := openPage(g)
@@ -177,6 +116,9 @@ func TestPageFindsOneOfManyVolumes(t *testing.T) {
 	must(t, chromedp.Do(b.ctx, chromedp.SendKeys("#search", "M-7341")))
 	b.shows("main", "1 to 1 of 1")
 	b.shows("tbody tr", "vm-7341")
+	b.visit("directories", "10,000")
+	b.visit("protection", "Unprotected volumes 1 to 50 of 10,000")
+	b.visit("volume?volume=vm-9999", "It is unprotected")
 	b.visit("events", markup)
 	b.visit("machines", "on this machine")
 }
@@ -189,6 +131,13 @@ func TestPageShowsAGatewayOfCurveBS(t *testing.T) {
 	b.shows("h1", "Healthy, with 1 volume.")
 	b.shows("#below tbody tr", "pg-data")
 	b.visit("volume?volume=pg-data", "pg-data")
+	b.shows("#below", "writing")
+	const odd = `it's <b>$HOME "x"`
+	g.must("volume", "create", odd, "--size", "10G")
+	g.must("backup", "target", "add", "nas", t.TempDir())
+	b.visit("protection", odd)
+	b.run("$HOME")
+	b.shows("main", "Schedules 1 to 1 of 1")
 	b.visit("machines", "CurveBS")
 	b.visit("events", "volume create")
 }
