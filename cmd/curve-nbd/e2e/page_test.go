@@ -93,6 +93,8 @@ func TestPageShowsTheWholeClusterThroughFaults(t *testing.T) {
 	c.kill("mds1")
 	b.shows("h1", "the MDS is away")
 	b.shows("#notice", " s old")
+	b.visit("volumes?search=pg-data", "pg-data")
+	b.showsCell("pg-data", "IOPS", "unknown") // It is busy at the other gateway.
 	b.tour("away")
 	c.must("cluster", "start", "mds1")
 	b.shows("h1", "Healthy")

@@ -68,10 +68,10 @@ func (m *Monitor) recycledVolumes(ctx context.Context, q query) (List[Recycled],
 // directories sums up each directory with all below it. The first is the root, whose name is "".
 func (m *Monitor) directories(ctx context.Context, q query) (List[Directory], error) {
 	c, schedules := m.catalog.latest(ctx, q.fresh), m.schedules.latest(ctx, q.fresh)
-	load, totals := m.loads.get().value.byVolume, map[string]*Directory{}
+	loads, totals := m.loads.get().value, map[string]*Directory{}
 	for i := range c.value.volumes {
 		v := &c.value.volumes[i]
-		used, l := m.sizes.of(v, queueOfHidden), load[v.Name]
+		used, l := m.sizes.of(v, queueOfHidden), loads.byVolume[v.Name]
 		for dir := v.Name; dir != ""; {
 			dir = dir[:max(strings.LastIndexByte(dir, '/'), 0)]
 			if totals[dir] == nil {
@@ -83,6 +83,7 @@ func (m *Monitor) directories(ctx context.Context, q query) (List[Directory], er
 			d.SizeBytes = saturatedSum(d.SizeBytes, v.Size)
 			d.IOPS += l.ReadIOPS + l.WriteIOPS
 			d.BytesPerSecond += l.ReadBytes + l.WriteBytes
+			d.LoadUnknown = d.LoadUnknown || m.loadIsUnknown(v, loads)
 			if used.measured {
 				d.Measured++
 				d.AllocatedBytes += used.bytes

@@ -158,6 +158,25 @@ func TestSilentBackupTargetHoldsUpNoViewAndHasOneCall(t *testing.T) {
 	})
 }
 
+func TestLoadAtOtherGatewaysIsUnknownWhileNoMDSCollectsIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, func(o *Options) { o.Rates.MDS = func() []string { return nil } })
+		r.create("far/v", gib)
+		r.create("near/v", gib)
+		r.open("near/v")
+		time.Sleep(2 * time.Second)
+		r.want(each(view[VolumePage](r, "volumes", "").Volumes, func(v Volume) any { return v.LoadUnknown }), "[true false]")
+		r.want(each(view[List[Directory]](r, "directories", "").Items, func(d Directory) any { return d.LoadUnknown }), "[true true false]")
+	})
+}
+
+func TestOverviewNamesTheControlSocketForAnyDirectory(t *testing.T) {
+	dir := t.TempDir()
+	t.Chdir(dir)
+	r := newRig(t, func(o *Options) { o.Control = "unix:./control" })
+	r.want(view[Overview](r, "overview", "").Control, "unix:"+dir+"/control")
+}
+
 func TestOtherGatewaysAreUnknownWithoutAnMDS(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r, c := newClusterRig(t)

@@ -55,6 +55,12 @@ func (m *Monitor) loadLoads(ctx context.Context) (loads, error) {
 	return l, nil
 }
 
+// loadIsUnknown reports whether a volume without a load may have one at a gateway whose reports do not get here.
+func (m *Monitor) loadIsUnknown(v *backend.VolumeInfo, l loads) bool {
+	_, reported := l.byVolume[v.Name]
+	return !reported && (l.Partial || m.Store.Curve != nil && v.Owner != "")
+}
+
 func loadOf(l *pb.Load) Load {
 	p99 := cmp.Or(l.GetP99Seconds(), l.GetSlowestSeconds()) // in a stall no request ends
 	return Load{l.GetReads(), l.GetWrites(), l.GetReadBytes(), l.GetWriteBytes(), p99, l.GetSlowestSeconds(), l.GetQueue()}

@@ -110,6 +110,8 @@ type Volume struct {
 	Stalled      bool   `json:"stalled"`
 	Snapshots    int    `json:"snapshots"`
 	LastBackupAt string `json:"last_backup_at"`
+	// LoadUnknown says that Load and Clients are 0 only because other gateways cannot be heard.
+	LoadUnknown bool `json:"load_unknown"`
 	// AllocatedAgeSeconds says how long ago AllocatedBytes was measured.
 	AllocatedAgeSeconds *int64 `json:"allocated_age_seconds,omitempty"`
 	// Schedules is nil if they are not known.
@@ -141,6 +143,8 @@ type Directory struct {
 	SizeBytes      int64   `json:"size_bytes"`
 	IOPS           float32 `json:"iops"`
 	BytesPerSecond float32 `json:"bytes_per_second"`
+	// LoadUnknown says that the two rates lack a volume whose load is unknown.
+	LoadUnknown bool `json:"load_unknown"`
 	// AllocatedBytes covers only the Measured volumes. The oldest of their figures is AllocatedAgeSeconds old.
 	Measured            int   `json:"measured"`
 	AllocatedBytes      int64 `json:"allocated_bytes"`

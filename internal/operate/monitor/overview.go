@@ -3,6 +3,7 @@ package monitor
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -24,7 +25,7 @@ func (m *Monitor) overview(ctx context.Context) Overview {
 	f := m.find(ctx, query{stallAfter: health.StallAfter})
 	asking.Wait()
 	o := Overview{
-		Backend: m.backend(), Host: m.Rates.Host, Owner: m.Rates.Owner, Control: m.Control, Version: m.Version,
+		Backend: m.backend(), Host: m.Rates.Host, Owner: m.Rates.Owner, Control: m.absoluteControl(), Version: m.Version,
 		Volumes: len(volumes.value.volumes), Total: f.load.Total, Busiest: []NamedLoad{}, Problems: f.problems, Warnings: []string{},
 		Space: m.space(f.cluster.value, volumes.value.promised, usage),
 	}
@@ -44,6 +45,15 @@ func (m *Monitor) overview(ctx context.Context) Overview {
 	}
 	o.summarize(len(f.cluster.value.Chunkservers))
 	return o
+}
+
+// absoluteControl returns the address of the control socket for a shell in any directory.
+func (m *Monitor) absoluteControl() string {
+	path, err := filepath.Abs(strings.TrimPrefix(m.Control, "unix:"))
+	if err != nil {
+		return m.Control
+	}
+	return "unix:" + path
 }
 
 func (m *Monitor) backend() string {

@@ -114,7 +114,7 @@ func (m *Monitor) volumes(ctx context.Context, q query) (VolumePage, error) {
 	for _, r := range pageOf(rows, q) {
 		info, l := r.info, loads.byVolume[r.info.Name]
 		v := Volume{Volume: api.VolumeOf(*info), Load: l.Load, Clients: loads.clients[info.Name], Throttled: l.Throttled, Stalled: l.Stalled, Snapshots: len(c.snapshots[info.Name])}
-		v.Mirror = m.mirrorOf(info)
+		v.Mirror, v.LoadUnknown = m.mirrorOf(info), m.loadIsUnknown(info, loads)
 		if used := m.sizes.of(info, queueOfShown); used.measured {
 			v.AllocatedBytes, v.AllocatedAgeSeconds = &used.bytes, new(secondsSince(used.at))
 		}

@@ -35,9 +35,9 @@ export class Charts {
     }));
     const steps = kind.format === rate ? { incrs: Array.from({ length: 44 }, (_, i) => 2 ** i) } : {};
     return {
-      width: 300, height, cursor: { sync: { key: "time" }, drag: { x: false } },
+      width: 300, height, padding: [null, 28, null, null], cursor: { sync: { key: "time" }, drag: { x: false } },
       scales: {
-        x: { range: (_, first, last) => [Math.min(first, last - 30), last] },
+        x: { range: ({ data: [times] }) => [Math.min(times[0] ?? 0, (times.at(-1) ?? 0) - 30), times.at(-1) ?? 0] },
         y: { range: (_, __, most) => [0, Math.max(most * 1.15, kind.least)] },
       },
       axes: [

@@ -41,19 +41,28 @@ export const volumeLink = (name) => link(name, "volume", { volume: name });
 export const tile = (title, figure, ...notes) =>
   section(title, element("div", { class: "figure", id: title.toLowerCase() }, figure), notes.filter(Boolean).map((n) => soft(n)));
 
-/** @type {(l: Record<string, number>, space: Content) => Content} */
-export const tiles = (l, space) => element("div", { class: "tiles" },
+/** @type {(l: Record<string, number>) => Content} */
+const loadTiles = (l) => [
   tile("IOPS", count(l.read_iops + l.write_iops), `${count(l.read_iops)} read`, `${count(l.write_iops)} write`),
   tile("Throughput", rate(l.read_bytes_per_second + l.write_bytes_per_second), `${rate(l.read_bytes_per_second)} read`, `${rate(l.write_bytes_per_second)} write`),
-  tile("Latency", duration(l.p99_seconds), "99th percentile", `slowest ${duration(l.slowest_seconds)}`), space);
+  tile("Latency", duration(l.p99_seconds), "99th percentile", `slowest ${duration(l.slowest_seconds)}`),
+];
+
+/** @type {(load: Record<string, number> | null, space: Content) => Content} */
+export const tiles = (load, space) =>
+  element("div", { class: "tiles" }, load ? loadTiles(load) : tile("Load", unknown(), "This gateway does not get the rates of the others."), space);
+
+/** A column for a figure that comes with the rates.
+ * @type {typeof number} */
+export const loadFigure = (title, cell, sort) => number(title, (row) => (row.load_unknown ? unknown() : cell(row)), sort);
 
 export const loadColumns = [
   text("Volume", (v) => [volumeLink(v.name), v.stalled ? badge("stalled") : v.throttled && badge("throttled")], "name"),
-  number("IOPS", (v) => count(v.read_iops + v.write_iops), "iops"),
-  number("Throughput", (v) => rate(v.read_bytes_per_second + v.write_bytes_per_second), "throughput"),
-  number("p99", (v) => duration(v.p99_seconds), "p99"),
-  number("Queue", (v) => v.queue.toFixed(1), "queue"),
-  number("Clients", (v) => v.clients, "clients"),
+  loadFigure("IOPS", (v) => count(v.read_iops + v.write_iops), "iops"),
+  loadFigure("Throughput", (v) => rate(v.read_bytes_per_second + v.write_bytes_per_second), "throughput"),
+  loadFigure("p99", (v) => duration(v.p99_seconds), "p99"),
+  loadFigure("Queue", (v) => v.queue.toFixed(1), "queue"),
+  loadFigure("Clients", (v) => v.clients, "clients"),
 ];
 
 /** Only a cluster with several pools has this column.

@@ -3,7 +3,7 @@ import { get } from "../api.js";
 import { command } from "../commands.js";
 import { link, soft, table } from "../dom.js";
 import { age, bytes, count, rate } from "../format.js";
-import { number, pagedSection, pageQuery, text, unknown } from "../parts.js";
+import { loadFigure, number, pagedSection, pageQuery, text, unknown } from "../parts.js";
 
 /** @type {(directory: any) => import("../dom.js").Content} */
 function used(d) {
@@ -19,7 +19,7 @@ export async function directories(query) {
       table([
         text("Directory", (d) => link(d.name ? `${d.name}/` : "all volumes", "volumes", { directory: d.name })), number("Volumes", (d) => count(d.volumes)),
         number("Size", (d) => bytes(d.size_bytes)), number("Used", used), number("Snapshots", (d) => count(d.snapshots)),
-        number("IOPS", (d) => count(d.iops)), number("Throughput", (d) => rate(d.bytes_per_second)),
+        loadFigure("IOPS", (d) => count(d.iops)), loadFigure("Throughput", (d) => rate(d.bytes_per_second)),
         number("Unprotected", (d) => (d.unprotected === null ? unknown() : count(d.unprotected))),
         text("Command", (d) => command("volume list", d.name ? [d.name] : [])),
       ], all, "There are no such directories.", (d) => d.name),

@@ -3,7 +3,7 @@ import { get, tryGet } from "../api.js";
 import { command } from "../commands.js";
 import { element, link, section, soft, table } from "../dom.js";
 import { age, bytes, count, rate, time } from "../format.js";
-import { eventTable, known, loadColumns, pageSize, poolColumn, state, text, tile, tiles, unknown, volumeLink, word } from "../parts.js";
+import { eventTable, known, loadColumns, loadFigure, pageSize, poolColumn, state, text, tile, tiles, unknown, volumeLink, word } from "../parts.js";
 import { backupSection } from "./backups.js";
 import { mirrorCard } from "./mirrors.js";
 import { protectCommand, scheduleTable } from "./protection.js";
@@ -17,7 +17,7 @@ const backupsShown = 10;
 function facts(v, o) {
   const limits = [v.iops && `${count(v.iops)} IOPS`, v.bps && rate(v.bps)].filter(Boolean).join(", ");
   return element("section", {}, table([
-    loadColumns[0], word("State", () => v.state), word("Size", () => bytes(v.size_bytes)), word("Clients", () => v.clients), text("Owner", () => v.owner || "–"),
+    loadColumns[0], word("State", () => v.state), word("Size", () => bytes(v.size_bytes)), loadFigure("Clients", () => v.clients), text("Owner", () => v.owner || "–"),
     word("Limits", () => limits || "–"), word("Clone of", () => v.source ?? "–"), word("Created", () => time(v.created_at)),
     word("Last backup", () => time(v.last_backup_at)), ...poolColumn(o),
   ], [v], ""));
@@ -92,8 +92,8 @@ export async function volume(query, o) {
     };
   }
   return {
-    above: [facts(v, o), v.mirror && section("Mirror", mirrorCard(v.mirror)), tiles(v.load, usedTile(v))],
-    charted: { volume: name, id: v.id },
+    above: [facts(v, o), v.mirror && section("Mirror", mirrorCard(v.mirror)), tiles(v.load_unknown ? null : v.load, usedTile(v))],
+    charted: v.load_unknown ? undefined : { volume: name, id: v.id },
     below: [
       section("Clients", known(clients, clientList)),
       section("Schedules", scheduleList(v, targets, o)),
