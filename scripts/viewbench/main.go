@@ -55,7 +55,7 @@ func run(ctx context.Context) error {
 	for i := 0; i < 10_000 && err == nil; i++ {
 		_, err = gw.CreateVolume(ctx, backend.VolumeSpec{Name: fmt.Sprint("v", i), Size: 1 << 30})
 	}
-	for _, view := range []string{"overview", "volumes?sort=-queue", "volumes?search=7341", "events?search=failover", "history", "df", "iostat", "volumes?unprotected", "directories", "events?volume=vm-7341"} {
+	for _, view := range []string{"overview", "volumes?sort=-queue", "volumes?search=7341", "events?search=failover", "history", "df", "iostat", "volumes?unprotected", "directories", "events?volume=v7341"} {
 		var took []time.Duration
 		for i := 0; i < 20 && err == nil; i++ {
 			began := time.Now()
