@@ -96,17 +96,22 @@ func TestPageShowsTheErrorsAndTheProgressOfMirrors(t *testing.T) {
 }
 
 func TestPageListsNoKilledMDSAsServing(t *testing.T) {
-	c := clusterUp(t)
+	c := clusterUp(t, "--mds", "3")
 	b := openPage(c.serve("--http-listen", "127.0.0.1:0"))
 	b.visit("machines", "serving")
+	b.await("#above", "two followers", func(text string) bool { return strings.Count(text, "follower") == 2 })
 	c.kill("mds1")
+	b.showsCell("mds1", "State", "down")
+	b.shows("#above", "serving")
+	c.kill("mds2")
+	c.kill("mds3")
 	b.showsCell("mds1", "State", "unknown")
 	b.shows("#above .old", "cs1")
 	b.lacks("#above", "serving")
 	b.lacks("#above .old", "online")
 	b.picture("04-killed-mds")
-	c.must("cluster", "start", "mds1")
-	b.showsCell("mds1", "State", "serving")
+	c.must("cluster", "up")
+	b.shows("#above", "serving")
 }
 
 func TestPageKeepsFiguresWithTheirAddressWhileTheGatewayIsDown(t *testing.T) {
