@@ -6,20 +6,20 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/chunkstore"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 var _ backend.Snapshots = fencingMeta{}
 
 // snapshots is the state of snapshots in this process.
 type snapshots struct {
-	mu sync.Mutex // serialises changes, and guards all below
+	mu waits.Mutex // serialises changes, and guards all below
 	// open counts the opens of each snapshot.
 	open map[backend.VolumeID]int
 	// loaded is what the chunk store knows.

@@ -126,8 +126,9 @@ func (t *transfer) drop(failed bool) error {
 		return err
 	}
 	t.prune(t.ctx, t.record(), t.ours, func(i int, v backend.VolumeInfo) bool {
+		// That includes those of earlier rounds, which a read that was given up may have kept open when they were dropped.
 		s := pairing.SnapshotOf(v)
-		return s.Name == t.round.Name && (failed || !s.In(t.theirs[i]))
+		return s.IsRound() && (failed && s.Name == t.round.Name || !s.In(t.theirs[i]))
 	})
 	return nil
 }
