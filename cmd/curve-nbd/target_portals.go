@@ -28,7 +28,8 @@ func targetPortalsCommand() *cli.Command {
 		ArgsUsage: "IQN INITIATOR",
 		Description: `Lists the iSCSI portals of all gateways, and tries each from this machine. A portal is
 ready if it answers within 5 s, knows the target, and has the initiator on its access list.
-The secret is not tried, and sessions are not disturbed.
+The secret is not tried, and sessions are not disturbed. A portal of a gateway with
+--read-only is marked, since it is no path for a host that writes.
 
    curve-nbd target portals iqn.2026-11.io.curve:vm1 iqn.1993-08.org.debian:01:host1`,
 		Flags:        resultFlags(),
@@ -47,19 +48,19 @@ The secret is not tried, and sessions are not disturbed.
 			}); err != nil {
 				return err
 			}
-			return show(ctx, probePortals(ctx.Context, found.GetAddresses(), initiator, target))
+			return show(ctx, probePortals(ctx.Context, found, initiator, target))
 		},
 	}
 }
 
-func probePortals(ctx context.Context, addresses []string, initiator, target string) portalList {
+func probePortals(ctx context.Context, found *controlpb.PortalList, initiator, target string) portalList {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	slices.Sort(addresses)
-	addresses = slices.Compact(addresses)
+	addresses := slices.Compact(slices.Sorted(slices.Values(found.GetAddresses())))
 	list := make(portalList, len(addresses))
 	var probes sync.WaitGroup
 	for i, address := range addresses {
+		list[i].ReadOnly = slices.Contains(found.GetReadOnly(), address)
 		probes.Go(func() {
 			err := iscsitarget.Probe(ctx, address, initiator, target)
 			if list[i].Address, list[i].Ready = address, err == nil; err != nil {
@@ -72,14 +73,19 @@ func probePortals(ctx context.Context, addresses []string, initiator, target str
 }
 
 type portalList []struct {
-	Address string `json:"address"`
-	Ready   bool   `json:"ready"`
-	Error   string `json:"error"`
+	Address  string `json:"address"`
+	Ready    bool   `json:"ready"`
+	ReadOnly bool   `json:"read_only"`
+	Error    string `json:"error"`
 }
 
 func (list portalList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Portal", "State"})
 	for _, p := range list {
-		t.AppendRow(table.Row{p.Address, cmp.Or(p.Error, "ready")})
+		state := "ready"
+		if p.ReadOnly {
+			state = "ready, read-only"
+		}
+		t.AppendRow(table.Row{p.Address, cmp.Or(p.Error, state)})
 	}
 }

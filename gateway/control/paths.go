@@ -7,14 +7,14 @@ import (
 )
 
 // AddPaths serves the calls of Client.Paths. drain only looks if on is nil. Call it before Serve.
-func (s *Server) AddPaths(drain func(ctx context.Context, gateway string, on *bool) ([]*controlpb.RemainingUnit, error), portals func(context.Context, *controlpb.PortalsRequest) ([]string, error)) {
+func (s *Server) AddPaths(drain func(ctx context.Context, gateway string, on *bool) ([]*controlpb.RemainingUnit, error), portals func(context.Context, *controlpb.PortalsRequest) (*controlpb.PortalList, error)) {
 	controlpb.RegisterPathsServer(s.grpc, &pathService{drain: drain, portals: portals})
 }
 
 type pathService struct {
 	controlpb.UnsafePathsServer
 	drain   func(context.Context, string, *bool) ([]*controlpb.RemainingUnit, error)
-	portals func(context.Context, *controlpb.PortalsRequest) ([]string, error)
+	portals func(context.Context, *controlpb.PortalsRequest) (*controlpb.PortalList, error)
 }
 
 func (s *pathService) DrainGateway(ctx context.Context, r *controlpb.DrainRequest) (*controlpb.RemainingUnits, error) {
@@ -28,8 +28,7 @@ func (s *pathService) ListRemaining(ctx context.Context, r *controlpb.DrainReque
 }
 
 func (s *pathService) ListPortals(ctx context.Context, r *controlpb.PortalsRequest) (*controlpb.PortalList, error) {
-	addresses, err := s.portals(ctx, r)
-	return &controlpb.PortalList{Addresses: addresses}, err
+	return s.portals(ctx, r)
 }
 
 // Paths has the calls about the gateways that serve the same targets.

@@ -114,19 +114,25 @@ func (p *gatewayParts) drainUnits(ctx context.Context, gateway string, on *bool)
 	return left, err
 }
 
-func (p *gatewayParts) listPortals(ctx context.Context, r *controlpb.PortalsRequest) ([]string, error) {
+func (p *gatewayParts) listPortals(ctx context.Context, r *controlpb.PortalsRequest) (_ *controlpb.PortalList, err error) {
+	list := new(controlpb.PortalList)
 	if r.GetIscsi() && p.config.Store.HasCluster() {
-		return paths.Announced(ctx, p.store.Meta, "iscsi")
+		list.Addresses, list.ReadOnly, err = paths.Announced(ctx, p.store.Meta, "iscsi")
+		return list, err
 	} else if r.GetIscsi() {
 		own, _ := p.portalListeners.Load("iscsi")
 		listeners, _ := own.([]net.Listener)
-		return paths.PortalsOf(listeners), nil
+		list.Addresses = paths.PortalsOf(listeners)
+		if p.config.Store.ReadOnly {
+			list.ReadOnly = list.Addresses
+		}
+		return list, nil
 	}
 	reached, err := netip.ParseAddrPort(r.GetReached())
 	if err != nil {
 		return nil, fmt.Errorf("%w: the portal %q: NVMe hosts need an IP address", backend.ErrInvalid, r.GetReached())
 	} else if s := p.nvme.Load(); s != nil {
-		return s.Portals(ctx, net.TCPAddrFromAddrPort(reached)), nil
+		list.Addresses = s.Portals(ctx, net.TCPAddrFromAddrPort(reached))
 	}
-	return nil, nil
+	return list, nil
 }

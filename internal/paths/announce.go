@@ -97,14 +97,18 @@ func (s *Portals) Troubles(flag string) []backend.Trouble {
 	return []backend.Trouble{backend.TroubleOf(p, rival.Since)}
 }
 
-// Announced returns the portals of all gateways for a protocol. Those of a gateway that has crashed stay for some minutes.
-func Announced(ctx context.Context, shared Records, protocol string) (all []string, _ error) {
+// Announced returns the portals of all gateways for a protocol, and those among them that refuse writes. The portals
+// of a gateway that has crashed stay for some minutes.
+func Announced(ctx context.Context, shared Records, protocol string) (all, readOnly []string, _ error) {
 	s := NewPortals(protocol, 0, shared, nil)
 	err := s.refresh(ctx)
 	for _, r := range s.others() {
 		all = append(all, r.Addresses...)
+		if r.ReadOnly {
+			readOnly = append(readOnly, r.Addresses...)
+		}
 	}
-	return all, err
+	return all, readOnly, err
 }
 
 // PortalsOf returns the portals that a gateway with these listeners would announce.

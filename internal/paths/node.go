@@ -73,6 +73,7 @@ func (n *Node) Start() {
 		n.Portals.announced = sync.OnceFunc(func() { n.running.Go(func() { n.followPeers(n.life) }) })
 		n.running.Go(func() { n.reviewUnits(n.life) })
 	}
+	n.Portals.gateway.ReadOnly = n.readOnly
 	n.running.Go(func() { n.Portals.Announce(n.life) })
 }
 

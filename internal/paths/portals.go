@@ -44,6 +44,8 @@ type portalRecord struct {
 	Gateway string   `json:"gateway,omitempty"`
 	Host    string   `json:"host,omitempty"`
 	Forward []string `json:"forward,omitempty"`
+	// ReadOnly says that the gateway refuses writes.
+	ReadOnly bool `json:"read_only,omitempty"`
 }
 
 // Portal is an address of a gateway. All portals of one gateway have the same Group.
@@ -75,7 +77,7 @@ type Portals struct {
 	// Only the goroutine of Announce uses it.
 	written []string
 
-	// gateway has the names and addresses that a Node adds to the record.
+	// gateway has the fields that a Node adds to the record.
 	gateway portalRecord
 	// Changed wakes when the portals of the others have changed, and outdated has them read again.
 	Changed    waits.Broadcast

@@ -35,3 +35,23 @@ func TestPortalIsReadyOnlyForAnInitiatorThatMayLogIn(t *testing.T) {
 		t.Error("the gateway warns of a probe")
 	}
 }
+
+func TestPortalOfAReadOnlyGatewayIsMarked(t *testing.T) {
+	t.Parallel()
+	type portal struct {
+		Address  string
+		ReadOnly bool `json:"read_only"`
+	}
+	c, writing, reading := clusterUp(t, "--copysets", "3"), freeAddress(t), freeAddress(t)
+	g := c.serve("--owner", "writing", "--iscsi-listen", writing)
+	c.serve("--owner", "reading", "--iscsi-listen", reading, "--read-only", "--forward-listen", "off")
+	g.must("target", "create", vm1)
+	var got []portal
+	g.eventually("a gateway does not announce its portal", func() bool {
+		must(t, json.Unmarshal([]byte(g.must("target", "portals", vm1, "iqn.1993-08.org.debian:01:host1", "-o", "json")), &got))
+		return len(got) == 2
+	})
+	if !slices.Contains(got, portal{writing, false}) || !slices.Contains(got, portal{reading, true}) {
+		t.Errorf("only %s is read-only, but the portals are %v", reading, got)
+	}
+}

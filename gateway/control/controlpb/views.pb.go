@@ -490,8 +490,10 @@ func (x *PortalsRequest) GetIscsi() bool {
 }
 
 type PortalList struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Addresses     []string               `protobuf:"bytes,1,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Addresses []string               `protobuf:"bytes,1,rep,name=addresses,proto3" json:"addresses,omitempty"`
+	// Those of the addresses whose gateway refuses writes. Only for iSCSI.
+	ReadOnly      []string `protobuf:"bytes,2,rep,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -529,6 +531,13 @@ func (*PortalList) Descriptor() ([]byte, []int) {
 func (x *PortalList) GetAddresses() []string {
 	if x != nil {
 		return x.Addresses
+	}
+	return nil
+}
+
+func (x *PortalList) GetReadOnly() []string {
+	if x != nil {
+		return x.ReadOnly
 	}
 	return nil
 }
@@ -659,10 +668,11 @@ const file_gateway_control_controlpb_views_proto_rawDesc = "" +
 	"\x03why\x18\x02 \x01(\fR\x03why\"@\n" +
 	"\x0ePortalsRequest\x12\x18\n" +
 	"\areached\x18\x01 \x01(\tR\areached\x12\x14\n" +
-	"\x05iscsi\x18\x02 \x01(\bR\x05iscsi\"*\n" +
+	"\x05iscsi\x18\x02 \x01(\bR\x05iscsi\"G\n" +
 	"\n" +
 	"PortalList\x12\x1c\n" +
-	"\taddresses\x18\x01 \x03(\tR\taddresses\"D\n" +
+	"\taddresses\x18\x01 \x03(\tR\taddresses\x12\x1b\n" +
+	"\tread_only\x18\x02 \x03(\tR\breadOnly\"D\n" +
 	"\x12AdmitClientRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\fR\x06volume\x12\x16\n" +
 	"\x06client\x18\x02 \x01(\fR\x06client\"3\n" +
