@@ -3,7 +3,6 @@
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import replace
 from typing import Any, Optional
 
 from cinder import context, coordination, exception, objects
@@ -90,7 +89,9 @@ class CurveDriver(driver.VolumeDriver):
         self._stats = {
             "volume_backend_name": self.configuration.safe_get("volume_backend_name") or "curve",
             "vendor_name": "Open Source", "driver_version": VERSION, "storage_protocol": "iSCSI",
-            "shared_targets": False, "backend_state": pools[0]["backend_state"], "pools": pools,
+            "backend_state": pools[0]["backend_state"], "pools": pools,
+            # The manager reads these here, and only at its start, when the gateway may be away.
+            "shared_targets": False, "sparse_copy_volume": True,
         }
 
     def _pool_stats(self, pool: Fields, volumes: list[Fields]) -> Fields:
@@ -104,8 +105,8 @@ class CurveDriver(driver.VolumeDriver):
             "max_over_subscription_ratio": self.configuration.max_over_subscription_ratio,
             "filter_function": self.get_filter_function(), "goodness_function": self.get_goodness_function(),
             "thin_provisioning_support": True, "thick_provisioning_support": False,
-            "multiattach": True, "online_extend_support": True,
-            "QoS_support": native, "consistent_group_snapshot_enabled": native,
+            "multiattach": True, "online_extend_support": True, "QoS_support": True, "replication_enabled": False,
+            "consistent_group_snapshot_enabled": native,
         }
 
     def _name(self, volume: Volume) -> str:
@@ -115,9 +116,11 @@ class CurveDriver(driver.VolumeDriver):
         """A snapshot cannot be renamed, so provider_id has the name of a managed one."""
         return f"{self._name(snapshot.volume)}@{snapshot.provider_id or snapshot.name}"
 
-    def _wanted(self, volume: Volume, type_id: Optional[str] = None, host: Optional[str] = None) -> Wanted:
-        return Wanted(self._name(volume), volume.size * GIB, pool_in(host or volume.host),
-                      limits_of(type_id or volume.volume_type_id))
+    def _wanted(self, volume: Volume, type_id: Optional[str] = None, host: Optional[str] = None,
+                size: Optional[int] = None) -> Wanted:
+        gib = size or volume.size
+        return Wanted(self._name(volume), gib * GIB, pool_in(host or volume.host),
+                      limits_of(type_id or volume.volume_type_id, gib))
 
     # Volumes
 
@@ -151,7 +154,11 @@ class CurveDriver(driver.VolumeDriver):
 
     @patient
     def extend_volume(self, volume: Volume, new_size: int) -> None:
-        self._store.grow(self._gateway.get("volume info", self._name(volume)), new_size * GIB)
+        before, after = self._wanted(volume), self._wanted(volume, size=new_size)
+        found = self._gateway.get("volume info", after.name)
+        self._store.grow(found, after.size)
+        if after.limits != before.limits:  # Otherwise those that an administrator has set by hand stay.
+            self._store.limit(found, after.limits)
 
     @patient
     def retype(self, ctxt: context.RequestContext, volume: Volume, new_type: Fields, diff: Fields,
@@ -270,7 +277,8 @@ class CurveDriver(driver.VolumeDriver):
 
     @patient
     def manage_existing(self, volume: Volume, existing_ref: Fields) -> None:
-        found, wanted = self._unmanaged_volume(volume, existing_ref), self._wanted(volume)
+        found = self._unmanaged_volume(volume, existing_ref)
+        wanted = self._wanted(volume, size=whole_gib(found))
         if pool_of(found) != wanted.pool:
             raise exception.ManageExistingInvalidReference(
                 existing_ref=existing_ref, reason=f"it is in another pool: end the host with #{pool_of(found)}")
@@ -278,7 +286,7 @@ class CurveDriver(driver.VolumeDriver):
         # back, so that it is not deleted with Cinder's record.
         self._store.rename(found["name"], wanted.name)
         try:
-            self._store.adjust(replace(wanted, size=whole_gib(found) * GIB))
+            self._store.adjust(wanted)
         except Failed:
             self._store.rename(wanted.name, found["name"])
             raise

@@ -40,6 +40,8 @@ class Store:
     def pools(self) -> list[Fields]:
         """List the pools that may take new volumes, with their space if that is known."""
         self._status = self._gateway.get("status")
+        if self._status.get("read_only"):
+            raise Failed(data="the gateway runs with --read-only: set curve_control to another one")
         space = {} if self.curvebs else self._gateway.get("df")
         return space.get("pools") or [{**space, "name": DEFAULT_POOL}]
 
@@ -115,8 +117,11 @@ class Store:
             self._await_tasks(wanted.name)
             self._gateway.run("volume move", wanted.name, pool=wanted.pool)
         self.grow(found, wanted.size)
-        if any(found[field] != value for field, value in wanted.limits.items()):
-            self._gateway.run("volume set", wanted.name, stdin="", **wanted.limits)
+        self.limit(found, wanted.limits)
+
+    def limit(self, volume: Fields, limits: Limits) -> None:
+        if any(volume[field] != value for field, value in limits.items()):
+            self._gateway.run("volume set", volume["name"], stdin="", **limits)
 
     def grow(self, volume: Fields, size: int) -> None:
         if volume["size_bytes"] < size:

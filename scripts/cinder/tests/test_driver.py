@@ -112,7 +112,8 @@ def test_wrong_option_is_named(option: str, value: object) -> None:
 
 def test_gateway_that_is_away_deletes_nothing_and_takes_nothing(home: Path) -> None:
     driver = driver_for(f"unix:{home}/nobody")
-    assert driver.get_volume_stats()["backend_state"] == "down"
+    driver.init_capabilities()
+    assert driver.capabilities["backend_state"] == "down" and driver.capabilities["sparse_copy_volume"]
     with pytest.raises(exception.VolumeBackendAPIException, match="serve"):
         driver.delete_volume(new_volume())
 

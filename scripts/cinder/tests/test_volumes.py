@@ -5,7 +5,7 @@ from pathlib import Path
 from cloud import Cloud
 from rest import Rest, disk_io
 from servers import run, until
-from storage import Cluster
+from storage import Cluster, Gateway
 
 
 def test_life_of_a_volume(cinder: Rest) -> None:
@@ -27,11 +27,13 @@ def test_life_of_a_volume(cinder: Rest) -> None:
     cinder.io(clone, "read -P 3 0 8M", "read -P 2 2047M 1M")
 
 
-def test_curvebs_offers_only_what_it_can_do(cinder: Rest, cloud: Cloud) -> None:
+def test_curvebs_offers_only_what_it_can_do(cinder: Rest, cloud: Cloud, curvebs: Gateway) -> None:
     offered = cloud.pools()["node@curvebs#default"]
-    assert not offered["QoS_support"] and not offered["consistent_group_snapshot_enabled"]
+    assert offered["QoS_support"] and not offered["consistent_group_snapshot_enabled"]
     cinder.create("volume", "error", size=1, volume_type="curvebs")
-    volume = cinder.create("volume", size=10, volume_type="curvebs")
+    limited = cinder.new_type("limited", {"volume_backend_name": "curvebs"}, total_iops_sec=700)
+    volume = cinder.create("volume", size=10, volume_type=limited)
+    assert curvebs(f"volume info cinder/volume-{volume}")["iops"] == 700
     with cinder.attached(volume) as disk:
         assert not disk["discard"] and not disk_io(disk, "write -P 1 0 1M")
     cinder.io(cinder.create("volume", source_volid=volume), "read -P 1 0 1M")
@@ -91,6 +93,37 @@ def test_retype_moves_an_attached_volume_with_its_snapshots(cinder: Rest, cloud:
         assert pool_and_limits() == [None, 0, 0, 0]
         assert not disk_io(disk, "read -P 2 0 8M")
     cinder.io(cinder.create("volume", snapshot_id=snapshot), "read -P 1 0 8M")
+
+
+def test_limits_for_each_gib_follow_the_size(cinder: Rest, cluster: Cluster) -> None:
+    def limits(volume: str) -> list[int]:
+        found = cluster.admin(f"volume info cinder/volume-{volume}")
+        return [found[field] for field in ("iops", "iops_burst", "bps")]
+
+    scaled = cinder.new_type("scaled", {"volume_backend_name": "curve", "curve_pool": "default"}, consumer="both",
+                             total_iops_sec_per_gb=100, total_iops_sec_per_gb_min=150, total_iops_sec_max=450,
+                             total_bytes_sec=1, total_bytes_sec_per_gb=1 << 20, size_iops_sec=4096)
+    volume = cinder.create("volume", size=1, volume_type=scaled)
+    assert limits(volume) == [150, 0, 1 << 20]
+    snapshot = cinder.create("snapshot", volume_id=volume)
+    assert limits(cinder.create("volume", snapshot_id=snapshot, size=3)) == [300, 0, 3 << 20]
+    cinder.act(volume, "os-extend", new_size=2)
+    assert limits(volume) == [200, 0, 2 << 20]
+    clone = cinder.create("volume", source_volid=volume, size=5)
+    with cinder.attached(clone) as disk:
+        for_nova = disk["qos_specs"]
+        assert limits(clone) == [450, 0, 5 << 20] == [for_nova["total_iops_sec"], 0, for_nova["total_bytes_sec"]]
+
+    cluster.admin("volume create cinder/old 2500M")
+    managed = cinder.create("volume", at="manageable_volumes", host="node@curve#default", ref={"source-name": "old"},
+                            volume_type=scaled)
+    assert limits(managed) == [300, 0, 3 << 20]
+    cinder.act(managed, "os-retype", new_type="curve")
+    cluster.admin(f"volume set cinder/volume-{managed} --iops 77")
+    cinder.act(managed, "os-extend", new_size=4)
+    assert limits(managed) == [77, 0, 0]
+    cinder.act(managed, "os-retype", new_type=scaled)
+    assert limits(managed) == [400, 0, 4 << 20]
 
 
 def test_group_has_one_moment(cinder: Rest, cluster: Cluster) -> None:
