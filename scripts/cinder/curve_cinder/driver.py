@@ -22,8 +22,8 @@ LOG = log.getLogger(__name__)
 
 GIB = 1 << 30
 NAME = re.compile(r"(?!\.+$)[A-Za-z0-9_.-]{1,200}")
-# Schedules, backups, mirrors and lazy copies remove their snapshots by themselves.
-TRANSIENT = re.compile(r"(auto|backup|mirror|lazy-copy)-[0-9a-f]{8}-.*")
+# Schedules, backups, mirrors and copies remove their snapshots by themselves.
+TRANSIENT = re.compile(r"(auto|backup|mirror|lazy-copy|temporary)-[0-9a-f]{8}-.*")
 INITIATOR = re.compile(r"(iqn|eui|naa)\.[!-~]{1,219}")
 
 patient = repeated_on(Unreachable)
@@ -130,8 +130,6 @@ class CurveDriver(driver.VolumeDriver):
 
     @patient
     def create_cloned_volume(self, volume: Volume, src_vref: Volume) -> None:
-        if src_vref.status == "in-use" and not self._store.has_snapshots:
-            raise Failed(data="a clone of an attached volume needs a snapshot: see `serve --curve-snapshot-server`")
         self._store.clone(self._name(src_vref), self._wanted(volume))
 
     @patient

@@ -88,17 +88,15 @@ class Store:
             raise
 
     def _clone_or_copy(self, source: str, name: str, pool: Optional[str]) -> None:
-        """If a clone is refused as too deep, flatten its source. A snapshot cannot be flattened, and is copied."""
+        """Copy what cannot be cloned, such as a source that is too deep or has all the snapshots that it can have.
+
+        A copy shows one moment too. If it can get no snapshot, the store refuses it while a client may write.
+        """
         if self.has_snapshots:
             with suppress(Invalid):
                 self._gateway.run("volume clone", source, name, pool=pool)
                 return
-        if self.has_snapshots and "@" not in source:
-            self._await_tasks(source)
-            self._gateway.run("volume flatten", source)
-            self._gateway.run("volume clone", source, name, pool=pool)
-        else:
-            self._gateway.run("volume copy", source, name, pool=pool, no_snapshots=True)
+        self._once_closed("volume copy", source, name, pool=pool, no_snapshots=True)
 
     def _is_deep(self, clone: Fields) -> bool:
         """Follow the sources. One that is deleted stays in the recycle bin while it has clones."""
@@ -144,6 +142,8 @@ class Store:
 
     def create_snapshots(self, names: list[str]) -> None:
         """Make snapshots of one moment."""
+        if not self.has_snapshots:  # The gateway would make one that cannot be restored, and that blocks all copies.
+            raise Failed(data="a snapshot on CurveBS needs a snapshot server: see `serve --curve-snapshot-server`")
         for name in names:
             self._await_tasks(name)
         if not all(self.find(name) for name in names):
