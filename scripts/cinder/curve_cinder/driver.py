@@ -1,8 +1,9 @@
 """Cinder's driver interface."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, Optional
 
 from cinder import context, coordination, exception, objects
@@ -12,11 +13,12 @@ from cinder.volume import driver, volume_utils
 from oslo_log import log
 
 from . import VERSION
+from .attachments import CONNECT, DETACH, DISCONNECT, check_callers, current_attachment, initiator_of, recorded_hosts
 from .gateway import Busy, Failed, Fields, Gateway, Invalid, Unreachable, repeated_on
 from .options import OPTIONS
 from .specs import limits_of
 from .store import DEFAULT_POOL, Store, Wanted, pool_of
-from .targets import Targets
+from .targets import Hosts, Targets
 
 LOG = log.getLogger(__name__)
 
@@ -37,18 +39,20 @@ def target_of(volume: Volume) -> str:
     return f"iqn.2026-11.io.curve:cinder.{volume.name_id}"
 
 
-def initiator_of(connector: Optional[Fields]) -> str:
-    return str((connector or {}).get("initiator", "")).lower()
-
-
 def pool_in(host: str) -> str:
     return str(volume_utils.extract_host(host, "pool") or DEFAULT_POOL)
 
 
+def lock_of(volume: Volume) -> str:
+    """Name the lock of a volume's target. A migration passes both from one volume ID to another."""
+    return f"{volume.name_id}-curve-target"
+
+
 @contextmanager
-def locked_target(volume: Volume) -> Iterator[str]:
-    with coordination.COORDINATOR.get_lock(f"{volume.id}-curve-target"):
-        yield target_of(volume)
+def locked_target(volume: Volume) -> Iterator[tuple[str, Callable[[], Hosts]]]:
+    """Yield a volume's target, and a function that reads Cinder's records of its attachments."""
+    with coordination.COORDINATOR.get_lock(lock_of(volume)):
+        yield target_of(volume), partial(recorded_hosts, volume)
 
 
 class CurveDriver(driver.VolumeDriver):
@@ -68,6 +72,7 @@ class CurveDriver(driver.VolumeDriver):
 
     def check_for_setup_error(self) -> None:
         """Check the options. A gateway that is away is no error here, since Cinder would soon stop trying."""
+        check_callers()
         options = self.configuration
         if len(options.curve_chap_key or "") < 16:
             raise exception.InvalidInput(reason="curve_chap_key needs 16 characters: use `openssl rand -hex 16`")
@@ -138,17 +143,13 @@ class CurveDriver(driver.VolumeDriver):
 
     @patient
     def delete_volume(self, volume: Volume) -> None:
-        self._targets.dismiss(target_of(volume))
+        self._retire_target(volume)
         try:
             with suppress(Invalid):  # No volume can have such a name.
                 self._store.remove(self._name(volume))
         except Busy as error:
             LOG.warning("%s", error)  # Cinder does not log the text of this exception.
             raise exception.VolumeIsBusy(str(error))
-
-    @classmethod
-    def clean_volume_file_locks(cls, volume_id: str) -> None:
-        coordination.synchronized_remove(f"{volume_id}-curve-target")
 
     @patient
     def extend_volume(self, volume: Volume, new_size: int) -> None:
@@ -179,6 +180,7 @@ class CurveDriver(driver.VolumeDriver):
         with image_utils.temporary_file() as file:
             image_utils.fetch_to_raw(ctxt, image_service, image_id, file, self.configuration.volume_dd_blocksize,
                                      size=volume.size, run_as_root=False)
+            self._settle_target(volume)
             self._store.overwrite(self._name(volume), file)
 
     @patient
@@ -228,6 +230,7 @@ class CurveDriver(driver.VolumeDriver):
 
     @patient
     def revert_to_snapshot(self, ctxt: context.RequestContext, volume: Volume, snapshot: Snapshot) -> None:
+        self._settle_target(volume)
         self._store.roll_back(self._snapshot_name(snapshot))
 
     # Attachments
@@ -241,22 +244,22 @@ class CurveDriver(driver.VolumeDriver):
         self.validate_connector(connector)
         # Unless it is told the block size, a unit takes that of a partition table, which the guest can change.
         block_size = 512 if self._store.curvebs else self._gateway.get("volume info", self._name(volume))["block_size"]
-        with locked_target(volume) as target:
-            data = self._targets.admit(target, self._name(volume), block_size, initiator_of(connector))
+        with locked_target(volume) as (target, records):
+            data = self._targets.admit(target, records, current_attachment(CONNECT), initiator_of(connector),
+                                       self._name(volume), block_size)
         return {"driver_volume_type": "iscsi",
                 "data": {**data, "volume_id": volume.id, "discard": not self._store.curvebs}}
 
     @patient
     def terminate_connection(self, volume: Volume, connector: Optional[Fields], **kwargs: Any) -> bool:
         """Say whether the volume has other attachments. Without a connector, all hosts lose it."""
-        with locked_target(volume) as target:
+        with locked_target(volume) as (target, records):
             if not connector:
-                return self._targets.dismiss(target)
+                self._targets.remove(target)
+                return False
             if not INITIATOR.fullmatch(initiator_of(connector)):
                 return False  # Such a host was never let in.
-            attachments = objects.VolumeAttachmentList.get_all_by_volume_id(context.get_admin_context(), volume.id)
-            shared = sum(initiator_of(a.connector) == initiator_of(connector) for a in attachments) > 1
-            return shared or self._targets.dismiss(target, initiator_of(connector))
+            return self._targets.release(target, records, current_attachment(DISCONNECT), initiator_of(connector))
 
     def create_export(self, ctxt: context.RequestContext, volume: Volume, connector: Fields) -> None:
         """initialize_connection makes the target."""
@@ -264,8 +267,23 @@ class CurveDriver(driver.VolumeDriver):
     def ensure_export(self, ctxt: context.RequestContext, volume: Volume) -> None:
         """Targets are stored, and outlive all restarts."""
 
+    @patient
     def remove_export(self, ctxt: context.RequestContext, volume: Volume) -> None:
-        """A target goes with its last host. Cinder also calls this after a failed attach, while others use it."""
+        """A forced detach names its attachment only in this call. Other callers have nothing left to end."""
+        if attachment := current_attachment(DETACH):
+            with locked_target(volume) as (target, records):
+                self._targets.release(target, records, attachment, "")
+
+    def _settle_target(self, volume: Volume) -> None:
+        """Remove a target that is left from a crashed attach, since its unit keeps the volume from being replaced."""
+        with locked_target(volume) as (target, records):
+            self._targets.settle(target, records)
+
+    def _retire_target(self, volume: Volume) -> None:
+        """Remove the target of a volume that will not be attached again, and the file of its lock."""
+        with locked_target(volume) as (target, _):
+            self._targets.remove(target)
+        coordination.synchronized_remove(lock_of(volume))
 
     # Existing volumes and snapshots
 
@@ -291,7 +309,7 @@ class CurveDriver(driver.VolumeDriver):
 
     @patient
     def unmanage(self, volume: Volume) -> None:
-        self._targets.dismiss(target_of(volume))
+        self._retire_target(volume)
 
     @patient
     def manage_existing_snapshot_get_size(self, snapshot: Snapshot, existing_ref: Fields) -> int:

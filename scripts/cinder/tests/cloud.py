@@ -2,6 +2,7 @@
 
 import configparser
 import re
+import shlex
 import sys
 from contextlib import ExitStack
 from pathlib import Path
@@ -59,6 +60,7 @@ class Cloud:
                 "auth_type": "password", "auth_url": self.urls["keystone"], "interface": "public",
                 "www_authenticate_uri": self.urls["keystone"], "username": "admin", "password": "admin",
                 "project_name": "admin", "user_domain_id": "default", "project_domain_id": "default",
+                "service_token_roles": "admin",
             },
         }
 
@@ -133,6 +135,8 @@ class Cloud:
         until("the scheduler knows all backends", lambda: all(f"node@{b}#default" in self.pools() for b in backends), 2)
         for name in backends:
             self.cinder.new_type(name, {"volume_backend_name": name, "curve_pool": "default"})
+        name, specs = re.search(r"volume type create (glance) (.*)", GUIDE.read_text()).groups()
+        self.cinder.new_type(name, dict(spec.split("=") for spec in shlex.split(specs) if spec != "--property"))
         self.cinder.call("PUT", f"os-quota-sets/{self.cinder.project}",
                          json={"quota_set": {"volumes": -1, "snapshots": -1, "gigabytes": -1}})
 

@@ -50,6 +50,7 @@ class Rest:
     def call(self, method: str, path: str, **body: Any) -> Any:
         """Return the answer, or None for a GET of something that does not exist."""
         answer = requests.request(method, f"{self.url}/{path}", **body, timeout=PATIENCE, headers={
+            "X-Service-Token": self.token,  # Cinder leaves some detaches to services such as Nova.
             "X-Auth-Token": self.token, "OpenStack-API-Version": "volume 3.70",
             "Content-Type": "application/octet-stream" if "data" in body else "application/json"})
         if answer.status_code == 404 and method == "GET":
@@ -96,6 +97,17 @@ class Rest:
             self.get(f"qos-specs/{made['qos_specs']['id']}/associate?vol_type_id={id}")
         return id
 
+    def reserve(self, volume: str) -> str:
+        return self.post("attachments", attachment={"volume_uuid": volume})["attachment"]["id"]
+
+    def connect(self, attachment: str, host: str = "one") -> Fields:
+        made = self.call("PUT", f"attachments/{attachment}", json={"attachment": {"connector": connector(host)}})
+        self.post(f"attachments/{attachment}/action", **{"os-complete": None})
+        return made["attachment"]["connection_info"]
+
+    def detach(self, connection: Fields) -> None:
+        self.call("DELETE", f"attachments/{connection['attachment_id']}")
+
     def attach(self, volume: str, host: str = "one") -> Fields:
         made = self.post("attachments", attachment={"volume_uuid": volume, "connector": connector(host)})["attachment"]
         self.post(f"attachments/{made['id']}/action", **{"os-complete": None})
@@ -107,7 +119,7 @@ class Rest:
         try:
             yield connection
         finally:
-            self.call("DELETE", f"attachments/{connection['attachment_id']}")
+            self.detach(connection)
 
     def io(self, volume: str, *commands: str) -> None:
         with self.attached(volume) as connection:

@@ -40,7 +40,7 @@ class Cluster:
                         "--listen", f"127.0.0.1:{free_port()}", "--peer-listen", f"127.0.0.1:{free_port()}",
                         "--reserve", "64M", *flags)).await_log("listening chunkserver")
 
-        mds = f"127.0.0.1:{free_port()}"
+        self.mds = mds = f"127.0.0.1:{free_port()}"
         keep(Server(home / "mds.log", PROGRAM, "mds", "--data-dir", home / "mds", "--listen", mds,
                     "--copysets", 3)).await_log("listening mds")
         for name in "cs1", "cs2", "cs3":

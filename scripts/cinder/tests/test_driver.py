@@ -3,6 +3,7 @@
 import itertools
 import os
 import subprocess
+import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator
@@ -12,15 +13,16 @@ from typing import Any
 from unittest import mock
 
 import pytest
-from cinder import coordination, exception, objects
+from cinder import context, coordination, exception, objects
 from cinder.common.config import CONF
 from cinder.volume.configuration import Configuration
+from cinder.volume.manager import VolumeManager
 
 from cloud import CHAP_KEY, Cloud
 from curve_cinder.driver import CurveDriver
 from curve_cinder.options import OPTIONS
-from rest import connector, disk_io
-from servers import Server, until
+from rest import Fields, Rest, connector, disk_io
+from servers import Server, run, until
 from storage import PROGRAM, Cluster, Gateway
 
 
@@ -40,7 +42,16 @@ def driver_for(control: str, **options: object) -> CurveDriver:
         CONF.set_override("curve_" + name, value, group)
     driver = CurveDriver(configuration=configuration)
     driver.check_for_setup_error()
+    driver.set_initialized()
     return driver
+
+
+def as_manager(driver: CurveDriver, method: Callable[..., Any], attachment_id: str, *args: object) -> None:
+    """Run a step of Cinder's manager, but leave the attachment's record as it is, as a crash would."""
+    ctxt = context.get_admin_context()
+    attachment = objects.VolumeAttachment.get_by_id(ctxt, attachment_id)
+    manager = mock.Mock(driver=driver, _parse_connection_options=lambda ctxt, volume, info: info)
+    method(manager, ctxt, objects.Volume.get_by_id(ctxt, attachment.volume_id), attachment, *args)
 
 
 def new_volume(size: int = 10, type_id: Any = None) -> Any:
@@ -103,6 +114,72 @@ def test_every_call_can_be_repeated_after_a_crash(gateway: Gateway) -> None:
     assert gateway("volume list") + gateway("volume snapshot list") + gateway("target list") == []
 
 
+@pytest.mark.parametrize("noted", [True, False], ids=["new", "made by 0.5.0"])
+def test_detach_counts_once_while_its_record_lingers(cinder: Rest, cluster: Cluster, noted: bool) -> None:
+    def terminate(disk: Fields) -> None:
+        through_crashes(as_manager, driver, VolumeManager._connection_terminate, disk["attachment_id"])
+
+    driver, volume = driver_for(cluster.admin.control), cinder.create("volume", size=1, volume_type="glance")
+    first, second, two = cinder.attach(volume), cinder.attach(volume), cinder.attach(volume, "two")
+    for user in cluster.admin(f"chap list {two['target_iqn']}")["users"]:
+        if not noted and user not in (first["auth_username"], two["auth_username"]):
+            cluster.admin(f"chap rm {two['target_iqn']} --user {user}")
+    cinder.io(volume, "write 0 4k")
+    terminate(first)
+    assert not disk_io(second, "read 0 4k")
+    terminate(second)
+    assert disk_io(second, "read 0 4k") and not disk_io(two, "read 0 4k", host="two")
+    terminate(two)
+    cinder.io(volume, "write 0 4k")
+    assert not cluster.admin("target list")
+    cinder.detach_all(volume)
+
+
+def test_attach_that_cinder_has_given_up_ends_with_the_next_call(cinder: Rest, cluster: Cluster) -> None:
+    def abandon() -> None:
+        attachment = cinder.reserve(volume)
+        through_crashes(as_manager, driver, VolumeManager._connection_create, attachment, connector("lost"))
+        cinder.call("DELETE", f"attachments/{attachment}")  # Cinder tells no driver, as it shows only a reservation.
+
+    driver, volume = driver_for(cluster.admin.control), cinder.create("volume", size=1)
+    snapshot = cinder.create("snapshot", volume_id=volume)
+    abandon()
+    with cinder.attached(volume) as disk:
+        admitted = [entry["initiator"] for entry in cluster.admin(f"acl list {disk['target_iqn']}")]
+    assert admitted == [connector("one")["initiator"]]
+    abandon()
+    cinder.act(volume, "revert", snapshot_id=snapshot)
+    assert not cluster.admin("target list")
+    until("Cinder's own snapshot is gone", lambda: len(cinder.get("snapshots")["snapshots"]) == 1)
+
+
+def test_cinder_that_hides_the_attachment_is_refused() -> None:
+    with mock.patch.object(VolumeManager, "_connection_terminate", lambda self: None):
+        with pytest.raises(exception.VolumeDriverException, match="newer curve_cinder"):
+            driver_for("")
+
+
+def test_source_with_all_its_snapshots_is_copied(cluster: Cluster) -> None:
+    driver, source, clone = driver_for(cluster.admin.control), new_volume(), new_volume()
+    driver.create_volume(source)
+    for number in range(256):
+        cluster.admin(f"volume snapshot create cinder/{source.name}@s{number}")
+    assert not disk_io(driver.initialize_connection(source, connector("one"))["data"], "write -P 1 0 1M")
+    driver.terminate_connection(source, connector("one"))
+    try:
+        driver.create_cloned_volume(clone, source)
+        assert not disk_io(driver.initialize_connection(clone, connector("one"))["data"], "read -P 1 0 1M")
+    finally:
+        driver.delete_volume(source)
+        driver.delete_volume(clone)
+
+
+def test_read_only_gateway_takes_no_volumes(home: Path, cleanup: ExitStack) -> None:
+    reading = Gateway(home, "memory", "--memory", "--read-only", portal=False)
+    cleanup.callback(reading.kill)
+    assert driver_for(reading.control).get_volume_stats()["backend_state"] == "down"
+
+
 @pytest.mark.parametrize("option, value", [
     ("chap_key", "short"), ("directory", "../x"), ("directory", ""), ("portal_networks", ["10.0.0.1/8"])])
 def test_wrong_option_is_named(option: str, value: object) -> None:
@@ -139,10 +216,46 @@ def test_deleted_sources_count_towards_the_depth(cluster: Cluster) -> None:
     assert [f"cinder/{volume.name}" in flattened for volume in volumes].index(True) == 5
 
 
-def test_curvebs_that_does_not_clear_chunks_is_used(home: Path, cleanup: ExitStack) -> None:
+@pytest.fixture(scope="module")
+def old_curvebs(home: Path, cleanup: ExitStack) -> Gateway:
+    """This one does not clear its chunks, and has no snapshot server."""
     old = Gateway(home, "dirty", "--data-dir", home / "dirty", *os.environ["CURVE_TEST_DIRTY_CURVEBS"].split())
     cleanup.callback(old.kill)
-    assert driver_for(old.control).get_volume_stats()["backend_state"] == "up"
+    return old
+
+
+def test_curvebs_that_does_not_clear_chunks_is_used(old_curvebs: Gateway) -> None:
+    assert driver_for(old_curvebs.control).get_volume_stats()["backend_state"] == "up"
+
+
+def test_snapshot_without_a_snapshot_server_is_refused(old_curvebs: Gateway) -> None:
+    driver, volume = driver_for(old_curvebs.control), new_volume()
+    driver.create_volume(volume)
+    with pytest.raises(exception.VolumeBackendAPIException, match="curve-snapshot-server"):
+        driver.create_snapshot(objects.Snapshot(id=str(uuid.uuid4()), volume=volume, provider_id=None))
+
+
+@pytest.mark.parametrize("status", ["backing-up", "in-use"])
+def test_clone_without_a_snapshot_server_shows_one_moment(old_curvebs: Gateway, home: Path, status: str) -> None:
+    def client(volume: Any, code: str) -> list[object]:
+        uri = f"nbd+unix:///cinder/{volume.name}?socket={old_curvebs.nbd}"
+        return [sys.executable, "-u", "-m", "nbd", "--uri", uri, "-c", code]
+
+    driver, source, clone = driver_for(old_curvebs.control), new_volume(), new_volume()
+    driver.create_volume(source)
+    source.status = status
+    writer = Server(home / "writer.log", *client(source, """for n in range(1 << 30):
+        for at in 0, 1 << 30:
+            h.pwrite(n.to_bytes(512, "big"), at)
+        print("wrote")"""))
+    try:
+        writer.await_log("wrote")
+        driver.create_cloned_volume(clone, source)
+    finally:
+        writer.kill()
+    read = 'for at in 0, 1 << 30: print(int.from_bytes(h.pread(512, at), "big"))'
+    first, last = map(int, run(*client(clone, read)).split())
+    assert first - last in (0, 1)
 
 
 @pytest.mark.parametrize("specs, qos, cure", [
