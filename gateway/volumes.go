@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/internal/lookup"
@@ -234,7 +235,10 @@ func (g *Gateway) RemoveVolume(ctx context.Context, name string, purge bool) (ba
 	if err != nil {
 		return old, err
 	}
-	v, err := g.meta.RemoveVolume(ctx, name)
+	// A caller that goes away between the removal and the purge would leave a volume that its repeated command cannot find.
+	both, cancel := outlast(ctx)
+	defer cancel()
+	v, err := g.meta.RemoveVolume(both, name)
 	if errors.Is(err, backend.ErrBusy) {
 		err = g.openHere(strings.TrimPrefix(name, "/"), err)
 	}
@@ -248,10 +252,26 @@ func (g *Gateway) RemoveVolume(ctx context.Context, name string, purge bool) (ba
 		return v, nil
 	}
 	// Meta deletes a volume with clones when the last one is done with it.
-	if err := g.purge(ctx, v.ID); err != nil && (v.Clones == 0 || !errors.Is(err, backend.ErrBusy)) {
+	if err := g.purge(both, v.ID); err != nil && (v.Clones == 0 || !errors.Is(err, backend.ErrBusy)) {
 		return v, fmt.Errorf("it is in the recycle bin, but its space was not freed: %w", err)
 	}
 	return v, nil
+}
+
+// outlast returns a context with the deadline of ctx, which goes on for a few seconds if ctx is cancelled.
+func outlast(ctx context.Context) (context.Context, context.CancelFunc) {
+	const grace = 5 * time.Second
+	longer, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	stop := context.AfterFunc(ctx, func() { time.AfterFunc(grace, cancel) })
+	if deadline, has := ctx.Deadline(); has {
+		var release context.CancelFunc
+		longer, release = context.WithDeadline(longer, deadline)
+		_ = release // cancel ends it too
+	}
+	return longer, func() {
+		stop()
+		cancel()
+	}
 }
 
 // mayPurge refuses a user who may not use the recycle bin, before the volume is moved there. ErrDenied.

@@ -208,3 +208,24 @@ func TestRecycledVolumeNamedLikeAnIDIsFoundByItsName(t *testing.T) {
 		}
 	}
 }
+
+// leavingCaller is a Meta whose caller goes away as soon as a volume is in the recycle bin.
+type leavingCaller struct {
+	backend.Meta
+	leave context.CancelFunc
+}
+
+func (m leavingCaller) RemoveVolume(ctx context.Context, name string) (backend.VolumeInfo, error) {
+	defer m.leave()
+	return m.Meta.RemoveVolume(ctx, name)
+}
+
+func TestPurgeOutlastsItsCaller(t *testing.T) {
+	r := newRollbackRig(t, backend.Geometry{})
+	ctx, leave := context.WithCancel(t.Context())
+	r.g.meta = leavingCaller{r.g.meta, leave}
+	r.ok(r.g.RemoveVolume(ctx, "v", true))
+	if left, err := r.g.Recycled(t.Context()); len(left) > 0 || err != nil {
+		t.Errorf("the recycle bin has %v (%v)", left, err)
+	}
+}
