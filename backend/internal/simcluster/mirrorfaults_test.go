@@ -41,7 +41,7 @@ func (s *mirrorSite) endure() {
 		if s.status().State == "refused" || s.other().status().State == "promoting" {
 			_, _ = s.other().any().mirrors.Demote(s.t.Context(), "a", true)
 		}
-		return s.checkArrived()
+		return errOf(s.any().mirrors.Sync(s.t.Context(), "a"))
 	})
 	if s.rnd.IntN(2) == 0 { // The fault then meets an unfinished round.
 		s.write()
@@ -164,7 +164,7 @@ func (s *mirrorSite) checkArrived() error {
 
 func (s *mirrorSite) demandRound() {
 	s.t.Helper()
-	s.insistFor(10*time.Minute, s.checkArrived)
+	s.insistFor(fullCopyTime, s.checkArrived)
 }
 
 func (s *mirrorSite) checkProblem(cause string) error {
