@@ -43,7 +43,7 @@ type CopysetID uint32
 type Epoch uint64
 
 // PurgedEpoch fences all opens of a volume that was purged while its snapshots still serve clones. No open gets it.
-const PurgedEpoch = ^Epoch(0) - 1
+const PurgedEpoch = 1<<64 - 2
 
 // ServerID identifies a chunkserver, from 1. It never changes; 0 is none.
 type ServerID uint32

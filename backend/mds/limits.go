@@ -30,7 +30,7 @@ func (m *MDS) LimitWarnings(ctx context.Context) (warnings []string, err error) 
 	err = m.db.crowded.review(ctx, m.db, func(tx store.Txn, v *store.Volume) (bool, error) {
 		n, err := store.CountSnapshots(tx, v.ID)
 		near := slices.Concat(
-			backend.LimitWarning("volume "+v.Name, n, backend.MaxSnapshots, "snapshots", "remove some, or let its schedule keep fewer"),
+			backend.LimitWarning("volume "+v.Name, min(n, backend.MaxSnapshots), backend.MaxSnapshots, "snapshots", "remove some, or let its schedule keep fewer"),
 			backend.LimitWarning("volume "+v.Name, int(v.Version)-1, backend.MaxVersion-1, "snapshots in its life", "go on with a `volume copy`"))
 		if len(near) > 0 && v.State == backend.VolumeActive {
 			if crowded++; crowded <= maxVolumeWarnings {

@@ -241,7 +241,7 @@ func endFormerWorker(tx store.Txn, v *store.Volume, opener string) error {
 func checkUnpinned(tx store.Txn, v *store.Volume, s *store.Snapshot) error {
 	r, err := mirrorOf(tx, v)
 	if info := s.Info(v); r.Pins(info.ID, pairing.SnapshotOf(info)) {
-		return fmt.Errorf("remove snapshot %q: %w: the mirror needs it until its next round; `volume mirror rm` ends the mirror", info.Name, backend.ErrBusy)
+		return fmt.Errorf("%w: the mirror needs it until its next round; `volume mirror rm` ends the mirror", backend.ErrBusy)
 	}
 	return err
 }

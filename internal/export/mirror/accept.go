@@ -28,7 +28,7 @@ func (s *Service) Accept(ctx context.Context, conn io.ReadWriteCloser, peer nbd.
 	if err == nil {
 		err = s.serve(life, l, first, peer)
 	}
-	l.end(answer{WayBack: s.wayBackError(first.Hello.Mirror)}, err)
+	l.end(answer{CannotSend: s.whyCannotSend(first.Hello.Mirror)}, err)
 }
 
 // end sends the last answer. It waits until the other site hangs up: to close a connection with unread data would reset it,
@@ -56,6 +56,9 @@ func (s *Service) serve(ctx context.Context, l *link, first request, peer nbd.Mi
 		err = cmp.Or(err, denied(peer.MayWrite(ctx, m.Name, m.Volume)))
 	}
 	if err != nil {
+		if first.Step == stepOffer && errors.Is(err, backend.ErrDenied) {
+			s.noteDenied(ctx, r, err)
+		}
 		return err
 	}
 	switch first.Step {
@@ -84,6 +87,14 @@ func (s *Service) serve(ctx context.Context, l *link, first request, peer nbd.Mi
 		return fmt.Errorf("%w: this gateway does not receive that round", backend.ErrNotFound)
 	}
 	return errMalformed
+}
+
+// noteDenied stores why a secondary does not let its primary in. The next round that arrives clears that.
+func (s *Service) noteDenied(ctx context.Context, r stored, why error) {
+	if text := textOf(fmt.Errorf("this site refuses its primary: %w", why)); r.State.Receives() && r.Worker == "" && r.Error != text {
+		r.Error, r.Refused = text, true
+		_, _ = s.put(ctx, pairing.Update{Record: r.Record, Version: r.version}) // the primary comes again
+	}
 }
 
 func denied(err error) error {

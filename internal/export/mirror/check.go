@@ -12,7 +12,7 @@ import (
 
 // A secondary does not use its way back until the day that it is needed, and a primary may send only once a day. So each site
 // that has an address asks the other one regularly whether it would be let in, and says what its role is. The check of a
-// primary that fails starts a round, which records the cause. A secondary reports its own, also to the primary.
+// primary that fails starts a round, which records the cause. A secondary reports its own. Each answer says why that site cannot send, so both know it.
 
 const (
 	checkEvery = 30 * time.Second
@@ -29,6 +29,9 @@ type check struct {
 	// err is nil after a success. Otherwise, all checks have failed since the time since.
 	err   error
 	since time.Time
+	// theirs is why the other site could not send, while the round that this one had last begun was that of tried.
+	theirs string
+	tried  time.Time
 }
 
 // lasts says whether the check has failed for more than the restart of a gateway.
@@ -66,18 +69,29 @@ func (s *Service) check(ctx context.Context, r sighting) {
 	limited, cancel := context.WithTimeout(ctx, time.Duration(len(r.Peer.Gateways))*checkTimeout)
 	defer cancel()
 	reply, err := s.ask(limited, r.Record, stepCheck, func(h *hello) { h.Role, h.Volumes = role, nil })
-	if err == nil && role == pairing.Primary && reply.wayBack() != r.WayBack {
-		r.WayBack = reply.wayBack()
+	if err == nil && role == pairing.Primary && reply.cannotSend() != r.WayBack {
+		r.WayBack = reply.cannotSend()
 		_, _ = s.put(ctx, pairing.Update{Record: r.Record, Version: r.version}) // the next check repeats it
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	c := check{address: addressOf(r.Record), at: now, err: err, since: now}
+	c := check{address: addressOf(r.Record), at: now, err: err, since: now, theirs: reply.cannotSend(), tried: r.Tried}
 	if last := s.checkOf(r.Record); last.err != nil {
 		c.since = last.since
 	}
 	s.checks[r.ID] = c
+}
+
+// whyCannotSend says why the rounds of a primary fail or the address of a secondary does not work, or returns "".
+func (s *Service) whyCannotSend(id string) string {
+	s.mu.Lock()
+	r := s.known[id]
+	s.mu.Unlock()
+	if r.State == pairing.Primary {
+		return s.failureOf(r.Record)
+	}
+	return s.wayBackError(id)
 }
 
 // wayBackError says why the address of a secondary does not work, or returns "".

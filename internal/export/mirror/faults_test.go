@@ -200,11 +200,9 @@ func TestFaultsShowBetweenRounds(t *testing.T) {
 		b.serve()
 		for _, s := range []*site{a, b} {
 			s.silence.Store(true)
-			time.Sleep(90 * time.Second)
+			time.Sleep(2 * time.Minute)
 			s.expect(problem.MirrorFailing, "unreachable")
-			if s == b {
-				a.expect(problem.MirrorFailing, "the way back")
-			}
+			s.other.expect(problem.MirrorFailing, "reports: the other site at")
 			s.silence.Store(false)
 			time.Sleep(time.Minute)
 			a.expect("", "")
@@ -245,6 +243,26 @@ func TestBothSitesWarnOfACertificateThatExpires(t *testing.T) {
 		b.expect(problem.CertificateExpiring, "of the other site expires at 2000-01-02")
 		set(100 * 24 * time.Hour)
 		a.expect("", "")
+		b.expect("", "")
+	})
+}
+
+// barredPeer may not write any volume.
+type barredPeer struct{ trustedPeer }
+
+func (barredPeer) MayWrite(context.Context, string, backend.VolumeID) error { return backend.ErrDenied }
+
+func TestSecondaryThatRefusesItsPrimarySaysSo(t *testing.T) {
+	withSites(t, func(t *testing.T, ctx context.Context, a, b *site) {
+		a.ok(a.Set(ctx, hourly))
+		a.sync(fullCopy)
+		id, err := b.mirrorOf(ctx, "v")
+		b.ok(nil, err)
+		if err := b.Service.serve(ctx, nil, request{Step: stepOffer, Hello: hello{Protocol: protocol, Mirror: id}}, barredPeer{}); !errors.Is(err, backend.ErrDenied) {
+			t.Fatal(err)
+		}
+		b.expect(problem.MirrorStopped, "refuses its primary")
+		a.sync(overhead)
 		b.expect("", "")
 	})
 }

@@ -132,8 +132,8 @@ type answer struct {
 	Next      int64                `json:"next,omitempty"`
 	// Empty says that the secondary has no complete round, as when it replaces one that was lost.
 	Empty bool `json:"empty,omitempty"`
-	// WayBack is in the last answer of a connection. It says why the secondary could not send, if it has an address.
-	WayBack string `json:"way_back,omitempty"`
+	// CannotSend is in the last answer of a connection. It says why the answering site does not get through to the other one.
+	CannotSend string `json:"cannot_send,omitempty"`
 }
 
 // refusal is an error that lasts until somebody runs a command.
@@ -150,7 +150,7 @@ func isRefusal(err error) bool { return errors.As(err, new(refusal)) }
 // textOf makes an error fit for a record and a terminal.
 func textOf(err error) string { return plain.Name(fmt.Sprintf("%.1000v", err)) }
 
-func (a answer) wayBack() string { return textOf(errors.New(a.WayBack)) }
+func (a answer) cannotSend() string { return textOf(errors.New(a.CannotSend)) }
 
 // answers begins an error of the other site.
 const answers = "the other site answers: "

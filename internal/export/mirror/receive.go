@@ -67,6 +67,8 @@ func checkReceives(r pairing.Record) error {
 	switch {
 	case r.State == pairing.Doubtful:
 		return refuse(backend.ErrBusy, "its metadata were restored: %s there keeps what it holds as a snapshot, and lets the mirror go on", giveUpCommand(r))
+	case r.State == pairing.Promoting:
+		return refuse(backend.ErrBusy, "a `volume mirror promote` or `volume mirror rm` has begun there: repeat it, or let this site go on with %s there", giveUpCommand(r))
 	case !r.State.Receives():
 		return refuse(backend.ErrBusy, "%s", rivalText(r))
 	}

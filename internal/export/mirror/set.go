@@ -44,6 +44,7 @@ func (s *Service) Set(ctx context.Context, to Settings) (m api.Mirror, _ error) 
 		now.Tried, now.Pause = time.Time{}, 0
 		if len(to.To) > 0 {
 			clearFailure(&now.Record)
+			now.WayBack = ""
 		}
 		return now.Check()
 	}

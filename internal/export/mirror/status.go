@@ -54,6 +54,9 @@ func (s *Service) failureOf(r pairing.Record) string {
 	if seen := s.known[r.ID]; seen.Nonce == r.Nonce && seen.unrecorded != "" {
 		return seen.unrecorded
 	}
+	if c := s.checkOf(r); r.Error == "" && r.State.Receives() && c.theirs != "" && c.tried.Equal(r.Tried) {
+		return "the primary reports: " + c.theirs
+	}
 	return r.Error
 }
 

@@ -12,7 +12,6 @@ import (
 	"github.com/opencurve/curve-nbd/internal/copier"
 	"github.com/opencurve/curve-nbd/internal/pairing"
 	"github.com/opencurve/curve-nbd/internal/progress"
-	"github.com/opencurve/curve-nbd/volume"
 )
 
 const (
@@ -88,7 +87,7 @@ func (t *transfer) publish(sent []parcel) error {
 	err = t.commit(func(u *pairing.Update) {
 		r := &u.Record
 		t.noteProgress(r)
-		r.WayBack = reply.wayBack()
+		r.WayBack = reply.cannotSend()
 		r.Pending, r.AsOf, r.Fresh, r.Lacking = pairing.Round{}, t.round.AsOf, t.round.AsOf, nil
 		for i, h := range t.ours {
 			m := &r.Members[i]
@@ -208,10 +207,17 @@ func (t *transfer) withJob(p parcel, do func(copier.Job) error) (err error) {
 		}
 		defer older.Release()
 	}
-	var since *volume.Baseline
+	list := from.Extents
 	if p.base.ID != 0 {
-		if since, err = t.Gateway.Baseline(ctx, p.base.Name); err != nil {
+		since, err := t.Gateway.Baseline(ctx, p.base.Name)
+		if err != nil {
 			return err
+		}
+		list = func(ctx context.Context, off, length int64, most int, dst []backend.Extent) ([]backend.Extent, error) {
+			if off >= p.base.Size {
+				return from.Extents(ctx, off, length, most, dst)
+			}
+			return from.Changes(ctx, since, off, p.base.Size-off, most, dst)
 		}
 	}
 	opened()
@@ -223,10 +229,7 @@ func (t *transfer) withJob(p parcel, do func(copier.Job) error) (err error) {
 		}),
 		List: func(ctx context.Context, off, length int64) ([]copier.Extent, error) {
 			defer t.storage.call()()
-			if off >= p.base.Size {
-				return copier.WithoutHoles(from.Extents(ctx, off, length, extentPage, nil))
-			}
-			return copier.WithoutHoles(from.Changes(ctx, since, off, p.base.Size-off, extentPage, nil))
+			return copier.WithoutHoles(list(ctx, off, length, extentPage, nil))
 		},
 	})
 }

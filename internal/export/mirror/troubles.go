@@ -39,7 +39,7 @@ func (s *Service) obstacles(r pairing.Record) []backend.Trouble {
 	cause := cmp.Or(stateText[r.State], failure)
 	switch {
 	case isRefused(r), r.State == pairing.Doubtful, r.State == pairing.Promoting && r.Worker == "":
-		return []backend.Trouble{troubleOf(r, problem.MirrorStopped, r.Fresh, cause, "the mirror of %s has stopped")}
+		return []backend.Trouble{troubleOf(r, problem.MirrorStopped, time.Time{}, cause, "the mirror of %s has stopped")}
 	case s.lag(r) > allowance(r):
 		what := "its last complete round is older than " + allowance(r).String()
 		if !r.Whole() {
