@@ -97,6 +97,9 @@ func (m *merge) run(ctx context.Context) error {
 	}()
 	lower, err1 := m.blocksOf(m.lower)
 	upper, err2 := m.blocksOf(m.upper)
+	if isDamage(err1) && err2 == nil && !slices.Contains(upper, false) {
+		return m.removeHidden()
+	}
 	if err := cmp.Or(err1, err2); err != nil {
 		return err
 	}
@@ -114,6 +117,20 @@ func (m *merge) run(ctx context.Context) error {
 		}
 	}
 	return m.up(ctx)
+}
+
+// removeHidden removes a lower layer whose file is lost or unreadable, now that the upper one has every block.
+func (m *merge) removeHidden() error {
+	m.stack.mu.Lock()
+	defer m.stack.mu.Unlock()
+	if err := m.flushLayers(view{chunk: m.chunk, layers: []uint32{m.upper}}); err != nil {
+		return err
+	}
+	if err := m.cache.removeFiles([]backend.ChunkRef{m.layer(m.lower)}); err != nil {
+		return err
+	}
+	m.forgetLayer(m.stack, m.lower)
+	return nil
 }
 
 // blocksOf says of each block whether a layer has it.

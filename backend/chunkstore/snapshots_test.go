@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"hash/crc32"
 	"runtime"
 	"slices"
@@ -251,5 +252,23 @@ func TestForcedTrimOfALayerThatWasJustRemovedIsDurable(t *testing.T) {
 		if !bytes.Equal(got, make([]byte, block)) {
 			t.Fatalf("seed %d: the trimmed block is back", seed)
 		}
+	}
+}
+
+func TestLostLayerGoesOnceAllItsBlocksAreOverwritten(t *testing.T) {
+	r, _ := layered(t, content(1, block))
+	must(t, r.store.Close())
+	files, err := r.fs.ReadDir(fmt.Sprintf("%s/%02x", storeDir, uint8(testChunk.ID)))
+	must(t, err)
+	must(t, r.fs.Wipe(fmt.Sprintf("%s/%02x/%s", storeDir, uint8(testChunk.ID), files[0]), 0, 64))
+	r.store, err = chunkstore.Open(r.fs, storeDir, smallOptions())
+	must(t, err)
+	defer r.store.Close()
+	must(t, r.store.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: {Head: 2, Snapshots: []uint32{1}}}))
+	r.write(0, content(2, int(testChunk.Size)))
+	must(t, r.store.SetVersions(t.Context(), map[backend.VolumeID]chunkstore.Versions{1: {Head: 2}}))
+	must(t, r.store.Merge(t.Context(), 1, testChunk))
+	if !bytes.Equal(r.show(t, 1, testChunk.Size), content(2, int(testChunk.Size))) || len(r.store.Damage()) > 0 {
+		t.Errorf("the chunk has changed, or is damaged: %v", r.store.Damage())
 	}
 }
