@@ -108,6 +108,8 @@ type VolumeInfo struct {
 	// Mirror is the id of the mirror to which it belongs, or "". Shown names the snapshot that clients get in place of a
 	// VolumeSecondary, once a round is complete.
 	Mirror, Shown string
+	// Purged says that a volume in the recycle bin cannot be recovered. It is listed until its clones no longer need it.
+	Purged bool
 	// Bookmark says that a snapshot has no data any more. See Bookmarks.
 	Bookmark bool
 }

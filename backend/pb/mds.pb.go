@@ -328,6 +328,7 @@ type Volume struct {
 	Mirror        string `protobuf:"bytes,23,opt,name=mirror,proto3" json:"mirror,omitempty"`
 	Shown         string `protobuf:"bytes,24,opt,name=shown,proto3" json:"shown,omitempty"`
 	Bookmark      bool   `protobuf:"varint,25,opt,name=bookmark,proto3" json:"bookmark,omitempty"`
+	Purged        bool   `protobuf:"varint,26,opt,name=purged,proto3" json:"purged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -512,6 +513,13 @@ func (x *Volume) GetShown() string {
 func (x *Volume) GetBookmark() bool {
 	if x != nil {
 		return x.Bookmark
+	}
+	return false
+}
+
+func (x *Volume) GetPurged() bool {
+	if x != nil {
+		return x.Purged
 	}
 	return false
 }
@@ -7835,7 +7843,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\n" +
 	"iops_burst\x18\x02 \x01(\x03R\tiopsBurst\x12\x10\n" +
 	"\x03bps\x18\x03 \x01(\x03R\x03bps\x12\x1b\n" +
-	"\tbps_burst\x18\x04 \x01(\x03R\bbpsBurst\"\xec\x04\n" +
+	"\tbps_burst\x18\x04 \x01(\x03R\bbpsBurst\"\x84\x05\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x1d\n" +
@@ -7862,7 +7870,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"movingFrom\x12\x16\n" +
 	"\x06mirror\x18\x17 \x01(\tR\x06mirror\x12\x14\n" +
 	"\x05shown\x18\x18 \x01(\tR\x05shown\x12\x1a\n" +
-	"\bbookmark\x18\x19 \x01(\bR\bbookmark\"\xdc\x01\n" +
+	"\bbookmark\x18\x19 \x01(\bR\bbookmark\x12\x16\n" +
+	"\x06purged\x18\x1a \x01(\bR\x06purged\"\xdc\x01\n" +
 	"\x13CreateVolumeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x12\n" +

@@ -85,6 +85,9 @@ func (list recycledList) Table(t table.Writer) {
 	withPool := poolColumn(list, poolText)
 	t.AppendHeader(withPool(table.Row{"Name", "ID", "Size", "Recycled"}, "Pool"))
 	for _, v := range list {
+		if v.Purged {
+			v.RecycledAt += ", and purged"
+		}
 		t.AppendRow(withPool(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.RecycledAt}, poolText(v)))
 	}
 }

@@ -103,6 +103,9 @@ type scheduleList []api.Schedule
 func (list scheduleList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Volume", "Makes", "Every", "Keeps", "Next", "Error"})
 	for _, s := range list {
+		if s.Paused {
+			s.NextAt = "paused at a secondary"
+		}
 		t.AppendRow(table.Row{s.Volume, admin.Makes(s), time.Duration(s.EverySeconds) * time.Second, keepsText(s), s.NextAt, s.Error})
 	}
 }

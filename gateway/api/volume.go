@@ -23,6 +23,8 @@ type Volume struct {
 	BPSBurst       int64  `json:"bps_burst"`
 	CreatedAt      string `json:"created_at"`
 	RecycledAt     string `json:"recycled_at,omitempty"`
+	// Purged says that a volume in the recycle bin cannot be recovered.
+	Purged bool `json:"purged,omitempty"`
 	// Source is the snapshot that a clone reads from, under the name that it had then.
 	Source string `json:"source,omitempty"`
 	// Restoring: Source is a backup, which is not copied completely.
@@ -51,7 +53,7 @@ func VolumeOf(v backend.VolumeInfo) Volume {
 		StripeUnit: v.Geometry.StripeUnit, StripeCount: v.Geometry.StripeCount,
 		Epoch: uint64(v.Epoch), State: string(v.State), Owner: v.Owner,
 		IOPS: v.QoS.IOPS, IOPSBurst: v.QoS.IOPSBurst, BPS: v.QoS.BPS, BPSBurst: v.QoS.BPSBurst,
-		CreatedAt: timeText(v.CreatedAt), RecycledAt: timeText(v.RecycledAt), Source: v.SourceName, Clones: v.Clones, Bookmark: v.Bookmark,
+		CreatedAt: timeText(v.CreatedAt), RecycledAt: timeText(v.RecycledAt), Source: v.SourceName, Clones: v.Clones, Bookmark: v.Bookmark, Purged: v.Purged,
 		Restoring: v.Source == backend.FromBackup && !v.Importing(), Importing: v.Importing(), Pool: v.Pool, MovingFrom: v.MovingFrom,
 	}
 }

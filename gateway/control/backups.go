@@ -153,7 +153,7 @@ func (s *backupService) ListSchedules(ctx context.Context, req *controlpb.Schedu
 		list = append(list, api.Schedule{
 			Volume: one.Volume, VolumeID: uint64(one.VolumeID), Target: one.Target, EverySeconds: int64(one.Every / time.Second),
 			KeepLast: one.Keep.Last, KeepDaily: one.Keep.Daily, KeepWeekly: one.Keep.Weekly,
-			NextAt: one.Next.UTC().Format(time.RFC3339), Task: one.Task, Error: cmp.Or(one.Error, errorOf[one.Task]),
+			NextAt: one.Next.UTC().Format(time.RFC3339), Paused: one.Paused, Task: one.Task, Error: cmp.Or(one.Error, errorOf[one.Task]),
 		})
 	}
 	return document(list, err)

@@ -30,6 +30,8 @@ type Schedule struct {
 	// Volume is the present name; the schedule goes by VolumeID, which Set ignores.
 	Volume   string           `json:"-"`
 	VolumeID backend.VolumeID `json:"-"`
+	// Paused, which Set ignores too, says that the volume is the secondary of a mirror, so that its turns do nothing.
+	Paused bool `json:"-"`
 	// Target is the name of a backup target, "" for snapshots.
 	Target string        `json:"target,omitempty"`
 	Every  time.Duration `json:"every"`
@@ -147,7 +149,7 @@ func (s *Scheduler) List(ctx context.Context) (list []Schedule, err error) {
 	volumes, err := s.opts.Meta.Volumes(ctx, "")
 	for _, v := range volumes {
 		for _, one := range of[v.ID] {
-			one.Volume, one.VolumeID = v.Name, v.ID
+			one.Volume, one.VolumeID, one.Paused = v.Name, v.ID, v.State == backend.VolumeSecondary
 			list = append(list, one)
 		}
 	}
@@ -165,7 +167,7 @@ func (s *Scheduler) ListVolume(ctx context.Context, volume string) (list []Sched
 	}
 	all, err := s.records(ctx, of.key())
 	for _, r := range all {
-		r.Volume, r.VolumeID = of.Volume, of.ID
+		r.Volume, r.VolumeID, r.Paused = of.Volume, of.ID, of.Paused
 		list = append(list, r.Schedule)
 	}
 	return list, err
@@ -180,7 +182,7 @@ func (s *Scheduler) find(ctx context.Context, volume, target string) (*record, e
 	if err != nil {
 		return nil, err
 	}
-	return &record{Format: format, ID: v.ID, LastName: v.Name, Host: s.opts.Group, Schedule: Schedule{Volume: v.Name, Target: target}}, nil
+	return &record{Format: format, ID: v.ID, LastName: v.Name, Host: s.opts.Group, Schedule: Schedule{Volume: v.Name, Target: target, Paused: v.State == backend.VolumeSecondary}}, nil
 }
 
 func (s *Scheduler) records(ctx context.Context, prefix string) (all []*record, err error) {

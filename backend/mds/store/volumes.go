@@ -198,7 +198,7 @@ func (v *Volume) Info() backend.VolumeInfo {
 	i.Clones, i.Cloned = v.Clones, v.Origin != nil
 	i.Source, i.SourceName = v.Origin.SourceOf(v.Version)
 	if v.State == VolumePurging {
-		i.State = backend.VolumeRecycled
+		i.State, i.Purged = backend.VolumeRecycled, true
 	}
 	if v.RollingBack && v.State == backend.VolumeActive {
 		i.State = backend.VolumeRollingBack

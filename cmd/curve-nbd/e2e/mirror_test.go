@@ -85,6 +85,10 @@ func TestSnapshotsTravelWithCopiesAndMirrors(t *testing.T) {
 	if v := mustJSON[api.Volume](b.gateway, "volume", "info", "far"); !slices.Equal(b.history("far"), want[1:]) || v.Mirror.LagSeconds == nil || len(a.history("bare")) > 0 {
 		t.Errorf("the secondary is %+v, with %q", v, b.history("far"))
 	}
+	wantExit(t, b.cli("volume", "schedule", "set", "far", "--every", "1h", "--keep-last", "1"), 0, "")
+	if all := mustJSON[[]api.Schedule](b.gateway, "volume", "schedule", "list"); !all[0].Paused {
+		t.Errorf("the schedules of the secondary are %+v", all)
+	}
 }
 
 var _ = tier.Add(TestMirrorRefusesBadInputAndChangesNothing, tier.Quick)

@@ -88,6 +88,8 @@ func TestPageFollowsAVolumeThroughRenameAndRemoval(t *testing.T) {
 
 	g.must("volume", "rm", "final", "--purge")
 	b.visit("volume?volume=final", "and cannot be recovered")
+	g.mustAll("volume clone final-1 clone", "volume rm final-1 --purge")
+	b.visit("recycled", "It is purged")
 }
 
 func TestPageShowsBackupsTheRecycleBinUnprotectedVolumesAndDirectories(t *testing.T) {

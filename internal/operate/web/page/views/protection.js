@@ -31,7 +31,7 @@ export const scheduleTable = (schedules) => table([
   text("Volume", (s) => [volumeLink(s.volume), s.error && badge("failing", "degraded"), failure(s.error)]),
   word("Makes", (s) => (s.target ? `backups to ${s.target}` : "snapshots")), word("Every", (s) => duration(s.every_seconds)),
   word("Keeps", (s) => ["last", "daily", "weekly"].filter((rule) => s[`keep_${rule}`]).map((rule) => `${s[`keep_${rule}`]} ${rule}`).join(", ")),
-  word("Next turn", (s) => time(s.next_at)), text("Command", (s) => command("volume schedule list", [s.volume])),
+  word("Next turn", (s) => (s.paused ? "paused at a secondary" : time(s.next_at))), text("Command", (s) => command("volume schedule list", [s.volume])),
 ], schedules, "There are no such schedules.", (s) => `${s.volume_id} ${s.target}`);
 
 /** @type {import("../parts.js").View} */

@@ -10,7 +10,8 @@ import { number, pagedSection, pageQuery, text, unknown, volumeLink, word } from
 export const recycledTable = (volumes) => table([
   text("Volume", (v) => (v.name_taken ? v.name : volumeLink(v.name))), number("ID", (v) => v.id), number("Size", (v) => bytes(v.size_bytes)),
   word("Removed", (v) => time(v.recycled_at)), word("By", (v) => v.removed_by || unknown()),
-  text("To bring it back", (v) => command("volume recover", v.name_taken ? [v.id, `${v.name}-${v.id}`] : [v.id])),
+  text("To bring it back", (v) => (v.purged ? "It is purged. Only what its clones read is kept."
+    : command("volume recover", v.name_taken ? [v.id, `${v.name}-${v.id}`] : [v.id]))),
 ], volumes, "The recycle bin has no such volumes.", (v) => v.id);
 
 /** @type {import("../parts.js").View} */
