@@ -122,7 +122,7 @@ func TestDamagedRoundIsReplacedAndADamagedSnapshotOmitted(t *testing.T) {
 		if m, err := a.Sync(ctx, "v"); !errors.Is(err, backend.ErrChecksum) {
 			t.Fatal(m, err)
 		}
-		a.expect(problem.MirrorFailing, "overwrite")
+		testkit.ExpectProblem(t, a.problems(), problem.MirrorFailing, "v")
 		if all, _ := a.List(ctx, "v"); all[0].State != "failing" {
 			t.Errorf("the mirror is %+v", all)
 		}

@@ -107,9 +107,6 @@ func (h *held) grow(size int64) error {
 // because a rollback restores whole chunks, with whatever they had beyond the snapshot's size.
 func (h *held) rewind(to backend.VolumeInfo) error {
 	defer h.w.storage.call()()
-	if to.ID != 0 && versionOf(to) == h.w.record().Members[h.member].Equals && h.Info().Size == to.Size {
-		return nil
-	}
 	if err := h.holds(pairing.Partial{}, 0); err != nil {
 		return err
 	}

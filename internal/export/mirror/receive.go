@@ -154,7 +154,11 @@ func (r *receiver) begin(q request) (next int64, err error) {
 	if err := h.grow(q.Size); err != nil {
 		return 0, err
 	}
-	if q.Partial.Next = h.Partial.Next; q.Partial != h.Partial {
+	switch q.Partial.Next = h.Partial.Next; {
+	case q.Partial == h.Partial:
+	case base.ID != 0 && versionOf(base) == h.Equals && h.Info().Size == base.Size: // as after each complete round
+		q.Partial.Next = 0
+	default:
 		q.Partial.Next, err = 0, h.rewind(base)
 	}
 	if r.volume, r.began = h, q; err != nil {
