@@ -12,7 +12,8 @@ import (
 
 // A secondary does not use its way back until the day that it is needed, and a primary may send only once a day. So each site
 // that has an address asks the other one regularly whether it would be let in, and says what its role is. The check of a
-// primary that fails starts a round, which records the cause. A secondary reports its own. Each answer says why that site cannot send, so both know it.
+// primary that fails starts a round, which records the cause. A secondary reports its own.
+// Each answer says why that site cannot send, so both know it.
 
 const (
 	checkEvery = 30 * time.Second
@@ -29,7 +30,7 @@ type check struct {
 	// err is nil after a success. Otherwise, all checks have failed since the time since.
 	err   error
 	since time.Time
-	// theirs is why the other site could not send, while the round that this one had last begun was that of tried.
+	// theirs is why the other site could not send. It is outdated once the record has another Tried than tried.
 	theirs string
 	tried  time.Time
 }
