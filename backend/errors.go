@@ -3,13 +3,14 @@ package backend
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 )
 
 // Errors of Chunks and Meta. Layers wrap them with %w, and callers test them with errors.Is. Each
 // protocol has one table that maps them to its own errors.
 var (
 	// ErrInvalid: the request breaks a rule. A retry fails too.
-	ErrInvalid = errors.New("invalid argument")
+	ErrInvalid = fs.ErrInvalid
 	// ErrNotFound: no such volume, segment or directory.
 	ErrNotFound = errors.New("not found")
 	// ErrExists: the name is taken.

@@ -123,7 +123,6 @@ func (g *Gateway) options() volume.Options {
 		Stats:       g.stages,
 		Log:         g.log,
 		Deadline:    g.opts.Deadline,
-		TryTimeout:  g.opts.TryTimeout,
 		Backup:      g.opts.Backup,
 		ReadOnly:    g.opts.ReadOnly,
 	}

@@ -32,9 +32,8 @@ type Options struct {
 	// TakeOver opens volumes that another gateway has open, which loses them.
 	TakeOver bool
 	// Deadline is how long an operation on replicas is tried before it fails, 0
-	// for as long as it takes; TryTimeout how long a leader may take before
-	// others are asked, 0 for the default.
-	Deadline, TryTimeout time.Duration
+	// for as long as it takes.
+	Deadline time.Duration
 	// Disk of the volumes; nil where it is not one of this machine.
 	Disk Disk
 	// Backup is that of volume.Options.

@@ -14,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
@@ -220,7 +221,7 @@ func (l *roll) reports(ids []backend.VolumeID) (all []attach.Report) {
 
 // printable makes a name that the MDS accepts of one that a client has chosen.
 func printable(name string) string {
-	name = strings.ToValidUTF8(name[:min(len(name), attach.MaxClientBytes)], "")
+	name = plain.ValidPrefix(name, attach.MaxClientBytes)
 	return strings.Join(strings.FieldsFunc(name, unicode.IsControl), " ")
 }
 

@@ -19,12 +19,6 @@ func HeaderDigest(b *BHS, ahs []byte) uint32 {
 	return crc32.Update(crc32.Update(0, castagnoli, b[:]), castagnoli, ahs)
 }
 
-// DataDigest covers a data segment and the zero bytes that pad it. For received data use
-// DataDigestOf, as a peer may pad with other bytes.
-func DataDigest(data []byte) uint32 {
-	return DataDigestAdd(0, data, len(data))
-}
-
 // DataDigestAdd continues the digest of the bytes before data. With the last data of a segment
 // total is the length of the segment, and the padding is added; until then it is < 0.
 func DataDigestAdd(crc uint32, data []byte, total int) uint32 {

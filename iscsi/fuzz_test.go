@@ -44,7 +44,6 @@ func FuzzPDU(f *testing.F) {
 		if b.Check(limits) == nil && !b.Opcode().FromInitiator() {
 			t.Fatal("a PDU that no initiator sends passed")
 		}
-		_ = (&Snack{}).Decode(b)
 		if p := pduOf(b.Opcode()); p != nil && p.Decode(b) == nil {
 			var again BHS
 			p.Encode(&again)
@@ -109,9 +108,6 @@ func fuzzValue(t *testing.T, v string) {
 		if again, err := ParseBinary(FormatBinary(b), 64); err != nil || !bytes.Equal(again, b) || len(b) > 64 {
 			t.Fatalf("%x comes back as %x, %v", b, again, err)
 		}
-	}
-	if low, high, err := ParseRange(v); err == nil && low > high {
-		t.Fatalf("range %d to %d", low, high)
 	}
 	if list, err := ParseList(v); err == nil && len(list) > maxList {
 		t.Fatalf("list of %d", len(list))
@@ -214,7 +210,7 @@ func FuzzLogin(f *testing.F) {
 			step := fl.login.Receive(&r, text)
 			checkStep(t, &r, step)
 			fl.req.ExpStatSN = step.Response.StatSN + 1
-			if rounds++; step.Outcome == LoginGoesOn && rounds > defaultLoginRounds {
+			if rounds++; step.Outcome == LoginGoesOn && rounds > maxLoginRounds {
 				t.Fatal("the login does not end")
 			}
 			if step.Outcome == LoginDone {

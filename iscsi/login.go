@@ -1,7 +1,6 @@
 package iscsi
 
 import (
-	"cmp"
 	"crypto/rand"
 	"errors"
 	"io"
@@ -57,18 +56,13 @@ type LoginOptions struct {
 	Policy   Policy
 	// Random is for challenges; crypto/rand if nil.
 	Random io.Reader
-	// Text bounds one text, DefaultTextLimits if zero. MaxRounds and MaxBytes
-	// bound requests and text of the whole login; 32 and 64 KiB if zero.
-	Text      TextLimits
-	MaxRounds int
-	MaxBytes  int
 	// Window is how many commands of the session may be under way, at least 1.
 	Window uint32
 }
 
 const (
-	defaultLoginRounds = 32
-	defaultLoginBytes  = 64 << 10
+	maxLoginRounds = 32
+	maxLoginBytes  = 64 << 10
 )
 
 // LoginOutcome is the state of a login after a response.
@@ -131,13 +125,8 @@ func NewLogin(o LoginOptions) *Login {
 	if o.Random == nil {
 		o.Random = rand.Reader
 	}
-	if o.Text == (TextLimits{}) {
-		o.Text = DefaultTextLimits
-	}
-	o.MaxRounds = cmp.Or(o.MaxRounds, defaultLoginRounds)
-	o.MaxBytes = cmp.Or(o.MaxBytes, defaultLoginBytes)
 	o.Window = max(o.Window, 1)
-	return &Login{options: o, text: NewTextBuffer(o.Text)}
+	return &Login{options: o, text: NewTextBuffer(DefaultTextLimits)}
 }
 
 // Receive serves a login request with its data segment. It returns the response and the state
@@ -167,8 +156,8 @@ func (l *Login) receive(r *LoginRequest, data []byte) (LoginStep, error) {
 	if err := l.checkHeader(r); err != nil {
 		return LoginStep{}, err
 	}
-	if l.bytes += len(data); l.bytes > l.options.MaxBytes {
-		return LoginStep{}, refuse(StatusInitiatorError, "%w: %d bytes in this login, at most %d", ErrTextTooLong, l.bytes, l.options.MaxBytes)
+	if l.bytes += len(data); l.bytes > maxLoginBytes {
+		return LoginStep{}, refuse(StatusInitiatorError, "%w: %d bytes in this login, at most %d", ErrTextTooLong, l.bytes, maxLoginBytes)
 	}
 	if len(l.unsent) > 0 {
 		if len(data) > 0 || r.Continue {
@@ -202,8 +191,8 @@ func (l *Login) checkHeader(r *LoginRequest) error {
 		return refuse(StatusInvalidDuringLogin, "login request after the login")
 	case r.VersionMin > Version:
 		return refuse(StatusUnsupportedVersion, "initiator wants version %d at least, this is %d", r.VersionMin, Version)
-	case l.rounds > l.options.MaxRounds:
-		return refuse(StatusInitiatorError, "login takes more than %d requests", l.options.MaxRounds)
+	case l.rounds > maxLoginRounds:
+		return refuse(StatusInitiatorError, "login takes more than %d requests", maxLoginRounds)
 	case r.ISID != f.ISID || r.TSIH != f.TSIH || r.CID != f.CID || r.InitiatorTaskTag != f.InitiatorTaskTag:
 		return refuse(StatusInitiatorError, "request has another ISID, TSIH, CID or task tag than the first of this login")
 	case r.CmdSN != f.CmdSN:

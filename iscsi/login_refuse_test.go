@@ -227,7 +227,7 @@ func TestLoginIsBounded(t *testing.T) {
 		for ; f.last.Outcome == LoginGoesOn && rounds < 1000; rounds++ {
 			f.send(StageSecurity, StageSecurity, "")
 		}
-		if f.last.Response.Status != StatusInitiatorError || rounds != defaultLoginRounds+1 {
+		if f.last.Response.Status != StatusInitiatorError || rounds != maxLoginRounds+1 {
 			t.Errorf("after %d rounds: %v", rounds, f.last.Err)
 		}
 	})
@@ -251,7 +251,7 @@ func TestLoginIsBounded(t *testing.T) {
 			f.raw(StageSecurity, StageSecurity, make([]byte, 8192))
 			sent += 8192
 		}
-		if !errors.Is(f.last.Err, ErrTextTooLong) || sent > defaultLoginBytes {
+		if !errors.Is(f.last.Err, ErrTextTooLong) || sent > maxLoginBytes {
 			t.Errorf("after %d bytes: %v", sent, f.last.Err)
 		}
 	})

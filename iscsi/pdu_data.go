@@ -147,31 +147,3 @@ func (r *R2T) Decode(b *BHS) error {
 	r.Window.decode(b)
 	return nil
 }
-
-// Snack asks for PDUs again or acknowledges them, RFC 7143 11.16. At
-// ErrorRecoveryLevel 0 no initiator may send one: it is decoded to be refused.
-type Snack struct {
-	Type              uint8
-	LUN               LUN
-	InitiatorTaskTag  uint32
-	TargetTransferTag uint32
-	ExpStatSN         uint32
-	BegRun, RunLength uint32
-}
-
-// Decode reads s from b.
-func (s *Snack) Decode(b *BHS) error {
-	if err := b.expect(OpSnack); err != nil {
-		return err
-	}
-	*s = Snack{
-		Type:              b[1] & 0x0f,
-		LUN:               b.lun(),
-		InitiatorTaskTag:  b.u32(16),
-		TargetTransferTag: b.u32(20),
-		ExpStatSN:         b.u32(28),
-		BegRun:            b.u32(40),
-		RunLength:         b.u32(44),
-	}
-	return nil
-}

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// codec is what every PDU but Snack can do.
+// codec is what every PDU can do.
 type codec interface {
 	Decode(*BHS) error
 	Encode(*BHS)
@@ -109,17 +109,7 @@ func TestPDUDecodeRefusesAnotherOpcode(t *testing.T) {
 			t.Errorf("%T takes an unknown opcode", c.pdu)
 		}
 	}
-	if (&Snack{}).Decode(wrong) == nil {
-		t.Error("Snack takes an unknown opcode")
-	}
-}
 
-func TestSnackDecode(t *testing.T) {
-	var s Snack
-	must(t, s.Decode(bhs(t, "10810000 00000000 "+lun5+" 00000007 00000009 00000000 00000011 00000000 00000000 00000002 00000003")))
-	if want := (Snack{Type: 1, LUN: LUN{1: 5}, InitiatorTaskTag: 7, TargetTransferTag: 9, ExpStatSN: 0x11, BegRun: 2, RunLength: 3}); s != want {
-		t.Errorf("got %+v, want %+v", s, want)
-	}
 }
 
 // What contradicts itself is refused before anyone acts on it.

@@ -104,17 +104,6 @@ func TestParseNumber(t *testing.T) {
 	}
 }
 
-func TestParseRange(t *testing.T) {
-	if low, high, err := ParseRange("512~0x1000"); low != 512 || high != 4096 || err != nil {
-		t.Errorf("%d to %d, %v", low, high, err)
-	}
-	for _, bad := range []string{"", "1", "1~", "~1", "2~1", "1~2~3", "a~b"} {
-		if _, _, err := ParseRange(bad); !errors.Is(err, ErrValue) {
-			t.Errorf("%q: %v", bad, err)
-		}
-	}
-}
-
 func TestParseBool(t *testing.T) {
 	for _, c := range []struct {
 		in       string

@@ -56,24 +56,6 @@ func ParseNumber(s string) (uint64, error) {
 	return n, nil
 }
 
-// ParseRange reads numeric-range: two numbers with ~ between, the smaller one first.
-func ParseRange(s string) (low, high uint64, err error) {
-	a, b, ok := strings.Cut(s, "~")
-	if !ok {
-		return 0, 0, badValue("not a range")
-	}
-	if low, err = ParseNumber(a); err != nil {
-		return 0, 0, err
-	}
-	if high, err = ParseNumber(b); err != nil {
-		return 0, 0, err
-	}
-	if low > high {
-		return 0, 0, badValue("range ends before it starts")
-	}
-	return low, high, nil
-}
-
 // ParseList reads list-of-values. The preferred one is first.
 func ParseList(s string) ([]string, error) {
 	if strings.Count(s, ",") >= maxList {

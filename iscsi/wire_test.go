@@ -20,10 +20,10 @@ func TestDigestVectorsOfTheRFC(t *testing.T) {
 		digest uint32
 		want   string
 	}{
-		{"32 bytes of zeros", DataDigest(make([]byte, 32)), "aa36918a"},
-		{"32 bytes of ones", DataDigest(bytes.Repeat([]byte{0xff}, 32)), "43aba862"},
-		{"incrementing", DataDigest(up), "4e79dd46"},
-		{"decrementing", DataDigest(down), "5cdb3f11"},
+		{"32 bytes of zeros", dataDigest(make([]byte, 32)), "aa36918a"},
+		{"32 bytes of ones", dataDigest(bytes.Repeat([]byte{0xff}, 32)), "43aba862"},
+		{"incrementing", dataDigest(up), "4e79dd46"},
+		{"decrementing", dataDigest(down), "5cdb3f11"},
 		{"SCSI Read (10) Command PDU", HeaderDigest(read, nil), "563a96d9"},
 	} {
 		var b [DigestSize]byte
@@ -40,13 +40,13 @@ func TestDigestVectorsOfTheRFC(t *testing.T) {
 func TestDigestCoversPaddingAndAHS(t *testing.T) {
 	data := []byte("seven b")
 	padded := append(bytes.Clone(data), 0)
-	if DataDigest(data) != DataDigestOf(padded) {
+	if dataDigest(data) != DataDigestOf(padded) {
 		t.Error("digest of a segment leaves out its padding")
 	}
-	if DataDigestAdd(DataDigestAdd(0, data[:3], -1), data[3:], len(data)) != DataDigest(data) {
+	if DataDigestAdd(DataDigestAdd(0, data[:3], -1), data[3:], len(data)) != dataDigest(data) {
 		t.Error("digest in two steps differs")
 	}
-	if DataDigestOf([]byte("seven b\x01")) == DataDigest(data) {
+	if DataDigestOf([]byte("seven b\x01")) == dataDigest(data) {
 		t.Error("padding that is not zero goes unnoticed")
 	}
 	header := &BHS{0: 1, 4: 2}
@@ -190,3 +190,5 @@ func TestISID(t *testing.T) {
 		}
 	}
 }
+
+func dataDigest(data []byte) uint32 { return DataDigestAdd(0, data, len(data)) }

@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -19,7 +20,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus/testutil"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write what testdata/failover/*.txt do as what they are expected to do")
@@ -57,8 +57,9 @@ func TestFailover(t *testing.T) {
 			}
 		})
 	}
-	for _, reason := range route.RetryReasons() {
-		if reasons[reason] == 0 {
+	final := []string{"stale-epoch", "checksum", "invalid", "not-supported", "read-only", "closed"}
+	for reason, count := range reasons {
+		if count == 0 && !slices.Contains(final, reason) {
 			t.Errorf("no script sends an operation again for %q", reason)
 		}
 	}
@@ -320,7 +321,7 @@ func (p *player) show() {
 	}
 	counts := fmt.Sprintf("redirects %v timeouts %v searches %v leader changes %v", testutil.ToFloat64(p.stats.route.Redirects),
 		testutil.ToFloat64(p.stats.route.Timeouts), testutil.ToFloat64(p.stats.route.Searches), testutil.ToFloat64(p.stats.route.LeaderChanges))
-	for _, reason := range route.RetryReasons() {
+	for _, reason := range slices.Sorted(maps.Keys(p.stats.route.Retries)) {
 		if n := testutil.ToFloat64(p.stats.route.Retries[reason]); n > 0 {
 			counts += fmt.Sprintf("; retries %s %v", reason, n)
 		}

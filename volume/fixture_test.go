@@ -195,3 +195,12 @@ func everyPath(t *testing.T, test func(t *testing.T, g backend.Geometry, inline 
 		}
 	}
 }
+
+// Open takes a new lease and opens the volume under it, as a gateway does.
+func Open(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name string, o Options) (*Volume, error) {
+	lease, err := meta.OpenVolume(ctx, name, o.Owner, o.Mode)
+	if err != nil {
+		return nil, err
+	}
+	return OpenLeased(ctx, meta, chunks, lease, o)
+}

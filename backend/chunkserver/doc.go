@@ -48,7 +48,7 @@
 //
 // Each client has a stream of frames (package pb) with two goroutines. One receives operations
 // and hands them to the replicas, which never block; it answers a read itself if the data is in
-// memory. The other sends all other replies, and updates about leaders. Options.MaxOps and MaxBytes
+// memory. The other sends all other replies, and updates about leaders. maxServerOps and maxServerBytes
 // bound the operations of all clients; more are refused with backend.ErrOverload. The server
 // stops reading from a client that does not read its replies, which delays nobody else.
 //

@@ -135,7 +135,7 @@ func (m *replicaManager) host(rec hostedRecord, p past) error {
 		Alone: p.alone, Ahead: p.ahead, Leaderless: !p.led, RemovedAt: removedAt,
 		Store: m.store, Log: group, Net: link,
 		FS: m.fs, Dir: m.dir.copysetDir(id), Peers: m.peers,
-		Heartbeat: m.opts.Heartbeat, TimeScale: int(m.scale),
+		TimeScale:     int(m.scale),
 		TrailingBytes: m.snaps.trailingBytes, TrailingWithin: m.snaps.trailingWithin,
 		LeaderChanged:  m.leaderChanged,
 		Failed:         m.replicaFailed,

@@ -19,6 +19,14 @@ import (
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
+const (
+	// maxServerOps and maxServerBytes bound the operations under way in the whole server, and their payload.
+	maxServerOps   = 4096
+	maxServerBytes = 64 << 20
+	// maxServerStreams bounds the streams of all clients.
+	maxServerStreams = 256
+)
+
 // Options of a Server. Zero values stand for the defaults.
 type Options struct {
 	// Topology is the MDS.
@@ -53,14 +61,6 @@ type Options struct {
 	Log    raftlog.Options
 	Net    raftnet.Options
 	Chunks chunkstore.Options
-	// Heartbeat is copyset.Options.Heartbeat.
-	Heartbeat time.Duration
-
-	// MaxOps and MaxBytes bound the operations under way in the whole server, and their payload.
-	// Defaults 4096 and 64 MiB.
-	MaxOps, MaxBytes int64
-	// MaxStreams bounds the clients' streams. Default 256.
-	MaxStreams int64
 
 	// ReportEvery is the time between two reports to the MDS. Default 1 s.
 	ReportEvery time.Duration
@@ -117,20 +117,14 @@ func (o Options) withDefaults() (Options, error) {
 	if err := machine.Check(o.Machine); err != nil {
 		return o, err
 	}
-	number := func(v *int64, to int64) {
-		if *v <= 0 {
-			*v = to
-		}
-	}
 	duration := func(v *time.Duration, to time.Duration) {
 		if *v <= 0 {
 			*v = to
 		}
 	}
-	number(&o.MaxOps, 4096)
-	number(&o.MaxBytes, 64<<20)
-	number(&o.MaxStreams, 256)
-	number(&o.LogLimit, 512<<20)
+	if o.LogLimit <= 0 {
+		o.LogLimit = 512 << 20
+	}
 	duration(&o.ReportEvery, time.Second)
 	duration(&o.SnapshotEvery, 5*time.Minute)
 	if o.ScrubEvery == 0 {

@@ -100,7 +100,7 @@ func TestReserveIsKeptFromNewBlocksOnly(t *testing.T) {
 	var free atomic.Int64
 	free.Store(10 << 20)
 	opts := smallOptions()
-	opts.Reserve = disk.NewReserveOf(func() (disk.Space, error) { return disk.Space{Free: free.Load(), Total: 100 << 20}, nil })
+	opts.Reserve = disk.NewReserve(func() (disk.Space, error) { return disk.Space{Free: free.Load(), Total: 100 << 20}, nil })
 	r := newRig(t, crashfs.Options{})
 	must(t, r.store.Close())
 	var err error

@@ -14,7 +14,7 @@ func TestOnlyBlocksWithSpaceAreWrittenWithinTheReserve(t *testing.T) {
 	var free atomic.Int64
 	free.Store(1 << 30)
 	opts := smallOptions()
-	opts.Reserve = disk.NewReserveOf(func() (disk.Space, error) { return disk.Space{Free: free.Load(), Total: 1 << 30}, nil })
+	opts.Reserve = disk.NewReserve(func() (disk.Space, error) { return disk.Space{Free: free.Load(), Total: 1 << 30}, nil })
 	r := &rig{T: t, fs: crashfs.New(crashfs.Options{})}
 	var err error
 	r.store, err = chunkstore.Open(r.fs, storeDir, opts)

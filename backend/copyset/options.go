@@ -52,9 +52,6 @@ type Options struct {
 	// LeaderChanged is called for every change of leader or term that this replica learns of. The
 	// leader is 0 for none, and Self once this replica is ready to serve. It must not block.
 	LeaderChanged func(id backend.CopysetID, leader backend.ServerID, term uint64)
-	// Claimed is called on the leader when a follower asks for the leadership, because a client
-	// reaches only the follower. It must not block; it may call TransferLeadership later. By default, the replica decides.
-	Claimed func(id backend.CopysetID, follower backend.ServerID)
 	// Failed is called once if the replica cannot go on, because its disk has failed.
 	Failed func(id backend.CopysetID, err error)
 	// Mended is called for each chunk in which an unverified block was wrong: see confirm.go.

@@ -60,13 +60,8 @@ type Reserve struct {
 	refused int64
 }
 
-// NewReserve returns the Reserve of the file system that holds path.
-func NewReserve(path string) *Reserve {
-	return NewReserveOf(func() (Space, error) { return SpaceOf(path) })
-}
-
-// NewReserveOf returns the Reserve of a disk with that space.
-func NewReserveOf(space func() (Space, error)) *Reserve { return &Reserve{space: space} }
+// NewReserve returns the Reserve of a disk with that space.
+func NewReserve(space func() (Space, error)) *Reserve { return &Reserve{space: space} }
 
 // Allow says whether data may take n more bytes of the disk.
 func (r *Reserve) Allow(n int64) bool { return r.credit.Add(-n) >= 0 || r.checkDisk(n) }

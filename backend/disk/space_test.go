@@ -10,7 +10,7 @@ func TestReserveKeepsTheLastOfADisk(t *testing.T) {
 	const mib = 1 << 20
 	space := Space{Free: 1000 * mib, Total: 1000 * mib} // 20 MiB are kept
 	looks := 0
-	r := NewReserveOf(func() (Space, error) { looks++; return space, nil })
+	r := NewReserve(func() (Space, error) { looks++; return space, nil })
 	taken := int64(0)
 	for r.Allow(mib) {
 		taken += mib

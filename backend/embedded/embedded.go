@@ -134,7 +134,7 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 	opts.Chunks.Shadow = d.shadowFile()
 	recomputed := &recomputed{report: opts.Recomputed, byVolume: map[backend.VolumeID]*recomputedBlocks{}}
 	opts.Chunks.Recomputed = recomputed.add
-	reserve := cmp.Or(opts.Chunks.Reserve, disk.NewReserve(dir))
+	reserve := cmp.Or(opts.Chunks.Reserve, disk.NewReserve(func() (disk.Space, error) { return disk.SpaceOf(dir) }))
 	opts.Chunks.ReadOnly, opts.Chunks.Reserve, opts.Chunks.Layers = as.readOnly, reserve, true
 	chunks, err := chunkstore.Open(as.fs(), d.chunksDir(), opts.Chunks)
 	if err != nil {

@@ -46,14 +46,9 @@ type Server struct {
 	added grpc.UnaryServerInterceptor
 }
 
-// NewServer returns a server for Serve. It does not close the MDS.
-func NewServer(m *MDS) *Server {
-	return NewServerOf("", func(context.Context) (*MDS, error) { return m, nil })
-}
-
-// NewServerOf returns a server that asks for each call which MDS shall serve it: see Terms. It refuses
+// NewServer returns a server that asks for each call which MDS shall serve it: see Terms. It refuses
 // calls that are meant for another cluster than this, unless that is "".
-func NewServerOf(cluster string, current func(context.Context) (*MDS, error)) *Server {
+func NewServer(cluster string, current func(context.Context) (*MDS, error)) *Server {
 	s := new(Server)
 	*s = Server{
 		grpc: grpc.NewServer(

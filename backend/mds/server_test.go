@@ -26,7 +26,7 @@ func serve(t *testing.T, m *mds.MDS) (*mds.Server, *grpc.ClientConn) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := mds.NewServer(m)
+	s := mds.NewServer("", func(context.Context) (*mds.MDS, error) { return m, nil })
 	served := make(chan error, 1)
 	go func() { served <- s.Serve(l) }()
 	conn, err := grpc.NewClient(l.Addr().String(), grpc.WithTransportCredentials(insecure.NewCredentials()))

@@ -23,7 +23,7 @@ func TestEachCallGoesToTheMDSOfItsTerm(t *testing.T) {
 		Open:  func(db store.Store) (*mds.MDS, error) { return mds.New(db, mds.Options{Log: quiet}) },
 		Await: func(context.Context) error { return elsewhere },
 	}
-	server := mds.NewServerOf("", terms.Current)
+	server := mds.NewServer("", terms.Current)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

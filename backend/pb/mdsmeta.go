@@ -7,6 +7,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // VolumeOf is a volume as it goes over the wire.
@@ -128,7 +129,7 @@ const maxRefusalBytes = 300
 
 // shortRefusal makes one line of valid text of it, because protobuf would refuse the whole renewal otherwise.
 func shortRefusal(text string) string {
-	return strings.Join(strings.Fields(strings.ToValidUTF8(text[:min(len(text), maxRefusalBytes)], "")), " ")
+	return strings.Join(strings.Fields(plain.ValidPrefix(text, maxRefusalBytes)), " ")
 }
 
 // RenewRequestOf is a renewal as it goes over the wire.

@@ -2,12 +2,12 @@ package pb
 
 import (
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // CopysetOf is a copyset as it goes over the wire.
@@ -162,7 +162,7 @@ func HeartbeatOf(r backend.Report) *HeartbeatRequest {
 	return &HeartbeatRequest{
 		Server: uint32(r.Server), Uuid: r.UUID, UsedBytes: r.UsedBytes, FreeBytes: r.FreeBytes,
 		// It may quote an operating system, and so have invalid UTF-8.
-		Trouble: strings.ToValidUTF8(r.Trouble, "?"), Draining: r.Draining, Replicas: each.Map(r.Replicas, ReplicaOf),
+		Trouble: plain.Valid(r.Trouble), Draining: r.Draining, Replicas: each.Map(r.Replicas, ReplicaOf),
 		Process: r.Process, Number: r.Number, Metadata: ProgressOf(r.Metadata), ReserveBytes: r.ReserveBytes, OnlyLostData: r.OnlyLostData,
 		Machine: r.Machine, Version: r.Version, Program: r.Program, TimeScale: uint32(r.TimeScale), Book: r.Book, Problems: r.Problems.Encode(), Medium: string(r.Medium),
 	}

@@ -3,7 +3,8 @@ package problem
 import (
 	"encoding/json"
 	"slices"
-	"strings"
+
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 const (
@@ -82,7 +83,7 @@ func (p Problem) bounded() Problem {
 	for _, text := range []*string{
 		&p.What, &p.Since, &p.Means, &p.Do, (*string)(&p.Kind), (*string)(&s.Type), &s.Name, &s.Machine, &s.Disk, &s.Device, &s.Serial, &p.Facts.Until, &p.Facts.Servers,
 	} {
-		*text = strings.ToValidUTF8((*text)[:min(len(*text), maxText)], "?")
+		*text = plain.ValidPrefix(*text, maxText)
 	}
 	return p
 }

@@ -55,7 +55,7 @@ func withCluster(t *testing.T, test func(*testing.T, backend.Meta, backend.Chunk
 		})
 		must(err)
 		m.StartPurger(mds.PurgeOptions{Delete: keeper.Delete})
-		server := &metaServer{mds: m, server: mds.NewServer(m), served: make(chan error, 1)}
+		server := &metaServer{mds: m, server: mds.NewServer("", func(context.Context) (*mds.MDS, error) { return m, nil }), served: make(chan error, 1)}
 		go func() { server.served <- server.server.Serve(port) }()
 		t.Cleanup(func() { server.stop(t) })
 		for range 3 {

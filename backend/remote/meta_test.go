@@ -34,7 +34,7 @@ func serveMDS(t *testing.T, db store.Store, addr string, opts mds.Options) *meta
 	}
 	l, err := net.Listen("tcp", addr)
 	must(t, err)
-	s := &metaServer{mds: m, server: mds.NewServer(m), addr: l.Addr().String(), served: make(chan error, 1)}
+	s := &metaServer{mds: m, server: mds.NewServer("", func(context.Context) (*mds.MDS, error) { return m, nil }), addr: l.Addr().String(), served: make(chan error, 1)}
 	go func() { s.served <- s.server.Serve(l) }()
 	return s
 }

@@ -20,7 +20,7 @@ func TestValueSurvivesEveryEditor(t *testing.T) {
 }
 
 func TestWhatIsNoTextIsNamed(t *testing.T) {
-	for text, cause := range map[string]string{`{\rtf1 x}`: "RTF", "PK\x03\x04": "office", "one\nt\x00w\x00o\x00": "UTF-16", strings.Repeat("x", 21): "larger than 20"} {
+	for text, cause := range map[string]string{`{\rtf1 x}`: "RTF", "PK\x03\x04": "office", "t\x00w\x00o\x00": "without a byte order mark", "\xff\xfe\x00\x00a\x00\x00\x00": "UTF-32", strings.Repeat("x", 21): "larger than 20"} {
 		if _, err := ReadFrom(strings.NewReader(text), "file", 20); !errors.Is(err, backend.ErrInvalid) || !strings.Contains(err.Error(), cause) {
 			t.Errorf("%q: %v", text, err)
 		}

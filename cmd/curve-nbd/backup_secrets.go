@@ -100,7 +100,7 @@ func parseCredentials(text string) (secretFile, error) {
 	)
 	f := secretFile{values: map[string]string{}}
 	profile, profileInUse := 0, 0
-	for i, line := range strings.Split(strings.TrimPrefix(text, "\ufeff"), "\n") {
+	for i, line := range strings.Split(text, "\n") {
 		if line = strings.TrimSpace(line); profileLine.MatchString(line) {
 			profile++
 			continue

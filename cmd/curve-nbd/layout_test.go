@@ -26,7 +26,7 @@ const (
 // anyMayImport are the small packages at the bottom. internal/attach is a part of the contract between front ends and backends.
 var anyMayImport = []string{
 	"backend/await", "backend/textfile", "backend/internal/rare", "backend/problem", "backend/storekey",
-	"internal/accept", "internal/attach", "internal/copier", "internal/curvefit", "internal/gpt", "internal/localuser", "internal/moves", "internal/onset", "internal/pairing", "internal/planted", "internal/progress", "internal/strictjson", "internal/successor", "internal/timing", "internal/waits",
+	"internal/text/plain", "internal/accept", "internal/attach", "internal/copier", "internal/curvefit", "internal/gpt", "internal/localuser", "internal/moves", "internal/onset", "internal/pairing", "internal/planted", "internal/progress", "internal/strictjson", "internal/successor", "internal/timing", "internal/waits",
 }
 
 // mayImport says which of our packages each of our packages may import: always

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,6 +17,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/task"
 	"github.com/opencurve/curve-nbd/internal/progress"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
@@ -137,7 +137,7 @@ func (t *attendedTask) describe() task.Task {
 	case errors.Is(t.err, errCancelled), errors.Is(t.err, context.Canceled):
 		d.State = task.Cancelled
 	case t.err != nil:
-		d.State, d.Error = task.Failed, strings.ToValidUTF8(t.err.Error(), "?")
+		d.State, d.Error = task.Failed, plain.Valid(t.err.Error())
 	}
 	return d
 }

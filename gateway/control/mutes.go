@@ -3,11 +3,11 @@ package control
 import (
 	"context"
 	"encoding/json"
-	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // AddMutes passes the calls of Client.Mute to mute. Call it before Serve.
@@ -32,7 +32,7 @@ func (s *muteService) UnmuteProblem(ctx context.Context, r *controlpb.UnmuteRequ
 // machine or disk. A duration of 0 ends their mutes. It returns backend.ErrNotFound if there is no such problem.
 func (c *Client) Mute(ctx context.Context, kind problem.Kind, subject string, lasts time.Duration) (matched []problem.Problem, err error) {
 	var doc *controlpb.Document
-	if mutes, name := controlpb.NewMutesClient(c.conn), strings.ToValidUTF8(string(kind), "?"); lasts == 0 {
+	if mutes, name := controlpb.NewMutesClient(c.conn), plain.Valid(string(kind)); lasts == 0 {
 		doc, err = mutes.UnmuteProblem(ctx, &controlpb.UnmuteRequest{Kind: name, Subject: []byte(subject)})
 	} else {
 		doc, err = mutes.MuteProblem(ctx, &controlpb.MuteRequest{Kind: name, Subject: []byte(subject), ForNs: int64(lasts)})

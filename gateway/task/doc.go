@@ -2,7 +2,7 @@
 // began it. A task is a record in the metadata, and every gateway has a Runner.
 //
 // A Runner claims a task by compare-and-swap, and renews the record while it works. Another one takes
-// the task over when the record has not changed for Options.Silence. A gateway that restarts takes its
+// the task over when the record has not changed for OwnerTimeout. A gateway that restarts takes its
 // own tasks at once. No clocks are compared.
 //
 // The duties of a Kind:

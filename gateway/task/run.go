@@ -141,7 +141,7 @@ func (r *Run) update(ctx context.Context, change func(*record)) error {
 }
 
 func (r *Run) renew(ctx context.Context) {
-	for await.Sleep(ctx, r.runner.opts.Silence/5) {
+	for await.Sleep(ctx, OwnerTimeout/5) {
 		_ = r.update(ctx, func(*record) {}) // the next one may succeed
 	}
 }
@@ -169,7 +169,7 @@ func (r *Run) execute(owned, wanted context.Context) {
 			return
 		}
 		r.noteTrouble(err)
-		await.Sleep(owned, r.runner.opts.Silence/10)
+		await.Sleep(owned, OwnerTimeout/10)
 	}
 	r.log.Info("task left to the next gateway")
 	ctx, cancel := timing.Within(context.WithoutCancel(owned), r.runner.meta, handBackTimeout)
@@ -233,7 +233,7 @@ func (r *Run) work(ctx context.Context, kind Kind) (json.RawMessage, error) {
 }
 
 func (r *Run) retry(ctx context.Context, attempt func() error) error {
-	silence := r.runner.opts.Silence
+	silence := OwnerTimeout
 	longest := cmp.Or(r.runner.kinds[r.claimed.Kind].MaxPause, 3*silence)
 	waits := timing.Backoff{First: silence / 40, Last: longest}
 	for n := 0; ; n++ {

@@ -15,8 +15,9 @@ import (
 )
 
 const (
-	// DefaultSilence is long enough for an election of the MDS.
-	DefaultSilence = 20 * time.Second
+	// OwnerTimeout is how long an owner may be silent before it loses its tasks. It is long enough for an election of the MDS.
+	// All other intervals of this package derive from it.
+	OwnerTimeout = 20 * time.Second
 	// KeepEnded is how long a task is listed after its end, at least. The newest keepCount stay longer.
 	KeepEnded = 10 * time.Minute
 	keepCount = 100
@@ -40,9 +41,7 @@ type Options struct {
 	Group string
 	// ReadOnly runners only show tasks.
 	ReadOnly bool
-	// Silence is how long an owner may be silent before it loses its tasks. All pauses are parts of it.
-	Silence time.Duration
-	Logger  *slog.Logger
+	Logger   *slog.Logger
 }
 
 // Runner is a gateway's access to the tasks. Methods may be called concurrently.
@@ -67,7 +66,6 @@ type Runner struct {
 
 // New returns a runner that does no work until Serve.
 func New(meta Meta, o Options) *Runner {
-	o.Silence = cmp.Or(o.Silence, DefaultSilence)
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	r := &Runner{
 		meta: meta, opts: o, kinds: map[string]Kind{}, wake: make(chan struct{}, 1), slots: newSlots(),
@@ -109,7 +107,7 @@ func (r *Runner) Serve(ctx context.Context) {
 	for ctx.Err() == nil && !r.opts.ReadOnly {
 		var again <-chan time.Time
 		if r.scan(ctx) {
-			again = time.After(r.opts.Silence / 10)
+			again = time.After(OwnerTimeout / 10)
 		}
 		select {
 		case <-again:
@@ -144,7 +142,7 @@ func (r *Runner) consider(ctx context.Context, rec *record, silent time.Duration
 	run := r.running[rec.ID]
 	r.mu.Unlock()
 	_, known := r.kinds[rec.Kind]
-	abandoned := silent >= r.opts.Silence
+	abandoned := silent >= OwnerTimeout
 	switch {
 	case run != nil:
 		if rec.Cancel {

@@ -46,7 +46,7 @@ type Kind struct {
 	// MixedQueue says that the tasks of a queue depend on different things. So one that is idle or stalled lets the
 	// next one of its queue begin.
 	MixedQueue bool
-	// MaxPause bounds the growing pause before Run is called again. The default is three times Options.Silence.
+	// MaxPause bounds the growing pause before Run is called again. The default is three times OwnerTimeout.
 	MaxPause time.Duration
 }
 

@@ -25,8 +25,5 @@ const (
 
 var present atomic.Int32
 
-// Plant puts the bug back for the whole process, in place of any other.
-func (b Bug) Plant() { present.Store(int32(b)) }
-
 // Planted reports whether a test has put the bug back.
 func (b Bug) Planted() bool { return planted.On && Bug(present.Load()) == b }

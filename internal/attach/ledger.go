@@ -144,7 +144,7 @@ func (l *Ledger) Judge(ctx context.Context, v backend.VolumeInfo) (outdated func
 // The MDS may grant a lease although its caller has given up, and nobody could close a lease whose answer was dropped. So
 // a cancellation does not interrupt an open that has begun: the caller gets the lease, and can give it back.
 func (l *Ledger) Open(ctx context.Context, v backend.VolumeInfo, p Purpose, open func(context.Context) (backend.Lease, error)) (backend.Lease, *Tenure, error) {
-	t := &Tenure{ledger: l, volume: v.ID, turn: make(chan struct{}, 1), off: l.Traits.NoEpochs || v.State == backend.VolumeSnapshot}
+	t := &Tenure{ledger: l, volume: v.ID, off: l.Traits.NoEpochs || v.State == backend.VolumeSnapshot}
 	if TrustOnCurveBS.Planted() && l.Traits.OtherWriters && !p.Fenced {
 		t.off, p.Stamp = true, 0
 	}

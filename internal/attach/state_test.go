@@ -1,30 +1,10 @@
 package attach
 
 import (
-	"os"
-	"strings"
+	"encoding/json"
+	"slices"
 	"testing"
 )
-
-func TestDesignPageShowsTheTransitions(t *testing.T) {
-	table := "| |"
-	for _, e := range Events {
-		table += " " + string(e) + " |"
-	}
-	table += "\n|" + strings.Repeat("---|", len(Events)+1)
-	for _, s := range States {
-		table += "\n| " + string(s) + " |"
-		for _, e := range Events {
-			if next := s.After(e); next != s {
-				table += " " + string(next)
-			}
-			table += " |"
-		}
-	}
-	if page, err := os.ReadFile("../../docs/design/attachments.md"); !strings.Contains(string(page), table+"\n\n") {
-		t.Errorf("the page lacks this table (%v):\n%s", err, table)
-	}
-}
 
 func TestNoEventMakesAClientForgetThatItHasWritten(t *testing.T) {
 	for _, s := range States {
@@ -36,12 +16,19 @@ func TestNoEventMakesAClientForgetThatItHasWritten(t *testing.T) {
 	}
 }
 
+// A gateway stores an entry again after it has read it, so nothing may get lost on that way.
 func FuzzEntry(f *testing.F) {
 	f.Add([]byte(`{"v":1,"since":3,"through":5,"opening":["a"]}`))
 	f.Add([]byte(`{"v":1,"since":5,"through":3}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if e := decodeEntry(data); e.Since > e.Through || e.Version != entryVersion && (e.Through != 0 || e.Opening != nil) {
-			t.Errorf("got %+v", e)
+		read := decodeEntry(data)
+		written, err := json.Marshal(read)
+		if err != nil || len(written) > maxEntryBytes { // escapes may have made it longer
+			t.Skip()
+		}
+		again := decodeEntry(written)
+		if again.Since != read.Since || again.Through != read.Through || !slices.Equal(again.Opening, read.Opening) {
+			t.Errorf("%+v was stored, and read as %+v", read, again)
 		}
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Tenure is the ledger's view of one open, from its start to its close. Its methods may be called concurrently.
@@ -19,7 +20,7 @@ type Tenure struct {
 	opened, since backend.Epoch
 
 	// turn is the lock on all below. It is held during calls to the MDS.
-	turn chan struct{}
+	turn waits.Mutex
 	// epoch is above opened if the backend has raised it.
 	epoch backend.Epoch
 	// recorded says that the volume's entry includes this open, and vouched that it says that no new client writes.
@@ -34,8 +35,8 @@ type Raiser interface {
 }
 
 func (t *Tenure) lock() (unlock func()) {
-	t.turn <- struct{}{}
-	return func() { <-t.turn }
+	t.turn.Lock()
+	return t.turn.Unlock
 }
 
 // Stamp returns the stamp for the writers of this open.

@@ -92,7 +92,7 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	tokens.terms.Store(terms)
 	s.keepRunning("certificates", func(ctx context.Context) { links.Follow(ctx, member.Others) })
 	s.keepRunning("clock", func(ctx context.Context) { followMDS(ctx, s.clock, member.Addresses(), links) })
-	server := mds.NewServerOf(member.Cluster(), terms.Current)
+	server := mds.NewServer(member.Cluster(), terms.Current)
 	pb.RegisterMembersServer(server, member.Service())
 	loads := rates.NewSampler()
 	pb.RegisterRatesServer(server, loads)

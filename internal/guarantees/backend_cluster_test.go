@@ -55,7 +55,7 @@ func startCluster(t *testing.T) storage {
 	})
 	must(t, err)
 	c.mds.StartPurger(mds.PurgeOptions{Delete: keeper.Delete})
-	service := mds.NewServer(c.mds)
+	service := mds.NewServer("", func(context.Context) (*mds.MDS, error) { return c.mds, nil })
 	go service.Serve(port)
 	t.Cleanup(func() { must(t, errors.Join(service.Shutdown(context.Background()), c.mds.Close())) })
 	must(t, c.mds.CreatePool(t.Context(), backend.Pool{Name: otherPool, Replicas: 1, Domain: backend.DomainDisk}))

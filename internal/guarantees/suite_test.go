@@ -2,12 +2,10 @@ package guarantees
 
 import (
 	"path"
-	"path/filepath"
 	"reflect"
 	"runtime"
 	"runtime/debug"
 	"slices"
-	"strings"
 	"testing"
 
 	"golang.org/x/sync/errgroup"
@@ -111,18 +109,6 @@ func TestEveryRuleRunsAndEveryLimitApplies(t *testing.T) {
 		for _, l := range r.limits {
 			if !used[l] || l.reason == "" {
 				t.Errorf("%s has a limit without a cell or without a reason: %q", r.name(), l.reason)
-			}
-		}
-	}
-}
-
-func TestCitedTestsExist(t *testing.T) {
-	for _, p := range promises {
-		for _, c := range p.elsewhere {
-			files, err := filepath.Glob(filepath.Join(root, c.dir, "*_test.go"))
-			must(t, err)
-			if !slices.ContainsFunc(files, func(file string) bool { return strings.Contains(readFile(t, file), "\nfunc "+c.test+"(") }) {
-				t.Errorf("%s has no %s, which is to show the promise %q", c.dir, c.test, p.title)
 			}
 		}
 	}

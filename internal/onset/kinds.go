@@ -34,6 +34,3 @@ var rules = map[problem.Kind]rule{
 
 // WaitLimit returns how long a call may make no progress before it is a problem of that kind.
 func WaitLimit(kind problem.Kind) time.Duration { return rules[kind].waiting }
-
-// Expiry returns how long a failure of that kind is listed, or 0 if that is until Board.OK.
-func Expiry(kind problem.Kind) time.Duration { return rules[kind].expiry }

@@ -73,7 +73,7 @@ func (i *initiator) appendFrame(pdu []byte, b iscsi.BHS, ahs, data []byte) []byt
 	pdu = append(pdu, make([]byte, iscsi.Padded(len(data))-len(data))...)
 	if i.dataDigest {
 		pdu = append(pdu, 0, 0, 0, 0)
-		iscsi.PutDigest(pdu[len(pdu)-4:], iscsi.DataDigest(data))
+		iscsi.PutDigest(pdu[len(pdu)-4:], iscsi.DataDigestAdd(0, data, len(data)))
 	}
 	return pdu
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/stream"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
@@ -18,7 +19,9 @@ func (c *conn) login() (*session, error) {
 	// Less than the login may take, so that there is time for an answer.
 	p.ctx, p.cancel = context.WithTimeout(c.ctx, c.server.opts.LoginTimeout*2/3)
 	defer p.cancel()
-	l := iscsi.NewLogin(iscsi.LoginOptions{Settings: c.server.opts.Settings, Policy: p, Window: window})
+	settings := iscsi.DefaultSettings()
+	settings.FirstBurstLength = min(settings.FirstBurstLength, gateway.MaxBuffer) // unsolicited data must fit into one buffer
+	l := iscsi.NewLogin(iscsi.LoginOptions{Settings: settings, Policy: p, Window: window})
 	for {
 		step, err := c.loginStep(l)
 		if err == nil && step.Outcome == iscsi.LoginGoesOn {

@@ -15,7 +15,6 @@ import (
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/stream"
 	"github.com/opencurve/curve-nbd/internal/paths"
-	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 )
 
@@ -67,11 +66,9 @@ type Options struct {
 	// Shared says that other gateways may serve the same volumes, one at a time.
 	Shared bool
 	// Mesh lets those gateways forward commands to each other. It is for this module, and nil elsewhere.
-	Mesh *paths.Mesh
-	// Settings bound what logins negotiate; iscsi.DefaultSettings if zero.
-	Settings iscsi.Settings
-	Logger   *slog.Logger
-	Metrics  prometheus.Registerer
+	Mesh    *paths.Mesh
+	Logger  *slog.Logger
+	Metrics prometheus.Registerer
 }
 
 // Defaults of Options.
@@ -154,11 +151,6 @@ func (o *Options) setDefaults() {
 		o.MaxConnections = DefaultMaxConnections
 	}
 	o.PortalGroup = cmp.Or(o.PortalGroup, 1)
-	if o.Settings.MaxBurstLength == 0 {
-		o.Settings = iscsi.DefaultSettings()
-	}
-	// What comes unasked has to fit the shortest piece.
-	o.Settings.FirstBurstLength = min(o.Settings.FirstBurstLength, gateway.MaxBuffer)
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 }
 

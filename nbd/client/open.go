@@ -63,11 +63,6 @@ func ParseURI(uri string) (Target, error) {
 
 // Options of Open. The zero value works.
 type Options struct {
-	// Simple and Structured ask for that form of replies. Without them Open asks for the
-	// newest one that the server has.
-	Simple, Structured bool
-	// Window is how many requests may be in flight; 0 for DefaultWindow.
-	Window int
 	// Identify asks for Export.Description and Export.Identity.
 	Identify bool
 }
@@ -91,24 +86,15 @@ func Open(ctx context.Context, t Target, o Options) (*Conn, error) {
 		h.Close()
 		return nil, fmt.Errorf("export %q of %s: %w", t.Export, t.Address, err)
 	}
-	return w.Conn(o.Window), nil
+	return w.Conn(DefaultWindow), nil
 }
 
 func negotiate(ctx context.Context, h *Handshake, export string, o Options) (*Wire, error) {
-	most := ExtendedHeaders
-	if o.Structured {
-		most = StructuredReplies
-	}
-	if o.Simple {
-		most = SimpleReplies
-	}
 	// A server that does not know an option refuses it, and the handshake goes on.
-	if most >= ExtendedHeaders {
-		if err := tolerate(h.AgreeExtended(ctx)); err != nil {
-			return nil, err
-		}
+	if err := tolerate(h.AgreeExtended(ctx)); err != nil {
+		return nil, err
 	}
-	if most >= StructuredReplies && h.Style() < StructuredReplies {
+	if h.Style() < StructuredReplies {
 		if err := tolerate(h.AgreeStructured(ctx)); err != nil {
 			return nil, err
 		}

@@ -49,7 +49,7 @@ func TestSourceThatNeverClosesDoesNotHoldUpTheEnd(t *testing.T) {
 	}
 	defer l.Close()
 	go serveWithoutEnd(t.Context(), l)
-	source, err := Open(t.Context(), "nbd+unix:///?socket="+path, "")
+	source, err := Open(t.Context(), "nbd+unix:///?socket="+path, OpenOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}

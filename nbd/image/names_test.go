@@ -39,7 +39,7 @@ func diskOf(t *testing.T, name string, content []byte) ([]byte, error) {
 	if err := os.WriteFile(path, content, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	i, err := Open(t.Context(), path, "")
+	i, err := Open(t.Context(), path, OpenOptions{})
 	if err != nil {
 		return nil, err
 	}

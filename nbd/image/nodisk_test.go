@@ -33,7 +33,7 @@ func opens(t *testing.T, data []byte, contentType, format string) (asFile, asDow
 	}))
 	defer web.Close()
 	try := func(where string) error {
-		i, err := Open(t.Context(), where, format)
+		i, err := Open(t.Context(), where, OpenOptions{Format: format})
 		if err != nil {
 			return err
 		}

@@ -58,15 +58,10 @@ type OpenOptions struct {
 // Stdin stands for what comes from standard input.
 const Stdin = "-"
 
-// Open opens the image at a path or URI: a file, block device or pipe, Stdin, an NBD export
-// or a file of a web server. With format "" it detects the format.
-func Open(ctx context.Context, where, format string) (*Image, error) {
-	return OpenWith(ctx, where, OpenOptions{Format: format})
-}
-
-// OpenWith is Open with further options. Damage in a stream or a packed file, and a wrong checksum of a
-// stream, may show only in Fetch, Verify or CopyTo.
-func OpenWith(ctx context.Context, where string, o OpenOptions) (*Image, error) {
+// Open opens the image at a path or URI: a file, block device or pipe, Stdin, an NBD export or a file of a web server.
+// Without a format in o, it detects one. Damage in a stream or a packed file, and a wrong checksum of a stream,
+// may show only in Fetch, Verify or CopyTo.
+func Open(ctx context.Context, where string, o OpenOptions) (*Image, error) {
 	if o.Format != "" {
 		if err := KnownFormat(o.Format); err != nil {
 			return nil, err

@@ -20,7 +20,7 @@ func TestNamedPipeThatNobodyOpensIsGivenUp(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	time.AfterFunc(10*time.Millisecond, cancel)
-	if _, err := Open(ctx, pipe, ""); !errors.Is(err, context.Canceled) {
+	if _, err := Open(ctx, pipe, OpenOptions{}); !errors.Is(err, context.Canceled) {
 		t.Errorf("%v, want context.Canceled", err)
 	}
 	f, err := os.OpenFile(pipe, os.O_RDWR, 0) // for the open that still waits
@@ -43,11 +43,11 @@ func TestRawImageThatAMachineWritesIsRefused(t *testing.T) {
 	if err := unix.FcntlFlock(machine.Fd(), unix.F_OFD_SETLK, &lock); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Open(t.Context(), path, ""); !errors.Is(err, backend.ErrBusy) {
+	if _, err := Open(t.Context(), path, OpenOptions{}); !errors.Is(err, backend.ErrBusy) {
 		t.Errorf("%v, want ErrBusy", err)
 	}
 	machine.Close()
-	i, err := Open(t.Context(), path, "")
+	i, err := Open(t.Context(), path, OpenOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -164,7 +164,7 @@ func TestImagesThatWereCutShortAreRefused(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "x."+format)
 			run(t, "qemu-img", "convert", "-f", "raw", "-O", format, raw.Name(), path)
 			open := func() error {
-				i, err := Open(t.Context(), path, "")
+				i, err := Open(t.Context(), path, OpenOptions{})
 				if err == nil {
 					err = i.Close(t.Context())
 				}

@@ -80,7 +80,7 @@ var ways = []func(*testing.T, []byte) string{byFile, byURL, byStdin}
 
 // imported returns the disk that an import to a new volume would write.
 func imported(t *testing.T, where string, o OpenOptions) ([]byte, error) {
-	i, err := OpenWith(t.Context(), where, o)
+	i, err := Open(t.Context(), where, o)
 	if err != nil {
 		return nil, err
 	}
@@ -257,7 +257,7 @@ func TestErrorsHaveNoPassword(t *testing.T) {
 	web := httptest.NewServer(http.NotFoundHandler())
 	defer web.Close()
 	for _, form := range []string{"http://u:secret@%s/", "http://%s/?sig=secret", "http://u:secret/x@%s/", "ftp://u:secret@%s/", "nbd://u:secret%%@%s/", "nbd+unix://u:secret@%s/"} {
-		if _, err := Open(t.Context(), fmt.Sprintf(form, web.Listener.Addr()), ""); err == nil || strings.Contains(err.Error(), "secret") {
+		if _, err := Open(t.Context(), fmt.Sprintf(form, web.Listener.Addr()), OpenOptions{}); err == nil || strings.Contains(err.Error(), "secret") {
 			t.Errorf("%s: %v", form, err)
 		}
 	}

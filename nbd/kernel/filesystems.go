@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // fileSystems has a directory of each file system, by its device number. It is nil for one that cannot be
@@ -68,13 +69,10 @@ func withHolders(nodes []node) []node {
 	return nodes
 }
 
-// mountEscapes are those of mountinfo in proc(5).
-var mountEscapes = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
-
 // openMount returns nil unless the mount point leads to that very mount: the path may have come to mean
 // another file system, even the root one.
 func (s System) openMount(pid int, m *procfs.MountInfo) *os.File {
-	point := mountEscapes.Replace(m.MountPoint)
+	point := plain.UnescapeMountField(m.MountPoint)
 	fd, err := unix.Open(s.path("proc", strconv.Itoa(pid), "root", point), unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil

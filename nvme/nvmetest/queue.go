@@ -2,6 +2,7 @@ package nvmetest
 
 import (
 	"bufio"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -64,7 +65,7 @@ func (q *Queue) Await() (id uint16, result uint64, err error) {
 		}
 		switch kind := wire.Type(h[wire.FieldType]); kind {
 		case wire.CapsuleResp:
-			c := wire.DecodeCompletion(h)
+			c := decodeCompletion(h)
 			if delete(q.sent, c.CommandID); c.Status != wire.Success {
 				err = Failure(c.Status)
 			}
@@ -115,4 +116,13 @@ func (q *Queue) transfer(kind wire.Type, x wire.Transfer) (err error) {
 		}
 	}
 	return err
+}
+
+// decodeCompletion reads the first wire.ShortSize bytes of a CapsuleResp.
+func decodeCompletion(b []byte) wire.Completion {
+	le := binary.LittleEndian
+	return wire.Completion{
+		Result: le.Uint64(b[8:]), Head: le.Uint16(b[16:]), Queue: le.Uint16(b[18:]), CommandID: le.Uint16(b[20:]),
+		Status: wire.Status(le.Uint16(b[22:]) >> 1),
+	}
 }

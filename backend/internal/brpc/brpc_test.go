@@ -29,7 +29,7 @@ func writeCall(size int) *brpc.Call {
 }
 
 func answerFrame(id int64, payload []byte) []byte {
-	frame, _ := brpc.AppendAnswer(nil, id, nil, &curvepb.StatusResponse{Status: new(int32(0))}, len(payload))
+	frame, _ := brpc.AppendFrame(nil, &brpc.Meta{Response: &brpc.ResponseMeta{}, CallId: &id}, &curvepb.StatusResponse{Status: new(int32(0))}, len(payload))
 	return append(frame, payload...)
 }
 
@@ -258,7 +258,7 @@ func TestBadAnswersFailTheCall(t *testing.T) {
 
 // Whatever a server sends, a call ends, and succeeds only with a complete answer.
 func FuzzAnswer(f *testing.F) {
-	refusal, _ := brpc.AppendAnswer(nil, 1, &brpc.RemoteError{Code: brpc.CodeNoMethod, Text: "no"}, nil, 0)
+	refusal, _ := brpc.AppendFrame(nil, &brpc.Meta{Response: &brpc.ResponseMeta{Code: new(int32(brpc.CodeNoMethod)), Text: new("no")}, CallId: new(int64(1))}, nil, 0)
 	f.Add(answerFrame(1, []byte("data")))
 	f.Add(append(answerFrame(2, nil), answerFrame(1, []byte("more data"))...))
 	f.Add(refusal)

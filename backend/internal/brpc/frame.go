@@ -56,8 +56,8 @@ type RemoteError struct {
 
 func (e *RemoteError) Error() string { return fmt.Sprintf("code %d, %.200q", e.Code, e.Text) }
 
-// AppendRequest appends the frame of a request to dst, without the payload that must follow. It is the only
-// way to make one, and refuses a payload whose size differs from the size that the message states.
+// AppendRequest appends the frame of a request to dst, without the payload that must follow. It
+// refuses a payload whose size differs from the size that the message states.
 func AppendRequest(dst []byte, method Method, id int64, message proto.Message, payload []byte) ([]byte, error) {
 	stated := 0
 	if sized, ok := message.(Sized); ok {
@@ -68,20 +68,11 @@ func AppendRequest(dst []byte, method Method, id int64, message proto.Message, p
 			method.Name, stated, len(payload), MaxPayload)
 	}
 	meta := &Meta{Request: &RequestMeta{Service: &method.Service, Method: &method.Name}, CallId: &id}
-	return appendFrame(dst, meta, message, len(payload))
+	return AppendFrame(dst, meta, message, len(payload))
 }
 
-// AppendAnswer appends the frame of an answer to dst, without its payload. With an error it has no message.
-func AppendAnswer(dst []byte, id int64, refusal *RemoteError, message proto.Message, payloadSize int) ([]byte, error) {
-	meta := &Meta{Response: &ResponseMeta{}, CallId: &id}
-	if refusal != nil {
-		meta.Response.Code, meta.Response.Text = &refusal.Code, &refusal.Text
-		message, payloadSize = nil, 0
-	}
-	return appendFrame(dst, meta, message, payloadSize)
-}
-
-func appendFrame(dst []byte, meta *Meta, message proto.Message, payloadSize int) ([]byte, error) {
+// AppendFrame appends a frame to dst, without the payload that must follow. It checks nothing, so make requests with AppendRequest.
+func AppendFrame(dst []byte, meta *Meta, message proto.Message, payloadSize int) ([]byte, error) {
 	if payloadSize > 0 {
 		meta.PayloadSize = new(int32(payloadSize))
 	}

@@ -26,6 +26,6 @@
 // # Space
 //
 // A free place that still has disk blocks is a spare. Payloads go to spares first, because overwriting them changes
-// no metadata of the file system. The pool gives the blocks back beyond Options.Spare, and all of them when it is
+// no metadata of the file system. The pool gives the blocks back beyond spareBytes, and all of them when it is
 // idle or the disk is full. A partial trim punches a hole into its place, as soon as the chunk is the sole holder.
 package places

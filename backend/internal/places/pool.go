@@ -14,10 +14,11 @@ import (
 	"github.com/opencurve/curve-nbd/backend/disk"
 )
 
+// spareBytes is how many bytes of free places keep their disk blocks while payloads arrive.
+const spareBytes = 512 << 20
+
 // Options of a Pool. Zero values stand for the defaults.
 type Options struct {
-	// Spare is how many bytes of free places keep their disk blocks while payloads arrive. Default 512 MiB.
-	Spare int64
 	// MaxOpen is about how many files stay open, each with up to two descriptors. Default 256.
 	MaxOpen int
 	// WithFile calls a function that needs a file descriptor, and may repeat it if there is none.
@@ -56,7 +57,7 @@ type Pool struct {
 
 // New returns a pool, without IO. Until Start, its places can be read and held, but neither taken nor changed.
 func New(fsys disk.FS, dir string, o Options) *Pool {
-	o.Spare, o.MaxOpen, o.Logger = cmp.Or(o.Spare, 512<<20), cmp.Or(o.MaxOpen, 256), cmp.Or(o.Logger, slog.Default())
+	o.MaxOpen, o.Logger = cmp.Or(o.MaxOpen, 256), cmp.Or(o.Logger, slog.Default())
 	if o.WithFile == nil {
 		o.WithFile = func(do func() error) error { return do() }
 	}
@@ -135,7 +136,7 @@ func (p *Pool) Idle() time.Duration { return time.Since(p.created) - time.Durati
 // trim frees the spares that are too many. It sleeps while there are none.
 func (p *Pool) trim(ctx context.Context) {
 	for await.Sleep(ctx, beat.Until(trimEvery)) {
-		keep := int(p.opts.Spare / Size)
+		keep := spareBytes / Size
 		if p.saving.Load() || p.Idle() >= IdleAfter {
 			keep = 0
 		}

@@ -108,7 +108,11 @@ func (g *gateway) allOpens() (all []*open) {
 
 // open opens a volume or a snapshot. from is the backup of a volume that is being restored.
 func (g *gateway) open(name string, mode backend.OpenMode, from volume.Backup) (*open, error) {
-	v, err := volume.Open(g.life, g.meta, g.chunks, name, volume.Options{
+	lease, err := g.meta.OpenVolume(g.life, name, g.host, mode)
+	if err != nil {
+		return nil, g.explain(err)
+	}
+	v, err := volume.OpenLeased(g.life, g.meta, g.chunks, lease, volume.Options{
 		Owner: g.host, Mode: mode, Log: g.log.With("volume", name), Backup: func(backend.VolumeInfo) volume.Backup { return from },
 	})
 	if err != nil {

@@ -95,7 +95,7 @@ func (s *mirrorSite) close() {
 
 func (s *mirrorSite) connect(i int) (meta backend.Meta, chunks backend.Chunks, kill, free func()) {
 	if s.cluster == nil {
-		s.reserve = disk.NewReserveOf(s.space)
+		s.reserve = disk.NewReserve(s.space)
 		b, err := embedded.Open(s.dir, embedded.Options{Log: slog.New(slog.DiscardHandler), Chunks: chunkstore.Options{Reserve: s.reserve}})
 		s.must(err)
 		return b.Meta(), b.Chunks(), func() {}, func() { _ = b.Close() }

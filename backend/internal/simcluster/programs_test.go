@@ -116,7 +116,7 @@ func (p *process) runMDS() error {
 	}
 	defer member.Close() // which fails if its disk is gone
 	terms.Await = member.Await
-	server := mds.NewServerOf(member.Cluster(), terms.Current)
+	server := mds.NewServer(member.Cluster(), terms.Current)
 	pb.RegisterMembersServer(server, member.Service())
 	p.c.tasks.Go(func() { _ = server.Serve(clients) }) // it fails when the process dies
 	p.serving.Store(true)

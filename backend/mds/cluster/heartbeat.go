@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -13,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
@@ -252,7 +252,7 @@ func (c *Cluster) keep(known *topology, r *backend.Report, heartbeat bool) bool 
 	}
 	s.used, s.free, s.reserve, s.draining = r.UsedBytes, r.FreeBytes, r.ReserveBytes, r.Draining
 	s.onlyLost, s.machine = r.OnlyLostData, r.Machine
-	s.trouble = strings.ToValidUTF8(r.Trouble[:min(len(r.Trouble), maxTroubleSize)], "")
+	s.trouble = plain.ValidPrefix(r.Trouble, maxTroubleSize)
 	s.problems, s.reach = r.Problems, c.nextReach(s.reach, r, s.at)
 	if s.reach.isCutOff(s.at) && s.trouble == "" {
 		s.trouble, s.problems = cutOffProblem.Sentence(), problem.ListOf(cutOffProblem)

@@ -24,10 +24,6 @@ type Options struct {
 	UnstableAfter, OfflineAfter time.Duration
 	// TimeScale is that of the MDS, which sets it.
 	TimeScale int
-	// ScatterWidth is with how many others a chunkserver shares copysets; more only where
-	// there is no choice. By default as many as its replicas allow: then many servers copy at the same time when
-	// one is lost.
-	ScatterWidth int
 	// MaxMoves bounds the copies that a server sends or receives at the same time so that copysets
 	// have all their replicas again. Default 2.
 	MaxMoves int
@@ -40,6 +36,10 @@ type Options struct {
 	// not placed before that ends.
 	Survey func(context.Context, backend.ServerID) (backend.Report, error)
 }
+
+// scatterWidth is with how many others a chunkserver may share copysets. It is as many as its replicas allow, so that many
+// servers copy at the same time when one is lost.
+const scatterWidth = (store.MaxReplicas - 1) * mostReplicas
 
 // AutoCopysets says which copysets to create: the first ones, and more as the cluster grows.
 type AutoCopysets struct {
@@ -56,14 +56,13 @@ type AutoCopysets struct {
 func (o Options) withDefaults() (Options, error) {
 	o.UnstableAfter = cmp.Or(o.UnstableAfter, 5*time.Second)
 	o.OfflineAfter = cmp.Or(o.OfflineAfter, 5*time.Minute)
-	o.ScatterWidth = cmp.Or(o.ScatterWidth, (store.MaxReplicas-1)*mostReplicas)
 	o.MaxMoves = cmp.Or(o.MaxMoves, 2)
 	o.BalanceEvery = cmp.Or(o.BalanceEvery, 5*time.Second)
 	o.Auto.Replicas = cmp.Or(o.Auto.Replicas, 3)
 	switch {
 	case o.UnstableAfter < 0 || o.OfflineAfter < o.UnstableAfter:
 		return o, fmt.Errorf("%w: chunkservers unstable after %s and offline after %s: the second must not be shorter", backend.ErrInvalid, o.UnstableAfter, o.OfflineAfter)
-	case o.ScatterWidth < 0 || o.MaxMoves < 0 || o.Auto.MinServers < 0 || o.Auto.MinMachines < 0 || o.Auto.Count < 0:
+	case o.MaxMoves < 0 || o.Auto.MinServers < 0 || o.Auto.MinMachines < 0 || o.Auto.Count < 0:
 		return o, fmt.Errorf("%w: cluster options %+v: must not be negative", backend.ErrInvalid, o)
 	case o.Auto.Replicas < 1 || o.Auto.Replicas > store.MaxReplicas:
 		return o, fmt.Errorf("%w: %d replicas: use 1 to %d", backend.ErrInvalid, o.Auto.Replicas, store.MaxReplicas)

@@ -105,7 +105,6 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 	}
 	m := &Member{opts: o, log: o.Logger, dir: dir}
 	m.times = timing.Scale(o.TimeScale).MDS()
-	m.times.Heartbeat = o.Heartbeat
 	m.trouble = backend.Troubles{Log: m.log, Changed: func() {}}
 	m.lostSecrets.Log = m.log
 	m.life, m.stop = context.WithCancel(context.Background())

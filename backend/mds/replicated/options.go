@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -17,7 +16,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/storekey"
-	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
 // Options of a Member. Zero values stand for the defaults.
@@ -45,13 +43,6 @@ type Options struct {
 	FS disk.FS
 	// TimeScale stretches the default times. 0 stands for 1.
 	TimeScale int
-	// Timing of the links, see raftnet.Options; for groups of several.
-	Ping, Lease, Promise, Suspect time.Duration
-	// Heartbeat is raft's own timeout, behind the quicker one of the links. Default 1 s.
-	Heartbeat time.Duration
-	// StallLimit is how long a write to the disk may take before the leader hands over.
-	// Default 1 s.
-	StallLimit time.Duration
 	// LogLimit is the size in bytes beyond which the log is cut. Default 64 MiB.
 	LogLimit int64
 	// Metrics gets the counters of log and links; nil for none.
@@ -61,9 +52,6 @@ type Options struct {
 }
 
 func (o Options) withDefaults() (Options, error) {
-	t := timing.Scale(o.TimeScale).MDS()
-	o.Ping, o.Lease, o.Promise = cmp.Or(o.Ping, t.Ping), cmp.Or(o.Lease, t.Lease), cmp.Or(o.Promise, t.Promise)
-	o.Suspect, o.Heartbeat, o.StallLimit = cmp.Or(o.Suspect, t.Suspect), cmp.Or(o.Heartbeat, t.Heartbeat), cmp.Or(o.StallLimit, t.Stall)
 	o.LogLimit = cmp.Or(o.LogLimit, 64<<20)
 	o.FS = cmp.Or(o.FS, disk.OS())
 	o.Logger = cmp.Or(o.Logger, slog.Default())
@@ -93,6 +81,6 @@ func (m *Member) netOptions() raftnet.Options {
 	o := m.opts
 	return raftnet.Options{
 		Self: m.self.ID, Cluster: "mds " + m.self.Cluster, Listener: o.Links, Dial: o.Dial, TimeScale: o.TimeScale,
-		Ping: o.Ping, Lease: o.Lease, Promise: o.Promise, Suspect: o.Suspect, Logger: memberLogger(m.log),
+		Ping: m.times.Ping, Lease: m.times.Lease, Promise: m.times.Promise, Suspect: m.times.Suspect, Logger: memberLogger(m.log),
 	}
 }

@@ -94,7 +94,7 @@ func (o *one) start(join ...string) error {
 	}
 	member = o.member
 	o.terms.Await = o.member.Await
-	o.server = mds.NewServerOf(o.member.Cluster(), o.terms.Current)
+	o.server = mds.NewServer(o.member.Cluster(), o.terms.Current)
 	pb.RegisterMembersServer(o.server, o.member.Service())
 	o.served = make(chan error, 1)
 	server, served := o.server, o.served

@@ -51,7 +51,7 @@ func (m *Member) begin(t *term) {
 
 // confirmed says whether a term that had an error goes on: then the error is not that it is over.
 func (m *Member) confirmed(t *term) bool {
-	ctx, cancel := context.WithTimeout(t.life, m.opts.Heartbeat)
+	ctx, cancel := context.WithTimeout(t.life, m.times.Heartbeat)
 	defer cancel()
 	return t.Confirm(ctx) == nil
 }

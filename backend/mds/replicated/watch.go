@@ -54,7 +54,7 @@ func (m *Member) runWatch() {
 		now := time.Now()
 		detector.Tick(now, stall.Gap)
 		m.noteOnsets()
-		hung := detector.Hung(max(m.raftLog.Stalled(), m.applying.Running(), m.reading.Running()), m.opts.StallLimit)
+		hung := detector.Hung(max(m.raftLog.Stalled(), m.applying.Running(), m.reading.Running()), m.times.Stall)
 		if hung == 0 {
 			m.trouble.End("disk")
 		} else {

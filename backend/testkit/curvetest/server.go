@@ -163,7 +163,12 @@ func (s *server) read(conn *connection) {
 func (s *server) serve(conn *connection, meta *brpc.Meta, c *call) {
 	method := brpc.Method{Service: meta.GetRequest().GetService(), Name: meta.GetRequest().GetMethod()}
 	reply := func(refusal *brpc.RemoteError, message proto.Message, payload []byte) {
-		frame, err := brpc.AppendAnswer(nil, meta.GetCallId(), refusal, message, len(payload))
+		answer, size := &brpc.Meta{Response: &brpc.ResponseMeta{}, CallId: new(meta.GetCallId())}, len(payload)
+		if refusal != nil {
+			answer.Response.Code, answer.Response.Text = &refusal.Code, &refusal.Text
+			message, size = nil, 0
+		}
+		frame, err := brpc.AppendFrame(nil, answer, message, size)
 		if err != nil {
 			s.cluster.t.Errorf("test server of CurveBS: answer to %s: %v", method.Name, err)
 		}

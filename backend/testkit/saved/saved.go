@@ -6,7 +6,6 @@ import (
 
 	"golang.org/x/text/encoding"
 	"golang.org/x/text/encoding/unicode"
-	"golang.org/x/text/encoding/unicode/utf32"
 )
 
 // Forms returns forms of a text that all mean the same, by name. The text ends with a newline.
@@ -17,15 +16,13 @@ func Forms(text string) map[string]string {
 		return encoded
 	}
 	return map[string]string{
-		"clean":                 text,
-		"no final newline":      strings.TrimSuffix(text, "\n"),
-		"final empty lines":     text + "\n\n",
-		"CRLF":                  crlf,
-		"CR":                    strings.ReplaceAll(text, "\n", "\r"),
-		"Notepad's UTF-8":       "\ufeff" + crlf,
-		"PowerShell's UTF-16":   as(unicode.UTF16(unicode.LittleEndian, unicode.UseBOM)),
-		"big-endian UTF-16":     as(unicode.UTF16(unicode.BigEndian, unicode.UseBOM)),
-		"UTF-16 without a mark": as(unicode.UTF16(unicode.LittleEndian, unicode.IgnoreBOM)),
-		"UTF-32":                as(utf32.UTF32(utf32.LittleEndian, utf32.UseBOM)),
+		"clean":               text,
+		"no final newline":    strings.TrimSuffix(text, "\n"),
+		"final empty lines":   text + "\n\n",
+		"CRLF":                crlf,
+		"CR":                  strings.ReplaceAll(text, "\n", "\r"),
+		"Notepad's UTF-8":     "\ufeff" + crlf,
+		"PowerShell's UTF-16": as(unicode.UTF16(unicode.LittleEndian, unicode.UseBOM)),
+		"big-endian UTF-16":   as(unicode.UTF16(unicode.BigEndian, unicode.UseBOM)),
 	}
 }

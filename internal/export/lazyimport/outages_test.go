@@ -2,13 +2,20 @@ package lazyimport
 
 import (
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/internal/onset"
 )
 
 func TestAnOutageStaysListedUntilTheNextAttemptIsSlow(t *testing.T) {
-	if expiry := onset.Expiry(problem.SourceAway); expiry <= maxPause+slowCall {
-		t.Errorf("it expires after %v", expiry)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		var outages onset.Board[string, string]
+		outages.Fail(problem.SourceAway, "v", "refused")
+		time.Sleep(maxPause + slowCall)
+		if len(outages.All()) == 0 {
+			t.Errorf("it is gone after %v", maxPause+slowCall)
+		}
+	})
 }

@@ -53,7 +53,7 @@ func (s *Service) replaceTask(ctx context.Context, v backend.VolumeInfo, o origi
 		if t.Resource == resource && !t.State.Ended() {
 			// If the task does not end, Start refuses and names it.
 			_, _ = s.tasks.Cancel(ctx, t.ID)
-			_, _ = s.tasks.Wait(ctx, t.ID, 2*task.DefaultSilence)
+			_, _ = s.tasks.Wait(ctx, t.ID, 2*task.OwnerTimeout)
 		}
 	}
 	return s.tasks.Start(ctx, task.Spec{Kind: kind, Subject: o.URI + " as " + v.Name, Resource: resource, Args: taskArgs{v.ID, o.URI}, Local: o.Host != ""})

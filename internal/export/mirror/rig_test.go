@@ -111,7 +111,7 @@ func (c counted) Write(p []byte) (int, error) {
 
 func newSite(t testing.TB) *site {
 	s, log := &site{t: t, conns: make(chan net.Conn)}, slog.New(slog.DiscardHandler)
-	s.dir, s.reserve = t.TempDir(), disk.NewReserveOf(s.space)
+	s.dir, s.reserve = t.TempDir(), disk.NewReserve(s.space)
 	// Each store would otherwise count on all descriptors of the process.
 	store, err := embedded.Open(s.dir, embedded.Options{Log: log, Chunks: chunkstore.Options{Reserve: s.reserve, MaxOpenChunks: 1024}})
 	s.ok(nil, err)

@@ -29,6 +29,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
 	"github.com/opencurve/curve-nbd/internal/gpt"
 	"github.com/opencurve/curve-nbd/internal/successor"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/vhost"
@@ -402,7 +403,7 @@ func (t *Table) describe(r row) *controlpb.VhostSocket {
 		m.Clients = int64(r.socket.Clients())
 	}
 	if troubles := r.troubles(); len(troubles) > 0 {
-		m.Problem = strings.ToValidUTF8(troubles[0].AsProblem().What, "?")
+		m.Problem = plain.Valid(troubles[0].AsProblem().What)
 	}
 	return m
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/google/renameio/v2"
 	"github.com/prometheus/procfs"
 
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
@@ -43,9 +44,6 @@ type Table struct {
 	wanted []string
 }
 
-// unescape decodes a field of fstab or mountinfo.
-var unescape = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`).Replace
-
 // Read returns the table of this process. Without /proc it is empty, and refuses nothing.
 func Read() (t Table) {
 	all, _ := procfs.GetMounts()
@@ -53,7 +51,7 @@ func Read() (t Table) {
 		for option, value := range m.SuperOptions {
 			m.Options[option] = value
 		}
-		t.mounts = append(t.mounts, Mount{Point: unescape(m.MountPoint), Type: m.FSType, Device: m.MajorMinorVer, Source: unescape(m.Source), Options: m.Options, root: unescape(m.Root)})
+		t.mounts = append(t.mounts, Mount{Point: plain.UnescapeMountField(m.MountPoint), Type: m.FSType, Device: m.MajorMinorVer, Source: plain.UnescapeMountField(m.Source), Options: m.Options, root: plain.UnescapeMountField(m.Root)})
 	}
 	t.wanted = parseFstab(readFile("/etc/fstab"))
 	return t
@@ -62,7 +60,7 @@ func Read() (t Table) {
 func parseFstab(text string) (points []string) {
 	for line := range strings.Lines(text) {
 		if f := strings.Fields(line); len(f) > 1 && f[0][0] != '#' && f[1][0] == '/' {
-			points = append(points, filepath.Clean(unescape(f[1])))
+			points = append(points, filepath.Clean(plain.UnescapeMountField(f[1])))
 		}
 	}
 	return points

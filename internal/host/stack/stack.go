@@ -14,6 +14,8 @@ import (
 	"strings"
 
 	"github.com/prometheus/procfs"
+
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // Kind says what a layer is.
@@ -53,9 +55,6 @@ type backed struct {
 	path, file string
 }
 
-// escapes are those of mountinfo and swaps in proc(5).
-var escapes = strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
-
 // Read looks at this machine.
 func Read() (*Machine, error) { return read("/") }
 
@@ -77,7 +76,7 @@ func read(root string) (*Machine, error) {
 		return nil, err
 	}
 	for _, s := range swaps {
-		m.backed = append(m.backed, backed{Swap, escapes.Replace(s.Filename), escapes.Replace(s.Filename)})
+		m.backed = append(m.backed, backed{Swap, plain.UnescapeMountField(s.Filename), plain.UnescapeMountField(s.Filename)})
 	}
 	for _, loop := range m.names("loop*") {
 		if file := m.attribute(loop, "loop/backing_file"); file != "" {
@@ -138,7 +137,7 @@ func (m *Machine) on(name string, below []string) (layers []Layer) {
 	}
 	if i := slices.IndexFunc(m.mounts, isOurs); i >= 0 {
 		if m.mounts[i].MajorMinorVer != number {
-			path = escapes.Replace(m.mounts[i].Source)
+			path = plain.UnescapeMountField(m.mounts[i].Source)
 		}
 		layers = append(layers, under(m.backedBy(func(file string) bool { return isOurs(m.mountOf(file)) }, below), Mount, path)...)
 	}
@@ -163,7 +162,7 @@ func (m *Machine) deviceName(source string) string {
 	if !strings.HasPrefix(source, "/dev/") {
 		return ""
 	}
-	target, _ := os.Readlink(filepath.Join(m.root, escapes.Replace(source)))
+	target, _ := os.Readlink(filepath.Join(m.root, plain.UnescapeMountField(source)))
 	return filepath.Base(cmp.Or(target, source))
 }
 
@@ -186,7 +185,7 @@ func under(above []Layer, kind Kind, path string) []Layer {
 // mountOf returns the mount that has a file, or nil. It goes by paths, because stat could wait for the device.
 func (m *Machine) mountOf(file string) (found *procfs.MountInfo) {
 	for _, mount := range m.mounts {
-		within := strings.HasPrefix(file, strings.TrimSuffix(escapes.Replace(mount.MountPoint), "/")+"/")
+		within := strings.HasPrefix(file, strings.TrimSuffix(plain.UnescapeMountField(mount.MountPoint), "/")+"/")
 		if within && len(mount.MountPoint) >= len(cmp.Or(found, mount).MountPoint) {
 			found = mount
 		}

@@ -2,11 +2,11 @@ package health
 
 import (
 	"strconv"
-	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 var problemDesc = prometheus.NewDesc("curve_problem", "1 for each problem that health lists.", []string{"kind", "severity", "subject", "machine", "disk", "muted"}, nil)
@@ -23,7 +23,7 @@ func (c Collector) Collect(to chan<- prometheus.Metric) {
 	for _, p := range c() {
 		labels := [6]string{string(p.Kind), string(p.Severity), p.Subject.Name, p.Subject.Machine, p.Subject.Disk, strconv.FormatBool(p.MutedUntil != "")}
 		for i := range labels {
-			labels[i] = strings.ToValidUTF8(labels[i], "?")
+			labels[i] = plain.Valid(labels[i])
 		}
 		if !sent[labels] {
 			sent[labels] = true

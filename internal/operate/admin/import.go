@@ -42,7 +42,7 @@ func Import(ctx context.Context, g Gateway, o ImportOptions) (v backend.VolumeIn
 	} else if err := g.clearName(ctx, o.Volume.Name); err != nil { // before anything is fetched
 		return v, err
 	}
-	img, err := image.OpenWith(ctx, o.Source, expected)
+	img, err := image.Open(ctx, o.Source, expected)
 	if err != nil {
 		return v, orCause(ctx, err)
 	}

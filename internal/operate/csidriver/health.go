@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/internal/operate/csidriver/media"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/nbd/device"
 )
 
@@ -27,7 +27,7 @@ func (n *node) NodeGetVolumeStats(ctx context.Context, req *csi.NodeGetVolumeSta
 	var trouble string
 	health, _ := n.NodeGetVolumeHealth(ctx, &csi.NodeGetVolumeHealthRequest{VolumeId: req.VolumeId, VolumePublishPath: req.VolumePath}) // usage fails too
 	for _, entry := range health.GetVolumeHealth().GetHealthStatuses() {
-		trouble = strings.ToValidUTF8(entry.Message, "?")
+		trouble = plain.Valid(entry.Message)
 		n.Log.Warn("the volume of a pod is not healthy", "volume", req.VolumeId, "path", req.VolumePath, "reason", entry.Reason, "message", trouble)
 	}
 	reply, err := n.usage(ctx, req)

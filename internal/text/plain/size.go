@@ -2,20 +2,22 @@ package plain
 
 import (
 	"fmt"
+	"io/fs"
 	"regexp"
 	"strconv"
 	"strings"
 
 	"github.com/docker/go-units"
-
-	"github.com/opencurve/curve-nbd/backend"
 )
+
+// maxSize is 1 EiB. The sum of a few such sizes still fits into an int64.
+const maxSize = 1 << 60
 
 // ParseSize reads a size in bytes: 512M, 10G, 10GiB, 1.5T, or plain bytes. All
 // units are powers of 1024, as in qemu-img and lvcreate: 10G is 10 GiB.
 func ParseSize(what, text string) (int64, error) {
 	bad := func(why string) error {
-		return fmt.Errorf("%w: %s %q %s: give a size like 512M, 10G, 10GiB, 1.5T, or bytes", backend.ErrInvalid, what, text, why)
+		return fmt.Errorf("%w: %s %q %s: give a size like 512M, 10G, 10GiB, 1.5T, or bytes", fs.ErrInvalid, what, text, why)
 	}
 	trimmed := strings.Join(strings.Fields(text), " ")
 	if strings.HasSuffix(strings.ToLower(trimmed), "i") { // as Kubernetes writes it
@@ -40,9 +42,9 @@ func ParseSize(what, text string) (int64, error) {
 		return 0, bad("is not a size, as its comma may mark a fraction or thousands")
 	case err != nil || strings.ContainsAny(trimmed, "+eExX_"):
 		return 0, bad("is not a size")
-	case n < 0 || n > backend.MaxVolumeSize:
+	case n < 0 || n > maxSize:
 		// Its conversion from float64 wraps round for what is too large.
-		return 0, bad(fmt.Sprintf("is above the limit of %d bytes", int64(backend.MaxVolumeSize)))
+		return 0, bad(fmt.Sprintf("is above the limit of %d bytes", int64(maxSize)))
 	case n == 0:
 		return 0, bad("is zero")
 	}

@@ -279,8 +279,3 @@ func (f Framing) AppendCompletion(b []byte, c Completion) []byte {
 	le.PutUint16(specific[14:], uint16(c.Status)<<1)
 	return f.AppendHeader(b, CapsuleResp, 0, specific[:], 0)
 }
-
-// DecodeCompletion reads the first ShortSize bytes of a CapsuleResp.
-func DecodeCompletion(b []byte) Completion {
-	return Completion{le.Uint64(b[8:]), le.Uint16(b[16:]), le.Uint16(b[18:]), le.Uint16(b[20:]), Status(le.Uint16(b[22:]) >> 1)}
-}

@@ -72,16 +72,6 @@ var retryTable = []retryRow{
 // send them elsewhere or anew.
 const reasonCancelled = "taken-back"
 
-// RetryReasons lists the reasons for which an operation is sent again, as metrics name them.
-func RetryReasons() (reasons []string) {
-	for _, row := range retryTable {
-		if row.action != retryNever && row.action != retryLost {
-			reasons = append(reasons, row.reason)
-		}
-	}
-	return append(reasons, reasonCancelled)
-}
-
 // retryFor finds the row of an error.
 func retryFor(err error) *retryRow {
 	last := len(retryTable) - 1
