@@ -84,7 +84,7 @@ func (g *Gateway) survey(ctx context.Context, export string, off int64, maxExten
 		if len(found) > maxExtents {
 			return found[:max(1, maxExtents)], nil
 		}
-		if progress.Report(ctx, min(off+step, size), size); step >= size-off {
+		if progress.ReportProgress(ctx, min(off+step, size), size); step >= size-off {
 			return found, nil
 		}
 	}

@@ -77,7 +77,7 @@ func (g *Gateway) Attachments(ctx context.Context, id backend.VolumeID) (all []a
 			return nil, everywhere, err
 		}
 	}
-	found, err := lookup.Volumes(ctx, g.meta, unnamed...)
+	found, err := lookup.LookUpVolumes(ctx, g.meta, unnamed...)
 	for i, r := range all {
 		if v := found[r.Volume]; v.State != backend.VolumeRecycled { // its name may be another volume's
 			all[i].Name = cmp.Or(names[r.Volume], v.Name)

@@ -10,13 +10,13 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 func TestInteropNbdinfoListsExports(t *testing.T) {
-	nbdtest.NeedTools(t, "nbdinfo")
+	need.Tools(t, "nbdinfo")
 	for _, network := range []string{"unix", "tcp"} {
 		tg := serve(t, setup{network: network, volumes: []backend.VolumeSpec{
 			{Name: "dir/big", Size: 1 << 40},
@@ -70,7 +70,7 @@ func TestInteropListsOfThousandsOfExports(t *testing.T) {
 		{[]string{"nbd-client", "-l", "-unix", tg.Address}, "\nvol-"},
 	} {
 		t.Run(c.command[0], func(t *testing.T) {
-			nbdtest.NeedTools(t, c.command[0])
+			need.Tools(t, c.command[0])
 			if got := strings.Count(tool(t, c.command[0], c.command[1:]...), c.each); got != count {
 				t.Errorf("%d exports listed, want %d", got, count)
 			}
@@ -79,7 +79,7 @@ func TestInteropListsOfThousandsOfExports(t *testing.T) {
 }
 
 func TestInteropNbdinfoAsksWhatTheExportCan(t *testing.T) {
-	nbdtest.NeedTools(t, "nbdinfo")
+	need.Tools(t, "nbdinfo")
 	for name, readOnly := range map[string]bool{"writable": false, "read-only": true} {
 		tg := serve(t, setup{gateway: gateway.Options{ReadOnly: readOnly}})
 		for question, want := range map[string]bool{
@@ -96,7 +96,7 @@ func TestInteropNbdinfoAsksWhatTheExportCan(t *testing.T) {
 }
 
 func TestInteropNbdinfoMapsAllocation(t *testing.T) {
-	nbdtest.NeedTools(t, "nbdinfo")
+	need.Tools(t, "nbdinfo")
 	overBoth(t, func(t *testing.T, tg *target) {
 		c := connect(t, tg, client.SimpleReplies)
 		must(t, c.Write(within(t), make([]byte, 8192), 4096, 0))
@@ -117,7 +117,7 @@ func TestInteropNbdinfoMapsAllocation(t *testing.T) {
 
 func TestInteropNbdcopyBothWays(t *testing.T) {
 	tier.SkipQuick(t)
-	nbdtest.NeedTools(t, "nbdcopy")
+	need.Tools(t, "nbdcopy")
 	overBoth(t, func(t *testing.T, tg *target) {
 		source := sparseFile(t, tg)
 		want := sha256Of(t, source)
@@ -220,7 +220,7 @@ func nbdsh(t *testing.T) []string {
 			return command
 		}
 	}
-	nbdtest.NeedTools(t, "nbdsh with its Python module (python3-libnbd)")
+	need.Tools(t, "nbdsh with its Python module (python3-libnbd)")
 	return nil
 }
 
@@ -238,7 +238,7 @@ func TestInteropNbdshBreaksTheRules(t *testing.T) {
 }
 
 func TestInteropNbdClientListsExports(t *testing.T) {
-	nbdtest.NeedTools(t, "nbd-client")
+	need.Tools(t, "nbd-client")
 	volumes := []backend.VolumeSpec{{Name: "one", Size: mib}, {Name: "two/three", Size: mib}}
 	for network, args := range map[string]func(tg *target) []string{
 		"unix": func(tg *target) []string { return []string{"-l", "-unix", tg.Address} },

@@ -14,7 +14,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/nbd/client"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 // fio writes at random in four jobs, each on a stretch of its own, and reads
@@ -36,7 +35,7 @@ func fioArgs(uri string) []string {
 }
 
 func TestInteropFioVerifies(t *testing.T) {
-	nbdtest.NeedTools(t, "fio")
+	need.Tools(t, "fio")
 	overBoth(t, func(t *testing.T, tg *target) {
 		if out, err := fio(t, tg); err != nil {
 			t.Fatalf("fio: %v\n%s", err, out)
@@ -81,7 +80,7 @@ func (r *rottenChunks) Submit(op *backend.Op) {
 }
 
 func TestInteropFioNoticesRot(t *testing.T) {
-	nbdtest.NeedTools(t, "fio")
+	need.Tools(t, "fio")
 	tg := serve(t, setup{wrap: func(c backend.Chunks) backend.Chunks { return &rottenChunks{Chunks: c} }})
 	if out, err := fio(t, tg); err == nil {
 		t.Fatalf("fio verifies what was changed behind its back:\n%s", out)
@@ -142,7 +141,7 @@ func mounted(t *testing.T, device string, work func(dir string)) {
 func TestInteropFileSystemOnAVolume(t *testing.T) {
 	need.LoopDevices(t)
 	need.Device(t, "/dev/fuse")
-	nbdtest.NeedTools(t, fileSystemTools...)
+	need.Tools(t, fileSystemTools...)
 	for _, network := range []string{"unix", "tcp"} {
 		t.Run(network, func(t *testing.T) {
 			data := t.TempDir()

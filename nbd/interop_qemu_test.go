@@ -8,12 +8,12 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/nbd/client"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 func TestInteropQemuImgBothWays(t *testing.T) {
-	nbdtest.NeedTools(t, "qemu-img")
+	need.Tools(t, "qemu-img")
 	overBoth(t, func(t *testing.T, tg *target) {
 		uri := tg.uri(testVolume)
 		var info struct {
@@ -42,7 +42,7 @@ func TestInteropQemuImgBothWays(t *testing.T) {
 }
 
 func TestInteropQcow2OnAVolume(t *testing.T) {
-	nbdtest.NeedTools(t, "qemu-img", "qemu-io")
+	need.Tools(t, "qemu-img", "qemu-io")
 	overBoth(t, func(t *testing.T, tg *target) {
 		uri := tg.uri(testVolume)
 		source := sparseFile(t, tg)
@@ -62,7 +62,7 @@ func TestInteropQcow2OnAVolume(t *testing.T) {
 }
 
 func TestInteropQemuIoScript(t *testing.T) {
-	nbdtest.NeedTools(t, "qemu-io")
+	need.Tools(t, "qemu-io")
 	for _, blockSize := range []int64{512, 4096} {
 		for _, network := range []string{"unix", "tcp"} {
 			tg := serve(t, setup{network: network, volumes: []backend.VolumeSpec{{Name: testVolume, Size: testSize, Geometry: testGeometry(blockSize)}}})

@@ -12,7 +12,6 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/internal/need"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 func serveTLS(t *testing.T) *target {
@@ -20,7 +19,7 @@ func serveTLS(t *testing.T) *target {
 }
 
 func TestInteropTLSLibnbd(t *testing.T) {
-	nbdtest.NeedTools(t, "nbdinfo", "nbdcopy")
+	need.Tools(t, "nbdinfo", "nbdcopy")
 	tg := serveTLS(t)
 	uri := tg.uri(testVolume)
 	if out := tool(t, "nbdinfo", uri); !strings.Contains(out, "with TLS") {
@@ -47,7 +46,7 @@ func TestInteropTLSLibnbd(t *testing.T) {
 // fio takes no certificates from its URI. So they are where libnbd looks for those of a user, which
 // root is not.
 func TestInteropTLSFio(t *testing.T) {
-	nbdtest.NeedTools(t, "fio")
+	need.Tools(t, "fio")
 	tg := serveTLS(t)
 	home, err := os.MkdirTemp("", "fio") // others cannot enter t.TempDir
 	must(t, err)
@@ -70,7 +69,7 @@ func TestInteropTLSFio(t *testing.T) {
 }
 
 func TestInteropTLSQemu(t *testing.T) {
-	nbdtest.NeedTools(t, "qemu-img")
+	need.Tools(t, "qemu-img")
 	tg := serveTLS(t)
 	host, port, err := net.SplitHostPort(tg.Address)
 	must(t, err)
@@ -87,7 +86,7 @@ func TestInteropTLSQemu(t *testing.T) {
 
 // nbd-client has no way to encrypt without a device, but for lists.
 func TestInteropTLSNbdClient(t *testing.T) {
-	nbdtest.NeedTools(t, "nbd-client")
+	need.Tools(t, "nbd-client")
 	tg := serveTLS(t)
 	host, port, err := net.SplitHostPort(tg.Address)
 	must(t, err)

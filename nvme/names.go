@@ -17,16 +17,16 @@ const (
 	MaxName = 223
 )
 
-// ErrName is wrapped by the errors of CheckName.
+// ErrName is wrapped by the errors of Check.
 var ErrName = errors.New("not an NVMe qualified name")
 
 var nameStart = regexp.MustCompile(`^nqn\.[0-9]{4}-(0[1-9]|1[0-2])\.[^.:]`)
 
-// IsName says whether a name is meant to be an NQN, valid or not.
-func IsName(s string) bool { return len(s) >= 4 && strings.EqualFold(s[:4], "nqn.") }
+// Is says whether a name is meant to be an NQN, valid or not.
+func Is(s string) bool { return len(s) >= 4 && strings.EqualFold(s[:4], "nqn.") }
 
-// CheckName checks the name of a subsystem or a host. Unlike iSCSI names, NQNs are compared byte by byte.
-func CheckName(s string) error {
+// Check checks the name of a subsystem or a host. Unlike iSCSI names, NQNs are compared byte by byte.
+func Check(s string) error {
 	switch {
 	case len(s) > MaxName:
 		return fmt.Errorf("%w: %.64q has %d bytes: use at most %d", ErrName, s, len(s), MaxName)

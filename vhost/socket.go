@@ -45,7 +45,7 @@ func (k *Socket) accept() {
 			k.complain(fmt.Errorf("cannot accept a connection: %w", err), k.log)
 		}
 	}
-	complain(accept.Each(k.listener, complain, func(nc net.Conn) {
+	complain(accept.AcceptEach(k.listener, complain, func(nc net.Conn) {
 		if local, isUnix := nc.(*net.UnixConn); isUnix && k.Clients() < k.server.opts.MaxConnections {
 			k.server.run(newConn(k, local))
 			return

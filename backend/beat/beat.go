@@ -8,11 +8,11 @@ import "time"
 
 var origin = time.Now()
 
-// Until returns the time to the next multiple of period on a monotonic clock that the whole process shares.
+// UntilBeat returns the time to the next multiple of period on a monotonic clock that the whole process shares.
 // It is above 0, and at most period.
-func Until(period time.Duration) time.Duration {
+func UntilBeat(period time.Duration) time.Duration {
 	return period - (time.Since(origin)%period+period)%period // the clock of testing/synctest is before origin
 }
 
-// Next returns a channel that gets one value after Until(period).
-func Next(period time.Duration) <-chan time.Time { return time.After(Until(period)) }
+// NextBeat returns a channel that gets one value after UntilBeat(period).
+func NextBeat(period time.Duration) <-chan time.Time { return time.After(UntilBeat(period)) }

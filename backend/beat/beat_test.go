@@ -20,7 +20,7 @@ func TestWaitsEndTogetherWheneverTheyBegan(t *testing.T) {
 		} {
 			go func() {
 				time.Sleep(tc.begin)
-				if at := (<-Next(tc.period)).Sub(origin); at != tc.at {
+				if at := (<-NextBeat(tc.period)).Sub(origin); at != tc.at {
 					t.Errorf("%s: ends at %v, want %v", tc.name, at, tc.at)
 				}
 			}()

@@ -51,7 +51,7 @@ func (w *watchdog) syncTime() time.Duration {
 // lead. If it lasts, operators are told: clients hardly notice it any more, and would after the next fault.
 func (w *watchdog) runComparison() {
 	var history uint64 // a bit for each comparison, the newest lowest, which is set if the disk was much slower
-	for await.Sleep(w.life, beat.Until(compareEvery)) {
+	for await.Sleep(w.life, beat.UntilBeat(compareEvery)) {
 		self, others := w.syncTime(), time.Duration(0)
 		if self >= slowSync {
 			others = w.syncTimeOfOthers()

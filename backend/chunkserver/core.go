@@ -91,7 +91,7 @@ func (c *core) spawn(task func()) {
 
 // repeat does something now, and then regularly until the server ends.
 func (c *core) repeat(every time.Duration, do func()) {
-	for do(); await.Sleep(c.life, beat.Until(every)); {
+	for do(); await.Sleep(c.life, beat.UntilBeat(every)); {
 		do()
 	}
 }

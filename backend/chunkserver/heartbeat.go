@@ -64,7 +64,7 @@ func (s *reporter) run() {
 			}
 		}
 		ended := time.Now()
-		if !waits.Nap(s.life, beat.Until(s.opts.ReportEvery), s.report) || !await.Sleep(s.life, reportGap-time.Since(ended)) {
+		if !waits.Nap(s.life, beat.UntilBeat(s.opts.ReportEvery), s.report) || !await.Sleep(s.life, reportGap-time.Since(ended)) {
 			return
 		}
 	}

@@ -44,7 +44,7 @@ func (s *ioService) serve(on net.Listener, calls *grpc.Server) error {
 	defer cancel()
 	defer data.Close()
 	s.running.Go(func() {
-		_ = accept.Each(data, nil, func(conn net.Conn) { s.running.Go(func() { s.serveData(ctx, conn) }) }) // calls gets the error too
+		_ = accept.AcceptEach(data, nil, func(conn net.Conn) { s.running.Go(func() { s.serveData(ctx, conn) }) }) // calls gets the error too
 	})
 	return calls.Serve(rest)
 }

@@ -99,7 +99,7 @@ func (p copyPace) WaitN(ctx context.Context, bytes int) error { return p.wait(ct
 
 // run looks at the clients regularly.
 func (p *pace) run(ctx context.Context) {
-	for await.Sleep(ctx, beat.Until(paceEvery)) {
+	for await.Sleep(ctx, beat.UntilBeat(paceEvery)) {
 		seen := p.clients.take()
 		copied := p.copied.Swap(0)
 		r, urgent := p.governor.look(&seen, copied), nextRepairRate(float64(p.repair.Limit()), &seen, copied)

@@ -67,7 +67,7 @@ func (s *snapshotter) run() {
 		select {
 		case <-s.life.Done():
 			return
-		case <-beat.Next(snapshotTick):
+		case <-beat.NextBeat(snapshotTick):
 			s.findNaming()
 		case <-s.done: // take the next one at once while the log is too large
 			if !s.logIsTooLarge() && len(s.naming) == 0 {

@@ -47,16 +47,16 @@ func (s *steering) mayClaim(to backend.ServerID) error {
 
 func (s *steering) run() {
 	var awake timing.Awake
-	for due, changes := beat.Next(steerEvery), 0; ; {
+	for due, changes := beat.NextBeat(steerEvery), 0; ; {
 		select {
 		case <-s.life.Done():
 			return
 		case <-s.wake:
 		case <-due:
-			due = beat.Next(steerEvery)
+			due = beat.NextBeat(steerEvery)
 		}
 		now := time.Now()
-		awake.Tick(now, stall.Gap)
+		awake.Tick(now, stall.StallGap)
 		hung, changed := s.watch.checkDisk(&awake, now)
 		if changed {
 			changes++

@@ -27,7 +27,7 @@ const (
 type watchdog struct {
 	*core
 	// probing times the present write of the probe.
-	probing stall.Timer
+	probing stall.StallTimer
 	// probeFailed is the error of the last probe, nil if it succeeded.
 	probeFailed atomic.Pointer[error]
 	// probed is how long the last write of the probe took, in nanoseconds.

@@ -29,7 +29,7 @@ type writeBehind struct {
 	written chan writtenRange // nil without Options.WriteBehind
 	worker  sync.WaitGroup
 	// writingOut lets one chunk at a time be written out. Lock it before the chunk.
-	writingOut latch.Fast
+	writingOut latch.FastMutex
 }
 
 func (b *writeBehind) start() {

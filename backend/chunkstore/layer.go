@@ -23,10 +23,10 @@ type layers struct {
 
 	// versions is replaced as a whole, with publishing held.
 	versions   atomic.Pointer[versions]
-	publishing latch.Fast
+	publishing latch.FastMutex
 	stacks     stacks
 	// merging is held to merge layers, or to delete chunks: a merge would make a deleted one again.
-	merging latch.Fast
+	merging latch.FastMutex
 	// shortcutBytes is the memory of all shortcuts.
 	shortcutBytes atomic.Int64
 }

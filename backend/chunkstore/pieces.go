@@ -15,7 +15,7 @@ const (
 	pieceBlocks = pieceBytes / blockSize
 )
 
-func pieceSize() int64 { return rare.Size(pieceBytes, 4*blockSize) }
+func pieceSize() int64 { return rare.SimulatedSize(pieceBytes, 4*blockSize) }
 
 // piecesOf cuts p, which is at off of a chunk, at the multiples of pieceBytes. It yields each piece with its offset.
 func piecesOf(p []byte, off int64) iter.Seq2[int64, []byte] {

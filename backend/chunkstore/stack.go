@@ -45,7 +45,7 @@ func (r *blockRange) add(block int) {
 // stack has the layers of a chunk. Lock it before any of them.
 type stack struct {
 	// mu is held shared while layers are read or changed, and exclusively to add or remove one.
-	mu latch.FastRW
+	mu latch.FastRWMutex
 	// layers are the versions of the layers, in ascending order. The first is always 0. A layer
 	// without a file is as good as none.
 	layers []uint32

@@ -15,8 +15,8 @@ import (
 )
 
 var (
-	exportOfDeleted    = rare.Mark("export: the file is gone, and the log deletes it again")
-	exportOfUnreadable = rare.Mark("export: the file is unreadable, and its blocks are sent as lost")
+	exportOfDeleted    = rare.MarkRare("export: the file is gone, and the log deletes it again")
+	exportOfUnreadable = rare.MarkRare("export: the file is unreadable, and its blocks are sent as lost")
 )
 
 // Export sends the blocks of a chunk to another replica.

@@ -78,7 +78,7 @@ func (r *Replica) ListChanges(ctx context.Context, req ChangesRequest) (Changes,
 // answer counts with its last answer, so the journal grows while it is away.
 func (s *raftStorage) pruneJournal() {
 	snapshots := make(map[backend.ServerID]uint64)
-	for s.sleep(beat.Until(pruneEvery)) == nil {
+	for s.sleep(beat.UntilBeat(pruneEvery)) == nil {
 		if s.journal.Weight() < worthPruning {
 			continue
 		}

@@ -45,7 +45,7 @@ func (s *raftStorage) runCommitted() {
 	close(stored)
 	for closing := false; !closing; {
 		select {
-		case <-beat.Next(storeCommittedEvery):
+		case <-beat.NextBeat(storeCommittedEvery):
 		case <-s.ctx.Done():
 			closing = true
 		}

@@ -142,7 +142,7 @@ func (r *Replica) Step(ctx context.Context, s backend.SnapshotStep) error {
 	return err
 }
 
-var reverted = rare.Mark("rollback: chunks are reverted")
+var reverted = rare.MarkRare("rollback: chunks are reverted")
 
 // Revert is that of backend.Reverter. Only the leader serves it.
 func (r *Replica) Revert(ctx context.Context, revert backend.Revert) error {

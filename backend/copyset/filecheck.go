@@ -19,7 +19,7 @@ const (
 // healAgain is when a chunk for which a peer did not answer is tried again.
 var healAgain = timing.Backoff{First: time.Second, Last: 15 * time.Second}
 
-var fileIncomplete = rare.Mark("start: a file of a chunk is missing, cut short or old")
+var fileIncomplete = rare.MarkRare("start: a file of a chunk is missing, cut short or old")
 
 // fileCheck finds out after a start whether the replica has all files of its chunks, and has those repaired that it
 // lacks. It reads only the chunks that are not whole. The replica serves meanwhile, but does not report that it is ok.

@@ -13,7 +13,7 @@ import (
 // Adopt adds a snapshot from another pool to the versions of its volume, if these have the given serial. It returns whether
 // they have the snapshot now, and their serial. With nil it only asks. Only the leader serves it.
 func (r *Replica) Adopt(ctx context.Context, snapshot backend.VolumeID, serial *uint64) (has bool, now uint64, err error) {
-	if err = moves.CheckSnapshot(snapshot); err == nil && serial != nil {
+	if err = moves.CheckSnapshotID(snapshot); err == nil && serial != nil {
 		err = r.prop.commit(ctx, state.KindAdopt, 0, state.EncodeAdoption(snapshot, *serial))
 	} else if r.lead.Load() == nil {
 		err = r.notLeader()

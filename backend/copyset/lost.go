@@ -31,8 +31,8 @@ const (
 )
 
 var (
-	markedAsLost = rare.Mark("repair: blocks that no peer can send are marked as lost")
-	peerReturned = rare.Mark("repair: a peer that may have lost blocks answers again")
+	markedAsLost = rare.MarkRare("repair: blocks that no peer can send are marked as lost")
+	peerReturned = rare.MarkRare("repair: a peer that may have lost blocks answers again")
 )
 
 // lostError says that no peer that answered has a good copy of some blocks.

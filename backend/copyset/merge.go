@@ -33,7 +33,7 @@ type merger struct {
 func (g *merger) run() {
 	var last *leadership
 	var retry time.Time
-	for g.sleep(beat.Until(mergeLook)) == nil {
+	for g.sleep(beat.UntilBeat(mergeLook)) == nil {
 		l := g.lead.Load()
 		if l == nil || !g.state.MergeDue.Swap(false) && l == last && (retry.IsZero() || time.Now().Before(retry)) {
 			continue
@@ -71,7 +71,7 @@ func (g *merger) mergeAll(l *leadership) (failed error) {
 	return failed
 }
 
-var blocksMerged = rare.Mark("merge: blocks of a removed snapshot move to another layer")
+var blocksMerged = rare.MarkRare("merge: blocks of a removed snapshot move to another layer")
 
 // merge makes one entry: it moves some blocks, or deletes a layer that has none.
 func (g *merger) merge(work state.MergeWork) error {

@@ -37,7 +37,7 @@ type reclaimer struct {
 	foreign map[backend.ChunkID]struct{}
 }
 
-var spaceAwaited = rare.Mark("full disk: an entry or a catch-up waits for space")
+var spaceAwaited = rare.MarkRare("full disk: an entry or a catch-up waits for space")
 
 // awaitSpace returns when it is worth trying again to write. Caller holds applyMu.
 func (r *reclaimer) awaitSpace() error {
@@ -105,7 +105,7 @@ func (r *reclaimer) freeAhead() error {
 	return nil
 }
 
-var freedAhead = rare.Mark("full disk: a chunk is deleted ahead of the log")
+var freedAhead = rare.MarkRare("full disk: a chunk is deleted ahead of the log")
 
 func (r *reclaimer) freeIfGone(leader backend.ServerID, req ExportRequest) error {
 	_, foreign := r.foreign[req.Chunk.ID]

@@ -13,8 +13,8 @@ import (
 )
 
 var (
-	pulledFromFollower = rare.Mark("catch-up: a chunk comes from another replica than the leader")
-	pulledWithLosses   = rare.Mark("catch-up: no replica can send all blocks of a chunk")
+	pulledFromFollower = rare.MarkRare("catch-up: a chunk comes from another replica than the leader")
+	pulledWithLosses   = rare.MarkRare("catch-up: no replica can send all blocks of a chunk")
 )
 
 // pullChunk brings the blocks req.Only of a chunk up to date, or all if that is nil. It copies them from the first

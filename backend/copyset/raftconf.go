@@ -36,7 +36,7 @@ func (c *core) logEndOf(ctx context.Context, server backend.ServerID) (backend.L
 	return backend.LogPosition{Term: h.Terms[len(h.Terms)-1].Term, Index: h.Last}, nil
 }
 
-var markedMoves = map[moves.Reason]*rare.Path{moves.Unready: rare.Mark("raft: a new leader cannot apply its log, and hands over")}
+var markedMoves = map[moves.Reason]*rare.RarePath{moves.Unready: rare.MarkRare("raft: a new leader cannot apply its log, and hands over")}
 
 // startRaft starts raft. If this replica is a founder, it first writes the first configuration.
 func (r *Replica) startRaft() error {

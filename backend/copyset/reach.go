@@ -23,7 +23,7 @@ const (
 
 var (
 	errSilent      = fmt.Errorf("%w: the peer sends nothing", backend.ErrUnreachable)
-	peerFellSilent = rare.Mark("copy: a peer sends nothing until the timeout")
+	peerFellSilent = rare.MarkRare("copy: a peer sends nothing until the timeout")
 )
 
 // silentPeers has, for each peer that has let a timeout pass, the time until which it is not asked again.

@@ -28,9 +28,9 @@ const (
 )
 
 var (
-	blocksRepaired  = rare.Mark("repair: damaged blocks are replaced")
-	fileRepaired    = rare.Mark("repair: a file is made anew")
-	repairWhileHeld = rare.Mark("repair: an entry or a catch-up waits for it")
+	blocksRepaired  = rare.MarkRare("repair: damaged blocks are replaced")
+	fileRepaired    = rare.MarkRare("repair: a file is made anew")
+	repairWhileHeld = rare.MarkRare("repair: an entry or a catch-up waits for it")
 )
 
 // repairable says whether a read failed because of damage that a copy of the block repairs.
@@ -126,12 +126,12 @@ type repairer struct {
 }
 
 func (r *repairer) run() {
-	lost := beat.Next(lostCheck)
+	lost := beat.NextBeat(lostCheck)
 	for {
 		select {
 		case <-r.wake:
 		case <-lost:
-			lost = beat.Next(lostCheck)
+			lost = beat.NextBeat(lostCheck)
 			r.checkLost()
 		case <-r.ctx.Done():
 			for _, job := range r.close() {

@@ -16,9 +16,9 @@ import (
 const askAgainAfter = 2 * time.Minute
 
 var (
-	changesSinceApplied = rare.Mark("catch-up: only the blocks that changed during an absence are pulled")
-	changesSinceRound   = rare.Mark("catch-up: a further round pulls the blocks that changed during the last one")
-	changesUnknown      = rare.Mark("catch-up: all data is compared")
+	changesSinceApplied = rare.MarkRare("catch-up: only the blocks that changed during an absence are pulled")
+	changesSinceRound   = rare.MarkRare("catch-up: a further round pulls the blocks that changed during the last one")
+	changesUnknown      = rare.MarkRare("catch-up: all data is compared")
 )
 
 // resync is what a follower knows of its own blocks during a catch-up. It lasts from one installation to the next, so

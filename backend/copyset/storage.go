@@ -34,7 +34,7 @@ type snapLog struct {
 
 // GetLog implements raft.LogStore.
 func (l snapLog) GetLog(index uint64, entry *raft.Log) error {
-	return raftgroup.Log{LogStore: l.groupLog, Snapshot: l.snaps.newest}.GetLog(index, entry)
+	return raftgroup.SnapshotLog{LogStore: l.groupLog, Snapshot: l.snaps.newest}.GetLog(index, entry)
 }
 
 // raftStorage is what a replica stores for raft: the log, the raft snapshots, and the commit index. Its

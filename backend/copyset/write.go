@@ -13,8 +13,8 @@ import (
 )
 
 var (
-	changeBelowBase  = rare.Mark("write: part of a block in a chunk that a flattened clone has outside its layers")
-	moveBeforeChange = rare.Mark("write: part of a block waits for a move between layers")
+	changeBelowBase  = rare.MarkRare("write: part of a block in a chunk that a flattened clone has outside its layers")
+	moveBeforeChange = rare.MarkRare("write: part of a block waits for a move between layers")
 )
 
 // writer checks the leader's changes and hands them to the proposer.

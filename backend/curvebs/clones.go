@@ -143,7 +143,7 @@ func (s *snapshotServer) Replace(ctx context.Context, snapshot string, old backe
 	}
 	now, err = s.meta.Volume(ctx, old.Name)
 	if err == nil {
-		err = successor.Note(ctx, s.meta, old.ID, now.ID)
+		err = successor.NoteSuccessor(ctx, s.meta, old.ID, now.ID)
 	}
 	if err == nil && now.Size < old.Size {
 		now, err = s.meta.ResizeVolume(ctx, old.Name, old.Size)

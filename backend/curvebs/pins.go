@@ -188,7 +188,7 @@ func (c *Cluster) deletePin(ctx context.Context, f *file, p pin) error {
 		if status := statusOf(err); err != nil && status != curvepb.BeingDeleted && status != curvepb.NoSuchSnapshot {
 			return err
 		}
-		progress.Report(ctx, polls, 0)
+		progress.ReportProgress(ctx, polls, 0)
 		if err := sleep(ctx, pinPoll); err != nil {
 			return err
 		}

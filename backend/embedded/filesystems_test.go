@@ -24,7 +24,7 @@ const mib = 1 << 20
 func onFileSystems(t *testing.T, test func(t *testing.T, kind, dir string)) {
 	for _, kind := range []string{"ext4", "xfs", "btrfs"} {
 		t.Run(kind, func(t *testing.T) {
-			dir, _ := looptest.Mount(t, kind, 512*mib, 512)
+			dir, _ := looptest.MountLoopDevice(t, kind, 512*mib, 512)
 			test(t, kind, dir)
 		})
 	}

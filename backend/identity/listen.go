@@ -100,7 +100,7 @@ func (l *listener) run() {
 	defer l.end()
 	// Those who had to make room are closed a moment later. A flood must not outrun that.
 	open := make(chan struct{}, 2*maxStrangers())
-	_ = accept.Each(l.Listener, nil, func(raw net.Conn) { // Accept then reports a closed listener
+	_ = accept.AcceptEach(l.Listener, nil, func(raw net.Conn) { // Accept then reports a closed listener
 		ctx, leave := l.enter()
 		open <- struct{}{}
 		l.running.Go(func() {

@@ -18,7 +18,7 @@ type attachmentService struct {
 }
 
 func (s *attachmentService) ReportAttachments(ctx context.Context, r *pb.AttachmentPage) (*pb.ReportAttachmentsReply, error) {
-	return &pb.ReportAttachmentsReply{}, s.mds.ReportAttachments(ctx, each.Map(r.GetReports(), attachwire.Decode))
+	return &pb.ReportAttachmentsReply{}, s.mds.ReportAttachments(ctx, each.Map(r.GetReports(), attachwire.DecodeAttachmentReport))
 }
 
 // ListAttachments answers with a page that ends with the last report of a volume.
@@ -29,5 +29,5 @@ func (s *attachmentService) ListAttachments(ctx context.Context, r *pb.ListAttac
 	for end < len(all) && all[end].Volume == all[end-1].Volume {
 		end++
 	}
-	return &pb.AttachmentPage{Reports: each.Map(all[:end], attachwire.Encode), More: end < len(all)}, err
+	return &pb.AttachmentPage{Reports: each.Map(all[:end], attachwire.EncodeAttachmentReport), More: end < len(all)}, err
 }

@@ -74,7 +74,7 @@ func NewServer(cluster string, current func(context.Context) (*MDS, error)) *Ser
 	s.grpc.RegisterService(served(pb.Pools_ServiceDesc, current, func(m *MDS) any { return &poolService{mds: m} }), nil)
 	s.grpc.RegisterService(served(pb.Attachments_ServiceDesc, current, func(m *MDS) any { return &attachmentService{mds: m} }), nil)
 	s.grpc.RegisterService(served(pb.Mirrors_ServiceDesc, current, func(m *MDS) any { return &mirrorService{mds: m} }), nil)
-	pb.RegisterNetworkServer(s.grpc, probe.Service{})
+	pb.RegisterNetworkServer(s.grpc, probe.NetworkService{})
 	healthpb.RegisterHealthServer(s.grpc, s.health)
 	reflection.Register(s.grpc)
 	s.health.SetServingStatus("", healthpb.HealthCheckResponse_NOT_SERVING)

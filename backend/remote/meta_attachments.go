@@ -16,7 +16,7 @@ var _ attach.Registry = (*Meta)(nil)
 
 // ReportAttachments tells the MDS who uses volumes at a gateway. It is for package gateway.
 func (m *Meta) ReportAttachments(ctx context.Context, reports []attach.Report) error {
-	page := &pb.AttachmentPage{Reports: each.Map(reports, attachwire.Encode)}
+	page := &pb.AttachmentPage{Reports: each.Map(reports, attachwire.EncodeAttachmentReport)}
 	return m.call(ctx, func(ctx context.Context, conn *grpc.ClientConn) error {
 		_, err := pb.NewAttachmentsClient(conn).ReportAttachments(ctx, page)
 		return err
@@ -32,7 +32,7 @@ func (m *Meta) ListAttachments(ctx context.Context, volume backend.VolumeID) (al
 			page, err = pb.NewAttachmentsClient(conn).ListAttachments(ctx, request)
 			return err
 		})
-		all = append(all, each.Map(page.GetReports(), attachwire.Decode)...)
+		all = append(all, each.Map(page.GetReports(), attachwire.DecodeAttachmentReport)...)
 		if err != nil || !page.GetMore() || len(all) == 0 || uint64(all[len(all)-1].Volume) <= request.After {
 			return all, err
 		}

@@ -49,7 +49,7 @@ type part struct {
 
 func (s *splitter) run() {
 	slots := make(chan struct{}, maxSilent)
-	s.end(accept.Each(s.on, nil, func(conn net.Conn) {
+	s.end(accept.AcceptEach(s.on, nil, func(conn net.Conn) {
 		select {
 		case slots <- struct{}{}:
 		default:

@@ -70,7 +70,7 @@ The first backup to a place decides whether all are encrypted there. On S3 it ne
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
 			if ctx.String("to") == "" {
-				return usage.Errorf("give --to with s3://BUCKET/PREFIX, a directory, or a backup target")
+				return usage.UsageErrorf("give --to with s3://BUCKET/PREFIX, a directory, or a backup target")
 			}
 			place, err := backupPlace(ctx, ctx.String("to"))
 			if err != nil {
@@ -165,7 +165,7 @@ This also ends a lazy import whose source is lost.
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
 			if !ctx.Bool("yes") {
-				return usage.Errorf("this turns all that was not copied into zeros: if the backup is lost for good, add --yes")
+				return usage.UsageErrorf("this turns all that was not copied into zeros: if the backup is lost for good, add --yes")
 			}
 			return showDocument(ctx, &volumeView{}, controlpb.BackupsClient.AbandonBackup, &controlpb.AbandonBackupRequest{Volume: ctx.Args().First()})
 		},

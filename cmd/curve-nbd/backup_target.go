@@ -60,7 +60,7 @@ place on S3 needs --key-file or --no-encryption.
 
 func addBackupTarget(ctx *cli.Context, place *controlpb.BackupPlace) error {
 	if place.Url == "" {
-		return usage.Errorf("write the place as s3://BUCKET/PREFIX, or as a directory such as ./%s", place.Name)
+		return usage.UsageErrorf("write the place as s3://BUCKET/PREFIX, or as a directory such as ./%s", place.Name)
 	}
 	place.Name = ctx.Args().First()
 	var all backupTargetList

@@ -236,7 +236,7 @@ func (list certificateList) Table(t table.Writer) {
 func certificateLife(ctx *cli.Context) (time.Duration, error) {
 	days := ctx.Int("days")
 	if longest := int(identity.ClientLife / (24 * time.Hour)); days < 1 || days > longest {
-		return 0, usage.Errorf("--days %d: give 1 to %d", days, longest)
+		return 0, usage.UsageErrorf("--days %d: give 1 to %d", days, longest)
 	}
 	return time.Duration(days) * 24 * time.Hour, nil
 }
@@ -271,7 +271,7 @@ the server a file with it, or set CURVE_TOKEN.
 		},
 		Action: func(ctx *cli.Context) error {
 			if ctx.Duration("ttl") <= 0 {
-				return usage.Errorf("--ttl %s: give a time above zero", ctx.Duration("ttl"))
+				return usage.UsageErrorf("--ttl %s: give a time above zero", ctx.Duration("ttl"))
 			}
 			token, err := identity.NewToken(ctx.String("tls-dir"), identity.Role(ctx.String("role")), ctx.Duration("ttl"))
 			if err == nil {
@@ -317,11 +317,11 @@ func readToken(ctx *cli.Context) (string, error) {
 		text, err = textfile.ReadFrom(ctx.App.Reader, "stdin", maxSecretFile)
 	}
 	if err != nil {
-		return "", usage.Errorf("read the token: %v", err)
+		return "", usage.UsageErrorf("read the token: %v", err)
 	}
 	token := textfile.Value(text)
 	if !strings.HasPrefix(token, identity.TokenPrefix) {
-		return "", usage.Errorf("no token was given: type it at the terminal, or give it on stdin; it is one line that begins with %q, such as from `curve-nbd cluster token`", identity.TokenPrefix)
+		return "", usage.UsageErrorf("no token was given: type it at the terminal, or give it on stdin; it is one line that begins with %q, such as from `curve-nbd cluster token`", identity.TokenPrefix)
 	}
 	return token, nil
 }

@@ -78,7 +78,7 @@ func runChunkserver(ctx *cli.Context) error {
 			Listen: ctx.String("listen"), PeerListen: ctx.String("peer-listen"), DrainTimeout: ctx.Duration("drain-timeout"),
 		}
 		if c.DrainTimeout <= 0 {
-			return usage.Errorf("--drain-timeout %s: give a time above zero", c.DrainTimeout)
+			return usage.UsageErrorf("--drain-timeout %s: give a time above zero", c.DrainTimeout)
 		}
 		if c.Options, err = chunkserverOptions(ctx); err != nil {
 			return err
@@ -107,7 +107,7 @@ func chunkserverOptions(ctx *cli.Context) (o chunkserver.Options, err error) {
 	o.Log.NoAIO = ctx.Bool("no-aio")
 	sync := ctx.String("log-sync")
 	if o.Log.Blocking = sync == "blocking"; !o.Log.Blocking && sync != "overlapped" {
-		return o, usage.Errorf("--log-sync %q: use overlapped or blocking", sync)
+		return o, usage.UsageErrorf("--log-sync %q: use overlapped or blocking", sync)
 	}
 	if o.Chunks.MaxOpenChunks, err = maxOpenChunks(ctx); err == nil && ctx.String("reserve") != "" {
 		o.Reserve, err = plain.ParseSize("--reserve", ctx.String("reserve"))

@@ -76,7 +76,7 @@ func dirFlag() cli.Flag {
 func withTimeout(ctx *cli.Context, work func(deadline context.Context) error) error {
 	timeout := ctx.Duration("timeout")
 	if timeout <= 0 {
-		return usage.Errorf("--timeout %s: give a time above zero", timeout)
+		return usage.UsageErrorf("--timeout %s: give a time above zero", timeout)
 	}
 	deadline, cancel := context.WithTimeout(ctx.Context, timeout)
 	defer cancel()
@@ -161,7 +161,7 @@ volume: cluster up goes on from there. --purge removes it, for good.
 
 func clusterDown(ctx *cli.Context) (err error) {
 	if ctx.Bool("keep") && ctx.Bool("purge") {
-		return usage.Errorf("--keep and --purge contradict each other: give one")
+		return usage.UsageErrorf("--keep and --purge contradict each other: give one")
 	}
 	c := clusterOf(ctx)
 	end, outcome := c.Down, "the cluster is down; %s keeps its data"

@@ -139,7 +139,7 @@ with it, and it gives full control of the cluster. "curve-nbd token cancel" ends
 		),
 		Action: atMDS(func(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error {
 			if ctx.Duration("ttl") <= 0 {
-				return usage.Errorf("--ttl %s: give a time above zero", ctx.Duration("ttl"))
+				return usage.UsageErrorf("--ttl %s: give a time above zero", ctx.Duration("ttl"))
 			}
 			addresses, err := admin.MDSAddresses(deadline, meta)
 			if err != nil {
@@ -147,7 +147,7 @@ with it, and it gives full control of the cluster. "curve-nbd token cancel" ends
 			}
 			for _, address := range addresses {
 				if host := endpoint.Host(address); endpoint.MeansLoopback(host) || host == "0.0.0.0" || host == "::" {
-					return usage.Errorf("an MDS has the loopback or wildcard address %s, which other machines cannot reach: restart it with an address on the network", address)
+					return usage.UsageErrorf("an MDS has the loopback or wildcard address %s, which other machines cannot reach: restart it with an address on the network", address)
 				}
 			}
 			_, dir := commandTLS(ctx)
@@ -275,7 +275,7 @@ few machines or too little space would be left.
 
 func thisMachine(ctx *cli.Context) member.Machine {
 	return member.Machine{
-		Services: member.Systemd{}, Mounts: mounts.Read(), Say: func(line string) { say(ctx, "%s", plain.Lines(line)) },
+		Services: member.Systemd{}, Mounts: mounts.ReadMounts(), Say: func(line string) { say(ctx, "%s", plain.Lines(line)) },
 		CheckSettings: checkSettings, Medium: site.MediumOf,
 	}
 }
@@ -293,10 +293,10 @@ func memberRequest(ctx *cli.Context) (r member.Request, err error) {
 		Group: ctx.String("control-group"), NoMDS: ctx.Bool("no-mds"), GatewayOnly: ctx.Bool("gateway-only"), NoMetrics: ctx.Bool("no-metrics"), DryRun: ctx.Bool("dry-run"),
 	}
 	if ctx.IsSet("replicas") && r.Replicas < 1 {
-		return r, usage.Errorf("--replicas %d: give 1 or more", r.Replicas)
+		return r, usage.UsageErrorf("--replicas %d: give 1 or more", r.Replicas)
 	}
 	if _, err := endpoint.GroupID(r.Group); r.Group != "" && err != nil {
-		return r, usage.Errorf("--control-group: %v: create it with groupadd", err)
+		return r, usage.UsageErrorf("--control-group: %v: create it with groupadd", err)
 	}
 	if ctx.IsSet("address") {
 		r.Address, err = member.CheckAddress(ctx.Context, ctx.String("address"))

@@ -92,15 +92,15 @@ func upOptions(ctx *cli.Context) (o playground.Options, err error) {
 	o.MDS, err = strconv.Atoi(ctx.String("mds"))
 	switch {
 	case err != nil || o.MDS < 1 || o.MDS > playground.MaxMDS:
-		return o, usage.Errorf("--mds %s: give 1, 3 or %d", ctx.String("mds"), playground.MaxMDS)
+		return o, usage.UsageErrorf("--mds %s: give 1, 3 or %d", ctx.String("mds"), playground.MaxMDS)
 	case o.MDS%2 == 0:
-		return o, usage.Errorf("--mds %d: give an odd number: %d MDS survive no more failures than %d", o.MDS, o.MDS, o.MDS-1)
+		return o, usage.UsageErrorf("--mds %d: give an odd number: %d MDS survive no more failures than %d", o.MDS, o.MDS, o.MDS-1)
 	case o.Chunkservers < 1 || o.Chunkservers > playground.MaxChunkservers:
-		return o, usage.Errorf("--chunkservers %d: give 1 to %d", o.Chunkservers, playground.MaxChunkservers)
+		return o, usage.UsageErrorf("--chunkservers %d: give 1 to %d", o.Chunkservers, playground.MaxChunkservers)
 	case o.Copysets < 0 || o.Copysets > maxCopysets:
-		return o, usage.Errorf("--copysets %d: give 1 to %d, or 0 for two per chunkserver", o.Copysets, maxCopysets)
+		return o, usage.UsageErrorf("--copysets %d: give 1 to %d, or 0 for two per chunkserver", o.Copysets, maxCopysets)
 	case o.Port < 1 || o.Port > playground.MaxPort:
-		return o, usage.Errorf("--base-port %d: give 1 to %d; the ports above are those of outgoing connections", o.Port, playground.MaxPort)
+		return o, usage.UsageErrorf("--base-port %d: give 1 to %d; the ports above are those of outgoing connections", o.Port, playground.MaxPort)
 	}
 	if !ctx.IsSet("mds") {
 		o.MDS = 0 // as many as it has

@@ -123,7 +123,7 @@ error. Without --to it is whichever follower is most up to date.
 func transferLeader(ctx *cli.Context) error {
 	id := ctx.Uint64("copyset")
 	if id == 0 || id > math.MaxUint32 {
-		return usage.Errorf("--copyset %d: give the number of a copyset; `curve-nbd copyset list` shows them", id)
+		return usage.UsageErrorf("--copyset %d: give the number of a copyset; `curve-nbd copyset list` shows them", id)
 	}
 	var to backend.ServerID
 	if ctx.IsSet("to") {
@@ -148,7 +148,7 @@ func parseServer(what, text string) (backend.ServerID, error) {
 	if server := backend.ServerID(id); err == nil && id > 0 && (server.Name() == text || fmt.Sprint(id) == text) {
 		return server, nil
 	}
-	return 0, usage.Errorf("%s %q: give a chunkserver as cs2 or 2", what, text)
+	return 0, usage.UsageErrorf("%s %q: give a chunkserver as cs2 or 2", what, text)
 }
 
 func parseChunkserver(text string) (backend.ServerID, error) { return parseServer("CHUNKSERVER", text) }

@@ -79,7 +79,7 @@ func examineMachine(ctx *cli.Context) (doctor.Report, error) {
 	}
 	for _, disk := range disks {
 		if info, err := os.Stat(disk); err != nil || !info.IsDir() {
-			return nil, usage.Errorf("--disk %q is no directory: give the mount point of a disk", disk)
+			return nil, usage.UsageErrorf("--disk %q is no directory: give the mount point of a disk", disk)
 		}
 		if err := m.Mounts.Check(disk, ctx.String("tls-dir")); err != nil {
 			return nil, err

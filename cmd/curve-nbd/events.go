@@ -37,7 +37,7 @@ event is one line, also with -o json.
 func listEvents(ctx *cli.Context) error {
 	limit := ctx.Int("limit")
 	if limit < 0 {
-		return usage.Errorf("--limit %d: give 0 or more", limit)
+		return usage.UsageErrorf("--limit %d: give 0 or more", limit)
 	}
 	query := url.Values{"fresh": {"1"}, "search": {ctx.Args().First()}, "volume": {ctx.String("volume")}, "limit": {strconv.Itoa(limit)}}
 	if ctx.Bool("follow") {

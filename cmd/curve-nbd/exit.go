@@ -32,7 +32,7 @@ var exitTable = []struct {
 	err  error
 	code int
 }{
-	{usage.Err, exitUsage},
+	{usage.ErrUsage, exitUsage},
 	{errDegraded, exitDegraded},
 	{playground.ErrNotReady, exitDegraded},
 	{control.ErrUnreachable, exitUnreachable},

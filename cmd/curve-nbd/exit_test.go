@@ -28,7 +28,7 @@ func TestExitCodes(t *testing.T) {
 		{backend.ErrNoSpace, 1},
 		{backend.ErrReadOnly, 1},
 		{context.DeadlineExceeded, 1},
-		{usage.Errorf("flag"), 2},
+		{usage.UsageErrorf("flag"), 2},
 		{backend.ErrInvalid, 2},
 		{backend.ErrNotFound, 3},
 		{backend.ErrBusy, 4},

@@ -43,7 +43,7 @@ func newSetting(name string, value any, usage, defaultText string) cli.Flag {
 func required(ctx *cli.Context, flags ...string) error {
 	for _, flag := range flags {
 		if ctx.String(flag) == "" {
-			return usage.Errorf("missing flag --%s; see %s --help", flag, ctx.Command.HelpName)
+			return usage.UsageErrorf("missing flag --%s; see %s --help", flag, ctx.Command.HelpName)
 		}
 	}
 	return nil

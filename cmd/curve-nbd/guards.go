@@ -129,6 +129,6 @@ func checkReplicated(ctx *cli.Context) error {
 	if err != nil || status.Curvebs != nil || status.DataDir == "" {
 		return err
 	}
-	return usage.Errorf("CURVE_MDS or the configuration file names the cluster at %s, but this gateway has no cluster and would keep a single copy in %s: "+
+	return usage.UsageErrorf("CURVE_MDS or the configuration file names the cluster at %s, but this gateway has no cluster and would keep a single copy in %s: "+
 		"replace its data_dir by mds and restart it, or give --local", plain.Name(mds), plain.Name(status.DataDir))
 }

@@ -33,9 +33,9 @@ func iostat(ctx *cli.Context) error {
 	left, interval, write := ctx.Int("count"), ctx.Duration("interval"), showNext
 	switch {
 	case left < 0:
-		return usage.Errorf("--count %d: give 0 or more", left)
+		return usage.UsageErrorf("--count %d: give 0 or more", left)
 	case interval < time.Second:
-		return usage.Errorf("--interval %s: give 1s or more", interval)
+		return usage.UsageErrorf("--interval %s: give 1s or more", interval)
 	case !ctx.IsSet("count") && !ctx.IsSet("interval"):
 		left, write = 1, show
 	}

@@ -292,7 +292,7 @@ func TestLayoutNoQuickTestIsInAFileThatMakeTestLeavesOut(t *testing.T) {
 // projectFiles lists the files that git tracks, so that what a user has left in a checkout fails no test.
 func projectFiles(t *testing.T) []string {
 	t.Helper()
-	files, err := checkout.Files(repoRoot(t))
+	files, err := checkout.TrackedFiles(repoRoot(t))
 	if err != nil {
 		need.Missing(t, "only a git checkout of this user tells which files are the project's: %v", err)
 	}
@@ -418,7 +418,7 @@ func topLevelAllows(name string) bool {
 // listPackages leaves out the packages of which git tracks no Go file. Outside a checkout it returns all.
 func listPackages(t *testing.T) []listedPackage {
 	t.Helper()
-	files, noCheckout := checkout.Files(repoRoot(t))
+	files, noCheckout := checkout.TrackedFiles(repoRoot(t))
 	tracked := map[string]bool{}
 	for _, file := range files {
 		if path.Ext(file) == ".go" {

@@ -135,7 +135,7 @@ func finishCommand(c *cli.Command) {
 
 // onUsageError gets what cli finds wrong with a flag's value.
 func onUsageError(_ *cli.Context, err error, _ bool) error {
-	return usage.Errorf("%v", err)
+	return usage.UsageErrorf("%v", err)
 }
 
 // named puts the command and its first argument before an error's words.

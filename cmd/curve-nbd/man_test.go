@@ -10,7 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 func TestManualHasAllThatHelpSays(t *testing.T) {
@@ -37,7 +37,7 @@ func TestManualHasAllThatHelpSays(t *testing.T) {
 		}
 	})
 
-	nbdtest.NeedTools(t, "groff")
+	need.Tools(t, "groff")
 	cmd := exec.Command("groff", "-man", "-Tutf8", "-ww", "-z")
 	cmd.Stdin = &page
 	if out, err := cmd.CombinedOutput(); err != nil || len(out) > 0 {

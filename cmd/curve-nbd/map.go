@@ -127,7 +127,7 @@ func mapVolume(ctx *cli.Context) error {
 			return err
 		}
 		if ctx.Bool("guest") {
-			return usage.Errorf("--guest does not go with --all: give the option guest in each line of %s", o.Tab)
+			return usage.UsageErrorf("--guest does not go with --all: give the option guest in each line of %s", o.Tab)
 		}
 		err := admin.MapAll(ctx.Context, g, o)
 		status := "All volumes of the table are mapped."
@@ -143,11 +143,11 @@ func mapVolume(ctx *cli.Context) error {
 	}
 	for _, flag := range []string{"timeout", "reattach-timeout"} {
 		if d := ctx.Duration(flag); ctx.IsSet(flag) && d <= 0 || d > device.MaxReattach {
-			return usage.Errorf("--%s %v: give more than 0, at most %v", flag, d, device.MaxReattach)
+			return usage.UsageErrorf("--%s %v: give more than 0, at most %v", flag, d, device.MaxReattach)
 		}
 	}
 	if ctx.Int("connections") < 1 {
-		return usage.Errorf("--connections %d: give 1 or more", ctx.Int("connections"))
+		return usage.UsageErrorf("--connections %d: give 1 or more", ctx.Int("connections"))
 	}
 	if ctx.IsSet("nebd-conf") {
 		say(ctx, "note: --nebd-conf is ignored, as there is no NEBD: to choose a cluster, write :CLIENT.CONF behind the cbd: name")

@@ -93,21 +93,21 @@ func runMDS(ctx *cli.Context) error {
 		}
 		switch {
 		case auto.Replicas < 1:
-			return usage.Errorf("--replicas %d: give 1 or more", auto.Replicas)
+			return usage.UsageErrorf("--replicas %d: give 1 or more", auto.Replicas)
 		case auto.MinServers < 1:
-			return usage.Errorf("--min-servers %d: give 1 or more", auto.MinServers)
+			return usage.UsageErrorf("--min-servers %d: give 1 or more", auto.MinServers)
 		case auto.MinMachines < 1:
-			return usage.Errorf("--min-machines %d: give 1 or more", auto.MinMachines)
+			return usage.UsageErrorf("--min-machines %d: give 1 or more", auto.MinMachines)
 		case auto.Count < 0 || auto.Count > maxCopysets:
-			return usage.Errorf("--copysets %d: give 1 to %d, or 0 for as many as the disks need", auto.Count, maxCopysets)
+			return usage.UsageErrorf("--copysets %d: give 1 to %d, or 0 for as many as the disks need", auto.Count, maxCopysets)
 		case auto.MinServers < auto.Replicas:
-			return usage.Errorf("--min-servers %d is below --replicas %d: each replica needs a chunkserver of its own", auto.MinServers, auto.Replicas)
+			return usage.UsageErrorf("--min-servers %d is below --replicas %d: each replica needs a chunkserver of its own", auto.MinServers, auto.Replicas)
 		case c.TimeScale < 1 || c.TimeScale > timing.MaxScale:
-			return usage.Errorf("--time-scale %d: give 1 to %d", c.TimeScale, timing.MaxScale)
+			return usage.UsageErrorf("--time-scale %d: give 1 to %d", c.TimeScale, timing.MaxScale)
 		case c.LeaseTTL <= 0:
-			return usage.Errorf("--lease-ttl %s: give a time above zero", c.LeaseTTL)
+			return usage.UsageErrorf("--lease-ttl %s: give a time above zero", c.LeaseTTL)
 		case ctx.IsSet("offline-after") && c.Cluster.OfflineAfter <= 0:
-			return usage.Errorf("--offline-after %s: give a time above zero", c.Cluster.OfflineAfter)
+			return usage.UsageErrorf("--offline-after %s: give a time above zero", c.Cluster.OfflineAfter)
 		}
 		if !ctx.IsSet("replicas") {
 			c.Cluster.Auto.Replicas = 0

@@ -46,7 +46,7 @@ that the backup has in the recycle bin expire only if you give them up afterward
 func acceptRestore(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error {
 	names := ctx.StringSlice("give-up")
 	if len(names) > 0 && !ctx.Bool("yes") {
-		return usage.Errorf("--give-up destroys data for good: add --yes")
+		return usage.UsageErrorf("--give-up destroys data for good: add --yes")
 	}
 	r, err := meta.Restore(deadline)
 	if err != nil {

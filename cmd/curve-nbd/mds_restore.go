@@ -141,7 +141,7 @@ them up. If no chunkserver has a copy, use "mds restore" with a backup.`,
 func rebuildMDS(ctx *cli.Context) error {
 	addresses := ctx.StringSlice("chunkserver")
 	if len(addresses) == 0 {
-		return usage.Errorf("which chunkservers have the metadata? Name one that runs with --chunkserver HOST:PORT")
+		return usage.UsageErrorf("which chunkservers have the metadata? Name one that runs with --chunkserver HOST:PORT")
 	}
 	working, stop := untilSignal(ctx)
 	defer stop()

@@ -79,7 +79,7 @@ left. A higher count needs as many failure domains, and room. A lower one needs 
 		Action: atMDSAbout(parsePool, func(ctx *cli.Context, deadline context.Context, meta *remote.Meta, name string) error {
 			replicas := ctx.Int("replicas")
 			if !ctx.IsSet("replicas") {
-				return usage.Errorf("missing flag --replicas: give the new replica count")
+				return usage.UsageErrorf("missing flag --replicas: give the new replica count")
 			} else if err := meta.SetReplicas(deadline, name, replicas, ctx.Bool("yes")); err != nil {
 				return err
 			}

@@ -141,14 +141,14 @@ func gatewayConfig(ctx *cli.Context, shared daemon.Config) (c daemon.GatewayConf
 		return c, err
 	}
 	if group < 1 || group > 65535 {
-		return c, usage.Errorf("--iscsi-portal-group %d: give 1 to 65535, another one for each gateway of a cluster", group)
+		return c, usage.UsageErrorf("--iscsi-portal-group %d: give 1 to 65535, another one for each gateway of a cluster", group)
 	}
 	if ctx.IsSet("iscsi-portal-group") {
 		c.PortalGroup = uint16(group)
 	}
 	group = cmp.Or(ctx.Int("nvme-portal-group"), int(c.PortalGroup))
 	if c.NVMeListen, c.NVMePortalGroup = ctx.StringSlice("nvme-listen"), uint16(group); len(c.NVMeListen) > 0 && (group < 0 || group > daemon.MaxNVMePortalGroup) {
-		return c, usage.Errorf("NVMe has no portal group %d: give --nvme-portal-group 1 to %d, another one for each gateway of a cluster", group, daemon.MaxNVMePortalGroup)
+		return c, usage.UsageErrorf("NVMe has no portal group %d: give --nvme-portal-group 1 to %d, another one for each gateway of a cluster", group, daemon.MaxNVMePortalGroup)
 	}
 	if c.MaxBytes, err = plain.ParseSize("--max-inflight-bytes", ctx.String("max-inflight-bytes")); err != nil {
 		return c, err
@@ -156,11 +156,11 @@ func gatewayConfig(ctx *cli.Context, shared daemon.Config) (c daemon.GatewayConf
 	// The daemon would take 0 for the default.
 	for _, flag := range []string{"max-connections", "max-inflight-requests", "handshake-timeout", "stall-timeout", "drain-timeout"} {
 		if text := fmt.Sprint(ctx.Value(flag)); strings.HasPrefix(text, "-") || strings.HasPrefix(text, "0") {
-			return c, usage.Errorf("--%s %s: give a value above zero", flag, text)
+			return c, usage.UsageErrorf("--%s %s: give a value above zero", flag, text)
 		}
 	}
 	if c.IODeadline < 0 {
-		return c, usage.Errorf("--io-deadline %s: give 0, for never, or more", c.IODeadline)
+		return c, usage.UsageErrorf("--io-deadline %s: give 0, for never, or more", c.IODeadline)
 	}
 	return c, nil
 }

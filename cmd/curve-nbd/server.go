@@ -38,7 +38,7 @@ func newLogger(ctx *cli.Context) (*slog.Logger, error) {
 	levels := map[string]slog.Leveler{"debug": slog.LevelDebug, "info": slog.LevelInfo, "warn": slog.LevelWarn, "error": slog.LevelError}
 	opts := slog.HandlerOptions{Level: levels[ctx.String("log-level")]}
 	if opts.Level == nil {
-		return nil, usage.Errorf("log level %q: use debug, info, warn or error", ctx.String("log-level"))
+		return nil, usage.UsageErrorf("log level %q: use debug, info, warn or error", ctx.String("log-level"))
 	}
 	switch format := ctx.String("log-format"); format {
 	case "text":
@@ -46,7 +46,7 @@ func newLogger(ctx *cli.Context) (*slog.Logger, error) {
 	case "json":
 		return slog.New(slog.NewJSONHandler(ctx.App.ErrWriter, &opts)), nil
 	default:
-		return nil, usage.Errorf("log format %q: use text or json", format)
+		return nil, usage.UsageErrorf("log format %q: use text or json", format)
 	}
 }
 

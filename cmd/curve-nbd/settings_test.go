@@ -113,19 +113,19 @@ func TestBadConfigurationIsNamed(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			path := configFile(t, c.text)
 			_, _, err := settingsSeen(t, "--config", path)
-			if !errors.Is(err, usage.Err) || !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), path) {
+			if !errors.Is(err, usage.ErrUsage) || !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), path) {
 				t.Errorf("got %v, want a usage error that says %q and names the file", err, c.says)
 			}
 		})
 	}
 	t.Run("missing file that was named", func(t *testing.T) {
-		if _, _, err := settingsSeen(t, "--config", "/no/such/file"); !errors.Is(err, usage.Err) {
+		if _, _, err := settingsSeen(t, "--config", "/no/such/file"); !errors.Is(err, usage.ErrUsage) {
 			t.Errorf("got %v, want a usage error", err)
 		}
 	})
 	t.Run("bad environment", func(t *testing.T) {
 		t.Setenv("CURVE_DRAIN_TIMEOUT", "soon")
-		if _, _, err := settingsSeen(t); !errors.Is(err, usage.Err) || !strings.Contains(err.Error(), "CURVE_DRAIN_TIMEOUT") {
+		if _, _, err := settingsSeen(t); !errors.Is(err, usage.ErrUsage) || !strings.Contains(err.Error(), "CURVE_DRAIN_TIMEOUT") {
 			t.Errorf("got %v, want a usage error that names the variable", err)
 		}
 	})

@@ -66,7 +66,7 @@ func (s statusView) Table(t table.Writer) {
 		}
 	}
 	t.AppendRow(table.Row{"Data directory", orDash(s.DataDir)})
-	if warning := certs.Warning(s.ClusterTLS); warning != "" {
+	if warning := certs.ModeWarning(s.ClusterTLS); warning != "" {
 		t.AppendRow(table.Row{"Warning", warning})
 	}
 	for _, address := range s.OpenNBD {

@@ -73,7 +73,7 @@ nqn.2026-12.io.curve:db makes an NVMe subsystem, and keeps its capital letters.
 // sayNotServed warns whoever creates a target at a gateway that no initiator can reach.
 func sayNotServed(ctx *cli.Context, deadline context.Context, gw *control.Client) {
 	protocol := "iscsi"
-	if nvme.IsName(ctx.Args().First()) {
+	if nvme.Is(ctx.Args().First()) {
 		protocol = "nvme"
 	}
 	s, err := gw.GetStatus(deadline, &controlpb.GetStatusRequest{})

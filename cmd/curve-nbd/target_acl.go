@@ -60,7 +60,7 @@ A name needs a secret: run curve-nbd chap set first.
 			for _, text := range ctx.StringSlice(lunFlag) {
 				n, err := strconv.ParseUint(strings.TrimSpace(text), 10, 31)
 				if err != nil {
-					return usage.Errorf("--lun %q: give numbers of units, as in --lun 0,2", text)
+					return usage.UsageErrorf("--lun %q: give numbers of units, as in --lun 0,2", text)
 				}
 				access.Units = append(access.Units, int32(n))
 			}

@@ -94,7 +94,7 @@ volume. Without either, it has those of its volume, or 512 bytes on CurveBS.`,
 			if ctx.IsSet(lunFlag) {
 				n := ctx.Int(lunFlag)
 				if n < 0 || n > iscsi.MaxLUN {
-					return usage.Errorf("--lun %d: give a number from 0 to %d", n, iscsi.MaxLUN)
+					return usage.UsageErrorf("--lun %d: give a number from 0 to %d", n, iscsi.MaxLUN)
 				}
 				req.Number = int32(n)
 			}

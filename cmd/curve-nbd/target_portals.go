@@ -38,7 +38,7 @@ The secret is not tried, and sessions are not disturbed. A portal of a gateway w
 			var found *controlpb.PortalList
 			target, initiator := ctx.Args().Get(0), ctx.Args().Get(1)
 			if strings.HasPrefix(target, "nqn.") {
-				return usage.Errorf("this is for iSCSI: `volume attach-info --via nvme` lists the portals of NVMe")
+				return usage.UsageErrorf("this is for iSCSI: `volume attach-info --via nvme` lists the portals of NVMe")
 			}
 			if err := withGateway(ctx, func(deadline context.Context, gw *control.Client) (err error) {
 				if _, err = admin.Targets(deadline, gw, target); err == nil {

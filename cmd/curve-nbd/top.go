@@ -22,7 +22,7 @@ Tab changes the list, left and right the column to sort by; r reverses, q quits.
 		Action: func(ctx *cli.Context) error {
 			out, ok := ctx.App.Writer.(*os.File)
 			if !ok || !term.IsTerminal(int(out.Fd())) {
-				return usage.Errorf("this needs a terminal: in a script, use `curve-nbd iostat`")
+				return usage.UsageErrorf("this needs a terminal: in a script, use `curve-nbd iostat`")
 			}
 			return top.Run(ctx.Context, gatewayOf(ctx, "control"), out)
 		},

@@ -219,7 +219,7 @@ func (s clusterStatus) Table(t table.Writer) {
 		t.AppendRow(table.Row{"Time scale", s.TimeScale})
 	}
 	if len(s.Unprotected) > 0 {
-		t.AppendRow(table.Row{"Warning", strings.Join(s.Unprotected, ", ") + ": " + certs.Warning("off or accept")})
+		t.AppendRow(table.Row{"Warning", strings.Join(s.Unprotected, ", ") + ": " + certs.ModeWarning("off or accept")})
 	}
 	for _, warning := range s.Warnings {
 		t.AppendRow(table.Row{"Warning", warning})

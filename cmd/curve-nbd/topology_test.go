@@ -43,7 +43,7 @@ func TestChunkserverNames(t *testing.T) {
 		{"", 0}, {"cs", 0}, {"cs0", 0}, {"0", 0}, {"cs-1", 0}, {"mds1", 0}, {"cs2x", 0}, {"2 ", 0}, {"cs02", 0}, {"+2", 0}, {"4294967296", 0},
 	} {
 		got, err := parseServer("--to", c.text)
-		if got != c.want || (err != nil) != (c.want == 0) || err != nil && !errors.Is(err, usage.Err) {
+		if got != c.want || (err != nil) != (c.want == 0) || err != nil && !errors.Is(err, usage.ErrUsage) {
 			t.Errorf("%q: %d, %v; want %d", c.text, got, err, c.want)
 		}
 	}

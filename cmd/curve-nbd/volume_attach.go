@@ -53,7 +53,7 @@ func printAttachInfo(ctx *cli.Context, deadline context.Context, gw *control.Cli
 	var notes []string
 	switch reader := ctx.String("for"); {
 	case route.Via == attachinfo.NVMe && ctx.IsSet("for"):
-		err = usage.Errorf("--for %q: QEMU has no client for NVMe/TCP: leave --for out, and connect the host", reader)
+		err = usage.UsageErrorf("--for %q: QEMU has no client for NVMe/TCP: leave --for out, and connect the host", reader)
 	case route.Via == attachinfo.NVMe:
 		text, notes, err = attachinfo.NVMeCLI(route, ctx.String("credentials"))
 	case reader == "libvirt":
@@ -65,7 +65,7 @@ func printAttachInfo(ctx *cli.Context, deadline context.Context, gw *control.Cli
 		}
 		text, notes, err = qemu.Options(route)
 	default:
-		err = usage.Errorf("--for %q: use qemu or libvirt", ctx.String("for"))
+		err = usage.UsageErrorf("--for %q: use qemu or libvirt", ctx.String("for"))
 	}
 	if err != nil {
 		return err

@@ -251,7 +251,7 @@ func givenLimits(ctx *cli.Context) (limits, error) {
 		case !ctx.IsSet(flag):
 		case strings.HasPrefix(flag, "iops"):
 			if given[flag] = ctx.Int64(flag); given[flag] < 0 {
-				err = usage.Errorf("--%s %d: give a number, 0 for no limit", flag, given[flag])
+				err = usage.UsageErrorf("--%s %d: give a number, 0 for no limit", flag, given[flag])
 			}
 		case text == "0":
 			given[flag] = 0
@@ -263,7 +263,7 @@ func givenLimits(ctx *cli.Context) (limits, error) {
 		}
 	}
 	if len(given) == 0 {
-		return nil, usage.Errorf("nothing to change: give --iops, --bps, --iops-burst or --bps-burst")
+		return nil, usage.UsageErrorf("nothing to change: give --iops, --bps, --iops-burst or --bps-burst")
 	}
 	return given, nil
 }
@@ -283,7 +283,7 @@ func (l limits) change(q backend.QoS) (backend.QoS, error) {
 		burst, ok := l[c.flag+"-burst"]
 		switch {
 		case *c.rate == 0 && burst > 0:
-			return q, usage.Errorf("--%s-burst: the volume has no limit to go with it: give --%[1]s too", c.flag)
+			return q, usage.UsageErrorf("--%s-burst: the volume has no limit to go with it: give --%[1]s too", c.flag)
 		case *c.rate == 0:
 			*c.burst = 0
 		case ok:

@@ -47,7 +47,7 @@ Clients without TLS are not asked who they are.
 			p.ReadOnly, p.Create = ctx.Bool("read-only"), ctx.Bool("create")
 			if !strings.HasSuffix(p.Volume, "/") {
 				if below, _ := gw.Volumes(deadline, p.Volume); len(below) > 0 && p.Volume != "" {
-					return nil, usage.Errorf("%q is a directory: write %s/ for all its volumes, or name one", p.Volume, plain.Name(p.Volume))
+					return nil, usage.UsageErrorf("%q is a directory: write %s/ for all its volumes, or name one", p.Volume, plain.Name(p.Volume))
 				}
 			}
 			return gw.AllowClient(deadline, p)

@@ -38,7 +38,7 @@ On CurveBS, flatten a clone before you rename it, snapshot it, or remove its sna
 
 func cloneVolume(ctx *cli.Context) error {
 	if ctx.Bool("detach") && !ctx.Bool("full") {
-		return usage.Errorf("--detach is for --full: without that, the command returns as soon as the clone can be used")
+		return usage.UsageErrorf("--detach is for --full: without that, the command returns as soon as the clone can be used")
 	}
 	pool, err := chosenPool(ctx, gatewayOf(ctx, "control"))
 	if err != nil {

@@ -53,7 +53,7 @@ func settingFlags() []cli.Flag {
 func createVolume(ctx *cli.Context) error {
 	if size := ctx.Args().Get(1); ctx.NArg() > 1 {
 		if ctx.IsSet("size") {
-			return usage.Errorf("unexpected argument %q: give the size once", size)
+			return usage.UsageErrorf("unexpected argument %q: give the size once", size)
 		}
 		doubtSize(ctx, size)
 		if err := ctx.Set("size", size); err != nil {
@@ -61,7 +61,7 @@ func createVolume(ctx *cli.Context) error {
 		}
 	}
 	if !ctx.IsSet("size") {
-		return usage.Errorf("missing flag --size: say how large the volume is, as in --size 10G")
+		return usage.UsageErrorf("missing flag --size: say how large the volume is, as in --size 10G")
 	}
 	spec, err := volumeSpec(ctx, ctx.Args().First())
 	if err != nil {
@@ -94,7 +94,7 @@ func volumeSpec(ctx *cli.Context, name string) (spec backend.VolumeSpec, err err
 	count := func(flag string) int64 {
 		n := ctx.Int64(flag)
 		if err == nil && ctx.IsSet(flag) && n <= 0 {
-			err = usage.Errorf("--%s %d: give a number above zero", flag, n)
+			err = usage.UsageErrorf("--%s %d: give a number above zero", flag, n)
 		}
 		return n
 	}

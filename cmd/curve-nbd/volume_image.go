@@ -90,7 +90,7 @@ unless it is a pipe or named as a disk image, and fills a new volume or all of a
 
 func importVolume(ctx *cli.Context) error {
 	if ctx.IsSet(sha256Flag) && ctx.String(sha256Flag) == "" { // such as an unset variable of a script
-		return usage.Errorf("--sha256 is empty: give the checksum, or omit the flag")
+		return usage.UsageErrorf("--sha256 is empty: give the checksum, or omit the flag")
 	}
 	spec, err := volumeSpec(ctx, ctx.Args().Get(1))
 	if err != nil {

@@ -34,11 +34,11 @@ func asksForLazy(ctx *cli.Context) bool { return ctx.Bool(lazyFlag) || ctx.Bool(
 func checkLazyFlags(ctx *cli.Context) error {
 	switch format := ctx.String(formatFlag); {
 	case !ctx.Bool(lazyFlag):
-		return usage.Errorf("--accept-changed continues a lazy import: add --lazy")
+		return usage.UsageErrorf("--accept-changed continues a lazy import: add --lazy")
 	case ctx.Bool(overwriteFlag):
-		return usage.Errorf("--lazy makes a new volume: leave --overwrite out")
+		return usage.UsageErrorf("--lazy makes a new volume: leave --overwrite out")
 	case ctx.IsSet(sha256Flag) || format != "" && format != image.Raw:
-		return usage.Errorf("--lazy reads an NBD export, which is raw and has no checksum: leave --format and --sha256 out")
+		return usage.UsageErrorf("--lazy reads an NBD export, which is raw and has no checksum: leave --format and --sha256 out")
 	}
 	return nil
 }

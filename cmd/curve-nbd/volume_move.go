@@ -47,7 +47,7 @@ the volume stays in its pool.
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
 			if !ctx.IsSet("pool") {
-				return usage.Errorf("missing flag --pool: say to which pool the volume moves; `volume rename` changes its name")
+				return usage.UsageErrorf("missing flag --pool: say to which pool the volume moves; `volume rename` changes its name")
 			}
 			pool, err := parsePool(ctx.String("pool"))
 			if err != nil {

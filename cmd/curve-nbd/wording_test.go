@@ -95,7 +95,7 @@ func newRewordedSite(t *testing.T) *rewordedSite {
 	}})
 	t.Cleanup(func() { gw.Close(context.Background()) })
 	s.monitor = monitor.New(monitor.Options{
-		Gateway: gw, Store: &store.Store{Meta: b.Meta()}, Rates: &rates.Reporter{Local: rates.NewSampler()}, Site: site.Site{Machine: "n1"},
+		Gateway: gw, Store: &store.Store{Meta: b.Meta()}, Rates: &rates.LoadReporter{Local: rates.NewSampler()}, Site: site.Site{Machine: "n1"},
 		Events:  events.NewWriter(func(context.Context) (backend.RecordStore, error) { return b.Meta(), nil }, "n1", quiet),
 		Serving: func() bool { return true },
 	})

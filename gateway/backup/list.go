@@ -71,7 +71,7 @@ func (s *Service) listVolume(ctx context.Context, in Target, volume string) ([]a
 	var described atomic.Int64
 	for i, ref := range refs {
 		reads.Go(func() (err error) {
-			defer func() { progress.Report(ctx, described.Add(list[i].DataBytes), 0) }()
+			defer func() { progress.ReportProgress(ctx, described.Add(list[i].DataBytes), 0) }()
 			if list[i], err = lookUp(ctx, repo, ref); errors.Is(err, backend.ErrNotFound) { // removed meanwhile
 				return nil
 			}

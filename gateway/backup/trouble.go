@@ -26,7 +26,7 @@ const scheduleLinger = 90 * time.Second
 
 // watch knows which places hang, and which tasks wait for them or fail. Its zero value is ready for use.
 type watch struct {
-	places silence.Places
+	places silence.SilenceWatch
 	// failing has the attempts that have failed without progress between them.
 	failing onset.Board[*task.Run, error]
 
@@ -37,7 +37,7 @@ type watch struct {
 // watchedTask is a task from its first attempt on this gateway until it ends, is cancelled or goes to another.
 type watchedTask struct {
 	// place is zero until the task has named one. release ends its hold on it.
-	place   silence.ID
+	place   silence.PlaceID
 	name    string
 	release func()
 	// volume is what the task backs up, "" for other kinds of tasks.
@@ -83,7 +83,7 @@ func (c caller) open(ctx context.Context, t Target, store objects.Store, create 
 	return repo, err
 }
 
-func (t Target) id() silence.ID { return silence.ID{Endpoint: t.Endpoint, URL: t.URL} }
+func (t Target) id() silence.PlaceID { return silence.PlaceID{Endpoint: t.Endpoint, URL: t.URL} }
 
 // watched makes work give up its slot while its place hangs, and notes the failures of its attempts.
 func (w *watch) watched(do work) work {
@@ -179,7 +179,7 @@ func (s *Service) Troubles() (all []backend.Trouble) {
 	w := &s.watch
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	waiting := map[silence.ID][]string{}
+	waiting := map[silence.PlaceID][]string{}
 	for run, t := range w.tasks {
 		waiting[t.place] = append(waiting[t.place], run.ID())
 		if f, lasts := w.failing.Get(run); lasts && f.Count > 1 && t.volume != "" && run.Retrying() && !w.places.Hangs(t.place) {
@@ -189,14 +189,14 @@ func (s *Service) Troubles() (all []backend.Trouble) {
 		}
 	}
 	for _, place := range w.places.Hung() {
-		all = append(all, hungTrouble(place, waiting[place.ID]))
+		all = append(all, hungTrouble(place, waiting[place.PlaceID]))
 	}
 	slices.SortFunc(all, func(a, b backend.Trouble) int { return strings.Compare(a.What, b.What) })
 	return all
 }
 
 // hungTrouble describes a hung place, for which the tasks with these IDs wait.
-func hungTrouble(place silence.Hung, tasks []string) backend.Trouble {
+func hungTrouble(place silence.HungPlace, tasks []string) backend.Trouble {
 	name := cmp.Or(place.Target, place.URL) // objects.Open refuses a URL or an endpoint with credentials.
 	do := "check the server " + cmp.Or(place.Endpoint, "of Amazon S3") + " and the network to it"
 	if strings.HasPrefix(place.URL, "/") {

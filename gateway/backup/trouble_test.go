@@ -39,13 +39,13 @@ func (s fakeStore) call(ctx context.Context, isPut bool) error {
 	for range 300 { // as long as the five attempts of a call to S3
 		switch {
 		case s.cured.Load(), s.fault == "well", !isPut && s.fault != "hung":
-			silence.CallOf(ctx).Answered()
+			silence.WatchedCallOf(ctx).Answered()
 			return nil
 		case s.fault == "refusing":
-			silence.CallOf(ctx).Answered()
+			silence.WatchedCallOf(ctx).Answered()
 			return fmt.Errorf("%w: status 503", backend.ErrUnreachable)
 		case s.fault == "slow":
-			silence.CallOf(ctx).Sent()
+			silence.WatchedCallOf(ctx).Sent()
 		}
 		if !await.Sleep(ctx, time.Second) {
 			return ctx.Err()

@@ -89,7 +89,7 @@ func (all *attendedTasks) intercept(call context.Context, req any, _ *grpc.Unary
 		cancel(fmt.Errorf("the storage is %w: the gateway works, but has made no progress for %v", backend.ErrUnreachable, patience))
 	})
 	defer stall.Stop()
-	resp, err := handler(progress.With(ctx, func(position, total int64) {
+	resp, err := handler(progress.WithProgress(ctx, func(position, total int64) {
 		stall.Reset(patience)
 		t.position.Store(position)
 		t.total.Store(total)

@@ -29,7 +29,7 @@ func TestAttendedTaskLivesWhileItMakesProgress(t *testing.T) {
 		_, err := all.intercept(metadata.NewIncomingContext(t.Context(), header), nil, nil, func(ctx context.Context, _ any) (any, error) {
 			for i := range int64(10) {
 				time.Sleep(50 * time.Second)
-				progress.Report(ctx, i, 10)
+				progress.ReportProgress(ctx, i, 10)
 			}
 			if listed := all.list(); ctx.Err() != nil || len(listed) != 1 || listed[0].Position != 9 {
 				t.Errorf("while it works: %+v, %v", listed, ctx.Err())

@@ -157,7 +157,7 @@ func (s *Scheduler) takeTurn(ctx context.Context, r *record) error {
 
 // volumeOf returns the volume of a schedule, or the zero value if it was purged.
 func (s *Scheduler) volumeOf(ctx context.Context, r *record) (backend.VolumeInfo, error) {
-	found, err := lookup.Volumes(ctx, s.opts.Meta, r.ID)
+	found, err := lookup.LookUpVolumes(ctx, s.opts.Meta, r.ID)
 	if v, exists := found[r.ID]; exists || err != nil || s.opts.Group == "" {
 		return v, err
 	}

@@ -50,7 +50,7 @@ func (s *Scheduler) failing(ctx context.Context) (failing map[string]problem.Pro
 	for _, r := range failed {
 		ids = append(ids, r.ID)
 	}
-	volumes, err := lookup.Volumes(ctx, s.opts.Meta, ids...)
+	volumes, err := lookup.LookUpVolumes(ctx, s.opts.Meta, ids...)
 	failing = map[string]problem.Problem{}
 	for key, r := range failed {
 		v, exists := volumes[r.ID]

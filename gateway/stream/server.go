@@ -99,7 +99,7 @@ func (s *Server) Serve(nl net.Listener) error {
 	s.listeners = append(s.listeners, l)
 	s.mu.Unlock()
 	waits := func(err error) { s.opts.Logger.Warn("cannot accept a connection", "error", err) }
-	if err := accept.Each(l, waits, func(nc net.Conn) { s.accept(l, nc) }); !s.isDraining() {
+	if err := accept.AcceptEach(l, waits, func(nc net.Conn) { s.accept(l, nc) }); !s.isDraining() {
 		return err
 	}
 	return nil

@@ -118,7 +118,7 @@ func (w *remoteWork) run(ctx context.Context, kind, name string, args remoteArgs
 	}
 	for !t.State.Ended() {
 		if t.Trouble == "" {
-			progress.Report(ctx, t.Position, t.Total)
+			progress.ReportProgress(ctx, t.Position, t.Total)
 		}
 		next, err := w.runner.Wait(ctx, t.ID, time.Second/2)
 		if err = cmp.Or(ctx.Err(), err); err != nil {

@@ -19,10 +19,10 @@ var passing = []syscall.Errno{
 	syscall.ENETDOWN, syscall.ENETUNREACH, syscall.EHOSTDOWN, syscall.EHOSTUNREACH, syscall.ENONET,
 }
 
-// Next returns the next connection, or the error of a listener that is closed or broken. It waits out all other errors,
+// Accept returns the next connection, or the error of a listener that is closed or broken. It waits out all other errors,
 // such as a lack of file descriptors: the clients that are served go on, and some will leave. waits, unless nil, gets
 // the first of these.
-func Next(l net.Listener, waits func(error)) (net.Conn, error) {
+func Accept(l net.Listener, waits func(error)) (net.Conn, error) {
 	for n := 0; ; n++ {
 		conn, err := l.Accept()
 		if !passes(err) {
@@ -35,10 +35,10 @@ func Next(l net.Listener, waits func(error)) (net.Conn, error) {
 	}
 }
 
-// Each passes the connections of Next to handle, one at a time, and returns its error.
-func Each(l net.Listener, waits func(error), handle func(net.Conn)) error {
+// AcceptEach passes the connections of Accept to handle, one at a time, and returns its error.
+func AcceptEach(l net.Listener, waits func(error), handle func(net.Conn)) error {
 	for {
-		conn, err := Next(l, waits)
+		conn, err := Accept(l, waits)
 		if err != nil {
 			return err
 		}

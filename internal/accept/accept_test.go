@@ -27,7 +27,7 @@ func TestOnlyAClosedOrBrokenListenerEndsTheLoop(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			l := &scripted{results: []error{syscall.EMFILE, syscall.ENFILE, nil, syscall.ENOBUFS, syscall.EPROTO, nil, last}}
 			waits, served := 0, 0
-			if err := Each(l, func(error) { waits++ }, func(net.Conn) { served++ }); !errors.Is(err, last) || waits != 2 || served != 2 {
+			if err := AcceptEach(l, func(error) { waits++ }, func(net.Conn) { served++ }); !errors.Is(err, last) || waits != 2 || served != 2 {
 				t.Errorf("%d waits and %d connections before %v", waits, served, err)
 			}
 		})

@@ -40,7 +40,7 @@ func RunChunkserver(ctx context.Context, c ChunkserverConfig) error {
 
 func (c ChunkserverConfig) start(ctx context.Context, s *server) error {
 	if len(c.MDS) == 0 {
-		return usage.Errorf("a chunkserver belongs to a cluster: name its MDS with --mds HOST:PORT")
+		return usage.UsageErrorf("a chunkserver belongs to a cluster: name its MDS with --mds HOST:PORT")
 	}
 	if err := endpoint.CheckMDS(c.MDS); err != nil {
 		return err

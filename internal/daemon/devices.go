@@ -79,7 +79,7 @@ func (d *devices) restore(handed []device.Handed) error {
 func (d *devices) troubles() []backend.Trouble {
 	problems := d.curve.problems()
 	if mapped := d.manager.Devices(); len(mapped) > 0 {
-		if machine, err := stack.Read(); err == nil {
+		if machine, err := stack.ReadStack(); err == nil {
 			for _, one := range mapped {
 				problems = append(problems, machine.SwapProblems(one.Path, one.Volume)...)
 			}

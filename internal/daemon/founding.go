@@ -49,6 +49,6 @@ func checkNotFounded(dir, notes string) error {
 	if _, err := os.Stat(dir + "/" + replicated.FileName); err == nil || !mounts.WasUsed(dir, notes) {
 		return nil
 	}
-	return usage.Errorf("the metadata in %s are missing, and this MDS does not found a second cluster: mount its disk, or put the directory back. "+
+	return usage.UsageErrorf("the metadata in %s are missing, and this MDS does not found a second cluster: mount its disk, or put the directory back. "+
 		"If it is lost, see \"One MDS is lost\" in docs/guide/recovery.md; `curve-nbd mds init --data-dir %[1]s` begins a new, empty cluster on purpose", dir)
 }

@@ -32,7 +32,7 @@ func TestMDSFoundsOnlyOnceUnlessItIsTold(t *testing.T) {
 	if byHand.checkFoundedOnce() == nil {
 		t.Error("an MDS without the package's settings founds a second cluster")
 	}
-	if err := errors.Join(joining.checkFoundedOnce(), mounts.Forget(c.DataDir, notes), c.checkFoundedOnce()); err != nil {
+	if err := errors.Join(joining.checkFoundedOnce(), mounts.ForgetUse(c.DataDir, notes), c.checkFoundedOnce()); err != nil {
 		t.Error(err)
 	}
 }

@@ -21,7 +21,7 @@ const peersPatience = time.Second
 
 // guardDisk refuses a data directory whose disk is not mounted, and notes the mount point for the next start.
 func (s *server) guardDisk(dir string) error {
-	table := mounts.Read()
+	table := mounts.ReadMounts()
 	if err := table.Check(dir, s.config.TLS.Dir); err != nil {
 		return err
 	}
@@ -50,7 +50,7 @@ func (p port) address(ctx context.Context, peers func() []string) (string, error
 	}
 	for _, peer := range peers() {
 		if endpoint.IsElsewhere(ctx, peer) {
-			return "", usage.Errorf("--%s %s is the loopback address %s, which the server at %s on another machine cannot reach: "+
+			return "", usage.UsageErrorf("--%s %s is the loopback address %s, which the server at %s on another machine cannot reach: "+
 				"give this machine's address on the network, or a name that /etc/hosts does not map to loopback", flag, given, loopback, peer)
 		}
 	}

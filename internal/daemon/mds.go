@@ -289,9 +289,9 @@ func (c MDSConfig) startBackups(s *server, member *replicated.Member) error {
 	case schedule.Dir == "":
 		return nil
 	case schedule.Every < time.Second:
-		return usage.Errorf("--backup-every %s: give a second or more", schedule.Every)
+		return usage.UsageErrorf("--backup-every %s: give a second or more", schedule.Every)
 	case schedule.Keep < 1:
-		return usage.Errorf("--backup-keep %d: give 1 or more", schedule.Keep)
+		return usage.UsageErrorf("--backup-keep %d: give 1 or more", schedule.Keep)
 	}
 	s.keepRunning("backups", schedule.Run)
 	return nil

@@ -79,14 +79,14 @@ func (c *GatewayConfig) parseAdvertised() error {
 			a, err = netip.AddrPortFrom(ip, 0), nil
 		}
 		if err != nil || a.Addr().IsUnspecified() {
-			return usage.Errorf("--portal-advertise %q: give the IP address that hosts connect to, as IP or IP:PORT", text)
+			return usage.UsageErrorf("--portal-advertise %q: give the IP address that hosts connect to, as IP or IP:PORT", text)
 		}
 		c.advertised = append(c.advertised, a)
 	}
 	if n := len(c.advertised); n == 1 && c.advertised[0].Port() == 0 {
 		c.advertised = slices.Repeat(c.advertised, listeners)
 	} else if n != 0 && n != listeners {
-		return usage.Errorf("--portal-advertise names %d addresses for %d listeners: give one without a port, or one for each of --iscsi-listen and then --nvme-listen", n, listeners)
+		return usage.UsageErrorf("--portal-advertise names %d addresses for %d listeners: give one without a port, or one for each of --iscsi-listen and then --nvme-listen", n, listeners)
 	}
 	return nil
 }

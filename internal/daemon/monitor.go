@@ -23,7 +23,7 @@ import (
 
 // startMonitor starts the views and the audit log of a gateway.
 func (p *gatewayParts) startMonitor(s *server) {
-	reporter := &rates.Reporter{Owner: p.config.Store.Owner, Host: certs.HostName(), Local: rates.NewSampler(), Links: p.store.Links, Meta: p.store.Meta}
+	reporter := &rates.LoadReporter{Owner: p.config.Store.Owner, Host: certs.HostName(), Local: rates.NewSampler(), Links: p.store.Links, Meta: p.store.Meta}
 	if p.store.Cluster != nil {
 		reporter.MDS = p.store.Cluster.Addresses
 	}

@@ -119,7 +119,7 @@ func (t *targets) AddUnit(ctx context.Context, req *controlpb.AddUnitRequest) (*
 // physicalBlock returns the registry.Unit.PhysicalBlock of a new unit. NVMe hosts get at most what no power cut tears.
 func (t *targets) physicalBlock(ctx context.Context, req *controlpb.AddUnitRequest, id backend.VolumeID, logical int64) int64 {
 	asked := cmp.Or(req.PhysicalBlockBytes, registry.DefaultPhysicalBlock)
-	if !nvme.IsName(req.Target) || t.gateway.WritesBlocksWhole() || asked != registry.DefaultPhysicalBlock {
+	if !nvme.Is(req.Target) || t.gateway.WritesBlocksWhole() || asked != registry.DefaultPhysicalBlock {
 		return asked
 	}
 	other, _ := t.unitOf(ctx, id) // all units of a volume must agree

@@ -13,21 +13,21 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// Planner is the MDS's part. All calls may be repeated.
-type Planner interface {
+// MovePlanner is the MDS's part. All calls may be repeated.
+type MovePlanner interface {
 	// AdvanceCopy returns the next step for the copy of a segment, which it allocates at the first call. It returns
 	// backend.ErrExists if the segment needs no move.
-	AdvanceCopy(ctx context.Context, a Advance) (Step, error)
+	AdvanceCopy(ctx context.Context, a MoveAdvance) (MoveStep, error)
 	// CutTransient makes a snapshot that users do not see, and that lasts while the move needs it.
 	CutTransient(ctx context.Context, id backend.VolumeID) error
 	// SwitchCopy replaces a segment by its copy, for an owner that holds its changes and has seen none since last.Since.
 	// When it returns nil, the old chunks refuse all IO. backend.ErrConflict means that they stay. After any other error
 	// the outcome is unknown, and the owner must use neither.
-	SwitchCopy(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, last Step) error
+	SwitchCopy(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, last MoveStep) error
 }
 
-// Advance asks for a step.
-type Advance struct {
+// MoveAdvance asks for a step.
+type MoveAdvance struct {
 	Volume backend.VolumeID
 	Index  backend.SegmentIndex
 	// Done is the Ticket of the step that was just carried out, or 0.
@@ -36,8 +36,8 @@ type Advance struct {
 	Bulk bool
 }
 
-// Step is the copy of what one snapshot has changed in one segment.
-type Step struct {
+// MoveStep is the copy of what one snapshot has changed in one segment.
+type MoveStep struct {
 	From, To backend.Segment
 	// Since is the version of the newest snapshot that the copy has, and Next that of the one to copy. Either is 0 for none.
 	Since, Next uint32
@@ -70,11 +70,11 @@ func (g Graft) Check() error {
 	if !whole || len(g.Data) > MaxGraftData || g.Chunk.ID > backend.MaxLayeredChunk || !backend.ValidChunkSize(g.Chunk.Size) {
 		return fmt.Errorf("%w: graft of %d bytes with %d of data at %d of %v", backend.ErrInvalid, g.Len, len(g.Data), g.Off, g.Chunk.ID)
 	}
-	return cmp.Or(CheckSnapshot(g.Snapshot), g.Chunk.CheckRange(g.Off, g.Len))
+	return cmp.Or(CheckSnapshotID(g.Snapshot), g.Chunk.CheckRange(g.Off, g.Len))
 }
 
-// CheckSnapshot returns backend.ErrInvalid unless id is that of a snapshot.
-func CheckSnapshot(id backend.VolumeID) error {
+// CheckSnapshotID returns backend.ErrInvalid unless id is that of a snapshot.
+func CheckSnapshotID(id backend.VolumeID) error {
 	if _, version := id.Split(); version == 0 || version >= backend.MaxVersion {
 		return fmt.Errorf("%w: %v is no snapshot", backend.ErrInvalid, id)
 	}

@@ -42,7 +42,7 @@ func (m *Mesh) Serve(l net.Listener) {
 	var serving errgroup.Group
 	serving.SetLimit(maxLinks)
 	ctx, cancel := context.WithCancel(context.Background())
-	_ = accept.Each(l, nil, func(conn net.Conn) {
+	_ = accept.AcceptEach(l, nil, func(conn net.Conn) {
 		if !serving.TryGo(func() error { return m.serveLink(ctx, conn) }) {
 			_ = conn.Close()
 		}

@@ -5,13 +5,13 @@ import "context"
 
 type key struct{}
 
-// With returns a context whose work reports to hear. hear may be called concurrently, and must not block.
-func With(ctx context.Context, hear func(position, total int64)) context.Context {
+// WithProgress returns a context whose work reports to hear. hear may be called concurrently, and must not block.
+func WithProgress(ctx context.Context, hear func(position, total int64)) context.Context {
 	return context.WithValue(ctx, key{}, hear)
 }
 
-// Report says that a step has ended, and how many bytes are done. total is 0 if it is unknown.
-func Report(ctx context.Context, position, total int64) {
+// ReportProgress says that a step has ended, and how many bytes are done. total is 0 if it is unknown.
+func ReportProgress(ctx context.Context, position, total int64) {
 	if hear, ok := ctx.Value(key{}).(func(position, total int64)); ok {
 		hear(position, total)
 	}

@@ -12,25 +12,25 @@ import (
 	"github.com/opencurve/curve-nbd/backend/records"
 )
 
-// Prefix begins the key of each record, and the old id ends it. The data is the new id. Both are decimal.
+// SuccessorPrefix begins the key of each record, and the old id ends it. The data is the new id. Both are decimal.
 // The records are beside the rules for NBD clients, so that one poll reads both.
-const Prefix = "nbd/successor/"
+const SuccessorPrefix = "nbd/successor/"
 
-// Note records that the volume now has replaced the volume old. It may be repeated.
-func Note(ctx context.Context, store backend.RecordStore, old, now backend.VolumeID) error {
-	_, err := records.Update(ctx, store, fmt.Sprint(Prefix, uint64(old)), func(backend.Record) ([]byte, error) {
+// NoteSuccessor records that the volume now has replaced the volume old. It may be repeated.
+func NoteSuccessor(ctx context.Context, store backend.RecordStore, old, now backend.VolumeID) error {
+	_, err := records.Update(ctx, store, fmt.Sprint(SuccessorPrefix, uint64(old)), func(backend.Record) ([]byte, error) {
 		return fmt.Append(nil, uint64(now)), nil
 	})
 	return err
 }
 
-// Map has the successor of each volume that was replaced.
-type Map map[backend.VolumeID]backend.VolumeID
+// Successors has the successor of each volume that was replaced.
+type Successors map[backend.VolumeID]backend.VolumeID
 
-// Load reads all records. After an error, the map is empty.
-func Load(ctx context.Context, store backend.RecordStore) (Map, error) {
-	all, err := store.Records(ctx, Prefix)
-	m := Map{}
+// LoadSuccessors reads all records. After an error, the map is empty.
+func LoadSuccessors(ctx context.Context, store backend.RecordStore) (Successors, error) {
+	all, err := store.Records(ctx, SuccessorPrefix)
+	m := Successors{}
 	for _, record := range all {
 		m.Apply(record)
 	}
@@ -38,9 +38,9 @@ func Load(ctx context.Context, store backend.RecordStore) (Map, error) {
 }
 
 // Apply takes over a record that has changed. One that is deleted or damaged names no successor.
-func (m Map) Apply(record backend.Record) {
+func (m Successors) Apply(record backend.Record) {
 	const maxDigits = 20
-	old, err := strconv.ParseUint(strings.TrimPrefix(record.Key, Prefix), 10, 64)
+	old, err := strconv.ParseUint(strings.TrimPrefix(record.Key, SuccessorPrefix), 10, 64)
 	delete(m, backend.VolumeID(old))
 	if err != nil || old == 0 || len(record.Data) > maxDigits {
 		return
@@ -52,7 +52,7 @@ func (m Map) Apply(record backend.Record) {
 }
 
 // Latest returns the id that a volume has after all its rollbacks.
-func (m Map) Latest(id backend.VolumeID) backend.VolumeID {
+func (m Successors) Latest(id backend.VolumeID) backend.VolumeID {
 	for range len(m) { // damaged records may form a circle
 		next, replaced := m[id]
 		if !replaced {

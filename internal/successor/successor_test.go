@@ -12,8 +12,8 @@ func FuzzApply(f *testing.F) {
 	f.Add("0", []byte("7"))
 	f.Add("x", []byte("7"))
 	f.Fuzz(func(t *testing.T, old string, now []byte) {
-		m := Map{1: 2}
-		m.Apply(backend.Record{Key: Prefix + old, Data: now})
+		m := Successors{1: 2}
+		m.Apply(backend.Record{Key: SuccessorPrefix + old, Data: now})
 		m.Latest(1)
 		if m.Latest(0) != 0 {
 			t.Errorf("id 0 has a successor in %v", m)

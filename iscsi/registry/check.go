@@ -158,7 +158,7 @@ func (c Credential) check(target string) error {
 		return err
 	}
 	missing := c.Missing() != nil // it was checked before it was sealed
-	if nvme.IsName(target) && !missing {
+	if nvme.Is(target) && !missing {
 		if err := nvme.CheckSecret(c.Secret.RevealForStorage()); err != nil {
 			return fmt.Errorf("%w: user %q: %w", backend.ErrInvalid, c.Name, err)
 		}

@@ -48,7 +48,7 @@ func (r *Registry) editLogin(ctx context.Context, of string, fn func(*Login) err
 // Without an Initiator, a user keeps the one that it has; AnyInitiator unbinds it.
 // In a subsystem, a user whose name is an NQN is bound to that host by default.
 func (r *Registry) SetUser(ctx context.Context, of string, c Credential) (Login, error) {
-	if nvme.IsName(of) && nvme.IsName(c.Name) {
+	if nvme.Is(of) && nvme.Is(c.Name) {
 		c.Initiator = cmp.Or(c.Initiator, c.Name)
 	}
 	keep := c.Initiator == ""

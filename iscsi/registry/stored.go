@@ -227,7 +227,7 @@ func damaged(key string, err error) error {
 }
 
 func targetKey(name string) string {
-	if nvme.IsName(name) {
+	if nvme.Is(name) {
 		return subsystemPrefix + name
 	}
 	return targetPrefix + name

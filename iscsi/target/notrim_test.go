@@ -5,9 +5,9 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 	"github.com/opencurve/curve-nbd/scripts/testcu"
 )
 
@@ -17,7 +17,7 @@ func (g *gatedChunks) Lacks() backend.Lacks { return g.lacks }
 // The unit is like one on CurveBS, but small enough for the tests of SANITIZE.
 func TestLibiscsiPassesOnAUnitWithoutTrim(t *testing.T) {
 	tier.SkipQuick(t)
-	nbdtest.NeedTools(t, testcu.Program)
+	need.Tools(t, testcu.Program)
 	b, err := embedded.OpenMemory(embedded.Options{})
 	must(t, err)
 	s := setup{luns: []int{}, lacks: backend.Lacks{WholeBlocks: true, NoTrim: true}}

@@ -109,7 +109,7 @@ func TestRuleGoesOnWithTheSuccessorOfARollback(t *testing.T) {
 	s.allow("dir/db", true)
 	for _, old := range []string{"first", "second"} {
 		s.rename("dir/db", old)
-		must(t, successor.Note(t.Context(), s.meta, s.id(old), create(t, s.meta, "dir/db")))
+		must(t, successor.NoteSuccessor(t.Context(), s.meta, s.id(old), create(t, s.meta, "dir/db")))
 		s.want("dir/db", "r")
 		s.want(old, "")
 	}

@@ -53,7 +53,7 @@ type Rules struct {
 
 	mu         sync.RWMutex // guards the maps
 	clients    map[string]client
-	successors successor.Map
+	successors successor.Successors
 }
 
 // client has the two records of a client, and the rules that they say. Such a list is replaced, never changed.
@@ -75,7 +75,7 @@ func NewVerbatim(meta Meta, namesOf NamesOf, log *slog.Logger) *Rules {
 
 func start(meta Meta, namesOf NamesOf, log *slog.Logger, verbatim bool) *Rules {
 	ctx, stop := context.WithCancel(context.Background())
-	r := &Rules{meta: meta, namesOf: namesOf, log: log, verbatim: verbatim, stop: stop, clients: map[string]client{}, successors: successor.Map{}}
+	r := &Rules{meta: meta, namesOf: namesOf, log: log, verbatim: verbatim, stop: stop, clients: map[string]client{}, successors: successor.Successors{}}
 	r.watch = records.WatchChanges(records.FeedOf(meta), watched, pollEvery, r.apply, func(err error) {
 		if err != nil {
 			log.Debug("the rules for NBD clients cannot be read: they stay as they were", "error", err)
@@ -322,7 +322,7 @@ func (r *Rules) apply(changed []backend.Record) {
 	defer r.mu.Unlock()
 	for _, record := range changed {
 		switch {
-		case strings.HasPrefix(record.Key, successor.Prefix):
+		case strings.HasPrefix(record.Key, successor.SuccessorPrefix):
 			r.successors.Apply(record)
 		case strings.HasPrefix(record.Key, keyPrefix):
 			name := clientOf(keyPrefix, record.Key)

@@ -17,7 +17,7 @@ import (
 	"github.com/pojntfx/go-nbd/pkg/server"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 func newTestReader(r io.Reader) *bufio.Reader { return bufio.NewReader(r) }
@@ -60,7 +60,7 @@ func TestParseURI(t *testing.T) {
 // foreign starts nbdkit, somebody else's reading of the protocol.
 func foreign(t *testing.T, args ...string) Target {
 	t.Helper()
-	nbdtest.NeedTools(t, "nbdkit")
+	need.Tools(t, "nbdkit")
 	dir, err := os.MkdirTemp("", "nbd") // t.TempDir is too long for a socket
 	if err != nil {
 		t.Fatal(err)

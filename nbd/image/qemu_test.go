@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 func run(t *testing.T, name string, args ...string) {
@@ -39,7 +39,7 @@ func headOf(t *testing.T, f *os.File) []byte {
 }
 
 func TestEveryFormatGivesBackWhatItWasGiven(t *testing.T) {
-	nbdtest.NeedTools(t, "qemu-nbd", "qemu-img")
+	need.Tools(t, "qemu-nbd", "qemu-img")
 	raw := sparseFile(t, 18<<20+512)
 	for _, format := range Formats() {
 		if format == Raw {
@@ -87,7 +87,7 @@ func TestEveryFormatGivesBackWhatItWasGiven(t *testing.T) {
 
 // What an image names is what the one who wrote it chose; no import may read that.
 func TestImagesThatNeedOtherFilesAreRefused(t *testing.T) {
-	nbdtest.NeedTools(t, "qemu-img")
+	need.Tools(t, "qemu-img")
 	dir := t.TempDir()
 	path := func(name string) string { return filepath.Join(dir, name) }
 	run(t, "qemu-img", "create", "-q", "-f", "raw", path("secret"), "1M")
@@ -154,7 +154,7 @@ func FuzzCheck(f *testing.F) {
 }
 
 func TestImagesThatWereCutShortAreRefused(t *testing.T) {
-	nbdtest.NeedTools(t, "qemu-img")
+	need.Tools(t, "qemu-img")
 	raw := sparseFile(t, 18<<20+512)
 	for _, format := range Formats() {
 		if format == Raw {

@@ -14,8 +14,8 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 func must(t *testing.T, err error) {
@@ -28,7 +28,7 @@ func must(t *testing.T, err error) {
 // made runs a script beside disk.raw, and returns the file "out" that it writes, and disk.raw after it.
 func made(t *testing.T, script string) (out, disk []byte) {
 	t.Helper()
-	nbdtest.NeedTools(t, "qemu-img", "qemu-nbd", "xz", "zstd", "bzip2", "zip", "sfdisk", "mkfs.ext4", "genisoimage")
+	need.Tools(t, "qemu-img", "qemu-nbd", "xz", "zstd", "bzip2", "zip", "sfdisk", "mkfs.ext4", "genisoimage")
 	dir := t.TempDir()
 	raw := openFile(t, filepath.Join(dir, "disk.raw"))
 	for _, at := range []int64{0, 2<<20 - 70000} {

@@ -71,8 +71,8 @@ func (q *queue) connect(c *wire.Command, data []byte) (result uint64, err error)
 		return 0, refuse(status, 0, "its Connect has a wrong length or format")
 	case r.Entries < 2 || r.Entries > maxEntries:
 		return 0, refuse(wire.ConnectInvalid, wire.WrongEntries, "it asks for a queue of %d entries: use 2 to %d", r.Entries, maxEntries)
-	case nvme.CheckName(r.Host) != nil:
-		return 0, refuse(wire.ConnectInvalid, wire.WrongHost, "host name: %w", nvme.CheckName(r.Host))
+	case nvme.Check(r.Host) != nil:
+		return 0, refuse(wire.ConnectInvalid, wire.WrongHost, "host name: %w", nvme.Check(r.Host))
 	case r.Queue == 0:
 		stale = q.server.refresh(q.Context())
 	}

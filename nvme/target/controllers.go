@@ -97,7 +97,7 @@ func (all *controllers) subsystemsChanged(names []string) {
 			c.subsystemChanged()
 		}
 	}
-	if slices.ContainsFunc(names, nvme.IsName) {
+	if slices.ContainsFunc(names, nvme.Is) {
 		all.discoveryChanged()
 	}
 }

@@ -55,6 +55,12 @@ func main() {
 	if len(os.Args) > 1 && os.Args[1] == "flood" {
 		exit(flood(os.Args[2:]))
 	}
+	if len(os.Args) > 1 && os.Args[1] == "scale" {
+		exit(scaleCommand(os.Args[2:]))
+	}
+	if len(os.Args) > 1 && os.Args[1] == "views" {
+		exit(viewsCommand(os.Args[2:]))
+	}
 	var c config
 	flag.StringVar(&c.bin, "bin", "bin/curve-nbd", "the curve-nbd to measure")
 	flag.StringVar(&c.old, "old", "", "another curve-nbd to measure in turn with it, such as that of the parent commit")

@@ -8,12 +8,13 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Leader knows who leads a raft group. Register Observe with raft, and then call CatchUp.
 type Leader struct {
 	// Changed wakes when the leader or the term may have changed.
-	Changed Broadcast
+	Changed waits.Broadcast
 
 	elected atomic.Uint64
 	mu      sync.Mutex // guards the fields below

@@ -19,7 +19,7 @@ type move struct {
 	fetched map[uint64]*raftEntry
 }
 
-var entriesMoved = rare.Mark("log: entries move out of the oldest segment")
+var entriesMoved = rare.MarkRare("log: entries move out of the oldest segment")
 
 // fetchMoves chooses the groups to move, and reads their entries.
 func (l *Log) fetchMoves() []move {

@@ -55,7 +55,7 @@ func TestWritesCoverWholeSectors(t *testing.T) {
 func TestDiskWithLargeSectorsIsNotReadForAWrite(t *testing.T) {
 	for _, kind := range []string{"ext4", "xfs", "btrfs"} {
 		t.Run(kind, func(t *testing.T) {
-			dir, device := looptest.Mount(t, kind, 512<<20, 4096)
+			dir, device := looptest.MountLoopDevice(t, kind, 512<<20, 4096)
 			reads := func() int {
 				stat, err := os.ReadFile("/sys/block/" + filepath.Base(device) + "/stat")
 				if err != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
-var newcomerHeard = rare.Mark("raft: a candidate has become a voter in entries that this replica lacks")
+var newcomerHeard = rare.MarkRare("raft: a candidate has become a voter in entries that this replica lacks")
 
 // admitNewcomer lets raft consider the request of a candidate that is no voter here, but has a newer log.
 //

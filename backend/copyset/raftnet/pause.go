@@ -94,7 +94,7 @@ func (n *Net) tendPauses() {
 		select {
 		case <-n.ctx.Done():
 			return
-		case <-beat.Next(heartbeatEvery):
+		case <-beat.NextBeat(heartbeatEvery):
 		}
 		for _, g := range *n.groups.Load() {
 			g.tendPauses()

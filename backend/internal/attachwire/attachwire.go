@@ -8,8 +8,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
-// Encode returns the message of a report.
-func Encode(r attach.Report) *pb.AttachmentReport {
+// EncodeAttachmentReport returns the message of a report.
+func EncodeAttachmentReport(r attach.Report) *pb.AttachmentReport {
 	return &pb.AttachmentReport{
 		Volume: uint64(r.Volume), Gateway: []byte(r.Gateway), Process: r.Process, Sequence: r.Sequence, SizeBytes: r.Size,
 		Clients: each.Map(r.Clients, func(c attach.Client) *pb.AttachmentReport_Client {
@@ -18,8 +18,8 @@ func Encode(r attach.Report) *pb.AttachmentReport {
 	}
 }
 
-// Decode returns the report of a message. It does not check it.
-func Decode(m *pb.AttachmentReport) attach.Report {
+// DecodeAttachmentReport returns the report of a message. It does not check it.
+func DecodeAttachmentReport(m *pb.AttachmentReport) attach.Report {
 	return attach.Report{
 		Volume: backend.VolumeID(m.GetVolume()), Gateway: string(m.GetGateway()), Process: m.GetProcess(), Sequence: m.GetSequence(), Size: m.GetSizeBytes(),
 		Clients: each.Map(m.GetClients(), func(c *pb.AttachmentReport_Client) attach.Client {

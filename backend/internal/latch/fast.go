@@ -9,12 +9,12 @@ import (
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
-// Fast is a sync.Mutex that may be held during disk IO, for paths on which a waits.Mutex would cost too much. Only in the
+// FastMutex is a sync.Mutex that may be held during disk IO, for paths on which a waits.Mutex would cost too much. Only in the
 // simulation of a cluster does it differ: there a goroutine sleeps until the lock is free.
-type Fast struct{ sync.Mutex }
+type FastMutex struct{ sync.Mutex }
 
 // Lock waits for the lock.
-func (m *Fast) Lock() {
+func (m *FastMutex) Lock() {
 	if rare.Simulating() {
 		poll(m.TryLock)
 		return
@@ -22,11 +22,11 @@ func (m *Fast) Lock() {
 	m.Mutex.Lock()
 }
 
-// FastRW is to a sync.RWMutex what Fast is to a sync.Mutex.
-type FastRW struct{ sync.RWMutex }
+// FastRWMutex is to a sync.RWMutex what FastMutex is to a sync.Mutex.
+type FastRWMutex struct{ sync.RWMutex }
 
 // Lock waits for the exclusive lock.
-func (m *FastRW) Lock() {
+func (m *FastRWMutex) Lock() {
 	if rare.Simulating() {
 		poll(m.TryLock)
 		return
@@ -35,7 +35,7 @@ func (m *FastRW) Lock() {
 }
 
 // RLock waits for a shared lock.
-func (m *FastRW) RLock() {
+func (m *FastRWMutex) RLock() {
 	if rare.Simulating() {
 		poll(m.TryRLock)
 		return

@@ -14,9 +14,9 @@ import (
 	"github.com/opencurve/curve-nbd/internal/tier"
 )
 
-// Mount makes a file system of a kind (ext4, xfs or btrfs) on a disk with that size and sector, and mounts it until
+// MountLoopDevice makes a file system of a kind (ext4, xfs or btrfs) on a disk with that size and sector, and mounts it until
 // the test ends.
-func Mount(t *testing.T, kind string, size int64, sector int) (dir, device string) {
+func MountLoopDevice(t *testing.T, kind string, size int64, sector int) (dir, device string) {
 	t.Helper()
 	tier.SkipQuick(t)
 	mkfs := "mkfs." + kind

@@ -13,8 +13,8 @@ import (
 )
 
 var (
-	trimMasked  = rare.Mark("a trim met a place that the raft log names")
-	maskPunched = rare.Mark("the trimmed sectors of a place were freed after the raft log let go of it")
+	trimMasked  = rare.MarkRare("a trim met a place that the raft log names")
+	maskPunched = rare.MarkRare("the trimmed sectors of a place were freed after the raft log let go of it")
 )
 
 // mask has a bit for each sector of a place that reads as zeros, although the place still has its data. A chunk

@@ -135,7 +135,7 @@ func (p *Pool) Idle() time.Duration { return time.Since(p.created) - time.Durati
 
 // trim frees the spares that are too many. It sleeps while there are none.
 func (p *Pool) trim(ctx context.Context) {
-	for await.Sleep(ctx, beat.Until(trimEvery)) {
+	for await.Sleep(ctx, beat.UntilBeat(trimEvery)) {
 		keep := spareBytes / Size
 		if p.saving.Load() || p.Idle() >= IdleAfter {
 			keep = 0

@@ -19,11 +19,11 @@ const (
 	dialTimeout  = 3 * time.Second
 )
 
-// Service implements pb.NetworkServer.
-type Service struct{ pb.UnimplementedNetworkServer }
+// NetworkService implements pb.NetworkServer.
+type NetworkService struct{ pb.UnimplementedNetworkServer }
 
 // Probe implements pb.NetworkServer.
-func (Service) Probe(ctx context.Context, r *pb.ProbeRequest) (*pb.ProbeReply, error) {
+func (NetworkService) Probe(ctx context.Context, r *pb.ProbeRequest) (*pb.ProbeReply, error) {
 	if len(r.Connect) > maxAddresses || len(r.Padding) > maxPadding {
 		return nil, fmt.Errorf("%w: a probe has at most %d addresses and %d bytes of padding", backend.ErrInvalid, maxAddresses, maxPadding)
 	}

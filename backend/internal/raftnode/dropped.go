@@ -22,7 +22,7 @@ import (
 // entry beyond that is on no replica.
 
 var (
-	tailDropped = rare.Mark("raft: a member starts without the last write to its log")
+	tailDropped = rare.MarkRare("raft: a member starts without the last write to its log")
 	askAgain    = timing.Backoff{First: 20 * time.Millisecond, Last: time.Second}
 )
 
@@ -103,7 +103,7 @@ func (n *Node) AwaitedVoters() []backend.ServerID {
 // LogEnd returns the last entry of the log. It is zero if there is none, or if it cannot be read.
 func (n *Node) LogEnd() backend.LogPosition {
 	var last raft.Log
-	if n.log.Log.GetLog(n.LastIndex(), &last) != nil {
+	if n.log.SnapshotLog.GetLog(n.LastIndex(), &last) != nil {
 		return backend.LogPosition{}
 	}
 	return backend.LogPosition{Term: last.Term, Index: last.Index}

@@ -17,7 +17,7 @@ import (
 // entry. That would end the process with all its groups. So hold keeps raft waiting instead, until nothing that
 // it says can reach another member.
 type guardedLog struct {
-	raftgroup.Log
+	raftgroup.SnapshotLog
 	ballots   raftgroup.Ballots
 	snapshots raft.SnapshotStore
 	links     Links
@@ -39,7 +39,7 @@ var errFrozen = fmt.Errorf("%w: the replica has failed, and its log stays as it 
 func newGuardedLog(life context.Context, o Options) *guardedLog {
 	l := &guardedLog{snapshots: o.Snapshots, links: o.Links, failed: o.Failed, unlinked: make(chan struct{})}
 	l.working, l.stopWorking = context.WithCancel(life)
-	l.Log = raftgroup.Log{LogStore: o.Log, Snapshot: l.newestSnapshot}
+	l.SnapshotLog = raftgroup.SnapshotLog{LogStore: o.Log, Snapshot: l.newestSnapshot}
 	l.ballots.StableLog, l.ballots.Hold = o.Log, l.hold
 	return l
 }
@@ -83,7 +83,7 @@ func (l *guardedLog) start(newRaft func() (*raft.Raft, error)) (rf *raft.Raft, e
 
 // GetLog implements raft.LogStore.
 func (l *guardedLog) GetLog(index uint64, entry *raft.Log) error {
-	err := l.Log.GetLog(index, entry)
+	err := l.SnapshotLog.GetLog(index, entry)
 	if err == nil || errors.Is(err, raft.ErrLogNotFound) {
 		return err
 	}
@@ -97,7 +97,7 @@ func (l *guardedLog) StoreLogs(entries []*raft.Log) error {
 		return errFrozen
 	}
 	defer l.links.Resume()
-	return l.Log.StoreLogs(entries)
+	return l.SnapshotLog.StoreLogs(entries)
 }
 
 // DeleteRange implements raft.LogStore.
@@ -105,5 +105,5 @@ func (l *guardedLog) DeleteRange(first, last uint64) error {
 	if l.frozen.Load() {
 		return errFrozen
 	}
-	return l.Log.DeleteRange(first, last)
+	return l.SnapshotLog.DeleteRange(first, last)
 }

@@ -24,7 +24,7 @@ type Options struct {
 	// Trailing is how many entries a raft snapshot leaves in the log, until SetTrailing changes it.
 	Trailing uint64
 	// Moves has the paths that count as reached when a leadership has moved for a reason.
-	Moves map[leadership.Reason]*rare.Path
+	Moves map[leadership.Reason]*rare.RarePath
 
 	// Machine must have the state of the newest raft snapshot when the Node starts.
 	Machine   raft.BatchingFSM

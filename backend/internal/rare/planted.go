@@ -16,16 +16,16 @@ var (
 	simulating atomic.Bool
 )
 
-// Mark declares a path. Its name says what has happened when the path is reached.
-func Mark(name string) *Path {
+// MarkRare declares a path. Its name says what has happened when the path is reached.
+func MarkRare(name string) *RarePath {
 	mu.Lock()
 	defer mu.Unlock()
 	counts[name] = 0
-	return &Path{name: name}
+	return &RarePath{name: name}
 }
 
 // Reached notes that the path was taken.
-func (p *Path) Reached() {
+func (p *RarePath) Reached() {
 	if planted.On {
 		mu.Lock()
 		counts[p.name]++

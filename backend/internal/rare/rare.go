@@ -1,19 +1,19 @@
 // Package rare lets the cluster simulation see into the product, and does nothing without the build tag planted.
 //
 // A simulation that passes says nothing about code that it never ran. So a branch that only an unusual fault
-// reaches is marked as a Path, and a campaign fails if too few of its seeds reach it. Likewise, a checker that
+// reaches is marked as a RarePath, and a campaign fails if too few of its seeds reach it. Likewise, a checker that
 // never fails may be blind. So a mended fault stays in the code as a Bug, which a test plants to see that the
 // simulation finds it.
 package rare
 
-// Path is a marked branch. Declare it as a package variable beside the code, so that it is known even if it is
+// RarePath is a marked branch. Declare it as a package variable beside the code, so that it is known even if it is
 // never reached.
-type Path struct {
+type RarePath struct {
 	name string
 }
 
-// Size returns a size that has no option: the usual one, or in the simulation a small one that costs less.
-func Size(usual, small int64) int64 {
+// SimulatedSize returns a size that has no option: the usual one, or in the simulation a small one that costs less.
+func SimulatedSize(usual, small int64) int64 {
 	if Simulating() {
 		return small
 	}

@@ -83,7 +83,7 @@ type settings struct {
 }
 
 func newCluster(seed uint64, planted bug, tempDir string) *cluster {
-	c := &cluster{seed: seed, bug: planted, tempDir: tempDir, net: simnet.New(seed), rnd: rand.New(rand.NewPCG(seed, 1))}
+	c := &cluster{seed: seed, bug: planted, tempDir: tempDir, net: simnet.NewNetwork(seed), rnd: rand.New(rand.NewPCG(seed, 1))}
 	c.life, c.end = context.WithCancel(context.Background())
 	c.log = slog.New(slog.NewTextHandler(c, &slog.HandlerOptions{Level: *logLevel}))
 	c.record.init()

@@ -21,9 +21,9 @@ const (
 )
 
 var (
-	absenceMeasured  = rare.Mark("cost: a chunkserver returns from an absence")
-	absenceNewLeader = rare.Mark("cost: the leader changes during an absence")
-	restartsMeasured = rare.Mark("cost: a chunkserver restarts many times")
+	absenceMeasured  = rare.MarkRare("cost: a chunkserver returns from an absence")
+	absenceNewLeader = rare.MarkRare("cost: the leader changes during an absence")
+	restartsMeasured = rare.MarkRare("cost: a chunkserver restarts many times")
 )
 
 // newVolume creates and opens a volume of one segment, in a cluster without faults.

@@ -19,11 +19,11 @@ import (
 // fileKind is a kind of file that may rot or get lost.
 type fileKind struct {
 	list        func(*drive) []string
-	rots, loses *rare.Path
+	rots, loses *rare.RarePath
 }
 
 func newFileKind(name string, list func(*drive) []string) fileKind {
-	return fileKind{list, rare.Mark("fault: " + name + " rots"), rare.Mark("fault: " + name + " is lost")}
+	return fileKind{list, rare.MarkRare("fault: " + name + " rots"), rare.MarkRare("fault: " + name + " is lost")}
 }
 
 func keep(paths []string, wanted func(string) bool) []string {
@@ -50,7 +50,7 @@ var (
 			return keep(d.files(logDir), isSegment)
 		}),
 	}
-	serverReplaced = rare.Mark("fault: a chunkserver is replaced")
+	serverReplaced = rare.MarkRare("fault: a chunkserver is replaced")
 )
 
 func isSegment(file string) bool { return path.Dir(file) == logDir && path.Ext(file) == ".segment" }
@@ -160,7 +160,7 @@ func (n *nemesis) replaceIfRefused() {
 	}
 }
 
-var blockLost = rare.Mark("fault: a block rots on all replicas")
+var blockLost = rare.MarkRare("fault: a block rots on all replicas")
 
 // loseBlock goes beyond the fault budget: a block rots on all replicas. That must cost no more than this block, whose
 // reads fail instead of waiting, and a write of the whole block must heal it.

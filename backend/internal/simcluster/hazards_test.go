@@ -17,8 +17,8 @@ import (
 )
 
 var (
-	readOvertaken = rare.Mark("raft: a log is compacted while it is read for a follower")
-	termOvertaken = rare.Mark("raft: an election happens while a replica stores its term again")
+	readOvertaken = rare.MarkRare("raft: a log is compacted while it is read for a follower")
+	termOvertaken = rare.MarkRare("raft: an election happens while a replica stores its term again")
 )
 
 // standstill is a step at which a goroutine of one replica is to stand still for standstillTime.

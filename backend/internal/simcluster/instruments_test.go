@@ -26,8 +26,8 @@ func init() { raftnode.Instrument = instrument }
 const mdsGroup backend.CopysetID = 0
 
 var (
-	membersChanged    = rare.Mark("raft: the members of a copyset change")
-	snapshotInstalled = rare.Mark("raft: a replica installs a raft snapshot")
+	membersChanged    = rare.MarkRare("raft: the members of a copyset change")
+	snapshotInstalled = rare.MarkRare("raft: a replica installs a raft snapshot")
 )
 
 // instrument puts the checks of invariants between a raft node and its parts.

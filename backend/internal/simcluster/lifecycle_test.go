@@ -26,8 +26,8 @@ var states = []string{plain, withSnapshots, cloned, flattened, restoring, restor
 const maxSnapshots = 3
 
 var (
-	volumeRemoved   = rare.Mark("client: a volume is removed")
-	snapshotRemoved = rare.Mark("client: a snapshot is removed")
+	volumeRemoved   = rare.MarkRare("client: a volume is removed")
+	snapshotRemoved = rare.MarkRare("client: a snapshot is removed")
 )
 
 // subject is a volume of a user.

@@ -25,10 +25,10 @@ const (
 )
 
 var (
-	onlyQuorum      = rare.Mark("liveness: a chunkserver stays faulty")
-	behindInQuorum  = rare.Mark("liveness: the quorum needs a chunkserver that was away")
-	victimAwaited   = rare.Mark("liveness: only the minority can vouch for what a crash has left")
-	damagedInQuorum = rare.Mark("liveness: a member of the quorum loses data")
+	onlyQuorum      = rare.MarkRare("liveness: a chunkserver stays faulty")
+	behindInQuorum  = rare.MarkRare("liveness: the quorum needs a chunkserver that was away")
+	victimAwaited   = rare.MarkRare("liveness: only the minority can vouch for what a crash has left")
+	damagedInQuorum = rare.MarkRare("liveness: a member of the quorum loses data")
 )
 
 var errNoProgress = errors.New("no progress")

@@ -9,7 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
-var lastWriteRots = rare.Mark("fault: the last write to a raft log rots")
+var lastWriteRots = rare.MarkRare("fault: the last write to a raft log rots")
 
 // rotLastWrite has two of three chunkservers acknowledge a write and lose power. On one of them, that write to the log rots, so
 // that it looks torn. This one and the third return first. They must not go on without the write.

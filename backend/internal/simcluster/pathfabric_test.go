@@ -69,7 +69,7 @@ func withFabric(seed uint64, at site, units int, test func(*fabric) error) (err 
 	if curve, is := at.(*curveSite); is {
 		curve.records[1], curve.records[2] = curve.records[0], curve.records[0]
 	}
-	f := &fabric{site: at, net: simnet.New(seed)}
+	f := &fabric{site: at, net: simnet.NewNetwork(seed)}
 	f.log = slog.New(slog.NewTextHandler(f, nil))
 	f.life, f.fail = context.WithCancelCause(context.Background())
 	defer f.running.Wait()

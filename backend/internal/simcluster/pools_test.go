@@ -20,8 +20,8 @@ import (
 const secondPool = "bulk"
 
 var (
-	volumeMoved     = rare.Mark("move: a volume reaches the other pool")
-	moveInterrupted = rare.Mark("move: an attempt is interrupted")
+	volumeMoved     = rare.MarkRare("move: a volume reaches the other pool")
+	moveInterrupted = rare.MarkRare("move: an attempt is interrupted")
 )
 
 func (n *nemesis) addPool() error {

@@ -10,7 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/internal/rare"
 )
 
-var sourceDamaged = rare.Mark("fault: the source of a catch-up has a damaged chunk")
+var sourceDamaged = rare.MarkRare("fault: the source of a catch-up has a damaged chunk")
 
 // damageSource has a chunkserver catch up from one that cannot read a chunk, in a cluster of three. The third has the
 // only good copy, and is mostly away. That may cost this chunk until the third returns, but no other volume. And no

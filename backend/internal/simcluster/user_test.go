@@ -53,19 +53,19 @@ const (
 )
 
 // served has a path for each kind of request in each state of a volume.
-var served = func() map[[2]string]*rare.Path {
-	paths := map[[2]string]*rare.Path{}
+var served = func() map[[2]string]*rare.RarePath {
+	paths := map[[2]string]*rare.RarePath{}
 	for _, state := range states {
 		for _, kind := range []string{wholeWrite, partialWrite, largeWrite, zeroHole, zeroNoHole, trim, read} {
-			paths[[2]string{state, kind}] = rare.Mark(fmt.Sprintf("volume %s: %s", state, kind))
+			paths[[2]string{state, kind}] = rare.MarkRare(fmt.Sprintf("volume %s: %s", state, kind))
 		}
 	}
 	return paths
 }()
 
 var (
-	interruptedChange = rare.Mark("client: a change is interrupted")
-	takenOver         = rare.Mark("client: a volume is taken over during a change")
+	interruptedChange = rare.MarkRare("client: a change is interrupted")
+	takenOver         = rare.MarkRare("client: a volume is taken over during a change")
 )
 
 func newUser(c *cluster, name string) *user {

@@ -7,7 +7,7 @@ import (
 )
 
 func TestDeadProcessDoesNotTakeThePortOfItsSuccessor(t *testing.T) {
-	n := New(1)
+	n := NewNetwork(1)
 	dead := n.Start("10.0.0.1")
 	dead.Kill()
 	defer n.Start("10.0.0.1").Listen(1).Close()

@@ -41,8 +41,8 @@ const (
 	maxLatency = 500 * time.Microsecond
 )
 
-// New returns a network without faults. The seed chooses the latencies.
-func New(seed uint64) *Network {
+// NewNetwork returns a network without faults. The seed chooses the latencies.
+func NewNetwork(seed uint64) *Network {
 	return &Network{
 		rnd: rand.New(rand.NewPCG(seed, 0)), listeners: map[string]*listener{}, conns: map[*conn]struct{}{},
 		blocked: map[path]int{}, rejected: map[path]int{}, off: map[string]bool{}, congested: map[string]Congestion{}, healed: make(chan struct{}),

@@ -8,36 +8,36 @@ import (
 	"time"
 )
 
-// Gap is the longest time between two looks at the timers in a process that runs. Callers look well within it.
-const Gap = 500 * time.Millisecond
+// StallGap is the longest time between two looks at the timers in a process that runs. Callers look well within it.
+const StallGap = 500 * time.Millisecond
 
-// Timer measures one disk operation at a time on the monotonic clock. It is safe for concurrent use.
-type Timer struct{ began atomic.Pointer[time.Time] }
+// StallTimer measures one disk operation at a time on the monotonic clock. It is safe for concurrent use.
+type StallTimer struct{ began atomic.Pointer[time.Time] }
 
 // Begin notes that an operation has begun.
-func (t *Timer) Begin() {
+func (t *StallTimer) Begin() {
 	now := time.Now()
 	t.began.Store(&now)
 }
 
 // End notes that the operation has returned, and says how long it took.
-func (t *Timer) End() time.Duration { return since(t.began.Swap(nil)) }
+func (t *StallTimer) End() time.Duration { return since(t.began.Swap(nil)) }
 
 // Running returns how long the present operation has been running, or 0 if there is none.
-func (t *Timer) Running() time.Duration { return since(t.began.Load()) }
+func (t *StallTimer) Running() time.Duration { return since(t.began.Load()) }
 
-// Timers measures disk operations that overlap. It is safe for concurrent use.
-type Timers struct{ running sync.Map }
+// StallTimers measures disk operations that overlap. It is safe for concurrent use.
+type StallTimers struct{ running sync.Map }
 
 // Begin notes that an operation has begun. Call end when it has returned.
-func (t *Timers) Begin() (end func()) {
+func (t *StallTimers) Begin() (end func()) {
 	now := time.Now()
 	t.running.Store(&now, nil)
 	return func() { t.running.Delete(&now) }
 }
 
 // Running returns how long the oldest operation has been running, or 0 if there is none.
-func (t *Timers) Running() (longest time.Duration) {
+func (t *StallTimers) Running() (longest time.Duration) {
 	for began := range t.running.Range {
 		longest = max(longest, since(began.(*time.Time)))
 	}

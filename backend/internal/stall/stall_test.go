@@ -11,12 +11,12 @@ import (
 func TestTimeThatTheProcessWasSuspendedIsNoStall(t *testing.T) {
 	const tick, limit = 100 * time.Millisecond, time.Second
 	synctest.Test(t, func(t *testing.T) {
-		var write Timer
+		var write StallTimer
 		var d timing.Awake
 		after := func(sleep time.Duration, ticks int) time.Duration {
 			for range ticks {
 				time.Sleep(sleep)
-				d.Tick(time.Now(), Gap)
+				d.Tick(time.Now(), StallGap)
 			}
 			return d.Hung(write.Running(), limit)
 		}

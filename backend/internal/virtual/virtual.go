@@ -54,7 +54,7 @@ func Run(t *testing.T, test func(*testing.T)) {
 		}
 	}()
 	synctest.Test(t, func(t *testing.T) {
-		loopback.Store(&network{Process: simnet.New(1).Start("127.0.0.1")})
+		loopback.Store(&network{Process: simnet.NewNetwork(1).Start("127.0.0.1")})
 		t.Cleanup(func() { time.Sleep(time.Minute) }) // for goroutines that end with a timeout
 		test(t)
 	})

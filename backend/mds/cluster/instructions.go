@@ -8,7 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/mds/store"
 )
 
-var voteNeeded = rare.Mark("MDS: an election needs a founder that has no replica")
+var voteNeeded = rare.MarkRare("MDS: an election needs a founder that has no replica")
 
 // replica is a replica as its chunkserver last reported it. Heartbeats are numbered over all
 // servers, from 1.

@@ -19,7 +19,7 @@ import (
 // applyRetry is the time between two tries to apply what could not be.
 const applyRetry = 100 * time.Millisecond
 
-var fileCopied = rare.Mark("MDS: a member installs a raft snapshot, and copies the metadata")
+var fileCopied = rare.MarkRare("MDS: a member installs a raft snapshot, and copies the metadata")
 
 // fsm is the Member as raft's state machine. Its methods run on one goroutine.
 type fsm struct{ *Member }

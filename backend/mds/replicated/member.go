@@ -61,11 +61,11 @@ type Member struct {
 	state   *store.State
 	// applied is the last entry that the state has. applying times the write of the next ones.
 	applied  atomic.Uint64
-	applying stall.Timer
+	applying stall.StallTimer
 	// reading times raft's reads of the log.
-	reading stall.Timers
+	reading stall.StallTimers
 	// leasing times the calls that wait for a lease.
-	leasing stall.Timers
+	leasing stall.StallTimers
 	// pulls counts how often the file was pulled.
 	pulls atomic.Int64
 	// pulledTo is the last change of a file that was pulled: it may be ahead of the log.

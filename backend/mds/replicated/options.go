@@ -70,7 +70,7 @@ func (o Options) withDefaults() (Options, error) {
 // The log is small: entries are metadata, and the file has all that is older.
 func (m *Member) logOptions() raftlog.Options {
 	return raftlog.Options{
-		SegmentBytes: rare.Size(8<<20, 64<<10), CacheBytes: 4 << 20, QueueBytes: 16 << 20, Reserve: 1,
+		SegmentBytes: rare.SimulatedSize(8<<20, 64<<10), CacheBytes: 4 << 20, QueueBytes: 16 << 20, Reserve: 1,
 		Failed: func(err error) { m.fail(fmt.Errorf("the raft log cannot be written: %w", err)) },
 		Logger: m.log,
 		NoAIO:  true, // an MDS writes little, and its failover counts for more

@@ -26,17 +26,17 @@ const (
 	leastFree  = 24 << 20
 )
 
-var markedMoves = map[leadership.Reason]*rare.Path{
-	leadership.Claimed:   rare.Mark("MDS: a leader hands over because a gateway cannot reach it"),
-	leadership.Hung:      rare.Mark("MDS: a leader hands over because its disk hangs"),
-	leadership.Leaseless: rare.Mark("MDS: a leader hands over because it gets no lease"),
+var markedMoves = map[leadership.Reason]*rare.RarePath{
+	leadership.Claimed:   rare.MarkRare("MDS: a leader hands over because a gateway cannot reach it"),
+	leadership.Hung:      rare.MarkRare("MDS: a leader hands over because its disk hangs"),
+	leadership.Leaseless: rare.MarkRare("MDS: a leader hands over because it gets no lease"),
 }
 
 // timedLog times reads. A leader that has just started reads its log before it writes anything, so a disk that
 // hangs then shows in no write.
 type timedLog struct {
 	*raftlog.Group
-	reading *stall.Timers
+	reading *stall.StallTimers
 }
 
 // GetLog implements raft.LogStore.
@@ -52,7 +52,7 @@ func (m *Member) runWatch() {
 	cutAt := time.Now()
 	for range await.Ticks(m.life, watchEvery) {
 		now := time.Now()
-		detector.Tick(now, stall.Gap)
+		detector.Tick(now, stall.StallGap)
 		m.noteOnsets()
 		hung := detector.Hung(max(m.raftLog.Stalled(), m.applying.Running(), m.reading.Running()), m.times.Stall)
 		if hung == 0 {

@@ -12,13 +12,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 // A host that knows the secret of its own user cannot log in as another host.
 func TestASecretIsOfOneInitiator(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "qemu-img", "/usr/lib/x86_64-linux-gnu/qemu/block-iscsi.so")
+	need.Tools(t, "qemu-img", "/usr/lib/x86_64-linux-gnu/qemu/block-iscsi.so")
 	g := serve(t, nil, "--memory", "--nbd-listen", "tcp:127.0.0.1:0", "--iscsi-listen", "127.0.0.1:0")
 	g.must("volume", "create", "pg", "--size", "1M")
 	g.must("target", "create", vm1)

@@ -20,8 +20,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 const monitoringDir = "../../../scripts/monitoring/"
@@ -34,7 +34,7 @@ type scraper struct {
 
 func needPrometheus(t *testing.T) {
 	tier.SkipQuick(t)
-	nbdtest.NeedTools(t, "prometheus", "promtool")
+	need.Tools(t, "prometheus", "promtool")
 	t.Parallel()
 }
 

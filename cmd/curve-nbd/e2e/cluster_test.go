@@ -17,8 +17,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/playground"
 	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 var _ = tier.Add(TestVolumeOutlivesEveryServer, tier.Quick, tier.Faults)
@@ -248,7 +248,7 @@ var _ = tier.Add(TestQemuUsesAVolumeOfACluster, tier.Quick)
 // TestQemuUsesAVolumeOfACluster lets a program that is not ours read and write.
 func TestQemuUsesAVolumeOfACluster(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "qemu-io")
+	need.Tools(t, "qemu-io")
 	c := clusterUp(t)
 	g := c.serve()
 	g.must("volume", "create", "disk", "--size", "64M")

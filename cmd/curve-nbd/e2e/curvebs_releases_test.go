@@ -20,9 +20,9 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 // deployedCurveUser is a user of the real cluster, or else of a test server as v1.2.6. Its settings name the
@@ -188,7 +188,7 @@ func TestCurveBSSnapshotCommands(t *testing.T) {
 
 func TestCurveBSRollbackKeepsTheGrants(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "nbdinfo")
+	need.Tools(t, "nbdinfo")
 	u, certificate := curveUserWithSnapshots(t, "2.8"), t.TempDir()
 	g, v := u.serve("--nbd-tls", "require"), u.name+"/v"
 	g.mustAll("volume create "+v+" 10G", "cert client vm --to "+certificate, "volume allow "+v+" --client vm", "vhost add "+v)

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 // patientURI returns that of a QEMU in front of a volume, which waits for a gateway that restarts.
@@ -30,7 +30,7 @@ var _ = tier.Add(TestVolumeInUseLeavesItsPoolWithSnapshotsClonesAndBackups, tier
 
 func TestVolumeInUseLeavesItsPoolWithSnapshotsClonesAndBackups(t *testing.T) {
 	parallelInShortForm(t)
-	nbdtest.NeedTools(t, "fio", "nbdcopy")
+	need.Tools(t, "fio", "nbdcopy")
 	if longFaults {
 		t.Setenv("TMPDIR", "/var/tmp") // Six replicas and the backups take 20 GB, which is too much for /dev/shm.
 	}

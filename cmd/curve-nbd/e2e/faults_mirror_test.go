@@ -17,7 +17,6 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 // database is PostgreSQL on ext4 on the volume "db" of a gateway.
@@ -106,7 +105,7 @@ var _ = tier.Add(TestDatabaseOutlivesItsSite, tier.Faults)
 // Site A is a data directory, and site B a cluster.
 func TestDatabaseOutlivesItsSite(t *testing.T) {
 	need.LoopDevices(t)
-	nbdtest.NeedTools(t, "mkfs.ext4", "nbdfuse")
+	need.Tools(t, "mkfs.ext4", "nbdfuse")
 	mds, _, err := clusterUp(t, "--copysets", "3").Servers()
 	must(t, err)
 	a, b, wan := newMirrorSite(t, "--data-dir", t.TempDir()), newMirrorSite(t, "--mds", mds[0].Address), faults.NewNetwork(1)

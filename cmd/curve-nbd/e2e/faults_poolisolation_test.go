@@ -15,7 +15,6 @@ import (
 
 	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 func smallDisk(t *testing.T) string {
@@ -74,7 +73,7 @@ var _ = tier.Add(TestTroubleOfOnePoolLeavesTheOtherAlone, tier.Faults)
 // spins would slow both clusters alike, so their CPU times are compared too.
 func TestTroubleOfOnePoolLeavesTheOtherAlone(t *testing.T) {
 	parallelInShortForm(t)
-	nbdtest.NeedTools(t, "fio", "strace")
+	need.Tools(t, "fio", "strace")
 	c := clusterUp(t, "--copysets", "3")
 	db, control := newMeasuredVolume(c), newMeasuredVolume(clusterUp(t, "--copysets", "3"))
 	disks := c.addBulkPool(smallDisk(t), smallDisk(t), smallDisk(t))

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 // fioOn returns a command that runs fio with verification on a volume.
@@ -73,7 +73,7 @@ var _ = tier.Add(TestVolumeMovesThereAndBackThroughKills, tier.Faults)
 
 func TestVolumeMovesThereAndBackThroughKills(t *testing.T) {
 	parallelInShortForm(t)
-	nbdtest.NeedTools(t, "fio")
+	need.Tools(t, "fio")
 	size := inForm[int64](256<<20, 2<<30)
 	c, bulk := clusterUp(t, "--copysets", "3"), t.TempDir()
 	disks := c.addBulkPool(bulk+"/1", bulk+"/2", bulk+"/3")

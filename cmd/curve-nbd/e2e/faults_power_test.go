@@ -17,7 +17,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 var _ = tier.Add(TestPowerCutsOfRealDisksLoseNoAcknowledgedWrite, tier.Faults)
@@ -117,7 +116,7 @@ type volatileDisk struct {
 func newVolatileDisk(t *testing.T, dir string) *volatileDisk {
 	t.Helper()
 	need.LoopDevices(t)
-	nbdtest.NeedTools(t, "nbdkit", "nbdfuse", "mkfs.ext4", "mount")
+	need.Tools(t, "nbdkit", "nbdfuse", "mkfs.ext4", "mount")
 	d := &volatileDisk{t: t, dir: dir, parts: socketDir(t)}
 	must(t, errors.Join(os.Mkdir(dir, 0o700), os.Mkdir(d.parts+"/fuse", 0o700)))
 	d.run("mkfs.ext4", "-q", "-m", "0", "-E", "lazy_itable_init=0", d.parts+"/image", "3G")

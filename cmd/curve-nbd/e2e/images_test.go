@@ -14,8 +14,8 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 // stretch is data of an image; all else is a hole.
@@ -72,7 +72,7 @@ var _ = tier.Add(TestImagesComeBackAsTheyWere, tier.Quick)
 
 func TestImagesComeBackAsTheyWere(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "qemu-img", "nbdinfo", "sfdisk", "fdisk", "mkfs.ext4")
+	need.Tools(t, "qemu-img", "nbdinfo", "sfdisk", "fdisk", "mkfs.ext4")
 	const gib = int64(1 << 30)
 	g := serve(t, nil, "--data-dir", filepath.Join(t.TempDir(), "data"), "--nbd-listen", "unix:"+filepath.Join(socketDir(t), "nbd.sock"))
 	for _, c := range []struct {
@@ -120,7 +120,7 @@ func partitioned(t *testing.T, program, table string) string {
 
 func TestImagesOfOtherFormats(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "qemu-img", "qemu-nbd")
+	need.Tools(t, "qemu-img", "qemu-nbd")
 	g := serve(t, nil, "--memory", "--nbd-listen", "unix:"+filepath.Join(socketDir(t), "nbd.sock"))
 	raw := writeImage(t, 24<<20, stretch{1 << 20, 100000}, stretch{23 << 20, 1 << 20})
 	dir := t.TempDir()
@@ -182,7 +182,7 @@ func TestImagesOfOtherFormats(t *testing.T) {
 
 func TestImportOverAVolume(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "qemu-img")
+	need.Tools(t, "qemu-img")
 	g := serve(t, nil, "--memory", "--nbd-listen", "unix:"+filepath.Join(socketDir(t), "nbd.sock"))
 	old, small := writeImage(t, 8<<20, stretch{0, 8 << 20}), writeImage(t, 4<<20, stretch{1 << 20, 1 << 20})
 	g.must("volume", "import", old, "v")
@@ -259,7 +259,7 @@ func TestVolumesGoThroughPipes(t *testing.T) {
 
 func TestCopyToAnotherGateway(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "qemu-img")
+	need.Tools(t, "qemu-img")
 	from := serve(t, nil, "--data-dir", filepath.Join(t.TempDir(), "data"), "--nbd-listen", "unix:"+filepath.Join(socketDir(t), "nbd.sock"))
 	to := serve(t, nil, "--memory", "--nbd-listen", "unix:"+filepath.Join(socketDir(t), "nbd.sock"))
 	path := writeImage(t, 2<<30, stretch{1<<30 - 5000, 10000})
@@ -289,7 +289,7 @@ func TestCopyToAnotherGateway(t *testing.T) {
 
 func TestOverwriteChecksTheWholeSourceFirst(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "qemu-img", "qemu-nbd")
+	need.Tools(t, "qemu-img", "qemu-nbd")
 	g := serve(t, nil, "--memory", "--nbd-listen", "unix:"+filepath.Join(socketDir(t), "nbd.sock"))
 	old, disk := writeImage(t, 40<<20, stretch{0, 1 << 20}), writeImage(t, 40<<20, stretch{4096, 1 << 20})
 	tool(t, "", "sh", "-ec", `gzip -1k "$0"; head -c -4 "$0.gz" >"$0.cut"; cat "$0.gz" "$0.gz" >"$0.long"

@@ -12,15 +12,15 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 // startQemu runs a server of QEMU, and waits for the pid file that it writes when it is ready.
 func startQemu(t *testing.T, name, pidFlag string, args ...string) *gateway {
 	t.Helper()
-	nbdtest.NeedTools(t, name)
+	need.Tools(t, name)
 	pid := filepath.Join(t.TempDir(), "pid")
 	server := start(t, exec.Command(name, append([]string{pidFlag, pid}, args...)...))
 	server.awaitFile(pid)

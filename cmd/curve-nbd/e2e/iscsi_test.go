@@ -16,7 +16,6 @@ import (
 
 	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 	"github.com/opencurve/curve-nbd/scripts/iscsitarget"
 	"github.com/opencurve/curve-nbd/scripts/testcu"
 )
@@ -46,7 +45,7 @@ func serveUnit(t *testing.T, tools ...string) *unit {
 func serveUnitAs(t *testing.T, o iscsitarget.Options, tools ...string) *unit {
 	t.Helper()
 	o.Units, o.BlockBytes = 1, 512
-	nbdtest.NeedTools(t, tools...)
+	need.Tools(t, tools...)
 	if slices.Contains(tools, "qemu-io") || slices.Contains(tools, "qemu-img") {
 		need.QEMUWithISCSI(t)
 	}

@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 func TestLocalUsersNeedANamedGroup(t *testing.T) {
@@ -15,7 +15,7 @@ func TestLocalUsersNeedANamedGroup(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can start clients as other users")
 	}
-	nbdtest.NeedTools(t, "qemu-io", "curl")
+	need.Tools(t, "qemu-io", "curl")
 	dir := socketDir(t)
 	must(t, os.Chmod(dir, 0o755))
 	g := serve(t, nil, "--memory", "--http-listen", "127.0.0.1:0", "--page-group", "4242",

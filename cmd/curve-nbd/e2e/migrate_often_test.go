@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 var _ = tier.Add(TestGuestWithARarelyWrittenDiskMigratesTenTimes, tier.QEMU)
@@ -21,7 +21,7 @@ var _ = tier.Add(TestGuestWithARarelyWrittenDiskMigratesTenTimes, tier.QEMU)
 // and the other only during some migrations, so that this disk often has no owner when the next target attaches it.
 func TestGuestWithARarelyWrittenDiskMigratesTenTimes(t *testing.T) {
 	tier.Only(t, tier.QEMU)
-	nbdtest.NeedTools(t, "qemu-system-x86_64")
+	need.Tools(t, "qemu-system-x86_64")
 	t.Run("vhost-user", func(t *testing.T) { migrateTenTimes(t, vhostDiskOptions) })
 	t.Run("NBD", func(t *testing.T) { migrateTenTimes(t, nbdDiskOptions) })
 }

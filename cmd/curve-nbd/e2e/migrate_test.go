@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 var _ = tier.Add(TestVirtualMachineMovesBetweenHosts, tier.QEMU)
@@ -21,7 +21,7 @@ var _ = tier.Add(TestVirtualMachineMovesBetweenHosts, tier.QEMU)
 // somebody writes at the other end by mistake.
 func TestVirtualMachineMovesBetweenHosts(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "qemu-system-x86_64")
+	need.Tools(t, "qemu-system-x86_64")
 	c := clusterUp(t)
 	a, b := c.serve("--owner", "host-a"), c.serve("--owner", "host-b")
 	a.must("volume", "create", "vm", "--size", "64M", "--block-size", "512")

@@ -18,7 +18,6 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/nbd/client"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 const movedSize = 4 << 30
@@ -61,7 +60,7 @@ func TestFileSystemMovesInFromCurveBS(t *testing.T) {
 // measures time and needs 6 GiB, so its tests are not parallel.
 func moveFileSystem(t *testing.T, old oldStore) {
 	need.LoopDevices(t)
-	nbdtest.NeedTools(t, "losetup", "mkfs.ext4", "e2fsck", "fio", "nbdfuse")
+	need.Tools(t, "losetup", "mkfs.ext4", "e2fsck", "fio", "nbdfuse")
 	g, model, dir := clusterUp(t, "--copysets", "3").serve("--owner", "gateway"), writeImage(t, movedSize), t.TempDir()
 	fio := func(jobs string) []string {
 		return strings.Fields("--direct=1 --verify=crc32c --verify_fatal=1 --verify_state_save=0 --directory=" + dir + " " + jobs)

@@ -19,7 +19,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/internal/need"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 // fakeSystemctl runs the ExecStart of the package's units, which are in $UNITS. `systemctl boot` starts the enabled ones.
@@ -115,7 +114,7 @@ type rackMachine struct {
 // install runs `cluster init` on n1, and `cluster join` on n2 and n3. With a disk, that is the /srv/d1 of n3.
 // The operator looks at n2, so that n1 can fail, whose MDS leads.
 func install(t *testing.T, disk *loopDisk) (*rack, onCall) {
-	nbdtest.NeedTools(t, "unshare", "nsenter", "ip", "findmnt")
+	need.Tools(t, "unshare", "nsenter", "ip", "findmnt")
 	in := &rack{t: t, tools: t.TempDir(), shared: newLoopDisk(t, 4*diskSize)}
 	must(t, errors.Join(os.WriteFile(in.tools+"/systemctl", []byte(fakeSystemctl), 0o755), os.Symlink(program, in.tools+"/curve-nbd"),
 		os.WriteFile(in.tools+"/sudo", []byte("#!/bin/sh\nexec \"$@\"\n"), 0o755), os.CopyFS(in.tools+"/units", os.DirFS(root+"/scripts/systemd"))))

@@ -19,7 +19,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 const (
@@ -117,7 +117,7 @@ func TestProblemsOfADeadMachineEndWithTheirRemedy(t *testing.T) {
 
 func TestProblemsOfAHungAndOfAFullDisk(t *testing.T) {
 	needAllViews(t)
-	nbdtest.NeedTools(t, "fsfreeze")
+	need.Tools(t, "fsfreeze")
 	disk := newLoopDisk(t, diskSize)
 	_, o := install(t, disk)
 	data := o.storeData()

@@ -13,7 +13,6 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/checkout"
 	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 // root is that of the sources.
@@ -75,7 +74,7 @@ var _ = tier.Add(TestReadmeQuickStartWorksAsItStands, tier.Quick)
 // nothing.
 func TestReadmeQuickStartWorksAsItStands(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "make", "qemu-img", "nbdinfo", "nbdcopy", "fio", "curl")
+	need.Tools(t, "make", "qemu-img", "nbdinfo", "nbdcopy", "fio", "curl")
 	need.QEMUWithISCSI(t)
 	blocks := codeBlocks(t, "README.md")
 	blocks = slices.DeleteFunc(blocks, func(b codeBlock) bool { return strings.HasPrefix(b.kind, "sh needs root") }) // TestKernel types these
@@ -125,7 +124,7 @@ func TestReadmeQuickStartWorksAsItStands(t *testing.T) {
 // Who types the commands of a page one after the other, in an empty directory, sees no error.
 func TestPagesWorkAsTheyStand(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "qemu-img", "nbdcopy", "fio", "curl")
+	need.Tools(t, "qemu-img", "nbdcopy", "fio", "curl")
 	for _, page := range pages(t) {
 		typed := ""
 		for _, b := range codeBlocks(t, page) {
@@ -157,7 +156,7 @@ func TestPagesWorkAsTheyStand(t *testing.T) {
 // pages returns the documentation that git tracks, as paths below root.
 func pages(t *testing.T) []string {
 	t.Helper()
-	files, err := checkout.Files(root)
+	files, err := checkout.TrackedFiles(root)
 	if err != nil {
 		need.Missing(t, "only a git checkout of this user tells which pages are the project's: %v", err)
 	}

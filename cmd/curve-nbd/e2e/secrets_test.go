@@ -18,9 +18,9 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/testkit"
 	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/internal/tier"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 const (
@@ -45,7 +45,7 @@ func otherSite(t *testing.T) *mirrorSite {
 
 // useSecrets gives the store of a gateway with --iscsi-listen every kind of secret.
 func useSecrets(g *gateway, site *mirrorSite) secretUser {
-	nbdtest.NeedTools(g.t, "iscsi-inq")
+	need.Tools(g.t, "iscsi-inq")
 	u := secretUser{&s3User{g, s3test.Start(g.t)}, site}
 	u.do("volume create v --size 16M")
 	seededRuns{0: 1}.write(g, "v")

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend/testkit"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 // bashCompletion is a package that loads scripts when they are needed.
@@ -41,9 +41,9 @@ func TestTabCompletesInEveryShell(t *testing.T) {
 	for _, shell := range shells {
 		t.Run(shell.name, func(t *testing.T) {
 			name, _, _ := strings.Cut(shell.name, " ")
-			nbdtest.NeedTools(t, name)
+			need.Tools(t, name)
 			if strings.Contains(shell.start, bashCompletion) {
-				nbdtest.NeedTools(t, bashCompletion)
+				need.Tools(t, bashCompletion)
 			}
 			cmd := exec.Command(name, shell.args...)
 			cmd.Dir = homeForShell(t, name, shell.script, shell.start)

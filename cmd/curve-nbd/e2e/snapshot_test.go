@@ -8,13 +8,13 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 // TestSnapshotIsAReadOnlyExport takes snapshots as users do, of a volume that a client writes.
 func TestSnapshotIsAReadOnlyExport(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "qemu-img", "nbdinfo", "nbdsh")
+	need.Tools(t, "qemu-img", "nbdinfo", "nbdsh")
 	t.Run("one machine", func(t *testing.T) {
 		useSnapshot(t, serve(t, nil, "--data-dir", filepath.Join(t.TempDir(), "data"), "--nbd-listen", "unix:"+filepath.Join(socketDir(t), "nbd.sock")))
 	})

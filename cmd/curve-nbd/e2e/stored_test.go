@@ -19,7 +19,6 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 	"github.com/opencurve/curve-nbd/nvme/nvmetest"
 )
 
@@ -33,7 +32,7 @@ type stored struct {
 // unpack unpacks the stores of a release, or the named ones. tar restores the holes of the files.
 func unpack(t *testing.T, release int, stores ...string) string {
 	t.Helper()
-	nbdtest.NeedTools(t, "tar", "xz")
+	need.Tools(t, "tar", "xz")
 	dir, archive := socketDir(t), fmt.Sprintf("testdata/releases/release-%d.tar.xz", release)
 	if out, err := exec.Command("tar", append([]string{"--no-same-owner", "-C", dir, "-xJf", archive}, stores...)...).CombinedOutput(); err != nil {
 		t.Fatalf("unpack %s: %v\n%s", archive, err, out)
@@ -266,7 +265,7 @@ const storedIQN = "iqn.2026-11.io.curve:"
 // compareUnit reads a unit with the stored secret, and checks that the target still keeps others out.
 func (s stored) compareUnit(g *gateway, target, image string) {
 	s.t.Helper()
-	nbdtest.NeedTools(s.t, "qemu-img")
+	need.Tools(s.t, "qemu-img")
 	need.QEMUWithISCSI(s.t)
 	compare := func(initiator, secret string) ([]byte, error) {
 		unit := fmt.Sprintf("driver=iscsi,transport=tcp,portal=%s,target=%s,lun=0,initiator-name=%s,user=user,password-secret=s",

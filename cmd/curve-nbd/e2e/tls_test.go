@@ -8,12 +8,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 func TestClientsWithACertificate(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "nbdinfo")
+	need.Tools(t, "nbdinfo")
 	dir := t.TempDir()
 	certificates := []string{"CURVE_TLS_DIR=" + filepath.Join(dir, "tls")}
 	g := serve(t, certificates, "--data-dir", filepath.Join(dir, "data"), "--nbd-listen", "tcp:127.0.0.1:0", "--nbd-tls", "require", "--log-level", "debug")
@@ -97,7 +97,7 @@ func TestClientsWithACertificate(t *testing.T) {
 
 func TestAClientThatMayOnlyReadTakesNothingOver(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "nbdinfo")
+	need.Tools(t, "nbdinfo")
 	f, dir := startFleet(t, fleetOptions{copysets: 1, anonymous: true}), t.TempDir()
 	g := serve(t, nil, "--mds", f.mds.listen, "--nbd-listen", "tcp:127.0.0.1:0", "--nbd-tls", "require", "--take-over")
 	g.must("volume", "create", "pg", "--size", "1M")

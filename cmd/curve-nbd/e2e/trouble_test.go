@@ -19,7 +19,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/nbd/client"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 const mib = 1 << 20
@@ -34,7 +33,7 @@ type loopDisk struct {
 func newLoopDisk(t *testing.T, size int64) *loopDisk {
 	t.Helper()
 	need.LoopDevices(t)
-	nbdtest.NeedTools(t, "losetup", "mkfs.ext4", "e2fsck")
+	need.Tools(t, "losetup", "mkfs.ext4", "e2fsck")
 	image := filepath.Join(t.TempDir(), "image")
 	must(t, errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, size)))
 	out, err := exec.Command("losetup", "--show", "--find", image).CombinedOutput()

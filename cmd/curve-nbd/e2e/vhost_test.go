@@ -14,7 +14,6 @@ import (
 
 	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 	"github.com/opencurve/curve-nbd/vhost/vhosttest"
 )
 
@@ -187,7 +186,7 @@ func runQEMU(t *testing.T, g *gateway, volume, options string) {
 
 func TestQEMUBootsWithThePrintedOptionsAndLibvirtAcceptsTheXML(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "qemu-system-x86_64", "virsh")
+	need.Tools(t, "qemu-system-x86_64", "virsh")
 	plain := serve(t, nil, "--memory", "--iscsi-listen", "127.0.0.1:0")
 	sealed := serve(t, nil, "--memory", "--nbd-listen", "tcp:127.0.0.1:0", "--nbd-tls", "require")
 	const iqn, initiator = "iqn.2026-11.io.curve:vm", "iqn.2026-11.io.curve:host"
@@ -226,7 +225,7 @@ var _ = tier.Add(TestReplaceKeepsLocalNBDClients, tier.Quick)
 
 func TestReplaceKeepsLocalNBDClients(t *testing.T) {
 	t.Parallel()
-	nbdtest.NeedTools(t, "qemu-io")
+	need.Tools(t, "qemu-io")
 	flags := []string{"--data-dir", t.TempDir()}
 	g := serve(t, nil, flags...)
 	g.must("volume", "create", "v", "--size", "64M")

@@ -9,8 +9,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/testkit/audit"
 	"github.com/opencurve/curve-nbd/backend/testkit/faults"
+	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/internal/tier"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
 )
 
 var _ = tier.Add(TestEmptySpaceCostsNothing, tier.Faults)
@@ -18,7 +18,7 @@ var _ = tier.Add(TestEmptySpaceCostsNothing, tier.Faults)
 // TestEmptySpaceCostsNothing: a gateway has as much to do with a volume as was written to
 // it, however large it is.
 func TestEmptySpaceCostsNothing(t *testing.T) {
-	nbdtest.NeedTools(t, "nbdinfo")
+	need.Tools(t, "nbdinfo")
 	parallelInShortForm(t)
 	f := startFleet(t, fleetOptions{copysets: 2, streams: true})
 	mds, err := faults.NewStreams(f.mds.listen)

@@ -31,7 +31,7 @@ func interrupt[T any](ctx context.Context, d directory, call func() (T, error)) 
 		select {
 		case <-ended.(chan struct{}):
 		case <-time.After(abandonedPatience):
-			silence.CallOf(ctx).Unanswered()
+			silence.WatchedCallOf(ctx).Unanswered()
 			return none, fmt.Errorf("%w: the file system of %s does not answer: check its mount", backend.ErrUnreachable, dir)
 		}
 	}
@@ -45,7 +45,7 @@ func interrupt[T any](ctx context.Context, d directory, call func() (T, error)) 
 	select {
 	case <-ended:
 		if ctx.Err() == nil { // Otherwise the call may have returned without asking the file system.
-			silence.CallOf(ctx).Answered()
+			silence.WatchedCallOf(ctx).Answered()
 		}
 		return result, err
 	case <-ctx.Done():

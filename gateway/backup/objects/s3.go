@@ -114,7 +114,7 @@ func (b *bucket) listOnce(ctx context.Context, prefix, beginning string, recursi
 		case listedBytes > maxListedBytes:
 			return nil, beyondLimit(maxListedBytes, "bytes of names")
 		}
-		progress.Report(ctx, 0, 0) // a long listing has not stalled
+		progress.ReportProgress(ctx, 0, 0) // a long listing has not stalled
 		sizes[strings.Clone(name)] = o.Size
 	}
 	return sizes, ctx.Err() // a listing that is cancelled just ends

@@ -61,7 +61,7 @@ func (w watched) subdirs(ctx context.Context, dir string) ([]string, error) {
 type watchedTransport struct{ http.RoundTripper }
 
 func (t watchedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	call, began := silence.CallOf(r.Context()), time.Now()
+	call, began := silence.WatchedCallOf(r.Context()), time.Now()
 	if call == nil {
 		return t.RoundTripper.RoundTrip(r)
 	}
@@ -72,7 +72,7 @@ func (t watchedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	answer, err := t.RoundTripper.RoundTrip(r)
 	// A failure that comes at once shows that the place does not hang. A late one is a timeout, here or in a proxy.
 	failed := err != nil || answer.StatusCode >= http.StatusInternalServerError
-	if failed && (r.Context().Err() != nil || time.Since(began) >= silence.Patience) {
+	if failed && (r.Context().Err() != nil || time.Since(began) >= silence.SilenceTimeout) {
 		return answer, err
 	}
 	if call.Answered(); err == nil {

@@ -11,9 +11,9 @@ import (
 // atOnce bounds the size of one question to the MDS.
 const atOnce = 1024
 
-// Volumes returns those of some volumes that exist, also in the recycle bin. It asks as a gateway that follows
+// LookUpVolumes returns those of some volumes that exist, also in the recycle bin. It asks as a gateway that follows
 // them, which changes nothing, and which the MDS of every release answers.
-func Volumes(ctx context.Context, meta backend.Leases, ids ...backend.VolumeID) (map[backend.VolumeID]backend.VolumeInfo, error) {
+func LookUpVolumes(ctx context.Context, meta backend.Leases, ids ...backend.VolumeID) (map[backend.VolumeID]backend.VolumeInfo, error) {
 	found := make(map[backend.VolumeID]backend.VolumeInfo, len(ids))
 	for some := range slices.Chunk(ids, atOnce) {
 		opens := make([]backend.Open, len(some))

@@ -37,8 +37,8 @@ func certificateName(host string) string {
 	return host
 }
 
-// maxHosts bounds a certificate: a machine with containers has hundreds of addresses.
-const maxHosts = 64
+// maxOwnHosts bounds a certificate: a machine with containers has hundreds of addresses.
+const maxOwnHosts = 64
 
 // hostsOf are the names and addresses by which clients reach listeners: what the user says first.
 func hostsOf(listeners []net.Addr, names []string) []string {
@@ -57,7 +57,7 @@ func hostsOf(listeners []net.Addr, names []string) []string {
 		}
 	}
 	slices.Sort(hosts[len(names):])
-	return slices.Compact(hosts[:min(len(hosts), maxHosts)])
+	return slices.Compact(hosts[:min(len(hosts), maxOwnHosts)])
 }
 
 func ownAddresses() (own []string) {

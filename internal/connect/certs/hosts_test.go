@@ -15,7 +15,7 @@ func TestCertificatesNameWhereAGatewayIs(t *testing.T) {
 	}
 	everywhere := hostsOf([]net.Addr{&net.TCPAddr{IP: net.IPv4zero}}, nil)
 	for _, own := range ownAddresses() {
-		if len(everywhere) < maxHosts && !slices.Contains(everywhere, own) {
+		if len(everywhere) < maxOwnHosts && !slices.Contains(everywhere, own) {
 			t.Errorf("%q lacks the machine's address %s", everywhere, own)
 		}
 	}

@@ -47,7 +47,7 @@ func (c Config) Links(ctx context.Context, role identity.Role, mds []string, log
 		return nil, err
 	}
 	if mode != identity.ModeRequire {
-		log.Warn(Warning(string(mode)))
+		log.Warn(ModeWarning(string(mode)))
 	}
 	if mode == identity.ModeOff {
 		return nil, nil
@@ -90,7 +90,7 @@ func (c Config) foundOrJoin(ctx context.Context, mds []string, o identity.Option
 	case err != nil:
 		return err
 	case token != "" && len(mds) == 0:
-		return usage.Errorf("--token is for joining a cluster: name one of its MDS with --join HOST:PORT")
+		return usage.UsageErrorf("--token is for joining a cluster: name one of its MDS with --join HOST:PORT")
 	case token != "":
 		return identity.Join(ctx, c.Dir, token, mds, o)
 	case len(mds) > 0:
@@ -106,8 +106,8 @@ func (c Config) foundOrJoin(ctx context.Context, mds []string, o identity.Option
 	return nil
 }
 
-// Warning says what a value of --tls means, "" if it lets no stranger in.
-func Warning(mode string) string {
+// ModeWarning says what a value of --tls means, "" if it lets no stranger in.
+func ModeWarning(mode string) string {
 	if mode == "" || mode == string(identity.ModeRequire) {
 		return ""
 	}
@@ -125,7 +125,7 @@ func (c Config) ReadToken() (string, error) {
 	}
 	file, err := os.Open(given)
 	if err != nil {
-		return "", usage.Errorf("the token does not begin with %q, and is no file either (%v): give the whole line that `curve-nbd token create` has printed, or for `cluster join` the token of `curve-nbd cluster token`",
+		return "", usage.UsageErrorf("the token does not begin with %q, and is no file either (%v): give the whole line that `curve-nbd token create` has printed, or for `cluster join` the token of `curve-nbd cluster token`",
 			identity.TokenPrefix, errors.Unwrap(err))
 	}
 	defer file.Close()

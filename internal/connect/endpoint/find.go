@@ -127,14 +127,14 @@ const DefaultMDS = "127.0.0.1:6700"
 func CheckMDS(addresses []string) error {
 	const most = 64
 	if len(addresses) > most {
-		return usage.Errorf("%d addresses of MDS: give at most %d", len(addresses), most)
+		return usage.UsageErrorf("%d addresses of MDS: give at most %d", len(addresses), most)
 	}
 	for _, a := range addresses {
 		if strings.HasPrefix(a, identity.TokenPrefix) && !strings.Contains(a, ":") {
-			return usage.Errorf("a token stands where the address of an MDS belongs: give it with --token")
+			return usage.UsageErrorf("a token stands where the address of an MDS belongs: give it with --token")
 		}
 		if host, port, err := net.SplitHostPort(a); err != nil || host == "" || port == "" {
-			return usage.Errorf("--mds %q: write it as HOST:PORT, such as %s", a, DefaultMDS)
+			return usage.UsageErrorf("--mds %q: write it as HOST:PORT, such as %s", a, DefaultMDS)
 		}
 	}
 	return nil

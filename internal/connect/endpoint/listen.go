@@ -186,12 +186,12 @@ func Advertised(flag, given string, on net.Addr) (string, error) {
 	if given != "" {
 		host, port, err := net.SplitHostPort(given)
 		if err != nil || host == "" || port == "" || port == "0" {
-			return "", usage.Errorf("--%s %q: write it as HOST:PORT, such as 10.0.0.2:6710", flag, given)
+			return "", usage.UsageErrorf("--%s %q: write it as HOST:PORT, such as 10.0.0.2:6710", flag, given)
 		}
 		return given, nil
 	}
 	if tcp, ok := on.(*net.TCPAddr); ok && tcp.IP.IsUnspecified() {
-		return "", usage.Errorf("it listens on %s, which tells others nothing: give the address of this machine with --%s", on, flag)
+		return "", usage.UsageErrorf("it listens on %s, which tells others nothing: give the address of this machine with --%s", on, flag)
 	}
 	return on.String(), nil
 }

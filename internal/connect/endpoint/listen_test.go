@@ -161,7 +161,7 @@ func TestAdvertisedAddressIsOneThatOthersCanUse(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			got, err := Advertised("advertise", c.given, addr(c.on))
-			if got != c.want || (err != nil) != (c.want == "") || err != nil && !errors.Is(err, usage.Err) {
+			if got != c.want || (err != nil) != (c.want == "") || err != nil && !errors.Is(err, usage.ErrUsage) {
 				t.Errorf("got %q, %v; want %q", got, err, c.want)
 			}
 		})

@@ -114,7 +114,7 @@ func (s *Successor) Came() <-chan struct{} { return s.came }
 // Wait returns when a gateway has asked and may has agreed, or when l is closed.
 func (s *Successor) Wait(l net.Listener, may func() error) error {
 	for {
-		conn, err := accept.Next(l, nil)
+		conn, err := accept.Accept(l, nil)
 		if errors.Is(err, net.ErrClosed) {
 			return nil // nobody replaces us
 		} else if err != nil {

@@ -180,7 +180,7 @@ func (t *transfer) send(p parcel) error {
 		}
 		job.From.Next, job.Interval, job.Rate, job.Write = resume.Next, checkpointEvery, t.record().BPS, t.lanes.write
 		job.Commit = func(_ context.Context, c copier.Checkpoint) error { return t.checkpoint(c.Next, p.of.Size) }
-		job.Done = func(int64) { progress.Report(t.ctx, t.lanes.sent.Load(), 0) }
+		job.Done = func(int64) { progress.ReportProgress(t.ctx, t.lanes.sent.Load(), 0) }
 		_, err = job.Run(t.lanes.first.life)
 		return err
 	})

@@ -98,7 +98,7 @@ func (s *Service) work(ctx context.Context, id string, admit func(*stored) error
 // progress tells a command that waits how far the worker is.
 func (w *worker) progress(done, total int64) {
 	w.storage.ended.Add(1)
-	progress.Report(w.ctx, done, total)
+	progress.ReportProgress(w.ctx, done, total)
 }
 
 // record returns the record as the worker has last stored it. Its slices must not be changed.

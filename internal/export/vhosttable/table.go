@@ -209,7 +209,7 @@ func (t *Table) granted(ctx context.Context, e entry) backend.VolumeID {
 	}
 	ctx, cancel := timing.Within(ctx, t.opts.Meta, lookupTimeout)
 	defer cancel()
-	successors, _ := successor.Load(ctx, t.opts.Meta) // without them, a volume that was rolled back is refused for now
+	successors, _ := successor.LoadSuccessors(ctx, t.opts.Meta) // without them, a volume that was rolled back is refused for now
 	return successors.Latest(e.ID)
 }
 

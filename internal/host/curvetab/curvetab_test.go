@@ -124,7 +124,7 @@ func TestVolumeNamesInCurvesSpelling(t *testing.T) {
 	} {
 		name, err := ParseImage(text)
 		got := name.Volume
-		if want == "" && !errors.Is(err, usage.Err) || want != "" && (err != nil || got != want) {
+		if want == "" && !errors.Is(err, usage.ErrUsage) || want != "" && (err != nil || got != want) {
 			t.Errorf("%q: %q, %v; want %q", text, got, err, want)
 		}
 	}

@@ -31,7 +31,7 @@ func ParseImage(text string) (Image, error) {
 	path, suffixed := strings.CutSuffix(path, "_")
 	user := strings.LastIndex(path, "_")
 	if !ok || !suffixed || user <= 0 || user == len(path)-1 {
-		return Image{}, usage.Errorf("volume %q: write it as NAME, or as cbd:POOL//NAME_USER_", text)
+		return Image{}, usage.UsageErrorf("volume %q: write it as NAME, or as cbd:POOL//NAME_USER_", text)
 	}
 	n.pool, n.Volume, n.User = pool, path[:user], path[user+1:]
 	return n, nil

@@ -37,15 +37,15 @@ type Mount struct {
 	root string
 }
 
-// Table has the mounts of a machine, in the order of the kernel.
-type Table struct {
+// Mounts has the mounts of a machine, in the order of the kernel.
+type Mounts struct {
 	mounts []Mount
 	// wanted has the mount points of /etc/fstab.
 	wanted []string
 }
 
-// Read returns the table of this process. Without /proc it is empty, and refuses nothing.
-func Read() (t Table) {
+// ReadMounts returns the table of this process. Without /proc it is empty, and refuses nothing.
+func ReadMounts() (t Mounts) {
 	all, _ := procfs.GetMounts()
 	for _, m := range all {
 		for option, value := range m.SuperOptions {
@@ -91,7 +91,7 @@ func contains(dir, path string) bool {
 
 // Of returns the mount that has a path. A directory that is bound onto itself, as systemd does for
 // ReadWritePaths, is no mount of its own.
-func (t Table) Of(path string) (found Mount) {
+func (t Mounts) Of(path string) (found Mount) {
 	path = Resolve(path)
 	above := slices.DeleteFunc(slices.Clone(t.mounts), func(m Mount) bool { return !contains(m.Point, path) })
 	slices.SortStableFunc(above, func(a, b Mount) int { return len(a.Point) - len(b.Point) })
@@ -120,32 +120,32 @@ var networked = []string{"nfs", "nfs4", "cifs", "smb3"}
 
 // Check refuses a data directory with an UnsafeOption, and an empty one that is on the network or whose disk is not
 // mounted. notes is the directory of the notes.
-func (t Table) Check(dir, notes string) error {
+func (t Mounts) Check(dir, notes string) error {
 	on := t.Of(dir)
 	if option := on.UnsafeOption(); option != "" {
-		return usage.Errorf("%s is on a file system with %s, where a power cut can lose acknowledged writes: mount %s without that option", dir, option, on.Point)
+		return usage.UsageErrorf("%s is on a file system with %s, where a power cut can lose acknowledged writes: mount %s without that option", dir, option, on.Point)
 	}
 	if entries, _ := os.ReadDir(dir); len(entries) > 0 || len(t.mounts) == 0 {
 		return nil
 	}
 	if slices.Contains(networked, on.Type) {
-		return usage.Errorf("%s is on %s, whose server may confirm writes that it has not stored: use a local disk with ext4, XFS or btrfs", dir, on.Type)
+		return usage.UsageErrorf("%s is on %s, whose server may confirm writes that it has not stored: use a local disk with ext4, XFS or btrfs", dir, on.Type)
 	}
 	dir = Resolve(dir)
 	missing := func(point string) bool {
 		return point != "" && point != "/" && contains(point, dir) && !slices.ContainsFunc(t.mounts, func(m Mount) bool { return contains(point, m.Point) && contains(m.Point, dir) })
 	}
 	if i := slices.IndexFunc(t.wanted, missing); i >= 0 {
-		return usage.Errorf("the disk of %s is not mounted: mount %s, or remove it from /etc/fstab if no disk belongs there", dir, t.wanted[i])
+		return usage.UsageErrorf("the disk of %s is not mounted: mount %s, or remove it from /etc/fstab if no disk belongs there", dir, t.wanted[i])
 	}
 	if note := notePath(dir, notes); missing(readFile(note)) {
-		return usage.Errorf("the disk of %s is not mounted: mount it on %s as before, or delete %s if no disk belongs there any more", dir, readFile(note), note)
+		return usage.UsageErrorf("the disk of %s is not mounted: mount it on %s as before, or delete %s if no disk belongs there any more", dir, readFile(note), note)
 	}
 	return nil
 }
 
 // Remember notes on which mount point a data directory is.
-func (t Table) Remember(dir, notes string) error {
+func (t Mounts) Remember(dir, notes string) error {
 	note, point := notePath(dir, notes), t.Of(dir).Point
 	switch {
 	case point == t.Of(notes).Point || point == "/": // this disk cannot be missing alone
@@ -164,11 +164,11 @@ func NoteUse(dir, notes string) error {
 	return renameio.WriteFile(usedPath(dir, notes), []byte(dir), 0o644, renameio.WithTempDir(notes))
 }
 
-// WasUsed says whether NoteUse was called for a directory since the last Forget.
+// WasUsed says whether NoteUse was called for a directory since the last ForgetUse.
 func WasUsed(dir, notes string) bool { return readFile(usedPath(dir, notes)) != "" }
 
-// Forget removes the notes of a data directory.
-func Forget(dir, notes string) error {
+// ForgetUse removes the notes of a data directory.
+func ForgetUse(dir, notes string) error {
 	return errors.Join(os.RemoveAll(notePath(dir, notes)), os.RemoveAll(usedPath(dir, notes)))
 }
 
@@ -181,4 +181,4 @@ func notePath(dir, notes string) string {
 }
 
 // InFstab reports whether a mount point is the root or stands in /etc/fstab.
-func (t Table) InFstab(point string) bool { return point == "/" || slices.Contains(t.wanted, point) }
+func (t Mounts) InFstab(point string) bool { return point == "/" || slices.Contains(t.wanted, point) }

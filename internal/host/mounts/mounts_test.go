@@ -11,11 +11,11 @@ func TestAnEmptyDirectoryIsRefusedWhileItsDiskIsMissing(t *testing.T) {
 	notes, disk := t.TempDir(), Resolve(t.TempDir())+"/disk 1"
 	dir := disk + "/chunks"
 	system := Mount{Point: "/", Device: "8:1", root: "/"}
-	without := Table{mounts: []Mount{system}}
-	sandboxed := Table{mounts: []Mount{system, {Point: dir, Device: "8:16", root: "/chunks"}, {Point: disk, Device: "8:16", root: "/"}}}
-	replaced := Table{mounts: []Mount{system, {Point: disk, Device: "8:32", root: "/"}}}
-	inFstab := Table{mounts: without.mounts, wanted: parseFstab("# disks\n/dev/sdb " + strings.ReplaceAll(disk, " ", `\040`) + "/ ext4 nofail 0 2\r\n")}
-	want := func(table Table, says string) {
+	without := Mounts{mounts: []Mount{system}}
+	sandboxed := Mounts{mounts: []Mount{system, {Point: dir, Device: "8:16", root: "/chunks"}, {Point: disk, Device: "8:16", root: "/"}}}
+	replaced := Mounts{mounts: []Mount{system, {Point: disk, Device: "8:32", root: "/"}}}
+	inFstab := Mounts{mounts: without.mounts, wanted: parseFstab("# disks\n/dev/sdb " + strings.ReplaceAll(disk, " ", `\040`) + "/ ext4 nofail 0 2\r\n")}
+	want := func(table Mounts, says string) {
 		t.Helper()
 		if err := table.Check(dir, notes); (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
 			t.Errorf("got %v, want %q", err, says)
@@ -41,7 +41,7 @@ func TestFileSystemThatLosesSyncedDataIsRefused(t *testing.T) {
 		"nfs4":           {Type: "nfs4"},
 	} {
 		m.Point, m.Device = "/", "8:1"
-		if err := (Table{mounts: []Mount{m}}).Check(t.TempDir(), t.TempDir()); err == nil || !strings.Contains(err.Error(), says) {
+		if err := (Mounts{mounts: []Mount{m}}).Check(t.TempDir(), t.TempDir()); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: %v", says, err)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 
 // MediumOf returns the kind of the disk that a directory is on, "" if that is not known.
 func MediumOf(dir string) backend.Medium {
-	device, ok := deviceDir("/sys", mounts.Read().Of(mounts.Resolve(dir)))
+	device, ok := deviceDir("/sys", mounts.ReadMounts().Of(mounts.Resolve(dir)))
 	if !ok {
 		return ""
 	}

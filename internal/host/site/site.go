@@ -70,14 +70,14 @@ func (s Site) Locate(subject problem.Subject) problem.Subject {
 // Find returns the site of this process, without Metrics. configFile is its --config, and dataDir may be "".
 func Find(configFile, dataDir string) Site {
 	host, _ := os.Hostname()
-	return surroundings{host: host, env: os.Getenv, mounts: mounts.Read(), sys: "/sys"}.find(configFile, dataDir)
+	return surroundings{host: host, env: os.Getenv, mounts: mounts.ReadMounts(), sys: "/sys"}.find(configFile, dataDir)
 }
 
 // surroundings are the facts of a machine from which a site follows.
 type surroundings struct {
 	host   string
 	env    func(string) string
-	mounts mounts.Table
+	mounts mounts.Mounts
 	// sys is where sysfs is mounted.
 	sys string
 }

@@ -18,12 +18,12 @@ import (
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
-// Kind says what a layer is.
-type Kind int
+// LayerKind says what a layer is.
+type LayerKind int
 
 // The kinds of layers. Other is one that this package cannot take down, such as bcache.
 const (
-	Other Kind = iota
+	Other LayerKind = iota
 	Swap
 	Mount
 	Loop
@@ -35,15 +35,15 @@ const (
 
 // Layer is one thing that is built on a device.
 type Layer struct {
-	Kind Kind
+	Kind LayerKind
 	// Path is the layer's device or swap file. For a mount, it is the device that is mounted.
 	Path string
 	// Top says that nothing is built on this layer.
 	Top bool
 }
 
-// Machine has the mounts, swap areas and loop devices of one moment, as this process sees them.
-type Machine struct {
+// Stack has the mounts, swap areas and loop devices of one moment, as this process sees them.
+type Stack struct {
 	root   string
 	mounts []*procfs.MountInfo
 	// backed are the swap areas and loop devices, which sysfs does not list as holders.
@@ -51,15 +51,15 @@ type Machine struct {
 }
 
 type backed struct {
-	kind       Kind
+	kind       LayerKind
 	path, file string
 }
 
-// Read looks at this machine.
-func Read() (*Machine, error) { return read("/") }
+// ReadStack looks at this machine.
+func ReadStack() (*Stack, error) { return read("/") }
 
-func read(root string) (*Machine, error) {
-	m := &Machine{root: root}
+func read(root string) (*Stack, error) {
+	m := &Stack{root: root}
 	proc, err := procfs.NewFS(filepath.Join(root, "proc"))
 	if err != nil {
 		return nil, err
@@ -87,7 +87,7 @@ func read(root string) (*Machine, error) {
 }
 
 // names returns the last elements of the paths below /sys/class/block that match a pattern.
-func (m *Machine) names(pattern string) []string {
+func (m *Stack) names(pattern string) []string {
 	found, _ := filepath.Glob(filepath.Join(m.root, "sys/class/block", pattern)) // the patterns are valid
 	for i := range found {
 		found[i] = filepath.Base(found[i])
@@ -96,13 +96,13 @@ func (m *Machine) names(pattern string) []string {
 }
 
 // attribute returns "" if a device has no such file, or has just gone.
-func (m *Machine) attribute(device, file string) string {
+func (m *Stack) attribute(device, file string) string {
 	text, _ := os.ReadFile(filepath.Join(m.root, "sys/class/block", device, file))
 	return strings.TrimSuffix(string(text), "\n")
 }
 
 // describe returns the kind of a device and the path by which users know it.
-func (m *Machine) describe(name string) (Kind, string) {
+func (m *Stack) describe(name string) (LayerKind, string) {
 	if mapped := m.attribute(name, "dm/name"); mapped != "" {
 		return Mapper, "/dev/mapper/" + mapped
 	} else if strings.HasPrefix(name, "md") {
@@ -112,9 +112,9 @@ func (m *Machine) describe(name string) (Kind, string) {
 }
 
 // On returns the layers on a device such as /dev/nbd0 and on its partitions. Each comes before those that it is built on.
-func (m *Machine) On(device string) []Layer { return m.on(filepath.Base(device), nil) }
+func (m *Stack) On(device string) []Layer { return m.on(filepath.Base(device), nil) }
 
-func (m *Machine) on(name string, below []string) (layers []Layer) {
+func (m *Stack) on(name string, below []string) (layers []Layer) {
 	below = append(below, name)
 	for _, partition := range m.names(name + "/" + name + "p*") {
 		layers = append(layers, m.on(partition, below)...)
@@ -145,7 +145,7 @@ func (m *Machine) on(name string, below []string) (layers []Layer) {
 }
 
 // btrfsMembers returns the name of a device, with those of the others in the same btrfs.
-func (m *Machine) btrfsMembers(name string) []string {
+func (m *Stack) btrfsMembers(name string) []string {
 	members := []string{name}
 	links, _ := filepath.Glob(filepath.Join(m.root, "sys/fs/btrfs/*/devices", name)) // the pattern is valid
 	for _, link := range links {
@@ -158,7 +158,7 @@ func (m *Machine) btrfsMembers(name string) []string {
 }
 
 // deviceName returns the kernel's name for the source of a mount, or "" if that is no device.
-func (m *Machine) deviceName(source string) string {
+func (m *Stack) deviceName(source string) string {
 	if !strings.HasPrefix(source, "/dev/") {
 		return ""
 	}
@@ -167,7 +167,7 @@ func (m *Machine) deviceName(source string) string {
 }
 
 // backedBy returns the swap areas and loop devices on some files, with what is built on them.
-func (m *Machine) backedBy(isOurs func(file string) bool, below []string) (layers []Layer) {
+func (m *Stack) backedBy(isOurs func(file string) bool, below []string) (layers []Layer) {
 	for _, b := range m.backed {
 		if name := filepath.Base(b.path); isOurs(b.file) && b.kind == Swap {
 			layers = append(layers, under(nil, Swap, b.path)...)
@@ -178,12 +178,12 @@ func (m *Machine) backedBy(isOurs func(file string) bool, below []string) (layer
 	return layers
 }
 
-func under(above []Layer, kind Kind, path string) []Layer {
+func under(above []Layer, kind LayerKind, path string) []Layer {
 	return append(above, Layer{kind, path, len(above) == 0})
 }
 
 // mountOf returns the mount that has a file, or nil. It goes by paths, because stat could wait for the device.
-func (m *Machine) mountOf(file string) (found *procfs.MountInfo) {
+func (m *Stack) mountOf(file string) (found *procfs.MountInfo) {
 	for _, mount := range m.mounts {
 		within := strings.HasPrefix(file, strings.TrimSuffix(plain.UnescapeMountField(mount.MountPoint), "/")+"/")
 		if within && len(mount.MountPoint) >= len(cmp.Or(found, mount).MountPoint) {

@@ -27,7 +27,7 @@ var tower = [][3]string{
 }
 
 // machineWith has some rows beside a root file system, swap files and a mount of nbd10 that must stay.
-func machineWith(t *testing.T, rows [][3]string) *Machine {
+func machineWith(t *testing.T, rows [][3]string) *Stack {
 	root := t.TempDir()
 	files := map[string]string{
 		"proc/swaps":       "Filename Type Size Used Priority\n/my\\040dbx/swap file 1 0 -3\n",
@@ -59,7 +59,7 @@ func TestLayersGoFromTheTopOnceTheirUsersHaveEnded(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), patience)
 			defer cancel()
 			left, began, busy := tower, time.Now(), errors.New("target is busy")
-			err := takeDown(ctx, "/dev/nbd1", func() (*Machine, error) { return machineWith(t, left), nil }, func(_ context.Context, command []string) error {
+			err := takeDown(ctx, "/dev/nbd1", func() (*Stack, error) { return machineWith(t, left), nil }, func(_ context.Context, command []string) error {
 				if got := strings.Join(command, " "); got != left[0][0] {
 					t.Fatalf("%q ran before %q", got, left[0][0])
 				} else if command[0] == "umount" && time.Since(began) < 2*time.Second {
@@ -77,7 +77,7 @@ func TestLayersGoFromTheTopOnceTheirUsersHaveEnded(t *testing.T) {
 
 func TestNothingGoesWhereTheRootFileSystemIsOnTop(t *testing.T) {
 	m := machineWith(t, append(slices.Clone(tower), [3]string{"", "sys/class/block/dm-0/dev", "8:1"}))
-	err := takeDown(t.Context(), "/dev/nbd1", func() (*Machine, error) { return m, nil }, func(_ context.Context, command []string) error {
+	err := takeDown(t.Context(), "/dev/nbd1", func() (*Stack, error) { return m, nil }, func(_ context.Context, command []string) error {
 		t.Fatalf("%q ran", command)
 		return nil
 	})

@@ -9,7 +9,7 @@ import (
 // SwapProblems reports each swap area on the device of a volume. To write a page out, the gateway needs memory itself,
 // for its sockets, buffers and files, and Linux reserves none for a process. So such swap hangs the machine just when it
 // is needed.
-func (m *Machine) SwapProblems(device, volume string) (found []problem.Problem) {
+func (m *Stack) SwapProblems(device, volume string) (found []problem.Problem) {
 	if !slices.ContainsFunc(m.backed, func(b backed) bool { return b.kind == Swap }) {
 		return nil
 	}

@@ -19,9 +19,9 @@ const retryPause = 200 * time.Millisecond
 
 // TakeDown removes all layers from a device. It forces nothing, and waits for the users of a layer until ctx ends: at a
 // shutdown, services stop at the same time.
-func TakeDown(ctx context.Context, device string) error { return takeDown(ctx, device, Read, run) }
+func TakeDown(ctx context.Context, device string) error { return takeDown(ctx, device, ReadStack, run) }
 
-func takeDown(ctx context.Context, device string, read func() (*Machine, error), run func(context.Context, []string) error) error {
+func takeDown(ctx context.Context, device string, read func() (*Stack, error), run func(context.Context, []string) error) error {
 	var before []Layer
 	var refused error
 	for {

@@ -25,8 +25,8 @@ const (
 	maxProblems = 20
 )
 
-// Reporter feeds the samplers with the load of a gateway, and asks them for the load of all.
-type Reporter struct {
+// LoadReporter feeds the samplers with the load of a gateway, and asks them for the load of all.
+type LoadReporter struct {
 	Owner, Host string
 	Local       *Sampler
 	// MDS is nil without a cluster.
@@ -45,7 +45,7 @@ type connection struct {
 }
 
 // Run reports the load and the problems every second, or every idleEvery seconds while nothing happens, until ctx ends.
-func (r *Reporter) Run(ctx context.Context, gw *gateway.Gateway, problems func() []problem.Problem) {
+func (r *LoadReporter) Run(ctx context.Context, gw *gateway.Gateway, problems func() []problem.Problem) {
 	meter, last, skipped := gw.NewMeter(), new(pb.LoadReport), idleEvery
 	for range await.NowAndTicks(ctx, time.Second) {
 		report := r.describe(meter, problems())
@@ -66,7 +66,7 @@ func (r *Reporter) Run(ctx context.Context, gw *gateway.Gateway, problems func()
 	}
 }
 
-func (r *Reporter) describe(meter *gateway.Meter, problems []problem.Problem) *pb.LoadReport {
+func (r *LoadReporter) describe(meter *gateway.Meter, problems []problem.Problem) *pb.LoadReport {
 	total, volumes := meter.Read()
 	report := &pb.LoadReport{Owner: []byte(r.Owner), Host: []byte(r.Host), Total: encode(total)}
 	for _, v := range volumes {
@@ -91,7 +91,7 @@ func encode(l gateway.Load) *pb.Load {
 	}
 }
 
-func (r *Reporter) send(ctx context.Context, address string, report *pb.LoadReport) {
+func (r *LoadReporter) send(ctx context.Context, address string, report *pb.LoadReport) {
 	call := func(ctx context.Context, c pb.RatesClient) error {
 		_, err := c.ReportLoad(ctx, report)
 		return err
@@ -110,7 +110,7 @@ func (r *Reporter) send(ctx context.Context, address string, report *pb.LoadRepo
 }
 
 // try drops a connection that fails, since gRPC would wait ever longer before it connects again.
-func (r *Reporter) try(ctx context.Context, c connection, call func(context.Context, pb.RatesClient) error) bool {
+func (r *LoadReporter) try(ctx context.Context, c connection, call func(context.Context, pb.RatesClient) error) bool {
 	ctx, cancel := timing.Within(ctx, r.Meta, patience)
 	defer cancel()
 	err := call(ctx, pb.NewRatesClient(c))
@@ -120,13 +120,13 @@ func (r *Reporter) try(ctx context.Context, c connection, call func(context.Cont
 	return err == nil
 }
 
-func (r *Reporter) connections() []connection {
+func (r *LoadReporter) connections() []connection {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return slices.Clone(r.conns)
 }
 
-func (r *Reporter) drop(c connection) {
+func (r *LoadReporter) drop(c connection) {
 	c.Close()
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -134,12 +134,12 @@ func (r *Reporter) drop(c connection) {
 }
 
 // ask reports whether an MDS has answered. A viewer that goes away must not cost the connection.
-func (r *Reporter) ask(ctx context.Context, call func(context.Context, pb.RatesClient) error) bool {
+func (r *LoadReporter) ask(ctx context.Context, call func(context.Context, pb.RatesClient) error) bool {
 	return slices.ContainsFunc(r.connections(), func(c connection) bool { return r.try(context.WithoutCancel(ctx), c, call) })
 }
 
 // Loads returns the reports of all gateways, or only that of this gateway with partial if no MDS answers.
-func (r *Reporter) Loads(ctx context.Context) (reports []*pb.LoadReport, partial bool) {
+func (r *LoadReporter) Loads(ctx context.Context) (reports []*pb.LoadReport, partial bool) {
 	var list *pb.LoadList
 	if r.ask(ctx, func(ctx context.Context, c pb.RatesClient) (err error) {
 		list, err = c.ListLoads(ctx, &pb.ListLoadsRequest{}, grpc.MaxCallRecvMsgSize(2*maxReportBytes))
@@ -152,7 +152,7 @@ func (r *Reporter) Loads(ctx context.Context) (reports []*pb.LoadReport, partial
 }
 
 // History returns the history of the cluster, or of this gateway if no MDS answers.
-func (r *Reporter) History(ctx context.Context, req *pb.LoadHistoryRequest) (h *pb.LoadHistory) {
+func (r *LoadReporter) History(ctx context.Context, req *pb.LoadHistoryRequest) (h *pb.LoadHistory) {
 	if !r.ask(ctx, func(ctx context.Context, c pb.RatesClient) (err error) {
 		h, err = c.GetLoadHistory(ctx, req)
 		return err

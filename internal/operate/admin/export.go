@@ -84,7 +84,7 @@ type exporting struct {
 func (out exporting) write(ctx context.Context) error {
 	if out.To == image.Stdin {
 		if f, ok := out.Stdout.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
-			return usage.Errorf("stdout is a terminal: redirect it to a file or a program")
+			return usage.UsageErrorf("stdout is a terminal: redirect it to a file or a program")
 		}
 		return out.toStream(ctx, out.Stdout)
 	}
@@ -112,7 +112,7 @@ func (out exporting) write(ctx context.Context) error {
 // rawOnly refuses formats that need a file.
 func (out exporting) rawOnly() error {
 	if out.Format != image.Raw {
-		return usage.Errorf("--format %s: %s takes only a raw image: export to a file first", out.Format, out.To)
+		return usage.UsageErrorf("--format %s: %s takes only a raw image: export to a file first", out.Format, out.To)
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ func Import(ctx context.Context, g Gateway, o ImportOptions) (v backend.VolumeIn
 	expected := image.OpenOptions{Format: o.Format, SHA256: o.SHA256, MaxSize: o.Volume.Size}
 	if o.Overwrite {
 		if o.Volume != (backend.VolumeSpec{Name: o.Volume.Name}) {
-			return v, usage.Errorf("--overwrite leaves a volume its size and settings: `volume resize` can make it larger, and `volume move` changes its pool")
+			return v, usage.UsageErrorf("--overwrite leaves a volume its size and settings: `volume resize` can make it larger, and `volume move` changes its pool")
 		}
 		if v, err = g.toOverwrite(ctx, o.Volume.Name); err != nil {
 			return v, err

@@ -21,7 +21,7 @@ import (
 // ImportLazily makes a volume of an NBD export that can be used at once, and returns the task that copies it.
 func ImportLazily(ctx context.Context, g Gateway, source string, spec backend.VolumeSpec, acceptChanged bool) (*controlpb.Task, error) {
 	if !image.IsExport(source) {
-		return nil, usage.Errorf("--lazy needs an NBD export: serve a file or a device with `qemu-nbd --read-only --persistent --shared 0`, or leave --lazy out")
+		return nil, usage.UsageErrorf("--lazy needs an NBD export: serve a file or a device with `qemu-nbd --read-only --persistent --shared 0`, or leave --lazy out")
 	}
 	target, err := lazyimport.ParseURI(source) // Paths are relative to this process, not to the gateway.
 	if err != nil {

@@ -46,7 +46,7 @@ func (n names) mdsOf(name curvetab.Image) ([]string, error) {
 	case n.served == nil && (name.Conf == "" || errors.Is(err, fs.ErrNotExist)): // scripts may keep the spelling after a move to our own store
 		return nil, nil
 	case err != nil:
-		return nil, usage.Errorf("the cluster of the name: %v", err)
+		return nil, usage.UsageErrorf("the cluster of the name: %v", err)
 	case len(mds) == 0:
 		return n.served.Mds, nil
 	default:

@@ -29,13 +29,13 @@ func CreateSnapshots(ctx context.Context, g Gateway, names []string, freeze bool
 	if remote, err := Call(ctx, g, HasSnapshotServer); err != nil {
 		return nil, err
 	} else if remote {
-		return nil, usage.Errorf("a snapshot of Curve's snapshot server takes longer than a file system may be frozen: use `backup create --freeze`, or run sync and leave --freeze out")
+		return nil, usage.UsageErrorf("a snapshot of Curve's snapshot server takes longer than a file system may be frozen: use `backup create --freeze`, or run sync and leave --freeze out")
 	}
 	var volumes []string
 	for _, name := range names {
 		volume, _, ok := backend.SplitSnapshot(name)
 		if !ok {
-			return nil, usage.Errorf("%q: write VOLUME@SNAPSHOT", name)
+			return nil, usage.UsageErrorf("%q: write VOLUME@SNAPSHOT", name)
 		}
 		volumes = append(volumes, volume)
 	}
@@ -104,7 +104,7 @@ func devicesToFreeze(ctx context.Context, gw *control.Client, volumes []string) 
 			}
 		}
 		if len(paths) == before {
-			return nil, usage.Errorf("this gateway has not mapped %q for writing: run the command where it is mounted, or leave --freeze out", volume)
+			return nil, usage.UsageErrorf("this gateway has not mapped %q for writing: run the command where it is mounted, or leave --freeze out", volume)
 		}
 	}
 	return paths, nil

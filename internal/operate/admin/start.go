@@ -175,7 +175,7 @@ func (h Host) curveArguments(name curvetab.Image, controlPath string) (args []st
 	case err != nil && !configured && set("data-dir", "mds", "memory"): // the name then means a volume of that store
 		return nil, nil
 	case err != nil:
-		return nil, usage.Errorf("the cluster of the name: %v", err)
+		return nil, usage.UsageErrorf("the cluster of the name: %v", err)
 	case len(mds) == 0, name.Conf == "" && set("mds", "memory"):
 		return nil, nil
 	case set("curve-mds"):
@@ -186,7 +186,7 @@ func (h Host) curveArguments(name curvetab.Image, controlPath string) (args []st
 	args = append(args, "--curve-user="+name.User)
 	switch password := set("curve-password-file"); {
 	case name.User == curvebs.Root && !password:
-		return nil, usage.Errorf("the CurveBS user root has a password: name its file in CURVE_CURVE_PASSWORD_FILE, or as curve_password_file in the configuration file")
+		return nil, usage.UsageErrorf("the CurveBS user root has a password: name its file in CURVE_CURVE_PASSWORD_FILE, or as curve_password_file in the configuration file")
 	case name.User != curvebs.Root && password:
 		args = append(args, "--curve-password-file=")
 	}

@@ -65,9 +65,9 @@ type Route struct {
 // Find returns the route. Its errors name the command that would make one.
 func Find(ctx context.Context, gw *control.Client, req Request) (Route, error) {
 	if !slices.Contains([]Via{"", Vhost, NBD, ISCSI, NVMe}, req.Via) {
-		return Route{}, usage.Errorf("--via %q: use vhost, nbd, iscsi or nvme", req.Via)
+		return Route{}, usage.UsageErrorf("--via %q: use vhost, nbd, iscsi or nvme", req.Via)
 	} else if req.Via == Vhost && req.Host != "" {
-		return Route{}, usage.Errorf("vhost-user works only on the gateway's own host: leave --host out, or use --via nbd")
+		return Route{}, usage.UsageErrorf("vhost-user works only on the gateway's own host: leave --host out, or use --via nbd")
 	}
 	v, err := gw.Volume(ctx, req.Volume)
 	if err != nil {
@@ -147,10 +147,10 @@ func (r *Route) chooseUnit(targets []*controlpb.Target, id backend.VolumeID, ini
 			if u.VolumeId != uint64(id) {
 				continue
 			}
-			if !nvme.IsName(t.Name) && r.Via == NVMe {
+			if !nvme.Is(t.Name) && r.Via == NVMe {
 				cure = fmt.Sprintf("it is a unit of the iSCSI target %s: use --via iscsi", t.Name)
 				continue
-			} else if nvme.IsName(t.Name) && r.Via != NVMe {
+			} else if nvme.Is(t.Name) && r.Via != NVMe {
 				cure = fmt.Sprintf("it is a namespace of the NVMe subsystem %s, for which QEMU has no client: choose another --via", t.Name)
 				continue
 			}
@@ -181,7 +181,7 @@ func (r *Route) chooseUser(login *controlpb.Login) {
 		if i < len(login.Initiators) {
 			owner = login.Initiators[i]
 		}
-		if owner == "" && r.Via == NVMe && nvme.IsName(user) {
+		if owner == "" && r.Via == NVMe && nvme.Is(user) {
 			owner = user
 		}
 		if owner == "" || r.Initiator == "" || strings.EqualFold(owner, r.Initiator) {

@@ -14,7 +14,7 @@ var virtioDisks = regexp.MustCompile(`^vd[a-z]{1,3}$`)
 // Libvirt returns a disk element whose target is device, and notes on what else the domain needs.
 func Libvirt(r Route, device string) (disk string, notes []string, _ error) {
 	if !virtioDisks.MatchString(device) {
-		return "", nil, usage.Errorf("--device %q: name a virtio disk, such as vdb", device)
+		return "", nil, usage.UsageErrorf("--device %q: name a virtio disk, such as vdb", device)
 	}
 	var b strings.Builder
 	line := func(format string, values ...string) {

@@ -15,7 +15,7 @@ import (
 func (r *Route) findPortals(ctx context.Context, gw *control.Client) error {
 	ips, err := net.DefaultResolver.LookupHost(ctx, r.Host)
 	if err != nil {
-		return usage.Errorf("--host %q: give the IP address at which the host reaches the gateway: %v", r.Host, err)
+		return usage.UsageErrorf("--host %q: give the IP address at which the host reaches the gateway: %v", r.Host, err)
 	}
 	list, err := gw.Paths().ListPortals(ctx, &controlpb.PortalsRequest{Reached: net.JoinHostPort(ips[0], r.Port)})
 	r.Portals = list.GetAddresses()
@@ -25,7 +25,7 @@ func (r *Route) findPortals(ctx context.Context, gw *control.Client) error {
 // NVMeCLI returns the commands by which a Linux host connects to all gateways, and notes. secretFile may be "".
 func NVMeCLI(r Route, secretFile string) (commands string, notes []string, _ error) {
 	if r.User != "" && secretFile == "" {
-		return "", nil, usage.Errorf("the subsystem requires DH-HMAC-CHAP: give --credentials FILE, where the host has the secret of the user %q", r.User)
+		return "", nil, usage.UsageErrorf("the subsystem requires DH-HMAC-CHAP: give --credentials FILE, where the host has the secret of the user %q", r.User)
 	}
 	notes = []string{fmt.Sprintf("the volume is namespace %d in `nvme list`", r.LUN)}
 	if r.Initiator != "" { // the option would make two hosts that paste the commands look like one

@@ -40,7 +40,7 @@ func InstalledQEMU(ctx context.Context) string {
 func (q QEMU) Options(r Route) (line string, notes []string, _ error) {
 	var major, minor int
 	if _, err := fmt.Sscanf(q.Version, "%d.%d", &major, &minor); err != nil && q.Version != "" {
-		return "", nil, usage.Errorf("--qemu-version %q: write it as 9.2", q.Version)
+		return "", nil, usage.UsageErrorf("--qemu-version %q: write it as 9.2", q.Version)
 	}
 	id := fmt.Sprintf("curve-%.4x", sha256.Sum256([]byte(r.Volume))) // each disk of a machine needs its own
 	if r.Via == Vhost {
@@ -66,9 +66,9 @@ func (q QEMU) Options(r Route) (line string, notes []string, _ error) {
 	}
 	switch secret := id + "-secret"; {
 	case r.TLS && q.Credentials == "":
-		return "", nil, usage.Errorf("the listener requires TLS: give --credentials DIR, with the directory that `curve-nbd cert client NAME` writes")
+		return "", nil, usage.UsageErrorf("the listener requires TLS: give --credentials DIR, with the directory that `curve-nbd cert client NAME` writes")
 	case r.User != "" && q.Credentials == "":
-		return "", nil, usage.Errorf("the target requires CHAP: give --credentials FILE, with the secret of the user %q and no line end", r.User)
+		return "", nil, usage.UsageErrorf("the target requires CHAP: give --credentials FILE, with the secret of the user %q and no line end", r.User)
 	case r.TLS:
 		words, node = append(words, option("-object", "tls-creds-x509", "id", secret, "endpoint", "client", "dir", q.Credentials)), append(node, "tls-creds", secret)
 		if r.Socket != "" {

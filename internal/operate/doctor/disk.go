@@ -24,7 +24,7 @@ const (
 )
 
 // Disk checks the file system of an existing directory.
-func Disk(table mounts.Table, dir string) Report {
+func Disk(table mounts.Mounts, dir string) Report {
 	return Report{fileSystem(table.Of(dir), dir), space(dir), syncLatency(dir)}
 }
 

@@ -28,20 +28,20 @@ const (
 // CheckAddress returns the value of --address without brackets, if other machines can reach this one by it.
 func CheckAddress(ctx context.Context, given string) (string, error) {
 	if _, _, err := net.SplitHostPort(given); err == nil {
-		return "", usage.Errorf("--address %q: give only an IP address or a host name; the servers choose their ports", given)
+		return "", usage.UsageErrorf("--address %q: give only an IP address or a host name; the servers choose their ports", given)
 	}
 	host := strings.Trim(given, "[]")
 	cure := "give one of this machine's addresses on the network (" + listOf(ownAddresses()) + ")"
 	ips, err := net.DefaultResolver.LookupIP(ctx, "ip", host)
 	if err != nil {
-		return "", usage.Errorf("--address %q: %v: %s", given, err, cure)
+		return "", usage.UsageErrorf("--address %q: %v: %s", given, err, cure)
 	}
 	// A listener takes the first IPv4 address of a name, if there is one.
 	switch ip := ips[max(0, slices.IndexFunc(ips, func(ip net.IP) bool { return ip.To4() != nil }))]; {
 	case ip.IsLoopback():
-		return "", usage.Errorf("--address %s is the loopback address %s, which other machines cannot reach: %s, or a name that /etc/hosts maps to it", given, ip, cure)
+		return "", usage.UsageErrorf("--address %s is the loopback address %s, which other machines cannot reach: %s, or a name that /etc/hosts maps to it", given, ip, cure)
 	case !ip.IsGlobalUnicast() || !endpoint.IsOwn(ip):
-		return "", usage.Errorf("--address %s: other machines cannot reach this one at %s: %s", given, ip, cure)
+		return "", usage.UsageErrorf("--address %s: other machines cannot reach this one at %s: %s", given, ip, cure)
 	}
 	return host, nil
 }
@@ -65,11 +65,11 @@ func chooseAddress(all []ownAddress, source string) (string, error) {
 			found = where(func(a ownAddress) bool { return !a.temporary })
 		}
 		if len(found) > 1 {
-			return "", usage.Errorf("this machine has several addresses and no default route: choose one of %s with --address", listOf(found))
+			return "", usage.UsageErrorf("this machine has several addresses and no default route: choose one of %s with --address", listOf(found))
 		}
 	}
 	if len(found) == 0 {
-		return "", usage.Errorf("this machine has only loopback addresses: connect it to a network, or try a cluster on one machine with `curve-nbd cluster up`")
+		return "", usage.UsageErrorf("this machine has only loopback addresses: connect it to a network, or try a cluster on one machine with `curve-nbd cluster up`")
 	}
 	return slices.MinFunc(found, func(a, b ownAddress) int { return cmp.Compare(a.rank(), b.rank()) }).Addr().String(), nil
 }

@@ -32,7 +32,7 @@ func (p *planner) visit(ctx context.Context, invitation identity.Invitation) err
 	if err := invitation.Check(p.path(tlsDir)); errors.Is(err, backend.ErrInvalid) && p.member {
 		return fmt.Errorf("%w: this machine belongs to another cluster than the token: run `curve-nbd cluster leave` first", backend.ErrExists)
 	} else if errors.Is(err, backend.ErrInvalid) {
-		return usage.Errorf("%s has certificates that are not of the token's cluster: move it away, and give NBD clients new certificates after joining", p.path(tlsDir))
+		return usage.UsageErrorf("%s has certificates that are not of the token's cluster: move it away, and give NBD clients new certificates after joining", p.path(tlsDir))
 	}
 	dir, err := os.MkdirTemp("", "curve-nbd-join")
 	if err != nil {

@@ -78,13 +78,13 @@ func TestAGatewayAloneGetsNoAdminsRights(t *testing.T) {
 		b := s.newBox()
 		b.request.GatewayOnly = !invitation.GatewayOnly()
 		join := func() error { return b.run(b.Join(t.Context(), invitation, b.request)) }
-		b.refuses(usage.Err, "has no disks", join)
+		b.refuses(usage.ErrUsage, "has no disks", join)
 		b.request.Disks = nil
 		must(t, join())
 		if s.wantValid("after joining", "gateway", "mds", "viewer"); len(b.units) != 1 || b.signs() {
 			t.Errorf("it has\n%s", b.picture())
 		}
-		b.refuses(usage.Err, "has no disks", func() error { return b.run(b.AddDisks(t.Context(), []string{b.path("/d1")}, "")) })
+		b.refuses(usage.ErrUsage, "has no disks", func() error { return b.run(b.AddDisks(t.Context(), []string{b.path("/d1")}, "")) })
 		must(t, b.leave())
 		s.wantValid("after leaving", "mds")
 	}

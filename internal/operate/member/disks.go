@@ -34,11 +34,11 @@ func (p *planner) checkDisks(given []string) (disks []string, err error) {
 		}
 		switch info, err := os.Stat(name); {
 		case err != nil:
-			return nil, usage.Errorf("disk %q: %v: mount the disk, and give its mount point", name, err)
+			return nil, usage.UsageErrorf("disk %q: %v: mount the disk, and give its mount point", name, err)
 		case !info.IsDir():
-			return nil, usage.Errorf("disk %q is no directory: make a file system on the disk, mount it, and give its mount point", name)
+			return nil, usage.UsageErrorf("disk %q is no directory: make a file system on the disk, mount it, and give its mount point", name)
 		case !diskPattern.MatchString(disk):
-			return nil, usage.Errorf("disk %q: mount it on a path such as /srv/d1, of at most 120 letters, digits and _./:+-", disk)
+			return nil, usage.UsageErrorf("disk %q: mount it on a path such as /srv/d1, of at most 120 letters, digits and _./:+-", disk)
 		}
 		mount := p.Mounts.Of(disk)
 		if other, shared := devices[mount.Device]; shared && other != disk {

@@ -68,7 +68,7 @@ func (m Machine) Join(ctx context.Context, invitation identity.Invitation, r Req
 	return m.plan(func(p *planner) error {
 		r.GatewayOnly = r.GatewayOnly || invitation.GatewayOnly() || p.profile.GatewayOnly
 		if r.GatewayOnly && p.member && !p.profile.GatewayOnly {
-			return usage.Errorf("this machine has joined with all rights: to make it a gateway alone, run `curve-nbd cluster leave` first")
+			return usage.UsageErrorf("this machine has joined with all rights: to make it a gateway alone, run `curve-nbd cluster leave` first")
 		} else if r.GatewayOnly && len(r.Disks) > 0 {
 			return errGatewayOnly
 		}
@@ -93,7 +93,7 @@ func (m Machine) Join(ctx context.Context, invitation identity.Invitation, r Req
 	})
 }
 
-var errGatewayOnly = usage.Errorf("a machine that joins as a gateway alone has no disks: for a chunkserver, it must join with a token of `curve-nbd cluster token`, without --gateway-only")
+var errGatewayOnly = usage.UsageErrorf("a machine that joins as a gateway alone has no disks: for a chunkserver, it must join with a token of `curve-nbd cluster token`, without --gateway-only")
 
 // AddDisks plans a chunkserver for each disk, also for a new disk at the place of an old one.
 func (m Machine) AddDisks(ctx context.Context, disks []string, pool string) (*Plan, error) {
@@ -140,11 +140,11 @@ func (p *planner) planProfile(r Request, mds []string) (err error) {
 	for _, f := range [][3]string{{"address", r.Address, p.profile.Address}, {"zone", r.Zone, p.profile.Zone}, {"machine", r.Machine, p.profile.Machine}} {
 		switch flag, given, has := f[0], f[1], f[2]; {
 		case p.member && given != "" && given != has && flag == "address":
-			return usage.Errorf("--address %q: this machine was set up with %q: leave the flag out, or change it with `curve-nbd cluster readdress`", given, has)
+			return usage.UsageErrorf("--address %q: this machine was set up with %q: leave the flag out, or change it with `curve-nbd cluster readdress`", given, has)
 		case p.member && given != "" && given != has:
-			return usage.Errorf("--%s %q: this machine was set up with %q: leave the flag out, or edit the files in %s and restart the servers", flag, given, has, p.path(serversDir))
+			return usage.UsageErrorf("--%s %q: this machine was set up with %q: leave the flag out, or edit the files in %s and restart the servers", flag, given, has, p.path(serversDir))
 		case flag != "address" && (len(given) > maxName || strings.ContainsFunc(given, func(c rune) bool { return !unicode.IsPrint(c) })):
-			return usage.Errorf("--%s %.80q: use at most %d printable characters", flag, given, maxName)
+			return usage.UsageErrorf("--%s %.80q: use at most %d printable characters", flag, given, maxName)
 		}
 	}
 	if p.member {

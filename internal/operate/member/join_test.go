@@ -85,20 +85,20 @@ func TestSetUpRefusesWhatIsInItsWay(t *testing.T) {
 	setUp := func() error { return b.run(b.setUp()) }
 	for file, words := range map[string]string{mdsDir + "/meta.db": "earlier cluster", "/d1/curve-nbd/chunk": "earlier cluster", tlsDir + "/ca-cert.pem": "another authority"} {
 		b.write(file, "precious")
-		b.refuses(usage.Err, words, setUp)
+		b.refuses(usage.ErrUsage, words, setUp)
 		must(t, os.Remove(b.path(file)))
 	}
 	b.write("/file", "")
 	b.write("/with space/file", "")
 	for disk, words := range map[string]string{"/missing": "mount the disk", "/file": "no directory", "/with space": "letters, digits"} {
 		b.request.Disks = []string{b.path(disk)}
-		b.refuses(usage.Err, words, setUp)
+		b.refuses(usage.ErrUsage, words, setUp)
 	}
 	b.request.Disks, b.request.Zone = nil, "a\nb"
-	b.refuses(usage.Err, "--zone", setUp)
+	b.refuses(usage.ErrUsage, "--zone", setUp)
 	b.request.Zone = ""
 	b.write(gatewayFile, "tls: off\ncontrol: "+b.control+"\n")
-	b.refuses(usage.Err, "sets tls", setUp)
+	b.refuses(usage.ErrUsage, "sets tls", setUp)
 }
 
 func TestMemberKeepsItsClusterAndItsAddress(t *testing.T) {
@@ -107,7 +107,7 @@ func TestMemberKeepsItsClusterAndItsAddress(t *testing.T) {
 	must(t, stranger.run(stranger.setUp()))
 	b.refuses(backend.ErrExists, "cluster leave", func() error { return b.run(b.Init(t.Context(), b.request)) })
 	b.refuses(backend.ErrExists, "another cluster", func() error { return b.run(b.Join(t.Context(), stranger.invitation(), b.request)) })
-	b.refuses(usage.Err, "--address", func() error {
+	b.refuses(usage.ErrUsage, "--address", func() error {
 		return b.run(b.Join(t.Context(), boxes[0].invitation(), Request{Address: s.subnet + "9"}))
 	})
 }
@@ -125,7 +125,7 @@ func TestJoinRefusesWhileAServerCannotBeReached(t *testing.T) {
 	must(t, boxes[0].Stop(t.Context(), boxes[0].chunkserver().unit()))
 	s.edit(func() { s.servers[0].Silent = false }) // the MDS hears it, as behind a firewall
 	b := s.newBox()
-	b.refuses(usage.Err, "cannot reach", func() error { return b.run(b.setUp()) })
+	b.refuses(usage.ErrUsage, "cannot reach", func() error { return b.run(b.setUp()) })
 }
 
 func TestAddedDiskTakesNoPortOfAStoppedServer(t *testing.T) {
@@ -191,7 +191,7 @@ func TestOneCommandAtATimeChangesAMachine(t *testing.T) {
 
 func TestAddressMustBeOneThatOthersCanReach(t *testing.T) {
 	for given, words := range map[string]string{"192.0.2.1:6700": "choose their ports", "127.0.0.1": "loopback", "[::1]": "loopback", "0.0.0.0": "cannot reach", "224.0.0.1": "cannot reach"} {
-		if _, err := CheckAddress(t.Context(), given); !errors.Is(err, usage.Err) || !strings.Contains(err.Error(), words) {
+		if _, err := CheckAddress(t.Context(), given); !errors.Is(err, usage.ErrUsage) || !strings.Contains(err.Error(), words) {
 			t.Errorf("%s: %v", given, err)
 		}
 	}

@@ -120,7 +120,7 @@ func TestNobodyLosesAVolumeOfTheGatewayUnasked(t *testing.T) {
 	user, err := image.OpenExport(t.Context(), client.Target{Network: "unix", Address: control.DataPath(strings.TrimPrefix(b.control, "unix:")), Export: "v"})
 	must(t, err)
 	defer user.Close(t.Context())
-	b.refuses(usage.Err, "serves volumes", func() error { return b.run(b.setUp()) })
+	b.refuses(usage.ErrUsage, "serves volumes", func() error { return b.run(b.setUp()) })
 	b.refuses(backend.ErrBusy, "in use", func() error { return b.run(b.Leave(t.Context(), true)) })
 }
 

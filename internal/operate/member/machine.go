@@ -46,7 +46,7 @@ type Machine struct {
 	// Root precedes all fixed paths. It is "" except in tests.
 	Root     string
 	Services Services
-	Mounts   mounts.Table
+	Mounts   mounts.Mounts
 	// Say gets each step before it is done, and warnings.
 	Say func(line string)
 	// CheckSettings returns what a command would find wrong with a file of settings. Restart needs it.
@@ -155,7 +155,7 @@ func (m Machine) read() (s state, err error) {
 			s.member, err = true, readYAML(m.path(file), &s.profile)
 		default:
 			if err = readYAML(m.path(file), &one); err == nil && one.file() != file {
-				err = usage.Errorf("the data_dir or peer_listen in %s does not match the file's name: undo that change, or move the file elsewhere", m.path(file))
+				err = usage.UsageErrorf("the data_dir or peer_listen in %s does not match the file's name: undo that change, or move the file elsewhere", m.path(file))
 			} else if one.isMDS() {
 				s.mds = append(s.mds, one)
 			} else {

@@ -55,7 +55,7 @@ func (p *Plan) Check() error {
 		p.say("warning: " + line)
 	}
 	if failed := p.findings.Of(doctor.Failed); len(failed) > 0 {
-		return usage.Errorf("%s", strings.Join(failed, "\n"))
+		return usage.UsageErrorf("%s", strings.Join(failed, "\n"))
 	}
 	return nil
 }

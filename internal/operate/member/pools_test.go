@@ -22,7 +22,7 @@ func TestOnlyTheFirstMachineCreatesThePoolThatItNames(t *testing.T) {
 			t.Errorf("the pools are %v, and the disks are in %q and %q", s.pools, s.servers[0].Pool.Name, s.servers[1].Pool.Name)
 		}
 	})
-	second.refuses(usage.Err, "is in pool fast", func() error { return second.run(second.AddDisks(t.Context(), second.request.Disks, "default")) })
+	second.refuses(usage.ErrUsage, "is in pool fast", func() error { return second.run(second.AddDisks(t.Context(), second.request.Disks, "default")) })
 }
 
 func TestDiskOfAnotherKindThanItsPoolWarns(t *testing.T) {

@@ -63,7 +63,7 @@ func withPorts(hosts []string) (addresses []string, err error) {
 			host = net.JoinHostPort(strings.Trim(host, "[]"), strconv.Itoa(mdsPort))
 		}
 		if strings.ContainsFunc(host, func(r rune) bool { return r <= ' ' || r > '~' || r == '/' }) {
-			return nil, usage.Errorf("--mds %q: give the address or the name of an MDS's machine on the network, such as 10.9.0.1", host)
+			return nil, usage.UsageErrorf("--mds %q: give the address or the name of an MDS's machine on the network, such as 10.9.0.1", host)
 		}
 		addresses = append(addresses, host)
 	}

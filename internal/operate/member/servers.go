@@ -33,7 +33,7 @@ func (p *planner) planMDS(ctx context.Context, others []string, free *ports) (al
 		p.findings = append(p.findings, doctor.Disk(p.Mounts, filepath.Dir(s.DataDir))...)
 		p.planSettings(s)
 		if mounts.WasUsed(s.DataDir, s.TLSDir) {
-			p.add(func(context.Context) error { return mounts.Forget(s.DataDir, s.TLSDir) }, nil, "let the MDS begin anew in %s", s.DataDir)
+			p.add(func(context.Context) error { return mounts.ForgetUse(s.DataDir, s.TLSDir) }, nil, "let the MDS begin anew in %s", s.DataDir)
 		}
 		undo = func(ctx context.Context) error {
 			if len(others) > 0 {
@@ -187,5 +187,5 @@ func (m Machine) stopAndErase(ctx context.Context, s server) error {
 // erase deletes the data of a server that the cluster no longer counts on.
 func (m Machine) erase(s server) error {
 	defer os.Remove(s.DataDir) // unless it is a mount point
-	return errors.Join(mounts.Forget(s.DataDir, s.TLSDir), removeAllBut(s.DataDir, nil))
+	return errors.Join(mounts.ForgetUse(s.DataDir, s.TLSDir), removeAllBut(s.DataDir, nil))
 }

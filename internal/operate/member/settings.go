@@ -141,7 +141,7 @@ func (g gatewaySettings) with(changes map[string]any) (string, error) {
 // checkEdit returns an error unless an edited text has exactly the wanted values.
 func (g gatewaySettings) checkEdit(text string, want map[string]any) error {
 	if got, err := parseGatewaySettings(g.path, text); err != nil || fmt.Sprint(got.values) != fmt.Sprint(want) {
-		return usage.Errorf("cannot edit %s: write each setting as `key: value` at the start of a line of its own", g.path)
+		return usage.UsageErrorf("cannot edit %s: write each setting as `key: value` at the start of a line of its own", g.path)
 	}
 	return nil
 }

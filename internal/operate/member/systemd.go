@@ -41,11 +41,11 @@ type Systemd struct{}
 func (Systemd) Usable(ctx context.Context) error {
 	switch {
 	case os.Geteuid() != 0:
-		return usage.Errorf("only root can change the servers of a machine: run this with sudo")
+		return usage.UsageErrorf("only root can change the servers of a machine: run this with sudo")
 	case !exists("/run/systemd/system"):
-		return usage.Errorf("systemd does not run on this machine: start `curve-nbd mds` and `curve-nbd chunkserver` yourself, or try `curve-nbd cluster up`")
+		return usage.UsageErrorf("systemd does not run on this machine: start `curve-nbd mds` and `curve-nbd chunkserver` yourself, or try `curve-nbd cluster up`")
 	case property(ctx, mdsUnit, "LoadState") == "not-found":
-		return usage.Errorf("systemd does not know %s: install the package, or run `make install`", mdsUnit)
+		return usage.UsageErrorf("systemd does not know %s: install the package, or run `make install`", mdsUnit)
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ func (m *Monitor) loadLoads(ctx context.Context) (loads, error) {
 		for _, v := range r.Volumes {
 			name := string(v.Name)
 			known := l.byVolume[name]
-			sums[name] = rates.Sum(sums[name], v.Load)
+			sums[name] = rates.SumLoads(sums[name], v.Load)
 			stalled := slices.Contains(stalls, name)
 			l.byVolume[name] = NamedLoad{
 				Name: name, Load: loadOf(sums[name]), Clients: known.Clients + int(v.Clients), Throttled: known.Throttled || v.Throttled, Stalled: known.Stalled || stalled,
@@ -44,7 +44,7 @@ func (m *Monitor) loadLoads(ctx context.Context) (loads, error) {
 			l.clients[volume] += int(v.Clients)
 			g.Clients += int(v.Clients)
 		}
-		if total, l.Gateways = rates.Sum(total, r.Total), append(l.Gateways, g); string(r.Owner) != m.Rates.Owner {
+		if total, l.Gateways = rates.SumLoads(total, r.Total), append(l.Gateways, g); string(r.Owner) != m.Rates.Owner {
 			l.others = append(l.others, r)
 		}
 	}

@@ -39,7 +39,7 @@ const loadTimeout = time.Minute
 type Options struct {
 	Gateway *gateway.Gateway
 	Store   *store.Store
-	Rates   *rates.Reporter
+	Rates   *rates.LoadReporter
 	Events  *events.Writer
 	// Control is the gateway's own control socket, which gives the answers that commands print.
 	Control string

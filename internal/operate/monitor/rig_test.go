@@ -73,7 +73,7 @@ func newRig(t *testing.T, options ...func(*Options)) *rig {
 	t.Cleanup(func() { b.Close() })
 	r := &rig{t: t, meta: &faultyMeta{Meta: b.Meta()}}
 	o := Options{
-		Store: &store.Store{Meta: r.meta, Chunks: b.Chunks()}, Rates: &rates.Reporter{Owner: "gw1", Host: "n1", Local: rates.NewSampler()},
+		Store: &store.Store{Meta: r.meta, Chunks: b.Chunks()}, Rates: &rates.LoadReporter{Owner: "gw1", Host: "n1", Local: rates.NewSampler()},
 		Version: "v4", Site: site.Site{Machine: "n1"}, Serving: func() bool { return !r.draining.Load() },
 	}
 	for _, option := range options {

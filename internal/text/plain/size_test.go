@@ -2,10 +2,9 @@ package plain
 
 import (
 	"errors"
+	"io/fs"
 	"strings"
 	"testing"
-
-	"github.com/opencurve/curve-nbd/backend"
 )
 
 func TestSizes(t *testing.T) {
@@ -28,8 +27,8 @@ func TestSizes(t *testing.T) {
 		{"1P", 1 << 50},
 		{"512b", 512},
 		{"64k", 64 << 10},
-		{"1152921504606846976", backend.MaxVolumeSize},
-		{"1152921504606846975", backend.MaxVolumeSize - 1}, // not rounded through a float
+		{"1152921504606846976", maxSize},
+		{"1152921504606846975", maxSize - 1}, // not rounded through a float
 		{"9007199254740993", 1<<53 + 1},
 	} {
 		t.Run(c.text, func(t *testing.T) {
@@ -65,7 +64,7 @@ func TestBadSizesSayWhatIsWrong(t *testing.T) {
 	} {
 		t.Run(c.text, func(t *testing.T) {
 			got, err := ParseSize("--size", c.text)
-			if !errors.Is(err, backend.ErrInvalid) || !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), "--size") {
+			if !errors.Is(err, fs.ErrInvalid) || !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), "--size") {
 				t.Errorf("got %d, %v; want an error that says %q", got, err, c.says)
 			}
 		})
@@ -78,10 +77,10 @@ func FuzzParseSize(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text string) {
 		n, err := ParseSize("size", text)
-		if err == nil && (n <= 0 || n > backend.MaxVolumeSize) {
+		if err == nil && (n <= 0 || n > maxSize) {
 			t.Fatalf("%q became %d", text, n)
 		}
-		if err != nil && !errors.Is(err, backend.ErrInvalid) {
+		if err != nil && !errors.Is(err, fs.ErrInvalid) {
 			t.Fatalf("%q: %v is not ErrInvalid", text, err)
 		}
 	})

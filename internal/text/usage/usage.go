@@ -6,13 +6,13 @@ import (
 	"fmt"
 )
 
-// Err means that arguments, settings or a configuration are wrong, and that nothing was done.
-var Err = errors.New("usage")
+// ErrUsage means that arguments, settings or a configuration are wrong, and that nothing was done.
+var ErrUsage = errors.New("usage")
 
-// Errorf returns an error that wraps Err. Its text is only the message.
-func Errorf(format string, args ...any) error { return message(fmt.Sprintf(format, args...)) }
+// UsageErrorf returns an error that wraps ErrUsage. Its text is only the message.
+func UsageErrorf(format string, args ...any) error { return usageError(fmt.Sprintf(format, args...)) }
 
-type message string
+type usageError string
 
-func (m message) Error() string { return string(m) }
-func (m message) Unwrap() error { return Err }
+func (m usageError) Error() string { return string(m) }
+func (m usageError) Unwrap() error { return ErrUsage }

@@ -35,7 +35,7 @@ func (c *Command) Adoption() (snapshot backend.VolumeID, serial uint64, _ error)
 		return 0, 0, badCommand("adoption of count %d and %d bytes", c.Count, len(c.Body))
 	}
 	snapshot = backend.VolumeID(le.Uint64(c.Body))
-	return snapshot, le.Uint64(c.Body[8:]), moves.CheckSnapshot(snapshot)
+	return snapshot, le.Uint64(c.Body[8:]), moves.CheckSnapshotID(snapshot)
 }
 
 // EncodeGraft returns a command of KindGraft.

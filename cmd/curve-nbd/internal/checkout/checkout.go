@@ -11,9 +11,9 @@ import (
 	"strings"
 )
 
-// Files lists the files below root that git tracks, also those that are only staged, but not deleted ones. It fails
+// TrackedFiles lists the files below root that git tracks, also those that are only staged, but not deleted ones. It fails
 // outside a git checkout of this user.
-func Files(root string) ([]string, error) {
+func TrackedFiles(root string) ([]string, error) {
 	// A look at the index makes the go command run a test again when a file was added.
 	_, _ = os.Stat(filepath.Join(root, ".git", "index"))
 	out, err := exec.Command("git", "-C", root, "ls-files", "-z").Output()

@@ -31,7 +31,7 @@ func (l *commandLine) translateTimeout() error {
 		return nil
 	}
 	if slices.ContainsFunc(l.flags, func(f givenFlag) bool { return f.is("reattach-timeout") }) {
-		return usage.Errorf("--timeout %d, without a unit, means --reattach-timeout %[1]ds: give one of them, or write --timeout %[1]ds", seconds)
+		return usage.UsageErrorf("--timeout %d, without a unit, means --reattach-timeout %[1]ds: give one of them, or write --timeout %[1]ds", seconds)
 	}
 	l.flags = slices.Delete(l.flags, at, at+1)
 	resend, fail := curvetab.CurveTimeouts(int64(seconds))

@@ -23,7 +23,7 @@ make install do):
 		Action: func(ctx *cli.Context) error {
 			script, ok := completionScripts[ctx.Args().First()]
 			if !ok {
-				return usage.Errorf("shell %q: use bash, zsh or fish", ctx.Args().First())
+				return usage.UsageErrorf("shell %q: use bash, zsh or fish", ctx.Args().First())
 			}
 			_, err := fmt.Fprint(ctx.App.Writer, script)
 			return err

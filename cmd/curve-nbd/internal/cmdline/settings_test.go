@@ -13,7 +13,7 @@ func FuzzParseConfig(f *testing.F) {
 	f.Add([]byte("a: &a [*a]\n"))
 	f.Add([]byte("? {}\n: -\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		if _, err := configfile.Parse("file", string(text)); err != nil && !errors.Is(err, usage.Err) {
+		if _, err := configfile.Parse("file", string(text)); err != nil && !errors.Is(err, usage.ErrUsage) {
 			t.Fatalf("%q: %v is not a usage error", text, err)
 		}
 	})

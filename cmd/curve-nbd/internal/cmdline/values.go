@@ -27,7 +27,7 @@ var largeSizes = []string{"size", "bps", "bps-burst", "reserve", "max-inflight-b
 func readValue(app *cli.App, f cli.Flag, where, text string) (string, error) {
 	value, doubt, err := parseValue(f, text)
 	if err != nil {
-		return "", usage.Errorf("%s: invalid value %.80q: %v", where, text, err)
+		return "", usage.UsageErrorf("%s: invalid value %.80q: %v", where, text, err)
 	}
 	if doubt != "" {
 		warn(app, "%s: %.80q %s", where, text, doubt)

@@ -20,7 +20,7 @@ func CheckFormat(format string) error {
 	case "table", "json", "yaml":
 		return nil
 	}
-	return usage.Errorf("output format %q: use table, json or yaml", format)
+	return usage.UsageErrorf("output format %q: use table, json or yaml", format)
 }
 
 // Result is something that a command shows. Encoded as JSON it is a contract, with the

@@ -9,11 +9,11 @@ import (
 	nbdbackend "github.com/pojntfx/go-nbd/pkg/backend"
 
 	"github.com/opencurve/curve-nbd/gateway/vdisk/internal/qemutest"
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 func TestQemuUsesAVolumeThroughGoNBD(t *testing.T) {
-	nbdtest.NeedTools(t, "qemu-io")
+	need.Tools(t, "qemu-io")
 	socket := filepath.Join(t.TempDir(), "s")
 	qemutest.Check(t, func(ctx context.Context, dir string) error { return serve(ctx, dir, qemutest.Volume, socket) },
 		"unix", socket, "nbd+unix:///"+qemutest.Volume+"?socket="+socket)

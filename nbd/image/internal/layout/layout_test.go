@@ -7,11 +7,11 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/nbd/nbdtest"
+	"github.com/opencurve/curve-nbd/internal/need"
 )
 
 func FuzzLayout(f *testing.F) {
-	nbdtest.NeedTools(f, "qemu-img")
+	need.Tools(f, "qemu-img")
 	formats := map[string]string{"qcow2": "cluster_size=512", "vmdk": "zeroed_grain=on", "vpc": "force_size=on", "vdi": "static=off", "qed": "cluster_size=4096", "parallels": "cluster_size=4096"}
 	for format, option := range formats {
 		path := filepath.Join(f.TempDir(), format)

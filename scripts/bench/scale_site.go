@@ -16,7 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/playground"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/nbd/client"
+	nbdclient "github.com/opencurve/curve-nbd/nbd/client"
 )
 
 // site is an installation in a temporary directory. Its first error ends ctx, and then its methods do nothing.
@@ -41,7 +41,7 @@ func (s *site) check(err error) (ok bool) {
 func (s *site) checked(_ any, err error) { s.check(err) }
 
 func startSite(ctx context.Context, bin string, cluster bool) *site {
-	dir, err := os.MkdirTemp("", "scalebench")
+	dir, err := os.MkdirTemp("", "bench-scale")
 	s := &site{bin: bin, dir: dir}
 	if s.ctx, s.fail = context.WithCancelCause(ctx); !s.check(err) {
 		return s
@@ -85,7 +85,7 @@ func (s *site) stop() {
 		err = s.cluster.Down(context.Background(), syscall.SIGKILL)
 	}
 	if err = errors.Join(err, os.RemoveAll(s.dir)); err != nil {
-		fmt.Fprintln(os.Stderr, "scalebench:", err)
+		fmt.Fprintln(os.Stderr, "bench:", err)
 	}
 }
 
@@ -124,7 +124,7 @@ func (s *site) create(name string, size int64) {
 
 // write writes a new block at i times step, for each i in [from, to).
 func (s *site) write(volume string, from, to int, step uint64) {
-	conn, err := client.Open(s.ctx, client.Target{Network: "unix", Address: s.dir + "/nbd", Export: volume}, client.Options{})
+	conn, err := nbdclient.Open(s.ctx, nbdclient.Target{Network: "unix", Address: s.dir + "/nbd", Export: volume}, nbdclient.Options{})
 	if !s.check(err) {
 		return
 	}

@@ -1,6 +1,3 @@
-// Viewbench measures how fast the views answer with 10,000 volumes, and what ten viewers cost a client.
-//
-//	go run ./scripts/viewbench -bin bin/curve-nbd
 package main
 
 import (
@@ -8,7 +5,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"log"
 	"net/http"
 	"os"
 	"os/exec"
@@ -24,22 +20,22 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control"
 )
 
-var (
-	bin     = flag.String("bin", "bin/curve-nbd", "the program")
-	address = flag.String("listen", "127.0.0.1:19480", "a free address for the page")
-	rounds  = flag.Int("rounds", 12, "pairs of runs of 3 s")
-	client  = http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 10}}
-)
+var pageClient = http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 10}}
 
-func main() {
-	flag.Parse()
-	if err := run(context.Background()); err != nil {
-		log.Fatal(err)
-	}
-}
+// page is the address of a gateway's web page.
+type page string
 
-func run(ctx context.Context) error {
-	dir, err := os.MkdirTemp("", "viewbench")
+// viewsCommand measures how fast the views answer with 10,000 volumes, and what ten viewers cost a client.
+//
+//	go run ./scripts/bench views -bin bin/curve-nbd
+func viewsCommand(args []string) error {
+	flags := flag.NewFlagSet("bench views", flag.ExitOnError)
+	bin := flags.String("bin", "bin/curve-nbd", "the program")
+	address := flags.String("listen", "127.0.0.1:19480", "a free address for the page")
+	rounds := flags.Int("rounds", 12, "pairs of runs of 3 s")
+	_ = flags.Parse(args) // it exits on an error
+	ctx, p := context.Background(), page(*address)
+	dir, err := os.MkdirTemp("", "bench-views")
 	if err != nil {
 		return err
 	}
@@ -59,7 +55,7 @@ func run(ctx context.Context) error {
 		var took []time.Duration
 		for i := 0; i < 20 && err == nil; i++ {
 			began := time.Now()
-			err = get(view)
+			err = p.get(view)
 			took = append(took, time.Since(began))
 			time.Sleep(50 * time.Millisecond)
 		}
@@ -68,27 +64,27 @@ func run(ctx context.Context) error {
 		}
 		fmt.Printf("%s: first %v, then at most %v\n", view, took[0], slices.Max(took[1:]))
 	}
-	return compare(ctx, dir+"/nbd")
+	return p.compare(ctx, dir+"/nbd", *rounds)
 }
 
-func compare(ctx context.Context, socket string) (err error) {
+func (p page) compare(ctx context.Context, socket string, rounds int) (err error) {
 	var ratios []float64
-	for round := range *rounds + 1 {
+	for round := range rounds + 1 {
 		var iops [2]float64
 		for _, watched := range []int{round % 2, 1 - round%2} {
-			if iops[watched], err = measure(ctx, socket, 10*watched); err != nil {
+			if iops[watched], err = p.measure(ctx, socket, 10*watched); err != nil {
 				return err
 			}
 		}
 		ratios = append(ratios, iops[1]/iops[0])
 	}
 	ratios = slices.Sorted(slices.Values(ratios[1:])) // the first round fills the volume
-	fmt.Printf("4 KiB IOPS with ten viewers / without: median %.3f of %.3f\n", (ratios[(*rounds-1)/2]+ratios[*rounds/2])/2, ratios)
+	fmt.Printf("4 KiB IOPS with ten viewers / without: median %.3f of %.3f\n", (ratios[(rounds-1)/2]+ratios[rounds/2])/2, ratios)
 	return nil
 }
 
 // measure runs fio while viewers ask what the page would: half of them for the overview, and half for the volumes.
-func measure(ctx context.Context, socket string, viewers int) (iops float64, err error) {
+func (p page) measure(ctx context.Context, socket string, viewers int) (iops float64, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var watching errgroup.Group
 	for i := range viewers {
@@ -97,7 +93,7 @@ func measure(ctx context.Context, socket string, viewers int) (iops float64, err
 			for range await.NowAndTicks(ctx, time.Second) {
 				views := [][]string{{"volumes?sort=-queue"}, {"events?limit=5", "mirrors?limit=5", "volumes?unprotected&limit=1", "events?search=failover", fmt.Sprint("history?after=", time.Now().Unix()-3)}}
 				for _, view := range append(views[i%2], "overview") {
-					if err := get(view); err != nil {
+					if err := p.get(view); err != nil {
 						return err
 					}
 				}
@@ -116,8 +112,8 @@ func measure(ctx context.Context, socket string, viewers int) (iops float64, err
 	return reads + writes, watching.Wait()
 }
 
-func get(view string) error {
-	answer, err := client.Get("http://" + *address + "/api/v1/" + view)
+func (p page) get(view string) error {
+	answer, err := pageClient.Get("http://" + string(p) + "/api/v1/" + view)
 	if err != nil {
 		return err
 	}

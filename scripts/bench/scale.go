@@ -1,8 +1,3 @@
-// Scalebench measures the processor time that the servers spend on each command, in an installation of some size and
-// in one of ten times that size. It prints the tables of docs/reference/scale.md, and exits with 1 if a command has
-// grown by more than it may.
-//
-//	go run ./scripts/scalebench -bin bin/curve-nbd
 package main
 
 import (
@@ -18,21 +13,22 @@ import (
 	"time"
 )
 
-func main() {
-	bin := flag.String("bin", "bin/curve-nbd", "the `program` to measure")
-	only := flag.String("only", "", "measure only the dimensions whose title has this `text`")
-	times := flag.Int("times", 1, "multiply the numbers of volumes, targets and backups, and the size, by `N`")
-	flag.Parse()
+// scaleCommand measures the processor time that the servers spend on each command, in an installation of some size and in
+// one of ten times that size. It fails if a command has grown by more than its bound.
+//
+//	go run ./scripts/bench scale -bin bin/curve-nbd
+func scaleCommand(args []string) error {
+	flags := flag.NewFlagSet("bench scale", flag.ExitOnError)
+	bin := flags.String("bin", "bin/curve-nbd", "the `program` to measure")
+	only := flags.String("only", "", "measure only the dimensions whose title has this `text`")
+	times := flags.Int("times", 1, "multiply the numbers of volumes, targets and backups, and the size, by `N`")
+	_ = flags.Parse(args) // it exits on an error
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := run(ctx, *bin, *only, max(*times, 1))
-	stop()
-	if err != nil {
-		fmt.Fprintln(os.Stderr, "scalebench:", err)
-		os.Exit(1)
-	}
+	defer stop()
+	return runScale(ctx, *bin, *only, max(*times, 1))
 }
 
-func run(ctx context.Context, bin, only string, times int) error {
+func runScale(ctx context.Context, bin, only string, times int) error {
 	bin, err := filepath.Abs(bin)
 	if err != nil {
 		return err

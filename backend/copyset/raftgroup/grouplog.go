@@ -6,22 +6,22 @@ import (
 	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
 )
 
-// Log is a log as raft sees it. It also has the last entry of the raft snapshot, as a
-// raftnet.Placeholder. Raft itself looks for that entry only if the log is empty. Without Log, a follower
+// SnapshotLog is a log as raft sees it. It also has the last entry of the raft snapshot, as a
+// raftnet.Placeholder. Raft itself looks for that entry only if the log is empty. Without SnapshotLog, a follower
 // that has to drop all entries behind its raft snapshot would refuse the leader's entries for ever.
-type Log struct {
+type SnapshotLog struct {
 	raft.LogStore
 	// Snapshot returns the newest raft snapshot, nil for none.
 	Snapshot func() *raft.SnapshotMeta
 }
 
-var _ raft.MonotonicLogStore = Log{}
+var _ raft.MonotonicLogStore = SnapshotLog{}
 
 // IsMonotonic implements raft.MonotonicLogStore: there are no gaps.
-func (l Log) IsMonotonic() bool { return true }
+func (l SnapshotLog) IsMonotonic() bool { return true }
 
 // GetLog implements raft.LogStore.
-func (l Log) GetLog(index uint64, entry *raft.Log) error {
+func (l SnapshotLog) GetLog(index uint64, entry *raft.Log) error {
 	err := l.LogStore.GetLog(index, entry)
 	if err != raft.ErrLogNotFound || index < 2 { // the first is a configuration, which raft reads
 		return err

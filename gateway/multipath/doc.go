@@ -1,2 +1,0 @@
-// Package multipath lets all sessions of a front end share one unit for each volume.
-package multipath
