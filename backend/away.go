@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -39,7 +39,7 @@ func WhileMetaAnswers(ctx context.Context, check, do func(context.Context) error
 				cancel(err)
 				return
 			}
-			await.Sleep(ctx, slowAfter)
+			waits.Sleep(ctx, slowAfter)
 		}
 	})
 	err := do(ctx)
@@ -80,7 +80,7 @@ func checkMeta(ctx context.Context, check func(context.Context) error, starved f
 func isStarved(ctx context.Context, began time.Time) bool {
 	var awake timing.Awake
 	ran := awake.Tick(began, pulseEvery)
-	for range await.Ticks(ctx, pulseEvery) {
+	for range waits.Ticks(ctx, pulseEvery) {
 		ran += awake.Tick(time.Now(), 3*pulseEvery/2)
 	}
 	return ran < time.Since(began)*3/4

@@ -8,8 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 func TestCommandsEndSoonOnlyWhileNoMDSAnswers(t *testing.T) {
@@ -97,7 +97,7 @@ func TestCheckOfASlowClusterStretchesOnce(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
 			err := checkMeta(t.Context(), func(ctx context.Context) error {
-				if await.Sleep(ctx, takes) {
+				if waits.Sleep(ctx, takes) {
 					return nil
 				}
 				return timing.Late{Err: ErrUnreachable, Scale: 4}

@@ -18,5 +18,5 @@
 //
 // # Conformance
 //
-// Every implementation passes the tests of backend/testkit.
+// Every implementation passes the tests of testkit.
 package backend

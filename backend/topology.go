@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
 // ServerState is the state of a chunkserver, as the MDS sees it.

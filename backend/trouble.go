@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/internal/onset"
+	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
 // Trouble is something that is wrong with a server or its disk.

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/backend/attach"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // distantMeta carries out the calls of an open at once. Their answers take time, and a caller that gives up misses them.
@@ -19,7 +19,7 @@ type distantMeta struct {
 }
 
 func (m *distantMeta) answer(ctx context.Context, err error) error {
-	if !await.Sleep(ctx, m.delay) {
+	if !waits.Sleep(ctx, m.delay) {
 		return ctx.Err()
 	}
 	return err

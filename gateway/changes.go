@@ -6,7 +6,6 @@ import (
 	"math"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/progress"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -84,7 +83,7 @@ func (g *Gateway) survey(ctx context.Context, export string, off int64, maxExten
 		if len(found) > maxExtents {
 			return found[:max(1, maxExtents)], nil
 		}
-		if progress.ReportProgress(ctx, min(off+step, size), size); step >= size-off {
+		if backend.ReportProgress(ctx, min(off+step, size), size); step >= size-off {
 			return found, nil
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/backend/attach"
 )
 
 // gonePatience is how long the requests of a client that has hung up may make no progress

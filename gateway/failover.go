@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/backend/attach"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // An export is multipath while all its clients can also reach the volume through other gateways. Its owner then sends
@@ -43,7 +43,7 @@ func (e *export) isMultipath() bool {
 
 // sendHeartbeats renews the exports that have multipath clients, and asks for the followers, until ctx ends.
 func (g *Gateway) sendHeartbeats(ctx context.Context) {
-	for range await.NowAndTicks(ctx, backend.MultipathHeartbeat) {
+	for range waits.NowAndTicks(ctx, backend.MultipathHeartbeat) {
 		some := g.heartbeat.following()
 		for _, e := range g.openExports() {
 			if e.hasMultipath() {

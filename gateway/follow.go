@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/backend/attach"
 )
 
 // follower is a front end that waits for a volume.

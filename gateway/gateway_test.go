@@ -15,9 +15,9 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/mds"
-	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/memory"
+	"github.com/opencurve/curve-nbd/storage/mds"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
 	"github.com/opencurve/curve-nbd/volume"
 )
 

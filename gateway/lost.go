@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/backend/attach"
 )
 
 // IsLost says that all requests of the handle fail, because its volume has gone to another gateway or is gone.

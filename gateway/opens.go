@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/backend/attach"
 )
 
 // These are the ways in which other programs open a volume. Each is an attachment with another policy.

@@ -8,9 +8,8 @@ import (
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/gateway/internal/lookup"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/backend/attach"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // ownersAtOnce bounds the size of one question to the MDS.
@@ -77,7 +76,7 @@ func (g *Gateway) Attachments(ctx context.Context, id backend.VolumeID) (all []a
 			return nil, everywhere, err
 		}
 	}
-	found, err := lookup.LookUpVolumes(ctx, g.meta, unnamed...)
+	found, err := backend.LookUpVolumes(ctx, g.meta, unnamed...)
 	for i, r := range all {
 		if v := found[r.Volume]; v.State != backend.VolumeRecycled { // its name may be another volume's
 			all[i].Name = cmp.Or(names[r.Volume], v.Name)
@@ -128,7 +127,7 @@ func (g *Gateway) checkUnguardedElsewhere(ctx context.Context, v backend.VolumeI
 func (g *Gateway) awaitGrowth(ctx context.Context, v backend.VolumeInfo) {
 	ctx, cancel := context.WithTimeout(ctx, renewEvery+g.times().Renew)
 	defer cancel()
-	for range await.NowAndTicks(ctx, renewEvery/20) {
+	for range waits.NowAndTicks(ctx, renewEvery/20) {
 		all, _, err := g.reports(ctx, v.ID)
 		if err == nil && !slices.ContainsFunc(all, func(r attach.Report) bool { return r.Size != 0 && r.Size < v.Size }) {
 			return

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/storage/embedded"
 )
 
 func TestSnapshotsAndNewOpensShareTheLimitOfTheVolume(t *testing.T) {

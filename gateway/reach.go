@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
 // reach knows the chunkservers that work, but are not reached from here. Others lead their copysets, so

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -64,7 +64,7 @@ func (r *renewal) end() (wait func()) {
 func (g *Gateway) renewLeases(ctx context.Context) {
 	defer g.reach.unreached.Store(nil)
 	var failingSince time.Time
-	for range await.Ticks(ctx, renewEvery) {
+	for range waits.Ticks(ctx, renewEvery) {
 		began := time.Now()
 		g.reach.check(ctx, g.traits.Reach)
 		err := g.renew(ctx, g.toRenew())

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/mds/store"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
 // oldCopy is a copy of the metadata.

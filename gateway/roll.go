@@ -12,10 +12,10 @@ import (
 	"unicode"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/backend/attach"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // roll lists the attachments of a gateway by volume, and keeps the registry of the MDS informed. Its goroutine sends a
@@ -122,7 +122,7 @@ func (l *roll) changedLocked(id backend.VolumeID) {
 	}
 	l.sequence++
 	l.unsent[id] = l.sequence
-	if await.Wake(l.wake); !l.sending {
+	if waits.Wake(l.wake); !l.sending {
 		l.sending = true
 		l.sender.Go(l.run)
 	}
@@ -187,7 +187,7 @@ func (l *roll) send(ctx context.Context, ids []backend.VolumeID) {
 		}
 	}
 	if len(l.entries)+len(l.unsent) == 0 {
-		await.Wake(l.wake)
+		waits.Wake(l.wake)
 	}
 }
 

@@ -9,8 +9,8 @@ import (
 	"github.com/docker/go-units"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/attach"
-	"github.com/opencurve/curve-nbd/internal/pairing"
+	"github.com/opencurve/curve-nbd/backend/attach"
+	"github.com/opencurve/curve-nbd/backend/pairing"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/volume"
 )

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/backend/attach"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -74,7 +74,7 @@ func (e *export) followAnew(ctx context.Context) error {
 	case next.Epoch() < v.Epoch() && !g.traits.OtherWriters:
 		err = fmt.Errorf("%w: the metadata are older than the last open of the volume, and the MDS has not noticed yet", backend.ErrUnreachable)
 	default:
-		await.Sleep(ctx, standbyRetry)
+		waits.Sleep(ctx, standbyRetry)
 	}
 	if err != nil {
 		return errors.Join(err, next.Close(ctx))

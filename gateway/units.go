@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/backend/attach"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -27,7 +27,7 @@ func (g *Gateway) WritesBlocksWhole() bool { return g.traits.Replicas != nil && 
 // AwaitUnitsGone returns when no gateway has a volume for a unit, or when ctx ends. Gateways learn within a second
 // or so that the last unit was removed.
 func (g *Gateway) AwaitUnitsGone(ctx context.Context, name string) {
-	for range await.NowAndTicks(ctx, renewEvery/20) {
+	for range waits.NowAndTicks(ctx, renewEvery/20) {
 		v, err := g.Volume(ctx, name)
 		if err != nil {
 			return

@@ -11,9 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/gateway/internal/lookup"
-	"github.com/opencurve/curve-nbd/internal/attach"
-	"github.com/opencurve/curve-nbd/internal/progress"
+	"github.com/opencurve/curve-nbd/backend/attach"
 )
 
 // Operations on volumes, by name. Meta does them, and the gateway updates its open exports.
@@ -67,7 +65,7 @@ func (g *Gateway) Volume(ctx context.Context, name string) (backend.VolumeInfo, 
 
 // VolumeByID is Volume for one that may have been renamed. ErrNotFound if it was removed.
 func (g *Gateway) VolumeByID(ctx context.Context, id backend.VolumeID) (backend.VolumeInfo, error) {
-	found, err := lookup.LookUpVolumes(ctx, g.meta, id)
+	found, err := backend.LookUpVolumes(ctx, g.meta, id)
 	if v, exists := found[id]; !exists || v.State == backend.VolumeRecycled {
 		return backend.VolumeInfo{}, cmp.Or(err, fmt.Errorf("%w: the volume was removed", backend.ErrNotFound))
 	}
@@ -86,7 +84,7 @@ func (g *Gateway) NamesOf(ctx context.Context, ids []backend.VolumeID) (map[back
 		}
 		return names, err
 	}
-	found, err := lookup.LookUpVolumes(ctx, g.meta, ids...)
+	found, err := backend.LookUpVolumes(ctx, g.meta, ids...)
 	for id, v := range found {
 		if v.State != backend.VolumeRecycled {
 			names[id] = v.Name
@@ -313,7 +311,7 @@ func inBatches(ctx context.Context, segments []backend.Segment, do func([]backen
 			return err
 		}
 		done += int64(len(batch))
-		progress.ReportProgress(ctx, done*batch[0].Size, all*batch[0].Size)
+		backend.ReportProgress(ctx, done*batch[0].Size, all*batch[0].Size)
 	}
 	return nil
 }

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/backend/attach"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // waiting has the requests of an export that no open can serve yet. One goroutine tries to meet their needs, for as
@@ -48,7 +48,7 @@ func (w *waiting) add(p pending) {
 	if w.all = append(w.all, p); len(w.all) == 1 {
 		w.export.background.Go(func() { _ = attach.Retry(context.Background(), w.wake, w.round, attach.Always) })
 	} else {
-		await.Wake(w.wake)
+		waits.Wake(w.wake)
 	}
 }
 
@@ -128,5 +128,5 @@ func (w *waiting) close() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.closed = true
-	await.Wake(w.wake)
+	waits.Wake(w.wake)
 }

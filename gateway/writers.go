@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/problem"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/backend/attach"
+	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
 // An NBD client or a host brings no stamp when it connects anew. So it is listed before its first write, until it says

@@ -13,10 +13,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/poll"
-	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/testkit/poll"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // openFiles counts the file descriptors of this process.

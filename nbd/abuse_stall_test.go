@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/poll"
-	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/testkit/poll"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 var eventually = poll.Wait{Limit: patience, Every: 2 * time.Millisecond}.Until

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // statusMap asks for the whole range, piece by piece, and returns one flag word

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // generation is a client as it speaks on the wire, in the versions that speak alike:

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/backend/attach"
 )
 
 // A gateway that is replaced passes the connections of its local clients on to its successor. It stops each between

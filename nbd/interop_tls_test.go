@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 func serveTLS(t *testing.T) *target {

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/attach"
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // errHandshakeOver ends a handshake that the client ended by the rules.

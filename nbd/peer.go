@@ -3,8 +3,8 @@ package nbd
 import (
 	"fmt"
 
-	"github.com/opencurve/curve-nbd/backend/socket"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/socket"
 )
 
 // Peer implements gateway.Link.

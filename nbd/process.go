@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"net"
 
-	"github.com/opencurve/curve-nbd/backend/process"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/backend/attach"
 	"github.com/opencurve/curve-nbd/internal/localuser"
+	"github.com/opencurve/curve-nbd/internal/process"
 )
 
 // identify says who the client is: a process of this machine if that can be found out, and otherwise an address. NBD does

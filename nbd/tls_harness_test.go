@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/nbd"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 // tlsMode is what a server under test does about TLS.
@@ -29,16 +29,16 @@ func (tg *target) offerTLS(t testing.TB, l net.Listener, s setup) net.Listener {
 		return l
 	}
 	dir := t.TempDir()
-	if _, err := identity.Found(dir); err != nil {
+	if _, err := pki.Found(dir); err != nil {
 		t.Fatal(err)
 	}
-	source, err := identity.Open(dir, identity.Options{
-		Role: identity.Gateway, Name: "gw1", Logger: slog.New(slog.DiscardHandler),
+	source, err := pki.Open(dir, pki.Options{
+		Role: pki.Gateway, Name: "gw1", Logger: slog.New(slog.DiscardHandler),
 		Hosts: func() []string { return []string{"localhost", "127.0.0.1"} },
 	})
 	must(t, err)
 	tg.certificates = filepath.Join(dir, "for-vm1")
-	_, err = identity.IssueClient(dir, "vm1", tg.certificates, identity.ClientLife)
+	_, err = pki.IssueClient(dir, "vm1", tg.certificates, pki.ClientLife)
 	must(t, err)
 	return nbd.WithTLS(l, nbd.Encryption{TLS: source.ForClients(), Check: s.check, Access: s.access, Required: s.tls == tlsRequired})
 }

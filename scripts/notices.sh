@@ -28,4 +28,4 @@ go_license=$(go env GOROOT)
 [[ -f $go_license/LICENSE ]] || go_license=$(go list -m -f '{{.Dir}}' golang.org/x/sys)
 section "Go's standard library" "$go_license"
 while read -r path version dir; do section "$path@$version" "$dir"; done <<<"$modules"
-section uPlot internal/operate/web/page/uplot
+section uPlot daemon/web/page/uplot

@@ -12,7 +12,7 @@ out=$1
 shift
 
 if [[ -z ${VERSION:-} ]]; then
-  VERSION=$(sed -n 's/^const Number = "\(.*\)"$/\1/p' backend/internal/version/program.go)
+  VERSION=$(sed -n 's/^const Number = "\(.*\)"$/\1/p' backend/version/program.go)
   # The date and the number of commits make each later build of one version an upgrade.
   if git rev-parse HEAD &>/dev/null; then
     VERSION+=+git$(git log -1 --format=%cd --date=format:%Y%m%d).$(git rev-list --count HEAD).$(git rev-parse --short=8 HEAD)
@@ -30,7 +30,7 @@ nfpm=$PWD/.cache/nfpm-$nfpm_version/nfpm
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 umask 022
-build() { go build -trimpath -ldflags="-s -w -X $(go list -m)/backend/internal/version.stamp=$VERSION" -o "$1" ./cmd/curve-nbd; }
+build() { go build -trimpath -ldflags="-s -w -X $(go list -m)/backend/version.stamp=$VERSION" -o "$1" ./cmd/curve-nbd; }
 binary=${BINARY:-$work/curve-nbd}
 [[ -n ${BINARY:-} ]] || build "$binary"
 if [[ $GOARCH != "$native" ]]; then

@@ -7,7 +7,7 @@
 #   WORKERS  how many seeds run at once, one for each processor by default
 #   LOGS     gets the log of each seed that fails, bin/simulation by default
 #
-# Arguments go to the test: see backend/internal/simcluster/campaign_test.go.
+# Arguments go to the test: see testkit/simcluster/campaign_test.go.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export CGO_ENABLED=0 GOFLAGS="${GOFLAGS:-} -trimpath -gcflags=all=-dwarf=false -tags=planted"
@@ -17,7 +17,7 @@ mkdir -p "$logs"
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-go test -c -o "$work/simcluster.test" ./backend/internal/simcluster
+go test -c -o "$work/simcluster.test" ./testkit/simcluster
 # The metadata files of the MDS are real, and their syncs would take most of the time on a disk.
 if [[ -z ${TMPDIR:-} && -w /dev/shm ]]; then
   export TMPDIR=/dev/shm

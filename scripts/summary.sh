@@ -38,7 +38,7 @@ echo
 awk -v long="$long" 'BEGIN { printf "%9s  %-6s  %s\n", "SECONDS", "RESULT", "TEST" }
   $1 >= long || $2 == "FAIL" { printf "%9.1f  %-6s  %s\n", $1, $2, $3 }' <<<"$results"
 echo
-# The reason for a skip is the last line that the test has logged. Package internal/need marks its own.
+# The reason for a skip is the last line that the test has logged. Package testkit/need marks its own.
 skips=$(awk '
   $1 == "===" { test = $3; if ($2 == "RUN") said[test] = "no reason given" }
   $1 ~ /\.go:[0-9]+:$/ { said[test] = substr($0, index($0, ": ") + 2) }

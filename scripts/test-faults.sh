@@ -13,7 +13,7 @@ export CURVE_REQUIRE_TOOLS=1 CURVE_TIER=faults
 # The test that moves a volume between two pools needs the most space, about 17 GiB.
 files_in_memory 18
 build_program
-find_tests planted internal/tier
+find_tests planted testkit/tier
 
 logs=$(mktemp -d)
 trap 'rm -rf "$logs"' EXIT

@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.."
 source scripts/testenv.sh
 export CURVE_REQUIRE_TOOLS=1
 build_program
-find_tests planted internal/tier
+find_tests planted testkit/tier
 
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT

@@ -5,7 +5,7 @@
 #                          tests of the main job with real clients, and two guest boots
 #   scripts/test.sh all    `make test-all`: every test, and the race detector
 #
-# Tests declare their tier and their needs themselves: see internal/tier and internal/need.
+# Tests declare their tier and their needs themselves: see testkit/tier and testkit/need.
 # PACKAGES narrows it down. A result whose code, files and variables have not changed comes
 # from Go's cache: `go clean -testcache` has all tests run again.
 set -euo pipefail

@@ -13,9 +13,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/opencurve/curve-nbd/backend/socket"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/stream"
+	"github.com/opencurve/curve-nbd/internal/socket"
 	"github.com/opencurve/curve-nbd/vhost/internal/guest"
 	"github.com/opencurve/curve-nbd/vhost/internal/wire"
 )

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/storage/embedded"
 	"github.com/opencurve/curve-nbd/vhost/internal/wire"
 	"github.com/opencurve/curve-nbd/vhost/vhosttest"
 )

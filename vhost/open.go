@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/attach"
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/problem"
 	"github.com/opencurve/curve-nbd/vhost/internal/wire"
 )
 

@@ -14,8 +14,8 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -113,7 +113,7 @@ func (s *Server) which(is func(*conn) bool) []*conn {
 
 // look is one timer for all connections, so that idle guests cost next to nothing.
 func (s *Server) look(ctx context.Context) {
-	for range await.Ticks(ctx, lookEvery) {
+	for range waits.Ticks(ctx, lookEvery) {
 		anyEnded := false
 		for _, c := range s.which(func(*conn) bool { return true }) {
 			c.look()

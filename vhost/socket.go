@@ -13,9 +13,9 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/problem"
-	"github.com/opencurve/curve-nbd/internal/accept"
 	"github.com/opencurve/curve-nbd/internal/onset"
+	"github.com/opencurve/curve-nbd/internal/problem"
+	"github.com/opencurve/curve-nbd/internal/socket"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
@@ -45,7 +45,7 @@ func (k *Socket) accept() {
 			k.complain(fmt.Errorf("cannot accept a connection: %w", err), k.log)
 		}
 	}
-	complain(accept.AcceptEach(k.listener, complain, func(nc net.Conn) {
+	complain(socket.AcceptEach(k.listener, complain, func(nc net.Conn) {
 		if local, isUnix := nc.(*net.UnixConn); isUnix && k.Clients() < k.server.opts.MaxConnections {
 			k.server.run(newConn(k, local))
 			return

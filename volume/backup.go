@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
@@ -160,7 +160,7 @@ func (b *backupSource) ask(wanted context.Context, arrived time.Time, call func(
 		if gone := cmp.Or(b.router.Fatal(), b.checkNeeded(ctx)); gone != nil || !errors.Is(err, backend.ErrUnreachable) {
 			return cmp.Or(gone, err)
 		}
-		if !await.Sleep(ctx, route.TroublePause.At(n)) {
+		if !waits.Sleep(ctx, route.TroublePause.At(n)) {
 			return cmp.Or(wanted.Err(), fmt.Errorf("%w: gave up waiting for the source of %q: %v", backend.ErrIO, b.name, err))
 		}
 	}

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/curvefit"
+	"github.com/opencurve/curve-nbd/backend/curvefit"
 )
 
 var (

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // clone serves the requests of a volume with a source that touch blocks which the volume has not changed:
@@ -94,7 +94,7 @@ func (c *clone) enter() bool {
 
 func (c *clone) exit() {
 	if c.users.Add(-1) == 0 && c.flat.Load() {
-		await.Wake(c.unused)
+		waits.Wake(c.unused)
 	}
 }
 
@@ -104,7 +104,7 @@ func (c *clone) leaveSource() {
 	for c.users.Load() > 0 {
 		<-c.unused
 	}
-	await.Wake(c.unused) // for another caller
+	waits.Wake(c.unused) // for another caller
 }
 
 // concerns says whether r may touch a block of the source.

@@ -12,8 +12,6 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/internal/moves"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume/internal/route"
@@ -84,7 +82,7 @@ func (x *crossing) awaitEarlier(ctx context.Context) error {
 	return err
 }
 
-func (x *crossing) hasChanged(ctx context.Context, step moves.MoveStep) (bool, error) {
+func (x *crossing) hasChanged(ctx context.Context, step backend.MoveStep) (bool, error) {
 	found, err := x.v.uncopied(ctx, step, x.off, min(x.end, roundUp(x.v.Size()))-x.off)
 	return len(found) != 1 || !found[0].Hole, err
 }
@@ -100,7 +98,7 @@ type approach struct {
 
 // cross takes rounds until the segment has switched.
 func (a *approach) cross(ctx context.Context, v *Volume) error {
-	step, err := a.advance(ctx, moves.MoveAdvance{Index: a.index}, nil)
+	step, err := a.advance(ctx, backend.MoveAdvance{Index: a.index}, nil)
 	if err != nil {
 		return err
 	} else if err := v.claimChunks(ctx, step); err != nil {
@@ -120,11 +118,11 @@ func (a *approach) cross(ctx context.Context, v *Volume) error {
 		}
 		step, switched, err = a.takeRound(ctx, x, step)
 	}
-	return a.explain(ctx, moves.MoveAdvance{Volume: v.id, Index: a.index}, step, err)
+	return a.explain(ctx, backend.MoveAdvance{Volume: v.id, Index: a.index}, step, err)
 }
 
 // takeRound copies what has changed since a step. If it could hold the changes meanwhile, it switches the segment.
-func (a *approach) takeRound(ctx context.Context, x *crossing, step moves.MoveStep) (_ moves.MoveStep, switched bool, _ error) {
+func (a *approach) takeRound(ctx context.Context, x *crossing, step backend.MoveStep) (_ backend.MoveStep, switched bool, _ error) {
 	budget := timing.Of(a.of.meta).Stretch(holdTime.At(max(0, a.round-patientFrom)))
 	changed, err := x.hasChanged(ctx, step)
 	h := new(hold)
@@ -139,7 +137,7 @@ func (a *approach) takeRound(ctx context.Context, x *crossing, step moves.MoveSt
 		err = a.planner.CutTransient(ctx, a.of.id)
 	}
 	if err == nil { // it also shows that the MDS and the new pool answer, for which clients would wait during the switch
-		step, err = a.advance(ctx, moves.MoveAdvance{Index: a.index}, nil)
+		step, err = a.advance(ctx, backend.MoveAdvance{Index: a.index}, nil)
 	}
 	if a.last = time.Since(began); err == nil && step.Since != since && h.timer != nil {
 		changed, err = x.hasChanged(ctx, step)
@@ -200,7 +198,7 @@ func (h *hold) end() {
 }
 
 // claimChunks has the copysets of a copy refuse earlier opens.
-func (v *Volume) claimChunks(ctx context.Context, step moves.MoveStep) error {
+func (v *Volume) claimChunks(ctx context.Context, step backend.MoveStep) error {
 	if err := v.AwaitClaim(ctx); err != nil {
 		return err
 	}
@@ -222,7 +220,7 @@ func (v *Volume) claimChunks(ctx context.Context, step moves.MoveStep) error {
 }
 
 // switchTo repeats the switch until its outcome is known. If the volume is lost or closed first, all its requests fail.
-func (v *Volume) switchTo(planner moves.MovePlanner, step moves.MoveStep) error {
+func (v *Volume) switchTo(planner backend.MovePlanner, step backend.MoveStep) error {
 	// After the switch, a new owner would not fence this open on the old chunks, so they prove nothing any more.
 	v.segments.dismissWitnesses(step.From.Index)
 	v.pipeline.mover.used.Store(true)
@@ -236,7 +234,7 @@ func (v *Volume) switchTo(planner moves.MovePlanner, step moves.MoveStep) error 
 			return err
 		case errors.Is(err, backend.ErrStaleEpoch), errors.Is(err, backend.ErrNotFound):
 			v.router.FailAll(backend.ErrStaleEpoch)
-		case !await.Sleep(v.ctx, route.Pause(n)):
+		case !waits.Sleep(v.ctx, route.Pause(n)):
 			v.router.FailAll(backend.ErrClosed)
 		}
 	}

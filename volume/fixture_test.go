@@ -12,9 +12,9 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/mds"
-	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/memory"
+	"github.com/opencurve/curve-nbd/storage/mds"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
 func must(t testing.TB, err error) {

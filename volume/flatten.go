@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/copier"
+	"github.com/opencurve/curve-nbd/volume/copier"
 )
 
 // Flatten copies to a clone what it still reads from its source, and detaches it from that. The volume may be

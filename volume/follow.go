@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/pairing"
+	"github.com/opencurve/curve-nbd/backend/pairing"
 )
 
 // errFollows: a change was submitted to a volume that only follows.

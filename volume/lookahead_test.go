@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/storage/embedded"
 	"github.com/opencurve/curve-nbd/volume"
 )
 

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
@@ -174,7 +174,7 @@ func (v *common) retryMeta(wanted func() bool, call func() error) error {
 		if !errors.Is(err, backend.ErrUnreachable) || v.ctx.Err() != nil || !wanted() {
 			return err
 		}
-		await.Sleep(v.ctx, route.Pause(n))
+		waits.Sleep(v.ctx, route.Pause(n))
 	}
 }
 

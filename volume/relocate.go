@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Nobody tells the readers of a snapshot that its volume has moved, and an open clone is such a reader. They notice it when
@@ -131,7 +131,7 @@ func (m *segmentMap) untilMoved(ctx context.Context) (_ context.Context, stop fu
 	before := m.replacements()
 	timer := time.AfterFunc(strandedAfter, func() {
 		defer cancel()
-		for m.reload(ctx); m.replacements() == before && await.Sleep(ctx, reloadEvery); {
+		for m.reload(ctx); m.replacements() == before && waits.Sleep(ctx, reloadEvery); {
 			m.reload(ctx)
 		}
 	})

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/pairing"
+	"github.com/opencurve/curve-nbd/backend/pairing"
 )
 
 var _ backend.Bookmarks = (*meta)(nil)

@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/brpc"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/backend/curvebs/brpc"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
 )
 
 // chunks is the backend.Replicas of a cluster. Each operation has a goroutine, except for the usual read (read.go)

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
-	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
+	"github.com/opencurve/curve-nbd/internal/each"
 )
 
 // The MDS has a list of clients for each volume. RefreshSession puts a client in, and CloseFile or 50 s of

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
-	"github.com/opencurve/curve-nbd/backend/internal/curvesnap"
-	"github.com/opencurve/curve-nbd/internal/successor"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvesnap"
+	"github.com/opencurve/curve-nbd/backend/records"
 )
 
 // CheckClone implements backend.SnapshotServer. The server acts as root, so this is also the only check that the
@@ -143,7 +143,7 @@ func (s *snapshotServer) Replace(ctx context.Context, snapshot string, old backe
 	}
 	now, err = s.meta.Volume(ctx, old.Name)
 	if err == nil {
-		err = successor.NoteSuccessor(ctx, s.meta, old.ID, now.ID)
+		err = records.NoteSuccessor(ctx, s.meta, old.ID, now.ID)
 	}
 	if err == nil && now.Size < old.Size {
 		now, err = s.meta.ResizeVolume(ctx, old.Name, old.Size)

@@ -13,9 +13,9 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
-	"github.com/opencurve/curve-nbd/backend/internal/curvesnap"
-	"github.com/opencurve/curve-nbd/internal/pairing"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvesnap"
+	"github.com/opencurve/curve-nbd/backend/pairing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/textfile"
+	"github.com/opencurve/curve-nbd/internal/text/textfile"
 )
 
 // Bounds of the files that are read. Curve's own client.conf has 7 KiB.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
 )
 
 // CreateVolume implements backend.Namespace. It creates the directories too. The cluster chooses the sizes of

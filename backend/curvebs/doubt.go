@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/brpc"
+	"github.com/opencurve/curve-nbd/backend/curvebs/brpc"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
+	"github.com/opencurve/curve-nbd/testkit/curvetest"
 )
 
 // election is how long the test server takes to elect a leader.

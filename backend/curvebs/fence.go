@@ -13,9 +13,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/backend/internal/brpc"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/backend/curvebs/brpc"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
@@ -187,7 +186,7 @@ func (f *fence) tellLocked(s *server) {
 		f.life.start(func() { f.keepTelling(s, g, wake) })
 		return
 	}
-	await.Wake(g.wake)
+	waits.Wake(g.wake)
 }
 
 // admit waits until a write may go to a chunkserver, and returns the connection and epoch for it.

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
+	"github.com/opencurve/curve-nbd/testkit/curvetest"
 )
 
 func TestBlockChangesOnlyWhenItIsWritten(t *testing.T) {

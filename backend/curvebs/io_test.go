@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
-	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
+	"github.com/opencurve/curve-nbd/testkit/curvetest"
 )
 
 func TestChangesAtAnyAlignmentMatchAModel(t *testing.T) {

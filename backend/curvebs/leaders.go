@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/brpc"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/backend/curvebs/brpc"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
 )
 
 // askTimeout is how long a chunkserver may take for a call that moves no data of a client.

@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
-	"github.com/opencurve/curve-nbd/internal/pairing"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
+	"github.com/opencurve/curve-nbd/backend/pairing"
 )
 
 const (

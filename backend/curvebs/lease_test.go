@@ -11,11 +11,11 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/curvebs"
-	"github.com/opencurve/curve-nbd/backend/internal/virtual"
-	"github.com/opencurve/curve-nbd/backend/problem"
-	"github.com/opencurve/curve-nbd/backend/testkit"
-	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/problem"
+	"github.com/opencurve/curve-nbd/testkit"
+	"github.com/opencurve/curve-nbd/testkit/curvetest"
+	"github.com/opencurve/curve-nbd/testkit/virtual"
 )
 
 // firewall cuts a host off from some addresses.

@@ -6,7 +6,7 @@ import (
 	"math"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
 )
 
 // In CurveBS a burst is a higher rate for some seconds. In a backend.QoS it is an amount.

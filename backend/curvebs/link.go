@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/backend/internal/brpc"
+	"github.com/opencurve/curve-nbd/backend/curvebs/brpc"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const dialTimeout = 2 * time.Second
@@ -103,7 +103,7 @@ func (l *link) do(ctx context.Context, call *brpc.Call) (*brpc.Conn, error) {
 
 // sleep waits for d, and returns an error if ctx ends first.
 func sleep(ctx context.Context, d time.Duration) error {
-	if d <= 0 || await.Sleep(ctx, d) {
+	if d <= 0 || waits.Sleep(ctx, d) {
 		return nil
 	}
 	return context.Cause(ctx)

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/brpc"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/backend/curvebs/brpc"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
 )
 
 // Curve's own client takes the epoch of the MDS when it opens a volume, and a chunkserver accepts only the epoch that it

@@ -6,11 +6,11 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/attach"
 	"github.com/opencurve/curve-nbd/backend/curvebs"
-	"github.com/opencurve/curve-nbd/backend/embedded"
-	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/storage/embedded"
+	"github.com/opencurve/curve-nbd/testkit/curvetest"
 )
 
 // newRecords returns the option with which hosts share records.

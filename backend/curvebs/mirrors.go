@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/pairing"
+	"github.com/opencurve/curve-nbd/backend/pairing"
 )
 
 // Volumes of CurveBS can be the primary of a mirror, and hand that role over. They cannot receive rounds, for which a

@@ -10,9 +10,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
-	"github.com/opencurve/curve-nbd/internal/pairing"
-	"github.com/opencurve/curve-nbd/internal/progress"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
+	"github.com/opencurve/curve-nbd/backend/pairing"
 )
 
 // This file makes pins into snapshots that show one moment, whoever writes to their volumes.
@@ -167,7 +166,7 @@ func (m *meta) whenVacant(ctx context.Context, f *file, call func() error) error
 		} else if n.Pin != nil {
 			err = fmt.Errorf("%w, and its MDS is still deleting the last one: try again, and see `curve_ops_tool status` if that lasts", errOccupied)
 		}
-		progress.ReportProgress(ctx, int64(time.Since(began)/time.Second), 0)
+		backend.ReportProgress(ctx, int64(time.Since(began)/time.Second), 0)
 		if time.Since(began) > occupiedTimeout || sleep(ctx, 2*pinPoll) != nil {
 			return err
 		}
@@ -228,7 +227,7 @@ func (m *meta) awaitWriters(ctx context.Context, all []*moment) error {
 		}
 		one.Loose = one.Loose || slices.ContainsFunc(others, client.isCurves)
 		for err == nil && len(others) > 0 && time.Since(began) < 2*defaultLeaseTime { // as Curve's snapshot server waits
-			progress.ReportProgress(ctx, int64(time.Since(began)/time.Second), 0)
+			backend.ReportProgress(ctx, int64(time.Since(began)/time.Second), 0)
 			err = sleep(ctx, defaultLeaseTime/10)
 		}
 		if err != nil {

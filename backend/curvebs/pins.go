@@ -9,9 +9,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
-	"github.com/opencurve/curve-nbd/backend/internal/curvesnap"
-	"github.com/opencurve/curve-nbd/internal/progress"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvesnap"
 )
 
 // A pin is a snapshot that a gateway has made at Curve's MDS. It raises the volume's sn, and the chunkservers keep what
@@ -188,7 +187,7 @@ func (c *Cluster) deletePin(ctx context.Context, f *file, p pin) error {
 		if status := statusOf(err); err != nil && status != curvepb.BeingDeleted && status != curvepb.NoSuchSnapshot {
 			return err
 		}
-		progress.ReportProgress(ctx, polls, 0)
+		backend.ReportProgress(ctx, polls, 0)
 		if err := sleep(ctx, pinPoll); err != nil {
 			return err
 		}

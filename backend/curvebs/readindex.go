@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
 )
 
 // leaderLease is for how long a server that has committed an entry is certain to be the only leader. Its followers

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
 )
 
 var errBinIsRoots = fmt.Errorf("%w: in CurveBS only root may list the recycle bin and purge volumes", backend.ErrDenied)

@@ -12,11 +12,11 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/curvebs"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
-	"github.com/opencurve/curve-nbd/backend/internal/virtual"
-	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/poll"
+	"github.com/opencurve/curve-nbd/testkit/curvetest"
+	"github.com/opencurve/curve-nbd/testkit/poll"
+	"github.com/opencurve/curve-nbd/testkit/virtual"
 	"github.com/opencurve/curve-nbd/volume"
 )
 

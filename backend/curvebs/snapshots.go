@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
-	"github.com/opencurve/curve-nbd/backend/internal/curvesnap"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvesnap"
 )
 
 // splitLabel returns the path of a snapshot's volume, and its label. A volume's name may have an '@' too.

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/curvesnap"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvesnap"
 )
 
 const (

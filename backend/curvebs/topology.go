@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
 )
 
 // A backend.CopysetID is the pool and the copyset in decimal digits, so that operators recognise both: 2000017

@@ -10,16 +10,16 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/virtual"
-	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/backup"
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 	"github.com/opencurve/curve-nbd/gateway/schedule"
 	"github.com/opencurve/curve-nbd/gateway/task"
-	"github.com/opencurve/curve-nbd/internal/export/mirror"
 	"github.com/opencurve/curve-nbd/nbd"
+	"github.com/opencurve/curve-nbd/nbd/mirror"
+	"github.com/opencurve/curve-nbd/testkit/curvetest"
+	"github.com/opencurve/curve-nbd/testkit/virtual"
 )
 
 // serve runs a function until the end of the test.

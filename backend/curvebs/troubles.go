@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/internal/onset"
+	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
 // refusal is an answer of the MDS that IO waits out. Without a report, the volume would hang for no visible reason.

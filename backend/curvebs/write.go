@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/brpc"
-	"github.com/opencurve/curve-nbd/backend/internal/curvepb"
+	"github.com/opencurve/curve-nbd/backend/curvebs/brpc"
+	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
 )
 
 var (

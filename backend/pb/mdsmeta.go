@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/internal/each"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 

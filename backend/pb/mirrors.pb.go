@@ -25,7 +25,7 @@ const (
 
 type PutMirrorRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// An Update of package internal/pairing, in the JSON in which its record is stored.
+	// An Update of package backend/pairing, in the JSON in which its record is stored.
 	Update        []byte `protobuf:"bytes,1,opt,name=update,proto3" json:"update,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

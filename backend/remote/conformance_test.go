@@ -8,16 +8,16 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/chunkserver"
-	"github.com/opencurve/curve-nbd/backend/copyset/raftlog"
-	"github.com/opencurve/curve-nbd/backend/copyset/raftnet"
-	"github.com/opencurve/curve-nbd/backend/internal/virtual"
-	"github.com/opencurve/curve-nbd/backend/mds"
-	"github.com/opencurve/curve-nbd/backend/mds/cluster"
-	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/backend/testkit"
-	"github.com/opencurve/curve-nbd/backend/testkit/crashfs"
+	"github.com/opencurve/curve-nbd/storage/chunkserver"
+	"github.com/opencurve/curve-nbd/storage/mds"
+	"github.com/opencurve/curve-nbd/storage/mds/cluster"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
+	"github.com/opencurve/curve-nbd/storage/raft/raftlog"
+	"github.com/opencurve/curve-nbd/storage/raft/raftnet"
+	"github.com/opencurve/curve-nbd/testkit"
+	"github.com/opencurve/curve-nbd/testkit/crashfs"
+	"github.com/opencurve/curve-nbd/testkit/virtual"
 )
 
 func TestClusterHasItsTraits(t *testing.T) {

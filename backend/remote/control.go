@@ -12,8 +12,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/each"
 )
 
 const (

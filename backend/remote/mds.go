@@ -14,11 +14,10 @@ import (
 	"google.golang.org/grpc/keepalive"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/backend/internal/each"
-	"github.com/opencurve/curve-nbd/backend/internal/version"
 	"github.com/opencurve/curve-nbd/backend/pb"
-	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/backend/version"
+	"github.com/opencurve/curve-nbd/internal/each"
+	"github.com/opencurve/curve-nbd/internal/problem"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
@@ -223,7 +222,7 @@ func (m *Meta) learn(at *mdsConn) {
 				}
 			}
 			if again = len(c.addresses()) == 1 || c.ownCluster() == ""; again {
-				await.Sleep(m.life, LearnsWithin)
+				waits.Sleep(m.life, LearnsWithin)
 			}
 		}
 		c.mu.Lock()
@@ -253,7 +252,7 @@ func (m *Meta) seek() {
 			return
 		}
 		c.mu.Unlock()
-		await.Sleep(m.life, hedgeEvery)
+		waits.Sleep(m.life, hedgeEvery)
 	}
 }
 

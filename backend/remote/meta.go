@@ -14,9 +14,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -179,7 +179,7 @@ func (m *Meta) call(ctx context.Context, do func(context.Context, *grpc.ClientCo
 		if tries%of != 0 {
 			continue
 		}
-		if pause = metaBackoff.After(pause); !await.Sleep(ctx, pause/2+mathrand.N(pause)) {
+		if pause = metaBackoff.After(pause); !waits.Sleep(ctx, pause/2+mathrand.N(pause)) {
 			return timing.Late{Err: m.unanswered(ctx, last), Scale: m.mds.likelyScale()}
 		}
 	}

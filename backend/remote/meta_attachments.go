@@ -6,17 +6,16 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/attachwire"
-	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/backend/attach"
 	"github.com/opencurve/curve-nbd/backend/pb"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/each"
 )
 
 var _ attach.Registry = (*Meta)(nil)
 
 // ReportAttachments tells the MDS who uses volumes at a gateway. It is for package gateway.
 func (m *Meta) ReportAttachments(ctx context.Context, reports []attach.Report) error {
-	page := &pb.AttachmentPage{Reports: each.Map(reports, attachwire.EncodeAttachmentReport)}
+	page := &pb.AttachmentPage{Reports: each.Map(reports, pb.EncodeAttachmentReport)}
 	return m.call(ctx, func(ctx context.Context, conn *grpc.ClientConn) error {
 		_, err := pb.NewAttachmentsClient(conn).ReportAttachments(ctx, page)
 		return err
@@ -32,7 +31,7 @@ func (m *Meta) ListAttachments(ctx context.Context, volume backend.VolumeID) (al
 			page, err = pb.NewAttachmentsClient(conn).ListAttachments(ctx, request)
 			return err
 		})
-		all = append(all, each.Map(page.GetReports(), attachwire.DecodeAttachmentReport)...)
+		all = append(all, each.Map(page.GetReports(), pb.DecodeAttachmentReport)...)
 		if err != nil || !page.GetMore() || len(all) == 0 || uint64(all[len(all)-1].Volume) <= request.After {
 			return all, err
 		}

@@ -10,10 +10,10 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/mds"
-	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/storage/mds"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
 // metaServer is an MDS that listens on this machine.

@@ -8,8 +8,8 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/each"
 )
 
 type topologyCall[Req, Resp any] func(pb.TopologyClient, context.Context, Req, ...grpc.CallOption) (Resp, error)

@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/internal/version"
-	"github.com/opencurve/curve-nbd/backend/mds"
-	"github.com/opencurve/curve-nbd/backend/mds/cluster"
-	"github.com/opencurve/curve-nbd/backend/mds/store"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/backend/version"
+	"github.com/opencurve/curve-nbd/storage/mds"
+	"github.com/opencurve/curve-nbd/storage/mds/cluster"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
 // register makes servers from to known.

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
@@ -60,7 +59,7 @@ func (s *server) laneForRead(own *lane, bytes int64) *lane {
 		switch requests, up := l.load(); {
 		case turn > 0 && !up:
 			if least < math.MaxInt32 { // Another lane was busy.
-				await.Wake(s.sides[turn-1].wanted)
+				waits.Wake(s.sides[turn-1].wanted)
 			}
 		case requests < busyOps && int64(requests)*bytes < busyBytes:
 			s.turn.Store(int32(turn))
@@ -77,7 +76,7 @@ func (k *link) keepSide(l sideLane) {
 	for range waits.Each(k.life, l.wanted) {
 		if err := k.serveSide(l); err != nil {
 			k.s.c.log.Debug("no further stream to the chunkserver", "server", k.s.id, "err", err)
-			await.Sleep(k.life, wantedFor)
+			waits.Sleep(k.life, wantedFor)
 		}
 	}
 }
@@ -101,7 +100,7 @@ func (k *link) serveSide(l sideLane) error {
 		defer end()
 		_ = k.receive(l.lane, st) // If the server is lost, its own lanes report that.
 	})
-	for range await.Ticks(life, watchEvery) {
+	for range waits.Ticks(life, watchEvery) {
 		if st.silent.Add(1) == giveUpAfter {
 			end()
 		}

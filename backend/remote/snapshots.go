@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/backend/internal/each"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/each"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 var _ backend.Snapshots = (*Meta)(nil)
@@ -39,7 +39,7 @@ func (m *Meta) CreateSnapshots(ctx context.Context, names []string) ([]backend.V
 		if !errors.Is(err, backend.ErrUnreachable) || time.Until(deadline) < pause+m.opts.AttemptTimeout {
 			return nil, err
 		}
-		if !await.Sleep(ctx, pause) {
+		if !waits.Sleep(ctx, pause) {
 			return nil, err
 		}
 	}

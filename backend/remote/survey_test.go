@@ -3,7 +3,7 @@ package remote
 import (
 	"testing"
 
-	"github.com/opencurve/curve-nbd/backend/internal/each"
+	"github.com/opencurve/curve-nbd/internal/each"
 )
 
 func FuzzDecodeRuns(f *testing.F) {

@@ -10,7 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 func TestFlagsMayStandAnywhere(t *testing.T) {
@@ -78,7 +78,7 @@ func TestMistakesOnTheCommandLineAreNamed(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			_, err := cmdline.Tidy(newApp(io.Discard, io.Discard), strings.Fields("curve-nbd "+c.line))
-			if !errors.Is(err, usage.ErrUsage) || !strings.Contains(err.Error(), c.says) {
+			if !errors.Is(err, plain.ErrUsage) || !strings.Contains(err.Error(), c.says) {
 				t.Errorf("got %v, want a usage error that says %q", err, c.says)
 			}
 		})
@@ -91,11 +91,11 @@ func TestNothingIsSuggestedThatIsNotNear(t *testing.T) {
 		"frobnicate", "volume explode", "volume x", "cluster delete", "volume list --colour", "volume list -x", "--nonsense", "chunkserver pg-data",
 	} {
 		_, err := cmdline.Tidy(newApp(io.Discard, io.Discard), strings.Fields("curve-nbd "+line))
-		if !errors.Is(err, usage.ErrUsage) || strings.Contains(err.Error(), "Did you mean") {
+		if !errors.Is(err, plain.ErrUsage) || strings.Contains(err.Error(), "Did you mean") {
 			t.Errorf("%s: got %v, want a usage error without a hint", line, err)
 		}
 	}
-	if _, err := cmdline.Tidy(newApp(io.Discard, io.Discard), []string{"curve-nbd", "", "--é"}); !errors.Is(err, usage.ErrUsage) {
+	if _, err := cmdline.Tidy(newApp(io.Discard, io.Discard), []string{"curve-nbd", "", "--é"}); !errors.Is(err, plain.ErrUsage) {
 		t.Errorf("an empty word: got %v, want a usage error", err)
 	}
 }
@@ -131,7 +131,7 @@ func FuzzTidyArgv(f *testing.F) {
 	f.Fuzz(func(t *testing.T, line string) {
 		got, err := cmdline.Tidy(newApp(io.Discard, io.Discard), append([]string{"curve-nbd"}, strings.Fields(line)...))
 		if err != nil {
-			if !errors.Is(err, usage.ErrUsage) {
+			if !errors.Is(err, plain.ErrUsage) {
 				t.Fatalf("%q: %v is not a usage error", line, err)
 			}
 			return
@@ -159,7 +159,7 @@ func TestCurvesFlags(t *testing.T) {
 			t.Errorf("%s: %q, %v; want %s", line, got, err, want)
 		}
 	}
-	if _, err := cmdline.Tidy(newApp(io.Discard, io.Discard), strings.Fields("curve-nbd map v --timeout 9 --reattach-timeout 1h")); !errors.Is(err, usage.ErrUsage) {
+	if _, err := cmdline.Tidy(newApp(io.Discard, io.Discard), strings.Fields("curve-nbd map v --timeout 9 --reattach-timeout 1h")); !errors.Is(err, plain.ErrUsage) {
 		t.Errorf("two times until IO fails: %v", err)
 	}
 }

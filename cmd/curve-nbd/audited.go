@@ -8,8 +8,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/internal/observe/events"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
+	"github.com/opencurve/curve-nbd/operate/admin"
+	"github.com/opencurve/curve-nbd/operate/events"
 )
 
 // addAudit makes the commands of events.Commands report their success to the gateway of this machine, if one runs.

@@ -18,9 +18,8 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/operate/admin"
 )
 
 func backupCommand() *cli.Command {
@@ -70,7 +69,7 @@ The first backup to a place decides whether all are encrypted there. On S3 it ne
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
 			if ctx.String("to") == "" {
-				return usage.UsageErrorf("give --to with s3://BUCKET/PREFIX, a directory, or a backup target")
+				return plain.UsageErrorf("give --to with s3://BUCKET/PREFIX, a directory, or a backup target")
 			}
 			place, err := backupPlace(ctx, ctx.String("to"))
 			if err != nil {
@@ -165,7 +164,7 @@ This also ends a lazy import whose source is lost.
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
 			if !ctx.Bool("yes") {
-				return usage.UsageErrorf("this turns all that was not copied into zeros: if the backup is lost for good, add --yes")
+				return plain.UsageErrorf("this turns all that was not copied into zeros: if the backup is lost for good, add --yes")
 			}
 			return showDocument(ctx, &volumeView{}, controlpb.BackupsClient.AbandonBackup, &controlpb.AbandonBackupRequest{Volume: ctx.Args().First()})
 		},

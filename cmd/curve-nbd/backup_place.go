@@ -13,12 +13,11 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend/textfile"
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/textfile"
 )
 
 // maxCredentialBytes has room for a session token.
@@ -49,14 +48,14 @@ func noEncryptionFlag() cli.Flag {
 // backupPlace reads s3://BUCKET/PREFIX, a directory, or the name of a target.
 func backupPlace(ctx *cli.Context, text string) (p *controlpb.BackupPlace, err error) {
 	if ctx.Bool("no-encryption") && ctx.IsSet("key-file") {
-		return nil, usage.UsageErrorf("give --key-file or --no-encryption, not both")
+		return nil, plain.UsageErrorf("give --key-file or --no-encryption, not both")
 	}
 	p = &controlpb.BackupPlace{}
 	switch dir := strings.TrimPrefix(text, "file://"); {
 	case strings.HasPrefix(text, "s3://"):
 		p, err = s3Place(ctx, text)
 	case strings.Contains(dir, ":/"), strings.HasPrefix(text, "s3:"):
-		err = usage.UsageErrorf("write the place as s3://BUCKET/PREFIX, with --endpoint for the server, or as a directory")
+		err = plain.UsageErrorf("write the place as s3://BUCKET/PREFIX, with --endpoint for the server, or as a directory")
 	case strings.ContainsAny(dir, "/."):
 		p.Url, err = filepath.Abs(dir)
 		for _, f := range placeFlags() {
@@ -67,7 +66,7 @@ func backupPlace(ctx *cli.Context, text string) (p *controlpb.BackupPlace, err e
 	default:
 		for _, f := range append(placeFlags(), noEncryptionFlag()) {
 			if name := f.Names()[0]; ctx.IsSet(name) {
-				return nil, usage.UsageErrorf("--%s does not go with the name of a target, which has its own; a directory is written ./%s", name, text)
+				return nil, plain.UsageErrorf("--%s does not go with the name of a target, which has its own; a directory is written ./%s", name, text)
 			}
 		}
 		p.Name = text
@@ -126,7 +125,7 @@ func readSecretFile(ctx *cli.Context) (secretFile, error) {
 		return secretFile{}, nil
 	}
 	if ctx.Bool("instance-role") {
-		return secretFile{}, usage.UsageErrorf("give either --secret-file or --instance-role")
+		return secretFile{}, plain.UsageErrorf("give either --secret-file or --instance-role")
 	}
 	text, err := readCredentialFile(ctx, "secret-file")
 	if err == nil && ctx.String("profile") != "" {
@@ -141,7 +140,7 @@ func readSecretFile(ctx *cli.Context) (secretFile, error) {
 // checkSecretFile names what a file says, and p does not use.
 func checkSecretFile(ctx *cli.Context, file secretFile, p objects.Location) error {
 	if file.serverLine != 0 && p.Endpoint == "" {
-		return usage.UsageErrorf("--secret-file: line %d seems to name a server in a form that is not known, and the request would go to Amazon: "+
+		return plain.UsageErrorf("--secret-file: line %d seems to name a server in a form that is not known, and the request would go to Amazon: "+
 			"write it as %s=URL, or remove it", file.serverLine, awsEndpoint)
 	}
 	for _, line := range file.unused {
@@ -170,10 +169,10 @@ func readBackupKey(ctx *cli.Context) ([]byte, error) {
 	digits := strings.TrimPrefix(textfile.Value(text), "0x")
 	key, err := hex.DecodeString(digits)
 	if _, other := errors.AsType[hex.InvalidByteError](err); other {
-		return nil, usage.UsageErrorf("%s, but the file has other characters than 0-9 and a-f: is it the right file?", needs)
+		return nil, plain.UsageErrorf("%s, but the file has other characters than 0-9 and a-f: is it the right file?", needs)
 	}
 	if len(digits) != 2*repository.KeySize {
-		return nil, usage.UsageErrorf("%s, but the file has %d: is it the right file, and complete?", needs, len(digits))
+		return nil, plain.UsageErrorf("%s, but the file has %d: is it the right file, and complete?", needs, len(digits))
 	}
 	return key, nil
 }
@@ -190,7 +189,7 @@ func readCredentialFile(ctx *cli.Context, flag string) (string, error) {
 		err = withPath.Err
 	}
 	if err != nil {
-		return "", usage.UsageErrorf("--%s: %v", flag, err)
+		return "", plain.UsageErrorf("--%s: %v", flag, err)
 	}
 	return text, nil
 }

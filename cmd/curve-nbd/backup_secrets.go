@@ -6,7 +6,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // The variables that describe access to S3.
@@ -60,7 +60,7 @@ func onlyProfile(text, name string) (string, error) {
 		}
 	}
 	if !found {
-		return "", usage.UsageErrorf("--secret-file has no profile %q: check --profile, or leave it out", name)
+		return "", plain.UsageErrorf("--secret-file has no profile %q: check --profile, or leave it out", name)
 	}
 	return strings.Join(lines, "\n"), nil
 }
@@ -118,9 +118,9 @@ func parseCredentials(text string) (secretFile, error) {
 			case variable == "":
 				unused += m[1] + "=" + value
 			case len(f.values) > 0 && profile != profileInUse:
-				return f, usage.UsageErrorf("--secret-file: line %d belongs to a second profile: choose one with --profile", i+1)
+				return f, plain.UsageErrorf("--secret-file: line %d belongs to a second profile: choose one with --profile", i+1)
 			case repeated && old != value:
-				return f, usage.UsageErrorf("--secret-file: line %d sets %s again, to another value: keep one of the two", i+1, variable)
+				return f, plain.UsageErrorf("--secret-file: line %d sets %s again, to another value: keep one of the two", i+1, variable)
 			default:
 				f.values[variable], profileInUse = value, profile
 				if value == "" || shellSyntax.MatchString(m[2]+m[4]) {
@@ -136,7 +136,7 @@ func parseCredentials(text string) (secretFile, error) {
 		}
 	}
 	if f.get(awsAccessKey) == "" || f.get(awsSecretKey) == "" {
-		return f, usage.UsageErrorf("--secret-file needs the lines %s=... and %s=...", awsAccessKey, awsSecretKey)
+		return f, plain.UsageErrorf("--secret-file needs the lines %s=... and %s=...", awsAccessKey, awsSecretKey)
 	}
 	return f, nil
 }

@@ -6,7 +6,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 func backupTargetCommand() *cli.Command {
@@ -60,7 +60,7 @@ place on S3 needs --key-file or --no-encryption.
 
 func addBackupTarget(ctx *cli.Context, place *controlpb.BackupPlace) error {
 	if place.Url == "" {
-		return usage.UsageErrorf("write the place as s3://BUCKET/PREFIX, or as a directory such as ./%s", place.Name)
+		return plain.UsageErrorf("write the place as s3://BUCKET/PREFIX, or as a directory such as ./%s", place.Name)
 	}
 	place.Name = ctx.Args().First()
 	var all backupTargetList

@@ -15,7 +15,6 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 const (
@@ -71,7 +70,7 @@ func benchPlanOf(ctx *cli.Context) (bench.Plan, error) {
 	p := bench.Plan{Backends: strings.Split(ctx.String("backend"), ","), Time: ctx.Duration("time"), Dir: ctx.String("dir")}
 	for _, name := range p.Backends {
 		if !slices.Contains(bench.Backends, name) {
-			return p, usage.UsageErrorf("--backend %q: use %s", name, strings.Join(bench.Backends, ", "))
+			return p, plain.UsageErrorf("--backend %q: use %s", name, strings.Join(bench.Backends, ", "))
 		}
 	}
 	for name := range strings.SplitSeq(ctx.String("op"), ",") {
@@ -81,7 +80,7 @@ func benchPlanOf(ctx *cli.Context) (bench.Plan, error) {
 		case "write":
 			p.Ops = append(p.Ops, backend.OpWrite)
 		default:
-			return p, usage.UsageErrorf("--op %q: use read or write", name)
+			return p, plain.UsageErrorf("--op %q: use read or write", name)
 		}
 	}
 	var err error
@@ -94,7 +93,7 @@ func benchPlanOf(ctx *cli.Context) (bench.Plan, error) {
 			return p, err
 		}
 		if size%backend.DefaultBlockSize != 0 || size > gateway.MaxBuffer || size > p.Size {
-			return p, usage.UsageErrorf("--block-size %s: use a multiple of %d, at most %s and at most --size",
+			return p, plain.UsageErrorf("--block-size %s: use a multiple of %d, at most %s and at most --size",
 				text, backend.DefaultBlockSize, plain.Size(gateway.MaxBuffer))
 		}
 		p.BlockSizes = append(p.BlockSizes, size)
@@ -102,12 +101,12 @@ func benchPlanOf(ctx *cli.Context) (bench.Plan, error) {
 	for text := range strings.SplitSeq(ctx.String("depth"), ",") {
 		depth, err := strconv.Atoi(text)
 		if err != nil || depth < 1 || depth > gateway.ClientMaxRequests {
-			return p, usage.UsageErrorf("--depth %q: use a number from 1 to %d", text, gateway.ClientMaxRequests)
+			return p, plain.UsageErrorf("--depth %q: use a number from 1 to %d", text, gateway.ClientMaxRequests)
 		}
 		p.Depths = append(p.Depths, depth)
 	}
 	if p.Time <= 0 {
-		return p, usage.UsageErrorf("--time %s: use a time above zero, such as 2s", p.Time)
+		return p, plain.UsageErrorf("--time %s: use a time above zero, such as 2s", p.Time)
 	}
 	return p, nil
 }

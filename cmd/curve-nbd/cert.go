@@ -10,11 +10,10 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend/identity"
-	"github.com/opencurve/curve-nbd/backend/textfile"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/internal/connect/certs"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/internal/text/textfile"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 func certCommand() *cli.Command {
@@ -52,7 +51,7 @@ want, into the directory NAME or that of --to. Without tls-certificates in its U
    curve-nbd cert client backup --to ~/.pki/libnbd --days 90`,
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "to", Usage: "write into `DIR`", DefaultText: "NAME"},
-			&cli.IntFlag{Name: "days", Usage: "expires after `N` days", Value: int(identity.ClientLife / (24 * time.Hour))},
+			&cli.IntFlag{Name: "days", Usage: "expires after `N` days", Value: int(pki.ClientLife / (24 * time.Hour))},
 			tlsDirFlag(), outputFlag(), cmdline.ConfigFlag(),
 		},
 		Action: func(ctx *cli.Context) error {
@@ -60,8 +59,8 @@ want, into the directory NAME or that of --to. Without tls-certificates in its U
 			if err != nil {
 				return err
 			}
-			return issueCertificate(ctx, func(name, to string) (identity.Issued, error) {
-				issued, err := identity.IssueClient(ctx.String("tls-dir"), name, to, life)
+			return issueCertificate(ctx, func(name, to string) (pki.Issued, error) {
+				issued, err := pki.IssueClient(ctx.String("tls-dir"), name, to, life)
 				if err == nil {
 					say(ctx, "say what it may use: `%s volume allow VOLUME --client %s`", ctx.App.Name, name)
 				}
@@ -88,20 +87,20 @@ shorter.
 			tlsNamesFlag(), tlsDirFlag(), outputFlag(), cmdline.ConfigFlag(),
 		},
 		Action: func(ctx *cli.Context) error {
-			return issueCertificate(ctx, func(name, to string) (identity.Issued, error) {
-				if identity.Role(ctx.String("role")) == identity.Viewer && cmdline.Setting(ctx, "mds") == "" {
-					if made, _ := identity.Found(ctx.String("tls-dir")); made { // IssueMember reports a missing authority
+			return issueCertificate(ctx, func(name, to string) (pki.Issued, error) {
+				if pki.Role(ctx.String("role")) == pki.Viewer && cmdline.Setting(ctx, "mds") == "" {
+					if made, _ := pki.Found(ctx.String("tls-dir")); made { // IssueMember reports a missing authority
 						say(ctx, "made a new authority for the web page of this machine; for a cluster, run this where an MDS runs")
 					}
 				}
-				return identity.IssueMember(ctx.String("tls-dir"), identity.Role(ctx.String("role")), name, ctx.StringSlice("tls-names"), to)
+				return pki.IssueMember(ctx.String("tls-dir"), pki.Role(ctx.String("role")), name, ctx.StringSlice("tls-names"), to)
 			})
 		},
 	}
 }
 
 // issueCertificate runs issue with the argument and with --to.
-func issueCertificate(ctx *cli.Context, issue func(name, to string) (identity.Issued, error)) error {
+func issueCertificate(ctx *cli.Context, issue func(name, to string) (pki.Issued, error)) error {
 	to, err := filepath.Abs(cmp.Or(ctx.String("to"), ctx.Args().First()))
 	if err != nil {
 		return err
@@ -117,7 +116,7 @@ func issueCertificate(ctx *cli.Context, issue func(name, to string) (identity.Is
 
 // consultOtherMDS only warns: certificates must be made and revoked while an MDS is down, too.
 func consultOtherMDS(ctx *cli.Context) {
-	if err := identity.Consult(ctx.Context, ctx.String("tls-dir")); err != nil {
+	if err := pki.Consult(ctx.Context, ctx.String("tls-dir")); err != nil {
 		say(ctx, "%v\nif this name was just revoked there, do this again when that MDS is back", err)
 	}
 }
@@ -151,7 +150,7 @@ certificates stay valid, and all tokens end.
 			tlsDirFlag(), outputFlag(), cmdline.ConfigFlag(),
 		},
 		BashComplete: func(ctx *cli.Context) {
-			all, _ := identity.List(identity.DefaultDir())
+			all, _ := pki.List(pki.DefaultDir())
 			for _, c := range all {
 				if !c.Revoked && ctx.NArg() == 0 {
 					fmt.Fprintln(ctx.App.Writer, c.Name)
@@ -160,7 +159,7 @@ certificates stay valid, and all tokens end.
 		},
 		Action: func(ctx *cli.Context) error {
 			consultOtherMDS(ctx)
-			if err := identity.Revoke(ctx.String("tls-dir"), ctx.Args().First(), ctx.Bool("force")); err != nil {
+			if err := pki.Revoke(ctx.String("tls-dir"), ctx.Args().First(), ctx.Bool("force")); err != nil {
 				return err
 			}
 			say(ctx, "other machines of a cluster learn of it from the MDS of this one: if that is down, revoke it at another MDS too")
@@ -186,17 +185,17 @@ authority forgotten. That is refused while it would lock somebody out. Connectio
 		},
 		Action: func(ctx *cli.Context) error {
 			if ctx.Bool("forget") {
-				err := identity.Forget(ctx.String("tls-dir"), ctx.Bool("force"))
+				err := pki.Forget(ctx.String("tls-dir"), ctx.Bool("force"))
 				return report(ctx, err, "the old authority is forgotten, but who is connected stays, though listed as revoked: `cert revoke NAME` ends that")
 			}
-			err := identity.Renew(ctx.String("tls-dir"))
+			err := pki.Renew(ctx.String("tls-dir"))
 			return report(ctx, err, "made a new authority: back up %s again, give clients new certificates, then run `cert renew --forget`", ctx.String("tls-dir"))
 		},
 	}
 }
 
 func showCertificates(ctx *cli.Context) error {
-	all, err := identity.List(ctx.String("tls-dir"))
+	all, err := pki.List(ctx.String("tls-dir"))
 	if err != nil {
 		return err
 	}
@@ -215,7 +214,7 @@ type certificate struct {
 	Revoked   bool   `json:"revoked"`
 }
 
-func certificateOf(c identity.Issued) certificate {
+func certificateOf(c pki.Issued) certificate {
 	return certificate{Name: c.Name, Role: string(c.Role), Serial: c.Serial, ExpiresAt: c.Expires.UTC().Format(time.RFC3339), Revoked: c.Revoked}
 }
 
@@ -235,8 +234,8 @@ func (list certificateList) Table(t table.Writer) {
 // certificateLife is the flag --days, checked.
 func certificateLife(ctx *cli.Context) (time.Duration, error) {
 	days := ctx.Int("days")
-	if longest := int(identity.ClientLife / (24 * time.Hour)); days < 1 || days > longest {
-		return 0, usage.UsageErrorf("--days %d: give 1 to %d", days, longest)
+	if longest := int(pki.ClientLife / (24 * time.Hour)); days < 1 || days > longest {
+		return 0, plain.UsageErrorf("--days %d: give 1 to %d", days, longest)
 	}
 	return time.Duration(days) * 24 * time.Hour, nil
 }
@@ -271,9 +270,9 @@ the server a file with it, or set CURVE_TOKEN.
 		},
 		Action: func(ctx *cli.Context) error {
 			if ctx.Duration("ttl") <= 0 {
-				return usage.UsageErrorf("--ttl %s: give a time above zero", ctx.Duration("ttl"))
+				return plain.UsageErrorf("--ttl %s: give a time above zero", ctx.Duration("ttl"))
 			}
-			token, err := identity.NewToken(ctx.String("tls-dir"), identity.Role(ctx.String("role")), ctx.Duration("ttl"))
+			token, err := pki.NewToken(ctx.String("tls-dir"), pki.Role(ctx.String("role")), ctx.Duration("ttl"))
 			if err == nil {
 				_, err = fmt.Fprintln(ctx.App.Writer, token)
 			}
@@ -296,7 +295,7 @@ shows them. curve-nbd cert renew ends all tokens.
 		Action: func(ctx *cli.Context) error {
 			token, err := readToken(ctx)
 			if err == nil {
-				err = identity.CancelToken(ctx.String("tls-dir"), token)
+				err = pki.CancelToken(ctx.String("tls-dir"), token)
 			}
 			return report(ctx, err, "the token is cancelled; an MDS that is down learns of it within seconds of its start")
 		},
@@ -309,7 +308,7 @@ const tokenArgument = "[TOKEN-FILE]"
 // readToken reads a token from the terminal or stdin. An argument other than - names a file, or is the token itself.
 func readToken(ctx *cli.Context) (string, error) {
 	if given := ctx.Args().First(); given != "" && given != "-" {
-		return certs.Config{Token: given}.ReadToken()
+		return pki.Config{Token: given}.ReadToken()
 	}
 	typed, isTerminal, err := askHidden(ctx, "token")
 	text := string(typed)
@@ -317,11 +316,11 @@ func readToken(ctx *cli.Context) (string, error) {
 		text, err = textfile.ReadFrom(ctx.App.Reader, "stdin", maxSecretFile)
 	}
 	if err != nil {
-		return "", usage.UsageErrorf("read the token: %v", err)
+		return "", plain.UsageErrorf("read the token: %v", err)
 	}
 	token := textfile.Value(text)
-	if !strings.HasPrefix(token, identity.TokenPrefix) {
-		return "", usage.UsageErrorf("no token was given: type it at the terminal, or give it on stdin; it is one line that begins with %q, such as from `curve-nbd cluster token`", identity.TokenPrefix)
+	if !strings.HasPrefix(token, pki.TokenPrefix) {
+		return "", plain.UsageErrorf("no token was given: type it at the terminal, or give it on stdin; it is one line that begins with %q, such as from `curve-nbd cluster token`", pki.TokenPrefix)
 	}
 	return token, nil
 }

@@ -7,13 +7,12 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend/chunkserver"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/internal/connect/certs"
-	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
-	"github.com/opencurve/curve-nbd/internal/daemon"
+	"github.com/opencurve/curve-nbd/daemon"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/operate/endpoint"
+	"github.com/opencurve/curve-nbd/pki"
+	"github.com/opencurve/curve-nbd/storage/chunkserver"
 )
 
 const (
@@ -56,7 +55,7 @@ func chunkserverFlags() []cli.Flag {
 		setting("peer-listen", "127.0.0.1:"+defaultPeerPort, "hear other chunkservers on `HOST:PORT`; the default host follows --listen"),
 		optional[string]("advertise", "tell gateways to connect to `HOST:PORT`", "where it listens"),
 		optional[string]("advertise-peer", "tell other chunkservers to connect to `HOST:PORT`", "where it listens"),
-		newSetting("zone", certs.HostName(), "it shares its fate (rack, power) with the others in zone `NAME`: replicas go to different ones", "the host's name"),
+		newSetting("zone", pki.HostName(), "it shares its fate (rack, power) with the others in zone `NAME`: replicas go to different ones", "the host's name"),
 		optional[string]("machine", "it runs in a container or virtual machine on the host `NAME`: replicas go to different hosts; chunkservers that advertise one IP address or host name count as one machine regardless", "this host"),
 		optional[string]("pool", "a new data directory joins `POOL`, and stays there", "the pool that it is in, or default"),
 		setting("log-sync", "overlapped", "sync the log while replicating (overlapped), or before (blocking): `overlapped|blocking`"),
@@ -78,7 +77,7 @@ func runChunkserver(ctx *cli.Context) error {
 			Listen: ctx.String("listen"), PeerListen: ctx.String("peer-listen"), DrainTimeout: ctx.Duration("drain-timeout"),
 		}
 		if c.DrainTimeout <= 0 {
-			return usage.UsageErrorf("--drain-timeout %s: give a time above zero", c.DrainTimeout)
+			return plain.UsageErrorf("--drain-timeout %s: give a time above zero", c.DrainTimeout)
 		}
 		if c.Options, err = chunkserverOptions(ctx); err != nil {
 			return err
@@ -107,7 +106,7 @@ func chunkserverOptions(ctx *cli.Context) (o chunkserver.Options, err error) {
 	o.Log.NoAIO = ctx.Bool("no-aio")
 	sync := ctx.String("log-sync")
 	if o.Log.Blocking = sync == "blocking"; !o.Log.Blocking && sync != "overlapped" {
-		return o, usage.UsageErrorf("--log-sync %q: use overlapped or blocking", sync)
+		return o, plain.UsageErrorf("--log-sync %q: use overlapped or blocking", sync)
 	}
 	if o.Chunks.MaxOpenChunks, err = maxOpenChunks(ctx); err == nil && ctx.String("reserve") != "" {
 		o.Reserve, err = plain.ParseSize("--reserve", ctx.String("reserve"))

@@ -15,9 +15,9 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/admin"
+	"github.com/opencurve/curve-nbd/operate/endpoint"
 )
 
 // withGateway runs ask with the gateway of --control, within --control-timeout.

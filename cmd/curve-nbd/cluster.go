@@ -9,9 +9,9 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend/playground"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/playground"
 )
 
 const (
@@ -76,7 +76,7 @@ func dirFlag() cli.Flag {
 func withTimeout(ctx *cli.Context, work func(deadline context.Context) error) error {
 	timeout := ctx.Duration("timeout")
 	if timeout <= 0 {
-		return usage.UsageErrorf("--timeout %s: give a time above zero", timeout)
+		return plain.UsageErrorf("--timeout %s: give a time above zero", timeout)
 	}
 	deadline, cancel := context.WithTimeout(ctx.Context, timeout)
 	defer cancel()
@@ -161,7 +161,7 @@ volume: cluster up goes on from there. --purge removes it, for good.
 
 func clusterDown(ctx *cli.Context) (err error) {
 	if ctx.Bool("keep") && ctx.Bool("purge") {
-		return usage.UsageErrorf("--keep and --purge contradict each other: give one")
+		return plain.UsageErrorf("--keep and --purge contradict each other: give one")
 	}
 	c := clusterOf(ctx)
 	end, outcome := c.Down, "the cluster is down; %s keeps its data"

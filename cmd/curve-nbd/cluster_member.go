@@ -9,18 +9,16 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
-	"github.com/opencurve/curve-nbd/internal/host/clock"
-	"github.com/opencurve/curve-nbd/internal/host/mounts"
-	"github.com/opencurve/curve-nbd/internal/host/site"
-	"github.com/opencurve/curve-nbd/internal/observe/clusterwatch"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
-	"github.com/opencurve/curve-nbd/internal/operate/member"
+	"github.com/opencurve/curve-nbd/daemon/clusterwatch"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/operate/admin"
+	"github.com/opencurve/curve-nbd/operate/endpoint"
+	"github.com/opencurve/curve-nbd/operate/host/clock"
+	"github.com/opencurve/curve-nbd/operate/host/site"
+	"github.com/opencurve/curve-nbd/operate/member"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 const invitationLife = time.Hour
@@ -73,7 +71,7 @@ command can be repeated. With --pool, it creates that pool.
 					say(ctx, "\nThe cluster stores data once %d machines have disks.", r.Replicas)
 				}
 				say(ctx, "Run this on each further machine, with its own disks, and paste the token below it when asked. The token\ngives full control of the cluster for an hour; `curve-nbd cluster token` makes another.\n")
-				disk := mounts.Resolve(append(r.Disks, "/srv/d1")[0])
+				disk := site.Resolve(append(r.Disks, "/srv/d1")[0])
 				if r.Pool != "" {
 					disk += " --pool " + r.Pool
 				}
@@ -106,7 +104,7 @@ address and its disks, takes its former place.
 			if err != nil {
 				return err
 			}
-			invitation, err := identity.ParseInvitation(token)
+			invitation, err := pki.ParseInvitation(token)
 			if err != nil {
 				return err
 			}
@@ -139,7 +137,7 @@ with it, and it gives full control of the cluster. "curve-nbd token cancel" ends
 		),
 		Action: atMDS(func(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error {
 			if ctx.Duration("ttl") <= 0 {
-				return usage.UsageErrorf("--ttl %s: give a time above zero", ctx.Duration("ttl"))
+				return plain.UsageErrorf("--ttl %s: give a time above zero", ctx.Duration("ttl"))
 			}
 			addresses, err := admin.MDSAddresses(deadline, meta)
 			if err != nil {
@@ -147,13 +145,13 @@ with it, and it gives full control of the cluster. "curve-nbd token cancel" ends
 			}
 			for _, address := range addresses {
 				if host := endpoint.Host(address); endpoint.MeansLoopback(host) || host == "0.0.0.0" || host == "::" {
-					return usage.UsageErrorf("an MDS has the loopback or wildcard address %s, which other machines cannot reach: restart it with an address on the network", address)
+					return plain.UsageErrorf("an MDS has the loopback or wildcard address %s, which other machines cannot reach: restart it with an address on the network", address)
 				}
 			}
 			_, dir := commandTLS(ctx)
-			invite, life := identity.NewInvitation, ctx.Duration("ttl")
+			invite, life := pki.NewInvitation, ctx.Duration("ttl")
 			if ctx.Bool("gateway-only") {
-				invite = identity.NewGatewayInvitation
+				invite = pki.NewGatewayInvitation
 			}
 			mds, _ := meta.MDS(deadline) // without their clocks, this machine's counts
 			if agreed, ok := clock.Majority(mds); ok && time.Until(agreed).Abs() > clock.Tolerance {
@@ -275,7 +273,7 @@ few machines or too little space would be left.
 
 func thisMachine(ctx *cli.Context) member.Machine {
 	return member.Machine{
-		Services: member.Systemd{}, Mounts: mounts.ReadMounts(), Say: func(line string) { say(ctx, "%s", plain.Lines(line)) },
+		Services: member.Systemd{}, Mounts: site.ReadMounts(), Say: func(line string) { say(ctx, "%s", plain.Lines(line)) },
 		CheckSettings: checkSettings, Medium: site.MediumOf,
 	}
 }
@@ -293,10 +291,10 @@ func memberRequest(ctx *cli.Context) (r member.Request, err error) {
 		Group: ctx.String("control-group"), NoMDS: ctx.Bool("no-mds"), GatewayOnly: ctx.Bool("gateway-only"), NoMetrics: ctx.Bool("no-metrics"), DryRun: ctx.Bool("dry-run"),
 	}
 	if ctx.IsSet("replicas") && r.Replicas < 1 {
-		return r, usage.UsageErrorf("--replicas %d: give 1 or more", r.Replicas)
+		return r, plain.UsageErrorf("--replicas %d: give 1 or more", r.Replicas)
 	}
 	if _, err := endpoint.GroupID(r.Group); r.Group != "" && err != nil {
-		return r, usage.UsageErrorf("--control-group: %v: create it with groupadd", err)
+		return r, plain.UsageErrorf("--control-group: %v: create it with groupadd", err)
 	}
 	if ctx.IsSet("address") {
 		r.Address, err = member.CheckAddress(ctx.Context, ctx.String("address"))

@@ -12,14 +12,14 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/backend/identity"
-	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/backend/topology"
-	"github.com/opencurve/curve-nbd/internal/connect/roster"
-	"github.com/opencurve/curve-nbd/internal/observe/health"
+	"github.com/opencurve/curve-nbd/internal/problem"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/operate/health"
+	"github.com/opencurve/curve-nbd/operate/roster"
+	"github.com/opencurve/curve-nbd/operate/topology"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 func clusterRemoveMachineCommand() *cli.Command {
@@ -38,7 +38,7 @@ while a server or a gateway of that machine answers.
    curve-nbd cluster remove-machine 10.0.0.3 --stolen`,
 		Flags: topologyFlags(&cli.BoolFlag{Name: "stolen", Usage: "go on even if the machine still answers, and fail unless it is locked out"}),
 		Action: func(ctx *cli.Context) error {
-			return withStatus(ctx, func(deadline context.Context, meta *remote.Meta, _ *identity.Links, status topology.Status) error {
+			return withStatus(ctx, func(deadline context.Context, meta *remote.Meta, _ *pki.Links, status topology.Status) error {
 				if status.Err != nil {
 					return status.Err
 				}
@@ -120,7 +120,7 @@ func removeServers(ctx *cli.Context, deadline context.Context, meta *remote.Meta
 }
 
 // lockOut has another MDS revoke the certificates that the machine's servers have shown.
-func lockOut(ctx *cli.Context, links *identity.Links, e health.Evidence, m *health.Machine) error {
+func lockOut(ctx *cli.Context, links *pki.Links, e health.Evidence, m *health.Machine) error {
 	var held []*x509.Certificate
 	for _, id := range slices.Concat(m.MDS, m.Chunkservers) {
 		if c := e.Ledger.Servers[id].Certificate; c != nil {
@@ -153,11 +153,11 @@ func lockOut(ctx *cli.Context, links *identity.Links, e health.Evidence, m *heal
 
 // forgetGateways takes the machine's gateways off the list. One that runs would put itself back until it is refused, so
 // this waits for its silence.
-func forgetGateways(ctx context.Context, links *identity.Links, mds []string, gateways []roster.Gateway) (err error) {
+func forgetGateways(ctx context.Context, links *pki.Links, mds []string, gateways []roster.Gateway) (err error) {
 	waiting, cancel := context.WithTimeout(ctx, 8*roster.Every)
 	defer cancel()
 	for _, g := range gateways {
-		for g.Age < roster.Every+2*time.Second && await.Sleep(waiting, time.Second) {
+		for g.Age < roster.Every+2*time.Second && waits.Sleep(waiting, time.Second) {
 			all, _ := roster.List(waiting, links, mds)
 			if i := slices.IndexFunc(all, func(now roster.Gateway) bool { return now.Owner == g.Owner }); i >= 0 {
 				g = all[i]

@@ -9,13 +9,12 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend/identity"
-	"github.com/opencurve/curve-nbd/backend/playground"
-	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/operate/admin"
+	"github.com/opencurve/curve-nbd/operate/playground"
+	"github.com/opencurve/curve-nbd/operate/topology"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 const maxCopysets = 10000
@@ -92,15 +91,15 @@ func upOptions(ctx *cli.Context) (o playground.Options, err error) {
 	o.MDS, err = strconv.Atoi(ctx.String("mds"))
 	switch {
 	case err != nil || o.MDS < 1 || o.MDS > playground.MaxMDS:
-		return o, usage.UsageErrorf("--mds %s: give 1, 3 or %d", ctx.String("mds"), playground.MaxMDS)
+		return o, plain.UsageErrorf("--mds %s: give 1, 3 or %d", ctx.String("mds"), playground.MaxMDS)
 	case o.MDS%2 == 0:
-		return o, usage.UsageErrorf("--mds %d: give an odd number: %d MDS survive no more failures than %d", o.MDS, o.MDS, o.MDS-1)
+		return o, plain.UsageErrorf("--mds %d: give an odd number: %d MDS survive no more failures than %d", o.MDS, o.MDS, o.MDS-1)
 	case o.Chunkservers < 1 || o.Chunkservers > playground.MaxChunkservers:
-		return o, usage.UsageErrorf("--chunkservers %d: give 1 to %d", o.Chunkservers, playground.MaxChunkservers)
+		return o, plain.UsageErrorf("--chunkservers %d: give 1 to %d", o.Chunkservers, playground.MaxChunkservers)
 	case o.Copysets < 0 || o.Copysets > maxCopysets:
-		return o, usage.UsageErrorf("--copysets %d: give 1 to %d, or 0 for two per chunkserver", o.Copysets, maxCopysets)
+		return o, plain.UsageErrorf("--copysets %d: give 1 to %d, or 0 for two per chunkserver", o.Copysets, maxCopysets)
 	case o.Port < 1 || o.Port > playground.MaxPort:
-		return o, usage.UsageErrorf("--base-port %d: give 1 to %d; the ports above are those of outgoing connections", o.Port, playground.MaxPort)
+		return o, plain.UsageErrorf("--base-port %d: give 1 to %d; the ports above are those of outgoing connections", o.Port, playground.MaxPort)
 	}
 	if !ctx.IsSet("mds") {
 		o.MDS = 0 // as many as it has
@@ -120,9 +119,9 @@ func explainCluster(w io.Writer, c *playground.Cluster, mds string) {
 	if c.Dir != defaultClusterDir {
 		dirFlag = " --dir " + plain.ShellWord(c.Dir)
 	}
-	if mode, dir, _ := c.TLS(); mode == identity.ModeOff {
+	if mode, dir, _ := c.TLS(); mode == pki.ModeOff {
 		mds += " --tls off"
-	} else if dir != identity.DefaultDir() {
+	} else if dir != pki.DefaultDir() {
 		mds += " --tls-dir " + plain.ShellWord(dir)
 	}
 	fmt.Fprintf(w, `

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/backend/playground"
+	"github.com/opencurve/curve-nbd/operate/playground"
 )
 
 func TestHintsOfClusterUpQuoteTheDirectory(t *testing.T) {

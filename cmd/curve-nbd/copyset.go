@@ -13,10 +13,10 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/admin"
+	"github.com/opencurve/curve-nbd/operate/topology"
 )
 
 func copysetCommand() *cli.Command {
@@ -123,7 +123,7 @@ error. Without --to it is whichever follower is most up to date.
 func transferLeader(ctx *cli.Context) error {
 	id := ctx.Uint64("copyset")
 	if id == 0 || id > math.MaxUint32 {
-		return usage.UsageErrorf("--copyset %d: give the number of a copyset; `curve-nbd copyset list` shows them", id)
+		return plain.UsageErrorf("--copyset %d: give the number of a copyset; `curve-nbd copyset list` shows them", id)
 	}
 	var to backend.ServerID
 	if ctx.IsSet("to") {
@@ -148,7 +148,7 @@ func parseServer(what, text string) (backend.ServerID, error) {
 	if server := backend.ServerID(id); err == nil && id > 0 && (server.Name() == text || fmt.Sprint(id) == text) {
 		return server, nil
 	}
-	return 0, usage.UsageErrorf("%s %q: give a chunkserver as cs2 or 2", what, text)
+	return 0, plain.UsageErrorf("%s %q: give a chunkserver as cs2 or 2", what, text)
 }
 
 func parseChunkserver(text string) (backend.ServerID, error) { return parseServer("CHUNKSERVER", text) }

@@ -8,9 +8,9 @@ import (
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/internal/connect/certs"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
-	"github.com/opencurve/curve-nbd/internal/operate/csidriver"
+	"github.com/opencurve/curve-nbd/operate/admin"
+	"github.com/opencurve/curve-nbd/operate/csidriver"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 // csiPatience bounds one call to the gateway. Kubernetes usually gives up earlier, and repeats its own call.
@@ -55,6 +55,6 @@ func serveCSI(ctx *cli.Context) error {
 	say(ctx, "listening csi unix:%s", path)
 	return csidriver.Serve(running, on, csidriver.Options{
 		Gateway: admin.Gateway{Address: ctx.String("control"), Timeout: csiPatience},
-		NodeID:  cmp.Or(ctx.String("node-id"), certs.HostName()), Directory: ctx.String("directory"), Version: buildVersion().Version, Log: log,
+		NodeID:  cmp.Or(ctx.String("node-id"), pki.HostName()), Directory: ctx.String("directory"), Version: buildVersion().Version, Log: log,
 	})
 }

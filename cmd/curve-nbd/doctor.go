@@ -10,13 +10,12 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/gateway/api"
-	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
-	"github.com/opencurve/curve-nbd/internal/operate/doctor"
+	"github.com/opencurve/curve-nbd/internal/problem"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/operate/admin"
+	"github.com/opencurve/curve-nbd/operate/doctor"
+	"github.com/opencurve/curve-nbd/operate/endpoint"
 )
 
 func doctorCommand() *cli.Command {
@@ -79,7 +78,7 @@ func examineMachine(ctx *cli.Context) (doctor.Report, error) {
 	}
 	for _, disk := range disks {
 		if info, err := os.Stat(disk); err != nil || !info.IsDir() {
-			return nil, usage.UsageErrorf("--disk %q is no directory: give the mount point of a disk", disk)
+			return nil, plain.UsageErrorf("--disk %q is no directory: give the mount point of a disk", disk)
 		}
 		if err := m.Mounts.Check(disk, ctx.String("tls-dir")); err != nil {
 			return nil, err

@@ -10,9 +10,8 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/internal/observe/events"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/operate/events"
 )
 
 func eventsCommand() *cli.Command {
@@ -37,7 +36,7 @@ event is one line, also with -o json.
 func listEvents(ctx *cli.Context) error {
 	limit := ctx.Int("limit")
 	if limit < 0 {
-		return usage.UsageErrorf("--limit %d: give 0 or more", limit)
+		return plain.UsageErrorf("--limit %d: give 0 or more", limit)
 	}
 	query := url.Values{"fresh": {"1"}, "search": {ctx.Args().First()}, "volume": {ctx.String("volume")}, "limit": {strconv.Itoa(limit)}}
 	if ctx.Bool("follow") {

@@ -5,10 +5,10 @@ import (
 	"syscall"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/playground"
+	"github.com/opencurve/curve-nbd/daemon/background"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/internal/daemon/background"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/playground"
 )
 
 // Exit codes. Stable: scripts test them.
@@ -32,7 +32,7 @@ var exitTable = []struct {
 	err  error
 	code int
 }{
-	{usage.ErrUsage, exitUsage},
+	{plain.ErrUsage, exitUsage},
 	{errDegraded, exitDegraded},
 	{playground.ErrNotReady, exitDegraded},
 	{control.ErrUnreachable, exitUnreachable},

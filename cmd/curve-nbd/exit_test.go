@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/playground"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/playground"
 )
 
 func TestExitCodes(t *testing.T) {
@@ -28,7 +28,7 @@ func TestExitCodes(t *testing.T) {
 		{backend.ErrNoSpace, 1},
 		{backend.ErrReadOnly, 1},
 		{context.DeadlineExceeded, 1},
-		{usage.UsageErrorf("flag"), 2},
+		{plain.UsageErrorf("flag"), 2},
 		{backend.ErrInvalid, 2},
 		{backend.ErrNotFound, 3},
 		{backend.ErrBusy, 4},

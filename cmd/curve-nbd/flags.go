@@ -7,7 +7,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // setting declares a flag that may also stand in the environment and in the configuration file.
@@ -43,7 +43,7 @@ func newSetting(name string, value any, usage, defaultText string) cli.Flag {
 func required(ctx *cli.Context, flags ...string) error {
 	for _, flag := range flags {
 		if ctx.String(flag) == "" {
-			return usage.UsageErrorf("missing flag --%s; see %s --help", flag, ctx.Command.HelpName)
+			return plain.UsageErrorf("missing flag --%s; see %s --help", flag, ctx.Command.HelpName)
 		}
 	}
 	return nil

@@ -9,12 +9,12 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
-	"github.com/opencurve/curve-nbd/internal/connect/roster"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/admin"
+	"github.com/opencurve/curve-nbd/operate/roster"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 func gatewayCommand() *cli.Command {
@@ -61,7 +61,7 @@ any more. One that runs again is listed again. Its volumes are free when their l
 
 // gatewayRoster has the gateways that the MDS know.
 type gatewayRoster struct {
-	links    *identity.Links
+	links    *pki.Links
 	mds      []string
 	gateways []roster.Gateway
 }

@@ -7,7 +7,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
+	"github.com/opencurve/curve-nbd/operate/admin"
 )
 
 func gatewayDrainCommand() *cli.Command {

@@ -14,10 +14,9 @@ import (
 	"golang.org/x/term"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
 	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/operate/admin"
 )
 
 // confirmation says what a command will do, before it asks on a terminal.
@@ -129,6 +128,6 @@ func checkReplicated(ctx *cli.Context) error {
 	if err != nil || status.Curvebs != nil || status.DataDir == "" {
 		return err
 	}
-	return usage.UsageErrorf("CURVE_MDS or the configuration file names the cluster at %s, but this gateway has no cluster and would keep a single copy in %s: "+
+	return plain.UsageErrorf("CURVE_MDS or the configuration file names the cluster at %s, but this gateway has no cluster and would keep a single copy in %s: "+
 		"replace its data_dir by mds and restart it, or give --local", plain.Name(mds), plain.Name(status.DataDir))
 }

@@ -10,10 +10,10 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend/curvebs"
-	"github.com/opencurve/curve-nbd/backend/testkit/saved"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/internal/connect/certs"
-	"github.com/opencurve/curve-nbd/internal/host/curvetab"
+	"github.com/opencurve/curve-nbd/operate/host/curvetab"
+	"github.com/opencurve/curve-nbd/pki"
+	"github.com/opencurve/curve-nbd/testkit/saved"
 )
 
 // valueSeen returns a setting as it reaches serve, and the warnings and the error.
@@ -108,7 +108,7 @@ func TestFilesAreReadHoweverTheyWereSaved(t *testing.T) {
 			table, err := curvetab.Read(path)
 			return strings.TrimSpace(fmt.Sprint(table)), err
 		}},
-		{"export CURVE_TOKEN=curve1.abc\n", "curve1.abc", func(path string) (any, error) { return certs.Config{Token: path}.ReadToken() }},
+		{"export CURVE_TOKEN=curve1.abc\n", "curve1.abc", func(path string) (any, error) { return pki.Config{Token: path}.ReadToken() }},
 		{"secretsecret12\n", "secretsecret12", func(path string) (any, error) { return readSecret(ctx, path) }},
 		{"sésame\n", "sésame", func(path string) (any, error) { return curvebs.ReadPassword(path) }},
 		{"mds.listen.addr=a:1\nother=2\n", "[a:1]", func(path string) (any, error) { return curvebs.ReadConf(path) }},

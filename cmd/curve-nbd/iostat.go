@@ -8,8 +8,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/top"
-	"github.com/opencurve/curve-nbd/internal/operate/monitor"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/monitor"
 )
 
 func iostatCommand() *cli.Command {
@@ -33,9 +33,9 @@ func iostat(ctx *cli.Context) error {
 	left, interval, write := ctx.Int("count"), ctx.Duration("interval"), showNext
 	switch {
 	case left < 0:
-		return usage.UsageErrorf("--count %d: give 0 or more", left)
+		return plain.UsageErrorf("--count %d: give 0 or more", left)
 	case interval < time.Second:
-		return usage.UsageErrorf("--interval %s: give 1s or more", interval)
+		return plain.UsageErrorf("--interval %s: give 1s or more", interval)
 	case !ctx.IsSet("count") && !ctx.IsSet("interval"):
 		left, write = 1, show
 	}

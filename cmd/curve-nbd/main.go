@@ -12,11 +12,10 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
-	"github.com/opencurve/curve-nbd/internal/daemon/background"
-	"github.com/opencurve/curve-nbd/internal/host/boot"
+	"github.com/opencurve/curve-nbd/daemon/background"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/operate/endpoint"
+	"github.com/opencurve/curve-nbd/operate/host/boot"
 )
 
 func main() {
@@ -135,7 +134,7 @@ func finishCommand(c *cli.Command) {
 
 // onUsageError gets what cli finds wrong with a flag's value.
 func onUsageError(_ *cli.Context, err error, _ bool) error {
-	return usage.UsageErrorf("%v", err)
+	return plain.UsageErrorf("%v", err)
 }
 
 // named puts the command and its first argument before an error's words.

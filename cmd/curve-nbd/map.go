@@ -13,13 +13,12 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
-	"github.com/opencurve/curve-nbd/internal/host/curvetab"
-	"github.com/opencurve/curve-nbd/internal/host/systemd"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
 	"github.com/opencurve/curve-nbd/nbd/device"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
+	"github.com/opencurve/curve-nbd/operate/admin"
+	"github.com/opencurve/curve-nbd/operate/host/curvetab"
+	"github.com/opencurve/curve-nbd/operate/host/systemd"
 )
 
 func mapCommand() *cli.Command {
@@ -127,7 +126,7 @@ func mapVolume(ctx *cli.Context) error {
 			return err
 		}
 		if ctx.Bool("guest") {
-			return usage.UsageErrorf("--guest does not go with --all: give the option guest in each line of %s", o.Tab)
+			return plain.UsageErrorf("--guest does not go with --all: give the option guest in each line of %s", o.Tab)
 		}
 		err := admin.MapAll(ctx.Context, g, o)
 		status := "All volumes of the table are mapped."
@@ -143,11 +142,11 @@ func mapVolume(ctx *cli.Context) error {
 	}
 	for _, flag := range []string{"timeout", "reattach-timeout"} {
 		if d := ctx.Duration(flag); ctx.IsSet(flag) && d <= 0 || d > device.MaxReattach {
-			return usage.UsageErrorf("--%s %v: give more than 0, at most %v", flag, d, device.MaxReattach)
+			return plain.UsageErrorf("--%s %v: give more than 0, at most %v", flag, d, device.MaxReattach)
 		}
 	}
 	if ctx.Int("connections") < 1 {
-		return usage.UsageErrorf("--connections %d: give 1 or more", ctx.Int("connections"))
+		return plain.UsageErrorf("--connections %d: give 1 or more", ctx.Int("connections"))
 	}
 	if ctx.IsSet("nebd-conf") {
 		say(ctx, "note: --nebd-conf is ignored, as there is no NEBD: to choose a cluster, write :CLIENT.CONF behind the cbd: name")

@@ -7,13 +7,13 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend/mds"
-	"github.com/opencurve/curve-nbd/backend/mds/cluster"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
-	"github.com/opencurve/curve-nbd/internal/daemon"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/daemon"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/operate/endpoint"
+	"github.com/opencurve/curve-nbd/storage/mds"
+	"github.com/opencurve/curve-nbd/storage/mds/cluster"
 )
 
 const (
@@ -93,21 +93,21 @@ func runMDS(ctx *cli.Context) error {
 		}
 		switch {
 		case auto.Replicas < 1:
-			return usage.UsageErrorf("--replicas %d: give 1 or more", auto.Replicas)
+			return plain.UsageErrorf("--replicas %d: give 1 or more", auto.Replicas)
 		case auto.MinServers < 1:
-			return usage.UsageErrorf("--min-servers %d: give 1 or more", auto.MinServers)
+			return plain.UsageErrorf("--min-servers %d: give 1 or more", auto.MinServers)
 		case auto.MinMachines < 1:
-			return usage.UsageErrorf("--min-machines %d: give 1 or more", auto.MinMachines)
+			return plain.UsageErrorf("--min-machines %d: give 1 or more", auto.MinMachines)
 		case auto.Count < 0 || auto.Count > maxCopysets:
-			return usage.UsageErrorf("--copysets %d: give 1 to %d, or 0 for as many as the disks need", auto.Count, maxCopysets)
+			return plain.UsageErrorf("--copysets %d: give 1 to %d, or 0 for as many as the disks need", auto.Count, maxCopysets)
 		case auto.MinServers < auto.Replicas:
-			return usage.UsageErrorf("--min-servers %d is below --replicas %d: each replica needs a chunkserver of its own", auto.MinServers, auto.Replicas)
+			return plain.UsageErrorf("--min-servers %d is below --replicas %d: each replica needs a chunkserver of its own", auto.MinServers, auto.Replicas)
 		case c.TimeScale < 1 || c.TimeScale > timing.MaxScale:
-			return usage.UsageErrorf("--time-scale %d: give 1 to %d", c.TimeScale, timing.MaxScale)
+			return plain.UsageErrorf("--time-scale %d: give 1 to %d", c.TimeScale, timing.MaxScale)
 		case c.LeaseTTL <= 0:
-			return usage.UsageErrorf("--lease-ttl %s: give a time above zero", c.LeaseTTL)
+			return plain.UsageErrorf("--lease-ttl %s: give a time above zero", c.LeaseTTL)
 		case ctx.IsSet("offline-after") && c.Cluster.OfflineAfter <= 0:
-			return usage.UsageErrorf("--offline-after %s: give a time above zero", c.Cluster.OfflineAfter)
+			return plain.UsageErrorf("--offline-after %s: give a time above zero", c.Cluster.OfflineAfter)
 		}
 		if !ctx.IsSet("replicas") {
 			c.Cluster.Auto.Replicas = 0

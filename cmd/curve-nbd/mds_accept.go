@@ -12,11 +12,10 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/mds"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/operate/admin"
+	"github.com/opencurve/curve-nbd/storage/mds"
 )
 
 func mdsAcceptRestoreCommand() *cli.Command {
@@ -46,7 +45,7 @@ that the backup has in the recycle bin expire only if you give them up afterward
 func acceptRestore(ctx *cli.Context, deadline context.Context, meta *remote.Meta) error {
 	names := ctx.StringSlice("give-up")
 	if len(names) > 0 && !ctx.Bool("yes") {
-		return usage.UsageErrorf("--give-up destroys data for good: add --yes")
+		return plain.UsageErrorf("--give-up destroys data for good: add --yes")
 	}
 	r, err := meta.Restore(deadline)
 	if err != nil {

@@ -10,8 +10,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/backend/topology"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/topology"
 )
 
 func mdsListCommand() *cli.Command {
@@ -89,7 +89,7 @@ place. The MDS itself ends, and its directory is of no use any more.
 func parseMDS(text string) (backend.ServerID, error) {
 	id, err := strconv.ParseUint(strings.TrimPrefix(text, "mds"), 10, 32)
 	if err != nil || id == 0 {
-		return 0, usage.UsageErrorf("MDS %q: give an MDS as mds2 or 2; `curve-nbd mds list` shows them", text)
+		return 0, plain.UsageErrorf("MDS %q: give an MDS as mds2 or 2; `curve-nbd mds list` shows them", text)
 	}
 	return backend.ServerID(id), nil
 }

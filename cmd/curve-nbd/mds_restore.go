@@ -10,13 +10,12 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend/identity"
-	"github.com/opencurve/curve-nbd/backend/mds/backup"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/operate/admin"
+	"github.com/opencurve/curve-nbd/pki"
+	"github.com/opencurve/curve-nbd/storage/mds/backup"
 )
 
 const (
@@ -106,7 +105,7 @@ func restoreDirFlag() cli.Flag {
 }
 
 func restoreOptions(ctx *cli.Context) admin.RestoreOptions {
-	links := func() (*identity.Links, error) { return commandLinks(ctx) }
+	links := func() (*pki.Links, error) { return commandLinks(ctx) }
 	return admin.RestoreOptions{DataDir: ctx.String("data-dir"), MDS: ctx.StringSlice("mds"), Links: links, Notes: notesOf(ctx)}
 }
 
@@ -141,7 +140,7 @@ them up. If no chunkserver has a copy, use "mds restore" with a backup.`,
 func rebuildMDS(ctx *cli.Context) error {
 	addresses := ctx.StringSlice("chunkserver")
 	if len(addresses) == 0 {
-		return usage.UsageErrorf("which chunkservers have the metadata? Name one that runs with --chunkserver HOST:PORT")
+		return plain.UsageErrorf("which chunkservers have the metadata? Name one that runs with --chunkserver HOST:PORT")
 	}
 	working, stop := untilSignal(ctx)
 	defer stop()
@@ -149,7 +148,7 @@ func rebuildMDS(ctx *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	copies := remote.FindCopies(working, addresses, links.Dial(identity.Chunkserver))
+	copies := remote.FindCopies(working, addresses, links.Dial(pki.Chunkserver))
 	for _, address := range slices.Sorted(maps.Keys(copies.Silent)) {
 		say(ctx, "no answer: %v", copies.Silent[address])
 	}

@@ -10,7 +10,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 func poolCommand() *cli.Command {
@@ -79,7 +78,7 @@ left. A higher count needs as many failure domains, and room. A lower one needs 
 		Action: atMDSAbout(parsePool, func(ctx *cli.Context, deadline context.Context, meta *remote.Meta, name string) error {
 			replicas := ctx.Int("replicas")
 			if !ctx.IsSet("replicas") {
-				return usage.UsageErrorf("missing flag --replicas: give the new replica count")
+				return plain.UsageErrorf("missing flag --replicas: give the new replica count")
 			} else if err := meta.SetReplicas(deadline, name, replicas, ctx.Bool("yes")); err != nil {
 				return err
 			}

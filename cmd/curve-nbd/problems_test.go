@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
 // parsedFiles parses those Go files of the project that wanted chooses by name and text.
@@ -104,7 +104,7 @@ func TestEveryKindOfProblemIsListedAndProvokedByATest(t *testing.T) {
 		if strings.HasSuffix(name, "_test.go") {
 			return bytes.Contains(text, []byte(".ExpectProblem("))
 		}
-		return strings.HasPrefix(name, "backend/problem"+"/")
+		return strings.HasPrefix(name, "internal/problem"+"/")
 	})
 	var expected []string
 	for _, file := range files {
@@ -191,7 +191,7 @@ func decisionsByText(file *ast.File) (found []ast.Node) {
 func TestNoCodeDecidesByTheWordsOfAProblem(t *testing.T) {
 	positions := token.NewFileSet()
 	for _, file := range parsedFiles(t, positions, func(name string, text []byte) bool {
-		return !strings.HasSuffix(name, "_test.go") && name != "backend/topology/compat.go" &&
+		return !strings.HasSuffix(name, "_test.go") &&
 			slices.ContainsFunc([]string{".What", ".Means", ".Do", ".Trouble", ".Reasons"}, func(field string) bool { return bytes.Contains(text, []byte(field)) })
 	}) {
 		for _, n := range decisionsByText(file) {

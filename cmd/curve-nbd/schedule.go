@@ -13,7 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 func chunkserverMaintainCommand() *cli.Command {
@@ -35,7 +35,7 @@ It is refused if a copyset would have no majority without this chunkserver.
 			}
 			d := ctx.Duration("for")
 			if d < 0 {
-				return usage.UsageErrorf("--for %s: give a time above zero, or 0 to end the maintenance", d)
+				return plain.UsageErrorf("--for %s: give a time above zero, or 0 to end the maintenance", d)
 			}
 			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {
 				err := meta.Maintain(deadline, id, d)
@@ -88,7 +88,7 @@ a replica there.
 func parseCopyset(text string) (backend.CopysetID, error) {
 	n, err := strconv.ParseUint(text, 10, 32)
 	if err != nil || n == 0 {
-		return 0, usage.UsageErrorf("COPYSET %q: give the number of a copyset; `curve-nbd copyset list` shows them", text)
+		return 0, plain.UsageErrorf("COPYSET %q: give the number of a copyset; `curve-nbd copyset list` shows them", text)
 	}
 	return backend.CopysetID(n), nil
 }
@@ -143,7 +143,7 @@ prints the present speed.
 				}
 				wanted = backend.Speed(args[0])
 				if wanted != backend.SpeedQuiet && wanted != backend.SpeedNormal && wanted != backend.SpeedFast {
-					return usage.UsageErrorf("speed %q: use quiet, normal or fast", args[0])
+					return plain.UsageErrorf("speed %q: use quiet, normal or fast", args[0])
 				}
 			}
 			return withMDS(ctx, func(deadline context.Context, meta *remote.Meta) error {

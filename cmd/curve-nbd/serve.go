@@ -11,14 +11,13 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/daemon"
+	"github.com/opencurve/curve-nbd/daemon/background"
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/daemon"
-	"github.com/opencurve/curve-nbd/internal/daemon/background"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
 	"github.com/opencurve/curve-nbd/nbd"
+	"github.com/opencurve/curve-nbd/storage/embedded"
 )
 
 const defaultDataDir = "./data"
@@ -141,14 +140,14 @@ func gatewayConfig(ctx *cli.Context, shared daemon.Config) (c daemon.GatewayConf
 		return c, err
 	}
 	if group < 1 || group > 65535 {
-		return c, usage.UsageErrorf("--iscsi-portal-group %d: give 1 to 65535, another one for each gateway of a cluster", group)
+		return c, plain.UsageErrorf("--iscsi-portal-group %d: give 1 to 65535, another one for each gateway of a cluster", group)
 	}
 	if ctx.IsSet("iscsi-portal-group") {
 		c.PortalGroup = uint16(group)
 	}
 	group = cmp.Or(ctx.Int("nvme-portal-group"), int(c.PortalGroup))
 	if c.NVMeListen, c.NVMePortalGroup = ctx.StringSlice("nvme-listen"), uint16(group); len(c.NVMeListen) > 0 && (group < 0 || group > daemon.MaxNVMePortalGroup) {
-		return c, usage.UsageErrorf("NVMe has no portal group %d: give --nvme-portal-group 1 to %d, another one for each gateway of a cluster", group, daemon.MaxNVMePortalGroup)
+		return c, plain.UsageErrorf("NVMe has no portal group %d: give --nvme-portal-group 1 to %d, another one for each gateway of a cluster", group, daemon.MaxNVMePortalGroup)
 	}
 	if c.MaxBytes, err = plain.ParseSize("--max-inflight-bytes", ctx.String("max-inflight-bytes")); err != nil {
 		return c, err
@@ -156,11 +155,11 @@ func gatewayConfig(ctx *cli.Context, shared daemon.Config) (c daemon.GatewayConf
 	// The daemon would take 0 for the default.
 	for _, flag := range []string{"max-connections", "max-inflight-requests", "handshake-timeout", "stall-timeout", "drain-timeout"} {
 		if text := fmt.Sprint(ctx.Value(flag)); strings.HasPrefix(text, "-") || strings.HasPrefix(text, "0") {
-			return c, usage.UsageErrorf("--%s %s: give a value above zero", flag, text)
+			return c, plain.UsageErrorf("--%s %s: give a value above zero", flag, text)
 		}
 	}
 	if c.IODeadline < 0 {
-		return c, usage.UsageErrorf("--io-deadline %s: give 0, for never, or more", c.IODeadline)
+		return c, plain.UsageErrorf("--io-deadline %s: give 0, for never, or more", c.IODeadline)
 	}
 	return c, nil
 }

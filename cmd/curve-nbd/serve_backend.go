@@ -9,14 +9,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/backend/curvebs"
-	"github.com/opencurve/curve-nbd/backend/embedded"
-	"github.com/opencurve/curve-nbd/backend/mds"
-	"github.com/opencurve/curve-nbd/backend/textfile"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
-	"github.com/opencurve/curve-nbd/internal/connect/store"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/textfile"
+	"github.com/opencurve/curve-nbd/operate/endpoint"
+	"github.com/opencurve/curve-nbd/operate/store"
+	"github.com/opencurve/curve-nbd/storage/embedded"
+	"github.com/opencurve/curve-nbd/storage/mds"
 )
 
 // maxOwner is the longest name that the MDS stores for the owner of a volume.
@@ -36,16 +35,16 @@ func storeOf(ctx *cli.Context) (c store.Config, err error) {
 	switch {
 	case err != nil:
 	case !c.HasCluster() && c.CurveBS == nil && (ctx.Bool("take-over") || ctx.IsSet("owner")):
-		err = usage.UsageErrorf("--owner and --take-over are for a cluster: give --mds too; a data directory has one gateway anyway")
+		err = plain.UsageErrorf("--owner and --take-over are for a cluster: give --mds too; a data directory has one gateway anyway")
 	case len(c.Owner) > maxOwner || plain.Name(c.Owner) != c.Owner:
-		err = usage.UsageErrorf("--owner %.40q: use at most %d bytes of printable text", c.Owner, maxOwner)
+		err = plain.UsageErrorf("--owner %.40q: use at most %d bytes of printable text", c.Owner, maxOwner)
 	case !c.HasCluster():
 		c.ScrubEvery = scrubEvery(ctx)
 		c.MaxOpenChunks, err = maxOpenChunks(ctx)
 	case c.Memory:
-		err = usage.UsageErrorf("--mds and --memory name two places for the volumes: give one")
+		err = plain.UsageErrorf("--mds and --memory name two places for the volumes: give one")
 	case ctx.IsSet("data-dir"):
-		err = usage.UsageErrorf("--mds and --data-dir name two places for the volumes: give one (they may come from %s, %s or the configuration file)", cmdline.Env("mds")[0], cmdline.Env("data-dir")[0])
+		err = plain.UsageErrorf("--mds and --data-dir name two places for the volumes: give one (they may come from %s, %s or the configuration file)", cmdline.Env("mds")[0], cmdline.Env("data-dir")[0])
 	default:
 		err = endpoint.CheckMDS(c.MDS)
 	}
@@ -61,7 +60,7 @@ func recycleKeep(ctx *cli.Context) (time.Duration, error) {
 	case !ctx.IsSet("recycle-keep"):
 		return 0, nil
 	case keep < 0:
-		return 0, usage.UsageErrorf("--recycle-keep %s: give 0 or more", keep)
+		return 0, plain.UsageErrorf("--recycle-keep %s: give 0 or more", keep)
 	default:
 		return cmp.Or(keep, mds.PurgeAtOnce), nil
 	}
@@ -93,7 +92,7 @@ func checkNoCurveFlags(ctx *cli.Context) error {
 	for _, f := range curveFlags() {
 		name := f.Names()[0]
 		if text, _ := ctx.Value(name).(string); ctx.Value(name) == true || text != "" || len(curveAddresses(ctx, name)) > 0 {
-			return usage.UsageErrorf("--%s is for a CurveBS cluster: name it with --curve-mds or --curve-conf", name)
+			return plain.UsageErrorf("--%s is for a CurveBS cluster: name it with --curve-mds or --curve-conf", name)
 		}
 	}
 	return nil
@@ -108,23 +107,23 @@ func curveOptions(ctx *cli.Context) (o *curvebs.Options, err error) {
 	conf, passwordFile := ctx.String("curve-conf"), ctx.String("curve-password-file")
 	switch {
 	case len(o.MDS) > 0 && conf != "":
-		return o, usage.UsageErrorf("--curve-mds and --curve-conf both name the CurveBS cluster: give one (the other may be in the environment or the configuration file)")
+		return o, plain.UsageErrorf("--curve-mds and --curve-conf both name the CurveBS cluster: give one (the other may be in the environment or the configuration file)")
 	case ctx.Bool("memory"):
-		return o, usage.UsageErrorf("--memory and a CurveBS cluster are two places for the volumes: give one")
+		return o, plain.UsageErrorf("--memory and a CurveBS cluster are two places for the volumes: give one")
 	case len(ctx.StringSlice("mds")) > 0 && ctx.IsSet("data-dir"):
-		return o, usage.UsageErrorf("--mds and --data-dir name two places for the iSCSI targets and access rules of CurveBS volumes: give one (they may come from %s, %s or the configuration file)", cmdline.Env("mds")[0], cmdline.Env("data-dir")[0])
+		return o, plain.UsageErrorf("--mds and --data-dir name two places for the iSCSI targets and access rules of CurveBS volumes: give one (they may come from %s, %s or the configuration file)", cmdline.Env("mds")[0], cmdline.Env("data-dir")[0])
 	case o.ForceTakeOver && !ctx.Bool("take-over"):
-		return o, usage.UsageErrorf("--curve-force-take-over changes what --take-over does: give both")
+		return o, plain.UsageErrorf("--curve-force-take-over changes what --take-over does: give both")
 	case o.User == "":
-		return o, usage.UsageErrorf("give --curve-user, the owner of the CurveBS volumes: in cbd:pool//vol_alice_ it is alice")
+		return o, plain.UsageErrorf("give --curve-user, the owner of the CurveBS volumes: in cbd:pool//vol_alice_ it is alice")
 	case o.User == curvebs.Root && passwordFile == "":
-		return o, usage.UsageErrorf("--curve-user root needs --curve-password-file: the password is mds.auth.rootPassword in the cluster's mds.conf")
+		return o, plain.UsageErrorf("--curve-user root needs --curve-password-file: the password is mds.auth.rootPassword in the cluster's mds.conf")
 	case o.User != curvebs.Root && passwordFile != "":
-		return o, usage.UsageErrorf("--curve-password-file is for --curve-user root: other users of CurveBS have no password")
+		return o, plain.UsageErrorf("--curve-password-file is for --curve-user root: other users of CurveBS have no password")
 	}
 	if conf != "" {
 		if o.MDS, err = curvebs.ReadConf(conf); err != nil {
-			return o, usage.UsageErrorf("--curve-conf: %v", err)
+			return o, plain.UsageErrorf("--curve-conf: %v", err)
 		}
 		if !ctx.IsSet("curve-snapshot-server") {
 			if o.SnapshotServers, err = curvebs.SnapshotServersNear(conf); err != nil {
@@ -134,7 +133,7 @@ func curveOptions(ctx *cli.Context) (o *curvebs.Options, err error) {
 	}
 	if passwordFile != "" {
 		if o.Password, err = curvebs.ReadPassword(passwordFile); err != nil {
-			return o, usage.UsageErrorf("--curve-password-file: %v", err)
+			return o, plain.UsageErrorf("--curve-password-file: %v", err)
 		}
 		if doubt := textfile.Doubt(o.Password); doubt != "" {
 			say(ctx, "warning: the password in %s %s, which counts as part of it", passwordFile, doubt)
@@ -155,11 +154,11 @@ func maxOpenChunks(ctx *cli.Context) (int, error) {
 		return 0, nil
 	}
 	if n < 1 {
-		return 0, usage.UsageErrorf("--max-open-chunks %d: give 1 or more", n)
+		return 0, plain.UsageErrorf("--max-open-chunks %d: give 1 or more", n)
 	}
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err == nil && uint64(n) >= limit.Cur {
-		return 0, usage.UsageErrorf("--max-open-chunks %d: this process may open %d files, and needs some for clients: raise the limit (ulimit -Hn, LimitNOFILE= of systemd) or give less", n, limit.Cur)
+		return 0, plain.UsageErrorf("--max-open-chunks %d: this process may open %d files, and needs some for clients: raise the limit (ulimit -Hn, LimitNOFILE= of systemd) or give less", n, limit.Cur)
 	}
 	return n, nil
 }

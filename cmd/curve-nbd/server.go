@@ -12,14 +12,13 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/internal/connect/certs"
-	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
-	"github.com/opencurve/curve-nbd/internal/daemon"
-	"github.com/opencurve/curve-nbd/internal/host/systemd"
-	"github.com/opencurve/curve-nbd/internal/operate/support"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/daemon"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/endpoint"
+	"github.com/opencurve/curve-nbd/operate/host/systemd"
+	"github.com/opencurve/curve-nbd/operate/support"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 func httpListenFlag() cli.Flag {
@@ -38,7 +37,7 @@ func newLogger(ctx *cli.Context) (*slog.Logger, error) {
 	levels := map[string]slog.Leveler{"debug": slog.LevelDebug, "info": slog.LevelInfo, "warn": slog.LevelWarn, "error": slog.LevelError}
 	opts := slog.HandlerOptions{Level: levels[ctx.String("log-level")]}
 	if opts.Level == nil {
-		return nil, usage.UsageErrorf("log level %q: use debug, info, warn or error", ctx.String("log-level"))
+		return nil, plain.UsageErrorf("log level %q: use debug, info, warn or error", ctx.String("log-level"))
 	}
 	switch format := ctx.String("log-format"); format {
 	case "text":
@@ -46,7 +45,7 @@ func newLogger(ctx *cli.Context) (*slog.Logger, error) {
 	case "json":
 		return slog.New(slog.NewJSONHandler(ctx.App.ErrWriter, &opts)), nil
 	default:
-		return nil, usage.UsageErrorf("log format %q: use text or json", format)
+		return nil, plain.UsageErrorf("log format %q: use text or json", format)
 	}
 }
 
@@ -90,18 +89,18 @@ func publicSettings(ctx *cli.Context) map[string]string {
 func linkFlags() []cli.Flag { return []cli.Flag{linkModeFlag(), tlsDirFlag()} }
 
 func linkModeFlag() cli.Flag {
-	return setting("tls", string(identity.ModeRequire), "encrypt between the servers of a cluster, and let in only those with a certificate: `off|accept|require`")
+	return setting("tls", string(pki.ModeRequire), "encrypt between the servers of a cluster, and let in only those with a certificate: `off|accept|require`")
 }
 
-func linkMode(ctx *cli.Context) identity.Mode { return identity.Mode(ctx.String("tls")) }
+func linkMode(ctx *cli.Context) pki.Mode { return pki.Mode(ctx.String("tls")) }
 
 // commandLinks are those of a command, which is over before a certificate is. They are nil without TLS.
-func commandLinks(ctx *cli.Context) (*identity.Links, error) {
+func commandLinks(ctx *cli.Context) (*pki.Links, error) {
 	mode, dir := commandTLS(ctx)
-	links, err := identity.CommandLinks(dir, mode)
-	if errors.Is(err, identity.ErrNoCertificate) && os.Geteuid() != 0 && cmdline.FromFile(ctx, "mds") && !ctx.IsSet("tls-dir") {
+	links, err := pki.CommandLinks(dir, mode)
+	if errors.Is(err, pki.ErrNoCertificate) && os.Geteuid() != 0 && cmdline.FromFile(ctx, "mds") && !ctx.IsSet("tls-dir") {
 		err = fmt.Errorf("%w: %w: run this with sudo, or get a certificate of your own with `sudo curve-nbd cert server NAME --role admin`", backend.ErrUnreachable, err)
-	} else if errors.Is(err, identity.ErrNoCertificate) {
+	} else if errors.Is(err, pki.ErrNoCertificate) {
 		err = fmt.Errorf("%w: cannot ask an MDS: %w: run this where one runs, or get a certificate there with `curve-nbd cert server NAME --role admin`; if all MDS are lost, put the backup of their --tls-dir here; a cluster without TLS needs --tls off",
 			backend.ErrUnreachable, err)
 	}
@@ -109,7 +108,7 @@ func commandLinks(ctx *cli.Context) (*identity.Links, error) {
 }
 
 // commandTLS is what the flags say, or else the cluster in --dir, if the command is about that.
-func commandTLS(ctx *cli.Context) (mode identity.Mode, dir string) {
+func commandTLS(ctx *cli.Context) (mode pki.Mode, dir string) {
 	mode, dir = linkMode(ctx), ctx.String("tls-dir")
 	if len(ctx.StringSlice("mds")) > 0 || ctx.String("dir") == "" {
 		return mode, dir
@@ -146,12 +145,12 @@ func tlsNamesFlag() cli.Flag {
 }
 
 func tlsDirFlag() cli.Flag {
-	return newSetting("tls-dir", identity.DefaultDir(), "certificates are in `DIR`, and are made there", "of root /etc/curve/tls, of others ~/.config/curve-nbd/tls")
+	return newSetting("tls-dir", pki.DefaultDir(), "certificates are in `DIR`, and are made there", "of root /etc/curve/tls, of others ~/.config/curve-nbd/tls")
 }
 
 // certsOf reads the flags for the certificates of a server.
-func certsOf(ctx *cli.Context) certs.Config {
-	return certs.Config{
+func certsOf(ctx *cli.Context) pki.Config {
+	return pki.Config{
 		Mode: linkMode(ctx), Dir: ctx.String("tls-dir"), Token: ctx.String("token"), Names: ctx.StringSlice("tls-names"), StoreKey: ctx.String("store-key"),
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // settingsSeen runs a command line of serve and returns what reached it.
@@ -113,19 +113,19 @@ func TestBadConfigurationIsNamed(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			path := configFile(t, c.text)
 			_, _, err := settingsSeen(t, "--config", path)
-			if !errors.Is(err, usage.ErrUsage) || !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), path) {
+			if !errors.Is(err, plain.ErrUsage) || !strings.Contains(err.Error(), c.says) || !strings.Contains(err.Error(), path) {
 				t.Errorf("got %v, want a usage error that says %q and names the file", err, c.says)
 			}
 		})
 	}
 	t.Run("missing file that was named", func(t *testing.T) {
-		if _, _, err := settingsSeen(t, "--config", "/no/such/file"); !errors.Is(err, usage.ErrUsage) {
+		if _, _, err := settingsSeen(t, "--config", "/no/such/file"); !errors.Is(err, plain.ErrUsage) {
 			t.Errorf("got %v, want a usage error", err)
 		}
 	})
 	t.Run("bad environment", func(t *testing.T) {
 		t.Setenv("CURVE_DRAIN_TIMEOUT", "soon")
-		if _, _, err := settingsSeen(t); !errors.Is(err, usage.ErrUsage) || !strings.Contains(err.Error(), "CURVE_DRAIN_TIMEOUT") {
+		if _, _, err := settingsSeen(t); !errors.Is(err, plain.ErrUsage) || !strings.Contains(err.Error(), "CURVE_DRAIN_TIMEOUT") {
 			t.Errorf("got %v, want a usage error that names the variable", err)
 		}
 	})

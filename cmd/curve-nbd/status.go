@@ -10,12 +10,12 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
+	"github.com/opencurve/curve-nbd/daemon"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/internal/connect/certs"
-	"github.com/opencurve/curve-nbd/internal/daemon"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/admin"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 func statusCommand() *cli.Command {
@@ -66,7 +66,7 @@ func (s statusView) Table(t table.Writer) {
 		}
 	}
 	t.AppendRow(table.Row{"Data directory", orDash(s.DataDir)})
-	if warning := certs.ModeWarning(s.ClusterTLS); warning != "" {
+	if warning := pki.ModeWarning(s.ClusterTLS); warning != "" {
 		t.AppendRow(table.Row{"Warning", warning})
 	}
 	for _, address := range s.OpenNBD {

@@ -8,8 +8,8 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // showNext shows one of a series of results: as a line of JSON, a YAML document or a table.
@@ -27,7 +27,7 @@ func showNext(ctx *cli.Context, r render.Result) error {
 func repeat(ctx *cli.Context, interval time.Duration, step func(context.Context) (done bool, err error)) error {
 	running, stop := untilSignal(ctx)
 	defer stop()
-	for range await.NowAndTicks(running, interval) {
+	for range waits.NowAndTicks(running, interval) {
 		if done, err := step(running); running.Err() == nil && (done || err != nil) {
 			return err
 		}

@@ -13,9 +13,9 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
+	"github.com/opencurve/curve-nbd/internal/nqn"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/nvme"
+	"github.com/opencurve/curve-nbd/operate/admin"
 )
 
 func targetCommand() *cli.Command {
@@ -73,7 +73,7 @@ nqn.2026-12.io.curve:db makes an NVMe subsystem, and keeps its capital letters.
 // sayNotServed warns whoever creates a target at a gateway that no initiator can reach.
 func sayNotServed(ctx *cli.Context, deadline context.Context, gw *control.Client) {
 	protocol := "iscsi"
-	if nvme.Is(ctx.Args().First()) {
+	if nqn.Is(ctx.Args().First()) {
 		protocol = "nvme"
 	}
 	s, err := gw.GetStatus(deadline, &controlpb.GetStatusRequest{})

@@ -13,7 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // anyInitiator stands for all in an access list.
@@ -60,7 +60,7 @@ A name needs a secret: run curve-nbd chap set first.
 			for _, text := range ctx.StringSlice(lunFlag) {
 				n, err := strconv.ParseUint(strings.TrimSpace(text), 10, 31)
 				if err != nil {
-					return usage.UsageErrorf("--lun %q: give numbers of units, as in --lun 0,2", text)
+					return plain.UsageErrorf("--lun %q: give numbers of units, as in --lun 0,2", text)
 				}
 				access.Units = append(access.Units, int32(n))
 			}

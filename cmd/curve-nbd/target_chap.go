@@ -14,12 +14,12 @@ import (
 	"github.com/urfave/cli/v2"
 	"golang.org/x/term"
 
-	"github.com/opencurve/curve-nbd/backend/textfile"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/internal/text/textfile"
 )
 
 func chapCommand() *cli.Command {
@@ -82,7 +82,7 @@ and that of the subsystem with --mutual.
 				return err
 			}
 			if ctx.Bool("mutual") && ctx.String("initiator") != "" {
-				return usage.UsageErrorf("--initiator is for users; the target proves itself to all that ask (--mutual)")
+				return plain.UsageErrorf("--initiator is for users; the target proves itself to all that ask (--mutual)")
 			}
 			secret, err := readSecret(ctx, ctx.String("secret-file"))
 			if err != nil {
@@ -133,7 +133,7 @@ the access list has names. Without users, "any" admits everybody.
 		BashComplete: completeTargets,
 		Action: forChapTarget(func(ctx *cli.Context, target string) error {
 			if (ctx.String("user") == "") != ctx.Bool("mutual") {
-				return usage.UsageErrorf("say what to remove: --user NAME or --mutual, one of them")
+				return plain.UsageErrorf("say what to remove: --user NAME or --mutual, one of them")
 			}
 			return showLogin(ctx, target, request((*control.Client).RemoveCredential, &controlpb.RemoveCredentialRequest{Target: target, Mutual: ctx.Bool("mutual"), User: ctx.String("user")}))
 		}),
@@ -153,7 +153,7 @@ func forChapTarget(do func(ctx *cli.Context, target string) error) cli.ActionFun
 		case err != nil:
 			return err
 		case len(args) > 0 && args[0] == "":
-			return usage.UsageErrorf("the target's name is empty")
+			return plain.UsageErrorf("the target's name is empty")
 		}
 		return do(ctx, ctx.Args().First())
 	}
@@ -170,7 +170,7 @@ func readSecret(ctx *cli.Context, path string) ([]byte, error) {
 	if path == "-" {
 		typed, isTerminal, err := askHidden(ctx, "secret")
 		if err != nil {
-			return nil, usage.UsageErrorf("--secret-file: read the terminal: %v", err)
+			return nil, plain.UsageErrorf("--secret-file: read the terminal: %v", err)
 		}
 		if isTerminal {
 			return checkSecret(typed, "what was typed")
@@ -178,7 +178,7 @@ func readSecret(ctx *cli.Context, path string) ([]byte, error) {
 	} else {
 		file, err := os.Open(path)
 		if err != nil {
-			return nil, usage.UsageErrorf("--secret-file: %v", errors.Unwrap(err)) // the path may be the secret itself
+			return nil, plain.UsageErrorf("--secret-file: %v", errors.Unwrap(err)) // the path may be the secret itself
 		}
 		defer file.Close()
 		in, name = file, path
@@ -188,10 +188,10 @@ func readSecret(ctx *cli.Context, path string) ([]byte, error) {
 	}
 	raw, err := io.ReadAll(io.LimitReader(in, maxSecretFile+1))
 	if err != nil {
-		return nil, usage.UsageErrorf("--secret-file: read %s: %v", name, err)
+		return nil, plain.UsageErrorf("--secret-file: read %s: %v", name, err)
 	}
 	if len(raw) > maxSecretFile {
-		return nil, usage.UsageErrorf("--secret-file: %s has more than %d bytes: is it the right file?", name, maxSecretFile)
+		return nil, plain.UsageErrorf("--secret-file: %s has more than %d bytes: is it the right file?", name, maxSecretFile)
 	}
 	secret := strings.Trim(textfile.Decode(raw), "\n") // a secret may be binary, so nothing is refused as no text
 	if doubt := textfile.Doubt(secret); doubt != "" {
@@ -215,9 +215,9 @@ func askHidden(ctx *cli.Context, what string) (typed []byte, isTerminal bool, er
 func checkSecret(secret []byte, name string) ([]byte, error) {
 	switch {
 	case len(secret) == 0:
-		return nil, usage.UsageErrorf("--secret-file: %s is empty", name)
+		return nil, plain.UsageErrorf("--secret-file: %s is empty", name)
 	case bytes.ContainsAny(secret, "\r\n"):
-		return nil, usage.UsageErrorf("--secret-file: %s has more than one line: give the secret alone, without comments", name)
+		return nil, plain.UsageErrorf("--secret-file: %s has more than one line: give the secret alone, without comments", name)
 	}
 	return secret, nil
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/urfave/cli/v2"
 	"golang.org/x/sys/unix"
 
-	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 // openTerminal returns a terminal, and the end of who sits before it.

@@ -13,11 +13,10 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
+	"github.com/opencurve/curve-nbd/operate/admin"
 )
 
 func lunCommand() *cli.Command {
@@ -94,7 +93,7 @@ volume. Without either, it has those of its volume, or 512 bytes on CurveBS.`,
 			if ctx.IsSet(lunFlag) {
 				n := ctx.Int(lunFlag)
 				if n < 0 || n > iscsi.MaxLUN {
-					return usage.UsageErrorf("--lun %d: give a number from 0 to %d", n, iscsi.MaxLUN)
+					return plain.UsageErrorf("--lun %d: give a number from 0 to %d", n, iscsi.MaxLUN)
 				}
 				req.Number = int32(n)
 			}

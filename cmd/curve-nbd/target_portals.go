@@ -13,9 +13,9 @@ import (
 
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 	iscsitarget "github.com/opencurve/curve-nbd/iscsi/target"
+	"github.com/opencurve/curve-nbd/operate/admin"
 )
 
 // probeTimeout leaves a gateway the time to ask the MDS about a target that it does not know yet.
@@ -38,7 +38,7 @@ The secret is not tried, and sessions are not disturbed. A portal of a gateway w
 			var found *controlpb.PortalList
 			target, initiator := ctx.Args().Get(0), ctx.Args().Get(1)
 			if strings.HasPrefix(target, "nqn.") {
-				return usage.UsageErrorf("this is for iSCSI: `volume attach-info --via nvme` lists the portals of NVMe")
+				return plain.UsageErrorf("this is for iSCSI: `volume attach-info --via nvme` lists the portals of NVMe")
 			}
 			if err := withGateway(ctx, func(deadline context.Context, gw *control.Client) (err error) {
 				if _, err = admin.Targets(deadline, gw, target); err == nil {

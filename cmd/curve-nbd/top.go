@@ -7,7 +7,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/top"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 func topCommand() *cli.Command {
@@ -22,7 +22,7 @@ Tab changes the list, left and right the column to sort by; r reverses, q quits.
 		Action: func(ctx *cli.Context) error {
 			out, ok := ctx.App.Writer.(*os.File)
 			if !ok || !term.IsTerminal(int(out.Fd())) {
-				return usage.UsageErrorf("this needs a terminal: in a script, use `curve-nbd iostat`")
+				return plain.UsageErrorf("this needs a terminal: in a script, use `curve-nbd iostat`")
 			}
 			return top.Run(ctx.Context, gatewayOf(ctx, "control"), out)
 		},

@@ -10,17 +10,16 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
-	"github.com/opencurve/curve-nbd/internal/connect/certs"
-	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
-	"github.com/opencurve/curve-nbd/internal/observe/clusterwatch"
-	"github.com/opencurve/curve-nbd/internal/observe/health"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
+	"github.com/opencurve/curve-nbd/daemon/clusterwatch"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/admin"
+	"github.com/opencurve/curve-nbd/operate/endpoint"
+	"github.com/opencurve/curve-nbd/operate/health"
+	"github.com/opencurve/curve-nbd/operate/topology"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 // defaultMDSTimeout is how long an operator's question to the MDS may take.
@@ -65,7 +64,7 @@ func withMeta(ctx *cli.Context, ask func(deadline context.Context, meta *remote.
 	for _, m := range mds {
 		addresses = append(addresses, m.Address)
 	}
-	meta, err := admin.DialMeta(addresses, func() (*identity.Links, error) { return commandLinks(ctx) })
+	meta, err := admin.DialMeta(addresses, func() (*pki.Links, error) { return commandLinks(ctx) })
 	if err != nil {
 		return err
 	}
@@ -75,7 +74,7 @@ func withMeta(ctx *cli.Context, ask func(deadline context.Context, meta *remote.
 
 // askStatus asks how the cluster is, and where its servers are.
 func askStatus(ctx *cli.Context) (status topology.Status, err error) {
-	err = withStatus(ctx, func(deadline context.Context, meta *remote.Meta, _ *identity.Links, found topology.Status) error {
+	err = withStatus(ctx, func(deadline context.Context, meta *remote.Meta, _ *pki.Links, found topology.Status) error {
 		e := health.Evidence{Cluster: found}
 		if found.Err == nil {
 			e.Ledger, _ = health.NewLedgerReader(meta).Read(deadline) // the servers are of use without their sites
@@ -88,7 +87,7 @@ func askStatus(ctx *cli.Context) (status topology.Status, err error) {
 
 // inspectCluster also asks every server, and so finds all problems of the cluster.
 func inspectCluster(ctx *cli.Context) (status topology.Status, e health.Evidence, err error) {
-	err = withStatus(ctx, func(deadline context.Context, meta *remote.Meta, links *identity.Links, found topology.Status) error {
+	err = withStatus(ctx, func(deadline context.Context, meta *remote.Meta, links *pki.Links, found topology.Status) error {
 		status, e = admin.Inspect(deadline, meta, links, found)
 		return nil
 	})
@@ -96,7 +95,7 @@ func inspectCluster(ctx *cli.Context) (status topology.Status, e health.Evidence
 }
 
 // withStatus runs use with the judgement of the cluster, within --timeout, whether or not an MDS answers.
-func withStatus(ctx *cli.Context, use func(context.Context, *remote.Meta, *identity.Links, topology.Status) error) error {
+func withStatus(ctx *cli.Context, use func(context.Context, *remote.Meta, *pki.Links, topology.Status) error) error {
 	mds, chunkservers, err := knownServers(ctx)
 	if err != nil {
 		return err
@@ -106,7 +105,7 @@ func withStatus(ctx *cli.Context, use func(context.Context, *remote.Meta, *ident
 		if err != nil {
 			return err
 		}
-		return use(deadline, meta, links, topology.Look(deadline, meta, links.Dial(identity.Chunkserver), mds, chunkservers))
+		return use(deadline, meta, links, topology.Look(deadline, meta, links.Dial(pki.Chunkserver), mds, chunkservers))
 	})
 }
 
@@ -219,7 +218,7 @@ func (s clusterStatus) Table(t table.Writer) {
 		t.AppendRow(table.Row{"Time scale", s.TimeScale})
 	}
 	if len(s.Unprotected) > 0 {
-		t.AppendRow(table.Row{"Warning", strings.Join(s.Unprotected, ", ") + ": " + certs.ModeWarning("off or accept")})
+		t.AppendRow(table.Row{"Warning", strings.Join(s.Unprotected, ", ") + ": " + pki.ModeWarning("off or accept")})
 	}
 	for _, warning := range s.Warnings {
 		t.AppendRow(table.Row{"Warning", warning})

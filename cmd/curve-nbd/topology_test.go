@@ -8,9 +8,9 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/render"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/topology"
 )
 
 // goldenCluster is what the golden file of that name says: package topology tests how a
@@ -43,7 +43,7 @@ func TestChunkserverNames(t *testing.T) {
 		{"", 0}, {"cs", 0}, {"cs0", 0}, {"0", 0}, {"cs-1", 0}, {"mds1", 0}, {"cs2x", 0}, {"2 ", 0}, {"cs02", 0}, {"+2", 0}, {"4294967296", 0},
 	} {
 		got, err := parseServer("--to", c.text)
-		if got != c.want || (err != nil) != (c.want == 0) || err != nil && !errors.Is(err, usage.ErrUsage) {
+		if got != c.want || (err != nil) != (c.want == 0) || err != nil && !errors.Is(err, plain.ErrUsage) {
 			t.Errorf("%q: %d, %v; want %d", c.text, got, err, c.want)
 		}
 	}

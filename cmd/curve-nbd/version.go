@@ -7,7 +7,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/backend/process"
+	"github.com/opencurve/curve-nbd/backend/version"
 )
 
 func versionCommand() *cli.Command {
@@ -33,7 +33,7 @@ type versionView struct {
 }
 
 func buildVersion() versionView {
-	v := versionView{Version: process.Version(), Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
+	v := versionView{Version: version.Program(), Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return v

@@ -10,8 +10,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/internal/operate/attachinfo"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/attachinfo"
 )
 
 func volumeAttachInfoCommand() *cli.Command {
@@ -53,7 +53,7 @@ func printAttachInfo(ctx *cli.Context, deadline context.Context, gw *control.Cli
 	var notes []string
 	switch reader := ctx.String("for"); {
 	case route.Via == attachinfo.NVMe && ctx.IsSet("for"):
-		err = usage.UsageErrorf("--for %q: QEMU has no client for NVMe/TCP: leave --for out, and connect the host", reader)
+		err = plain.UsageErrorf("--for %q: QEMU has no client for NVMe/TCP: leave --for out, and connect the host", reader)
 	case route.Via == attachinfo.NVMe:
 		text, notes, err = attachinfo.NVMeCLI(route, ctx.String("credentials"))
 	case reader == "libvirt":
@@ -65,7 +65,7 @@ func printAttachInfo(ctx *cli.Context, deadline context.Context, gw *control.Cli
 		}
 		text, notes, err = qemu.Options(route)
 	default:
-		err = usage.UsageErrorf("--for %q: use qemu or libvirt", ctx.String("for"))
+		err = plain.UsageErrorf("--for %q: use qemu or libvirt", ctx.String("for"))
 	}
 	if err != nil {
 		return err

@@ -14,9 +14,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
-	"github.com/opencurve/curve-nbd/internal/operate/monitor"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/admin"
+	"github.com/opencurve/curve-nbd/operate/monitor"
 )
 
 func volumeClientsCommand() *cli.Command {

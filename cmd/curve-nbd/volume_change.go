@@ -12,9 +12,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/curvebs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/operate/admin"
 )
 
 func volumeResizeCommand() *cli.Command {
@@ -251,7 +250,7 @@ func givenLimits(ctx *cli.Context) (limits, error) {
 		case !ctx.IsSet(flag):
 		case strings.HasPrefix(flag, "iops"):
 			if given[flag] = ctx.Int64(flag); given[flag] < 0 {
-				err = usage.UsageErrorf("--%s %d: give a number, 0 for no limit", flag, given[flag])
+				err = plain.UsageErrorf("--%s %d: give a number, 0 for no limit", flag, given[flag])
 			}
 		case text == "0":
 			given[flag] = 0
@@ -263,7 +262,7 @@ func givenLimits(ctx *cli.Context) (limits, error) {
 		}
 	}
 	if len(given) == 0 {
-		return nil, usage.UsageErrorf("nothing to change: give --iops, --bps, --iops-burst or --bps-burst")
+		return nil, plain.UsageErrorf("nothing to change: give --iops, --bps, --iops-burst or --bps-burst")
 	}
 	return given, nil
 }
@@ -283,7 +282,7 @@ func (l limits) change(q backend.QoS) (backend.QoS, error) {
 		burst, ok := l[c.flag+"-burst"]
 		switch {
 		case *c.rate == 0 && burst > 0:
-			return q, usage.UsageErrorf("--%s-burst: the volume has no limit to go with it: give --%[1]s too", c.flag)
+			return q, plain.UsageErrorf("--%s-burst: the volume has no limit to go with it: give --%[1]s too", c.flag)
 		case *c.rate == 0:
 			*c.burst = 0
 		case ok:

@@ -15,7 +15,6 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
 	"github.com/opencurve/curve-nbd/nbd/access"
 )
 
@@ -47,7 +46,7 @@ Clients without TLS are not asked who they are.
 			p.ReadOnly, p.Create = ctx.Bool("read-only"), ctx.Bool("create")
 			if !strings.HasSuffix(p.Volume, "/") {
 				if below, _ := gw.Volumes(deadline, p.Volume); len(below) > 0 && p.Volume != "" {
-					return nil, usage.UsageErrorf("%q is a directory: write %s/ for all its volumes, or name one", p.Volume, plain.Name(p.Volume))
+					return nil, plain.UsageErrorf("%q is a directory: write %s/ for all its volumes, or name one", p.Volume, plain.Name(p.Volume))
 				}
 			}
 			return gw.AllowClient(deadline, p)

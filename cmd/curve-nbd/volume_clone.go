@@ -14,8 +14,8 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/gateway/volumetask"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/admin"
 )
 
 func volumeCloneCommand() *cli.Command {
@@ -38,7 +38,7 @@ On CurveBS, flatten a clone before you rename it, snapshot it, or remove its sna
 
 func cloneVolume(ctx *cli.Context) error {
 	if ctx.Bool("detach") && !ctx.Bool("full") {
-		return usage.UsageErrorf("--detach is for --full: without that, the command returns as soon as the clone can be used")
+		return plain.UsageErrorf("--detach is for --full: without that, the command returns as soon as the clone can be used")
 	}
 	pool, err := chosenPool(ctx, gatewayOf(ctx, "control"))
 	if err != nil {

@@ -6,9 +6,8 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/operate/admin"
 )
 
 func volumeCreateCommand() *cli.Command {
@@ -53,7 +52,7 @@ func settingFlags() []cli.Flag {
 func createVolume(ctx *cli.Context) error {
 	if size := ctx.Args().Get(1); ctx.NArg() > 1 {
 		if ctx.IsSet("size") {
-			return usage.UsageErrorf("unexpected argument %q: give the size once", size)
+			return plain.UsageErrorf("unexpected argument %q: give the size once", size)
 		}
 		doubtSize(ctx, size)
 		if err := ctx.Set("size", size); err != nil {
@@ -61,7 +60,7 @@ func createVolume(ctx *cli.Context) error {
 		}
 	}
 	if !ctx.IsSet("size") {
-		return usage.UsageErrorf("missing flag --size: say how large the volume is, as in --size 10G")
+		return plain.UsageErrorf("missing flag --size: say how large the volume is, as in --size 10G")
 	}
 	spec, err := volumeSpec(ctx, ctx.Args().First())
 	if err != nil {
@@ -94,7 +93,7 @@ func volumeSpec(ctx *cli.Context, name string) (spec backend.VolumeSpec, err err
 	count := func(flag string) int64 {
 		n := ctx.Int64(flag)
 		if err == nil && ctx.IsSet(flag) && n <= 0 {
-			err = usage.UsageErrorf("--%s %d: give a number above zero", flag, n)
+			err = plain.UsageErrorf("--%s %d: give a number above zero", flag, n)
 		}
 		return n
 	}

@@ -9,10 +9,9 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
 	"github.com/opencurve/curve-nbd/nbd/image"
+	"github.com/opencurve/curve-nbd/operate/admin"
 )
 
 const (
@@ -90,7 +89,7 @@ unless it is a pipe or named as a disk image, and fills a new volume or all of a
 
 func importVolume(ctx *cli.Context) error {
 	if ctx.IsSet(sha256Flag) && ctx.String(sha256Flag) == "" { // such as an unset variable of a script
-		return usage.UsageErrorf("--sha256 is empty: give the checksum, or omit the flag")
+		return plain.UsageErrorf("--sha256 is empty: give the checksum, or omit the flag")
 	}
 	spec, err := volumeSpec(ctx, ctx.Args().Get(1))
 	if err != nil {

@@ -5,9 +5,9 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/api"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/nbd/image"
+	"github.com/opencurve/curve-nbd/operate/admin"
 )
 
 const (
@@ -34,11 +34,11 @@ func asksForLazy(ctx *cli.Context) bool { return ctx.Bool(lazyFlag) || ctx.Bool(
 func checkLazyFlags(ctx *cli.Context) error {
 	switch format := ctx.String(formatFlag); {
 	case !ctx.Bool(lazyFlag):
-		return usage.UsageErrorf("--accept-changed continues a lazy import: add --lazy")
+		return plain.UsageErrorf("--accept-changed continues a lazy import: add --lazy")
 	case ctx.Bool(overwriteFlag):
-		return usage.UsageErrorf("--lazy makes a new volume: leave --overwrite out")
+		return plain.UsageErrorf("--lazy makes a new volume: leave --overwrite out")
 	case ctx.IsSet(sha256Flag) || format != "" && format != image.Raw:
-		return usage.UsageErrorf("--lazy reads an NBD export, which is raw and has no checksum: leave --format and --sha256 out")
+		return plain.UsageErrorf("--lazy reads an NBD export, which is raw and has no checksum: leave --format and --sha256 out")
 	}
 	return nil
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/admin"
 )
 
 func volumeListCommand() *cli.Command {

@@ -9,8 +9,8 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/gateway/volumetask"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/admin"
 )
 
 // volumePoolFlag names the pool of a new volume.
@@ -47,7 +47,7 @@ the volume stays in its pool.
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
 			if !ctx.IsSet("pool") {
-				return usage.UsageErrorf("missing flag --pool: say to which pool the volume moves; `volume rename` changes its name")
+				return plain.UsageErrorf("missing flag --pool: say to which pool the volume moves; `volume rename` changes its name")
 			}
 			pool, err := parsePool(ctx.String("pool"))
 			if err != nil {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
+	"github.com/opencurve/curve-nbd/operate/admin"
 )
 
 func volumeScheduleCommand() *cli.Command {

@@ -6,9 +6,9 @@ import (
 
 	"github.com/jedib0t/go-pretty/v6/table"
 
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 func TestStatusWarnsOfOpenNBD(t *testing.T) {
@@ -21,7 +21,7 @@ func TestStatusWarnsOfOpenNBD(t *testing.T) {
 
 func TestForgetSaysThatClientsStay(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := identity.Found(dir); err != nil {
+	if _, err := pki.Found(dir); err != nil {
 		t.Fatal(err)
 	}
 	var said strings.Builder

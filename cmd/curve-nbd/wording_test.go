@@ -23,21 +23,20 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/backend/pb"
-	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
-	"github.com/opencurve/curve-nbd/internal/connect/store"
-	"github.com/opencurve/curve-nbd/internal/host/site"
-	"github.com/opencurve/curve-nbd/internal/observe/events"
-	"github.com/opencurve/curve-nbd/internal/observe/health"
-	"github.com/opencurve/curve-nbd/internal/observe/rates"
-	"github.com/opencurve/curve-nbd/internal/operate/monitor"
+	"github.com/opencurve/curve-nbd/internal/problem"
+	"github.com/opencurve/curve-nbd/operate/events"
+	"github.com/opencurve/curve-nbd/operate/health"
+	"github.com/opencurve/curve-nbd/operate/host/site"
+	"github.com/opencurve/curve-nbd/operate/monitor"
+	"github.com/opencurve/curve-nbd/operate/store"
+	"github.com/opencurve/curve-nbd/operate/topology"
+	"github.com/opencurve/curve-nbd/storage/embedded"
 )
 
 // misleadingWords has what earlier code looked for in texts, and the name of every kind. Package member tries such words
@@ -95,7 +94,7 @@ func newRewordedSite(t *testing.T) *rewordedSite {
 	}})
 	t.Cleanup(func() { gw.Close(context.Background()) })
 	s.monitor = monitor.New(monitor.Options{
-		Gateway: gw, Store: &store.Store{Meta: b.Meta()}, Rates: &rates.LoadReporter{Local: rates.NewSampler()}, Site: site.Site{Machine: "n1"},
+		Gateway: gw, Store: &store.Store{Meta: b.Meta()}, Rates: &monitor.LoadReporter{Local: monitor.NewSampler()}, Site: site.Site{Machine: "n1"},
 		Events:  events.NewWriter(func(context.Context) (backend.RecordStore, error) { return b.Meta(), nil }, "n1", quiet),
 		Serving: func() bool { return true },
 	})

@@ -1,7 +1,7 @@
 // Package api describes volumes, devices, iSCSI targets and a gateway to programs. Its
 // documents are what `-o json` and `-o yaml` print, and what tables are drawn from; they
 // are made of what a gateway answers (gateway/control). The servers and copysets of a
-// cluster are documents of backend/topology.
+// cluster are documents of operate/topology.
 //
 // They are a contract: keys are in snake_case and never change their meaning, sizes are
 // integers of bytes, durations are seconds, times are RFC 3339 in UTC, and "" where there

@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pairing"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 	"github.com/opencurve/curve-nbd/gateway/schedule"
 	"github.com/opencurve/curve-nbd/gateway/task"
-	"github.com/opencurve/curve-nbd/internal/pairing"
 )
 
 // undoTimeout bounds how long a cancelled backup cleans up a store: it may be cancelled because the store is away.

@@ -13,7 +13,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
-	"github.com/opencurve/curve-nbd/internal/progress"
 )
 
 const manifestsAtOnce = 8
@@ -71,7 +70,7 @@ func (s *Service) listVolume(ctx context.Context, in Target, volume string) ([]a
 	var described atomic.Int64
 	for i, ref := range refs {
 		reads.Go(func() (err error) {
-			defer func() { progress.ReportProgress(ctx, described.Add(list[i].DataBytes), 0) }()
+			defer func() { backend.ReportProgress(ctx, described.Add(list[i].DataBytes), 0) }()
 			if list[i], err = lookUp(ctx, repo, ref); errors.Is(err, backend.ErrNotFound) { // removed meanwhile
 				return nil
 			}

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/internal/pairing"
+	"github.com/opencurve/curve-nbd/backend/pairing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // orphanAfter is how long the snapshot of a backup may be without a task. It is longer than the start of a backup takes.
@@ -20,7 +20,7 @@ func (s *Service) Serve(ctx context.Context) {
 		return
 	}
 	var before map[backend.VolumeID]bool
-	for range await.NowAndTicks(ctx, orphanAfter) {
+	for range waits.NowAndTicks(ctx, orphanAfter) {
 		listing, cancel := context.WithTimeout(ctx, orphanAfter/4)
 		all, _ := s.gw.History(listing, "") // after an error, the wait begins again
 		cancel()

@@ -9,9 +9,9 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/embedded"
-	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
+	"github.com/opencurve/curve-nbd/storage/embedded"
+	"github.com/opencurve/curve-nbd/testkit/s3test"
 )
 
 func succeed(t *testing.T, err error) {

@@ -13,9 +13,9 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 	"github.com/opencurve/curve-nbd/internal/onset"
+	"github.com/opencurve/curve-nbd/internal/problem"
 	"github.com/opencurve/curve-nbd/volume"
 )
 

@@ -18,11 +18,11 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 	"github.com/opencurve/curve-nbd/gateway/task"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // The kinds of tasks.
@@ -95,11 +95,11 @@ func mayPass(err error) error {
 
 // whenClosed makes a call that is refused while an interrupted request keeps the volume open.
 func whenClosed(ctx context.Context, call func() (backend.VolumeInfo, error)) error {
-	waits := timing.Backoff{First: time.Millisecond, Last: time.Minute}
+	backoff := timing.Backoff{First: time.Millisecond, Last: time.Minute}
 	for n := 0; ; n++ {
 		_, err := call()
-		wait := waits.At(n)
-		if !errors.Is(err, backend.ErrBusy) || wait > 2*time.Second || !await.Sleep(ctx, wait) {
+		wait := backoff.At(n)
+		if !errors.Is(err, backend.ErrBusy) || wait > 2*time.Second || !waits.Sleep(ctx, wait) {
 			return err
 		}
 	}

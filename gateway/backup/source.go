@@ -7,9 +7,9 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/attach"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
-	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // source is a repository.Source. It keeps its snapshots open, so that nobody removes them.

@@ -11,13 +11,12 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/backend/problem"
-	"github.com/opencurve/curve-nbd/gateway/backup/internal/silence"
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 	"github.com/opencurve/curve-nbd/gateway/task"
 	"github.com/opencurve/curve-nbd/internal/onset"
+	"github.com/opencurve/curve-nbd/internal/problem"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // scheduleLinger is how long a schedule counts as waiting for a hung place after it has given up. It outlasts the
@@ -26,7 +25,7 @@ const scheduleLinger = 90 * time.Second
 
 // watch knows which places hang, and which tasks wait for them or fail. Its zero value is ready for use.
 type watch struct {
-	places silence.SilenceWatch
+	places objects.SilenceWatch
 	// failing has the attempts that have failed without progress between them.
 	failing onset.Board[*task.Run, error]
 
@@ -37,7 +36,7 @@ type watch struct {
 // watchedTask is a task from its first attempt on this gateway until it ends, is cancelled or goes to another.
 type watchedTask struct {
 	// place is zero until the task has named one. release ends its hold on it.
-	place   silence.PlaceID
+	place   objects.PlaceID
 	name    string
 	release func()
 	// volume is what the task backs up, "" for other kinds of tasks.
@@ -83,7 +82,7 @@ func (c caller) open(ctx context.Context, t Target, store objects.Store, create 
 	return repo, err
 }
 
-func (t Target) id() silence.PlaceID { return silence.PlaceID{Endpoint: t.Endpoint, URL: t.URL} }
+func (t Target) id() objects.PlaceID { return objects.PlaceID{Endpoint: t.Endpoint, URL: t.URL} }
 
 // watched makes work give up its slot while its place hangs, and notes the failures of its attempts.
 func (w *watch) watched(do work) work {
@@ -92,7 +91,7 @@ func (w *watch) watched(do work) work {
 		attempt, abort := context.WithCancelCause(context.WithValue(ctx, callerKey{}, caller{watch: w, run: run}))
 		var watching sync.WaitGroup
 		watching.Go(func() {
-			for await.Sleep(attempt, time.Second) {
+			for waits.Sleep(attempt, time.Second) {
 				if reason := w.stall(run); !run.Stalled(reason) {
 					abort(reason)
 				}
@@ -179,7 +178,7 @@ func (s *Service) Troubles() (all []backend.Trouble) {
 	w := &s.watch
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	waiting := map[silence.PlaceID][]string{}
+	waiting := map[objects.PlaceID][]string{}
 	for run, t := range w.tasks {
 		waiting[t.place] = append(waiting[t.place], run.ID())
 		if f, lasts := w.failing.Get(run); lasts && f.Count > 1 && t.volume != "" && run.Retrying() && !w.places.Hangs(t.place) {
@@ -196,7 +195,7 @@ func (s *Service) Troubles() (all []backend.Trouble) {
 }
 
 // hungTrouble describes a hung place, for which the tasks with these IDs wait.
-func hungTrouble(place silence.HungPlace, tasks []string) backend.Trouble {
+func hungTrouble(place objects.HungPlace, tasks []string) backend.Trouble {
 	name := cmp.Or(place.Target, place.URL) // objects.Open refuses a URL or an endpoint with credentials.
 	do := "check the server " + cmp.Or(place.Endpoint, "of Amazon S3") + " and the network to it"
 	if strings.HasPrefix(place.URL, "/") {

@@ -13,12 +13,11 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/backend/problem"
-	"github.com/opencurve/curve-nbd/backend/testkit"
-	"github.com/opencurve/curve-nbd/gateway/backup/internal/silence"
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/internal/problem"
+	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
 // fakePlaces are places in virtual time. The beginning of a place's name says what is wrong with it until it is cured.
@@ -39,15 +38,15 @@ func (s fakeStore) call(ctx context.Context, isPut bool) error {
 	for range 300 { // as long as the five attempts of a call to S3
 		switch {
 		case s.cured.Load(), s.fault == "well", !isPut && s.fault != "hung":
-			silence.WatchedCallOf(ctx).Answered()
+			objects.WatchedCallOf(ctx).Answered()
 			return nil
 		case s.fault == "refusing":
-			silence.WatchedCallOf(ctx).Answered()
+			objects.WatchedCallOf(ctx).Answered()
 			return fmt.Errorf("%w: status 503", backend.ErrUnreachable)
 		case s.fault == "slow":
-			silence.WatchedCallOf(ctx).Sent()
+			objects.WatchedCallOf(ctx).Sent()
 		}
-		if !await.Sleep(ctx, time.Second) {
+		if !waits.Sleep(ctx, time.Second) {
 			return ctx.Err()
 		}
 	}

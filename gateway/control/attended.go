@@ -16,7 +16,6 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/task"
-	"github.com/opencurve/curve-nbd/internal/progress"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
@@ -89,7 +88,7 @@ func (all *attendedTasks) intercept(call context.Context, req any, _ *grpc.Unary
 		cancel(fmt.Errorf("the storage is %w: the gateway works, but has made no progress for %v", backend.ErrUnreachable, patience))
 	})
 	defer stall.Stop()
-	resp, err := handler(progress.WithProgress(ctx, func(position, total int64) {
+	resp, err := handler(backend.WithProgress(ctx, func(position, total int64) {
 		stall.Reset(patience)
 		t.position.Store(position)
 		t.total.Store(total)

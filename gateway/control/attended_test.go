@@ -10,7 +10,6 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/progress"
 )
 
 func FuzzDecodeAttended(f *testing.F) {
@@ -29,7 +28,7 @@ func TestAttendedTaskLivesWhileItMakesProgress(t *testing.T) {
 		_, err := all.intercept(metadata.NewIncomingContext(t.Context(), header), nil, nil, func(ctx context.Context, _ any) (any, error) {
 			for i := range int64(10) {
 				time.Sleep(50 * time.Second)
-				progress.ReportProgress(ctx, i, 10)
+				backend.ReportProgress(ctx, i, 10)
 			}
 			if listed := all.list(); ctx.Err() != nil || len(listed) != 1 || listed[0].Position != 9 {
 				t.Errorf("while it works: %+v, %v", listed, ctx.Err())

@@ -4,9 +4,9 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend/pb"
-	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
 // StatusOf is a gateway's status as it goes over the socket.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/gateway/internal/ordered"
+	"github.com/opencurve/curve-nbd/internal/ordered"
 )
 
 // index is a gateway's copy of the schedules. It finds those that are due or fail without a look at the others.

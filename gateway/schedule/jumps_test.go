@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/storage/embedded"
 )
 
 // watchedShelf notes for how long each snapshot has really existed.

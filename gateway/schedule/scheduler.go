@@ -10,9 +10,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/records"
-	"github.com/opencurve/curve-nbd/gateway/internal/lookup"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -84,7 +83,7 @@ func New(o Options) *Scheduler {
 
 // Wake says that records may have changed. Without schedules, the scheduler does not look by itself.
 func (s *Scheduler) Wake() {
-	await.Wake(s.wake)
+	waits.Wake(s.wake)
 }
 
 // Serve takes turns until ctx ends.
@@ -133,7 +132,7 @@ func (s *Scheduler) takeTurns(ctx context.Context, due []*record) {
 			continue
 		}
 		if s.takeTurn(ctx, new(*r)) != nil {
-			await.Sleep(ctx, retryAfter)
+			waits.Sleep(ctx, retryAfter)
 			return
 		}
 	}
@@ -157,7 +156,7 @@ func (s *Scheduler) takeTurn(ctx context.Context, r *record) error {
 
 // volumeOf returns the volume of a schedule, or the zero value if it was purged.
 func (s *Scheduler) volumeOf(ctx context.Context, r *record) (backend.VolumeInfo, error) {
-	found, err := lookup.LookUpVolumes(ctx, s.opts.Meta, r.ID)
+	found, err := backend.LookUpVolumes(ctx, s.opts.Meta, r.ID)
 	if v, exists := found[r.ID]; exists || err != nil || s.opts.Group == "" {
 		return v, err
 	}

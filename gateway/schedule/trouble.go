@@ -8,8 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/problem"
-	"github.com/opencurve/curve-nbd/gateway/internal/lookup"
+	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
 // Troubles lists the schedules whose last turn, or its task, has failed. It does no IO.
@@ -50,7 +49,7 @@ func (s *Scheduler) failing(ctx context.Context) (failing map[string]problem.Pro
 	for _, r := range failed {
 		ids = append(ids, r.ID)
 	}
-	volumes, err := lookup.LookUpVolumes(ctx, s.opts.Meta, ids...)
+	volumes, err := backend.LookUpVolumes(ctx, s.opts.Meta, ids...)
 	failing = map[string]problem.Problem{}
 	for key, r := range failed {
 		v, exists := volumes[r.ID]

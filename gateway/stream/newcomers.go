@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // grace is how long a newcomer may be silent before another gets its place: time for a distant
@@ -93,7 +93,7 @@ func (c *newcomer) move(to *list.List) {
 		c.moveLocked(to)
 	}
 	c.of.mu.Unlock()
-	await.Wake(c.of.changed)
+	waits.Wake(c.of.changed)
 }
 
 func (c *newcomer) moveLocked(to *list.List) {

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/socket"
+	"github.com/opencurve/curve-nbd/internal/socket"
 )
 
 // TLS makes a record of each message and wants a system call for each record. So the sockets of

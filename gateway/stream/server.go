@@ -12,8 +12,8 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/internal/accept"
+	"github.com/opencurve/curve-nbd/internal/socket"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Options of a Server. All but Tick and OnTick must be set.
@@ -99,7 +99,7 @@ func (s *Server) Serve(nl net.Listener) error {
 	s.listeners = append(s.listeners, l)
 	s.mu.Unlock()
 	waits := func(err error) { s.opts.Logger.Warn("cannot accept a connection", "error", err) }
-	if err := accept.AcceptEach(l, waits, func(nc net.Conn) { s.accept(l, nc) }); !s.isDraining() {
+	if err := socket.AcceptEach(l, waits, func(nc net.Conn) { s.accept(l, nc) }); !s.isDraining() {
 		return err
 	}
 	return nil
@@ -172,7 +172,7 @@ func (s *Server) startLocked(c *Conn, client Client) {
 // watch moves the clock and checks the connections.
 func (s *Server) watch(ctx context.Context) {
 	started := time.Now()
-	for range await.Ticks(ctx, s.opts.Tick) {
+	for range waits.Ticks(ctx, s.opts.Tick) {
 		clock := int64(time.Since(started)) + 1
 		s.clock.Store(clock)
 		s.mu.Lock()

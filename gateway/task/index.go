@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/gateway/internal/ordered"
+	"github.com/opencurve/curve-nbd/internal/ordered"
 )
 
 // index is a gateway's copy of the tasks, without those that only a newer gateway understands. It answers each

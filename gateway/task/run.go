@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // handBackTimeout bounds how long a gateway that stops waits for the MDS.
@@ -141,7 +141,7 @@ func (r *Run) update(ctx context.Context, change func(*record)) error {
 }
 
 func (r *Run) renew(ctx context.Context) {
-	for await.Sleep(ctx, OwnerTimeout/5) {
+	for waits.Sleep(ctx, OwnerTimeout/5) {
 		_ = r.update(ctx, func(*record) {}) // the next one may succeed
 	}
 }
@@ -169,7 +169,7 @@ func (r *Run) execute(owned, wanted context.Context) {
 			return
 		}
 		r.noteTrouble(err)
-		await.Sleep(owned, OwnerTimeout/10)
+		waits.Sleep(owned, OwnerTimeout/10)
 	}
 	r.log.Info("task left to the next gateway")
 	ctx, cancel := timing.Within(context.WithoutCancel(owned), r.runner.meta, handBackTimeout)
@@ -235,13 +235,13 @@ func (r *Run) work(ctx context.Context, kind Kind) (json.RawMessage, error) {
 func (r *Run) retry(ctx context.Context, attempt func() error) error {
 	silence := OwnerTimeout
 	longest := cmp.Or(r.runner.kinds[r.claimed.Kind].MaxPause, 3*silence)
-	waits := timing.Backoff{First: silence / 40, Last: longest}
+	backoff := timing.Backoff{First: silence / 40, Last: longest}
 	for n := 0; ; n++ {
 		err := attempt()
 		if !errors.Is(err, backend.ErrUnreachable) || ctx.Err() != nil {
 			return err
 		}
-		if r.noteTrouble(err); !await.Sleep(ctx, waits.At(n)) {
+		if r.noteTrouble(err); !waits.Sleep(ctx, backoff.At(n)) {
 			return err
 		}
 	}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/records"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
@@ -98,7 +97,7 @@ func (r *Runner) Register(name string, kind Kind) { r.kinds[name] = kind }
 
 // Wake says that records may have changed. While all tasks have ended, the runner does not look by itself.
 func (r *Runner) Wake() {
-	await.Wake(r.wake)
+	waits.Wake(r.wake)
 }
 
 // Serve runs tasks until ctx ends. Then it hands back those that it has, and returns.

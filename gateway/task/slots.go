@@ -5,7 +5,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
@@ -114,7 +113,7 @@ func (r *Run) Idle(ctx context.Context, step func() error) error {
 	waiting, stop := context.WithCancel(ctx)
 	var timer sync.WaitGroup
 	timer.Go(func() {
-		if await.Sleep(waiting, idleAfter) {
+		if waits.Sleep(waiting, idleAfter) {
 			r.runner.slots.free(&r.seat, !kind.MixedQueue)
 			r.runner.Wake()
 		}

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/storage/embedded"
 )
 
 // node is a gateway. Its tasks count to 100, a step each second of virtual time.
@@ -42,7 +42,7 @@ func (n *node) count(ctx context.Context, run *Run) (_ any, err error) {
 	var at int
 	for err = run.Load(&how, &at); err == nil && at < 100; at++ {
 		switch {
-		case !await.Sleep(ctx, time.Second):
+		case !waits.Sleep(ctx, time.Second):
 			return nil, ctx.Err()
 		case how == "fail":
 			return nil, fmt.Errorf("%w: the name", backend.ErrExists)
@@ -86,7 +86,7 @@ func inCluster(t *testing.T, test func(t *testing.T, join func(name string) *nod
 			n.Runner = New(n, Options{Owner: name, Host: name})
 			n.Register("count", Kind{Run: n.count, Undo: func(context.Context, *Run) error { n.undone.Add(1); return nil }})
 			n.Register("hard to undo", Kind{Run: n.count, Undo: func(ctx context.Context, _ *Run) error {
-				await.Sleep(ctx, time.Minute)
+				waits.Sleep(ctx, time.Minute)
 				return errors.New("the way back is full")
 			}})
 			n.Register("only at b", Kind{Urgent: true, Run: func(ctx context.Context, run *Run) (any, error) {

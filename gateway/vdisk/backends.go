@@ -11,9 +11,9 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/curvebs"
-	"github.com/opencurve/curve-nbd/backend/embedded"
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/pki"
+	"github.com/opencurve/curve-nbd/storage/embedded"
 )
 
 // OpenDir opens a data directory, and creates it if it is missing or empty. backend.ErrBusy while another
@@ -41,14 +41,14 @@ type Cluster struct {
 }
 
 // Connect returns a cluster of curve-nbd once an MDS has answered. The program has the role of a gateway there.
-// identity.ErrNoCertificate, backend.ErrUnreachable, backend.ErrInvalid.
+// pki.ErrNoCertificate, backend.ErrUnreachable, backend.ErrInvalid.
 func Connect(ctx context.Context, c Cluster, o Options) (*Store, error) {
 	o = o.withDefaults()
 	links, err := c.links(o)
 	if err != nil {
 		return nil, err
 	}
-	meta, err := remote.DialMeta(c.MDS, remote.MetaOptions{Dialer: links.Dial(identity.MDS)})
+	meta, err := remote.DialMeta(c.MDS, remote.MetaOptions{Dialer: links.Dial(pki.MDS)})
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +56,7 @@ func Connect(ctx context.Context, c Cluster, o Options) (*Store, error) {
 		return nil, errors.Join(err, meta.Close())
 	}
 	links.CatchUp(ctx, meta.Addresses())
-	chunks := remote.NewChunks(meta, remote.Options{Client: o.Owner, Cores: runtime.GOMAXPROCS(0), Dial: links.Dial(identity.Chunkserver), Logger: o.Log})
+	chunks := remote.NewChunks(meta, remote.Options{Client: o.Owner, Cores: runtime.GOMAXPROCS(0), Dial: links.Dial(pki.Chunkserver), Logger: o.Log})
 	following, unfollow := context.WithCancel(context.Background())
 	var follower sync.WaitGroup
 	follower.Go(func() { links.Follow(following, meta.Addresses) })
@@ -68,7 +68,7 @@ func Connect(ctx context.Context, c Cluster, o Options) (*Store, error) {
 }
 
 // links are nil without TLS.
-func (c Cluster) links(o Options) (*identity.Links, error) {
+func (c Cluster) links(o Options) (*pki.Links, error) {
 	switch {
 	case len(c.MDS) == 0:
 		return nil, fmt.Errorf("%w: no MDS is named: give HOST:PORT of each", backend.ErrInvalid)
@@ -78,12 +78,12 @@ func (c Cluster) links(o Options) (*identity.Links, error) {
 		return nil, nil
 	}
 	name, err := os.Hostname()
-	if err != nil || identity.CheckName(name) != nil {
+	if err != nil || pki.CheckName(name) != nil {
 		name = "server" // as a gateway on this machine calls itself
 	}
-	links, err := identity.OpenLinks(cmp.Or(c.TLSDir, identity.DefaultDir()), identity.ModeRequire,
-		identity.Options{Role: identity.Gateway, Name: name, Logger: o.Log})
-	if errors.Is(err, identity.ErrNoCertificate) {
+	links, err := pki.OpenLinks(cmp.Or(c.TLSDir, pki.DefaultDir()), pki.ModeRequire,
+		pki.Options{Role: pki.Gateway, Name: name, Logger: o.Log})
+	if errors.Is(err, pki.ErrNoCertificate) {
 		err = fmt.Errorf("%w: TLSDir must be the --tls-dir of a gateway or an MDS; a cluster without TLS needs NoTLS", err)
 	}
 	return links, err

@@ -11,12 +11,12 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/identity"
-	"github.com/opencurve/curve-nbd/backend/playground"
-	"github.com/opencurve/curve-nbd/backend/testkit"
-	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/gateway/vdisk"
-	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/operate/playground"
+	"github.com/opencurve/curve-nbd/pki"
+	"github.com/opencurve/curve-nbd/testkit"
+	"github.com/opencurve/curve-nbd/testkit/curvetest"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 func TestDirectory(t *testing.T) {
@@ -75,7 +75,7 @@ func TestCluster(t *testing.T) {
 	program := filepath.Join(t.TempDir(), "curve-nbd")
 	is(t, "find the sources", testkit.DependOnSources("../.."), nil)
 	is(t, "build", need.Program(program), nil)
-	for i, mode := range []identity.Mode{identity.ModeRequire, identity.ModeOff} {
+	for i, mode := range []pki.Mode{pki.ModeRequire, pki.ModeOff} {
 		t.Run("tls "+string(mode), func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 			defer cancel()
@@ -84,7 +84,7 @@ func TestCluster(t *testing.T) {
 			status, err := servers.Up(ctx, playground.Options{Chunkservers: 1, Copysets: 2, Port: 22100 + 100*i, TLS: mode, TLSDir: tlsDir})
 			is(t, "start the cluster", err, nil)
 			c := vdisk.Cluster{MDS: []string{status.MDS[0].Address}, TLSDir: tlsDir}
-			if mode == identity.ModeOff {
+			if mode == pki.ModeOff {
 				c.TLSDir, c.NoTLS = "", true
 			}
 			connect := func(o vdisk.Options) *vdisk.Store {
@@ -108,7 +108,7 @@ func TestBadPlacesAreRefused(t *testing.T) {
 	is(t, "no directory", errorOf(vdisk.OpenDir("", o)), backend.ErrInvalid)
 	is(t, "no MDS", errorOf(vdisk.Connect(ctx, vdisk.Cluster{NoTLS: true}, o)), backend.ErrInvalid)
 	is(t, "TLS and none", errorOf(vdisk.Connect(ctx, vdisk.Cluster{MDS: mds, NoTLS: true, TLSDir: t.TempDir()}, o)), backend.ErrInvalid)
-	is(t, "no certificate", errorOf(vdisk.Connect(ctx, vdisk.Cluster{MDS: mds, TLSDir: t.TempDir()}, o)), identity.ErrNoCertificate)
+	is(t, "no certificate", errorOf(vdisk.Connect(ctx, vdisk.Cluster{MDS: mds, TLSDir: t.TempDir()}, o)), pki.ErrNoCertificate)
 	is(t, "no user", errorOf(vdisk.ConnectCurveBS(ctx, vdisk.CurveBS{MDS: mds}, o)), backend.ErrInvalid)
 	conf := filepath.Join(t.TempDir(), "client.conf")
 	is(t, "two clusters", errorOf(vdisk.ConnectCurveBS(ctx, vdisk.CurveBS{MDS: mds, Conf: conf, User: "u"}, o)), backend.ErrInvalid)

@@ -13,9 +13,9 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/vdisk"
+	"github.com/opencurve/curve-nbd/storage/embedded"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }

@@ -8,9 +8,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/pairing"
 	"github.com/opencurve/curve-nbd/gateway/task"
-	"github.com/opencurve/curve-nbd/internal/pairing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
@@ -71,7 +70,7 @@ func (s *Service) takeBack(ctx context.Context, run *task.Run) (any, error) {
 	if isLender {
 		waits.Nap(ctx, math.MaxInt64, made.(chan struct{}))
 	}
-	for began := time.Now(); await.Sleep(ctx, lendPoll); {
+	for began := time.Now(); waits.Sleep(ctx, lendPoll); {
 		if time.Since(began) >= openWithin {
 			if err := s.removeLent(ctx, args); !errors.Is(err, backend.ErrBusy) {
 				return nil, againUnlessNil(err)

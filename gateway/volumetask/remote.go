@@ -9,10 +9,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/attach"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/task"
-	"github.com/opencurve/curve-nbd/internal/attach"
-	"github.com/opencurve/curve-nbd/internal/progress"
 )
 
 // These kinds differ from those of our own stores, so that a gateway without a snapshot server leaves them alone.
@@ -118,7 +117,7 @@ func (w *remoteWork) run(ctx context.Context, kind, name string, args remoteArgs
 	}
 	for !t.State.Ended() {
 		if t.Trouble == "" {
-			progress.ReportProgress(ctx, t.Position, t.Total)
+			backend.ReportProgress(ctx, t.Position, t.Total)
 		}
 		next, err := w.runner.Wait(ctx, t.ID, time.Second/2)
 		if err = cmp.Or(ctx.Err(), err); err != nil {

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
 // Failure is what is wrong with one key.

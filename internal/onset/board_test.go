@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
 // want checks the cause and the age of what is listed for the key "k", or that nothing is.

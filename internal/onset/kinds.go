@@ -3,7 +3,7 @@ package onset
 import (
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
 // rule says when the failures of a kind are listed. With the zero rule, that is from the first one until Board.OK.

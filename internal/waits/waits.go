@@ -1,5 +1,5 @@
 // Package waits has the ways in which a goroutine waits for others, so that no package needs a timer or an interval
-// of its own for that. Plain sleeps and ticks are in backend/await.
+// of its own for that. Plain sleeps and ticks are in internal/waits.
 package waits
 
 import (

@@ -9,8 +9,8 @@ import (
 	"unicode/utf8"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/nqn"
 	"github.com/opencurve/curve-nbd/iscsi"
-	"github.com/opencurve/curve-nbd/nvme"
 )
 
 // Bounds of one target. Its record has one too, backend.MaxRecordData.
@@ -158,8 +158,8 @@ func (c Credential) check(target string) error {
 		return err
 	}
 	missing := c.Missing() != nil // it was checked before it was sealed
-	if nvme.Is(target) && !missing {
-		if err := nvme.CheckSecret(c.Secret.RevealForStorage()); err != nil {
+	if nqn.Is(target) && !missing {
+		if err := nqn.CheckSecret(c.Secret.RevealForStorage()); err != nil {
 			return fmt.Errorf("%w: user %q: %w", backend.ErrInvalid, c.Name, err)
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/nvme"
+	"github.com/opencurve/curve-nbd/internal/nqn"
 )
 
 // Discovery stands for discovery sessions, in place of the name of a target.
@@ -48,7 +48,7 @@ func (r *Registry) editLogin(ctx context.Context, of string, fn func(*Login) err
 // Without an Initiator, a user keeps the one that it has; AnyInitiator unbinds it.
 // In a subsystem, a user whose name is an NQN is bound to that host by default.
 func (r *Registry) SetUser(ctx context.Context, of string, c Credential) (Login, error) {
-	if nvme.Is(of) && nvme.Is(c.Name) {
+	if nqn.Is(of) && nqn.Is(c.Name) {
 		c.Initiator = cmp.Or(c.Initiator, c.Name)
 	}
 	keep := c.Initiator == ""

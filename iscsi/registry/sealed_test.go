@@ -4,7 +4,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/backend/storekey"
+	"github.com/opencurve/curve-nbd/storage/storekey"
 )
 
 func TestATargetWithoutItsStoreKeyKeepsItsSealedSecrets(t *testing.T) {

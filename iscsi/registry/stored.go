@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/storekey"
+	"github.com/opencurve/curve-nbd/internal/nqn"
 	"github.com/opencurve/curve-nbd/internal/strictjson"
 	"github.com/opencurve/curve-nbd/iscsi"
-	"github.com/opencurve/curve-nbd/nvme"
+	"github.com/opencurve/curve-nbd/storage/storekey"
 )
 
 // Keys of the records.
@@ -227,7 +227,7 @@ func damaged(key string, err error) error {
 }
 
 func targetKey(name string) string {
-	if nvme.Is(name) {
+	if nqn.Is(name) {
 		return subsystemPrefix + name
 	}
 	return targetPrefix + name

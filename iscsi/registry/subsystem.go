@@ -6,19 +6,19 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/nqn"
 	"github.com/opencurve/curve-nbd/iscsi"
-	"github.com/opencurve/curve-nbd/nvme"
 )
 
 // A target whose name is an NQN is an NVMe subsystem. The number of a unit is then its namespace id, initiators are
 // hosts with NQNs, and the secrets are those of DH-HMAC-CHAP. This file has the rules that differ from iSCSI's.
 
 // IsSubsystem says whether the target is served over NVMe instead of iSCSI.
-func (t *Target) IsSubsystem() bool { return nvme.Is(t.Name) }
+func (t *Target) IsSubsystem() bool { return nqn.Is(t.Name) }
 
 // ParseName checks the name of an iSCSI target or an NVMe subsystem, and returns the form that is stored.
 func ParseName(name string) (string, error) {
-	if name == nvme.DiscoveryName {
+	if name == nqn.DiscoveryName {
 		return "", fmt.Errorf("%s is reserved for discovery: choose another name", name)
 	}
 	parsed, err := parseNameFor(name, name)
@@ -30,8 +30,8 @@ func ParseName(name string) (string, error) {
 
 // parseNameFor checks a name by the rules of a target's protocol.
 func parseNameFor(target, name string) (string, error) {
-	if nvme.Is(target) {
-		return name, nvme.Check(name)
+	if nqn.Is(target) {
+		return name, nqn.Check(name)
 	}
 	return iscsi.ParseName(name)
 }
@@ -96,7 +96,7 @@ func (t *Target) checkNamespaces() error {
 // past the reservations by which iSCSI initiators fence each other. It does no IO.
 func (r *Registry) CheckProtocol(target string, volume backend.VolumeID) error {
 	for _, other := range r.picture.withVolume(volume) {
-		if other.IsSubsystem() != nvme.Is(target) {
+		if other.IsSubsystem() != nqn.Is(target) {
 			return fmt.Errorf("%w: the volume is a unit of %s, and cannot be served over both iSCSI and NVMe, because NVMe would ignore iSCSI reservations: remove it there first with `lun rm`",
 				backend.ErrInvalid, other.Name)
 		}
@@ -116,7 +116,7 @@ func (t *Target) UsersFor(host string) (users []Credential) {
 }
 
 func protocolOf(target string) string {
-	if nvme.Is(target) {
+	if nqn.Is(target) {
 		return "NVMe"
 	}
 	return "iSCSI"

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // A PERSISTENT RESERVE OUT has three steps: the new state is stored, this unit enforces it,
@@ -80,7 +80,7 @@ func (u *Unit) awaitEnforced(ctx context.Context, c *Command, version uint64) bo
 		if over && u.enforced(ctx, version) {
 			return true
 		}
-		if !await.Sleep(ctx, enforcedEvery) {
+		if !waits.Sleep(ctx, enforcedEvery) {
 			return false
 		}
 	}

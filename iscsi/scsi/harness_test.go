@@ -9,8 +9,8 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/storage/embedded"
 	"github.com/opencurve/curve-nbd/volume"
 )
 

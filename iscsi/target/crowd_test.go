@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/gateway/stream/streamtest"
-	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // A crowd of sessions with agreements of all kinds, with too little memory, that read and

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/records"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/internal/waits"
@@ -94,8 +93,8 @@ func (u *unit) followReservations(ctx context.Context) {
 	for range waits.Each(ctx, u.reservations) {
 		err := u.enforceChanges(ctx, &recorded)
 		if err != nil {
-			await.Wake(u.reservations) // to try again
-			if !await.Sleep(ctx, watchEvery) {
+			waits.Wake(u.reservations) // to try again
+			if !waits.Sleep(ctx, watchEvery) {
 				return
 			}
 		}
@@ -161,7 +160,7 @@ func (s *Server) watchReservations(ctx context.Context) {
 		return
 	}
 	mark := uint64(0)
-	for range await.Ticks(ctx, watchEvery) {
+	for range waits.Ticks(ctx, watchEvery) {
 		if s.units.Count(func(*unit) bool { return true }) == 0 {
 			continue // one that opens looks for itself
 		}
@@ -181,6 +180,6 @@ func (s *Server) watchReservations(ctx context.Context) {
 // reservationsChanged has the unit of a volume load its reservations.
 func (us *units) reservationsChanged(id backend.VolumeID) {
 	if u, found := us.Find(unitKey{volume: id}); found {
-		await.Wake(u.reservations)
+		waits.Wake(u.reservations)
 	}
 }

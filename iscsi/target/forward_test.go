@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/iscsi"
 )
@@ -19,7 +19,7 @@ import (
 // linked is a pair whose second gateway forwards to the first. It is drained, so the unit stays at the first.
 type linked struct {
 	*pair
-	meshes [2]*paths.Mesh
+	meshes [2]*multipath.Mesh
 	direct *initiator
 }
 
@@ -29,7 +29,7 @@ func newLinked(t *testing.T, base setup) *linked {
 	l.pair = newPairWith(t, base, func(side int, s *setup) {
 		listener, err := net.Listen("tcp", "127.0.0.1:0")
 		must(t, err)
-		m := &paths.Mesh{
+		m := &multipath.Mesh{
 			Name: s.gateway.Owner, Addresses: []string{listener.Addr().String()}, Scale: func() timing.Scale { return timing.MaxScale },
 			Dial: func(ctx context.Context, address string) (net.Conn, error) {
 				return new(net.Dialer).DialContext(ctx, "tcp", address)
@@ -45,7 +45,7 @@ func newLinked(t *testing.T, base setup) *linked {
 	return l
 }
 
-func (l *linked) drain(side int, on bool) []paths.Remaining {
+func (l *linked) drain(side int, on bool) []multipath.Remaining {
 	left, err := l.meshes[side].Drain(l.t.Context(), "", &on)
 	must(l.t, err)
 	return left

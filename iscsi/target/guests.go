@@ -7,8 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/forward"
-	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
+	"github.com/opencurve/curve-nbd/gateway/multipath/forward"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
 	"github.com/opencurve/curve-nbd/volume"
@@ -53,15 +53,15 @@ func decodeRequest(b []byte) (request, error) {
 	return request{iscsi.TaskFunction(b[0]), b[1] != 0, number(2), number(6), number(10), b[cdbAt:]}, nil
 }
 
-// guest is a paths.Guest and a scsi.Target.
+// guest is a multipath.Guest and a scsi.Target.
 type guest struct {
 	hello
 	unit  *unit
 	nexus *scsi.Nexus
 }
 
-// Admit implements paths.Front. The other gateway has checked the initiator's access.
-func (u *unit) Admit(_ context.Context, described []byte) (paths.Guest, error) {
+// Admit implements multipath.Front. The other gateway has checked the initiator's access.
+func (u *unit) Admit(_ context.Context, described []byte) (multipath.Guest, error) {
 	g := &guest{unit: u}
 	if err := json.Unmarshal(described, &g.hello); err != nil {
 		return nil, err
@@ -92,9 +92,9 @@ func (g *guest) Units() (all []*scsi.Unit) {
 	return all
 }
 
-// visit is a paths.Visit.
+// visit is a multipath.Visit.
 type visit struct {
-	call            *paths.Call
+	call            *multipath.Call
 	unit            *unit
 	command         scsi.Command
 	cdb             [iscsi.MaxCDB]byte
@@ -104,7 +104,7 @@ type visit struct {
 
 var visits = sync.Pool{New: func() any { return new(visit) }}
 
-func (g *guest) Command(call *paths.Call, head []byte, out, in [][]byte) (paths.Visit, error) {
+func (g *guest) Command(call *multipath.Call, head []byte, out, in [][]byte) (multipath.Visit, error) {
 	r, err := decodeRequest(head)
 	if err != nil {
 		return nil, err
@@ -125,7 +125,7 @@ func (g *guest) Command(call *paths.Call, head []byte, out, in [][]byte) (paths.
 	return v, nil
 }
 
-func (v *visit) Plan() (span paths.Span, planned bool) {
+func (v *visit) Plan() (span multipath.Span, planned bool) {
 	v.total, span, planned = planPiece(v.unit.Unit, &v.command, v.from, v.to)
 	return span, planned
 }

@@ -11,9 +11,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/target"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // pong answers a ping of the target.

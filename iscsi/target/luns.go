@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
@@ -23,7 +23,7 @@ type lun struct {
 	unit  *unit
 	nexus *scsi.Nexus
 	// lane is nil for the unit that does not exist.
-	lane *paths.Lane
+	lane *multipath.Lane
 	// lunsChanged says that the owner has yet to report a new list of units.
 	lunsChanged atomic.Bool
 }
@@ -120,7 +120,7 @@ func (t *unitTable) set(ctx context.Context) error {
 			next = append(next, t.attach(added[i]))
 		case errors.Is(err, backend.ErrNotFound):
 			t.session.server.log.Error("a logical unit has no volume", "target", t.session.target, "error", err)
-		case paths.IsLasting(err):
+		case multipath.IsLasting(err):
 			t.session.server.log.Error("a logical unit cannot be served", "target", t.session.target, "error", err)
 			broken = errors.Join(broken, err)
 		default:
@@ -157,18 +157,18 @@ func (t *unitTable) open(ctx context.Context, units []registry.Unit) ([]*lun, []
 	s := t.session
 	described, _ := json.Marshal(hello{s.initiator, s.initiatorPort(), s.port()}) // it has only text and a number
 	ctx = s.server.withListing(ctx, len(units))
-	luns, errs := paths.AcquireAll(units, func(r registry.Unit) (*lun, error) {
+	luns, errs := multipath.AcquireAll(units, func(r registry.Unit) (*lun, error) {
 		u, err := s.server.units.acquire(ctx, r)
 		return &lun{Unit: r, unit: u}, err
 	})
-	var lanes []*paths.Lane
+	var lanes []*multipath.Lane
 	for i, l := range luns {
 		if errs[i] == nil {
 			l.lane = l.unit.path.Attach(&s.host, l.In(s.target), described)
 			lanes = append(lanes, l.lane)
 		}
 	}
-	broken := paths.Welcome(ctx, lanes)
+	broken := multipath.Welcome(ctx, lanes)
 	for i, l := range luns {
 		if err := broken[l.lane]; err != nil {
 			errs[i] = fmt.Errorf("logical unit %d: %w", l.Number, err)

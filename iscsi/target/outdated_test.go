@@ -5,7 +5,7 @@ import (
 	"errors"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/backend/attach"
 	"github.com/opencurve/curve-nbd/iscsi"
 )
 

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/target"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // smallGateway has less memory than one session may ask for.

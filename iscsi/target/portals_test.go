@@ -10,10 +10,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/iscsi/target"
+	"github.com/opencurve/curve-nbd/storage/embedded"
 )
 
 // portals asks at an address for the portals of the target.

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
+	"github.com/opencurve/curve-nbd/storage/embedded"
 )
 
 // TestLoginFindsWhatWasJustAddedAtAnotherGateway: initiators take "no such target" and

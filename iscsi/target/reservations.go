@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
 )
 
@@ -53,7 +53,7 @@ func (s *Server) sweepReservations(ctx context.Context) {
 	if s.opts.Records == nil {
 		return
 	}
-	for range await.NowAndTicks(ctx, sweepEvery) {
+	for range waits.NowAndTicks(ctx, sweepEvery) {
 		if err := s.dropForgotten(ctx); err != nil && ctx.Err() == nil {
 			s.log.Debug("reservations of purged volumes cannot be deleted", "error", err)
 		}

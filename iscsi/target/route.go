@@ -7,15 +7,15 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/forward"
-	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
+	"github.com/opencurve/curve-nbd/gateway/multipath/forward"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
 )
 
 // A command for a unit that another gateway owns is deferred: this gateway takes its length from the PDU, collects a piece
 // of its data, and only the gateway that executes the piece plans it. A command whose unit leaves while it is under way
-// goes on in the same manner. So task is a paths.Command, and guests.go has its counterpart at the owner.
+// goes on in the same manner. So task is a multipath.Command, and guests.go has its counterpart at the owner.
 
 // maxDeferred is the most data that any command moves.
 const maxDeferred = 32 << 20
@@ -31,7 +31,7 @@ func (t *task) plan() bool {
 		t.call.Count()
 	}
 	t.lunsChanged = l.lunsChanged.Load() && l.lunsChanged.Swap(false)
-	if state == paths.Owning || state == paths.Standby {
+	if state == multipath.Owning || state == multipath.Standby {
 		if planned := l.unit.Plan(c); planned || !t.call.Displaced() {
 			return planned
 		}
@@ -43,9 +43,9 @@ func (t *task) plan() bool {
 	return true
 }
 
-func spanOf(c *scsi.Command) paths.Span {
+func spanOf(c *scsi.Command) multipath.Span {
 	off, end := c.Changes()
-	return paths.Span{Off: off, End: end, Effect: c.Kind() != backend.OpRead}
+	return multipath.Span{Off: off, End: end, Effect: c.Kind() != backend.OpRead}
 }
 
 // try executes a read or a write on the reader, unless it would have to wait.
@@ -81,16 +81,16 @@ func (t *task) run() bool {
 // CommandDone implements scsi.Completer.
 func (t *task) CommandDone(c *scsi.Command) {
 	if t.needs == scsi.NeedsSession {
-		t.Finish(paths.Done)
+		t.Finish(multipath.Done)
 	} else {
 		t.call.Executed(c.Status == scsi.CheckCondition && !c.Aborted)
 	}
 }
 
 // planPiece plans a command whose memory has its data from one offset to another. It returns the length of all its data.
-func planPiece(u *scsi.Unit, c *scsi.Command, from, to int64) (total int64, _ paths.Span, planned bool) {
+func planPiece(u *scsi.Unit, c *scsi.Command, from, to int64) (total int64, _ multipath.Span, planned bool) {
 	if u.Unreported(c); !u.Plan(c) {
-		return 0, paths.Span{}, false
+		return 0, multipath.Span{}, false
 	}
 	if total = c.Transfer; c.Direction == scsi.DataIn {
 		total = min(total, c.ExpectedIn)
@@ -101,13 +101,13 @@ func planPiece(u *scsi.Unit, c *scsi.Command, from, to int64) (total int64, _ pa
 		c.Cut(from, min(to, total)-from, to < total)
 	default:
 		c.Fail(scsi.IllegalRequest, scsi.InvalidFieldInIU)
-		return 0, paths.Span{}, false
+		return 0, multipath.Span{}, false
 	}
 	return total, spanOf(c), true
 }
 
-// Plan implements paths.Executor.
-func (t *task) Plan() (paths.Span, bool) {
+// Plan implements multipath.Executor.
+func (t *task) Plan() (multipath.Span, bool) {
 	total, span, planned := planPiece(t.lun.unit.Unit, &t.command, int64(t.from), int64(t.to))
 	if t.deferred = true; planned {
 		t.need = uint32(total)
@@ -115,7 +115,7 @@ func (t *task) Plan() (paths.Span, bool) {
 	return span, planned
 }
 
-// Execute implements paths.Executor.
+// Execute implements multipath.Executor.
 func (t *task) Execute() {
 	switch c, u := &t.command, t.lun.unit; {
 	case t.needs == scsi.NeedsSize && !u.Active():
@@ -128,7 +128,7 @@ func (t *task) Execute() {
 	}
 }
 
-// Refuse implements paths.Executor.
+// Refuse implements multipath.Executor.
 func (t *task) Refuse(err error) { refuse(&t.command, err) }
 
 // refuse gives a status that initiators neither retry nor take for the failure of a path.
@@ -150,17 +150,17 @@ func (t *task) reportSize() {
 	t.CommandDone(c)
 }
 
-// NeedsOwner implements paths.Command.
+// NeedsOwner implements multipath.Command.
 func (t *task) NeedsOwner() bool { return t.needs == scsi.NeedsOwner }
 
-// Encode implements paths.Command.
+// Encode implements multipath.Command.
 func (t *task) Encode(b []byte) (head []byte, out, in [][]byte) {
 	c := &t.command
 	r := request{lunsChanged: t.lunsChanged && t.from == 0, expectedOut: c.ExpectedOut, expectedIn: c.ExpectedIn, from: int64(t.from), cdb: c.CDB}
 	return r.append(b), c.Out, c.In
 }
 
-// Decode implements paths.Command.
+// Decode implements multipath.Command.
 func (t *task) Decode(result []byte, n int64) error {
 	c := &t.command
 	if t.deferred = true; len(result) < 4 || t.lun.unit.SetOutcome(c, result[4:]) != nil || t.dataIn() > n {
@@ -172,24 +172,24 @@ func (t *task) Decode(result []byte, n int64) error {
 	return nil
 }
 
-// Finish implements paths.Command.
-func (t *task) Finish(o paths.Outcome) {
+// Finish implements multipath.Command.
+func (t *task) Finish(o multipath.Outcome) {
 	switch c := &t.command; o {
-	case paths.Doubtful:
+	case multipath.Doubtful:
 		c.Fail(scsi.UnitAttention, scsi.AccessStateChanged)
-	case paths.Inaccessible:
+	case multipath.Inaccessible:
 		c.Fail(scsi.NotReady, scsi.NotReadyStandby)
-	case paths.Detached:
+	case multipath.Detached:
 		c.Fail(scsi.IllegalRequest, scsi.UnitNotSupported)
-	case paths.Cancelled:
+	case multipath.Cancelled:
 		c.Aborted, c.Status, c.InLen = true, scsi.Good, 0
 	}
 	t.session.writer.Finish(t)
 }
 
-// management is a task management function for a whole unit. It is a paths.Command, and at the owner a paths.Visit.
+// management is a task management function for a whole unit. It is a multipath.Command, and at the owner a multipath.Visit.
 type management struct {
-	call     *paths.Call
+	call     *multipath.Call
 	function iscsi.TaskFunction
 	unit     *scsi.Unit
 	nexus    *scsi.Nexus
@@ -198,7 +198,7 @@ type management struct {
 
 // manage calls done when a function is complete wherever the unit is served.
 func (s *session) manage(l *lun, function iscsi.TaskFunction, done func()) {
-	m := &management{new(paths.Call), function, l.unit.Unit, l.nexus, done}
+	m := &management{new(multipath.Call), function, l.unit.Unit, l.nexus, done}
 	m.call.Begin(context.Background(), l.lane, m)
 	m.call.Route()
 }
@@ -219,10 +219,10 @@ func (m *management) Encode(b []byte) (head []byte, out, in [][]byte) {
 	return request{function: m.function}.append(b), nil, nil
 }
 
-func (m *management) Plan() (paths.Span, bool)        { return paths.Span{}, true }
+func (m *management) Plan() (multipath.Span, bool)    { return multipath.Span{}, true }
 func (m *management) Refuse(error)                    {}
 func (m *management) NeedsOwner() bool                { return false }
 func (m *management) Decode([]byte, int64) error      { return nil }
-func (m *management) Finish(paths.Outcome)            { m.done() }
+func (m *management) Finish(multipath.Outcome)        { m.done() }
 func (m *management) Result(b []byte) ([]byte, int64) { return b, 0 }
 func (m *management) Free()                           {}

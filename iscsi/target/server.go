@@ -13,8 +13,8 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
 	"github.com/opencurve/curve-nbd/gateway/stream"
-	"github.com/opencurve/curve-nbd/internal/paths"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 )
 
@@ -66,7 +66,7 @@ type Options struct {
 	// Shared says that other gateways may serve the same volumes, one at a time.
 	Shared bool
 	// Mesh lets those gateways forward commands to each other. It is for this module, and nil elsewhere.
-	Mesh    *paths.Mesh
+	Mesh    *multipath.Mesh
 	Logger  *slog.Logger
 	Metrics prometheus.Registerer
 }
@@ -96,7 +96,7 @@ type Server struct {
 	unwelcome *rate.Limiter
 	spill     spill
 	metrics   metrics
-	node      *paths.Node
+	node      *multipath.Node
 
 	// watchdog has what watches targets, reservations and other gateways; unwatch ends it.
 	watchdog sync.WaitGroup
@@ -113,13 +113,13 @@ func NewServer(g *gateway.Gateway, d Directory, o Options) *Server {
 		log:       o.Logger,
 		unwelcome: rate.NewLimiter(10, 100),
 	}
-	var shared paths.Records
+	var shared multipath.Records
 	if o.Shared {
 		shared = o.Records
 	}
 	s.units = newUnits(s)
-	s.node = paths.NewNode(paths.NodeOptions{
-		Gateway: g, Shared: o.Shared, Mesh: o.Mesh, Protocol: "iscsi", Portals: paths.NewPortals("iscsi", o.PortalGroup, shared, o.Logger), Open: s.units.open, Log: o.Logger,
+	s.node = multipath.NewNode(multipath.NodeOptions{
+		Gateway: g, Shared: o.Shared, Mesh: o.Mesh, Protocol: "iscsi", Portals: multipath.NewPortals("iscsi", o.PortalGroup, shared, o.Logger), Open: s.units.open, Log: o.Logger,
 	})
 	s.metrics = newMetrics(s, o.Metrics)
 	s.Server = stream.NewServer(stream.Options{

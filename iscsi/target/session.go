@@ -7,8 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/opencurve/curve-nbd/gateway/multipath"
 	"github.com/opencurve/curve-nbd/gateway/stream"
-	"github.com/opencurve/curve-nbd/internal/paths"
 	"github.com/opencurve/curve-nbd/iscsi"
 )
 
@@ -51,7 +51,7 @@ type session struct {
 	writer   stream.Writer[reply]
 	sender   sender
 	units    unitTable
-	host     paths.Session
+	host     multipath.Session
 	// wanted ends when the session begins to end.
 	wanted context.Context
 	unwant context.CancelFunc

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
 	"github.com/opencurve/curve-nbd/volume"
@@ -32,7 +32,7 @@ const (
 type task struct {
 	session   *session
 	command   scsi.Command
-	call      paths.Call
+	call      multipath.Call
 	needs     scsi.Need
 	lun       *lun
 	field     iscsi.LUN // as the initiator wrote it

@@ -8,10 +8,8 @@ import (
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/multipath"
-	"github.com/opencurve/curve-nbd/internal/paths"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
@@ -44,7 +42,7 @@ type unit struct {
 	store  scsi.ReservationStore
 	// path has the handle of the volume. The commands that use it are counted by scsi.Unit: Deactivate and Close say
 	// when it can be released.
-	path *paths.Path
+	path *multipath.Path
 
 	reservations chan struct{} // a signal that they may have changed
 	asking       waits.Mutex   // a lock on enforced
@@ -58,7 +56,7 @@ func newUnits(s *Server) *units {
 	return &units{
 		server: s,
 		stores: make(map[unitKey]scsi.ReservationStore),
-		absent: &unit{server: s, Unit: scsi.NewAbsent(), path: new(paths.Path)},
+		absent: &unit{server: s, Unit: scsi.NewAbsent(), path: new(multipath.Path)},
 	}
 }
 
@@ -81,7 +79,7 @@ func (us *units) newUnit(key unitKey, r registry.Unit) *unit {
 	spec, _ := json.Marshal(r) // it has only text and numbers
 	return &unit{
 		server: s, key: key, from: r, store: us.stores[key], reservations: make(chan struct{}, 1),
-		path: s.node.NewPath(paths.Options{Volume: r.Volume, ID: r.ID, ReadOnly: r.ReadOnly, Spec: spec}),
+		path: s.node.NewPath(multipath.Options{Volume: r.Volume, ID: r.ID, ReadOnly: r.ReadOnly, Spec: spec}),
 	}
 }
 
@@ -112,7 +110,7 @@ func (u *unit) Start(ctx context.Context) error {
 		NoTrim: u.server.gateway.Traits().NoTrim, LogicalBlock: u.from.LogicalBlock,
 		Identity:  fmt.Sprintf("cluster %s volume %d", u.server.opts.Cluster, v.ID),
 		Removable: u.from.Removable, SingleID: u.from.SingleID, PhysicalBlock: u.from.PhysicalBlock, Busy: u.sanitize,
-		Groups:      []scsi.PortGroup{groupOf(paths.Group{ID: u.server.opts.PortalGroup, Optimized: !u.path.LastResort()})},
+		Groups:      []scsi.PortGroup{groupOf(multipath.Group{ID: u.server.opts.PortalGroup, Optimized: !u.path.LastResort()})},
 		OtherGroups: u.otherGroups, Enforced: u.isEnforced,
 		PortsElsewhere: u.server.opts.Shared,
 		Lost:           u.path.Lost, Wanted: u.path.Wanted, Reservations: u.store,
@@ -140,23 +138,23 @@ func (u *unit) End() {
 	})
 }
 
-// Activate implements paths.Front.
+// Activate implements multipath.Front.
 func (u *unit) Activate(ctx context.Context, h *gateway.Handle) error {
-	defer await.Wake(u.reservations)
+	defer waits.Wake(u.reservations)
 	return u.Unit.Activate(ctx, h)
 }
 
-// Deactivate implements paths.Front. What initiators have set here must not apply again when the unit returns.
+// Deactivate implements multipath.Front. What initiators have set here must not apply again when the unit returns.
 func (u *unit) Deactivate(done func()) {
 	if u.Unit.Deactivate(done); u.Volatile() {
 		u.Reset(func() {})
 	}
 }
 
-// Steered implements paths.Front.
-func (u *unit) Steered(s paths.State) { u.Offer(s != paths.Standby && s != paths.Owning) }
+// Steered implements multipath.Front.
+func (u *unit) Steered(s multipath.State) { u.Offer(s != multipath.Standby && s != multipath.Owning) }
 
-// Resized implements paths.Front. News of the size may overtake each other, and volumes never shrink.
+// Resized implements multipath.Front. News of the size may overtake each other, and volumes never shrink.
 func (u *unit) Resized(size int64) {
 	if old := u.size.Load(); size > old && u.size.CompareAndSwap(old, size) {
 		u.Unit.Resized(size)
@@ -172,7 +170,7 @@ func (u *unit) otherGroups() (all []scsi.PortGroup) {
 }
 
 // groupOf returns the target port group of a gateway, which has one port.
-func groupOf(g paths.Group) scsi.PortGroup {
+func groupOf(g multipath.Group) scsi.PortGroup {
 	state := scsi.ActiveNonOptimized
 	if g.Optimized {
 		state = scsi.ActiveOptimized
@@ -180,8 +178,8 @@ func groupOf(g paths.Group) scsi.PortGroup {
 	return scsi.PortGroup{ID: g.ID, State: state, Ports: []uint16{g.ID}}
 }
 
-// open implements paths.NodeOptions.Open.
-func (us *units) open(ctx context.Context, spec []byte) (*paths.Path, func(), error) {
+// open implements multipath.NodeOptions.Open.
+func (us *units) open(ctx context.Context, spec []byte) (*multipath.Path, func(), error) {
 	var r registry.Unit
 	if err := json.Unmarshal(spec, &r); err != nil {
 		return nil, nil, err

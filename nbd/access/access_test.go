@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/storage/embedded"
 )
 
 func newRules(t *testing.T, meta backend.Meta) *Rules {

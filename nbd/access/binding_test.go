@@ -9,7 +9,6 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/records"
-	"github.com/opencurve/curve-nbd/internal/successor"
 )
 
 // site has metadata, and checks the rights of the client "vm".
@@ -109,7 +108,7 @@ func TestRuleGoesOnWithTheSuccessorOfARollback(t *testing.T) {
 	s.allow("dir/db", true)
 	for _, old := range []string{"first", "second"} {
 		s.rename("dir/db", old)
-		must(t, successor.NoteSuccessor(t.Context(), s.meta, s.id(old), create(t, s.meta, "dir/db")))
+		must(t, records.NoteSuccessor(t.Context(), s.meta, s.id(old), create(t, s.meta, "dir/db")))
 		s.want("dir/db", "r")
 		s.want(old, "")
 	}

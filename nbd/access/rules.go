@@ -11,9 +11,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/backend/records"
-	"github.com/opencurve/curve-nbd/internal/successor"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -53,7 +52,7 @@ type Rules struct {
 
 	mu         sync.RWMutex // guards the maps
 	clients    map[string]client
-	successors successor.Successors
+	successors records.Successors
 }
 
 // client has the two records of a client, and the rules that they say. Such a list is replaced, never changed.
@@ -75,7 +74,7 @@ func NewVerbatim(meta Meta, namesOf NamesOf, log *slog.Logger) *Rules {
 
 func start(meta Meta, namesOf NamesOf, log *slog.Logger, verbatim bool) *Rules {
 	ctx, stop := context.WithCancel(context.Background())
-	r := &Rules{meta: meta, namesOf: namesOf, log: log, verbatim: verbatim, stop: stop, clients: map[string]client{}, successors: successor.Successors{}}
+	r := &Rules{meta: meta, namesOf: namesOf, log: log, verbatim: verbatim, stop: stop, clients: map[string]client{}, successors: records.Successors{}}
 	r.watch = records.WatchChanges(records.FeedOf(meta), watched, pollEvery, r.apply, func(err error) {
 		if err != nil {
 			log.Debug("the rules for NBD clients cannot be read: they stay as they were", "error", err)
@@ -87,7 +86,7 @@ func start(meta Meta, namesOf NamesOf, log *slog.Logger, verbatim bool) *Rules {
 	r.LookAgain(first)
 	r.bindLoose(first)
 	r.binding.Go(func() {
-		for range await.NowAndTicks(ctx, pollEvery) {
+		for range waits.NowAndTicks(ctx, pollEvery) {
 			r.bindLoose(ctx)
 		}
 	})
@@ -322,7 +321,7 @@ func (r *Rules) apply(changed []backend.Record) {
 	defer r.mu.Unlock()
 	for _, record := range changed {
 		switch {
-		case strings.HasPrefix(record.Key, successor.SuccessorPrefix):
+		case strings.HasPrefix(record.Key, records.SuccessorPrefix):
 			r.successors.Apply(record)
 		case strings.HasPrefix(record.Key, keyPrefix):
 			name := clientOf(keyPrefix, record.Key)

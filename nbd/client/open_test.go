@@ -17,7 +17,7 @@ import (
 	"github.com/pojntfx/go-nbd/pkg/server"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 func newTestReader(r io.Reader) *bufio.Reader { return bufio.NewReader(r) }

@@ -13,7 +13,7 @@ import (
 	"path/filepath"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/textfile"
+	"github.com/opencurve/curve-nbd/internal/text/textfile"
 )
 
 // StartTLS encrypts the connection. What was agreed on before is forgotten.

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/gpt"
+	"github.com/opencurve/curve-nbd/volume/gpt"
 )
 
 // blockSize is the default block size of a device: the volume's, unless the volume has a GPT

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
@@ -176,7 +176,7 @@ func (m *mapping) answers() error {
 		} else if n, oldest := h.Queued(); n == 0 || oldest < time.Since(begun) {
 			return nil
 		}
-		if !await.Sleep(m.life, retryFirst) {
+		if !waits.Sleep(m.life, retryFirst) {
 			return m.life.Err()
 		}
 	}

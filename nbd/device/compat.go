@@ -7,8 +7,8 @@ import (
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/attach"
 	"github.com/opencurve/curve-nbd/backend/records"
-	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // A device of release 3 or 4 has no stamp. It names itself in a record instead, and counts as outdated once a later

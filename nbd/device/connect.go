@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
@@ -105,7 +104,7 @@ func (m *mapping) awaitSize(ctx context.Context, size int64) error {
 			m.mu.Unlock()
 			return nil
 		}
-		if !await.Sleep(ctx, retryFirst) {
+		if !waits.Sleep(ctx, retryFirst) {
 			return errors.Join(fmt.Errorf("%s did not become usable: %w: it has %d bytes, not %d", m.path(), ctx.Err(), st.Size, size), err)
 		}
 	}

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
+	"github.com/opencurve/curve-nbd/storage/embedded"
 )
 
 func TestReconnectMakesNoCallThatWaitsForTheDevice(t *testing.T) {

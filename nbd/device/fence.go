@@ -6,9 +6,9 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/attach"
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // A device outlives its gateway, and so does the kernel's cache of it. The state file therefore has the device's stamp,
@@ -108,10 +108,10 @@ func (m *mapping) failRequests() error {
 	}
 	defer ours.Close()
 	defer theirs.Close()
-	await.Sleep(m.life, MinTimeout) // the kernel must have noticed that its sockets are closed
+	waits.Sleep(m.life, MinTimeout) // the kernel must have noticed that its sockets are closed
 	c := m.config(&sockets{})
 	c.Sockets, c.Timeout, c.DeadTimeout = append(c.Sockets, theirs), MinTimeout, MinTimeout
 	err = m.ask(m.life, func() error { return m.driver().Reconfigure(c) })
-	await.Sleep(m.life, MinTimeout)
+	waits.Sleep(m.life, MinTimeout)
 	return err
 }

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/problem"
-	"github.com/opencurve/curve-nbd/backend/testkit"
-	"github.com/opencurve/curve-nbd/internal/attach"
+	"github.com/opencurve/curve-nbd/backend/attach"
+	"github.com/opencurve/curve-nbd/internal/problem"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
 // newMachines returns two machines with a kernel each, which have the same volumes and records.

@@ -15,8 +15,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/stream/streamtest"
-	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 func TestMappedDeviceWorksUntilItIsUnmapped(t *testing.T) {

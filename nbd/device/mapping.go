@@ -11,9 +11,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/backend/attach"
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/attach"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/nbd"
@@ -91,7 +90,7 @@ func (m *mapping) path() string { return kernel.DevicePath(m.record.Index) }
 
 // poke wakes the keeper. It does not block.
 func (m *mapping) poke() {
-	await.Wake(m.wake)
+	waits.Wake(m.wake)
 }
 
 func (m *mapping) set(state string, problem error) {

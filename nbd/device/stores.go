@@ -5,8 +5,8 @@ import (
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/attach"
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/attach"
 )
 
 // Curve's tool maps the volumes of any users and clusters on one machine. So a device may name a store other than the

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/problem"
+	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
 // Troubles reports the devices that have lost their volume, or have waited for it for longer than patience. Their

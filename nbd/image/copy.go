@@ -3,8 +3,8 @@ package image
 import (
 	"context"
 
-	"github.com/opencurve/curve-nbd/internal/copier"
-	"github.com/opencurve/curve-nbd/internal/curvefit"
+	"github.com/opencurve/curve-nbd/backend/curvefit"
+	"github.com/opencurve/curve-nbd/volume/copier"
 )
 
 // Source is an image that is read.

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/opencurve/curve-nbd/internal/copier"
 	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/volume/copier"
 )
 
 // growAhead is how much is read ahead of a Sink that has to grow first.

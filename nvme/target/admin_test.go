@@ -7,12 +7,12 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/embedded"
+	"github.com/opencurve/curve-nbd/internal/nqn"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
-	"github.com/opencurve/curve-nbd/nvme"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 	"github.com/opencurve/curve-nbd/nvme/nvmetest"
 	"github.com/opencurve/curve-nbd/nvme/target"
+	"github.com/opencurve/curve-nbd/storage/embedded"
 )
 
 func TestIdentifiersStayAndControllerIDsDifferBetweenGateways(t *testing.T) {
@@ -62,7 +62,7 @@ func TestDiscoveryListsEveryPortalOfTheSubsystemsThatAdmitTheHost(t *testing.T) 
 		must(t, second(r.registry.Create(t.Context(), name, "")))
 		must(t, second(r.registry.Allow(t.Context(), name, host, nil)))
 	}
-	r.host.Subsystem = nvme.DiscoveryName
+	r.host.Subsystem = nqn.DiscoveryName
 	c, err := r.host.Attach(0)
 	must(t, err)
 	defer c.Close()
@@ -71,7 +71,7 @@ func TestDiscoveryListsEveryPortalOfTheSubsystemsThatAdmitTheHost(t *testing.T) 
 		e := log[(i+1)*kib:]
 		got += strings.NewReplacer(" ", "", "\x00", "").Replace(fmt.Sprintf("%s@%s:%s;", e[256:512], e[512:768], e[32:64]))
 	}
-	if want := subsystem + "@" + r.host.Address + ";" + subsystem + "@" + other.Address + ";" + nvme.DiscoveryName + "@" + r.host.Address + ";"; got != want || log[3*kib+2] != 3 || log[3*kib+10] != 2 {
+	if want := subsystem + "@" + r.host.Address + ";" + subsystem + "@" + other.Address + ";" + nqn.DiscoveryName + "@" + r.host.Address + ";"; got != want || log[3*kib+2] != 3 || log[3*kib+10] != 2 {
 		t.Errorf("got %s, want %s with an offer of persistence", got, want)
 	}
 }
@@ -87,7 +87,7 @@ func TestSilentControllerEndsWithItsQueues(t *testing.T) {
 func TestSilentConnectionsLockNobodyOut(t *testing.T) {
 	r := newRig(t, target.Options{MaxConnections: 4})
 	discoverer := r.host
-	discoverer.Subsystem = nvme.DiscoveryName
+	discoverer.Subsystem = nqn.DiscoveryName
 	for range 4 {
 		r.do(r.open(discoverer), discoverer.Connect(0, wire.AnyController))
 	}
@@ -157,7 +157,7 @@ func TestDiscoveryControllerHearsOfANewGateway(t *testing.T) {
 	must(t, err)
 	t.Cleanup(func() { b.Close() })
 	r := newRig(t, target.Options{Shared: b.Meta()})
-	r.host.Subsystem = nvme.DiscoveryName
+	r.host.Subsystem = nqn.DiscoveryName
 	c, err := r.host.Attach(0)
 	must(t, err)
 	defer c.Close()

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 )
 
@@ -17,7 +17,7 @@ type attachment struct {
 	controller *controller
 	namespace  *namespace
 	blockSize  int64
-	lane       *paths.Lane
+	lane       *multipath.Lane
 	starved    starved
 	// unsized says that the host has asked for the size in vain.
 	unsized atomic.Bool
@@ -98,20 +98,20 @@ func (as *attachments) update(ctx context.Context) error {
 // add attaches units. Their volumes open in the background.
 func (as *attachments) add(ctx context.Context, units []registry.Unit) (trouble error) {
 	c := as.controller
-	added, errs := paths.AcquireAll(units, func(u registry.Unit) (*attachment, error) { return as.attach(ctx, u) })
-	var lanes []*paths.Lane
+	added, errs := multipath.AcquireAll(units, func(u registry.Unit) (*attachment, error) { return as.attach(ctx, u) })
+	var lanes []*multipath.Lane
 	for _, a := range added {
 		if a != nil {
 			lanes = append(lanes, a.lane)
 		}
 	}
-	broken := paths.Welcome(ctx, lanes)
+	broken := multipath.Welcome(ctx, lanes)
 	for i, a := range added {
 		if a != nil && broken[a.lane] != nil {
 			added[i], errs[i] = nil, broken[a.lane]
 			a.release()
 		}
-		if err := errs[i]; paths.IsLasting(err) {
+		if err := errs[i]; multipath.IsLasting(err) {
 			c.server.opts.Logger.Error("a namespace cannot be served", "subsystem", c.subsystem, "namespace", units[i].Number, "error", err)
 		} else if err != nil && trouble == nil {
 			trouble = fmt.Errorf("namespace %d: %w", units[i].Number, err)

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/opencurve/curve-nbd/internal/dhchap"
+	"github.com/opencurve/curve-nbd/internal/nqn"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
-	"github.com/opencurve/curve-nbd/nvme"
-	"github.com/opencurve/curve-nbd/nvme/internal/dhchap"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 )
 
@@ -71,13 +71,13 @@ func (q *queue) connect(c *wire.Command, data []byte) (result uint64, err error)
 		return 0, refuse(status, 0, "its Connect has a wrong length or format")
 	case r.Entries < 2 || r.Entries > maxEntries:
 		return 0, refuse(wire.ConnectInvalid, wire.WrongEntries, "it asks for a queue of %d entries: use 2 to %d", r.Entries, maxEntries)
-	case nvme.Check(r.Host) != nil:
-		return 0, refuse(wire.ConnectInvalid, wire.WrongHost, "host name: %w", nvme.Check(r.Host))
+	case nqn.Check(r.Host) != nil:
+		return 0, refuse(wire.ConnectInvalid, wire.WrongHost, "host name: %w", nqn.Check(r.Host))
 	case r.Queue == 0:
 		stale = q.server.refresh(q.Context())
 	}
 	subsystem := new(registry.Target)
-	if r.Subsystem != nvme.DiscoveryName {
+	if r.Subsystem != nqn.DiscoveryName {
 		if subsystem, err = q.server.subsystemFor(r.Subsystem, r.Host); err != nil && stale != nil { // a host tries again after this status
 			return 0, refuse(wire.ConnectBusy, 0, "it is not known whether this host was just allowed: %w", stale)
 		} else if err != nil {

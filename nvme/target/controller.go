@@ -7,11 +7,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
 	"github.com/opencurve/curve-nbd/gateway/stream"
-	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/internal/nqn"
 	"github.com/opencurve/curve-nbd/internal/waits"
-	"github.com/opencurve/curve-nbd/nvme"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 )
 
@@ -33,7 +32,7 @@ const (
 type controller struct {
 	subsystem, host string
 	hostID          [16]byte
-	session         paths.Session
+	session         multipath.Session
 	// promised is the number of its places at the listener.
 	promised int
 	server   *Server
@@ -79,7 +78,7 @@ func newController(q *queue, r wire.Connect) *controller {
 	return c
 }
 
-func (c *controller) isDiscovery() bool { return c.subsystem == nvme.DiscoveryName }
+func (c *controller) isDiscovery() bool { return c.subsystem == nqn.DiscoveryName }
 
 // start opens the namespaces of a controller whose host is admitted. end must follow, also after an error.
 func (c *controller) start(ctx context.Context) error {
@@ -103,13 +102,13 @@ func (c *controller) subsystemChanged() {
 	if _, err := c.attached.wanted(); err != nil {
 		c.cut(stream.CutOff(err.Error()))
 	}
-	await.Wake(c.changed)
+	waits.Wake(c.changed)
 }
 
 func (c *controller) followRegistry() {
 	ctx := c.admin.Context()
 	for range waits.Each(ctx, c.changed) {
-		for c.attached.update(ctx) != nil && await.Sleep(ctx, attachAgain) {
+		for c.attached.update(ctx) != nil && waits.Sleep(ctx, attachAgain) {
 		}
 	}
 }
@@ -198,7 +197,7 @@ func (c *controller) end(hungUp bool) {
 	c.server.places.promise(c, 0)
 	c.server.controllers.remove(c)
 	if hungUp && c.config&configShutdown == 0 && c.server.opts.Shared != nil && len(c.attached.all()) > 0 {
-		await.Sleep(c.server.life, reconnectGrace)
+		waits.Sleep(c.server.life, reconnectGrace)
 	}
 	c.attached.close()
 }

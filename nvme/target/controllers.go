@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/opencurve/curve-nbd/nvme"
+	"github.com/opencurve/curve-nbd/internal/nqn"
 )
 
 // Linux refuses a second path whose controller has the id of the first. So each portal group has its own range of ids.
@@ -87,7 +87,7 @@ func (all *controllers) count() (n int) {
 	for _, some := range all.bySubsystem {
 		n += len(some)
 	}
-	return n - len(all.bySubsystem[nvme.DiscoveryName])
+	return n - len(all.bySubsystem[nqn.DiscoveryName])
 }
 
 // subsystemsChanged tells the controllers of a change in the registry.
@@ -97,13 +97,13 @@ func (all *controllers) subsystemsChanged(names []string) {
 			c.subsystemChanged()
 		}
 	}
-	if slices.ContainsFunc(names, nvme.Is) {
+	if slices.ContainsFunc(names, nqn.Is) {
 		all.discoveryChanged()
 	}
 }
 
 func (all *controllers) discoveryChanged() {
-	for _, c := range all.of(nvme.DiscoveryName) {
+	for _, c := range all.of(nqn.DiscoveryName) {
 		c.events.raise(discoveryChanged)
 	}
 }

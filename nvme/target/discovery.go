@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/paths"
-	"github.com/opencurve/curve-nbd/nvme"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
+	"github.com/opencurve/curve-nbd/internal/nqn"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 )
 
@@ -19,7 +19,7 @@ const portalsLast = time.Second
 // describes the discovery controller itself, and tells hosts that they may stay connected to it.
 type discoveryLog struct {
 	subsystems []string
-	portals    []paths.Portal
+	portals    []multipath.Portal
 	listed     time.Time
 	// events is the number of notices before that list.
 	events uint64
@@ -78,7 +78,7 @@ func (l *discoveryLog) record(i int) []byte {
 	if i < l.entries() {
 		copy(e.SUBNQN[:], l.subsystems[(i-1)/len(l.portals)])
 	} else {
-		copy(e.SUBNQN[:], nvme.DiscoveryName)
+		copy(e.SUBNQN[:], nqn.DiscoveryName)
 		e.SUBTYPE, e.EFLAGS = thisDiscovery, persistent
 	}
 	return wire.Append(nil, &e)

@@ -35,7 +35,7 @@ type events struct {
 	pinged int
 }
 
-// ping implements paths.Session.Ping. NVMe has no ping for a target, but a host answers each event with a request for
+// ping implements multipath.Session.Ping. NVMe has no ping for a target, but a host answers each event with a request for
 // the next one, and only while it uses the controller.
 func (e *events) ping() (can bool) {
 	e.update(func() {

@@ -5,8 +5,8 @@ import (
 	"sync"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/forward"
-	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
+	"github.com/opencurve/curve-nbd/gateway/multipath/forward"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 	"github.com/opencurve/curve-nbd/volume"
 )
@@ -18,7 +18,7 @@ import (
 //	| operation | flags | block size | offset | length |
 const requestSize = 20
 
-// Encode implements paths.Command.
+// Encode implements multipath.Command.
 func (t *task) Encode(b []byte) (head []byte, out, in [][]byte) {
 	b = le.AppendUint16(append(b, byte(t.Op), byte(t.Flags)), uint16(t.blockSize))
 	b = le.AppendUint64(le.AppendUint64(b, uint64(t.Off)), uint64(t.Len))
@@ -28,7 +28,7 @@ func (t *task) Encode(b []byte) (head []byte, out, in [][]byte) {
 	return b, t.vector[:], nil
 }
 
-// Decode implements paths.Command.
+// Decode implements multipath.Command.
 func (t *task) Decode(result []byte, n int64) error {
 	if len(result) != 2 {
 		return forward.ErrMalformed
@@ -46,26 +46,26 @@ func (o *operation) answerLen() int64 {
 	return 0
 }
 
-// guest is a paths.Guest: a controller of another gateway.
+// guest is a multipath.Guest: a controller of another gateway.
 type guest struct {
 	namespace *namespace
 	life      context.Context
 }
 
-// Admit implements paths.Front.
-func (n *namespace) Admit(life context.Context, _ []byte) (paths.Guest, error) {
+// Admit implements multipath.Front.
+func (n *namespace) Admit(life context.Context, _ []byte) (multipath.Guest, error) {
 	return guest{n, life}, nil
 }
 
 // Close has nothing to wait for, as each command in execution holds the medium.
 func (guest) Close() {}
 
-// visit is a paths.Visit.
+// visit is a multipath.Visit.
 type visit struct{ operation }
 
 var visits = sync.Pool{New: func() any { return new(visit) }}
 
-func (g guest) Command(call *paths.Call, head []byte, out, in [][]byte) (paths.Visit, error) {
+func (g guest) Command(call *multipath.Call, head []byte, out, in [][]byte) (multipath.Visit, error) {
 	if len(head) != requestSize || len(out)+len(in) > 1 {
 		return nil, forward.ErrMalformed
 	}

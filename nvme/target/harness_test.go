@@ -17,13 +17,13 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 	"github.com/opencurve/curve-nbd/nvme/nvmetest"
 	"github.com/opencurve/curve-nbd/nvme/target"
+	"github.com/opencurve/curve-nbd/storage/embedded"
+	"github.com/opencurve/curve-nbd/testkit/poll"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 	"github.com/opencurve/curve-nbd/volume"
 )
@@ -18,7 +18,7 @@ func (q *queue) serveIO(t *task, c *wire.Command, data []byte) error {
 	t.call, t.began, t.Wanted = &t.route, volume.Now(), q.Context()
 	state := t.call.Begin(q.Context(), t.to.lane, t)
 	switch t.call.Count(); {
-	case state == paths.Standby:
+	case state == multipath.Standby:
 		t.namespace.Wanted()
 		t.status = wire.Inaccessible
 		return q.batch.add(t)

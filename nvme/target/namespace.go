@@ -7,15 +7,15 @@ import (
 	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// namespace is a volume as all controllers of this gateway share it. It is a multipath.Unit and a paths.Front.
+// namespace is a volume as all controllers of this gateway share it. It is a multipath.Unit and a multipath.Front.
 type namespace struct {
-	*paths.Path
+	*multipath.Path
 	server    *Server
 	blockSize int64
 	size      atomic.Int64
@@ -31,13 +31,13 @@ type namespace struct {
 func (s *Server) acquireNamespace(ctx context.Context, u registry.Unit) (*namespace, error) {
 	return s.namespaces.Acquire(ctx, u.ID, func() *namespace {
 		spec, _ := json.Marshal(u) // it has only text and numbers
-		path := s.node.NewPath(paths.Options{Volume: u.Volume, ID: u.ID, Spec: spec})
+		path := s.node.NewPath(multipath.Options{Volume: u.Volume, ID: u.ID, Spec: spec})
 		return &namespace{Path: path, server: s, reserve: volume.NewLimits(s.reserve, namespaceReserve, namespaceReserve)}
 	})
 }
 
-// openNamespace implements paths.NodeOptions.Open.
-func (s *Server) openNamespace(ctx context.Context, spec []byte) (*paths.Path, func(), error) {
+// openNamespace implements multipath.NodeOptions.Open.
+func (s *Server) openNamespace(ctx context.Context, spec []byte) (*multipath.Path, func(), error) {
 	var u registry.Unit
 	if err := json.Unmarshal(spec, &u); err != nil {
 		return nil, nil, err
@@ -94,7 +94,7 @@ func (n *namespace) Deactivate(done func()) {
 func (n *namespace) Volatile() bool { return false }
 
 // Steered tells the hosts of every new state, since they may have read any of the states in between.
-func (n *namespace) Steered(paths.State) {
+func (n *namespace) Steered(multipath.State) {
 	for key := range n.watchers.Range {
 		a := key.(*attachment)
 		if a.controller.events.raise(accessChanged); a.unsized.Load() {
@@ -135,9 +135,9 @@ func (n *namespace) endsBefore(offset int64) bool {
 // reset the controller, which would pause the other namespaces too.
 func (n *namespace) access() wire.ANAState {
 	switch s := n.State(); {
-	case s == paths.Owning && !n.LastResort():
+	case s == multipath.Owning && !n.LastResort():
 		return wire.ANAOptimized
-	case s == paths.Opening || s == paths.Stalled || s == paths.Standby:
+	case s == multipath.Opening || s == multipath.Stalled || s == multipath.Standby:
 		return wire.ANAInaccessible
 	}
 	return wire.ANANonOptimized

@@ -7,13 +7,13 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// operation is an IO command at the gateway that executes it. It is a paths.Executor.
+// operation is an IO command at the gateway that executes it. It is a multipath.Executor.
 type operation struct {
 	// Request covers all ranges of a deallocation, and its Data has their list.
 	volume.Request
@@ -21,7 +21,7 @@ type operation struct {
 }
 
 type operationState struct {
-	call      *paths.Call
+	call      *multipath.Call
 	namespace *namespace
 	blockSize int64
 	// medium is set while it is in execution.
@@ -30,15 +30,15 @@ type operationState struct {
 	status wire.Status
 }
 
-func (o *operation) span() paths.Span {
+func (o *operation) span() multipath.Span {
 	if o.Op.Changes() {
-		return paths.Span{Off: o.Off, End: o.Off + o.Len, Effect: true}
+		return multipath.Span{Off: o.Off, End: o.Off + o.Len, Effect: true}
 	}
-	return paths.Span{}
+	return multipath.Span{}
 }
 
 // Plan checks the range. Only the owner can, since the host may have learnt of a growth on another path.
-func (o *operation) Plan() (paths.Span, bool) {
+func (o *operation) Plan() (multipath.Span, bool) {
 	if o.status = wire.Success; o.namespace.endsBefore(o.Off + o.Len) {
 		o.status = wire.LBAOutOfRange
 	}
@@ -78,7 +78,7 @@ func (o *operation) Execute() {
 	}
 }
 
-// Refuse implements paths.Executor.
+// Refuse implements multipath.Executor.
 func (o *operation) Refuse(err error) {
 	o.status = wire.AccessDenied
 	if errors.Is(err, backend.ErrReadOnly) {

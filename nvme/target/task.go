@@ -4,14 +4,14 @@ import (
 	"sync"
 
 	"github.com/opencurve/curve-nbd/gateway"
-	"github.com/opencurve/curve-nbd/internal/paths"
+	"github.com/opencurve/curve-nbd/gateway/multipath"
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 )
 
 // task is a command from its arrival to its answer.
 type task struct {
 	operation
-	route paths.Call
+	route multipath.Call
 	taskState
 	// frame has room for what precedes and follows the data of the answer.
 	frame [wire.MaxFront + wire.ShortSize + 2*wire.DigestSize]byte
@@ -54,14 +54,14 @@ func (t *task) free() {
 	tasks.Put(t)
 }
 
-// NeedsOwner implements paths.Command.
+// NeedsOwner implements multipath.Command.
 func (t *task) NeedsOwner() bool { return true }
 
-// Finish implements paths.Command. The queue's writer has begun the task.
-func (t *task) Finish(o paths.Outcome) {
-	if o == paths.Doubtful {
+// Finish implements multipath.Command. The queue's writer has begun the task.
+func (t *task) Finish(o multipath.Outcome) {
+	if o == multipath.Doubtful {
 		t.status = wire.PathError
-	} else if o != paths.Done {
+	} else if o != multipath.Done {
 		t.status = wire.Inaccessible
 	}
 	t.conclude()

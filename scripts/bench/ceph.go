@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 // cephConf is a cluster on loopback. It encrypts if ours does, and otherwise checksums its messages. The OSDs have their settings for
@@ -66,7 +66,7 @@ func cephServer(c config) *server { return newCeph(c).server }
 
 func newCeph(c config) *ceph {
 	mode := "secure"
-	if c.tls == identity.ModeOff {
+	if c.tls == pki.ModeOff {
 		mode = "crc"
 	}
 	dir := filepath.Join(c.dir, "ceph")

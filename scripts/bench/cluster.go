@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/playground"
+	"github.com/opencurve/curve-nbd/operate/playground"
 )
 
 // The set "cluster" compares a volume of three synced replicas, all on this

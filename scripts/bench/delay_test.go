@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 func TestDelayHitsAnOpenConnectionInBothDirections(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 type config struct {
@@ -38,7 +38,7 @@ type config struct {
 	profileDir  string
 	units       int
 	copysets    int
-	tls, oldTLS identity.Mode
+	tls, oldTLS pki.Mode
 	// profiles has our servers answer requests for profiles.
 	profiles bool
 	// given has the names of the flags that were set.

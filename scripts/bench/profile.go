@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/opencurve/curve-nbd/internal/connect/endpoint"
+	"github.com/opencurve/curve-nbd/operate/endpoint"
 )
 
 // profiler writes CPU profiles of gateways to a directory. Without one, it does nothing.

@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // The servers are idle when they have used less than idleUse in idleWindow.
@@ -28,7 +28,7 @@ func (s *site) processorTime() (sum time.Duration) {
 func (s *site) settle() time.Duration {
 	for late := time.Now().Add(time.Minute); ; {
 		before := s.processorTime()
-		if !await.Sleep(s.ctx, idleWindow) || s.processorTime()-before < idleUse || time.Now().After(late) {
+		if !waits.Sleep(s.ctx, idleWindow) || s.processorTime()-before < idleUse || time.Now().After(late) {
 			return before
 		}
 	}

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // Bounds of the ratio between the costs at 10 N and at N.
@@ -62,7 +62,7 @@ func volumes(n int) dimension {
 			s.create(name, gib)
 			s.checked(s.control.Backups().SetSchedule(s.ctx, &controlpb.ScheduleRequest{Volume: name, EveryNs: int64(1000 * time.Hour), KeepLast: 2}))
 		})
-		for strings.Count(s.run("volume snapshot list -o json"), "@auto-") < to && await.Sleep(s.ctx, time.Second) {
+		for strings.Count(s.run("volume snapshot list -o json"), "@auto-") < to && waits.Sleep(s.ctx, time.Second) {
 		}
 	}
 	return dimension{"Volumes, each with a schedule, a snapshot and a predecessor in the recycle bin", n, grow, []operation{

@@ -13,10 +13,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/identity"
-	"github.com/opencurve/curve-nbd/backend/playground"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	nbdclient "github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/operate/playground"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 // site is an installation in a temporary directory. Its first error ends ctx, and then its methods do nothing.
@@ -51,7 +51,7 @@ func startSite(ctx context.Context, bin string, cluster bool) *site {
 	storage := "--data-dir=data"
 	if cluster {
 		s.cluster = &playground.Cluster{Dir: dir + "/cluster", Program: bin}
-		status, err := s.cluster.Up(starting, playground.Options{TLS: identity.ModeRequire, TLSDir: dir + "/tls"})
+		status, err := s.cluster.Up(starting, playground.Options{TLS: pki.ModeRequire, TLSDir: dir + "/tls"})
 		if !s.check(err) {
 			return s
 		}

@@ -17,8 +17,8 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"github.com/opencurve/curve-nbd/backend/playground"
 	nbdclient "github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/operate/playground"
 	"github.com/opencurve/curve-nbd/scripts/iscsitarget"
 )
 

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 	nbd "github.com/opencurve/curve-nbd/nbd/client"
 )
 
@@ -92,7 +92,7 @@ func (s *soaked) soak(ctx context.Context, age time.Duration) error {
 // awaitMerges waits until the cluster gives no more space back. Until then it would take the disk from the other one.
 func (s soaked) awaitMerges(ctx context.Context) {
 	began := time.Now()
-	for last := int64(-1); await.Sleep(ctx, reclaimTime/2); {
+	for last := int64(-1); waits.Sleep(ctx, reclaimTime/2); {
 		now := allocated(s.firstServer() + "/chunks")
 		if now>>20 == last>>20 {
 			break

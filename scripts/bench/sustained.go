@@ -10,9 +10,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/backend/identity"
-	"github.com/opencurve/curve-nbd/backend/playground"
+	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/operate/playground"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 // The set "sustained" shows what a cluster does after the first seconds: its volume does not fit into the
@@ -22,7 +22,7 @@ import (
 // sustained returns c with the defaults of this set.
 func (c config) sustained() config {
 	if !c.given["tls"] {
-		c.tls, c.oldTLS = identity.ModeOff, identity.ModeOff
+		c.tls, c.oldTLS = pki.ModeOff, pki.ModeOff
 	}
 	if !c.given["size"] {
 		c.sizeMiB = 4 << 10
@@ -41,7 +41,7 @@ func sustainedServers(c config, ours func(flags ...string) *server) ([]*server, 
 	peer := cephServer(c)
 	s.steady, peer.steady = true, true
 	s.age = func() error { return s.restartOthers(cluster) }
-	if mds := os.Getenv("CURVEBS_MDS"); mds != "" && c.tls == identity.ModeOff { // CurveBS does not encrypt
+	if mds := os.Getenv("CURVEBS_MDS"); mds != "" && c.tls == pki.ModeOff { // CurveBS does not encrypt
 		return []*server{s, peer, curveServer(c, mds)}, nil
 	}
 	return []*server{s, peer}, nil
@@ -90,7 +90,7 @@ func (s *server) restartOthers(cluster *playground.Cluster) error {
 	}
 	for _, transfer := range s.evenLeaders {
 		for err = s.command(transfer...); err != nil; err = s.command(transfer...) {
-			if !await.Sleep(ctx, time.Second) { // the new leader may still be catching up
+			if !waits.Sleep(ctx, time.Second) { // the new leader may still be catching up
 				return err
 			}
 		}

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"syscall"
 
-	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/operate/topology"
 )
 
 // ourSystem is a gateway on a data directory or on a cluster.

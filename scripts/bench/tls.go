@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"syscall"
 
-	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 func (c config) tlsDir() string { return filepath.Join(c.dir, "tls") }
@@ -14,7 +14,7 @@ func (c config) tlsDir() string { return filepath.Join(c.dir, "tls") }
 // withTLS has fio encrypt to our server and to nbdkit. Both use the certificate that ours makes.
 func withTLS(c config, ours, nbdkit *server) ([]*server, error) {
 	client := filepath.Join(c.dir, "client"+c.label)
-	if _, err := identity.IssueClient(c.tlsDir(), "fio", filepath.Join(client, ".pki", "libnbd"), identity.ClientLife); err != nil {
+	if _, err := pki.IssueClient(c.tlsDir(), "fio", filepath.Join(client, ".pki", "libnbd"), pki.ClientLife); err != nil {
 		return nil, err
 	}
 	ours.tlsHome, nbdkit.tlsHome = client, client

@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 var pageClient = http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: 10}}
@@ -89,8 +89,8 @@ func (p page) measure(ctx context.Context, socket string, viewers int) (iops flo
 	var watching errgroup.Group
 	for i := range viewers {
 		watching.Go(func() error {
-			await.Sleep(ctx, time.Duration(i)*100*time.Millisecond)
-			for range await.NowAndTicks(ctx, time.Second) {
+			waits.Sleep(ctx, time.Duration(i)*100*time.Millisecond)
+			for range waits.NowAndTicks(ctx, time.Second) {
 				views := [][]string{{"volumes?sort=-queue"}, {"events?limit=5", "mirrors?limit=5", "volumes?unprotected&limit=1", "events?search=failover", fmt.Sprint("history?after=", time.Now().Unix()-3)}}
 				for _, view := range append(views[i%2], "overview") {
 					if err := p.get(view); err != nil {

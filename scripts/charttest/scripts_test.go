@@ -8,8 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/backend/storekey"
-	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/storage/storekey"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
 // fakes stands for the programs of the chart's scripts. An API server that only creates Secrets keeps them in $API.

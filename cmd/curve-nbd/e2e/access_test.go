@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 // A host that knows the secret of its own user cannot log in as another host.

@@ -19,9 +19,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
-	"github.com/opencurve/curve-nbd/internal/need"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/need"
+	"github.com/opencurve/curve-nbd/testkit/s3test"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 const monitoringDir = "../../../scripts/monitoring/"

@@ -13,9 +13,9 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/testkit/s3test"
 )
 
 // holdRestores makes the large gets of tasks hang until release, and lets those of clients through.

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/gateway/api"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // startTask runs a command with --detach.

@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
 	"github.com/opencurve/curve-nbd/gateway/api"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/s3test"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 const (

@@ -10,10 +10,10 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
 	"github.com/opencurve/curve-nbd/gateway/api"
-	"github.com/opencurve/curve-nbd/internal/need"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/need"
+	"github.com/opencurve/curve-nbd/testkit/s3test"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 func (g *gateway) allocated(volume string) int64 {

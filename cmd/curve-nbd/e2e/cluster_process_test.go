@@ -17,12 +17,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/opencurve/curve-nbd/backend/playground"
-	"github.com/opencurve/curve-nbd/backend/testkit/audit"
-	"github.com/opencurve/curve-nbd/backend/testkit/faults"
-	"github.com/opencurve/curve-nbd/backend/topology"
-	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/operate/playground"
+	"github.com/opencurve/curve-nbd/operate/topology"
+	"github.com/opencurve/curve-nbd/testkit/audit"
+	"github.com/opencurve/curve-nbd/testkit/faults"
+	"github.com/opencurve/curve-nbd/testkit/poll"
 )
 
 // cluster is one that `curve-nbd cluster up` has made: processes of their own, which are

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // chain writes the numbers 1, 2, 3 and so on, each when the one before is acknowledged, to slots in nine

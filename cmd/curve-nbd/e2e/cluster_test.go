@@ -15,10 +15,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/playground"
-	"github.com/opencurve/curve-nbd/backend/topology"
-	"github.com/opencurve/curve-nbd/internal/need"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/operate/playground"
+	"github.com/opencurve/curve-nbd/operate/topology"
+	"github.com/opencurve/curve-nbd/testkit/need"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 var _ = tier.Add(TestVolumeOutlivesEveryServer, tier.Quick, tier.Faults)

@@ -14,8 +14,8 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"github.com/opencurve/curve-nbd/backend/identity"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/pki"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // machines are an MDS, three chunkservers and a gateway, each with a --tls-dir of its own.
@@ -179,7 +179,7 @@ func TestClusterLetsInItsOwn(t *testing.T) {
 	t.Parallel()
 	mds, chunkservers, err := clusterUp(t, "--copysets", "1").Servers()
 	must(t, err)
-	client, gateway, chunkserver := showing(t, "client", "client"), showing(t, identity.Gateway, "server"), showing(t, identity.Chunkserver, "chunkserver")
+	client, gateway, chunkserver := showing(t, "client", "client"), showing(t, pki.Gateway, "server"), showing(t, pki.Chunkserver, "chunkserver")
 	table := fmt.Sprintf("%-21s %-10s %-15s %-11s %s\n", "port", "plain", "no certificate", "wrong role", "right role")
 	for _, s := range append(mds, chunkservers...) {
 		for _, address := range portsOf(t, s.PID) {
@@ -234,9 +234,9 @@ func portsOf(t *testing.T, pid int) (addresses []string) {
 }
 
 // showing is a client with a new certificate, whose files have that prefix.
-func showing(t *testing.T, role identity.Role, prefix string) *tls.Config {
+func showing(t *testing.T, role pki.Role, prefix string) *tls.Config {
 	dir, args := t.TempDir(), []string{"cert", "client"}
-	if role != identity.Client {
+	if role != pki.Client {
 		args = []string{"cert", "server", "--role", string(role)}
 	}
 	o := cli(t, nil, append(args, "prober", "--to", dir)...)

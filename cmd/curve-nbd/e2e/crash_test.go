@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/testkit/audit"
-	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/testkit/audit"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 const (

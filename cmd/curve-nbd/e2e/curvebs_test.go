@@ -9,10 +9,10 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
 	"github.com/opencurve/curve-nbd/gateway/api"
-	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/testkit/curvetest"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // curveUser is a user of a CurveBS cluster whom no other test knows.

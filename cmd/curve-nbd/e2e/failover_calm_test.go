@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 var _ = tier.Add(TestBusyMachineAndDyingServersCauseNoGatewayFailover, tier.Faults)

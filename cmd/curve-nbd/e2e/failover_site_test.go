@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/topology"
-	"github.com/opencurve/curve-nbd/internal/poll"
+	"github.com/opencurve/curve-nbd/operate/topology"
+	"github.com/opencurve/curve-nbd/testkit/poll"
 )
 
 // failoverSite is a cluster, three gateways with default settings, and two hosts. Each host has a unit of its own, and

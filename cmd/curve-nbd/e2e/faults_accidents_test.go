@@ -17,9 +17,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/pki"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // accident is what befalls the data directory of a chunkserver. It leaves the server running.
@@ -89,7 +89,7 @@ func TestAccidents(t *testing.T) {
 // hit the good copies.
 func (f *fleet) scrub() {
 	f.t.Helper()
-	chunks := remote.NewChunks(f.meta, remote.Options{Client: "scrub", Dial: dialAs(f.t, identity.Admin, identity.Chunkserver)})
+	chunks := remote.NewChunks(f.meta, remote.Options{Client: "scrub", Dial: dialAs(f.t, pki.Admin, pki.Chunkserver)})
 	defer chunks.Close()
 	copysets, err := f.meta.Copysets(f.t.Context())
 	must(f.t, err)

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/audit"
+	"github.com/opencurve/curve-nbd/testkit/audit"
 )
 
 // failWithin is how soon requests must fail at a gateway whose volume another one has

@@ -16,11 +16,11 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/backend/testkit/audit"
-	"github.com/opencurve/curve-nbd/backend/testkit/faults"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/pki"
+	"github.com/opencurve/curve-nbd/testkit/audit"
+	"github.com/opencurve/curve-nbd/testkit/faults"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // The fault tests have a short form, which is part of every test run, and a long
@@ -133,7 +133,7 @@ func startFleet(t *testing.T, o fleetOptions) *fleet {
 	}}
 	f.start(f.mds)
 	var err error
-	if f.meta, err = remote.DialMeta([]string{f.mds.listen}, remote.MetaOptions{CallTimeout: patience, Dialer: dialAs(t, identity.Admin, identity.MDS)}); err != nil {
+	if f.meta, err = remote.DialMeta([]string{f.mds.listen}, remote.MetaOptions{CallTimeout: patience, Dialer: dialAs(t, pki.Admin, pki.MDS)}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { f.meta.Close() })

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/faults"
-	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/operate/topology"
+	"github.com/opencurve/curve-nbd/testkit/faults"
 )
 
 // smallestMTU is what every network carries, and less than a write to a follower.

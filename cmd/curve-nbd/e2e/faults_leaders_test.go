@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/poll"
+	"github.com/opencurve/curve-nbd/testkit/poll"
 )
 
 // await polls the MDS, a few milliseconds apart.

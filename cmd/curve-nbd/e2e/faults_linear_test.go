@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/testkit/audit"
-	"github.com/opencurve/curve-nbd/backend/testkit/faults"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/audit"
+	"github.com/opencurve/curve-nbd/testkit/faults"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // registers is a load of several clients on the same few blocks, whose history is

@@ -16,10 +16,10 @@ import (
 	"github.com/anishathalye/porcupine"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/pki"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 var _ = tier.Add(TestAnotherMDSTakesOver, tier.Faults)
@@ -123,7 +123,7 @@ func startMDSUsers(c *cluster) *mdsUsers {
 		addresses = append(addresses, m.Address)
 	}
 	for range mdsWorkers {
-		meta, err := remote.DialMeta(addresses, remote.MetaOptions{CallTimeout: patience, Dialer: dialAs(c.t, identity.Gateway, identity.MDS)}) // the machine may be busy
+		meta, err := remote.DialMeta(addresses, remote.MetaOptions{CallTimeout: patience, Dialer: dialAs(c.t, pki.Gateway, pki.MDS)}) // the machine may be busy
 		must(c.t, err)
 		u.metas = append(u.metas, meta)
 	}

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/need"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/need"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // fioOn returns a command that runs fio with verification on a volume.

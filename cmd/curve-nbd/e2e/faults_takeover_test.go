@@ -5,8 +5,8 @@ import (
 	"errors"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/testkit/audit"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/testkit/audit"
 )
 
 // testTakeOver: a second gateway takes a busy volume. Once it has read from every

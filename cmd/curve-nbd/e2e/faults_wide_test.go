@@ -9,8 +9,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/audit"
-	"github.com/opencurve/curve-nbd/backend/testkit/faults"
+	"github.com/opencurve/curve-nbd/testkit/audit"
+	"github.com/opencurve/curve-nbd/testkit/faults"
 )
 
 // wideVolume is a volume of many segments, on all copysets, of which a test uses some

@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/backend/identity"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 // A server that has no file left cannot open a chunk or its log.
@@ -28,7 +28,7 @@ func TestSilentConnectionsLeaveAServerItsFiles(t *testing.T) {
 	chunkserver := start(t, cmd)
 
 	// A port accepts in order: when one of these returns, the server has seen the whole flood.
-	knock := func(t *testing.T, address string) { identity.AnswersStrangers(t.Context(), address) }
+	knock := func(t *testing.T, address string) { pki.AnswersStrangers(t.Context(), address) }
 	askHealth := func(t *testing.T, address string) {
 		answer, err := (&http.Client{Timeout: patience}).Get("http://" + address + "/healthz")
 		must(t, err)

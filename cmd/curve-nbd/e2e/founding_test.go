@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 var _ = tier.Add(TestMDSRunByHandFoundsNoSecondCluster, tier.Quick)

@@ -10,8 +10,8 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 // rawGateway has the certificate of a gateway, and sends what a test wants.
@@ -23,13 +23,13 @@ type rawGateway struct {
 
 func (f *fleet) rawGateway(name string) *rawGateway {
 	dir := filepath.Join(f.dir, name)
-	if _, err := identity.IssueMember(sharedTLSDir(), identity.Gateway, name, nil, dir); err != nil {
+	if _, err := pki.IssueMember(sharedTLSDir(), pki.Gateway, name, nil, dir); err != nil {
 		f.t.Fatal(err)
 	}
-	links := linksOf(f.t, dir, identity.Gateway)
-	meta, err := remote.DialMeta([]string{f.mds.listen}, remote.MetaOptions{CallTimeout: patience, Dialer: links.Dial(identity.MDS)})
+	links := linksOf(f.t, dir, pki.Gateway)
+	meta, err := remote.DialMeta([]string{f.mds.listen}, remote.MetaOptions{CallTimeout: patience, Dialer: links.Dial(pki.MDS)})
 	must(f.t, err)
-	g := &rawGateway{meta, remote.NewChunks(meta, remote.Options{Dial: links.Dial(identity.Chunkserver)}), make(chan struct{}, 1)}
+	g := &rawGateway{meta, remote.NewChunks(meta, remote.Options{Dial: links.Dial(pki.Chunkserver)}), make(chan struct{}, 1)}
 	f.t.Cleanup(func() { g.chunks.Close(); meta.Close() })
 	return g
 }

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/testkit/audit"
+	"github.com/opencurve/curve-nbd/testkit/audit"
 )
 
 // TestClusterGrowsFromThreeToNine adds six chunkservers to a cluster with the default number of copysets, under a

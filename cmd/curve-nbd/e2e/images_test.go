@@ -14,8 +14,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/internal/need"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/need"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // stretch is data of an image; all else is a hole.

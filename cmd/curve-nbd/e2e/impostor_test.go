@@ -9,9 +9,9 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/pki"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // otherDirectory makes every chunkserver an impostor: it has id and address, but not this UUID.
@@ -31,7 +31,7 @@ func TestAChunkserverCannotPoseAsAnother(t *testing.T) {
 	f := startFleet(t, fleetOptions{copysets: 1, anonymous: true})
 	victim, err := f.meta.Server(t.Context(), 1)
 	must(t, err)
-	thief, err := remote.DialMeta([]string{f.mds.listen}, remote.MetaOptions{CallTimeout: patience, Dialer: dialAs(t, identity.Chunkserver, identity.MDS)})
+	thief, err := remote.DialMeta([]string{f.mds.listen}, remote.MetaOptions{CallTimeout: patience, Dialer: dialAs(t, pki.Chunkserver, pki.MDS)})
 	must(t, err)
 	defer thief.Close()
 	_, registering := thief.Register(t.Context(), victim)
@@ -41,7 +41,7 @@ func TestAChunkserverCannotPoseAsAnother(t *testing.T) {
 			t.Errorf("the MDS says %v", err)
 		}
 	}
-	g := &rawGateway{chunks: remote.NewChunks(otherDirectory{f.meta}, remote.Options{Dial: dialAs(t, identity.Gateway, identity.Chunkserver)}), done: make(chan struct{}, 1)}
+	g := &rawGateway{chunks: remote.NewChunks(otherDirectory{f.meta}, remote.Options{Dial: dialAs(t, pki.Gateway, pki.Chunkserver)}), done: make(chan struct{}, 1)}
 	defer g.chunks.Close()
 	f.await("a gateway that refuses the impostor", func(context.Context) bool {
 		op := backend.Op{Kind: backend.OpRead, Server: victim.ID, Volume: 1, Epoch: 1, Chunk: backend.ChunkRef{Copyset: 1, ID: 1, Size: 1 << 20}, Done: g}

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/gateway/api"
-	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/scripts/testcu"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 // libiscsi's multipath tests run across two gateways, and then all its tests through one that forwards.

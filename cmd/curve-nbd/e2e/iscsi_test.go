@@ -14,10 +14,10 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/internal/need"
-	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/scripts/iscsitarget"
 	"github.com/opencurve/curve-nbd/scripts/testcu"
+	"github.com/opencurve/curve-nbd/testkit/need"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // unit is a logical unit that programs which are not ours use.

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 // linuxHost is a guest of scripts/initiator-guest.sh, which runs shell commands.

@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 func TestLocalUsersNeedANamedGroup(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/backend/playground"
-	"github.com/opencurve/curve-nbd/internal/observe/events"
+	"github.com/opencurve/curve-nbd/operate/events"
+	"github.com/opencurve/curve-nbd/operate/playground"
 )
 
 // expectEvents waits until a volume has as many events with an action as there are details, and checks that these

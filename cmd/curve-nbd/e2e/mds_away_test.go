@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // commandsAtGateway and commandsAtMDS are all commands that may need an MDS. FILE is an image, SECRET a file

@@ -7,9 +7,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/internal/observe/events"
+	"github.com/opencurve/curve-nbd/operate/events"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 func TestMDSRecordsEvents(t *testing.T) {
@@ -19,7 +19,7 @@ func TestMDSRecordsEvents(t *testing.T) {
 	for _, m := range c.awaitHealthy().MDS {
 		addresses = append(addresses, m.Address)
 	}
-	meta, err := remote.DialMeta(addresses, remote.MetaOptions{CallTimeout: patience, Dialer: dialAs(t, identity.Admin, identity.MDS)})
+	meta, err := remote.DialMeta(addresses, remote.MetaOptions{CallTimeout: patience, Dialer: dialAs(t, pki.Admin, pki.MDS)})
 	must(t, err)
 	defer meta.Close()
 	find := func(text string) []events.Event {

@@ -16,9 +16,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/identity"
-	"github.com/opencurve/curve-nbd/internal/operate/member"
-	"github.com/opencurve/curve-nbd/internal/poll"
+	"github.com/opencurve/curve-nbd/operate/member"
+	"github.com/opencurve/curve-nbd/pki"
+	"github.com/opencurve/curve-nbd/testkit/poll"
 )
 
 // box is a machine in a directory, with a loopback address of its own. It runs its units as processes.
@@ -95,7 +95,7 @@ func (b *box) run(plan *member.Plan, err error) error {
 
 func (b *box) join(first *box) (*member.Plan, error) {
 	token, err := first.Invite(b.t.Context(), time.Hour)
-	invitation, damaged := identity.ParseInvitation(token)
+	invitation, damaged := pki.ParseInvitation(token)
 	if err := errors.Join(err, damaged); err != nil {
 		return nil, err
 	}

@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/need"
-	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/testkit/need"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 var _ = tier.Add(TestVirtualMachineMovesBetweenHosts, tier.QEMU)

@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/faults"
 	"github.com/opencurve/curve-nbd/gateway/api"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/faults"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // mirrorSite is a gateway that takes mirrors over TLS, and serves its own clients on a unix socket.

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/gateway/api"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // background starts a command, and returns its output.

@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/gateway/api"
-	"github.com/opencurve/curve-nbd/internal/need"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 const movedSize = 4 << 30

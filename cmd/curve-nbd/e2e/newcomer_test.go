@@ -10,8 +10,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/backend/testkit"
-	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/testkit"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 // newcomer is an ordinary user with a bare shell: no session, no variables but HOME and

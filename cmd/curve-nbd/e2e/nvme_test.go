@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nvme/nvmetest"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 const subsystemName = "nqn.2026-12.io.curve:DB"

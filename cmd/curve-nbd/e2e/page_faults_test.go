@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/faults"
-	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
+	"github.com/opencurve/curve-nbd/testkit/faults"
+	"github.com/opencurve/curve-nbd/testkit/s3test"
 )
 
 // linesOfIOPS is JavaScript for the widths, in pixels, of the unbroken lines in the first chart. Only lines have a color.

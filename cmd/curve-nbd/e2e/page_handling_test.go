@@ -18,8 +18,8 @@ import (
 	"github.com/chromedp/cdproto/input"
 	"github.com/chromedp/chromedp"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/faults"
-	"github.com/opencurve/curve-nbd/internal/observe/events"
+	"github.com/opencurve/curve-nbd/operate/events"
+	"github.com/opencurve/curve-nbd/testkit/faults"
 )
 
 // pointAt moves the pointer to the middle of an element.

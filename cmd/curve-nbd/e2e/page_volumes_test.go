@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/gateway/api"
-	"github.com/opencurve/curve-nbd/internal/observe/events"
+	"github.com/opencurve/curve-nbd/operate/events"
 )
 
 // fill writes the first MiB of a volume.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/audit"
+	"github.com/opencurve/curve-nbd/testkit/audit"
 )
 
 // connect opens a device until the end of the test.

@@ -16,11 +16,11 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc/codes"
 
-	"github.com/opencurve/curve-nbd/backend/problem"
-	"github.com/opencurve/curve-nbd/backend/testkit"
-	"github.com/opencurve/curve-nbd/backend/topology"
 	"github.com/opencurve/curve-nbd/gateway/api"
-	"github.com/opencurve/curve-nbd/internal/poll"
+	"github.com/opencurve/curve-nbd/internal/problem"
+	"github.com/opencurve/curve-nbd/operate/topology"
+	"github.com/opencurve/curve-nbd/testkit"
+	"github.com/opencurve/curve-nbd/testkit/poll"
 )
 
 // poolDisk is a chunkserver of the pool "bulk", through its restarts.

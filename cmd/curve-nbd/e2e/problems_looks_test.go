@@ -17,8 +17,8 @@ import (
 	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/chromedp"
 
-	"github.com/opencurve/curve-nbd/backend/problem"
-	"github.com/opencurve/curve-nbd/internal/operate/monitor"
+	"github.com/opencurve/curve-nbd/internal/problem"
+	"github.com/opencurve/curve-nbd/operate/monitor"
 )
 
 // keepBusy has depth clients read and write a volume until stop, each with a pause between its requests.

@@ -18,7 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 // fakeSystemctl runs the ExecStart of the package's units, which are in $UNITS. `systemctl boot` starts the enabled ones.

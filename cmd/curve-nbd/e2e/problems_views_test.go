@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/problem"
 	"github.com/opencurve/curve-nbd/gateway/api"
-	"github.com/opencurve/curve-nbd/internal/observe/events"
+	"github.com/opencurve/curve-nbd/internal/problem"
+	"github.com/opencurve/curve-nbd/operate/events"
 )
 
 // onCall is an operator who looks at one gateway's `health`, at its page, and at Prometheus.

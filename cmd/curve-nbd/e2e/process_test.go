@@ -18,11 +18,11 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/backend/testkit"
-	"github.com/opencurve/curve-nbd/internal/need"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/pki"
+	"github.com/opencurve/curve-nbd/testkit"
+	"github.com/opencurve/curve-nbd/testkit/need"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // program is the binary, built once.
@@ -49,7 +49,7 @@ func buildAndRun(m *testing.M) int {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
-	if _, err := identity.Found(sharedTLSDir()); err != nil {
+	if _, err := pki.Found(sharedTLSDir()); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
@@ -109,14 +109,14 @@ func cleanEnv() []string {
 func sharedTLSDir() string { return filepath.Join(filepath.Dir(program), "tls") }
 
 // dialAs lets a test itself speak to those servers.
-func dialAs(t *testing.T, role, to identity.Role) remote.DialFunc {
+func dialAs(t *testing.T, role, to pki.Role) remote.DialFunc {
 	t.Helper()
 	return linksOf(t, sharedTLSDir(), role).Dial(to)
 }
 
-func linksOf(t *testing.T, dir string, role identity.Role) *identity.Links {
+func linksOf(t *testing.T, dir string, role pki.Role) *pki.Links {
 	t.Helper()
-	links, err := identity.OpenLinks(dir, identity.ModeAccept, identity.Options{Role: role, Name: "test", Logger: slog.New(slog.DiscardHandler)})
+	links, err := pki.OpenLinks(dir, pki.ModeAccept, pki.Options{Role: role, Name: "test", Logger: slog.New(slog.DiscardHandler)})
 	must(t, err)
 	return links
 }

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/need"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/need"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // noGuest is the exit code of scripts/qemu-guest.sh when there can be none.

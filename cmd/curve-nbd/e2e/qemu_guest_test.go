@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/poll"
+	"github.com/opencurve/curve-nbd/testkit/poll"
 )
 
 // guest is a Linux of scripts/qemu-guest.sh in QEMU, whose root file system is the disk

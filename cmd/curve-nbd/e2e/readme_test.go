@@ -9,10 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/testkit"
-	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/checkout"
-	"github.com/opencurve/curve-nbd/internal/need"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit"
+	"github.com/opencurve/curve-nbd/testkit/need"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // root is that of the sources.
@@ -156,7 +155,7 @@ func TestPagesWorkAsTheyStand(t *testing.T) {
 // pages returns the documentation that git tracks, as paths below root.
 func pages(t *testing.T) []string {
 	t.Helper()
-	files, err := checkout.TrackedFiles(root)
+	files, err := need.TrackedFiles(root)
 	if err != nil {
 		need.Missing(t, "only a git checkout of this user tells which pages are the project's: %v", err)
 	}

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/internal/observe/events"
-	"github.com/opencurve/curve-nbd/internal/operate/monitor"
+	"github.com/opencurve/curve-nbd/operate/events"
+	"github.com/opencurve/curve-nbd/operate/monitor"
 )
 
 func TestDfAndIostat(t *testing.T) {

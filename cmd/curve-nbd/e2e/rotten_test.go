@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/identity"
 	"github.com/opencurve/curve-nbd/backend/remote"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/pki"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // rot changes a byte of each block with that content in the files of a server that does not run.
@@ -38,7 +38,7 @@ func TestBlockThatIsDamagedOnAllReplicas(t *testing.T) {
 	block := bytes.Repeat([]byte("precious"), 512)
 	must(t, conn.Write(ctx, block, 8192, 0))
 	f.awaitQuiet()
-	chunks := remote.NewChunks(f.meta, remote.Options{Client: "test", Dial: dialAs(t, identity.Admin, identity.Chunkserver)})
+	chunks := remote.NewChunks(f.meta, remote.Options{Client: "test", Dial: dialAs(t, pki.Admin, pki.Chunkserver)})
 	defer chunks.Close()
 	for _, s := range f.byName() { // else a start writes the block again, from the log
 		f.await("a raft snapshot", func(ctx context.Context) bool { return chunks.Snapshot(ctx, s.id, 1) == nil })
@@ -97,7 +97,7 @@ func TestScrubMendsAChunkThatWasDirtyAtACrash(t *testing.T) {
 	}
 	write(block, 8192)
 	awaitStored("the block", block)
-	chunks := remote.NewChunks(f.meta, remote.Options{Client: "test", Dial: dialAs(t, identity.Admin, identity.Chunkserver)})
+	chunks := remote.NewChunks(f.meta, remote.Options{Client: "test", Dial: dialAs(t, pki.Admin, pki.Chunkserver)})
 	defer chunks.Close()
 	f.await("a raft snapshot", func(ctx context.Context) bool { return chunks.Snapshot(ctx, victim.id, 1) == nil })
 	other := bytes.Repeat([]byte("it is dirty now."), 256)

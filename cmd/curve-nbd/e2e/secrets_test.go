@@ -16,11 +16,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/testkit"
-	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
-	"github.com/opencurve/curve-nbd/internal/need"
-	"github.com/opencurve/curve-nbd/internal/poll"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit"
+	"github.com/opencurve/curve-nbd/testkit/need"
+	"github.com/opencurve/curve-nbd/testkit/poll"
+	"github.com/opencurve/curve-nbd/testkit/s3test"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 const (

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/backend/testkit"
-	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/testkit"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 // bashCompletion is a package that loads scripts when they are needed.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 // TestSnapshotIsAReadOnlyExport takes snapshots as users do, of a volume that a client writes.

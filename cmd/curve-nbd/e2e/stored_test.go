@@ -15,11 +15,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/playground"
 	"github.com/opencurve/curve-nbd/gateway/api"
-	"github.com/opencurve/curve-nbd/internal/need"
-	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nvme/nvmetest"
+	"github.com/opencurve/curve-nbd/operate/playground"
+	"github.com/opencurve/curve-nbd/testkit/need"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // stored is a store that a release has written, unpacked. testdata/releases/make.sh describes it.

@@ -20,8 +20,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/opencurve/curve-nbd/internal/poll"
 	"github.com/opencurve/curve-nbd/nbd/device"
+	"github.com/opencurve/curve-nbd/testkit/poll"
 )
 
 // manager hears what a service manager would.

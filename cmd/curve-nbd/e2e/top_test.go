@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/need"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/need"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 var _ = tier.Add(TestTopNamesTheThrottledVolume, tier.Faults)

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 	"github.com/opencurve/curve-nbd/vhost/vhosttest"
 )
 

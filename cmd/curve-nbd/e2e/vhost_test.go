@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/need"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/need"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 	"github.com/opencurve/curve-nbd/vhost/vhosttest"
 )
 

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/internal/tier"
 	"github.com/opencurve/curve-nbd/nbd/client"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // volumeJSON is what scripts rely on in `volume info -o json`.

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/s3test"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 func TestThrottledClientsLeaveTheLatencyLow(t *testing.T) {

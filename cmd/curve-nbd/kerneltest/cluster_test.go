@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/playground"
-	"github.com/opencurve/curve-nbd/backend/topology"
+	"github.com/opencurve/curve-nbd/operate/playground"
+	"github.com/opencurve/curve-nbd/operate/topology"
 )
 
 // cluster is a playground in the guest. Its files are the host's: the guest's own are

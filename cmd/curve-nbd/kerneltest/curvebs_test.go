@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
+	"github.com/opencurve/curve-nbd/testkit/curvetest"
 )
 
 // startOnCurveBS starts a gateway of the user alice, and returns its client.conf too.

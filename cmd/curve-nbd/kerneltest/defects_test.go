@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/testkit"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
 // testDefects has the defects of Curve's own curve-nbd, which this one must not have.

@@ -22,7 +22,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
-	"github.com/opencurve/curve-nbd/internal/poll"
+	"github.com/opencurve/curve-nbd/testkit/poll"
 )
 
 // patience bounds what should take a moment, on a guest of one slow processor.

@@ -18,8 +18,8 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
+	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/testkit/curvetest"
 )
 
 // testKilledAtRandom kills gateways at any moment of their first second, while the queue is being tuned as udev and
@@ -34,7 +34,7 @@ func testKilledAtRandom(t *testing.T) {
 		defer stop()
 		var tuning sync.WaitGroup
 		tuning.Go(func() {
-			for ; await.Sleep(ctx, 30*time.Millisecond); tuned++ {
+			for ; waits.Sleep(ctx, 30*time.Millisecond); tuned++ {
 				file := filepath.Join("/sys/block", filepath.Base(dev), "queue", []string{"read_ahead_kb", "nr_requests", "max_sectors_kb"}[tuned%3])
 				if err := os.WriteFile(file, []byte(strconv.Itoa(64<<(tuned%2))), 0); err != nil {
 					t.Error(err)

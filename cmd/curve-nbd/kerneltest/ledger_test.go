@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // A ledger is a file on a volume, whose slots are overwritten in turn with their write's number. Its log is outside

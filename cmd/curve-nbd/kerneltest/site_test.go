@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/topology"
-	"github.com/opencurve/curve-nbd/internal/poll"
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/operate/topology"
+	"github.com/opencurve/curve-nbd/testkit/poll"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // site is a set of guests of scripts/machines.sh, which are known by their numbers.

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 var _ = tier.Add(TestSystemd, tier.Systemd)

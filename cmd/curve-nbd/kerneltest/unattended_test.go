@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/tier"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // unattended is a site whose machines are all called localhost. n1 has a mounted volume, and a unit that needs it.

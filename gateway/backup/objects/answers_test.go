@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
+	"github.com/opencurve/curve-nbd/testkit/s3test"
 )
 
 func succeed(t *testing.T, err error) {

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/textfile"
+	"github.com/opencurve/curve-nbd/internal/text/textfile"
 )
 
 const (

@@ -13,7 +13,6 @@ import (
 	"syscall"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/gateway/backup/internal/silence"
 )
 
 // progressBytes are read or written at a time, so that a slow file system shows progress.
@@ -28,10 +27,10 @@ func (d directory) Put(ctx context.Context, name string, data []byte) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	return fileError(writeFile(d.path(name), data, silence.WatchedCallOf(ctx)))
+	return fileError(writeFile(d.path(name), data, WatchedCallOf(ctx)))
 }
 
-func writeFile(path string, data []byte, call *silence.WatchedCall) error {
+func writeFile(path string, data []byte, call *WatchedCall) error {
 	dir := filepath.Dir(path)
 	if err := makeDir(dir); err != nil {
 		return err
@@ -97,7 +96,7 @@ func (d directory) Get(ctx context.Context, name string, off, length int64) ([]b
 			return data, fileError(err)
 		}
 		off += int64(len(piece))
-		silence.WatchedCallOf(ctx).Answered()
+		WatchedCallOf(ctx).Answered()
 	}
 	return data, nil
 }
@@ -108,7 +107,7 @@ func (d directory) List(ctx context.Context, dir string) (map[string]int64, erro
 		return nil, err
 	}
 	err := fs.WalkDir(os.DirFS(d.path(dir)), ".", func(name string, entry fs.DirEntry, err error) error {
-		silence.WatchedCallOf(ctx).Answered()
+		WatchedCallOf(ctx).Answered()
 		var info fs.FileInfo
 		if err == nil {
 			info, err = entry.Info()
@@ -148,7 +147,7 @@ func (d directory) eachName(ctx context.Context, dir string, fn func(name string
 	defer f.Close()
 	for ctx.Err() == nil {
 		names, err := f.Readdirnames(256)
-		silence.WatchedCallOf(ctx).Answered()
+		WatchedCallOf(ctx).Answered()
 		if err == io.EOF || slices.ContainsFunc(names, func(name string) bool { return !fn(name) }) {
 			return nil
 		} else if err != nil {

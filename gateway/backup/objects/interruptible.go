@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/gateway/backup/internal/silence"
 )
 
 // abandonedPatience is how long a call waits for an abandoned call to the same directory.
@@ -31,7 +30,7 @@ func interrupt[T any](ctx context.Context, d directory, call func() (T, error)) 
 		select {
 		case <-ended.(chan struct{}):
 		case <-time.After(abandonedPatience):
-			silence.WatchedCallOf(ctx).Unanswered()
+			WatchedCallOf(ctx).Unanswered()
 			return none, fmt.Errorf("%w: the file system of %s does not answer: check its mount", backend.ErrUnreachable, dir)
 		}
 	}
@@ -45,7 +44,7 @@ func interrupt[T any](ctx context.Context, d directory, call func() (T, error)) 
 	select {
 	case <-ended:
 		if ctx.Err() == nil { // Otherwise the call may have returned without asking the file system.
-			silence.WatchedCallOf(ctx).Answered()
+			WatchedCallOf(ctx).Answered()
 		}
 		return result, err
 	case <-ctx.Done():

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/gateway/backup/internal/awsconfig"
+	"github.com/opencurve/curve-nbd/gateway/backup/awsconfig"
 )
 
 // renewalMargin is how long before their end credentials are renewed, at most.

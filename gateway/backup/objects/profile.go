@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/gateway/backup/internal/awsconfig"
+	"github.com/opencurve/curve-nbd/gateway/backup/awsconfig"
 )
 
 // Lookup says where Complete finds what a Location lacks.

@@ -14,9 +14,9 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
-	"github.com/opencurve/curve-nbd/backend/testkit/saved"
-	"github.com/opencurve/curve-nbd/gateway/backup/internal/awsconfig"
+	"github.com/opencurve/curve-nbd/gateway/backup/awsconfig"
+	"github.com/opencurve/curve-nbd/testkit/s3test"
+	"github.com/opencurve/curve-nbd/testkit/saved"
 )
 
 // setConfig leaves the process no AWS settings but this ~/.aws/config.

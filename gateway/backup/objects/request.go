@@ -13,7 +13,7 @@ import (
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 const (
@@ -86,7 +86,7 @@ func (b *bucket) do(ctx context.Context, verb, name string, request func(context
 		case refused == nil && b.where.renews() && mayBeStale(cause):
 			refused = signer
 			continue
-		case errors.Is(cause, backend.ErrUnreachable) && await.Sleep(ctx, pause):
+		case errors.Is(cause, backend.ErrUnreachable) && waits.Sleep(ctx, pause):
 			continue
 		}
 		detail := oneLine(b.keyring.now.Load().redact(signer.redact(detailOf(err))))

@@ -19,7 +19,6 @@ import (
 	"github.com/minio/minio-go/v7"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/progress"
 )
 
 // maxListedBytes bounds the names of one listing. MaxListing of ours fit.
@@ -114,7 +113,7 @@ func (b *bucket) listOnce(ctx context.Context, prefix, beginning string, recursi
 		case listedBytes > maxListedBytes:
 			return nil, beyondLimit(maxListedBytes, "bytes of names")
 		}
-		progress.ReportProgress(ctx, 0, 0) // a long listing has not stalled
+		backend.ReportProgress(ctx, 0, 0) // a long listing has not stalled
 		sizes[strings.Clone(name)] = o.Size
 	}
 	return sizes, ctx.Err() // a listing that is cancelled just ends

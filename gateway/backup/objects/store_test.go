@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/testkit/s3test"
+	"github.com/opencurve/curve-nbd/testkit/s3test"
 )
 
 func locationOf(s *s3test.Server) Location {

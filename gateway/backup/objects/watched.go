@@ -5,8 +5,6 @@ import (
 	"io"
 	"net/http"
 	"time"
-
-	"github.com/opencurve/curve-nbd/gateway/backup/internal/silence"
 )
 
 // Watched returns a store that calls begin before each call to s, and end after it. s reports the progress of the
@@ -61,7 +59,7 @@ func (w watched) subdirs(ctx context.Context, dir string) ([]string, error) {
 type watchedTransport struct{ http.RoundTripper }
 
 func (t watchedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	call, began := silence.WatchedCallOf(r.Context()), time.Now()
+	call, began := WatchedCallOf(r.Context()), time.Now()
 	if call == nil {
 		return t.RoundTripper.RoundTrip(r)
 	}
@@ -72,7 +70,7 @@ func (t watchedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	answer, err := t.RoundTripper.RoundTrip(r)
 	// A failure that comes at once shows that the place does not hang. A late one is a timeout, here or in a proxy.
 	failed := err != nil || answer.StatusCode >= http.StatusInternalServerError
-	if failed && (r.Context().Err() != nil || time.Since(began) >= silence.SilenceTimeout) {
+	if failed && (r.Context().Err() != nil || time.Since(began) >= SilenceTimeout) {
 		return answer, err
 	}
 	if call.Answered(); err == nil {

@@ -8,8 +8,6 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"github.com/opencurve/curve-nbd/gateway/backup/internal/silence"
 )
 
 type roundTripFunc func(*http.Request) (*http.Response, error)
@@ -18,8 +16,8 @@ func (f roundTripFunc) RoundTrip(r *http.Request) (*http.Response, error) { retu
 
 func TestOnlyAnAnswerEndsAHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var places silence.SilenceWatch
-		defer places.Hold(silence.PlaceID{}, "")()
+		var places SilenceWatch
+		defer places.Hold(PlaceID{}, "")()
 		for _, c := range []struct {
 			what           string
 			bytes          int // that go out, each followed by a pause
@@ -33,22 +31,22 @@ func TestOnlyAnAnswerEndsAHang(t *testing.T) {
 			{"a refused connection", 1, 0, 0, true, false},
 			{"a late answer", 1, time.Minute, 200, true, false},
 		} {
-			ctx, end := places.Begin(t.Context(), silence.PlaceID{}, "")
+			ctx, end := places.Begin(t.Context(), PlaceID{}, "")
 			request, _ := http.NewRequestWithContext(ctx, http.MethodPut, "http://127.0.0.1/", strings.NewReader("0123456789"))
 			var during bool
 			_, _ = watchedTransport{roundTripFunc(func(r *http.Request) (*http.Response, error) {
 				for range c.bytes {
 					_, _ = r.Body.Read(make([]byte, 1))
 					time.Sleep(c.pause)
-					during = during || places.Hangs(silence.PlaceID{})
+					during = during || places.Hangs(PlaceID{})
 				}
 				if c.status == 0 {
 					return nil, errors.New("no answer")
 				}
 				return &http.Response{StatusCode: c.status, Body: http.NoBody}, nil
 			})}.RoundTrip(request)
-			if end(); during != c.during || places.Hangs(silence.PlaceID{}) != c.atLast {
-				t.Errorf("%s: hung meanwhile %t, and afterwards %t", c.what, during, places.Hangs(silence.PlaceID{}))
+			if end(); during != c.during || places.Hangs(PlaceID{}) != c.atLast {
+				t.Errorf("%s: hung meanwhile %t, and afterwards %t", c.what, during, places.Hangs(PlaceID{}))
 			}
 		}
 	})
@@ -57,19 +55,19 @@ func TestOnlyAnAnswerEndsAHang(t *testing.T) {
 func TestADirectoryStaysHungWhileAnAbandonedCallRuns(t *testing.T) {
 	dir := directory(t.TempDir())
 	synctest.Test(t, func(t *testing.T) {
-		var places silence.SilenceWatch
-		defer places.Hold(silence.PlaceID{}, "")()
-		store := Watched(interruptible{dir}, func(ctx context.Context) (context.Context, func()) { return places.Begin(ctx, silence.PlaceID{}, "") })
+		var places SilenceWatch
+		defer places.Hold(PlaceID{}, "")()
+		store := Watched(interruptible{dir}, func(ctx context.Context) (context.Context, func()) { return places.Begin(ctx, PlaceID{}, "") })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		thaw := make(chan int)
 		_, _ = interrupt(ctx, dir, func() (int, error) { return <-thaw, nil })
 		err := store.Put(t.Context(), "a", nil)
-		if time.Sleep(silence.SilenceTimeout); err == nil || !places.Hangs(silence.PlaceID{}) {
+		if time.Sleep(SilenceTimeout); err == nil || !places.Hangs(PlaceID{}) {
 			t.Errorf("the directory does not hang: %v", err)
 		}
 		close(thaw)
-		if err := store.Put(t.Context(), "a", nil); err != nil || places.Hangs(silence.PlaceID{}) {
+		if err := store.Put(t.Context(), "a", nil); err != nil || places.Hangs(PlaceID{}) {
 			t.Errorf("the directory still hangs: %v", err)
 		}
 	})

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/opencurve/curve-nbd/internal/copier"
+	"github.com/opencurve/curve-nbd/volume/copier"
 )
 
 // One request fetches up to spanSize bytes of a pack, also across gaps: requests cost time and money.

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/copier"
+	"github.com/opencurve/curve-nbd/volume/copier"
 )
 
 // Sink is a new volume, which reads as zeros. Write is called concurrently, and may keep data.

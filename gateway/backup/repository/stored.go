@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/opencurve/curve-nbd/internal/copier"
-	"github.com/opencurve/curve-nbd/internal/curvefit"
+	"github.com/opencurve/curve-nbd/backend/curvefit"
+	"github.com/opencurve/curve-nbd/volume/copier"
 )
 
 // A backup has no frames of zeros. But on some releases of CurveBS, zeros last only where they were written. So the

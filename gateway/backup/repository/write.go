@@ -7,7 +7,7 @@ import (
 	"maps"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/internal/gpt"
+	"github.com/opencurve/curve-nbd/volume/gpt"
 )
 
 // Extents describes a volume from off on, in at least one and at most limit extents.

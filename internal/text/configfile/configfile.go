@@ -14,8 +14,8 @@ import (
 	"github.com/goccy/go-yaml/parser"
 	"github.com/goccy/go-yaml/token"
 
-	"github.com/opencurve/curve-nbd/backend/textfile"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/internal/text/textfile"
 )
 
 // The parser's time and memory grow with the square of the keys and of the nesting, so these limits come first.
@@ -30,7 +30,7 @@ const (
 func Read(path string) (string, error) {
 	text, err := textfile.Read(path, maxBytes)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return "", usage.UsageErrorf("configuration file: %v", err)
+		return "", plain.UsageErrorf("configuration file: %v", err)
 	}
 	return text, err
 }
@@ -74,7 +74,7 @@ func Unmarshal(path, text string, into any) error {
 func decode(path, text string, into any) (documents []ast.Node, err error) {
 	tokens, err := tokenize(text)
 	if err != nil {
-		return nil, usage.UsageErrorf("configuration file %s %v: is it the right file?", path, err)
+		return nil, plain.UsageErrorf("configuration file %s %v: is it the right file?", path, err)
 	}
 	file, err := parser.Parse(tokens, 0)
 	if err == nil {
@@ -88,7 +88,7 @@ func decode(path, text string, into any) (documents []ast.Node, err error) {
 		}
 	}
 	if err != nil {
-		return nil, usage.UsageErrorf("configuration file %s: want YAML lines like `data_dir: PATH`: %s", path, explain(text, err))
+		return nil, plain.UsageErrorf("configuration file %s: want YAML lines like `data_dir: PATH`: %s", path, explain(text, err))
 	}
 	return documents, nil
 }

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend/testkit/curvetest"
-	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/testkit/curvetest"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 var pytest = flag.String("pytest", "tests", "the arguments of pytest, such as tests/test_volumes.py")

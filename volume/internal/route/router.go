@@ -16,7 +16,6 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/await"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
@@ -275,7 +274,7 @@ func (r *Router) Wake() {
 	if r == nil {
 		return
 	}
-	await.Wake(r.wakeup)
+	waits.Wake(r.wakeup)
 }
 
 // run sweeps when something has happened or is due.

@@ -6,9 +6,9 @@ import (
 	"os"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/embedded"
 	"github.com/opencurve/curve-nbd/backend/memory"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/storage/embedded"
 )
 
 // Backends are the backends that can be measured.

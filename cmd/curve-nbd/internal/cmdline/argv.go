@@ -11,7 +11,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // Tidy rewrites a command line so that cli, which stops looking for flags
@@ -104,7 +104,7 @@ func (l *commandLine) takeFlag(word string, rest []string) ([]string, error) {
 	given := givenFlag{name: word, flag: known, value: value, bare: !hasValue}
 	if known != nil && TakesValue(known) && !hasValue {
 		if len(rest) == 0 {
-			return nil, usage.UsageErrorf("flag %s needs a value; see %s --help", word, l.name())
+			return nil, plain.UsageErrorf("flag %s needs a value; see %s --help", word, l.name())
 		}
 		given.value, given.bare, rest = rest[0], false, rest[1:]
 	}
@@ -130,7 +130,7 @@ func (l *commandLine) tidy(program string) ([]string, error) {
 				return nil, l.unknownFlag(f.name, []cli.Flag{cli.VersionFlag})
 			}
 		}
-		return nil, usage.UsageErrorf("missing command: %s has %s; see %s --help", l.name(), commandNames(subs), l.name())
+		return nil, plain.UsageErrorf("missing command: %s has %s; see %s --help", l.name(), commandNames(subs), l.name())
 	}
 	if err := l.translateTimeout(); err != nil {
 		return nil, err
@@ -185,12 +185,12 @@ func (l *commandLine) name() string {
 }
 
 func (l *commandLine) unknownCommand(word string) error {
-	return usage.UsageErrorf("unknown command %q. %s%s has %s", word, didYouMean(l.suggestCommand(word)), l.name(), commandNames(l.subcommands()))
+	return plain.UsageErrorf("unknown command %q. %s%s has %s", word, didYouMean(l.suggestCommand(word)), l.name(), commandNames(l.subcommands()))
 }
 
 func (l *commandLine) unknownFlag(word string, own []cli.Flag) error {
 	name, _, _ := strings.Cut(word, "=")
-	return usage.UsageErrorf("unknown flag %s. %sSee %s --help", name, didYouMean(suggestFlag(name, own)), l.name())
+	return plain.UsageErrorf("unknown flag %s. %sSee %s --help", name, didYouMean(suggestFlag(name, own)), l.name())
 }
 
 func commandNames(commands []*cli.Command) string { return strings.Join(visibleNames(commands), ", ") }
@@ -248,16 +248,16 @@ func Arguments(ctx *cli.Context, names ...string) ([]string, error) {
 	args := ctx.Args().Slice()
 	switch {
 	case len(args) < len(names):
-		return nil, usage.UsageErrorf("missing argument %s; see %s --help", names[len(args)], ctx.Command.HelpName)
+		return nil, plain.UsageErrorf("missing argument %s; see %s --help", names[len(args)], ctx.Command.HelpName)
 	case len(args) > len(names):
-		return nil, usage.UsageErrorf("unexpected argument %q; see %s --help", args[len(names)], ctx.Command.HelpName)
+		return nil, plain.UsageErrorf("unexpected argument %q; see %s --help", args[len(names)], ctx.Command.HelpName)
 	}
 	for i, arg := range args {
 		if len(arg) > maxArgument {
-			return nil, usage.UsageErrorf("%s has %d bytes: give at most %d", names[i], len(arg), maxArgument)
+			return nil, plain.UsageErrorf("%s has %d bytes: give at most %d", names[i], len(arg), maxArgument)
 		}
 		if !utf8.ValidString(arg) { // what goes to a gateway as a string has to be
-			return nil, usage.UsageErrorf("%s %q is not UTF-8", names[i], arg)
+			return nil, plain.UsageErrorf("%s %q is not UTF-8", names[i], arg)
 		}
 	}
 	return args, nil

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/opencurve/curve-nbd/internal/host/curvetab"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/operate/host/curvetab"
 )
 
 // Scripts for Curve's own curve-nbd spell some things in ways that are no flags here.
@@ -31,7 +31,7 @@ func (l *commandLine) translateTimeout() error {
 		return nil
 	}
 	if slices.ContainsFunc(l.flags, func(f givenFlag) bool { return f.is("reattach-timeout") }) {
-		return usage.UsageErrorf("--timeout %d, without a unit, means --reattach-timeout %[1]ds: give one of them, or write --timeout %[1]ds", seconds)
+		return plain.UsageErrorf("--timeout %d, without a unit, means --reattach-timeout %[1]ds: give one of them, or write --timeout %[1]ds", seconds)
 	}
 	l.flags = slices.Delete(l.flags, at, at+1)
 	resend, fail := curvetab.CurveTimeouts(int64(seconds))

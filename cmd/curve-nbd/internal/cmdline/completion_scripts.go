@@ -5,7 +5,7 @@ import (
 
 	"github.com/urfave/cli/v2"
 
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // CompletionCommand prints the completion script for a shell.
@@ -23,7 +23,7 @@ make install do):
 		Action: func(ctx *cli.Context) error {
 			script, ok := completionScripts[ctx.Args().First()]
 			if !ok {
-				return usage.UsageErrorf("shell %q: use bash, zsh or fish", ctx.Args().First())
+				return plain.UsageErrorf("shell %q: use bash, zsh or fish", ctx.Args().First())
 			}
 			_, err := fmt.Fprint(ctx.App.Writer, script)
 			return err

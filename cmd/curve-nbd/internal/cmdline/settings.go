@@ -14,7 +14,6 @@ import (
 
 	"github.com/opencurve/curve-nbd/internal/text/configfile"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 // A setting is a flag that may also stand in the environment and in the
@@ -57,7 +56,7 @@ func ApplySettings(ctx *cli.Context) error {
 	for _, key := range slices.Sorted(maps.Keys(file.Values)) {
 		if known[key] == nil {
 			meant := nearest(SettingKey(strings.TrimPrefix(strings.TrimLeft(key, "-"), "CURVE_")), Keys(ctx.App))
-			return usage.UsageErrorf("%s: unknown key %+.60q. %sThe keys are the flags of the servers with _ for -, such as data_dir", path, key, didYouMean(meant))
+			return plain.UsageErrorf("%s: unknown key %+.60q. %sThe keys are the flags of the servers with _ for -, such as data_dir", path, key, didYouMean(meant))
 		}
 	}
 	for _, f := range ctx.Command.Flags {
@@ -98,7 +97,7 @@ func Setting(ctx *cli.Context, flag string) string {
 func readConfig(path string, required bool) (configfile.File, error) {
 	text, err := configfile.Read(path)
 	if missing := errors.Is(err, fs.ErrNotExist); missing && required {
-		return configfile.File{}, usage.UsageErrorf("configuration file: %v", err)
+		return configfile.File{}, plain.UsageErrorf("configuration file: %v", err)
 	} else if err != nil && !missing {
 		return configfile.File{}, err
 	}
@@ -109,7 +108,7 @@ func readConfig(path string, required bool) (configfile.File, error) {
 func setFrom(ctx *cli.Context, f cli.Flag, file configfile.File, where string) error {
 	texts, doubt, err := textsOf(f, file)
 	if err != nil {
-		return usage.UsageErrorf("%s: %v", where, err)
+		return plain.UsageErrorf("%s: %v", where, err)
 	} else if doubt != "" {
 		warn(ctx.App, "%s: %s", where, doubt)
 	}
@@ -119,7 +118,7 @@ func setFrom(ctx *cli.Context, f cli.Flag, file configfile.File, where string) e
 			return err
 		}
 		if err := ctx.Set(f.Names()[0], value); err != nil {
-			return usage.UsageErrorf("%s: %v", where, err)
+			return plain.UsageErrorf("%s: %v", where, err)
 		}
 	}
 	return nil

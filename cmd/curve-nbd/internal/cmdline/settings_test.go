@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/internal/text/configfile"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 func FuzzParseConfig(f *testing.F) {
@@ -13,7 +13,7 @@ func FuzzParseConfig(f *testing.F) {
 	f.Add([]byte("a: &a [*a]\n"))
 	f.Add([]byte("? {}\n: -\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		if _, err := configfile.Parse("file", string(text)); err != nil && !errors.Is(err, usage.ErrUsage) {
+		if _, err := configfile.Parse("file", string(text)); err != nil && !errors.Is(err, plain.ErrUsage) {
 			t.Fatalf("%q: %v is not a usage error", text, err)
 		}
 	})

@@ -11,7 +11,6 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/internal/text/plain"
-	"github.com/opencurve/curve-nbd/internal/text/usage"
 )
 
 // Every value passes readValue before cli sees it, whether it comes from a flag, a variable or the file. The type of
@@ -27,7 +26,7 @@ var largeSizes = []string{"size", "bps", "bps-burst", "reserve", "max-inflight-b
 func readValue(app *cli.App, f cli.Flag, where, text string) (string, error) {
 	value, doubt, err := parseValue(f, text)
 	if err != nil {
-		return "", usage.UsageErrorf("%s: invalid value %.80q: %v", where, text, err)
+		return "", plain.UsageErrorf("%s: invalid value %.80q: %v", where, text, err)
 	}
 	if doubt != "" {
 		warn(app, "%s: %.80q %s", where, text, doubt)

@@ -11,7 +11,7 @@ import (
 	"github.com/goccy/go-yaml"
 	"github.com/jedib0t/go-pretty/v6/table"
 
-	"github.com/opencurve/curve-nbd/internal/text/usage"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
 // CheckFormat returns a usage error for an unknown output format.
@@ -20,7 +20,7 @@ func CheckFormat(format string) error {
 	case "table", "json", "yaml":
 		return nil
 	}
-	return usage.UsageErrorf("output format %q: use table, json or yaml", format)
+	return plain.UsageErrorf("output format %q: use table, json or yaml", format)
 }
 
 // Result is something that a command shows. Encoded as JSON it is a contract, with the

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/internal/operate/monitor"
+	"github.com/opencurve/curve-nbd/operate/monitor"
 )
 
 func TestGatewaysOfOneMachineHaveTheirOwnNames(t *testing.T) {

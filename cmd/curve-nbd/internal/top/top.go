@@ -9,10 +9,10 @@ import (
 
 	tea "charm.land/bubbletea/v2"
 
-	"github.com/opencurve/curve-nbd/backend/await"
-	"github.com/opencurve/curve-nbd/backend/topology"
-	"github.com/opencurve/curve-nbd/internal/operate/admin"
-	"github.com/opencurve/curve-nbd/internal/operate/monitor"
+	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/operate/admin"
+	"github.com/opencurve/curve-nbd/operate/monitor"
+	"github.com/opencurve/curve-nbd/operate/topology"
 )
 
 const (
@@ -55,7 +55,7 @@ func poll[T any](ctx context.Context, gw admin.Gateway, name string, p *tea.Prog
 		var a answer[T]
 		a.err = gw.View(ctx, name, nil, &a.view)
 		p.Send(a)
-		await.Sleep(ctx, refresh)
+		waits.Sleep(ctx, refresh)
 	}
 }
 

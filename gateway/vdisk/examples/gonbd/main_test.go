@@ -9,7 +9,7 @@ import (
 	nbdbackend "github.com/pojntfx/go-nbd/pkg/backend"
 
 	"github.com/opencurve/curve-nbd/gateway/vdisk/internal/qemutest"
-	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 func TestQemuUsesAVolumeThroughGoNBD(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/gateway/vdisk/internal/qemutest"
-	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 func TestMain(m *testing.M) {

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/opencurve/curve-nbd/internal/need"
+	"github.com/opencurve/curve-nbd/testkit/need"
 )
 
 func FuzzLayout(f *testing.F) {

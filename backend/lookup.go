@@ -1,0 +1,33 @@
+package backend
+
+// This file finds volumes by their ids, without a listing of all volumes.
+
+import (
+	"context"
+	"slices"
+)
+
+// atOnce bounds the size of one question to the MDS.
+const atOnce = 1024
+
+// LookUpVolumes returns those of some volumes that exist, also in the recycle bin. It asks as a gateway that follows
+// them, which changes nothing, and which the MDS of every release answers.
+func LookUpVolumes(ctx context.Context, meta Leases, ids ...VolumeID) (map[VolumeID]VolumeInfo, error) {
+	found := make(map[VolumeID]VolumeInfo, len(ids))
+	for some := range slices.Chunk(ids, atOnce) {
+		opens := make([]Open, len(some))
+		for i, id := range some {
+			opens[i] = Open{Volume: id, Follows: true}
+		}
+		updates, err := meta.Renew(ctx, opens)
+		if err != nil {
+			return nil, err
+		}
+		for _, u := range updates {
+			if u.Volume.Name != "" {
+				found[u.Volume.ID] = u.Volume
+			}
+		}
+	}
+	return found, nil
+}

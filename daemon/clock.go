@@ -1,0 +1,44 @@
+package daemon
+
+import (
+	"context"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/remote"
+	"github.com/opencurve/curve-nbd/operate/health"
+	"github.com/opencurve/curve-nbd/operate/host/clock"
+	"github.com/opencurve/curve-nbd/pki"
+)
+
+// followMDS has the clock of an MDS hear all MDS, until ctx ends.
+func followMDS(ctx context.Context, c *clock.Clock, addresses []string, links *pki.Links) {
+	meta, err := remote.DialMeta(addresses, remote.MetaOptions{Dialer: links.Dial(pki.MDS)})
+	if err != nil {
+		return // only without a valid address; the system's clock counts then
+	}
+	defer meta.Close()
+	c.Follow(ctx, meta.MDS)
+}
+
+// startClock has the clock of a gateway hear the MDS. Schedules begin once they have answered, so that a machine
+// which has booted with a wrong clock takes no turn because of that.
+func (p *gatewayParts) startClock(s *server) {
+	var ask func(context.Context) ([]backend.MDSInfo, error)
+	if p.store.Cluster != nil {
+		ask = p.store.Cluster.MDS
+	}
+	p.tasks.clockSet = make(chan struct{})
+	s.keepRunning("clock", func(ctx context.Context) {
+		s.clock.Learn(ctx, ask)
+		close(p.tasks.clockSet)
+		s.clock.Follow(ctx, ask)
+	})
+}
+
+func (p *gatewayParts) clockTroubles() []backend.Trouble {
+	if skew := p.clock.Skew(); skew != 0 {
+		return []backend.Trouble{backend.TroubleOf(health.ClockProblem(pki.HostName(), "", skew), time.Time{})}
+	}
+	return nil
+}

@@ -1,0 +1,137 @@
+package gatewayname
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/google/renameio/v2"
+	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/internal/text/textfile"
+	"github.com/opencurve/curve-nbd/storage/disk"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
+)
+
+const (
+	format = 1
+	// maxFile is far above a state, in bytes.
+	maxFile = 16 << 10
+)
+
+// state is what a file has.
+type state struct {
+	Format  int      `json:"format"`
+	Owner   string   `json:"owner"`
+	Machine string   `json:"machine"`
+	Tokens  []string `json:"tokens"`
+	// Boot is the boot id of the kernel that has written the file, and Inode stands for the place to which it was written.
+	// A copy of the file that is read under the same kernel has another Inode.
+	Boot  string `json:"boot"`
+	Inode string `json:"inode"`
+}
+
+// decode returns the zero state for a file that is damaged or of a newer version. The gateway then has to earn its name again.
+func decode(text string) (s state) {
+	if json.Unmarshal([]byte(text), &s) != nil || s.Format != format || store.CheckOwner(s.Owner) != nil || s.Machine == "" {
+		return state{}
+	}
+	return s
+}
+
+// absence is what a gateway knows of the last holder of its stored name, if that was really its predecessor.
+type absence struct {
+	// certain says that it has ended. Otherwise it has been silent for atLeast, which is 0 if nothing is known.
+	certain bool
+	atLeast time.Duration
+	// onSocket says that the name is from beside the control socket, where no other gateway can have found it.
+	onSocket bool
+}
+
+// kernel has the facts that tell a restart from a reboot.
+type kernel struct {
+	boot   string
+	uptime time.Duration
+}
+
+func readKernel() *kernel {
+	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // without it, no absence is certain
+	var up unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &up)
+	return &kernel{strings.TrimSpace(string(boot)), time.Duration(up.Nano())}
+}
+
+// place is a file for a state, and the inode that tells it from a copy.
+type place struct{ path, inode string }
+
+// files has the places of a name. The first is beside the control socket, and is lost at a reboot. The second outlasts
+// that. It is missing if a gateway of another container has the same directory and path, and has locked it.
+type files struct {
+	opts   Options
+	places []place
+	lock   *os.File
+}
+
+func inodeOf(path string) string {
+	var s unix.Stat_t
+	if unix.Stat(path, &s) != nil {
+		return ""
+	}
+	return fmt.Sprint(s.Dev, ":", s.Ino)
+}
+
+func openFiles(o Options) *files {
+	_ = os.MkdirAll(filepath.Dir(o.Control), 0o755) // the control socket reports a failure
+	f := &files{opts: o, places: []place{{o.Control + ".name", inodeOf(filepath.Dir(o.Control))}}}
+	path := filepath.Join(o.Dir, fmt.Sprintf("gateway-%.8x", sha256.Sum256([]byte(o.Control))))
+	_ = disk.MakePrivateDir(o.Dir)
+	lock, err := os.OpenFile(path+".lock", os.O_RDONLY|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
+	if err != nil {
+		o.Log.Info("the gateway's name is kept only until the next reboot", "error", err)
+		return f
+	}
+	if f.lock = lock; unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB) == nil {
+		f.places = append(f.places, place{path + ".json", inodeOf(lock.Name())})
+	}
+	return f
+}
+
+// read returns the first stored state, or the zero one.
+func (f *files) read() (state, absence) {
+	for i, p := range f.places {
+		text, _ := textfile.Read(p.path, maxFile)
+		switch s, now := decode(text), f.opts.kernel; {
+		case s.Owner == "":
+		case s.Boot == now.boot:
+			return s, absence{certain: s.Boot != "" && s.Inode == p.inode, onSocket: i == 0}
+		default:
+			return s, absence{atLeast: max(now.uptime, 1)}
+		}
+	}
+	return state{}, absence{}
+}
+
+// write logs a failure and goes on: a full disk must not keep the gateway from serving.
+func (f *files) write(s state) {
+	for _, p := range f.places {
+		s.Format, s.Boot, s.Inode = format, f.opts.kernel.boot, p.inode
+		data, _ := json.Marshal(s) // it has only strings and a number
+		if old, _ := textfile.Read(p.path, maxFile); old == string(data) {
+			continue
+		}
+		if err := renameio.WriteFile(p.path, data, 0o600, renameio.WithTempDir(filepath.Dir(p.path))); err != nil {
+			f.opts.Log.Warn("cannot store the gateway's name", "error", err)
+		}
+	}
+}
+
+func (f *files) close() error {
+	if f.lock == nil {
+		return nil
+	}
+	return f.lock.Close()
+}

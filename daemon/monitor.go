@@ -1,0 +1,102 @@
+package daemon
+
+import (
+	"context"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/time/rate"
+	"google.golang.org/grpc"
+
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/operate/events"
+	"github.com/opencurve/curve-nbd/operate/health"
+	"github.com/opencurve/curve-nbd/operate/host/site"
+	"github.com/opencurve/curve-nbd/operate/monitor"
+	"github.com/opencurve/curve-nbd/pki"
+)
+
+// startMonitor starts the views and the audit log of a gateway.
+func (p *gatewayParts) startMonitor(s *server) {
+	reporter := &monitor.LoadReporter{Owner: p.config.Store.Owner, Host: pki.HostName(), Local: monitor.NewSampler(), Links: p.store.Links, Meta: p.store.Meta}
+	if p.store.Cluster != nil {
+		reporter.MDS = p.store.Cluster.Addresses
+	}
+	p.monitor = monitor.New(monitor.Options{
+		Gateway: p.gw, Store: p.store, Rates: reporter, Events: p.events, Control: p.config.Control, Version: p.config.Version,
+		Site: site.Find(p.config.ConfigFile, p.store.Dir), Serving: s.ready.ready.Load, Mirror: p.tasks.mirrors.Load().Find,
+	})
+	s.running.pushClose("monitor", p.monitor.Close)
+	s.keepRunning("events", p.events.Run)
+	s.metrics.MustRegister(health.Collector(p.monitor.OwnProblems))
+	s.metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "curve_schedules_failing", Help: "Schedules whose last turn has failed."},
+		func() float64 { return float64(len(p.tasks.troubles())) }))
+	if p.store.Local != nil && p.store.Dir != "" {
+		s.metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "curve_gateway_disk_used_ratio", Help: "Used share of the file system of the data directory."},
+			func() float64 {
+				c := monitor.DiskCapacity(p.store.Dir)
+				return float64(c.UsedBytes) / float64(max(c.UsableBytes, 1))
+			}))
+	}
+}
+
+// reviewedStatus is the gateway for commands, whose troubles say where they are and whether they are muted.
+type reviewedStatus struct {
+	usersSnapshots
+	monitor *monitor.Monitor
+	tls     *nbdTLS
+}
+
+func (r reviewedStatus) Status() gateway.Status {
+	s := r.monitor.Reviewed(r.usersSnapshots.Status())
+	if required := r.tls.required.Load(); required != nil {
+		s.SecureNBD = *required
+	}
+	return s
+}
+
+// audit intercepts the calls on the control socket.
+func (p *gatewayParts) audit(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	reply, err := p.events.Audit(events.GatewayCalls, events.LocalCaller)(ctx, req, info, handler)
+	if err == nil {
+		p.monitor.Changed(info.FullMethod, reply)
+	} else if backup, ok := req.(*controlpb.CreateBackupRequest); ok { // no task will report this failure
+		p.backupsRefused.Inc()
+		who, _ := events.LocalCaller(ctx)
+		p.events.Add(events.Event{Source: events.Person, Who: who, Action: "backup refused", Subject: backup.GetVolumeOrSnapshot()})
+	}
+	return reply, err
+}
+
+// viewerCertificates reads the certificates for the page when the first client asks for TLS. So a gateway that
+// only exports metrics needs none.
+func (s *server) viewerCertificates(on net.Addr, cluster *pki.Links) func() (*pki.Source, error) {
+	var mu sync.Mutex
+	var source *pki.Source
+	opened, say := make(chan *pki.Source, 1), rate.Sometimes{Interval: time.Minute}
+	s.keepRunning("certificates of the page", func(ctx context.Context) {
+		select {
+		case source := <-opened:
+			source.Follow(ctx)
+		case <-ctx.Done():
+		}
+	})
+	return func() (_ *pki.Source, err error) {
+		mu.Lock()
+		defer mu.Unlock()
+		if source != nil {
+			return source, nil
+		}
+		if source, err = s.config.TLS.ForGateway([]net.Addr{on}, cluster, s.log); err != nil {
+			say.Do(func() {
+				s.log.Warn("the page has no https: run `curve-nbd cert server NAME --role viewer`", "error", err)
+			})
+			return nil, err
+		}
+		opened <- source
+		return source, nil
+	}
+}

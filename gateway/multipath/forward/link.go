@@ -1,0 +1,159 @@
+package forward
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencurve/curve-nbd/internal/socket"
+	"github.com/opencurve/curve-nbd/internal/waits"
+)
+
+// ErrSilent ends a link on which nothing has arrived for its timeout.
+var ErrSilent = errors.New("the other gateway is silent")
+
+// Lender has lent a frame its data.
+type Lender interface {
+	// Sent is called once, when the link no longer needs the data, also if it has failed. It must not block.
+	Sent()
+}
+
+// Link is a connection between two gateways. One goroutine receives, and any may send.
+type Link struct {
+	conn socket.Conn
+	in   *bufio.Reader
+	head [MaxHead]byte
+	// heard says that bytes have arrived since the watchdog has last looked.
+	heard   atomic.Bool
+	life    context.Context
+	fail    context.CancelCauseFunc
+	wake    chan struct{}
+	running sync.WaitGroup
+
+	mu     sync.Mutex // guards all below
+	queued batch
+	closed bool
+}
+
+// batch has the frames for one write.
+type batch struct {
+	fronts  []byte
+	vectors [][]byte
+	lenders []Lender
+}
+
+func (b *batch) release() {
+	for _, l := range b.lenders {
+		l.Sent()
+	}
+	clear(b.vectors)
+	clear(b.lenders)
+	*b = batch{b.fronts[:0], b.vectors[:0], b.lenders[:0]}
+}
+
+// NewLink takes a connection over. The link fails when ctx ends, or when nothing has arrived for timeout. Close it.
+func NewLink(ctx context.Context, conn net.Conn, timeout time.Duration) *Link {
+	l := &Link{conn: socket.Of(conn), wake: make(chan struct{}, 1)}
+	l.in = bufio.NewReaderSize((*listening)(l), 64<<10)
+	l.life, l.fail = context.WithCancelCause(ctx)
+	l.running.Go(l.write)
+	l.running.Go(func() { l.watch(timeout) })
+	return l
+}
+
+// listening is a Link as its buffer reads it.
+type listening Link
+
+func (l *listening) Read(b []byte) (int, error) {
+	defer l.heard.Store(true)
+	return l.conn.Read(b)
+}
+
+// watch counts ticks instead of time, so that a pause of this process is not taken for the silence of the other.
+func (l *Link) watch(timeout time.Duration) {
+	defer l.conn.Close()
+	const ticks = 16
+	silent := 0
+	for range waits.Ticks(l.life, timeout/ticks) {
+		if silent++; l.heard.Swap(false) {
+			silent = 0
+		} else if silent == ticks {
+			l.fail(ErrSilent)
+		}
+	}
+}
+
+// Context ends with the link, and has the cause.
+func (l *Link) Context() context.Context { return l.life }
+
+// Send queues a frame without waiting. It copies the head, but not the data. lender may be nil.
+func (l *Link) Send(f *Frame, lender Lender) {
+	l.mu.Lock()
+	if l.closed {
+		if l.mu.Unlock(); lender != nil {
+			lender.Sent()
+		}
+		return
+	}
+	q := &l.queued
+	start := len(q.fronts)
+	q.fronts = f.appendFront(q.fronts)
+	q.vectors = append(q.vectors, q.fronts[start:])
+	for b := range prefix(f.Data, f.Len) {
+		q.vectors = append(q.vectors, b)
+	}
+	if lender != nil {
+		q.lenders = append(q.lenders, lender)
+	}
+	if l.mu.Unlock(); start == 0 {
+		waits.Wake(l.wake)
+	}
+}
+
+func (l *Link) write() {
+	var b batch
+	for open := true; open; b.release() {
+		open = waits.Nap(l.life, waits.Forever, l.wake)
+		l.mu.Lock()
+		b, l.queued, l.closed = l.queued, b, !open
+		if l.mu.Unlock(); open {
+			if err := l.conn.WriteBuffers(b.vectors); err != nil {
+				l.fail(err)
+			}
+		}
+	}
+}
+
+// Receive returns the next frame without its data, for which ReadData or ReadAll must follow. The head is valid until the next call.
+func (l *Link) Receive() (Frame, error) { return readFront(l.in, &l.head) }
+
+// ReadData reads the data of a frame, and drops what has no room.
+func (l *Link) ReadData(f *Frame, into [][]byte) error {
+	left := int(f.Len)
+	for b := range prefix(into, f.Len) {
+		if _, err := io.ReadFull(l.in, b); err != nil {
+			return err
+		}
+		left -= len(b)
+	}
+	_, err := l.in.Discard(left)
+	return err
+}
+
+// ReadAll reads the data of a frame into new memory.
+func (l *Link) ReadAll(f *Frame) ([]byte, error) {
+	b := make([]byte, f.Len)
+	_, err := io.ReadFull(l.in, b)
+	return b, err
+}
+
+// Close returns when the link no longer uses the data of any frame.
+func (l *Link) Close(cause error) {
+	l.fail(cause)
+	l.running.Wait()
+}

@@ -1,0 +1,136 @@
+package multipath
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/waits"
+)
+
+// move gives a unit to the first gateway that can serve it. The owner holds new commands, lets the running ones end, and
+// closes the volume, so the next open has nobody to fence. An owner that is stuck cannot do that, and is fenced instead.
+// If the other gateway fails in between, the volume is free, and any gateway takes it.
+type move struct {
+	path   *Path
+	tenure *tenure
+	to     []candidate
+	offer
+}
+
+func (m *move) run(ctx context.Context) error {
+	p, t := m.path, m.tenure
+	if err := m.obstacle(); err != nil {
+		return err
+	}
+	to, err := m.choose()
+	if err != nil {
+		return err
+	}
+	if m.From = t.epoch(); m.Motive != unfit {
+		err = m.letGo(ctx)
+	} else if p.node.reaches(t.life, m.offer) == nil { // it is asked last, so that the end of an outage for all moves nothing
+		err = errors.New("its requests wait, and would at any gateway")
+	} else {
+		err = cmp.Or(t.life.Err(), m.obstacle())
+	}
+	if err != nil {
+		return err
+	}
+	p.log.Info("the logical unit moves to another gateway", "to", to.name, "reason", m.Motive)
+	_, err = ask[bool](ctx, to.link, offerUnit, m.offer)
+	return err
+}
+
+func (m *move) obstacle() error {
+	switch {
+	case !m.tenure.handle.Attachment().Movable():
+		return errors.New("the volume has other clients at this gateway: stop them")
+	case m.Motive != unfit && m.path.front.Volatile():
+		return errors.New("an initiator has used RESERVE, MODE SELECT, SANITIZE or a removable medium, and a move would undo that: end it at the initiator, or stop the gateway, which resets the unit")
+	}
+	return nil
+}
+
+func (m *move) choose() (candidate, error) {
+	err := errors.New("no other gateway is linked to this one and accepts units")
+	for _, c := range m.to {
+		if _, err = ask[bool](m.tenure.life, c.link, offerUnit, m.offer); err == nil {
+			return c, nil
+		}
+		err = fmt.Errorf("gateway %q cannot take it: %w", c.name, err)
+	}
+	return candidate{}, err
+}
+
+// letGo ends the tenure between two commands.
+func (m *move) letGo(ctx context.Context) error {
+	p, t := m.path, m.tenure
+	brief, cancel := context.WithTimeout(t.life, p.node.times().Silent)
+	defer cancel()
+	p.change(func() { p.leaving = t.isLive() })
+	if p.order.awaitIdle(brief) != nil {
+		return errors.New("its commands take too long")
+	} else if err := cmp.Or(t.life.Err(), m.obstacle()); err != nil {
+		return err
+	}
+	t.end(errGiven)
+	waits.Nap(ctx, p.node.times().Silent, t.released)
+	return nil
+}
+
+func (n *Node) reaches(ctx context.Context, o offer) error {
+	ctx, cancel := context.WithTimeout(ctx, n.times().Silent)
+	defer cancel()
+	return n.Gateway.Reaches(ctx, o.Volume, o.Copysets)
+}
+
+// consider answers an offer.
+func (n *Node) consider(ctx context.Context, o offer) (bool, error) {
+	switch {
+	case n.readOnly:
+		return false, gateway.ErrReadOnly
+	case o.From != 0:
+		return true, n.accept(ctx, o)
+	case n.Mesh.draining.Load() && o.Motive != unfit:
+		return false, errors.New("it is being drained")
+	case o.Motive == spread && n.units()+2 > o.Units:
+		return false, errors.New("it has enough units")
+	}
+	return true, n.reaches(ctx, o)
+}
+
+// accept takes a unit, also one that has no session here. That stays open long enough for the lanes of others to arrive.
+func (n *Node) accept(ctx context.Context, o offer) error {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	p, release, err := n.Open(ctx, o.Spec)
+	if err != nil {
+		return err
+	}
+	defer n.running.Go(func() {
+		defer release()
+		_ = p.changed.Until(n.life, func() bool { return p.State() != Moving && p.State() != Opening })
+		waits.Sleep(n.life, n.times().Hold)
+	})
+	p.change(func() {
+		if !p.tenure.isLive() {
+			p.invited = &o
+		}
+	})
+	p.begin()
+	p.reconsider()
+	taken := false
+	err = p.changed.Until(ctx, func() bool {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		taken = p.tenure != nil
+		return p.invited == nil
+	})
+	if err == nil && !taken {
+		return errors.New("it could not open the volume")
+	}
+	return err
+}

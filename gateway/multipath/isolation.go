@@ -1,0 +1,54 @@
+package multipath
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+)
+
+// An owner that has lost the network of the cluster can neither serve a unit nor give it away. Its hosts would wait for it,
+// since it answers their pings, although their other paths work. So it disconnects the hosts that had another path, and
+// refuses their logins, until it gets an answer again. It keeps the volume meanwhile, and hosts with one path go on waiting.
+
+var errIsolated = fmt.Errorf("%w: this gateway reaches neither the volume's chunkservers, nor the MDS, nor other gateways, and the host has another path", backend.ErrUnreachable)
+
+// reviewIsolationLocked notes which hosts have other paths, and sends them there if this gateway is cut off.
+func (p *Path) reviewIsolationLocked(lanes []*Lane, now time.Time) {
+	n, t := p.node, p.tenure
+	for _, l := range lanes {
+		if l.session == nil {
+			t.elsewhere[l.host] = now
+		}
+	}
+	if t.isolated = false; slices.ContainsFunc(n.allPeers(), func(o *peer) bool { return o.news.Load().link != nil }) {
+		maps.DeleteFunc(t.elsewhere, func(_ string, seen time.Time) bool { return now.Sub(seen) > n.times().Hold })
+		return
+	}
+	mayRun := slices.ContainsFunc(n.allPeers(), func(o *peer) bool { return !o.news.Load().gone })
+	t.isolated = mayRun && t.handle.Attachment().CutOff(n.times().Silent)
+	for _, l := range lanes {
+		if l.session != nil && t.shuns(l.host) {
+			go l.session.Cut(errIsolated.Error())
+		}
+	}
+}
+
+func (t *tenure) shuns(host string) bool {
+	return t.isLive() && t.isolated && !t.elsewhere[host].IsZero()
+}
+
+// refusal returns why a new lane cannot be used, or nil.
+func (l *Lane) refusal() error {
+	p := l.path
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if err := p.broken.Load(); err != nil {
+		return *err
+	} else if p.tenure.shuns(l.host) {
+		return errIsolated
+	}
+	return nil
+}

@@ -1,0 +1,218 @@
+package multipath
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/problem"
+	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
+)
+
+// NodeOptions of NewNode. Only Gateway and Log are required.
+type NodeOptions struct {
+	Gateway *gateway.Gateway
+	// Shared says that other gateways may serve the same volumes.
+	Shared bool
+	// Mesh links it to those gateways, and needs the fields below. Without it, their units are in standby here.
+	Mesh     *Mesh
+	Protocol string
+	Portals  *Portals
+	// Open keeps the unit with an Options.Spec open until release is called, as a session would.
+	Open func(ctx context.Context, spec []byte) (_ *Path, release func(), _ error)
+	Log  *slog.Logger
+}
+
+// Node has the paths of one protocol at this gateway.
+type Node struct {
+	NodeOptions
+	traits   backend.Traits
+	readOnly bool
+	peers    atomic.Pointer[[]*peer]
+	life     context.Context
+	stop     context.CancelFunc
+	running  waits.Group
+	// spreading says that a unit is being moved for the sake of balance.
+	spreading atomic.Bool
+	changed   waits.Broadcast
+
+	mu      sync.Mutex // guards all below; it comes after the lock of a path
+	paths   map[backend.VolumeID]*Path
+	claims  map[backend.VolumeID]claim
+	version uint64
+}
+
+// NewNode returns a node without paths. With Portals, call Start and Close.
+func NewNode(o NodeOptions) *Node {
+	n := &Node{
+		NodeOptions: o, traits: o.Gateway.Traits(), readOnly: o.Gateway.Self().ReadOnly,
+		paths: map[backend.VolumeID]*Path{}, claims: map[backend.VolumeID]claim{}, version: 1,
+	}
+	n.peers.Store(new([]*peer))
+	n.life, n.stop = context.WithCancel(context.Background())
+	return n
+}
+
+// Start announces the portals, and joins the other gateways.
+func (n *Node) Start() {
+	if m := n.Mesh; m != nil {
+		n.Portals.gateway = portalRecord{Gateway: m.Name, Host: m.Host, Forward: m.Addresses}
+		m.nodes.Store(n.Protocol, n)
+		// The others look for the record of a gateway when it greets them.
+		n.Portals.announced = sync.OnceFunc(func() { n.running.Go(func() { n.followPeers(n.life) }) })
+		n.running.Go(func() { n.reviewUnits(n.life) })
+	}
+	n.Portals.gateway.ReadOnly = n.readOnly
+	n.running.Go(func() { n.Portals.Announce(n.life) })
+}
+
+// Stop withdraws the portals and ends all links, without waiting.
+func (n *Node) Stop() { n.running.End(n.stop) }
+
+// Close is Stop, and waits for the commands that other gateways have forwarded.
+func (n *Node) Close() {
+	n.Stop()
+	n.running.Wait()
+}
+
+func (n *Node) times() timing.Gateway { return timing.Of(n.Gateway.Self().Meta).Gateway() }
+
+func (n *Node) isOther(owner string) bool { return owner != "" && owner != n.Gateway.Self().Name }
+
+func (n *Node) allPeers() []*peer { return *n.peers.Load() }
+
+func (n *Node) peerNamed(name string) *peer {
+	for _, p := range n.allPeers() {
+		if p.name == name {
+			return p
+		}
+	}
+	return nil
+}
+
+// enlist makes a path the one that other gateways hear of. Its predecessor for the same volume may still be closing.
+func (n *Node) enlist(p *Path) (undo func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if !p.reads {
+		n.paths[p.opts.ID] = p
+	}
+	return func() {
+		n.publish(p, claim{})
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		if n.paths[p.opts.ID] == p {
+			delete(n.paths, p.opts.ID)
+		}
+	}
+}
+
+func (n *Node) allPaths() []*Path {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.Collect(maps.Values(n.paths))
+}
+
+func (n *Node) stirAll() {
+	for _, p := range n.allPaths() {
+		p.reconsider()
+	}
+}
+
+// reconsider has a path act on news of other gateways.
+func (p *Path) reconsider() {
+	p.stir()
+	waits.Wake(p.woken)
+}
+
+var errNotServed = errors.New("the unit is not served here")
+
+// serving returns the path of a unit that this gateway serves, and its tenure.
+func (n *Node) serving(id backend.VolumeID) (*Path, *tenure, error) {
+	n.mu.Lock()
+	p := n.paths[id]
+	if n.mu.Unlock(); p != nil {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if p.isServingLocked() {
+			return p, p.tenure, nil
+		}
+	}
+	return nil, nil, errNotServed
+}
+
+func (n *Node) publish(p *Path, c claim) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if id := p.opts.ID; n.paths[id] == p && n.claims[id] != c {
+		if n.claims[id] = c; c == (claim{}) {
+			delete(n.claims, id)
+		}
+		n.announceLocked()
+	}
+}
+
+func (n *Node) announceLocked() {
+	n.version++
+	n.changed.Wake()
+}
+
+func (n *Node) units() int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return len(n.claims)
+}
+
+// status returns when there is a newer one than a peer has, or a heartbeat is due.
+func (n *Node) status(ctx context.Context, known uint64) (s status, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, backend.MultipathHeartbeat)
+	defer cancel()
+	_ = n.changed.Until(ctx, func() bool {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		if s.Version = n.version; s.Version != known {
+			s.Draining, s.Claims = n.Mesh.draining.Load() || n.readOnly, maps.Clone(n.claims)
+		}
+		return s.Version != known
+	})
+	return s, nil
+}
+
+// strandedAfter is longer than a failover or the restart of a gateway takes.
+const strandedAfter = 15 * time.Second
+
+// Troubles reports a portal group that another gateway has too, and hosts whose path here leads nowhere. It does no IO.
+func (n *Node) Troubles() []backend.Trouble {
+	all := n.Portals.Troubles("--" + n.Protocol + "-portal-group")
+	for _, p := range n.allPaths() {
+		w, lanes := p.way.Load(), p.order.lanes()
+		p.mu.Lock()
+		owner := p.owner
+		if p.mu.Unlock(); w.State != Standby || time.Since(w.since) < strandedAfter || len(lanes) == 0 || !n.isOther(owner) {
+			continue
+		}
+		host := slices.MinFunc(lanes, func(a, b *Lane) int { return cmp.Compare(a.host, b.host) }).host
+		found := problem.New(problem.PathStandby, problem.Volume.Named(p.opts.Volume), "the path of host %q to volume %q is in standby here, since %q has the volume", host, p.opts.Volume, owner)
+		all = append(all, backend.TroubleOf(found.Explained("a host that reaches only this gateway waits", n.cureFor(owner)), w.since))
+	}
+	return all
+}
+
+func (n *Node) cureFor(owner string) string {
+	for _, p := range n.allPeers() {
+		if err := p.news.Load().err; err != nil && (p.name == owner || n.traits.OtherWriters) {
+			return fmt.Sprintf("let this gateway reach %.200q, which fails with: %v", p.addresses, err)
+		}
+	}
+	return "stop the volume's other clients there, or run both gateways with version 0.5.0 or later and without --forward-listen off"
+}

@@ -1,0 +1,206 @@
+package multipath
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/attach"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
+)
+
+// tenure is the time in which this gateway has the volume of a path open.
+type tenure struct {
+	handle *gateway.Handle
+	life   context.Context
+	end    context.CancelCauseFunc
+	// released is closed when the handle is.
+	released chan struct{}
+	// active says that the front end has the handle. The path's lock guards it, and all below.
+	active bool
+	// elsewhere has when each host last had a lane through another gateway, and isolated says that they are sent there.
+	elsewhere map[string]time.Time
+	isolated  bool
+	residence
+}
+
+// The causes of the end of a tenure.
+var (
+	errTaken = errors.New("another gateway has taken the volume")
+	errGiven = errors.New("the volume was given to another gateway")
+)
+
+func (t *tenure) isLive() bool { return t != nil && t.life.Err() == nil }
+
+// epoch is that of the storage, which on CurveBS can rise during an open.
+func (t *tenure) epoch() backend.Epoch {
+	return max(t.handle.Epoch(), backend.Epoch(t.handle.Attachment().Stamp()))
+}
+
+// Follow serves the unit until ctx ends. It opens the volume in the background, and again whenever it gets a chance.
+func (p *Path) Follow(ctx context.Context, front Front) {
+	p.front = front
+	defer p.node.enlist(p)()
+	var steering sync.WaitGroup
+	defer steering.Wait()
+	steering.Go(func() { p.steer(ctx) })
+	if p.stir(); !waits.Nap(ctx, waits.Forever, p.begun) {
+		return
+	}
+	h := p.Handle()
+	if h == nil {
+		h = p.openFirst(ctx)
+	}
+	// Hosts have logged in after the look-up. If no other gateway has had the volume since, none of their writes can be late.
+	untouched := p.reads || h != nil && !p.node.isOther(p.found.Owner) && h.Attachment().Succeeds(p.found.Epoch)
+	for failures := 0; h != nil || ctx.Err() == nil; h, untouched = p.seek(ctx), false {
+		if h != nil && p.own(ctx, h, untouched) {
+			failures = 0
+		} else if h != nil {
+			waits.Sleep(ctx, retryPause.At(failures))
+			failures++
+		}
+	}
+}
+
+// retryPause follows an attempt to serve or to move a unit that has failed.
+var retryPause = timing.Backoff{First: 250 * time.Millisecond, Last: 8 * time.Second}
+
+func (p *Path) openFirst(ctx context.Context) *gateway.Handle {
+	others, err := p.node.claimsOf(p), backend.ErrBusy
+	if others.epoch == 0 && !others.leaving {
+		var h *gateway.Handle
+		if h, err = p.try(ctx, func(ctx context.Context) (*gateway.Handle, error) { return p.attach(ctx, 0) }); err == nil {
+			return h
+		}
+	}
+	switch {
+	case ctx.Err() != nil:
+	case !errors.Is(err, backend.ErrBusy):
+		p.log.Warn("the volume of a logical unit cannot be opened yet", "error", err)
+	case errors.Is(err, backend.ErrRollingBack) || !p.node.Shared:
+		p.log.Warn("the volume is busy: the logical unit is in standby", "reason", err)
+	default:
+		p.log.Info("another gateway has the volume: commands are forwarded to it if it serves the logical unit", "owner", p.found.Owner)
+	}
+	p.change(func() {
+		if p.trying = false; len(p.node.allPeers()) > 0 && !IsLasting(err) { // the owner's claim may be on its way
+			p.expected = time.Now().Add(p.node.times().Glance)
+		}
+	})
+	return nil
+}
+
+// attemptTimeout bounds one attempt to open a volume. A takeover on CurveBS needs more than 3 s.
+const attemptTimeout = 15 * time.Second
+
+// try makes one attempt to open the volume. Commands are held from now on, here and at the other gateways.
+func (p *Path) try(ctx context.Context, open func(context.Context) (*gateway.Handle, error)) (*gateway.Handle, error) {
+	p.change(func() { p.trying = true })
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	if p.released != nil && !waits.Nap(ctx, waits.Forever, p.released) { // or it would join the open that has ended
+		return nil, ctx.Err()
+	}
+	h, err := open(ctx)
+	if p.broken.Store(nil); IsLasting(err) {
+		p.broken.Store(&err)
+	}
+	return h, err
+}
+
+// attach opens the volume. It takes it from an open with the epoch from, but from no other.
+func (p *Path) attach(ctx context.Context, from backend.Epoch) (*gateway.Handle, error) {
+	r := attach.Request{Volume: p.opts.Volume, Identity: attach.Identity{Volume: p.opts.ID}, Policy: attach.LocalUnit, Kind: attach.Unit, From: from, HasHost: p.order.has}
+	if p.reads {
+		r.Policy = attach.Policy{Claim: attach.IfRestored}
+	} else if p.node.Shared {
+		r.Policy = attach.SharedUnit
+	}
+	return p.node.Gateway.Attach(ctx, r)
+}
+
+// own serves the unit with a handle until the volume leaves or ctx ends. It returns false if the unit never became active.
+func (p *Path) own(ctx context.Context, h *gateway.Handle, untouched bool) bool {
+	t := &tenure{handle: h, released: make(chan struct{}), elsewhere: map[string]time.Time{}}
+	p.released = t.released
+	t.life, t.end = context.WithCancelCause(ctx)
+	p.change(func() {
+		t.settle(p.invited)
+		p.tenure, p.trying, p.offered, p.invited = t, false, false, nil
+		h.SetClients(p.clients)
+	})
+	release := func() {
+		p.releasing.Go(func() {
+			h.Release()
+			close(t.released)
+		})
+	}
+	err := p.activate(t)
+	if err == nil {
+		if p.node.Shared && !untouched {
+			p.order.inherit()
+			p.log.Info("the logical unit is active")
+		}
+		p.change(func() { t.active = true })
+		p.awaitLoss(t)
+	}
+	t.end(cmp.Or(err, errTaken))
+	p.change(func() { p.tenure = nil })
+	if err != nil {
+		p.log.Debug("the logical unit has not become active", "error", err)
+		release()
+	} else if ctx.Err() == nil {
+		p.deactivate(ctx, t)
+		release()
+	}
+	return err == nil
+}
+
+// activate gives the front end the volume, once no earlier owner can write. That takes as long as a copyset has no leader.
+func (p *Path) activate(t *tenure) (err error) {
+	if p.Handle() == t.handle {
+		return nil
+	}
+	if p.node.Shared && !p.reads {
+		if err = t.handle.AwaitClaim(t.life); err == nil {
+			err = t.handle.ProveOwner(t.life)
+		}
+	}
+	if err == nil {
+		p.handle.Store(t.handle)
+		err = p.front.Activate(t.life, t.handle)
+	}
+	if err != nil {
+		p.handle.Store(nil)
+	}
+	return err
+}
+
+// awaitLoss follows the size of the volume while the tenure lasts.
+func (p *Path) awaitLoss(t *tenure) {
+	for h := t.handle; ; {
+		updated := h.Updated()
+		if p.front.Resized(h.Info().Size); h.IsLost() || !waits.Nap(t.life, waits.Forever, updated) {
+			return
+		}
+	}
+}
+
+// deactivate returns when no command uses the handle of a tenure that has ended.
+func (p *Path) deactivate(ctx context.Context, t *tenure) {
+	if context.Cause(t.life) == errTaken {
+		p.log.Warn("another gateway has taken the volume: the logical unit is no longer active here")
+		t.handle.Attachment().Lose() // requests may wait for chunkservers that would tell them so
+	}
+	p.handle.Store(nil)
+	unused := make(chan struct{})
+	p.front.Deactivate(func() { close(unused) })
+	<-unused
+	_ = p.order.awaitIdle(ctx) // none of them may meet the next tenure
+}

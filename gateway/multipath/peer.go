@@ -1,0 +1,204 @@
+package multipath
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/attach"
+	"github.com/opencurve/curve-nbd/gateway/multipath/forward"
+	"github.com/opencurve/curve-nbd/internal/waits"
+)
+
+// peer is another gateway that serves the same protocol.
+type peer struct {
+	name, host string
+	addresses  []string
+	stop       context.CancelFunc
+	news       atomic.Pointer[news]
+}
+
+// news is what was last heard of a peer. It is never changed, only replaced.
+type news struct {
+	// link is nil while there is none, and err says why.
+	link          *forward.Client
+	err           error
+	linked, heard time.Time
+	// address is that of the last link that has ended.
+	address string
+	status
+	// orphans are its claims from before its link broke. gone says that their process has ended.
+	orphans map[backend.VolumeID]claim
+	gone    bool
+}
+
+// followPeers keeps a link to each gateway that has announced an address for that.
+func (n *Node) followPeers(ctx context.Context) {
+	_ = n.Portals.Changed.Until(ctx, func() bool {
+		old, next := n.allPeers(), []*peer{}
+		for _, r := range n.Portals.others() {
+			if i := slices.IndexFunc(old, func(p *peer) bool { return p.name == r.Gateway && slices.Equal(p.addresses, r.Forward) }); i >= 0 {
+				next = append(next, old[i])
+			} else if len(r.Forward) > 0 && r.Gateway != n.Mesh.Name {
+				next = append(next, n.startPeer(ctx, r))
+			}
+		}
+		n.peers.Store(&next)
+		for _, p := range old {
+			if !slices.Contains(next, p) {
+				p.stop()
+			}
+		}
+		n.stirAll()
+		return false
+	})
+}
+
+func (n *Node) startPeer(ctx context.Context, r portalRecord) *peer {
+	p, first := &peer{name: r.Gateway, host: r.Host, addresses: r.Forward}, &news{}
+	if former := n.peerNamed(p.name); former != nil { // it has restarted on another port
+		first.orphans, first.gone = former.news.Load().orphans, true
+	}
+	p.news.Store(first)
+	ctx, p.stop = context.WithCancel(ctx)
+	n.running.Go(func() {
+		for i := 0; ctx.Err() == nil; {
+			_ = attach.Retry(ctx, nil, func() error {
+				i++
+				addresses := n.Mesh.addressesOf(p)
+				return n.listenTo(ctx, p, addresses[i%len(addresses)])
+			}, attach.Always)
+			i-- // that address has worked
+		}
+	})
+	return p
+}
+
+// listenTo connects to a peer, and follows its status while the link lasts. It returns an error if it has heard none.
+func (n *Node) listenTo(ctx context.Context, p *peer, address string) error {
+	link, err := n.dial(ctx, p, address)
+	for err == nil {
+		err = n.hear(ctx, p, link)
+	}
+	last := p.news.Load()
+	next := &news{err: err, heard: last.heard, orphans: last.orphans, address: last.address, gone: last.gone}
+	if last.link != nil || address == last.address { // a refusal at an address that has never worked says nothing
+		next.address, next.gone = address, errors.Is(err, syscall.ECONNREFUSED)
+	}
+	if last.link != nil {
+		next.orphans = last.Claims
+	}
+	if p.news.Store(next); last.link != nil || next.gone != last.gone {
+		n.stirAll()
+	}
+	if link != nil {
+		link.Close(err)
+	}
+	if last.link == nil {
+		return err
+	} else if ctx.Err() == nil {
+		n.Log.Info("the link to another gateway has ended", "gateway", p.name, "reason", err)
+	}
+	return nil
+}
+
+func (n *Node) dial(ctx context.Context, p *peer, address string) (*forward.Client, error) {
+	dialling, cancel := context.WithTimeout(ctx, n.times().Renew)
+	defer cancel()
+	conn, err := n.Mesh.Dial(dialling, address)
+	if err != nil {
+		return nil, err
+	}
+	link := forward.NewClient(forward.NewLink(ctx, conn, n.times().Renew))
+	return link, greeting{Cluster: n.Mesh.Cluster, Protocol: n.Protocol, From: n.Mesh.Name, To: p.name}.send(ctx, link)
+}
+
+// hear waits for the next status of a peer.
+func (n *Node) hear(ctx context.Context, p *peer, link *forward.Client) error {
+	last := p.news.Load()
+	s, err := ask[status](ctx, link, askStatus, last.Version)
+	if err != nil {
+		return err
+	}
+	next := *last
+	if next.heard = time.Now(); last.link == nil {
+		next.link, next.err, next.linked, next.gone = link, nil, next.heard, true // for what it no longer claims
+		n.Log.Info("linked to another gateway", "gateway", p.name, "protocol", n.Protocol)
+	}
+	if s.Version == last.Version {
+		p.news.Store(&next)
+		return nil
+	}
+	next.status, next.orphans = s, maps.Clone(last.orphans)
+	maps.DeleteFunc(next.orphans, func(id backend.VolumeID, _ claim) bool { return s.Claims[id].Epoch != 0 })
+	p.news.Store(&next)
+	for _, path := range n.allPaths() {
+		if id := path.opts.ID; s.Claims[id] != last.Claims[id] || last.link == nil {
+			path.reconsider()
+		}
+	}
+	waits.Sleep(ctx, backend.MultipathHeartbeat*time.Duration(min(len(s.Claims), 4096))/4096) // long lists are sent less often
+	return nil
+}
+
+// claims is what all peers together say of one unit.
+type claims struct {
+	// ready leads to the newest owner if that serves the unit, and fresh says that it has just been heard.
+	ready course
+	fresh bool
+	epoch backend.Epoch
+	// claimed says that a peer has the volume or tries to get it, and leaving that one is giving it away.
+	claimed, leaving bool
+	// linked counts the peers, and ahead is how many turns this gateway waits before it takes the volume.
+	linked, ahead int
+	// orphan is the epoch of a peer that had the volume when its link broke, and presence is what has become of that peer.
+	orphan   backend.Epoch
+	presence backend.Presence
+}
+
+func (n *Node) claimsOf(path *Path) (all claims) {
+	if path.reads || n.Mesh == nil {
+		return all
+	}
+	const lastTurn = 3
+	id, draining := path.opts.ID, n.Mesh.draining.Load()
+	for _, p := range n.allPeers() {
+		news := p.news.Load()
+		if c := news.orphans[id]; c.Movable && c.Epoch > all.orphan {
+			if all.orphan, all.presence = c.Epoch, backend.PresenceGone; !news.gone {
+				all.presence = backend.PresenceSilent
+			}
+		}
+		if news.link == nil {
+			continue
+		}
+		c, claimed := news.Claims[id]
+		all.linked, all.claimed, all.leaving = all.linked+1, all.claimed || claimed, all.leaving || c.Leaving
+		if c.Epoch > all.epoch {
+			if all.epoch, all.ready = c.Epoch, (course{}); c.Ready {
+				all.ready = course{Forwarding, p, news.link}
+			}
+			all.fresh = time.Since(news.heard) < n.times().Glance
+		}
+		switch {
+		case news.Draining || c.Epoch != 0:
+		case draining:
+			all.ahead = lastTurn
+		case rank(p.name, id) < rank(n.Mesh.Name, id):
+			all.ahead = min(all.ahead+1, lastTurn-1)
+		}
+	}
+	return all
+}
+
+func rank(gateway string, id backend.VolumeID) uint64 {
+	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(gateway), uint64(id)))
+	return binary.BigEndian.Uint64(sum[:])
+}

@@ -1,0 +1,260 @@
+package multipath
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/multipath/forward"
+	"github.com/opencurve/curve-nbd/internal/waits"
+)
+
+// Guest is the owner's side of a lane whose session is at another gateway.
+type Guest interface {
+	// Command decodes what Command.Encode has described, and must not keep head. The visit reports to call.
+	Command(call *Call, head []byte, out, in [][]byte) (Visit, error)
+	// Close ends its commands, and returns when the unit may be closed.
+	Close()
+}
+
+// Visit is a forwarded command at the owner.
+type Visit interface {
+	Executor
+	// Result appends the outcome of a complete command, and returns how many bytes its answer has.
+	Result(b []byte) (result []byte, n int64)
+	// Free is called last.
+	Free()
+}
+
+// visitor is another gateway on the link that it has made.
+type visitor struct {
+	node    *Node
+	name    string
+	link    *forward.Link
+	running sync.WaitGroup
+
+	mu       sync.Mutex // guards all below
+	lanes    map[uint32]*guestLane
+	lastLane uint32
+}
+
+type guestLane struct {
+	*Lane
+	guest  Guest
+	visits atomic.Int64
+}
+
+// serve reads requests until the link ends. It never waits for a unit or for memory, so one unit holds up no other.
+func (v *visitor) serve() {
+	defer v.running.Wait()
+	defer context.AfterFunc(v.node.life, func() { v.link.Close(backend.ErrClosed) })()
+	waits.Wake(v.node.Portals.outdated) // it may be new
+	var err error
+	for err == nil {
+		var f forward.Frame
+		if f, err = v.link.Receive(); err == nil && f.Kind == runCommand {
+			err = v.command(&f)
+		} else if err == nil {
+			err = v.request(f)
+		}
+	}
+	v.link.Close(err)
+}
+
+func (v *visitor) lane(id uint32) *guestLane {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.lanes[id]
+}
+
+func (v *visitor) request(f forward.Frame) error {
+	data, err := v.link.ReadAll(&f)
+	if err != nil {
+		return err
+	}
+	switch n := v.node; f.Kind {
+	case detachLane:
+		if l := v.lane(f.Lane); l != nil {
+			l.Close()
+		}
+	case askStatus:
+		v.running.Go(func() { answer(v.link, f.ID, data, n.status) })
+	case attachLane:
+		v.running.Go(func() { answer(v.link, f.ID, data, v.attach) })
+	case askSize:
+		v.running.Go(func() { answer(v.link, f.ID, data, n.size) })
+	case offerUnit:
+		v.running.Go(func() { answer(v.link, f.ID, data, n.consider) })
+	case logoutLane:
+		v.running.Go(func() { answer(v.link, f.ID, data, v.logout) })
+	case drainGateway:
+		answer(v.link, f.ID, data, n.Mesh.drain)
+	default:
+		v.link.Send(&forward.Frame{ID: f.ID, Outcome: declined}, nil)
+	}
+	return nil
+}
+
+func (n *Node) size(ctx context.Context, id backend.VolumeID) (int64, error) {
+	_, t, err := n.serving(id)
+	if err != nil {
+		return 0, err
+	}
+	return t.handle.Attachment().Size(ctx), nil
+}
+
+// attach makes a lane, which lasts as long as the link and this gateway's tenure.
+func (v *visitor) attach(ctx context.Context, r laneRequest) (laneGrant, error) {
+	p, t, err := v.node.serving(r.Volume)
+	if err != nil {
+		return laneGrant{}, err
+	}
+	held, release, err := v.node.Open(ctx, p.opts.Spec)
+	if err != nil {
+		return laneGrant{}, err
+	} else if held != p { // its last session has just left
+		release()
+		return laneGrant{}, errNotServed
+	}
+	l := &guestLane{Lane: p.addLane(&Lane{host: r.Host, unit: r.Unit, from: v.name})}
+	if l.guest, err = p.front.Admit(l.life, r.Hello); err != nil {
+		l.Close()
+		release()
+		return laneGrant{}, err
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.lastLane++
+	id := v.lastLane
+	v.lanes[id] = l
+	v.running.Go(func() {
+		defer release()
+		defer context.AfterFunc(t.life, l.Close)()
+		waits.Nap(ctx, waits.Forever, l.life.Done())
+		l.Close()
+		l.guest.Close()
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		delete(v.lanes, id)
+	})
+	return laneGrant{id, p.order.stamp()}, nil
+}
+
+// visit is a forwarded command with its memory.
+type visit struct {
+	Call
+	visitor  *visitor
+	on       *guestLane
+	id       uint64
+	command  Visit
+	data     [][]byte
+	buffers  []*gateway.Buffer
+	reserved int64
+}
+
+var visits = sync.Pool{New: func() any { return new(visit) }}
+
+func (v *visitor) command(f *forward.Frame) error {
+	if f.Len > 0 && f.Room > 0 {
+		return fmt.Errorf("%w: its command moves data both ways", forward.ErrMalformed)
+	}
+	l := v.lane(f.Lane)
+	if l == nil {
+		return v.decline(f, notHere)
+	}
+	x := visits.Get().(*visit)
+	if x.visitor, x.on, x.id = v, l, f.ID; !x.allocate(f.Len+f.Room, l.visits.Add(1) == 1) {
+		x.Sent()
+		return v.decline(f, noMemory)
+	}
+	out, in := x.data, x.data[:0]
+	if f.Room > 0 {
+		out, in = in, out
+	}
+	x.Begin(context.Background(), l.Lane, nil)
+	x.visit = x
+	err := v.link.ReadData(f, out)
+	if err == nil {
+		x.command, err = l.guest.Command(&x.Call, f.Head, out, in)
+	}
+	if err != nil {
+		x.Sent()
+		return err
+	}
+	raise(&l.proven, f.Stamp)
+	x.Route()
+	return nil
+}
+
+func (v *visitor) decline(f *forward.Frame, why forward.Outcome) error {
+	defer v.link.Send(&forward.Frame{ID: f.ID, Outcome: why}, nil)
+	return v.link.ReadData(f, nil)
+}
+
+// maxReserve bounds the memory for commands that are alone on their lane and still get no buffers. The share of a lane
+// may be less than one command needs, for ever.
+const maxReserve = 16 << 20
+
+// allocate gets n bytes of memory, or a bare permit for 0.
+func (x *visit) allocate(n int64, alone bool) bool {
+	for {
+		part := min(n, gateway.MaxBuffer)
+		b := x.on.TryBuffer(part)
+		if b == nil {
+			break
+		}
+		if x.buffers = append(x.buffers, b); part > 0 {
+			x.data = append(x.data, b.Data[:part])
+		}
+		if n -= part; n == 0 {
+			return true
+		}
+	}
+	if x.reserved = n; x.visitor.node.Mesh.reserved.Add(n) > maxReserve || !alone {
+		return false
+	}
+	x.data = slices.AppendSeq(x.data, slices.Chunk(make([]byte, n), gateway.MaxBuffer))
+	return true
+}
+
+func (x *visit) finish(o Outcome) {
+	f := forward.Frame{ID: x.id, Outcome: notHere, Data: x.data}
+	switch o {
+	case Done:
+		x.head, f.Len = x.command.Result(x.head[:0])
+		f.Outcome, f.Head = served, x.head
+	case Doubtful:
+		f.Outcome, f.Stamp = inDoubt, x.lane.path.order.stamp()
+	}
+	link := x.visitor.link
+	if f.Len == 0 { // the next write may arrive before the link reports this reply as sent
+		x.releaseMemory()
+	}
+	link.Send(&f, x)
+}
+
+func (x *visit) releaseMemory() {
+	for _, b := range x.buffers {
+		b.Release()
+	}
+	if x.reserved > 0 {
+		x.visitor.node.Mesh.reserved.Add(-x.reserved)
+	}
+	clear(x.buffers)
+	clear(x.data)
+	x.buffers, x.data, x.reserved = x.buffers[:0], x.data[:0], 0
+}
+
+// Sent implements forward.Lender.
+func (x *visit) Sent() {
+	if x.releaseMemory(); x.command != nil {
+		x.command.Free()
+	}
+	x.on.visits.Add(-1)
+	x.visitor, x.on, x.command = nil, nil, nil
+	visits.Put(x)
+}

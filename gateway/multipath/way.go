@@ -1,0 +1,163 @@
+package multipath
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/gateway/multipath/forward"
+	"github.com/opencurve/curve-nbd/internal/waits"
+)
+
+// State says what a path does with commands.
+type State uint8
+
+const (
+	// Opening holds them, because the path is new.
+	Opening State = iota
+	// Owning executes them here.
+	Owning
+	// Forwarding sends them to the owner.
+	Forwarding
+	// Moving holds them, because a gateway is about to serve the unit.
+	Moving
+	// Stalled is Opening or Moving that lasts. It holds only the commands that need the owner.
+	Stalled
+	// Offered is a standby whose owner is silent. A command that needs the owner is held, and takes the volume over.
+	Offered
+	// Standby refuses the commands that need the owner.
+	Standby
+)
+
+// way is one period in which a path has the same state and the same owner. Calls compare ways by their address.
+type way struct {
+	course
+	since time.Time
+	over  chan struct{}
+}
+
+type course struct {
+	State
+	// owner and link are set while it forwards.
+	owner *peer
+	link  *forward.Client
+}
+
+// State returns the present state.
+func (p *Path) State() State { return p.way.Load().State }
+
+// stir has the path choose its way anew, and then route the held calls again. It does not block.
+func (p *Path) stir() {
+	p.stirs.Add(1)
+	waits.Wake(p.stirred)
+}
+
+// hold keeps a call until the next stir. stirs is their number from before the call has found that it must wait.
+func (p *Path) hold(c *Call, stirs uint64) {
+	p.mu.Lock()
+	if p.ended {
+		p.mu.Unlock()
+		c.finish(Detached)
+		return
+	}
+	p.held = append(p.held, c)
+	if p.mu.Unlock(); p.stirs.Load() != stirs {
+		waits.Wake(p.stirred)
+	}
+}
+
+// steer is the goroutine that passes each new way on to the front end, the lanes and the held calls.
+func (p *Path) steer(ctx context.Context) {
+	var attaching sync.WaitGroup
+	defer attaching.Wait()
+	for again := waits.Forever; ; {
+		open := waits.Nap(ctx, again, p.stirred)
+		p.mu.Lock()
+		again = p.chooseLocked()
+		held := p.held
+		p.held, p.ended = nil, !open
+		p.mu.Unlock()
+		w := p.tell()
+		for _, l := range p.order.lanes() {
+			l.follow(w, &attaching)
+			l.enter(w, &attaching)
+		}
+		for _, c := range held {
+			c.Route()
+		}
+		if p.changed.Wake(); !open {
+			return
+		}
+	}
+}
+
+// tell gives the front end the present state.
+func (p *Path) tell() *way {
+	w := p.way.Load()
+	if p.told.Load() != w {
+		p.front.Steered(w.State)
+		p.told.Store(w)
+	}
+	return w
+}
+
+// change runs edit with the lock held. The way and the claim of the path follow at once.
+func (p *Path) change(edit func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	edit()
+	p.chooseLocked()
+	p.stir()
+}
+
+// chooseLocked derives the way from all that the path knows. It returns when time alone may change the result.
+func (p *Path) chooseLocked() (again time.Duration) {
+	old, now, grace := p.way.Load(), time.Now(), p.node.times().Hold
+	others := p.node.claimsOf(p)
+	if t := p.tenure; t != nil && others.epoch > t.epoch() && !p.node.traits.NoEpochs {
+		t.end(errTaken)
+	}
+	switch {
+	case old.State == Forwarding:
+		p.expected = old.owner.news.Load().heard.Add(grace)
+	case old.State == Owning && others.linked > 0:
+		p.expected = now.Add(grace)
+	}
+	next, again := course{State: Standby}, waits.Forever
+	switch {
+	case p.isServingLocked():
+		next.State = Owning
+	case others.ready.link != nil && !p.tenure.isLive():
+		next = others.ready
+	case p.trying || p.leaving || p.tenure.isLive() || others.claimed || now.Before(p.expected):
+		if next.State, again = old.State, old.since.Add(grace).Sub(now); !slices.Contains([]State{Opening, Moving, Stalled}, old.State) {
+			next.State, again = Moving, grace
+		} else if again <= 0 {
+			next.State, again = Stalled, waits.Forever
+		}
+		if now.Before(p.expected) {
+			again = min(again, p.expected.Sub(now))
+		}
+	case p.offered:
+		next.State = Offered
+	}
+	if next != old.course {
+		p.way.Store(&way{next, now, make(chan struct{})})
+		p.stirs.Add(1)
+		close(old.over)
+	}
+	p.node.publish(p, p.claimLocked())
+	return again
+}
+
+func (p *Path) isServingLocked() bool { return p.tenure.isLive() && p.tenure.active && !p.leaving }
+
+// claimLocked returns what the other gateways are told of the unit, which is nothing for the zero value.
+func (p *Path) claimLocked() claim {
+	c := claim{Trying: p.trying && waits.IsClosed(p.begun), Leaving: p.leaving, Ready: p.isServingLocked()}
+	if t := p.tenure; t.isLive() {
+		c.Epoch, c.Movable = t.epoch(), t.handle.Attachment().Movable()
+	}
+	return c
+}

@@ -1,0 +1,182 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pairing"
+	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/text/plain"
+	"github.com/opencurve/curve-nbd/nbd"
+)
+
+// maxIntakes bounds the rounds that a gateway receives at a time, and so their memory.
+const maxIntakes = 32
+
+// Accept serves a connection of another site until that hangs up.
+func (s *Service) Accept(ctx context.Context, conn io.ReadWriteCloser, peer nbd.MirrorPeer) {
+	life, fail := context.WithCancelCause(ctx)
+	l := newLink(conn, fail)
+	defer l.close()
+	var first request
+	err := l.receive(&first)
+	if err == nil {
+		err = s.serve(life, l, first, peer)
+	}
+	l.end(answer{CannotSend: s.whyCannotSend(first.Hello.Mirror)}, err)
+}
+
+// end sends the last answer. It waits until the other site hangs up: to close a connection with unread data would reset it,
+// and the answer could be lost.
+func (l *link) end(a answer, err error) {
+	defer time.AfterFunc(silence, func() { _ = l.conn.Close() }).Stop()
+	if err != nil {
+		a = answer{Status: pb.StatusOf(err), Error: fmt.Sprintf("%.1000v", err), Refused: isRefusal(err)}
+	}
+	if l.send(a) == nil {
+		_, _ = io.Copy(io.Discard, l.in)
+	}
+}
+
+func (s *Service) serve(ctx context.Context, l *link, first request, peer nbd.MirrorPeer) error {
+	h := first.Hello
+	if err := s.checkHello(ctx, h); err != nil {
+		return err
+	}
+	r, err := s.load(ctx, h.Mirror)
+	if errors.Is(err, backend.ErrNotFound) {
+		r, err = s.create(ctx, h, peer, first.Step == stepCheck)
+	}
+	for _, m := range r.Members {
+		err = cmp.Or(err, denied(peer.MayWrite(ctx, m.Name, m.Volume)))
+	}
+	if err != nil {
+		if first.Step == stepOffer && errors.Is(err, backend.ErrDenied) {
+			s.noteDenied(ctx, r, err)
+		}
+		return err
+	}
+	switch first.Step {
+	case stepCheck, stepCreate:
+		if h.Role != "" {
+			return s.noteContact(ctx, r, h)
+		}
+		if len(r.Members) == 1 && len(h.Volumes) == 1 && h.Volumes[0].Name != r.Members[0].Name {
+			return refuse(backend.ErrInvalid, "the volume of this mirror is named %s there: use that name in --to", r.Members[0].Name)
+		}
+		return nil
+	case stepRelease:
+		return s.noteRelease(ctx, h)
+	case stepOffer:
+		h.Role = pairing.Primary
+		if err := s.noteContact(ctx, r, h); err != nil {
+			return err
+		}
+		return s.receive(ctx, l, h)
+	case stepDiscard:
+		return s.discard(ctx, h)
+	case stepJoin:
+		if in, found := s.intakes.Load(h.Mirror + h.Worker); found {
+			return in.(*intake).serveLane(l)
+		}
+		return fmt.Errorf("%w: this gateway does not receive that round", backend.ErrNotFound)
+	}
+	return errMalformed
+}
+
+// noteDenied stores why a secondary does not let its primary in. The next round that arrives clears that.
+func (s *Service) noteDenied(ctx context.Context, r stored, why error) {
+	if text := textOf(fmt.Errorf("this site refuses its primary: %w", why)); r.State.Receives() && r.Worker == "" && r.Error != text {
+		r.Error, r.Refused = text, true
+		_, _ = s.put(ctx, pairing.Update{Record: r.Record, Version: r.version}) // the primary comes again
+	}
+}
+
+func denied(err error) error {
+	if err != nil {
+		return refusal{err}
+	}
+	return nil
+}
+
+func (s *Service) checkHello(ctx context.Context, h hello) error {
+	if h.Protocol != protocol {
+		return refuse(backend.ErrNotSupported, "it has version %d of the protocol of mirrors, not %d: upgrade the older site", protocol, h.Protocol)
+	} else if !pairing.ValidID(h.Mirror) {
+		return errMalformed
+	} else if err := s.checkAble(); err != nil {
+		return refusal{err}
+	} else if s.onlySends() {
+		return refusal{pairing.ErrOnlySends}
+	}
+	own, err := s.Meta.ClusterID(ctx)
+	if err == nil && own == h.Store {
+		return refuse(backend.ErrInvalid, "it is the same store, or a copy of its files: name a gateway of another store, or use `volume clone`")
+	}
+	return err
+}
+
+// create makes the volumes of a new secondary. try only says whether that would work.
+func (s *Service) create(ctx context.Context, h hello, peer nbd.MirrorPeer, try bool) (stored, error) {
+	if len(h.Volumes) == 0 {
+		return stored{}, refuse(backend.ErrNotFound, "it has no such mirror any more: end the mirror here too with `volume mirror rm`, or begin a new copy with `volume mirror set --to`")
+	}
+	u := pairing.Update{Room: h.Room, Try: try, Record: pairing.Record{
+		Format: pairing.Format, ID: h.Mirror, State: pairing.Secondary, Every: h.Every, Fresh: s.Now(), Members: make([]pairing.Member, len(h.Volumes)),
+	}}
+	if err := u.Record.Check(); err != nil {
+		return stored{}, err
+	}
+	for _, v := range h.Volumes {
+		if err := peer.MayCreate(ctx, v.Name); err != nil {
+			return stored{}, refusal{err}
+		}
+		u.Create = append(u.Create, backend.VolumeSpec{Name: v.Name, Size: v.Size, Geometry: v.Geometry, Pool: h.Pool})
+	}
+	if s.Room != nil && h.Room > s.Room() {
+		return stored{}, refuse(backend.ErrNoSpace, "the first copy needs %s, and its disk has %s: free some space there", plain.Size(h.Room), plain.Size(s.Room()))
+	}
+	switch r, err := s.put(ctx, u); {
+	case errors.Is(err, backend.ErrExists):
+		return r, refusal{fmt.Errorf("%w: a mirror overwrites no volume, so name another in --to, or rename that one", err)}
+	case errors.Is(err, backend.ErrConflict):
+		return s.load(ctx, h.Mirror)
+	default:
+		return r, cmp.Or(err, s.noteCreated(ctx, peer, r.Members, u.Create))
+	}
+}
+
+// noteCreated reports the volumes that another site has created, and makes them its own. It goes on if that site hangs up.
+func (s *Service) noteCreated(ctx context.Context, peer nbd.MirrorPeer, members []pairing.Member, specs []backend.VolumeSpec) (err error) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), silence)
+	defer cancel()
+	for i, m := range members {
+		if s.Created != nil {
+			s.Created(peer, specs[i])
+		}
+		err = cmp.Or(err, peer.Created(ctx, m.Name, m.Volume))
+	}
+	return err
+}
+
+// noteRelease lets a secondary be promoted without force if it shows the last round of the other site.
+func (s *Service) noteRelease(ctx context.Context, h hello) error {
+	errLate := errors.New("a command has made the release needless")
+	err := s.work(ctx, h.Mirror, func(r *stored) error {
+		all, err := s.histories(ctx, r.Record)
+		if err != nil || r.State != pairing.Secondary || !r.Whole() || versionOf(all[0].named(h.Round.Name)) != r.Members[0].Shown {
+			return cmp.Or(err, errLate)
+		}
+		r.State = pairing.Released
+		return nil
+	}, func(*worker) error { return nil })
+	if errors.Is(err, errLate) {
+		return nil
+	}
+	return err
+}

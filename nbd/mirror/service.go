@@ -1,0 +1,244 @@
+package mirror
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pairing"
+	"github.com/opencurve/curve-nbd/backend/records"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/nbd"
+)
+
+const (
+	// heartbeat is how often a worker renews its record and a link carries a ping. After silence, either counts as dead.
+	heartbeat = 2 * time.Second
+	silence   = 5 * heartbeat
+	// retryPause is the time between two attempts of a gateway after a failure.
+	retryPause = 3 * heartbeat
+)
+
+// Options of New. All but Room are needed.
+type Options struct {
+	Gateway *gateway.Gateway
+	Meta    backend.Meta
+	// Name is that of this gateway, and Host that of its machine. Group is that of task.Options.
+	Name, Host, Group string
+	ReadOnly          bool
+	Now               func() time.Time
+	Dial              func(ctx context.Context, network, address string) (net.Conn, error)
+	// Room returns the free bytes of a data directory.
+	Room func() int64
+	// Created, if set, is told of each volume that another site has created here.
+	Created func(by nbd.MirrorPeer, v backend.VolumeSpec)
+	Log     *slog.Logger
+}
+
+// Service is a gateway's part in the mirrors of its store. Its methods may be called concurrently.
+type Service struct {
+	Options
+	// store is nil if the backend has no mirrors.
+	store    pairing.Store
+	follower *records.Follower
+	wake     chan struct{}
+	// intakes has the rounds that arrive here, by mirror and worker, and receiving counts them.
+	intakes   sync.Map
+	receiving atomic.Int32
+	peers     peers
+
+	mu      sync.Mutex // guards all below; the maps are by the id of the mirror
+	known   map[string]sighting
+	workers map[string]*worker
+	// started has the mirrors for which Serve runs a round or a check.
+	started map[string]bool
+	checks  map[string]check
+	// stalledAt is when a round has last failed because this gateway got no answer from its chunkservers.
+	stalledAt time.Time
+}
+
+// sighting is a record, and when this gateway has first seen its version or has last failed to work on it.
+type sighting struct {
+	stored
+	at     time.Time
+	failed bool
+	// unrecorded is the error of that attempt, which the record could not take.
+	unrecorded string
+	// expires is expiryOf the record.
+	expires int64
+}
+
+// New returns a service that starts no round until Serve.
+func New(o Options) *Service {
+	s := &Service{Options: o, wake: make(chan struct{}, 1), known: map[string]sighting{}, workers: map[string]*worker{}, started: map[string]bool{}, checks: map[string]check{}}
+	s.peers.all = map[string]*peer{}
+	if o.Gateway.Traits().Layers != nil {
+		s.store, _ = o.Meta.(pairing.Store)
+	}
+	s.follower = records.Follow(records.FeedOf(o.Meta), pairing.Prefix, s.apply)
+	return s
+}
+
+func (s *Service) checkAble() error {
+	if s.store == nil {
+		return fmt.Errorf("%w: a store in memory has no mirrors: use `volume copy`", backend.ErrNotSupported)
+	} else if s.ReadOnly {
+		return fmt.Errorf("the gateway is %w: use another one", backend.ErrReadOnly)
+	}
+	return nil
+}
+
+// onlySends says whether the store keeps the data of one snapshot only, and so cannot be a secondary that takes rounds.
+func (s *Service) onlySends() bool { return s.Gateway.Traits().Bookmarks != nil }
+
+func (s *Service) apply(changed []backend.Record) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, one := range changed {
+		if r, err := pairing.Decode(one); err == nil {
+			s.known[r.ID] = sighting{stored: stored{r, one.Version}, at: time.Now(), expires: expiryOf(r.Peer)}
+		} else {
+			id := strings.TrimPrefix(one.Key, pairing.Prefix)
+			delete(s.known, id)
+			delete(s.checks, id)
+			if one.Version != 0 {
+				s.Log.Error("a mirror cannot be read", "error", err)
+			}
+		}
+	}
+}
+
+// enlist stops the worker that a new one at this gateway has replaced, without waiting for its next heartbeat.
+func (s *Service) enlist(id string, w *worker) (leave func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if other := s.workers[id]; other != nil && other.claim > w.claim {
+		w.cancel(errReplaced)
+	} else if s.workers[id] = w; other != nil {
+		other.cancel(errReplaced)
+	}
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.workers[id] == w {
+			delete(s.workers, id)
+		}
+	}
+}
+
+// Wake says that records may have changed. The service does not look by itself.
+func (s *Service) Wake() { waits.Wake(s.wake) }
+
+// Serve sends the rounds that are due until ctx ends. All gateways of a store do, and the first to claim a round has it.
+func (s *Service) Serve(ctx context.Context) {
+	var rounds sync.WaitGroup
+	defer rounds.Wait()
+	for pause := time.Duration(0); s.store != nil && waits.Nap(ctx, pause, s.wake); {
+		if pause = heartbeat; s.follower.Refresh(ctx) == nil {
+			pause = s.startDue(ctx, &rounds)
+		}
+	}
+}
+
+// startDue starts the rounds that have waited longest, and the checks, and returns when the next is due.
+func (s *Service) startDue(ctx context.Context, rounds *sync.WaitGroup) time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	next, used := waits.Forever, map[string]bool{}
+	for _, r := range slices.SortedFunc(maps.Values(s.known), func(a, b sighting) int { return a.Tried.Compare(b.Tried) }) {
+		used[keyOf(r.Peer)] = true
+		if s.started[r.ID] || s.ReadOnly || len(r.Peer.Gateways) == 0 || !slices.Contains([]string{"", s.Host, s.Group}, r.Peer.Host) {
+			continue
+		}
+		wait, kind, run := s.dueIn(r), workRound, s.takeTurn
+		if wait != waits.Forever && time.Since(s.stalledAt) < stallCounts {
+			wait += heartbeat
+		}
+		if checkIn := s.checkDueIn(r); wait > 0 && checkIn < wait {
+			wait, kind, run = checkIn, workCheck, s.check
+		} else if !r.Whole() {
+			kind = workFirstCopy
+		}
+		if wait > 0 {
+			next = min(next, wait)
+		} else if s.peers.take(r.Peer, kind) {
+			s.started[r.ID] = true
+			rounds.Go(func() {
+				run(ctx, r)
+				s.peers.release(r.Peer, kind)
+				s.mu.Lock()
+				defer s.mu.Unlock()
+				delete(s.started, r.ID)
+				s.Wake()
+			})
+		}
+	}
+	s.peers.keep(used)
+	return next
+}
+
+// dueIn goes by the time of day, so that a restart delays no round, but never waits longer than an interval for a wrong clock.
+// The caller holds mu.
+func (s *Service) dueIn(r sighting) time.Duration {
+	seen := time.Since(r.at)
+	switch {
+	case r.State != pairing.Primary && r.State != pairing.Releasing:
+		return waits.Forever
+	case r.Worker != "":
+		return silence - seen
+	case r.failed, r.Error != "":
+		pause := heartbeat
+		if r.failed || r.Gateway == s.Name { // Another gateway may reach the other site, and gets the first try.
+			pause = retryPause
+		}
+		return max(max(pause, r.Pause)-seen, retryPause-time.Since(s.peers.get(r.Peer).away))
+	case r.State == pairing.Releasing, r.Pending.Name != "", r.DryRun, s.checkOf(r.Record).lasts():
+		return -seen
+	}
+	return r.Every - max(seen, s.Now().Sub(r.Tried))
+}
+
+func (s *Service) takeTurn(ctx context.Context, due sighting) {
+	err := s.work(ctx, due.ID, func(r *stored) error {
+		if r.Tried = s.Now(); r.version != due.version {
+			return errReplaced
+		}
+		return nil
+	}, func(w *worker) error {
+		if due.State == pairing.Releasing {
+			return w.release()
+		}
+		return w.catchUp(false)
+	})
+	if err != nil && ctx.Err() == nil && !errors.Is(err, errReplaced) && due.Error == "" && !due.failed {
+		s.Log.Warn("a round of a mirror has failed, and will be repeated", "volumes", due.Names(), "error", err)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.checks[due.ID] = check{address: addressOf(due.Record), at: time.Now()}
+	if s.known[due.ID].version == due.version {
+		due.at, due.failed, due.unrecorded = time.Now(), true, ""
+		if err != nil && ctx.Err() == nil && !errors.Is(err, errReplaced) {
+			due.unrecorded = textOf(err)
+		}
+		s.known[due.ID] = due
+	}
+}
+
+// DateSnapshot gives the copy of a snapshot the time of its original.
+func (s *Service) DateSnapshot(ctx context.Context, snapshot backend.VolumeID, at time.Time) error {
+	if err := s.checkAble(); err != nil {
+		return err
+	}
+	return s.store.DateSnapshot(ctx, snapshot, at)
+}

@@ -1,0 +1,249 @@
+package mirror
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pairing"
+	"github.com/opencurve/curve-nbd/volume/copier"
+)
+
+const (
+	// depth is how many pieces are read at a time, piece is their size, and extentPage bounds one listing.
+	depth      = 32
+	piece      = 512 << 10
+	extentPage = 4096
+	// checkpointEvery bounds the work that a broken link costs. Each checkpoint drains the link.
+	checkpointEvery = 10 * time.Second
+)
+
+// transfer is the primary's side of one round.
+type transfer struct {
+	*worker
+	lanes *lanes
+	round pairing.Round
+	// ours has the snapshots of each member, and theirs those that the secondary had at the offer.
+	ours   []history
+	theirs [][]pairing.Snapshot
+}
+
+func (t *transfer) run() error {
+	if err := t.offer(); err != nil {
+		return err
+	}
+	if t.isGivenUp() {
+		return cmp.Or(t.drop(false), errDropped)
+	}
+	plan, err := t.plan()
+	for i := 0; i < len(plan) && err == nil; i++ {
+		err = t.send(plan[i])
+	}
+	if err = orCause(t.lanes.first.life, err); err != nil {
+		return t.replaceAfter(err)
+	}
+	return t.publish(plan)
+}
+
+// offer learns which snapshots the secondary has.
+func (t *transfer) offer() error {
+	r := t.record()
+	h, err := t.hello(t.ctx, r)
+	if err != nil {
+		return err
+	}
+	t.ours, err = t.histories(t.ctx, r)
+	// The commit proves that this is the history of a primary.
+	if err = cmp.Or(err, t.commit(func(u *pairing.Update) { u.Record.Sent = 0 })); err != nil {
+		return err
+	}
+	h.Round, h.Snapshots = t.round, identitiesOf(t.ours)
+	reply, err := t.lanes.first.call(request{Step: stepOffer, Hello: h})
+	if err != nil || len(reply.Snapshots) != len(t.ours) {
+		return cmp.Or(err, errMalformed)
+	}
+	t.theirs = reply.Snapshots
+	t.lanes.join = func(ctx context.Context) (*caller, error) { return t.join(ctx, h, reply.Worker) }
+	if reply.Empty && r.Whole() {
+		return t.commit(func(u *pairing.Update) { t.beginAnew(&u.Record) })
+	}
+	return nil
+}
+
+// publish has the secondary show the round.
+func (t *transfer) publish(sent []parcel) error {
+	reply, err := t.lanes.first.call(request{Step: stepPublish, Age: t.Now().Sub(t.round.AsOf)})
+	if err != nil {
+		return err
+	}
+	for _, p := range sent {
+		t.theirs[p.member] = append(t.theirs[p.member], pairing.SnapshotOf(p.of))
+	}
+	err = t.commit(func(u *pairing.Update) {
+		r := &u.Record
+		t.noteProgress(r)
+		r.WayBack = reply.cannotSend()
+		r.Pending, r.AsOf, r.Fresh, r.Lacking = pairing.Round{}, t.round.AsOf, t.round.AsOf, nil
+		for i, h := range t.ours {
+			m := &r.Members[i]
+			m.Shown, m.Shared = versionOf(h.named(t.round.Name)), h.shared(nil, t.theirs[i])
+			m.Omitted = h.shared(m.Omitted, nil)
+			if len(m.Omitted) > 0 {
+				r.Lacking = append(r.Lacking, h.at(m.Omitted[0]).Name)
+			}
+		}
+	})
+	if err == nil {
+		t.prune(t.ctx, t.record(), t.ours, isRound)
+	}
+	return err
+}
+
+// isGivenUp says whether the other site lacks a snapshot of a round that has no data any more.
+func (t *transfer) isGivenUp() bool {
+	for i, h := range t.ours {
+		if v := h.named(t.round.Name); v.Bookmark && !pairing.SnapshotOf(v).In(t.theirs[i]) {
+			return true
+		}
+	}
+	return false
+}
+
+// drop ends a round that will not be complete, and removes its snapshots unless the next round can begin at them. failed says
+// that its contents are the reason, and that the secondary will discard it.
+func (t *transfer) drop(failed bool) error {
+	err := t.commit(func(u *pairing.Update) {
+		u.Record.Pending = pairing.Round{}
+		u.Record.DryRun = u.Record.DryRun || failed
+	})
+	if err != nil {
+		return err
+	}
+	t.prune(t.ctx, t.record(), t.ours, func(i int, v backend.VolumeInfo) bool {
+		// That includes those of earlier rounds, which a read that was given up may have kept open when they were dropped.
+		s := pairing.SnapshotOf(v)
+		return s.IsRound() && (failed && s.Name == t.round.Name || !s.In(t.theirs[i]))
+	})
+	return nil
+}
+
+var errDropped = errors.New("the round was given up")
+
+// beginAnew makes a round the first copy.
+func (t *transfer) beginAnew(r *pairing.Record) {
+	r.Pending, r.AsOf, r.Fresh = t.round, time.Time{}, t.Now()
+	for i := range r.Members {
+		r.Members[i].Shown, r.Members[i].Omitted = 0, nil
+	}
+}
+
+func (t *transfer) noteProgress(r *pairing.Record) {
+	r.Peer.Answered = true
+	t.Service.noteProgress(r, t.lanes.sent.Load())
+}
+
+func (s *Service) noteProgress(r *pairing.Record, sent int64) {
+	clearFailure(r)
+	r.Sent = sent
+	if !r.Whole() {
+		r.Fresh = s.Now()
+	}
+}
+
+// join makes a further connection to the gateway that receives the round.
+func (t *transfer) join(ctx context.Context, h hello, worker string) (*caller, error) {
+	c, err := t.connect(ctx, t.record().Peer, t.lanes.first.gateway)
+	if err != nil {
+		return nil, err
+	}
+	if _, err = c.call(request{Step: stepJoin, Hello: hello{Protocol: protocol, Store: h.Store, Mirror: h.Mirror, Worker: worker}}); err != nil {
+		c.close()
+	}
+	return c, err
+}
+
+// send sends one snapshot, from where an earlier attempt has come to.
+func (t *transfer) send(p parcel) error {
+	return t.withJob(p, func(job copier.Job) error {
+		begin := request{Step: stepBegin, Member: p.member, Size: p.of.Size, Room: p.room, Partial: pairing.Partial{Of: pairing.SnapshotOf(p.of)}}
+		if p.base.ID != 0 {
+			begin.Partial.Base, job.Zero = pairing.SnapshotOf(p.base), t.lanes.zero
+		}
+		resume, err := t.lanes.first.call(begin)
+		if err != nil || resume.Next < 0 || resume.Next >= p.of.Size {
+			return cmp.Or(err, errMalformed)
+		}
+		job.From.Next, job.Interval, job.Rate, job.Write = resume.Next, checkpointEvery, t.record().BPS, t.lanes.write
+		job.Commit = func(_ context.Context, c copier.Checkpoint) error { return t.checkpoint(c.Next, p.of.Size) }
+		job.Done = func(int64) { backend.ReportProgress(t.ctx, t.lanes.sent.Load(), 0) }
+		_, err = job.Run(t.lanes.first.life)
+		return err
+	})
+}
+
+// withJob calls do with a job that reads what a parcel has. Its snapshots stay open meanwhile, so nobody removes them.
+func (t *transfer) withJob(p parcel, do func(copier.Job) error) (err error) {
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("send %s: %w", p.of.Name, err)
+		}
+	}()
+	ctx, opened := t.lanes.first.life, sync.OnceFunc(t.storage.call())
+	defer opened()
+	from, err := t.read(ctx, p.of.Name, p.of.ID)
+	if err != nil {
+		return err
+	}
+	defer from.Release()
+	if p.base.ID != 0 && !p.base.Bookmark {
+		older, err := t.read(ctx, p.base.Name, p.base.ID)
+		if err != nil {
+			return err
+		}
+		defer older.Release()
+	}
+	list := from.Extents
+	if p.base.ID != 0 {
+		since, err := t.Gateway.Baseline(ctx, p.base.Name)
+		if err != nil {
+			return err
+		}
+		list = func(ctx context.Context, off, length int64, most int, dst []backend.Extent) ([]backend.Extent, error) {
+			if off >= p.base.Size {
+				return from.Extents(ctx, off, length, most, dst)
+			}
+			return from.Changes(ctx, since, off, p.base.Size-off, most, dst)
+		}
+	}
+	opened()
+	return do(copier.Job{
+		End: p.of.Size, Piece: piece, Depth: depth,
+		Read: copier.Buffered(func(ctx context.Context, data []byte, off int64) error {
+			defer t.storage.call()()
+			return from.Read(ctx, data, off)
+		}),
+		List: func(ctx context.Context, off, length int64) ([]copier.Extent, error) {
+			defer t.storage.call()()
+			return copier.WithoutHoles(list(ctx, off, length, extentPage, nil))
+		},
+	})
+}
+
+// checkpoint has the secondary store how far a snapshot has arrived, or at its end seal it.
+func (t *transfer) checkpoint(next, size int64) error {
+	r := request{Step: stepCheckpoint, Partial: pairing.Partial{Next: next}}
+	if next >= size {
+		r.Step = stepSeal
+	}
+	if err := t.lanes.drain(); err != nil {
+		return err
+	} else if _, err := t.lanes.first.call(r); err != nil {
+		return err
+	}
+	t.progress(t.lanes.sent.Load(), 0)
+	return t.commit(func(u *pairing.Update) { t.noteProgress(&u.Record) })
+}

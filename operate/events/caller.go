@@ -1,0 +1,64 @@
+package events
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"os/user"
+	"strconv"
+
+	"google.golang.org/grpc/peer"
+
+	"github.com/opencurve/curve-nbd/internal/socket"
+)
+
+// User names the user of a process. After sudo that is "alice as root", by the login user that the kernel keeps.
+func User(pid, uid int) string {
+	name := func(uid int) string {
+		if u, err := user.LookupId(strconv.Itoa(uid)); err == nil {
+			return u.Username
+		}
+		return fmt.Sprint("uid ", uid)
+	}
+	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/loginuid", pid))
+	if login, err := strconv.ParseInt(string(text), 10, 32); err == nil && int(login) != uid { // 2^32-1 means none
+		return name(int(login)) + " as " + name(uid)
+	}
+	return name(uid)
+}
+
+// WithUsers wraps the listener of a unix socket, so that LocalCaller knows its clients.
+func WithUsers(l net.Listener) net.Listener { return userListener{l} }
+
+// LocalCaller names the user who makes a call on a listener of WithUsers.
+func LocalCaller(ctx context.Context) (who, from string) {
+	if p, ok := peer.FromContext(ctx); ok {
+		if a, ok := p.Addr.(userAddr); ok {
+			return a.user, ""
+		}
+	}
+	return "unknown", ""
+}
+
+type (
+	userListener struct{ net.Listener }
+	userConn     struct {
+		net.Conn
+		user string
+	}
+	userAddr struct {
+		net.Addr
+		user string
+	}
+)
+
+func (c userConn) RemoteAddr() net.Addr { return userAddr{c.LocalAddr(), c.user} }
+
+func (l userListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if pid, uid, known := socket.Peer(conn); known {
+		conn = userConn{conn, User(pid, uid)}
+	}
+	return conn, err
+}

@@ -1,0 +1,261 @@
+package pki
+
+import (
+	"crypto"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"github.com/google/renameio/v2"
+	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/text/textfile"
+	"github.com/opencurve/curve-nbd/storage/disk"
+)
+
+// Files of a directory.
+const (
+	authorityFile    = "ca-cert.pem"
+	authorityKeyFile = "ca-key.pem"
+	revokedFile      = "ca-crl.pem"
+	bridgeFile       = "ca-bridge.pem"
+	serverFile       = "server-cert.pem"
+	serverKeyFile    = "server-key.pem"
+	clientFile       = "client-cert.pem"
+	clientKeyFile    = "client-key.pem"
+	othersFile       = "other-mds.txt"
+	clientsDir       = "clients"
+)
+
+// maxFile is above any of these files, and keeps a wrong one from being read to its end.
+const maxFile = 4 << 20
+
+// DefaultDir is this user's directory. It outlives data directories: clients keep their certificates.
+func DefaultDir() string {
+	if os.Getuid() == 0 {
+		return "/etc/curve/tls"
+	}
+	dir, err := os.UserConfigDir()
+	if err != nil { // without a home
+		dir, _ = os.Getwd()
+	}
+	return filepath.Join(dir, "curve-nbd", "tls")
+}
+
+// certificateFiles are the names under which those of a role have their certificate and key.
+func certificateFiles(role Role) (certificate, key string) {
+	switch role {
+	case Client:
+		return clientFile, clientKeyFile
+	case Gateway: // whose tools know only these names
+		return serverFile, serverKeyFile
+	case Viewer: // who runs the same commands
+		role = Admin
+	}
+	return string(role) + "-cert.pem", string(role) + "-key.pem"
+}
+
+func modeOf(name string) fs.FileMode {
+	if strings.HasSuffix(name, "-key.pem") {
+		return 0o600
+	}
+	return 0o644
+}
+
+// locked makes the directory if it is missing, and runs do while no other process changes its files.
+func locked(dir string, do func() error) error {
+	if err := disk.MakePrivateDir(dir); err != nil {
+		return disk.Error("make a directory for certificates", err)
+	}
+	d, err := os.Open(dir)
+	if err != nil {
+		return disk.Error("open the directory for certificates", err)
+	}
+	defer d.Close()
+	for err = unix.EINTR; err == unix.EINTR; {
+		err = unix.Flock(int(d.Fd()), unix.LOCK_EX)
+	}
+	if err != nil {
+		return disk.Error("lock "+dir, err)
+	}
+	return do()
+}
+
+// writeFile replaces a file durably, so that readers see the old or the new one.
+func writeFile(path string, text []byte) error {
+	dir := filepath.Dir(path)
+	err := replaceFile(path, text)
+	if err == nil {
+		err = disk.OS().SyncDir(dir)
+	}
+	if err != nil {
+		return fmt.Errorf("write %s: %w", path, err)
+	}
+	return nil
+}
+
+// replaceFile keeps the owner where root does it: a server of another user must still read its key after sudo.
+func replaceFile(path string, text []byte) error {
+	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)), renameio.WithStaticPermissions(modeOf(path)))
+	if err != nil {
+		return err
+	}
+	defer f.Cleanup()
+	if err := passOn(f.Chown, path, filepath.Dir(path)); err != nil {
+		return err
+	}
+	if _, err := f.Write(text); err != nil {
+		return err
+	}
+	return f.CloseAtomicallyReplace()
+}
+
+// passOn gives what root has created to the first owner of these paths who is not root.
+func passOn(chown func(uid, gid int) error, paths ...string) error {
+	for _, path := range paths {
+		var old unix.Stat_t
+		if os.Geteuid() == 0 && unix.Lstat(path, &old) == nil && old.Uid != 0 {
+			return chown(int(old.Uid), int(old.Gid))
+		}
+	}
+	return nil
+}
+
+// readFile returns nil if there is no such file.
+func readFile(path string) ([]byte, error) {
+	info, err := os.Stat(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		if to, err := os.Readlink(path); err == nil { // the file may have revocations
+			return nil, fmt.Errorf("%w: %s is a link to %s, which is missing: put that back, or remove the link", backend.ErrInvalid, path, to)
+		}
+		return nil, nil
+	}
+	if err == nil && (!info.Mode().IsRegular() || info.Size() > maxFile) {
+		return nil, fmt.Errorf("%w: %s is no file of certificates", backend.ErrInvalid, path)
+	}
+	if err != nil {
+		return nil, disk.Error("look for "+path, err)
+	}
+	text, err := os.ReadFile(path)
+	if decoded := textfile.Decode(text); utf8.ValidString(decoded) { // DER is not
+		text = []byte(decoded)
+	}
+	return text, disk.Error("read "+path, err)
+}
+
+func encodeCertificates(all ...*x509.Certificate) (text []byte) {
+	for _, c := range all {
+		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: c.Raw})...)
+	}
+	return text
+}
+
+func encodeRevoked(der []byte) []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: "X509 CRL", Bytes: der})
+}
+
+// encodeKeys skips those that are nil.
+func encodeKeys(keys ...crypto.Signer) (text []byte, err error) {
+	for _, key := range keys {
+		if key == nil {
+			continue
+		}
+		der, err := x509.MarshalPKCS8PrivateKey(key)
+		if err != nil {
+			return nil, err
+		}
+		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})...)
+	}
+	return text, nil
+}
+
+// parseKeys reads the private keys of a file, also in the older forms that other tools write.
+func parseKeys(text []byte) (keys []crypto.Signer) {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		key, err := x509.ParsePKCS8PrivateKey(block.Bytes)
+		if err != nil {
+			key, err = x509.ParsePKCS1PrivateKey(block.Bytes)
+		}
+		if err != nil {
+			key, err = x509.ParseECPrivateKey(block.Bytes)
+		}
+		if signer, ok := key.(crypto.Signer); ok && err == nil {
+			keys = append(keys, signer)
+		}
+	}
+	return keys
+}
+
+// keyOf returns the private key of a public one, or nil.
+func keyOf(keys []crypto.Signer, public crypto.PublicKey) crypto.Signer {
+	for _, key := range keys {
+		if key.Public().(interface{ Equal(crypto.PublicKey) bool }).Equal(public) {
+			return key
+		}
+	}
+	return nil
+}
+
+// parseCertificates reads all certificates of a file. Texts between them are allowed.
+func parseCertificates(text []byte) (all []*x509.Certificate, err error) {
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if block.Type != "CERTIFICATE" {
+			continue
+		}
+		c, err := x509.ParseCertificate(block.Bytes)
+		if err != nil {
+			return nil, fmt.Errorf("%w: %w", backend.ErrInvalid, err)
+		}
+		all = append(all, c)
+	}
+	if len(all) == 0 {
+		return nil, fmt.Errorf("%w: no certificate in it: it must be PEM; convert DER with `openssl x509 -inform der`", backend.ErrInvalid)
+	}
+	return all, nil
+}
+
+// readPair reads the certificate and the keys of a role. ErrNoCertificate.
+func readPair(dir string, role Role) (chain, keys []byte, err error) {
+	read := func(name string) (text []byte) {
+		if err == nil {
+			if text, err = readFile(filepath.Join(dir, name)); text == nil && err == nil {
+				err = fmt.Errorf("%w: %s has no %s", ErrNoCertificate, dir, name)
+			}
+		}
+		return text
+	}
+	certificate, key := certificateFiles(role)
+	chain = read(certificate)
+	keys = read(key)
+	return chain, keys, err
+}
+
+// writePair writes the certificate and the key of a role. The old key stays until the new certificate is
+// there: a server that lost both in a crash could not ask for others.
+func writePair(dir string, role Role, chain []byte, key crypto.Signer) error {
+	text, err := encodeKeys(key)
+	if err != nil {
+		return err
+	}
+	certificateName, keyName := certificateFiles(role)
+	keyPath := filepath.Join(dir, keyName)
+	old, err := readFile(keyPath)
+	if err == nil {
+		err = writeFile(keyPath, slices.Concat(text, old))
+	}
+	if err == nil {
+		err = writeFile(filepath.Join(dir, certificateName), chain)
+	}
+	if err != nil || old == nil {
+		return err
+	}
+	return writeFile(keyPath, text)
+}

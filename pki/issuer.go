@@ -1,0 +1,277 @@
+package pki
+
+import (
+	"bytes"
+	"context"
+	"crypto/ecdsa"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
+)
+
+// issuerProtocol is how servers get certificates from an MDS: one question and one answer in JSON, on its
+// usual port, chosen by ALPN (RFC 7301). It is all that a peer without a certificate can reach.
+const issuerProtocol = "curve-certificates/1"
+
+// Limits of the protocol, in bytes.
+const (
+	maxJoin     = 64 << 10
+	maxQuestion = 2 * maxFile
+	maxAnswer   = 64 << 20
+)
+
+type question struct {
+	// Token and Name are those of a machine that joins. All others show their certificates.
+	Token string `json:"token,omitempty"`
+	Name  string `json:"name,omitempty"`
+	// Role and Brief count only with the token of an Invitation.
+	Role  Role `json:"role,omitempty"`
+	Brief bool `json:"brief,omitempty"`
+	// Key asks for a certificate of this public key (PKIX), with the Hosts of a gateway.
+	Key   []byte   `json:"key,omitempty"`
+	Hosts []string `json:"hosts,omitempty"`
+	// Revoked is the server's own list. An MDS whose directory is from a backup learns from it.
+	Revoked []byte `json:"revoked,omitempty"`
+	// Known is the Sum of the last answer.
+	Known string `json:"known,omitempty"`
+	// TrustOnly: an MDS does not want to know what was issued.
+	TrustOnly bool `json:"trust_only,omitempty"`
+	// Only an MDS may send these. Own asks for the answer's Own and Tokens, and Trust is news for the other MDS.
+	Own   bool        `json:"own,omitempty"`
+	Trust *trustFiles `json:"trust,omitempty"`
+	// Departure is all that an admin may ask for.
+	Departure *departure `json:"departure,omitempty"`
+}
+
+type answer struct {
+	Error string `json:"error,omitempty"`
+	// Again: the error may pass. Leader is the MDS to ask then, if it is known.
+	Again  bool   `json:"again,omitempty"`
+	Leader string `json:"leader,omitempty"`
+	// Certificate is in PEM, with the bridges.
+	Certificate []byte `json:"certificate,omitempty"`
+	// Trust and Issued are left out if their part of Sum is known. Only an MDS gets its keys, and what was Issued.
+	Trust  *trustFiles `json:"trust,omitempty"`
+	Issued []byte      `json:"issued,omitempty"`
+	Sum    string      `json:"sum,omitempty"`
+	// Own has the certificates that the servers on the MDS's machine have signed for themselves, in PEM, and Tokens the
+	// tokens that were made there.
+	Own    []byte `json:"own,omitempty"`
+	Tokens []mark `json:"tokens,omitempty"`
+	// Departed confirms a departure, which an MDS of release 3 ignores.
+	Departed bool `json:"departed,omitempty"`
+
+	// from is the certificate of the MDS. It is not sent, but taken from the handshake.
+	from *x509.Certificate
+}
+
+// SpendFunc notes durably, for all MDS, that a token was used for the key with this hash. It returns
+// backend.ErrDenied if the token was used for another key.
+type SpendFunc func(ctx context.Context, id string, key [sha256.Size]byte) error
+
+// issuer is the side of the MDS.
+type issuer struct {
+	*Source
+	spend  SpendFunc
+	listed listingCache
+}
+
+// serve answers one question.
+func (s *issuer) serve(ctx context.Context, conn *tls.Conn) error {
+	var peer []*x509.Certificate
+	if shown := conn.ConnectionState().PeerCertificates; len(shown) > 0 {
+		var err error
+		if peer, err = s.current.Load().verifyPeer(shown, x509.ExtKeyUsageClientAuth); err != nil {
+			return err
+		}
+	}
+	a, err := s.answer(ctx, conn, peer)
+	if err != nil {
+		a = answer{Error: err.Error(), Again: !errors.Is(err, backend.ErrDenied) && !errors.Is(err, backend.ErrInvalid)}
+		if other, ok := errors.AsType[*backend.OtherMDSError](err); ok {
+			a.Leader, err = other.Address, nil
+		}
+	}
+	return errors.Join(err, json.NewEncoder(conn).Encode(a))
+}
+
+// answer serves a peer with this verified chain, or nil for one without a certificate.
+func (s *issuer) answer(ctx context.Context, from io.Reader, peer []*x509.Certificate) (a answer, err error) {
+	var q question
+	if peer == nil {
+		from = io.LimitReader(from, maxJoin)
+	}
+	if json.NewDecoder(io.LimitReader(from, maxQuestion)).Decode(&q) != nil || len(q.Hosts) > maxHosts {
+		return a, fmt.Errorf("%w: that is no question for a certificate", backend.ErrInvalid)
+	}
+	var r request
+	switch {
+	case peer == nil:
+		r, err = s.admit(ctx, q)
+	case q.Departure != nil:
+		if err = checkStillIn(s.dir, peer); err == nil {
+			err = s.depart(ctx, *q.Departure, peer[0])
+		}
+		return answer{Departed: err == nil}, err
+	default:
+		r, err = renewalOf(peer[0], q.Hosts), s.hear(q, peer)
+	}
+	if err != nil {
+		return a, err
+	}
+	if q.Key != nil {
+		if a.Certificate, err = s.certify(r, q.Key, peer); err != nil {
+			return a, err
+		}
+	}
+	files, err := readTrustFiles(s.dir)
+	if err == nil && r.role == MDS && peer != nil {
+		err = checkStillIn(s.dir, peer) // after the keys were read, so they are not those of a lockout of this peer
+	}
+	if err != nil {
+		return a, err
+	}
+	if r.role == MDS && q.Own {
+		a.Own, a.Tokens = encodeCertificates(heldIn(s.dir)...), tokensIn(s.dir)
+	}
+	var issued listing
+	if r.role != MDS {
+		files.Keys = nil
+	} else if !q.TrustOnly {
+		if issued, err = s.listed.get(s.dir); err != nil {
+			return a, err
+		}
+	}
+	if a.Sum = sumOf(files.Authorities, files.Revoked) + issued.sum; a.Sum != q.Known {
+		a.Trust = &files
+	}
+	if !strings.HasSuffix(q.Known, issued.sum) {
+		a.Issued = issued.text
+	}
+	return a, nil
+}
+
+var errLeft = fmt.Errorf("%w: the certificate is revoked", backend.ErrDenied)
+
+// checkStillIn refuses a peer by the files, which may be some seconds newer than what the handshake has gone by.
+func checkStillIn(dir string, peer []*x509.Certificate) error {
+	t, err := loadTrust(dir)
+	if err == nil && t.refuses(peer...) {
+		return errLeft
+	}
+	return err
+}
+
+// hear takes in what a server tells with its question.
+func (s *issuer) hear(q question, peer []*x509.Certificate) error {
+	role := nameIn(peer[0]).Role
+	if !slices.Contains(tokenRoles, role) {
+		return fmt.Errorf("%w: only servers renew their certificates", backend.ErrDenied)
+	}
+	if err := checkStillIn(s.dir, peer); err != nil {
+		return err
+	}
+	if role == MDS && q.Trust != nil {
+		defer waits.Wake(s.news)
+		if err := (answer{Trust: q.Trust}).store(s.dir, MDS, nil); err != nil {
+			return err
+		}
+	}
+	s.noteShown(peer[0])
+	return s.learn(q.Revoked, peer[1:])
+}
+
+// noteShown lists the certificate that a server uses. One that it was only sent does not count: the server may
+// have failed to store it, and Forget would lock it out.
+func (s *issuer) noteShown(c *x509.Certificate) {
+	listed, _ := issuedTo(s.dir, nameIn(c).Name)
+	if i := placeOf(listed, c); i >= 0 && !s.current.Load().supersedes(c, listed[i]) {
+		return
+	}
+	// The server must get its answer even if this fails, and it comes again.
+	if err := signing(s.dir, func(t *trust, _ *authority) error { return remember(s.dir, t, c) }); err != nil {
+		s.sayUnstored.Do(func() {
+			s.opts.Logger.Error("cannot list the certificate of a server", "name", nameIn(c).Name, "error", err)
+		})
+	}
+}
+
+// learn adds what a list revokes, if a trusted authority has signed that, or one that it has vouched
+// for: the directory may be from before Renew.
+func (s *issuer) learn(der []byte, vouched []*x509.Certificate) error {
+	now := s.current.Load()
+	if len(now.lists) > 0 && bytes.Equal(der, now.lists[0].Raw) {
+		return nil
+	}
+	list, err := parseRevoked(der, slices.Concat(now.authorities, vouched))
+	isNew := func(e x509.RevocationListEntry) bool { return !now.revoked[e.SerialNumber.String()] }
+	if err != nil || !slices.ContainsFunc(list.RevokedCertificateEntries, isNew) {
+		return nil
+	}
+	return signing(s.dir, func(t *trust, _ *authority) error {
+		t.add(list)
+		return t.save(s.dir)
+	})
+}
+
+// admit uses up the token of a machine that joins.
+func (s *issuer) admit(ctx context.Context, q question) (r request, err error) {
+	t, err := parseToken(q.Token)
+	if err != nil {
+		return r, err
+	}
+	now, err := loadTrust(s.dir) // the token may be of an authority that was made a moment ago
+	if err != nil || now.signer() == nil {
+		return r, errors.New("this MDS cannot sign certificates")
+	}
+	r = request{role: t.role(), name: shortName(q.Name) + t.suffix(), hosts: q.Hosts, life: serverLife}
+	if t.isInvitation() {
+		r, err = q.invited(t)
+	}
+	if err := errors.Join(err, now.judgeOf(t).checkToken(t, s.opts.now()), CheckName(r.name)); err != nil {
+		return r, err
+	}
+	if now.revoked[t.serial()] {
+		return r, fmt.Errorf("%w: the token was cancelled: make another one", backend.ErrDenied)
+	}
+	if r.role != MDS {
+		r.serial = now.newSerial(r.name)
+	}
+	if t.isInvitation() {
+		return r, nil
+	}
+	return r, s.spend(ctx, t.id(), sha256.Sum256(q.Key))
+}
+
+// certify signs for a peer, which is nil if it has joined with a token.
+func (s *issuer) certify(r request, key []byte, peer []*x509.Certificate) (chain []byte, err error) {
+	r.key, err = x509.ParsePKIXPublicKey(key)
+	if _, ok := r.key.(*ecdsa.PublicKey); err != nil || !ok {
+		return nil, fmt.Errorf("%w: the key for a certificate must be one of ECDSA", backend.ErrInvalid)
+	}
+	err = signing(s.dir, func(t *trust, a *authority) error {
+		if peer != nil && t.refuses(peer...) {
+			return errLeft
+		}
+		c, err := a.issue(r, s.opts.now())
+		if err != nil {
+			return err
+		}
+		s.opts.Logger.Info("a server gets a certificate", "role", r.role, "name", r.name, "renewed", r.first != "")
+		chain = a.chain(c)
+		if r.first != "" || r.life == briefLife { // see noteShown and Invitation.Visit
+			return nil
+		}
+		return remember(s.dir, t, c)
+	})
+	return chain, err
+}

@@ -1,0 +1,208 @@
+package pki
+
+import (
+	"container/list"
+	"context"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/internal/socket"
+)
+
+const (
+	// handshakeTimeout bounds a handshake with whoever connects.
+	handshakeTimeout = 5 * time.Second
+	// handshakeRecord is the first byte that a client of TLS sends (RFC 8446, 5.1).
+	handshakeRecord = 22
+	// maxUnread bounds what is read from a peer that was refused, in bytes.
+	maxUnread = 64 << 10
+	// probeSize is enough bytes for a server to choose a protocol.
+	probeSize = 16
+)
+
+// maxStrangers bounds the connections of a port that have not shown a certificate yet. The oldest
+// makes room: a true peer needs milliseconds, so those who stay silent cannot keep it out. They must
+// not take the files that the process needs.
+func maxStrangers() int {
+	limit := unix.Rlimit{Cur: 1024}
+	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &limit)
+	return int(min(1024, max(16, limit.Cur/16)))
+}
+
+var errPlain = errors.New("it does not encrypt: it has --tls off, or is an older program; while a cluster changes to TLS, use --tls accept")
+
+// Listen returns a listener of those who have shown a certificate with one of the roles. The RemoteAddr of
+// their connections is a backend.Peer. nil Links return l itself.
+func (k *Links) Listen(l net.Listener, from ...Role) net.Listener {
+	if k == nil {
+		return l
+	}
+	return k.listen(l, from, nil)
+}
+
+// ListenAsMDS is Listen for all Members. It also gives certificates to servers.
+func (k *Links) ListenAsMDS(l net.Listener, spend SpendFunc) net.Listener {
+	if k == nil {
+		return l
+	}
+	return k.listen(l, Members, &issuer{Source: k.source, spend: spend})
+}
+
+func (k *Links) listen(on net.Listener, from []Role, issuer *issuer) *listener {
+	l := &listener{Listener: on, links: k, from: from, issuer: issuer, admitted: make(chan net.Conn)}
+	l.life, l.end = context.WithCancel(context.Background())
+	l.running.Go(l.run)
+	return l
+}
+
+type listener struct {
+	net.Listener
+	links    *Links
+	from     []Role
+	issuer   *issuer // nil but for an MDS
+	admitted chan net.Conn
+	// Close ends life, and waits for running.
+	life    context.Context
+	end     context.CancelFunc
+	running sync.WaitGroup
+
+	mu sync.Mutex // guards strangers
+	// strangers has the context.CancelFunc of each connection that Accept has not returned, oldest first.
+	strangers list.List
+}
+
+// Accept implements net.Listener.
+func (l *listener) Accept() (net.Conn, error) {
+	select {
+	case conn := <-l.admitted:
+		return conn, nil
+	case <-l.life.Done():
+		return nil, net.ErrClosed
+	}
+}
+
+// Close implements net.Listener.
+func (l *listener) Close() error {
+	defer l.running.Wait()
+	l.end()
+	return l.Listener.Close()
+}
+
+func (l *listener) run() {
+	defer l.end()
+	// Those who had to make room are closed a moment later. A flood must not outrun that.
+	open := make(chan struct{}, 2*maxStrangers())
+	_ = socket.AcceptEach(l.Listener, nil, func(raw net.Conn) { // Accept then reports a closed listener
+		ctx, leave := l.enter()
+		open <- struct{}{}
+		l.running.Go(func() {
+			defer func() { <-open }()
+			defer leave()
+			l.admit(ctx, raw)
+		})
+	})
+}
+
+// enter gives a stranger a place, until ctx ends or it leaves.
+func (l *listener) enter() (ctx context.Context, leave func()) {
+	ctx, cancel := context.WithTimeout(l.life, handshakeTimeout)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.strangers.Len() >= maxStrangers() {
+		l.strangers.Remove(l.strangers.Front()).(context.CancelFunc)()
+	}
+	place := l.strangers.PushBack(cancel)
+	return ctx, func() {
+		cancel()
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.strangers.Remove(place)
+	}
+}
+
+// admit passes a connection to Accept, or closes it when ctx ends.
+func (l *listener) admit(ctx context.Context, raw net.Conn) {
+	keep := context.AfterFunc(ctx, func() { raw.Close() })
+	conn, err := l.shakeHands(ctx, raw)
+	if err != nil && ctx.Err() == nil && !errors.Is(err, io.EOF) { // who gives up is not refused
+		l.links.refused.Do(func() {
+			l.links.source.opts.Logger.Warn("a connection was refused", "remote", raw.RemoteAddr().String(), "to", raw.LocalAddr().String(), "error", err)
+		})
+		linger(raw)
+	}
+	if conn == nil {
+		return
+	}
+	keep()
+	select {
+	case l.admitted <- conn:
+	case <-ctx.Done():
+		conn.Close()
+	}
+}
+
+// shakeHands returns no connection if there is nothing more to say on it.
+func (l *listener) shakeHands(ctx context.Context, raw net.Conn) (net.Conn, error) {
+	below := socket.Of(raw)
+	switch first, err := below.Peek(1); {
+	case err != nil:
+		return nil, nil // somebody looked whether the port is open
+	case first[0] != handshakeRecord && l.links.mode == ModeAccept:
+		return below, nil
+	case first[0] == 0:
+		return nil, nil // AnswersStrangers
+	case first[0] != handshakeRecord:
+		return nil, errPlain
+	}
+	wantsIssuer := false
+	secure := socket.NewTLS(below, tls.Server, &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		m, err := l.links.material()
+		if err != nil {
+			return nil, err
+		}
+		config := m.accepts(tls.VersionTLS13, l.from)
+		if wantsIssuer = l.issuer != nil && slices.Contains(hello.SupportedProtos, issuerProtocol); wantsIssuer {
+			config = m.issues()
+		}
+		config.CurvePreferences = smallKeys // a stranger would choose the most costly
+		return config, nil
+	}})
+	if err := secure.Handshake(); err != nil {
+		return nil, err
+	}
+	if wantsIssuer {
+		return nil, l.issuer.serve(ctx, secure.Conn)
+	}
+	return l.links.established(secure), nil
+}
+
+// linger waits until the peer has closed the connection, or a second. If the server closed it while
+// something of the peer's is unread, the system would drop the alert that says what is wrong.
+func linger(raw net.Conn) {
+	half, ok := raw.(interface{ CloseWrite() error })
+	if ok && half.CloseWrite() == nil && raw.SetReadDeadline(time.Now().Add(time.Second)) == nil {
+		_, _ = io.CopyN(io.Discard, raw, maxUnread)
+	}
+}
+
+// AnswersStrangers says whether the MDS or chunkserver at an address speaks to a client without TLS.
+func AnswersStrangers(ctx context.Context, address string) bool {
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	if err != nil {
+		return false
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	zeros := make([]byte, probeSize) // gRPC sends its settings before it looks at them
+	if _, err = conn.Write(zeros); err == nil {
+		_, err = conn.Read(zeros)
+	}
+	return err == nil
+}

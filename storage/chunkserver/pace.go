@@ -1,0 +1,179 @@
+package chunkserver
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/storage/copyset"
+)
+
+const (
+	// repairRate is kept for lost replicas, whatever clients do: until they are made again, the next fault may
+	// lose data.
+	repairRate = 20 << 20
+	// firstRepairRate is what a repair begins with.
+	firstRepairRate = 100 << 20
+	// patientRate is what is left for copies that nobody needs. They begin with it.
+	patientRate = 1 << 20
+	// startFactor is how much faster copies become in each of their first seconds.
+	startFactor = 1.5
+	// paceBurst is the largest piece that is copied at once. A client's request may wait for one.
+	paceBurst = exportBlocks * copyset.BlockBytes
+	// paceEvery is the time between two looks at the clients.
+	paceEvery = time.Second
+	// enoughSamples of latencies tell something about one in a hundred.
+	enoughSamples = 100
+	// slowerBy is how many times as long clients may wait as they did without copies.
+	slowerBy = 1.3
+	// noticeable is the latency below which nobody minds.
+	noticeable = 2 * time.Millisecond
+	// bearable is how long one request in a hundred may take while lost replicas are rebuilt.
+	bearable = 50 * time.Millisecond
+)
+
+// pace decides how fast replicas are copied from and to this server. It watches how long clients wait. While they
+// do not wait longer than they did without copies, copies become faster; else slower at once. A server that sends and
+// one that receives each have their own pace, and the slower one counts. Lost replicas may delay clients more: up to a
+// p99 of bearable.
+type pace struct {
+	clients latencies
+	// repair is for replicas that are missing, patient for those that only make the cluster better.
+	repair, patient *rate.Limiter
+	// unneeded are the copysets that have all their replicas elsewhere.
+	unneeded atomic.Pointer[map[backend.CopysetID]bool]
+	speed    atomic.Pointer[backend.Speed]
+	copied   atomic.Int64
+	governor governor
+}
+
+func (p *pace) init() {
+	p.repair, p.patient = rate.NewLimiter(repairRate, paceBurst), rate.NewLimiter(patientRate, paceBurst)
+	p.governor.rate = patientRate
+}
+
+// instruct takes what the MDS says.
+func (p *pace) instruct(in *backend.Instructions) {
+	unneeded := map[backend.CopysetID]bool{}
+	for i := range in.Replicas {
+		if in.Replicas[i].Patient {
+			unneeded[in.Replicas[i].Copyset] = true
+		}
+	}
+	p.unneeded.Store(&unneeded)
+	p.speed.Store(&in.Speed)
+}
+
+func (p *pace) chosenSpeed() backend.Speed {
+	if s := p.speed.Load(); s != nil {
+		return *s
+	}
+	return backend.SpeedNormal
+}
+
+// wait returns when so many bytes of a copyset may be copied.
+func (p *pace) wait(ctx context.Context, id backend.CopysetID, bytes int) error {
+	p.copied.Add(int64(bytes))
+	if p.chosenSpeed() == backend.SpeedFast {
+		return ctx.Err()
+	}
+	if unneeded := p.unneeded.Load(); unneeded != nil && (*unneeded)[id] {
+		return p.patient.WaitN(ctx, bytes)
+	}
+	return p.repair.WaitN(ctx, bytes)
+}
+
+// copyPace is the pace of one copyset, for copyset.Options.Throttle.
+type copyPace struct {
+	*pace
+	id backend.CopysetID
+}
+
+// WaitN implements copyset.Throttle.
+func (p copyPace) WaitN(ctx context.Context, bytes int) error { return p.wait(ctx, p.id, bytes) }
+
+// run looks at the clients regularly.
+func (p *pace) run(ctx context.Context) {
+	for waits.Sleep(ctx, waits.UntilBeat(paceEvery)) {
+		seen := p.clients.take()
+		copied := p.copied.Swap(0)
+		r, urgent := p.governor.look(&seen, copied), nextRepairRate(float64(p.repair.Limit()), &seen, copied)
+		if p.chosenSpeed() == backend.SpeedQuiet {
+			r, urgent = min(r, repairRate/4), repairRate
+		}
+		p.repair.SetLimit(rate.Limit(max(r, urgent)))
+		p.patient.SetLimit(rate.Limit(max(r, patientRate)))
+	}
+}
+
+// nextRepairRate returns the rate for lost replicas, after a second in which so many bytes were copied. Redundancy is worth
+// a delay that clients notice, so it doubles for as long as their latency is bearable.
+func nextRepairRate(was float64, seen *histogram, copied int64) float64 {
+	switch {
+	case seen.p99() > bearable:
+		was = min(was, float64(copied)) / 2
+	case copied == 0: // The next copyset may follow in a moment.
+		was = max(0.9*was, firstRepairRate)
+	default:
+		was = max(0.9*was, 2*min(was, float64(copied)))
+	}
+	return max(was, repairRate)
+}
+
+// governor finds the rate that clients do not notice. It has no clock: look is called once a second.
+type governor struct {
+	rate float64
+	// quiet are the latencies of about a minute without copies, recent those since the last decision.
+	quiet, recent histogram
+	// idle counts the seconds without copies.
+	idle int
+	// noticed: clients have felt the present copies. Until then, the rate grows quickly.
+	noticed bool
+}
+
+// look returns how many bytes a second may be copied from now on. copied were in the last one.
+func (g *governor) look(seen *histogram, copied int64) float64 {
+	if copied == 0 {
+		if g.idle++; g.idle > 10 {
+			g.rate, g.recent, g.noticed = patientRate, histogram{}, false
+		}
+		if g.idle > 2 { // what the last copies have slowed down is over
+			g.quiet.add(seen, 59.0/60)
+		}
+		return g.rate
+	}
+	g.idle = 0
+	g.recent.add(seen, 1)
+	switch {
+	case seen.count() == 0: // nobody is there who could notice
+		g.rate = max(2*g.rate, repairRate)
+	case g.recent.count() < enoughSamples:
+		if !g.noticed { // a few clients must not keep it from ever beginning
+			g.rate = max(g.rate, min(startFactor*g.rate, repairRate))
+		}
+		return g.rate
+	case g.isNoticed():
+		g.rate, g.noticed = g.rate/2, true
+	case !g.noticed && g.rate < repairRate:
+		g.rate *= startFactor
+	default:
+		g.rate *= 1.1
+	}
+	g.recent = histogram{}
+	// What is far above the speed of the disks could not be taken back soon.
+	g.rate = max(min(g.rate, max(2*float64(copied), repairRate)), patientRate)
+	return g.rate
+}
+
+// isNoticed says whether clients wait much longer than without copies. Where that is not known, copies stay slow.
+func (g *governor) isNoticed() bool {
+	now := g.recent.p99()
+	if g.quiet.count() < enoughSamples {
+		return g.rate > repairRate
+	}
+	return now > noticeable && float64(now) > slowerBy*float64(g.quiet.p99())
+}

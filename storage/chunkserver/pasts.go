@@ -1,0 +1,134 @@
+package chunkserver
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/storage/copyset"
+	"github.com/opencurve/curve-nbd/storage/disk"
+)
+
+// past is what a starting server finds out about a replica's past.
+type past struct {
+	// alone is copyset.Options.Alone.
+	alone bool
+	// led: the copyset has a leader.
+	led bool
+	// ahead: that leader lacks changes that are here, though the group had agreed upon them. A majority was set
+	// back to older copies. The replica must not follow the leader: it may be the last one with what was
+	// acknowledged.
+	ahead bool
+	// givenUp: it lacks them because of `copyset recover`. A restored MDS may not know of that.
+	givenUp bool
+}
+
+// comparePasts compares what is here with what the leaders have.
+func (m *replicaManager) comparePasts(ctx context.Context) (map[backend.CopysetID]past, error) {
+	ids, err := m.copysetsHere()
+	if err != nil || len(ids) == 0 {
+		return nil, err
+	}
+	pasts := make(map[backend.CopysetID]past, len(ids))
+	leaders := m.askLeaders(ctx)
+	ctx, cancel := context.WithTimeout(ctx, m.times.Ask)
+	defer cancel()
+	for _, id := range ids {
+		leader := leaders[id]
+		pasts[id] = past{led: leader != 0}
+		agreed := copyset.Past(m.fs, m.dir.copysetDir(id), m.raftLog.Group(id))
+		if leader == 0 || agreed.Index == 0 {
+			continue
+		}
+		switch history, err := m.peers.history(ctx, leader, &pb.GetHistoryRequest{Copyset: uint32(id), Leading: true}); {
+		case err != nil:
+			m.log.Info("the leader does not tell its past", "copyset", uint32(id), "err", err)
+		case history.GaveUp(agreed):
+			pasts[id] = past{led: true, givenUp: true}
+		case !history.Has(agreed):
+			pasts[id] = past{led: true, ahead: true}
+		}
+	}
+	return pasts, nil
+}
+
+const (
+	// recheckEvery is how often a replica that was ahead of its leader is compared again.
+	recheckEvery = 5 * time.Second
+	// leaderlessChecks is how often in a row nobody must lead until it may stand for election itself. Whoever is
+	// left of the others is in no election then: the MDS has given them up.
+	leaderlessChecks = 3
+)
+
+// recheckAhead opens replicas again that did not follow a leader which lacked their changes, once that one does
+// not lead any more.
+func (m *replicaManager) recheckAhead(pasts map[backend.CopysetID]past) {
+	waiting := map[backend.CopysetID]int{} // how often in a row nobody led
+	for id, p := range pasts {
+		if p.ahead {
+			waiting[id] = 0
+		}
+	}
+	for len(waiting) > 0 && waits.Sleep(m.life, recheckEvery) {
+		now, err := m.comparePasts(m.life)
+		if err != nil {
+			continue
+		}
+		for id := range waiting {
+			r := m.replicas.get(id)
+			switch p := now[id]; {
+			case r == nil || r.Alone():
+				delete(waiting, id) // somebody has chosen
+			case p.ahead:
+				waiting[id] = 0
+			case !p.led && waiting[id]+1 < leaderlessChecks:
+				waiting[id]++
+			default:
+				delete(waiting, id)
+				m.reopen(id, p)
+			}
+		}
+	}
+}
+
+// reopen closes a replica and opens it again.
+func (m *replicaManager) reopen(id backend.CopysetID, p past) {
+	m.hosts.awaitTask(id)
+	defer m.hosts.endTask(id)
+	if !m.closeReplica(id) {
+		return
+	}
+	m.log.Info("the diverged leader is gone: reopening the replica", "copyset", uint32(id))
+	if err := m.host(hostedRecord{Copyset: id}, p); err != nil {
+		m.markDamaged(id, err)
+	}
+	m.trouble.End("replica " + id.String())
+	m.reportSoon()
+}
+
+// setOutdated marks a replica, durably, and stops it if it runs.
+func (m *replicaManager) setOutdated(id backend.CopysetID) error {
+	dir := m.dir.copysetDir(id)
+	if err := m.fs.MkdirAll(dir); err != nil {
+		return disk.Error("make "+dir, err)
+	}
+	if err := m.dir.putEmptyFile(dir, oldName); err != nil {
+		return err
+	}
+	if err := m.fs.SyncDir(m.dir.copysetsDir()); err != nil {
+		return disk.Error("mark an outdated replica in "+dir, err)
+	}
+	m.shut(id, errOutdated)
+	return nil
+}
+
+var errOutdated = fmt.Errorf("%w: the replica has less than it had acknowledged", backend.ErrChecksum)
+
+func (d *dataDir) isOutdated(id backend.CopysetID) bool {
+	names, err := d.fs.ReadDir(d.copysetDir(id))
+	return err == nil && slices.Contains(names, oldName)
+}

@@ -1,0 +1,106 @@
+package chunkstore
+
+import (
+	"encoding/binary"
+	"errors"
+	"hash/crc32"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/storage/disk"
+)
+
+// The age sector follows the header in a chunk's file; integers are little endian:
+//
+//	  0  magic     8 bytes  "CurveAge"
+//	  8  chunk id  u64
+//	 16  age       u64
+//	 24  token     u64      of the shadow that has followed all changes since the dirty mark, or 0
+//	 32  flushes   u8       1 if, on a replica, each flush since the dirty mark has included the table
+//	 33  reserved  475      zeros
+//	508  sum       u32      crc32c of bytes 0 to 507
+//
+// The age grows with each dirty mark, and a chunk that is made again begins above its last age. So
+// a copy of the file from before the mark is recognised: it is younger than the file has been.
+// Files of earlier versions of this program have zeros there, and are not judged.
+const (
+	ageMagic = "CurveAge"
+	ageOff   = sectorSize
+	// flushesOff is that field's offset in the file. Releases before 0.6.0 leave it 0, and those before 0.4.0 did
+	// not flush the table.
+	flushesOff = ageOff + 32
+)
+
+func encodeAge(dst []byte, id backend.ChunkID, age, token uint64) {
+	clear(dst[:sectorSize])
+	copy(dst, ageMagic)
+	binary.LittleEndian.PutUint64(dst[8:], uint64(id))
+	binary.LittleEndian.PutUint64(dst[16:], age)
+	binary.LittleEndian.PutUint64(dst[24:], token)
+	dst[flushesOff-ageOff] = 1
+	binary.LittleEndian.PutUint32(dst[headerSumOff:], crc32.Checksum(dst[:headerSumOff], castagnoli))
+}
+
+// decodeAge returns the age and the token, 0 if they are not known.
+func decodeAge(src []byte, id backend.ChunkID) (age, token uint64) {
+	le := binary.LittleEndian
+	if string(src[:8]) != ageMagic || le.Uint64(src[8:]) != uint64(id) ||
+		le.Uint32(src[headerSumOff:]) != crc32.Checksum(src[:headerSumOff], castagnoli) {
+		return 0, 0
+	}
+	return le.Uint64(src[16:]), le.Uint64(src[24:])
+}
+
+// Age returns the age of a chunk's file, 0 if it is not known. It reports whether there is a file,
+// or should be one.
+func (s *Store) Age(id backend.ChunkID) (age uint64, exists bool) { return s.index.age(id) }
+
+// Expect says that a chunk has a file of at least this age. If the file is missing or younger, each
+// use of the chunk fails with backend.ErrChecksum, until the chunk is deleted or freed as a whole.
+// Call it before the first use of the chunk.
+func (s *Store) Expect(id backend.ChunkID, age uint64) { s.index.expect(id, age) }
+
+// lostFileError is the damage of a file that is missing, empty or older than expected.
+type lostFileError struct{ error }
+
+func (e lostFileError) Unwrap() error { return e.error }
+
+func isLostFile(err error) bool {
+	_, lost := errors.AsType[lostFileError](err)
+	return lost
+}
+
+// ConfirmLoss counts and logs the error of a change that has found its file missing, empty or old. With
+// Options.Replicated the store leaves that to its caller: a replica that applies its log again also meets
+// files that later entries have removed. Other errors were counted already.
+func (s *Store) ConfirmLoss(err error) {
+	if s.opts.Replicated && isLostFile(err) {
+		s.countDamage(err)
+	}
+}
+
+// Forgive takes back what Expect said of a chunk that was not used since.
+func (s *Store) Forgive(id backend.ChunkID) {
+	_, err := s.dir.allocated(id)
+	s.index.forgive(id, !disk.NotExist(err))
+}
+
+// lostText is in every block whose content is lost.
+const lostText = "curve-nbd: the content of this block is lost. 7e0d3a5c-92f4-4f0b-8a61-c5d1b7e92f38\n"
+
+// LostBlock is the content of a block that is lost: no replica has a good copy. Write it to such a
+// block, so that a crash does not make the damage look like data. To read the block fails with
+// backend.ErrChecksum, until all of it is written anew.
+var LostBlock = func() []byte {
+	b := make([]byte, blockSize)
+	for n := 0; n < len(b); {
+		n += copy(b[n:], lostText)
+	}
+	return b
+}()
+
+var lostSum = blockSum(LostBlock)
+
+// isLost says whether a block, whose checksum is right, has the content LostBlock.
+func isLost(sum uint32, block []byte) bool {
+	return sum == lostSum && string(block) == string(LostBlock)
+}

@@ -1,0 +1,108 @@
+package chunkstore
+
+import (
+	"sync"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/storage/disk"
+)
+
+const (
+	// behindBytes is the smallest write that goes to the disk at once. Smaller ones are left to the next
+	// flush, because the page cache may put several of them together.
+	behindBytes = 64 << 10
+	// maxBehind bounds the ranges that wait. What comes beyond is left to the next flush.
+	maxBehind = 256
+	// pieceChanges is about how many changed blocks a flush gives to the disk at once. A chunk with less than
+	// fewChanges is just synced.
+	pieceChanges = 256
+	fewChanges   = 16
+)
+
+// writeBehind spreads the writeback of a store with Options.WriteBehind, so that no flush has much to write at
+// once. It never makes anything durable.
+type writeBehind struct {
+	*common
+	syncer *syncer
+
+	written chan writtenRange // nil without Options.WriteBehind
+	worker  sync.WaitGroup
+	// writingOut lets one chunk at a time be written out. Lock it before the chunk.
+	writingOut FastMutex
+}
+
+func (b *writeBehind) start() {
+	if b.opts.WriteBehind {
+		b.written = make(chan writtenRange, maxBehind)
+		b.worker.Go(b.run)
+	}
+}
+
+func (b *writeBehind) stop() {
+	if b.written != nil {
+		close(b.written)
+		b.worker.Wait()
+	}
+}
+
+// writtenRange is a part of a chunk file that has been written.
+type writtenRange struct {
+	c           *chunk
+	off, length int64
+}
+
+// noteWritten queues a large write for run.
+func (b *writeBehind) noteWritten(c *chunk, op *backend.Op) {
+	if b.written == nil || op.Len < behindBytes {
+		return
+	}
+	select {
+	case b.written <- writtenRange{c, c.lay.dataOff + op.Off, op.Len}:
+	default:
+	}
+}
+
+// run begins to write what has been queued. Without it, the flush of a raft snapshot has
+// hundreds of megabytes to write at once, and delays everybody who uses the disk.
+func (b *writeBehind) run() {
+	for w := range b.written {
+		if !w.c.sync.TryLock() {
+			continue // it is being flushed, or closed
+		}
+		if w.c.file != nil {
+			w.c.file.StartSync(w.off, w.length)
+		}
+		w.c.sync.Unlock()
+	}
+}
+
+// writeOut writes the changes of c to the disk piece by piece, before it is synced. A sync alone queues thousands
+// of scattered blocks at once, and the raft log waits behind them. An error poisons c, so that the flush fails.
+func (b *writeBehind) writeOut(c *chunk) {
+	changes := c.unflushedChanges()
+	if changes < fewChanges {
+		return
+	}
+	b.writingOut.Lock()
+	defer b.writingOut.Unlock()
+	c.sync.Lock()
+	defer c.sync.Unlock()
+	piece := alignUp(c.lay.size/(1+changes/pieceChanges)+1, pieceChanges*blockSize)
+	for off := int64(0); c.file != nil && off < c.lay.size; off += piece {
+		if err := c.file.WriteOut(c.lay.dataOff+off, min(piece, c.lay.size-off)); err != nil {
+			_ = b.syncer.poison(c, disk.Error("write out "+c.id.String(), err))
+			return
+		}
+	}
+	if b.opts.planted.has(trustWriteOut) {
+		c.flushedGen += uint64(changes)
+	}
+}
+
+func (c *chunk) unflushedChanges() int64 {
+	c.sync.Lock()
+	defer c.sync.Unlock()
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return int64(c.gen - c.flushedGen)
+}

@@ -1,0 +1,51 @@
+package chunkstore
+
+// This file has locks for the IO path that do not stop the virtual time of a simulation.
+
+import (
+	"sync"
+	"time"
+
+	"github.com/opencurve/curve-nbd/internal/planted"
+	"github.com/opencurve/curve-nbd/internal/timing"
+)
+
+// FastMutex is a sync.Mutex that may be held during disk IO, for paths on which a waits.Mutex would cost too much. Only in the
+// simulation of a cluster does it differ: there a goroutine sleeps until the lock is free.
+type FastMutex struct{ sync.Mutex }
+
+// Lock waits for the lock.
+func (m *FastMutex) Lock() {
+	if planted.Simulating() {
+		poll(m.TryLock)
+		return
+	}
+	m.Mutex.Lock()
+}
+
+// FastRWMutex is to a sync.RWMutex what FastMutex is to a sync.Mutex.
+type FastRWMutex struct{ sync.RWMutex }
+
+// Lock waits for the exclusive lock.
+func (m *FastRWMutex) Lock() {
+	if planted.Simulating() {
+		poll(m.TryLock)
+		return
+	}
+	m.RWMutex.Lock()
+}
+
+// RLock waits for a shared lock.
+func (m *FastRWMutex) RLock() {
+	if planted.Simulating() {
+		poll(m.TryRLock)
+		return
+	}
+	m.RWMutex.RLock()
+}
+
+func poll(try func() bool) {
+	for n := 0; !try(); n++ {
+		time.Sleep(timing.Backoff{First: 10 * time.Microsecond, Last: 100 * time.Millisecond}.At(n))
+	}
+}

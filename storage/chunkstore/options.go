@@ -1,0 +1,96 @@
+package chunkstore
+
+import (
+	"cmp"
+	"log/slog"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/storage/disk"
+)
+
+// Options of a Store. Zero values stand for the defaults.
+type Options struct {
+	// MaxOpenChunks bounds the chunk files that are kept open. There are more only while all of
+	// them are in use. Default DefaultOpenChunks().
+	MaxOpenChunks int
+	// TableMemory bounds the memory for the tables of open chunks: 4 bytes for each 4 KiB of a
+	// chunk. Other tables are read again from their file. Default 128 MiB.
+	TableMemory int64
+	// CleanAfter is how long a chunk must be idle before its dirty mark is removed. Default 30 s.
+	CleanAfter time.Duration
+	// These are numbers of goroutines: how many changes and how many reads run at the same time,
+	// how many volumes are flushed, and how many files are synced. Defaults 16, 16, 4, 16. With Linux AIO, a
+	// flush syncs more files than SyncWorkers at once.
+	WriteWorkers, ReadWorkers, FlushWorkers, SyncWorkers int
+	// QueueDepth bounds the operations that wait: for each write worker, for all read workers
+	// together, and for all flushes together. Default 256.
+	QueueDepth int
+	// WriteBehind begins to write large changes to the disk when they are made, not with the next
+	// flush, and has flushes write the small ones piece by piece. Use it where all changes are flushed soon,
+	// but nobody waits for that.
+	WriteBehind bool
+	// Replicated says that other stores have the same chunks. Blocks that get a new checksum after a
+	// crash cannot be read then before they were compared: see ErrUnverified.
+	Replicated bool
+	// Inventory is that of the store that had the directory before, nil if unknown. With it, Open
+	// neither lists nor syncs the directory.
+	Inventory *Inventory
+	// Manifest is the path of a file in which the store lists its chunk files, "" for none. A listed file that
+	// is missing, empty or an old copy is damage, as after Expect. Open makes a missing manifest from the
+	// directory. Remove it if the directory was changed without it.
+	Manifest string
+	// Shadow is the path of a file that keeps the checksums when the process is killed, "" for none: see shadow.go. Remove it
+	// if the directory was changed without it.
+	Shadow string
+	// Recomputed, if set, is told which blocks of a chunk have got a new checksum because unflushed writes may have reached
+	// them before a power cut. It must not block, and must not call the store.
+	Recomputed func(volume backend.VolumeID, chunk backend.ChunkID, blocks []int)
+	// ReadOnly opens the directory without ever writing to it. Changes fail with
+	// backend.ErrReadOnly.
+	ReadOnly bool
+	// Reserve decides whether blocks without space may get some. Nil allows all.
+	Reserve *disk.Reserve
+	// Layers lets volumes have snapshots. Ids of chunks must be below 1<<40 then.
+	Layers bool
+	// Logger gets messages about crash recovery and failing disks. Default slog.Default().
+	Logger *slog.Logger
+
+	// planted are bugs that tests switch on, to show that they find them.
+	planted plantedBugs
+}
+
+// DefaultOpenChunks returns half of the files that the process may open, because sockets, logs and
+// others need some too. It is at most 65536: 1 TiB of chunks, for which the kernel needs some 100
+// MiB.
+func DefaultOpenChunks() int {
+	var limit unix.Rlimit
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
+		return 512 // half of the usual 1024
+	}
+	return int(min(limit.Cur/2, 65536))
+}
+
+func (o Options) withDefaults() Options {
+	set := func(v *int, to int) {
+		if *v <= 0 {
+			*v = to
+		}
+	}
+	set(&o.MaxOpenChunks, DefaultOpenChunks())
+	set(&o.WriteWorkers, 16)
+	set(&o.ReadWorkers, 16)
+	set(&o.FlushWorkers, 4)
+	set(&o.SyncWorkers, 16)
+	set(&o.QueueDepth, 256)
+	if o.TableMemory <= 0 {
+		o.TableMemory = 128 << 20
+	}
+	if o.CleanAfter <= 0 {
+		o.CleanAfter = 30 * time.Second
+	}
+	o.Logger = cmp.Or(o.Logger, slog.Default())
+	return o
+}

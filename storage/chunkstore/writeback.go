@@ -1,0 +1,68 @@
+package chunkstore
+
+import (
+	"fmt"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/storage/disk"
+)
+
+// This file deals with writebacks that failed in the time of an earlier process.
+
+// syncLeftovers makes new directories durable, up to the root, and flushes what a killed process left in
+// the page cache. Linux reports an earlier writeback error of any file to the next syncfs, once, even if its
+// cause is over. So only a second failure is an error; failedBefore reports the first.
+func (d *directory) syncLeftovers() (failedBefore bool, err error) {
+	if d.opts.planted.has(skipOpenSync) {
+		return false, nil
+	}
+	first := d.fs.SyncAll(d.path)
+	if first == nil {
+		return false, nil
+	}
+	if err := d.fs.SyncAll(d.path); err != nil {
+		return true, disk.Error("sync what an earlier process may have left", err)
+	}
+	d.log.Error("the file system failed to write data before this start: writes that were not flushed may be lost; see the kernel's log",
+		"dir", d.path, "err", first)
+	return true, nil
+}
+
+// poisonUnreported poisons the chunks with a writeback error that no fsync has reported yet. Their writes were
+// acknowledged, so the next flush must fail, as it would have in the earlier process.
+func (cc *chunkCache) poisonUnreported() {
+	for _, id := range cc.index.ids() {
+		f, err := cc.dir.fs.Open(cc.dir.pathOf(id))
+		if err != nil {
+			continue // the first use of the chunk reports it
+		}
+		var sector [sectorSize]byte
+		failed := f.SyncData()
+		if failed != nil {
+			_, _ = f.ReadAt(sector[:], 0) // decodeHeader refuses what could not be read
+		}
+		_ = f.Close() // nothing was written
+		if h, err := decodeHeader(&sector, headerMagic); err == nil {
+			// An error here is damage, which every use of the chunk reports.
+			if c, err := cc.open(backend.ChunkRef{ID: id, Size: h.size}, cc.volumes.get(h.volume)); err == nil {
+				_ = cc.syncer.poison(c, disk.Error(fmt.Sprintf("write %v before this start", id), failed))
+			}
+		}
+	}
+}
+
+// readHead reads the first page of a chunk's file. If it has the dirty mark, any page in the cache may be one
+// that the disk has refused, the first one too. Then readHead drops them, so that the chunk is reconciled with
+// what the disk has. Without the mark, all pages were synced.
+func (c *chunk) readHead(head *[pageSize]byte) error {
+	if err := c.readFile(head[:], 0); err != nil {
+		return err
+	}
+	if h, err := decodeHeader((*[sectorSize]byte)(head[:]), headerMagic); err != nil || h.mark != markDirty {
+		return nil
+	}
+	if err := c.file.DropCache(); err != nil {
+		return disk.Error("drop the cached pages of "+c.id.String(), err)
+	}
+	return c.readFile(head[:], 0)
+}

@@ -1,0 +1,35 @@
+package copyset
+
+import (
+	"context"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/storage/copyset/state"
+)
+
+// fencesAtOnce bounds the raft entries of FenceChunks that are in flight.
+const fencesAtOnce = 64
+
+// FenceChunks makes some chunks refuse all IO for good, whether they exist or not. Only the leader serves it.
+func (r *Replica) FenceChunks(ctx context.Context, chunks []backend.ChunkID) error {
+	var entries errgroup.Group
+	entries.SetLimit(fencesAtOnce)
+	for i, id := range chunks {
+		// The first entry also shows that this replica leads: a follower may have applied what the leader has not.
+		if i == 0 || !r.state.IsFenced(id) {
+			entries.Go(func() error { return r.prop.commit(ctx, state.KindFence, 0, state.EncodeChunkFence(id)) })
+		}
+	}
+	return entries.Wait()
+}
+
+// FindFenced returns those of some chunks that are fenced. Only the leader serves it.
+func (r *Replica) FindFenced(ctx context.Context, chunks []backend.ChunkID) ([]backend.ChunkID, error) {
+	if err := r.prop.commit(ctx, state.KindBarrier, 0, state.NewCommand(0)); err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(slices.Clone(chunks), func(id backend.ChunkID) bool { return !r.state.IsFenced(id) }), nil
+}

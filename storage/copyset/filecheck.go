@@ -1,0 +1,128 @@
+package copyset
+
+import (
+	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/planted"
+	"github.com/opencurve/curve-nbd/internal/timing"
+)
+
+const (
+	// replayLook is the time between two looks whether the log is replayed.
+	replayLook = 100 * time.Millisecond
+)
+
+// healAgain is when a chunk for which a peer did not answer is tried again.
+var healAgain = timing.Backoff{First: time.Second, Last: 15 * time.Second}
+
+var fileIncomplete = planted.MarkRare("start: a file of a chunk is missing, cut short or old")
+
+// fileCheck finds out after a start whether the replica has all files of its chunks, and has those repaired that it
+// lacks. It reads only the chunks that are not whole. The replica serves meanwhile, but does not report that it is ok.
+type fileCheck struct {
+	*core
+	repairs  *repairer
+	verifier *verifier
+	// pending is set until every chunk is known to be whole, or to be lost on all replicas.
+	pending atomic.Bool
+}
+
+// start begins the check. ids must include the chunks of the raft snapshot; the log has all data of later ones.
+func (c *fileCheck) start(ids []backend.ChunkID) {
+	if len(ids) == 0 {
+		return
+	}
+	c.pending.Store(true)
+	c.tasks.Go(func() {
+		if c.healAll(slices.DeleteFunc(ids, c.isWhole)) == nil {
+			c.pending.Store(false)
+		}
+	})
+}
+
+func (c *fileCheck) isWhole(id backend.ChunkID) bool {
+	info, exists := c.state.Chunks.Get(id)
+	if !exists {
+		return true
+	}
+	err := c.store.Inspect(c.ctx, info.Ref(id, c.opts.ID))
+	if errors.Is(err, backend.ErrInvalid) || errors.Is(err, backend.ErrNotSupported) {
+		c.slog.Error("the file of a chunk is not of this replica, or not of this program", "chunk", id, "err", err)
+		return true // a repair would not replace it
+	}
+	if err != nil && c.ctx.Err() == nil {
+		fileIncomplete.Reached()
+		c.slog.Info("a chunk may not be whole: it is verified when the log is replayed", "chunk", id, "why", err)
+	}
+	return err == nil && !c.gate.unknown(id)
+}
+
+// healAll returns an error only if the replica is closed.
+func (c *fileCheck) healAll(ids []backend.ChunkID) error {
+	for pause := healAgain.First; len(ids) > 0; pause = healAgain.After(pause) {
+		for !c.canHeal() {
+			if err := c.sleep(replayLook); err != nil {
+				return err
+			}
+		}
+		c.remember(ids)
+		if ids = slices.DeleteFunc(ids, c.heal); len(ids) == 0 {
+			break
+		}
+		if err := c.sleep(pause); err != nil {
+			return err
+		}
+	}
+	return c.ctx.Err()
+}
+
+// remember marks chunks, so that a restart takes up their repair. It could not find them again by itself: once a write
+// has made a lost file of places anew, the chunks that had data in it look whole.
+func (c *fileCheck) remember(ids []backend.ChunkID) {
+	for _, id := range ids {
+		c.applyMu.Lock()
+		if info, exists := c.state.Chunks.Get(id); exists {
+			// Without its mark, as on a full disk, the chunk is repaired all the same.
+			_ = c.repairs.expectLosses(&repairJob{ref: info.Ref(id, c.opts.ID), vol: info.Volume})
+		}
+		c.applyMu.Unlock()
+	}
+}
+
+// canHeal waits for the replay, which may delete a chunk or write what it lacks, and for a leader: then a peer is in reach.
+func (c *fileCheck) canHeal() bool {
+	leader, _ := c.node.Leader()
+	return leader != 0 && !c.installing.Load() && c.verifier.ready()
+}
+
+// heal reports whether nothing more can be done for a chunk.
+func (c *fileCheck) heal(id backend.ChunkID) bool {
+	info, exists := c.state.Chunks.Get(id)
+	if !exists {
+		return true
+	}
+	ref := info.Ref(id, c.opts.ID)
+	err := c.repairs.repairNow(c.ctx, &repairJob{ref: ref, vol: info.Volume})
+	if lost, some := errors.AsType[*lostError](err); err != nil {
+		return some && lost.everywhere() // the status names the lost blocks
+	}
+	// In a chunk that was dirty, the store takes missing data for a trim. Only the peers know better.
+	v, err := c.verifier.confirm(c.ctx, wholeChunk(ref, info.Volume))
+	return err == nil && (len(v.open) == 0 || len(v.silent) == 0)
+}
+
+// assumedAges stands in for ages that cannot be read: every chunk of the raft snapshot has a file. If one had none, its
+// repair finds that out from the peers. Without peers it would count as lost, so then nothing is assumed.
+func (r *replay) assumedAges() (ages []chunkAge) {
+	if len(r.storage.snaps.newest().Configuration.Servers) < 2 {
+		return nil
+	}
+	for _, id := range r.state.Chunks.Ids() {
+		ages = append(ages, chunkAge{id: id})
+	}
+	return ages
+}

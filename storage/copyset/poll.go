@@ -1,0 +1,107 @@
+package copyset
+
+import (
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/storage/chunkstore"
+)
+
+// poll is what the replicas have where this one has unverified blocks. It decides each block by these rules:
+//
+//   - A verified copy is right.
+//   - An unverified copy is a witness only if its replica has replayed a change of a part of the block. Nothing explains
+//     the mismatch of any other, and its replica sends it as lost.
+//   - Two witnesses that agree are right, because they have not rotted in the same way.
+//   - When all voters have answered, a single witness is right, and without any the block is lost.
+type poll struct {
+	// unwritten are those of the blocks of which this replica is no witness.
+	blocks, unwritten []int
+	// own are the fingerprints from block first on.
+	first int
+	own   []uint64
+	// asked are the other voters, and copies has their answers so far.
+	asked  []backend.ServerID
+	copies []*peerCopy
+}
+
+// peerCopy is the answer of a peer. prints is like poll.own.
+type peerCopy struct {
+	ExportInfo
+	server backend.ServerID
+	prints []uint64
+}
+
+// verdicts sorts unverified blocks.
+type verdicts struct {
+	// The open blocks wait for a silent voter. If there is none, their witnesses differ.
+	right, lost, open []int
+	// wrong are listed under a peer that has the right ones. upTo is the newest entry that a copy may be from.
+	wrong map[backend.ServerID][]int
+	upTo  uint64
+	// silent are the voters that have not answered.
+	silent []backend.ServerID
+}
+
+var (
+	zeroPrint = chunkstore.Fingerprint(make([]byte, BlockBytes))
+	lostPrint = chunkstore.Fingerprint(chunkstore.LostBlock)
+)
+
+// sameContent compares fingerprints. Whether zeros have space is not the same on all replicas.
+func sameContent(a, b uint64) bool { return a == b || min(a, b) == 0 && max(a, b) == zeroPrint }
+
+func isAmong(sorted []int, block int) bool {
+	_, found := slices.BinarySearch(sorted, block)
+	return found
+}
+
+func (p *poll) judge() verdicts {
+	v := verdicts{wrong: map[backend.ServerID][]int{}}
+	v.silent = slices.DeleteFunc(slices.Clone(p.asked), func(id backend.ServerID) bool {
+		return slices.ContainsFunc(p.copies, func(c *peerCopy) bool { return c.server == id })
+	})
+	for _, c := range p.copies {
+		v.upTo = max(v.upTo, c.Applied)
+	}
+	for _, block := range p.blocks {
+		at, witnesses := block-p.first, p.witnesses(block)
+		switch best := p.best(block, witnesses); {
+		case best != nil && sameContent(best.prints[at], p.own[at]):
+			v.right = append(v.right, block)
+		case best != nil:
+			v.wrong[best.server] = append(v.wrong[best.server], block)
+		case len(witnesses) == 0 && len(v.silent) == 0:
+			v.lost = append(v.lost, block)
+		default:
+			v.open = append(v.open, block)
+		}
+	}
+	return v
+}
+
+// witnesses returns the copies of a block that count, this replica's last.
+func (p *poll) witnesses(block int) []*peerCopy {
+	all := slices.Clone(p.copies)
+	if !isAmong(p.unwritten, block) {
+		all = append(all, &peerCopy{ExportInfo: ExportInfo{Unverified: p.blocks}, prints: p.own})
+	}
+	return slices.DeleteFunc(all, func(c *peerCopy) bool { return c.prints[block-p.first] == lostPrint })
+}
+
+// best returns a witness that is right about a block, nil if none is known.
+func (p *poll) best(block int, witnesses []*peerCopy) *peerCopy {
+	if i := slices.IndexFunc(witnesses, func(c *peerCopy) bool { return !isAmong(c.Unverified, block) }); i >= 0 {
+		return witnesses[i]
+	}
+	at := block - p.first
+	for i, c := range witnesses {
+		if slices.ContainsFunc(witnesses[i+1:], func(other *peerCopy) bool { return sameContent(other.prints[at], c.prints[at]) }) {
+			return c
+		}
+	}
+	if len(witnesses) == 1 && len(p.copies) == len(p.asked) {
+		return witnesses[0]
+	}
+	return nil
+}

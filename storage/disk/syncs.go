@@ -1,0 +1,40 @@
+package disk
+
+import (
+	"golang.org/x/sync/errgroup"
+
+	"github.com/opencurve/curve-nbd/storage/disk/aio"
+)
+
+// MaxSyncs is how many files SyncTogether takes.
+const MaxSyncs = aio.MaxBatch
+
+// SyncTogether is SyncData for each file, and returns their errors. All fdatasyncs run at the same time, so that the kernel
+// serves many of them with one flush of the disk's cache. Files for which it has no AIO are synced by so many goroutines.
+//
+// One fdatasync cannot stand for the others, even after their data was written: only the file system knows whether a file
+// has metadata without which its data would be lost.
+func SyncTogether(files []File, goroutines int) []error {
+	calls := make([]aio.Call, len(files))
+	all := true
+	for i, f := range files {
+		fd, ok := f.SyncDescriptor()
+		calls[i], all = aio.Call{FD: fd, Err: aio.ErrRefused}, all && ok
+	}
+	if all {
+		aio.Do(calls)
+	}
+	errs := make([]error, len(files))
+	var refused errgroup.Group
+	refused.SetLimit(goroutines)
+	for i, c := range calls {
+		if errs[i] = c.Err; c.Err == aio.ErrRefused {
+			refused.Go(func() error {
+				errs[i] = files[i].SyncData()
+				return nil
+			})
+		}
+	}
+	_ = refused.Wait()
+	return errs
+}

@@ -1,0 +1,166 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
+)
+
+// compare says how far the metadata have come, zero for a store that has no group, and whether they lack a
+// change that a chunkserver has seen.
+func (c *Cluster) compare(ctx context.Context, seen backend.Progress) (now backend.Progress, lacks bool, err error) {
+	db, ok := c.db.(store.Leased)
+	if !ok {
+		return now, false, nil
+	}
+	index := db.Applied() // first: it may only be too low
+	err = c.db.View(ctx, func(tx store.Txn) (err error) {
+		if now, err = store.ProgressAt(tx, index); err == nil {
+			lacks, err = store.Lacks(tx, index, seen)
+		}
+		return err
+	})
+	return now, lacks, err
+}
+
+// evidence is what a chunkserver knows of the metadata: how far they have come, and the newest chunk.
+type evidence struct {
+	backend.Progress
+	chunk backend.ChunkID
+	// follows: see backend.Report.
+	follows bool
+}
+
+func evidenceIn(r *backend.Report) evidence {
+	e := evidence{Progress: r.Metadata, follows: r.Follows}
+	for _, s := range r.Replicas {
+		e.chunk = max(e.chunk, s.NewestChunk)
+	}
+	return e
+}
+
+// isOld says whether the metadata are older than what a chunkserver knows. It hears of changes with its
+// next heartbeat only, but a client may have written to a new chunk before that.
+func (c *Cluster) isOld(ctx context.Context, seen evidence) (old bool, now backend.Progress, err error) {
+	now, lacks, err := c.compare(ctx, seen.Progress)
+	if err != nil || now.History == "" {
+		return false, now, err
+	}
+	var last uint64
+	if seen.chunk != 0 {
+		last, err = store.Read(ctx, c.db, store.ChunkIDs.Last)
+	}
+	return lacks || backend.ChunkID(last) < seen.chunk, now, err
+}
+
+// checkAge compares the metadata with what a chunkserver knows of them. If it knows later changes,
+// somebody has put an old copy in their place: then this MDS behaves as after a restore, unless the
+// MDS that has made those changes lives.
+func (c *Cluster) checkAge(ctx context.Context, server backend.ServerID, seen evidence) error {
+	var own backend.Progress
+	err := c.skipLost(ctx, seen)
+	if err == nil {
+		own, _, err = c.compare(ctx, backend.Progress{})
+	}
+	// Of two histories after as many restores a chunkserver follows the first only, so only one gets a majority.
+	if err == nil && (seen.History == "" || seen.History == own.History) {
+		c.witnesses.heard(server, seen.chunk != 0, c.now())
+	} else {
+		c.witnesses.change(c.witnesses.expect)
+	}
+	return err
+}
+
+func (c *Cluster) skipLost(ctx context.Context, seen evidence) error {
+	old, now, err := c.isOld(ctx, seen)
+	if err != nil || !old {
+		return err
+	}
+	if err := c.checkNoRival(ctx, now, seen); err != nil {
+		return err
+	}
+	unlock, err := c.lock(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	old, now, err = c.isOld(ctx, seen)
+	if err != nil || !old {
+		return err // another chunkserver has said so
+	}
+	c.log.Error("these metadata are an old copy: what was created since is lost, nothing is purged before `curve-nbd mds accept-restore`",
+		"restores", now.Restores, "changes", now.Index, "chunkservers_know_restores", seen.Restores, "chunkservers_know_changes", seen.Index, "and_chunk", uint64(seen.chunk))
+	if err := c.beginAnew(context.WithoutCancel(ctx), max(now.Restores, seen.Restores)+1, seen.chunk); err != nil {
+		return fmt.Errorf("go on from an old copy of the metadata: %w", err)
+	}
+	return nil
+}
+
+// beginAnew begins the history that comes after so many restores. Chunks up to newest exist.
+func (c *Cluster) beginAnew(ctx context.Context, restores uint64, newest backend.ChunkID) error {
+	for from := backend.VolumeID(1); from != 0; {
+		var next backend.VolumeID
+		err := c.db.Update(ctx, func(tx store.Txn) (err error) {
+			next, err = store.FenceVolumes(tx, from, restores)
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		from = next
+	}
+	next := *c.stored.Load()
+	err := c.db.Update(ctx, func(tx store.Txn) error {
+		if err := store.SkipIDs(tx, restores, 0, c.now().UnixNano()); err != nil {
+			return err
+		}
+		if err := store.ChunkIDs.Skip(tx, uint64(newest)); err != nil {
+			return err
+		}
+		last, err := store.CopysetIDs.Last(tx)
+		next.last = backend.CopysetID(last)
+		return err
+	})
+	if err == nil {
+		c.stored.Store(&next)
+		c.witnesses.begin(c.now())
+	}
+	return err
+}
+
+// adopt takes in copysets that were made after the copy from which the metadata were restored: the
+// leader of one says who has it.
+func (c *Cluster) adopt(ctx context.Context, r *backend.Report) error {
+	c.noteStrays(r)
+	if len(c.stored.Load().unknown(r)) == 0 {
+		return nil
+	}
+	unlock, err := c.lock(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	restored, err := store.Read(ctx, c.db, store.GetRestored)
+	found := c.stored.Load().unknown(r)
+	if err != nil || restored == nil || len(found) == 0 {
+		return err
+	}
+	c.log.Info("copysets found that are newer than the restored metadata", "copysets", len(found), "chunkserver", uint32(r.Server))
+	return c.save(ctx, nil, found)
+}
+
+// unknown returns the copysets that the server leads and that are not stored.
+func (t *topology) unknown(r *backend.Report) (found []store.Copyset) {
+	for _, s := range r.Replicas {
+		_, known := t.copyset(s.Copyset)
+		if known || slices.Contains(t.dissolved, s.Copyset) || s.Leader != r.Server || s.State != backend.ReplicaOK || len(s.Learners) > 0 || len(s.Voters) == 0 || s.Copyset > t.last {
+			continue
+		}
+		leader, _ := t.find(r.Server)
+		found = append(found, store.Copyset{ID: s.Copyset, Peers: slices.Clone(s.Voters), Generation: 1, Started: true, Pool: leader.Pool})
+	}
+	return found
+}

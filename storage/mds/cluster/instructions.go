@@ -1,0 +1,180 @@
+package cluster
+
+import (
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/planted"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
+)
+
+var voteNeeded = planted.MarkRare("MDS: an election needs a founder that has no replica")
+
+// replica is a replica as its chunkserver last reported it. Heartbeats are numbered over all
+// servers, from 1.
+type replica struct {
+	status backend.ReplicaStatus
+	// heartbeat brought this report; previous is the one before it of the same server, 0
+	// for none.
+	heartbeat, previous uint64
+	// unwanted is the heartbeat since which the replica is known to be damaged, or on a
+	// server that is no peer, under the peers of this generation. 0 for a wanted replica.
+	unwanted, generation uint64
+	// reached is the last entry that the replica is known to have applied, and past the one that it
+	// had before its server registered. outdated: its log ends before that.
+	reached, past uint64
+	outdated      bool
+	aim           aim
+	growth        growth
+}
+
+// markUnwanted sets unwanted. before is the replica's previous report, nil for none. Damage
+// counts only if it was reported twice: a replica that is being opened or closed may report
+// it once, and a rebuild copies all chunks.
+func (r *replica) markUnwanted(c store.Copyset, server backend.ServerID, before *replica) {
+	damaged := r.status.State == backend.ReplicaDamaged
+	peer := slices.Contains(c.Peers, server)
+	switch {
+	case peer && !damaged:
+		return
+	case peer && (before == nil || before.status.State != backend.ReplicaDamaged):
+		return
+	case before != nil && before.unwanted != 0 && before.generation == c.Generation:
+		r.unwanted, r.generation = before.unwanted, before.generation
+	default:
+		r.unwanted, r.generation = r.heartbeat, c.Generation
+	}
+}
+
+// instructions returns what a server that has reported is told, for each copyset that concerns it. Call it with mu held.
+func (c *Cluster) instructions(known *topology, server backend.ServerID) []backend.Instruction {
+	var list []backend.Instruction
+	ids := append(known.on(server), c.servers[server].copysets...)
+	heard := c.heardAt(c.now())
+	for id, reported := range c.reported {
+		if !reported.needVote(server, heard) {
+			continue
+		}
+		if record, exists := known.copyset(id); exists && !slices.Contains(record.Peers, server) {
+			voteNeeded.Reached()
+			// A chunkserver makes a replica only if it is among the peers. Its next report ends this exception.
+			list = append(list, backend.Instruction{Copyset: id, Peers: append(slices.Clone(record.Peers), server)})
+		}
+	}
+	slices.Sort(ids)
+	for _, id := range slices.Compact(ids) {
+		record, exists := known.copyset(id)
+		if i, ok := instructionFor(record, c.reported[id], server); exists && ok {
+			list = append(list, i)
+		} else if !exists && slices.Contains(known.dissolved, id) {
+			list = append(list, backend.Instruction{Copyset: id, Wipe: true})
+		}
+	}
+	return list
+}
+
+// needVote says whether a copyset has no leader, and all its replicas count on the vote of a server that has no
+// replica. That is a founder that was away from the founding until after the MDS began to replace it. An empty
+// replica lets it vote, and is removed like any other that is not wanted.
+func (rs replicas) needVote(server backend.ServerID, heard func(backend.ServerID) bool) (needed bool) {
+	if rs[server] != nil {
+		return false
+	}
+	for _, r := range rs {
+		if len(r.status.Voters) > 0 && !slices.Contains(r.status.Voters, server) {
+			return false
+		}
+		needed = needed || len(r.status.Voters) > 0
+	}
+	leader, _ := rs.leaderNow(heard)
+	return needed && leader == 0
+}
+
+// instructionFor returns what a server is told about a copyset, ok false for nothing.
+//
+// A replica that is damaged, or on a server that is no peer any more, goes this way:
+//
+//	reported so               its leader removes it from the configuration (Rebuild, or not
+//	                          among Peers)
+//	removed, see isRemoved    its server deletes it (Wipe)
+//	reported as new, empty    its leader adds it again, if it is among Peers
+func instructionFor(c store.Copyset, reported replicas, server backend.ServerID) (i backend.Instruction, ok bool) {
+	mine := reported[server]
+	peer := slices.Contains(c.Peers, server)
+	if mine == nil && !peer {
+		return backend.Instruction{}, false
+	}
+	i = backend.Instruction{Copyset: c.ID, Peers: slices.Clone(c.Peers), Founding: peer && !c.Started}
+	for id, r := range reported {
+		if r.status.State == backend.ReplicaDamaged && r.unwanted != 0 {
+			i.Rebuild = append(i.Rebuild, id)
+		}
+	}
+	slices.Sort(i.Rebuild)
+	i.Outdated = mine != nil && mine.status.State != backend.ReplicaDamaged && (mine.outdated || slices.Contains(c.Lost, server))
+	i.Alone = c.Survivor == server
+	i.Wipe = mine != nil && mine.unwanted != 0 && mine.generation == c.Generation && reported.isRemoved(server)
+	if i.Wipe {
+		leader := reported.leader().status
+		i.RemovedAt = backend.LogPosition{Term: leader.Term, Index: leader.Committed}
+	}
+	return i, true
+}
+
+// isRemoved says whether an unwanted replica is out of its group's configuration for certain.
+// Only then may it forget its log and its votes, on which the others may rely.
+//
+// The leader's word is not enough: it may have been deposed, or the change may not be
+// committed. The change is committed if a majority of the leader's voters follows it in its
+// term with the same configuration. All of them must have reported this after the leader was
+// told that the replica is unwanted: else it may just be adding the replica, as an earlier
+// instruction said.
+func (rs replicas) isRemoved(server backend.ServerID) bool {
+	since := rs[server].unwanted
+	leader := rs.leader()
+	if leader == nil || isMember(leader.status, server) {
+		return false
+	}
+	confirmed := 0
+	for _, voter := range leader.status.Voters {
+		r := rs[voter]
+		if r == nil || r.status.Term != leader.status.Term || r.status.Leader != leader.status.Leader {
+			continue
+		}
+		if r.previous >= since && !isMember(r.status, server) {
+			confirmed++
+		} else if r == leader {
+			return false
+		}
+	}
+	return 2*confirmed > len(leader.status.Voters)
+}
+
+// leader returns the replica that says it leads, in the newest term if several do, nil if
+// none does.
+func (rs replicas) leader() *replica {
+	var leader *replica
+	for id, r := range rs {
+		if r.status.Leader != id || r.status.State == backend.ReplicaDamaged {
+			continue
+		}
+		if leader == nil || r.status.Term > leader.status.Term {
+			leader = r
+		}
+	}
+	return leader
+}
+
+// haveConfiguration says whether the group's voters are exactly the peers, and nobody is
+// learning.
+func (rs replicas) haveConfiguration(peers []backend.ServerID) bool {
+	leader := rs.leader()
+	if leader == nil || len(leader.status.Learners) > 0 || len(leader.status.Voters) != len(peers) {
+		return false
+	}
+	return !slices.ContainsFunc(peers, func(id backend.ServerID) bool { return !slices.Contains(leader.status.Voters, id) })
+}
+
+func isMember(s backend.ReplicaStatus, server backend.ServerID) bool {
+	return slices.Contains(s.Voters, server) || slices.Contains(s.Learners, server)
+}

@@ -1,0 +1,32 @@
+package mds
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
+)
+
+// date stores an uptime for those of the volumes that are in the recycle bin without one, as version 0.3.0 leaves them.
+func (m *MDS) date(ctx context.Context, ids []backend.VolumeID, now time.Duration) error {
+	return m.db.Update(ctx, func(tx store.Txn) error {
+		for _, id := range ids {
+			v, err := store.GetVolume(tx, id)
+			if errors.Is(err, backend.ErrNotFound) {
+				continue
+			} else if err != nil {
+				return err
+			}
+			at, err := store.RemovalUptime(tx, v)
+			if err == nil && at == 0 {
+				err = store.PutRemovalUptime(tx, v, now)
+			}
+			if err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}

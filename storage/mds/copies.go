@@ -1,0 +1,196 @@
+package mds
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
+)
+
+// The copy of a segment gets one snapshot after the other. Its record says which one it has and which one it is getting, and
+// keeps both from being removed. That is the whole checkpoint of a move, so any gateway can go on with it.
+
+// advance implements moves.Planner.
+func (m *mover) advance(ctx context.Context, a backend.MoveAdvance) (step backend.MoveStep, err error) {
+	if err := m.clearSpare(ctx, a.Volume); err != nil {
+		return step, err
+	}
+	defer m.segments.wakeReaper()
+	var rests, cloned bool
+	err = m.changeMoving(ctx, a.Volume, func(tx store.Txn, v *store.Volume) (err error) {
+		cloned = v.Origin != nil
+		step, rests, err = m.plan(tx, v, a)
+		return err
+	})
+	switch {
+	case err != nil || rests:
+		return step, err
+	case step.Next == 0 && (a.Bulk || step.Since == 0):
+		if err := m.segments.cutTransient(ctx, a.Volume); err != nil {
+			return step, err
+		}
+		return m.advance(ctx, a)
+	}
+	ctx, cancel := context.WithTimeout(ctx, m.timeout)
+	defer cancel()
+	if step.Next == 0 { // the switch may follow
+		err = m.tellRemovals(ctx, a.Volume, step.To.Chunks)
+	} else if cloned && step.Since == 0 {
+		err = cmp.Or(m.adopt(ctx, a.Volume.At(backend.CloneBase), step), m.adopt(ctx, a.Volume.At(step.Next), step))
+	} else {
+		err = m.adopt(ctx, a.Volume.At(step.Next), step)
+	}
+	if err != nil {
+		err = fmt.Errorf("%w: tell the new pool of the volume's snapshots: %v", backend.ErrUnreachable, err)
+	}
+	return step, err
+}
+
+// plan stores the next step of a copy. rests says that it has all that Advance.Bulk asks for.
+func (m *mover) plan(tx store.Txn, v *store.Volume, a backend.MoveAdvance) (step backend.MoveStep, rests bool, err error) {
+	from, c, err := m.copyOf(tx, v, store.SegmentID{Volume: v.ID, Index: a.Index})
+	if err != nil {
+		return step, false, err
+	}
+	before := c
+	if a.Done == c.Ticket && c.Next != 0 {
+		c.Since, c.Next = c.Next, 0
+	}
+	born, err := store.Birth(tx, c.At(), from.Chunks)
+	snapshots, listErr := store.SnapshotsOf(tx, v.ID)
+	for _, s := range snapshots {
+		if c.Next != 0 || rests {
+			break
+		} else if rests = a.Bulk && s.Version == c.Since && s.Transient; s.Version > c.Since && s.Ready() && born <= s.LastChunk {
+			c.Next = s.Version
+		}
+	}
+	if err = cmp.Or(err, listErr); err == nil && (c.Ticket == 0 || c.Next != before.Next) {
+		err = store.PutCopy(tx, &c)
+	}
+	return backend.MoveStep{From: from, To: c.Segment, Since: c.Since, Next: c.Next, Ticket: c.Ticket}, rests, err
+}
+
+// copyOf returns a misplaced segment and its copy in the pool of the volume. A new copy has no ticket, and is not stored yet.
+func (m *mover) copyOf(tx store.Txn, v *store.Volume, at store.SegmentID) (from backend.Segment, c store.Copy, err error) {
+	from.Index = at.Index
+	switch from.Chunks, err = store.GetSegment(tx, at); {
+	case err != nil:
+		return from, c, err
+	case from.Chunks == nil || v.MovingFrom == "" || m.cluster.IsIn(v.Pool, from.Chunks):
+		return from, c, errNoMoveNeeded
+	}
+	c, err = store.GetCopy(tx, at)
+	if err = cmp.Or(err, m.checkMovable(tx, v)); err != nil || c.Chunks != nil && m.cluster.IsIn(v.Pool, c.Chunks) {
+		return from, c, err
+	} else if c.Chunks != nil {
+		err = store.DiscardCopy(tx, c)
+	}
+	if c.Since, c.Next, c.Ticket = 0, 0, 0; err == nil {
+		c.Chunks, err = m.segments.newChunks(tx, v, at.Index)
+	}
+	return from, c, err
+}
+
+// adopt tells the copysets of a copy of a snapshot. Each takes it only if it has heard of no removal since the MDS has last
+// seen the snapshot of the step, so a late call brings no removed snapshot back.
+func (m *mover) adopt(ctx context.Context, snapshot backend.VolumeID, step backend.MoveStep) error {
+	volume, _ := snapshot.Split()
+	return eachCopyset(step.To.Chunks, func(copyset backend.CopysetID, _ []backend.ChunkID) error {
+		for serial := (*uint64)(nil); ; {
+			has, now, err := m.fences.Adopt(ctx, copyset, snapshot, serial)
+			if serial = &now; err == nil && !has {
+				err = m.db.View(ctx, func(tx store.Txn) error {
+					_, _, err := readySnapshot(tx, volume.At(step.Next))
+					return err
+				})
+			}
+			if err != nil || has {
+				return err
+			}
+		}
+	})
+}
+
+// tellRemovals tells the copysets of some chunks which snapshots of a volume are left. The reaper tells only those of its segments.
+func (m *mover) tellRemovals(ctx context.Context, id backend.VolumeID, chunks []backend.ChunkRef) error {
+	step, err := store.Read(ctx, m.db, func(tx store.Txn) (step backend.SnapshotStep, _ error) {
+		v, err := store.GetVolume(tx, id)
+		if err != nil {
+			return step, err
+		}
+		all, err := store.SnapshotsOf(tx, id)
+		if step = (backend.SnapshotStep{Kind: backend.StepKeep, Volume: id, Version: max(v.Version, 1) - 1}); v.Origin != nil {
+			step.Keep = []uint32{backend.CloneBase}
+		}
+		for _, s := range all {
+			if s.Creating && !s.Removed || len(step.Keep) == backend.MaxSnapshots { // a step for its version would spoil the cut
+				step.Version = s.Version - 1
+				break
+			} else if !s.Removed || s.Clones > 0 {
+				step.Keep = append(step.Keep, s.Version)
+			}
+		}
+		return step, cmp.Or(err, checkAccepted(tx))
+	})
+	if err != nil || step.Version == 0 {
+		return err
+	}
+	return eachCopyset(chunks, func(copyset backend.CopysetID, _ []backend.ChunkID) error { return m.fences.Step(ctx, copyset, step) })
+}
+
+// useCopy says whether a copy may become its segment. A refusal spends the ticket, since a repetition of the call may come
+// after the owner has gone on with the old chunks.
+func (m *mover) useCopy(tx store.Txn, v *store.Volume, to backend.Segment, ticket uint64) (bool, error) {
+	c, err := store.GetCopy(tx, store.SegmentID{Volume: v.ID, Index: to.Index})
+	if err != nil || c.Ticket != ticket || !slices.Equal(c.Chunks, to.Chunks) {
+		return false, err
+	}
+	snapshots, err := store.SnapshotsOf(tx, v.ID)
+	lacks := c.Since == 0 || slices.ContainsFunc(snapshots, func(s store.Snapshot) bool { return s.Version > c.Since && !s.Removed })
+	if err != nil || !lacks && m.cluster.IsIn(v.Pool, c.Chunks) && checkAccepted(tx) == nil {
+		return true, err
+	}
+	return false, store.PutCopy(tx, &c)
+}
+
+// discardCopies gives up the copies of a volume, unless allowed returns an error. It needs no chunkserver.
+func (m *mover) discardCopies(ctx context.Context, id backend.VolumeID, allowed func(*store.Volume) error) error {
+	defer waits.Wake(m.wasted)
+	next := func(tx store.Txn) ([]store.Copy, error) { return store.CopiesOf(tx, id, deleteBatch) }
+	for {
+		if left, err := store.Read(ctx, m.db, next); err != nil || len(left) == 0 {
+			return err
+		}
+		err := m.db.Update(ctx, func(tx store.Txn) error {
+			v, err := store.GetVolume(tx, id)
+			if err != nil {
+				return err
+			}
+			copies, err := next(tx)
+			for _, c := range copies {
+				err = cmp.Or(err, store.DiscardCopy(tx, c))
+			}
+			return cmp.Or(err, allowed(v))
+		})
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// dropTransients removes the snapshots that a move has made, and no copy has begun with.
+func dropTransients(tx store.Txn, id backend.VolumeID) error {
+	all, err := store.SnapshotsOf(tx, id)
+	for _, s := range all {
+		if s.Transient && s.Ready() {
+			s.Drop()
+			err = cmp.Or(err, store.PutSnapshot(tx, &s))
+		}
+	}
+	return err
+}

@@ -1,0 +1,115 @@
+package mds
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
+)
+
+// The recycle bin does not go by the time of day, because a clock that is ahead for a second would empty it. It goes
+// by the uptime: the time for which any MDS has served these metadata, by the monotonic clock. An MDS goes on from
+// the stored uptime. What its predecessor had not stored yet is lost, so a volume may be kept longer, but never less.
+
+const (
+	// The uptime is stored after firstNote, and then at growing intervals of at most lastNote. So it advances even if
+	// the MDS restarts often, and it is stored only while the recycle bin has volumes.
+	firstNote, lastNote = time.Minute, 10 * time.Minute
+	// datedAtOnce volumes of an older release get their uptime in one transaction.
+	datedAtOnce = 1000
+)
+
+// uptime is the clock of the recycle bin. Its readings are above 0.
+type uptime struct {
+	stored time.Duration
+	since  time.Time
+}
+
+func (u uptime) now() time.Duration { return max(u.stored, 1) + time.Since(u.since) }
+
+// nextNote returns the time until the uptime should be stored again.
+func (u uptime) nextNote() time.Duration { return min(max(time.Since(u.since), firstNote), lastNote) }
+
+func (m *MDS) noteUptime(ctx context.Context) error {
+	return m.db.Update(ctx, func(tx store.Txn) error { return store.NoteUptime(tx, m.uptime.now()) })
+}
+
+// recycle puts a volume into the recycle bin, where its time begins now.
+func (m *MDS) recycle(tx store.Txn, v *store.Volume) error {
+	v.State, v.RecycledAt = backend.VolumeRecycled, m.now().UnixNano()
+	if err := store.PutRecycled(tx, v); err != nil {
+		return err
+	}
+	return store.PutRemovalUptime(tx, v, m.uptime.now())
+}
+
+// removal is a volume that can be recovered, with the uptime at which it was removed.
+type removal struct {
+	id backend.VolumeID
+	at time.Duration
+}
+
+// removals lists those that are not held, the oldest first. The time of a volume that an older release has removed begins now.
+func (m *MDS) removals(ctx context.Context) (all []removal, err error) {
+	var undated []backend.VolumeID
+	now := m.uptime.now()
+	err = m.db.View(ctx, func(tx store.Txn) error {
+		volumes, err := store.Recycled(tx)
+		for i := 0; i < len(volumes) && err == nil; i++ {
+			var at time.Duration
+			standing, failed := store.GetStanding(tx, volumes[i].ID)
+			if failed != nil {
+				return failed
+			}
+			if at, err = store.RemovalUptime(tx, volumes[i]); volumes[i].State == store.VolumePurging || standing.Held {
+				continue
+			}
+			if all = append(all, removal{volumes[i].ID, cmp.Or(at, now)}); at == 0 {
+				undated = append(undated, volumes[i].ID)
+			}
+		}
+		return err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("list the recycle bin: %w", err)
+	}
+	for ids := range slices.Chunk(undated, datedAtOnce) {
+		if m.date(ctx, ids, now) != nil { // a full disk must not stop the purger, and the next list tries again
+			break
+		}
+	}
+	slices.SortStableFunc(all, func(a, b removal) int { return cmp.Compare(a.at, b.at) })
+	return all, nil
+}
+
+// expiredBy lets volumes be purged that were removed at or before an uptime. backend.ErrBusy
+// for others: a volume may have been recovered and removed again since it was listed.
+func expiredBy(cutoff time.Duration) func(store.Txn, *store.Volume) error {
+	return func(tx store.Txn, v *store.Volume) error {
+		if s, err := store.GetStanding(tx, v.ID); err != nil || s.Held && v.State != store.VolumePurging {
+			return cmp.Or(err, fmt.Errorf("%w: it is held since a restore of the metadata", backend.ErrBusy))
+		}
+		at, err := store.RemovalUptime(tx, v)
+		if err == nil && v.State != store.VolumePurging && at > cutoff {
+			return fmt.Errorf("%w: it is kept for another %v", backend.ErrBusy, at-cutoff)
+		}
+		return err
+	}
+}
+
+// interrupted returns the volumes whose purge has begun, and can go on.
+func (p *Purger) interrupted(ctx context.Context) (ids []backend.VolumeID, err error) {
+	err = p.mds.db.purging.review(ctx, p.mds.db, func(_ store.Txn, v *store.Volume) (bool, error) {
+		// The end of a clone lists a volume again.
+		due := v.State == store.VolumePurging && (v.Clones == 0 || v.Clones != p.shrunk[v.ID].clones)
+		if due {
+			ids = append(ids, v.ID)
+		}
+		return due, nil
+	})
+	return ids, err
+}

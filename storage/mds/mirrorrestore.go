@@ -1,0 +1,107 @@
+package mds
+
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pairing"
+	"github.com/opencurve/curve-nbd/internal/each"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
+)
+
+// Restored metadata may have the wrong role for a mirror. A secondary may have been promoted and written since, so it takes no
+// round until an operator has decided. A primary may have been demoted and hold half a round, so each demotion leaves a mark
+// on a copyset, by which the restored metadata notice it. A client that resumes its open proves that the volume is a primary.
+
+const demotionBit = 1 << 59
+
+// demotionMark says that a primary has ended the term that its volume names.
+func demotionMark(v *store.Volume, on backend.CopysetID) backend.ChunkRef {
+	return backend.ChunkRef{ID: backend.ChunkID(demotionBit | v.Mirror.Term), Copyset: on}
+}
+
+// markDemotion precedes an update that makes a secondary of a primary.
+func (m *MDS) markDemotion(ctx context.Context, u pairing.Update) error {
+	if m.mover.fences == nil || u.Record.State == pairing.Primary {
+		return nil
+	}
+	for id, epoch := range u.Epochs {
+		v, err := store.Read(ctx, m.db, func(tx store.Txn) (*store.Volume, error) { return store.GetVolume(tx, id) })
+		if err != nil || v.Mirror.Term == 0 || v.Epoch != epoch {
+			return err
+		}
+		// A volume without segments needs no mark, since restored metadata refuse to read the newer ones.
+		segments, _, err := m.SegmentsFrom(ctx, id, 0)
+		if len(segments) > 0 {
+			err = m.mover.fence(ctx, []backend.ChunkRef{demotionMark(v, segments[0].Chunks[0].Copyset)})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// doubtDemoted takes the role from the restored primaries that were demoted after the backup.
+func (m *MDS) doubtDemoted(ctx context.Context, inv *inventory, copysets []backend.CopysetInfo) error {
+	for _, a := range inv.inOrder() {
+		if a.volume == nil || a.volume.Mirror.Term == 0 || !a.volume.Restored {
+			continue
+		}
+		marks, err := m.mover.findFenced(ctx, each.Map(copysets, func(c backend.CopysetInfo) backend.ChunkRef { return demotionMark(a.volume, c.ID) }))
+		if err == nil && len(marks) > 0 {
+			err = m.reviewMirror(ctx, a.id, a.volume.Mirror.Term)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// reviewMirror puts the mirror of a volume in doubt if it is a secondary, or a primary in a term that has ended.
+func (m *MDS) reviewMirror(ctx context.Context, id backend.VolumeID, ended uint64) error {
+	return m.db.Update(ctx, func(tx store.Txn) error {
+		v, err := store.GetVolume(tx, id)
+		if err != nil {
+			return err
+		}
+		if r, err := mirrorOf(tx, v); err != nil || r.ID != "" && v.State != backend.VolumeActive { // It was purged, so its mirror had ended.
+			return cmp.Or(err, removeMirror(tx, r))
+		}
+		return editMirror(tx, v, func(r *pairing.Record) error {
+			if r.Pending = (pairing.Round{}); v.Mirror.Secondary || v.Mirror.Term == ended {
+				r.State = pairing.Doubtful
+			}
+			return forgetLostRound(tx, r)
+		})
+	})
+}
+
+// forgetLostRound takes from a restored record what it says of the contents of its volumes, unless a snapshot still has that.
+func forgetLostRound(tx store.Txn, r *pairing.Record) error {
+	lost := false
+	for _, member := range r.Members {
+		_, s, err := readySnapshot(tx, member.Volume.At(member.Shown))
+		if err != nil && !errors.Is(err, backend.ErrNotFound) {
+			return err
+		}
+		lost = lost || err != nil || s.Hidden
+	}
+	for i := range r.Members {
+		if r.Members[i].Partial = (pairing.Partial{}); lost {
+			r.Members[i].Shown = 0
+		}
+	}
+	return nil
+}
+
+// resumeAsPrimary follows the resumption of a client's open, which only a primary has.
+func resumeAsPrimary(tx store.Txn, v *store.Volume) error {
+	return editMirror(tx, v, func(r *pairing.Record) error {
+		r.State = pairing.Primary
+		return nil
+	})
+}

@@ -1,0 +1,219 @@
+package mds
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/timing"
+	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/storage/mds/cluster"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
+)
+
+// mover keeps the metadata of volumes that move to another pool, while a gateway copies their data. backend.Pools and
+// moves.Planner describe the gateway's calls.
+type mover struct {
+	db       store.Store
+	cluster  *cluster.Cluster
+	segments segmentTable
+	chunks   ChunkKeeper
+	fences   chunkFences // nil if volumes cannot move
+	// timeout bounds the wait for copysets, so that the caller hears which one is missing before its own timeout.
+	timeout time.Duration
+	// wasted wakes the sweeper.
+	wasted chan struct{}
+}
+
+// segmentTable is what moves need of the MDS: the segments of volumes, new chunks, and snapshots.
+type segmentTable interface {
+	cutTransient(ctx context.Context, id backend.VolumeID) error
+	wakeReaper()
+	eachPage(ctx context.Context, id backend.VolumeID, fn func([]backend.Segment) error) error
+	newChunks(tx store.Txn, v *store.Volume, index backend.SegmentIndex) ([]backend.ChunkRef, error)
+}
+
+// newMover returns a mover that refuses all moves if c is nil, or if chunks cannot fence.
+func newMover(db store.Store, c *cluster.Cluster, segments segmentTable, chunks ChunkKeeper, scale timing.Scale) *mover {
+	m := &mover{timeout: scale.Volume().Cut, db: db, cluster: c, segments: segments, chunks: chunks, wasted: make(chan struct{}, 1)}
+	if c != nil {
+		m.fences, _ = chunks.(chunkFences)
+	}
+	return m
+}
+
+// maxMisplaced keeps the list of misplaced segments well below the size limit of a message.
+const maxMisplaced = 1_000_000
+
+func (m *mover) misplaced(ctx context.Context, id backend.VolumeID, pool string) (found []backend.SegmentIndex, err error) {
+	if m.fences == nil {
+		return nil, errNoMoves
+	}
+	err = m.segments.eachPage(ctx, id, func(page []backend.Segment) error {
+		for _, s := range page {
+			if !m.cluster.IsIn(pool, s.Chunks) && len(found) < maxMisplaced {
+				found = append(found, s.Index)
+			}
+		}
+		return nil
+	})
+	return found, err
+}
+
+var errNoMoves = fmt.Errorf("%w: this MDS has no chunkservers between which to move data", backend.ErrNotSupported)
+
+// changeMoving runs a transaction on a volume whose chunks a move may replace. It waits until the metadata are known to be
+// the newest: in an old copy, chunks that seem to be spare may hold the only data.
+func (m *mover) changeMoving(ctx context.Context, id backend.VolumeID, change func(store.Txn, *store.Volume) error) error {
+	if m.fences == nil {
+		return errNoMoves
+	}
+	if err := m.cluster.AwaitWitnesses(ctx); err != nil {
+		return err
+	}
+	return m.db.Update(ctx, func(tx store.Txn) error {
+		if restored, err := store.GetRestored(tx); err != nil || restored != nil {
+			return cmp.Or(err, fmt.Errorf("%w: the metadata were restored, and moves wait for `curve-nbd mds accept-restore`", backend.ErrBusy))
+		}
+		v, err := store.GetVolume(tx, id)
+		if err != nil {
+			return err
+		}
+		return change(tx, v)
+	})
+}
+
+func (m *mover) beginMove(ctx context.Context, id backend.VolumeID, pool string, bytes int64) (info backend.VolumeInfo, err error) {
+	err = m.changeMoving(ctx, id, func(tx store.Txn, v *store.Volume) error {
+		if err := cmp.Or(m.checkMovable(tx, v), m.cluster.CheckRoom(pool, bytes)); err != nil {
+			return err
+		}
+		if v.MovingFrom == "" || v.Pool != pool {
+			v.MovingFrom, v.Pool = backend.PoolName(v.Pool), pool
+		}
+		info = v.Info()
+		return store.PutVolume(tx, v)
+	})
+	return info, err
+}
+
+// maxTransient is how many snapshots a move has of its own at a time, at most.
+const maxTransient = 4
+
+func (m *mover) checkMovable(tx store.Txn, v *store.Volume) error {
+	snapshots, err := store.SnapshotsOf(tx, v.ID)
+	snapshots = slices.DeleteFunc(snapshots, func(s store.Snapshot) bool { return s.Removed })
+	switch info := v.Info(); {
+	case err != nil:
+		return err
+	case v.State != backend.VolumeActive:
+		return fmt.Errorf("%w: the volume was removed", backend.ErrNotFound)
+	case info.Source == backend.FromBackup:
+		return fmt.Errorf("%w: it still reads from %s: wait until that is copied; see `task list`", backend.ErrBusy, info.SourceName)
+	case v.MovingFrom == "" && len(snapshots) > backend.MaxSnapshots-maxTransient:
+		return fmt.Errorf("%w: it has %d of at most %d snapshots, and a move needs %d more: remove some", backend.ErrBusy, len(snapshots), backend.MaxSnapshots, maxTransient)
+	}
+	return nil
+}
+
+var (
+	errNoMoveNeeded = fmt.Errorf("%w: the data is in the pool of its volume", backend.ErrExists)
+)
+
+// switchSegment switches to the copy with a ticket, or to the spare.
+func (m *mover) switchSegment(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, to backend.Segment, ticket uint64) error {
+	if m.fences == nil {
+		return errNoMoves
+	}
+	if err := m.cluster.AwaitWitnesses(ctx); err != nil {
+		return err
+	}
+	at := store.SegmentID{Volume: id, Index: to.Index}
+	forgotten, err := m.wasSwitchedBeforeRestore(ctx, at)
+	if err != nil {
+		return err
+	}
+	defer m.segments.wakeReaper()
+	switched := false
+	err = m.db.Update(ctx, func(tx store.Txn) error {
+		v, err := getOpenVolume(tx, id, backend.ErrUnreachable)
+		if err != nil {
+			return err
+		}
+		old, err := store.GetSegment(tx, at)
+		if switched, err = true, cmp.Or(err, checkEpoch(v, epoch)); err != nil || slices.Equal(old, to.Chunks) {
+			return err
+		} else if forgotten {
+			return keepMovedSegment(tx, v, to)
+		}
+		switched, err = m.useCopy(tx, v, to, ticket)
+		if err != nil || !switched {
+			return err
+		}
+		return replaceSegment(tx, id, to)
+	})
+	if err != nil {
+		return err
+	} else if !switched {
+		return fmt.Errorf("%w: the copy of segment %d lacks a snapshot, or was given up", backend.ErrConflict, to.Index)
+	}
+	return m.fenceReplaced(ctx, id)
+}
+
+// replaceSegment gives a segment new chunks, and keeps the old ones as the volume's spare until they are fenced.
+func replaceSegment(tx store.Txn, id backend.VolumeID, to backend.Segment) error {
+	at := store.SegmentID{Volume: id, Index: to.Index}
+	old, err := store.GetSegment(tx, at)
+	if err != nil {
+		return err
+	}
+	spare, err := store.GetSpare(tx, id)
+	if err == nil && spare.State != store.NoSpare && !isFilling(spare, to) {
+		err = store.PutWaste(tx, store.Waste{Volume: id, Chunks: spare.Chunks})
+	}
+	c, copyErr := store.GetCopy(tx, at)
+	if slices.Equal(c.Chunks, to.Chunks) {
+		copyErr = store.DeleteCopy(tx, c)
+	}
+	replaced := store.Spare{Segment: backend.Segment{Index: to.Index, Chunks: old}, State: store.SpareReplaced}
+	return errors.Join(err, copyErr, store.KeepBirth(tx, at, old), store.PutSegment(tx, at, to.Chunks), store.PutSpare(tx, id, replaced))
+}
+
+func (m *mover) endMove(ctx context.Context, id backend.VolumeID) error {
+	before, err := store.Read(ctx, m.db, func(tx store.Txn) (*store.Volume, error) { return store.GetVolume(tx, id) })
+	if err != nil || before.MovingFrom == "" {
+		return err
+	}
+	left, err := m.misplaced(ctx, id, before.Pool)
+	arrived := func(v *store.Volume) error {
+		if len(left) > 0 || v.Pool != before.Pool {
+			return fmt.Errorf("%w: some segments are not in pool %s yet", backend.ErrConflict, backend.PoolName(v.Pool))
+		}
+		return nil
+	}
+	if err == nil {
+		err = m.changeMoving(ctx, id, func(_ store.Txn, v *store.Volume) error { return arrived(v) })
+	}
+	if err == nil {
+		err = cmp.Or(m.discardCopies(ctx, id, arrived), m.clearSpare(ctx, id))
+	}
+	if err != nil {
+		return err
+	}
+	defer m.segments.wakeReaper()
+	err = m.changeMoving(ctx, id, func(tx store.Txn, v *store.Volume) error {
+		v.MovingFrom = ""
+		return cmp.Or(arrived(v), checkNoSpare(tx, id), dropTransients(tx, id), store.PutVolume(tx, v))
+	})
+	// A healthy pool has the space of a small volume back when the move ends. No other is waited for.
+	brief, cancel := context.WithTimeout(ctx, m.timeout/2)
+	defer cancel()
+	if err != nil || m.sweep(brief, id) != nil {
+		waits.Wake(m.wasted)
+	}
+	return err
+}

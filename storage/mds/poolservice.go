@@ -1,0 +1,82 @@
+package mds
+
+import (
+	"context"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/each"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
+)
+
+// poolService implements pb's service Pools.
+type poolService struct {
+	pb.UnimplementedPoolsServer
+	mds *MDS
+}
+
+func (s *poolService) CreatePool(ctx context.Context, r *pb.PoolInfo) (*pb.PoolsReply, error) {
+	return &pb.PoolsReply{}, s.mds.CreatePool(ctx, r.ToBackend().Pool)
+}
+
+func (s *poolService) RemovePool(ctx context.Context, r *pb.PoolRequest) (*pb.PoolsReply, error) {
+	return &pb.PoolsReply{}, s.mds.RemovePool(ctx, r.GetName())
+}
+
+func (s *poolService) SetReplicas(ctx context.Context, r *pb.SetReplicasRequest) (*pb.PoolsReply, error) {
+	return &pb.PoolsReply{}, s.mds.SetReplicas(ctx, r.GetName(), int(r.GetReplicas()), r.GetMayLower())
+}
+
+func (s *poolService) ListPools(ctx context.Context, _ *pb.ListPoolsRequest) (*pb.PoolList, error) {
+	all, err := s.mds.ListPools(ctx)
+	return &pb.PoolList{Pools: each.Map(all, pb.PoolOf)}, err
+}
+
+func (s *poolService) CheckPool(_ context.Context, r *pb.PoolRequest) (*pb.PoolsReply, error) {
+	return &pb.PoolsReply{}, s.mds.CheckRoom(backend.PoolKey(r.GetName()), 0)
+}
+
+func (s *poolService) RegisterInPool(ctx context.Context, r *pb.RegisterRequest) (*pb.Server, error) {
+	return (&topologyService{mds: s.mds}).Register(ctx, r)
+}
+
+func (s *poolService) CloneIntoPool(ctx context.Context, r *pb.CloneIntoPoolRequest) (*pb.Volume, error) {
+	usable := (*store.Snapshot).Named
+	if r.GetKept() {
+		usable = (*store.Snapshot).Ready
+	}
+	return reply(pb.VolumeOf)(s.mds.cloneSnapshot(ctx, backend.VolumeID(r.GetSnapshot()), string(r.GetName()), r.GetPool(), usable))
+}
+
+func (s *poolService) ListMisplaced(ctx context.Context, r *pb.MoveRequest) (*pb.SegmentIndexes, error) {
+	found, err := s.mds.mover.misplaced(ctx, backend.VolumeID(r.GetVolume()), backend.PoolKey(r.GetPool()))
+	return &pb.SegmentIndexes{Indexes: each.ID[uint32](found)}, err
+}
+
+func (s *poolService) BeginMove(ctx context.Context, r *pb.MoveRequest) (*pb.Volume, error) {
+	return reply(pb.VolumeOf)(s.mds.mover.beginMove(ctx, backend.VolumeID(r.GetVolume()), backend.PoolKey(r.GetPool()), r.GetBytes()))
+}
+
+func (s *poolService) SwitchCopy(ctx context.Context, r *pb.SwitchSegmentRequest) (*pb.PoolsReply, error) {
+	to, err := r.GetSegment().ToBackend()
+	if err != nil {
+		return nil, err
+	}
+	return &pb.PoolsReply{}, s.mds.mover.switchSegment(ctx, backend.VolumeID(r.GetVolume()), backend.Epoch(r.GetEpoch()), to, r.GetTicket())
+}
+
+func (s *poolService) EndMove(ctx context.Context, r *pb.MoveRequest) (*pb.PoolsReply, error) {
+	return &pb.PoolsReply{}, s.mds.mover.endMove(ctx, backend.VolumeID(r.GetVolume()))
+}
+
+func (s *poolService) AdvanceCopy(ctx context.Context, r *pb.AdvanceCopyRequest) (*pb.CopyStep, error) {
+	step, err := s.mds.mover.advance(ctx, backend.MoveAdvance{Volume: backend.VolumeID(r.GetVolume()), Index: backend.SegmentIndex(r.GetIndex()), Done: r.GetDone(), Bulk: r.GetBulk()})
+	if err != nil {
+		return nil, err
+	}
+	return &pb.CopyStep{From: pb.SegmentOf(step.From), To: pb.SegmentOf(step.To), Since: step.Since, Next: step.Next, Ticket: step.Ticket}, nil
+}
+
+func (s *poolService) CutTransient(ctx context.Context, r *pb.MoveRequest) (*pb.PoolsReply, error) {
+	return &pb.PoolsReply{}, s.mds.cutTransient(ctx, backend.VolumeID(r.GetVolume()))
+}

@@ -1,0 +1,113 @@
+package replicated
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/problem"
+	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
+)
+
+// An MDS of another group may answer at the address of a member. Clients know that address and the others, so
+// one of the two groups has to end:
+//
+//	who answers                                      ends
+//	a cluster without copysets: a directory is lost  that one
+//	this cluster, with restored metadata             this one
+
+// missEvery is how often the address of a member without a link is asked who is there.
+const missEvery = 500 * time.Millisecond
+
+// strangerFor is how long a group with a leader bears a restored MDS. If the chunkservers stay with this group,
+// that one ends sooner.
+const strangerFor = 10 * time.Second
+
+// runMissing looks for strangers at the addresses of members that are missing.
+func (m *Member) runMissing() {
+	var strangers onsets
+	for range waits.Ticks(m.life, missEvery) {
+		book := m.addresses.override(addressesOf(m.node.Configuration()))
+		for id, address := range book {
+			if id == m.self.ID || m.net.Linked(id) {
+				continue
+			}
+			ctx, cancel := context.WithTimeout(m.life, m.times.Step)
+			who, err := m.askWho(ctx, address, &pb.WhoRequest{Cluster: m.self.Cluster, Expected: uint32(id)})
+			cancel()
+			var replaced error
+			if err == nil {
+				replaced = m.checkReplaced(book, address, who)
+			}
+			strangers.note(problem.MDSDiverged, id, replaced != nil)
+			if leader, _ := m.node.Leader(); replaced != nil && (leader == 0 || time.Since(strangers.All()[id].Since) >= strangerFor) {
+				m.fail(replaced)
+				return
+			}
+		}
+	}
+}
+
+// checkReplaced returns an error if who answers is of a later group of this cluster. Ids only grow, so all of
+// its members are newer than this one, and than those in book.
+func (m *Member) checkReplaced(book map[backend.ServerID]string, address string, who *pb.MemberList) error {
+	newest := m.self.ID
+	for id := range book {
+		newest = max(newest, id)
+	}
+	known := func(one *pb.Member) bool { return backend.ServerID(one.GetId()) <= newest }
+	if who.GetCluster() != m.self.Cluster || len(who.GetMembers()) == 0 || slices.ContainsFunc(who.GetMembers(), known) {
+		return nil
+	}
+	return fmt.Errorf("%w: the cluster goes on without this MDS: it was removed, or the metadata were restored or rebuilt. "+
+		"Keep this directory, and start it on a new one, with --join %s", backend.ErrInvalid, address)
+}
+
+// giveWay ends a new cluster of one MDS where another cluster expects a member.
+func (m *Member) giveWay(r *pb.WhoRequest) {
+	if r.GetExpected() == 0 || r.GetCluster() == m.self.Cluster || len(m.book()) > 1 || !m.unused() {
+		return
+	}
+	m.fail(fmt.Errorf("%w: it has begun a new cluster, but the MDS of cluster %.40q expect mds%d at %s. Give it that one's directory, whose disk may not be mounted; "+
+		"if that is lost, use `curve-nbd mds remove mds%[3]d`, move this one away, and start with --join and the address of another MDS "+
+		"(after `cluster init`: delete /etc/curve/servers/mds.yaml too, and run `cluster join`)",
+		backend.ErrExists, r.GetCluster(), r.GetExpected(), m.opts.Address))
+}
+
+// unused says that the cluster has never had a copyset, and so no data.
+func (m *Member) unused() bool {
+	if m.used.Load() {
+		return false
+	}
+	copysets, err := read(m.life, m, store.CopysetIDs.Last)
+	if copysets > 0 {
+		m.used.Store(true)
+	}
+	return err == nil && copysets == 0
+}
+
+// replacedKey is set in a directory whose cluster has gone on with another group.
+var replacedKey = []byte("replaced")
+
+// GiveUp ends this member for good, since another group leads its cluster. Otherwise it would be restarted
+// until the other is away for a moment, and take its place.
+func (m *Member) GiveUp(why error) {
+	m.fail(errors.Join(m.adviseReplaced(why), m.entries.Set(replacedKey, []byte{1})))
+}
+
+func (m *Member) checkGivenUp() error {
+	if _, err := m.entries.Get(replacedKey); err != nil {
+		return nil
+	}
+	return m.adviseReplaced(fmt.Errorf("%w: the chunkservers were seen to follow another MDS of this cluster", backend.ErrExists))
+}
+
+func (m *Member) adviseReplaced(why error) error {
+	return fmt.Errorf("%w. If that one has all volumes, keep this directory, and start this MDS on a new one, with --join and its address. "+
+		"To go on from this one instead, stop the other, and use `curve-nbd mds restore %s --data-dir NEW`", why, m.dir)
+}

@@ -1,0 +1,77 @@
+package places
+
+import (
+	"fmt"
+	"io"
+	"sort"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/storage/disk"
+)
+
+// CheckPlaces returns backend.ErrChecksum if the map names a place that its file did not have when this process first
+// opened it, and the offsets in the chunk of all such places. So it is only for maps that an earlier process has
+// written. The file must have a map.
+func (f *File) CheckPlaces() (missing []int64, damage error) {
+	for i, p := range f.Map() {
+		if p == 0 {
+			continue
+		}
+		lost, err := f.pool.checkPlace(p)
+		if err != nil {
+			return missing, disk.Error("open "+fileName(p.file()), err)
+		}
+		if lost {
+			missing = append(missing, int64(i)*Size)
+			damage = fmt.Errorf("%w: %v has data in %s/%s, which is missing or cut short", backend.ErrChecksum, f.lay.Chunk, f.pool.files.dir, fileName(p.file()))
+		}
+	}
+	return missing, damage
+}
+
+// checkPlace says whether a place that an earlier process has written is missing. If so, nothing is written to its file
+// any more. A write would create or extend the file, and after the next start the chunks that have lost data in it would
+// look whole, with zeros or with the data of another chunk.
+func (p *Pool) checkPlace(place Place) (lost bool, err error) {
+	had, err := p.files.placesAtFirst(place.file())
+	if lost = err == nil && place.index() >= had; lost {
+		p.space.fail(place.file())
+	}
+	return lost, err
+}
+
+// placesAtFirst returns how many places a file had when it was first opened, 0 if it did not exist.
+func (d *files) placesAtFirst(number int) (int, error) {
+	if had, known := d.atFirst.Load(number); known {
+		return had.(int), nil
+	}
+	f, err := d.use(number, ifExists)
+	if err == nil {
+		f.done()
+	} else if !disk.NotExist(err) {
+		return 0, err
+	}
+	had, _ := d.atFirst.Load(number)
+	return had.(int), nil
+}
+
+// measure notes the length of a file that is opened for the first time, before a write can extend or create it. f is
+// nil if there is no such file.
+func (d *files) measure(number int, f io.ReaderAt) {
+	if _, known := d.atFirst.Load(number); known {
+		return
+	}
+	// A place that cannot be read is there: the scrub finds bad sectors.
+	lacks := func(index int) bool {
+		var last [1]byte
+		n, err := f.ReadAt(last[:], int64(index+1)*Size-1)
+		return n == 0 && err == io.EOF
+	}
+	had := 0
+	if f != nil {
+		if had = MaxRun; lacks(MaxRun - 1) {
+			had = sort.Search(MaxRun, lacks)
+		}
+	}
+	d.atFirst.LoadOrStore(number, had)
+}

@@ -1,0 +1,246 @@
+package places
+
+import (
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"hash/crc32"
+	"slices"
+	"time"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/blocksum"
+	"github.com/opencurve/curve-nbd/internal/bulk"
+	"github.com/opencurve/curve-nbd/internal/waits"
+	"github.com/opencurve/curve-nbd/storage/disk"
+)
+
+const (
+	// BlockSize is the unit of checksums.
+	BlockSize      = backend.ChecksumBlock
+	blocksPerPlace = Size / BlockSize
+)
+
+var (
+	castagnoli = crc32.MakeTable(crc32.Castagnoli)
+	le         = binary.LittleEndian
+)
+
+// Part is Count times Size bytes of a raft entry, from Off on.
+type Part struct{ Off, Count int }
+
+func (p Part) end() int { return p.Off + p.Count*Size }
+
+// PartOf returns the part of a write that covers whole places of its chunk, which may be empty. The write has
+// length bytes for offset off of the chunk, and begins at index at of its entry.
+func PartOf(at int, off, length int64) Part {
+	skip := -off & (Size - 1)
+	return Part{Off: at + int(skip), Count: int(max(length-skip, 0) / Size)}
+}
+
+// Payload is the parts of a raft entry that are in places, one after the other.
+type Payload struct {
+	Run
+	Parts []Part
+	// Sums has the CRC-32C of each block, once the payload is written.
+	Sums     []uint32
+	unsynced unsynced
+}
+
+// Take returns a payload with free places for the parts. The caller holds them. It returns nil if there are no
+// parts, or if the entry is to stay in the log as a whole.
+func (p *Pool) Take(parts []Part) *Payload {
+	count := 0
+	for _, part := range parts {
+		count += part.Count
+	}
+	if count == 0 || p.saving.Load() {
+		return nil
+	}
+	run, ok := p.space.take(count)
+	if !ok {
+		return nil
+	}
+	p.taken.Store(int64(time.Since(p.created)))
+	waits.Wake(p.wake)
+	return &Payload{Run: run, Parts: parts}
+}
+
+// blocks yields the blocks of the payload in its entry, with their numbers.
+func (l *Payload) blocks(entry []byte) func(yield func(int, []byte) bool) {
+	return func(yield func(int, []byte) bool) {
+		n := 0
+		for _, part := range l.Parts {
+			for block := range slices.Chunk(entry[part.Off:part.end()], BlockSize) {
+				if !yield(n, block) {
+					return
+				}
+				n++
+			}
+		}
+	}
+}
+
+// Write writes the payload of an entry, and sets its checksums. Sync must follow.
+func (p *Pool) Write(l *Payload, entry []byte) error {
+	p.writes <- struct{}{}
+	defer func() { <-p.writes }()
+	buf := getBuffer()
+	defer putBuffer(buf)
+	if l.Sums = l.receivedSums(entry); l.Sums == nil {
+		l.Sums = l.sumsOf(entry)
+	}
+	next, filled := l.First, 0
+	for i, block := range l.blocks(entry) {
+		if filled += copy(buf[filled:], block); filled < len(buf) && i < len(l.Sums)-1 {
+			continue
+		}
+		left, err := p.files.write(next, buf[:filled])
+		if err != nil {
+			return disk.Error("write a payload to "+fileName(next.file()), err)
+		}
+		l.unsynced = cmp.Or(left, l.unsynced)
+		next, filled = next+Place(filled/Size), 0
+	}
+	return nil
+}
+
+// sumsOf computes the checksums of the payload's blocks in its entry.
+func (l *Payload) sumsOf(entry []byte) []uint32 {
+	sums := make([]uint32, 0, l.Count*blocksPerPlace)
+	for _, part := range l.Parts {
+		sums = blocksum.Append(sums, entry[part.Off:part.end()])
+	}
+	return sums
+}
+
+// receivedSums returns the checksums of the payload's blocks that were computed when the entry was received. It
+// returns nil if those are of other blocks.
+func (l *Payload) receivedSums(entry []byte) []uint32 {
+	tail := entry[l.Parts[0].Off:]
+	if sums := bulk.Sums(tail); len(l.Parts) == 1 && len(sums)*BlockSize == len(tail) {
+		return slices.Clone(sums[:l.Count*blocksPerPlace])
+	}
+	return nil
+}
+
+// Sync makes a written payload durable. One sync serves all payloads that were written to the same file before it.
+func (p *Pool) Sync(l *Payload) error {
+	if l.unsynced.in == nil || Planted(PayloadNotSynced) {
+		return nil
+	}
+	return disk.Error("make a payload durable", p.files.sync(l.unsynced.in, l.unsynced.upTo))
+}
+
+// Rest returns the bytes of an entry that are not in its payload, in pieces.
+func (l *Payload) Rest(entry []byte) (pieces [][]byte) {
+	from := 0
+	for _, part := range l.Parts {
+		pieces, from = append(pieces, entry[from:part.Off]), part.end()
+	}
+	return append(pieces, entry[from:])
+}
+
+// Read returns the entry that consists of a payload and the rest. It returns backend.ErrChecksum if the payload is
+// damaged.
+func (p *Pool) Read(l *Payload, rest []byte) ([]byte, error) {
+	entry := make([]byte, len(rest)+int(l.Bytes()))
+	for _, piece := range l.Rest(entry) {
+		rest = rest[copy(piece, rest):]
+	}
+	next := l.First
+	for _, part := range l.Parts {
+		if err := p.files.read(next, entry[part.Off:part.end()], 0); err != nil {
+			return nil, disk.Error("read a payload from "+fileName(next.file()), err)
+		}
+		next += Place(part.Count)
+	}
+	for i, sum := range l.sumsOf(entry) {
+		if sum != l.Sums[i] {
+			return nil, fmt.Errorf("%w: payload at %#x of %s", backend.ErrChecksum, l.First.offset()+int64(i)*BlockSize, fileName(l.First.file()))
+		}
+	}
+	return entry, nil
+}
+
+// A payload in a record of the raft log; integers are little endian:
+//
+//	0  4  first place
+//	4  4  number of parts
+//	8     for each part, in ascending order: its offset in the entry 4, its number of places 4
+//	..    for each 4 KiB block: its CRC-32C 4
+const (
+	payloadHeadBytes = 8
+	partBytes        = 8
+)
+
+// EncodedBytes returns the length of what Encode returns.
+func (l *Payload) EncodedBytes() int {
+	return payloadHeadBytes + len(l.Parts)*partBytes + l.Count*blocksPerPlace*crc32.Size
+}
+
+// Encode describes a payload that is written.
+func (l *Payload) Encode() []byte {
+	b := le.AppendUint32(make([]byte, 0, l.EncodedBytes()), uint32(l.First))
+	b = le.AppendUint32(b, uint32(len(l.Parts)))
+	for _, part := range l.Parts {
+		b = le.AppendUint32(le.AppendUint32(b, uint32(part.Off)), uint32(part.Count))
+	}
+	for _, sum := range l.Sums {
+		b = le.AppendUint32(b, sum)
+	}
+	return b
+}
+
+var errBadPayload = fmt.Errorf("%w: impossible description of a payload", backend.ErrChecksum)
+
+// DecodePayload decodes what Encode has returned for an entry with rest more bytes.
+func DecodePayload(b []byte, rest int) (*Payload, error) {
+	if len(b) < payloadHeadBytes {
+		return nil, errBadPayload
+	}
+	l, parts := &Payload{Run: Run{First: Place(le.Uint32(b))}}, int64(le.Uint32(b[4:]))
+	if b = b[payloadHeadBytes:]; parts > MaxRun || parts*partBytes > int64(len(b)) {
+		return nil, errBadPayload
+	}
+	end := 0
+	for ; parts > 0; parts, b = parts-1, b[partBytes:] {
+		off, count := int64(le.Uint32(b)), int64(le.Uint32(b[4:]))
+		if off < int64(end) || off > int64(rest)+l.Bytes() || count == 0 || count > int64(MaxRun-l.Count) {
+			return nil, errBadPayload
+		}
+		part := Part{int(off), int(count)}
+		l.Parts, l.Count, end = append(l.Parts, part), l.Count+part.Count, part.end()
+	}
+	if !l.valid() || len(b) != l.Count*blocksPerPlace*crc32.Size {
+		return nil, errBadPayload
+	}
+	l.Sums = make([]uint32, len(b)/crc32.Size)
+	for i := range l.Sums {
+		l.Sums[i] = le.Uint32(b[i*crc32.Size:])
+	}
+	return l, nil
+}
+
+// Extent is a range of a chunk whose new content is in places. The zero value is none.
+type Extent struct {
+	Off int64
+	Run
+	Sums []uint32
+}
+
+// ExtentOf returns the extent of a write of the entry, whose arguments are those of PartOf. A nil payload has none.
+func (l *Payload) ExtentOf(at int, off, length int64) Extent {
+	if l == nil {
+		return Extent{}
+	}
+	want, before := PartOf(at, off, length), 0
+	for _, part := range l.Parts {
+		if part == want {
+			sums := l.Sums[before*blocksPerPlace:][:part.Count*blocksPerPlace]
+			return Extent{Off: off + int64(part.Off-at), Run: Run{l.First + Place(before), part.Count}, Sums: sums}
+		}
+		before += part.Count
+	}
+	return Extent{}
+}

@@ -1,0 +1,129 @@
+package raftnet
+
+import (
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
+)
+
+// For each follower, a leader's raft has two goroutines on short random timers: one sends heartbeats, the other
+// repeats its last request. They never rest, but both call the transport. So while a follower has all there is,
+// these calls do not return. Raft steps down unless it hears from its followers: tendPauses sees to that.
+
+// pauseAfter requests in a row that say nothing new, the replication to a follower pauses. They are counted, and
+// not timed, so that raft has seen what Resume was called for, even if the process stood still in between.
+const pauseAfter = 8
+
+// pause is the replication to one follower while it has nothing to do.
+type pause struct {
+	// answer is the last one that raft got. It gets it again and again.
+	answer *future
+	// over is closed at the end.
+	over chan struct{}
+}
+
+// Resume ends the pauses of the group. With Options.Rest, call it whenever entries were appended to the log:
+// otherwise raft does not get to send them.
+func (g *Group) Resume() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.resumeLocked()
+}
+
+// resume is called for each request that is really sent.
+func (g *Group) resume(to backend.ServerID) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.memberLocked(to).resumeLocked()
+}
+
+func (g *Group) resumeLocked() {
+	for _, m := range g.members {
+		m.resumeLocked()
+	}
+}
+
+func (m *member) resumeLocked() {
+	m.repeats = 0
+	if m.pause != nil {
+		close(m.pause.over)
+		m.pause = nil
+	}
+}
+
+// pauseAt is called with each request that the pipeline has answered itself. It returns when raft may go on.
+func (p *pipeline) pauseAt(f *future) {
+	over := p.group.beginPause(p.peer.id, f)
+	if over == nil {
+		return
+	}
+	p.group.net.stats.paused.Add(1)
+	defer p.group.net.stats.paused.Add(-1)
+	select {
+	case <-over:
+	case <-p.closed:
+		p.group.resume(p.peer.id)
+	}
+}
+
+// beginPause returns nil if it is not the time for one.
+func (g *Group) beginPause(to backend.ServerID, f *future) (over <-chan struct{}) {
+	if g.net.opts.Rest == 0 || f.commit < f.args.PrevLogEntry {
+		return nil // the follower has yet to hear of a commit
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	m := g.memberLocked(to)
+	if m.repeats++; m.repeats < pauseAfter || m.pause != nil || !g.isFollowedLocked(m, f.args.Term) {
+		return nil
+	}
+	m.pause = &pause{answer: f, over: make(chan struct{})}
+	return m.pause.over
+}
+
+// isFollowedLocked says whether this replica leads in term, and a voter supports it.
+func (g *Group) isFollowedLocked(m *member, term uint64) bool {
+	d := &g.leading
+	return d.on && !d.released && d.term == term && g.term == term && m.supports == term && slices.Contains(g.voters, m.id)
+}
+
+// tendPauses stands in for the heartbeats of all groups that pause, until the Net closes.
+func (n *Net) tendPauses() {
+	for {
+		select {
+		case <-n.ctx.Done():
+			return
+		case <-waits.NextBeat(heartbeatEvery):
+		}
+		for _, g := range *n.groups.Load() {
+			g.tendPauses()
+		}
+	}
+}
+
+// tendPauses lets raft hear from a follower on the same terms as its heartbeats would be answered. Otherwise the
+// pause ends, and raft finds out by itself.
+func (g *Group) tendPauses() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	for _, m := range g.members {
+		switch p := m.pause; {
+		case p == nil:
+		case g.isFollowedLocked(m, p.answer.args.Term):
+			p.answer.pipeline.deliver(p.answer)
+		default:
+			m.resumeLocked()
+		}
+	}
+}
+
+// awaitResume holds a heartbeat back during a pause.
+func (g *Group) awaitResume(to backend.ServerID) {
+	g.mu.Lock()
+	p := g.memberLocked(to).pause
+	g.mu.Unlock()
+	if p != nil {
+		<-p.over
+	}
+}
