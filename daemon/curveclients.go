@@ -186,7 +186,7 @@ func (c *curveClients) all() []curveClient {
 // problems returns those of the further clients, whose exports are not in the gateway's status.
 func (c *curveClients) problems() (found []problem.Problem) {
 	for _, other := range c.all() {
-		found = append(found, api.HealthOf(api.StatusOf(control.StatusOf(other.Glance()), nil), true, DefaultStallAfter).Problems...)
+		found = append(found, api.HealthOf(api.StatusOf(control.StatusOf(other.Glance()), nil), true, defaultStallAfter).Problems...)
 	}
 	return found
 }

@@ -84,7 +84,7 @@ func (d *devices) troubles() []backend.Trouble {
 			}
 		}
 	}
-	found, since := d.manager.Troubles(DefaultStallAfter), map[problemKey]time.Time{}
+	found, since := d.manager.Troubles(defaultStallAfter), map[problemKey]time.Time{}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, p := range problems {

@@ -259,7 +259,7 @@ func (p *gatewayParts) openExports(s *server) (err error) {
 	p.gw = gateway.New(p.store.Meta, p.store.Chunks, o)
 	s.running.push("gateway", closeTimeout, p.gw.Close)
 	s.unwell = func() []string {
-		return api.HealthOf(api.StatusOf(control.StatusOf(p.gw.Status()), nil), true, DefaultStallAfter).Reasons
+		return api.HealthOf(api.StatusOf(control.StatusOf(p.gw.Status()), nil), true, defaultStallAfter).Reasons
 	}
 	return nil
 }
@@ -375,5 +375,5 @@ func answers(ctx context.Context, address string) error {
 	return errors.Join(err, client.Close())
 }
 
-// DefaultStallAfter is far above what any healthy disk takes for one request.
-const DefaultStallAfter = health.StallAfter
+// defaultStallAfter is far above what any healthy disk takes for one request.
+const defaultStallAfter = health.StallAfter

@@ -43,9 +43,9 @@ const (
 	CHAPSHA3   CHAPAlgorithm = 8
 )
 
-// DefaultCHAPAlgorithms are without SHA-1, as initiators that have it also have SHA-256. MD5
+// defaultCHAPAlgorithms are without SHA-1, as initiators that have it also have SHA-256. MD5
 // is required (RFC 7143 12.1.3), and many initiators have nothing else.
-var DefaultCHAPAlgorithms = []CHAPAlgorithm{CHAPSHA3, CHAPSHA256, CHAPMD5}
+var defaultCHAPAlgorithms = []CHAPAlgorithm{CHAPSHA3, CHAPSHA256, CHAPMD5}
 
 func (a CHAPAlgorithm) new() hash.Hash {
 	switch a {
@@ -63,7 +63,7 @@ func (a CHAPAlgorithm) new() hash.Hash {
 
 // CHAPAccess has what CHAP with an initiator needs.
 type CHAPAccess struct {
-	// Algorithms that are accepted; DefaultCHAPAlgorithms if empty. The first one in the
+	// Algorithms that are accepted; defaultCHAPAlgorithms if empty. The first one in the
 	// initiator's list is used.
 	Algorithms []CHAPAlgorithm
 	// Secret returns the secret of a user, whose name is that in CHAP_N.
@@ -137,21 +137,21 @@ func (c *chapServer) challengeWith(pairs []Pair) ([]Pair, error) {
 	return []Pair{
 		{keyCHAPAlgorithm, strconv.Itoa(int(a))},
 		{keyCHAPIdentifier, strconv.Itoa(int(c.id))},
-		{keyCHAPChallenge, FormatBinary(c.challenge)},
+		{keyCHAPChallenge, formatBinary(c.challenge)},
 	}, nil
 }
 
 func (c *chapServer) choose(offer string) (CHAPAlgorithm, error) {
 	ours := c.access.Algorithms
 	if len(ours) == 0 {
-		ours = DefaultCHAPAlgorithms
+		ours = defaultCHAPAlgorithms
 	}
-	list, err := ParseList(offer)
+	list, err := parseList(offer)
 	if err != nil {
 		return 0, fmt.Errorf("%w: %s", ErrCHAPProtocol, keyCHAPAlgorithm)
 	}
 	for _, v := range list {
-		n, err := ParseNumber(v)
+		n, err := parseNumber(v)
 		if err == nil && n < 256 && slices.Contains(ours, CHAPAlgorithm(n)) && CHAPAlgorithm(n).new() != nil {
 			return CHAPAlgorithm(n), nil
 		}
@@ -173,7 +173,7 @@ func (c *chapServer) verify(pairs []Pair) ([]Pair, error) {
 		return nil, fmt.Errorf("%w: want %s and %s, and for mutual CHAP %s and %s", ErrCHAPProtocol,
 			keyCHAPName, keyCHAPResponse, keyCHAPIdentifier, keyCHAPChallenge)
 	}
-	got, err := ParseBinary(response, maxChallenge)
+	got, err := parseBinary(response, maxChallenge)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %s", ErrCHAPProtocol, keyCHAPResponse)
 	}
@@ -197,11 +197,11 @@ func (c *chapServer) verify(pairs []Pair) ([]Pair, error) {
 // that it got on another connection, and use our response as its own. So our challenge is
 // refused, and so is a secret that is the same in both directions (RFC 7143 12.1.3).
 func (c *chapServer) prove(id, challenge string, initiator Secret) ([]Pair, error) {
-	n, err := ParseNumber(id)
+	n, err := parseNumber(id)
 	if err != nil || n > 255 {
 		return nil, fmt.Errorf("%w: %s", ErrCHAPProtocol, keyCHAPIdentifier)
 	}
-	theirs, err := ParseBinary(challenge, maxChallenge)
+	theirs, err := parseBinary(challenge, maxChallenge)
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("%w: %s", ErrCHAPProtocol, keyCHAPChallenge)
@@ -214,6 +214,6 @@ func (c *chapServer) prove(id, challenge string, initiator Secret) ([]Pair, erro
 	}
 	return []Pair{
 		{keyCHAPName, c.access.MutualName},
-		{keyCHAPResponse, FormatBinary(chapResponse(c.algorithm, byte(n), c.access.MutualSecret, theirs))},
+		{keyCHAPResponse, formatBinary(chapResponse(c.algorithm, byte(n), c.access.MutualSecret, theirs))},
 	}, nil
 }

@@ -90,7 +90,7 @@ func TestCHAPAlgorithmChoice(t *testing.T) {
 				return
 			}
 			v, _ := lookup(answers, keyCHAPChallenge)
-			challenge, err := ParseBinary(v, maxChallenge)
+			challenge, err := parseBinary(v, maxChallenge)
 			if err != nil || len(challenge) < 16 || !bytes.Equal(challenge, s.challenge) {
 				t.Errorf("challenge of %d bytes, %v", len(challenge), err)
 			}
@@ -115,10 +115,10 @@ func TestCHAPVerify(t *testing.T) {
 	noSecret := testAccess()
 	noSecret.Secret = func(string) (Secret, bool) { return Secret{}, true }
 	reply := func(s *chapServer, secret string) []Pair {
-		return []Pair{{keyCHAPName, "alice"}, {keyCHAPResponse, FormatBinary(chapResponse(s.algorithm, s.id, NewSecret(secret), s.challenge))}}
+		return []Pair{{keyCHAPName, "alice"}, {keyCHAPResponse, formatBinary(chapResponse(s.algorithm, s.id, NewSecret(secret), s.challenge))}}
 	}
 	mutual := func(s *chapServer, id string, challenge []byte) []Pair {
-		return append(reply(s, userSecret), Pair{keyCHAPIdentifier, id}, Pair{keyCHAPChallenge, FormatBinary(challenge)})
+		return append(reply(s, userSecret), Pair{keyCHAPIdentifier, id}, Pair{keyCHAPChallenge, formatBinary(challenge)})
 	}
 	for _, c := range []struct {
 		name   string
@@ -136,7 +136,7 @@ func TestCHAPVerify(t *testing.T) {
 		}, ErrCHAPResponse},
 		{"a name whose secret is empty", noSecret, func(s *chapServer) []Pair { return reply(s, "") }, ErrCHAPResponse},
 		{"our challenge sent back as response", testAccess(), func(s *chapServer) []Pair {
-			return []Pair{{keyCHAPName, "alice"}, {keyCHAPResponse, FormatBinary(s.challenge)}}
+			return []Pair{{keyCHAPName, "alice"}, {keyCHAPResponse, formatBinary(s.challenge)}}
 		}, ErrCHAPResponse},
 		{"empty response", testAccess(), func(s *chapServer) []Pair { return pairsOf("CHAP_N=alice CHAP_R=0x") }, ErrCHAPProtocol},
 		{"no response", testAccess(), func(s *chapServer) []Pair { return pairsOf("CHAP_N=alice") }, ErrCHAPProtocol},
@@ -168,7 +168,7 @@ func TestCHAPVerify(t *testing.T) {
 				return
 			}
 			if c.name == "mutual" {
-				want := Pair{keyCHAPResponse, FormatBinary(chapResponse(CHAPSHA256, 200, NewSecret(targetSecret), other))}
+				want := Pair{keyCHAPResponse, formatBinary(chapResponse(CHAPSHA256, 200, NewSecret(targetSecret), other))}
 				if len(answers) != 2 || answers[0] != (Pair{keyCHAPName, "target"}) || answers[1] != want {
 					t.Errorf("proved itself with %v", answers)
 				}

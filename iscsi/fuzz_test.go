@@ -41,7 +41,7 @@ func FuzzPDU(f *testing.F) {
 		if b.CheckLengths(limits) == nil && (b.DataLength() > limits.MaxDataSegment || b.AHSLength() > limits.MaxAHS) {
 			t.Fatal("a header beyond its limits passed")
 		}
-		if b.Check(limits) == nil && !b.Opcode().FromInitiator() {
+		if b.Check(limits) == nil && !b.Opcode().fromInitiator() {
 			t.Fatal("a PDU that no initiator sends passed")
 		}
 		if p := pduOf(b.Opcode()); p != nil && p.Decode(b) == nil {
@@ -78,7 +78,7 @@ func FuzzText(f *testing.F) {
 	f.Add([]byte("CHAP_N=alice\x00CHAP_R=0xDF29C8F16587BCF304BA460965199273\x00CHAP_I=1\x00CHAP_C=0bAP8=\x00OFMarkInt=1~0x1000\x00"), uint16(7))
 	limits := TextLimits{MaxBytes: 4096, MaxPairs: 32}
 	f.Fuzz(func(t *testing.T, text []byte, cut uint16) {
-		pairs, err := DecodeText(text, limits)
+		pairs, err := decodeText(text, limits)
 		if err != nil {
 			return
 		}
@@ -95,7 +95,7 @@ func FuzzText(f *testing.F) {
 			t.Fatalf("%q comes back as %q, %v", pairs, again, err)
 		}
 		for _, p := range pairs {
-			if len(p.Key) > MaxKey {
+			if len(p.Key) > maxKey {
 				t.Fatalf("key of %d bytes", len(p.Key))
 			}
 			fuzzValue(t, p.Value)
@@ -104,21 +104,21 @@ func FuzzText(f *testing.F) {
 }
 
 func fuzzValue(t *testing.T, v string) {
-	if b, err := ParseBinary(v, 64); err == nil {
-		if again, err := ParseBinary(FormatBinary(b), 64); err != nil || !bytes.Equal(again, b) || len(b) > 64 {
+	if b, err := parseBinary(v, 64); err == nil {
+		if again, err := parseBinary(formatBinary(b), 64); err != nil || !bytes.Equal(again, b) || len(b) > 64 {
 			t.Fatalf("%x comes back as %x, %v", b, again, err)
 		}
 	}
-	if list, err := ParseList(v); err == nil && len(list) > maxList {
+	if list, err := parseList(v); err == nil && len(list) > maxList {
 		t.Fatalf("list of %d", len(list))
 	}
 	if name, err := ParseName(v); err == nil {
-		if again, err := ParseName(name); err != nil || again != name || len(name) > MaxName {
+		if again, err := ParseName(name); err != nil || again != name || len(name) > maxName {
 			t.Fatalf("name %q becomes %q, %v", name, again, err)
 		}
 	}
-	_, _ = ParseNumber(v)
-	_, _ = ParseBool(v)
+	_, _ = parseNumber(v)
+	_, _ = parseBool(v)
 }
 
 // FuzzNegotiate offers any text in any phase to a target of any kind. Whatever
@@ -135,9 +135,9 @@ func FuzzNegotiate(f *testing.F) {
 		s := DefaultSettings()
 		s.InitialR2T, s.ImmediateData = kind&1 != 0, kind&2 != 0
 		phase := []Phase{PhaseSecurity, PhaseOperational, PhaseFullFeature, PhaseOperational}[kind>>2&3]
-		n := NewNegotiation(s, kind&16 == 0)
+		n := newNegotiation(s, kind&16 == 0)
 		for _, text := range [][]byte{first, second} {
-			pairs, err := DecodeText(text, DefaultTextLimits)
+			pairs, err := decodeText(text, DefaultTextLimits)
 			if err != nil {
 				return
 			}
@@ -151,7 +151,7 @@ func FuzzNegotiate(f *testing.F) {
 				}
 			}
 		}
-		n.Declare()
+		n.declare()
 		p, err := n.Parameters()
 		must(t, err)
 		checkParameters(t, p, s)
@@ -161,7 +161,7 @@ func FuzzNegotiate(f *testing.F) {
 func checkParameters(t *testing.T, p Parameters, s Settings) {
 	t.Helper()
 	inRange := p.MaxSendDataSegmentLength >= 512 && p.MaxSendDataSegmentLength <= maxDataSegment &&
-		p.MaxBurstLength >= 512 && p.MaxBurstLength <= max(s.MaxBurstLength, DefaultParameters.MaxBurstLength) &&
+		p.MaxBurstLength >= 512 && p.MaxBurstLength <= max(s.MaxBurstLength, defaultParameters.MaxBurstLength) &&
 		p.FirstBurstLength >= 512 && p.FirstBurstLength <= p.MaxBurstLength &&
 		p.MaxConnections == 1 && p.MaxOutstandingR2T == 1 && p.ErrorRecoveryLevel == 0 &&
 		p.DefaultTime2Wait <= maxSeconds && p.DefaultTime2Retain <= maxSeconds &&

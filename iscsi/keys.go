@@ -126,8 +126,8 @@ var rules = map[string]rule{
 	// an interval, so that is irrelevant.
 	keyOFMarker:  {phases: PhaseOperational, answer: constant("No")},
 	keyIFMarker:  {phases: PhaseOperational, answer: constant("No")},
-	keyOFMarkInt: {phases: PhaseOperational, answer: constant(ValueIrrelevant)},
-	keyIFMarkInt: {phases: PhaseOperational, answer: constant(ValueIrrelevant)},
+	keyOFMarkInt: {phases: PhaseOperational, answer: constant(valueIrrelevant)},
+	keyIFMarkInt: {phases: PhaseOperational, answer: constant(valueIrrelevant)},
 }
 
 // noAnswer is the answer of a declaration: none.
@@ -148,9 +148,9 @@ func pick[T interface {
 	comparable
 	String() string
 }](offer string, ours []T, agreed *T) (string, error) {
-	list, err := ParseList(offer)
+	list, err := parseList(offer)
 	if err != nil {
-		return ValueReject, nil
+		return valueReject, nil
 	}
 	for _, v := range list {
 		if i := slices.IndexFunc(ours, func(o T) bool { return o.String() == v }); i >= 0 {
@@ -158,23 +158,23 @@ func pick[T interface {
 			return v, nil
 		}
 	}
-	return ValueReject, nil
+	return valueReject, nil
 }
 
 // either and both are the rules OR and AND of boolean keys (RFC 7143 6.2.2).
 func either(offer string, ours bool, agreed *bool) (string, error) {
-	v, err := ParseBool(offer)
+	v, err := parseBool(offer)
 	if err != nil {
-		return ValueReject, nil
+		return valueReject, nil
 	}
 	*agreed = v || ours
 	return formatBool(*agreed), nil
 }
 
 func both(offer string, ours bool, agreed *bool) (string, error) {
-	v, err := ParseBool(offer)
+	v, err := parseBool(offer)
 	if err != nil {
-		return ValueReject, nil
+		return valueReject, nil
 	}
 	*agreed = v && ours
 	return formatBool(*agreed), nil
@@ -191,9 +191,9 @@ func greater[T uint8 | uint16 | uint32](offer string, low, high uint64, ours T, 
 }
 
 func number[T uint8 | uint16 | uint32](offer string, low, high uint64, agreed *T, choose func(T) T) (string, error) {
-	v, err := ParseNumber(offer)
+	v, err := parseNumber(offer)
 	if err != nil || v < low || v > high {
-		return ValueReject, nil
+		return valueReject, nil
 	}
 	*agreed = choose(T(v))
 	return strconv.FormatUint(uint64(*agreed), 10), nil

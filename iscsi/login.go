@@ -157,7 +157,7 @@ func (l *Login) receive(r *LoginRequest, data []byte) (LoginStep, error) {
 		return LoginStep{}, err
 	}
 	if l.bytes += len(data); l.bytes > maxLoginBytes {
-		return LoginStep{}, refuse(StatusInitiatorError, "%w: %d bytes in this login, at most %d", ErrTextTooLong, l.bytes, maxLoginBytes)
+		return LoginStep{}, refuse(StatusInitiatorError, "%w: %d bytes in this login, at most %d", errTextTooLong, l.bytes, maxLoginBytes)
 	}
 	if len(l.unsent) > 0 {
 		if len(data) > 0 || r.Continue {
@@ -189,8 +189,8 @@ func (l *Login) checkHeader(r *LoginRequest) error {
 	switch {
 	case l.over:
 		return refuse(StatusInvalidDuringLogin, "login request after the login")
-	case r.VersionMin > Version:
-		return refuse(StatusUnsupportedVersion, "initiator wants version %d at least, this is %d", r.VersionMin, Version)
+	case r.VersionMin > version:
+		return refuse(StatusUnsupportedVersion, "initiator wants version %d at least, this is %d", r.VersionMin, version)
 	case l.rounds > maxLoginRounds:
 		return refuse(StatusInitiatorError, "login takes more than %d requests", maxLoginRounds)
 	case r.ISID != f.ISID || r.TSIH != f.TSIH || r.CID != f.CID || r.InitiatorTaskTag != f.InitiatorTaskTag:
@@ -211,8 +211,8 @@ func (l *Login) checkHeader(r *LoginRequest) error {
 	return nil
 }
 
-// Version is the protocol version of RFC 7143.
-const Version = 0x00
+// version is the protocol version of RFC 7143.
+const version = 0x00
 
 // answer returns a response with text, or the part that fits. It enters the next stage if r
 // asks for it and nothing is missing.
@@ -286,7 +286,7 @@ func (l *Login) response(r *LoginRequest) LoginResponse {
 	sn := l.statSN
 	l.statSN++
 	return LoginResponse{
-		Current: r.Current, VersionMax: Version, VersionActive: Version,
+		Current: r.Current, VersionMax: version, VersionActive: version,
 		ISID: r.ISID, TSIH: r.TSIH, InitiatorTaskTag: r.InitiatorTaskTag,
 		Window: Window{StatSN: sn, ExpCmdSN: r.CmdSN, MaxCmdSN: r.CmdSN + l.options.Window - 1},
 	}
@@ -297,7 +297,7 @@ func (l *Login) fail(r *LoginRequest, err error) LoginStep {
 	l.over = true
 	s := LoginStep{Response: l.response(r), Outcome: LoginFailed, Err: e}
 	s.Response.Status = e.Status
-	if moved, ok := errors.AsType[*Redirect](e); ok {
+	if moved, ok := errors.AsType[*redirect](e); ok {
 		s.Text = AppendText(nil, Pair{keyTargetAddress, moved.To.String()})
 		s.Response.DataLength = len(s.Text)
 	}

@@ -45,7 +45,7 @@ func TestLoginRefusesHeaders(t *testing.T) {
 func TestLoginRefusesVersionInTheFirstRequest(t *testing.T) {
 	f := startFlow(t, &policy{tsih: 7})
 	f.req.VersionMin, f.req.VersionMax = 1, 1
-	if s := f.send(StageSecurity, StageOperational, firstKeys); s.Response.Status != StatusUnsupportedVersion || s.Response.VersionMax != Version {
+	if s := f.send(StageSecurity, StageOperational, firstKeys); s.Response.Status != StatusUnsupportedVersion || s.Response.VersionMax != version {
 		t.Errorf("answered %+v", s.Response)
 	}
 }
@@ -239,7 +239,7 @@ func TestLoginIsBounded(t *testing.T) {
 				f.raw(StageSecurity, StageSecurity, make([]byte, 8192))
 			}
 		}
-		if !errors.Is(f.last.Err, ErrTextTooLong) || f.last.Response.Status != StatusInitiatorError {
+		if !errors.Is(f.last.Err, errTextTooLong) || f.last.Response.Status != StatusInitiatorError {
 			t.Errorf("24 KiB of one text: %v", f.last.Err)
 		}
 	})
@@ -251,7 +251,7 @@ func TestLoginIsBounded(t *testing.T) {
 			f.raw(StageSecurity, StageSecurity, make([]byte, 8192))
 			sent += 8192
 		}
-		if !errors.Is(f.last.Err, ErrTextTooLong) || sent > maxLoginBytes {
+		if !errors.Is(f.last.Err, errTextTooLong) || sent > maxLoginBytes {
 			t.Errorf("after %d bytes: %v", sent, f.last.Err)
 		}
 	})

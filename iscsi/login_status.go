@@ -72,13 +72,13 @@ var (
 	ErrOutOfResources     = errors.New("no room for another session")
 )
 
-// Redirect is the error of a Policy for a target that is at another address.
-type Redirect struct {
+// redirect is the error of a Policy for a target that is at another address.
+type redirect struct {
 	To        Portal
 	Permanent bool
 }
 
-func (r *Redirect) Error() string { return "target moved to " + r.To.String() }
+func (r *redirect) Error() string { return "target moved to " + r.To.String() }
 
 // statuses maps errors to statuses. The first match counts.
 var statuses = []struct {
@@ -100,23 +100,23 @@ var statuses = []struct {
 	{ErrCHAPSame, StatusAuthFailed},
 	{ErrCHAPNoMutual, StatusAuthFailed},
 	{errSessionType, StatusSessionType},
-	{ErrWrongPhase, StatusInvalidDuringLogin},
-	{ErrWrongSender, StatusInitiatorError},
-	{ErrRenegotiated, StatusInitiatorError},
-	{ErrBadOffer, StatusInitiatorError},
-	{ErrValue, StatusInitiatorError},
+	{errWrongPhase, StatusInvalidDuringLogin},
+	{errWrongSender, StatusInitiatorError},
+	{errRenegotiated, StatusInitiatorError},
+	{errBadOffer, StatusInitiatorError},
+	{errValue, StatusInitiatorError},
 	{ErrName, StatusInitiatorError},
-	{ErrNoDigest, StatusInitiatorError},
-	{ErrTextTooLong, StatusInitiatorError},
-	{ErrTextMalformed, StatusInitiatorError},
-	{ErrDuplicateKey, StatusInitiatorError},
+	{errNoDigest, StatusInitiatorError},
+	{errTextTooLong, StatusInitiatorError},
+	{errTextMalformed, StatusInitiatorError},
+	{errDuplicateKey, StatusInitiatorError},
 }
 
 func loginError(err error) *LoginError {
 	if already, ok := errors.AsType[*LoginError](err); ok {
 		return already
 	}
-	if moved, ok := errors.AsType[*Redirect](err); ok {
+	if moved, ok := errors.AsType[*redirect](err); ok {
 		if moved.Permanent {
 			return &LoginError{StatusMovedPermanently, err}
 		}

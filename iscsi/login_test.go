@@ -99,7 +99,7 @@ func checkStep(t testing.TB, r *LoginRequest, s LoginStep) {
 
 func (f *flow) wantText(want string) {
 	f.t.Helper()
-	pairs, err := DecodeText(f.last.Text, DefaultTextLimits)
+	pairs, err := decodeText(f.last.Text, DefaultTextLimits)
 	if err != nil || textOf(pairs) != want {
 		f.t.Fatalf("answered %q, %v, want %q (%v)", textOf(pairs), err, want, f.last.Err)
 	}
@@ -108,20 +108,20 @@ func (f *flow) wantText(want string) {
 // respond answers the challenge in the last response.
 func (f *flow) respond(secret, more string) string {
 	f.t.Helper()
-	pairs, err := DecodeText(f.last.Text, DefaultTextLimits)
+	pairs, err := decodeText(f.last.Text, DefaultTextLimits)
 	if err != nil {
 		f.t.Fatal(err)
 	}
 	a, _ := lookup(pairs, keyCHAPAlgorithm)
 	i, _ := lookup(pairs, keyCHAPIdentifier)
 	c, _ := lookup(pairs, keyCHAPChallenge)
-	algorithm, _ := ParseNumber(a)
-	id, _ := ParseNumber(i)
-	challenge, err := ParseBinary(c, maxChallenge)
+	algorithm, _ := parseNumber(a)
+	id, _ := parseNumber(i)
+	challenge, err := parseBinary(c, maxChallenge)
 	if err != nil {
 		f.t.Fatalf("no challenge in %v", pairs)
 	}
-	return "CHAP_N=alice CHAP_R=" + FormatBinary(chapResponse(CHAPAlgorithm(algorithm), byte(id), NewSecret(secret), challenge)) + more
+	return "CHAP_N=alice CHAP_R=" + formatBinary(chapResponse(CHAPAlgorithm(algorithm), byte(id), NewSecret(secret), challenge)) + more
 }
 
 func TestLoginNormal(t *testing.T) {
@@ -160,7 +160,7 @@ func TestLoginWays(t *testing.T) {
 		}},
 		{"straight from the security stage", StageSecurity, func(f *flow) {
 			f.send(StageSecurity, StageFullFeature, firstKeys)
-			if got := f.last.Result.Parameters; got != DefaultParameters {
+			if got := f.last.Result.Parameters; got != defaultParameters {
 				f.t.Errorf("agreed %+v", got)
 			}
 		}},
@@ -239,7 +239,7 @@ func TestLoginAnswerOverSeveralResponses(t *testing.T) {
 		s = f.send(StageOperational, StageFullFeature, "")
 		text = append(text, s.Text...)
 	}
-	pairs, err := DecodeText(text, DefaultTextLimits)
+	pairs, err := decodeText(text, DefaultTextLimits)
 	if err != nil || len(pairs) != 201 || len(text) <= DefaultDataSegment || s.Outcome != LoginDone {
 		t.Errorf("%d pairs in %d bytes, %v, outcome %d", len(pairs), len(text), err, s.Outcome)
 	}
@@ -268,8 +268,8 @@ func TestLoginPolicyAnswers(t *testing.T) {
 		{"target unknown", policy{target: ErrTargetNotFound}, StatusNotFound, ""},
 		{"target removed", policy{target: ErrTargetRemoved}, StatusRemoved, ""},
 		{"target not available", policy{target: fmt.Errorf("volume: %w", ErrUnavailable)}, StatusUnavailable, ""},
-		{"target moved", policy{target: &Redirect{To: Portal{Host: "10.0.0.2", Group: 1}}}, StatusMovedTemporarily, "TargetAddress=10.0.0.2:3260,1"},
-		{"target moved for good", policy{target: &Redirect{To: Portal{Host: "10.0.0.2", Group: 1}, Permanent: true}}, StatusMovedPermanently, "TargetAddress=10.0.0.2:3260,1"},
+		{"target moved", policy{target: &redirect{To: Portal{Host: "10.0.0.2", Group: 1}}}, StatusMovedTemporarily, "TargetAddress=10.0.0.2:3260,1"},
+		{"target moved for good", policy{target: &redirect{To: Portal{Host: "10.0.0.2", Group: 1}, Permanent: true}}, StatusMovedPermanently, "TargetAddress=10.0.0.2:3260,1"},
 		{"initiator not allowed", policy{allow: ErrNotAllowed}, StatusNotAuthorized, ""},
 		{"secrets cannot be read", policy{chapErr: boom}, StatusTargetError, ""},
 		{"too many connections", policy{open: ErrTooManyConnections}, StatusTooManyConnections, ""},

@@ -10,7 +10,7 @@ import (
 // receiveText serves one complete text of the present stage and returns the answers.
 func (l *Login) receiveText(pairs []Pair) ([]Pair, error) {
 	if l.negotiation == nil {
-		l.negotiation = NewNegotiation(l.options.Settings, l.first.TSIH == 0)
+		l.negotiation = newNegotiation(l.options.Settings, l.first.TSIH == 0)
 	}
 	security, others := splitSecurity(pairs)
 	phase := PhaseSecurity
@@ -88,7 +88,7 @@ func (l *Login) authenticate(pairs []Pair) ([]Pair, error) {
 		case required:
 			return nil, refuse(StatusAuthFailed, "initiator skips authentication")
 		case len(pairs) > 0:
-			return nil, fmt.Errorf("%s: %w", pairs[0].Key, ErrWrongPhase)
+			return nil, fmt.Errorf("%s: %w", pairs[0].Key, errWrongPhase)
 		}
 		return nil, nil
 	}
@@ -111,16 +111,16 @@ func (l *Login) authenticate(pairs []Pair) ([]Pair, error) {
 // agreeMethod answers AuthMethod. The policy decides, not the preference of the initiator.
 func (l *Login) agreeMethod(offer string, pairs []Pair) ([]Pair, error) {
 	if l.authAgreed {
-		return nil, fmt.Errorf("%s: %w", keyAuthMethod, ErrRenegotiated)
+		return nil, fmt.Errorf("%s: %w", keyAuthMethod, errRenegotiated)
 	}
 	if len(pairs) > 1 {
 		return nil, fmt.Errorf("%w: CHAP starts before it is agreed", ErrCHAPProtocol)
 	}
-	list, err := ParseList(offer)
+	list, err := parseList(offer)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", keyAuthMethod, err)
 	}
-	method := ValueNone
+	method := valueNone
 	if l.chap != nil {
 		method = "CHAP"
 	}
@@ -143,7 +143,7 @@ func (l *Login) declarations() []Pair {
 	}
 	l.told = true
 	if l.stage == StageOperational {
-		pairs = append(pairs, l.negotiation.Declare()...)
+		pairs = append(pairs, l.negotiation.declare()...)
 	}
 	return pairs
 }

@@ -8,8 +8,8 @@ import (
 	"unicode/utf8"
 )
 
-// MaxName is the longest iSCSI name in bytes, RFC 7143 4.2.7.1.
-const MaxName = 223
+// maxName is the longest iSCSI name in bytes, RFC 7143 4.2.7.1.
+const maxName = 223
 
 // ErrName is wrapped by the errors of ParseName.
 var ErrName = errors.New("not an iSCSI name")
@@ -19,15 +19,15 @@ var ErrName = errors.New("not an iSCSI name")
 // optional :rest, eui. with 16 hexadecimal digits, or naa. with 16 or 32.
 func ParseName(s string) (string, error) {
 	bad := func(why string) (string, error) { return "", fmt.Errorf("%w: %q: %s", ErrName, clip(s), why) }
-	if len(s) > MaxName {
-		return bad(fmt.Sprintf("%d bytes, at most %d", len(s), MaxName))
+	if len(s) > maxName {
+		return bad(fmt.Sprintf("%d bytes, at most %d", len(s), maxName))
 	}
 	if !utf8.ValidString(s) {
 		return bad("not UTF-8")
 	}
 	name := strings.ToLower(s)
-	if len(name) > MaxName { // some letters are longer in lower case
-		return bad(fmt.Sprintf("%d bytes in lower case, at most %d", len(name), MaxName))
+	if len(name) > maxName { // some letters are longer in lower case
+		return bad(fmt.Sprintf("%d bytes in lower case, at most %d", len(name), maxName))
 	}
 	kind, rest, ok := strings.Cut(name, ".")
 	if !ok {

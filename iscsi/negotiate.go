@@ -7,11 +7,11 @@ import (
 
 // Faults of an initiator in a negotiation. They are wrapped with the key.
 var (
-	ErrRenegotiated = errors.New("key was negotiated before")
-	ErrWrongPhase   = errors.New("key does not belong here")
-	ErrWrongSender  = errors.New("key is not an initiator's")
-	ErrBadOffer     = errors.New("value cannot be offered")
-	ErrNoDigest     = errors.New("initiator does without a digest that is required")
+	errRenegotiated = errors.New("key was negotiated before")
+	errWrongPhase   = errors.New("key does not belong here")
+	errWrongSender  = errors.New("key is not an initiator's")
+	errBadOffer     = errors.New("value cannot be offered")
+	errNoDigest     = errors.New("initiator does without a digest that is required")
 )
 
 // names are the declarations that say who the initiator is, and what it logs in to.
@@ -39,7 +39,7 @@ func (n *names) setTarget(v string) error {
 
 func (n *names) setAlias(v string) error {
 	if len(v) > maxAlias {
-		return fmt.Errorf("%w: alias of %d bytes, at most %d", ErrBadOffer, len(v), maxAlias)
+		return fmt.Errorf("%w: alias of %d bytes, at most %d", errBadOffer, len(v), maxAlias)
 	}
 	n.alias = v
 	return nil
@@ -71,10 +71,10 @@ type Negotiation struct {
 	namesFixed  bool // the policy was asked about them
 }
 
-// NewNegotiation starts from the defaults of RFC 7143. leading says that the
+// newNegotiation starts from the defaults of RFC 7143. leading says that the
 // connection opens its session rather than joins one.
-func NewNegotiation(s Settings, leading bool) *Negotiation {
-	n := &Negotiation{settings: s, agreed: DefaultParameters, seen: make(map[string]string), leading: leading}
+func newNegotiation(s Settings, leading bool) *Negotiation {
+	n := &Negotiation{settings: s, agreed: defaultParameters, seen: make(map[string]string), leading: leading}
 	n.agreed.MaxRecvDataSegmentLength = s.MaxRecvDataSegmentLength
 	return n
 }
@@ -114,19 +114,19 @@ func (n *Negotiation) receive(phase Phase, key, value string) (string, error) {
 	fail := func(err error) (string, error) { return "", fmt.Errorf("iscsi: %s: %w", key, err) }
 	r, ok := rules[key]
 	if !ok { // X- and X# keys too: we know none (RFC 7143 6.2)
-		if value == ValueNotUnderstood {
+		if value == valueNotUnderstood {
 			return noAnswer, nil // what would be an answer to us must not be answered again
 		}
-		return ValueNotUnderstood, nil
+		return valueNotUnderstood, nil
 	}
 	if r.targetOnly {
-		return fail(ErrWrongSender)
+		return fail(errWrongSender)
 	}
 	if r.phases&phase == 0 || r.leadingOnly && !n.leading && key != keySessionType {
-		return fail(ErrWrongPhase)
+		return fail(errWrongPhase)
 	}
 	if before, said := n.seen[key]; n.namesFixed && isIdentity(key) && (!said || before != value) {
-		return fail(ErrWrongPhase) // or the policy would have judged another login
+		return fail(errWrongPhase) // or the policy would have judged another login
 	}
 	if phase != PhaseFullFeature {
 		before, ok := n.seen[key]
@@ -134,15 +134,15 @@ func (n *Negotiation) receive(phase Phase, key, value string) (string, error) {
 			return noAnswer, nil // said again in the next stage, as some initiators do
 		}
 		if ok {
-			return fail(ErrRenegotiated)
+			return fail(errRenegotiated)
 		}
 		n.seen[key] = value
 	}
-	if value == ValueReject || value == ValueIrrelevant || value == ValueNotUnderstood {
-		return fail(fmt.Errorf("%w: %s is an answer", ErrBadOffer, value))
+	if value == valueReject || value == valueIrrelevant || value == valueNotUnderstood {
+		return fail(fmt.Errorf("%w: %s is an answer", errBadOffer, value))
 	}
 	if r.notInDiscovery && n.names.discovery {
-		return ValueIrrelevant, nil
+		return valueIrrelevant, nil
 	}
 	answer, err := r.answer(n, value)
 	if err != nil {
@@ -166,20 +166,20 @@ func isIdentity(key string) bool { return isDeclaration(key) && key != keyInitia
 // declareSegment sets the longest data segment that the initiator receives. A declaration
 // cannot be rejected, so an invalid one is an error.
 func (n *Negotiation) declareSegment(value string) (string, error) {
-	v, err := ParseNumber(value)
+	v, err := parseNumber(value)
 	if err != nil {
 		return "", err
 	}
 	if v < 512 || v > maxDataSegment {
-		return "", fmt.Errorf("%w: %d, must be 512 to %d", ErrBadOffer, v, maxDataSegment)
+		return "", fmt.Errorf("%w: %d, must be 512 to %d", errBadOffer, v, maxDataSegment)
 	}
 	n.agreed.MaxSendDataSegmentLength = uint32(v)
 	return noAnswer, nil
 }
 
-// Declare returns what the target declares by itself in the operational stage:
+// declare returns what the target declares by itself in the operational stage:
 // once its own MaxRecvDataSegmentLength.
-func (n *Negotiation) Declare() []Pair {
+func (n *Negotiation) declare() []Pair {
 	if n.declaredOwn {
 		return nil
 	}
@@ -207,10 +207,10 @@ func (n *Negotiation) Parameters() (Parameters, error) {
 	// default above it, which RFC 7143 13.14 forbids.
 	p.FirstBurstLength = min(p.FirstBurstLength, p.MaxBurstLength)
 	if n.settings.RequireHeaderDigest && p.HeaderDigest == DigestNone {
-		return p, fmt.Errorf("iscsi: %w: %s", ErrNoDigest, keyHeaderDigest)
+		return p, fmt.Errorf("iscsi: %w: %s", errNoDigest, keyHeaderDigest)
 	}
 	if n.settings.RequireDataDigest && p.DataDigest == DigestNone {
-		return p, fmt.Errorf("iscsi: %w: %s", ErrNoDigest, keyDataDigest)
+		return p, fmt.Errorf("iscsi: %w: %s", errNoDigest, keyDataDigest)
 	}
 	return p, nil
 }

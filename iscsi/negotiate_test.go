@@ -73,7 +73,7 @@ func TestNegotiateEveryKey(t *testing.T) {
 		{"answers keep the order", "ErrorRecoveryLevel=0 MaxBurstLength=512 HeaderDigest=None", "ErrorRecoveryLevel=0 MaxBurstLength=512 HeaderDigest=None"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			answers, err := NewNegotiation(DefaultSettings(), true).Receive(PhaseOperational, pairsOf(c.offer))
+			answers, err := newNegotiation(DefaultSettings(), true).Receive(PhaseOperational, pairsOf(c.offer))
 			if err != nil || textOf(answers) != c.want {
 				t.Errorf("got %q, %v, want %q", textOf(answers), err, c.want)
 			}
@@ -88,27 +88,27 @@ func TestNegotiateRefuses(t *testing.T) {
 		texts []string
 		err   error
 	}{
-		{"a key twice in two texts", PhaseOperational, []string{"MaxBurstLength=512", "MaxBurstLength=512"}, ErrRenegotiated},
-		{"another name", PhaseSecurity, []string{"InitiatorName=iqn.2001-04.com.example", "InitiatorName=iqn.2001-04.com.example:b"}, ErrRenegotiated},
-		{"an answer as an offer", PhaseOperational, []string{"MaxBurstLength=Irrelevant"}, ErrBadOffer},
-		{"Reject as an offer", PhaseOperational, []string{"HeaderDigest=Reject"}, ErrBadOffer},
-		{"NotUnderstood of a key we must know", PhaseOperational, []string{"InitialR2T=NotUnderstood"}, ErrBadOffer},
-		{"SendTargets before full feature", PhaseOperational, []string{"SendTargets=All"}, ErrWrongPhase},
-		{"operational key in the security stage", PhaseSecurity, []string{"MaxBurstLength=512"}, ErrWrongPhase},
-		{"digest in the full feature phase", PhaseFullFeature, []string{"HeaderDigest=None"}, ErrWrongPhase},
-		{"name in the full feature phase", PhaseFullFeature, []string{"InitiatorName=iqn.2001-04.com.example"}, ErrWrongPhase},
-		{"alias of a target", PhaseOperational, []string{"TargetAlias=a"}, ErrWrongSender},
-		{"address of a target", PhaseOperational, []string{"TargetAddress=a"}, ErrWrongSender},
-		{"portal group", PhaseOperational, []string{"TargetPortalGroupTag=1"}, ErrWrongSender},
-		{"segment of less than 512", PhaseOperational, []string{"MaxRecvDataSegmentLength=511"}, ErrBadOffer},
-		{"segment of 16 MiB", PhaseOperational, []string{"MaxRecvDataSegmentLength=16777216"}, ErrBadOffer},
-		{"segment of nothing", PhaseOperational, []string{"MaxRecvDataSegmentLength="}, ErrValue},
+		{"a key twice in two texts", PhaseOperational, []string{"MaxBurstLength=512", "MaxBurstLength=512"}, errRenegotiated},
+		{"another name", PhaseSecurity, []string{"InitiatorName=iqn.2001-04.com.example", "InitiatorName=iqn.2001-04.com.example:b"}, errRenegotiated},
+		{"an answer as an offer", PhaseOperational, []string{"MaxBurstLength=Irrelevant"}, errBadOffer},
+		{"Reject as an offer", PhaseOperational, []string{"HeaderDigest=Reject"}, errBadOffer},
+		{"NotUnderstood of a key we must know", PhaseOperational, []string{"InitialR2T=NotUnderstood"}, errBadOffer},
+		{"SendTargets before full feature", PhaseOperational, []string{"SendTargets=All"}, errWrongPhase},
+		{"operational key in the security stage", PhaseSecurity, []string{"MaxBurstLength=512"}, errWrongPhase},
+		{"digest in the full feature phase", PhaseFullFeature, []string{"HeaderDigest=None"}, errWrongPhase},
+		{"name in the full feature phase", PhaseFullFeature, []string{"InitiatorName=iqn.2001-04.com.example"}, errWrongPhase},
+		{"alias of a target", PhaseOperational, []string{"TargetAlias=a"}, errWrongSender},
+		{"address of a target", PhaseOperational, []string{"TargetAddress=a"}, errWrongSender},
+		{"portal group", PhaseOperational, []string{"TargetPortalGroupTag=1"}, errWrongSender},
+		{"segment of less than 512", PhaseOperational, []string{"MaxRecvDataSegmentLength=511"}, errBadOffer},
+		{"segment of 16 MiB", PhaseOperational, []string{"MaxRecvDataSegmentLength=16777216"}, errBadOffer},
+		{"segment of nothing", PhaseOperational, []string{"MaxRecvDataSegmentLength="}, errValue},
 		{"bad name", PhaseSecurity, []string{"InitiatorName=me"}, ErrName},
 		{"session type", PhaseSecurity, []string{"SessionType=Boot"}, errSessionType},
-		{"alias too long", PhaseSecurity, []string{"InitiatorAlias=" + strings.Repeat("a", 256)}, ErrBadOffer},
+		{"alias too long", PhaseSecurity, []string{"InitiatorAlias=" + strings.Repeat("a", 256)}, errBadOffer},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			n := NewNegotiation(DefaultSettings(), true)
+			n := newNegotiation(DefaultSettings(), true)
 			var err error
 			for i, text := range c.texts {
 				if _, err = n.Receive(c.phase, pairsOf(text)); err != nil && i < len(c.texts)-1 {
@@ -123,7 +123,7 @@ func TestNegotiateRefuses(t *testing.T) {
 }
 
 func TestNegotiateDeclarationMayBeRepeated(t *testing.T) {
-	n := NewNegotiation(DefaultSettings(), true)
+	n := newNegotiation(DefaultSettings(), true)
 	for _, phase := range []Phase{PhaseSecurity, PhaseOperational} {
 		if _, err := n.Receive(phase, pairsOf("InitiatorName=iqn.2001-04.com.example SessionType=Normal")); err != nil {
 			t.Fatal(err)
@@ -132,11 +132,11 @@ func TestNegotiateDeclarationMayBeRepeated(t *testing.T) {
 }
 
 func TestNegotiateAddedConnection(t *testing.T) {
-	n := NewNegotiation(DefaultSettings(), false)
+	n := newNegotiation(DefaultSettings(), false)
 	if _, err := n.Receive(PhaseOperational, pairsOf("HeaderDigest=CRC32C MaxRecvDataSegmentLength=65536 SessionType=Normal")); err != nil {
 		t.Errorf("keys of a connection: %v", err)
 	}
-	if _, err := n.Receive(PhaseOperational, pairsOf("MaxBurstLength=512")); !errors.Is(err, ErrWrongPhase) {
+	if _, err := n.Receive(PhaseOperational, pairsOf("MaxBurstLength=512")); !errors.Is(err, errWrongPhase) {
 		t.Errorf("a key of the session in an added connection: %v", err)
 	}
 }
@@ -144,13 +144,13 @@ func TestNegotiateAddedConnection(t *testing.T) {
 func TestNegotiateDiscoveryMakesKeysIrrelevant(t *testing.T) {
 	irrelevant := "MaxConnections=1 InitialR2T=No ImmediateData=Yes MaxBurstLength=512 FirstBurstLength=512 MaxOutstandingR2T=1 " +
 		"DataPDUInOrder=Yes DataSequenceInOrder=Yes TaskReporting=RFC3720 iSCSIProtocolLevel=1"
-	n := NewNegotiation(DefaultSettings(), true)
+	n := newNegotiation(DefaultSettings(), true)
 	// The type decides though it comes last.
 	answers, err := n.Receive(PhaseOperational, pairsOf(irrelevant+" HeaderDigest=None DefaultTime2Wait=2 DefaultTime2Retain=20 ErrorRecoveryLevel=0 SessionType=Discovery"))
 	must(t, err)
 	for _, a := range answers {
 		want := strings.Contains(irrelevant, a.Key)
-		if (a.Value == ValueIrrelevant) != want {
+		if (a.Value == valueIrrelevant) != want {
 			t.Errorf("%s=%s", a.Key, a.Value)
 		}
 	}
@@ -158,7 +158,7 @@ func TestNegotiateDiscoveryMakesKeysIrrelevant(t *testing.T) {
 		t.Errorf("%d answers: %v", len(answers), answers)
 	}
 	p, err := n.Parameters()
-	if err != nil || p.MaxBurstLength != DefaultParameters.MaxBurstLength {
+	if err != nil || p.MaxBurstLength != defaultParameters.MaxBurstLength {
 		t.Errorf("an irrelevant key was agreed: %+v, %v", p, err)
 	}
 }
@@ -188,18 +188,18 @@ func TestNegotiateParameters(t *testing.T) {
 		{"a rejected offer keeps the default", DefaultSettings(), "MaxBurstLength=1 InitialR2T=no", func(*Parameters) {}, nil},
 		{"first burst stays within a lowered burst", DefaultSettings(), "MaxBurstLength=8192", func(p *Parameters) { p.MaxBurstLength, p.FirstBurstLength = 8192, 8192 }, nil},
 		{"target without unsolicited data", careful, "InitialR2T=No ImmediateData=Yes", func(p *Parameters) { p.ImmediateData = false }, nil},
-		{"required header digest", digests, "HeaderDigest=None", func(*Parameters) {}, ErrNoDigest},
-		{"required data digest", data, "HeaderDigest=CRC32C", func(p *Parameters) { p.HeaderDigest = DigestCRC32C }, ErrNoDigest},
+		{"required header digest", digests, "HeaderDigest=None", func(*Parameters) {}, errNoDigest},
+		{"required data digest", data, "HeaderDigest=CRC32C", func(p *Parameters) { p.HeaderDigest = DigestCRC32C }, errNoDigest},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			n := NewNegotiation(c.settings, true)
+			n := newNegotiation(c.settings, true)
 			if _, err := n.Receive(PhaseOperational, pairsOf(c.offer)); err != nil {
 				t.Fatal(err)
 			}
-			if got := n.Declare(); !reflect.DeepEqual(got, pairsOf("MaxRecvDataSegmentLength=262144")) || n.Declare() != nil {
+			if got := n.declare(); !reflect.DeepEqual(got, pairsOf("MaxRecvDataSegmentLength=262144")) || n.declare() != nil {
 				t.Errorf("declared %v", got)
 			}
-			want := DefaultParameters
+			want := defaultParameters
 			want.MaxRecvDataSegmentLength = 262144
 			c.change(&want)
 			got, err := n.Parameters()
@@ -208,13 +208,13 @@ func TestNegotiateParameters(t *testing.T) {
 			}
 		})
 	}
-	if p, _ := NewNegotiation(DefaultSettings(), true).Parameters(); p.MaxRecvDataSegmentLength != DefaultDataSegment {
+	if p, _ := newNegotiation(DefaultSettings(), true).Parameters(); p.MaxRecvDataSegmentLength != DefaultDataSegment {
 		t.Errorf("without a declaration the initiator may send %d bytes", p.MaxRecvDataSegmentLength)
 	}
 }
 
 func TestNegotiateFullFeature(t *testing.T) {
-	n := NewNegotiation(DefaultSettings(), true)
+	n := newNegotiation(DefaultSettings(), true)
 	for _, size := range []string{"8192", "65536"} { // each text is a negotiation of its own
 		if _, err := n.Receive(PhaseFullFeature, pairsOf("MaxRecvDataSegmentLength="+size)); err != nil {
 			t.Fatal(err)

@@ -15,7 +15,7 @@ func (d Digest) String() string {
 	if d == DigestCRC32C {
 		return "CRC32C"
 	}
-	return ValueNone
+	return valueNone
 }
 
 // TaskReporting is what a task management response waits for, RFC 7143 13.23.
@@ -62,8 +62,8 @@ func (p Parameters) Join(c Parameters) Parameters {
 	return p
 }
 
-// DefaultParameters are those of RFC 7143 section 13.
-var DefaultParameters = Parameters{
+// defaultParameters are those of RFC 7143 section 13.
+var defaultParameters = Parameters{
 	MaxConnections:           1,
 	InitialR2T:               true,
 	ImmediateData:            true,

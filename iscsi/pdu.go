@@ -60,8 +60,8 @@ func (o Opcode) String() string {
 	return fmt.Sprintf("opcode 0x%02x", uint8(o))
 }
 
-// FromInitiator says that o is a PDU an initiator sends and this package knows.
-func (o Opcode) FromInitiator() bool { return o <= OpLogoutRequest || o == OpSnack }
+// fromInitiator says that o is a PDU an initiator sends and this package knows.
+func (o Opcode) fromInitiator() bool { return o <= OpLogoutRequest || o == OpSnack }
 
 // ReservedTag in a task tag means: no task, no answer wanted.
 const ReservedTag = uint32(0xffffffff)
@@ -132,7 +132,7 @@ func (e *PDUError) Error() string {
 // allocated or read for the PDU.
 func (b *BHS) Check(l Limits) error {
 	op := b.Opcode()
-	if !op.FromInitiator() {
+	if !op.fromInitiator() {
 		return &PDUError{Opcode: op, Reason: RejectCommandNotSupported, What: "not a PDU of an initiator"}
 	}
 	return b.CheckLengths(l)

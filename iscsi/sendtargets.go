@@ -19,13 +19,13 @@ type Portal struct {
 	Group uint16 // target portal group tag
 }
 
-// DefaultPort is that of iSCSI, RFC 7143 4.2.7.
-const DefaultPort = 3260
+// defaultPort is that of iSCSI, RFC 7143 4.2.7.
+const defaultPort = 3260
 
 // String is the value of a TargetAddress: host[:port],group (RFC 7143 13.8).
 func (p Portal) String() string {
 	port := p.Port
-	port = cmp.Or(port, DefaultPort)
+	port = cmp.Or(port, defaultPort)
 	return net.JoinHostPort(strings.Trim(p.Host, "[]"), strconv.Itoa(port)) + "," + strconv.Itoa(int(p.Group))
 }
 

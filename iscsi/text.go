@@ -15,16 +15,16 @@ type Pair struct{ Key, Value string }
 
 // Bounds of RFC 7143 6.1.
 const (
-	MaxKey  = 63
-	MinText = 8192 // the least text that every side must take
+	maxKey  = 63
+	minText = 8192 // the least text that every side must take
 )
 
 // The values that answer an offer without being a choice, RFC 7143 6.2.
 const (
-	ValueNone          = "None"
-	ValueReject        = "Reject"
-	ValueIrrelevant    = "Irrelevant"
-	ValueNotUnderstood = "NotUnderstood"
+	valueNone          = "None"
+	valueReject        = "Reject"
+	valueIrrelevant    = "Irrelevant"
+	valueNotUnderstood = "NotUnderstood"
 )
 
 // TextLimits bound the memory for the text of a peer.
@@ -34,13 +34,13 @@ type TextLimits struct {
 }
 
 // DefaultTextLimits allow several times what any known initiator sends.
-var DefaultTextLimits = TextLimits{MaxBytes: 2 * MinText, MaxPairs: 256}
+var DefaultTextLimits = TextLimits{MaxBytes: 2 * minText, MaxPairs: 256}
 
 // Errors of a text. Each is wrapped with the place.
 var (
-	ErrTextTooLong   = errors.New("text is too long")
-	ErrTextMalformed = errors.New("malformed text")
-	ErrDuplicateKey  = errors.New("key is repeated")
+	errTextTooLong   = errors.New("text is too long")
+	errTextMalformed = errors.New("malformed text")
+	errDuplicateKey  = errors.New("key is repeated")
 )
 
 // TextBuffer collects a text over the PDUs that carry it.
@@ -56,7 +56,7 @@ func NewTextBuffer(l TextLimits) *TextBuffer { return &TextBuffer{limits: l} }
 func (t *TextBuffer) Add(data []byte) error {
 	if n := len(t.text) + len(data); n > t.limits.MaxBytes {
 		t.text = nil
-		return fmt.Errorf("iscsi: %w: %d bytes, at most %d", ErrTextTooLong, n, t.limits.MaxBytes)
+		return fmt.Errorf("iscsi: %w: %d bytes, at most %d", errTextTooLong, n, t.limits.MaxBytes)
 	}
 	t.text = append(t.text, data...)
 	return nil
@@ -66,13 +66,13 @@ func (t *TextBuffer) Add(data []byte) error {
 func (t *TextBuffer) Pairs() ([]Pair, error) {
 	text := t.text
 	t.text = nil
-	return DecodeText(text, t.limits)
+	return decodeText(text, t.limits)
 }
 
-// DecodeText splits a whole text into its pairs, in order. A key that comes
+// decodeText splits a whole text into its pairs, in order. A key that comes
 // twice is an error: no text that a target receives may repeat one (RFC 7143
 // 6.2). Zero bytes without a pair between them are skipped.
-func DecodeText(text []byte, l TextLimits) ([]Pair, error) {
+func decodeText(text []byte, l TextLimits) ([]Pair, error) {
 	pairs, err := splitText(text, l)
 	if err != nil {
 		return nil, err
@@ -80,32 +80,32 @@ func DecodeText(text []byte, l TextLimits) ([]Pair, error) {
 	seen := make(map[string]bool, len(pairs))
 	for _, p := range pairs {
 		if seen[p.Key] {
-			return nil, fmt.Errorf("iscsi: %w: %s", ErrDuplicateKey, p.Key)
+			return nil, fmt.Errorf("iscsi: %w: %s", errDuplicateKey, p.Key)
 		}
 		seen[p.Key] = true
 	}
 	return pairs, nil
 }
 
-// splitText is DecodeText for texts that may repeat keys: the answer to
+// splitText is decodeText for texts that may repeat keys: the answer to
 // SendTargets does.
 func splitText(text []byte, l TextLimits) ([]Pair, error) {
 	if len(text) > l.MaxBytes {
-		return nil, fmt.Errorf("iscsi: %w: %d bytes, at most %d", ErrTextTooLong, len(text), l.MaxBytes)
+		return nil, fmt.Errorf("iscsi: %w: %d bytes, at most %d", errTextTooLong, len(text), l.MaxBytes)
 	}
 	var pairs []Pair
 	for len(text) > 0 {
 		end := bytes.IndexByte(text, 0)
 		if end < 0 {
-			return nil, fmt.Errorf("iscsi: %w: %q has no zero byte behind it", ErrTextMalformed, clip(string(text)))
+			return nil, fmt.Errorf("iscsi: %w: %q has no zero byte behind it", errTextMalformed, clip(string(text)))
 		}
 		if end > 0 {
 			if len(pairs) == l.MaxPairs {
-				return nil, fmt.Errorf("iscsi: %w: more than %d pairs", ErrTextTooLong, l.MaxPairs)
+				return nil, fmt.Errorf("iscsi: %w: more than %d pairs", errTextTooLong, l.MaxPairs)
 			}
 			key, value, ok := strings.Cut(string(text[:end]), "=")
 			if !ok || !isKey(key) {
-				return nil, fmt.Errorf("iscsi: %w: no key in %q", ErrTextMalformed, clip(key))
+				return nil, fmt.Errorf("iscsi: %w: no key in %q", errTextMalformed, clip(key))
 			}
 			pairs = append(pairs, Pair{key, value})
 		}
@@ -117,7 +117,7 @@ func splitText(text []byte, l TextLimits) ([]Pair, error) {
 // isKey says that s is a key name: standard-label of RFC 7143 6.1, which starts
 // with a capital letter, but iSCSIProtocolLevel does not.
 func isKey(s string) bool {
-	if s == "" || len(s) > MaxKey || !isLetter(s[0]) {
+	if s == "" || len(s) > maxKey || !isLetter(s[0]) {
 		return false
 	}
 	for i := range len(s) {
@@ -133,7 +133,7 @@ func isKey(s string) bool {
 func isLetter(c byte) bool { return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' }
 
 // AppendText adds pairs to dst in the form of the wire. Keys and values must
-// hold no zero byte; keys that come from a peer have gone through DecodeText.
+// hold no zero byte; keys that come from a peer have gone through decodeText.
 func AppendText(dst []byte, pairs ...Pair) []byte {
 	for _, p := range pairs {
 		dst = append(dst, p.Key...)

@@ -25,22 +25,22 @@ func TestDecodeText(t *testing.T) {
 		{"vendor keys", "X-com.example.k=1\x00X#k=2\x00", []Pair{{"X-com.example.k", "1"}, {"X#k", "2"}}, nil},
 		{"small first letter, as the RFC itself has", "iSCSIProtocolLevel=1\x00", []Pair{{"iSCSIProtocolLevel", "1"}}, nil},
 		{"longest key", key63 + "=\x00", []Pair{{key63, ""}}, nil},
-		{"key too long", key63 + "k=\x00", nil, ErrTextMalformed},
-		{"key with a blank", "A B=1\x00", nil, ErrTextMalformed},
-		{"key starts with a digit", "1A=1\x00", nil, ErrTextMalformed},
-		{"no key", "=1\x00", nil, ErrTextMalformed},
-		{"no separator", "ABC\x00", nil, ErrTextMalformed},
-		{"last pair is not ended", "A=1\x00B=2", nil, ErrTextMalformed},
-		{"repeated key", "A=1\x00B=2\x00A=1\x00", nil, ErrDuplicateKey},
-		{"too many pairs", "A=\x00B=\x00C=\x00D=\x00E=\x00", nil, ErrTextTooLong},
-		{"too long", "A=" + strings.Repeat("x", 62) + "\x00", nil, ErrTextTooLong},
+		{"key too long", key63 + "k=\x00", nil, errTextMalformed},
+		{"key with a blank", "A B=1\x00", nil, errTextMalformed},
+		{"key starts with a digit", "1A=1\x00", nil, errTextMalformed},
+		{"no key", "=1\x00", nil, errTextMalformed},
+		{"no separator", "ABC\x00", nil, errTextMalformed},
+		{"last pair is not ended", "A=1\x00B=2", nil, errTextMalformed},
+		{"repeated key", "A=1\x00B=2\x00A=1\x00", nil, errDuplicateKey},
+		{"too many pairs", "A=\x00B=\x00C=\x00D=\x00E=\x00", nil, errTextTooLong},
+		{"too long", "A=" + strings.Repeat("x", 62) + "\x00", nil, errTextTooLong},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			limits := small
 			if c.name == "longest key" || c.name == "key too long" {
 				limits.MaxBytes = 100
 			}
-			got, err := DecodeText([]byte(c.text), limits)
+			got, err := decodeText([]byte(c.text), limits)
 			if !errors.Is(err, c.err) || !reflect.DeepEqual(got, c.want) {
 				t.Errorf("got %v, %v, want %v, %v", got, err, c.want, c.err)
 			}
@@ -79,10 +79,10 @@ func TestTextBufferIsBounded(t *testing.T) {
 			err = buffer.Add(make([]byte, 32))
 		}
 	}
-	if !errors.Is(err, ErrTextTooLong) {
+	if !errors.Is(err, errTextTooLong) {
 		t.Errorf("96 bytes went into 64: %v", err)
 	}
-	if DefaultTextLimits.MaxBytes < MinText {
+	if DefaultTextLimits.MaxBytes < minText {
 		t.Error("takes less than RFC 7143 6.1 wants")
 	}
 }
@@ -97,7 +97,7 @@ func TestParseNumber(t *testing.T) {
 		{"18446744073709551615", 1<<64 - 1, true}, {"18446744073709551616", 0, false}, {"0x10000000000000000", 0, false},
 		{"", 0, false}, {"0x", 0, false}, {"01", 0, false}, {"-1", 0, false}, {"+1", 0, false}, {"1_0", 0, false}, {"1 ", 0, false}, {"0xg", 0, false}, {"Yes", 0, false},
 	} {
-		got, err := ParseNumber(c.in)
+		got, err := parseNumber(c.in)
 		if got != c.want || (err == nil) != c.ok {
 			t.Errorf("%q: %d, %v", c.in, got, err)
 		}
@@ -109,7 +109,7 @@ func TestParseBool(t *testing.T) {
 		in       string
 		want, ok bool
 	}{{"Yes", true, true}, {"No", false, true}, {"yes", false, false}, {"", false, false}, {"1", false, false}} {
-		if got, err := ParseBool(c.in); got != c.want || (err == nil) != c.ok {
+		if got, err := parseBool(c.in); got != c.want || (err == nil) != c.ok {
 			t.Errorf("%q: %v, %v", c.in, got, err)
 		}
 	}
@@ -125,7 +125,7 @@ func TestParseList(t *testing.T) {
 		{"", nil}, {"a,", nil}, {",a", nil}, {"a,,b", nil},
 		{strings.Repeat("a,", maxList) + "a", nil},
 	} {
-		if got, err := ParseList(c.in); !reflect.DeepEqual(got, c.want) || (err == nil) != (c.want != nil) {
+		if got, err := parseList(c.in); !reflect.DeepEqual(got, c.want) || (err == nil) != (c.want != nil) {
 			t.Errorf("%q: %v, %v", clip(c.in), got, err)
 		}
 	}
@@ -153,12 +153,12 @@ func TestParseBinary(t *testing.T) {
 		{"base64 with line break", "0bAP\n8=", nil},
 		{"base64 without padding", "0bAP8", nil},
 	} {
-		got, err := ParseBinary(c.in, 4)
+		got, err := parseBinary(c.in, 4)
 		if !bytes.Equal(got, c.want) || (err == nil) != (c.want != nil) {
 			t.Errorf("%s: %x, %v", c.name, got, err)
 		}
 		if c.want != nil {
-			if back, err := ParseBinary(FormatBinary(c.want), 4); err != nil || !bytes.Equal(back, c.want) {
+			if back, err := parseBinary(formatBinary(c.want), 4); err != nil || !bytes.Equal(back, c.want) {
 				t.Errorf("%s: not read back: %x, %v", c.name, back, err)
 			}
 		}

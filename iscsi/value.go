@@ -10,17 +10,17 @@ import (
 	"strings"
 )
 
-// ErrValue is wrapped by the errors of parsers of values. They do not quote the value, which
+// errValue is wrapped by the errors of parsers of values. They do not quote the value, which
 // may be the response of CHAP.
-var ErrValue = errors.New("bad value")
+var errValue = errors.New("bad value")
 
 // maxList bounds the values of one list.
 const maxList = 64
 
-func badValue(why string) error { return fmt.Errorf("iscsi: %w: %s", ErrValue, why) }
+func badValue(why string) error { return fmt.Errorf("iscsi: %w: %s", errValue, why) }
 
-// ParseBool reads boolean-value: Yes or No, in this spelling.
-func ParseBool(s string) (bool, error) {
+// parseBool reads boolean-value: Yes or No, in this spelling.
+func parseBool(s string) (bool, error) {
 	switch s {
 	case "Yes":
 		return true, nil
@@ -37,9 +37,9 @@ func formatBool(v bool) string {
 	return "No"
 }
 
-// ParseNumber reads numerical-value: decimal without leading zeros, or
+// parseNumber reads numerical-value: decimal without leading zeros, or
 // hexadecimal with 0x, up to 64 bits (RFC 7143 6.1).
-func ParseNumber(s string) (uint64, error) {
+func parseNumber(s string) (uint64, error) {
 	digits, base := s, 10
 	if hexDigits, ok := cutPrefixFold(s, "0x"); ok {
 		digits, base = hexDigits, 16
@@ -56,8 +56,8 @@ func ParseNumber(s string) (uint64, error) {
 	return n, nil
 }
 
-// ParseList reads list-of-values. The preferred one is first.
-func ParseList(s string) ([]string, error) {
+// parseList reads list-of-values. The preferred one is first.
+func parseList(s string) ([]string, error) {
 	if strings.Count(s, ",") >= maxList {
 		return nil, badValue("list is too long")
 	}
@@ -68,10 +68,10 @@ func ParseList(s string) ([]string, error) {
 	return list, nil
 }
 
-// ParseBinary reads large-binary-value of at most most bytes: hexadecimal with
+// parseBinary reads large-binary-value of at most most bytes: hexadecimal with
 // 0x or base64 with 0b (RFC 7143 6.1). A hexadecimal value with an odd number
 // of digits has a zero in front.
-func ParseBinary(s string, most int) ([]byte, error) {
+func parseBinary(s string, most int) ([]byte, error) {
 	if len(s) > 2+2*most+4 {
 		return nil, badValue("binary value is too long")
 	}
@@ -101,8 +101,8 @@ func ParseBinary(s string, most int) ([]byte, error) {
 	return b, nil
 }
 
-// FormatBinary writes b in hexadecimal, which every initiator reads.
-func FormatBinary(b []byte) string { return "0x" + hex.EncodeToString(b) }
+// formatBinary writes b in hexadecimal, which every initiator reads.
+func formatBinary(b []byte) string { return "0x" + hex.EncodeToString(b) }
 
 // cutPrefixFold is strings.CutPrefix for a prefix of two ASCII characters,
 // whose letter may be of either case.

@@ -92,7 +92,7 @@ func (c Config) foundOrJoin(ctx context.Context, mds []string, o Options) error 
 	case token != "" && len(mds) == 0:
 		return plain.UsageErrorf("--token is for joining a cluster: name one of its MDS with --join HOST:PORT")
 	case token != "":
-		return Join(ctx, c.Dir, token, mds, o)
+		return join(ctx, c.Dir, token, mds, o)
 	case len(mds) > 0:
 		return nil
 	}

@@ -17,7 +17,7 @@ func (m *machine) setClock(t *testing.T, s *site, offset *atomic.Int64, to time.
 func (s *site) startWithClock(role Role) (*machine, *atomic.Int64) {
 	dir, offset, o := s.t.TempDir(), new(atomic.Int64), optionsOf(role)
 	o.Now = func() time.Time { return time.Now().Add(time.Duration(offset.Load())) }
-	must(s.t, Join(s.t.Context(), dir, s.token(role, time.Hour), s.mds, o))
+	must(s.t, join(s.t.Context(), dir, s.token(role, time.Hour), s.mds, o))
 	k, err := OpenLinks(dir, ModeRequire, o)
 	must(s.t, err)
 	return s.serve(&machine{Links: k, dir: dir}, role), offset

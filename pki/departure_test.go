@@ -87,7 +87,7 @@ func TestAStolenMDSIsLockedOutWhileAllOthersGoOn(t *testing.T) {
 	if atServer, _ := greet(t, gateway.source.ForClients(), forged); !errors.Is(atServer, errLockedOut) {
 		t.Errorf("a client of the thief: %v", atServer)
 	}
-	if err := Join(t.Context(), t.TempDir(), token, s.mds, optionsOf(Gateway)); !errors.Is(err, backend.ErrDenied) {
+	if err := join(t.Context(), t.TempDir(), token, s.mds, optionsOf(Gateway)); !errors.Is(err, backend.ErrDenied) {
 		t.Errorf("a token that the thief may have: %v", err)
 	}
 	s.all = append(s.all, away)
@@ -122,7 +122,7 @@ func TestAnMDSThatLeavesKeepsNoRightsButItsTokensWork(t *testing.T) {
 	forged, err := NewToken(left, Gateway, time.Hour)
 	must(t, err)
 	for i, token := range append(tokens, forged) {
-		if err := Join(t.Context(), t.TempDir(), token, s.mds[1:], optionsOf(Gateway)); (err == nil) != (token != forged) {
+		if err := join(t.Context(), t.TempDir(), token, s.mds[1:], optionsOf(Gateway)); (err == nil) != (token != forged) {
 			t.Errorf("token %d: %v", i, err)
 		}
 	}
@@ -158,12 +158,12 @@ func TestACancelledTokenWorksAtNoMDS(t *testing.T) {
 	token, invitation, other := s.token(Gateway, time.Hour), s.invitation(time.Hour), s.token(Gateway, time.Hour)
 	must(t, errors.Join(CancelToken(s.first.dir, token), CancelToken(s.first.dir, invitation.text())))
 	invitation.MDS = s.mds[2:]
-	for _, err := range []error{Join(t.Context(), t.TempDir(), token, s.mds[2:], optionsOf(Gateway)), invitation.Visit(t.Context(), t.TempDir(), "n4")} {
+	for _, err := range []error{join(t.Context(), t.TempDir(), token, s.mds[2:], optionsOf(Gateway)), invitation.Visit(t.Context(), t.TempDir(), "n4")} {
 		if !errors.Is(err, backend.ErrDenied) || !strings.Contains(err.Error(), "cancelled") {
 			t.Errorf("%v, want a refusal", err)
 		}
 	}
-	must(t, Join(t.Context(), t.TempDir(), other, s.mds, optionsOf(Gateway)))
+	must(t, join(t.Context(), t.TempDir(), other, s.mds, optionsOf(Gateway)))
 	if err := CancelToken(newSite(t).first.dir, token); !errors.Is(err, backend.ErrInvalid) {
 		t.Errorf("in another cluster: %v", err)
 	}

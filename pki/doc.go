@@ -15,7 +15,7 @@
 // # Contract
 //
 //   - Found makes an authority. Open makes the server's certificate, if the directory has ca-key.pem.
-//   - Other machines Join with a token. From then on they fetch new certificates, authorities and
+//   - Other machines join with a token. From then on they fetch new certificates, authorities and
 //     revocations from any MDS. Only MDS get ca-key.pem.
 //   - A machine that leaves can Resign, and LockOut does that for a lost one. If it had ca-key.pem, the authority
 //     is replaced, and the certificates of all others stay valid.

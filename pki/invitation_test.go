@@ -69,7 +69,7 @@ func TestInvitationsThatAreRefused(t *testing.T) {
 		if _, err := ParseInvitation(text[:n]); !errors.Is(err, backend.ErrInvalid) {
 			t.Errorf("the first %d bytes: %v", n, err)
 		}
-		if err := Join(t.Context(), dir, text[:n+1], s.mds, optionsOf(MDS)); !errors.Is(err, backend.ErrInvalid) {
+		if err := join(t.Context(), dir, text[:n+1], s.mds, optionsOf(MDS)); !errors.Is(err, backend.ErrInvalid) {
 			t.Errorf("the first %d bytes as the token of a server: %v", n+1, err)
 		}
 	}

@@ -33,10 +33,10 @@ const (
 	rejoinTimeout = 30 * time.Second
 )
 
-// Join gets a certificate from the MDS at one of the addresses, with a token. It tries until one answers.
+// join gets a certificate from the MDS at one of the addresses, with a token. It tries until one answers.
 // It keeps a certificate that the directory has, unless the MDS refuses that: the token may stay in a unit file.
 // backend.ErrInvalid, backend.ErrDenied.
-func Join(ctx context.Context, dir, text string, addresses []string, o Options) error {
+func join(ctx context.Context, dir, text string, addresses []string, o Options) error {
 	if _, err := ParseInvitation(text); err == nil {
 		return fmt.Errorf("%w: that token is for `curve-nbd cluster join`: a single server needs one of `curve-nbd token create --role %s`", backend.ErrInvalid, o.Role)
 	}

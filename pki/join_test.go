@@ -72,7 +72,7 @@ func (s *site) token(role Role, life time.Duration) string {
 
 func (s *site) join(role Role) *machine {
 	dir := s.t.TempDir()
-	must(s.t, Join(s.t.Context(), dir, s.token(role, time.Hour), s.mds, optionsOf(role)))
+	must(s.t, join(s.t.Context(), dir, s.token(role, time.Hour), s.mds, optionsOf(role)))
 	return s.start(dir, role)
 }
 
@@ -117,7 +117,7 @@ func TestATokenLetsOneMachineJoin(t *testing.T) {
 		{"into the directory of another cluster", other.first.dir, s.token(Chunkserver, time.Hour), backend.ErrInvalid, "another --tls-dir"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			err := Join(t.Context(), c.dir, c.token, s.mds, optionsOf(Chunkserver))
+			err := join(t.Context(), c.dir, c.token, s.mds, optionsOf(Chunkserver))
 			if said := fmt.Sprint(err); !errors.Is(err, c.want) || !strings.Contains(said, c.says) || strings.Contains(said, c.token) {
 				t.Errorf("%v, want %v that says %q", err, c.want, c.says)
 			}

@@ -43,7 +43,7 @@ func TestANewTokenLetsALockedOutServerInAgain(t *testing.T) {
 			s := newSite(t)
 			server := s.join(role)
 			rejoin := func(life time.Duration) {
-				must(t, Join(t.Context(), server.dir, s.token(role, life), s.mds, optionsOf(role)))
+				must(t, join(t.Context(), server.dir, s.token(role, life), s.mds, optionsOf(role)))
 				server.source.refresh()
 			}
 			lockedOut := func() string { return s.first.LockedOut(s.first.Shown(t.Context(), role, server.address)) }

@@ -17,8 +17,8 @@ const (
 	Format = 1
 	// MaxMembers bounds the volumes of one mirror, so that the list of all their snapshots fits into one message.
 	MaxMembers = 32
-	// MinEvery and MaxEvery bound the time between two rounds.
-	MinEvery, MaxEvery = time.Second, 30 * 24 * time.Hour
+	// minEvery and maxEvery bound the time between two rounds.
+	minEvery, maxEvery = time.Second, 30 * 24 * time.Hour
 )
 
 // State is the role of a site. In all but Primary, clients cannot write, and see the snapshots of Member.Shown.
@@ -152,8 +152,8 @@ func (r Record) Check() error {
 	switch {
 	case len(r.Members) == 0 || len(r.Members) > MaxMembers:
 		return fmt.Errorf("%w: a mirror has 1 to %d volumes", backend.ErrInvalid, MaxMembers)
-	case r.Every < MinEvery || r.Every > MaxEvery:
-		return fmt.Errorf("%w: --every is %v: give %v to %.0fh", backend.ErrInvalid, r.Every, MinEvery, MaxEvery.Hours())
+	case r.Every < minEvery || r.Every > maxEvery:
+		return fmt.Errorf("%w: --every is %v: give %v to %.0fh", backend.ErrInvalid, r.Every, minEvery, maxEvery.Hours())
 	case r.Format != Format, !ValidID(r.ID), r.BPS < 0, len(r.Peer.Gateways) > 0 && len(r.Peer.Names) != len(r.Members),
 		!r.State.Receives() && r.State != Primary && r.State != Doubtful && r.State != Promoting:
 		return fmt.Errorf("%w: the description of the mirror is malformed", backend.ErrInvalid)

@@ -89,7 +89,7 @@ type Hello struct {
 	Side bool
 }
 
-// AppendHello appends a HELLO frame, with names cut to MaxName.
+// AppendHello appends a HELLO frame, with names cut to maxName.
 func AppendHello(b []byte, h Hello) []byte {
 	cluster, client := cutName(h.Cluster), cutName(h.Client)
 	if b = append(b, byte(TypeHello), 0); h.Side {
@@ -102,8 +102,8 @@ func AppendHello(b []byte, h Hello) []byte {
 }
 
 func cutName(s string) string {
-	for len(s) > MaxName || !utf8.ValidString(s) {
-		s = s[:min(len(s)-1, MaxName)]
+	for len(s) > maxName || !utf8.ValidString(s) {
+		s = s[:min(len(s)-1, maxName)]
 	}
 	return s
 }
@@ -122,8 +122,8 @@ func ReadHello(b []byte) (Hello, error) {
 	switch {
 	case b[1] > 1:
 		return h, badFrame("reserved bits of HELLO are not zero")
-	case cluster > MaxName || client > MaxName:
-		return h, badFrame("names of %d and %d bytes, at most %d", cluster, client, MaxName)
+	case cluster > maxName || client > maxName:
+		return h, badFrame("names of %d and %d bytes, at most %d", cluster, client, maxName)
 	case len(b) != helloHead+cluster+client:
 		return h, badFrame("HELLO of %d bytes, its fields make it %d", len(b), helloHead+cluster+client)
 	case !utf8.Valid(b[helloHead : helloHead+cluster]), !utf8.Valid(b[helloHead+cluster:]):

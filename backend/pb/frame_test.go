@@ -114,7 +114,7 @@ func TestFramesReadBack(t *testing.T) {
 func TestLongNamesAreCutToWhatTheFrameHolds(t *testing.T) {
 	long := strings.Repeat("é", 200)
 	h, err := ReadHello(AppendHello(nil, Hello{Version: Version, Cluster: "\xff", Client: long}))
-	if err != nil || h.Cluster != "" || len(h.Client) > MaxName || !strings.HasPrefix(long, h.Client) || h.Client == "" {
+	if err != nil || h.Cluster != "" || len(h.Client) > maxName || !strings.HasPrefix(long, h.Client) || h.Client == "" {
 		t.Errorf("got %+v, %v", h, err)
 	}
 }
@@ -131,12 +131,12 @@ func TestBadFramesAreRefused(t *testing.T) {
 	op := opFrame(&example, 1)
 	trim := opFrame(&backend.Op{Kind: backend.OpTrim, Chunk: example.Chunk, Len: 512}, 1)
 	huge := bytes.Clone(op)
-	le.PutUint32(huge[72:], MaxPayload+512)
+	le.PutUint32(huge[72:], maxPayload+512)
 	routes := AppendRoute(nil, make([]Route, 2))
 	many := bytes.Clone(routes)
 	le.PutUint32(many[4:], MaxRoutes+1)
 	reply := replyFrame(Reply{Request: 1, Status: StatusIO}, []byte("words"))
-	text := replyFrame(Reply{Request: 1, Status: StatusIO}, make([]byte, MaxText+1))
+	text := replyFrame(Reply{Request: 1, Status: StatusIO}, make([]byte, maxText+1))
 	hello := AppendHello(nil, Hello{Version: Version, Client: "a"})
 	welcome := AppendWelcome(nil, Welcome{Version: Version, Server: 1})
 	for _, c := range []struct {

@@ -6,7 +6,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// GrantSize is the length of GRANT, which is a backend.Grant as it is:
+// grantSize is the length of GRANT, which is a backend.Grant as it is:
 //
 //	 0 type=5 | 1 right | 2 zero u48
 //	 8 volume u64
@@ -16,7 +16,7 @@ import (
 //
 // The signature (Ed25519) covers the first 32 bytes, and the role and name in the holder's certificate.
 // A client sends GRANT before the first OP that needs it, and only over TLS: older servers know neither.
-const GrantSize = grantHead + 64
+const grantSize = grantHead + 64
 
 const grantHead = 32
 
@@ -65,7 +65,7 @@ func grantMessage(b []byte, holder backend.Peer) []byte {
 
 // ReadGrant reads a grant that holder shows. backend.ErrDenied.
 func ReadGrant(b []byte, holder backend.Peer, verify VerifyFunc) (Grant, error) {
-	if len(b) != GrantSize || Type(b[0]) != TypeGrant || !verify(grantMessage(b, holder), b[grantHead:]) {
+	if len(b) != grantSize || Type(b[0]) != TypeGrant || !verify(grantMessage(b, holder), b[grantHead:]) {
 		return Grant{}, fmt.Errorf("%w: the MDS has not signed this grant for %s %s", backend.ErrDenied, holder.Role, holder.Name)
 	}
 	return Grant{

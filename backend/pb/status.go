@@ -97,8 +97,8 @@ func StatusOf(err error) Status {
 	return StatusIO
 }
 
-// Valid says whether the status is one of this version's.
-func (s Status) Valid() bool { return s < statusEnd }
+// valid says whether the status is one of this version's.
+func (s Status) valid() bool { return s < statusEnd }
 
 func (s Status) String() string {
 	if s == StatusOK {

@@ -111,9 +111,9 @@ func TestForeignErrorsBecomeIO(t *testing.T) {
 }
 
 func TestErrorTextFitsInAReply(t *testing.T) {
-	long := fmt.Errorf("%w: %s", backend.ErrIO, strings.Repeat("é", MaxText))
+	long := fmt.Errorf("%w: %s", backend.ErrIO, strings.Repeat("é", maxText))
 	text := ErrorText(long)
-	if len(text) > MaxText || !strings.HasPrefix(long.Error(), text[:MaxText/2]) {
+	if len(text) > maxText || !strings.HasPrefix(long.Error(), text[:maxText/2]) {
 		t.Errorf("%d bytes: %.40q", len(text), text)
 	}
 	if got := ErrorText(errors.New("bad\xff\xfe\xfdbytes")); got != "bad?bytes" {

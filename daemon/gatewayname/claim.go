@@ -123,10 +123,10 @@ func (n *Name) announced(ctx context.Context) (roster.Gateway, bool, error) {
 	return roster.Gateway{}, false, err
 }
 
-// ErrTwin means that another gateway has claimed the name. It can have done so only while no MDS heard this one.
-var ErrTwin = fmt.Errorf("%w: another gateway has taken this one's name, because of an equal host name or a cloned disk: start this one again, and it takes a new name", backend.ErrBusy)
+// errTwin means that another gateway has claimed the name. It can have done so only while no MDS heard this one.
+var errTwin = fmt.Errorf("%w: another gateway has taken this one's name, because of an equal host name or a cloned disk: start this one again, and it takes a new name", backend.ErrBusy)
 
-// Watch returns ErrTwin if another gateway runs under the name, and has its record. started is the time that this
+// Watch returns errTwin if another gateway runs under the name, and has its record. started is the time that this
 // gateway announces as its start. Watch returns nil when ctx ends.
 func (n *Name) Watch(ctx context.Context, started time.Time) error {
 	for range waits.Ticks(ctx, watchEvery) {
@@ -140,7 +140,7 @@ func (n *Name) Watch(ctx context.Context, started time.Time) error {
 		// The list has the last announcement of either gateway, so this looks at it for a whole round.
 		for end := time.Now().Add(roster.Every); time.Now().Before(end) && waits.Sleep(ctx, listenEvery); {
 			if g, listed, _ := n.announced(ctx); listed && g.StartedAt != started.UTC().Format(time.RFC3339) {
-				return ErrTwin
+				return errTwin
 			}
 		}
 	}

@@ -219,7 +219,7 @@ func TestClonesNeverRunUnderOneName(t *testing.T) {
 				c := m.clone(address)
 				c.start(false)
 				m.unheard.Unlock()
-				if time.Sleep(time.Minute); len(c.twin) > 0 || len(m.twin) == 0 || !errors.Is(<-m.twin, ErrTwin) {
+				if time.Sleep(time.Minute); len(c.twin) > 0 || len(m.twin) == 0 || !errors.Is(<-m.twin, errTwin) {
 					m.t.Fatal("exactly the one that has lost the name should end")
 				}
 				m.kill()

@@ -42,7 +42,7 @@ func placeOf(p *controlpb.BackupPlace) backup.Target {
 	}}
 }
 
-func startedTask(t task.Task, err error) (*controlpb.Task, error) { return TaskOf(t), err }
+func startedTask(t task.Task, err error) (*controlpb.Task, error) { return taskOf(t), err }
 
 func document(v any, err error) (*controlpb.Document, error) {
 	if err != nil {

@@ -64,7 +64,7 @@ func (s *layerService) GetCloneDepth(ctx context.Context, req *pb.GetVolumeReque
 
 func (s *layerService) StartFlatten(ctx context.Context, req *pb.GetVolumeRequest) (*controlpb.Task, error) {
 	t, err := s.tasks.StartFlatten(ctx, string(req.GetName()))
-	return TaskOf(t), err
+	return taskOf(t), err
 }
 
 func (s *layerService) StartRollback(ctx context.Context, req *controlpb.StartRollbackRequest) (*controlpb.Task, error) {
@@ -74,7 +74,7 @@ func (s *layerService) StartRollback(ctx context.Context, req *controlpb.StartRo
 		}
 	}
 	t, err := s.tasks.StartRollback(ctx, req.GetSnapshot(), req.GetDiscard())
-	return TaskOf(t), err
+	return taskOf(t), err
 }
 
 func (s *layerService) ListChanges(ctx context.Context, req *controlpb.ListChangesRequest) (*controlpb.ChangePage, error) {

@@ -36,7 +36,7 @@ func (s *taskService) ListTasks(ctx context.Context, _ *controlpb.ListTasksReque
 	slices.SortStableFunc(tasks, func(a, b task.Task) int { return a.Created.Compare(b.Created) })
 	list := &controlpb.TaskList{}
 	for _, t := range tasks {
-		list.Tasks = append(list.Tasks, TaskOf(t))
+		list.Tasks = append(list.Tasks, taskOf(t))
 	}
 	return list, err
 }
@@ -47,23 +47,23 @@ func (s *taskService) WaitTask(ctx context.Context, req *controlpb.TaskRequest) 
 		patience = min(patience, time.Until(end)/4)
 	}
 	if t := s.attended.find(req.GetId()); t != nil {
-		return TaskOf(t.wait(ctx, patience)), nil
+		return taskOf(t.wait(ctx, patience)), nil
 	}
 	t, err := s.runner.Wait(ctx, req.GetId(), patience)
-	return TaskOf(t), err
+	return taskOf(t), err
 }
 
 func (s *taskService) CancelTask(ctx context.Context, req *controlpb.TaskRequest) (*controlpb.Task, error) {
 	if t := s.attended.find(req.GetId()); t != nil {
 		t.cancel(errCancelled)
-		return TaskOf(t.describe()), nil
+		return taskOf(t.describe()), nil
 	}
 	t, err := s.runner.Cancel(ctx, req.GetId())
-	return TaskOf(t), err
+	return taskOf(t), err
 }
 
-// TaskOf is a task as it goes over the wire.
-func TaskOf(t task.Task) *controlpb.Task {
+// taskOf is a task as it goes over the wire.
+func taskOf(t task.Task) *controlpb.Task {
 	return &controlpb.Task{
 		Id: t.ID, Kind: t.Kind, Subject: t.Subject, Volume: t.Volume, State: string(t.State), Stopping: t.Stopping(), Owner: t.Owner,
 		PositionBytes: t.Position, TotalBytes: t.Total, Trouble: t.Trouble, Error: t.Error, Cause: t.Cause,

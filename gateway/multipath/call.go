@@ -24,8 +24,8 @@ const (
 	Detached
 )
 
-// Executor is a command at the gateway that executes it. Its methods must not block.
-type Executor interface {
+// executor is a command at the gateway that executes it. Its methods must not block.
+type executor interface {
 	// Plan checks the command against the unit. If it returns false, the command has failed.
 	Plan() (Span, bool)
 	// Execute starts it, and calls Call.Executed when it is complete.
@@ -36,7 +36,7 @@ type Executor interface {
 
 // Command is one that a host has sent to this gateway, with all its data.
 type Command interface {
-	Executor
+	executor
 	// NeedsOwner is false if a standby can answer it.
 	NeedsOwner() bool
 	// Encode appends its description for Guest.Command, and returns its data and the memory for its answer.
@@ -178,7 +178,7 @@ func (c *Call) step(w *way) bool {
 }
 
 func (c *Call) execute() bool {
-	e, order, v := Executor(c.host), &c.lane.path.order, admitted
+	e, order, v := executor(c.host), &c.lane.path.order, admitted
 	if c.visit != nil {
 		e = c.visit.command
 	}

@@ -19,8 +19,8 @@ import (
 // maxAssignments bounds that record. Beyond it, the gateway that has not started for longest loses its group.
 const maxAssignments = 256
 
-// Assignment is the portal group of a gateway.
-type Assignment struct {
+// assignment is the portal group of a gateway.
+type assignment struct {
 	Group   uint16 `json:"group"`
 	Gateway string `json:"gateway"`
 	// Addresses are its portals. A gateway that replaces it there under another name inherits the group.
@@ -36,13 +36,13 @@ func AssignGroup(ctx context.Context, store Records, protocol, gateway string, l
 	if err := portals.refresh(ctx); err != nil {
 		return 0, err
 	}
-	own := Assignment{Gateway: gateway, Addresses: portals.addresses()}
+	own := assignment{Gateway: gateway, Addresses: portals.addresses()}
 	_, err := records.Update(ctx, store, protocol+"-groups", func(stored backend.Record) ([]byte, error) {
 		all := decodeAssignments(stored.Data)
 		if own.Group = cmp.Or(want, chooseGroup(own, all, portals.others(), highest)); own.Group == 0 {
 			return nil, fmt.Errorf("%w: all %d portal groups belong to gateways that run: stop one", backend.ErrBusy, highest)
 		}
-		all = slices.DeleteFunc(all, func(a Assignment) bool { return a.Gateway == gateway || a.Group == own.Group })
+		all = slices.DeleteFunc(all, func(a assignment) bool { return a.Gateway == gateway || a.Group == own.Group })
 		return json.Marshal(append(all[max(0, len(all)+1-maxAssignments):], own))
 	})
 	return own.Group, err
@@ -50,7 +50,7 @@ func AssignGroup(ctx context.Context, store Records, protocol, gateway string, l
 
 // decodeAssignments returns them in the order of their gateways' last starts. A damaged record has none, since the portals
 // still show which groups are in use.
-func decodeAssignments(b []byte) (all []Assignment) {
+func decodeAssignments(b []byte) (all []assignment) {
 	if json.Unmarshal(b, &all) != nil || len(all) > maxAssignments {
 		return nil
 	}
@@ -58,7 +58,7 @@ func decodeAssignments(b []byte) (all []Assignment) {
 }
 
 // chooseGroup prefers the gateway's own group, then that of its addresses, then a new one, and then the oldest.
-func chooseGroup(own Assignment, all []Assignment, running []portalRecord, highest uint16) uint16 {
+func chooseGroup(own assignment, all []assignment, running []portalRecord, highest uint16) uint16 {
 	var choices, inherited, fresh, oldest []uint16
 	for _, a := range all {
 		if oldest = append(oldest, a.Group); a.Gateway == own.Gateway {

@@ -93,7 +93,7 @@ func FuzzPortalRecords(f *testing.F) {
 	f.Add([]byte(`[{"group":2,"gateway":"a","addresses":["192.0.2.1:4420"]}]`), []byte(`{"group":2,"addresses":["[::1]:1"],"gateway":"b"}`))
 	f.Fuzz(func(t *testing.T, assigned, announced []byte) {
 		other, _ := decodePortals(announced)
-		own := Assignment{Gateway: "a", Addresses: []string{"192.0.2.1:4420"}}
+		own := assignment{Gateway: "a", Addresses: []string{"192.0.2.1:4420"}}
 		isSelf := other.Gateway == own.Gateway || slices.Equal(other.Addresses, own.Addresses)
 		if got := chooseGroup(own, decodeAssignments(assigned), []portalRecord{other}, 63); got == 0 || got > 63 || got == other.Group && !isSelf {
 			t.Errorf("got group %d beside %+v", got, other)

@@ -7,8 +7,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Unit is a volume as a front end serves it.
-type Unit interface {
+// unit is a volume as a front end serves it.
+type unit interface {
 	// Start opens the unit for its first session, and End closes it after the last. Both may wait.
 	Start(ctx context.Context) error
 	End()
@@ -17,13 +17,13 @@ type Unit interface {
 }
 
 // Table has the units that are in use. The zero value is ready.
-type Table[K comparable, U Unit] struct {
+type Table[K comparable, U unit] struct {
 	mu      sync.Mutex // guards all below
 	entries map[K]*entry[U]
 	changed waits.Broadcast // wakes when a unit has opened or closed
 }
 
-type entry[U Unit] struct {
+type entry[U unit] struct {
 	unit            U
 	sessions, holds int
 	ready           bool // else it opens or closes just now

@@ -23,7 +23,7 @@ type Guest interface {
 
 // Visit is a forwarded command at the owner.
 type Visit interface {
-	Executor
+	executor
 	// Result appends the outcome of a complete command, and returns how many bytes its answer has.
 	Result(b []byte) (result []byte, n int64)
 	// Free is called last.

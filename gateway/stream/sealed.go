@@ -32,15 +32,15 @@ const (
 
 var sealedBatches = sync.Pool{New: func() any { return new([sealedBatch]byte) }}
 
-// ErrPlainAhead ends a connection whose peer sent more before encryption had begun: somebody on
+// errPlainAhead ends a connection whose peer sent more before encryption had begun: somebody on
 // the way may have added it.
-var ErrPlainAhead = errors.New("sent more before encryption had begun")
+var errPlainAhead = errors.New("sent more before encryption had begun")
 
 // StartTLS does the server's part of a TLS handshake. Afterwards In and Out carry what is inside.
 // The deadlines that are set stay. Config should have DynamicRecordSizingDisabled.
 func (c *Conn) StartTLS(config *tls.Config) (tls.ConnectionState, error) {
 	if len(c.In.Bytes()) > 0 {
-		return tls.ConnectionState{}, ErrPlainAhead
+		return tls.ConnectionState{}, errPlainAhead
 	}
 	s := &sealed{Conn: c.Socket, in: c.In, out: c.Out}
 	s.tls = tls.Server(s, config)

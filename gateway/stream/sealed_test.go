@@ -164,7 +164,7 @@ func TestNothingPlainPassesIntoTLS(t *testing.T) {
 	if err := c.In.ReadSmall(make([]byte, len("option"))); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.StartTLS(&tls.Config{}); err != ErrPlainAhead {
+	if _, err := c.StartTLS(&tls.Config{}); err != errPlainAhead {
 		t.Errorf("TLS begins behind plain bytes: %v", err)
 	}
 }

@@ -22,8 +22,8 @@ import (
 const (
 	// MinBytes is the size from which a buffer saves more than it costs.
 	MinBytes = 64 << 10
-	// BlockBytes is the unit of checksums.
-	BlockBytes = 4096
+	// blockBytes is the unit of checksums.
+	blockBytes = 4096
 	// headRoom is how many bytes Prepend may use in front of what was read.
 	headRoom = 128
 	// stepBytes are read and then summed. They fit the second-level cache.
@@ -57,8 +57,8 @@ func Read(r io.Reader, n int) ([]byte, error) {
 		return p, err
 	}
 	memory := make([]byte, headRoom+n)
-	p, sums := memory[headRoom:], make([]uint32, 0, n/BlockBytes)
-	for read, summed := 0, n%BlockBytes; read < n; {
+	p, sums := memory[headRoom:], make([]uint32, 0, n/blockBytes)
+	for read, summed := 0, n%blockBytes; read < n; {
 		got, err := io.ReadFull(r, p[read:min(summed+stepBytes, n)])
 		if err != nil {
 			return nil, err
@@ -94,7 +94,7 @@ func find(p []byte) (*buffer, []byte) {
 	return nil, nil
 }
 
-func (b *buffer) sumsWithin(p []byte) []uint32 { return b.sums[max(len(b.sums)-len(p)/BlockBytes, 0):] }
+func (b *buffer) sumsWithin(p []byte) []uint32 { return b.sums[max(len(b.sums)-len(p)/blockBytes, 0):] }
 
 // Sums returns the checksums of the last blocks of p, as far as they are known. The caller must not change them.
 func Sums(p []byte) []uint32 {

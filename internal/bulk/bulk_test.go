@@ -28,7 +28,7 @@ func receive(t *testing.T, sent []byte) []byte {
 
 func TestChecksumsAreThoseOfTheBytes(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		sent := random(rapid.IntRange(15, 300).Draw(rt, "blocks")*BlockBytes + rapid.IntRange(-200, 200).Draw(rt, "more"))
+		sent := random(rapid.IntRange(15, 300).Draw(rt, "blocks")*blockBytes + rapid.IntRange(-200, 200).Draw(rt, "more"))
 		skip, header := rapid.IntRange(0, 200).Draw(rt, "old header"), random(rapid.IntRange(0, 300).Draw(rt, "header"))
 		entry := Prepend(header, receive(t, sent)[skip:])
 		if !bytes.Equal(entry, slices.Concat(header, sent[skip:])) {

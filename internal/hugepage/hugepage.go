@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// BufferBytes is 1 MiB, and room for a header in front of it. No two buffers share a page, even one of 64 KiB.
-	BufferBytes = 1<<20 + 64<<10
-	// MaxBytes is the memory of all buffers. The process takes it at their first use, and keeps it.
-	MaxBytes  = 32 << 20
+	// bufferBytes is 1 MiB, and room for a header in front of it. No two buffers share a page, even one of 64 KiB.
+	bufferBytes = 1<<20 + 64<<10
+	// maxBytes is the memory of all buffers. The process takes it at their first use, and keeps it.
+	maxBytes  = 32 << 20
 	pageBytes = 2 << 20
 )
 
@@ -38,19 +38,19 @@ var buffers struct {
 }
 
 var carve = sync.OnceFunc(func() {
-	for rest := Map(MaxBytes); len(rest) >= BufferBytes; rest = rest[:len(rest)-BufferBytes] {
-		Put(new(slices.Clip(rest[len(rest)-BufferBytes:])))
+	for rest := Map(maxBytes); len(rest) >= bufferBytes; rest = rest[:len(rest)-bufferBytes] {
+		Put(new(slices.Clip(rest[len(rest)-bufferBytes:])))
 	}
 })
 
-// Get returns n bytes of any content that begin at a page boundary. It returns nil if n is above BufferBytes, or if all
+// Get returns n bytes of any content that begin at a page boundary. It returns nil if n is above bufferBytes, or if all
 // buffers are lent.
 func Get(n int) *[]byte {
 	carve()
 	buffers.mu.Lock()
 	defer buffers.mu.Unlock()
 	last := len(buffers.free) - 1
-	if n > BufferBytes || last < 0 {
+	if n > bufferBytes || last < 0 {
 		return nil
 	}
 	b := buffers.free[last]

@@ -13,12 +13,12 @@ import (
 const (
 	// DiscoveryName is that of the subsystem which lists the others.
 	DiscoveryName = "nqn.2014-08.org.nvmexpress.discovery"
-	// MaxName is the longest NVMe qualified name (NQN), in bytes.
-	MaxName = 223
+	// maxName is the longest NVMe qualified name (NQN), in bytes.
+	maxName = 223
 )
 
-// ErrName is wrapped by the errors of Check.
-var ErrName = errors.New("not an NVMe qualified name")
+// errName is wrapped by the errors of Check.
+var errName = errors.New("not an NVMe qualified name")
 
 var nameStart = regexp.MustCompile(`^nqn\.[0-9]{4}-(0[1-9]|1[0-2])\.[^.:]`)
 
@@ -28,12 +28,12 @@ func Is(s string) bool { return len(s) >= 4 && strings.EqualFold(s[:4], "nqn.") 
 // Check checks the name of a subsystem or a host. Unlike iSCSI names, NQNs are compared byte by byte.
 func Check(s string) error {
 	switch {
-	case len(s) > MaxName:
-		return fmt.Errorf("%w: %.64q has %d bytes: use at most %d", ErrName, s, len(s), MaxName)
+	case len(s) > maxName:
+		return fmt.Errorf("%w: %.64q has %d bytes: use at most %d", errName, s, len(s), maxName)
 	case !nameStart.MatchString(s):
-		return fmt.Errorf("%w: %q: use nqn.YYYY-MM.REVERSED-DOMAIN:ANYTHING, as in nqn.2026-12.io.curve:db", ErrName, s)
+		return fmt.Errorf("%w: %q: use nqn.YYYY-MM.REVERSED-DOMAIN:ANYTHING, as in nqn.2026-12.io.curve:db", errName, s)
 	case !utf8.ValidString(s) || strings.ContainsFunc(s, func(r rune) bool { return r == ' ' || !unicode.IsPrint(r) }):
-		return fmt.Errorf("%w: %q: use printable UTF-8 without spaces", ErrName, s)
+		return fmt.Errorf("%w: %q: use printable UTF-8 without spaces", errName, s)
 	}
 	return nil
 }

@@ -16,14 +16,14 @@ import (
 // Bounds of one target. Its record has one too, backend.MaxRecordData.
 const (
 	MaxUnits  = 1024
-	MaxAccess = 1024
-	MaxUsers  = 256
-	// MaxAlias and MaxUser are the longest text values that RFC 7143 has, 6.1.
-	MaxAlias = 255
-	MaxUser  = 255
-	// MaxSecret is the longest that initiators accept; Windows accepts 12 to 16 bytes. The shortest
+	maxAccess = 1024
+	maxUsers  = 256
+	// maxAlias and maxUser are the longest text values that RFC 7143 has, 6.1.
+	maxAlias = 255
+	maxUser  = 255
+	// maxSecret is the longest that initiators accept; Windows accepts 12 to 16 bytes. The shortest
 	// is iscsi.MinSecret.
-	MaxSecret = 255
+	maxSecret = 255
 )
 
 // check returns ErrInvalid for a target that breaks a rule. It is called before a target is
@@ -32,7 +32,7 @@ func (t *Target) check() error {
 	if name, err := ParseName(t.Name); err != nil || name != t.Name {
 		return fmt.Errorf("%w: target name %q: %w", backend.ErrInvalid, t.Name, cmp.Or(err, errNotLower))
 	}
-	if err := checkText("alias", t.Alias, MaxAlias); err != nil && t.Alias != "" {
+	if err := checkText("alias", t.Alias, maxAlias); err != nil && t.Alias != "" {
 		return err
 	}
 	if err := cmp.Or(t.checkUnits(), t.checkNamespaces()); err != nil {
@@ -88,8 +88,8 @@ func (u Unit) plainVolume() string {
 const maxVolumeName = 255
 
 func (t *Target) checkAccess() error {
-	if len(t.Access) > MaxAccess {
-		return fmt.Errorf("%w: %d initiators: at most %d", backend.ErrInvalid, len(t.Access), MaxAccess)
+	if len(t.Access) > maxAccess {
+		return fmt.Errorf("%w: %d initiators: at most %d", backend.ErrInvalid, len(t.Access), maxAccess)
 	}
 	seen := make(map[string]bool, len(t.Access))
 	for _, a := range t.Access {
@@ -130,8 +130,8 @@ func parseInitiator(target, s string) (string, error) {
 
 // checkLogin checks CHAP users and the credential of the target.
 func checkLogin(target string, users []Credential, mutual *Credential) error {
-	if len(users) > MaxUsers {
-		return fmt.Errorf("%w: %d users: at most %d", backend.ErrInvalid, len(users), MaxUsers)
+	if len(users) > maxUsers {
+		return fmt.Errorf("%w: %d users: at most %d", backend.ErrInvalid, len(users), maxUsers)
 	}
 	for i, u := range users {
 		if err := u.check(target); err != nil {
@@ -154,7 +154,7 @@ func checkLogin(target string, users []Credential, mutual *Credential) error {
 }
 
 func (c Credential) check(target string) error {
-	if err := checkText("user", c.Name, MaxUser); err != nil {
+	if err := checkText("user", c.Name, maxUser); err != nil {
 		return err
 	}
 	missing := c.Missing() != nil // it was checked before it was sealed
@@ -163,8 +163,8 @@ func (c Credential) check(target string) error {
 			return fmt.Errorf("%w: user %q: %w", backend.ErrInvalid, c.Name, err)
 		}
 	}
-	if n := c.Secret.Len(); !missing && (n < iscsi.MinSecret || n > MaxSecret) {
-		return fmt.Errorf("%w: the secret of user %q has %d bytes: give %d to %d (Windows takes 12 to 16)", backend.ErrInvalid, c.Name, n, iscsi.MinSecret, MaxSecret)
+	if n := c.Secret.Len(); !missing && (n < iscsi.MinSecret || n > maxSecret) {
+		return fmt.Errorf("%w: the secret of user %q has %d bytes: give %d to %d (Windows takes 12 to 16)", backend.ErrInvalid, c.Name, n, iscsi.MinSecret, maxSecret)
 	}
 	if c.Initiator == "" {
 		return nil

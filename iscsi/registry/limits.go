@@ -22,8 +22,8 @@ func (r *Registry) noteLimits(record backend.Record, subject string, t *Target) 
 	if t != nil {
 		near = slices.Concat(
 			backend.LimitWarning(subject, len(t.Units), MaxUnits, "units", cure),
-			backend.LimitWarning(subject, len(t.Access), MaxAccess, "access list entries", cure),
-			backend.LimitWarning(subject, len(t.Users), MaxUsers, "CHAP users", "remove some"),
+			backend.LimitWarning(subject, len(t.Access), maxAccess, "access list entries", cure),
+			backend.LimitWarning(subject, len(t.Users), maxUsers, "CHAP users", "remove some"),
 			backend.LimitWarning(subject, len(record.Data), backend.MaxRecordData, "bytes of units, initiators and users", cure))
 		if names := t.unproven(); len(names) > 0 {
 			near = append(near, subject+": "+t.explainUnproven(names[0])+andOthers(names))

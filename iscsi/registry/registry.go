@@ -16,8 +16,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/records"
 )
 
-// DefaultPoll is how often a Registry looks for what others have changed.
-const DefaultPoll = 2 * time.Second
+// defaultPoll is how often a Registry looks for what others have changed.
+const defaultPoll = 2 * time.Second
 
 // Meta is what a Registry needs of backend.Meta.
 type Meta interface {
@@ -30,7 +30,7 @@ type Meta interface {
 
 // Options of a Registry. The zero value is good.
 type Options struct {
-	// Poll is DefaultPoll by default.
+	// Poll is defaultPoll by default.
 	Poll time.Duration
 	// Logger is slog.Default() by default.
 	Logger *slog.Logger
@@ -69,7 +69,7 @@ type Registry struct {
 // targets. Close it before the metadata.
 func New(meta Meta, o Options) *Registry {
 	r := &Registry{meta: meta, log: cmp.Or(o.Logger, slog.Default()), needProof: o.NeedProof, watchers: make(map[int]func([]string))}
-	r.watch = records.WatchChanges(records.FeedOf(meta), keyPrefix, cmp.Or(o.Poll, DefaultPoll), r.apply, r.health)
+	r.watch = records.WatchChanges(records.FeedOf(meta), keyPrefix, cmp.Or(o.Poll, defaultPoll), r.apply, r.health)
 	return r
 }
 

@@ -111,10 +111,10 @@ func TestTargetsThatCannotBeAreNeitherStoredNorRead(t *testing.T) {
 			many(MaxUnits+1, func(i int) { t.Units = append(t.Units, Unit{Number: i, Volume: "v", ID: backend.VolumeID(i + 1)}) })
 		},
 		"too many initiators": func(t *Target) {
-			many(MaxAccess, func(i int) { t.Access = append(t.Access, Access{Initiator: fmt.Sprint("iqn.2026-11.a:", i)}) })
+			many(maxAccess, func(i int) { t.Access = append(t.Access, Access{Initiator: fmt.Sprint("iqn.2026-11.a:", i)}) })
 		},
 		"too many users": func(t *Target) {
-			many(MaxUsers, func(i int) {
+			many(maxUsers, func(i int) {
 				t.Users = append(t.Users, Credential{Name: fmt.Sprintf("c%04d", i), Secret: iscsi.NewSecret("one more secret")})
 			})
 		},

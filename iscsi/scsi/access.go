@@ -24,11 +24,11 @@ const (
 )
 
 // denied is what a nexus may not do under the persistent reservation.
-func (r *Reservations) denied(initiator string, port uint16) (d accessClass) {
+func (r *reservations) denied(initiator string, port uint16) (d accessClass) {
 	if len(r.Registrations) > 0 {
 		d |= accessReserve | accessRelease
 	}
-	if r.Type == NoReservation || r.mayAccess(initiator, port) {
+	if r.Type == noReservation || r.mayAccess(initiator, port) {
 		return d
 	}
 	d |= accessWrite | accessRegistered
@@ -39,7 +39,7 @@ func (r *Reservations) denied(initiator string, port uint16) (d accessClass) {
 }
 
 // mayAccess says whether the reservation lets a nexus do everything.
-func (r *Reservations) mayAccess(initiator string, port uint16) bool {
+func (r *reservations) mayAccess(initiator string, port uint16) bool {
 	if r.Type.forRegistrants() {
 		return r.find(initiator, port) >= 0
 	}

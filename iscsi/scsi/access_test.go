@@ -92,13 +92,13 @@ func TestReservationsHoldForWhatIsPlanned(t *testing.T) {
 		"RESERVE(6)": func(r *rig) { r.good(r.a, []byte{opReserve6, 0, 0, 0, 0, 0}, nil, 0) },
 		"RESERVE": func(r *rig) {
 			r.pr(r.a, saRegister, 0, 0, keyA)
-			r.pr(r.a, saReserve, WriteExclusive, keyA, 0)
+			r.pr(r.a, saReserve, writeExclusive, keyA, 0)
 		},
 		"PREEMPT": func(r *rig) {
 			r.pr(r.a, saRegister, 0, 0, keyA)
 			r.pr(r.b, saRegister, 0, 0, keyB)
-			r.pr(r.b, saReserve, WriteExclusiveRegistrantsOnly, keyB, 0)
-			r.pr(r.a, saPreempt, WriteExclusiveRegistrantsOnly, keyA, keyB)
+			r.pr(r.b, saReserve, writeExclusiveRegistrantsOnly, keyB, 0)
+			r.pr(r.a, saPreempt, writeExclusiveRegistrantsOnly, keyA, keyB)
 		},
 	} {
 		for _, tries := range []bool{false, true} {

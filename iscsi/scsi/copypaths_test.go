@@ -23,7 +23,7 @@ func TestACopyIsEndedAtTheOtherUnit(t *testing.T) {
 		waits bool
 	}{
 		{"PREEMPT AND ABORT", func(other *rig) <-chan struct{} {
-			cdb, list := prOut(saPreemptAndAbort, WriteExclusive, keyB, keyA, 0)
+			cdb, list := prOut(saPreemptAndAbort, writeExclusive, keyB, keyA, 0)
 			_, done := other.start(other.b, cdb, list)
 			over := make(chan struct{})
 			go func() { <-done; close(over) }()
@@ -33,7 +33,7 @@ func TestACopyIsEndedAtTheOtherUnit(t *testing.T) {
 		{"CLEAR TASK SET", task(func(other *rig, done func()) { other.unit.ClearTaskSet(other.b, done) }), true},
 		{"the path there ends", task(func(other *rig, done func()) { other.unit.Detach(other.a, done) }), true},
 		{"PREEMPT", task(func(other *rig, done func()) {
-			other.pr(other.b, saPreempt, WriteExclusive, keyB, keyA)
+			other.pr(other.b, saPreempt, writeExclusive, keyB, keyA)
 			done()
 		}), false},
 	} {
@@ -53,7 +53,7 @@ func TestACopyIsEndedAtTheOtherUnit(t *testing.T) {
 			r.write(0, counting(2000, 7))
 			other.pr(other.a, saRegister, 0, 0, keyA)
 			other.pr(other.b, saRegister, 0, 0, keyB)
-			other.pr(other.a, saReserve, WriteExclusive, keyA, 0)
+			other.pr(other.a, saReserve, writeExclusive, keyA, 0)
 			list := copyRequest{units: [][]byte{nameOf(r.unit), nameOf(other.unit)}, segments: [][]byte{segmentOf(0, 1, 0, 0, 2000)}}.list()
 			cmd, done := r.start(r.a, copyCDB(len(list)), list)
 			q := <-held

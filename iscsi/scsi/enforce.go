@@ -13,7 +13,7 @@ import (
 // and the gateway that has the volume enforces it (Options.Enforced). When the last step
 // takes too long the command ends with BUSY, though the change stays and will be enforced.
 // The initiator then repeats the command, which must not fail because it was carried out
-// already: see Reservations.includes.
+// already: see reservations.includes.
 
 const (
 	// reserveTimeout bounds a PERSISTENT RESERVE OUT. mpathpersist waits for 2 s, others
@@ -54,7 +54,7 @@ func (u *Unit) changeReservations(ctx context.Context, a *serviceAction, by *Nex
 	defer u.changing.Unlock()
 	repeated := by.unconfirmed != nil && reflect.DeepEqual(by.unconfirmed, a)
 	by.unconfirmed = a
-	s, err := u.storeChange(ctx, func(r Reservations) (Reservations, *refusal) {
+	s, err := u.storeChange(ctx, func(r reservations) (reservations, *refusal) {
 		if repeated && r.includes(a) {
 			return r, nil
 		}
@@ -98,7 +98,7 @@ func (u *Unit) confirmed(a *serviceAction, by *Nexus) {
 
 // includes says whether the state is as a service action leaves it. It is for those that
 // would fail if they were applied twice, which RESERVE and RELEASE do not.
-func (r *Reservations) includes(a *serviceAction) bool {
+func (r *reservations) includes(a *serviceAction) bool {
 	at := r.find(a.initiator, a.port)
 	switch a.code {
 	case saRegister, saRegisterAndIgnore:
@@ -111,7 +111,7 @@ func (r *Reservations) includes(a *serviceAction) bool {
 		}
 		self := a.actionKey == a.key && at < 0 // it may have removed its own registration
 		return (self || r.keyAt(at) == a.key) &&
-			!slices.ContainsFunc(r.Registrations, func(g Registration) bool { return g.Key == a.actionKey })
+			!slices.ContainsFunc(r.Registrations, func(g registration) bool { return g.Key == a.actionKey })
 	case saRegisterAndMove:
 		return r.keyAt(r.find(a.toInitiator, a.toPort)) == a.actionKey
 	}
@@ -119,7 +119,7 @@ func (r *Reservations) includes(a *serviceAction) bool {
 }
 
 // keyAt is the key of a registration that find has found, 0 for none.
-func (r *Reservations) keyAt(i int) uint64 {
+func (r *reservations) keyAt(i int) uint64 {
 	if i < 0 {
 		return 0
 	}

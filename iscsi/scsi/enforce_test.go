@@ -12,7 +12,7 @@ import (
 )
 
 // ends runs a service action that must end with that status.
-func (r *rig) ends(n *Nexus, status Status, action byte, kind ReservationType, key, actionKey uint64) {
+func (r *rig) ends(n *Nexus, status Status, action byte, kind reservationType, key, actionKey uint64) {
 	r.t.Helper()
 	cdb, list := prOut(action, kind, key, actionKey, 0)
 	if a := r.do(n, cdb, list, 0); a.Status != status {
@@ -34,9 +34,9 @@ func TestAServiceActionInStandbyIsEnforcedBeforeItIsComplete(t *testing.T) {
 		return err == nil && enforced >= version
 	}})
 	active.pr(active.a, saRegister, 0, 0, keyA)
-	active.pr(active.a, saReserve, WriteExclusive, keyA, 0)
+	active.pr(active.a, saReserve, writeExclusive, keyA, 0)
 	r.pr(r.b, saRegister, 0, 0, keyB)
-	r.pr(r.b, saPreemptAndAbort, WriteExclusive, keyB, keyA)
+	r.pr(r.b, saPreemptAndAbort, writeExclusive, keyB, keyA)
 	active.a.attentions.next()
 	active.a.attentions.next()
 	active.conflicts(active.a, span16(opWrite16, 0, 0, 1), filled(1, 1))
@@ -54,7 +54,7 @@ func TestRefreshWaitsForWhatAnyPreemptionAborts(t *testing.T) {
 	c, done := active.start(active.a, span16(opWrite16, 0, 0, 1), filled(1, 1))
 	q := <-held
 	other.pr(other.b, saRegister, 0, 0, keyB)
-	other.pr(other.b, saPreemptAndAbort, WriteExclusive, keyB, keyA)
+	other.pr(other.b, saPreemptAndAbort, writeExclusive, keyB, keyA)
 	active.keys() // which brings it up to date
 	if !c.aborted() {
 		t.Fatal("READ KEYS has not taken the preemption over")
@@ -74,7 +74,7 @@ func TestRefreshWaitsForWhatAnyPreemptionAborts(t *testing.T) {
 func TestAServiceActionThatWasBusyIsGivenAgain(t *testing.T) {
 	for name, c := range map[string]struct {
 		action         byte
-		kind           ReservationType
+		kind           reservationType
 		key, actionKey uint64
 		generation     uint32
 		keys           int
@@ -82,13 +82,13 @@ func TestAServiceActionThatWasBusyIsGivenAgain(t *testing.T) {
 		"register":          {saRegister, 0, keyA, keyC, 3, 2},
 		"register anyhow":   {saRegisterAndIgnore, 0, 0, keyC, 3, 2},
 		"unregister":        {saRegister, 0, keyA, 0, 3, 1},
-		"reserve":           {saReserve, WriteExclusive, keyA, 0, 2, 2},
-		"release":           {saRelease, WriteExclusive, keyA, 0, 2, 2},
+		"reserve":           {saReserve, writeExclusive, keyA, 0, 2, 2},
+		"release":           {saRelease, writeExclusive, keyA, 0, 2, 2},
 		"clear":             {saClear, 0, keyA, 0, 3, 0},
-		"preempt":           {saPreempt, WriteExclusive, keyA, keyB, 3, 1},
-		"preempt and abort": {saPreemptAndAbort, WriteExclusive, keyA, keyB, 3, 1},
-		"preempt one's own": {saPreempt, WriteExclusive, keyA, keyA, 3, 1},
-		"preempt everybody": {saPreempt, WriteExclusive, keyA, 0, 3, 1},
+		"preempt":           {saPreempt, writeExclusive, keyA, keyB, 3, 1},
+		"preempt and abort": {saPreemptAndAbort, writeExclusive, keyA, keyB, 3, 1},
+		"preempt one's own": {saPreempt, writeExclusive, keyA, keyA, 3, 1},
+		"preempt everybody": {saPreempt, writeExclusive, keyA, 0, 3, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -97,7 +97,7 @@ func TestAServiceActionThatWasBusyIsGivenAgain(t *testing.T) {
 				r.pr(r.a, saRegister, 0, 0, keyA)
 				r.pr(r.b, saRegister, 0, 0, keyB)
 				if name == "preempt everybody" {
-					r.pr(r.b, saReserve, WriteExclusiveAllRegistrants, keyB, 0)
+					r.pr(r.b, saReserve, writeExclusiveAllRegistrants, keyB, 0)
 				}
 				silent.Store(true)
 				began := time.Now()
@@ -135,13 +135,13 @@ func TestAServiceActionThatIsNoRepeat(t *testing.T) {
 		},
 		"of another key": func(r *rig) { r.prConflicts(r.a, saRegister, 0, 0, keyC) },
 		"after another service action": func(r *rig) {
-			r.pr(r.a, saReserve, WriteExclusive, keyA, 0)
+			r.pr(r.a, saReserve, writeExclusive, keyA, 0)
 			r.prConflicts(r.a, saRegister, 0, 0, keyA)
 		},
 		"of another initiator": func(r *rig) { r.prConflicts(r.b, saRegister, 0, keyA, keyA) },
 		"after it was undone by another": func(r *rig) {
 			r.pr(r.b, saRegister, 0, 0, keyB)
-			r.pr(r.b, saPreempt, WriteExclusive, keyB, keyA)
+			r.pr(r.b, saPreempt, writeExclusive, keyB, keyA)
 			r.expectTold(r.a, RegistrationsPreempted)
 			r.pr(r.a, saRegister, 0, 0, keyA) // it is carried out again
 			if generation, keys := r.keys(); generation != 4 || len(keys) != 2 {
@@ -242,11 +242,11 @@ func TestAServiceActionHidesNoOtherChange(t *testing.T) {
 	two := newRig(t, rigOptions{unit: Options{Reservations: store}})
 	one.pr(one.a, saRegister, 0, 0, keyA)
 	one.pr(one.b, saRegister, 0, 0, keyB)
-	one.pr(one.a, saReserve, WriteExclusiveRegistrantsOnly, keyA, 0)
+	one.pr(one.a, saReserve, writeExclusiveRegistrantsOnly, keyA, 0)
 	if _, err := two.unit.Refresh(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	one.pr(one.a, saRelease, WriteExclusiveRegistrantsOnly, keyA, 0)
+	one.pr(one.a, saRelease, writeExclusiveRegistrantsOnly, keyA, 0)
 	two.pr(two.b, saRegister, 0, keyB, keyC)
 	two.expectTold(two.b, ReservationsReleased)
 }

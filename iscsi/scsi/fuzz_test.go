@@ -40,7 +40,7 @@ func FuzzCDB(f *testing.F) {
 		}
 		// As at the start, so that a finding repeats.
 		store.state = nil
-		r.unit.enforce(Reservations{}, nil)
+		r.unit.enforce(reservations{}, nil)
 		r.unit.Reset(func() {})
 		r.a.attentions.next()
 		r.b.attentions.next()
@@ -86,7 +86,7 @@ func FuzzReservations(f *testing.F) {
 	f.Add([]byte(`{"registrations":[{"initiator":"x","port":1,"key":1}],"type":1,"initiator":"x","port":1}`), []byte("register reserve preempt"))
 	f.Add([]byte(nil), []byte{0, 0, 0, 0, 1, 0, 0, 0, 0, 0, 2, 0, 1, 0, 1, 0, 1, 5, 5, 1, 2, 1, 8})
 	f.Fuzz(func(t *testing.T, state, actions []byte) {
-		r, err := DecodeReservations(state)
+		r, err := decodeReservations(state)
 		if err != nil {
 			return
 		}
@@ -112,7 +112,7 @@ func FuzzReservations(f *testing.F) {
 			if err := next.validate(); err != nil {
 				t.Fatalf("%+v makes of %s: %v", o, before, err)
 			}
-			again, err := DecodeReservations(next.Encode())
+			again, err := decodeReservations(next.Encode())
 			if err != nil || !bytes.Equal(again.Encode(), next.Encode()) {
 				t.Fatalf("%s does not survive encoding: %v", next.Encode(), err)
 			}

@@ -17,7 +17,7 @@ func TestCommandsOfALostPathAreWaitedFor(t *testing.T) {
 		end  func(r *rig, over func())
 	}{
 		{"PREEMPT AND ABORT", func(r *rig, over func()) {
-			cdb, list := prOut(saPreemptAndAbort, WriteExclusive, keyB, keyA, 0)
+			cdb, list := prOut(saPreemptAndAbort, writeExclusive, keyB, keyA, 0)
 			_, done := r.start(r.b, cdb, list)
 			go func() { <-done; over() }()
 		}},

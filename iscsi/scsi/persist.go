@@ -5,7 +5,7 @@ import (
 )
 
 // snapshot is the state that is enforced.
-func (u *Unit) snapshot() Reservations {
+func (u *Unit) snapshot() reservations {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.persist
@@ -24,7 +24,7 @@ func upToDate(answer step) step {
 }
 
 // answerPersist answers with the generation, a length, and data.
-func answerPersist(c *Command, r *Reservations, data []byte) verdict {
+func answerPersist(c *Command, r *reservations, data []byte) verdict {
 	b := binary.BigEndian.AppendUint32(nil, r.Generation)
 	b = binary.BigEndian.AppendUint32(b, uint32(len(data)))
 	return c.reply(append(b, data...))
@@ -42,7 +42,7 @@ func executeReadKeys(u *Unit, c *Command) verdict {
 func executeReadReservation(u *Unit, c *Command) verdict {
 	r := u.snapshot()
 	var b []byte
-	if r.Type != NoReservation {
+	if r.Type != noReservation {
 		b = binary.BigEndian.AppendUint64(b, r.holderKey())
 		b = append(b, 0, 0, 0, 0, 0, byte(r.Type), 0, 0)
 	}
@@ -103,7 +103,7 @@ func decodePersistOut(_ *Unit, c *Command, _ uint64) *Sense {
 		if c.cdb[2]>>4 != 0 { // the scope is the unit
 			return badCDB(2, 7)
 		}
-		if !ReservationType(c.cdb[2] & 0x0f).valid() {
+		if !reservationType(c.cdb[2] & 0x0f).valid() {
 			return badCDB(2, 3)
 		}
 	}
@@ -120,7 +120,7 @@ func (u *Unit) decodeServiceAction(c *Command) (*serviceAction, *Sense) {
 		port:      c.Nexus.port.ID,
 		key:       binary.BigEndian.Uint64(b),
 		actionKey: binary.BigEndian.Uint64(b[8:]),
-		kind:      ReservationType(c.cdb[2] & 0x0f),
+		kind:      reservationType(c.cdb[2] & 0x0f),
 	}
 	if a.code == saRegisterAndMove {
 		return a, u.decodeMove(a, b)

@@ -16,20 +16,20 @@ const (
 )
 
 // prOut is a PERSISTENT RESERVE OUT: its CDB and parameter list.
-func prOut(action byte, kind ReservationType, key, actionKey uint64, flags byte) (cdb, list []byte) {
+func prOut(action byte, kind reservationType, key, actionKey uint64, flags byte) (cdb, list []byte) {
 	list = binary.BigEndian.AppendUint64(nil, key)
 	list = binary.BigEndian.AppendUint64(list, actionKey)
 	list = append(list, 0, 0, 0, 0, flags, 0, 0, 0)
 	return []byte{opPersistentOut, action, byte(kind), 0, 0, 0, 0, 0, 24, 0}, list
 }
 
-func (r *rig) pr(n *Nexus, action byte, kind ReservationType, key, actionKey uint64) {
+func (r *rig) pr(n *Nexus, action byte, kind reservationType, key, actionKey uint64) {
 	r.t.Helper()
 	cdb, list := prOut(action, kind, key, actionKey, 0)
 	r.good(n, cdb, list, 0)
 }
 
-func (r *rig) prConflicts(n *Nexus, action byte, kind ReservationType, key, actionKey uint64) {
+func (r *rig) prConflicts(n *Nexus, action byte, kind reservationType, key, actionKey uint64) {
 	r.t.Helper()
 	cdb, list := prOut(action, kind, key, actionKey, 0)
 	r.conflicts(n, cdb, list)
@@ -57,15 +57,15 @@ func (r *rig) keys() (generation uint32, keys []uint64) {
 }
 
 // reservation is the type and the holder's key.
-func (r *rig) reservation() (ReservationType, uint64) {
+func (r *rig) reservation() (reservationType, uint64) {
 	b := r.prIn(saReadReservation)
 	if len(b) == 8 {
-		return NoReservation, 0
+		return noReservation, 0
 	}
-	return ReservationType(b[21]), binary.BigEndian.Uint64(b[8:])
+	return reservationType(b[21]), binary.BigEndian.Uint64(b[8:])
 }
 
-func (r *rig) expectReservation(kind ReservationType, key uint64) {
+func (r *rig) expectReservation(kind reservationType, key uint64) {
 	r.t.Helper()
 	if k, g := r.reservation(); k != kind || g != key {
 		r.t.Errorf("reservation of type %d with key %#x, want %d with %#x", k, g, kind, key)
@@ -82,8 +82,8 @@ func (r *rig) expectTold(n *Nexus, want Code) {
 	}
 }
 
-var allTypes = []ReservationType{WriteExclusive, ExclusiveAccess, WriteExclusiveRegistrantsOnly,
-	ExclusiveAccessRegistrantsOnly, WriteExclusiveAllRegistrants, ExclusiveAccessAllRegistrants}
+var allTypes = []reservationType{writeExclusive, exclusiveAccess, writeExclusiveRegistrantsOnly,
+	exclusiveAccessRegistrantsOnly, writeExclusiveAllRegistrants, exclusiveAccessAllRegistrants}
 
 func TestRegister(t *testing.T) {
 	r := newRig(t, rigOptions{})
@@ -142,15 +142,15 @@ func TestReserveAndRelease(t *testing.T) {
 				r.pr(r.b, saRelease, kind, keyB, 0) // not its to release
 			}
 			r.expectReservation(kind, key)
-			other := WriteExclusive
+			other := writeExclusive
 			if kind == other {
-				other = ExclusiveAccess
+				other = exclusiveAccess
 			}
 			cdb, list := prOut(saRelease, other, keyA, 0, 0)
 			r.fails(r.a, cdb, list, 0, IllegalRequest, InvalidRelease)
 			r.prConflicts(r.a, saReserve, other, keyA, 0)
 			r.pr(r.a, saRelease, kind, keyA, 0)
-			r.expectReservation(NoReservation, 0)
+			r.expectReservation(noReservation, 0)
 			told := Code(0)
 			if kind.forRegistrants() {
 				told = ReservationsReleased
@@ -184,25 +184,25 @@ func TestTheHolderUnregisters(t *testing.T) {
 				r.expectTold(r.b, ReservationsReleased)
 			}
 			r.expectTold(r.b, 0)
-			r.expectReservation(NoReservation, 0)
+			r.expectReservation(noReservation, 0)
 		})
 	}
 }
 
 func TestPreemptAndClear(t *testing.T) {
-	setup := func(t *testing.T, kind ReservationType) *rig {
+	setup := func(t *testing.T, kind reservationType) *rig {
 		r := newRig(t, rigOptions{})
 		r.pr(r.a, saRegister, 0, 0, keyA)
 		r.pr(r.b, saRegister, 0, 0, keyB)
-		if kind != NoReservation {
+		if kind != noReservation {
 			r.pr(r.a, saReserve, kind, keyA, 0)
 		}
 		return r
 	}
 	t.Run("the holder", func(t *testing.T) {
-		r := setup(t, WriteExclusive)
-		r.pr(r.b, saPreempt, ExclusiveAccess, keyB, keyA)
-		r.expectReservation(ExclusiveAccess, keyB)
+		r := setup(t, writeExclusive)
+		r.pr(r.b, saPreempt, exclusiveAccess, keyB, keyA)
+		r.expectReservation(exclusiveAccess, keyB)
 		r.expectTold(r.a, RegistrationsPreempted)
 		if g, keys := r.keys(); g != 3 || len(keys) != 1 {
 			t.Errorf("generation %d, keys %x", g, keys)
@@ -210,42 +210,42 @@ func TestPreemptAndClear(t *testing.T) {
 		r.conflicts(r.a, span16(opRead16, 0, 0, 1), nil)
 	})
 	t.Run("one that is not the holder", func(t *testing.T) {
-		r := setup(t, WriteExclusive)
-		r.pr(r.a, saPreempt, ExclusiveAccess, keyA, keyB)
-		r.expectReservation(WriteExclusive, keyA)
+		r := setup(t, writeExclusive)
+		r.pr(r.a, saPreempt, exclusiveAccess, keyA, keyB)
+		r.expectReservation(writeExclusive, keyA)
 		r.expectTold(r.b, RegistrationsPreempted)
 	})
 	t.Run("nobody", func(t *testing.T) {
-		r := setup(t, WriteExclusive)
-		r.prConflicts(r.a, saPreempt, WriteExclusive, keyA, keyC)
-		r.prConflicts(r.a, saPreempt, WriteExclusive, keyC, keyB)
-		cdb, list := prOut(saPreempt, WriteExclusive, keyA, 0, 0)
+		r := setup(t, writeExclusive)
+		r.prConflicts(r.a, saPreempt, writeExclusive, keyA, keyC)
+		r.prConflicts(r.a, saPreempt, writeExclusive, keyC, keyB)
+		cdb, list := prOut(saPreempt, writeExclusive, keyA, 0, 0)
 		r.fails(r.a, cdb, list, 0, IllegalRequest, InvalidFieldInParameter)
 	})
 	t.Run("without a reservation", func(t *testing.T) {
-		r := setup(t, NoReservation)
-		r.pr(r.b, saPreempt, ExclusiveAccess, keyB, keyA)
-		r.expectReservation(NoReservation, 0)
+		r := setup(t, noReservation)
+		r.pr(r.b, saPreempt, exclusiveAccess, keyB, keyA)
+		r.expectReservation(noReservation, 0)
 		r.expectTold(r.a, RegistrationsPreempted)
 	})
 	t.Run("all registrants", func(t *testing.T) {
-		r := setup(t, ExclusiveAccessAllRegistrants)
-		r.pr(r.b, saPreempt, WriteExclusiveRegistrantsOnly, keyB, 0)
-		r.expectReservation(WriteExclusiveRegistrantsOnly, keyB)
+		r := setup(t, exclusiveAccessAllRegistrants)
+		r.pr(r.b, saPreempt, writeExclusiveRegistrantsOnly, keyB, 0)
+		r.expectReservation(writeExclusiveRegistrantsOnly, keyB)
 		r.expectTold(r.a, RegistrationsPreempted)
 	})
 	t.Run("one of all registrants", func(t *testing.T) {
-		r := setup(t, ExclusiveAccessAllRegistrants)
-		r.pr(r.b, saPreempt, ExclusiveAccess, keyB, keyA)
-		r.expectReservation(ExclusiveAccessAllRegistrants, 0)
+		r := setup(t, exclusiveAccessAllRegistrants)
+		r.pr(r.b, saPreempt, exclusiveAccess, keyB, keyA)
+		r.expectReservation(exclusiveAccessAllRegistrants, 0)
 		r.expectTold(r.a, RegistrationsPreempted)
 		r.conflicts(r.a, span16(opRead16, 0, 0, 1), nil)
 	})
 	t.Run("clear", func(t *testing.T) {
-		r := setup(t, ExclusiveAccessAllRegistrants)
+		r := setup(t, exclusiveAccessAllRegistrants)
 		r.prConflicts(r.b, saClear, 0, keyA, 0)
 		r.pr(r.b, saClear, 0, keyB, 0)
-		r.expectReservation(NoReservation, 0)
+		r.expectReservation(noReservation, 0)
 		r.expectTold(r.a, ReservationsPreempted)
 		r.expectTold(r.b, 0)
 	})
@@ -257,9 +257,9 @@ func TestPreemptAndAbortWaitsForTheCommands(t *testing.T) {
 	r := newRig(t, rigOptions{wrap: wrap})
 	r.pr(r.a, saRegister, 0, 0, keyA)
 	r.pr(r.b, saRegister, 0, 0, keyB)
-	r.pr(r.a, saReserve, WriteExclusive, keyA, 0)
+	r.pr(r.a, saReserve, writeExclusive, keyA, 0)
 	c, done := r.start(r.a, span16(opWrite16, 0, 0, 1), filled(1, 1))
-	cdb, list := prOut(saPreemptAndAbort, WriteExclusive, keyB, keyA, 0)
+	cdb, list := prOut(saPreemptAndAbort, writeExclusive, keyB, keyA, 0)
 	p, preempted := r.start(r.b, cdb, list)
 	q := <-held
 	for !c.aborted() { // until the preemption is in force
@@ -292,7 +292,7 @@ func TestRegisterForOthers(t *testing.T) {
 	if _, keys := r.keys(); len(keys) != 4 {
 		t.Errorf("keys %x, want those of two initiators at two ports", keys)
 	}
-	r.pr(r.b, saReserve, ExclusiveAccess, keyA, 0)
+	r.pr(r.b, saReserve, exclusiveAccess, keyA, 0)
 	b := r.prIn(saReadFullStatus)
 	if !bytes.Contains(b, []byte(initiatorA)) || !bytes.Contains(b, []byte(initiatorB)) {
 		t.Errorf("full status % x", b)
@@ -337,14 +337,14 @@ func TestRegisterAndMove(t *testing.T) {
 	r.conflicts(r.a, cdb, list)
 	r.pr(r.a, saRegister, 0, 0, keyA)
 	r.fails(r.a, cdb, list, 0, IllegalRequest, InvalidFieldInCDB) // nothing to move
-	r.pr(r.a, saReserve, ExclusiveAccess, keyA, 0)
+	r.pr(r.a, saReserve, exclusiveAccess, keyA, 0)
 	r.pr(r.b, saRegister, 0, 0, keyA)
 	r.conflicts(r.b, cdb, list)
 	r.pr(r.b, saRegister, 0, keyA, 0)
 	badCDB, badList := move(keyA, 0, 0)
 	r.fails(r.a, badCDB, badList, 0, IllegalRequest, InvalidFieldInParameter)
 	r.good(r.a, cdb, list, 0)
-	r.expectReservation(ExclusiveAccess, keyB)
+	r.expectReservation(exclusiveAccess, keyB)
 	if _, keys := r.keys(); fmt.Sprint(keys) != fmt.Sprint([]uint64{keyB}) {
 		t.Errorf("keys %x", keys)
 	}
@@ -372,7 +372,7 @@ func TestRegisterAtAllPortsWhereOthersHaveSome(t *testing.T) {
 
 func TestReservationsThatAreOnlyPartlyUnderstoodAreRefused(t *testing.T) {
 	for _, stored := range []string{`{"fenced":["host2"]}`, `{}{}`} {
-		if r, err := DecodeReservations([]byte(stored)); err == nil {
+		if r, err := decodeReservations([]byte(stored)); err == nil {
 			t.Errorf("%s is read as %+v", stored, r)
 		}
 	}

@@ -96,7 +96,7 @@ func TestPreventedRemoval(t *testing.T) {
 		"PREEMPT AND ABORT": func(r *rig) {
 			r.pr(r.a, saRegister, 0, 0, 1)
 			r.pr(r.b, saRegister, 0, 0, 2)
-			r.pr(r.b, saPreemptAndAbort, WriteExclusive, 2, 1)
+			r.pr(r.b, saPreemptAndAbort, writeExclusive, 2, 1)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -8,50 +8,50 @@ import (
 	"github.com/opencurve/curve-nbd/internal/strictjson"
 )
 
-// ReservationType is the type of a persistent reservation (SPC-4, table 63).
-type ReservationType byte
+// reservationType is the type of a persistent reservation (SPC-4, table 63).
+type reservationType byte
 
 // Types. "Registrants only" and "all registrants" give access to every registered nexus. With "all
 // registrants" each of them is a holder, too.
 const (
-	NoReservation                  ReservationType = 0
-	WriteExclusive                 ReservationType = 1
-	ExclusiveAccess                ReservationType = 3
-	WriteExclusiveRegistrantsOnly  ReservationType = 5
-	ExclusiveAccessRegistrantsOnly ReservationType = 6
-	WriteExclusiveAllRegistrants   ReservationType = 7
-	ExclusiveAccessAllRegistrants  ReservationType = 8
+	noReservation                  reservationType = 0
+	writeExclusive                 reservationType = 1
+	exclusiveAccess                reservationType = 3
+	writeExclusiveRegistrantsOnly  reservationType = 5
+	exclusiveAccessRegistrantsOnly reservationType = 6
+	writeExclusiveAllRegistrants   reservationType = 7
+	exclusiveAccessAllRegistrants  reservationType = 8
 )
 
-func (t ReservationType) valid() bool {
-	return t == WriteExclusive || t == ExclusiveAccess || t >= WriteExclusiveRegistrantsOnly && t <= ExclusiveAccessAllRegistrants
+func (t reservationType) valid() bool {
+	return t == writeExclusive || t == exclusiveAccess || t >= writeExclusiveRegistrantsOnly && t <= exclusiveAccessAllRegistrants
 }
 
-func (t ReservationType) exclusive() bool {
-	return t == ExclusiveAccess || t == ExclusiveAccessRegistrantsOnly || t == ExclusiveAccessAllRegistrants
+func (t reservationType) exclusive() bool {
+	return t == exclusiveAccess || t == exclusiveAccessRegistrantsOnly || t == exclusiveAccessAllRegistrants
 }
 
-func (t ReservationType) forRegistrants() bool { return t >= WriteExclusiveRegistrantsOnly }
+func (t reservationType) forRegistrants() bool { return t >= writeExclusiveRegistrantsOnly }
 
-func (t ReservationType) allHold() bool {
-	return t == WriteExclusiveAllRegistrants || t == ExclusiveAccessAllRegistrants
+func (t reservationType) allHold() bool {
+	return t == writeExclusiveAllRegistrants || t == exclusiveAccessAllRegistrants
 }
 
-// Registration is the key of one I_T nexus.
-type Registration struct {
+// registration is the key of one I_T nexus.
+type registration struct {
 	Initiator string `json:"initiator"`
 	Port      uint16 `json:"port"`
 	Key       uint64 `json:"key"`
 }
 
-// Reservations is the state of persistent reservations. Methods return a new value and change
+// reservations is the state of persistent reservations. Methods return a new value and change
 // none that they were given, so a value can be read without a lock.
-type Reservations struct {
+type reservations struct {
 	// Generation is PRgeneration.
 	Generation    uint32         `json:"generation"`
-	Registrations []Registration `json:"registrations,omitempty"`
-	// Type of the reservation, NoReservation for none.
-	Type ReservationType `json:"type,omitempty"`
+	Registrations []registration `json:"registrations,omitempty"`
+	// Type of the reservation, noReservation for none.
+	Type reservationType `json:"type,omitempty"`
 	// Initiator and Port are the holder, for the types that have one.
 	Initiator string `json:"initiator,omitempty"`
 	Port      uint16 `json:"port,omitempty"`
@@ -74,7 +74,7 @@ const (
 )
 
 // Encode returns the state as a store keeps it.
-func (r Reservations) Encode() []byte {
+func (r reservations) Encode() []byte {
 	b, err := json.Marshal(r)
 	if err != nil {
 		panic(err) // strings and numbers
@@ -82,10 +82,10 @@ func (r Reservations) Encode() []byte {
 	return b
 }
 
-// DecodeReservations is the inverse of Encode, and checks the state. No bytes are the state of a
+// decodeReservations is the inverse of Encode, and checks the state. No bytes are the state of a
 // new unit.
-func DecodeReservations(b []byte) (Reservations, error) {
-	var r Reservations
+func decodeReservations(b []byte) (reservations, error) {
+	var r reservations
 	if len(b) == 0 {
 		return r, nil
 	}
@@ -93,15 +93,15 @@ func DecodeReservations(b []byte) (Reservations, error) {
 		return r, fmt.Errorf("reservations of %d bytes: at most %d", len(b), maxEncoded)
 	}
 	if err := strictjson.Decode(b, &r); err != nil { // an unknown field may keep an initiator out
-		return Reservations{}, fmt.Errorf("reservations: %w", err)
+		return reservations{}, fmt.Errorf("reservations: %w", err)
 	}
 	if err := r.validate(); err != nil {
-		return Reservations{}, fmt.Errorf("reservations: %w", err)
+		return reservations{}, fmt.Errorf("reservations: %w", err)
 	}
 	return r, nil
 }
 
-func (r *Reservations) validate() error {
+func (r *reservations) validate() error {
 	if len(r.Registrations) > maxRegistrations {
 		return fmt.Errorf("%d registrations: at most %d", len(r.Registrations), maxRegistrations)
 	}
@@ -117,7 +117,7 @@ func (r *Reservations) validate() error {
 		return fmt.Errorf("sanitize %d", r.Sanitize)
 	}
 	switch {
-	case r.Type == NoReservation && r.Initiator == "" && r.Port == 0:
+	case r.Type == noReservation && r.Initiator == "" && r.Port == 0:
 		return nil
 	case !r.Type.valid():
 		return fmt.Errorf("type %d", r.Type)
@@ -130,16 +130,16 @@ func (r *Reservations) validate() error {
 }
 
 // find returns the index of a nexus's registration, or -1.
-func (r *Reservations) find(initiator string, port uint16) int {
-	return slices.IndexFunc(r.Registrations, func(g Registration) bool {
+func (r *reservations) find(initiator string, port uint16) int {
+	return slices.IndexFunc(r.Registrations, func(g registration) bool {
 		return g.Port == port && g.Initiator == initiator
 	})
 }
 
 // holds says whether a nexus holds the reservation.
-func (r *Reservations) holds(initiator string, port uint16) bool {
+func (r *reservations) holds(initiator string, port uint16) bool {
 	switch {
-	case r.Type == NoReservation:
+	case r.Type == noReservation:
 		return false
 	case r.Type.allHold():
 		return r.find(initiator, port) >= 0
@@ -148,8 +148,8 @@ func (r *Reservations) holds(initiator string, port uint16) bool {
 }
 
 // holderKey is the key that READ RESERVATION reports: 0 if all registrants hold the reservation.
-func (r *Reservations) holderKey() uint64 {
-	if i := r.find(r.Initiator, r.Port); r.Type != NoReservation && !r.Type.allHold() && i >= 0 {
+func (r *reservations) holderKey() uint64 {
+	if i := r.find(r.Initiator, r.Port); r.Type != noReservation && !r.Type.allHold() && i >= 0 {
 		return r.Registrations[i].Key
 	}
 	return 0
@@ -157,7 +157,7 @@ func (r *Reservations) holderKey() uint64 {
 
 // without returns the state without the registrations that drop selects. A reservation without a
 // holder is released.
-func (r Reservations) without(drop func(Registration) bool) Reservations {
+func (r reservations) without(drop func(registration) bool) reservations {
 	r.Registrations = slices.DeleteFunc(slices.Clone(r.Registrations), drop)
 	held := len(r.Registrations) > 0
 	if !r.Type.allHold() {
@@ -169,13 +169,13 @@ func (r Reservations) without(drop func(Registration) bool) Reservations {
 	return r
 }
 
-func (r Reservations) free() Reservations {
-	r.Type, r.Initiator, r.Port = NoReservation, "", 0
+func (r reservations) free() reservations {
+	r.Type, r.Initiator, r.Port = noReservation, "", 0
 	return r
 }
 
 // reserve makes a nexus the holder.
-func (r Reservations) reserve(t ReservationType, initiator string, port uint16) Reservations {
+func (r reservations) reserve(t reservationType, initiator string, port uint16) reservations {
 	r = r.free()
 	r.Type = t
 	if !t.allHold() {
@@ -196,9 +196,9 @@ type notice struct {
 // notices returns the unit attentions for the registrants of r when the state becomes next. The
 // nexus that has asked for the change, if it is known, gets none. They follow from the two states
 // alone, so a gateway can notify its initiators of a change made through another one.
-func (r *Reservations) notices(next *Reservations, initiator string, port uint16) (all []notice) {
-	freed := next.Type == NoReservation && r.Type.forRegistrants()
-	changed := next.Type != NoReservation && r.Type != NoReservation && next.Type != r.Type
+func (r *reservations) notices(next *reservations, initiator string, port uint16) (all []notice) {
+	freed := next.Type == noReservation && r.Type.forRegistrants()
+	changed := next.Type != noReservation && r.Type != noReservation && next.Type != r.Type
 	for _, g := range r.Registrations {
 		n := notice{initiator: g.Initiator, port: g.Port}
 		switch {

@@ -48,13 +48,13 @@ func TestTwoUnitsShareReservations(t *testing.T) {
 	if _, err := one.unit.Refresh(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	one.pr(one.a, saReserve, ExclusiveAccessRegistrantsOnly, keyA, 0)
+	one.pr(one.a, saReserve, exclusiveAccessRegistrantsOnly, keyA, 0)
 	if _, err := two.unit.Refresh(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	two.conflicts(two.b, span16(opRead16, 0, 0, 1), nil) // the same initiator by a path that is not registered
 	two.good(other, span16(opRead16, 0, 0, 1), nil, 512)
-	one.pr(one.a, saPreempt, ExclusiveAccess, keyA, keyB)
+	one.pr(one.a, saPreempt, exclusiveAccess, keyA, keyB)
 	if _, err := two.unit.Refresh(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +65,7 @@ func TestTwoUnitsShareReservations(t *testing.T) {
 	if _, err := store.Swap(context.Background(), version-1, nil); !errors.Is(err, ErrReservationsChanged) {
 		t.Errorf("a swap of an old version: %v", err)
 	}
-	if r, err := DecodeReservations(b); err != nil || len(r.Registrations) != 1 {
+	if r, err := decodeReservations(b); err != nil || len(r.Registrations) != 1 {
 		t.Errorf("stored %s: %v", b, err)
 	}
 }
@@ -78,7 +78,7 @@ func TestDecodeReservationsRefuses(t *testing.T) {
 		`{"registrations":[{"initiator":"x","key":1},{"initiator":"x","key":2}]}`,
 		`{"registrations":[{"initiator":"x","key":1}],"type":1,"initiator":"y"}`,
 	} {
-		if _, err := DecodeReservations([]byte(text)); err == nil {
+		if _, err := decodeReservations([]byte(text)); err == nil {
 			t.Errorf("%s was taken", text)
 		}
 	}

@@ -13,7 +13,7 @@ const (
 	sanitizeNone sanitizeState = iota
 	// sanitizeFailed and sanitizeMayExit: a SANITIZE has failed. Nothing can be read or written
 	// until another one succeeds or, in the second state, until EXIT FAILURE MODE. The numbers
-	// are those of Reservations.Sanitize.
+	// are those of reservations.Sanitize.
 	sanitizeFailed
 	sanitizeMayExit
 	sanitizeRunning
@@ -160,7 +160,7 @@ func executeExitFailure(u *Unit, c *Command) verdict {
 func (u *Unit) markSanitize(mark sanitizeState) error {
 	u.changing.Lock()
 	defer u.changing.Unlock()
-	s, err := u.storeChange(u.ctx, func(r Reservations) (Reservations, *refusal) {
+	s, err := u.storeChange(u.ctx, func(r reservations) (reservations, *refusal) {
 		r.Sanitize = byte(mark)
 		return r, nil
 	})

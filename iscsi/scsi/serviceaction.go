@@ -10,7 +10,7 @@ type serviceAction struct {
 	// key is the one that the nexus has registered; actionKey the one to register or to
 	// preempt (SERVICE ACTION RESERVATION KEY).
 	key, actionKey uint64
-	kind           ReservationType
+	kind           reservationType
 	persist        bool
 	// ports and others are the target ports (ALL_TG_PT) and initiator ports (SPEC_I_PT)
 	// that a REGISTER also covers.
@@ -36,7 +36,7 @@ var conflict = &refusal{conflict: true}
 func refuse(s *Sense) *refusal { return &refusal{sense: s} }
 
 // apply returns the state after a service action, or why the state stays as it is.
-func (r Reservations) apply(a *serviceAction) (Reservations, *refusal) {
+func (r reservations) apply(a *serviceAction) (reservations, *refusal) {
 	at := r.find(a.initiator, a.port)
 	switch a.code {
 	case saRegister:
@@ -72,12 +72,12 @@ func (r Reservations) apply(a *serviceAction) (Reservations, *refusal) {
 }
 
 // covers says whether a REGISTER changes a registration.
-func (a *serviceAction) covers(g Registration) bool {
+func (a *serviceAction) covers(g registration) bool {
 	initiator := g.Initiator == a.initiator || slices.Contains(a.others, g.Initiator)
 	return initiator && (g.Port == a.port || slices.Contains(a.ports, g.Port))
 }
 
-func (r Reservations) register(a *serviceAction, at int) (Reservations, *refusal) {
+func (r reservations) register(a *serviceAction, at int) (reservations, *refusal) {
 	if a.actionKey == 0 {
 		if at < 0 {
 			return r, nil // nothing to unregister
@@ -91,7 +91,7 @@ func (r Reservations) register(a *serviceAction, at int) (Reservations, *refusal
 	next.Registrations = slices.Clone(r.Registrations)
 	for _, initiator := range append([]string{a.initiator}, a.others...) {
 		for _, port := range append([]uint16{a.port}, a.ports...) {
-			next.set(Registration{Initiator: initiator, Port: port, Key: a.actionKey})
+			next.set(registration{Initiator: initiator, Port: port, Key: a.actionKey})
 		}
 	}
 	if len(next.Registrations) > maxRegistrations {
@@ -103,7 +103,7 @@ func (r Reservations) register(a *serviceAction, at int) (Reservations, *refusal
 }
 
 // set registers a nexus. The slice must be the caller's own.
-func (r *Reservations) set(g Registration) {
+func (r *reservations) set(g registration) {
 	if i := r.find(g.Initiator, g.Port); i >= 0 {
 		r.Registrations[i] = g
 		return
@@ -111,9 +111,9 @@ func (r *Reservations) set(g Registration) {
 	r.Registrations = append(r.Registrations, g)
 }
 
-func (r Reservations) applyReserve(a *serviceAction) (Reservations, *refusal) {
+func (r reservations) applyReserve(a *serviceAction) (reservations, *refusal) {
 	switch {
-	case r.Type == NoReservation:
+	case r.Type == noReservation:
 		return r.reserve(a.kind, a.initiator, a.port), nil
 	case r.holds(a.initiator, a.port) && r.Type == a.kind:
 		return r, nil
@@ -121,7 +121,7 @@ func (r Reservations) applyReserve(a *serviceAction) (Reservations, *refusal) {
 	return r, conflict
 }
 
-func (r Reservations) applyRelease(a *serviceAction) (Reservations, *refusal) {
+func (r reservations) applyRelease(a *serviceAction) (reservations, *refusal) {
 	switch {
 	case !r.holds(a.initiator, a.port):
 		return r, nil
@@ -133,13 +133,13 @@ func (r Reservations) applyRelease(a *serviceAction) (Reservations, *refusal) {
 
 // applyPreempt removes the registrations with a key and, where that is the key of
 // the holder, takes the reservation over (SPC-4, 5.12.11.4).
-func (r Reservations) applyPreempt(a *serviceAction) (Reservations, *refusal) {
-	takes := r.Type != NoReservation && !r.Type.allHold() && r.holderKey() == a.actionKey
+func (r reservations) applyPreempt(a *serviceAction) (reservations, *refusal) {
+	takes := r.Type != noReservation && !r.Type.allHold() && r.holderKey() == a.actionKey
 	everybody := r.Type.allHold() && a.actionKey == 0
 	if a.actionKey == 0 && !everybody {
 		return r, refuse(badData(8, noBit))
 	}
-	matches := func(g Registration) bool { return everybody || g.Key == a.actionKey }
+	matches := func(g registration) bool { return everybody || g.Key == a.actionKey }
 	if !slices.ContainsFunc(r.Registrations, matches) {
 		return r, conflict
 	}
@@ -150,7 +150,7 @@ func (r Reservations) applyPreempt(a *serviceAction) (Reservations, *refusal) {
 	// A nexus that holds the reservation now stays registered. Any other may remove its own
 	// registration by naming its own key.
 	keeps := next.holds(a.initiator, a.port)
-	next = next.without(func(g Registration) bool {
+	next = next.without(func(g registration) bool {
 		return matches(g) && !(keeps && g.Initiator == a.initiator && g.Port == a.port)
 	})
 	next.Generation++
@@ -161,9 +161,9 @@ func (r Reservations) applyPreempt(a *serviceAction) (Reservations, *refusal) {
 }
 
 // applyMove registers another nexus and makes it the holder.
-func (r Reservations) applyMove(a *serviceAction) (Reservations, *refusal) {
+func (r reservations) applyMove(a *serviceAction) (reservations, *refusal) {
 	switch {
-	case r.Type == NoReservation:
+	case r.Type == noReservation:
 		return r, refuse(badCDB(1, 4)) // there is nothing to move
 	case !r.holds(a.initiator, a.port), r.Type.allHold():
 		return r, conflict
@@ -174,13 +174,13 @@ func (r Reservations) applyMove(a *serviceAction) (Reservations, *refusal) {
 	}
 	next := r
 	next.Registrations = slices.Clone(r.Registrations)
-	next.set(Registration{Initiator: a.toInitiator, Port: a.toPort, Key: a.actionKey})
+	next.set(registration{Initiator: a.toInitiator, Port: a.toPort, Key: a.actionKey})
 	if len(next.Registrations) > maxRegistrations {
 		return r, refuse(sense(IllegalRequest, OutOfRegistrations))
 	}
 	next = next.reserve(r.Type, a.toInitiator, a.toPort)
 	if a.unregister {
-		next = next.without(func(g Registration) bool { return g.Initiator == a.initiator && g.Port == a.port })
+		next = next.without(func(g registration) bool { return g.Initiator == a.initiator && g.Port == a.port })
 	}
 	next.Generation++
 	next.Persist = a.persist

@@ -218,7 +218,7 @@ func TestActivateEnforcesWhatWasReservedElsewhere(t *testing.T) {
 	r, medium := standbyRig(t, Options{Reservations: store})
 	other := newRig(t, rigOptions{unit: Options{Reservations: store}})
 	other.pr(other.b, saRegister, 0, 0, 5)
-	other.pr(other.b, saReserve, WriteExclusive, 5, 0)
+	other.pr(other.b, saReserve, writeExclusive, 5, 0)
 	// What is known in standby may be old; and another path does.
 	if _, err := r.unit.Refresh(t.Context()); err != nil {
 		t.Fatal(err)

@@ -59,12 +59,12 @@ func (s *MemoryStore) Swap(_ context.Context, version uint64, state []byte) (uin
 // Durable implements ReservationStore.
 func (s *MemoryStore) Durable() bool { return false }
 
-func load(ctx context.Context, s ReservationStore) (r Reservations, version uint64, err error) {
+func load(ctx context.Context, s ReservationStore) (r reservations, version uint64, err error) {
 	b, version, err := s.Load(ctx)
 	if err != nil {
 		return r, version, err
 	}
-	if r, err = DecodeReservations(b); err != nil {
+	if r, err = decodeReservations(b); err != nil {
 		err = fmt.Errorf("%w: %w", backend.ErrIO, err)
 	}
 	return r, version, err
@@ -75,19 +75,19 @@ const maxSwaps = 100
 
 // change is what a service action has done to the stored state.
 type change struct {
-	before, after Reservations
+	before, after reservations
 	version       uint64   // of after
 	refused       *refusal // nil if it was carried out
 }
 
 // storeChange applies a change to the stored state. With u.changing held.
-func (u *Unit) storeChange(ctx context.Context, apply func(Reservations) (Reservations, *refusal)) (c change, err error) {
+func (u *Unit) storeChange(ctx context.Context, apply func(reservations) (reservations, *refusal)) (c change, err error) {
 	for range maxSwaps {
 		b, version, err := u.reservations.Load(ctx)
 		if err != nil {
 			return c, err
 		}
-		before, err := DecodeReservations(b)
+		before, err := decodeReservations(b)
 		if err != nil {
 			return c, err
 		}
@@ -141,7 +141,7 @@ func (u *Unit) reload(ctx context.Context) (version uint64, err error) {
 // enforce makes next the state that commands are checked against. Nexuses that lose rights
 // get a unit attention, except by, which has asked for the change. The commands that it
 // aborts are over when u.aborting is 0. With u.changing held.
-func (u *Unit) enforce(next Reservations, by *Nexus) {
+func (u *Unit) enforce(next reservations, by *Nexus) {
 	initiator, port := "", uint16(0)
 	if by != nil {
 		initiator, port = by.initiator, by.port.ID

@@ -114,7 +114,7 @@ type Unit struct {
 	groups   []PortGroup
 	// reserved is the nexus that holds a RESERVE(6 or 10).
 	reserved *Nexus
-	persist  Reservations
+	persist  reservations
 	// ejecting: an EJECT waits for commands, and movers for it.
 	ejecting bool
 	movers   []*Command

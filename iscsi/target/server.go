@@ -73,10 +73,10 @@ type Options struct {
 
 // Defaults of Options.
 const (
-	DefaultLoginTimeout   = 15 * time.Second
-	DefaultStallTimeout   = 60 * time.Second
-	DefaultKeepAlive      = 15 * time.Second
-	DefaultMaxConnections = 1024
+	defaultLoginTimeout   = 15 * time.Second
+	defaultStallTimeout   = 60 * time.Second
+	defaultKeepAlive      = 15 * time.Second
+	defaultMaxConnections = 1024
 )
 
 // window is how many commands of a session may be under way.
@@ -144,11 +144,11 @@ func (o *Options) setDefaults() {
 			*d = value
 		}
 	}
-	set(&o.LoginTimeout, DefaultLoginTimeout)
-	set(&o.StallTimeout, DefaultStallTimeout)
-	set(&o.KeepAlive, DefaultKeepAlive)
+	set(&o.LoginTimeout, defaultLoginTimeout)
+	set(&o.StallTimeout, defaultStallTimeout)
+	set(&o.KeepAlive, defaultKeepAlive)
 	if o.MaxConnections <= 0 {
-		o.MaxConnections = DefaultMaxConnections
+		o.MaxConnections = defaultMaxConnections
 	}
 	o.PortalGroup = cmp.Or(o.PortalGroup, 1)
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))

@@ -144,7 +144,7 @@ func TestRulesThatAreNotUnderstoodLetNobodyIn(t *testing.T) {
 		must(t, err)
 	}
 	r := newRules(t, meta)
-	r.LookAgain(t.Context())
+	r.lookAgain(t.Context())
 	for _, client := range []string{"newer", "field", "damaged", "name", "good"} {
 		if read, _ := r.May(client, "pg", 0); read != (client == "good") {
 			t.Errorf("%s may read: %v", client, read)

@@ -83,7 +83,7 @@ func start(meta Meta, namesOf NamesOf, log *slog.Logger, verbatim bool) *Rules {
 	// After an upgrade, the rules are bound before a command can give a name to another volume.
 	first, cancel := context.WithTimeout(ctx, firstLook)
 	defer cancel()
-	r.LookAgain(first)
+	r.lookAgain(first)
 	r.bindLoose(first)
 	r.binding.Go(func() {
 		for range waits.NowAndTicks(ctx, pollEvery) {
@@ -114,14 +114,14 @@ func (r *Rules) Check(ctx context.Context, client, volume string, id backend.Vol
 	rule, ok := r.deciding(client, volume, id)
 	byName, _ := r.deciding(client, volume, 0)
 	if !ok || rule.isDir() && rule != byName {
-		r.LookAgain(ctx)
+		r.lookAgain(ctx)
 		rule, ok = r.deciding(client, volume, id)
 	}
 	if ok && rule.isLoose() {
 		binding, cancel := context.WithTimeout(ctx, lookAgain)
 		defer cancel()
 		_ = r.bind(binding, client) // the rule then stays loose
-		r.LookAgain(ctx)
+		r.lookAgain(ctx)
 		rule, ok = r.deciding(client, volume, id)
 	}
 	ok = ok && !rule.isLoose()
@@ -166,7 +166,7 @@ func longest(rules []Rule, fits func(Rule) bool) (found Rule, ok bool) {
 
 // MayCreate says whether a client may create a volume of that name.
 func (r *Rules) MayCreate(ctx context.Context, client, volume string) bool {
-	r.LookAgain(ctx)
+	r.lookAgain(ctx)
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return slices.ContainsFunc(r.clients[client].rules, func(rule Rule) bool { return rule.Create && rule.Volume == volume })
@@ -175,13 +175,13 @@ func (r *Rules) MayCreate(ctx context.Context, client, volume string) bool {
 // Created turns the right to create a volume into a rule for the volume that the client has created.
 func (r *Rules) Created(ctx context.Context, client, volume string, id backend.VolumeID) error {
 	err := r.bind(ctx, client, Rule{Volume: volume, id: id, bound: true})
-	r.LookAgain(ctx)
+	r.lookAgain(ctx)
 	return err
 }
 
-// LookAgain is for a client that may not do what it wants: somebody may just have allowed it at
+// lookAgain is for a client that may not do what it wants: somebody may just have allowed it at
 // another gateway.
-func (r *Rules) LookAgain(ctx context.Context) {
+func (r *Rules) lookAgain(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, lookAgain)
 	defer cancel()
 	_ = r.watch.Refresh(ctx)
@@ -190,7 +190,7 @@ func (r *Rules) LookAgain(ctx context.Context) {
 // List returns all rules, by client and volume. If the metadata do not answer, a volume has the name under which it
 // was allowed.
 func (r *Rules) List(ctx context.Context) []Rule {
-	r.LookAgain(ctx)
+	r.lookAgain(ctx)
 	var all []Rule
 	r.mu.RLock()
 	for _, c := range r.clients {
@@ -254,7 +254,7 @@ func errBusy(client string) error {
 // edit changes the rules of a client with fn, which may be called more than once.
 func (r *Rules) edit(ctx context.Context, client string, fn func([]Rule) ([]Rule, error)) error {
 	var changed []Rule
-	r.LookAgain(ctx) // for the successors
+	r.lookAgain(ctx) // for the successors
 	_, err := records.Edit(ctx, r.meta, keyOf(keyPrefix, client), errBusy(client), func(old backend.Record) ([]byte, error) {
 		bound, err := r.recordOrNone(ctx, keyOf(bindingPrefix, client))
 		if err != nil {
@@ -277,7 +277,7 @@ func (r *Rules) edit(ctx context.Context, client string, fn func([]Rule) ([]Rule
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), bindTimeout)
 	defer cancel()
 	err = r.bind(ctx, client, changed...)
-	r.LookAgain(ctx)
+	r.lookAgain(ctx)
 	return err
 }
 

@@ -68,11 +68,11 @@ type Conn struct {
 	reader sync.WaitGroup
 }
 
-// Conn returns a Conn with a window of that many requests (DefaultWindow for 0). It owns the
+// Conn returns a Conn with a window of that many requests (defaultWindow for 0). It owns the
 // connection.
 func (w *Wire) Conn(window int) *Conn {
 	if window <= 0 {
-		window = DefaultWindow
+		window = defaultWindow
 	}
 	c := &Conn{
 		export:   w.Export,

@@ -16,7 +16,7 @@
 //   - Every reply is checked in full: magic, cookie, chunk types and lengths,
 //     that content chunks cover the read exactly once, that block status fits
 //     the request and names a negotiated context. When a server breaks a rule,
-//     the connection ends with an ErrProtocol that says which.
+//     the connection ends with an errProtocol that says which.
 //   - Nothing the server sends makes the client allocate more than the limits
 //     of limits.go; read data goes straight into the caller's buffer.
 //   - An error reply is an *Error or an *OptionError. They match the sentinel

@@ -7,12 +7,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// ErrProtocol: the server sent what the protocol does not allow. That ends the connection, as
+// errProtocol: the server sent what the protocol does not allow. That ends the connection, as
 // nothing that follows could be trusted.
-var ErrProtocol = errors.New("server broke the NBD protocol")
+var errProtocol = errors.New("server broke the NBD protocol")
 
 func broken(format string, args ...any) error {
-	return fmt.Errorf("%w: %s", ErrProtocol, fmt.Sprintf(format, args...))
+	return fmt.Errorf("%w: %s", errProtocol, fmt.Sprintf(format, args...))
 }
 
 // Errno is an error number of a reply.

@@ -146,11 +146,11 @@ func (h *Handshake) Option(ctx context.Context, option uint32, data []byte, each
 	if err := h.Send(ctx, option, data); err != nil {
 		return err
 	}
-	return h.Replies(ctx, option, each)
+	return h.replies(ctx, option, each)
 }
 
-// Replies is Option for an option that was sent already.
-func (h *Handshake) Replies(ctx context.Context, option uint32, each func(OptionReply) error) error {
+// replies is Option for an option that was sent already.
+func (h *Handshake) replies(ctx context.Context, option uint32, each func(OptionReply) error) error {
 	for {
 		reply, err := h.Receive(ctx)
 		switch {

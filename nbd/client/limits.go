@@ -18,6 +18,6 @@ const (
 	// maxFragments bounds the separate stretches a read may have arrived in.
 	maxFragments = 1 << 16
 
-	// DefaultWindow is how many requests may be in flight at once.
-	DefaultWindow = 128
+	// defaultWindow is how many requests may be in flight at once.
+	defaultWindow = 128
 )

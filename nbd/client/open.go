@@ -86,7 +86,7 @@ func Open(ctx context.Context, t Target, o Options) (*Conn, error) {
 		h.Close()
 		return nil, fmt.Errorf("export %q of %s: %w", t.Export, t.Address, err)
 	}
-	return w.Conn(DefaultWindow), nil
+	return w.Conn(defaultWindow), nil
 }
 
 func negotiate(ctx context.Context, h *Handshake, export string, o Options) (*Wire, error) {

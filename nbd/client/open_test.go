@@ -97,8 +97,8 @@ func TestOpenWorksWithAForeignServer(t *testing.T) {
 			target := foreign(t, args...)
 			c, err := Open(t.Context(), target, Options{})
 			if name == "old handshake" {
-				if !errors.Is(err, ErrProtocol) {
-					t.Fatalf("got %v, want %v", err, ErrProtocol)
+				if !errors.Is(err, errProtocol) {
+					t.Fatalf("got %v, want %v", err, errProtocol)
 				}
 				return
 			}

@@ -236,8 +236,8 @@ func TestRepliesAgainstTheRulesEndTheConnection(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			// Enough behind it that a decoder which waits for more is found out.
 			_, _, err := decode(c.style, append(c.bytes, make([]byte, 64)...))
-			if !errors.Is(err, ErrProtocol) {
-				t.Fatalf("got %v, want %v", err, ErrProtocol)
+			if !errors.Is(err, errProtocol) {
+				t.Fatalf("got %v, want %v", err, errProtocol)
 			}
 			t.Log(err)
 		})

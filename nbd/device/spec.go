@@ -15,7 +15,7 @@ const (
 	MaxConnections     = 16
 	// DefaultBlockSize is that of most disks, and the smallest.
 	DefaultBlockSize = 512
-	MaxBlockSize     = 4096
+	maxBlockSize     = 4096
 	MinTimeout       = time.Second
 	// DefaultReattach is a year: a device waits rather than fails.
 	DefaultReattach = 365 * 24 * time.Hour
@@ -86,7 +86,7 @@ func (s Spec) check() error {
 		return fmt.Errorf("%w: device number %d", backend.ErrInvalid, s.Index)
 	case s.Connections < 1 || s.Connections > MaxConnections:
 		return fmt.Errorf("%w: %d connections: give 1 to %d", backend.ErrInvalid, s.Connections, MaxConnections)
-	case s.BlockSize != 0 && (s.BlockSize < DefaultBlockSize || s.BlockSize > MaxBlockSize || s.BlockSize&(s.BlockSize-1) != 0):
+	case s.BlockSize != 0 && (s.BlockSize < DefaultBlockSize || s.BlockSize > maxBlockSize || s.BlockSize&(s.BlockSize-1) != 0):
 		return fmt.Errorf("%w: blocks of %d bytes: give 512, 1024, 2048 or 4096", backend.ErrInvalid, s.BlockSize)
 	case s.Standby && (s.ReadOnly || s.Shared):
 		return fmt.Errorf("%w: a device in standby must be writable, and the only one of its volume on this machine", backend.ErrInvalid)

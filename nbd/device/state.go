@@ -63,7 +63,7 @@ type record struct {
 
 func (r record) valid() bool {
 	return r.Index >= kernel.AnyDevice && r.Volume != "" && r.Backend != "" && len(r.Backend) <= kernel.MaxBackend &&
-		r.BlockSize >= 0 && r.BlockSize <= MaxBlockSize && r.Connections > 0 && r.Connections <= MaxConnections && r.Timeout > 0 && r.Reattach > 0
+		r.BlockSize >= 0 && r.BlockSize <= maxBlockSize && r.Connections > 0 && r.Connections <= MaxConnections && r.Timeout > 0 && r.Reattach > 0
 }
 
 // loadState reads the state file; one that is missing is empty. backend.ErrInvalid.

@@ -33,7 +33,7 @@ func NewFile(f *os.File) (*File, error) {
 // caller has named the format Raw too.
 func (f *File) dropFooter() error {
 	const footer, diskType, fixed = 512, 60, 2
-	if FormatOfName(f.file.Name()) != "vpc" || f.size < footer {
+	if formatOfName(f.file.Name()) != "vpc" || f.size < footer {
 		return nil
 	}
 	last := make([]byte, footer)

@@ -12,8 +12,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// HeadSize is how much of an image Detect and Check need, or all of a shorter one.
-const HeadSize = 64 << 10
+// headSize is how much of an image detect and check need, or all of a shorter one.
+const headSize = 64 << 10
 
 // Raw is the format of an image that has the disk's bytes and nothing else.
 const Raw = "raw"
@@ -60,21 +60,21 @@ func Formats() []string {
 	return names
 }
 
-// KnownFormat reports, as backend.ErrInvalid, that there is no such format.
-func KnownFormat(name string) error {
+// knownFormat reports, as backend.ErrInvalid, that there is no such format.
+func knownFormat(name string) error {
 	if slices.Contains(Formats(), name) {
 		return nil
 	}
 	return fmt.Errorf("%w: image format %q: use %s", backend.ErrInvalid, name, strings.Join(Formats(), ", "))
 }
 
-// FormatOfName is the format by a file's extension, Raw for an unknown one.
-func FormatOfName(name string) string { return cmp.Or(namedFormat(name), Raw) }
+// formatOfName is the format by a file's extension, Raw for an unknown one.
+func formatOfName(name string) string { return cmp.Or(namedFormat(name), Raw) }
 
-// Detect returns the format of an image by its first bytes, as QEMU would. A guest that
-// writes the first bytes of its raw disk can make it look like another format, so call Check
+// detect returns the format of an image by its first bytes, as QEMU would. A guest that
+// writes the first bytes of its raw disk can make it look like another format, so call check
 // next. backend.ErrInvalid for what is no image.
-func Detect(head []byte) (string, error) {
+func detect(head []byte) (string, error) {
 	for _, f := range formats {
 		if f.is(head) {
 			return f.name, nil
@@ -90,10 +90,10 @@ func (f format) is(head []byte) bool {
 	return len(head) >= f.at+len(f.magic) && string(head[f.at:f.at+len(f.magic)]) == f.magic
 }
 
-// Check reports, as backend.ErrInvalid, why QEMU must not open an image in that format: it
+// check reports, as backend.ErrInvalid, why QEMU must not open an image in that format: it
 // has another one, or needs other files. An image may name any file, and QEMU would read it
 // with the rights of the user who imports the image.
-func Check(name string, head []byte) error {
+func check(name string, head []byte) error {
 	if name == Raw {
 		return nil
 	}

@@ -50,7 +50,7 @@ func chooseFormat(name string, head []byte) (string, error) {
 	if named == Raw || named == "vpc" {
 		return named, nil
 	}
-	found, err := Detect(head)
+	found, err := detect(head)
 	if err == nil && (named != "" && found != named || unwrap.Unpacked(name) != name) {
 		err = fmt.Errorf("%w: the file is named %.20s, but its content is %s: if it is the right file and whole, rename it or say --format %[3]s", backend.ErrInvalid, path.Ext(name), found)
 	}
@@ -65,11 +65,11 @@ func FormatForNewFile(name, asked string) (string, error) {
 	case unwrap.Unpacked(name) != name:
 		return "", fmt.Errorf("%w: the file would not be packed as %s: export to - and use a pipe, or choose another name", backend.ErrInvalid, path.Ext(name))
 	case asked == "":
-		return FormatOfName(name), nil
+		return formatOfName(name), nil
 	case named != "" && named != asked:
 		return "", fmt.Errorf("%w: a file named %s is read as %s, not as %.20s: choose another name", backend.ErrInvalid, path.Ext(name), named, asked)
 	}
-	return asked, KnownFormat(asked)
+	return asked, knownFormat(asked)
 }
 
 // CheckSectors refuses a format that declares sectors of 512 bytes for a disk with larger ones. The others declare none.

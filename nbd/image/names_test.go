@@ -94,7 +94,7 @@ func TestStreamsOfOtherStorageSystemsAreNoDisks(t *testing.T) {
 func TestQcow2NamedImgImportsUnlessItMayBeInsideADisk(t *testing.T) {
 	need.Tools(t, "qemu-img", "qemu-nbd")
 	path := filepath.Join(t.TempDir(), "inner")
-	if err := Create(t.Context(), path, "qcow2", 1<<20); err != nil {
+	if err := create(t.Context(), path, "qcow2", 1<<20); err != nil {
 		t.Fatal(err)
 	}
 	qcow2, _ := os.ReadFile(path)

@@ -23,7 +23,7 @@ type NewImage struct {
 	path string // where Done moves it
 	dir  string
 	file *os.File
-	qemu *QEMU // nil for a raw one
+	qemu *qemu // nil for a raw one
 	// alive is dir, locked for as long as this process lives.
 	alive *os.File
 }
@@ -59,7 +59,7 @@ func lockDir(dir string) (*os.File, error) {
 // CreateFile begins an image of that size and format. backend.ErrExists if there is a file at
 // its place, unless replace is set.
 func CreateFile(ctx context.Context, path, format string, size int64, replace bool) (*NewImage, error) {
-	if err := KnownFormat(format); err != nil {
+	if err := knownFormat(format); err != nil {
 		return nil, err
 	}
 	_, err := os.Lstat(path)
@@ -100,10 +100,10 @@ func (n *NewImage) create(ctx context.Context, format string, size int64) (err e
 		n.Sink, err = NewFile(n.file)
 		return err
 	}
-	if err := Create(ctx, name, format, size); err != nil { // qemu-img fills the file that is there, which keeps its mode
+	if err := create(ctx, name, format, size); err != nil { // qemu-img fills the file that is there, which keeps its mode
 		return err
 	}
-	if n.qemu, err = OpenQEMU(ctx, n.file, format, true); err != nil {
+	if n.qemu, err = openQEMU(ctx, n.file, format, true); err != nil {
 		return err
 	}
 	if n.qemu.Size() < size {
@@ -148,7 +148,7 @@ func (n *NewImage) Done(ctx context.Context, replace bool) error {
 // Abandon removes the directory, with the image unless Done has moved it.
 func (n *NewImage) Abandon() error {
 	if n.qemu != nil {
-		n.qemu.Abandon()
+		n.qemu.abandon()
 	}
 	if n.file != nil {
 		_ = n.file.Close() // synced, or not wanted

@@ -146,7 +146,7 @@ func checkMediaType(contentType string) error {
 func checkRawText(head []byte, size int64) error {
 	const shortest = 8 // fewer random bytes are printable too often
 	isBinary := func(r rune) bool { return r < ' ' && !strings.ContainsRune("\t\r\n", r) || r == utf8.RuneError }
-	hasLines := size <= HeadSize || bytes.ContainsRune(head, '\n')
+	hasLines := size <= headSize || bytes.ContainsRune(head, '\n')
 	if hasLines && size >= shortest && size%sectorSize != 0 && !bytes.ContainsFunc(head[:len(head)-utf8.UTFMax], isBinary) {
 		return noDisk("text", checkIt)
 	}
@@ -156,7 +156,7 @@ func checkRawText(head []byte, size int64) error {
 // checkPartialSector judges a file that ends within a sector. Most files do, and no real disk does, so it passes only
 // with no sign of being anything else, and with the name of a disk image or, like a pipe, none.
 func checkPartialSector(name string, head []byte, size int64) error {
-	found, err := Detect(head)
+	found, err := detect(head)
 	err = cmp.Or(err, checkRawText(head, size))
 	switch {
 	case err != nil:

@@ -44,9 +44,9 @@ func opens(t *testing.T, data []byte, contentType, format string) (asFile, asDow
 
 func TestWhatIsNoDiskIsRefused(t *testing.T) {
 	const binary = "application/octet-stream"
-	disk := noise(2 * HeadSize)
+	disk := noise(2 * headSize)
 	for says, data := range map[string][]byte{
-		"web page":     []byte("\ufeff\n<!DOCTYPE html>\n" + strings.Repeat("x", 2*HeadSize)),
+		"web page":     []byte("\ufeff\n<!DOCTYPE html>\n" + strings.Repeat("x", 2*headSize)),
 		"XML document": []byte(`<?xml version="1.0"?><Error><Code>NoSuchKey</Code></Error>`),
 		"this is text": []byte(strings.Repeat("version https://git-lfs.example/spec/v1\n", 2001)),
 		"text, not":    []byte(`{"error":"gone"}`),
@@ -74,8 +74,8 @@ func TestWhatIsNoDiskIsRefused(t *testing.T) {
 
 func TestDisksWithoutASignatureAreRaw(t *testing.T) {
 	for name, data := range map[string][]byte{
-		"random": noise(2 * HeadSize), "zeros": make([]byte, 2*HeadSize), "an odd size": noise(1234),
-		"a printable pattern": bytes.Repeat([]byte("A"), 2*HeadSize), "one printable sector": bytes.Repeat([]byte("A"), sectorSize),
+		"random": noise(2 * headSize), "zeros": make([]byte, 2*headSize), "an odd size": noise(1234),
+		"a printable pattern": bytes.Repeat([]byte("A"), 2*headSize), "one printable sector": bytes.Repeat([]byte("A"), sectorSize),
 		"a printable pattern of an odd size": bytes.Repeat([]byte("curve"), 200_001),
 	} {
 		if err := errors.Join(opens(t, data, "text/plain", "")); err != nil {

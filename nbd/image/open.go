@@ -63,7 +63,7 @@ const Stdin = "-"
 // may show only in Fetch, Verify or CopyTo.
 func Open(ctx context.Context, where string, o OpenOptions) (*Image, error) {
 	if o.Format != "" {
-		if err := KnownFormat(o.Format); err != nil {
+		if err := knownFormat(o.Format); err != nil {
 			return nil, err
 		}
 	}
@@ -187,7 +187,7 @@ func (i *Image) openFile(ctx context.Context, f *os.File) error {
 // judge detects or checks the format by the first bytes. size is that of the file, or less than
 // that of head if it is not known.
 func (i *Image) judge(head []byte, size int64) (err error) {
-	if len(head) < HeadSize {
+	if len(head) < headSize {
 		size = int64(len(head))
 	}
 	if i.Format == "" {
@@ -206,7 +206,7 @@ func (i *Image) judge(head []byte, size int64) (err error) {
 	if i.Format == "vpc" && !bytes.HasPrefix(head, []byte(vhdMagic)) { // a fixed VHD is a raw disk and a footer
 		i.Format, i.fixedVHD = Raw, true
 	}
-	return Check(i.Format, head)
+	return check(i.Format, head)
 }
 
 // serve makes a Source of a file whose format is known.
@@ -218,7 +218,7 @@ func (i *Image) serve(ctx context.Context, f *os.File) error {
 		if err := i.checkNotInsideDisk(f); err != nil {
 			return err
 		}
-		q, err := OpenQEMU(ctx, f, i.Format, false)
+		q, err := openQEMU(ctx, f, i.Format, false)
 		if err != nil {
 			return err
 		}
@@ -282,7 +282,7 @@ func (i *Image) openStream(ctx context.Context, r io.Reader, size int64, file io
 	if r, err = i.limitImage(r, s.Head); err != nil {
 		return err
 	}
-	i.stream = bufio.NewReaderSize(r, HeadSize)
+	i.stream = bufio.NewReaderSize(r, headSize)
 	return nil
 }
 

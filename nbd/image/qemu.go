@@ -27,9 +27,9 @@ const (
 	maxComplaint = 4 << 10
 )
 
-// QEMU is an image in any format, served by a qemu-nbd of its own. That process ends with its
+// qemu is an image in any format, served by a qemu-nbd of its own. That process ends with its
 // last client, even if this one is killed.
-type QEMU struct {
+type qemu struct {
 	*Export
 	process  *os.Process
 	dir      string // of the socket
@@ -38,8 +38,8 @@ type QEMU struct {
 	complain complaint
 }
 
-// OpenQEMU serves the image in f. Call Check before.
-func OpenQEMU(ctx context.Context, f *os.File, format string, writable bool) (*QEMU, error) {
+// openQEMU serves the image in f. Call check before.
+func openQEMU(ctx context.Context, f *os.File, format string, writable bool) (*qemu, error) {
 	program, err := tool("qemu-nbd")
 	if err != nil {
 		return nil, err
@@ -48,7 +48,7 @@ func OpenQEMU(ctx context.Context, f *os.File, format string, writable bool) (*Q
 	if err != nil {
 		return nil, err
 	}
-	q := &QEMU{dir: dir, exited: make(chan struct{})}
+	q := &qemu{dir: dir, exited: make(chan struct{})}
 	socket := filepath.Join(dir, "nbd.sock")
 	args := []string{"--socket", socket, "--shared", fmt.Sprint(connections)}
 	if writable {
@@ -120,7 +120,7 @@ func wholeImage(ctx context.Context, f *os.File, format string) error {
 	return damaged(format, err)
 }
 
-func (q *QEMU) connect(ctx context.Context, socket string) (e *Export, err error) {
+func (q *qemu) connect(ctx context.Context, socket string) (e *Export, err error) {
 	ctx, cancel := context.WithTimeout(ctx, startLimit)
 	defer cancel()
 	for range waits.Polls(ctx) {
@@ -135,7 +135,7 @@ func (q *QEMU) connect(ctx context.Context, socket string) (e *Export, err error
 }
 
 // Close ends qemu-nbd, and reports if it could not close the image in order.
-func (q *QEMU) Close(ctx context.Context) error {
+func (q *qemu) Close(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, closeLimit)
 	defer cancel()
 	err := q.Export.Close(ctx)
@@ -150,20 +150,20 @@ func (q *QEMU) Close(ctx context.Context) error {
 	return errors.Join(err, q.kill())
 }
 
-// Abandon kills qemu-nbd. The image may be damaged.
-func (q *QEMU) Abandon() {
+// abandon kills qemu-nbd. The image may be damaged.
+func (q *qemu) abandon() {
 	q.Export.Abandon()
 	_ = q.kill() // of a directory with a socket
 }
 
-func (q *QEMU) kill() error {
+func (q *qemu) kill() error {
 	_ = q.process.Kill() // it may have ended
 	<-q.exited
 	return os.RemoveAll(q.dir)
 }
 
-// Create makes an empty image in a file. Its size is rounded up to whole sectors.
-func Create(ctx context.Context, path, format string, size int64) error {
+// create makes an empty image in a file. Its size is rounded up to whole sectors.
+func create(ctx context.Context, path, format string, size int64) error {
 	if name := filepath.Base(path); format == "vmdk" && strings.ContainsFunc(name, unicode.IsControl) {
 		return fmt.Errorf("%w: a vmdk image stores its file name as a line of text, and %q has a control character: choose another name", backend.ErrInvalid, name)
 	}

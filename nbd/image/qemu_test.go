@@ -33,7 +33,7 @@ func openFile(t *testing.T, path string) *os.File {
 
 func headOf(t *testing.T, f *os.File) []byte {
 	t.Helper()
-	head := make([]byte, HeadSize)
+	head := make([]byte, headSize)
 	n, _ := f.ReadAt(head, 0) // the file may be shorter
 	return head[:n]
 }
@@ -51,18 +51,18 @@ func TestEveryFormatGivesBackWhatItWasGiven(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if err := Create(t.Context(), path, format, src.Size()); err != nil {
+			if err := create(t.Context(), path, format, src.Size()); err != nil {
 				t.Fatal(err)
 			}
 			f := openFile(t, path)
-			if found, err := Detect(headOf(t, f)); found != format || err != nil {
+			if found, err := detect(headOf(t, f)); found != format || err != nil {
 				t.Fatalf("detected as %q, %v", found, err)
 			}
-			if err := Check(format, headOf(t, f)); err != nil {
+			if err := check(format, headOf(t, f)); err != nil {
 				t.Fatal(err)
 			}
 			for _, writable := range []bool{true, false} {
-				q, err := OpenQEMU(t.Context(), f, format, writable)
+				q, err := openQEMU(t.Context(), f, format, writable)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -113,28 +113,28 @@ func TestImagesThatNeedOtherFilesAreRefused(t *testing.T) {
 	} {
 		t.Run(c.file, func(t *testing.T) {
 			head := headOf(t, openFile(t, path(c.file)))
-			format, err := Detect(head)
+			format, err := detect(head)
 			if err == nil {
-				err = Check(format, head)
+				err = check(format, head)
 			}
 			if !errors.Is(err, backend.ErrInvalid) || !strings.Contains(err.Error(), c.says) {
 				t.Errorf("%v, want ErrInvalid that says %q", err, c.says)
 			}
 		})
 	}
-	if err := Check("qcow2", headOf(t, openFile(t, path("secret")))); !errors.Is(err, backend.ErrInvalid) {
+	if err := check("qcow2", headOf(t, openFile(t, path("secret")))); !errors.Is(err, backend.ErrInvalid) {
 		t.Errorf("a raw image that is called qcow2: %v", err)
 	}
 }
 
 func TestWhatIsPackedIsNoImage(t *testing.T) {
 	for magic, says := range map[string]string{"\x1f\x8b\x08": "gzip -dc", "\xfd7zXZ\x00": "xz -dc", "\x28\xb5\x2f\xfd": "zstd"} {
-		if _, err := Detect([]byte(magic + "rest")); !errors.Is(err, backend.ErrInvalid) || !strings.Contains(err.Error(), says) {
+		if _, err := detect([]byte(magic + "rest")); !errors.Is(err, backend.ErrInvalid) || !strings.Contains(err.Error(), says) {
 			t.Errorf("%q: %v", magic, err)
 		}
 	}
 	for _, head := range []string{"", "x", "QFI", "QFI\xfb\x00\x00\x00\x09"} {
-		if f, err := Detect([]byte(head)); f != Raw || err != nil {
+		if f, err := detect([]byte(head)); f != Raw || err != nil {
 			t.Errorf("%q is %q, %v", head, f, err)
 		}
 	}
@@ -146,7 +146,7 @@ func FuzzCheck(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, head []byte) {
 		for _, name := range Formats() {
-			if err := Check(name, head); err != nil && !errors.Is(err, backend.ErrInvalid) {
+			if err := check(name, head); err != nil && !errors.Is(err, backend.ErrInvalid) {
 				t.Fatal(fmt.Errorf("%s: %w", name, err))
 			}
 		}

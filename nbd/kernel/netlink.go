@@ -140,7 +140,7 @@ func (d *Driver) Connect(c Config) (index int, err error) {
 
 // Reconfigure gives a connected device fresh sockets in the place of broken ones. A
 // Timeout of 0 leaves the device as it is.
-// ErrNoBroken when none is broken, backend.ErrNotFound when the device is not
+// errNoBroken when none is broken, backend.ErrNotFound when the device is not
 // connected, or by another backend.
 func (d *Driver) Reconfigure(c Config) error {
 	encoder := netlink.NewAttributeEncoder()
@@ -154,15 +154,15 @@ func (d *Driver) Reconfigure(c Config) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, unix.ENOSPC):
-		return fmt.Errorf("%w of %s", ErrNoBroken, DevicePath(c.Index))
+		return fmt.Errorf("%w of %s", errNoBroken, DevicePath(c.Index))
 	case errors.Is(err, unix.EINVAL), errors.Is(err, unix.ENOENT), errors.Is(err, unix.ENODEV):
 		return fmt.Errorf("%w: %s is not connected, or not to us: %w", backend.ErrNotFound, DevicePath(c.Index), err)
 	}
 	return fmt.Errorf("bring %s fresh sockets: %w", DevicePath(c.Index), err)
 }
 
-// ErrNoBroken: there is no broken socket that a fresh one could replace.
-var ErrNoBroken = errors.New("no broken socket")
+// errNoBroken: there is no broken socket that a fresh one could replace.
+var errNoBroken = errors.New("no broken socket")
 
 // change sets one attribute of a device.
 func (d *Driver) change(c Change, attribute uint16, value uint64) error {

@@ -13,8 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/api"
 )
 
-// DefaultEvery is the time between two rounds of a new mirror.
-const DefaultEvery = time.Minute
+// defaultEvery is the time between two rounds of a new mirror.
+const defaultEvery = time.Minute
 
 // Settings describe a new mirror, or what changes in one.
 type Settings struct {
@@ -94,7 +94,7 @@ func (s *Service) recordFor(ctx context.Context, to Settings) (r stored, _ error
 	} else if r.ID != "" {
 		return s.load(ctx, r.ID)
 	}
-	r.Format, r.ID, r.State, r.Every, r.Fresh = pairing.Format, rand.Text(), pairing.Primary, DefaultEvery, s.Now()
+	r.Format, r.ID, r.State, r.Every, r.Fresh = pairing.Format, rand.Text(), pairing.Primary, defaultEvery, s.Now()
 	return r, nil
 }
 

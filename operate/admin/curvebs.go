@@ -65,9 +65,9 @@ func HasSnapshotServer(ctx context.Context, gw *control.Client) (bool, error) {
 	return len(cluster.GetSnapshotServers()) > 0, err
 }
 
-// CallSnapshots makes a call about snapshots, which our own stores answer within the timeout. On CurveBS,
+// callSnapshots makes a call about snapshots, which our own stores answer within the timeout. On CurveBS,
 // it shows the progress instead, and waits for as long as there is some.
-func CallSnapshots[T any](ctx context.Context, g Gateway, kind, subject string, ask func(context.Context, *control.Client) (T, error)) (result T, err error) {
+func callSnapshots[T any](ctx context.Context, g Gateway, kind, subject string, ask func(context.Context, *control.Client) (T, error)) (result T, err error) {
 	if cluster, err := Call(ctx, g, CurveBSOf); err != nil {
 		return result, err
 	} else if cluster == nil {

@@ -67,7 +67,7 @@ func (g Gateway) openMoment(ctx context.Context, name string) (_ *moment, err er
 
 // hold changes from the volume to a snapshot of it, or else takes its mark.
 func (m *moment) hold(ctx context.Context) error {
-	snapshot, err := CallSnapshots(ctx, m.gateway, "curve-snapshot", m.Name, func(deadline context.Context, gw *control.Client) (*pb.Volume, error) {
+	snapshot, err := callSnapshots(ctx, m.gateway, "curve-snapshot", m.Name, func(deadline context.Context, gw *control.Client) (*pb.Volume, error) {
 		return gw.Layers().LendSnapshot(deadline, &pb.GetVolumeRequest{Name: []byte(m.Name)})
 	})
 	if err != nil {

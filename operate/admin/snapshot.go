@@ -24,7 +24,7 @@ func CreateSnapshots(ctx context.Context, g Gateway, names []string, freeze bool
 		return gw.CreateSnapshots(deadline, names)
 	}
 	if !freeze {
-		return CallSnapshots(ctx, g, "curve-snapshot", strings.Join(names, " "), create)
+		return callSnapshots(ctx, g, "curve-snapshot", strings.Join(names, " "), create)
 	}
 	if remote, err := Call(ctx, g, HasSnapshotServer); err != nil {
 		return nil, err
@@ -55,7 +55,7 @@ func CreateSnapshots(ctx context.Context, g Gateway, names []string, freeze bool
 // StartBackup makes the call that starts a backup. freeze is that of CreateSnapshots.
 func StartBackup(ctx context.Context, g Gateway, volume string, freeze bool, start TaskCall) (*controlpb.Task, error) {
 	if !freeze {
-		return CallSnapshots(ctx, g, "curve-snapshot", volume, start)
+		return callSnapshots(ctx, g, "curve-snapshot", volume, start)
 	}
 	t, err := whileFrozen(ctx, g, []string{volume}, start)
 	if err != nil && t != nil { // it is not what was asked for
@@ -83,7 +83,7 @@ func whileFrozen[T any](ctx context.Context, g Gateway, volumes []string, call f
 
 // Clone makes a volume that begins as a snapshot, or as another volume is now. pool may be "".
 func Clone(ctx context.Context, g Gateway, source, name, pool string) (backend.VolumeInfo, error) {
-	return CallSnapshots(ctx, g, "curve-clone", name, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+	return callSnapshots(ctx, g, "curve-clone", name, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		return gw.CloneIntoPool(ctx, source, name, pool)
 	})
 }

@@ -66,7 +66,7 @@ func FuzzLedgerRecords(f *testing.F) {
 		reader.apply([]backend.Record{{Key: mutesKey, Data: data, Version: 1}, {Key: serverPrefix + "cs1", Data: data, Version: 1}})
 		e.Ledger = reader.last
 		all := e.Problems(now)
-		if len(all) == 0 || all[0].MutedUntil > now.Add(LongestMute+time.Hour).Format(time.RFC3339) {
+		if len(all) == 0 || all[0].MutedUntil > now.Add(longestMute+time.Hour).Format(time.RFC3339) {
 			t.Errorf("a record has hidden the problem, or muted it for too long: %#v", all)
 		}
 	})

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// LongestMute keeps a problem from being forgotten for good.
-	LongestMute = 30 * 24 * time.Hour
+	// longestMute keeps a problem from being forgotten for good.
+	longestMute = 30 * 24 * time.Hour
 	// maxMutes are sure to fit into one record.
 	maxMutes = 100
 )
@@ -70,7 +70,7 @@ func (mutes Mutes) apply(all []problem.Problem, now time.Time) []problem.Problem
 		is := present[p.Key()]
 		i := slices.IndexFunc(mutes, func(m mute) bool {
 			// A clock that was far ahead must not mute a problem for years.
-			lasts := now.Before(m.Until) && m.Until.Sub(now) <= LongestMute+time.Hour
+			lasts := now.Before(m.Until) && m.Until.Sub(now) <= longestMute+time.Hour
 			return m.Key == is.Key && lasts && is.Severity.Compare(m.Severity) <= 0 && is.Extent <= m.Extent
 		})
 		if p.MutedUntil = ""; i < 0 {
@@ -86,8 +86,8 @@ func (mutes Mutes) apply(all []problem.Problem, now time.Time) []problem.Problem
 // Mute silences those of the present problems that have a kind and, unless it is "", a subject: its name, its machine or
 // its disk. A duration of 0 ends their mutes instead, also of problems that are over. It returns the problems that match.
 func Mute(ctx context.Context, store backend.RecordStore, present []problem.Problem, kind problem.Kind, subject string, lasts time.Duration, now time.Time) ([]problem.Problem, error) {
-	if lasts < 0 || lasts > LongestMute {
-		return nil, fmt.Errorf("%w: --for %v: give a duration of at most %v", backend.ErrInvalid, lasts, LongestMute)
+	if lasts < 0 || lasts > longestMute {
+		return nil, fmt.Errorf("%w: --for %v: give a duration of at most %v", backend.ErrInvalid, lasts, longestMute)
 	}
 	chosen := slices.DeleteFunc(slices.Clone(present), func(p problem.Problem) bool {
 		return p.Kind != kind || subject != "" && !isCalled(p.Subject, subject)

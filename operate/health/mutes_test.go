@@ -26,7 +26,7 @@ func TestMuteCoversOneProblemAsItWas(t *testing.T) {
 		t.Fatalf("muted %#v", muted)
 	}
 	wantNames(t, "another subject", heard(t, store, now, present...), "chunkserver-down cs2, chunkserver-down cs1 (muted)")
-	for at, want := range map[time.Duration]string{time.Hour - time.Second: " (muted)", time.Hour: "", -2 * LongestMute: ""} {
+	for at, want := range map[time.Duration]string{time.Hour - time.Second: " (muted)", time.Hour: "", -2 * longestMute: ""} {
 		wantNames(t, "after "+at.String(), heard(t, store, now.Add(at), present[0]), "chunkserver-down cs1"+want)
 	}
 	for name, c := range map[string]struct {
@@ -58,7 +58,7 @@ func TestMutesAreChosenByNameMachineOrDiskAndEndedEarly(t *testing.T) {
 	}{
 		{"n2", time.Hour, present, 1}, {"/d1", time.Hour, present, 2}, {"n1", 0, present, 1},
 		{"cs2", 0, nil, 0}, // the problem is over for the moment
-		{"", LongestMute, present, 2}, {"", 0, nil, 0},
+		{"", longestMute, present, 2}, {"", 0, nil, 0},
 	} {
 		_, err := Mute(t.Context(), store, step.present, problem.ChunkserverDown, step.subject, step.lasts, now)
 		must(t, err)
@@ -85,7 +85,7 @@ func TestBadMuteIsRefusedAndChangesNothing(t *testing.T) {
 		words   string
 	}{
 		{problem.ChunkserverDown, "", -time.Second, backend.ErrInvalid, "--for"},
-		{problem.ChunkserverDown, "", LongestMute + 1, backend.ErrInvalid, "--for"},
+		{problem.ChunkserverDown, "", longestMute + 1, backend.ErrInvalid, "--for"},
 		{"typo", "", time.Hour, backend.ErrInvalid, "chunkserver-down cs1"},
 		{"typo", "", 0, backend.ErrInvalid, "no kind"},
 		{problem.ChunkserverDown, "cs2", time.Hour, backend.ErrNotFound, "chunkserver-down cs1"},

@@ -15,9 +15,9 @@ type Attachments struct {
 	Unseen string `json:"unseen"`
 }
 
-// Clients is the view "clients". Unseen is that of Attachments.
-type Clients struct {
-	List[Attachment]
+// clientsView is the view "clients". Unseen is that of Attachments.
+type clientsView struct {
+	listView[Attachment]
 	Unseen string `json:"unseen"`
 }
 
@@ -40,7 +40,7 @@ func (m *Monitor) attachments(ctx context.Context, volume string) (found Attachm
 }
 
 // clients is attachments from a cache, and counts the readers of a volume's snapshots as its clients.
-func (m *Monitor) clients(ctx context.Context, q query) (Clients, error) {
+func (m *Monitor) clients(ctx context.Context, q query) (clientsView, error) {
 	all := m.attached.latest(ctx, q.fresh)
 	var chosen []Attachment
 	for _, a := range all.value.Clients {
@@ -49,7 +49,7 @@ func (m *Monitor) clients(ctx context.Context, q query) (Clients, error) {
 		}
 	}
 	list, err := listOf(chosen, q, all)
-	return Clients{list, all.value.Unseen}, err
+	return clientsView{list, all.value.Unseen}, err
 }
 
 func (m *Monitor) listAttachments(ctx context.Context, volume string) (Attachments, error) {

@@ -72,17 +72,17 @@ func (m *Monitor) listing(key listingKey) *cache[[]api.Backup] {
 }
 
 // backups lists the backups of a volume in each target, the newest first. It waits only briefly for a target.
-func (m *Monitor) backups(ctx context.Context, q query) ([]TargetBackups, error) {
+func (m *Monitor) backups(ctx context.Context, q query) ([]targetBackups, error) {
 	if q.volume == "" {
 		return nil, fmt.Errorf("%w: give the parameter volume", backend.ErrInvalid)
 	}
 	targets, err := m.backupTargets.answer(ctx, q.fresh)
-	all := make([]TargetBackups, len(targets))
+	all := make([]targetBackups, len(targets))
 	var asking sync.WaitGroup
 	for i, target := range targets {
 		asking.Go(func() {
 			l := m.listing(listingKey{target, q.volume}).latest(ctx, q.fresh)
-			all[i] = TargetBackups{Target: target.Name, Total: len(l.value), Items: pageOf(l.value, q)}
+			all[i] = targetBackups{Target: target.Name, Total: len(l.value), Items: pageOf(l.value, q)}
 			if !l.at.IsZero() {
 				all[i].ListedAt = timeText(l.at)
 			}

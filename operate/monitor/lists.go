@@ -24,12 +24,12 @@ func pageOf[T any](all []T, q query) []T {
 	return append([]T{}, all[:min(len(all), cmp.Or(q.limit, maxPage), maxPage)]...)
 }
 
-// listOf makes a List of all items that were derived from a cached value. It fails if the cache has never had one.
-func listOf[T, V any](all []T, q query, from loaded[V]) (List[T], error) {
+// listOf makes a listView of all items that were derived from a cached value. It fails if the cache has never had one.
+func listOf[T, V any](all []T, q query, from loaded[V]) (listView[T], error) {
 	if from.at.IsZero() {
-		return List[T]{}, from.err
+		return listView[T]{}, from.err
 	}
-	return List[T]{Total: len(all), Items: pageOf(all, q), StaleSeconds: from.staleSeconds()}, nil
+	return listView[T]{Total: len(all), Items: pageOf(all, q), StaleSeconds: from.staleSeconds()}, nil
 }
 
 // loadRecycled lists the recycle bin, the last removal first.
@@ -39,12 +39,12 @@ func (m *Monitor) loadRecycled(ctx context.Context) ([]backend.VolumeInfo, error
 	return bin, err
 }
 
-func (m *Monitor) recycledVolumes(ctx context.Context, q query) (List[Recycled], error) {
+func (m *Monitor) recycledVolumes(ctx context.Context, q query) (listView[recycledView], error) {
 	bin := m.recycled.latest(ctx, q.fresh)
-	var chosen []Recycled
+	var chosen []recycledView
 	for _, v := range bin.value {
 		if q.chooses(v.Name) {
-			chosen = append(chosen, Recycled{Volume: api.VolumeOf(v)})
+			chosen = append(chosen, recycledView{Volume: api.VolumeOf(v)})
 		}
 	}
 	list, err := listOf(chosen, q, bin)
@@ -66,16 +66,16 @@ func (m *Monitor) recycledVolumes(ctx context.Context, q query) (List[Recycled],
 }
 
 // directories sums up each directory with all below it. The first is the root, whose name is "".
-func (m *Monitor) directories(ctx context.Context, q query) (List[Directory], error) {
+func (m *Monitor) directories(ctx context.Context, q query) (listView[directoryView], error) {
 	c, schedules := m.catalog.latest(ctx, q.fresh), m.schedules.latest(ctx, q.fresh)
-	loads, totals := m.loads.get().value, map[string]*Directory{}
+	loads, totals := m.loads.get().value, map[string]*directoryView{}
 	for i := range c.value.volumes {
 		v := &c.value.volumes[i]
 		used, l := m.sizes.of(v, queueOfHidden), loads.byVolume[v.Name]
 		for dir := v.Name; dir != ""; {
 			dir = dir[:max(strings.LastIndexByte(dir, '/'), 0)]
 			if totals[dir] == nil {
-				totals[dir] = &Directory{Name: dir}
+				totals[dir] = &directoryView{Name: dir}
 			}
 			d := totals[dir]
 			d.Volumes++
@@ -97,13 +97,13 @@ func (m *Monitor) directories(ctx context.Context, q query) (List[Directory], er
 			}
 		}
 	}
-	var chosen []Directory
+	var chosen []directoryView
 	for name, d := range totals {
 		if q.chooses(name) {
 			chosen = append(chosen, *d)
 		}
 	}
-	slices.SortFunc(chosen, func(a, b Directory) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(chosen, func(a, b directoryView) int { return cmp.Compare(a.Name, b.Name) })
 	return listOf(chosen, q, c)
 }
 

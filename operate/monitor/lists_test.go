@@ -44,16 +44,16 @@ func TestNewVolumeInheritsNoFiguresWithAName(t *testing.T) {
 		h, err := r.Gateway.Open(t.Context(), "v")
 		must(t, err)
 		must(t, h.Write(t.Context(), fmt.Appendf(nil, "%4096d", 1), 0))
-		view[VolumePage](r, "volumes", "")
+		view[volumePage](r, "volumes", "")
 		time.Sleep(5 * time.Second)
 		h.Release()
-		if v := view[VolumePage](r, "volumes", "").Volumes[0]; *v.AllocatedBytes == 0 || *v.AllocatedAgeSeconds != 5 {
+		if v := view[volumePage](r, "volumes", "").Volumes[0]; *v.AllocatedBytes == 0 || *v.AllocatedAgeSeconds != 5 {
 			t.Errorf("%d bytes, measured %d s ago", *v.AllocatedBytes, *v.AllocatedAgeSeconds)
 		}
 		time.Sleep(10 * time.Second)
 		old := r.remove("v")
 		r.create("v", gib)
-		if v := view[VolumePage](r, "volumes", "fresh").Volumes[0]; v.AllocatedBytes != nil {
+		if v := view[volumePage](r, "volumes", "fresh").Volumes[0]; v.AllocatedBytes != nil {
 			t.Errorf("the new volume takes %d bytes", *v.AllocatedBytes)
 		}
 		if bytes, err := r.usageOf(t.Context(), &old); err == nil {
@@ -73,8 +73,8 @@ func TestReadersOfSnapshotsAreClientsOfTheVolume(t *testing.T) {
 		}
 		_, err := r.Rates.Local.ReportLoad(t.Context(), &pb.LoadReport{Owner: []byte("gw2"), Volumes: []*pb.LoadReport_Volume{{Name: []byte("db@s"), Clients: 2}}})
 		must(t, err)
-		r.want(view[VolumePage](r, "volumes", "volume=db").Volumes[0].Clients, "2")
-		r.want(each(view[Clients](r, "clients", "volume=db").Items, func(a Attachment) any { return a.Volume }), "[db db@s]")
+		r.want(view[volumePage](r, "volumes", "volume=db").Volumes[0].Clients, "2")
+		r.want(each(view[clientsView](r, "clients", "volume=db").Items, func(a Attachment) any { return a.Volume }), "[db db@s]")
 	})
 }
 
@@ -87,12 +87,12 @@ func TestRecycleBinSaysWhoRemovedAVolumeAndWhenItIsOld(t *testing.T) {
 		r.create("b", gib)
 		r.remove("b")
 		r.create("b", gib)
-		describe := func(v Recycled) any { return []any{v.Name, v.RemovedBy, v.NameTaken} }
-		r.want(each(view[List[Recycled]](r, "recycled", "").Items, describe), "[[b  true] [a alice false]]")
-		r.want(each(view[List[Recycled]](r, "recycled", "search=A+").Items, describe), "[[a alice false]]")
+		describe := func(v recycledView) any { return []any{v.Name, v.RemovedBy, v.NameTaken} }
+		r.want(each(view[listView[recycledView]](r, "recycled", "").Items, describe), "[[b  true] [a alice false]]")
+		r.want(each(view[listView[recycledView]](r, "recycled", "search=A+").Items, describe), "[[a alice false]]")
 		r.recycled.load = func(context.Context) ([]backend.VolumeInfo, error) { return nil, backend.ErrUnreachable }
 		time.Sleep(time.Minute)
-		if list := view[List[Recycled]](r, "recycled", "offset=1"); list.Total != 2 || len(list.Items) != 1 || list.StaleSeconds != 60 {
+		if list := view[listView[recycledView]](r, "recycled", "offset=1"); list.Total != 2 || len(list.Items) != 1 || list.StaleSeconds != 60 {
 			t.Errorf("%+v", list)
 		}
 	})
@@ -111,20 +111,20 @@ func TestTotalsOfDirectoriesAndWhatProtectsVolumes(t *testing.T) {
 		if _, err := r.View(t.Context(), "volumes", url.Values{"unprotected": {""}}); err == nil {
 			t.Error("volumes whose schedules are unknown pass for unprotected")
 		}
-		if v, d := view[VolumePage](r, "volumes", "").Volumes[0], view[List[Directory]](r, "directories", "").Items[0]; v.Schedules != nil || d.Unprotected != nil {
+		if v, d := view[volumePage](r, "volumes", "").Volumes[0], view[listView[directoryView]](r, "directories", "").Items[0]; v.Schedules != nil || d.Unprotected != nil {
 			t.Errorf("unknown schedules pass for none: %+v, %+v", v, d)
 		}
 		time.Sleep(time.Second)
 		r.schedules.load = func(context.Context) (schedulesByVolume, error) {
 			return schedulesByVolume{2: {{Volume: "a/y"}, {Volume: "a/y", Target: "nas", Error: "full"}}, 99: {{Volume: "ab"}}}, nil
 		}
-		name := func(v Volume) any { return v.Name }
-		r.want(each(view[VolumePage](r, "volumes", "unprotected").Volumes, name), "[a/b/x ab]")
-		r.want(each(view[VolumePage](r, "volumes", "directory=a").Volumes, name), "[a/b/x a/y]")
-		r.want(each(view[List[Directory]](r, "directories", "").Items, func(d Directory) any { return []any{d.Name, d.Volumes, d.SizeBytes, *d.Unprotected, d.Measured} }),
+		name := func(v volumeView) any { return v.Name }
+		r.want(each(view[volumePage](r, "volumes", "unprotected").Volumes, name), "[a/b/x ab]")
+		r.want(each(view[volumePage](r, "volumes", "directory=a").Volumes, name), "[a/b/x a/y]")
+		r.want(each(view[listView[directoryView]](r, "directories", "").Items, func(d directoryView) any { return []any{d.Name, d.Volumes, d.SizeBytes, *d.Unprotected, d.Measured} }),
 			"[[ 8 7 2 0] [a 2 3 1 0] [a/b 1 1 1 0] [m 5 0 0 0]]")
-		r.want(each(view[List[api.Schedule]](r, "schedules", "volume=a/y").Items, func(s api.Schedule) any { return s.Error }), "[full ]")
-		r.want(each(view[List[api.Mirror]](r, "mirrors", "").Items, func(m api.Mirror) any { return m.State + m.Error }), "[okno way back behind copying ok]")
+		r.want(each(view[listView[api.Schedule]](r, "schedules", "volume=a/y").Items, func(s api.Schedule) any { return s.Error }), "[full ]")
+		r.want(each(view[listView[api.Mirror]](r, "mirrors", "").Items, func(m api.Mirror) any { return m.State + m.Error }), "[okno way back behind copying ok]")
 	})
 }
 
@@ -144,7 +144,7 @@ func TestSilentBackupTargetHoldsUpNoViewAndHasOneCall(t *testing.T) {
 		}
 		for _, volume := range []string{"a", "b", "c"} {
 			began := time.Now()
-			all := view[[]TargetBackups](r, "backups", "limit=1&volume="+volume)
+			all := view[[]targetBackups](r, "backups", "limit=1&volume="+volume)
 			if nas := all[0]; nas.Total != 2 || nas.Items[0].Name != volume+"/new" || nas.ListedAt == "" || time.Since(began) > longPatience {
 				t.Errorf("after %v: %+v", time.Since(began), nas)
 			}
@@ -152,7 +152,7 @@ func TestSilentBackupTargetHoldsUpNoViewAndHasOneCall(t *testing.T) {
 		}
 		r.want(waiting.Load(), "1")
 		time.Sleep(loadTimeout)
-		if silent := view[[]TargetBackups](r, "backups", "volume=a")[1]; silent.Error == "" || silent.ListedAt != "" {
+		if silent := view[[]targetBackups](r, "backups", "volume=a")[1]; silent.Error == "" || silent.ListedAt != "" {
 			t.Errorf("after a minute: %+v", silent)
 		}
 	})
@@ -165,8 +165,8 @@ func TestLoadAtOtherGatewaysIsUnknownWhileNoMDSCollectsIt(t *testing.T) {
 		r.create("near/v", gib)
 		r.open("near/v")
 		time.Sleep(2 * time.Second)
-		r.want(each(view[VolumePage](r, "volumes", "").Volumes, func(v Volume) any { return v.LoadUnknown }), "[true false]")
-		r.want(each(view[List[Directory]](r, "directories", "").Items, func(d Directory) any { return d.LoadUnknown }), "[true true false]")
+		r.want(each(view[volumePage](r, "volumes", "").Volumes, func(v volumeView) any { return v.LoadUnknown }), "[true false]")
+		r.want(each(view[listView[directoryView]](r, "directories", "").Items, func(d directoryView) any { return d.LoadUnknown }), "[true true false]")
 	})
 }
 

@@ -23,7 +23,7 @@ type loads struct {
 }
 
 func (m *Monitor) loadLoads(ctx context.Context) (loads, error) {
-	reports, partial := m.Rates.Loads(ctx)
+	reports, partial := m.Rates.loads(ctx)
 	slices.SortFunc(reports, func(a, b *pb.LoadReport) int { return slices.Compare(a.Owner, b.Owner) })
 	l := loads{IOStat: IOStat{At: timeText(time.Now()), Partial: partial, Gateways: []NamedLoad{}}, byVolume: map[string]NamedLoad{}, clients: map[string]int{}}
 	var total *pb.Load
@@ -34,7 +34,7 @@ func (m *Monitor) loadLoads(ctx context.Context) (loads, error) {
 		for _, v := range r.Volumes {
 			name := string(v.Name)
 			known := l.byVolume[name]
-			sums[name] = SumLoads(sums[name], v.Load)
+			sums[name] = sumLoads(sums[name], v.Load)
 			stalled := slices.Contains(stalls, name)
 			l.byVolume[name] = NamedLoad{
 				Name: name, Load: loadOf(sums[name]), Clients: known.Clients + int(v.Clients), Throttled: known.Throttled || v.Throttled, Stalled: known.Stalled || stalled,
@@ -43,7 +43,7 @@ func (m *Monitor) loadLoads(ctx context.Context) (loads, error) {
 			l.clients[volume] += int(v.Clients)
 			g.Clients += int(v.Clients)
 		}
-		if total, l.Gateways = SumLoads(total, r.Total), append(l.Gateways, g); string(r.Owner) != m.Rates.Owner {
+		if total, l.Gateways = sumLoads(total, r.Total), append(l.Gateways, g); string(r.Owner) != m.Rates.Owner {
 			l.others = append(l.others, r)
 		}
 	}

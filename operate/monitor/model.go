@@ -101,8 +101,8 @@ type Overview struct {
 	Space   Space       `json:"space"`
 }
 
-// Volume is a volume as `volume list` prints it, with what else is known of it.
-type Volume struct {
+// volumeView is a volume as `volume list` prints it, with what else is known of it.
+type volumeView struct {
 	api.Volume
 	Load         Load   `json:"load"`
 	Clients      int    `json:"clients"`
@@ -110,7 +110,7 @@ type Volume struct {
 	Stalled      bool   `json:"stalled"`
 	Snapshots    int    `json:"snapshots"`
 	LastBackupAt string `json:"last_backup_at"`
-	// LoadUnknown says that Load and Clients are 0 only because other gateways cannot be heard.
+	// LoadUnknown says that Load and clientsView are 0 only because other gateways cannot be heard.
 	LoadUnknown bool `json:"load_unknown"`
 	// AllocatedAgeSeconds says how long ago AllocatedBytes was measured.
 	AllocatedAgeSeconds *int64 `json:"allocated_age_seconds,omitempty"`
@@ -118,16 +118,16 @@ type Volume struct {
 	Schedules []api.Schedule `json:"schedules"`
 }
 
-// List is a part of a long list. Total counts all items that match.
-type List[T any] struct {
+// listView is a part of a long list. Total counts all items that match.
+type listView[T any] struct {
 	Total int `json:"total"`
 	Items []T `json:"items"`
 	// StaleSeconds is the age of a list that could not be renewed, and else 0.
 	StaleSeconds int64 `json:"stale_seconds"`
 }
 
-// Recycled is an item of the view "recycled".
-type Recycled struct {
+// recycledView is an item of the view "recycled".
+type recycledView struct {
 	api.Volume
 	// RemovedBy is "" if no event says it.
 	RemovedBy string `json:"removed_by"`
@@ -135,8 +135,8 @@ type Recycled struct {
 	NameTaken bool `json:"name_taken"`
 }
 
-// Directory is an item of the view "directories": sums over the volumes in and below a directory.
-type Directory struct {
+// directoryView is an item of the view "directories": sums over the volumes in and below a directory.
+type directoryView struct {
 	Name           string  `json:"name"`
 	Volumes        int     `json:"volumes"`
 	Snapshots      int     `json:"snapshots"`
@@ -153,8 +153,8 @@ type Directory struct {
 	Unprotected *int `json:"unprotected"`
 }
 
-// TargetBackups is an element of the view "backups": the backups of a volume in one target, the newest first.
-type TargetBackups struct {
+// targetBackups is an element of the view "backups": the backups of a volume in one target, the newest first.
+type targetBackups struct {
 	Target string       `json:"target"`
 	Total  int          `json:"total"`
 	Items  []api.Backup `json:"items"`
@@ -163,14 +163,14 @@ type TargetBackups struct {
 	Error    string `json:"error"`
 }
 
-// VolumePage is the view "volumes". Total counts all volumes that match.
-type VolumePage struct {
-	Total   int      `json:"total"`
-	Volumes []Volume `json:"volumes"`
+// volumePage is the view "volumes". Total counts all volumes that match.
+type volumePage struct {
+	Total   int          `json:"total"`
+	Volumes []volumeView `json:"volumes"`
 }
 
-// Task is an element of the view "tasks". SecondsLeft is 0 if it is not known.
-type Task struct {
+// taskView is an element of the view "tasks". SecondsLeft is 0 if it is not known.
+type taskView struct {
 	api.Task
 	SecondsLeft int64 `json:"seconds_left"`
 }

@@ -66,7 +66,7 @@ type Monitor struct {
 	loads    *cache[loads]
 	catalog  *cache[catalog]
 	usage    *cache[histories]
-	tasks    *cache[[]Task]
+	tasks    *cache[[]taskView]
 	events   *cache[events.Log]
 	attached *cache[Attachments]
 	recycled *cache[[]backend.VolumeInfo]

@@ -143,7 +143,7 @@ func TestStallIsInEveryViewAndHasEvents(t *testing.T) {
 		if o := view[Overview](r, "overview", ""); o.Severity != problem.Outage || !strings.HasPrefix(o.Summary, "Outage: volume pg stalls; ") {
 			t.Errorf("%s: %s", o.Severity, o.Summary)
 		}
-		if page := view[VolumePage](r, "volumes", ""); !page.Volumes[0].Stalled {
+		if page := view[volumePage](r, "volumes", ""); !page.Volumes[0].Stalled {
 			t.Errorf("%+v", page)
 		}
 		thaw()

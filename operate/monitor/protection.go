@@ -46,7 +46,7 @@ func (all schedulesByVolume) protects(v *backend.VolumeInfo) bool {
 }
 
 // scheduleList has the schedules whose last turn has failed first.
-func (m *Monitor) scheduleList(ctx context.Context, q query) (List[api.Schedule], error) {
+func (m *Monitor) scheduleList(ctx context.Context, q query) (listView[api.Schedule], error) {
 	all := m.schedules.latest(ctx, q.fresh)
 	var chosen []api.Schedule
 	for _, ofVolume := range all.value {
@@ -61,7 +61,7 @@ func (m *Monitor) scheduleList(ctx context.Context, q query) (List[api.Schedule]
 }
 
 // mirrors has those with an error first, and then those that are not ok.
-func (m *Monitor) mirrors(ctx context.Context, q query) (List[api.Mirror], error) {
+func (m *Monitor) mirrors(ctx context.Context, q query) (listView[api.Mirror], error) {
 	c := m.catalog.latest(ctx, q.fresh)
 	var chosen []api.Mirror
 	listed := map[string]bool{}

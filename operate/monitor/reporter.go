@@ -138,8 +138,8 @@ func (r *LoadReporter) ask(ctx context.Context, call func(context.Context, pb.Ra
 	return slices.ContainsFunc(r.connections(), func(c connection) bool { return r.try(context.WithoutCancel(ctx), c, call) })
 }
 
-// Loads returns the reports of all gateways, or only that of this gateway with partial if no MDS answers.
-func (r *LoadReporter) Loads(ctx context.Context) (reports []*pb.LoadReport, partial bool) {
+// loads returns the reports of all gateways, or only that of this gateway with partial if no MDS answers.
+func (r *LoadReporter) loads(ctx context.Context) (reports []*pb.LoadReport, partial bool) {
 	var list *pb.LoadList
 	if r.ask(ctx, func(ctx context.Context, c pb.RatesClient) (err error) {
 		list, err = c.ListLoads(ctx, &pb.ListLoadsRequest{}, grpc.MaxCallRecvMsgSize(2*maxReportBytes))

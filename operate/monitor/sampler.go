@@ -156,7 +156,7 @@ func (h *history) add(second int64, l *pb.Load) {
 	for h.last = max(h.last, second-keptSeconds); h.last < second; h.last++ {
 		h.ring[(h.last+1)%keptSeconds] = [7]float32{}
 	}
-	l = SumLoads(h.at(second), l)
+	l = sumLoads(h.at(second), l)
 	h.ring[second%keptSeconds] = [7]float32{l.Reads, l.Writes, l.ReadBytes, l.WriteBytes, l.P99Seconds, l.SlowestSeconds, l.Queue}
 }
 
@@ -168,8 +168,8 @@ func (h *history) at(second int64) *pb.Load {
 	return &pb.Load{Reads: v[0], Writes: v[1], ReadBytes: v[2], WriteBytes: v[3], P99Seconds: v[4], SlowestSeconds: v[5], Queue: v[6]}
 }
 
-// SumLoads adds the loads of two gateways, which may be nil. Its p99 is the higher one, which is an upper bound.
-func SumLoads(a, b *pb.Load) *pb.Load {
+// sumLoads adds the loads of two gateways, which may be nil. Its p99 is the higher one, which is an upper bound.
+func sumLoads(a, b *pb.Load) *pb.Load {
 	return &pb.Load{
 		Reads: a.GetReads() + b.GetReads(), Writes: a.GetWrites() + b.GetWrites(), Queue: a.GetQueue() + b.GetQueue(),
 		ReadBytes: a.GetReadBytes() + b.GetReadBytes(), WriteBytes: a.GetWriteBytes() + b.GetWriteBytes(),

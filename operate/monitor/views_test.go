@@ -32,7 +32,7 @@ func TestVolumesAreSearchedSortedAndPaged(t *testing.T) {
 		for _, at := range []string{"2027-01-02T00:00:00Z", "2027-01-01T00:00:00Z"} {
 			must(t, r.NoteBackup(t.Context(), api.Backup{Volume: "a", TakenAt: at}))
 		}
-		if a := view[VolumePage](r, "volumes", "").Volumes[1]; a.LastBackupAt != "2027-01-02T00:00:00Z" || a.AllocatedBytes != nil {
+		if a := view[volumePage](r, "volumes", "").Volumes[1]; a.LastBackupAt != "2027-01-02T00:00:00Z" || a.AllocatedBytes != nil {
 			t.Errorf("before its size is measured: %+v", a)
 		}
 		time.Sleep(time.Second / 2)
@@ -49,7 +49,7 @@ func TestVolumesAreSearchedSortedAndPaged(t *testing.T) {
 			"sort=-used&limit=1": "4 db2", "sort=-iops&limit=1": "4 b", "sort=-clients&limit=1": "4 b", "sort=-backup&limit=1": "4 a",
 			"sort=-snapshots&limit=1": "4 b", "search=Db": "2 DB1 db2", "volume=b": "1 b", "offset=1&limit=2": "4 a b", "offset=9": "4", "limit=0": "4 DB1 a b db2",
 		} {
-			page := view[VolumePage](r, "volumes", query)
+			page := view[volumePage](r, "volumes", query)
 			got := fmt.Sprint(page.Total)
 			for _, v := range page.Volumes {
 				got += " " + v.Name
@@ -168,7 +168,7 @@ func TestStatusAndTasksComeFromTheControlSocket(t *testing.T) {
 	runner.Register("copy", task.Kind{Run: func(context.Context, *task.Run) (any, error) { return nil, nil }})
 	queued, err := runner.Start(t.Context(), task.Spec{Kind: "copy", Subject: "pg"})
 	must(t, err)
-	if all := view[[]Task](r, "tasks", "fresh"); len(all) != 1 || all[0].ID != queued.ID || all[0].SecondsLeft != 0 {
+	if all := view[[]taskView](r, "tasks", "fresh"); len(all) != 1 || all[0].ID != queued.ID || all[0].SecondsLeft != 0 {
 		t.Errorf("tasks %#v", all)
 	}
 }

@@ -82,7 +82,7 @@ func (m *Monitor) sortKey(column string, c catalog, loads loads) (func(*backend.
 	return keys[column], nil
 }
 
-func (m *Monitor) volumes(ctx context.Context, q query) (VolumePage, error) {
+func (m *Monitor) volumes(ctx context.Context, q query) (volumePage, error) {
 	c, err := m.catalog.answer(ctx, q.fresh)
 	loads, schedules := m.loads.get().value, m.schedules.latest(ctx, q.fresh)
 	column, descending := strings.CutPrefix(cmp.Or(q.sort, "name"), "-")
@@ -91,7 +91,7 @@ func (m *Monitor) volumes(ctx context.Context, q query) (VolumePage, error) {
 		err = cmp.Or(err, schedules.err)
 	}
 	if err = cmp.Or(keyErr, err); err != nil {
-		return VolumePage{}, err
+		return volumePage{}, err
 	}
 	type row struct {
 		key  float64
@@ -110,10 +110,10 @@ func (m *Monitor) volumes(ctx context.Context, q query) (VolumePage, error) {
 	if q.sort == "-name" {
 		slices.Reverse(rows)
 	}
-	page := VolumePage{Total: len(rows), Volumes: []Volume{}}
+	page := volumePage{Total: len(rows), Volumes: []volumeView{}}
 	for _, r := range pageOf(rows, q) {
 		info, l := r.info, loads.byVolume[r.info.Name]
-		v := Volume{Volume: api.VolumeOf(*info), Load: l.Load, Clients: loads.clients[info.Name], Throttled: l.Throttled, Stalled: l.Stalled, Snapshots: len(c.snapshots[info.Name])}
+		v := volumeView{Volume: api.VolumeOf(*info), Load: l.Load, Clients: loads.clients[info.Name], Throttled: l.Throttled, Stalled: l.Stalled, Snapshots: len(c.snapshots[info.Name])}
 		v.Mirror, v.LoadUnknown = m.mirrorOf(info), m.loadIsUnknown(info, loads)
 		if used := m.sizes.of(info, queueOfShown); used.measured {
 			v.AllocatedBytes, v.AllocatedAgeSeconds = &used.bytes, new(secondsSince(used.at))

@@ -279,7 +279,7 @@ func (c *cluster) start(i int) *Server {
 	if err := s.Start(c.t.Context()); err != nil {
 		c.t.Fatal(errors.Join(err, s.Close()))
 	}
-	c.servers[i], c.uuids[i] = s, s.UUID()
+	c.servers[i], c.uuids[i] = s, s.uuid()
 	return s
 }
 

@@ -246,7 +246,7 @@ func TestNewServerWaitsForTheMDSAndKeepsItsID(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	uuid := s.UUID()
+	uuid := s.uuid()
 	mds.edit(func(m *fakeMDS) { m.down = false })
 	for range 2 {
 		s, err = Open(m, "/data", testOptions(t, mds))
@@ -256,8 +256,8 @@ func TestNewServerWaitsForTheMDSAndKeepsItsID(t *testing.T) {
 		if err := s.Start(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if s.ID() != 1 || s.UUID() != uuid {
-			t.Errorf("id %v, uuid %s; the directory was made with %s", s.ID(), s.UUID(), uuid)
+		if s.ID() != 1 || s.uuid() != uuid {
+			t.Errorf("id %v, uuid %s; the directory was made with %s", s.ID(), s.uuid(), uuid)
 		}
 		if err := s.Close(); err != nil {
 			t.Fatal(err)

@@ -160,8 +160,8 @@ func (s *Server) openDisk() (err error) {
 // ID returns the chunkserver's id. It is 0 until the first Start has got one from the MDS.
 func (s *Server) ID() backend.ServerID { return s.id() }
 
-// UUID returns the UUID of the data directory.
-func (s *Server) UUID() string { return s.dir.identity.UUID }
+// uuid returns the uuid of the data directory.
+func (s *Server) uuid() string { return s.dir.identity.UUID }
 
 // Address returns the address of the chunk service.
 func (s *Server) Address() string { return s.address }
@@ -223,7 +223,7 @@ func (s *Server) Start(ctx context.Context) error {
 		s.background.Go(task)
 	}
 	s.health.SetServingStatus("", grpc_health_v1.HealthCheckResponse_SERVING)
-	s.log.Info("chunkserver serves", "address", s.address, "peers", s.peerAddress, "uuid", s.UUID(), "copysets", len(s.hosts.ids()))
+	s.log.Info("chunkserver serves", "address", s.address, "peers", s.peerAddress, "uuid", s.uuid(), "copysets", len(s.hosts.ids()))
 	return nil
 }
 

@@ -28,7 +28,7 @@ type writeBehind struct {
 	written chan writtenRange // nil without Options.WriteBehind
 	worker  sync.WaitGroup
 	// writingOut lets one chunk at a time be written out. Lock it before the chunk.
-	writingOut FastMutex
+	writingOut fastMutex
 }
 
 func (b *writeBehind) start() {
@@ -102,7 +102,7 @@ func (b *writeBehind) writeOut(c *chunk) {
 func (c *chunk) unflushedChanges() int64 {
 	c.sync.Lock()
 	defer c.sync.Unlock()
-	c.mu.RLock()
+	c.mu.rLock()
 	defer c.mu.RUnlock()
 	return int64(c.gen - c.flushedGen)
 }

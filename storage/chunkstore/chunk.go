@@ -45,10 +45,10 @@ type chunk struct {
 
 	// sync is held, also during disk IO, to rewrite header or table, to sync, and to make, remove
 	// or close the file. Try never waits for it.
-	sync FastMutex
+	sync fastMutex
 	// mu orders changes and reads. It is held shared during reads, and exclusively during writes to
 	// the page cache, but never during a sync.
-	mu FastRWMutex
+	mu fastRWMutex
 
 	// Guarded by both. A dirty chunk without a file is durable: the file was closed to make room,
 	// and is opened again when it is needed.

@@ -73,7 +73,7 @@ const CatchUps = catchUps
 // writes data at 0.
 func (s *Store) MergeDuring(ref backend.ChunkRef, v Versions, data []byte) error {
 	st, merged := s.layers.stacks.get(ref.ID), make(chan error)
-	st.mu.RLock()
+	st.mu.rLock()
 	go func() { merged <- s.Merge(context.Background(), 1, ref) }()
 	for st.mu.TryRLock() { // until the merge waits for it
 		st.mu.RUnlock()

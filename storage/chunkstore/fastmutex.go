@@ -10,12 +10,12 @@ import (
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
-// FastMutex is a sync.Mutex that may be held during disk IO, for paths on which a waits.Mutex would cost too much. Only in the
+// fastMutex is a sync.Mutex that may be held during disk IO, for paths on which a waits.Mutex would cost too much. Only in the
 // simulation of a cluster does it differ: there a goroutine sleeps until the lock is free.
-type FastMutex struct{ sync.Mutex }
+type fastMutex struct{ sync.Mutex }
 
 // Lock waits for the lock.
-func (m *FastMutex) Lock() {
+func (m *fastMutex) Lock() {
 	if planted.Simulating() {
 		poll(m.TryLock)
 		return
@@ -23,11 +23,11 @@ func (m *FastMutex) Lock() {
 	m.Mutex.Lock()
 }
 
-// FastRWMutex is to a sync.RWMutex what FastMutex is to a sync.Mutex.
-type FastRWMutex struct{ sync.RWMutex }
+// fastRWMutex is to a sync.RWMutex what fastMutex is to a sync.Mutex.
+type fastRWMutex struct{ sync.RWMutex }
 
 // Lock waits for the exclusive lock.
-func (m *FastRWMutex) Lock() {
+func (m *fastRWMutex) Lock() {
 	if planted.Simulating() {
 		poll(m.TryLock)
 		return
@@ -35,8 +35,8 @@ func (m *FastRWMutex) Lock() {
 	m.RWMutex.Lock()
 }
 
-// RLock waits for a shared lock.
-func (m *FastRWMutex) RLock() {
+// rLock waits for a shared lock.
+func (m *fastRWMutex) rLock() {
 	if planted.Simulating() {
 		poll(m.TryRLock)
 		return

@@ -173,7 +173,7 @@ func (v *volume) noteFlush(c *chunk, err error) {
 	failed := err // a copy, so that only a failure allocates
 	v.runError.CompareAndSwap(nil, &failed)
 	// Queue the chunk again: the next flush must try again, or fail too.
-	c.mu.RLock()
+	c.mu.rLock()
 	c.queue()
 	c.mu.RUnlock()
 }

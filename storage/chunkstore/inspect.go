@@ -67,7 +67,7 @@ func (cc *chunkCache) isLoaded(id backend.ChunkID) bool {
 	if c == nil {
 		return false
 	}
-	c.mu.RLock()
+	c.mu.rLock()
 	defer c.mu.RUnlock()
 	return !c.gone
 }

@@ -22,10 +22,10 @@ type layers struct {
 
 	// versions is replaced as a whole, with publishing held.
 	versions   atomic.Pointer[versions]
-	publishing FastMutex
+	publishing fastMutex
 	stacks     stacks
 	// merging is held to merge layers, or to delete chunks: a merge would make a deleted one again.
-	merging FastMutex
+	merging fastMutex
 	// shortcutBytes is the memory of all shortcuts.
 	shortcutBytes atomic.Int64
 }
@@ -36,7 +36,7 @@ var errSnapshot = fmt.Errorf("a snapshot is %w", backend.ErrReadOnly)
 // the newest one, it adds one.
 func (l *layers) lockTop(st *stack, volume backend.VolumeID) (top uint32) {
 	for {
-		st.mu.RLock()
+		st.mu.rLock()
 		// Under the lock, so that SetVersions can wait for this change.
 		if !l.versionsOf(volume).shown(st.top()) {
 			return st.top()

@@ -14,7 +14,7 @@ import (
 // Options of a Store. Zero values stand for the defaults.
 type Options struct {
 	// MaxOpenChunks bounds the chunk files that are kept open. There are more only while all of
-	// them are in use. Default DefaultOpenChunks().
+	// them are in use. Default defaultOpenChunks().
 	MaxOpenChunks int
 	// TableMemory bounds the memory for the tables of open chunks: 4 bytes for each 4 KiB of a
 	// chunk. Other tables are read again from their file. Default 128 MiB.
@@ -62,10 +62,10 @@ type Options struct {
 	planted plantedBugs
 }
 
-// DefaultOpenChunks returns half of the files that the process may open, because sockets, logs and
+// defaultOpenChunks returns half of the files that the process may open, because sockets, logs and
 // others need some too. It is at most 65536: 1 TiB of chunks, for which the kernel needs some 100
 // MiB.
-func DefaultOpenChunks() int {
+func defaultOpenChunks() int {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
 		return 512 // half of the usual 1024
@@ -79,7 +79,7 @@ func (o Options) withDefaults() Options {
 			*v = to
 		}
 	}
-	set(&o.MaxOpenChunks, DefaultOpenChunks())
+	set(&o.MaxOpenChunks, defaultOpenChunks())
 	set(&o.WriteWorkers, 16)
 	set(&o.ReadWorkers, 16)
 	set(&o.FlushWorkers, 4)

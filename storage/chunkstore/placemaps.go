@@ -316,7 +316,7 @@ func (m *placeMaps) lookup(id backend.ChunkID) (heldMap, bool) {
 // bytes returns the space of the places of a chunk.
 func (m *placeMaps) bytes(x *index, id backend.ChunkID) int64 {
 	if c, _ := x.lookup(id); c != nil {
-		c.mu.RLock()
+		c.mu.rLock()
 		m.noteHoles(c)
 		c.mu.RUnlock()
 	}

@@ -61,7 +61,7 @@ func (cc *chunkCache) lockForRead(ref backend.ChunkRef, vol backend.VolumeID, of
 			}
 		}
 		c.touch()
-		c.mu.RLock()
+		c.mu.rLock()
 		if c.gone {
 			c.mu.RUnlock()
 			continue

@@ -28,7 +28,7 @@ type space struct {
 	// budget is the room at the last sync of a file system that lags, less what was allowed since.
 	budget atomic.Int64
 	// measuring is held to renew the budget.
-	measuring FastMutex
+	measuring fastMutex
 }
 
 func (sp *space) learnRules() {

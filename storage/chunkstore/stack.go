@@ -44,7 +44,7 @@ func (r *blockRange) add(block int) {
 // stack has the layers of a chunk. Lock it before any of them.
 type stack struct {
 	// mu is held shared while layers are read or changed, and exclusively to add or remove one.
-	mu FastRWMutex
+	mu fastRWMutex
 	// layers are the versions of the layers, in ascending order. The first is always 0. A layer
 	// without a file is as good as none.
 	layers []uint32
@@ -161,7 +161,7 @@ func (l *layers) appendFiles(files []backend.ChunkRef, ref backend.ChunkRef) []b
 	if st == nil {
 		return append(files, ref)
 	}
-	st.mu.RLock()
+	st.mu.rLock()
 	defer st.mu.RUnlock()
 	v := view{chunk: ref}
 	for _, version := range st.layers {

@@ -65,7 +65,7 @@ func (s *syncer) flushNow(c *chunk) error {
 
 // flushWhole makes all changes of c durable, including all table pages. Caller holds sync.
 func (s *syncer) flushWhole(c *chunk) error {
-	c.mu.RLock()
+	c.mu.rLock()
 	c.duePages = c.dirtyPages
 	c.mu.RUnlock()
 	return s.flushChunk(c, false)
@@ -95,7 +95,7 @@ type chunkFlush struct {
 }
 
 func (s *syncer) beginFlush(c *chunk, forRun bool) chunkFlush {
-	c.mu.RLock()
+	c.mu.rLock()
 	defer c.mu.RUnlock()
 	f := chunkFlush{c: c, gen: c.gen}
 	if c.gone {
@@ -149,7 +149,7 @@ func (s *syncer) flushSuspects(f *chunkFlush) {
 		f.err = s.shortenSuspects(f.c, *f.suspects)
 	}
 	if f.err != nil {
-		f.c.mu.RLock()
+		f.c.mu.rLock()
 		f.c.suspects.due = true
 		f.c.mu.RUnlock()
 	}
@@ -210,7 +210,7 @@ func (f *chunkFlush) writeTablePages() error {
 	length := min(pageSize, int(c.lay.tableBytes))
 	for left, i := f.pages, 0; left != 0; left, i = left&(left-1), i+1 {
 		if err := c.writeTablePage(bits.TrailingZeros32(left), f.buf[i*pageSize:][:length]); err != nil {
-			c.mu.RLock()
+			c.mu.rLock()
 			c.dirtyPages |= f.pages
 			c.duePages |= f.pages
 			c.newBlocks = c.upper
@@ -225,7 +225,7 @@ func (f *chunkFlush) writeTablePages() error {
 // keeps what writeHiding has written since.
 func (c *chunk) writeTablePage(page int, was []byte) error {
 	if c.upper {
-		c.mu.RLock()
+		c.mu.rLock()
 		defer c.mu.RUnlock()
 		for block, now := 0, table(c.table.pages(page, page+1)); block < len(was)/entrySize; block++ {
 			if now.entry(block) == zeroBlockSum {

@@ -176,7 +176,7 @@ func (l *layers) read(op *backend.Op) (err error) {
 		return err
 	}
 	st := l.stacks.use(op.Chunk.ID, op.Volume)
-	st.mu.RLock()
+	st.mu.rLock()
 	defer st.mu.RUnlock()
 	op.Hole, err = l.readView(l.viewOf(st, op.Chunk, op.Volume), op.Data, op.Off, mayWait)
 	return err
@@ -205,7 +205,7 @@ func (l *layers) extents(id backend.VolumeID, ref backend.ChunkRef, off, length 
 		return backend.AppendExtent(dst, length, true), nil
 	}
 	st := l.stacks.use(ref.ID, id)
-	st.mu.RLock()
+	st.mu.rLock()
 	defer st.mu.RUnlock()
 	v := l.viewOf(st, ref, id)
 	for length > 0 {
@@ -246,7 +246,7 @@ func (s *Store) MayHaveChanged(id backend.VolumeID, since uint32, chunks []backe
 // HasLayersAbove says whether one of some chunks has a layer that is newer than a version. It does no IO.
 func (s *Store) HasLayersAbove(version uint32, chunks []backend.ChunkRef) bool {
 	return slices.ContainsFunc(s.layers.stacks.among(chunks), func(st *stack) bool {
-		st.mu.RLock()
+		st.mu.rLock()
 		defer st.mu.RUnlock()
 		return st.top() > version
 	})
@@ -257,7 +257,7 @@ func (l *layers) changes(id backend.VolumeID, since uint32, ref backend.ChunkRef
 	var all view
 	if v := l.versionsOf(id); v != nil && (l.stacks.lookup(ref.ID) != nil || len(v.Links) > 0 && !l.blank(ref.ID)) {
 		st := l.stacks.use(ref.ID, id)
-		st.mu.RLock()
+		st.mu.rLock()
 		defer st.mu.RUnlock()
 		all = l.viewOf(st, ref, id)
 	}

@@ -69,8 +69,8 @@ func (d *files) measure(number int, f io.ReaderAt) {
 	}
 	had := 0
 	if f != nil {
-		if had = MaxRun; lacks(MaxRun - 1) {
-			had = sort.Search(MaxRun, lacks)
+		if had = maxRun; lacks(maxRun - 1) {
+			had = sort.Search(maxRun, lacks)
 		}
 	}
 	d.atFirst.LoadOrStore(number, had)

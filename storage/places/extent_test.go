@@ -17,7 +17,7 @@ func TestLostPlacesStayMissing(t *testing.T) {
 	changes := map[string]func(*Pool, *File) error{
 		"a write": func(_ *Pool, f *File) error {
 			_, _ = f.CheckPlaces() // as the store does before it changes a chunk
-			_, err := f.WriteAt(bytes.Repeat([]byte{1}, BlockSize), f.lay.DataOff)
+			_, err := f.WriteAt(bytes.Repeat([]byte{1}, blockSize), f.lay.DataOff)
 			return err
 		},
 		"a trim": func(_ *Pool, f *File) error {
@@ -46,12 +46,12 @@ func TestLostPlacesStayMissing(t *testing.T) {
 				must(err)
 				pool := New(fsys, "/places", Options{})
 				must(pool.Start())
-				must(change(pool, chunkAt(pool, home, MaxRun+2)))
+				must(change(pool, chunkAt(pool, home, maxRun+2)))
 				pool.Close()
 
 				pool = New(fsys, "/places", Options{})
 				defer pool.Close()
-				if _, err := chunkAt(pool, home, MaxRun+1).CheckPlaces(); !errors.Is(err, backend.ErrChecksum) {
+				if _, err := chunkAt(pool, home, maxRun+1).CheckPlaces(); !errors.Is(err, backend.ErrChecksum) {
 					t.Errorf("the next start finds: %v", err)
 				}
 			})

@@ -292,7 +292,7 @@ func (d *files) writeOut(f *file, pieces int64) error {
 	}
 	d.writingOut.Lock()
 	defer d.writingOut.Unlock()
-	piece := max(MaxRun/(pieces+1), pieceChanges*BlockSize/Size) * Size
+	piece := max(maxRun/(pieces+1), pieceChanges*blockSize/Size) * Size
 	for off := int64(0); off < fileBytes; off += piece {
 		if err := f.WriteOut(off, min(piece, fileBytes-off)); err != nil {
 			return err
@@ -303,7 +303,7 @@ func (d *files) writeOut(f *file, pieces int64) error {
 
 // free gives the blocks of places back to the file system.
 func (d *files) free(run Run) error {
-	if run.Count == MaxRun {
+	if run.Count == maxRun {
 		return d.remove(run.First.file())
 	}
 	f, err := d.use(run.First.file(), orCreate) // a payload may be about to create it, with all its blocks

@@ -297,7 +297,7 @@ func (f *File) writeInPlace(m *mapping, p piece, b []byte) (int, error) {
 	}
 	defer to.done()
 	n, err := to.WriteAt(b, p.place.offset()+p.off)
-	m.noteChanges(to, uint64(len(b)+BlockSize-1)/BlockSize)
+	m.noteChanges(to, uint64(len(b)+blockSize-1)/blockSize)
 	return n, err
 }
 
@@ -333,9 +333,9 @@ func (f *File) moveHome(m *mapping, i int64, b []byte, off int64) error {
 		return err
 	}
 	for first, end := range m.masks[i].ranges() {
-		for block := (first + BlockSize - 1) / BlockSize * BlockSize; block+BlockSize <= end; block += BlockSize {
-			if block+BlockSize <= from || block >= to {
-				_ = f.File.PunchHole(home+block, BlockSize) // a failure only wastes space
+		for block := (first + blockSize - 1) / blockSize * blockSize; block+blockSize <= end; block += blockSize {
+			if block+blockSize <= from || block >= to {
+				_ = f.File.PunchHole(home+block, blockSize) // a failure only wastes space
 			}
 		}
 	}

@@ -167,7 +167,7 @@ func (f *File) zeroInPlace(m *mapping, place Place, from, to int64) error {
 		}
 		return err
 	}
-	first, end := (from+BlockSize-1)/BlockSize*BlockSize, to/BlockSize*BlockSize
+	first, end := (from+blockSize-1)/blockSize*blockSize, to/blockSize*blockSize
 	if first >= end {
 		return overwrite(from, to)
 	}

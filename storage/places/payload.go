@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// BlockSize is the unit of checksums.
-	BlockSize      = backend.ChecksumBlock
-	blocksPerPlace = Size / BlockSize
+	// blockSize is the unit of checksums.
+	blockSize      = backend.ChecksumBlock
+	blocksPerPlace = Size / blockSize
 )
 
 var (
@@ -71,7 +71,7 @@ func (l *Payload) blocks(entry []byte) func(yield func(int, []byte) bool) {
 	return func(yield func(int, []byte) bool) {
 		n := 0
 		for _, part := range l.Parts {
-			for block := range slices.Chunk(entry[part.Off:part.end()], BlockSize) {
+			for block := range slices.Chunk(entry[part.Off:part.end()], blockSize) {
 				if !yield(n, block) {
 					return
 				}
@@ -118,7 +118,7 @@ func (l *Payload) sumsOf(entry []byte) []uint32 {
 // returns nil if those are of other blocks.
 func (l *Payload) receivedSums(entry []byte) []uint32 {
 	tail := entry[l.Parts[0].Off:]
-	if sums := bulk.Sums(tail); len(l.Parts) == 1 && len(sums)*BlockSize == len(tail) {
+	if sums := bulk.Sums(tail); len(l.Parts) == 1 && len(sums)*blockSize == len(tail) {
 		return slices.Clone(sums[:l.Count*blocksPerPlace])
 	}
 	return nil
@@ -157,7 +157,7 @@ func (p *Pool) Read(l *Payload, rest []byte) ([]byte, error) {
 	}
 	for i, sum := range l.sumsOf(entry) {
 		if sum != l.Sums[i] {
-			return nil, fmt.Errorf("%w: payload at %#x of %s", backend.ErrChecksum, l.First.offset()+int64(i)*BlockSize, fileName(l.First.file()))
+			return nil, fmt.Errorf("%w: payload at %#x of %s", backend.ErrChecksum, l.First.offset()+int64(i)*blockSize, fileName(l.First.file()))
 		}
 	}
 	return entry, nil
@@ -200,13 +200,13 @@ func DecodePayload(b []byte, rest int) (*Payload, error) {
 		return nil, errBadPayload
 	}
 	l, parts := &Payload{Run: Run{First: Place(le.Uint32(b))}}, int64(le.Uint32(b[4:]))
-	if b = b[payloadHeadBytes:]; parts > MaxRun || parts*partBytes > int64(len(b)) {
+	if b = b[payloadHeadBytes:]; parts > maxRun || parts*partBytes > int64(len(b)) {
 		return nil, errBadPayload
 	}
 	end := 0
 	for ; parts > 0; parts, b = parts-1, b[partBytes:] {
 		off, count := int64(le.Uint32(b)), int64(le.Uint32(b[4:]))
-		if off < int64(end) || off > int64(rest)+l.Bytes() || count == 0 || count > int64(MaxRun-l.Count) {
+		if off < int64(end) || off > int64(rest)+l.Bytes() || count == 0 || count > int64(maxRun-l.Count) {
 			return nil, errBadPayload
 		}
 		part := Part{int(off), int(count)}

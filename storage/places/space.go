@@ -11,19 +11,19 @@ import (
 const (
 	// Size is the size of a place in bytes.
 	Size = 64 << 10
-	// MaxRun is the number of places in a file.
-	MaxRun    = 1024
-	fileBytes = MaxRun * Size
+	// maxRun is the number of places in a file.
+	maxRun    = 1024
+	fileBytes = maxRun * Size
 	// maxFiles makes every place fit 32 bits: 256 TiB.
-	maxFiles = 1 << 32 / MaxRun
+	maxFiles = 1 << 32 / maxRun
 )
 
-// Place is the number of its file times MaxRun, plus its index in the file. Files are numbered from 1, so 0 is no
+// Place is the number of its file times maxRun, plus its index in the file. Files are numbered from 1, so 0 is no
 // place.
 type Place uint32
 
-func (p Place) file() int     { return int(p / MaxRun) }
-func (p Place) index() int    { return int(p % MaxRun) }
+func (p Place) file() int     { return int(p / maxRun) }
+func (p Place) index() int    { return int(p % maxRun) }
 func (p Place) offset() int64 { return int64(p.index()) * Size }
 
 // Run is consecutive places of one file.
@@ -36,7 +36,7 @@ type Run struct {
 func (r Run) Bytes() int64 { return int64(r.Count) * Size }
 
 func (r Run) valid() bool {
-	return r.First.file() > 0 && r.Count > 0 && r.Count <= MaxRun-r.First.index()
+	return r.First.file() > 0 && r.Count > 0 && r.Count <= maxRun-r.First.index()
 }
 
 func (r Run) all(yield func(Place) bool) {
@@ -45,7 +45,7 @@ func (r Run) all(yield func(Place) bool) {
 }
 
 // bitmap has a bit for each place of a file.
-type bitmap [MaxRun / 64]uint64
+type bitmap [maxRun / 64]uint64
 
 func (b *bitmap) has(i int) bool { return b[i/64]&(1<<(i%64)) != 0 }
 
@@ -67,9 +67,9 @@ func (b bitmap) inverted() bitmap {
 	return b
 }
 
-// next returns the first index from i on whose bit is as wanted, or MaxRun.
+// next returns the first index from i on whose bit is as wanted, or maxRun.
 func (b *bitmap) next(i int, want bool) int {
-	for ; i < MaxRun; i = (i/64 + 1) * 64 {
+	for ; i < maxRun; i = (i/64 + 1) * 64 {
 		word := b[i/64]
 		if !want {
 			word = ^word
@@ -78,15 +78,15 @@ func (b *bitmap) next(i int, want bool) int {
 			return i + bits.TrailingZeros64(word)
 		}
 	}
-	return MaxRun
+	return maxRun
 }
 
 // runs yields the runs of set bits, as places of a file.
 func (b bitmap) runs(file int) iter.Seq[Run] {
 	return func(yield func(Run) bool) {
-		for i := b.next(0, true); i < MaxRun; {
+		for i := b.next(0, true); i < maxRun; {
 			end := b.next(i, false)
-			if !yield(Run{Place(file*MaxRun + i), end - i}) {
+			if !yield(Run{Place(file*maxRun + i), end - i}) {
 				return
 			}
 			i = b.next(end, true)
@@ -143,7 +143,7 @@ func (s *space) start(existing []int) {
 
 func (s *space) spareAll(file int) {
 	u := s.usageOf(file)
-	for i := range MaxRun {
+	for i := range maxRun {
 		s.spares += u.spare.set(i, !u.held.has(i) && !u.failed)
 	}
 	s.inSpares.fails, s.inFree.fails = 0, 0
@@ -176,7 +176,7 @@ func (s *space) counted() {
 func (s *space) take(n int) (Run, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.allKnown || n > MaxRun {
+	if !s.allKnown || n > maxRun {
 		return Run{}, false
 	}
 	first := s.find(&s.inSpares, n, func(u *usage) bitmap { return u.spare })
@@ -186,7 +186,7 @@ func (s *space) take(n int) (Run, bool) {
 	if first == 0 && len(s.files) == maxFiles {
 		return Run{}, false
 	}
-	first = cmp.Or(first, Place(len(s.files)*MaxRun))
+	first = cmp.Or(first, Place(len(s.files)*maxRun))
 	if *s.usageOf(first.file()) == (usage{}) {
 		s.spareAll(first.file()) // a new file gets all its blocks at once
 	}
@@ -257,7 +257,7 @@ func (s *space) soleHolder(p Place) bool {
 }
 
 // takeExcess takes spares until at most keep are left, so that the caller can free their blocks. It begins with the
-// shortest runs, which few payloads fit. A file of which nothing is held is one run of MaxRun.
+// shortest runs, which few payloads fit. A file of which nothing is held is one run of maxRun.
 func (s *space) takeExcess(keep int) (excess []Run) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -267,7 +267,7 @@ func (s *space) takeExcess(keep int) (excess []Run) {
 	for file := range s.files {
 		u := &s.files[file]
 		if u.held == (bitmap{}) && u.spare != (bitmap{}) {
-			excess = append(excess, Run{Place(file * MaxRun), MaxRun})
+			excess = append(excess, Run{Place(file * maxRun), maxRun})
 		} else {
 			excess = slices.AppendSeq(excess, u.spare.runs(file))
 		}
@@ -285,7 +285,7 @@ func (s *space) fail(file int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	u := s.usageOf(file)
-	for i := range MaxRun {
+	for i := range maxRun {
 		s.spares += u.spare.set(i, false)
 	}
 	u.failed = true

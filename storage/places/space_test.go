@@ -34,7 +34,7 @@ func TestPlaceIsTakenOnlyWhenNobodyHoldsIt(t *testing.T) {
 				}
 			}
 		}
-		for _, step := range rapid.SliceOf(rapid.IntRange(0, 4*MaxRun-1)).Draw(t, "steps") {
+		for _, step := range rapid.SliceOf(rapid.IntRange(0, 4*maxRun-1)).Draw(t, "steps") {
 			switch n := step / 4; {
 			case step%4 == 0 || len(held) == 0:
 				run, _ := s.take(n + 1)
@@ -74,7 +74,7 @@ func TestPlacesAreTakenOnlyWhenAllHoldersAreKnown(t *testing.T) {
 	if run, ok := s.take(1); ok || s.takeExcess(0) != nil {
 		t.Errorf("%v is taken, or spares are freed, before the maps are read", run)
 	}
-	s.hold(Run{MaxRun, MaxRun}.all)
+	s.hold(Run{maxRun, maxRun}.all)
 	s.counted()
 	if run, _ := s.take(16); run.First.file() != 2 {
 		t.Errorf("%v is taken, although file 2 is free", run)
@@ -83,7 +83,7 @@ func TestPlacesAreTakenOnlyWhenAllHoldersAreKnown(t *testing.T) {
 
 func FuzzDecodeMap(f *testing.F) {
 	m := make(Map, backend.DefaultChunkSize/Size)
-	m[0], m[200] = MaxRun, 5*MaxRun+7
+	m[0], m[200] = maxRun, 5*maxRun+7
 	f.Add(m.Encode(9), uint64(9), int64(backend.DefaultChunkSize))
 	f.Add(m.Encode(9), uint64(8), int64(backend.DefaultChunkSize))
 	f.Add(make([]byte, sectorBytes), uint64(1), int64(Size))
@@ -99,7 +99,7 @@ func FuzzDecodeMap(f *testing.F) {
 }
 
 func FuzzDecodePayload(f *testing.F) {
-	valid := Payload{Run: Run{MaxRun + 5, 3}, Parts: []Part{{88, 1}, {Size + 200, 2}}, Sums: make([]uint32, 3*blocksPerPlace)}
+	valid := Payload{Run: Run{maxRun + 5, 3}, Parts: []Part{{88, 1}, {Size + 200, 2}}, Sums: make([]uint32, 3*blocksPerPlace)}
 	f.Add(valid.Encode(), uint16(200))
 	f.Add(valid.Encode(), uint16(199))
 	f.Fuzz(func(t *testing.T, b []byte, rest uint16) {

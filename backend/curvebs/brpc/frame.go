@@ -24,10 +24,10 @@ const (
 	headSize = 12
 
 	maxMeta = 64 << 10
-	// MaxMessage bounds a message. The largest lists a directory: this allows some 200,000 volumes.
-	MaxMessage = 32 << 20
-	// MaxPayload bounds a payload, which is at most a chunk.
-	MaxPayload = 64 << 20
+	// maxMessage bounds a message. The largest lists a directory: this allows some 200,000 volumes.
+	maxMessage = 32 << 20
+	// maxPayload bounds a payload, which is at most a chunk.
+	maxPayload = 64 << 20
 )
 
 // Codes with which a server refuses a call, in RemoteError.
@@ -39,14 +39,14 @@ const (
 	CodeInternal = 2001
 )
 
-// ErrProtocol: the peer has sent something that is no frame, or breaks a limit.
-var ErrProtocol = errors.New("not the protocol of CurveBS")
+// errProtocol: the peer has sent something that is no frame, or breaks a limit.
+var errProtocol = errors.New("not the protocol of CurveBS")
 
 // Method names what a call does.
 type Method struct{ Service, Name string }
 
-// Sized is a message that states the size of its payload. Other messages have no payload.
-type Sized interface{ PayloadSize() int }
+// sized is a message that states the size of its payload. Other messages have no payload.
+type sized interface{ PayloadSize() int }
 
 // RemoteError is the answer of a server that has not served a call.
 type RemoteError struct {
@@ -60,12 +60,12 @@ func (e *RemoteError) Error() string { return fmt.Sprintf("code %d, %.200q", e.C
 // refuses a payload whose size differs from the size that the message states.
 func AppendRequest(dst []byte, method Method, id int64, message proto.Message, payload []byte) ([]byte, error) {
 	stated := 0
-	if sized, ok := message.(Sized); ok {
+	if sized, ok := message.(sized); ok {
 		stated = sized.PayloadSize()
 	}
-	if stated != len(payload) || stated > MaxPayload {
+	if stated != len(payload) || stated > maxPayload {
 		return dst, fmt.Errorf("a request of %s states %d bytes of payload and has %d; they must be equal, and at most %d",
-			method.Name, stated, len(payload), MaxPayload)
+			method.Name, stated, len(payload), maxPayload)
 	}
 	meta := &Meta{Request: &RequestMeta{Service: &method.Service, Method: &method.Name}, CallId: &id}
 	return AppendFrame(dst, meta, message, len(payload))
@@ -91,7 +91,7 @@ func AppendFrame(dst []byte, meta *Meta, message proto.Message, payloadSize int)
 }
 
 // ReadFrame reads a frame up to its payload, whose size is in meta. The caller reads the payload next.
-// The message is valid until then. ErrProtocol.
+// The message is valid until then. errProtocol.
 func ReadFrame(r *bufio.Reader, meta *Meta) (message []byte, err error) {
 	head, err := next(r, headSize)
 	if err != nil {
@@ -100,25 +100,25 @@ func ReadFrame(r *bufio.Reader, meta *Meta) (message []byte, err error) {
 	size, metaSize := int64(binary.BigEndian.Uint32(head[4:])), int64(binary.BigEndian.Uint32(head[8:]))
 	switch {
 	case string(head[:4]) != magic:
-		return nil, fmt.Errorf("%w: a frame begins with %q", ErrProtocol, head)
+		return nil, fmt.Errorf("%w: a frame begins with %q", errProtocol, head)
 	case metaSize > min(size, maxMeta):
-		return nil, fmt.Errorf("%w: a frame of %d bytes has %d bytes of metadata", ErrProtocol, size, metaSize)
+		return nil, fmt.Errorf("%w: a frame of %d bytes has %d bytes of metadata", errProtocol, size, metaSize)
 	}
 	encoded, err := next(r, int(metaSize))
 	if err != nil {
 		return nil, err
 	}
 	if err := proto.Unmarshal(encoded, meta); err != nil {
-		return nil, fmt.Errorf("%w: %v", ErrProtocol, err)
+		return nil, fmt.Errorf("%w: %v", errProtocol, err)
 	}
 	payloadSize := int64(meta.GetPayloadSize())
 	messageSize := size - metaSize - payloadSize
 	switch {
-	case payloadSize < 0 || payloadSize > MaxPayload || messageSize < 0 || messageSize > MaxMessage:
+	case payloadSize < 0 || payloadSize > maxPayload || messageSize < 0 || messageSize > maxMessage:
 		return nil, fmt.Errorf("%w: a frame has %d bytes of message and %d of payload, at most %d and %d are allowed",
-			ErrProtocol, messageSize, payloadSize, MaxMessage, MaxPayload)
+			errProtocol, messageSize, payloadSize, maxMessage, maxPayload)
 	case meta.GetCompression() != 0:
-		return nil, fmt.Errorf("%w: a frame is compressed", ErrProtocol)
+		return nil, fmt.Errorf("%w: a frame is compressed", errProtocol)
 	}
 	return next(r, int(messageSize))
 }

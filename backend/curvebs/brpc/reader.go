@@ -58,7 +58,7 @@ func (c *Conn) deliver(call *Call, meta *Meta, message []byte, r *bufio.Reader) 
 	if code := meta.GetResponse().GetCode(); code != 0 {
 		outcome = &RemoteError{Code: code, Text: meta.GetResponse().GetText()}
 	} else if bad := proto.Unmarshal(message, call.Response); bad != nil {
-		outcome = fmt.Errorf("%w: the answer to %s: %v", ErrProtocol, call.Method.Name, bad)
+		outcome = fmt.Errorf("%w: the answer to %s: %v", errProtocol, call.Method.Name, bad)
 	}
 	call.Received = int(meta.GetPayloadSize())
 	left = call.Received

@@ -48,7 +48,7 @@ func CheckValue(text string) error {
 
 // Call makes a call at the server with an address. A refusal is a Code. ErrUnreachable, ErrInvalid.
 func (c *Client) Call(ctx context.Context, address string, action Action, query Query) (Answer, error) {
-	arguments := Query{"Action": string(action), "Version": "0.0.6", "User": c.user, "Limit": strconv.Itoa(MaxEntries)}
+	arguments := Query{"Action": string(action), "Version": "0.0.6", "User": c.user, "Limit": strconv.Itoa(maxEntries)}
 	maps.Copy(arguments, query)
 	var pairs []string
 	for name, value := range arguments {
@@ -70,7 +70,7 @@ func (c *Client) Call(ctx context.Context, address string, action Action, query 
 		return Answer{}, fmt.Errorf("%s is %w: %v", address, backend.ErrUnreachable, err)
 	}
 	defer response.Body.Close()
-	answer, err := Decode(response.Body)
+	answer, err := decode(response.Body)
 	if errors.Is(err, errNoAnswer) { // such as that of a proxy whose servers are away
 		return Answer{}, fmt.Errorf("%s is %w: %v (HTTP status %d)", address, backend.ErrUnreachable, err, response.StatusCode)
 	}

@@ -137,22 +137,22 @@ func (c Code) Error() string {
 
 func (c Code) Unwrap() error { return cmp.Or(meanings[c].class, backend.ErrIO) }
 
-// MaxEntries is how many entries a list is asked for. An answer with all of them is below maxAnswerBytes.
-const MaxEntries = 100_000
+// maxEntries is how many entries a list is asked for. An answer with all of them is below maxAnswerBytes.
+const maxEntries = 100_000
 
 const maxAnswerBytes = 64 << 20
 
 var errNoAnswer = errors.New("its answer is not that of a snapshot server")
 
-// Decode reads an answer. It returns a code other than OK as the error.
-func Decode(r io.Reader) (a Answer, err error) {
+// decode reads an answer. It returns a code other than OK as the error.
+func decode(r io.Reader) (a Answer, err error) {
 	switch err := json.NewDecoder(io.LimitReader(r, maxAnswerBytes)).Decode(&a); {
 	case err != nil, a.Code == nil:
 		return Answer{}, errNoAnswer
 	case *a.Code != OK:
 		return Answer{}, *a.Code
-	case a.TotalCount > MaxEntries:
-		return Answer{}, fmt.Errorf("%w: Curve's snapshot server lists more than %d entries: name a volume", backend.ErrInvalid, MaxEntries)
+	case a.TotalCount > maxEntries:
+		return Answer{}, fmt.Errorf("%w: Curve's snapshot server lists more than %d entries: name a volume", backend.ErrInvalid, maxEntries)
 	}
 	return a, nil
 }

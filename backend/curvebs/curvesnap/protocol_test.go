@@ -11,7 +11,7 @@ func FuzzDecode(f *testing.F) {
 	f.Add(`{}`)
 	f.Add(`<html>Bad Gateway</html>`)
 	f.Fuzz(func(t *testing.T, body string) {
-		answer, err := Decode(strings.NewReader(body))
+		answer, err := decode(strings.NewReader(body))
 		if succeeded := answer.Code != nil && *answer.Code == OK; succeeded != (err == nil) {
 			t.Errorf("%+v, %v", answer, err)
 		}

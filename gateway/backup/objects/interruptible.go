@@ -30,7 +30,7 @@ func interrupt[T any](ctx context.Context, d directory, call func() (T, error)) 
 		select {
 		case <-ended.(chan struct{}):
 		case <-time.After(abandonedPatience):
-			WatchedCallOf(ctx).Unanswered()
+			WatchedCallOf(ctx).unanswered()
 			return none, fmt.Errorf("%w: the file system of %s does not answer: check its mount", backend.ErrUnreachable, dir)
 		}
 	}

@@ -2,7 +2,7 @@ package objects
 
 // This file finds the backup places that do not answer.
 //
-// A place hangs when a call to it has made no progress for SilenceTimeout. It stays hung between the attempts of whoever
+// A place hangs when a call to it has made no progress for silenceTimeout. It stays hung between the attempts of whoever
 // waits for it, until it answers or nobody waits any more. All methods may be called concurrently, and do no IO.
 
 import (
@@ -15,8 +15,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
-// SilenceTimeout is how long a call may make no progress before its place counts as hung.
-var SilenceTimeout = onset.WaitLimit(problem.BackupPlaceHung)
+// silenceTimeout is how long a call may make no progress before its place counts as hung.
+var silenceTimeout = onset.WaitLimit(problem.BackupPlaceHung)
 
 // PlaceID identifies a place.
 type PlaceID struct{ Endpoint, URL string }
@@ -92,8 +92,8 @@ func (ps *SilenceWatch) Begin(ctx context.Context, id PlaceID, target string) (_
 	release := ps.Hold(id, target)
 	c := &WatchedCall{ps, id, ps.silent.Waiting(problem.BackupPlaceHung, id, struct{}{})}
 	return context.WithValue(ctx, callKey{}, c), func() {
-		if time.Since(c.wait.Since()) >= SilenceTimeout {
-			c.Unanswered()
+		if time.Since(c.wait.Since()) >= silenceTimeout {
+			c.unanswered()
 		}
 		c.wait.End()
 		release()
@@ -117,13 +117,13 @@ func (c *WatchedCall) Answered() {
 // Sent notes that data has gone out. That is progress, but it does not end a hang, because the kernel takes the first
 // bytes of every new attempt even if the place reads none.
 func (c *WatchedCall) Sent() {
-	if c != nil && time.Since(c.wait.Since()) < SilenceTimeout {
+	if c != nil && time.Since(c.wait.Since()) < silenceTimeout {
 		c.wait.Progress()
 	}
 }
 
-// Unanswered notes that the call gives up before SilenceTimeout is over, because an earlier call still hangs.
-func (c *WatchedCall) Unanswered() {
+// unanswered notes that the call gives up before silenceTimeout is over, because an earlier call still hangs.
+func (c *WatchedCall) unanswered() {
 	if c != nil {
 		defer c.places.Hold(c.id, "")() // which forgets this again if nobody waits any more
 		c.places.silent.FailSince(problem.BackupPlaceHung, c.id, struct{}{}, c.wait.Since())

@@ -70,7 +70,7 @@ func (t watchedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	answer, err := t.RoundTripper.RoundTrip(r)
 	// A failure that comes at once shows that the place does not hang. A late one is a timeout, here or in a proxy.
 	failed := err != nil || answer.StatusCode >= http.StatusInternalServerError
-	if failed && (r.Context().Err() != nil || time.Since(began) >= SilenceTimeout) {
+	if failed && (r.Context().Err() != nil || time.Since(began) >= silenceTimeout) {
 		return answer, err
 	}
 	if call.Answered(); err == nil {

@@ -63,7 +63,7 @@ func TestADirectoryStaysHungWhileAnAbandonedCallRuns(t *testing.T) {
 		thaw := make(chan int)
 		_, _ = interrupt(ctx, dir, func() (int, error) { return <-thaw, nil })
 		err := store.Put(t.Context(), "a", nil)
-		if time.Sleep(SilenceTimeout); err == nil || !places.Hangs(PlaceID{}) {
+		if time.Sleep(silenceTimeout); err == nil || !places.Hangs(PlaceID{}) {
 			t.Errorf("the directory does not hang: %v", err)
 		}
 		close(thaw)

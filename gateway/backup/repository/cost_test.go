@@ -80,7 +80,7 @@ func TestBackupFromCurveBSHasTheBlockSizeOfItsData(t *testing.T) {
 		r := newRig(t, 1)
 		source := &image{rig: r, blocks: map[int64]string{signatureAt: "EFI PART"}}
 		of := Snapshot{Volume: "v", Name: "s", ID: 1, Time: time.Unix(1, 0), Size: r.size, Geometry: backend.Geometry{BlockSize: 4096}, ClusterBlocks: true}
-		ref := r.repo.NewRef(SeriesOf("here", backend.VolumeInfo{ID: 1}), of, false)
+		ref := r.repo.newRef(SeriesOf("here", backend.VolumeInfo{ID: 1}), of, false)
 		must(r.repo.Write(t.Context(), ref, of, source, r, WritePoint{}))
 		if got := must(r.repo.Manifest(t.Context(), ref)).Snapshot.Geometry.BlockSize; got != want {
 			t.Errorf("with a signature at %d, the blocks have %d bytes", signatureAt, got)

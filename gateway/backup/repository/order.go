@@ -47,7 +47,7 @@ func compareRefs(a, b Ref) int {
 // NextRef names a new backup so that it follows the backups of older snapshots, whatever the clocks
 // said. fresh says that the snapshot was just taken, so none is newer.
 func (r *Repository) NextRef(ctx context.Context, series string, s Snapshot, scheduled, fresh bool) (Ref, error) {
-	ref := r.NewRef(series, s, scheduled)
+	ref := r.newRef(series, s, scheduled)
 	refs, err := r.listRelated(ctx, series, ref.NameHash)
 	if err != nil || len(refs) == 0 {
 		return ref, err

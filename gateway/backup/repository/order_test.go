@@ -66,7 +66,7 @@ func TestALateBackupOfAnOldSnapshotIsNotTheLatest(t *testing.T) {
 
 func TestLatestIsNotGuessedAmongBackupsWithoutEras(t *testing.T) {
 	r := newRig(t, 0)
-	byClock := func(series string, of Snapshot) Ref { return r.repo.NewRef(series, of, false) }
+	byClock := func(series string, of Snapshot) Ref { return r.repo.newRef(series, of, false) }
 	r.backUpAt(1, 0, byClock)
 	r.wantLatest(r.backUpAt(2, year, byClock))
 	r.backUpAt(3, 0, byClock)

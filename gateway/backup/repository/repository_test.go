@@ -248,7 +248,7 @@ func TestNamesNeverLeadToAnotherBackup(t *testing.T) {
 	if _, err := r.repo.Garbage(ctx, first.Series); !errors.Is(err, backend.ErrChecksum) {
 		t.Errorf("prune beside a damaged manifest: %v", err)
 	}
-	r.objects[r.repo.NewRef(SeriesOf("there", backend.VolumeInfo{}), Snapshot{Volume: "db/pg", Time: time.Now()}, false).object()] = nil
+	r.objects[r.repo.newRef(SeriesOf("there", backend.VolumeInfo{}), Snapshot{Volume: "db/pg", Time: time.Now()}, false).object()] = nil
 	check("here", "db/pg/latest", Ref{}, backend.ErrInvalid)
 }
 

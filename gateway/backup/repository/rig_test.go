@@ -189,7 +189,7 @@ func (r *rig) backUp(fuses ...int) Ref {
 	r.version++
 	of := Snapshot{Volume: "db/pg", Name: fmt.Sprint("s", r.version), ID: backend.VolumeID(1).At(r.version), Time: time.Unix(int64(r.version), 0), Size: r.size}
 	r.snapshots[of.ID] = &image{rig: r, blocks: maps.Clone(r.blocks)}
-	ref := r.repo.NewRef(SeriesOf("here", backend.VolumeInfo{ID: 1}), of, false)
+	ref := r.repo.newRef(SeriesOf("here", backend.VolumeInfo{ID: 1}), of, false)
 	must(0, resume(r, fuses, func(at WritePoint) error {
 		_, err := r.repo.Write(r.t.Context(), ref, of, r.snapshots[of.ID], r, at)
 		return err

@@ -66,7 +66,7 @@ const AllNamespaces = 0xffffffff
 // specification counts them.
 
 func (c *Command) Opcode() byte       { return c[0] }
-func (c *Command) IsFused() bool      { return c[1]&3 != 0 }
+func (c *Command) isFused() bool      { return c[1]&3 != 0 }
 func (c *Command) ID() uint16         { return le.Uint16(c[2:]) }
 func (c *Command) Namespace() uint32  { return c.Dword(1) }
 func (c *Command) FabricsType() byte  { return c[4] }
@@ -86,7 +86,7 @@ func (c *Command) SendsData() bool {
 // Data checks the descriptor of the command, and returns the part of its capsule's data that it names.
 func (c *Command) Data(capsule []byte) ([]byte, Status) {
 	switch offset := c.Qword(6); {
-	case c.IsFused() || c.DataLen() > MaxTransfer:
+	case c.isFused() || c.DataLen() > MaxTransfer:
 		return nil, InvalidField
 	case len(capsule) == 0 && (c.DataLen() == 0 || c.Descriptor() == ByTransport):
 		return nil, Success

@@ -149,8 +149,8 @@ func bindReadOnly(source, target string) error {
 	return unix.MoveMount(tree, "", unix.AT_FDCWD, target, unix.MOVE_MOUNT_F_EMPTY_PATH)
 }
 
-// Unmount removes all mounts at a path.
-func Unmount(path string) error {
+// unmount removes all mounts at a path.
+func unmount(path string) error {
 	for {
 		at, err := MountAt(path)
 		if at == nil {
@@ -163,10 +163,10 @@ func Unmount(path string) error {
 	}
 }
 
-// UnmountEverywhere is Unmount for a directory that stays. A container that has started with a private copy of the
+// UnmountEverywhere is unmount for a directory that stays. A container that has started with a private copy of the
 // mount would keep the device busy, but the kernel detaches such copies when their mount point is removed.
 func UnmountEverywhere(dir string) error {
-	if err := Unmount(dir); err != nil {
+	if err := unmount(dir); err != nil {
 		return err
 	}
 	info, err := os.Stat(dir)
@@ -178,7 +178,7 @@ func UnmountEverywhere(dir string) error {
 
 // Unbind undoes Bind.
 func Unbind(target string) error {
-	if err := Unmount(target); err != nil {
+	if err := unmount(target); err != nil {
 		return err
 	}
 	if err := os.Remove(target); !errors.Is(err, os.ErrNotExist) {

@@ -19,8 +19,8 @@ import (
 const (
 	// Tolerance is by how much clocks may differ and still agree. It is far above what NTP leaves.
 	Tolerance = 30 * time.Second
-	// Settling is how long a jump must last before it is believed.
-	Settling = 15 * time.Minute
+	// settling is how long a jump must last before it is believed.
+	settling = 15 * time.Minute
 	// askEvery is how often the MDS are asked, and freshFor how long their answers count.
 	askEvery, freshFor = 10 * time.Second, time.Minute
 	askTimeout         = 2 * time.Second
@@ -70,7 +70,7 @@ func (c *Clock) Now() time.Time {
 	if c.doubted.IsZero() {
 		c.doubted = time.Now()
 	}
-	if !agree(source, believed) && time.Since(c.doubted) < Settling && (!believed.Before(earliest) || source.Before(earliest)) {
+	if !agree(source, believed) && time.Since(c.doubted) < settling && (!believed.Before(earliest) || source.Before(earliest)) {
 		return believed
 	}
 	c.believed, c.doubted = read(source), time.Time{}
@@ -103,9 +103,9 @@ func (c *Clock) Skew() time.Duration {
 	return 0
 }
 
-// Hear takes in the clocks of the MDS, which have just answered. Their first agreement is believed at once, as the
+// hear takes in the clocks of the MDS, which have just answered. Their first agreement is believed at once, as the
 // system's clock may have been wrong from the start.
-func (c *Clock) Hear(mds []backend.MDSInfo) {
+func (c *Clock) hear(mds []backend.MDSInfo) {
 	if slices.ContainsFunc(mds, func(m backend.MDSInfo) bool { return !m.Now.Before(earliest) }) {
 		c.mu.Lock()
 		c.median = read(time.Now().Add(-topology.ClockAhead(mds)))
@@ -135,13 +135,13 @@ func Majority(mds []backend.MDSInfo) (agreed time.Time, ok bool) {
 
 // Learn asks the MDS until the clock can be trusted after a start: a majority of them agree on the time, or all have
 // answered without agreeing. A machine that has just booted often misses their first answers, and its own clock may be
-// wrong. Without such an answer, Learn returns after Settling, as the system's time has lasted then. It returns at once
+// wrong. Without such an answer, Learn returns after settling, as the system's time has lasted then. It returns at once
 // if ask is nil.
 func (c *Clock) Learn(ctx context.Context, ask func(context.Context) ([]backend.MDSInfo, error)) {
 	if ask == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, Settling)
+	ctx, cancel := context.WithTimeout(ctx, settling)
 	defer cancel()
 	for range waits.NowAndTicks(ctx, learnEvery) {
 		mds := c.askOnce(ctx, ask)
@@ -160,7 +160,7 @@ func (c *Clock) askOnce(ctx context.Context, ask func(context.Context) ([]backen
 		defer cancel()
 		mds, _ = ask(ctx) // the next round tries again
 	}
-	c.Hear(mds)
+	c.hear(mds)
 	return mds
 }
 

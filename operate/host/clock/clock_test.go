@@ -46,14 +46,14 @@ func TestAJumpCountsOnlyOnceItHasLasted(t *testing.T) {
 		c := start(t, m)
 		for _, off := range []time.Duration{year, -year, -57 * year} {
 			m.set(off)
-			wantOff(t, c, Settling-time.Minute, 0, "during a jump")
+			wantOff(t, c, settling-time.Minute, 0, "during a jump")
 			m.set(0)
 			wantOff(t, c, time.Minute, 0, "after it")
 		}
 		m.set(2 * time.Second)
 		wantOff(t, c, 0, 2*time.Second, "after a small correction")
 		m.set(year)
-		wantOff(t, c, Settling+time.Minute, year, "when it has lasted")
+		wantOff(t, c, settling+time.Minute, year, "when it has lasted")
 	})
 }
 
@@ -78,7 +78,7 @@ func TestMostMDSOutvoteTheOwnClockForEver(t *testing.T) {
 		wantOff(t, c, 24*time.Hour, 0, "a day later")
 		m.set(0)
 		others.set(year)
-		wantOff(t, c, Settling-time.Minute, 0, "when most MDS jump together")
+		wantOff(t, c, settling-time.Minute, 0, "when most MDS jump together")
 	})
 }
 
@@ -156,7 +156,7 @@ func TestAMachineThatBootsLearnsTheTimeBeforeItGoesByIt(t *testing.T) {
 		}, 0, false},
 		{"the MDS that would decide is lost", func(_, own time.Duration) []backend.MDSInfo {
 			return []backend.MDSInfo{at(own), at(0), silent}
-		}, Settling, false},
+		}, settling, false},
 	} {
 		for _, own := range []time.Duration{neverSet, year} {
 			synctest.Test(t, func(t *testing.T) {

@@ -19,24 +19,24 @@ import (
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
-// LayerKind says what a layer is.
-type LayerKind int
+// layerKind says what a layer is.
+type layerKind int
 
-// The kinds of layers. Other is one that this package cannot take down, such as bcache.
+// The kinds of layers. layerOther is one that this package cannot take down, such as bcache.
 const (
-	Other LayerKind = iota
-	Swap
-	Mount
-	Loop
-	Mapper
-	Array
-	// Root is the mount of the root file system.
-	Root
+	layerOther layerKind = iota
+	layerSwap
+	layerMount
+	layerLoop
+	layerMapper
+	layerArray
+	// layerRoot is the mount of the root file system.
+	layerRoot
 )
 
-// Layer is one thing that is built on a device.
-type Layer struct {
-	Kind LayerKind
+// layer is one thing that is built on a device.
+type layer struct {
+	Kind layerKind
 	// Path is the layer's device or swap file. For a mount, it is the device that is mounted.
 	Path string
 	// Top says that nothing is built on this layer.
@@ -52,7 +52,7 @@ type Stack struct {
 }
 
 type backed struct {
-	kind       LayerKind
+	kind       layerKind
 	path, file string
 }
 
@@ -77,11 +77,11 @@ func read(root string) (*Stack, error) {
 		return nil, err
 	}
 	for _, s := range swaps {
-		m.backed = append(m.backed, backed{Swap, plain.UnescapeMountField(s.Filename), plain.UnescapeMountField(s.Filename)})
+		m.backed = append(m.backed, backed{layerSwap, plain.UnescapeMountField(s.Filename), plain.UnescapeMountField(s.Filename)})
 	}
 	for _, loop := range m.names("loop*") {
 		if file := m.attribute(loop, "loop/backing_file"); file != "" {
-			m.backed = append(m.backed, backed{Loop, "/dev/" + loop, file})
+			m.backed = append(m.backed, backed{layerLoop, "/dev/" + loop, file})
 		}
 	}
 	return m, nil
@@ -103,19 +103,19 @@ func (m *Stack) attribute(device, file string) string {
 }
 
 // describe returns the kind of a device and the path by which users know it.
-func (m *Stack) describe(name string) (LayerKind, string) {
+func (m *Stack) describe(name string) (layerKind, string) {
 	if mapped := m.attribute(name, "dm/name"); mapped != "" {
-		return Mapper, "/dev/mapper/" + mapped
+		return layerMapper, "/dev/mapper/" + mapped
 	} else if strings.HasPrefix(name, "md") {
-		return Array, "/dev/" + name
+		return layerArray, "/dev/" + name
 	}
-	return Other, "/dev/" + name
+	return layerOther, "/dev/" + name
 }
 
 // On returns the layers on a device such as /dev/nbd0 and on its partitions. Each comes before those that it is built on.
-func (m *Stack) On(device string) []Layer { return m.on(filepath.Base(device), nil) }
+func (m *Stack) On(device string) []layer { return m.on(filepath.Base(device), nil) }
 
-func (m *Stack) on(name string, below []string) (layers []Layer) {
+func (m *Stack) on(name string, below []string) (layers []layer) {
 	below = append(below, name)
 	for _, partition := range m.names(name + "/" + name + "p*") {
 		layers = append(layers, m.on(partition, below)...)
@@ -134,13 +134,13 @@ func (m *Stack) on(name string, below []string) (layers []Layer) {
 	}
 	layers = append(layers, m.backedBy(isNode, below)...)
 	if isOurs(m.mountOf("/")) {
-		layers = append(layers, Layer{Kind: Root, Path: path})
+		layers = append(layers, layer{Kind: layerRoot, Path: path})
 	}
 	if i := slices.IndexFunc(m.mounts, isOurs); i >= 0 {
 		if m.mounts[i].MajorMinorVer != number {
 			path = plain.UnescapeMountField(m.mounts[i].Source)
 		}
-		layers = append(layers, under(m.backedBy(func(file string) bool { return isOurs(m.mountOf(file)) }, below), Mount, path)...)
+		layers = append(layers, under(m.backedBy(func(file string) bool { return isOurs(m.mountOf(file)) }, below), layerMount, path)...)
 	}
 	return layers
 }
@@ -168,19 +168,19 @@ func (m *Stack) deviceName(source string) string {
 }
 
 // backedBy returns the swap areas and loop devices on some files, with what is built on them.
-func (m *Stack) backedBy(isOurs func(file string) bool, below []string) (layers []Layer) {
+func (m *Stack) backedBy(isOurs func(file string) bool, below []string) (layers []layer) {
 	for _, b := range m.backed {
-		if name := filepath.Base(b.path); isOurs(b.file) && b.kind == Swap {
-			layers = append(layers, under(nil, Swap, b.path)...)
+		if name := filepath.Base(b.path); isOurs(b.file) && b.kind == layerSwap {
+			layers = append(layers, under(nil, layerSwap, b.path)...)
 		} else if isOurs(b.file) && !slices.Contains(below, name) { // an image that is mounted over its own directory seems built on itself
-			layers = append(layers, under(m.on(name, below), Loop, b.path)...)
+			layers = append(layers, under(m.on(name, below), layerLoop, b.path)...)
 		}
 	}
 	return layers
 }
 
-func under(above []Layer, kind LayerKind, path string) []Layer {
-	return append(above, Layer{kind, path, len(above) == 0})
+func under(above []layer, kind layerKind, path string) []layer {
+	return append(above, layer{kind, path, len(above) == 0})
 }
 
 // mountOf returns the mount that has a file, or nil. It goes by paths, because stat could wait for the device.

@@ -102,7 +102,7 @@ func TestBtrfsIsOnEachOfItsDevices(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, device := range []string{"/dev/nbd2", "/dev/nbd3"} {
-		if got := m.On(device); !slices.Equal(got, []Layer{{Mount, "/dev/curve/first", true}}) {
+		if got := m.On(device); !slices.Equal(got, []layer{{layerMount, "/dev/curve/first", true}}) {
 			t.Errorf("on %s: %v", device, got)
 		}
 	}

@@ -21,7 +21,7 @@ const retryPause = 200 * time.Millisecond
 func TakeDown(ctx context.Context, device string) error { return takeDown(ctx, device, ReadStack, run) }
 
 func takeDown(ctx context.Context, device string, read func() (*Stack, error), run func(context.Context, []string) error) error {
-	var before []Layer
+	var before []layer
 	var refused error
 	for {
 		m, err := read()
@@ -31,7 +31,7 @@ func takeDown(ctx context.Context, device string, read func() (*Stack, error), r
 		layers := m.On(device)
 		if len(layers) == 0 {
 			return nil
-		} else if slices.ContainsFunc(layers, func(l Layer) bool { return l.Kind == Root }) {
+		} else if slices.ContainsFunc(layers, func(l layer) bool { return l.Kind == layerRoot }) {
 			return fmt.Errorf("the root file system is built on %s: take the device out of its array or volume group first", device)
 		}
 		if slices.Equal(layers, before) && !waits.Sleep(ctx, retryPause) {
@@ -50,17 +50,17 @@ func takeDown(ctx context.Context, device string, read func() (*Stack, error), r
 }
 
 // removal returns the command that removes a layer unless it is in use, or nil.
-func (l Layer) removal() []string {
+func (l layer) removal() []string {
 	switch l.Kind {
-	case Swap:
+	case layerSwap:
 		return []string{"swapoff", l.Path}
-	case Mount:
+	case layerMount:
 		return []string{"umount", "--all-targets", "--recursive", l.Path}
-	case Loop:
+	case layerLoop:
 		return []string{"losetup", "--detach", l.Path}
-	case Mapper:
+	case layerMapper:
 		return []string{"dmsetup", "remove", "--", filepath.Base(l.Path)}
-	case Array:
+	case layerArray:
 		return []string{"mdadm", "--stop", l.Path}
 	}
 	return nil

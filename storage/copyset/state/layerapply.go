@@ -67,7 +67,7 @@ func (m *Machine) addLayered(w *Writes, v Versions, op backend.Op) {
 }
 
 // addAtHome adds a change of the home of a span to w.
-func (m *Machine) addAtHome(w *Writes, in Span, op backend.Op) {
+func (m *Machine) addAtHome(w *Writes, in span, op backend.Op) {
 	s := m.Layers.get(op.Chunk.ID)
 	if !s.atHome(in, BlocksOf(&op)) {
 		m.Layers.pending[op.Chunk.ID] = s.written(in, &op)

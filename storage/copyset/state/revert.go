@@ -90,7 +90,7 @@ func (s Stack) hasLinks() bool {
 }
 
 // spanOf returns the span that a version is in, for this chunk.
-func (s Stack) spanOf(v Versions, version uint32) Span {
+func (s Stack) spanOf(v Versions, version uint32) span {
 	in := v.spanOf(version)
 	for _, l := range s {
 		if l.Link == 0 {

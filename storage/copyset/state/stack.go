@@ -84,9 +84,9 @@ func (l Layer) below() uint32 { return cmp.Or(l.Link, l.Version-1) }
 // Stack has the layers of a chunk above version 0, oldest first. It is never changed, but replaced.
 type Stack []Layer
 
-// Span is the versions from after one snapshot up to the next one, or up to the volume as it is now.
+// span is the versions from after one snapshot up to the next one, or up to the volume as it is now.
 // Nobody tells its layers apart.
-type Span struct{ from, upTo uint32 }
+type span struct{ from, upTo uint32 }
 
 // Present is above all versions: the volume as it is now shows all layers.
 const Present = ^uint32(0)
@@ -111,7 +111,7 @@ func (s Stack) Source(block int, upTo uint32) uint32 {
 }
 
 // home returns the layer that gets all that is written in a span: its oldest, which may be yet to make.
-func (s Stack) home(in Span) uint32 {
+func (s Stack) home(in span) uint32 {
 	if i, _ := s.Find(in.from); in.from != 0 && i < len(s) && s[i].Version <= in.upTo {
 		return s[i].Version
 	}
@@ -119,7 +119,7 @@ func (s Stack) home(in Span) uint32 {
 }
 
 // atHome says whether a span shows these blocks from its home.
-func (s Stack) atHome(in Span, blocks BlockRange) bool {
+func (s Stack) atHome(in span, blocks BlockRange) bool {
 	home := s.home(in)
 	for block := blocks.First; block <= blocks.Last; block++ {
 		if s.Source(block, in.upTo) != home {
@@ -130,7 +130,7 @@ func (s Stack) atHome(in Span, blocks BlockRange) bool {
 }
 
 // written returns the stack after op was made in the home of a span. Its other layers lose the blocks.
-func (s Stack) written(in Span, op *backend.Op) Stack {
+func (s Stack) written(in span, op *backend.Op) Stack {
 	home := s.home(in)
 	s = slices.Clone(s)
 	i, exists := s.Find(home)
@@ -144,7 +144,7 @@ func (s Stack) written(in Span, op *backend.Op) Stack {
 }
 
 // lacking returns the blocks that op covers in part, and whose rest is not in the home of the span.
-func (s Stack) lacking(in Span, op *backend.Op) (blocks []int) {
+func (s Stack) lacking(in span, op *backend.Op) (blocks []int) {
 	for _, border := range [2]int64{op.Off, op.Off + op.Len} {
 		if block := int(border / BlockBytes); border%BlockBytes != 0 && !s.atHome(in, BlockRange{block, block}) {
 			blocks = append(blocks, block)

@@ -36,8 +36,8 @@ func (v Versions) withCloneBase() Versions {
 }
 
 // spanOf returns the span that a version is in.
-func (v Versions) spanOf(version uint32) Span {
-	in := Span{upTo: Present}
+func (v Versions) spanOf(version uint32) span {
+	in := span{upTo: Present}
 	i, _ := slices.BinarySearch(v.snapshots, version)
 	if i > 0 {
 		in.from = v.snapshots[i-1] + 1

@@ -19,11 +19,11 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// The files in the chunkserver's directory. ReplacedName is the copy from before a restore that
+// The files in the chunkserver's directory. replacedName is the copy from before a restore that
 // nobody has accepted yet: it may know more than the backup did.
 const (
 	FileName     = "metadata.db"
-	ReplacedName = "metadata-replaced.db"
+	replacedName = "metadata-replaced.db"
 	pulledName   = FileName + ".new"
 )
 
@@ -338,7 +338,7 @@ func (k *Keeper) replace(ctx context.Context, fresh *store.State) error {
 // setAside keeps the copy from before a restore. Of several restores that nobody has accepted, the
 // first one lost the most.
 func (k *Keeper) setAside() error {
-	err := os.Link(k.path(FileName), k.path(ReplacedName))
+	err := os.Link(k.path(FileName), k.path(replacedName))
 	if errors.Is(err, fs.ErrExist) {
 		return nil
 	}
@@ -351,13 +351,13 @@ func (k *Keeper) dropAccepted() error {
 	if err != nil || restored != nil {
 		return err
 	}
-	return disk.RemoveIfThere(k.path(ReplacedName))
+	return disk.RemoveIfThere(k.path(replacedName))
 }
 
 // drop deletes the copy, which others keep.
 func (k *Keeper) drop() error {
 	defer k.close() // which overwrites a deleted file that may have readable secrets
-	return errors.Join(disk.RemoveIfThere(k.path(FileName)), disk.RemoveIfThere(k.path(ReplacedName)))
+	return errors.Join(disk.RemoveIfThere(k.path(FileName)), disk.RemoveIfThere(k.path(replacedName)))
 }
 
 // description says what a copy is of.

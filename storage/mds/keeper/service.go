@@ -78,7 +78,7 @@ func (k *Keeper) use(ctx context.Context, replaced bool, fn func(*store.State, t
 		}
 		return survive(func() error { return fn(k.state, k.at) })
 	}
-	path := k.path(ReplacedName)
+	path := k.path(replacedName)
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return none

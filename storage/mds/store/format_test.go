@@ -227,7 +227,7 @@ func FuzzName(f *testing.F) {
 		if again, err := CleanName(clean); err != nil || again != clean {
 			t.Fatalf("%q is clean, and became %q, %v", clean, again, err)
 		}
-		if len(clean) > MaxNameSize || strings.HasPrefix(clean, "/") || strings.Contains("/"+clean+"/", "/../") {
+		if len(clean) > maxNameSize || strings.HasPrefix(clean, "/") || strings.Contains("/"+clean+"/", "/../") {
 			t.Fatalf("%q passed as %q", name, clean)
 		}
 	})

@@ -32,7 +32,7 @@ import (
 //	m cluster                                id of the cluster, if the store has none
 //	m records                                number:8 and bytes:8 of all records
 //	m restored                               Restored
-//	m history                                History
+//	m history                                history
 //	m writers                                the last Writers
 //	m orders                                 Orders
 //	m replicas                               the replica counts that pools are changing to

@@ -92,7 +92,7 @@ func claimForGroup(tx Txn) error {
 	if err != nil {
 		return err
 	}
-	pooled, err := HasHadPools(tx)
+	pooled, err := hasHadPools(tx)
 	if err == nil && !pooled {
 		err = tx.Put([]byte(keyFormat), []byte{layoutGroup})
 	}

@@ -8,8 +8,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// MaxNameSize bounds a volume's name, directories included, in bytes.
-const MaxNameSize = 255
+// maxNameSize bounds a volume's name, directories included, in bytes.
+const maxNameSize = 255
 
 // CleanName removes one leading '/' and checks the name by the rules of backend.Meta. ErrInvalid.
 func CleanName(name string) (string, error) {
@@ -38,8 +38,8 @@ func CleanDir(dir string) (string, error) {
 
 func checkPath(path string) error {
 	// The length first, so that no message repeats a name without bound.
-	if len(path) > MaxNameSize {
-		return fmt.Errorf("of %d bytes is too long: at most %d", len(path), MaxNameSize)
+	if len(path) > maxNameSize {
+		return fmt.Errorf("of %d bytes is too long: at most %d", len(path), maxNameSize)
 	}
 	for i := 0; i < len(path); i++ {
 		if !nameByte(path[i]) {

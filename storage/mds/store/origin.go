@@ -16,8 +16,8 @@ type Origin struct {
 	FlatFrom uint32 `json:"flat_from,omitempty"`
 }
 
-// SourceOf returns the source that a version of the volume needs, 0 for none. o may be nil.
-func (o *Origin) SourceOf(version uint32) (source backend.VolumeID, name string) {
+// sourceOf returns the source that a version of the volume needs, 0 for none. o may be nil.
+func (o *Origin) sourceOf(version uint32) (source backend.VolumeID, name string) {
 	if o == nil || o.Source == 0 || o.FlatFrom != 0 && version >= o.FlatFrom {
 		return 0, ""
 	}

@@ -42,8 +42,8 @@ func DeletePool(tx Txn, name string) error {
 	return errors.Join(tx.Delete(poolKey(name)), PutReplicaGoal(tx, name, 0))
 }
 
-// HasHadPools says whether a pool was ever stored.
-func HasHadPools(tx Txn) (bool, error) {
+// hasHadPools says whether a pool was ever stored.
+func hasHadPools(tx Txn) (bool, error) {
 	return hasLayout(tx, layoutPools)
 }
 

@@ -66,7 +66,7 @@ var skippedByRestore = map[Counter]uint64{
 func (s *State) Renew(backupAt, now int64) error {
 	err := s.file.run(true, func(tx *bolt.Tx) error {
 		all := &boltTxn{bucket: tx.Bucket(bucketName), writable: true}
-		of, err := GetHistory(all)
+		of, err := getHistory(all)
 		if err != nil {
 			return err
 		}
@@ -208,26 +208,26 @@ func FenceVolumes(tx Txn, from backend.VolumeID, restores uint64) (next backend.
 	return next, nil
 }
 
-// History is what the metadata of a group have in common with later ones: see backend.Progress.
-type History struct {
+// history is what the metadata of a group have in common with later ones: see backend.Progress.
+type history struct {
 	ID       string `json:"id"`
 	Restores uint64 `json:"restores,omitempty"`
 }
 
-// GetHistory returns a zero History for metadata that have no group.
-func GetHistory(tx Txn) (h History, err error) {
-	return getJSON[History](tx, keyHistory, historyVersion, "history")
+// getHistory returns a zero history for metadata that have no group.
+func getHistory(tx Txn) (h history, err error) {
+	return getJSON[history](tx, keyHistory, historyVersion, "history")
 }
 
 func ensureHistory(tx Txn) error {
-	if h, err := GetHistory(tx); err != nil || h.ID != "" {
+	if h, err := getHistory(tx); err != nil || h.ID != "" {
 		return err
 	}
 	return beginHistory(tx, 0)
 }
 
 func beginHistory(tx Txn, restores uint64) error {
-	return putJSON(tx, []byte(keyHistory), historyVersion, History{ID: rand.Text(), Restores: restores})
+	return putJSON(tx, []byte(keyHistory), historyVersion, history{ID: rand.Text(), Restores: restores})
 }
 
 // maxLeftBehind keeps a wrong number from using up the ids.
@@ -236,7 +236,7 @@ const maxLeftBehind = 1000
 // leftBehind is how many histories may have given out ids that these metadata do not know, when the
 // next one begins after so many restores.
 func leftBehind(tx Txn, restores uint64) (uint64, error) {
-	h, err := GetHistory(tx)
+	h, err := getHistory(tx)
 	if err == nil && (restores <= h.Restores || restores-h.Restores > maxLeftBehind) {
 		err = fmt.Errorf("%w: restore %d of metadata that were restored %d times", backend.ErrInvalid, restores, h.Restores)
 	}

@@ -81,7 +81,7 @@ func (s *Snapshot) check() error {
 
 // Info describes a snapshot of v to users.
 func (s *Snapshot) Info(v *Volume) backend.VolumeInfo {
-	source, sourceName := v.Origin.SourceOf(s.Version)
+	source, sourceName := v.Origin.sourceOf(s.Version)
 	return backend.VolumeInfo{
 		ID: v.ID.At(s.Version), Name: v.Name + "@" + s.Name, Size: s.Size, Geometry: v.Geometry, QoS: v.QoS,
 		State: backend.VolumeSnapshot, CreatedAt: time.Unix(0, s.CreatedAt).UTC(),

@@ -19,8 +19,8 @@ import (
 )
 
 const (
-	// MaxChanges bounds the Changes of one Update, in bytes.
-	MaxChanges = 3 << 20
+	// maxChanges bounds the Changes of one Update, in bytes.
+	maxChanges = 3 << 20
 	// groupBytes is where a group ends, in bytes: what it changes goes into one entry.
 	groupBytes = 512 << 10
 	// spareBytes is reserved on the disk before anything is proposed: what the group has
@@ -192,11 +192,11 @@ func (s *State) tryOne(b *bolt.Bucket, m *Pending, size *int) ([]keyValue, error
 		for _, kv := range t.old {
 			mine += changeHead + len(kv.key) + len(b.Get(kv.key))
 		}
-		if mine <= MaxChanges {
+		if mine <= maxChanges {
 			*size += mine
 			return t.old, nil
 		}
-		m.err = fmt.Errorf("%w: one change of the metadata of %d bytes: at most %d", backend.ErrInvalid, mine, MaxChanges)
+		m.err = fmt.Errorf("%w: one change of the metadata of %d bytes: at most %d", backend.ErrInvalid, mine, maxChanges)
 	}
 	return nil, s.file.undo(t)
 }

@@ -196,7 +196,7 @@ func (v *Volume) Info() backend.VolumeInfo {
 		State: v.State, Epoch: v.Epoch, Restored: v.Restored, Partial: v.Partial, CreatedAt: time.Unix(0, v.CreatedAt).UTC(),
 	}
 	i.Clones, i.Cloned = v.Clones, v.Origin != nil
-	i.Source, i.SourceName = v.Origin.SourceOf(v.Version)
+	i.Source, i.SourceName = v.Origin.sourceOf(v.Version)
 	if v.State == VolumePurging {
 		i.State, i.Purged = backend.VolumeRecycled, true
 	}
@@ -309,15 +309,15 @@ func DeleteRecycled(tx Txn, v *Volume) error {
 
 // Recycled returns the volumes of the recycle bin, oldest first.
 func Recycled(tx Txn) (volumes []*Volume, err error) {
-	err = ScanRecycled(tx, func(v *Volume) bool {
+	err = scanRecycled(tx, func(v *Volume) bool {
 		volumes = append(volumes, v)
 		return true
 	})
 	return volumes, err
 }
 
-// ScanRecycled calls fn for the volumes of the recycle bin, oldest first, while it returns more.
-func ScanRecycled(tx Txn, fn func(*Volume) (more bool)) error {
+// scanRecycled calls fn for the volumes of the recycle bin, oldest first, while it returns more.
+func scanRecycled(tx Txn, fn func(*Volume) (more bool)) error {
 	return tx.Scan([]byte{keyRecycle}, nil, func(key, _ []byte) (bool, error) {
 		id, err := parseRecycleKey(key)
 		if err != nil {

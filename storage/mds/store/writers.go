@@ -15,8 +15,8 @@ const (
 	maxWriters = 100
 )
 
-// Writer is an MDS in one of its terms.
-type Writer struct {
+// writer is an MDS in one of its terms.
+type writer struct {
 	// ID is random. A raft term is none: an old copy of the metadata counts on from its own, and gives
 	// the terms again that it lacks.
 	ID uint64 `json:"id"`
@@ -24,8 +24,8 @@ type Writer struct {
 	After uint64 `json:"after"`
 }
 
-func writers(tx Txn) (all []Writer, err error) {
-	return getJSON[[]Writer](tx, keyWriters, writersVersion, "writers")
+func writers(tx Txn) (all []writer, err error) {
+	return getJSON[[]writer](tx, keyWriters, writersVersion, "writers")
 }
 
 // skippedByTerm bounds the random number of sessions that each term skips. Chunkservers do not know yet of
@@ -46,14 +46,14 @@ func BeginTerm(tx Txn, after uint64) error {
 	if err != nil {
 		return err
 	}
-	all = append(all, Writer{ID: rand.Uint64() | 1, After: after}) // 0 stands for none
+	all = append(all, writer{ID: rand.Uint64() | 1, After: after}) // 0 stands for none
 	return putJSON(tx, []byte(keyWriters), writersVersion, all[max(0, len(all)-maxWriters):])
 }
 
 // ProgressAt says how far the metadata have come with the change at index, which is their last. It is zero
 // for those that have no group.
 func ProgressAt(tx Txn, index uint64) (p backend.Progress, err error) {
-	h, err := GetHistory(tx)
+	h, err := getHistory(tx)
 	if err != nil || h.ID == "" {
 		return p, err
 	}

@@ -289,9 +289,9 @@ func TestLeaderIsKnownThoughAnOlderChangeIsHeardOfLast(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {
 		b := newBare(t, hooks{})
 		b.lead()
-		var known Leader
+		var known leader
 		known.Observe(&raft.Observation{Raft: b.Raft, Data: raft.LeaderObservation{}})
-		if leader, term := known.Known(); leader != 1 || term != b.CurrentTerm() {
+		if leader, term := known.known(); leader != 1 || term != b.CurrentTerm() {
 			t.Errorf("member 1 leads in term %d, known is %v in term %d", b.CurrentTerm(), leader, term)
 		}
 	})

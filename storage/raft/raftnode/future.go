@@ -8,9 +8,9 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Await returns the error of a future, or raft.ErrRaftShutdown when life ends first. A raft that shuts
+// await returns the error of a future, or raft.ErrRaftShutdown when life ends first. A raft that shuts
 // down never answers the futures in its queues: who waited for one would keep its server from ending.
 // Such a future leaves a goroutine behind.
-func Await(life context.Context, f raft.Future) error {
+func await(life context.Context, f raft.Future) error {
 	return waits.Call(life, raft.ErrRaftShutdown, f.Error)
 }

@@ -17,11 +17,11 @@ func TestAFutureThatIsNeverAnsweredEndsWithItsRaft(t *testing.T) {
 	defer close(f)
 	life, stop := context.WithCancel(t.Context())
 	f <- raft.ErrNotLeader
-	if err := Await(life, f); !errors.Is(err, raft.ErrNotLeader) {
+	if err := await(life, f); !errors.Is(err, raft.ErrNotLeader) {
 		t.Errorf("answered: %v", err)
 	}
 	stop()
-	if err := Await(life, f); !errors.Is(err, raft.ErrRaftShutdown) {
+	if err := await(life, f); !errors.Is(err, raft.ErrRaftShutdown) {
 		t.Errorf("never answered: %v", err)
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/raft/raftnet"
 )
 
-// Leader knows who leads a raft group. Register Observe with raft, and then call CatchUp.
-type Leader struct {
+// leader knows who leads a raft group. Register Observe with raft, and then call catchUp.
+type leader struct {
 	// Changed wakes when the leader or the term may have changed.
 	Changed waits.Broadcast
 
@@ -23,7 +23,7 @@ type Leader struct {
 }
 
 // Observe is the filter of a raft.Observer. Raft calls it on its own goroutines.
-func (l *Leader) Observe(o *raft.Observation) bool {
+func (l *leader) Observe(o *raft.Observation) bool {
 	switch data := o.Data.(type) {
 	case raft.RaftState:
 		if data == raft.Leader {
@@ -35,8 +35,8 @@ func (l *Leader) Observe(o *raft.Observation) bool {
 	return false
 }
 
-// CatchUp learns what happened before Observe was registered.
-func (l *Leader) CatchUp(rf *raft.Raft) {
+// catchUp learns what happened before Observe was registered.
+func (l *leader) catchUp(rf *raft.Raft) {
 	if rf.State() == raft.Leader {
 		l.elected.CompareAndSwap(0, rf.CurrentTerm())
 	}
@@ -45,7 +45,7 @@ func (l *Leader) CatchUp(rf *raft.Raft) {
 
 // ask asks raft who leads. An observation does not tell it: raft changes its leader on two goroutines,
 // so two observations may arrive in the wrong order.
-func (l *Leader) ask(rf *raft.Raft) {
+func (l *leader) ask(rf *raft.Raft) {
 	l.mu.Lock()
 	term := rf.CurrentTerm()
 	_, id := rf.LeaderWithID()
@@ -58,8 +58,8 @@ func (l *Leader) ask(rf *raft.Raft) {
 	l.Changed.Wake()
 }
 
-// Known returns the leader, 0 for none, and the term.
-func (l *Leader) Known() (backend.ServerID, uint64) {
+// known returns the leader, 0 for none, and the term.
+func (l *leader) known() (backend.ServerID, uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.leader, l.term
@@ -67,4 +67,4 @@ func (l *Leader) Known() (backend.ServerID, uint64) {
 
 // Elected returns the term of the last election that this member won. It is noted at that moment, as
 // raft may be in another term later.
-func (l *Leader) Elected() uint64 { return l.elected.Load() }
+func (l *leader) Elected() uint64 { return l.elected.Load() }

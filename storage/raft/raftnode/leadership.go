@@ -173,7 +173,7 @@ func (n *Node) deposed() {
 func (n *Node) Leading() bool { return n.leadership.current.Load() != nil }
 
 // Leader returns the leader that this member knows, 0 for none, and the term.
-func (n *Node) Leader() (backend.ServerID, uint64) { return n.leader.Known() }
+func (n *Node) Leader() (backend.ServerID, uint64) { return n.leader.known() }
 
 // AwaitLeader waits until the leader of a later term is known.
 func (n *Node) AwaitLeader(ctx context.Context, after uint64) (backend.ServerID, error) {

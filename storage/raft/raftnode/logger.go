@@ -28,8 +28,8 @@ type loggerState struct {
 // maxLogKeys bounds the messages that are remembered. Raft has a fixed set of them.
 const maxLogKeys = 256
 
-// NewLogger returns a logger for raft.Config.
-func NewLogger(out *slog.Logger) hclog.Logger {
+// newLogger returns a logger for raft.Config.
+func newLogger(out *slog.Logger) hclog.Logger {
 	return &logger{Logger: hclog.NewNullLogger(), out: out, state: &loggerState{last: make(map[string]time.Time)}}
 }
 

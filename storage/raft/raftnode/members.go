@@ -81,5 +81,5 @@ func (n *Node) Remove(ctx context.Context, id backend.ServerID) error {
 // make one change at a time: only the quorums of consecutive configurations are sure to intersect.
 func (n *Node) changed(ctx context.Context, change raft.Future) error {
 	defer n.configure()
-	return Await(ctx, change)
+	return await(ctx, change)
 }

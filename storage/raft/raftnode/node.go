@@ -20,7 +20,7 @@ type Node struct {
 	log  *guardedLog
 	// raft is nil before Start, and is replaced after each installation of a raft snapshot.
 	raft       atomic.Pointer[instance]
-	leader     Leader
+	leader     leader
 	leadership leadershipState
 	judge      judge
 	// awaited: see AwaitedVoters.
@@ -47,7 +47,7 @@ type instance struct {
 	shutdown func() raft.Future
 }
 
-// New returns a Node that does not run yet. Until Start has returned nil, only Leader, Freeze, Claimed and StepDown
+// New returns a Node that does not run yet. Until Start has returned nil, only leader, Freeze, Claimed and StepDown
 // may be called.
 func New(o Options) *Node {
 	n := &Node{electionTimeout: o.Times.Heartbeat, trailing: o.Trailing}
@@ -99,7 +99,7 @@ func (n *Node) startRaft() error {
 	})})
 	rf.RegisterObserver(raft.NewObserver(nil, false, n.observe))
 	n.changeSettings(func() {})
-	n.leader.CatchUp(rf)
+	n.leader.catchUp(rf)
 	n.configure()
 	return nil
 }
@@ -167,7 +167,7 @@ func (n *Node) Propose(data []byte) { n.raft.Load().ApplyLog(raft.Log{Data: data
 func (n *Node) Commit(data []byte) (outcome, err error) {
 	rf := n.raft.Load()
 	entry := rf.ApplyLog(raft.Log{Data: data}, 0)
-	if err := Await(rf.life, entry); err != nil {
+	if err := await(rf.life, entry); err != nil {
 		return nil, err
 	}
 	outcome, _ = entry.Response().(error)
@@ -177,13 +177,13 @@ func (n *Node) Commit(data []byte) (outcome, err error) {
 // Barrier waits until this leader has applied all entries of its log.
 func (n *Node) Barrier() error {
 	rf := n.raft.Load()
-	return Await(rf.life, rf.Barrier(0))
+	return await(rf.life, rf.Barrier(0))
 }
 
 // Snapshot takes a raft snapshot if entries were applied since the last one, and compacts the log.
 func (n *Node) Snapshot() error {
 	rf := n.raft.Load()
-	err := Await(rf.life, futureFunc(func() error { return rf.Snapshot().Error() }))
+	err := await(rf.life, futureFunc(func() error { return rf.Snapshot().Error() }))
 	if errors.Is(err, raft.ErrNothingNewToSnapshot) {
 		return nil
 	}

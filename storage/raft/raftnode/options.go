@@ -75,8 +75,8 @@ type Links interface {
 	Release(ctx context.Context)
 }
 
-// MaxBatch is the most entries in one request, and the most proposals that raft queues without blocking.
-const MaxBatch = 128
+// maxBatch is the most entries in one request, and the most proposals that raft queues without blocking.
+const maxBatch = 128
 
 // Config returns raft's configuration for a member.
 func Config(self backend.ServerID, heartbeat time.Duration, log *slog.Logger) *raft.Config {
@@ -90,7 +90,7 @@ func Config(self backend.ServerID, heartbeat time.Duration, log *slog.Logger) *r
 		// After a link has broken, raft sends the entries in flight again at this pace, and
 		// MaxAppendEntries at a time to a follower that is behind.
 		CommitTimeout:    200 * time.Millisecond,
-		MaxAppendEntries: MaxBatch,
+		MaxAppendEntries: maxBatch,
 		BatchApplyCh:     true,
 		ShutdownOnRemove: false,
 		// The owner of the Node decides when to take raft snapshots.
@@ -98,6 +98,6 @@ func Config(self backend.ServerID, heartbeat time.Duration, log *slog.Logger) *r
 		SnapshotThreshold:        math.MaxUint64,
 		NoSnapshotRestoreOnStart: true,
 		NoLegacyTelemetry:        true,
-		Logger:                   NewLogger(log),
+		Logger:                   newLogger(log),
 	}
 }

@@ -26,7 +26,7 @@ import (
 // which that has happened, with the bit isSet. note.go describes the note.
 //
 // QEMU 10 names a queue size when it asks for the area, and then lets the guest choose a larger one. So the note is
-// followed by a second part for each queue, with MaxRingSize entries, which only such a queue uses. The list of
+// followed by a second part for each queue, with maxRingSize entries, which only such a queue uses. The list of
 // regions.go comes last. An area of 0.4.0 ends before the note, and Open extends it. 0.4.0 ignores the extension.
 const (
 	inflightVersion = 1
@@ -52,13 +52,13 @@ func inflightSize(about wire.Inflight) uint64 {
 
 // extendedSize includes all that follows the first parts.
 func extendedSize(about wire.Inflight) uint64 {
-	return inflightSize(about) + (1+uint64(about.Queues)*(1+MaxRingSize))*wordSize + regionListSize
+	return inflightSize(about) + (1+uint64(about.Queues)*(1+maxRingSize))*wordSize + regionListSize
 }
 
 // CreateInflight returns the file of a new area, and its description.
 func CreateInflight(asked wire.Inflight) (fd int, made wire.Inflight, err error) {
-	if asked.QueueSize > MaxRingSize {
-		return -1, made, fmt.Errorf("a queue has %d entries: give it at most %d", asked.QueueSize, MaxRingSize)
+	if asked.QueueSize > maxRingSize {
+		return -1, made, fmt.Errorf("a queue has %d entries: give it at most %d", asked.QueueSize, maxRingSize)
 	}
 	if fd, err = unix.MemfdCreate("curve-nbd-inflight", unix.MFD_CLOEXEC); err != nil {
 		return -1, made, err
@@ -137,7 +137,7 @@ func (a *Inflight) Ledger(queue int, r *Ring) (*Ledger, error) {
 	case queue >= a.queues || r.Size() > a.queueSize && a.largeAt == 0:
 		return nil, fmt.Errorf("the in-flight area has no room for queue %d with %d entries: reboot the guest", queue, r.size)
 	case r.Size() > a.queueSize:
-		part := a.words()[a.largeAt+queue*(1+MaxRingSize):]
+		part := a.words()[a.largeAt+queue*(1+maxRingSize):]
 		l.cleared, l.entries = &part[0], part[1:][:r.size]
 	default:
 		part := a.words()[headerWords+queue*(1+a.queueSize):]
@@ -162,7 +162,7 @@ type Ledger struct {
 // Resume begins the ring, and returns the requests that an earlier gateway has left unanswered, oldest first.
 func (l *Ledger) Resume() (again []uint16) {
 	r := l.ring
-	if r.Begin(); l.cleared == nil {
+	if r.begin(); l.cleared == nil {
 		return nil
 	}
 	// A crash may have come between the publishing of answers and the clearing of their entries.
@@ -219,7 +219,7 @@ func (l *Ledger) Publish() (interrupt bool) {
 	if len(l.answered) == 0 {
 		return false
 	}
-	interrupt = l.ring.Publish()
+	interrupt = l.ring.publish()
 	for _, head := range l.answered {
 		if l.taken[head] = false; l.entries != nil {
 			l.entries[head].Store(0)

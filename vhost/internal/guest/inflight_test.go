@@ -53,7 +53,7 @@ func TestCrashAtAnyStepLeavesExactlyTheUnpublishedRequests(t *testing.T) {
 		case 0: // it dies before the guest sees the answers
 			continue
 		case 1: // it dies before it has cleared their entries
-			ring.Publish()
+			ring.publish()
 		default:
 			ledger.Publish()
 		}
@@ -72,7 +72,7 @@ func TestAreaOfTheLastReleaseKeepsItsEntriesAndGainsTheNewParts(t *testing.T) {
 	for life := range 2 {
 		openErr := area.Open(wire.Inflight{Size: uint64(len(stored)), Queues: 2, QueueSize: 2}, file, volume.NewLimits(nil, 1, 1<<20))
 		small, smallErr := area.Ledger(1, &Ring{size: 2})
-		_, largeErr := area.Ledger(1, &Ring{size: MaxRingSize})
+		_, largeErr := area.Ledger(1, &Ring{size: maxRingSize})
 		regions := area.Regions()
 		if err := errors.Join(fileErr, writeErr, openErr, smallErr, largeErr, area.Claim(77), area.NoteRegions(make([]wire.Region, 1))); err != nil {
 			t.Fatal(err)

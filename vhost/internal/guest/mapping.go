@@ -16,20 +16,20 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// ErrFault is the error of an access to shared memory that is no longer there.
-var ErrFault = errors.New("a file of the guest's memory was truncated, or its file system is full: give the guest a memfd or enough huge pages, and start it again")
+// errFault is the error of an access to shared memory that is no longer there.
+var errFault = errors.New("a file of the guest's memory was truncated, or its file system is full: give the guest a memfd or enough huge pages, and start it again")
 
-// ErrQuota refuses a mapping or a descriptor that would endanger the gateway's own address space or files.
-var ErrQuota = errors.New("the clients share more memory or queues than the gateway allows: give the guest fewer queues or memory modules, or use a further gateway")
+// errQuota refuses a mapping or a descriptor that would endanger the gateway's own address space or files.
+var errQuota = errors.New("the clients share more memory or queues than the gateway allows: give the guest fewer queues or memory modules, or use a further gateway")
 
-// Guard calls do, and returns ErrFault if do touches memory that is gone.
+// Guard calls do, and returns errFault if do touches memory that is gone.
 func Guard(do func() error) (err error) {
 	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
 	defer func() {
 		switch cause := recover().(type) {
 		case nil:
 		case interface{ Addr() uintptr }:
-			err = ErrFault
+			err = errFault
 		default:
 			panic(cause)
 		}
@@ -75,7 +75,7 @@ func mapFile(fd int, offset, size uint64, quota *volume.Limits) (mapping, error)
 	start := offset / page * page
 	length := (offset + size - start + page - 1) / page * page
 	if !take(quota, int64(length)) {
-		return mapping{}, ErrQuota
+		return mapping{}, errQuota
 	}
 	pages, err := unix.Mmap(fd, int64(start), int(length), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_NORESERVE)
 	if err != nil {

@@ -10,8 +10,8 @@ import (
 	"github.com/opencurve/curve-nbd/vhost/internal/wire"
 )
 
-// MaxRingSize is the most entries that a queue may have, as in QEMU.
-const MaxRingSize = 1024
+// maxRingSize is the most entries that a queue may have, as in QEMU.
+const maxRingSize = 1024
 
 // The layout of a split virtqueue (Virtio 1.2, 2.7). The guest writes the first ring, and the gateway the second.
 //
@@ -48,8 +48,8 @@ type Ring struct {
 
 // NewRing returns a ring that is not located yet.
 func NewRing(m *Memory, size uint32, features uint64) (*Ring, error) {
-	if size == 0 || size > MaxRingSize || size&(size-1) != 0 {
-		return nil, fmt.Errorf("a queue has %d entries: give it a power of two up to %d", size, MaxRingSize)
+	if size == 0 || size > maxRingSize || size&(size-1) != 0 {
+		return nil, fmt.Errorf("a queue has %d entries: give it a power of two up to %d", size, maxRingSize)
 	}
 	return &Ring{memory: m, size: uint16(size), eventIndex: features&wire.FeatureEventIndex != 0}, nil
 }
@@ -87,11 +87,11 @@ func load16(b []byte) uint16 {
 	return uint16(atomic.LoadUint32((*uint32)(unsafe.Add(p, -int(odd)))) >> (8 * odd))
 }
 
-// Begin continues the used ring where its last writer has stopped. That one may have crashed before it logged a write.
+// begin continues the used ring where its last writer has stopped. That one may have crashed before it logged a write.
 //
 // The base that a client gives is not used. After a crash it is only a guess, and cloud-hypervisor gives the available
 // index, which would skip the requests that wait.
-func (r *Ring) Begin() {
+func (r *Ring) begin() {
 	r.answered = load16(r.used[indexAt:])
 	r.published, r.Next = r.answered, r.answered
 	r.markUsed(0, len(r.used))
@@ -134,8 +134,8 @@ func (r *Ring) Put(head uint16, written uint32) {
 
 func (r *Ring) usedAt(index uint16) int { return entriesAt + usedEntry*int(index&(r.size-1)) }
 
-// Publish shows the guest the answers, and returns whether it wants an interrupt for them.
-func (r *Ring) Publish() (interrupt bool) {
+// publish shows the guest the answers, and returns whether it wants an interrupt for them.
+func (r *Ring) publish() (interrupt bool) {
 	before := r.published
 	r.published, r.kicksOff = r.answered, true // the caller looks at the ring again before it sleeps
 	r.storeHeader()

@@ -40,7 +40,7 @@ func NewSignal(fd int, quota *volume.Limits) (*Signal, error) {
 	if !isEvent && !isSocket {
 		return nil, errors.Join(errors.New("its file descriptor is neither an eventfd nor a socket"), unix.Close(fd))
 	} else if !quota.TryAcquire(0) {
-		return nil, errors.Join(ErrQuota, unix.Close(fd))
+		return nil, errors.Join(errQuota, unix.Close(fd))
 	}
 	return &Signal{fd: fd, isSocket: isSocket, quota: quota}, nil
 }
@@ -110,7 +110,7 @@ func NewKick(fd int, quota *volume.Limits) (*Kick, error) {
 	if isEvent, _ := kindOf(fd); !isEvent || unix.SetNonblock(fd, true) != nil {
 		return nil, errors.Join(errors.New("its file descriptor is no eventfd"), unix.Close(fd))
 	} else if !quota.TryAcquire(0) {
-		return nil, errors.Join(ErrQuota, unix.Close(fd))
+		return nil, errors.Join(errQuota, unix.Close(fd))
 	}
 	k := &Kick{file: os.NewFile(uintptr(fd), "kick"), quota: quota}
 	k.raw, _ = k.file.SyscallConn() // it fails only for a nil file

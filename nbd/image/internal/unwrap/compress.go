@@ -83,7 +83,7 @@ func (s *Stream) isOpenWrtTrailer() bool {
 	if next, _ := s.Peek(2); Compression(next) != "" {
 		return false
 	}
-	rest, err := s.Peek(HeadSize)
+	rest, err := s.Peek(headSize)
 	return err == io.EOF && len(rest) >= size && bytes.HasPrefix(rest[len(rest)-size:], []byte(magic))
 }
 

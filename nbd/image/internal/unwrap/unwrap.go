@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// HeadSize is the number of bytes by which a file is recognized.
-	HeadSize = 64 << 10
+	// headSize is the number of bytes by which a file is recognized.
+	headSize = 64 << 10
 	// maxDepth allows a compressed disk in a compressed archive.
 	maxDepth = 3
 	// maxPadding bounds what may follow the end of a wrapper.
@@ -30,7 +30,7 @@ type Stream struct {
 	*bufio.Reader
 	// Name is that of the file, of a member of an archive, or either without the extension of its compression. It may be "".
 	Name string
-	// Head is the first HeadSize bytes, or all of a shorter file.
+	// Head is the first headSize bytes, or all of a shorter file.
 	Head []byte
 	// Size is -1 if it is unknown.
 	Size int64
@@ -45,8 +45,8 @@ type Stream struct {
 // NewStream reads the head of r.
 func NewStream(r io.Reader, size int64) (*Stream, error) {
 	s := &Stream{Size: size, source: &sticky{r: r}}
-	s.Reader = bufio.NewReaderSize(s.source, HeadSize)
-	head, err := s.Peek(HeadSize)
+	s.Reader = bufio.NewReaderSize(s.source, headSize)
+	head, err := s.Peek(headSize)
 	if err == io.EOF {
 		s.Size, err = int64(len(head)), nil
 	}
