@@ -72,7 +72,8 @@ func TestStarvedProcessDoesNotBlameTheMDSAtOnce(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				checks, start := 0, time.Now()
 				check := func(ctx context.Context) error {
-					if checks++; checks > c.lateChecks {
+					checks++
+					if checks > c.lateChecks {
 						return nil
 					}
 					<-ctx.Done()

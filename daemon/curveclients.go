@@ -79,7 +79,8 @@ func (c *curveClients) storeFor(ctx context.Context, req *controlpb.MapVolumeReq
 	if err != nil {
 		return "", false, err
 	}
-	if a.Cluster = g.CurveBS().ClusterID; req.Shared && !req.ReadOnly {
+	a.Cluster = g.CurveBS().ClusterID
+	if req.Shared && !req.ReadOnly {
 		v, err := g.Volume(ctx, req.Volume)
 		if err != nil {
 			return "", false, err
@@ -147,7 +148,8 @@ func (c *curveClients) open(ctx context.Context, a curveAccess) (*gateway.Gatewa
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	a.Cluster = about.ClusterID
-	if g = c.findLocked(a); g != nil {
+	g = c.findLocked(a)
+	if g != nil {
 		return g, cluster.Close()
 	} else if len(c.others) >= maxCurveClients {
 		return nil, errors.Join(fmt.Errorf("%w: this gateway has had %d users of CurveBS: replace it with `serve --replace`, which drops the unused ones", backend.ErrBusy, maxCurveClients), cluster.Close())
@@ -162,7 +164,8 @@ func (c *curveClients) open(ctx context.Context, a curveAccess) (*gateway.Gatewa
 
 // options gives another user of the gateway's own cluster the gateway's settings for it.
 func (c *curveClients) options(a curveAccess) (o curvebs.Options, err error) {
-	if o.MDS = a.MDS; a.isOf(c.own) {
+	o.MDS = a.MDS
+	if a.isOf(c.own) {
 		o = *c.config.Store.CurveBS
 	}
 	o.User, o.Owner, o.Shared, o.SnapshotServers, o.Log = a.User, c.ownerAs(a.User), a.Shared, nil, c.log.With("curve_user", a.User)

@@ -55,7 +55,8 @@ func (p *gatewayParts) startFrontEnds(ctx context.Context, s *server, handed han
 		if err != nil {
 			return err
 		}
-		if p.started.Store(new(append(*p.started.Load(), running))); running.limits != nil {
+		p.started.Store(new(append(*p.started.Load(), running)))
+		if running.limits != nil {
 			p.gw.WatchLimits(running.limits)
 		}
 	}

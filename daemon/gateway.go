@@ -303,7 +303,8 @@ func (p *gatewayParts) start(ctx context.Context, s *server, handed handover.Sta
 	if err := s.startPage(p.monitor, p.store.Links, c.admitToPage()); err != nil {
 		return err
 	}
-	if s.noteSite(p.monitor.Site); p.store.Cluster != nil {
+	s.noteSite(p.monitor.Site)
+	if p.store.Cluster != nil {
 		started := time.Now()
 		s.keepRunning("announcements", func(ctx context.Context) { p.announceToMDS(ctx, p.store.Cluster, *s.site.Load(), started) })
 		if p.name != nil {

@@ -41,7 +41,8 @@ func TestGatewayRunsFromAConfigUntilItsContextEnds(t *testing.T) {
 		Config:  Config{Log: slog.New(slog.DiscardHandler), Ready: func([]Listener) { using.Go(use) }},
 		Control: g.Address, Store: store.Config{Memory: true},
 	})
-	if using.Wait(); err != nil || !bytes.Equal(exported.Bytes(), data) {
+	using.Wait()
+	if err != nil || !bytes.Equal(exported.Bytes(), data) {
 		t.Errorf("the gateway ended with %v, and exported %d of %d bytes", err, exported.Len(), len(data))
 	}
 	if endpoint.Listening(g.Address) == nil {

@@ -106,7 +106,8 @@ func (c *GatewayConfig) checkCertificates() error {
 			if err != nil {
 				return fmt.Errorf("%w: --nbd-listen: %w", backend.ErrInvalid, err)
 			}
-			if on = tcp; tcp.IP == nil {
+			on = tcp
+			if tcp.IP == nil {
 				tcp.IP = net.IPv6unspecified
 			}
 		}

@@ -102,7 +102,8 @@ func portalsOf(protocol string, addresses []string, group, highest uint16, newSe
 		p.targets.registry.SetSessions(p.portals)
 		p.serve(s, f.name, listeners, server.Serve, server.Shutdown)
 		running.troubles = server.Troubles
-		if running.limits = server.LimitWarnings; len(p.portals) == 1 { // the first one drains all
+		running.limits = server.LimitWarnings
+		if len(p.portals) == 1 { // the first one drains all
 			running.dismiss = func(ctx context.Context) error { return p.portals.drain(ctx) }
 		}
 		return running, nil

@@ -28,7 +28,8 @@ import (
 func (c *GatewayConfig) replace(ctx context.Context) (received handover.State, err error) {
 	old, runs := admin.Gateway{Address: c.Control, Timeout: answerTimeout}, false
 	if c.Replace {
-		if runs, err = old.Runs(ctx); runs {
+		runs, err = old.Runs(ctx)
+		if runs {
 			err = c.checkSuccession(context.WithoutCancel(ctx), old)
 		} else if err == nil && endpoint.Listening(handover.Path(c.controlPath)) == nil {
 			err = fmt.Errorf("%w: its control socket is gone, so nobody can check that this one has the same volumes: stop it first", backend.ErrBusy)
@@ -37,7 +38,8 @@ func (c *GatewayConfig) replace(ctx context.Context) (received handover.State, e
 	if err != nil {
 		return received, fmt.Errorf("the running gateway goes on: %w", err)
 	}
-	if c.showPresence(); !c.Replace {
+	c.showPresence()
+	if !c.Replace {
 		return received, nil
 	}
 	giveBack := c.Systemd.BecomeMain(ctx, handover.StartLimit)

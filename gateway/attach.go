@@ -122,7 +122,8 @@ func (g *Gateway) adapt(r attach.Request) attach.Policy {
 // connect to it while that is away. Only the name and the id are known then.
 func (g *Gateway) find(ctx context.Context, r attach.Request) (backend.VolumeInfo, error) {
 	if e := g.lookup(strings.TrimPrefix(r.Volume, "/")); e != nil && e.refusal == nil && !r.Rollback && (r.Claim == attach.AtOnce || r.Claim == attach.ByWriting) {
-		if e.proveOwner(ctx); e.refresh(ctx) == nil {
+		e.proveOwner(ctx)
+		if e.refresh(ctx) == nil {
 			return backend.VolumeInfo{Name: e.name, ID: e.id}, nil
 		}
 	}

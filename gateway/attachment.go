@@ -55,11 +55,13 @@ func (e *export) join(r attach.Request) *attachment {
 		a = &attachment{Request: r, export: e, state: attach.Standby, left: make(chan struct{})}
 		a.entry = g.roll.add(e.id, a.describeLocked(), func() int64 { return e.volume().Size() })
 		a.unwritten.Store(true)
-		if e.attached = append(e.attached, a); e.tenure != nil {
+		e.attached = append(e.attached, a)
+		if e.tenure != nil {
 			a.applyLocked(attach.Opened)
 		}
 		g.mu.Lock()
-		if e.handles++; a.Multipath {
+		e.handles++
+		if a.Multipath {
 			g.heartbeat.begin()
 		}
 		g.mu.Unlock()
@@ -79,7 +81,8 @@ func (a *attachment) applyLocked(event attach.Event) {
 		a.last = e.volume()
 	}
 	a.state = next
-	if a.unwritten.Store(next.Unwritten()); next == attach.Writing {
+	a.unwritten.Store(next.Unwritten())
+	if next == attach.Writing {
 		a.writes.Store(e.volume())
 	} else {
 		a.writes.Store(nil)
@@ -100,7 +103,8 @@ func (a *attachment) endLocked(event attach.Event, failure error) {
 	if !a.unlistLocked() {
 		return
 	}
-	if a.failure = failure; event == attach.Displaced {
+	a.failure = failure
+	if event == attach.Displaced {
 		a.stamp = attach.OutdatedStamp
 	}
 	a.applyLocked(event)
@@ -146,7 +150,8 @@ func (a *attachment) remind(ctx context.Context, s attach.Stamp) {
 func (a *attachment) release() {
 	e, g := a.export, a.export.gateway
 	e.mu.Lock()
-	if a.handles--; a.handles > 0 {
+	a.handles--
+	if a.handles > 0 {
 		e.mu.Unlock()
 		return
 	}
@@ -154,7 +159,8 @@ func (a *attachment) release() {
 	e.vacated = e.vacated || a.Sole && a.state == attach.Writing
 	e.mu.Unlock()
 	a.unlistWriter(!listed)
-	if a.entry.remove(listed && e.kept.Load()); listed {
+	a.entry.remove(listed && e.kept.Load())
+	if listed {
 		a.leave()
 	}
 	<-a.left
@@ -211,7 +217,8 @@ func (a *attachment) Stamp() attach.Stamp {
 func (a *attachment) Return(s attach.Stamp) {
 	a.export.mu.Lock()
 	defer a.export.mu.Unlock()
-	if a.showLocked(s); a.state == attach.Returning {
+	a.showLocked(s)
+	if a.state == attach.Returning {
 		a.judgeSoon()
 	}
 }
@@ -221,7 +228,8 @@ func (a *attachment) showLocked(s attach.Stamp) {
 	case s == attach.OutdatedStamp:
 		a.endLocked(attach.Displaced, attach.ErrOutdated)
 	case s != 0 && a.state.Unwritten():
-		if a.stamp = s; !a.export.readOnly { // a read-only gateway only passes the stamp on
+		a.stamp = s
+		if !a.export.readOnly { // a read-only gateway only passes the stamp on
 			a.applyLocked(attach.Returned)
 		}
 	}

@@ -83,7 +83,8 @@ func (g *Gateway) survey(ctx context.Context, export string, off int64, maxExten
 		if len(found) > maxExtents {
 			return found[:max(1, maxExtents)], nil
 		}
-		if backend.ReportProgress(ctx, min(off+step, size), size); step >= size-off {
+		backend.ReportProgress(ctx, min(off+step, size), size)
+		if step >= size-off {
 			return found, nil
 		}
 	}

@@ -55,7 +55,8 @@ func (r *cloneRig) open() *Handle {
 // write starts a write, as a front end does.
 func (r *cloneRig) write(h *Handle, off, length int64, b byte) {
 	q := &volume.Request{Op: backend.OpWrite, Off: off, Len: length, Data: bytes.Repeat([]byte{b}, int(length)), Done: r}
-	if copy(r.want[off:], q.Data); h.Try(q) {
+	copy(r.want[off:], q.Data)
+	if h.Try(q) {
 		r.RequestDone(q)
 	} else {
 		h.Submit(q)
@@ -63,7 +64,8 @@ func (r *cloneRig) write(h *Handle, off, length int64, b byte) {
 }
 
 func (r *cloneRig) check() {
-	if r.t.Helper(); !bytes.Equal(r.after(0), r.want) {
+	r.t.Helper()
+	if !bytes.Equal(r.after(0), r.want) {
 		r.t.Error("the clone has wrong data")
 	}
 }

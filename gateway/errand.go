@@ -68,14 +68,18 @@ func (a *attachment) finalOr(err error) error {
 
 func (q *errand) send() {
 	a, r := q.attachment, q.request
-	if q.sentTo = a.route(changes(r)); q.sentTo != nil {
+	q.sentTo = a.route(changes(r))
+	if q.sentTo != nil {
 		r.Relay, r.SoleWriter = q, a.isSoleWriter(q.sentTo)
 		q.sentTo.Submit(r)
-	} else if r.Err = a.export.volume().Check(r); r.Err != nil { // what is refused anyway must take nothing over
-		r.Err = a.finalOr(r.Err)
-		q.RequestDone(r)
 	} else {
-		q.wait()
+		r.Err = a.export.volume().Check(r)
+		if r.Err != nil { // what is refused anyway must take nothing over
+			r.Err = a.finalOr(r.Err)
+			q.RequestDone(r)
+		} else {
+			q.wait()
+		}
 	}
 }
 

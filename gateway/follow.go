@@ -52,7 +52,8 @@ func (f *follower) state() backend.Open {
 func (f *follower) update(_ backend.Open, u backend.VolumeUpdate) {
 	f.mark.Store(u.Mark)
 	f.size.Store(u.Volume.Size)
-	if f.watched.Store(0); u.Presence != backend.PresenceUnwatched {
+	f.watched.Store(0)
+	if u.Presence != backend.PresenceUnwatched {
 		f.watched.Store(uint64(u.Volume.Epoch))
 	}
 	u.Free = u.Free || u.Volume.Owner == f.owner

@@ -44,7 +44,8 @@ func TestClonesShareASnapshotExactlyWhileTheirSourceDoesNotChange(t *testing.T) 
 		got := make([]byte, clone.Size)
 		h.Submit(&volume.Request{Op: backend.OpRead, Len: clone.Size, Data: got, Done: r})
 		r.ok(nil, <-r.done)
-		if h.Release(); !bytes.Equal(got, r.after(0)) {
+		h.Release()
+		if !bytes.Equal(got, r.after(0)) {
 			t.Fatalf("step %d: the clone differs from its source", i)
 		}
 		last = clone

@@ -66,7 +66,8 @@ func (s *stats) collectLatencies(ch chan<- prometheus.Metric) {
 	for _, name := range names[:min(len(names), maxTimedVolumes)] {
 		count, buckets := uint64(0), map[float64]uint64{}
 		for i := range latencyBuckets {
-			if count += open[name].buckets[i].Load(); i%8 == 3 && len(buckets) < 12 {
+			count += open[name].buckets[i].Load()
+			if i%8 == 3 && len(buckets) < 12 {
 				buckets[bucketEnd(i).Seconds()] = count
 			}
 		}

@@ -55,11 +55,13 @@ func (l *Loan) Do(ctx context.Context, step func(*volume.Volume) error) error {
 	interrupted := false
 	return attach.Retry(ctx, nil, func() error {
 		v, err := l.get(ctx)
-		if interrupted = false; err != nil {
+		interrupted = false
+		if err != nil {
 			return err
 		}
 		err = step(v)
-		if interrupted = errors.Is(err, backend.ErrStaleEpoch) || errors.Is(err, backend.ErrClosed) || err != nil && v.Lost() != nil; interrupted {
+		interrupted = errors.Is(err, backend.ErrStaleEpoch) || errors.Is(err, backend.ErrClosed) || err != nil && v.Lost() != nil
+		if interrupted {
 			l.drop(ctx, v)
 		}
 		return err

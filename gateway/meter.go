@@ -56,7 +56,8 @@ func (m *Meter) Read() (total Load, volumes []VolumeLoad) {
 	var sum reading
 	next := make(map[*exportStats]*reading, len(m.last))
 	for _, s := range g.stats.all() {
-		if next[s] = m.last[s]; next[s] == nil {
+		next[s] = m.last[s]
+		if next[s] == nil {
 			next[s] = new(reading)
 		}
 		change := next[s].advance(s, &sum)
@@ -118,7 +119,8 @@ func (r *reading) load(span time.Duration) Load {
 		all += n
 	}
 	for i := 0; seen < all; i++ {
-		if l.Slowest = bucketEnd(i); 100*seen < 99*all {
+		l.Slowest = bucketEnd(i)
+		if 100*seen < 99*all {
 			l.P99 = l.Slowest
 		}
 		seen += r.buckets[i]

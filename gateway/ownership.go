@@ -129,7 +129,8 @@ func (e *export) ownFound(ctx context.Context, info backend.VolumeInfo, mode bac
 	if e.volume() != nil {
 		g.log.Info("the volume is here now", "volume", e.name, "epoch", v.Epoch(), "taken_from", info.Owner)
 	}
-	if e.replace(v, t); e.state().Disk {
+	e.replace(v, t)
+	if e.state().Disk {
 		e.noteDisk(ctx)
 	}
 	ctx, cancel := context.WithTimeout(ctx, g.times().Renew)
@@ -263,7 +264,8 @@ func (e *export) noteLoss() {
 			continue
 		}
 		wrote := a.state == attach.Writing
-		if a.applyLocked(attach.Taken); wrote {
+		a.applyLocked(attach.Taken)
+		if wrote {
 			a.fenced = true
 			a.judgeSoon()
 		}
@@ -276,7 +278,8 @@ func (e *export) replace(next *volume.Volume, t *attach.Tenure) {
 	defer e.mu.Unlock()
 	former := e.current.Swap(next)
 	e.lists = map[string]attach.Writers{}
-	if e.tenure, e.vacated = t, false; t != nil {
+	e.tenure, e.vacated = t, false
+	if t != nil {
 		e.owner, e.missing = "", nil
 		for _, a := range e.attached {
 			a.applyLocked(attach.Opened)

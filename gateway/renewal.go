@@ -153,7 +153,8 @@ func (e *export) update(of backend.Open, u backend.VolumeUpdate) {
 	}
 	if of.Follows || u.Lost && !u.Resume {
 		e.mu.Lock()
-		if e.owner, e.missing = u.Volume.Owner, nil; u.Volume.Name != e.name || u.Volume.State == backend.VolumeRecycled {
+		e.owner, e.missing = u.Volume.Owner, nil
+		if u.Volume.Name != e.name || u.Volume.State == backend.VolumeRecycled {
 			e.missing = backend.ErrNotFound
 		}
 		e.mu.Unlock()

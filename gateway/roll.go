@@ -97,13 +97,15 @@ func (en *rollEntry) remove(kept bool) {
 	}
 	l.dropLocked(en.volume, func(other *rollEntry) bool { return other == en })
 	last := !slices.ContainsFunc(l.entries[en.volume], func(other *rollEntry) bool { return other.size != nil && !other.client.State.Final() })
-	if l.mu.Unlock(); last {
+	l.mu.Unlock()
+	if last {
 		l.flush(l.life, en.volume)
 	}
 }
 
 func (l *roll) dropLocked(id backend.VolumeID, which func(*rollEntry) bool) {
-	if l.entries[id] = slices.DeleteFunc(l.entries[id], which); len(l.entries[id]) == 0 {
+	l.entries[id] = slices.DeleteFunc(l.entries[id], which)
+	if len(l.entries[id]) == 0 {
 		delete(l.entries, id)
 	}
 	l.changedLocked(id)
@@ -122,7 +124,8 @@ func (l *roll) changedLocked(id backend.VolumeID) {
 	}
 	l.sequence++
 	l.unsent[id] = l.sequence
-	if waits.Wake(l.wake); !l.sending {
+	waits.Wake(l.wake)
+	if !l.sending {
 		l.sending = true
 		l.sender.Go(l.run)
 	}
@@ -167,7 +170,8 @@ func (l *roll) due(everything bool) (ids []backend.VolumeID, idle bool) {
 func (l *roll) flush(ctx context.Context, id backend.VolumeID) {
 	l.mu.Lock()
 	_, unsent := l.unsent[id]
-	if l.mu.Unlock(); unsent && !l.silent() {
+	l.mu.Unlock()
+	if unsent && !l.silent() {
 		l.send(ctx, []backend.VolumeID{id})
 	}
 }
@@ -203,7 +207,8 @@ func (l *roll) reports(ids []backend.VolumeID) (all []attach.Report) {
 		var others []attach.Client
 		for _, en := range l.entries[id] {
 			c := en.client
-			if c.Name = printable(c.Name); c.Guards {
+			c.Name = printable(c.Name)
+			if c.Guards {
 				r.Clients = append(r.Clients, c)
 			} else {
 				others = append(others, c)

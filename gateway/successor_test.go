@@ -24,7 +24,8 @@ func TestAGatewayThatRestartsKeepsItsDevicesVolumes(t *testing.T) {
 		t.Fatalf("another gateway opens it meanwhile: %v", err)
 	}
 	lease, err := h.meta.OpenVolume(ctx, "v", "a", backend.OpenExclusive)
-	if must(t, err); lease.Taken {
+	must(t, err)
+	if lease.Taken {
 		t.Error("the successor has to fence a gateway that has finished its writes")
 	}
 	if lease, err = h.meta.OpenVolume(ctx, "v", "a", backend.OpenExclusive); err != nil || !lease.Taken {

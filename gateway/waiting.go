@@ -45,7 +45,8 @@ func (w *waiting) add(p pending) {
 		return
 	}
 	defer w.mu.Unlock()
-	if w.all = append(w.all, p); len(w.all) == 1 {
+	w.all = append(w.all, p)
+	if len(w.all) == 1 {
 		w.export.background.Go(func() { _ = attach.Retry(context.Background(), w.wake, w.round, attach.Always) })
 	} else {
 		waits.Wake(w.wake)
@@ -92,7 +93,8 @@ func (w *waiting) round() error {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.all = append(left, w.all[len(some):]...); len(w.all) > 0 {
+	w.all = append(left, w.all[len(some):]...)
+	if len(w.all) > 0 {
 		return errSomeWait
 	}
 	return nil

@@ -210,7 +210,8 @@ func FuzzLogin(f *testing.F) {
 			step := fl.login.Receive(&r, text)
 			checkStep(t, &r, step)
 			fl.req.ExpStatSN = step.Response.StatSN + 1
-			if rounds++; step.Outcome == LoginGoesOn && rounds > maxLoginRounds {
+			rounds++
+			if step.Outcome == LoginGoesOn && rounds > maxLoginRounds {
 				t.Fatal("the login does not end")
 			}
 			if step.Outcome == LoginDone {

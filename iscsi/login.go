@@ -156,7 +156,8 @@ func (l *Login) receive(r *LoginRequest, data []byte) (LoginStep, error) {
 	if err := l.checkHeader(r); err != nil {
 		return LoginStep{}, err
 	}
-	if l.bytes += len(data); l.bytes > maxLoginBytes {
+	l.bytes += len(data)
+	if l.bytes > maxLoginBytes {
 		return LoginStep{}, refuse(StatusInitiatorError, "%w: %d bytes in this login, at most %d", errTextTooLong, l.bytes, maxLoginBytes)
 	}
 	if len(l.unsent) > 0 {

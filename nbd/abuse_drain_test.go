@@ -37,7 +37,8 @@ func (l *loader) run(ctx context.Context, c *client.Conn, progress *atomic.Int64
 			if number%3 == 0 {
 				requests[i].Flags = client.FlagFUA
 			}
-			if l.err = c.Start(ctx, requests[i]); l.err != nil {
+			l.err = c.Start(ctx, requests[i])
+			if l.err != nil {
 				requests = requests[:i]
 				break
 			}

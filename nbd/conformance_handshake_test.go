@@ -132,7 +132,8 @@ func TestConformanceUnknownOptionIsRefused(t *testing.T) {
 					continue
 				}
 				err := h.Option(within(t), option, make([]byte, size), nil)
-				if wantRefusal(t, err, client.RepErrUnsup); t.Failed() {
+				wantRefusal(t, err, client.RepErrUnsup)
+				if t.Failed() {
 					t.Fatalf("option %d with %d bytes", option, size)
 				}
 			}

@@ -96,7 +96,8 @@ func (c *conn) agreement() (*agreement, error) {
 
 // passOn keeps the socket for HandOver. The connection must have no request under way.
 func (c *conn) passOn(a *agreement) error {
-	if a.Stamp = new(c.handle.Attachment().Stamp()); *a.Stamp == attach.OutdatedStamp {
+	a.Stamp = new(c.handle.Attachment().Stamp())
+	if *a.Stamp == attach.OutdatedStamp {
 		a.Version = outdatedVersion
 	}
 	state, _ := json.Marshal(a) // it has only plain fields
@@ -160,7 +161,8 @@ func (c *conn) resume(a agreement) error {
 		c.contexts = []metaContext{{name: allocationContext}}
 	}
 	r := c.request(a.Volume, !a.ReadOnly)
-	if r.Identity, r.Stays = attach.ParseIdentity(a.Identity), true; a.Stamp != nil {
+	r.Identity, r.Stays = attach.ParseIdentity(a.Identity), true
+	if a.Stamp != nil {
 		r.Stamp = *a.Stamp
 	} else {
 		r.Caches = !a.ReadOnly

@@ -23,7 +23,8 @@ func succeed(t *testing.T, tg *target, handed []nbd.Handed, wrap func(net.Listen
 	l, err := net.Listen(tg.Network, tg.Address)
 	must(t, err)
 	tg.server = nbd.NewServer(tg.gateway, nbd.Options{})
-	if l = tg.server.Resume(l, handed); wrap != nil {
+	l = tg.server.Resume(l, handed)
+	if wrap != nil {
 		l = wrap(l)
 	}
 	for _, h := range handed {
@@ -88,7 +89,8 @@ func TestHandOverEndsAClientThatTheSuccessorMustNotServe(t *testing.T) {
 		if c.between != nil {
 			c.between(tg)
 		}
-		if succeed(t, tg, handed, c.wrap); conn.Flush(within(t)) == nil {
+		succeed(t, tg, handed, c.wrap)
+		if conn.Flush(within(t)) == nil {
 			t.Errorf("the client goes on although %s", name)
 		}
 	}

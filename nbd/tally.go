@@ -35,7 +35,8 @@ func (s *tallies) begin() {
 		return
 	}
 	s.open = true
-	if s.batches++; s.batches%timedBatches == 1 {
+	s.batches++
+	if s.batches%timedBatches == 1 {
 		s.began = s.arrived()
 	}
 }

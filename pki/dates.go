@@ -37,7 +37,8 @@ func (a *authority) validity(r request, now time.Time) (from, until time.Time) {
 		from = earlier(from, earliest)
 	}
 	if old := r.replaces; old != nil {
-		if from = earlier(from, old.NotAfter.Add(-r.life-clockSlack)); now.Before(old.NotBefore) {
+		from = earlier(from, old.NotAfter.Add(-r.life-clockSlack))
+		if now.Before(old.NotBefore) {
 			until = later(until, old.NotAfter)
 		}
 	}

@@ -149,7 +149,8 @@ func (d departure) revoke(dir string, t *trust, a *authority, held, kept []*x509
 		}
 		// Only a machine with the key has certificates that no MDS lists. One that is refused was dealt with before.
 		signs = signs || (who.Role == MDS || !isListed) && !t.refuses(c)
-		if t.revoked[firstSerial(c)] = true; isListed {
+		t.revoked[firstSerial(c)] = true
+		if isListed {
 			t.revokeName(who.Name, listed)
 		}
 	}

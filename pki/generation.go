@@ -17,7 +17,8 @@ func (t *trust) generation(name string) *big.Int {
 	for n := 0; ; n++ {
 		hash := sha256.Sum256(fmt.Appendf(nil, "%s/%d", name, n))
 		g := new(big.Int).SetBytes(hash[:11]) // a serial number has less than 20 bytes (RFC 5280, 4.1.2.2)
-		if g.Lsh(g, ownBits); !t.revoked[g.String()] {
+		g.Lsh(g, ownBits)
+		if !t.revoked[g.String()] {
 			return g
 		}
 	}

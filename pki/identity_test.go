@@ -34,7 +34,8 @@ func options(hosts ...string) Options {
 
 func optionsOf(role Role) Options {
 	o := options()
-	if o.Role = role; role == Gateway {
+	o.Role = role
+	if role == Gateway {
 		return options("localhost")
 	}
 	return o

@@ -108,7 +108,8 @@ func (i Invitation) Redeem(ctx context.Context, dir string, o Options) error {
 func (q question) invited(t token) (request, error) {
 	r := request{role: q.Role, name: shortName(q.Name), hosts: q.Hosts, life: serverLife}
 	if t.Role == gatewayMachineRole {
-		if r.name += t.suffix(); q.Role != Gateway && q.Role != Viewer {
+		r.name += t.suffix()
+		if q.Role != Gateway && q.Role != Viewer {
 			return r, fmt.Errorf("%w: the token is for a gateway alone, not for the role %.20q", backend.ErrDenied, q.Role)
 		}
 	}

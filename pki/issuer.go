@@ -151,7 +151,8 @@ func (s *issuer) answer(ctx context.Context, from io.Reader, peer []*x509.Certif
 			return a, err
 		}
 	}
-	if a.Sum = sumOf(files.Authorities, files.Revoked) + issued.sum; a.Sum != q.Known {
+	a.Sum = sumOf(files.Authorities, files.Revoked) + issued.sum
+	if a.Sum != q.Known {
 		a.Trust = &files
 	}
 	if !strings.HasSuffix(q.Known, issued.sum) {

@@ -268,7 +268,8 @@ func (s *Source) fetchFrom(ctx context.Context, address string) (err error) {
 		s.keepInMemory(a.Trust, err)
 		return err
 	}
-	if s.unstoredLockouts = nil; key != nil {
+	s.unstoredLockouts = nil
+	if key != nil {
 		s.renewed = time.Now()
 	}
 	s.fetched[address], s.apart[address] = a.Sum, firstSerial(a.from) != firstSerial(m.own.Leaf)

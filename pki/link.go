@@ -128,7 +128,8 @@ func (k *Links) refresh(ctx context.Context, mds []string) error {
 		if c.judged == t {
 			continue
 		}
-		if c.judged = t; t.refuses(c.ConnectionState().PeerCertificates...) {
+		c.judged = t
+		if t.refuses(c.ConnectionState().PeerCertificates...) {
 			k.source.opts.Logger.Warn("a connection is closed: its certificate is revoked", "remote", c.RemoteAddr().String(), "name", c.peer.Subject.CommonName)
 			c.Close()
 		}
@@ -178,7 +179,8 @@ func (k *Links) Dial(to Role) func(ctx context.Context, address string) (net.Con
 		}
 		_, ofNetwork := errors.AsType[*net.OpError](err)
 		ofCertificate := isAlert(err) || !ofNetwork && !isPlain(err) && ctx.Err() == nil
-		if err = fmt.Errorf("TLS with the %s at %s: %w", to, address, explain(err)); ofCertificate {
+		err = fmt.Errorf("TLS with the %s at %s: %w", to, address, explain(err))
+		if ofCertificate {
 			k.dialled.note(where, m, err)
 		}
 		return nil, err

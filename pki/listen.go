@@ -168,7 +168,8 @@ func (l *listener) shakeHands(ctx context.Context, raw net.Conn) (net.Conn, erro
 			return nil, err
 		}
 		config := m.accepts(tls.VersionTLS13, l.from)
-		if wantsIssuer = l.issuer != nil && slices.Contains(hello.SupportedProtos, issuerProtocol); wantsIssuer {
+		wantsIssuer = l.issuer != nil && slices.Contains(hello.SupportedProtos, issuerProtocol)
+		if wantsIssuer {
 			config = m.issues()
 		}
 		config.CurvePreferences = smallKeys // a stranger would choose the most costly

@@ -157,7 +157,8 @@ func (m *material) issues() *tls.Config {
 	}
 	size := 0
 	for i, a := range m.authorities {
-		if size += len(a.Raw); i > 0 && size > maxShown {
+		size += len(a.Raw)
+		if i > 0 && size > maxShown {
 			break
 		}
 		config.Certificates[0].Certificate = append(slices.Clip(config.Certificates[0].Certificate), a.Raw)

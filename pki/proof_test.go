@@ -27,7 +27,8 @@ func TestOnlyWhoHasADataDirectoryProvesIt(t *testing.T) {
 	honest.Prove(key)
 	must(t, Renew(s.first.dir))
 	for _, when := range []string{"a new authority", "new certificates"} {
-		if s.eachLearns(when); !passes(honest, uuid) || passes(thief, uuid) {
+		s.eachLearns(when)
+		if !passes(honest, uuid) || passes(thief, uuid) {
 			t.Errorf("%s: the owner is refused, or a server without a proof passes", when)
 		}
 	}

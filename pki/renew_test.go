@@ -48,7 +48,8 @@ func TestANewTokenLetsALockedOutServerInAgain(t *testing.T) {
 			}
 			lockedOut := func() string { return s.first.LockedOut(s.first.Shown(t.Context(), role, server.address)) }
 			name := server.name()
-			if rejoin(time.Hour); server.name() != name || lockedOut() != "" {
+			rejoin(time.Hour)
+			if server.name() != name || lockedOut() != "" {
 				t.Fatalf("a good certificate: now that of %v, %q", server.name(), lockedOut())
 			}
 			if why == "revoked" {
@@ -57,7 +58,8 @@ func TestANewTokenLetsALockedOutServerInAgain(t *testing.T) {
 				must(t, errors.Join(Renew(s.first.dir), Forget(s.first.dir, true)))
 			}
 			s.first.source.refresh()
-			if rejoin(-time.Minute); !strings.Contains(lockedOut(), why) {
+			rejoin(-time.Minute)
+			if !strings.Contains(lockedOut(), why) {
 				t.Errorf("with an expired token: %q, want %q", lockedOut(), why)
 			}
 			rejoin(time.Hour)

@@ -212,7 +212,8 @@ func (s *Source) signOwn(t *trust, a *authority) error {
 		}
 	}
 	if r.role == Admin {
-		if r.life = ClientLife; r.first == "" { // it expires, and must outlast an MDS whose clock is ahead
+		r.life = ClientLife
+		if r.first == "" { // it expires, and must outlast an MDS whose clock is ahead
 			r.serial = t.newSerial(r.name)
 		}
 	}

@@ -43,7 +43,8 @@ func ExpiryProblem(c *x509.Certificate, which string, server problem.Subject, no
 	}
 	p := problem.New(kind, server, "the certificate %s %s", which, what).
 		Explained("nothing is lost, but NBD clients, browsers and servers of version 0.3.0 refuse an expired certificate", RenewalHelp)
-	if p.Facts.Until = c.NotAfter.UTC().Format(time.RFC3339); kind == problem.CertificateExpired {
+	p.Facts.Until = c.NotAfter.UTC().Format(time.RFC3339)
+	if kind == problem.CertificateExpired {
 		p = p.From(c.NotAfter)
 	}
 	return p

@@ -217,7 +217,8 @@ var metaLeaseCases = []metaCase{
 			t.Errorf("closed, for the owner and the follower: %+v", updates)
 		}
 		mustRemove(t, m, "v")
-		if updates = mustRenew(t, m, follows); len(updates) != 1 || updates[0].Free {
+		updates = mustRenew(t, m, follows)
+		if len(updates) != 1 || updates[0].Free {
 			t.Errorf("removed: %+v", updates)
 		}
 	}},

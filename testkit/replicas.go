@@ -36,7 +36,8 @@ func (t *wholeTest) onlyTheLeaderServes() {
 	t.write(v, 0, 1)
 	for _, kind := range []backend.OpKind{backend.OpRead, backend.OpWrite} {
 		op := t.op(v, kind, 0, 2)
-		if op.Server = t.leader(v); t.chunks.Try(op) {
+		op.Server = t.leader(v)
+		if t.chunks.Try(op) {
 			t.Errorf("Try has served a %v", kind)
 		}
 		op.Server = t.follower(v)
@@ -104,7 +105,8 @@ func (t *wholeTest) cancelCompletes() {
 		op.Server, op.Done = t.leader(v), done
 		t.chunks.Submit(op)
 		t.Replicas.Cancel(op)
-		if <-done; op.Err != nil && !errors.Is(op.Err, backend.ErrOutcomeUnknown) {
+		<-done
+		if op.Err != nil && !errors.Is(op.Err, backend.ErrOutcomeUnknown) {
 			t.Errorf("a cancelled write: %v", op.Err)
 		}
 	}

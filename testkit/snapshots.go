@@ -40,7 +40,8 @@ func (t *wholeTest) lists(volume string, want ...string) {
 	t.is("list", err, nil)
 	var names []string
 	for _, s := range all {
-		if names = append(names, s.Name); s.State != backend.VolumeSnapshot {
+		names = append(names, s.Name)
+		if s.State != backend.VolumeSnapshot {
 			t.Errorf("%s has the state %q", s.Name, s.State)
 		}
 	}

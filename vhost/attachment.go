@@ -173,7 +173,8 @@ func (s *Server) rivalsLocked(c *conn) map[*conn]attach.Attachment {
 		if running == nil || other == c || other.disk.Volume != c.disk.Volume || c.shares() {
 			continue
 		}
-		if other.endIfHungUp(); !other.HungUp() {
+		other.endIfHungUp()
+		if !other.HungUp() {
 			rivals[other] = *running
 		}
 	}

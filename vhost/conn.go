@@ -192,7 +192,8 @@ func (c *conn) logEnd(cause error) {
 func (c *conn) drain() {
 	c.phase.Lock()
 	defer c.phase.Unlock()
-	if c.draining = true; !c.answering {
+	c.draining = true
+	if !c.answering {
 		_ = c.nc.SetReadDeadline(time.Unix(1, 0))
 	}
 }
@@ -201,7 +202,8 @@ func (c *conn) drain() {
 func (c *conn) look() {
 	c.phase.Lock()
 	answering := c.answering
-	if c.phase.Unlock(); answering {
+	c.phase.Unlock()
+	if answering {
 		c.endIfHungUp()
 	}
 	for s := range c.eachSlot {

@@ -149,7 +149,8 @@ func (d *device) stop(s *slot) {
 	<-q.ended
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if s.running, s.base = nil, q.ring.Next; !d.isRunning() {
+	s.running, s.base = nil, q.ring.Next
+	if !d.isRunning() {
 		d.run.end()
 	}
 }

@@ -16,7 +16,8 @@ func (d *device) setEnabled(s *slot, enabled, backlog bool) {
 	q, p := s.running, &pause{done: make(chan struct{})}
 	drains := false
 	_ = d.change(func() error {
-		if drains = !s.signals.disabled.Swap(!enabled) && !enabled && q != nil; drains {
+		drains = !s.signals.disabled.Swap(!enabled) && !enabled && q != nil
+		if drains {
 			if backlog {
 				p.backlog = q.ring.Size()
 			}

@@ -59,15 +59,19 @@ func (q *queue) advance(r *request) {
 		} else if r.buffer == nil && !q.lend(r) {
 			q.current = nil
 			return
-		} else if r.piece.Err = r.fillPiece(&d.memory); r.piece.Err == nil && (q.overlaps(r) || !d.volume.Try(&r.piece)) {
-			r.away, q.current = true, nil
-			q.outside.Add(1)
-			d.volume.Submit(&r.piece)
-			return
+		} else {
+			r.piece.Err = r.fillPiece(&d.memory)
+			if r.piece.Err == nil && (q.overlaps(r) || !d.volume.Try(&r.piece)) {
+				r.away, q.current = true, nil
+				q.outside.Add(1)
+				d.volume.Submit(&r.piece)
+				return
+			}
 		}
 		q.bytes += int64(len(r.piece.Data))
 		err := r.usePiece(&d.memory)
-		if r.releaseBuffer(); err != nil || r.done == r.length {
+		r.releaseBuffer()
+		if err != nil || r.done == r.length {
 			q.current = nil
 			q.answer(r, err)
 			return
@@ -85,11 +89,13 @@ func (q *queue) overlaps(r *request) bool {
 // lend gives a request a buffer, or has it wait for one behind those that do so already.
 func (q *queue) lend(r *request) bool {
 	if len(q.starved) == 0 {
-		if r.buffer = q.device.volume.TryBuffer(r.payload()); r.buffer != nil {
+		r.buffer = q.device.volume.TryBuffer(r.payload())
+		if r.buffer != nil {
 			return true
 		}
 	}
-	if q.starved = append(q.starved, r); len(q.starved) == 1 {
+	q.starved = append(q.starved, r)
+	if len(q.starved) == 1 {
 		q.awaitBuffer(r)
 	}
 	return false
@@ -109,8 +115,10 @@ func (q *queue) usePosted() {
 	q.inHand, q.posted = q.posted, q.inHand[:0]
 	q.mu.Unlock()
 	for i, r := range q.inHand {
-		if q.inHand[i] = nil; !r.away {
-			if q.starved = slices.Delete(q.starved, 0, 1); len(q.starved) > 0 {
+		q.inHand[i] = nil
+		if !r.away {
+			q.starved = slices.Delete(q.starved, 0, 1)
+			if len(q.starved) > 0 {
 				q.awaitBuffer(q.starved[0])
 			}
 		}
@@ -133,7 +141,8 @@ func (q *queue) answer(r *request, err error) {
 	case errors.Is(err, backend.ErrNotSupported):
 		status[0] = wire.StatusUnsupported
 	default:
-		if status[0] = wire.StatusIOError; errors.Is(err, errUnshared) {
+		status[0] = wire.StatusIOError
+		if errors.Is(err, errUnshared) {
 			q.device.complain(err)
 		}
 	}
@@ -142,7 +151,8 @@ func (q *queue) answer(r *request, err error) {
 		return
 	}
 	q.ledger.Answer(r.head, uint32(min(r.written+1, math.MaxUint32)))
-	if q.open--; !q.postponed.isEmpty() {
+	q.open--
+	if !q.postponed.isEmpty() {
 		q.again = append(q.again, q.postponed.answered(r.head)...)
 	}
 	if r.op != 0 {
@@ -153,7 +163,8 @@ func (q *queue) answer(r *request, err error) {
 
 // postpone ends a request without an answer. It begins anew later.
 func (q *queue) postpone(r *request, cause error) {
-	if q.open--; q.postponed.add(r.head, cause) {
+	q.open--
+	if q.postponed.add(r.head, cause) {
 		q.device.log.Warn("the guest waits for space", "queue", q.index, "error", cause)
 	}
 	r.recycle()

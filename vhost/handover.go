@@ -155,7 +155,8 @@ func (c *conn) leave() {
 		socket, _ = c.nc.File() // without it, the client has to reconnect
 	}
 	c.leaving.Store(true)
-	if c.stopAll(); socket == nil {
+	c.stopAll()
+	if socket == nil {
 		return
 	}
 	handed, err := Handed{c.disk.Volume, []*os.File{socket}}, context.Cause(c.ctx)
@@ -197,7 +198,8 @@ func (k *Socket) Resume(h Handed) error {
 		return cmp.Or(err, errors.New("a file is no unix socket"))
 	}
 	c := newConn(k, conns[0])
-	if c.earlierMessages = conns[1:]; len(conns) > 1 {
+	c.earlierMessages = conns[1:]
+	if len(conns) > 1 {
 		c.history = history{Shares: true, unknown: true}
 	}
 	k.server.run(c)

@@ -97,7 +97,8 @@ func TestHandOverThatTimesOutLeavesItsRequestsToTheSuccessor(t *testing.T) {
 		r.chunks.release(backend.ErrClosed)
 	}()
 	r.replace(ctx)
-	if r.collect(q, 5); !bytes.Equal(r.stored(0, 5*4096), bytesOf(g, data(g, 0, 5*4096))) {
+	r.collect(q, 5)
+	if !bytes.Equal(r.stored(0, 5*4096), bytesOf(g, data(g, 0, 5*4096))) {
 		t.Error("the volume lacks the data")
 	}
 }

@@ -98,7 +98,8 @@ func TestDamagedQueueStandsStillUntilTheGuestResetsIt(t *testing.T) {
 			r.want(g.Queues[1], wire.StatusOK, wire.TypeFlush, 0)
 			must(t, g.Stop())
 			rebooted, q := r.connect(vhosttest.Options{})
-			if r.want(q, wire.StatusOK, wire.TypeRead, 0, data(rebooted, 0, 512)); len(r.problems()) > 0 {
+			r.want(q, wire.StatusOK, wire.TypeRead, 0, data(rebooted, 0, 512))
+			if len(r.problems()) > 0 {
 				t.Errorf("%v is left", r.problems())
 			}
 		})
@@ -148,7 +149,8 @@ func TestBadMessageEndsItsConnectionWithTheCause(t *testing.T) {
 			r := newRig(t, Disk{})
 			g := r.guest(vhosttest.Options{})
 			must(t, g.Dial(r.path))
-			if must(t, send(g)); g.Sync() == nil {
+			must(t, send(g))
+			if g.Sync() == nil {
 				t.Fatal("the connection goes on")
 			}
 			r.wantComplaint(words)

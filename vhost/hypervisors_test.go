@@ -59,7 +59,8 @@ func TestClientThatGivesUpBeforeItSharesMemoryIsAProblem(t *testing.T) {
 	r := newRig(t, Disk{})
 	g := r.guest(vhosttest.Options{})
 	for _, starts := range []bool{false, true} {
-		if must(t, g.Dial(r.path)); starts {
+		must(t, g.Dial(r.path))
+		if starts {
 			r.newArea(g, vhosttest.QueueSize)
 		}
 		g.Finish()

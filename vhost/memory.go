@@ -68,7 +68,8 @@ func (c *conn) changeMemory(m *wire.Message) error {
 		case wire.RemMemReg: // libblkio sends a descriptor with it, and QEMU does not
 			err = with(m, c.removeRegion)
 		}
-		if c.usesSlots = c.usesSlots || m.Kind != wire.SetMemTable; c.usesSlots {
+		c.usesSlots = c.usesSlots || m.Kind != wire.SetMemTable
+		if c.usesSlots {
 			c.remapUntil = time.Now().Add(remapTime)
 		}
 		return errors.Join(err, c.noteMemory())

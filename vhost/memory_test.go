@@ -34,7 +34,8 @@ func TestAllMemorySlotsOutliveAHandOver(t *testing.T) {
 	}
 	r.replace(context.Background())
 	want := fill(bytesOf(g, all), 1)
-	if r.want(g.Queues[0], wire.StatusOK, wire.TypeWrite, 0, all); !bytes.Equal(r.stored(0, all.Len), want) {
+	r.want(g.Queues[0], wire.StatusOK, wire.TypeWrite, 0, all)
+	if !bytes.Equal(r.stored(0, all.Len), want) {
 		t.Error("the volume lacks the data")
 	}
 	if changeSlot(g, wire.AddMemReg, all.Address+all.Len, len(g.Memory)) == nil {
@@ -66,11 +67,13 @@ func TestRequestsWaitWhileARegionIsRemovedAndAddedAgain(t *testing.T) {
 			r.chunks.release(nil)
 			q.Add(8, ioOrder{Type: wire.TypeDiscard, Data: []span{blockRange(g, 800, 8, 0)}})
 			addWrites(g, 2)
-			if wantNoAnswer(t, q); i > 0 {
+			wantNoAnswer(t, q)
+			if i > 0 {
 				r.replace(context.Background())
 			}
 			must(t, changeSlot(g, wire.AddMemReg, edges[i], edges[i+1]))
-			if r.collect(q, 4); !bytes.Equal(bytesOf(g, data(g, 2*mib, 4096)), want) || len(r.problems()) > 0 {
+			r.collect(q, 4)
+			if !bytes.Equal(bytesOf(g, data(g, 2*mib, 4096)), want) || len(r.problems()) > 0 {
 				t.Errorf("the read has other data, or there are the problems %v", r.problems())
 			}
 
@@ -138,7 +141,8 @@ func TestOnlyAQEMUThatHasNoUseForSlotsGetsNone(t *testing.T) {
 		if offered() != want {
 			t.Errorf("%q is offered slots: %t", line, !want)
 		}
-		if conn.ask(wire.SetOwner, nil); !offered() {
+		conn.ask(wire.SetOwner, nil)
+		if !offered() {
 			t.Errorf("libblkio within %q is offered no slots", line)
 		}
 	}

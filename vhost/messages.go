@@ -157,7 +157,8 @@ func (d *device) setVringAddr(address wire.VringAddr) error {
 		return err
 	}
 	return d.change(func() error {
-		if s.address = address; s.running != nil {
+		s.address = address
+		if s.running != nil {
 			s.running.ring.Address.Flags, s.running.ring.Address.Log = address.Flags, address.Log
 		}
 		return nil
@@ -188,7 +189,8 @@ func (c *conn) setVringFile(m *wire.Message, which wire.VringFile) error {
 	if errors.Is(err, guest.ErrUnshared) && len(c.regions) == 0 {
 		return c.whyNoMemory()
 	}
-	if c.growth.announced.Store(0); err == nil {
+	c.growth.announced.Store(0)
+	if err == nil {
 		c.socket.forgive()
 	}
 	return err

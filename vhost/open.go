@@ -60,7 +60,8 @@ func (c *conn) tryOpen(earlier []*conn) (*openVolume, error) {
 	defer cancel()
 	// A client that reconnects sends its requests again. The old copy of a write must not land after a newer write.
 	for _, other := range earlier {
-		if other.endIfHungUp(); other.ctx.Err() == nil {
+		other.endIfHungUp()
+		if other.ctx.Err() == nil {
 			continue
 		}
 		select {

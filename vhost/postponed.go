@@ -57,7 +57,8 @@ func (p *postponed) answered(head uint16) (released []uint16) {
 	if !p.unanswered[head] {
 		return nil
 	}
-	if delete(p.unanswered, head); p.isEmpty() {
+	delete(p.unanswered, head)
+	if p.isEmpty() {
 		p.shortage.Store(nil)
 	}
 	released, p.waiting = p.waiting, nil

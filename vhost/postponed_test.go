@@ -29,7 +29,8 @@ func TestWritesWaitForSpaceAndAreAnsweredOnce(t *testing.T) {
 			must(r.t, g.Connect(r.path))
 		},
 		"a migration": func(r *rig, g *vhosttest.Guest) {
-			if must(r.t, errors.Join(g.StartLog(), g.Stop())); g.Log[0]&2 == 0 {
+			must(r.t, errors.Join(g.StartLog(), g.Stop()))
+			if g.Log[0]&2 == 0 {
 				r.t.Error("the available ring is not in the dirty log")
 			}
 			g.Reset()
@@ -51,7 +52,8 @@ func TestWritesWaitForSpaceAndAreAnsweredOnce(t *testing.T) {
 			meanwhile(r, g)
 			r.chunks.refuse(nil, nil)
 			slots = append(slots, r.collect(q, 10)...)
-			if slices.Sort(slots); len(slices.Compact(slots)) != 30 || !bytes.Equal(r.stored(0, 30*4096), bytesOf(g, data(g, 0, 30*4096))) {
+			slices.Sort(slots)
+			if len(slices.Compact(slots)) != 30 || !bytes.Equal(r.stored(0, 30*4096), bytesOf(g, data(g, 0, 30*4096))) {
 				t.Errorf("the slots %v are answered, or the volume lacks their data", slots)
 			}
 			if len(r.problems()) > 0 || g.Stop() != nil || q.HasAnswer() {
@@ -72,7 +74,8 @@ func TestGuestCanReadAndDiscardWhileItsWritesWaitForSpace(t *testing.T) {
 	r.want(q, wire.StatusOK, wire.TypeRead, 0, data(g, 4*mib, mib))
 	r.want(q, wire.StatusOK, wire.TypeDiscard, 0, blockRange(g, 8*mib/512, 8, 0))
 	r.chunks.refuse(nil, nil)
-	if r.collect(q, 20); !bytes.Equal(r.stored(0, len(want)), want) {
+	r.collect(q, 20)
+	if !bytes.Equal(r.stored(0, len(want)), want) {
 		t.Error("the volume lacks the data")
 	}
 }

@@ -58,7 +58,8 @@ func (q *queue) run() {
 	if err := guest.Guard(func() error { return q.kick.Run(q.work) }); err != nil {
 		q.device.fail(err)
 	}
-	if q.abandon(); q.broken {
+	q.abandon()
+	if q.broken {
 		q.device.broken.Add(-1)
 	}
 }
@@ -111,7 +112,8 @@ func (q *queue) batch() (more bool) {
 	if q.ledger.Publish() {
 		q.signals.call.Load().Raise()
 	}
-	if q.report(); !q.givesBack() {
+	q.report()
+	if !q.givesBack() {
 		q.again = append(q.again, q.postponed.next(q.kick)...)
 	} else if q.open == 0 {
 		q.giveBack()

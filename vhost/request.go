@@ -66,7 +66,8 @@ func (r *request) decode(d *device) error {
 	case wire.TypeDiscard, wire.TypeWriteZeroes:
 		sector, err = r.decodeRange(kind, &d.memory)
 	case wire.TypeGetID:
-		if r.written = min(r.chain.In.Len, wire.SerialSize); !r.chain.In.Write(&d.memory, d.volume.serial[:r.written]) {
+		r.written = min(r.chain.In.Len, wire.SerialSize)
+		if !r.chain.In.Write(&d.memory, d.volume.serial[:r.written]) {
 			return errUnshared
 		}
 		return nil
@@ -79,7 +80,8 @@ func (r *request) decode(d *device) error {
 	if r.payload() == 0 {
 		r.chain.DropBuffers()
 	}
-	switch r.off = int64(sector) * wire.SectorSize; {
+	r.off = int64(sector) * wire.SectorSize
+	switch {
 	case err != nil:
 		return err
 	case r.length%wire.SectorSize != 0:
@@ -96,7 +98,8 @@ func (r *request) decode(d *device) error {
 
 // decodeRange reads the one range of a discard or a write of zeroes, and returns its first sector.
 func (r *request) decodeRange(kind uint32, m *guest.Memory) (sector uint64, err error) {
-	if r.op = backend.OpZero; kind == wire.TypeDiscard {
+	r.op = backend.OpZero
+	if kind == wire.TypeDiscard {
 		r.op = backend.OpTrim
 	}
 	var b [wire.RangeSize]byte
@@ -152,7 +155,8 @@ func (r *request) usePiece(m *guest.Memory) error {
 	if p.Err != nil {
 		return p.Err
 	}
-	if r.done += p.Len; r.op == backend.OpRead {
+	r.done += p.Len
+	if r.op == backend.OpRead {
 		if !r.chain.In.Write(m, p.Data) {
 			return errUnshared
 		}

@@ -51,7 +51,8 @@ func TestRequestsInFlightAreServedAgainExactlyOnceAfterTheOldCopiesHaveEnded(t *
 	r.chunks.release(backend.ErrIO) // the guest must not hear of that
 	slots = append(slots, r.collect(q, 10)...)
 	wantNoAnswer(t, q)
-	if slices.Sort(slots); len(slices.Compact(slots)) != 30 || !bytes.Equal(r.stored(0, 30*4096), bytesOf(g, data(g, 0, 30*4096))) {
+	slices.Sort(slots)
+	if len(slices.Compact(slots)) != 30 || !bytes.Equal(r.stored(0, 30*4096), bytesOf(g, data(g, 0, 30*4096))) {
 		t.Errorf("the slots %v are answered, or the volume lacks their data", slots)
 	}
 	r.want(q, wire.StatusOK, wire.TypeFlush, 0)
@@ -84,7 +85,8 @@ func TestStopAndCloseWaitForTheAnswers(t *testing.T) {
 			must(t, errors.Join(g.ShareMemory(), g.StartLog())) // neither has to wait
 			ended := make(chan error, 1)
 			go func() { ended <- end(r, g) }()
-			if wantNoAnswer(t, q); len(ended) > 0 {
+			wantNoAnswer(t, q)
+			if len(ended) > 0 {
 				t.Fatal("it has not waited")
 			}
 			r.chunks.release(nil)
@@ -128,12 +130,14 @@ func TestDirtyLogHasEveryPageThatTheGatewayHasChanged(t *testing.T) {
 		changed := 0
 		for page := range len(before) / 4096 {
 			if !bytes.Equal(before[page*4096:][:4096], g.Memory[page*4096:][:4096]) {
-				if changed++; g.Log[page/8]>>(page%8)&1 == 0 {
+				changed++
+				if g.Log[page/8]>>(page%8)&1 == 0 {
 					t.Fatalf("round %d: page %d has changed unnoticed", round, page)
 				}
 			}
 		}
-		if r.collect(q, 2); changed < 512 {
+		r.collect(q, 2)
+		if changed < 512 {
 			t.Errorf("only %d pages have changed", changed)
 		}
 	}
@@ -162,7 +166,8 @@ func TestRunningGuestWaitsForItsVolumeAndNeverGetsAnother(t *testing.T) {
 	rename("v", "other")
 	rename("own", "v")
 	must(t, g.Connect(r.path))
-	if r.collect(q, 1); len(r.problems()) > 0 {
+	r.collect(q, 1)
+	if len(r.problems()) > 0 {
 		t.Errorf("%v is left", r.problems())
 	}
 }

@@ -71,7 +71,8 @@ func (s *slowChunks) Try(op *backend.Op) bool { return !s.away.Load() && s.Chunk
 func (s *slowChunks) Submit(op *backend.Op) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.last = (backend.Op{Kind: op.Kind, Flags: op.Flags}); s.holds != nil && s.holds(op) {
+	s.last = (backend.Op{Kind: op.Kind, Flags: op.Flags})
+	if s.holds != nil && s.holds(op) {
 		s.held = append(s.held, op)
 	} else if s.refuses != nil && s.refuses(op) {
 		op.Err = s.refusal
@@ -108,7 +109,8 @@ func (s *slowChunks) release(failure error) {
 	s.holds, s.held = nil, nil
 	s.mu.Unlock()
 	for _, op := range held {
-		if op.Err = failure; failure != nil {
+		op.Err = failure
+		if failure != nil {
 			op.Done.OpDone(op)
 		} else {
 			s.Chunks.Submit(op)
@@ -202,7 +204,8 @@ func (r *rig) collect(q *vhosttest.Queue, n int) (slots []int) {
 	r.t.Helper()
 	for range n {
 		answer, err := q.Await(vhosttest.Timeout)
-		if slots = append(slots, answer.Slot); err != nil || answer.Status != wire.StatusOK {
+		slots = append(slots, answer.Slot)
+		if err != nil || answer.Status != wire.StatusOK {
 			r.t.Fatalf("got %+v, %v after %d of %d answers", answer, err, len(slots)-1, n)
 		}
 	}

@@ -89,7 +89,8 @@ func (s *Server) run(c *conn) {
 	earlier := s.which(func(other *conn) bool { return other.disk.Volume == c.disk.Volume })
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.conns[c] = struct{}{}; s.stopLooking == nil {
+	s.conns[c] = struct{}{}
+	if s.stopLooking == nil {
 		ctx, stop := context.WithCancel(context.Background())
 		s.stopLooking = stop
 		s.serving.Go(func() { s.look(ctx) })
@@ -98,7 +99,8 @@ func (s *Server) run(c *conn) {
 		c.serve(earlier)
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if delete(s.conns, c); len(s.conns) == 0 {
+		delete(s.conns, c)
+		if len(s.conns) == 0 {
 			s.stopLooking()
 			s.stopLooking = nil
 		}

@@ -35,7 +35,8 @@ type yielder struct {
 // beginBatch notes whether another guest was served since the last batch of this one.
 func (y *yielder) beginBatch(guest *presence, now time.Time) {
 	if last := guest.all.last.Load(); last != guest {
-		if guest.all.last.Store(guest); last != nil {
+		guest.all.last.Store(guest)
+		if last != nil {
 			y.until = now.Add(neighbourWindow)
 		}
 	} else if now.After(y.until) {

@@ -139,7 +139,8 @@ func (a *approach) takeRound(ctx context.Context, x *crossing, step backend.Move
 	if err == nil { // it also shows that the MDS and the new pool answer, for which clients would wait during the switch
 		step, err = a.advance(ctx, backend.MoveAdvance{Index: a.index}, nil)
 	}
-	if a.last = time.Since(began); err == nil && step.Since != since && h.timer != nil {
+	a.last = time.Since(began)
+	if err == nil && step.Since != since && h.timer != nil {
 		changed, err = x.hasChanged(ctx, step)
 	}
 	if err != nil || changed || !h.keep(ctx, x, budget) {

@@ -82,7 +82,8 @@ func (d *dispatcher) handOver(out *outbox, now time.Time) {
 func (d *dispatcher) dispatchRun(q *queue[*piece]) {
 	var batch []*piece
 	for {
-		if batch = q.pop(batch, 0); len(batch) == 0 {
+		batch = q.pop(batch, 0)
+		if len(batch) == 0 {
 			return
 		}
 		sent := Now()
@@ -99,7 +100,8 @@ func (d *dispatcher) dispatchRun(q *queue[*piece]) {
 func resendRun(q *queue[*route.Operation]) {
 	var batch []*route.Operation
 	for {
-		if batch = q.pop(batch, 0); len(batch) == 0 {
+		batch = q.pop(batch, 0)
+		if len(batch) == 0 {
 			return
 		}
 		for _, o := range batch {

@@ -47,10 +47,12 @@ func overlay(a, b []backend.Extent, each func(length int64, inA, inB bool)) {
 	for len(a) > 0 && len(b) > 0 {
 		n := min(a[0].Length, b[0].Length)
 		each(n, !a[0].Hole, !b[0].Hole)
-		if a[0].Length -= n; a[0].Length == 0 {
+		a[0].Length -= n
+		if a[0].Length == 0 {
 			a = a[1:]
 		}
-		if b[0].Length -= n; b[0].Length == 0 {
+		b[0].Length -= n
+		if b[0].Length == 0 {
 			b = b[1:]
 		}
 	}

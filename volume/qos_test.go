@@ -61,7 +61,8 @@ func TestWaitingForTheLimitsIsNoStall(t *testing.T) {
 		l.hold(r)
 		time.Sleep(time.Minute)
 		l.letGo(r)
-		if time.Sleep(7 * time.Second); l.longestWait() != 7*time.Second {
+		time.Sleep(7 * time.Second)
+		if l.longestWait() != 7*time.Second {
 			t.Errorf("7 s after the throttle, the wait is %v", l.longestWait())
 		}
 	})

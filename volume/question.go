@@ -125,7 +125,8 @@ func (pk *parking) answer(q question) (again bool) {
 	if err != nil || segment != nil || q.topic == topicClaim {
 		answered, w.now = append(answered, w.now...), nil // the answer will not change
 	}
-	if again = len(w.now) > 0; !again {
+	again = len(w.now) > 0
+	if !again {
 		delete(pk.parked, q)
 	}
 	pk.mu.Unlock()

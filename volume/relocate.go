@@ -114,7 +114,8 @@ func (p *piece) relocate() bool {
 			pl.dispatcher.submitPiece(p)
 			return
 		}
-		if p.op.Err = cmp.Or(err, p.op.Err); errors.Is(p.op.Err, backend.ErrStaleEpoch) { // the snapshot was removed
+		p.op.Err = cmp.Or(err, p.op.Err)
+		if errors.Is(p.op.Err, backend.ErrStaleEpoch) { // the snapshot was removed
 			pl.router.FailAll(p.op.Err)
 		}
 		r.pieceDone(p, Now())
@@ -150,7 +151,8 @@ func (m *segmentMap) askAbout(ctx context.Context, chunk backend.ChunkRef, ask f
 		}
 		err := m.router.Retry(asking, func() error { return ask(asking, chunk) })
 		moved := asking.Err() != nil
-		switch stop(); {
+		stop()
+		switch {
 		case err == nil || ctx.Err() != nil:
 			return err
 		case moved:

@@ -156,7 +156,8 @@ func (t *segmentTable) get(index backend.SegmentIndex) *backend.Segment {
 		return nil
 	}
 	for n.height > 0 {
-		if n = n.below[n.branch(index)].Load(); n == nil {
+		n = n.below[n.branch(index)].Load()
+		if n == nil {
 			return nil
 		}
 	}

@@ -168,8 +168,10 @@ func (l *Ledger) Open(ctx context.Context, v backend.VolumeInfo, p Purpose, open
 	if vouch {
 		err = l.edit(ctx, v.ID, func(e entry) entry { return l.announced(e, v) })
 		vouch = err == nil
-	} else if err = nil; len(stored.Data) > 0 {
+	} else if len(stored.Data) > 0 {
 		err = l.edit(ctx, v.ID, l.withdrawn)
+	} else {
+		err = nil
 	}
 	if err := cmp.Or(l.doWithout(v.ID, err), ctx.Err()); err != nil {
 		return backend.Lease{}, nil, err
@@ -202,7 +204,8 @@ func (l *Ledger) announced(e entry, v backend.VolumeInfo) entry {
 	if !l.covers(e, v) {
 		e = entryAt(v.Epoch)
 	}
-	if e.Through = max(e.Through, v.Epoch); !slices.Contains(e.Opening, l.Gateway) {
+	e.Through = max(e.Through, v.Epoch)
+	if !slices.Contains(e.Opening, l.Gateway) {
 		e.Opening = append(e.Opening[max(0, len(e.Opening)+1-maxOpening):], l.Gateway)
 	}
 	return e

@@ -65,7 +65,8 @@ func (t *Tenure) Begin(ctx context.Context) error {
 	if t.vouched {
 		superseded := false
 		err := t.ledger.edit(ctx, t.volume, func(e entry) entry {
-			if superseded = e.Through > t.epoch; superseded {
+			superseded = e.Through > t.epoch
+			if superseded {
 				return e
 			}
 			return t.ledger.withdrawn(entry{entryVersion, t.opened, t.epoch, e.Opening})
@@ -104,7 +105,8 @@ func (t *Tenure) recordLocked(ctx context.Context) error {
 // Raise notes that the backend has given this open a higher epoch.
 func (t *Tenure) Raise(ctx context.Context, epoch backend.Epoch) error {
 	defer t.lock()()
-	if t.epoch = max(t.epoch, epoch); !t.recorded {
+	t.epoch = max(t.epoch, epoch)
+	if !t.recorded {
 		return nil
 	}
 	return t.recordLocked(ctx)

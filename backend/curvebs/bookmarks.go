@@ -126,7 +126,8 @@ func (m *meta) watchSnapshot(u *backend.VolumeUpdate) error {
 	id, sn := u.Volume.ID.Split()
 	f, err := m.files.get(id)
 	s := m.notesOf(id).at(sn)
-	if u.Lost = err != nil || s == nil || s.Bookmark; !u.Lost {
+	u.Lost = err != nil || s == nil || s.Bookmark
+	if !u.Lost {
 		u.Volume = m.infoOf(f, *s)
 	}
 	return nil
@@ -196,7 +197,8 @@ func (m *meta) unpin(ctx context.Context, f *file, s snapshot, bookmark bool) er
 	}
 	var dropped *pin
 	err := m.editNotes(ctx, f, func(n *notes) error {
-		if dropped = nil; n.Pin != nil && n.Pin.SN == s.SN {
+		dropped = nil
+		if n.Pin != nil && n.Pin.SN == s.SN {
 			n.Pin.State, dropped = pinDeleting, n.Pin
 		}
 		if found := n.at(uint32(s.SN)); found != nil && bookmark {
@@ -209,7 +211,8 @@ func (m *meta) unpin(ctx context.Context, f *file, s snapshot, bookmark bool) er
 	if errors.Is(err, backend.ErrNoSpace) && dropped != nil && !bookmark { // tendPins notes it once there is room
 		err = nil
 	}
-	if f.views.Delete(uint32(s.SN)); err != nil || dropped == nil {
+	f.views.Delete(uint32(s.SN))
+	if err != nil || dropped == nil {
 		return err
 	}
 	deleted := make(chan struct{})
@@ -237,7 +240,8 @@ func (c *Cluster) forgetSnapshots(ctx context.Context, f *file) {
 
 // checkUnpinned refuses to remove or rename a volume that has a pin or a mirror.
 func (m *meta) checkUnpinned(ctx context.Context, f *file) error {
-	if m.tryReadRecords(ctx); m.mirrorOf(f.id).ID != "" {
+	m.tryReadRecords(ctx)
+	if m.mirrorOf(f.id).ID != "" {
 		return fmt.Errorf("%w: volume %q has a mirror: end it with `volume mirror rm` first", backend.ErrBusy, f.name())
 	}
 	if s := m.notesOf(f.id).pinned(); s != nil {

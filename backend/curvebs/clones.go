@@ -55,7 +55,8 @@ func (s *snapshotServer) install(ctx context.Context, action curvesnap.Action, s
 		case task == "":
 			var answer curvesnap.Answer
 			answer, err = s.call(ctx, action, curvesnap.Query{"Source": source.UUID, "Destination": path, "Lazy": "true", "Poolset": s.meta.opts.Poolset})
-			if task = answer.UUID; err == nil && task == "" {
+			task = answer.UUID
+			if err == nil && task == "" {
 				err = curvesnap.Internal
 			}
 		default: // a repeated call is answered at once, while the first one still runs

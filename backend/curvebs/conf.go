@@ -26,7 +26,8 @@ func ReadConf(path string) (mds []string, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if mds = parseConf(text); len(mds) == 0 {
+	mds = parseConf(text)
+	if len(mds) == 0 {
 		return nil, fmt.Errorf("%w: %s names no MDS: a client.conf of CurveBS has a line %s=HOST:PORT,HOST:PORT", backend.ErrInvalid, path, mdsKey)
 	}
 	if err := (Options{MDS: mds, User: "any"}).check(); err != nil {
@@ -48,7 +49,8 @@ func SnapshotServersNear(clientConf string) ([]string, error) {
 	tools, _, err := readText(path, maxConfSize)
 	named := addressesIn(tools, key)
 	isOurs := func(address string) bool { return slices.Contains(parseConf(client), address) }
-	switch err = cmp.Or(err, checkAddresses(named, "snapshot server", 5555)); {
+	err = cmp.Or(err, checkAddresses(named, "snapshot server", 5555))
+	switch {
 	case errors.Is(err, os.ErrNotExist):
 		return nil, nil
 	case err != nil:

@@ -89,7 +89,8 @@ func TestSilentConnectionIsReplacedWithinSeconds(t *testing.T) {
 		for name, request := range map[string]func(){"read": func() { d.has(0, 1) }, "write": func() { d.put(0, 1) }} {
 			r.fake.Blackhole(0)
 			began := time.Now()
-			if request(); time.Since(began) < time.Second || time.Since(began) > 6*time.Second {
+			request()
+			if time.Since(began) < time.Second || time.Since(began) > 6*time.Second {
 				r.Errorf("a %s took %v", name, time.Since(began))
 			}
 		}

@@ -239,7 +239,8 @@ func (f *fence) keepTelling(s *server, g *gate, wake <-chan struct{}) {
 		if g.err == nil {
 			g.failingSince = time.Now()
 		}
-		if g.err = err; err == nil {
+		g.err = err
+		if err == nil {
 			g.conn, g.told = conn, told
 		} else if g.down() {
 			g.doubted = 0

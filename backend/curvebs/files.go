@@ -233,7 +233,8 @@ func (c *Cluster) info(path string, f *curvepb.File) backend.VolumeInfo {
 		info.SourceName = cmp.Or(strings.TrimPrefix(f.GetCloneSource(), "/"), unknownSnapshot)
 	}
 	info.QoS = c.limitsOf(info.ID, f.GetLimits())
-	if info.Mirror = c.mirrorOf(info.ID).ID; c.isDemoted(info.ID) {
+	info.Mirror = c.mirrorOf(info.ID).ID
+	if c.isDemoted(info.ID) {
 		info.State = backend.VolumeSecondary
 	}
 	return info

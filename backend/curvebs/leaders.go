@@ -104,7 +104,8 @@ func (c *chunks) findLeader(ctx context.Context, s *server, copyset backend.Copy
 		if named == "" || slices.ContainsFunc(c.topology.peers(copyset).servers, func(p *server) bool { return p.raftAddress == named }) {
 			return nil
 		}
-		if s = c.topology.serverAt(ctx, named); s == nil || leaderNamedBy(ctx, s, copyset) != named {
+		s = c.topology.serverAt(ctx, named)
+		if s == nil || leaderNamedBy(ctx, s, copyset) != named {
 			return nil
 		}
 	}

@@ -21,7 +21,8 @@ func TestNewMemberThatLeadsIsFoundBeforeTheMDSListsIt(t *testing.T) {
 				r.fake.Lead(2)
 				defer time.AfterFunc(10*time.Second, func() { r.fake.Lead(0) }).Stop()
 				began := time.Now()
-				if use(writer, reader); time.Since(began) > 500*time.Millisecond {
+				use(writer, reader)
+				if time.Since(began) > 500*time.Millisecond {
 					r.Errorf("it took %v", time.Since(began))
 				}
 			})

@@ -40,7 +40,8 @@ func (f *file) lock(ctx context.Context) (unlock func(), err error) {
 // OpenVolume implements backend.Leases. The client enters the volume's list before it looks for others, so
 // that of two that open at the same time, at least one sees the other.
 func (m *meta) OpenVolume(ctx context.Context, name, owner string, mode backend.OpenMode) (backend.Lease, error) {
-	if m.tryReadRecords(ctx); m.IsSnapshot(name) {
+	m.tryReadRecords(ctx)
+	if m.IsSnapshot(name) {
 		return m.openSnapshot(ctx, name)
 	}
 	f, _, err := m.lookUpName(ctx, name)

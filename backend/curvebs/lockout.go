@@ -154,7 +154,8 @@ func (m *meta) unlistDead(ctx context.Context, f *file) (found bool, _ error) {
 	if err := sleep(ctx, defaultLeaseTime/2); err != nil {
 		return false, err
 	}
-	if listed, err = owners(); len(listed) > 0 {
+	listed, err = owners()
+	if len(listed) > 0 {
 		err = fmt.Errorf("%w: the gateway that is %s runs, and has volume %q open: disconnect or unmap it there", backend.ErrBusy, describe(listed), f.name())
 	}
 	return err == nil, err

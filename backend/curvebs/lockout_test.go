@@ -44,7 +44,8 @@ func TestCurvesClientWritesOnlyWhileNoGatewayOwnsTheVolume(t *testing.T) {
 			d.put(segment, 1)
 			time.Sleep(settled)
 		}
-		if d.Release(); !late.Put(0, 3) {
+		d.Release()
+		if !late.Put(0, 3) {
 			r.Error("Curve's client cannot write after the close")
 		}
 		late.Close()
@@ -64,7 +65,8 @@ func TestClientThatOpensBetweenTheTwoRaisesIsFenced(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		theirs.Refresh()
-		if time.Sleep(time.Second); theirs.Put(0, 2) {
+		time.Sleep(time.Second)
+		if theirs.Put(0, 2) {
 			r.Error("it still writes")
 		}
 		d.put(0, 1)
@@ -84,7 +86,8 @@ func TestWritesWaitBesideAClientThatCannotBeFenced(t *testing.T) {
 		theirs.Refresh()
 		r.eventually("the report", func() bool { return h.troubled("writes wait here") })
 		write := disk{handle, r}.putLater(0, 1)
-		if time.Sleep(settled); len(write) > 0 {
+		time.Sleep(settled)
+		if len(write) > 0 {
 			r.Error("both have written")
 		}
 		theirs.Close()
@@ -161,7 +164,8 @@ func TestOneCommandFreesTheVolumeOfADeadGateway(t *testing.T) {
 		d.put(0, 1)
 		r.fails(errOf(free()), backend.ErrBusy, "runs")
 		d.put(0, 1)
-		if h.crash(); r.Open(r.path("v")).Put(0, 2) {
+		h.crash()
+		if r.Open(r.path("v")).Put(0, 2) {
 			r.Fatal("the crash has ended the lockout")
 		}
 		freed, err := free()

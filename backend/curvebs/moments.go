@@ -117,7 +117,8 @@ func (m *meta) reserveAll(ctx context.Context, all []*moment) error {
 		}
 		// Curve's client may go on with the sn of the snapshot, so the next backup must read the chunks with that sn again.
 		// A new sn keeps them few.
-		if one.Loose = slices.ContainsFunc(others, client.isCurves); one.Loose && !one.file.isRenumbered() {
+		one.Loose = slices.ContainsFunc(others, client.isCurves)
+		if one.Loose && !one.file.isRenumbered() {
 			if err := m.whenVacant(ctx, one.file, func() error { return m.renumber(ctx, one.file) }); err != nil {
 				return err
 			}

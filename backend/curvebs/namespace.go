@@ -67,7 +67,8 @@ func (m *meta) Volumes(ctx context.Context, dir string) ([]backend.VolumeInfo, e
 	var found []backend.VolumeInfo
 	var err error
 	m.tryReadRecords(ctx)
-	switch dir = strings.Trim(dir, "/"); {
+	dir = strings.Trim(dir, "/")
+	switch {
 	case dir != "":
 		if dir, err = pathOf(dir); err == nil {
 			found, err = m.walk(ctx, dir)

@@ -216,7 +216,8 @@ func TestGatewaysThatShareAnMDSGroupKnowEachOthersReaders(t *testing.T) {
 		v := a.create("v")
 		reader := a.follow("v")
 		all, everywhere, err := b.Attachments(ctx, 0)
-		if r.must(err); !everywhere || len(all) != 1 || all[0].Name != v.Name || all[0].Gateway != "a" {
+		r.must(err)
+		if !everywhere || len(all) != 1 || all[0].Name != v.Name || all[0].Gateway != "a" {
 			r.Errorf("the other gateway sees %+v, everywhere: %v", all, everywhere)
 		}
 		r.fails(errOf(b.RemoveVolume(ctx, v.Name, false)), backend.ErrBusy, `at "a"`)

@@ -136,7 +136,8 @@ func (c *Cluster) editNotes(ctx context.Context, f *file, change func(*notes) er
 			}
 			return nil, nil
 		}
-		if n.Format, n.ID = notesFormat, f.id; f.path.Load() != nil {
+		n.Format, n.ID = notesFormat, f.id
+		if f.path.Load() != nil {
 			n.Path = *f.path.Load()
 		}
 		return json.Marshal(n)

@@ -150,7 +150,8 @@ func (p *pin) is(other pin) bool {
 // dropPin gives up a pin that this client has reserved. It returns once the pin is gone or ctx has ended.
 func (c *Cluster) dropPin(ctx context.Context, f *file, p pin) error {
 	defer f.pinning.Unlock()
-	if p.State = pinDeleting; !p.asked {
+	p.State = pinDeleting
+	if !p.asked {
 		p.SN = 0
 	}
 	noting, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)

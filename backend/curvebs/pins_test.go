@@ -115,7 +115,8 @@ func TestSnapshotIsOneMomentWhoeverWrites(t *testing.T) {
 					acknowledged.Store(int32(n))
 				}
 			})
-			if time.Sleep(time.Second); name == "another gateway" {
+			time.Sleep(time.Second)
+			if name == "another gateway" {
 				h = r.host("b", records)
 			}
 			before := byte(acknowledged.Load())
@@ -131,7 +132,8 @@ func TestSnapshotIsOneMomentWhoeverWrites(t *testing.T) {
 			}
 			done.Store(true)
 			writing.Wait()
-			if slices.Reverse(seen); !slices.IsSorted(seen) || seen[len(seen)-1] > seen[0]+1 || seen[0] < before {
+			slices.Reverse(seen)
+			if !slices.IsSorted(seen) || seen[len(seen)-1] > seen[0]+1 || seen[0] < before {
 				r.Errorf("by %s, after %d: %v", name, before, seen)
 			}
 		})
@@ -150,7 +152,8 @@ func TestPinAndTheSnapshotOfCurvesServerKeepEachOtherOut(t *testing.T) {
 		if r.ServerGetsSnapshot(r.path("v")) {
 			r.Fatal("the server would adopt the pin")
 		}
-		if h.unpin("v@a"); !r.ServerGetsSnapshot(r.path("v")) {
+		h.unpin("v@a")
+		if !r.ServerGetsSnapshot(r.path("v")) {
 			r.Fatal("the server gets no snapshot after the pin")
 		}
 		r.fails(h.pin("v@b"), backend.ErrBusy, "Curve's snapshot server", "try again")
@@ -230,7 +233,8 @@ func TestWritesThatHaveMissedASnapshotCountAsChanges(t *testing.T) {
 			for i := range int64(4) {
 				theirs.Put(i*chunk, 1)
 			}
-			if r.Snapshot(r.path("v")); listed {
+			r.Snapshot(r.path("v"))
+			if listed {
 				theirs.Refresh()
 			}
 			r.DeleteSnapshot(r.path("v"))
@@ -293,7 +297,8 @@ func TestSnapshotsThatCurveBSCannotMakeAreRefusedWithTheCure(t *testing.T) {
 		ctx, cancel := context.WithTimeout(r.Context(), time.Second)
 		defer cancel()
 		r.fails(errOf(h.CreateSnapshots(ctx, []string{r.name("w@a")})), context.DeadlineExceeded)
-		if time.Sleep(time.Second); r.HasSnapshot(r.path("v")) || r.HasSnapshot(r.path("w")) {
+		time.Sleep(time.Second)
+		if r.HasSnapshot(r.path("v")) || r.HasSnapshot(r.path("w")) {
 			r.Error("a refused snapshot is left")
 		}
 	})
@@ -363,7 +368,8 @@ func TestRecordsThatFailAreReportedAndKeepNoPin(t *testing.T) {
 		d.put(0, 2)
 		records.err.Store(&backend.ErrNoSpace)
 		r.eventually("the end of the report", func() bool { return !h.troubled("") })
-		if h.unpin("v@a"); r.HasSnapshot(r.path("v")) {
+		h.unpin("v@a")
+		if r.HasSnapshot(r.path("v")) {
 			r.Error("a full disk has kept the pin")
 		}
 		records.err.Store(nil)

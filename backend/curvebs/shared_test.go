@@ -32,7 +32,8 @@ func TestSharersReadEachOthersWritesAndKeepOwnersOut(t *testing.T) {
 		first.crash()
 		r.host("first", sharing).open("v").put(0, 3)
 		time.Sleep(5 * time.Second)
-		if b.has(0, 3); second.troubled("also open") {
+		b.has(0, 3)
+		if second.troubled("also open") {
 			r.Error("sharing is reported as a problem")
 		}
 		b.put(0, 4)

@@ -143,7 +143,8 @@ func checkLineage(volume *curvepb.File, snapshots ...curvesnap.Snapshot) error {
 // checkRename refuses a rename that would confuse the snapshot server, which knows volumes only by their paths.
 func (m *meta) checkRename(ctx context.Context, f *file, to string) error {
 	described, err := m.lookUpAgain(ctx, f)
-	switch err = cmp.Or(err, m.checkUnpinned(ctx, f)); {
+	err = cmp.Or(err, m.checkUnpinned(ctx, f))
+	switch {
 	case err != nil:
 		return err
 	case described.GetState() == curvepb.StateLazyClone:

@@ -114,7 +114,8 @@ func TestSnapshotOfABackupThatNeverStartedIsRemoved(t *testing.T) {
 		h.crash()
 		h = r.host("a", records)
 		r.serve(r.backupsOf(h.Gateway, h.cluster.Meta()).Serve)
-		if time.Sleep(time.Minute); r.HasSnapshot(r.path("v")) {
+		time.Sleep(time.Minute)
+		if r.HasSnapshot(r.path("v")) {
 			r.Error("the snapshot is left")
 		}
 	})
@@ -149,7 +150,8 @@ func TestScheduleOutlivesItsGatewayAndIsLeftToItsUser(t *testing.T) {
 		r.serve(scheduler(r.host("b", records, asRoot), "root", &others).Serve)
 		time.Sleep(time.Minute)
 		r.serve(scheduler(r.host("a", records), "alice", &ours).Serve)
-		if time.Sleep(time.Hour); ours.Load() != 2 || others.Load() != 0 {
+		time.Sleep(time.Hour)
+		if ours.Load() != 2 || others.Load() != 0 {
 			r.Errorf("its user has taken %d turns, and another %d", ours.Load(), others.Load())
 		}
 	})
@@ -219,7 +221,8 @@ func TestMirrorLeadsOutOfCurveBS(t *testing.T) {
 			r.fails(errOf(here.Sync(ctx, name)), backend.ErrUnreachable)
 			time.Sleep(2 * time.Minute)
 		}
-		if here.offline.Store(false); !left || r.HasSnapshot(r.path("v")) {
+		here.offline.Store(false)
+		if !left || r.HasSnapshot(r.path("v")) {
 			r.Errorf("the round had its snapshot: %v; it still has it", left)
 		}
 

@@ -135,7 +135,8 @@ func (c *chunks) serveSnapshot(ctx context.Context, leader *server, op *backend.
 		return nil
 	}
 	sn, err := c.snIn(ctx, f, op.Volume, op.Chunk)
-	if op.Hole = sn == 0; err != nil || op.Hole {
+	op.Hole = sn == 0
+	if err != nil || op.Hole {
 		clear(op.Data)
 		return err
 	}

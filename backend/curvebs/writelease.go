@@ -78,8 +78,11 @@ func (l *writeLease) end(sn uint64) {
 	defer l.mu.Unlock()
 	if sn == l.sn {
 		l.inFlight--
-	} else if l.older--; l.older == 0 {
-		l.changed.Wake()
+	} else {
+		l.older--
+		if l.older == 0 {
+			l.changed.Wake()
+		}
 	}
 }
 
@@ -89,8 +92,11 @@ func (l *writeLease) hold(held bool) {
 	defer l.mu.Unlock()
 	if held {
 		l.holds++
-	} else if l.holds--; l.holds == 0 {
-		l.changed.Wake()
+	} else {
+		l.holds--
+		if l.holds == 0 {
+			l.changed.Wake()
+		}
 	}
 }
 

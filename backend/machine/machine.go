@@ -67,7 +67,8 @@ func Names(servers []backend.ServerInfo) []string {
 	}
 	names := make([]string, len(servers))
 	for i, first := range root {
-		if names[i] = label[first]; uses[names[i]] > 1 {
+		names[i] = label[first]
+		if uses[names[i]] > 1 {
 			names[i] += " (" + cmp.Or(Host(servers[first].Address), servers[first].ID.Name()) + ")"
 		}
 	}

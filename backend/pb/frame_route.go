@@ -92,7 +92,8 @@ type Hello struct {
 // AppendHello appends a HELLO frame, with names cut to maxName.
 func AppendHello(b []byte, h Hello) []byte {
 	cluster, client := cutName(h.Cluster), cutName(h.Client)
-	if b = append(b, byte(TypeHello), 0); h.Side {
+	b = append(b, byte(TypeHello), 0)
+	if h.Side {
 		b[len(b)-1] = 1
 	}
 	b = le.AppendUint16(b, h.Version)

@@ -84,7 +84,8 @@ func (f *Follower) Refresh(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if f.cursor = d.Next; d.Whole || len(d.Records) > 0 {
+	f.cursor = d.Next
+	if d.Whole || len(d.Records) > 0 {
 		f.apply(d)
 	}
 	return nil
@@ -107,7 +108,8 @@ func (known *fingerprints) changes(d backend.RecordDelta) (changed []backend.Rec
 	for _, r := range d.Records {
 		was, had := old[r.Key]
 		now := fingerprint{r.Version, maphash.Bytes(fingerprintSeed, r.Data)}
-		if delete(old, r.Key); r.Version != 0 {
+		delete(old, r.Key)
+		if r.Version != 0 {
 			(*known)[r.Key] = now
 		}
 		if now != was && (had || r.Version != 0) {

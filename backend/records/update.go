@@ -54,7 +54,8 @@ var errUnchanged = errors.New("record is unchanged")
 func Edit(ctx context.Context, s store, key string, busy error, change func(old backend.Record) ([]byte, error)) (changed bool, err error) {
 	tries := 0
 	_, err = Update(ctx, s, key, func(old backend.Record) ([]byte, error) {
-		if tries++; tries > maxConflicts {
+		tries++
+		if tries > maxConflicts {
 			return nil, busy
 		}
 		data, err := change(old)

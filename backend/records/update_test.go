@@ -19,7 +19,8 @@ func (*contended) Record(context.Context, string) (backend.Record, error) {
 }
 
 func (c *contended) PutRecord(context.Context, string, []byte, uint64) (uint64, error) {
-	if c.writes++; c.writes <= c.conflicts {
+	c.writes++
+	if c.writes <= c.conflicts {
 		return 0, backend.ErrConflict
 	}
 	return 2, nil

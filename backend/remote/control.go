@@ -85,7 +85,8 @@ func (c *Chunks) onLeader(ctx context.Context, copyset backend.CopysetID, do fun
 			if err := c.askAll(ctx, copyset, changed); err != nil {
 				return searchEnded(copyset, err, last)
 			}
-			if known, _ = c.routes.leader(copyset); known.leader == 0 {
+			known, _ = c.routes.leader(copyset)
+			if known.leader == 0 {
 				continue
 			}
 		}
@@ -93,7 +94,8 @@ func (c *Chunks) onLeader(ctx context.Context, copyset backend.CopysetID, do fun
 		began := time.Now()
 		err := c.call(attempt, known.leader, do)
 		cancel()
-		if slow = (route{}); c.claims.isSlow(known.leader, time.Since(began), c.times().Claim/2) && err != nil {
+		slow = (route{})
+		if c.claims.isSlow(known.leader, time.Since(began), c.times().Claim/2) && err != nil {
 			slow = known
 		}
 		var hint *backend.NotLeaderError

@@ -221,7 +221,8 @@ func (m *Meta) learn(at *mdsConn) {
 					c.know(member.GetAddress())
 				}
 			}
-			if again = len(c.addresses()) == 1 || c.ownCluster() == ""; again {
+			again = len(c.addresses()) == 1 || c.ownCluster() == ""
+			if again {
 				waits.Sleep(m.life, LearnsWithin)
 			}
 		}

@@ -163,7 +163,8 @@ func (m *Meta) call(ctx context.Context, do func(context.Context, *grpc.ClientCo
 		if other := leaderElsewhere(err); other != nil {
 			last = err
 			m.leaderNamed(other.Address, other.Term)
-			if hops++; other.Address != "" && hops%maxHops != 0 && m.mds.lead(other.Address) {
+			hops++
+			if other.Address != "" && hops%maxHops != 0 && m.mds.lead(other.Address) {
 				tries--
 				continue
 			}
@@ -179,7 +180,8 @@ func (m *Meta) call(ctx context.Context, do func(context.Context, *grpc.ClientCo
 		if tries%of != 0 {
 			continue
 		}
-		if pause = metaBackoff.After(pause); !waits.Sleep(ctx, pause/2+mathrand.N(pause)) {
+		pause = metaBackoff.After(pause)
+		if !waits.Sleep(ctx, pause/2+mathrand.N(pause)) {
 			return timing.Late{Err: m.unanswered(ctx, last), Scale: m.mds.likelyScale()}
 		}
 	}

@@ -50,7 +50,8 @@ func TestHearsSaysWhetherItWasNews(t *testing.T) {
 	if !fresh {
 		t.Error("the first updates are none")
 	}
-	if _, fresh = r.update(2, 1, 5); fresh {
+	_, fresh = r.update(2, 1, 5)
+	if fresh {
 		t.Error("the same again is updates")
 	}
 }

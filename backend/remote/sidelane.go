@@ -89,7 +89,8 @@ func (k *link) serveSide(l sideLane) error {
 	defer cancel()
 	opened := context.AfterFunc(limit, end)
 	st, _, err := k.openStream(limit, life, true)
-	if opened(); err != nil {
+	opened()
+	if err != nil {
 		return err
 	}
 

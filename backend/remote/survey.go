@@ -51,7 +51,8 @@ func (c *Chunks) byLeader(chunks []backend.ChunkRef) (groups [][]backend.ChunkRe
 		i, placed := ofCopyset[ref.Copyset]
 		if !placed {
 			known, _ := c.routes.leader(ref.Copyset)
-			if i, placed = ofServer[known.leader]; !placed || known.leader == 0 {
+			i, placed = ofServer[known.leader]
+			if !placed || known.leader == 0 {
 				i, groups = len(groups), append(groups, nil)
 			}
 			ofCopyset[ref.Copyset], ofServer[known.leader] = i, i
@@ -92,7 +93,8 @@ func decodeRuns(runs []int64, chunkSize int64, chunks int) (all [][]backend.Exte
 			return nil
 		}
 		extents = backend.AppendExtent(extents, max(run, -run), run < 0)
-		if left -= max(run, -run); left == 0 || run == 0 {
+		left -= max(run, -run)
+		if left == 0 || run == 0 {
 			all, extents, left = append(all, extents), nil, chunkSize
 		}
 	}

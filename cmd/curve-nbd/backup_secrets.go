@@ -55,7 +55,8 @@ func onlyProfile(text, name string) (string, error) {
 		if m != nil {
 			inside = m[1] == name
 		}
-		if found = found || inside; !inside || m != nil {
+		found = found || inside
+		if !inside || m != nil {
 			lines[i] = ""
 		}
 	}
@@ -101,7 +102,8 @@ func parseCredentials(text string) (secretFile, error) {
 	f := secretFile{values: map[string]string{}}
 	profile, profileInUse := 0, 0
 	for i, line := range strings.Split(text, "\n") {
-		if line = strings.TrimSpace(line); profileLine.MatchString(line) {
+		line = strings.TrimSpace(line)
+		if profileLine.MatchString(line) {
 			profile++
 			continue
 		}
@@ -114,7 +116,8 @@ func parseCredentials(text string) (secretFile, error) {
 			}
 			variable, value := secretNames[strings.ToUpper(m[1])], m[2]+m[3]+m[4]
 			old, repeated := f.values[variable]
-			switch line = strings.TrimSpace(m[5]); {
+			line = strings.TrimSpace(m[5])
+			switch {
 			case variable == "":
 				unused += m[1] + "=" + value
 			case len(f.values) > 0 && profile != profileInUse:

@@ -98,14 +98,16 @@ func chunkserverOptions(ctx *cli.Context) (o chunkserver.Options, err error) {
 		AcceptOlder: ctx.Bool("accept-older"), Unfenced: ctx.Bool("unfenced"), SnapshotEvery: ctx.Duration("snapshot-every"),
 	}
 	o.ScrubEvery = scrubEvery(ctx)
-	if o.Pool = ctx.String("pool"); o.Pool != "" {
+	o.Pool = ctx.String("pool")
+	if o.Pool != "" {
 		if _, err := parsePool(o.Pool); err != nil {
 			return o, err
 		}
 	}
 	o.Log.NoAIO = ctx.Bool("no-aio")
 	sync := ctx.String("log-sync")
-	if o.Log.Blocking = sync == "blocking"; !o.Log.Blocking && sync != "overlapped" {
+	o.Log.Blocking = sync == "blocking"
+	if !o.Log.Blocking && sync != "overlapped" {
 		return o, plain.UsageErrorf("--log-sync %q: use overlapped or blocking", sync)
 	}
 	if o.Chunks.MaxOpenChunks, err = maxOpenChunks(ctx); err == nil && ctx.String("reserve") != "" {

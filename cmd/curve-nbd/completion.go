@@ -68,7 +68,8 @@ func completeMapped(ctx *cli.Context) {
 func completeFrom(ctx *cli.Context, ask func(context.Context, *control.Client) []string) {
 	g := admin.Gateway{Address: ctx.String("control"), Timeout: completionTimeout}
 	names, _ := admin.Call(ctx.Context, g, func(deadline context.Context, gw *control.Client) ([]string, error) { return ask(deadline, gw), nil })
-	if names = slices.DeleteFunc(names, func(name string) bool { return plain.Name(name) != name }); len(names) > 0 {
+	names = slices.DeleteFunc(names, func(name string) bool { return plain.Name(name) != name })
+	if len(names) > 0 {
 		fmt.Fprintln(ctx.App.Writer, strings.Join(names, "\n"))
 	}
 }

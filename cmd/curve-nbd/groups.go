@@ -50,7 +50,8 @@ const manyFlags = 12
 // groupFlags divides the help of the commands that have many flags. parent has the words before them.
 func groupFlags(parent string, commands []*cli.Command) {
 	for _, c := range commands {
-		if groupFlags(parent+c.Name+" ", c.Subcommands); len(c.Flags) > manyFlags && len(c.Subcommands) == 0 {
+		groupFlags(parent+c.Name+" ", c.Subcommands)
+		if len(c.Flags) > manyFlags && len(c.Subcommands) == 0 {
 			cmdline.GroupFlags(c, slices.Concat(ownFlagGroups[parent+c.Name], sharedFlagGroups))
 		}
 	}

@@ -20,7 +20,8 @@ func TestEachConfirmationBelongsToACommandAndIsInTheReference(t *testing.T) {
 	for name, c := range confirmations {
 		command := &cli.Command{Subcommands: newApp(io.Discard, io.Discard).Commands}
 		for word := range strings.FieldsSeq(name) {
-			if command = command.Command(word); command == nil {
+			command = command.Command(word)
+			if command == nil {
 				t.Fatalf("there is no command %q", name)
 			}
 		}

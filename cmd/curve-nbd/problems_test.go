@@ -76,7 +76,8 @@ func expectedKinds(function ast.Node) (names []string) {
 				continue
 			}
 			from, name := selected(n.Args[2])
-			if hasVariable = hasVariable || from != "problem"; from == "problem" {
+			hasVariable = hasVariable || from != "problem"
+			if from == "problem" {
 				names = append(names, name)
 			}
 		case *ast.CompositeLit:

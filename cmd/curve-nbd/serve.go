@@ -146,7 +146,8 @@ func gatewayConfig(ctx *cli.Context, shared daemon.Config) (c daemon.GatewayConf
 		c.PortalGroup = uint16(group)
 	}
 	group = cmp.Or(ctx.Int("nvme-portal-group"), int(c.PortalGroup))
-	if c.NVMeListen, c.NVMePortalGroup = ctx.StringSlice("nvme-listen"), uint16(group); len(c.NVMeListen) > 0 && (group < 0 || group > daemon.MaxNVMePortalGroup) {
+	c.NVMeListen, c.NVMePortalGroup = ctx.StringSlice("nvme-listen"), uint16(group)
+	if len(c.NVMeListen) > 0 && (group < 0 || group > daemon.MaxNVMePortalGroup) {
 		return c, plain.UsageErrorf("NVMe has no portal group %d: give --nvme-portal-group 1 to %d, another one for each gateway of a cluster", group, daemon.MaxNVMePortalGroup)
 	}
 	if c.MaxBytes, err = plain.ParseSize("--max-inflight-bytes", ctx.String("max-inflight-bytes")); err != nil {

@@ -63,7 +63,8 @@ func probePortals(ctx context.Context, found *controlpb.PortalList, initiator, t
 		list[i].ReadOnly = slices.Contains(found.GetReadOnly(), address)
 		probes.Go(func() {
 			err := iscsitarget.Probe(ctx, address, initiator, target)
-			if list[i].Address, list[i].Ready = address, err == nil; err != nil {
+			list[i].Address, list[i].Ready = address, err == nil
+			if err != nil {
 				list[i].Error = err.Error()
 			}
 		})

@@ -106,7 +106,8 @@ func vhostListCommand() *cli.Command {
 			found, err := gw.Vhost().ListVhostSockets(deadline, &controlpb.ListVhostSocketsRequest{})
 			list := vhostSocketList{}
 			for _, s := range found.GetSockets() {
-				if list = append(list, vhostSocketOf(s)); s.Problem != "" {
+				list = append(list, vhostSocketOf(s))
+				if s.Problem != "" {
 					defer say(ctx, "%s", plain.Name(s.Problem))
 				}
 			}

@@ -249,7 +249,8 @@ func givenLimits(ctx *cli.Context) (limits, error) {
 		switch text := ctx.String(flag); {
 		case !ctx.IsSet(flag):
 		case strings.HasPrefix(flag, "iops"):
-			if given[flag] = ctx.Int64(flag); given[flag] < 0 {
+			given[flag] = ctx.Int64(flag)
+			if given[flag] < 0 {
 				err = plain.UsageErrorf("--%s %d: give a number, 0 for no limit", flag, given[flag])
 			}
 		case text == "0":

@@ -131,7 +131,8 @@ volume allow --create. The certificate is stored with the mirror, so every gatew
 				r.Bps = new(int64)
 			} else if ctx.IsSet("bps") {
 				bps, err := plain.ParseSize("--bps", ctx.String("bps"))
-				if r.Bps = &bps; err != nil {
+				r.Bps = &bps
+				if err != nil {
 					return err
 				}
 			}

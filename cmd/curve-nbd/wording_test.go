@@ -105,7 +105,8 @@ func newRewordedSite(t *testing.T) *rewordedSite {
 // serveMDS runs an MDS that lists the chunkservers, and with member also itself.
 func (s *rewordedSite) serveMDS(on net.Listener, member bool) {
 	mds := grpc.NewServer()
-	if pb.RegisterTopologyServer(mds, s); member {
+	pb.RegisterTopologyServer(mds, s)
+	if member {
 		pb.RegisterMembersServer(mds, s)
 	}
 	go mds.Serve(on)

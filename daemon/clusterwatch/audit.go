@@ -81,7 +81,8 @@ func (w *Watcher) recordMember(ctx context.Context, action string, id uint32, de
 		return // the call goes on to the leader
 	}
 	e := events.Event{Source: events.Person, Action: action, Detail: detail}
-	if e.Who, e.From = caller(ctx); id != 0 {
+	e.Who, e.From = caller(ctx)
+	if id != 0 {
 		e.Subject = fmt.Sprint("mds", id)
 	}
 	w.Events.Add(e)

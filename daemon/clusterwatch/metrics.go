@@ -84,7 +84,8 @@ func (g gauges) pools(s *topology.Status) {
 func (g gauges) servers(s *topology.Status) {
 	versions, members := counts{}, counts{"serving": 0, "follower": 0, "joining": 0, down: 0}
 	for _, m := range s.MDS {
-		if members[m.State]++; m.State != down {
+		members[m.State]++
+		if m.State != down {
 			versions[cmp.Or(m.Version, "unknown")]++
 		}
 	}
@@ -96,7 +97,8 @@ func (g gauges) servers(s *topology.Status) {
 		} else if c.Silent {
 			silent = 1
 		}
-		if states[state]++; c.State == string(backend.ServerRetired) {
+		states[state]++
+		if c.State == string(backend.ServerRetired) {
 			continue
 		}
 		g.set(downDesc, silent, c.ID, c.Zone)

@@ -154,8 +154,10 @@ func (s surveyed) isOutdated(is surveyed) bool {
 
 // survey asks one server, and stores what has changed. What a server does not tell stays as the ledger has it.
 func (t *term) survey(ctx context.Context, id string, s surveyed, stored health.Server) surveyed {
-	if s.at, s.complete = time.Now(), true; stored.Address == s.Address {
-		if s.Site, s.Certificate = stored.Site, stored.Certificate; !s.alive {
+	s.at, s.complete = time.Now(), true
+	if stored.Address == s.Address {
+		s.Site, s.Certificate = stored.Site, stored.Certificate
+		if !s.alive {
 			s.SilentSince = cmp.Or(stored.SilentSince, s.SilentSince)
 		}
 	}

@@ -98,7 +98,8 @@ func (w *Watcher) watchTerm(ctx context.Context, m *mds.MDS, former string) {
 			return
 		}
 		after, err := w.look(ctx, m)
-		if w.status.Store(after); err != nil {
+		w.status.Store(after)
+		if err != nil {
 			w.problems.Store(nil)
 			continue
 		}
@@ -119,7 +120,8 @@ func (w *Watcher) watchTerm(ctx context.Context, m *mds.MDS, former string) {
 		// Without copysets there are no witnesses, and it is enough that every chunkserver has reported.
 		t.mayWrite.Store(witnessed || len(after.Chunkservers) > 0 && !slices.ContainsFunc(after.Chunkservers, func(c topology.Chunkserver) bool { return !hasReported(c) }))
 		waits.Wake(t.looked)
-		if before = *after; time.Since(began) < settling {
+		before = *after
+		if time.Since(began) < settling {
 			before.MDS = nil
 		}
 	}

@@ -94,7 +94,8 @@ func openFiles(o Options) *files {
 		o.Log.Info("the gateway's name is kept only until the next reboot", "error", err)
 		return f
 	}
-	if f.lock = lock; unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB) == nil {
+	f.lock = lock
+	if unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB) == nil {
 		f.places = append(f.places, place{path + ".json", inodeOf(lock.Name())})
 	}
 	return f

@@ -18,7 +18,8 @@ func TestTheFirstGatewayLeavesTheSettingsReadable(t *testing.T) {
 		m.start(false)
 		for dir, want := range map[string]fs.FileMode{settings: 0o755, m.disk: 0o700} {
 			info, err := os.Stat(dir)
-			if must(t, err); info.Mode().Perm() != want {
+			must(t, err)
+			if info.Mode().Perm() != want {
 				t.Errorf("%s has mode %v, want %v", dir, info.Mode().Perm(), want)
 			}
 		}

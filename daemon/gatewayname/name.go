@@ -58,7 +58,8 @@ func Choose(ctx context.Context, o Options) (*Name, error) {
 	}
 	n := &Name{opts: o, files: openFiles(o)}
 	stored, gone := n.files.read()
-	if n.Owner, n.Machine, n.tokens = stored.Owner, stored.Machine, stored.Tokens; n.Owner == "" {
+	n.Owner, n.Machine, n.tokens = stored.Owner, stored.Machine, stored.Tokens
+	if n.Owner == "" {
 		n.begin("")
 		gone = absence{certain: o.Succeeds}
 	}
@@ -70,7 +71,8 @@ func Choose(ctx context.Context, o Options) (*Name, error) {
 	}
 	if err == nil && !free {
 		former := n.Owner
-		if n.begin(strings.ToLower(rand.Text()[:8])); o.Cluster != nil {
+		n.begin(strings.ToLower(rand.Text()[:8]))
+		if o.Cluster != nil {
 			o.Log.Warn("another gateway has this one's name, because of an equal host name or a cloned disk: this one takes a new name", "was", former, "name", n.Owner)
 			_, err = n.claim(ctx, absence{certain: true})
 		}

@@ -142,7 +142,8 @@ func TestAGatewayKeepsItsNameAndGetsItAtOnce(t *testing.T) {
 			m.kill()
 			m.reboot()
 			m.host, m.address = "renamed", m.address+"0"
-			if m.wantAtOnce(name, false, "a reboot with another host name and address"); m.name.Machine != machine {
+			m.wantAtOnce(name, false, "a reboot with another host name and address")
+			if m.name.Machine != machine {
 				t.Errorf("its machine was %q, and is %q", machine, m.name.Machine)
 			}
 		}
@@ -219,7 +220,8 @@ func TestClonesNeverRunUnderOneName(t *testing.T) {
 				c := m.clone(address)
 				c.start(false)
 				m.unheard.Unlock()
-				if time.Sleep(time.Minute); len(c.twin) > 0 || len(m.twin) == 0 || !errors.Is(<-m.twin, errTwin) {
+				time.Sleep(time.Minute)
+				if len(c.twin) > 0 || len(m.twin) == 0 || !errors.Is(<-m.twin, errTwin) {
 					m.t.Fatal("exactly the one that has lost the name should end")
 				}
 				m.kill()
@@ -231,7 +233,8 @@ func TestClonesNeverRunUnderOneName(t *testing.T) {
 				original := s.machine("10.0.0.1")
 				original.start(false)
 				clone := start(original)
-				if time.Sleep(time.Minute); clone.name.Owner == original.name.Owner || len(clone.twin)+len(original.twin) > 0 {
+				time.Sleep(time.Minute)
+				if clone.name.Owner == original.name.Owner || len(clone.twin)+len(original.twin) > 0 {
 					t.Errorf("%s, at %s: they are %q and %q, and %d have ended", how, address, original.name.Owner, clone.name.Owner, len(clone.twin)+len(original.twin))
 				}
 			})
@@ -251,7 +254,8 @@ func TestRestoredMetadataEndNoGateway(t *testing.T) {
 				_, err = s.records.PutRecord(t.Context(), now.Key, []byte(old), now.Version)
 				must(t, err)
 			}
-			if time.Sleep(time.Minute); len(m.twin) > 0 {
+			time.Sleep(time.Minute)
+			if len(m.twin) > 0 {
 				t.Fatalf("with the record %q: %v", old, <-m.twin)
 			}
 		}

@@ -148,7 +148,8 @@ func (t *Table) restore(ctx context.Context) error {
 			if r.socket != nil {
 				continue
 			}
-			if r.socket, r.failure = t.listen(r.entry); r.failure != nil && r.since.IsZero() {
+			r.socket, r.failure = t.listen(r.entry)
+			if r.failure != nil && r.since.IsZero() {
 				r.since = time.Now()
 				t.opts.Log.Error("a vhost-user socket cannot be opened", "volume", r.Volume, "error", r.failure)
 			}
@@ -334,7 +335,8 @@ func (t *Table) GetVhostDisk(ctx context.Context, req *controlpb.GetVhostDiskReq
 		if !has {
 			r.entry = entry{Volume: v.Name, ID: v.ID, BlockSize: blockSize}
 		}
-		if disk = t.describeWithVolume(ctx, r); !has {
+		disk = t.describeWithVolume(ctx, r)
+		if !has {
 			disk.Path = ""
 		}
 		return nil
@@ -346,7 +348,8 @@ func (t *Table) GetVhostDisk(ctx context.Context, req *controlpb.GetVhostDiskReq
 func (t *Table) RemoveVhostSocket(ctx context.Context, req *controlpb.RemoveVhostSocketRequest) (removed *controlpb.VhostSocket, err error) {
 	err = t.change(ctx, func() error {
 		r, has := t.get(strings.TrimPrefix(req.Volume, "/"))
-		if removed = t.describe(r); !has {
+		removed = t.describe(r)
+		if !has {
 			return fmt.Errorf("%w: %q has no vhost-user socket at this gateway: `vhost list` shows those that do", backend.ErrNotFound, req.Volume)
 		} else if removed.Clients > 0 && !req.Force {
 			return fmt.Errorf("%w: a virtual machine uses the socket of %q: shut it down or detach the disk, or give --force", backend.ErrBusy, r.Volume)

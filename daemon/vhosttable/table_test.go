@@ -70,7 +70,8 @@ func TestOnlyANewDiskFollowsTheGPT(t *testing.T) {
 		described, err := table.GetVhostDisk(ctx, &controlpb.GetVhostDiskRequest{Volume: "v"})
 		must(nil, err)
 		added, err := table.AddVhostSocket(ctx, &controlpb.VhostSocket{Volume: "v"})
-		if must(nil, err); described.BlockBytes != size || added.BlockBytes != size {
+		must(nil, err)
+		if described.BlockBytes != size || added.BlockBytes != size {
 			t.Errorf("the blocks have %d and %d bytes, want %d", described.BlockBytes, added.BlockBytes, size)
 		}
 	}

@@ -73,7 +73,8 @@ func TestOnlyViewersSeeThePageFromAfar(t *testing.T) {
 		{true, "https", "/api/v1/df", "", "client/client", 403},
 	} {
 		s := httptest.NewUnstartedServer(mux)
-		if s.Config.ConnContext = ConnContext; c.far {
+		s.Config.ConnContext = ConnContext
+		if c.far {
 			s.Listener = farListener{s.Listener}
 		}
 		s.Listener = Listen(s.Listener, func() (*pki.Source, error) {
@@ -86,7 +87,8 @@ func TestOnlyViewersSeeThePageFromAfar(t *testing.T) {
 		})
 		s.Start()
 		config := &tls.Config{RootCAs: x509.NewCertPool()}
-		if config.RootCAs.AppendCertsFromPEM(authority); c.pair != "" {
+		config.RootCAs.AppendCertsFromPEM(authority)
+		if c.pair != "" {
 			pair, err := tls.LoadX509KeyPair(filepath.Join(out, c.pair+"-cert.pem"), filepath.Join(out, c.pair+"-key.pem"))
 			check(nil, err)
 			config.Certificates = []tls.Certificate{pair}
@@ -94,7 +96,8 @@ func TestOnlyViewersSeeThePageFromAfar(t *testing.T) {
 		req := &http.Request{URL: &url.URL{Scheme: c.scheme, Host: s.Listener.Addr().String(), Path: c.path}, Host: c.host, Header: http.Header{}}
 		answer, err := (&http.Transport{TLSClientConfig: config, DisableKeepAlives: true}).RoundTrip(req)
 		check(nil, err)
-		if answer.Body.Close(); answer.StatusCode != c.want {
+		answer.Body.Close()
+		if answer.StatusCode != c.want {
 			t.Errorf("%+v: status %d", c, answer.StatusCode)
 		}
 		s.Close()

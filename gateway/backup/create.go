@@ -109,7 +109,8 @@ func (s *Service) create(ctx context.Context, name string, a backupArgs) (t task
 	if err := s.tasks.CheckFree(ctx, spec.Resource); err != nil {
 		return t, err
 	}
-	if a.Own = v.State != backend.VolumeSnapshot; a.Own {
+	a.Own = v.State != backend.VolumeSnapshot
+	if a.Own {
 		// If the task does not start, the next backup removes the snapshot, and on CurveBS Serve does.
 		made, err := s.gw.CreateSnapshots(ctx, []string{v.Name + "@" + a.To.snapshotPrefix() + time.Now().UTC().Format(baseLayout)})
 		if err != nil {

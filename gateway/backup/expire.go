@@ -44,7 +44,8 @@ func (c *cleanups) add(place string, r retention) (due map[string]retention) {
 	}
 	p := c.places[place]
 	_, again := p.waiting[r.newest.Series]
-	if p.waiting[r.newest.Series] = r; again || len(p.waiting)*namesPerBackup >= p.manifests {
+	p.waiting[r.newest.Series] = r
+	if again || len(p.waiting)*namesPerBackup >= p.manifests {
 		due, p.waiting = p.waiting, map[string]retention{}
 	}
 	return due
@@ -83,7 +84,8 @@ func (s *Service) expire(ctx context.Context, repo *repository.Repository, a bac
 	}
 	for _, series := range p.only {
 		_, failed := p.prune(ctx, series)
-		if err = cmp.Or(err, failed); errors.Is(failed, backend.ErrUnreachable) {
+		err = cmp.Or(err, failed)
+		if errors.Is(failed, backend.ErrUnreachable) {
 			break
 		}
 	}

@@ -26,7 +26,8 @@ func (s *Service) Serve(ctx context.Context) {
 		cancel()
 		now := map[backend.VolumeID]bool{}
 		for _, v := range all {
-			if now[v.ID] = s.lacksTask(ctx, v); now[v.ID] && before[v.ID] {
+			now[v.ID] = s.lacksTask(ctx, v)
+			if now[v.ID] && before[v.ID] {
 				_, err := s.gw.RemoveSnapshot(ctx, v.Name)
 				s.log.Info("removed the snapshot of a backup that has not started", "snapshot", v.Name, "error", err)
 			}

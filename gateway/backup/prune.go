@@ -69,7 +69,8 @@ func (s *Service) runPrune(ctx context.Context, run *task.Run) (any, error) {
 		}
 		run.Progress(pruned.FreedBytes, 0)
 	}
-	if pruned.Retention = string(repo.Retention(ctx)); pruned.Retention != "" {
+	pruned.Retention = string(repo.Retention(ctx))
+	if pruned.Retention != "" {
 		pruned.FreedBytes, pruned.RetainedBytes = 0, pruned.FreedBytes
 	}
 	return pruned, nil

@@ -76,7 +76,8 @@ func TestNewCredentialsLeaveATargetItsServer(t *testing.T) {
 	// Through completeFrom, so that no request goes to the default endpoint if this fails.
 	again := Target{Location: objects.Location{URL: at.URL, AccessKey: "a", SecretKey: "new"}}
 	again.completeFrom(Target{Location: at})
-	if at.SecretKey = "new"; again.Location != at {
+	at.SecretKey = "new"
+	if again.Location != at {
 		t.Errorf("the location is %#v", again.Location)
 	}
 }

@@ -111,7 +111,8 @@ func (r *reader) use(ctx context.Context, call func(*repository.Image) error) er
 	var err error
 	select {
 	case got := <-r.connecting.DoChan("", func() (any, error) { return r.connect() }):
-		if err = got.Err; err == nil {
+		err = got.Err
+		if err == nil {
 			err = lostOrAway(call(got.Val.(*connection).image))
 		}
 	case <-ctx.Done():

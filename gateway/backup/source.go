@@ -78,7 +78,8 @@ func (s *source) Changes(ctx context.Context, other repository.Snapshot) (reposi
 		opened, err = s.open(ctx, other)
 	}
 	older, newer := v.Name, s.snapshot
-	switch s.whyAllRead = ""; {
+	s.whyAllRead = ""
+	switch {
 	case errors.Is(err, backend.ErrNotFound), err == nil && v.Bookmark && s.of.ID.Precedes(other.ID):
 		s.whyAllRead = fmt.Sprintf("the snapshot %s of the last backup is gone", other.Name)
 		return nil, nil

@@ -202,7 +202,8 @@ func (t *Target) completeFrom(old Target) {
 	if len(t.Key) == 0 {
 		t.Key = old.Key
 	}
-	if t.Endpoint = cmp.Or(t.Endpoint, old.Endpoint); t.Endpoint == old.Endpoint {
+	t.Endpoint = cmp.Or(t.Endpoint, old.Endpoint)
+	if t.Endpoint == old.Endpoint {
 		t.Region = cmp.Or(t.Region, old.Region)
 		t.Addressing = cmp.Or(t.Addressing, old.Addressing)
 		t.Authorities = cmp.Or(t.Authorities, old.Authorities)

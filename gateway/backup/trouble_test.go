@@ -98,7 +98,8 @@ func (f *fakePlaces) after(d time.Duration, id string) task.Task {
 
 func (f *fakePlaces) expectNone(when string) {
 	f.t.Helper()
-	if synctest.Wait(); len(f.Troubles()) > 0 {
+	synctest.Wait()
+	if len(f.Troubles()) > 0 {
 		f.t.Fatalf("%s: %+v", when, f.Troubles())
 	}
 }
@@ -129,7 +130,8 @@ func TestAHungPlaceIsAProblemUntilItAnswersOrNobodyWaits(t *testing.T) {
 				t.Errorf("the remedy is %q, and the task %+v", first.Do, f.after(0, id))
 			}
 			for range 1300 { // past the first failed attempt, and the pause after it
-				if time.Sleep(time.Second / 4); len(f.Troubles()) != 1 || f.Troubles()[0].Problem != first {
+				time.Sleep(time.Second / 4)
+				if len(f.Troubles()) != 1 || f.Troubles()[0].Problem != first {
 					t.Fatalf("it has become %+v", f.Troubles())
 				}
 			}

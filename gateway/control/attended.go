@@ -132,7 +132,8 @@ func (t *attendedTask) describe() task.Task {
 	if !waits.IsClosed(t.done) {
 		return d
 	}
-	switch d.State, d.Ended = task.Done, t.ended; {
+	d.State, d.Ended = task.Done, t.ended
+	switch {
 	case errors.Is(t.err, errCancelled), errors.Is(t.err, context.Canceled):
 		d.State = task.Cancelled
 	case t.err != nil:

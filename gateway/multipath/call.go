@@ -115,7 +115,8 @@ func (c *Call) Leave() {
 
 // Executed finishes a command. If it has failed because the unit has left this gateway, it follows the unit instead.
 func (c *Call) Executed(failed bool) {
-	if c.Leave(); failed && (c.Displaced() || c.visit != nil && c.lane.closed.Load()) {
+	c.Leave()
+	if failed && (c.Displaced() || c.visit != nil && c.lane.closed.Load()) {
 		c.Route()
 	} else {
 		c.finish(Done)
@@ -129,7 +130,8 @@ func (c *Call) Cancel() {
 }
 
 func (c *Call) finish(o Outcome) {
-	if c.planned = false; c.visit != nil {
+	c.planned = false
+	if c.visit != nil {
 		c.visit.finish(o)
 	} else {
 		c.host.Finish(o)
@@ -150,7 +152,8 @@ func (c *Call) step(w *way) bool {
 	if w != c.way {
 		c.way, c.planned, d = w, false, nil
 	}
-	switch c.doubt = nil; {
+	c.doubt = nil
+	switch {
 	case c.cancelled.Load() || c.wanted.Err() != nil:
 		c.finish(Cancelled)
 	case c.lane.closed.Load():
@@ -169,7 +172,8 @@ func (c *Call) step(w *way) bool {
 	case w.State == Standby, (w.State == Offered || w.State == Stalled) && !c.host.NeedsOwner():
 		return c.execute()
 	default:
-		if c.lane.path.begin(); c.host.NeedsOwner() {
+		c.lane.path.begin()
+		if c.host.NeedsOwner() {
 			c.lane.path.Wanted()
 		}
 		return false
@@ -183,7 +187,8 @@ func (c *Call) execute() bool {
 		e = c.visit.command
 	}
 	if !c.planned {
-		if c.span, c.planned = e.Plan(); !c.planned {
+		c.span, c.planned = e.Plan()
+		if !c.planned {
 			c.Executed(true)
 			return true
 		}
@@ -221,7 +226,8 @@ func (c *Call) question(proven *atomic.Uint64, stamp uint64) {
 }
 
 func (c *Call) forward() bool {
-	if c.sentOn = c.lane.remoteOn(c.way); c.sentOn == nil {
+	c.sentOn = c.lane.remoteOn(c.way)
+	if c.sentOn == nil {
 		return false
 	}
 	head, out, in := c.host.Encode(c.head[:0])

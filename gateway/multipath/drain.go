@@ -52,7 +52,8 @@ func (m *Mesh) drain(_ context.Context, on *bool) (left []Remaining, _ error) {
 		m.draining.Store(*on)
 	}
 	for _, n := range m.allNodes() {
-		if n.mu.Lock(); news {
+		n.mu.Lock()
+		if news {
 			n.announceLocked()
 			n.Log.Info("gateway drain", "protocol", n.Protocol, "accepts_units", !*on)
 		}

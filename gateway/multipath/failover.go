@@ -63,7 +63,8 @@ func (w *watch) awaitChance(ctx context.Context) (chance, error) {
 	for due := false; ; {
 		w.mu.Lock()
 		invited, leaving := w.invited, w.leaving
-		if w.mu.Unlock(); invited != nil {
+		w.mu.Unlock()
+		if invited != nil {
 			return chance{from: invited.From}, nil
 		}
 		others := w.node.claimsOf(w.Path)
@@ -98,7 +99,8 @@ func (w *watch) judge(others claims) (c chance, is bool) {
 	w.mu.Lock()
 	news := w.offered != silent
 	w.offered, w.owner = silent, v.Owner
-	if w.mu.Unlock(); news {
+	w.mu.Unlock()
+	if news {
 		w.stir() // held commands then report that they want the volume
 	}
 	switch wanted := w.wanted.Load(); {

@@ -39,7 +39,8 @@ func AssignGroup(ctx context.Context, store Records, protocol, gateway string, l
 	own := assignment{Gateway: gateway, Addresses: portals.addresses()}
 	_, err := records.Update(ctx, store, protocol+"-groups", func(stored backend.Record) ([]byte, error) {
 		all := decodeAssignments(stored.Data)
-		if own.Group = cmp.Or(want, chooseGroup(own, all, portals.others(), highest)); own.Group == 0 {
+		own.Group = cmp.Or(want, chooseGroup(own, all, portals.others(), highest))
+		if own.Group == 0 {
 			return nil, fmt.Errorf("%w: all %d portal groups belong to gateways that run: stop one", backend.ErrBusy, highest)
 		}
 		all = slices.DeleteFunc(all, func(a assignment) bool { return a.Gateway == gateway || a.Group == own.Group })
@@ -61,7 +62,8 @@ func decodeAssignments(b []byte) (all []assignment) {
 func chooseGroup(own assignment, all []assignment, running []portalRecord, highest uint16) uint16 {
 	var choices, inherited, fresh, oldest []uint16
 	for _, a := range all {
-		if oldest = append(oldest, a.Group); a.Gateway == own.Gateway {
+		oldest = append(oldest, a.Group)
+		if a.Gateway == own.Gateway {
 			choices = append(choices, a.Group)
 		} else if slices.Equal(a.Addresses, own.Addresses) {
 			inherited = append(inherited, a.Group)

@@ -29,7 +29,8 @@ func (m *move) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if m.From = t.epoch(); m.Motive != unfit {
+	m.From = t.epoch()
+	if m.Motive != unfit {
 		err = m.letGo(ctx)
 	} else if p.node.reaches(t.life, m.offer) == nil { // it is asked last, so that the end of an outage for all moves nothing
 		err = errors.New("its requests wait, and would at any gateway")

@@ -23,7 +23,8 @@ func (p *Path) reviewIsolationLocked(lanes []*Lane, now time.Time) {
 			t.elsewhere[l.host] = now
 		}
 	}
-	if t.isolated = false; slices.ContainsFunc(n.allPeers(), func(o *peer) bool { return o.news.Load().link != nil }) {
+	t.isolated = false
+	if slices.ContainsFunc(n.allPeers(), func(o *peer) bool { return o.news.Load().link != nil }) {
 		maps.DeleteFunc(t.elsewhere, func(_ string, seen time.Time) bool { return now.Sub(seen) > n.times().Hold })
 		return
 	}

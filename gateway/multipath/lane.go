@@ -88,14 +88,16 @@ func (l *Lane) follow(w *way, background *sync.WaitGroup) {
 	if l.session == nil || l.remoteOn(w) != nil || l.attaching.Load() {
 		return
 	}
-	if l.remote.Swap(nil).detach(); w.State != Forwarding {
+	l.remote.Swap(nil).detach()
+	if w.State != Forwarding {
 		return
 	}
 	l.attaching.Store(true)
 	background.Go(func() {
 		p := l.path
 		_ = attach.Retry(l.life, w.over, func() error { return l.attachTo(w) }, func(error) bool { return p.way.Load() == w })
-		if l.attaching.Store(false); l.closed.Load() {
+		l.attaching.Store(false)
+		if l.closed.Load() {
 			l.remote.Swap(nil).detach()
 		}
 		p.stir()

@@ -18,7 +18,8 @@ type narrow struct {
 }
 
 func (c *narrow) Write(b []byte) (int, error) {
-	if c.stalled = c.stalled || len(b) > 8900; c.stalled {
+	c.stalled = c.stalled || len(b) > 8900
+	if c.stalled {
 		return len(b), nil
 	}
 	return c.Conn.Write(b)
@@ -30,7 +31,8 @@ func TestNetworkThatDropsLargePacketsHasNoLink(t *testing.T) {
 			ctx, mesh := t.Context(), &Mesh{Scale: func() timing.Scale { return timing.MaxScale }}
 			mesh.nodes.Store("", &Node{life: ctx, NodeOptions: NodeOptions{Portals: &Portals{}}})
 			var ends [2]net.Conn
-			if ends[0], ends[1] = net.Pipe(); want != nil {
+			ends[0], ends[1] = net.Pipe()
+			if want != nil {
 				ends[end] = &narrow{Conn: ends[end]}
 			}
 			go func() { _ = mesh.serveLink(ctx, ends[1]) }()

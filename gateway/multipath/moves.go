@@ -65,7 +65,8 @@ type residence struct {
 
 func (r *residence) settle(o *offer) {
 	now := time.Now()
-	if r.arrived, r.visited, r.counted = now, now, now; o != nil {
+	r.arrived, r.visited, r.counted = now, now, now
+	if o != nil {
 		r.history = o.history
 	}
 }
@@ -109,7 +110,8 @@ func (h history) after(m motive) history {
 func (n *Node) reviewUnits(ctx context.Context) {
 	accompanied := false // a gateway that has always been alone has nothing to decide
 	for range waits.Ticks(ctx, backend.MultipathHeartbeat) {
-		if accompanied = accompanied || len(n.allPeers()) > 0; accompanied || n.Mesh.draining.Load() {
+		accompanied = accompanied || len(n.allPeers()) > 0
+		if accompanied || n.Mesh.draining.Load() {
 			for _, p := range n.allPaths() {
 				p.review(ctx)
 			}
@@ -131,7 +133,8 @@ func (p *Path) review(ctx context.Context) {
 	n.publish(p, p.claimLocked())
 	lanes := p.order.lanes()
 	p.reviewIsolationLocked(lanes, now)
-	if t.observe(lanes, now); t.moving {
+	t.observe(lanes, now)
+	if t.moving {
 		return
 	}
 	m := p.planLocked(lanes, now)
@@ -148,7 +151,8 @@ func (p *Path) review(ctx context.Context) {
 			n.spreading.Store(false)
 		}
 		p.change(func() {
-			if p.leaving, t.moving = false, false; err != nil {
+			p.leaving, t.moving = false, false
+			if err != nil {
 				if t.failures == 0 && m.Motive != spread && ctx.Err() == nil {
 					p.log.Info("the logical unit stays at this gateway", "although", m.Motive, "reason", err)
 				}

@@ -141,7 +141,8 @@ var errNotServed = errors.New("the unit is not served here")
 func (n *Node) serving(id backend.VolumeID) (*Path, *tenure, error) {
 	n.mu.Lock()
 	p := n.paths[id]
-	if n.mu.Unlock(); p != nil {
+	n.mu.Unlock()
+	if p != nil {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if p.isServingLocked() {
@@ -155,7 +156,8 @@ func (n *Node) publish(p *Path, c claim) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if id := p.opts.ID; n.paths[id] == p && n.claims[id] != c {
-		if n.claims[id] = c; c == (claim{}) {
+		n.claims[id] = c
+		if c == (claim{}) {
 			delete(n.claims, id)
 		}
 		n.announceLocked()
@@ -180,7 +182,8 @@ func (n *Node) status(ctx context.Context, known uint64) (s status, _ error) {
 	_ = n.changed.Until(ctx, func() bool {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		if s.Version = n.version; s.Version != known {
+		s.Version = n.version
+		if s.Version != known {
 			s.Draining, s.Claims = n.Mesh.draining.Load() || n.readOnly, maps.Clone(n.claims)
 		}
 		return s.Version != known
@@ -198,7 +201,8 @@ func (n *Node) Troubles() []backend.Trouble {
 		w, lanes := p.way.Load(), p.order.lanes()
 		p.mu.Lock()
 		owner := p.owner
-		if p.mu.Unlock(); w.State != Standby || time.Since(w.since) < strandedAfter || len(lanes) == 0 || !n.isOther(owner) {
+		p.mu.Unlock()
+		if w.State != Standby || time.Since(w.since) < strandedAfter || len(lanes) == 0 || !n.isOther(owner) {
 			continue
 		}
 		host := slices.MinFunc(lanes, func(a, b *Lane) int { return cmp.Compare(a.host, b.host) }).host

@@ -25,7 +25,8 @@ func TestOrderAdmitsNoLateChangeAndDoubtsFewOthers(t *testing.T) {
 			late := slices.ContainsFunc(all[l.proven.Load():], func(e change) bool { return e.lane != l && c.span.overlaps(e.off, e.end) })
 			verdict := p.order.enter(c)
 			if verdict == doubted {
-				if l.proven.Store(p.order.stamp()); !late {
+				l.proven.Store(p.order.stamp())
+				if !late {
 					needless++
 				}
 				late, verdict = false, p.order.enter(c)
@@ -50,16 +51,19 @@ func TestOnlyAPingFromAfterADoubtSettlesIt(t *testing.T) {
 		ask := func(stamp uint64) { s.ask(&doubt{path: new(Path), proven: &proven, stamp: stamp}) }
 		ask(1)
 		ask(2)
-		if s.Pong(); proven.Load() != 1 || pings != 2 {
+		s.Pong()
+		if proven.Load() != 1 || pings != 2 {
 			t.Fatalf("%d is proven after %d pings", proven.Load(), pings)
 		}
 		time.Sleep(2 * pingTimeout)
 		ask(3)
-		if s.Pong(); proven.Load() != 1 {
+		s.Pong()
+		if proven.Load() != 1 {
 			t.Fatalf("an answer that was held back has proven %d", proven.Load())
 		}
 		ask(4)
-		if s.Pong(); proven.Load() != 4 {
+		s.Pong()
+		if proven.Load() != 4 {
 			t.Fatalf("%d is proven after %d pings", proven.Load(), pings)
 		}
 	})

@@ -49,7 +49,8 @@ func (p *Path) Follow(ctx context.Context, front Front) {
 	var steering sync.WaitGroup
 	defer steering.Wait()
 	steering.Go(func() { p.steer(ctx) })
-	if p.stir(); !waits.Nap(ctx, waits.Forever, p.begun) {
+	p.stir()
+	if !waits.Nap(ctx, waits.Forever, p.begun) {
 		return
 	}
 	h := p.Handle()
@@ -89,7 +90,8 @@ func (p *Path) openFirst(ctx context.Context) *gateway.Handle {
 		p.log.Info("another gateway has the volume: commands are forwarded to it if it serves the logical unit", "owner", p.found.Owner)
 	}
 	p.change(func() {
-		if p.trying = false; len(p.node.allPeers()) > 0 && !IsLasting(err) { // the owner's claim may be on its way
+		p.trying = false
+		if len(p.node.allPeers()) > 0 && !IsLasting(err) { // the owner's claim may be on its way
 			p.expected = time.Now().Add(p.node.times().Glance)
 		}
 	})
@@ -108,7 +110,8 @@ func (p *Path) try(ctx context.Context, open func(context.Context) (*gateway.Han
 		return nil, ctx.Err()
 	}
 	h, err := open(ctx)
-	if p.broken.Store(nil); IsLasting(err) {
+	p.broken.Store(nil)
+	if IsLasting(err) {
 		p.broken.Store(&err)
 	}
 	return h, err
@@ -186,7 +189,8 @@ func (p *Path) activate(t *tenure) (err error) {
 func (p *Path) awaitLoss(t *tenure) {
 	for h := t.handle; ; {
 		updated := h.Updated()
-		if p.front.Resized(h.Info().Size); h.IsLost() || !waits.Nap(t.life, waits.Forever, updated) {
+		p.front.Resized(h.Info().Size)
+		if h.IsLost() || !waits.Nap(t.life, waits.Forever, updated) {
 			return
 		}
 	}

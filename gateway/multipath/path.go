@@ -173,7 +173,8 @@ func (p *Path) memory() lender {
 func (p *Path) SetClients(n int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.clients = n; p.tenure != nil {
+	p.clients = n
+	if p.tenure != nil {
 		p.tenure.handle.SetClients(n)
 	}
 }
@@ -209,7 +210,8 @@ type Group struct {
 func (p *Path) OtherGroups() (all []Group) {
 	p.mu.Lock()
 	owner := p.owner
-	if p.mu.Unlock(); p.Owned() != nil {
+	p.mu.Unlock()
+	if p.Owned() != nil {
 		owner = ""
 	}
 	others := p.node.Portals.others()

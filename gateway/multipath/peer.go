@@ -95,7 +95,8 @@ func (n *Node) listenTo(ctx context.Context, p *peer, address string) error {
 	if last.link != nil {
 		next.orphans = last.Claims
 	}
-	if p.news.Store(next); last.link != nil || next.gone != last.gone {
+	p.news.Store(next)
+	if last.link != nil || next.gone != last.gone {
 		n.stirAll()
 	}
 	if link != nil {
@@ -128,7 +129,8 @@ func (n *Node) hear(ctx context.Context, p *peer, link *forward.Client) error {
 		return err
 	}
 	next := *last
-	if next.heard = time.Now(); last.link == nil {
+	next.heard = time.Now()
+	if last.link == nil {
 		next.link, next.err, next.linked, next.gone = link, nil, next.heard, true // for what it no longer claims
 		n.Log.Info("linked to another gateway", "gateway", p.name, "protocol", n.Protocol)
 	}
@@ -172,7 +174,8 @@ func (n *Node) claimsOf(path *Path) (all claims) {
 	for _, p := range n.allPeers() {
 		news := p.news.Load()
 		if c := news.orphans[id]; c.Movable && c.Epoch > all.orphan {
-			if all.orphan, all.presence = c.Epoch, backend.PresenceGone; !news.gone {
+			all.orphan, all.presence = c.Epoch, backend.PresenceGone
+			if !news.gone {
 				all.presence = backend.PresenceSilent
 			}
 		}
@@ -182,7 +185,8 @@ func (n *Node) claimsOf(path *Path) (all claims) {
 		c, claimed := news.Claims[id]
 		all.linked, all.claimed, all.leaving = all.linked+1, all.claimed || claimed, all.leaving || c.Leaving
 		if c.Epoch > all.epoch {
-			if all.epoch, all.ready = c.Epoch, (course{}); c.Ready {
+			all.epoch, all.ready = c.Epoch, (course{})
+			if c.Ready {
 				all.ready = course{Forwarding, p, news.link}
 			}
 			all.fresh = time.Since(news.heard) < n.times().Glance

@@ -76,7 +76,8 @@ func (s *Session) ask(doubts ...*doubt) {
 	} else {
 		s.later = append(s.later, doubts...)
 	}
-	if s.mu.Unlock(); overdue || first && !s.Ping() {
+	s.mu.Unlock()
+	if overdue || first && !s.Ping() {
 		s.giveUp(overdue)
 	}
 }
@@ -90,7 +91,8 @@ func (s *Session) giveUp(sent bool) {
 		d.unanswered.Store(true)
 		d.path.stir()
 	}
-	if s.asked, s.later, s.overdue = nil, nil, s.timeout != nil; !sent {
+	s.asked, s.later, s.overdue = nil, nil, s.timeout != nil
+	if !sent {
 		s.endPingLocked()
 	}
 }

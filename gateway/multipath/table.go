@@ -36,7 +36,8 @@ func (t *Table[K, U]) Acquire(ctx context.Context, key K, create func() U) (none
 		t.mu.Lock()
 		e := t.entries[key]
 		if e == nil {
-			if e = (&entry[U]{unit: create(), sessions: 1}); t.entries == nil {
+			e = (&entry[U]{unit: create(), sessions: 1})
+			if t.entries == nil {
 				t.entries = map[K]*entry[U]{}
 			}
 			t.entries[key] = e
@@ -65,7 +66,8 @@ func (t *Table[K, U]) Acquire(ctx context.Context, key K, create func() U) (none
 func (t *Table[K, U]) settle(key K, ready bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.entries[key].ready = ready; !ready {
+	t.entries[key].ready = ready
+	if !ready {
 		delete(t.entries, key)
 	}
 	t.changed.Wake()
@@ -89,7 +91,8 @@ func (t *Table[K, U]) drop(key K, sessions, holds int) {
 	e.unit.SetClients(e.sessions)
 	last := e.sessions+e.holds == 0
 	e.ready = !last
-	if t.mu.Unlock(); last {
+	t.mu.Unlock()
+	if last {
 		e.unit.End()
 		t.settle(key, false)
 	}

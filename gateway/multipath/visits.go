@@ -167,7 +167,8 @@ func (v *visitor) command(f *forward.Frame) error {
 		return v.decline(f, notHere)
 	}
 	x := visits.Get().(*visit)
-	if x.visitor, x.on, x.id = v, l, f.ID; !x.allocate(f.Len+f.Room, l.visits.Add(1) == 1) {
+	x.visitor, x.on, x.id = v, l, f.ID
+	if !x.allocate(f.Len+f.Room, l.visits.Add(1) == 1) {
 		x.Sent()
 		return v.decline(f, noMemory)
 	}
@@ -207,14 +208,17 @@ func (x *visit) allocate(n int64, alone bool) bool {
 		if b == nil {
 			break
 		}
-		if x.buffers = append(x.buffers, b); part > 0 {
+		x.buffers = append(x.buffers, b)
+		if part > 0 {
 			x.data = append(x.data, b.Data[:part])
 		}
-		if n -= part; n == 0 {
+		n -= part
+		if n == 0 {
 			return true
 		}
 	}
-	if x.reserved = n; x.visitor.node.Mesh.reserved.Add(n) > maxReserve || !alone {
+	x.reserved = n
+	if x.visitor.node.Mesh.reserved.Add(n) > maxReserve || !alone {
 		return false
 	}
 	x.data = slices.AppendSeq(x.data, slices.Chunk(make([]byte, n), gateway.MaxBuffer))
@@ -251,7 +255,8 @@ func (x *visit) releaseMemory() {
 
 // Sent implements forward.Lender.
 func (x *visit) Sent() {
-	if x.releaseMemory(); x.command != nil {
+	x.releaseMemory()
+	if x.command != nil {
 		x.command.Free()
 	}
 	x.on.visits.Add(-1)

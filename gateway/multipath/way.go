@@ -62,7 +62,8 @@ func (p *Path) hold(c *Call, stirs uint64) {
 		return
 	}
 	p.held = append(p.held, c)
-	if p.mu.Unlock(); p.stirs.Load() != stirs {
+	p.mu.Unlock()
+	if p.stirs.Load() != stirs {
 		waits.Wake(p.stirred)
 	}
 }
@@ -86,7 +87,8 @@ func (p *Path) steer(ctx context.Context) {
 		for _, c := range held {
 			c.Route()
 		}
-		if p.changed.Wake(); !open {
+		p.changed.Wake()
+		if !open {
 			return
 		}
 	}
@@ -131,7 +133,8 @@ func (p *Path) chooseLocked() (again time.Duration) {
 	case others.ready.link != nil && !p.tenure.isLive():
 		next = others.ready
 	case p.trying || p.leaving || p.tenure.isLive() || others.claimed || now.Before(p.expected):
-		if next.State, again = old.State, old.since.Add(grace).Sub(now); !slices.Contains([]State{Opening, Moving, Stalled}, old.State) {
+		next.State, again = old.State, old.since.Add(grace).Sub(now)
+		if !slices.Contains([]State{Opening, Moving, Stalled}, old.State) {
 			next.State, again = Moving, grace
 		} else if again <= 0 {
 			next.State, again = Stalled, waits.Forever

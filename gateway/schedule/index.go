@@ -80,7 +80,8 @@ func (x *index) add(key string, r *record) {
 // Caller holds mu.
 func (x *index) overdue(now time.Time) (missed []*record, next time.Time) {
 	all := x.elsewhere.All()
-	if missed = ordered.While(all, func(r *record) bool { return now.Sub(r.Next) >= overdueAfter }); len(missed) < len(all) {
+	missed = ordered.While(all, func(r *record) bool { return now.Sub(r.Next) >= overdueAfter })
+	if len(missed) < len(all) {
 		next = all[len(missed)].Next.Add(overdueAfter)
 	}
 	return missed, next

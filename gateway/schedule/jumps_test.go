@@ -62,10 +62,12 @@ func TestJumpsOfTheClockDeleteNoSnapshotEarlyAndLeaveNoneBehind(t *testing.T) {
 			time.Sleep(10 * every)
 			for i := range 6 {
 				restarts, wrong := rng.IntN(2) == 0, []time.Duration{365 * day, 30 * day, -29 * 365 * day}[rng.IntN(3)]
-				if synctest.Wait(); restarts {
+				synctest.Wait()
+				if restarts {
 					stop()
 				}
-				if offset.Store(int64(wrong) * int64(1-i%2)); restarts {
+				offset.Store(int64(wrong) * int64(1-i%2))
+				if restarts {
 					stop = start()
 				}
 				time.Sleep(longestSleep + time.Duration(rng.Int64N(int64(every)/(1+rng.Int64N(20)))))

@@ -111,7 +111,8 @@ func (s *Scheduler) Set(ctx context.Context, want Schedule) error {
 		}
 	}
 	_, err = records.Update(ctx, s.opts.Meta, r.key(), func(old backend.Record) ([]byte, error) {
-		if r.Every, r.Keep, r.Next = want.Every, want.Keep, s.opts.Now(); old.Version != 0 {
+		r.Every, r.Keep, r.Next = want.Every, want.Keep, s.opts.Now()
+		if old.Version != 0 {
 			r.Next = r.nextTurn(s.opts.Now())
 		}
 		return json.Marshal(r)

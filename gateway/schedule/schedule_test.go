@@ -109,7 +109,8 @@ func TestTwoGatewaysTakeEachTurnOnce(t *testing.T) {
 		snapshots.full.Store(false)
 		after(time.Minute, 5, "v@auto-20000101-050100")
 		a.Wake()
-		if synctest.Wait(); len(a.Troubles()) != 0 {
+		synctest.Wait()
+		if len(a.Troubles()) != 0 {
 			t.Errorf("troubles: %+v", a.Troubles())
 		}
 		must(meta.RemoveVolume(ctx, "v"))
@@ -119,7 +120,8 @@ func TestTwoGatewaysTakeEachTurnOnce(t *testing.T) {
 		must(meta.RemoveVolume(ctx, "w"))
 		must(meta.PurgeVolume(ctx, v.ID))
 		must(0, meta.PurgeDone(ctx, v.ID))
-		if after(time.Hour, 6, "w@auto-20000101-070000"); len(must(a.records(ctx, keyPrefix))) != 0 {
+		after(time.Hour, 6, "w@auto-20000101-070000")
+		if len(must(a.records(ctx, keyPrefix))) != 0 {
 			t.Error("the schedule outlives its volume")
 		}
 	})
@@ -164,7 +166,8 @@ func TestTurnThatMeetsTheFirstBackupIsNoFailure(t *testing.T) {
 		time.Sleep(59 * time.Minute)
 		must(0, s.Set(ctx, Schedule{Volume: "v", Target: "nas", Every: time.Hour, Keep: Keep{Last: 1}}))
 		go s.Serve(ctx)
-		if time.Sleep(90 * time.Second); must(s.List(ctx))[0].Error != "" {
+		time.Sleep(90 * time.Second)
+		if must(s.List(ctx))[0].Error != "" {
 			t.Errorf("the schedule is %+v", must(s.List(ctx)))
 		}
 	})
@@ -231,7 +234,8 @@ func TestATurnThatItsOnlyMachineMissesIsAProblem(t *testing.T) {
 		go away.Serve(ctx)
 		synctest.Wait()
 		other.Wake()
-		if time.Sleep(5 * time.Hour); len(other.Troubles()) > 0 {
+		time.Sleep(5 * time.Hour)
+		if len(other.Troubles()) > 0 {
 			t.Errorf("with the machine back: %v", other.Troubles())
 		}
 	})

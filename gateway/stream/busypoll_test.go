@@ -38,20 +38,24 @@ func TestBusyPollLearnsFromTheClient(t *testing.T) {
 func TestOnlyALoneClientWithNothingInFlightIsAwaited(t *testing.T) {
 	var in Input
 	for range lonelySingles {
-		if in.NoteBatch(1, false); in.lone && in.singles < lonelySingles {
+		in.NoteBatch(1, false)
+		if in.lone && in.singles < lonelySingles {
 			t.Fatalf("awaited after %d single requests", in.singles)
 		}
 	}
 	if !in.lone {
 		t.Errorf("not awaited after %d single requests", lonelySingles)
 	}
-	if in.NoteBatch(1, true); in.lone {
+	in.NoteBatch(1, true)
+	if in.lone {
 		t.Error("awaited while its request is with the disk")
 	}
-	if in.NoteBatch(1, false); !in.lone {
+	in.NoteBatch(1, false)
+	if !in.lone {
 		t.Error("not awaited once its request is answered")
 	}
-	if in.NoteBatch(2, false); in.lone {
+	in.NoteBatch(2, false)
+	if in.lone {
 		t.Error("awaited though it sends several at once")
 	}
 }

@@ -303,7 +303,8 @@ func (in *Input) ReadSmall(dst []byte) error {
 	for {
 		n := copy(dst, in.Bytes())
 		in.Skip(n)
-		if dst = dst[n:]; len(dst) == 0 {
+		dst = dst[n:]
+		if len(dst) == 0 {
 			return nil
 		}
 		if err := in.Fill(true); err != nil {

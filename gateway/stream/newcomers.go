@@ -67,7 +67,8 @@ func (n *newcomers) tryAdmit(c *newcomer) (wait time.Duration) {
 			first = n.heard.Front()
 		}
 		quietest = first.Value.(*newcomer)
-		if wait = grace - time.Since(quietest.quiet); wait > 0 {
+		wait = grace - time.Since(quietest.quiet)
+		if wait > 0 {
 			n.mu.Unlock()
 			return wait
 		}
@@ -100,7 +101,8 @@ func (c *newcomer) moveLocked(to *list.List) {
 	if c.among != nil {
 		c.among.Remove(c.at)
 	}
-	if c.among = to; to != nil {
+	c.among = to
+	if to != nil {
 		c.at, c.quiet = to.PushBack(c), time.Now()
 	}
 }

@@ -15,7 +15,8 @@ func (in *Input) readPlain(target []byte) (n int, err error) {
 		return in.nc.Read(in.space())
 	default: // the wait may be long, and takes no buffer
 		in.free()
-		if n, err = in.nc.Read(in.first[:]); n > 0 {
+		n, err = in.nc.Read(in.first[:])
+		if n > 0 {
 			copy(in.space(), in.first[:n])
 		}
 		return n, err

@@ -121,7 +121,8 @@ func (in *Input) readSealed(target []byte) (n int, err error) {
 		n, err = in.nc.Read(in.space())
 	default: // the wait may be long, and takes no buffer
 		in.free()
-		if n, err = in.nc.Read(in.first[:]); n > 0 {
+		n, err = in.nc.Read(in.first[:])
+		if n > 0 {
 			copy(in.space(), in.first[:n])
 		}
 	}
@@ -131,7 +132,8 @@ func (in *Input) readSealed(target []byte) (n int, err error) {
 	in.below.received = true
 	for space := in.space(); n < len(space); {
 		more, err := in.nc.Read(space[n:])
-		if n += more; err != nil {
+		n += more
+		if err != nil {
 			break // one that lasts comes again with the next read
 		}
 	}
@@ -217,7 +219,8 @@ func (out *Output) writeSealedNow() (all bool) {
 	if s.n > 0 && out.err == nil {
 		s.vec[0] = s.batch[:s.n]
 		s.n = 0
-		if all, out.err = s.out.WriteNow(s.vec[:]); !all && out.err == nil {
+		all, out.err = s.out.WriteNow(s.vec[:])
+		if !all && out.err == nil {
 			out.begun = true
 			return false
 		}

@@ -74,9 +74,11 @@ func (w *Writer[A]) Finish(a A) {
 	w.mu.Unlock()
 	sending := w.answers.SendNow(a)
 	w.mu.Lock()
-	switch w.direct = false; sending {
+	w.direct = false
+	switch sending {
 	case Sent:
-		if w.inFlight--; w.closing || len(w.finished) > 0 {
+		w.inFlight--
+		if w.closing || len(w.finished) > 0 {
 			w.wake.Signal()
 		}
 		w.mu.Unlock()

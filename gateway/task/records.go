@@ -31,7 +31,8 @@ func (r *Runner) Start(ctx context.Context, spec Spec) (Task, error) {
 		ID: cmp.Or(spec.ID, fmt.Sprintf("%08x", rand.Uint32())), Kind: spec.Kind, Subject: spec.Subject, Volume: spec.Volume, Resource: spec.Resource, Needs: spec.Needs,
 		State: Waiting, Created: time.Now(),
 	}}
-	if rec.Host = r.opts.Group; spec.Local {
+	rec.Host = r.opts.Group
+	if spec.Local {
 		rec.Host = r.opts.Host
 	}
 	if err = r.put(ctx, rec); errors.Is(err, backend.ErrConflict) {

@@ -180,7 +180,8 @@ func (r *Run) execute(owned, wanted context.Context) {
 // outcome does the work, or undoes it. What it returns counts only while owned has not ended.
 func (r *Run) outcome(owned, wanted context.Context) Task {
 	kind, end := r.runner.kinds[r.claimed.Kind], r.claimed.Task
-	if end.Trouble = ""; !r.claimed.Stopping() {
+	end.Trouble = ""
+	if !r.claimed.Stopping() {
 		err := r.retry(wanted, func() (err error) {
 			end.Result, err = r.work(wanted, kind)
 			return err
@@ -194,7 +195,8 @@ func (r *Run) outcome(owned, wanted context.Context) Task {
 			end.Error, end.Cause = textOf(err), causeOf(err)
 		}
 	}
-	if end.State = Cancelled; end.Error != "" {
+	end.State = Cancelled
+	if end.Error != "" {
 		end.State = Failed
 	}
 	if owned.Err() != nil || kind.Undo == nil {
@@ -241,7 +243,8 @@ func (r *Run) retry(ctx context.Context, attempt func() error) error {
 		if !errors.Is(err, backend.ErrUnreachable) || ctx.Err() != nil {
 			return err
 		}
-		if r.noteTrouble(err); !waits.Sleep(ctx, backoff.At(n)) {
+		r.noteTrouble(err)
+		if !waits.Sleep(ctx, backoff.At(n)) {
 			return err
 		}
 	}

@@ -81,7 +81,8 @@ func (s *slots) isStalled(t *seat) bool {
 // move changes a seat and the counts, and wakes those who wait if it frees anything. The caller holds s.mu.
 func (s *slots) move(t *seat, to seat) {
 	queued, working := change(t.queued, to.queued), change(t.working, to.working)
-	if s.taken[t.queue] += queued; s.taken[t.queue] == 0 {
+	s.taken[t.queue] += queued
+	if s.taken[t.queue] == 0 {
 		delete(s.taken, t.queue)
 	}
 	s.working += working

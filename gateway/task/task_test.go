@@ -188,7 +188,8 @@ func TestTroubleFailureAndCancel(t *testing.T) {
 		if _, err := join("b").Cancel(t.Context(), stuck); err != nil {
 			t.Fatal(err)
 		}
-		if a.expect(stuck, 5*time.Second, Cancelled); a.undone.Load() != 2 {
+		a.expect(stuck, 5*time.Second, Cancelled)
+		if a.undone.Load() != 2 {
 			t.Errorf("%d tasks were undone", a.undone.Load())
 		}
 	})
@@ -202,7 +203,8 @@ func TestTaskShowsThatItUndoesItsWorkAndWhatStays(t *testing.T) {
 			if err != nil || started.Stopping() {
 				t.Fatalf("started as %+v, %v", started, err)
 			}
-			if a.expect(started.ID, 5*time.Second, Running); end == Cancelled {
+			a.expect(started.ID, 5*time.Second, Running)
+			if end == Cancelled {
 				if _, err := a.Cancel(t.Context(), started.ID); err != nil {
 					t.Fatal(err)
 				}

@@ -154,7 +154,8 @@ func (e *Exchange) verify(m []byte) {
 	}
 	mutual, sequence, response, counter := m[8] != 0, m[12:longHeader], m[longHeader:][:n], m[longHeader+n:][:n]
 	if e.exponent != nil {
-		if e.shared = power(m[longHeader+2*n:][:valueLen], e.exponent); e.shared == nil {
+		e.shared = power(m[longHeader+2*n:][:valueLen], e.exponent)
+		if e.shared == nil {
 			e.fail(wrongPayload, "the Diffie-Hellman value of the host is invalid")
 			return
 		}

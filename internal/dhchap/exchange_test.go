@@ -51,7 +51,8 @@ func TestOnlyAFreshProofOfTheSecretAuthenticates(t *testing.T) {
 			if tc[0] != "" { // else it is a replay
 				recorded = answer
 			}
-			if e.Put(recorded); bytes.HasSuffix(e.Take(), proof) {
+			e.Put(recorded)
+			if bytes.HasSuffix(e.Take(), proof) {
 				e.Put(e.message(success2, 0, 0))
 			}
 			if over, err := e.Outcome(); !over || !strings.Contains(fmt.Sprint(err), tc[1]) {
@@ -79,7 +80,8 @@ func FuzzNoMessagesAuthenticateWithoutTheSecret(f *testing.F) {
 	f.Fuzz(func(t *testing.T, a, b, c []byte, takes byte) {
 		e := newExchange()
 		for i, m := range [][]byte{a, b, c} {
-			if e.Put(m); takes>>i&1 != 0 {
+			e.Put(m)
+			if takes>>i&1 != 0 {
 				e.Take()
 			}
 			if over, err := e.Outcome(); over && err == nil {

@@ -72,7 +72,8 @@ func (b *Board[K, V]) OK(key K) (had bool) {
 
 func (b *Board[K, V]) expireLocked(key K) {
 	if e := b.failed[key]; e.expired() {
-		if delete(b.failed, key); b.Expired != nil {
+		delete(b.failed, key)
+		if b.Expired != nil {
 			b.Expired(key, e.Failure)
 		}
 	}
@@ -108,7 +109,8 @@ func (b *Board[K, V]) All() map[K]Failure[V] {
 	for key := range all {
 		b.expireLocked(key)
 		var listed bool
-		if all[key], listed = b.getLocked(key); !listed {
+		all[key], listed = b.getLocked(key)
+		if !listed {
 			delete(all, key)
 		}
 	}

@@ -23,7 +23,8 @@ func TestEachKindIsListedFromItsDelayToItsExpiry(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			expired, r := 0, rules[kind]
 			b := &Board[string, string]{Expired: func(string, Failure[string]) { expired++ }}
-			if b.Fail(kind, "k", "first"); r.failing > 0 {
+			b.Fail(kind, "k", "first")
+			if r.failing > 0 {
 				want(t, b, "", 0)
 			}
 			time.Sleep(r.failing + time.Second)
@@ -33,10 +34,12 @@ func TestEachKindIsListedFromItsDelayToItsExpiry(t *testing.T) {
 			lasts := cmp.Or(r.expiry, time.Hour) - 1
 			time.Sleep(lasts)
 			want(t, b, "second", r.failing+time.Second+lasts)
-			if time.Sleep(time.Nanosecond); r.expiry == 0 {
+			time.Sleep(time.Nanosecond)
+			if r.expiry == 0 {
 				b.OK("k")
 			}
-			if want(t, b, "", 0); (expired == 1) != (r.expiry > 0) || !b.Fail(kind, "k", "third") {
+			want(t, b, "", 0)
+			if (expired == 1) != (r.expiry > 0) || !b.Fail(kind, "k", "third") {
 				t.Errorf("%s: it expired %d times, or has not ended", kind, expired)
 			}
 		})

@@ -129,7 +129,8 @@ func (p Problem) Explained(means, do string) Problem {
 
 // From returns the problem with the time at which it began. The zero time means that it is unknown.
 func (p Problem) From(began time.Time) Problem {
-	if p.Since = ""; !began.IsZero() {
+	p.Since = ""
+	if !began.IsZero() {
 		p.Since = began.UTC().Format(time.RFC3339)
 	}
 	return p

@@ -16,7 +16,8 @@ type scripted struct {
 
 func (l *scripted) Accept() (net.Conn, error) {
 	err := l.results[0]
-	if l.results = l.results[1:]; err != nil {
+	l.results = l.results[1:]
+	if err != nil {
 		return nil, &net.OpError{Op: "accept", Err: os.NewSyscallError("accept4", err)}
 	}
 	return new(net.TCPConn), nil

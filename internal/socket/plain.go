@@ -72,7 +72,8 @@ func (p *plain) Read(b []byte) (int, error) {
 func (p *plain) readFD(fd uintptr) (done bool) {
 	for {
 		n, _, errno := unix.RawSyscall(unix.SYS_READ, fd, uintptr(unsafe.Pointer(&p.into[0])), uintptr(len(p.into)))
-		if p.got, p.readErr = int(n), errno; errno != unix.EINTR {
+		p.got, p.readErr = int(n), errno
+		if errno != unix.EINTR {
 			noteReceived(fd)
 			return errno != unix.EAGAIN
 		}
@@ -100,7 +101,8 @@ func (p *plain) WriteBuffers(v [][]byte) (err error) {
 	if err := p.writeLeft(); err != nil {
 		return err
 	}
-	if p.pending = v; p.raw == nil {
+	p.pending = v
+	if p.raw == nil {
 		_, err = (*net.Buffers)(&p.pending).WriteTo(p.Conn)
 	} else if err = p.raw.Write(p.write); err == nil && p.writeErr != 0 {
 		err = os.NewSyscallError("writev", p.writeErr)
@@ -111,7 +113,8 @@ func (p *plain) WriteBuffers(v [][]byte) (err error) {
 
 // WriteNow implements Conn.
 func (p *plain) WriteNow(v [][]byte) bool {
-	if p.pending = v; p.raw != nil && len(p.left) == 0 {
+	p.pending = v
+	if p.raw != nil && len(p.left) == 0 {
 		_ = p.raw.Control(p.writeOnce) // WriteBuffers gets the error too
 	}
 	for _, b := range p.pending {

@@ -97,7 +97,8 @@ func (p *part) Close() (err error) {
 		close(p.closed)
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.open--; p.open == 0 {
+		p.open--
+		if p.open == 0 {
 			err = p.on.Close()
 		}
 	})

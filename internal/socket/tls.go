@@ -71,7 +71,8 @@ func (t *TLS) WriteBuffers(v [][]byte) (err error) {
 	for more := true; more && err == nil; more = len(v) > 0 {
 		v = t.seal(v)
 		r.mu.Lock()
-		if err = r.err; err == nil {
+		err = r.err
+		if err == nil {
 			err = r.Conn.WriteBuffers(r.sealedLocked())
 		}
 		r.releaseLocked()
@@ -95,7 +96,8 @@ func (t *TLS) WriteNow(v [][]byte) (all bool) {
 
 // seal encrypts a batch, and returns the rest of v.
 func (t *TLS) seal(v [][]byte) [][]byte {
-	if t.below.collect(); t.below.err == nil {
+	t.below.collect()
+	if t.below.err == nil {
 		v, t.below.err = Seal(t.Conn, v, batchSize/recordSize)
 	}
 	return v
@@ -108,7 +110,8 @@ func Seal(c *tls.Conn, v [][]byte, maxRecords int) (rest [][]byte, err error) {
 	defer joins.Put(joined)
 	for ; len(v) > 0 && maxRecords > 0 && err == nil; maxRecords-- {
 		record := v[0][:min(len(v[0]), recordSize)]
-		if v = skip(v, len(record)); len(record) < recordSize && len(v) > 0 {
+		v = skip(v, len(record))
+		if len(record) < recordSize && len(v) > 0 {
 			n := copy(joined[:], record)
 			for len(v) > 0 && n < recordSize {
 				part := copy(joined[n:], v[0])

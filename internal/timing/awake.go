@@ -13,7 +13,8 @@ type Awake struct{ resumed, last time.Time }
 // which only gap counts. The first tick counts as the end of a pause.
 func (a *Awake) Tick(now time.Time, gap time.Duration) time.Duration {
 	step := now.Sub(a.last)
-	if a.last = now; step > gap {
+	a.last = now
+	if step > gap {
 		a.resumed = now
 	}
 	return min(step, gap)

@@ -15,7 +15,8 @@ type Group struct {
 func (g *Group) Start(life context.Context, task func()) (started bool) {
 	g.starting.RLock()
 	defer g.starting.RUnlock()
-	if started = life.Err() == nil; started {
+	started = life.Err() == nil
+	if started {
 		g.Go(task)
 	}
 	return started

@@ -18,7 +18,8 @@ func within(t *testing.T, want time.Duration, test func(context.Context, *testin
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		began := time.Now()
-		if test(ctx, t); time.Since(began) != want {
+		test(ctx, t)
+		if time.Since(began) != want {
 			t.Errorf("it took %v, want %v", time.Since(began), want)
 		}
 	})

@@ -147,7 +147,8 @@ func (r *Registry) AddUnit(ctx context.Context, target string, unit Unit) (Unit,
 		return Unit{}, err
 	}
 	_, err = r.edit(ctx, target, func(t *Target) error {
-		if unit.Number = number; number == AnyNumber {
+		unit.Number = number
+		if number == AnyNumber {
 			unit.Number = t.freeNumber(unit.ID)
 		}
 		for _, u := range t.Units {

@@ -55,7 +55,8 @@ func (p *picture) add(t *Target) {
 func (p *picture) remove(t *Target) {
 	delete(p.targets, t.Name)
 	for _, u := range t.Units {
-		if p.serving[u.ID] = slices.DeleteFunc(p.serving[u.ID], func(other *Target) bool { return other == t }); len(p.serving[u.ID]) == 0 {
+		p.serving[u.ID] = slices.DeleteFunc(p.serving[u.ID], func(other *Target) bool { return other == t })
+		if len(p.serving[u.ID]) == 0 {
 			delete(p.serving, u.ID)
 		}
 	}

@@ -51,7 +51,8 @@ func (t *Target) freeNamespace(volume backend.VolumeID) int {
 		used[u.Number] = true
 	}
 	for _, r := range t.retired {
-		if used[r.Number] = true; r.ID == volume {
+		used[r.Number] = true
+		if r.ID == volume {
 			return r.Number
 		}
 	}

@@ -185,7 +185,8 @@ func TestTaskManagementEndsCommands(t *testing.T) {
 				}
 				q.Done.RequestDone(q)
 			}
-			if (<-mineDone); !mine.Aborted {
+			(<-mineDone)
+			if !mine.Aborted {
 				t.Error("the command was not aborted")
 			}
 			for _, c := range []struct {

@@ -278,7 +278,8 @@ func TestCopyUnderWay(t *testing.T) {
 	f.hold = nil
 	q.Done.RequestDone(q)
 	<-ended
-	if <-done; !c.Aborted {
+	<-done
+	if !c.Aborted {
 		t.Error("not aborted")
 	}
 	if b := r.good(r.a, copyStatusCDB(saCopyStatus, 1), nil, 1024); b[4] != 2 {

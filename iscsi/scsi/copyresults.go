@@ -70,7 +70,8 @@ func (c *copies) remove(id byte) (r copyResult, ok bool) {
 	if i < 0 {
 		return r, false
 	}
-	if r = c.results[i]; r.job == nil {
+	r = c.results[i]
+	if r.job == nil {
 		c.results = slices.Delete(c.results, i, i+1)
 	}
 	return r, true

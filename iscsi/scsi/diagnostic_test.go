@@ -28,7 +28,8 @@ func TestSendDiagnostic(t *testing.T) {
 			if tested := reads > 0; tested != c.tests {
 				t.Errorf("%d reads", reads)
 			}
-			if broken = errors.New("broken"); c.tests {
+			broken = errors.New("broken")
+			if c.tests {
 				r.fails(r.a, c.cdb, nil, 0, HardwareError, SelfTestFailed)
 			} else {
 				r.good(r.a, c.cdb, nil, 0)

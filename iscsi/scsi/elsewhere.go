@@ -54,7 +54,8 @@ const outcomeSize = 3 + 4*4
 
 // AppendOutcome appends what the transport needs of a complete command for its answer.
 func (c *Command) AppendOutcome(b []byte) []byte {
-	if b = append(b, byte(c.Status), byte(c.Direction), 0); c.Aborted {
+	b = append(b, byte(c.Status), byte(c.Direction), 0)
+	if c.Aborted {
 		b[len(b)-1] = 1
 	}
 	for _, n := range [...]int64{c.Transfer, c.Asked, c.Before, c.InLen} {

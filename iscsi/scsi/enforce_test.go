@@ -27,7 +27,8 @@ func TestAServiceActionInStandbyIsEnforcedBeforeItIsComplete(t *testing.T) {
 	active := newRig(t, rigOptions{unit: Options{Reservations: store}})
 	asked := 0
 	r, _ := standbyRig(t, Options{Reservations: store, Enforced: func(ctx context.Context, version uint64) bool {
-		if asked++; asked%2 == 1 {
+		asked++
+		if asked%2 == 1 {
 			return false // it is asked again
 		}
 		enforced, err := active.unit.Refresh(ctx)

@@ -66,7 +66,8 @@ func (u *Unit) plan(c *Command) *Sense {
 			return nil
 		}
 	}
-	if c.access = op.access; op.accessOf != nil {
+	c.access = op.access
+	if op.accessOf != nil {
 		c.access = op.accessOf(c)
 	}
 	if !n.may(c.access) {
@@ -336,7 +337,8 @@ func (u *Unit) count(c *Command) {
 	var err error
 	switch {
 	case c.Status != Good:
-		if err = c.failed; err == nil {
+		err = c.failed
+		if err == nil {
 			err = errFailed
 		}
 	case c.cut.more:

@@ -110,7 +110,8 @@ func TestAPathThatComesBackWaitsForTheOneBefore(t *testing.T) {
 			default:
 			}
 			release()
-			if <-done; cmd.Status != Good {
+			<-done
+			if cmd.Status != Good {
 				t.Errorf("status %#x, sense % x", cmd.Status, cmd.Sense())
 			}
 			want := filled(1, 1)
@@ -158,12 +159,14 @@ func TestACommandThatWaitsForThePathBeforeCanBeEnded(t *testing.T) {
 				stays, staysDone = r.start(r.a, span16(opWrite16, 0, 1, 1), filled(1, 3))
 			}
 			end(r, c)
-			if <-done; !c.Aborted {
+			<-done
+			if !c.Aborted {
 				t.Errorf("status %#x", c.Status)
 			}
 			release()
 			if stays != c {
-				if <-staysDone; stays.Aborted || stays.Status != Good {
+				<-staysDone
+				if stays.Aborted || stays.Status != Good {
 					t.Errorf("the other command: aborted %v, status %#x", stays.Aborted, stays.Status)
 				}
 			}

@@ -13,7 +13,8 @@ func TestStandbyThatIsOfferedPassesPathChecksAndReportsOnlyIO(t *testing.T) {
 	}
 	r.unit.Offer(false)
 	r.fails(r.a, turCDB, nil, 0, UnitAttention, AccessStateChanged)
-	if r.fails(r.a, turCDB, nil, 0, NotReady, NotReadyStandby); wanted != 1 {
+	r.fails(r.a, turCDB, nil, 0, NotReady, NotReadyStandby)
+	if wanted != 1 {
 		t.Errorf("%d commands count as IO", wanted)
 	}
 }
@@ -22,7 +23,8 @@ func TestStandbyThatIsOfferedPassesPathChecksAndReportsOnlyIO(t *testing.T) {
 func TestBarrierFailsInStandby(t *testing.T) {
 	r, _ := standbyRig(t, Options{})
 	for _, offered := range []bool{false, true} {
-		if r.unit.Offer(offered); r.unit.quiesce() == nil {
+		r.unit.Offer(offered)
+		if r.unit.quiesce() == nil {
 			t.Errorf("offered %v: the barrier has passed without a medium", offered)
 		}
 	}

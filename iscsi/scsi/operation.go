@@ -133,7 +133,8 @@ func (c *Command) span() (lba, count uint64) {
 	switch c.op.size {
 	case 6:
 		lba = uint64(b[1])<<16 | uint64(b[2])<<8 | uint64(b[3])
-		if count = uint64(b[4]); count == 0 {
+		count = uint64(b[4])
+		if count == 0 {
 			count = 256
 		}
 	case 10:

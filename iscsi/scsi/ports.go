@@ -73,7 +73,8 @@ func portsOf(groups []PortGroup) (n int) {
 func (u *Unit) allGroups() []PortGroup {
 	u.mu.Lock()
 	groups := u.groups
-	if u.mu.Unlock(); u.otherGroups != nil {
+	u.mu.Unlock()
+	if u.otherGroups != nil {
 		groups = append(u.otherGroups(), groups...)
 		slices.SortFunc(groups, func(a, b PortGroup) int { return cmp.Compare(a.ID, b.ID) })
 	}

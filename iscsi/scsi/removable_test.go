@@ -37,7 +37,8 @@ func TestEjectedMedium(t *testing.T) {
 			continue
 		}
 		cdb := make([]byte, op.size)
-		if cdb[0] = op.code; op.action != noAction {
+		cdb[0] = op.code
+		if op.action != noAction {
 			cdb[1] = byte(op.action)
 		}
 		t.Run(op.name, func(t *testing.T) {
@@ -143,7 +144,8 @@ func TestEjectFlushes(t *testing.T) {
 		t.Fatalf("%v before the write was done", first.Op)
 	}
 	first.Done.RequestDone(first)
-	if (<-written); write.Status != Good {
+	(<-written)
+	if write.Status != Good {
 		t.Errorf("the write: status %#x", write.Status)
 	}
 	<-late
@@ -155,7 +157,8 @@ func TestEjectFlushes(t *testing.T) {
 		t.Fatalf("%v instead of a flush", flush.Op)
 	}
 	flush.Done.RequestDone(flush)
-	if (<-ejected); eject.Status != Good {
+	(<-ejected)
+	if eject.Status != Good {
 		t.Errorf("the eject: status %#x", eject.Status)
 	}
 	f.hold = nil

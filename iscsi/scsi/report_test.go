@@ -89,7 +89,8 @@ func TestCapacity(t *testing.T) {
 		t.Errorf("capacity % x", b)
 	}
 	big := newRig(t, rigOptions{blockSize: 4096})
-	if b = big.good(big.a, cdb, nil, 255); b[13] != 0 || binary.BigEndian.Uint32(b[8:]) != 4096 {
+	b = big.good(big.a, cdb, nil, 255)
+	if b[13] != 0 || binary.BigEndian.Uint32(b[8:]) != 4096 {
 		t.Errorf("capacity % x", b)
 	}
 	r.fails(r.a, []byte{opServiceActionIn16, 0x11, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 255, 0, 0}, nil, 255, IllegalRequest, InvalidFieldInCDB)

@@ -152,7 +152,8 @@ func TestSanitizeGoesOn(t *testing.T) {
 			ended := make(chan struct{})
 			end(r, c, func() { close(ended) })
 			let(q)
-			if (<-done); !c.Aborted {
+			(<-done)
+			if !c.Aborted {
 				t.Error("the command is not aborted")
 			}
 			<-ended
@@ -242,7 +243,8 @@ func TestSanitizeCutShort(t *testing.T) {
 			r := newRig(t, rigOptions{wrap: wrap, unit: Options{Reservations: store, SanitizeRate: fast}})
 			cdb, list := overwrite(sanitizeImmediate, 1, 5)
 			c, done := r.start(r.a, cdb, list)
-			if (<-done); c.Status != Good {
+			(<-done)
+			if c.Status != Good {
 				t.Fatalf("status %#x", c.Status)
 			}
 			q := <-held
@@ -295,7 +297,8 @@ func TestSanitizeNeedsItsUnit(t *testing.T) {
 		q.Done.RequestDone(q)
 	}
 	<-done
-	if <-detached; !c.Aborted {
+	<-detached
+	if !c.Aborted {
 		t.Error("the command outlived its path")
 	}
 	<-over

@@ -105,7 +105,8 @@ func TestWhatIsTriedIsPaidForOnce(t *testing.T) {
 					t.Errorf("waited for %v", took)
 				}
 				// Nor is anything free for who comes next.
-				if r.read(0, 8); time.Since(began) == 0 {
+				r.read(0, 8)
+				if time.Since(began) == 0 {
 					t.Error("one more did not wait")
 				}
 			})

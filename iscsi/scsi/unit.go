@@ -172,7 +172,8 @@ func New(ctx context.Context, o Options) (*Unit, error) {
 	}
 	u.persist = state
 	u.recallSanitize()
-	if u.sanitize.rate = o.SanitizeRate; u.sanitize.rate <= 0 {
+	u.sanitize.rate = o.SanitizeRate
+	if u.sanitize.rate <= 0 {
 		u.sanitize.rate = defaultSanitizeRate
 	}
 	u.ctx, u.cancel = context.WithCancel(context.Background())

@@ -19,7 +19,8 @@ func startWorker(serve func(*Command)) *worker {
 		defer close(w.ended)
 		var batch []*Command
 		for {
-			if batch = w.pop(batch); len(batch) == 0 {
+			batch = w.pop(batch)
+			if len(batch) == 0 {
 				return
 			}
 			for _, c := range batch {

@@ -34,7 +34,8 @@ func (b *batch) frame(l *lun, size int) []byte {
 		if l.lane == nil {
 			return nil
 		}
-		if b.arena = l.lane.TryBuffer(arenaSize); b.arena == nil {
+		b.arena = l.lane.TryBuffer(arenaSize)
+		if b.arena == nil {
 			return nil
 		}
 	}

@@ -23,7 +23,8 @@ func (s *session) nopOut(p *pdu) error {
 		if proves {
 			s.probe = 0
 		}
-		if s.mu.Unlock(); proves {
+		s.mu.Unlock()
+		if proves {
 			s.host.Pong()
 		}
 		return s.skip(p)

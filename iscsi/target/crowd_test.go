@@ -131,7 +131,8 @@ func (m *member) move(slot int) *move {
 	n := 1 + m.random.IntN(m.slotBlocks-v.off)
 	c := &v.command
 	c.tag = uint32(100_000 + slot) // which was used before, and is free as soon as that is over
-	if c.read = m.random.IntN(2) == 0; m.content[slot] == nil {
+	c.read = m.random.IntN(2) == 0
+	if m.content[slot] == nil {
 		v.off, n, c.read = 0, m.slotBlocks, true
 	}
 	c.expected = n * blockSize

@@ -84,7 +84,8 @@ func TestForwardedCommandsEndAsDirectOnesDo(t *testing.T) {
 func TestForwardedCommandsNeedLittleMemory(t *testing.T) {
 	l := newLinked(t, setup{gateway: gateway.Options{MaxBytes: 2 * mib}})
 	i, data := l.forwarded(otherName), pattern(4*mib, 3)
-	if i.store(0, 0, data); !bytes.Equal(i.load(0, 0, len(data)/blockSize), data) {
+	i.store(0, 0, data)
+	if !bytes.Equal(i.load(0, 0, len(data)/blockSize), data) {
 		t.Error("other data has come back")
 	}
 }
@@ -124,7 +125,8 @@ func TestTaskManagementWaitsForForwardedCommands(t *testing.T) {
 		c := i.stalledRead(l.sides[0], 0)
 		tag := i.manage(iscsi.TaskRequest{Function: f, ReferencedTaskTag: c.tag, RefCmdSN: i.cmdSN - 1})
 		i.quiet()
-		if l.sides[0].chunks.open(); i.managed(tag) != iscsi.TaskComplete {
+		l.sides[0].chunks.open()
+		if i.managed(tag) != iscsi.TaskComplete {
 			t.Fatalf("%s fails", names[f])
 		}
 		i.settled().wants(t, good, 0)
@@ -142,7 +144,8 @@ func TestWriteThatMayBeLateWaitsForItsInitiator(t *testing.T) {
 		late := write(older)
 		by[1].start(&late)
 		by[1].want(iscsi.OpNopIn) // which an initiator that has given the path up does not answer
-		if by[1].finish(&late).wants(t, checkCondition, 0x2a06); !bytes.Equal(by[0].load(0, lba, 1), newer) {
+		by[1].finish(&late).wants(t, checkCondition, 0x2a06)
+		if !bytes.Equal(by[0].load(0, lba, 1), newer) {
 			t.Fatal("the late write has landed")
 		}
 		by[1].do(write(older)).wants(t, good, 0) // its repetition shows that the initiator is there
@@ -160,7 +163,8 @@ func TestDrainWaitsForAReservationThatAMoveWouldLose(t *testing.T) {
 	eventually(t, "the drain names the obstacle", func() bool { return strings.Contains(remains(), "RESERVE") })
 	i.do(command{cdb: []byte{0x17, 0, 0, 0, 0, 0}}).wants(t, good, 0) // RELEASE(6)
 	eventually(t, "the gateway is empty", func() bool { return remains() == "[] <nil>" })
-	if l.direct.settled().wants(t, good, 0); !bytes.Equal(l.direct.load(0, 0, 1), data) {
+	l.direct.settled().wants(t, good, 0)
+	if !bytes.Equal(l.direct.load(0, 0, 1), data) {
 		t.Error("the former owner reads other data")
 	}
 }

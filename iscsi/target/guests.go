@@ -35,7 +35,8 @@ type request struct {
 }
 
 func (r request) append(b []byte) []byte {
-	if b = append(b, byte(r.function), 0); r.lunsChanged {
+	b = append(b, byte(r.function), 0)
+	if r.lunsChanged {
 		b[len(b)-1] = 1
 	}
 	for _, n := range [...]int64{r.expectedOut, r.expectedIn, r.from} {

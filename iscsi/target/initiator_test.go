@@ -103,7 +103,8 @@ func (i *initiator) read() (a answer, err error) {
 	full(a.BHS[:])
 	var digest [4]byte
 	if i.headerDigest {
-		if full(digest[:]); err == nil && iscsi.GetDigest(digest[:]) != iscsi.HeaderDigest(&a.BHS, nil) {
+		full(digest[:])
+		if err == nil && iscsi.GetDigest(digest[:]) != iscsi.HeaderDigest(&a.BHS, nil) {
 			return a, errors.New("header digest of an answer is wrong")
 		}
 	}
@@ -114,7 +115,8 @@ func (i *initiator) read() (a answer, err error) {
 	a.data = make([]byte, iscsi.Padded(n))
 	full(a.data)
 	if i.dataDigest {
-		if full(digest[:]); err == nil && iscsi.GetDigest(digest[:]) != iscsi.DataDigestOf(a.data) {
+		full(digest[:])
+		if err == nil && iscsi.GetDigest(digest[:]) != iscsi.DataDigestOf(a.data) {
 			return a, errors.New("data digest of an answer is wrong")
 		}
 	}
@@ -307,7 +309,8 @@ func (i *initiator) ready(lun int) {
 	i.t.Helper()
 	var r result
 	for end := time.Now().Add(patience); time.Now().Before(end); {
-		if r = i.do(command{cdb: testUnitReady(), lun: lun}); r.status == good {
+		r = i.do(command{cdb: testUnitReady(), lun: lun})
+		if r.status == good {
 			return
 		}
 	}

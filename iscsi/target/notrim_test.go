@@ -34,11 +34,13 @@ func TestLibiscsiPassesOnAUnitWithoutTrim(t *testing.T) {
 	must(t, err)
 	count := map[testcu.Outcome]int{}
 	for _, r := range results {
-		if count[r.Outcome]++; r.Outcome != testcu.Passed && r.Outcome != testcu.Skipped {
+		count[r.Outcome]++
+		if r.Outcome != testcu.Passed && r.Outcome != testcu.Skipped {
 			t.Errorf("%s %s: %s\n%s", r.Outcome, r.Name, r.Reason, r.Output(said))
 		}
 	}
-	if t.Log(count); count[testcu.Passed] < 180 {
+	t.Log(count)
+	if count[testcu.Passed] < 180 {
 		t.Error("too few tests have passed")
 	}
 }

@@ -77,7 +77,8 @@ func TestLargeCommands(t *testing.T) {
 							t.Fatal(r)
 						}
 						r := i.do(command{cdb: read16(1, blocks), read: true, expected: large})
-						if r.wants(t, good, 0); r.residual != (iscsi.Residual{}) || !bytes.Equal(r.data, data) {
+						r.wants(t, good, 0)
+						if r.residual != (iscsi.Residual{}) || !bytes.Equal(r.data, data) {
 							t.Fatalf("not what was written: %v", r)
 						}
 					})
@@ -91,7 +92,8 @@ func TestLargeCommands(t *testing.T) {
 				other := bytes.Clone(data)
 				other[large-1]++
 				r := send(verify, other)
-				if r.wants(t, checkCondition, 0x1d00); be32(r.sense[3:]) != large-1 {
+				r.wants(t, checkCondition, 0x1d00)
+				if be32(r.sense[3:]) != large-1 {
 					t.Errorf("differs at byte %d, want %d", be32(r.sense[3:]), large-1)
 				}
 				i.alive()

@@ -90,7 +90,8 @@ func TestLoginWithoutAnMDSIsNotRefusedForGood(t *testing.T) {
 	for name, want := range map[string]iscsi.LoginStatus{targetName: iscsi.StatusSuccess, targetName + "-new": iscsi.StatusUnavailable} {
 		i := p.dial(t)
 		l, err := i.tryLogin([]string{"InitiatorName=" + i.name, "TargetName=" + name, "SessionType=Normal", "AuthMethod=None"}, usual...)
-		if i.close(); err != nil || l.Status != want {
+		i.close()
+		if err != nil || l.Status != want {
 			t.Errorf("%s: %v, %v", name, l.Status, err)
 		}
 	}

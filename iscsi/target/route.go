@@ -23,7 +23,8 @@ const maxDeferred = 32 << 20
 // plan returns false if the command is complete.
 func (t *task) plan() bool {
 	c, l := &t.command, t.lun
-	if t.needs = l.unit.NeedOf(c.CDB); t.needs == scsi.NeedsSession {
+	t.needs = l.unit.NeedOf(c.CDB)
+	if t.needs == scsi.NeedsSession {
 		return l.unit.Plan(c)
 	}
 	state := t.call.Begin(t.session.wanted, l.lane, t)
@@ -89,10 +90,12 @@ func (t *task) CommandDone(c *scsi.Command) {
 
 // planPiece plans a command whose memory has its data from one offset to another. It returns the length of all its data.
 func planPiece(u *scsi.Unit, c *scsi.Command, from, to int64) (total int64, _ multipath.Span, planned bool) {
-	if u.Unreported(c); !u.Plan(c) {
+	u.Unreported(c)
+	if !u.Plan(c) {
 		return 0, multipath.Span{}, false
 	}
-	if total = c.Transfer; c.Direction == scsi.DataIn {
+	total = c.Transfer
+	if c.Direction == scsi.DataIn {
 		total = min(total, c.ExpectedIn)
 	}
 	switch {
@@ -109,7 +112,8 @@ func planPiece(u *scsi.Unit, c *scsi.Command, from, to int64) (total int64, _ mu
 // Plan implements multipath.Executor.
 func (t *task) Plan() (multipath.Span, bool) {
 	total, span, planned := planPiece(t.lun.unit.Unit, &t.command, int64(t.from), int64(t.to))
-	if t.deferred = true; planned {
+	t.deferred = true
+	if planned {
 		t.need = uint32(total)
 	}
 	return span, planned
@@ -144,8 +148,11 @@ func (t *task) reportSize() {
 	c, u := &t.command, t.lun.unit
 	if size, err := u.path.Size(t.session.wanted); err != nil {
 		c.Status = scsi.Busy
-	} else if u.Resized(size); !u.Execute(c) {
-		return
+	} else {
+		u.Resized(size)
+		if !u.Execute(c) {
+			return
+		}
 	}
 	t.CommandDone(c)
 }
@@ -163,10 +170,12 @@ func (t *task) Encode(b []byte) (head []byte, out, in [][]byte) {
 // Decode implements multipath.Command.
 func (t *task) Decode(result []byte, n int64) error {
 	c := &t.command
-	if t.deferred = true; len(result) < 4 || t.lun.unit.SetOutcome(c, result[4:]) != nil || t.dataIn() > n {
+	t.deferred = true
+	if len(result) < 4 || t.lun.unit.SetOutcome(c, result[4:]) != nil || t.dataIn() > n {
 		return forward.ErrMalformed
 	}
-	if t.need = min(t.need, binary.BigEndian.Uint32(result)); c.Kind() == 0 {
+	t.need = min(t.need, binary.BigEndian.Uint32(result))
+	if c.Kind() == 0 {
 		t.lun.nexus.Notify(scsi.PowerOnReset) // what the command has set at the owner is gone if the unit comes here
 	}
 	return nil

@@ -75,7 +75,8 @@ func (o *sender) sendNow(t *task) (all bool, err error) {
 	if len(o.vecs) == 0 || o.err != nil {
 		return true, o.err
 	}
-	if all, o.err = o.session.conn.Out.WriteNow(o.vecs); all || o.err != nil {
+	all, o.err = o.session.conn.Out.WriteNow(o.vecs)
+	if all || o.err != nil {
 		o.written()
 	}
 	return all, o.err

@@ -113,7 +113,8 @@ func newPairWith(t testing.TB, s setup, change func(side int, s *setup)) *pair {
 		p.links[n] = &link{Meta: p.meta}
 		s.gateway.Owner = fmt.Sprint("gateway ", n+1)
 		s.options = target.Options{Shared: true, Records: p.links[n], PortalGroup: uint16(n + 1)}
-		if change(n, &s); s.options.Mesh != nil {
+		change(n, &s)
+		if s.options.Mesh != nil {
 			p.links[n].scale = timing.MaxScale
 		}
 		side := newPortal(p.links[n], chunks, s)

@@ -33,7 +33,8 @@ func (i *initiator) ask(keys ...string) (pairs []string, pdus int) {
 		}
 		r.TargetTransferTag, data = got.TargetTransferTag, nil
 	}
-	if all = strings.TrimSuffix(all, "\x00"); all == "" {
+	all = strings.TrimSuffix(all, "\x00")
+	if all == "" {
 		return nil, pdus
 	}
 	return strings.Split(all, "\x00"), pdus

@@ -146,7 +146,8 @@ func (u *unit) Activate(ctx context.Context, h *gateway.Handle) error {
 
 // Deactivate implements multipath.Front. What initiators have set here must not apply again when the unit returns.
 func (u *unit) Deactivate(done func()) {
-	if u.Unit.Deactivate(done); u.Volatile() {
+	u.Unit.Deactivate(done)
+	if u.Volatile() {
 		u.Reset(func() {})
 	}
 }

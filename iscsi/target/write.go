@@ -183,7 +183,8 @@ func (s *session) unregister(t *task) {
 
 // nextTransferTag needs s.mu.
 func (s *session) nextTransferTag() uint32 {
-	if s.transfer++; s.transfer == iscsi.ReservedTag {
+	s.transfer++
+	if s.transfer == iscsi.ReservedTag {
 		s.transfer = 1
 	}
 	return s.transfer

@@ -37,7 +37,8 @@ func (r Rule) isLoose() bool { return !r.bound && !r.Create && !r.isDir() }
 
 // covers says whether the name in the rule is that of a volume, of a snapshot's volume, or of a directory above them.
 func (r Rule) covers(volume string) bool {
-	if volume = strings.TrimPrefix(volume, "/"); !r.verbatim {
+	volume = strings.TrimPrefix(volume, "/")
+	if !r.verbatim {
 		volume, _, _ = strings.Cut(volume, "@")
 	}
 	dir, isDir := strings.CutSuffix(r.Volume, "/")

@@ -76,7 +76,8 @@ func (in *replies) next(find func(cookie uint64) *Request) (r *Request, answered
 	if err != nil {
 		return nil, false, err
 	}
-	if r = find(h.Cookie); r == nil {
+	r = find(h.Cookie)
+	if r == nil {
 		return nil, false, broken("reply with cookie %#x, but no such request is in flight", h.Cookie)
 	}
 	if err := in.style.check(h, r); err != nil {
@@ -168,7 +169,8 @@ func (in *replies) read(n int) ([]byte, error) {
 
 // place finds the part of r.Data that a content chunk covers.
 func (in *replies) place(r *Request, offset, length uint64) ([]byte, error) {
-	if r.contents++; r.contents > 1 && r.Flags&FlagDF != 0 {
+	r.contents++
+	if r.contents > 1 && r.Flags&FlagDF != 0 {
 		return nil, broken("second content chunk in the reply to a read with DF")
 	}
 	if offset < r.Offset || length > r.Length || offset-r.Offset > r.Length-length {

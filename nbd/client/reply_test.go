@@ -113,7 +113,8 @@ func TestRepliesByTheRules(t *testing.T) {
 				t.Fatalf("decoding ended with %v, answered: %t", err, answered[r])
 			}
 			refused := new(Error)
-			if errors.As(r.Err, &refused); refused.Errno != c.errno {
+			errors.As(r.Err, &refused)
+			if refused.Errno != c.errno {
 				t.Fatalf("outcome %v, want %v", r.Err, c.errno)
 			}
 			if c.errno == 0 && string(r.Data) != c.want {

@@ -143,7 +143,8 @@ func (m *mapping) resize() error {
 func (m *mapping) setSize(ctx context.Context) error {
 	return m.ask(ctx, func() error {
 		change := m.change()
-		if change.Size = m.newSize(); change.Size == 0 {
+		change.Size = m.newSize()
+		if change.Size == 0 {
 			return nil // another check has done it
 		}
 		if err := m.manager.system.Change(ctx, change); err != nil {

@@ -76,12 +76,14 @@ func (m *mapping) connect(ctx context.Context, spec Spec) error {
 
 // connectFree connects the device that the spec asks for, or else the first free one that is not reserved.
 func (m *mapping) connectFree(c kernel.Config, spec Spec) (int, error) {
-	if c.Index = spec.Index; c.Index != kernel.AnyDevice {
+	c.Index = spec.Index
+	if c.Index != kernel.AnyDevice {
 		if index, err := m.driver().Connect(c); !spec.OrAny || !errors.Is(err, backend.ErrBusy) {
 			return index, err
 		}
 	}
-	if c.Index = kernel.AnyDevice; len(spec.Reserved) == 0 || spec.Ioctl { // ioctl cannot make more devices
+	c.Index = kernel.AnyDevice
+	if len(spec.Reserved) == 0 || spec.Ioctl { // ioctl cannot make more devices
 		return m.driver().Connect(c)
 	}
 	for c.Index = 0; ; c.Index++ {
@@ -115,7 +117,8 @@ func (m *mapping) awaitSize(ctx context.Context, size int64) error {
 func (m *mapping) prepare(ctx context.Context, c kernel.Config) error {
 	change := m.change()
 	change.NoPartitions = m.record.isForGuest()
-	if change.Reset, change.ReadOnly = true, c.ReadOnly; m.waitsForOnly() {
+	change.Reset, change.ReadOnly = true, c.ReadOnly
+	if m.waitsForOnly() {
 		change.Resend = m.record.Timeout
 	}
 	failed := waits.Call(ctx, nil, func() error { return m.manager.system.Change(ctx, change) }) // at the latest, it ends when the device is disconnected

@@ -141,7 +141,8 @@ func TestOfSeveralUnmapsOneSucceedsAndTheOthersFindNothing(t *testing.T) {
 				}
 			})
 		}
-		if all.Wait(); done.Load() != 1 {
+		all.Wait()
+		if done.Load() != 1 {
 			t.Fatalf("%d have unmapped it", done.Load())
 		}
 	}

@@ -115,7 +115,8 @@ func TestADeviceOfRelease4IsJudgedByItsRecord(t *testing.T) {
 		t.Run(want, func(t *testing.T) {
 			first, second := newMachines(t)
 			first.mapped(spec("a"))
-			if first.asOfRelease4(); want == StateMoved {
+			first.asOfRelease4()
+			if want == StateMoved {
 				second.mapOnce("a")
 			}
 			first.restart()

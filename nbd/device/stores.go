@@ -26,7 +26,8 @@ func (m *Manager) gatewayOf(ctx context.Context, store string) (*gateway.Gateway
 
 // openStore returns the gateway of the device's volume.
 func (m *mapping) openStore(ctx context.Context) (g *gateway.Gateway, err error) {
-	if g = m.gateway.Load(); g == nil {
+	g = m.gateway.Load()
+	if g == nil {
 		if g, err = m.manager.gatewayOf(ctx, m.record.Store); err == nil {
 			m.gateway.Store(g)
 		}

@@ -123,7 +123,8 @@ func (m *Manager) claim(ctx context.Context, d *mapping) (release func(), err er
 	}
 	release, err = m.system.Flush(ctx, d.record.Index)
 	if errors.Is(err, backend.ErrBusy) { // by somebody who just came, or whom Users does not see
-		if users, _ = m.system.Users(d.record.Index); len(users) == 0 {
+		users, _ = m.system.Users(d.record.Index)
+		if len(users) == 0 {
 			users = []string{"the kernel holds it, as for a btrfs, an overlay, or a file system that was unmounted lazily or while frozen"}
 		}
 		return nil, busyError(d.path()+" is in use", users)
@@ -148,7 +149,8 @@ func (m *mapping) beginDetach() bool {
 func (m *Manager) gone(ctx context.Context, d *mapping) (failed error) {
 	for range waits.Polls(ctx) {
 		st, err := m.observer.Connection(d.record.Index)
-		if failed = err; err == nil && !d.is(st) {
+		failed = err
+		if err == nil && !d.is(st) {
 			m.announce(d)
 			m.log.Info("device detached", "device", d.path(), "volume", d.record.Volume)
 			return nil

@@ -30,7 +30,8 @@ func serveWithoutEnd(ctx context.Context, l net.Listener) {
 		_, _ = nc.Write(data)
 	}
 	for binary.Read(nc, binary.BigEndian, &option) == nil {
-		if _, _ = io.CopyN(io.Discard, nc, int64(option.Length)); option.Kind == uint32(client.OptGo) {
+		_, _ = io.CopyN(io.Discard, nc, int64(option.Length))
+		if option.Kind == uint32(client.OptGo) {
 			reply(uint32(client.RepInfo), []byte{11: byte(client.HasFlags)})
 			reply(uint32(client.RepAck), nil)
 			break

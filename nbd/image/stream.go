@@ -41,7 +41,8 @@ func (s *inStream) list(ctx context.Context, off, _ int64) (_ []copier.Extent, e
 		for n < len(*buf) && !s.ended {
 			more, err := s.r.Read((*buf)[n:])
 			// io.ReadFull would hide the io.ErrUnexpectedEOF of a stream that was cut short.
-			if n, s.ended = n+more, errors.Is(err, io.EOF); !s.ended && cmp.Or(err, ctx.Err()) != nil {
+			n, s.ended = n+more, errors.Is(err, io.EOF)
+			if !s.ended && cmp.Or(err, ctx.Err()) != nil {
 				return nil, cmp.Or(err, context.Cause(ctx))
 			}
 		}
@@ -89,7 +90,8 @@ type outStream struct {
 }
 
 func (s *outStream) write(ctx context.Context, data []byte, off int64) error {
-	if _ = s.advanced.Until(ctx, func() bool { return s.next.Load() == off }); ctx.Err() != nil {
+	_ = s.advanced.Until(ctx, func() bool { return s.next.Load() == off })
+	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
 	if _, err := s.w.Write(data); err != nil {

@@ -30,7 +30,8 @@ func (i *Image) openWeb(ctx context.Context, uri string) error {
 	req.Header.Set("Accept-Encoding", "identity") // else the size is not known
 	stop := watch()
 	resp, err := http.DefaultClient.Do(req)
-	if stop(); err != nil {
+	stop()
+	if err != nil {
 		if withURL, ok := errors.AsType[*url.Error](err); ok {
 			withURL.URL = redacted(withURL.URL)
 		}

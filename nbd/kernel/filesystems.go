@@ -41,7 +41,8 @@ func (s System) openFileSystems(device string, all fileSystems) error {
 		if !slices.ContainsFunc(nodes, func(n node) bool { return mountOf(m, n) }) {
 			return
 		}
-		if mounts = append(mounts, m); all[m.MajorMinorVer] == nil {
+		mounts = append(mounts, m)
+		if all[m.MajorMinorVer] == nil {
 			all[m.MajorMinorVer] = s.openMount(pid, m)
 		}
 	})

@@ -101,12 +101,14 @@ func HoldFrozen(names []string, in io.Reader, out io.Writer) error {
 				end(err)
 			}
 			frozen.Done()
-			if <-ctx.Done(); err == nil {
+			<-ctx.Done()
+			if err == nil {
 				failures[i] = os.NewSyscallError("thaw "+name, unix.IoctlSetInt(firstPassed+i, ioctlThaw, 0))
 			}
 		})
 	}
-	if frozen.Wait(); ctx.Err() == nil {
+	frozen.Wait()
+	if ctx.Err() == nil {
 		fmt.Fprintln(out, saysFrozen)
 	}
 	thawed.Wait()

@@ -115,7 +115,8 @@ func (h *ioctlDevice) run(c Config) {
 	for i := range all.Val {
 		all.Val[i] = ^all.Val[i]
 	}
-	if h.err = unix.PthreadSigmask(unix.SIG_BLOCK, &all, nil); h.err == nil {
+	h.err = unix.PthreadSigmask(unix.SIG_BLOCK, &all, nil)
+	if h.err == nil {
 		h.err = h.serve(c)
 	}
 	h.close()

@@ -123,7 +123,8 @@ func (c *connection) call(ctx context.Context, request func(context.Context) err
 func (c *connection) count(step int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.inFlight += step; c.inFlight == 0 {
+	c.inFlight += step
+	if c.inFlight == 0 {
 		c.watchdog.Stop()
 	} else if step < 0 || c.inFlight == 1 {
 		c.watchdog.Reset(silenceLimit)
@@ -168,12 +169,14 @@ func (c *connection) extents(ctx context.Context, off, end int64) (found []backe
 		return nil, err
 	}
 	extend := func(until int64, hole bool) {
-		if until = min(until, end); until > off {
+		until = min(until, end)
+		if until > off {
 			found, off = backend.AppendExtent(found, until-off, hole), until
 		}
 	}
 	for _, e := range status {
-		if at += int64(min(e.Length, uint64(to-at))); c.readsAsZeros(e) {
+		at += int64(min(e.Length, uint64(to-at)))
+		if c.readsAsZeros(e) {
 			extend(roundDown(at, blockSize), true)
 		} else {
 			extend(roundUp(at, blockSize), false)

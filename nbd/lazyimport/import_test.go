@@ -34,7 +34,8 @@ func TestVolumeEqualsItsModelThroughRestarts(t *testing.T) {
 					off, length := pick()
 					r.is(<-r.change([]backend.OpKind{backend.OpWrite, backend.OpZero}[step%2], off, length), nil)
 					r.is(<-r.read(pick()), nil)
-					if time.Sleep(time.Second / 4); step == 10 {
+					time.Sleep(time.Second / 4)
+					if step == 10 {
 						r.server.restart(func() {})
 					} else if step == 45 {
 						r.restart()
@@ -72,7 +73,8 @@ func TestOnlyWhatIsNotCopiedWaitsForTheSource(t *testing.T) {
 				if found, err := r.open().Extents(r.t.Context(), 5*mib, blockSize, 1, nil); err != nil || found[0].Hole {
 					r.t.Errorf("block status is %v, %v", found, err)
 				}
-				if r.wantTrouble(trouble); len(read)+len(partial) > 0 {
+				r.wantTrouble(trouble)
+				if len(read)+len(partial) > 0 {
 					r.t.Fatal("a request has not waited")
 				}
 				s.set(func() { s.away, s.hung, s.badTo = false, false, 0 })
@@ -137,7 +139,8 @@ func TestRepeatedCommandCopiesOnlyTheRest(t *testing.T) {
 		r.server.set(func() { r.server.sent = 0 })
 		r.uri = "nbd://127.0.0.1/moved"
 		r.is(r.start(false), nil)
-		if r.finish(); r.server.sent > 5*36<<10 {
+		r.finish()
+		if r.server.sent > 5*36<<10 {
 			r.t.Errorf("the source has sent %d bytes for four pieces", r.server.sent)
 		}
 		r.is(r.start(false), backend.ErrExists)
@@ -176,7 +179,8 @@ func TestTaskThatEndsEarlySaysGoodbyeToItsSource(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.startAndCopyHalf()
 		r.cancel()
-		if synctest.Wait(); len(r.server.slot) > 0 || r.server.cutOff > 0 {
+		synctest.Wait()
+		if len(r.server.slot) > 0 || r.server.cutOff > 0 {
 			r.t.Errorf("%d connections are left, and %d were cut off", len(r.server.slot), r.server.cutOff)
 		}
 	})

@@ -57,7 +57,8 @@ func (r *rig) restart() {
 	r.stop()
 	meta, log := r.store.Meta(), slog.New(slog.DiscardHandler)
 	sources, open := NewSources(meta, r.host, log), backup.NewReaders(meta, log).Open
-	if sources.dial = r.server.dial; !r.older {
+	sources.dial = r.server.dial
+	if !r.older {
 		open = sources.Or(open)
 	}
 	g := gateway.New(meta, r.store.Chunks(), gateway.Options{Backup: open, Deadline: 5 * time.Minute})
@@ -78,13 +79,15 @@ func (r *rig) restart() {
 }
 
 func (r *rig) ok(_ any, err error) {
-	if r.t.Helper(); err != nil {
+	r.t.Helper()
+	if err != nil {
 		r.t.Fatal(err)
 	}
 }
 
 func (r *rig) is(err, want error) {
-	if r.t.Helper(); !errors.Is(err, want) {
+	r.t.Helper()
+	if !errors.Is(err, want) {
 		r.t.Fatalf("got %v, want %v", err, want)
 	}
 }
@@ -123,7 +126,8 @@ func (r *rig) finish() {
 	if t := r.wait(5 * time.Minute); t.State != task.Done {
 		r.t.Fatalf("the task is %+v", t)
 	}
-	if synctest.Wait(); len(r.server.slot) > 0 || len(r.sources.Troubles()) > 0 {
+	synctest.Wait()
+	if len(r.server.slot) > 0 || len(r.sources.Troubles()) > 0 {
 		r.t.Errorf("%d connections and the troubles %v are left", len(r.server.slot), r.sources.Troubles())
 	}
 	r.server.restart(func() { r.server.away = true })
@@ -151,7 +155,8 @@ func (r *rig) read(off, length int64) <-chan error {
 // change starts a write, a trim or a zeroing, and applies it to the model.
 func (r *rig) change(op backend.OpKind, off, length int64) <-chan error {
 	var data []byte
-	if clear(r.model[off : off+length]); op == backend.OpWrite {
+	clear(r.model[off : off+length])
+	if op == backend.OpWrite {
 		data = bytes.Repeat([]byte{byte(off) | 1}, int(length))
 		copy(r.model[off:], data)
 	}
@@ -172,7 +177,8 @@ func (r *rig) submit(op backend.OpKind, off, length int64, data []byte) <-chan e
 // atOnce requires that a request succeeds while no time passes.
 func (r *rig) atOnce(done <-chan error) {
 	r.t.Helper()
-	if synctest.Wait(); len(done) == 0 {
+	synctest.Wait()
+	if len(done) == 0 {
 		r.t.Fatal("the request waits")
 	}
 	r.is(<-done, nil)

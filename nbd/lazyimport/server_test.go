@@ -113,7 +113,8 @@ func (c *session) Read(_ context.Context, p []byte, off uint64, _ client.Command
 		waits.Sleep(c.life, pieceDelay)
 	}
 	var hung bool
-	if c.set(func() { hung = c.hung }); hung {
+	c.set(func() { hung = c.hung })
+	if hung {
 		<-c.life.Done()
 	}
 	c.mu.Lock()

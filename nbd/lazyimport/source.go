@@ -150,7 +150,8 @@ func (s *source) use(ctx context.Context, call func(context.Context, *connection
 	a := s.currentAttempt()
 	select {
 	case <-a.done:
-		if err = a.err; err == nil {
+		err = a.err
+		if err == nil {
 			err = call(ctx, a.conn)
 		}
 	case <-ctx.Done():
@@ -245,7 +246,8 @@ func (s *source) drop(a *attempt) {
 	}
 	s.mu.Unlock()
 	a.cancel()
-	if <-a.done; a.conn != nil {
+	<-a.done
+	if a.conn != nil {
 		a.conn.close()
 	}
 }

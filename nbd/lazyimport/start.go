@@ -115,7 +115,8 @@ func (s *Service) resume(ctx context.Context, v backend.VolumeInfo, next origin,
 	}
 	defer reconnect()
 	err = s.probe(ctx, next.URI, func(ctx context.Context, c *connection) (err error) {
-		if next.Fingerprint = old.Fingerprint; !acceptChanged {
+		next.Fingerprint = old.Fingerprint
+		if !acceptChanged {
 			return old.Fingerprint.check(ctx, c)
 		}
 		next.Fingerprint, err = takeFingerprint(ctx, c)
@@ -126,7 +127,8 @@ func (s *Service) resume(ctx context.Context, v backend.VolumeInfo, next origin,
 	} else if err != nil {
 		return err
 	}
-	if next.Size = cmp.Or(old.Size, min(next.Fingerprint.Size, v.Size)); next.Fingerprint.Size < next.Size {
+	next.Size = cmp.Or(old.Size, min(next.Fingerprint.Size, v.Size))
+	if next.Fingerprint.Size < next.Size {
 		return fmt.Errorf("%w: the source has %d bytes, and the import needs %d: name the original disk", backend.ErrInvalid, next.Fingerprint.Size, next.Size)
 	}
 	_, err = records.Update(ctx, s.sources.meta, backend.BackupRecord(v.ID), func(r backend.Record) ([]byte, error) {

@@ -26,7 +26,8 @@ func ParseURI(uri string) (t client.Target, err error) {
 			return t, fmt.Errorf("%w: the URI has the parameter %q: nbds takes only tls-certificates, and nbd+unix only socket", backend.ErrInvalid, key)
 		}
 	}
-	switch t, err = client.ParseURI(uri); {
+	t, err = client.ParseURI(uri)
+	switch {
 	case t.Network == "unix":
 		t.Address, err = filepath.Abs(t.Address)
 	case t.Certificates != "":

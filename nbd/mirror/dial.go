@@ -116,7 +116,8 @@ func (s *Service) peerOf(uris, volumes []string) (p pairing.Peer, _ error) {
 		if len(names) != len(volumes) || p.Names != nil && !slices.Equal(names, p.Names) {
 			return p, fmt.Errorf("%w: each --to must have the same path, which for several volumes is empty or a directory that ends with /", backend.ErrInvalid)
 		}
-		if t.Export, t.Certificates = "", ""; lazyimport.IsLocal(t) {
+		t.Export, t.Certificates = "", ""
+		if lazyimport.IsLocal(t) {
 			p.Host = s.Host
 		}
 		p.Host = cmp.Or(p.Host, s.Group)

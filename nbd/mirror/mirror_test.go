@@ -82,7 +82,8 @@ func TestBothSitesReportAMirrorThatIsBehindWhateverTheirClocks(t *testing.T) {
 		defer stop()
 		for range 2 {
 			a.breakAt.Store(0)
-			if time.Sleep(10 * time.Minute); len(a.problems())+len(b.problems()) > 0 {
+			time.Sleep(10 * time.Minute)
+			if len(a.problems())+len(b.problems()) > 0 {
 				t.Fatal(a.problems(), b.problems())
 			}
 			a.breakAt.Store(1)
@@ -152,7 +153,8 @@ func FuzzStream(f *testing.F) {
 		{Step: stepBegin, Size: 8192, Partial: pairing.Partial{Of: s}}, {Step: stepCheckpoint}, {Step: stepSeal}, {Step: stepPublish},
 	} {
 		text, _ := json.Marshal(r)
-		if add(kindMessage, text); r.Step == stepBegin {
+		add(kindMessage, text)
+		if r.Step == stepBegin {
 			add(kindData, []byte("data"))
 		}
 		f.Add(seed)

@@ -119,7 +119,8 @@ func (r *receiver) run(l *link) (err error) {
 		if q, err = r.intake.exchange(l, reply); err != nil {
 			return err
 		}
-		switch reply = (answer{}); {
+		reply = (answer{})
+		switch {
 		case q.Step == stepPublish && r.volume == nil:
 			return r.publish(max(0, q.Age))
 		case q.Step == stepBegin && r.volume == nil && q.Member >= 0 && q.Member < len(r.ours):
@@ -154,14 +155,16 @@ func (r *receiver) begin(q request) (next int64, err error) {
 	if err := h.grow(q.Size); err != nil {
 		return 0, err
 	}
-	switch q.Partial.Next = h.Partial.Next; {
+	q.Partial.Next = h.Partial.Next
+	switch {
 	case q.Partial == h.Partial:
 	case base.ID != 0 && versionOf(base) == h.Equals && h.Info().Size == base.Size: // as after each complete round
 		q.Partial.Next = 0
 	default:
 		q.Partial.Next, err = 0, h.rewind(base)
 	}
-	if r.volume, r.began = h, q; err != nil {
+	r.volume, r.began = h, q
+	if err != nil {
 		return 0, err
 	}
 	if r.Room != nil && q.Room > r.Room() {
@@ -192,7 +195,8 @@ func (r *receiver) seal() (err error) {
 		})
 	}
 	r.intake.redirect(nil, 0)
-	if r.volume = nil; err == nil {
+	r.volume = nil
+	if err == nil {
 		r.ours, err = r.histories(r.ctx, r.record())
 	}
 	return err

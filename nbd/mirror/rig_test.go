@@ -150,7 +150,8 @@ func withSites(t *testing.T, test func(t *testing.T, ctx context.Context, a, b *
 }
 
 func (s *site) ok(_ any, err error) {
-	if s.t.Helper(); err != nil {
+	s.t.Helper()
+	if err != nil {
 		s.t.Fatal(err)
 	}
 }
@@ -174,7 +175,8 @@ func (s *site) sync(most int64) {
 	s.t.Helper()
 	s.sent.Store(0)
 	s.breakAt.Store(0)
-	if s.ok(s.Sync(s.t.Context(), "v")); s.sent.Load() > most || s.contents("v") != s.other.contents("v") {
+	s.ok(s.Sync(s.t.Context(), "v"))
+	if s.sent.Load() > most || s.contents("v") != s.other.contents("v") {
 		s.t.Fatalf("the round has sent %d bytes of at most %d, or the sites differ", s.sent.Load(), most)
 	}
 }

@@ -41,7 +41,8 @@ var errDone = errors.New("it is done")
 // Sync returns when the secondary has all that was written before the call.
 func (s *Service) Sync(ctx context.Context, volume string) (api.Mirror, error) {
 	return s.command(ctx, volume, func(r *stored) error {
-		if r.Tried = s.Now(); r.State != pairing.Primary {
+		r.Tried = s.Now()
+		if r.State != pairing.Primary {
 			return fmt.Errorf("%w: %q is a secondary: run this at the primary", backend.ErrInvalid, volume)
 		}
 		return nil
@@ -113,7 +114,8 @@ func (g group) keep(change func(*pairing.Record, *pairing.Member, uint32)) (name
 func (s *Service) Promote(ctx context.Context, volume string, force bool) (api.Mirror, error) {
 	var planned bool
 	m, err := s.command(ctx, volume, func(r *stored) error {
-		switch planned = r.State == pairing.Released || r.State == pairing.Primary; {
+		planned = r.State == pairing.Released || r.State == pairing.Primary
+		switch {
 		case r.State == pairing.Primary:
 			return errDone
 		case !r.Whole():

@@ -123,7 +123,8 @@ func (w *worker) isIdle(r pairing.Record, all []history) bool {
 		}
 		differs, err := w.differs(w.ctx, h, last)
 		differs = differs || h.Info().Size != last.Size
-		if h.Release(); differs || err != nil {
+		h.Release()
+		if differs || err != nil {
 			return false
 		}
 	}

@@ -124,8 +124,11 @@ func (s *Service) enlist(id string, w *worker) (leave func()) {
 	defer s.mu.Unlock()
 	if other := s.workers[id]; other != nil && other.claim > w.claim {
 		w.cancel(errReplaced)
-	} else if s.workers[id] = w; other != nil {
-		other.cancel(errReplaced)
+	} else {
+		s.workers[id] = w
+		if other != nil {
+			other.cancel(errReplaced)
+		}
 	}
 	return func() {
 		s.mu.Lock()
@@ -144,7 +147,8 @@ func (s *Service) Serve(ctx context.Context) {
 	var rounds sync.WaitGroup
 	defer rounds.Wait()
 	for pause := time.Duration(0); s.store != nil && waits.Nap(ctx, pause, s.wake); {
-		if pause = heartbeat; s.follower.Refresh(ctx) == nil {
+		pause = heartbeat
+		if s.follower.Refresh(ctx) == nil {
 			pause = s.startDue(ctx, &rounds)
 		}
 	}
@@ -210,7 +214,8 @@ func (s *Service) dueIn(r sighting) time.Duration {
 
 func (s *Service) takeTurn(ctx context.Context, due sighting) {
 	err := s.work(ctx, due.ID, func(r *stored) error {
-		if r.Tried = s.Now(); r.version != due.version {
+		r.Tried = s.Now()
+		if r.version != due.version {
 			return errReplaced
 		}
 		return nil

@@ -103,7 +103,8 @@ func (s *Service) probe(ctx context.Context, r pairing.Record) error {
 	var room int64
 	for _, name := range r.Names() {
 		used, err := s.Gateway.Usage(ctx, name)
-		if room += used; err != nil {
+		room += used
+		if err != nil {
 			return err
 		}
 	}

@@ -53,7 +53,9 @@ func (s *Service) put(ctx context.Context, u pairing.Update) (stored, error) {
 	r, err := s.store.PutMirror(ctx, u)
 	if err != nil || u.Try {
 		return stored{}, err
-	} else if s.Wake(); u.Remove {
+	}
+	s.Wake()
+	if u.Remove {
 		return stored{Record: u.Record}, nil
 	}
 	record, err := pairing.Decode(r)
@@ -72,7 +74,8 @@ func (s *Service) work(ctx context.Context, id string, admit func(*stored) error
 		}
 		r.Worker, r.Gateway = rand.Text(), s.Name
 		w.current, err = s.put(ctx, pairing.Update{Record: r.Record, Version: r.version})
-		if claimed = err == nil; !claimed && !errors.Is(err, backend.ErrConflict) {
+		claimed = err == nil
+		if !claimed && !errors.Is(err, backend.ErrConflict) {
 			return err
 		}
 	}
@@ -138,7 +141,8 @@ func (w *worker) retire(ctx context.Context, outcome error, failed bool) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), heartbeat)
 	defer cancel()
 	if r, err := w.load(ctx, w.current.ID); err == nil && r.Worker == w.current.Worker {
-		if r.Worker = ""; failed {
+		r.Worker = ""
+		if failed {
 			r.Error, r.Refused, r.Pause = textOf(outcome), isRefusal(outcome), 0
 			if isOfContents(outcome) {
 				r.Pause = min(max(pauseFactor*w.Now().Sub(r.Tried), retryPause), maxPause)

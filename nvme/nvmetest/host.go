@@ -81,7 +81,8 @@ func (c *Controller) addQueue(h Host, id uint16) error {
 	}
 	c.Queues = append(c.Queues, q)
 	result, err := q.Do(h.Connect(id, c.ID))
-	if c.ID = uint16(result); err != nil || id > 0 {
+	c.ID = uint16(result)
+	if err != nil || id > 0 {
 		return err
 	}
 	const enable = 1 | 6<<16 | 4<<20 // with the sizes of queue entries

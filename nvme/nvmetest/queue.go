@@ -66,7 +66,8 @@ func (q *Queue) Await() (id uint16, result uint64, err error) {
 		switch kind := wire.Type(h[wire.FieldType]); kind {
 		case wire.CapsuleResp:
 			c := decodeCompletion(h)
-			if delete(q.sent, c.CommandID); c.Status != wire.Success {
+			delete(q.sent, c.CommandID)
+			if c.Status != wire.Success {
 				err = Failure(c.Status)
 			}
 			return c.CommandID, c.Result, err
@@ -103,7 +104,8 @@ func (q *Queue) transfer(kind wire.Type, x wire.Transfer) (err error) {
 	if x.Offset+x.Len > int64(len(data)) {
 		return fmt.Errorf("a PDU of type %d is about %+v", kind, x)
 	}
-	if data = data[x.Offset:][:x.Len]; kind == wire.R2T {
+	data = data[x.Offset:][:x.Len]
+	if kind == wire.R2T {
 		pieces := net.Buffers{q.framing.AppendTransfer(q.out, wire.H2CData, wire.FlagLast, x), data, q.framing.AppendDigest(nil, data)}
 		q.out = q.out[:0]
 		_, err = pieces.WriteTo(q.Conn)

@@ -15,7 +15,8 @@ func (q *queue) serveControl(t *task, c *wire.Command, data []byte) (err error) 
 	q.setExpiry(false)
 	defer q.setExpiry(true)
 	is := func(fabrics byte) bool { return c.Opcode() == wire.OpFabrics && c.FabricsType() == fabrics }
-	switch q.Heard(); {
+	q.Heard()
+	switch {
 	case q.busy != nil:
 		t.status = wire.ConnectBusy
 	case is(wire.FabricsConnect) && q.controller == nil:
@@ -111,7 +112,8 @@ func (c *controller) setProperty(offset, value uint32) wire.Status {
 		return wire.InvalidField
 	}
 	c.config, c.unflushed = value, false
-	if c.setEnabled(value&configEnable != 0); value&configShutdown == 0 {
+	c.setEnabled(value&configEnable != 0)
+	if value&configShutdown == 0 {
 		return wire.Success
 	}
 	for _, a := range c.attached.all() { // a host relies on a shutdown to empty the write cache

@@ -48,7 +48,8 @@ func (b *batch) spaceFor(t *task) []byte {
 func (b *batch) add(t *task) error {
 	defer t.free()
 	b.prepare()
-	if b.bytes, b.answers = t.appendFront(b.bytes), b.answers+1; len(t.out) > maxCopied {
+	b.bytes, b.answers = t.appendFront(b.bytes), b.answers+1
+	if len(t.out) > maxCopied {
 		return b.flush(t.out, t.appendBack(t.frame[:0]))
 	}
 	b.bytes = t.appendBack(append(b.bytes, t.out...)) // data that is in place already is not moved
@@ -101,7 +102,8 @@ func (q *queue) gather(tasks ...*task) [][]byte {
 // sent unlocks Out after a write, and frees the tasks.
 func (q *queue) sent(err error, tasks ...*task) {
 	clear(q.vectors)
-	if q.Out.Unlock(); err != nil {
+	q.Out.Unlock()
+	if err != nil {
 		q.Fail(err)
 	}
 	for _, t := range tasks {

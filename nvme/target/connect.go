@@ -66,7 +66,8 @@ func (s *Server) refresh(ctx context.Context) error {
 func (q *queue) connect(c *wire.Command, data []byte) (result uint64, err error) {
 	var stale error
 	r, status := wire.DecodeConnect(c, data)
-	switch q.request = r; {
+	q.request = r
+	switch {
 	case status != wire.Success:
 		return 0, refuse(status, 0, "its Connect has a wrong length or format")
 	case r.Entries < 2 || r.Entries > maxEntries:
@@ -159,7 +160,8 @@ func (q *queue) authenticate(t *task, c *wire.Command, data []byte) error {
 	case err != nil: // the command itself succeeds, and its data has the reason
 		return refuse(wire.Success, 0, "authentication has failed: %w", err)
 	}
-	if q.exchange = nil; q.admitted {
+	q.exchange = nil
+	if q.admitted {
 		q.controller.user.Store(&q.users[e.Proven])
 		return nil
 	}

@@ -120,7 +120,8 @@ func (c *controller) setExpiry(runs bool) {
 	if timeout == 0 && c.isDiscovery() {
 		timeout = discoveryTimeout
 	}
-	switch runs = runs && timeout > 0; {
+	runs = runs && timeout > 0
+	switch {
 	case runs && c.expiry == nil:
 		c.expiry = time.AfterFunc(timeout+keepAliveGrace, func() { c.cut(stream.CutOff("its keep-alive timeout has expired")) })
 	case runs:
@@ -135,7 +136,8 @@ func (c *controller) setExpiry(runs bool) {
 func (c *controller) join(q *queue) error {
 	c.mu.Lock()
 	old := c.queues[q.id]
-	if c.mu.Unlock(); old != nil { // the host may just have closed it
+	c.mu.Unlock()
+	if old != nil { // the host may just have closed it
 		waits.Nap(q.Context(), refreshTimeout, old.Ended())
 	}
 	c.mu.Lock()
@@ -159,7 +161,8 @@ func (c *controller) join(q *queue) error {
 func (c *controller) setEnabled(enabled bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.enabled = enabled; !enabled {
+	c.enabled = enabled
+	if !enabled {
 		for _, q := range c.queues {
 			q.Fail(nil)
 		}

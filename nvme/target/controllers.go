@@ -39,7 +39,8 @@ func (all *controllers) number(c *controller) {
 	defer all.mu.Unlock()
 	for range idsPerGroup {
 		all.serial++
-		if c.serial, c.id = all.serial, all.firstID+uint16(all.serial%idsPerGroup); all.bySubsystem[c.subsystem][c.id] == nil {
+		c.serial, c.id = all.serial, all.firstID+uint16(all.serial%idsPerGroup)
+		if all.bySubsystem[c.subsystem][c.id] == nil {
 			return
 		}
 	}
@@ -62,7 +63,8 @@ func (all *controllers) remove(c *controller) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if others := all.bySubsystem[c.subsystem]; others[c.id] == c {
-		if delete(others, c.id); len(others) == 0 {
+		delete(others, c.id)
+		if len(others) == 0 {
 			delete(all.bySubsystem, c.subsystem)
 		}
 	}

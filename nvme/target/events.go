@@ -39,7 +39,8 @@ type events struct {
 // the next one, and only while it uses the controller.
 func (e *events) ping() (can bool) {
 	e.update(func() {
-		if can = e.asked > 0 && e.enabled&accessChanged.bit != 0; can {
+		can = e.asked > 0 && e.enabled&accessChanged.bit != 0
+		if can {
 			e.pending, e.pinged = e.pending|accessChanged.bit, e.sent+1
 		}
 	})
@@ -69,12 +70,14 @@ func (e *events) forget() { e.update(func() { e.pending, e.changed = 0, nil }) }
 func (e *events) await(t *task) (kept bool) {
 	c, answers := t.queue.controller, false
 	e.update(func() {
-		if kept = len(e.requests) < maxEventRequests; kept {
+		kept = len(e.requests) < maxEventRequests
+		if kept {
 			t.queue.writer.Begin()
 			e.requests = append(e.requests, t)
 			e.asked, e.depth = e.asked+1, max(e.depth, len(e.requests))
 		}
-		if answers = e.pinged > 0 && e.asked-e.depth >= e.pinged; answers { // requests for earlier events may have been held back
+		answers = e.pinged > 0 && e.asked-e.depth >= e.pinged
+		if answers { // requests for earlier events may have been held back
 			e.pinged = 0
 		}
 	})
@@ -96,7 +99,8 @@ func (e *events) dropRequests() {
 // takeChanged returns the ids of the changed namespaces, and forgets them unless the host asks to retain them.
 func (e *events) takeChanged(retain bool) (ids []uint32) {
 	e.update(func() {
-		if ids = slices.Sorted(maps.Keys(e.changed)); !retain {
+		ids = slices.Sorted(maps.Keys(e.changed))
+		if !retain {
 			e.changed = nil
 		}
 	})

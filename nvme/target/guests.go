@@ -22,7 +22,8 @@ const requestSize = 20
 func (t *task) Encode(b []byte) (head []byte, out, in [][]byte) {
 	b = le.AppendUint16(append(b, byte(t.Op), byte(t.Flags)), uint16(t.blockSize))
 	b = le.AppendUint64(le.AppendUint64(b, uint64(t.Off)), uint64(t.Len))
-	if t.vector[0] = t.Data; t.Op == backend.OpRead {
+	t.vector[0] = t.Data
+	if t.Op == backend.OpRead {
 		return b, nil, t.vector[:]
 	}
 	return b, t.vector[:], nil
@@ -33,7 +34,8 @@ func (t *task) Decode(result []byte, n int64) error {
 	if len(result) != 2 {
 		return forward.ErrMalformed
 	}
-	if t.status = wire.Status(le.Uint16(result)); n != t.answerLen() {
+	t.status = wire.Status(le.Uint16(result))
+	if n != t.answerLen() {
 		return forward.ErrMalformed
 	}
 	return nil

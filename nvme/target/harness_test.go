@@ -205,7 +205,8 @@ func (c *heldChunks) Submit(op *backend.Op) {
 	if holds {
 		c.held = append(c.held, op)
 	}
-	if c.mu.Unlock(); !holds {
+	c.mu.Unlock()
+	if !holds {
 		c.Chunks.Submit(op)
 	}
 }

@@ -59,7 +59,8 @@ func (c *controller) describe() *wire.Controller {
 	wire.PutText(d.SN[:], hex.EncodeToString(serial[:]))
 	wire.PutText(d.MN[:], model)
 	wire.PutText(d.FR[:], firmware)
-	if copy(d.SUBNQN[:], c.subsystem); c.isDiscovery() {
+	copy(d.SUBNQN[:], c.subsystem)
+	if c.isDiscovery() {
 		return d
 	}
 	d.CNTRLTYPE, d.OAES = 1, namespaceChanged.bit|accessChanged.bit

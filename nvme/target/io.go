@@ -12,12 +12,14 @@ import (
 
 // serveIO begins an IO command. data is what has come with it, in the memory of the input.
 func (q *queue) serveIO(t *task, c *wire.Command, data []byte) error {
-	if t.status = t.decode(c); t.status != wire.Success || t.Op == 0 {
+	t.status = t.decode(c)
+	if t.status != wire.Success || t.Op == 0 {
 		return q.batch.add(t)
 	}
 	t.call, t.began, t.Wanted = &t.route, volume.Now(), q.Context()
 	state := t.call.Begin(q.Context(), t.to.lane, t)
-	switch t.call.Count(); {
+	t.call.Count()
+	switch {
 	case state == multipath.Standby:
 		t.namespace.Wanted()
 		t.status = wire.Inaccessible
@@ -44,7 +46,8 @@ func (t *task) decode(c *wire.Command) wire.Status {
 	case wire.OpFlush:
 		t.Op = backend.OpFlush
 	case wire.OpWriteZeroes:
-		if t.Op = backend.OpZero; c.Dword(12)&wire.Deallocate == 0 {
+		t.Op = backend.OpZero
+		if c.Dword(12)&wire.Deallocate == 0 {
 			t.Flags = backend.FlagNoHole
 		}
 	case wire.OpDataset:
@@ -56,7 +59,8 @@ func (t *task) decode(c *wire.Command) wire.Status {
 	default:
 		return wire.InvalidOpcode
 	}
-	switch t.to = t.queue.controller.attached.find(c.Namespace()); {
+	t.to = t.queue.controller.attached.find(c.Namespace())
+	switch {
 	case t.to == nil:
 		return wire.InvalidNamespace
 	case t.Op.Changes() && t.to.unit.ReadOnly:
@@ -68,13 +72,15 @@ func (t *task) decode(c *wire.Command) wire.Status {
 
 func (t *task) decodeLengths(c *wire.Command) wire.Status {
 	needed, inRange := int64(0), true
-	switch t.payload = c.DataLen(); c.Opcode() {
+	t.payload = c.DataLen()
+	switch c.Opcode() {
 	case wire.OpFlush:
 	case wire.OpDataset: // Linux may send a longer list than it uses
 		t.listLen = (int64(byte(c.Dword(10))) + 1) * wire.RangeSize
 		needed = max(t.listLen, min(t.payload, wire.PageSize))
 	default:
-		if t.Off, t.Len, inRange = t.bytes(c.Qword(10), uint64(uint16(c.Dword(12)))+1); t.Op != backend.OpZero {
+		t.Off, t.Len, inRange = t.bytes(c.Qword(10), uint64(uint16(c.Dword(12)))+1)
+		if t.Op != backend.OpZero {
 			needed = t.Len
 		}
 		if t.Op.Changes() && c.Dword(12)&wire.FUA != 0 {

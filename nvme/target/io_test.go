@@ -16,7 +16,8 @@ import (
 func TestRandomCommandsMatchAModel(t *testing.T) {
 	for seed, framing := range []wire.Framing{{}, {HeaderDigest: true, Alignment: 2}, {DataDigest: true}, {HeaderDigest: true, DataDigest: true, Alignment: 31}} {
 		r, source := newRig(t, target.Options{}), rand.NewChaCha8([32]byte{byte(seed)})
-		if r.host.Framing = framing; seed%2 == 1 {
+		r.host.Framing = framing
+		if seed%2 == 1 {
 			r.chunks.hold(func(*backend.Op) bool { return false }) // all commands complete asynchronously
 		}
 		_, q := r.attach(r.host)
@@ -124,7 +125,8 @@ func TestWriteDoesNotOvertakeThatOfAnEarlierController(t *testing.T) {
 		r.chunks.hold(func(op *backend.Op) bool { return op.Kind == backend.OpWrite && op.Data[0] == 'o' })
 		old.Add(1, nvmetest.Write(1, 0, filled('o', 8*kib)))
 		must(t, old.Flush())
-		if r.until("the old write stalls", r.chunks.isHolding); !samePortal {
+		r.until("the old write stalls", r.chunks.isHolding)
+		if !samePortal {
 			r.host = r.listen()
 		}
 		_, q := r.attach(r.host)

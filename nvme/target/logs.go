@@ -30,7 +30,8 @@ func (q *queue) sendPage(t *task, p page, offset, length int64) error {
 		front := q.framing.AppendTransfer(nil, wire.C2HData, flags, wire.Transfer{CommandID: t.id, Offset: sent, Len: int64(len(piece))})
 		err = q.Out.Write([][]byte{front, piece, q.framing.AppendDigest(nil, piece)})
 	}
-	if t.out = nil; err != nil {
+	t.out = nil
+	if err != nil {
 		return err
 	}
 	return q.batch.add(t)

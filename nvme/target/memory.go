@@ -22,7 +22,8 @@ func (t *task) tryBuffer() bool {
 	if t.to.starved.isEmpty() {
 		t.buffer = t.to.lane.TryBuffer(t.payload)
 	}
-	if t.Data = nil; t.buffer != nil {
+	t.Data = nil
+	if t.buffer != nil {
 		t.Data = t.buffer.Data[:t.payload]
 	}
 	return t.buffer != nil
@@ -80,7 +81,8 @@ func (s *starved) add(t *task) {
 	t.queue.writer.Begin()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.tasks = append(s.tasks, t); len(s.tasks) == 1 {
+	s.tasks = append(s.tasks, t)
+	if len(s.tasks) == 1 {
 		go s.feed(t)
 	}
 }
@@ -90,7 +92,8 @@ func (s *starved) feed(t *task) {
 	for t != nil {
 		t.awaitBuffer()
 		s.mu.Lock()
-		if s.tasks, t = s.tasks[1:], nil; len(s.tasks) > 0 {
+		s.tasks, t = s.tasks[1:], nil
+		if len(s.tasks) > 0 {
 			t = s.tasks[0]
 		}
 		s.mu.Unlock()
@@ -105,9 +108,12 @@ func (t *task) awaitBuffer() {
 		q.Fail(err)
 		t.free()
 		q.writer.Drop()
-	} else if t.Data = t.buffer.Data[:t.payload]; t.Op == backend.OpRead {
-		t.call.Route()
 	} else {
-		q.writer.Finish(q.solicited.add(t))
+		t.Data = t.buffer.Data[:t.payload]
+		if t.Op == backend.OpRead {
+			t.call.Route()
+		} else {
+			q.writer.Finish(q.solicited.add(t))
+		}
 	}
 }

@@ -97,7 +97,8 @@ func (n *namespace) Volatile() bool { return false }
 func (n *namespace) Steered(multipath.State) {
 	for key := range n.watchers.Range {
 		a := key.(*attachment)
-		if a.controller.events.raise(accessChanged); a.unsized.Load() {
+		a.controller.events.raise(accessChanged)
+		if a.unsized.Load() {
 			a.controller.events.raiseChanged(a.id())
 		}
 	}

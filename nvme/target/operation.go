@@ -39,7 +39,8 @@ func (o *operation) span() multipath.Span {
 
 // Plan checks the range. Only the owner can, since the host may have learnt of a growth on another path.
 func (o *operation) Plan() (multipath.Span, bool) {
-	if o.status = wire.Success; o.namespace.endsBefore(o.Off + o.Len) {
+	o.status = wire.Success
+	if o.namespace.endsBefore(o.Off + o.Len) {
 		o.status = wire.LBAOutOfRange
 	}
 	return o.span(), o.status == wire.Success
@@ -51,7 +52,8 @@ func (o *operation) try() bool {
 	if o.Op == backend.OpTrim || !o.call.TryEnter(o.span()) {
 		return false
 	}
-	if o.medium = o.namespace.acquire(); o.medium == nil {
+	o.medium = o.namespace.acquire()
+	if o.medium == nil {
 		return false
 	} else if !o.medium.Try(&o.Request) {
 		o.medium.release()
@@ -65,7 +67,8 @@ func (o *operation) Execute() {
 	if o.Err != nil { // it has followed the volume back to this gateway
 		o.Renew()
 	}
-	switch o.medium = o.namespace.acquire(); {
+	o.medium = o.namespace.acquire()
+	switch {
 	case o.medium == nil:
 		o.status = wire.Inaccessible
 		o.namespace.Wanted()
@@ -91,7 +94,8 @@ func (o *operation) deallocate() {
 	trimmed := int64(0)
 	for entry := range slices.Chunk(o.Data, wire.RangeSize) {
 		off, length, _ := o.bytes(wire.DecodeRange(entry))
-		if trimmed += length; o.Err == nil && length > 0 {
+		trimmed += length
+		if o.Err == nil && length > 0 {
 			o.Err = do(o.medium, &volume.Request{Op: backend.OpTrim, Off: off, Len: length, Wanted: o.Wanted})
 		}
 	}
@@ -125,7 +129,8 @@ func (o *operation) RequestDone(*volume.Request) {
 // complete turns the outcome into a status, counts it, and releases the medium.
 func (o *operation) complete(bytes int64) {
 	defer o.medium.release()
-	if o.status = o.outcome(); o.status == wire.Inaccessible {
+	o.status = o.outcome()
+	if o.status == wire.Inaccessible {
 		return // it has not failed, since it is repeated
 	}
 	var tally gateway.Tally

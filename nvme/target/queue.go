@@ -72,7 +72,8 @@ func (q *queue) setDeadline(t time.Time) {
 
 // Check implements stream.Client.
 func (q *queue) Check(clock int64) {
-	if q.Conn.Check(clock); q.solicited.isStalled(clock - int64(q.server.opts.StallTimeout)) {
+	q.Conn.Check(clock)
+	if q.solicited.isStalled(clock - int64(q.server.opts.StallTimeout)) {
 		q.Cut("it does not send the data of its writes")
 	}
 }
@@ -151,7 +152,8 @@ func (q *queue) servePDU() error {
 	if err := q.framing.CheckHeader(q.In.Bytes(), l.HeaderLen); err != nil {
 		return err
 	}
-	if q.In.Bulk = l.Type == wire.H2CData || q.In.Bulk && l.DataLen == 0; l.Type == wire.H2CData {
+	q.In.Bulk = l.Type == wire.H2CData || q.In.Bulk && l.DataLen == 0
+	if l.Type == wire.H2CData {
 		return q.receive(l)
 	}
 	if err := q.need(l.Len); err != nil {

@@ -23,7 +23,8 @@ func (s *solicited) add(t *task) (r2t *task) {
 	for s.lastTag++; s.byTag[s.lastTag] != nil; s.lastTag++ {
 	}
 	r2t = newTask(t.queue, t.id)
-	if r2t.asksFor = (wire.Transfer{CommandID: t.id, Tag: s.lastTag, Len: t.payload}); s.closed {
+	r2t.asksFor = (wire.Transfer{CommandID: t.id, Tag: s.lastTag, Len: t.payload})
+	if s.closed {
 		t.free()
 		return r2t
 	}
@@ -31,7 +32,8 @@ func (s *solicited) add(t *task) (r2t *task) {
 	if s.byTag == nil {
 		s.byTag = map[uint16]*task{}
 	}
-	if s.byTag[s.lastTag] = t; len(s.byTag) == 1 {
+	s.byTag[s.lastTag] = t
+	if len(s.byTag) == 1 {
 		s.progress = t.queue.Clock()
 	}
 	return r2t
@@ -96,7 +98,8 @@ func (q *queue) receive(l wire.Layout) error {
 	if err != nil {
 		return err
 	}
-	if t.received += x.Len; !wire.IsIntact(data, digest) {
+	t.received += x.Len
+	if !wire.IsIntact(data, digest) {
 		t.status = wire.TransportError
 	}
 	if !l.Last {

@@ -41,7 +41,8 @@ func (g Gateway) attend(ctx context.Context, a control.Attended, ask func(contex
 			err = cause
 		}
 		end(nil)
-		if watching.Wait(); bar != nil {
+		watching.Wait()
+		if bar != nil {
 			bar.Finish(err)
 		}
 		return err

@@ -23,7 +23,8 @@ func Inspect(ctx context.Context, store backend.RecordStore, links *pki.Links, s
 	e := health.Inspect(ctx, store, links, status)
 	trying.Wait()
 	found := e.Status(time.Now())
-	if found.Unprotected = unprotected; status.Err == nil {
+	found.Unprotected = unprotected
+	if status.Err == nil {
 		found.Upgrade = append(found.Upgrade, gatewayUpgrade(e.Gateways, status.MDS)...)
 		found.Warnings = append(found.Warnings, loopbackWarnings(status.Chunkservers)...)
 	}

@@ -214,7 +214,8 @@ func (out exporting) copyTo(ctx context.Context, dst image.Sink, blank bool) err
 	if err == nil {
 		return nil
 	}
-	if err = orCause(ctx, err); !blank {
+	err = orCause(ctx, err)
+	if !blank {
 		err = fmt.Errorf("%w: %s now has a part of the volume, and the rest of its old data", err, out.To)
 	}
 	return err

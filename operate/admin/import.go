@@ -116,7 +116,8 @@ func (in importing) create(ctx context.Context, spec backend.VolumeSpec) (v back
 	if err != nil {
 		return v, err
 	}
-	if in.noteBlockSize(v, in.Volume.Geometry.BlockSize); roundsUp {
+	in.noteBlockSize(v, in.Volume.Geometry.BlockSize)
+	if roundsUp {
 		in.noteLarger(v, size)
 	}
 	return v, nil

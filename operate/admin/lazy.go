@@ -87,7 +87,8 @@ func CopyLazily(ctx context.Context, from, to Gateway, name, newName, pool strin
 // pin returns the name of what keeps a source as it is now, or that of the source if its store cannot do that. On CurveBS a
 // source must have a pin, since other clients do not ask the gateway.
 func (g Gateway) pin(ctx context.Context, source string, needed bool) (pin string, err error) {
-	if pin = lazyimport.NewPin(source); strings.Contains(pin, "@") {
+	pin = lazyimport.NewPin(source)
+	if strings.Contains(pin, "@") {
 		_, err = CreateSnapshots(ctx, g, []string{pin}, false)
 	} else {
 		_, err = Clone(ctx, g, source, pin, "")

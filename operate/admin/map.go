@@ -41,7 +41,8 @@ func Map(ctx context.Context, g Gateway, req *controlpb.MapVolumeRequest, o MapO
 	if err != nil {
 		return nil, err
 	}
-	if req = proto.CloneOf(req); name.IsCurves() {
+	req = proto.CloneOf(req)
+	if name.IsCurves() {
 		req.Volume, req.Image = name.Volume, req.Volume
 	}
 	if o.Start {

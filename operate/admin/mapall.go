@@ -79,14 +79,17 @@ func (m *tableMapper) round(ctx context.Context, entries []curvetab.Entry) (pass
 		if f.err == nil || comesAndGoes(f.err) || m.o.UntilDone && time.Since(f.at) >= mendPause {
 			before := f
 			var path string
-			if path, f.err = m.mapEntry(ctx, e, false); path != "" && !before.mapped {
+			path, f.err = m.mapEntry(ctx, e, false)
+			if path != "" && !before.mapped {
 				m.arrivals.Add(path)
 			}
-			if f.at, f.mapped = time.Now(), path != ""; m.o.UntilDone && f.err != nil && before.err == nil {
+			f.at, f.mapped = time.Now(), path != ""
+			if m.o.UntilDone && f.err != nil && before.err == nil {
 				m.g.Notes.add("%s is tried until it works: %s", plain.Name(e.Image), plain.Lines(f.err.Error()))
 			}
 		}
-		if m.failed[e], m.done[e] = f, f.err == nil; f.err != nil {
+		m.failed[e], m.done[e] = f, f.err == nil
+		if f.err != nil {
 			err, passing = errors.Join(err, f.err), passing || comesAndGoes(f.err)
 			failures = append(failures, boot.Failure{Image: e.Image, Why: f.err.Error(), Mapped: f.mapped})
 		}

@@ -65,7 +65,8 @@ func connected(which func(index int, backend string) bool) (found []int, err err
 	}
 	for _, index := range indices {
 		st, bad := system.Connection(index)
-		if err = errors.Join(err, bad); st.Connected && which(index, st.Backend) {
+		err = errors.Join(err, bad)
+		if st.Connected && which(index, st.Backend) {
 			found = append(found, index)
 		}
 	}

@@ -89,7 +89,8 @@ func (n names) means(deadline context.Context, name curvetab.Image, d *controlpb
 func (n names) devicesOf(deadline context.Context, name curvetab.Image) (found []*controlpb.Device, unknown error) {
 	for _, d := range n.list.Devices {
 		is, err := n.means(deadline, name, d)
-		if unknown = cmp.Or(unknown, err); is {
+		unknown = cmp.Or(unknown, err)
+		if is {
 			found = append(found, d)
 		}
 	}
@@ -110,7 +111,8 @@ func (n names) linesOf(deadline context.Context, d *controlpb.Device) func(curve
 
 // direct adds the user and cluster of a name to a request.
 func (n names) direct(name curvetab.Image, req *controlpb.MapVolumeRequest) (err error) {
-	if req.CurveMds, err = n.mdsOf(name); req.CurveMds == nil {
+	req.CurveMds, err = n.mdsOf(name)
+	if req.CurveMds == nil {
 		return err
 	}
 	if file := n.Setting("curve-password-file"); name.User == curvebs.Root && file != "" {

@@ -137,7 +137,8 @@ func Diff(ctx context.Context, g Gateway, snapshot, later string) (api.Diff, err
 				diff.Ranges = append(diff.Ranges, api.Range{Offset: r.Offset, Length: r.Length})
 				diff.ChangedBytes += r.Length
 			}
-			if off = page.GetNextOffset(); off == 0 || err != nil {
+			off = page.GetNextOffset()
+			if off == 0 || err != nil {
 				return err
 			}
 		}

@@ -78,7 +78,8 @@ func Find(ctx context.Context, gw *control.Client, req Request) (Route, error) {
 	}
 	r := Route{Via: cmp.Or(req.Via, NBD), Volume: v.Name, ReadOnly: status.ReadOnly || v.State == backend.VolumeSnapshot}
 	disk, err := gw.Vhost().GetVhostDisk(ctx, &controlpb.GetVhostDiskRequest{Volume: v.Name})
-	switch r.Serial, r.BlockSize = disk.GetSerial(), disk.GetBlockBytes(); {
+	r.Serial, r.BlockSize = disk.GetSerial(), disk.GetBlockBytes()
+	switch {
 	case err != nil && (req.Via == Vhost || !errors.Is(err, backend.ErrNotSupported)):
 		return r, err
 	case disk.GetPath() != "" && (req.Via == Vhost || req.Via == "" && req.Host == ""):
@@ -159,7 +160,8 @@ func (r *Route) chooseUnit(targets []*controlpb.Target, id backend.VolumeID, ini
 				if !sees || initiator != "" && a.Initiator != anybody && !strings.EqualFold(a.Initiator, initiator) {
 					continue
 				}
-				if r.Initiator = initiator; a.Initiator != anybody {
+				r.Initiator = initiator
+				if a.Initiator != anybody {
 					r.Initiator = a.Initiator
 				}
 				r.Target, r.LUN, r.ReadOnly = t.Name, u.Number, r.ReadOnly || u.ReadOnly

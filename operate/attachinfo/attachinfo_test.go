@@ -25,7 +25,8 @@ func TestListenerFitsWhereTheMachineIs(t *testing.T) {
 	} {
 		got := Route{Via: NBD}
 		err := got.chooseListener(&controlpb.Status{Listeners: c.listeners, SecureNbd: []string{"0.0.0.0:2"}}, c.host)
-		if got.Via = ""; !reflect.DeepEqual(got, c.want) || (err != nil) != reflect.DeepEqual(c.want, Route{}) {
+		got.Via = ""
+		if !reflect.DeepEqual(got, c.want) || (err != nil) != reflect.DeepEqual(c.want, Route{}) {
 			t.Errorf("%v from %q: got %+v, %v", c.listeners, c.host, got, err)
 		}
 	}

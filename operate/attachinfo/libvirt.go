@@ -59,7 +59,8 @@ func Libvirt(r Route, device string) (disk string, notes []string, _ error) {
 	if r.TLS {
 		notes = append(notes, "nbd_tls_x509_cert_dir in libvirt's qemu.conf must be the directory that `curve-nbd cert client NAME` writes", allowNote(r))
 	}
-	if line("  </source>"); r.ReadOnly {
+	line("  </source>")
+	if r.ReadOnly {
 		line("  <readonly/>")
 	}
 	if r.BlockSize != 0 {

@@ -70,7 +70,8 @@ func (n *node) attachment(ctx context.Context, volume string) (attachment, error
 		if i < 0 {
 			return a, err
 		}
-		if a.Device = list.Devices[i]; a.State == device.StateConnecting || a.State == device.StateDetaching {
+		a.Device = list.Devices[i]
+		if a.State == device.StateConnecting || a.State == device.StateDetaching {
 			return a, status.Errorf(codes.Aborted, "the device of %s is still %s", volume, a.State)
 		}
 		gateway, err := admin.GetStatus(ctx, gw)

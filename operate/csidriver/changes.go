@@ -80,11 +80,13 @@ func (c *changes) stream(ctx context.Context, base, target string, req rangesReq
 			for i, r := range some {
 				ranges[i] = &csi.BlockMetadata{ByteOffset: r.Offset - header, SizeBytes: r.Length}
 			}
-			if sent, err = true, send(capacity, ranges); err != nil {
+			sent, err = true, send(capacity, ranges)
+			if err != nil {
 				return err
 			}
 		}
-		if off = page.NextOffset; off == 0 && sent {
+		off = page.NextOffset
+		if off == 0 && sent {
 			return nil
 		} else if off == 0 {
 			return send(capacity, nil)

@@ -50,7 +50,8 @@ func setLimit(limits *backend.QoS, key, text string) (known bool, err error) {
 	counts := map[string]*int64{"iops": &limits.IOPS, "iopsBurst": &limits.IOPSBurst}
 	sizes := map[string]*int64{"bps": &limits.BPS, "bpsBurst": &limits.BPSBurst}
 	if counts[key] != nil {
-		if *counts[key], _, err = plain.ParseCount(text); *counts[key] < 0 {
+		*counts[key], _, err = plain.ParseCount(text)
+		if *counts[key] < 0 {
 			err = errors.New("give 0 or more")
 		}
 	} else if sizes[key] != nil {
@@ -130,7 +131,8 @@ func classOfVolume(volumeContext map[string]string) (class, error) {
 // parseSnapshotClass returns the backup target of a VolumeSnapshotClass, or "" if it makes snapshots.
 func parseSnapshotClass(parameters map[string]string) (target string, err error) {
 	err = eachParameter("VolumeSnapshotClass", parameters, func(key, text string) error {
-		if target = text; key != backupTargetKey {
+		target = text
+		if key != backupTargetKey {
 			return errors.New("it is unknown: use " + backupTargetKey + ", or none")
 		} else if text == "" || len(text) > maxTarget {
 			return fmt.Errorf("give the name of a backup target, of at most %d characters", maxTarget)

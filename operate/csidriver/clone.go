@@ -82,7 +82,8 @@ func (c creation) finishClone(ctx context.Context, gw *control.Client, v backend
 	if err == nil && v.Source == backend.FromBackup {
 		err = c.awaitRestore(ctx, gw, v.Name)
 	}
-	if blank = head.Kind == media.Zeros; err == nil && blank {
+	blank = head.Kind == media.Zeros
+	if err == nil && blank {
 		err = c.checkZeros(ctx, v.Name)
 	}
 	if err == nil {

@@ -109,7 +109,8 @@ func TestDeletePurgesOnlyWhatTheDriverAloneHasMade(t *testing.T) {
 		r.want(codes.OK, "delete "+id, errOf(r.DeleteVolume(r.ctx, &csi.DeleteVolumeRequest{VolumeId: id})))
 	}
 	live, recycled := r.names(r.gw.Volumes(r.ctx, "")), r.names(r.gw.Recycled(r.ctx))
-	if slices.Sort(recycled); len(live) > 0 || !slices.Equal(recycled, []string{scheduled, "static"}) {
+	slices.Sort(recycled)
+	if len(live) > 0 || !slices.Equal(recycled, []string{scheduled, "static"}) {
 		t.Errorf("%q are left, and %q in the recycle bin", live, recycled)
 	}
 }

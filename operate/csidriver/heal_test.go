@@ -38,7 +38,8 @@ func TestReplacingThePodEndsEveryBadState(t *testing.T) {
 			}
 			must(t, n.stage(id, c))
 			must(t, n.publish(id, "old", c, false))
-			if harm(n, id); health() != reason {
+			harm(n, id)
+			if health() != reason {
 				t.Errorf("the health is %q", health())
 			}
 			stats, err := n.NodeGetVolumeStats(n.ctx, &csi.NodeGetVolumeStatsRequest{VolumeId: id, VolumePath: n.root + "/old"})
@@ -66,7 +67,8 @@ func TestPathsThatKubeletHasNotMadeForTheDriverAreRefusedWithTheCure(t *testing.
 	n.wantNothingLeft()
 	must(t, n.stage(id, c))
 	for _, err := range []error{staged, n.publish(id, "snap/kubelet/pods/1/mount", c, false)} {
-		if n.want(codes.FailedPrecondition, "a missing directory", err); !strings.Contains(err.Error(), "kubeletDir="+kubelet+",") {
+		n.want(codes.FailedPrecondition, "a missing directory", err)
+		if !strings.Contains(err.Error(), "kubeletDir="+kubelet+",") {
 			t.Error(err)
 		}
 	}
@@ -82,7 +84,8 @@ func TestPathsThatKubeletHasNotMadeForTheDriverAreRefusedWithTheCure(t *testing.
 func TestMountDiscardsUnlessItsOptionsSayOtherwise(t *testing.T) {
 	n, c := newNode(t), capability("ext4", oneWriter)
 	c.GetMount().MountFlags = []string{"noatime", "nodiscard"}
-	if must(t, n.stage(n.create(claim("pvc", 8*mib)), c)); !strings.Contains(n.read("options"), " discard,noatime,nodiscard ") {
+	must(t, n.stage(n.create(claim("pvc", 8*mib)), c))
+	if !strings.Contains(n.read("options"), " discard,noatime,nodiscard ") {
 		t.Errorf("mount has got %s", n.read("options"))
 	}
 }

@@ -58,11 +58,13 @@ func TestEachNodeCallMayBeRepeatedAndAVolumeIsFormattedOnce(t *testing.T) {
 		must(t, n.unpublish(id, "pod"))
 		must(t, n.unstage(id))
 	}
-	if n.wantNothingLeft(); !os.IsNotExist(errOf(os.Stat(n.root + "/pod"))) {
+	n.wantNothingLeft()
+	if !os.IsNotExist(errOf(os.Stat(n.root + "/pod"))) {
 		t.Error("the pod's path is left")
 	}
 	n.want(codes.FailedPrecondition, "stage the ext4 as XFS", n.stage(id, capability("xfs", oneWriter)))
-	if must(t, n.stage(id, c)); n.ran("mkfs") != 1 {
+	must(t, n.stage(id, c))
+	if n.ran("mkfs") != 1 {
 		t.Errorf("these ran:\n%s", n.read("ran"))
 	}
 }
@@ -75,7 +77,8 @@ func TestVolumeWithDataIsNeverFormatted(t *testing.T) {
 		VolumeId: id, StagingTargetPath: n.root + "/staging", VolumeCapability: capability("block", oneWriter),
 		VolumeContext: map[string]string{"encrypted": "true"}, Secrets: map[string]string{"passphrase": "secret"},
 	})))
-	if n.wantNothingLeft(); n.ran("mkfs") > 0 {
+	n.wantNothingLeft()
+	if n.ran("mkfs") > 0 {
 		t.Errorf("these ran:\n%s", n.read("ran"))
 	}
 }
@@ -137,7 +140,8 @@ func TestVolumeThatAnotherNodeTookGetsANewDeviceOnlyAfterItsPodsEnd(t *testing.T
 	n.change(id, func(d *controlpb.Device) { d.State = device.StateConnecting })
 	n.want(codes.Aborted, "stage while the device connects", n.stage(id, c))
 	for _, step := range [][2]string{{device.StateAttached, ""}, {device.StateReattaching, "Reattaching"}, {device.StateMoved, "Fenced"}} {
-		if n.change(id, func(d *controlpb.Device) { d.State = step[0] }); n.trouble(id) != step[1] {
+		n.change(id, func(d *controlpb.Device) { d.State = step[0] })
+		if n.trouble(id) != step[1] {
 			t.Errorf("the health of a device that is %s is %q", step[0], n.trouble(id))
 		}
 	}

@@ -29,7 +29,8 @@ func TestPassphraseIsNeverWrittenToADisk(t *testing.T) {
 	must(t, err)
 	defer os.RemoveAll(dir)
 	var on unix.Statfs_t
-	if must(t, unix.Statfs(dir, &on)); on.Type == unix.TMPFS_MAGIC {
+	must(t, unix.Statfs(dir, &on))
+	if on.Type == unix.TMPFS_MAGIC {
 		need.Missing(t, "/var/tmp is on no disk")
 	}
 	p := &passphrases{dir: dir}

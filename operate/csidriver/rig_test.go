@@ -123,7 +123,8 @@ func (r *rig) want(code codes.Code, what string, err error) {
 // capability has a file system, or for "block" none.
 func capability(kind string, mode csi.VolumeCapability_AccessMode_Mode) *csi.VolumeCapability {
 	c := &csi.VolumeCapability{AccessMode: &csi.VolumeCapability_AccessMode{Mode: mode}}
-	if c.AccessType = (&csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{FsType: kind}}); kind == "block" {
+	c.AccessType = (&csi.VolumeCapability_Mount{Mount: &csi.VolumeCapability_MountVolume{FsType: kind}})
+	if kind == "block" {
 		c.AccessType = &csi.VolumeCapability_Block{Block: &csi.VolumeCapability_BlockVolume{}}
 	}
 	return c

@@ -57,7 +57,8 @@ func sizeWithin(r *csi.CapacityRange, header, least, unit int64) (int64, error) 
 	if want == 0 {
 		want = min(defaultCapacity, most)
 	}
-	if want = max(want, least-header, 1); want > most {
+	want = max(want, least-header, 1)
+	if want > most {
 		return 0, status.Errorf(codes.OutOfRange, "volumes grow in steps of %s, and none lies between the %d bytes that the claim needs and the limit of %d bytes", plain.Size(unit), want, limit)
 	}
 	return (want + header + unit - 1) / unit * unit, nil

@@ -72,7 +72,8 @@ func TestEncryptedClaimHasItsWholeCapacityThroughGrowthAndRestores(t *testing.T)
 	made, err := r.CreateVolume(r.ctx, req)
 	must(t, err)
 	id := made.Volume.VolumeId
-	if wantCapacity(id, made.Volume.CapacityBytes, 64*mib); made.Volume.VolumeContext["encrypted"] != "true" {
+	wantCapacity(id, made.Volume.CapacityBytes, 64*mib)
+	if made.Volume.VolumeContext["encrypted"] != "true" {
 		t.Errorf("the node hears %v", made.Volume.VolumeContext)
 	}
 	r.want(codes.AlreadyExists, "again without encryption", errOf(r.CreateVolume(r.ctx, claim("pvc", 64*mib))))

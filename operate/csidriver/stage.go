@@ -61,7 +61,8 @@ type staging struct {
 
 func (n *node) staging(req stageRequest) (s staging, err error) {
 	s = staging{node: n, volume: req.GetVolumeId(), path: req.GetStagingTargetPath(), capability: req.GetVolumeCapability()}
-	if s.passphrase = req.GetSecrets()[passphraseKey]; s.passphrase == "" {
+	s.passphrase = req.GetSecrets()[passphraseKey]
+	if s.passphrase == "" {
 		s.passphrase = n.passphrases.get(n.cryptOf(s.volume))
 	}
 	if s.class, err = classOfVolume(req.GetVolumeContext()); err != nil {

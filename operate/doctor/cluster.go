@@ -24,14 +24,16 @@ func Cluster(ctx context.Context, links *pki.Links, status topology.Status, gate
 	running := map[string][]string{version: {"this command"}}
 	for _, m := range status.MDS {
 		servers = append(servers, Server{m.ID, pki.MDS, []string{m.Address}})
-		if isDown[m.ID] = m.State == "down"; !isDown[m.ID] {
+		isDown[m.ID] = m.State == "down"
+		if !isDown[m.ID] {
 			running[m.Version] = append(running[m.Version], m.ID)
 		}
 	}
 	for _, c := range status.Chunkservers {
 		if c.State != string(backend.ServerRetired) {
 			servers = append(servers, Server{c.ID, pki.Chunkserver, []string{c.Address, c.PeerAddress}})
-			if isDown[c.ID] = c.Silent; !c.Silent {
+			isDown[c.ID] = c.Silent
+			if !c.Silent {
 				running[c.Version] = append(running[c.Version], c.ID)
 			}
 		}

@@ -56,7 +56,8 @@ func TestEachFaultOfTheNetworkIsOneFinding(t *testing.T) {
 				got += f.Check + " " + string(f.Level)
 			}
 		}
-		if server.Stop(); got != want {
+		server.Stop()
+		if got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}

@@ -61,7 +61,8 @@ func Network(ctx context.Context, links *pki.Links, servers []Server, own []stri
 func sumUp(all Report) (sum Report) {
 	count := map[Finding]int{}
 	for _, f := range all {
-		if count[f]++; count[f] == 1 {
+		count[f]++
+		if count[f] == 1 {
 			sum = append(sum, f)
 		}
 	}
@@ -101,7 +102,8 @@ func (s Server) examine(ctx context.Context, links *pki.Links, own []string) (r 
 		return append(r, s.unanswered(err))
 	}
 	r = append(r, s.reachedBack(own, reply.Failures)...)
-	switch _, err = probe(&pb.ProbeRequest{Padding: make([]byte, largeProbe)}); {
+	_, err = probe(&pb.ProbeRequest{Padding: make([]byte, largeProbe)})
+	switch {
 	case status.Code(err) == codes.DeadlineExceeded && s.stillAnswers(ctx, links):
 		return append(r, found("MTU", "%s answers small packets, but large ones are lost", endpoint.Host(s.Addresses[0])).
 			but(Failed, "give both machines and the switches between them the same MTU"))

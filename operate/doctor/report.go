@@ -35,7 +35,8 @@ type Finding struct {
 func OfProblems(check string, all []problem.Problem) (r Report) {
 	for _, p := range all {
 		f := found(check, "%s: %v", p.Kind, p).but(Failed, p.Do)
-		if f.Problem = &p; p.MutedUntil != "" {
+		f.Problem = &p
+		if p.MutedUntil != "" {
 			f.Level, f.What = Warning, f.What+" (muted until "+p.MutedUntil+")"
 		}
 		r = append(r, f)

@@ -57,7 +57,8 @@ type Event struct {
 // bounded escapes and shortens the texts, so that a page always fits into a record.
 func (e Event) bounded() Event {
 	cut := func(text string, limit int) string {
-		if text = plain.Name(text); len(text) > limit {
+		text = plain.Name(text)
+		if len(text) > limit {
 			return strings.ToValidUTF8(text[:limit], "") + "…"
 		}
 		return text

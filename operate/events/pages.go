@@ -76,7 +76,8 @@ func (p *page) movePages(ctx context.Context, store backend.RecordStore) error {
 	for _, e := range p.Events {
 		bySource[e.Source] = append(bySource[e.Source], e)
 	}
-	if p.Events = nil; p.Pages == nil {
+	p.Events = nil
+	if p.Pages == nil {
 		p.Pages = map[Source]uint64{}
 	}
 	for source, list := range bySource {

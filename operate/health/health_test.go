@@ -84,7 +84,8 @@ func wantNames(t *testing.T, when string, all []problem.Problem, want string) {
 	t.Helper()
 	var names []string
 	for _, p := range all {
-		if names = append(names, fmt.Sprint(p.Kind, " ", p.Subject.Name)); p.MutedUntil != "" {
+		names = append(names, fmt.Sprint(p.Kind, " ", p.Subject.Name))
+		if p.MutedUntil != "" {
 			names[len(names)-1] += " (muted)"
 		}
 	}
@@ -153,7 +154,8 @@ func TestMachinesWithOneNameAreToldApartByAddress(t *testing.T) {
 	e := threeMachines(site.Package).edit(func(s *Server) { s.Site.Machine = "clone" }, "mds1", "cs1", "mds2", "cs2").lose("cs2", "mds2")
 	e.Gateways = nil
 	all := e.Problems(now)
-	if wantNames(t, "one of both", all, "machine-down clone"); all[0].Facts.Servers != "mds2,cs2" || len(e.Machines(now)) != 3 {
+	wantNames(t, "one of both", all, "machine-down clone")
+	if all[0].Facts.Servers != "mds2,cs2" || len(e.Machines(now)) != 3 {
 		t.Errorf("%#v among %d machines", all[0], len(e.Machines(now)))
 	}
 }

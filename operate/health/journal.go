@@ -70,7 +70,8 @@ func (j *Journal) Note(ctx context.Context, all []problem.Problem, now time.Time
 	for _, p := range all {
 		key := p.Key()
 		e := cmp.Or(j.open[key], &entry{seen: now})
-		if j.open[key], present[key], e.last, e.gone = e, true, p, (time.Time{}); !e.begun && now.Sub(e.seen) >= beginsAfter {
+		j.open[key], present[key], e.last, e.gone = e, true, p, (time.Time{})
+		if !e.begun && now.Sub(e.seen) >= beginsAfter {
 			e.begun, j.changed = true, true
 			j.add(e.seen, events.ProblemBegun, p, p.String())
 		}
@@ -79,7 +80,8 @@ func (j *Journal) Note(ctx context.Context, all []problem.Problem, now time.Time
 		if present[key] {
 			continue
 		}
-		if e.gone = cmp.Or(e.gone, now); !e.begun {
+		e.gone = cmp.Or(e.gone, now)
+		if !e.begun {
 			delete(j.open, key)
 		} else if now.Sub(e.gone) >= endsAfter {
 			delete(j.open, key)
@@ -129,7 +131,8 @@ func (j *Journal) load(ctx context.Context, now time.Time) error {
 		return err
 	}
 	var stored journalRecord
-	if j.loaded = true; decode(r, &stored, &stored.Format) != nil {
+	j.loaded = true
+	if decode(r, &stored, &stored.Format) != nil {
 		return nil // the next change replaces it
 	}
 	for _, key := range stored.Open {

@@ -95,7 +95,8 @@ func decodeServer(r backend.Record) (s Server, err error) {
 	if err = decode(r, &stored, &stored.Format); err != nil {
 		return s, err
 	}
-	if s = (Server{Role: stored.Role, Address: stored.Address, Site: stored.Site, Refusal: stored.Refusal, SilentSince: stored.SilentSince, Skew: stored.Skew}); len(stored.Certificate) > 0 {
+	s = (Server{Role: stored.Role, Address: stored.Address, Site: stored.Site, Refusal: stored.Refusal, SilentSince: stored.SilentSince, Skew: stored.Skew})
+	if len(stored.Certificate) > 0 {
 		s.Certificate, err = x509.ParseCertificate(stored.Certificate)
 	}
 	return s, err

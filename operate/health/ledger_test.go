@@ -32,7 +32,8 @@ func TestReaderFollowsTheServersAndLeavesOldCopiesAlone(t *testing.T) {
 	must(t, err)
 	must(t, errors.Join(StoreServer(t.Context(), store, "cs1", bare), ForgetServer(t.Context(), store, "cs2"), ForgetServer(t.Context(), store, "cs9")))
 	second, err := reader.Read(t.Context())
-	if must(t, err); len(second.Servers) != 1 || !second.Servers["cs1"].Equal(bare) {
+	must(t, err)
+	if len(second.Servers) != 1 || !second.Servers["cs1"].Equal(bare) {
 		t.Errorf("the second ledger is %+v", second)
 	}
 	if !first.Servers["cs1"].Equal(certified) || !first.Servers["cs2"].Equal(bare) || certified.Equal(bare) {

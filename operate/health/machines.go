@@ -83,7 +83,8 @@ func (m *Machine) add(id string, isMDS, runs bool, disk string) {
 		m.MDS = append(m.MDS, id)
 		return
 	}
-	if m.Chunkservers = append(m.Chunkservers, id); disk != "" && !slices.Contains(m.disks, disk) { // a replaced disk has two IDs
+	m.Chunkservers = append(m.Chunkservers, id)
+	if disk != "" && !slices.Contains(m.disks, disk) { // a replaced disk has two IDs
 		m.disks = append(m.disks, disk)
 	}
 }

@@ -55,7 +55,8 @@ func states(all []problem.Problem) map[problem.Key]mute {
 	found := map[problem.Key]mute{}
 	for _, p := range all {
 		m := found[p.Key()]
-		if m.Key, m.Extent = p.Key(), m.Extent+p.Facts.Copysets+p.Facts.Volumes+p.Facts.UsedPercent; p.Severity.Compare(m.Severity) > 0 {
+		m.Key, m.Extent = p.Key(), m.Extent+p.Facts.Copysets+p.Facts.Volumes+p.Facts.UsedPercent
+		if p.Severity.Compare(m.Severity) > 0 {
 			m.Severity = p.Severity
 		}
 		found[p.Key()] = m
@@ -73,7 +74,8 @@ func (mutes Mutes) apply(all []problem.Problem, now time.Time) []problem.Problem
 			lasts := now.Before(m.Until) && m.Until.Sub(now) <= longestMute+time.Hour
 			return m.Key == is.Key && lasts && is.Severity.Compare(m.Severity) <= 0 && is.Extent <= m.Extent
 		})
-		if p.MutedUntil = ""; i < 0 {
+		p.MutedUntil = ""
+		if i < 0 {
 			loud = append(loud, p)
 		} else {
 			p.MutedUntil = mutes[i].Until.UTC().Format(time.RFC3339)
@@ -109,7 +111,8 @@ func Mute(ctx context.Context, store backend.RecordStore, present []problem.Prob
 			return replaced || !now.Before(m.Until) || lasts == 0 && m.Kind == kind && (subject == "" || subject == m.Name)
 		})
 		for _, m := range added {
-			if m.Until = now.Add(lasts).UTC().Truncate(time.Second); lasts > 0 {
+			m.Until = now.Add(lasts).UTC().Truncate(time.Second)
+			if lasts > 0 {
 				next = append(next, m)
 			}
 		}

@@ -22,7 +22,8 @@ func heard(t *testing.T, store backend.RecordStore, at time.Time, all ...problem
 func TestMuteCoversOneProblemAsItWas(t *testing.T) {
 	store, present := newStore(t), threeMachines(site.Package).lose("cs1", "cs2").Problems(now)
 	muted, err := Mute(t.Context(), store, present, problem.ChunkserverDown, "cs1", time.Hour, now)
-	if must(t, err); len(muted) != 1 || muted[0].MutedUntil != "2027-01-01T13:00:00Z" {
+	must(t, err)
+	if len(muted) != 1 || muted[0].MutedUntil != "2027-01-01T13:00:00Z" {
 		t.Fatalf("muted %#v", muted)
 	}
 	wantNames(t, "another subject", heard(t, store, now, present...), "chunkserver-down cs2, chunkserver-down cs1 (muted)")
@@ -42,7 +43,8 @@ func TestMuteCoversOneProblemAsItWas(t *testing.T) {
 		"another kind":   {func(p *problem.Problem) { p.Kind = problem.DiskHung }, false},
 	} {
 		p := present[0]
-		if c.change(&p); (heard(t, store, now, p)[0].MutedUntil != "") != c.muted {
+		c.change(&p)
+		if (heard(t, store, now, p)[0].MutedUntil != "") != c.muted {
 			t.Errorf("%s: want muted %v", name, c.muted)
 		}
 	}

@@ -30,7 +30,8 @@ func (e Evidence) withRemedy(p problem.Problem) problem.Problem {
 	if at.Machine == "" {
 		return p
 	}
-	if p.Subject = at.Locate(p.Subject); p.Since == "" && (slices.Contains(silences, p.Kind) || p.Kind == problem.Retiring) { // an MDS that has led before saw it begin
+	p.Subject = at.Locate(p.Subject)
+	if p.Since == "" && (slices.Contains(silences, p.Kind) || p.Kind == problem.Retiring) { // an MDS that has led before saw it begin
 		p.Since = e.Ledger.Servers[id].SilentSince
 	}
 	at.Machine, at.Disk = harmless(at.Machine), harmless(at.Disk)

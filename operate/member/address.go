@@ -61,7 +61,8 @@ func chooseAddress(all []ownAddress, source string) (string, error) {
 	} else if fixed := where(func(a ownAddress) bool { return a.lasts && a.onCard }); len(fixed) == 1 && len(found) > 0 && !slices.ContainsFunc(found, lasts) {
 		found = fixed
 	} else if len(found) == 0 {
-		if found = where(func(a ownAddress) bool { return a.Addr().Is4() }); len(found) == 0 {
+		found = where(func(a ownAddress) bool { return a.Addr().Is4() })
+		if len(found) == 0 {
 			found = where(func(a ownAddress) bool { return !a.temporary })
 		}
 		if len(found) > 1 {
@@ -77,7 +78,8 @@ func chooseAddress(all []ownAddress, source string) (string, error) {
 // rank is lower for a better address. Among equal ones IPv4 comes first, because more machines have it.
 func (a ownAddress) rank() (rank int) {
 	for _, worse := range []bool{a.temporary, !a.lasts, a.Addr().Is6()} {
-		if rank *= 2; worse {
+		rank *= 2
+		if worse {
 			rank++
 		}
 	}
@@ -113,7 +115,8 @@ type ports struct {
 
 func (p *ports) next(from int) (address string, err error) {
 	for port := from; port < from+portsTried; port++ {
-		if address = net.JoinHostPort(p.host, strconv.Itoa(port)); slices.Contains(p.taken, address) {
+		address = net.JoinHostPort(p.host, strconv.Itoa(port))
+		if slices.Contains(p.taken, address) {
 			continue
 		}
 		var l net.Listener

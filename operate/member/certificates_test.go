@@ -44,7 +44,8 @@ func TestWhoLeavesOrFailsToJoinKeepsNoCertificate(t *testing.T) {
 			b := s.newBox()
 			b.request.NoMDS, b.failing = noMDS, gatewayUnit
 			b.refuses(errPlanted, "", func() error { return b.run(b.setUp()) })
-			if s.wantValid("after a failed join", "mds"); s.seats.Data != nil {
+			s.wantValid("after a failed join", "mds")
+			if s.seats.Data != nil {
 				t.Errorf("it still reserves %q", s.seats.Data)
 			}
 			must(t, b.run(b.setUp()))
@@ -61,7 +62,8 @@ func TestWhoLeavesAClusterThatIsAwayIsToldWhatToRevoke(t *testing.T) {
 	b, said := boxes[1], ""
 	name := pki.NameToRevoke(b.path(tlsDir))
 	b.Say = func(line string) { said += line + "\n" }
-	if must(t, b.run(b.Leave(t.Context(), true))); !strings.Contains(said, "cert revoke "+name) {
+	must(t, b.run(b.Leave(t.Context(), true)))
+	if !strings.Contains(said, "cert revoke "+name) {
 		t.Errorf("it says:\n%s", said)
 	}
 	must(t, pki.Revoke(boxes[0].path(tlsDir), name, false))
@@ -80,7 +82,8 @@ func TestAGatewayAloneGetsNoAdminsRights(t *testing.T) {
 		b.refuses(plain.ErrUsage, "has no disks", join)
 		b.request.Disks = nil
 		must(t, join())
-		if s.wantValid("after joining", "gateway", "mds", "viewer"); len(b.units) != 1 || b.signs() {
+		s.wantValid("after joining", "gateway", "mds", "viewer")
+		if len(b.units) != 1 || b.signs() {
 			t.Errorf("it has\n%s", b.picture())
 		}
 		b.refuses(plain.ErrUsage, "has no disks", func() error { return b.run(b.AddDisks(t.Context(), []string{b.path("/d1")}, "")) })

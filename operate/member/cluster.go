@@ -141,11 +141,13 @@ func (c *cluster) seat(ctx context.Context, host string, wanted bool) (seated bo
 			if damaged != nil || other == host || time.Since(time.Unix(since, 0)).Abs() > seatLife {
 				continue
 			}
-			if kept = append(kept, line...); !slices.ContainsFunc(members, func(m backend.MDSInfo) bool { return endpoint.Host(m.Address) == other }) {
+			kept = append(kept, line...)
+			if !slices.ContainsFunc(members, func(m backend.MDSInfo) bool { return endpoint.Host(m.Address) == other }) {
 				taken++
 			}
 		}
-		if seated = wanted && taken < wantedMDS; seated {
+		seated = wanted && taken < wantedMDS
+		if seated {
 			kept = fmt.Appendln(kept, time.Now().Unix(), host)
 		}
 		return kept, err

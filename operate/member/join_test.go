@@ -208,7 +208,8 @@ func TestEachServerGetsAPortForMetricsUnlessThatIsDeclined(t *testing.T) {
 		must(t, err)
 		ports := map[string]bool{}
 		for _, one := range slices.Concat(state.mds, state.chunkservers) {
-			if ports[one.HTTPListen] = true; strings.HasPrefix(one.HTTPListen, b.request.Address+":") == declined {
+			ports[one.HTTPListen] = true
+			if strings.HasPrefix(one.HTTPListen, b.request.Address+":") == declined {
 				t.Errorf("declined: %v, and %s serves metrics on %q", declined, one, one.HTTPListen)
 			}
 		}
@@ -216,7 +217,8 @@ func TestEachServerGetsAPortForMetricsUnlessThatIsDeclined(t *testing.T) {
 			t.Errorf("an MDS and two chunkservers serve metrics on %v", ports)
 		}
 		gateway, err := os.ReadFile(b.path(gatewayFile))
-		if must(t, err); strings.Contains(string(gateway), "http_listen") == declined {
+		must(t, err)
+		if strings.Contains(string(gateway), "http_listen") == declined {
 			t.Errorf("declined: %v, and the gateway has the settings\n%s", declined, gateway)
 		}
 	}

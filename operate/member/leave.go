@@ -53,7 +53,8 @@ func (m Machine) RemoveDisk(ctx context.Context, disk string) (*Plan, error) {
 		}
 		var disks []string
 		for _, s := range p.chunkservers {
-			if disks = append(disks, s.disk()); s.disk() == site.Resolve(disk) {
+			disks = append(disks, s.disk())
+			if s.disk() == site.Resolve(disk) {
 				return p.planDrain(ctx, []server{s})
 			}
 		}

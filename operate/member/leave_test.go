@@ -48,7 +48,8 @@ func TestLeaveRefusesWhileTheReplicasHaveNoRoom(t *testing.T) {
 	})
 	b.refuses(backend.ErrBusy, "add a disk", b.leave)
 	s.edit(func() {
-		if s.servers[3].FreeBytes = 100 << 30; s.servers[2].State != backend.ServerOnline {
+		s.servers[3].FreeBytes = 100 << 30
+		if s.servers[2].State != backend.ServerOnline {
 			t.Errorf("after the refusals, its chunkserver is %s", s.servers[2].State)
 		}
 	})
@@ -129,7 +130,8 @@ func TestRestartIsRefusedIfItCouldCostTheQuorumOrAServer(t *testing.T) {
 	b := boxes[0]
 	plan, err := b.Restart(t.Context())
 	must(t, err)
-	if plan.Close(); len(plan.Steps()) != 2 {
+	plan.Close()
+	if len(plan.Steps()) != 2 {
 		t.Errorf("a healthy cluster gets the steps %q", plan.Steps())
 	}
 	restart := func() error { return b.run(b.Restart(t.Context())) }

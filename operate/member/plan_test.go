@@ -16,7 +16,8 @@ func TestInterruptedPlanIsUndoneBackwardsUntilAnUndoFails(t *testing.T) {
 	var done []string
 	note := func(what string, result error) action {
 		return func(ctx context.Context) error {
-			if done = append(done, what); ctx.Err() != nil {
+			done = append(done, what)
+			if ctx.Err() != nil {
 				t.Errorf("%s has no time", what)
 			}
 			return result

@@ -46,7 +46,8 @@ func TestDiskOfAnotherKindThanItsPoolWarns(t *testing.T) {
 		plan, err := b.AddDisks(t.Context(), []string{b.path("/d2")}, c.pool)
 		must(t, err)
 		must(t, plan.Check())
-		if plan.Close(); strings.Contains(said, "rotating disk") != c.warns {
+		plan.Close()
+		if strings.Contains(said, "rotating disk") != c.warns {
 			t.Errorf("%+v: it says %q", c, said)
 		}
 	}

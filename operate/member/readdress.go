@@ -98,7 +98,8 @@ func (p *planner) planMove(old, address string, mds []string) error {
 		lists[p.path(s.file())] = "mds"
 	}
 	for _, s := range p.mds {
-		if lists[p.path(s.file())] = "join"; len(mds) == 1 {
+		lists[p.path(s.file())] = "join"
+		if len(mds) == 1 {
 			lists[p.path(s.file())] = ""
 		}
 	}

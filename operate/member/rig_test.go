@@ -142,7 +142,8 @@ func (s *testSite) server(id uint32) *backend.ServerInfo {
 
 func (s *testSite) RetireServer(_ context.Context, r *pb.RetireServerRequest) (*pb.RetireServerReply, error) {
 	c := s.server(r.Server)
-	if c.State = backend.ServerRetiring; !s.slowMoves {
+	c.State = backend.ServerRetiring
+	if !s.slowMoves {
 		c.State, c.Copysets, c.UsedBytes = backend.ServerRetired, 0, 0
 	}
 	return &pb.RetireServerReply{}, nil
@@ -294,8 +295,11 @@ func (b *box) serve(s server) (stop func()) {
 		must(b.t, os.WriteFile(s.DataDir+"/id", fmt.Append(nil, id), 0o600))
 		if !s.isMDS() {
 			site.servers = append(site.servers, &backend.ServerInfo{ID: backend.ServerID(id), State: backend.ServerOnline, FreeBytes: 100 << 30})
-		} else if site.members = append(site.members, &pb.Member{Id: id, Address: s.Listen, Voter: true}); len(s.Join) == 0 {
-			site.members = site.members[len(site.members)-1:] // it founds a new group
+		} else {
+			site.members = append(site.members, &pb.Member{Id: id, Address: s.Listen, Voter: true})
+			if len(s.Join) == 0 {
+				site.members = site.members[len(site.members)-1:] // it founds a new group
+			}
 		}
 	}
 	service := grpc.NewServer(grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (reply any, err error) {
@@ -402,7 +406,8 @@ func (b *box) picture() string {
 		if strings.HasPrefix(path, b.path(tlsDir+"/admin-")) || strings.HasPrefix(path, b.path(tlsDir+"/clients")) {
 			return err // beside the authority's key, any command may issue its own certificate
 		}
-		if lines = append(lines, path); filepath.Ext(path) == ".yaml" {
+		lines = append(lines, path)
+		if filepath.Ext(path) == ".yaml" {
 			text, _ := os.ReadFile(path)
 			lines = append(lines, string(text))
 		} else if path == b.path("/run") {

@@ -120,7 +120,8 @@ func (g gatewaySettings) with(changes map[string]any) (string, error) {
 	for line := range strings.Lines(g.text) {
 		key, _, _ := strings.Cut(line, ":")
 		_, changed := left[key]
-		switch replacing = changed || replacing && strings.ContainsAny(line[:1], " -]"); {
+		replacing = changed || replacing && strings.ContainsAny(line[:1], " -]")
+		switch {
 		case changed && strings.Contains(line, addedMark):
 			write(key, addedMark)
 		case changed:

@@ -127,7 +127,8 @@ func (c *cache[T]) renew(ctx context.Context) {
 	took, rest := time.Since(began), minRest
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.last.err = err; err == nil {
+	c.last.err = err
+	if err == nil {
 		c.last.value, c.last.at = value, began
 		rest = min(max(restFactor*min(took, c.took), minRest), c.longest) // one slow load may have met a failover
 		c.took = took

@@ -43,7 +43,8 @@ func (m *Monitor) loadLoads(ctx context.Context) (loads, error) {
 			l.clients[volume] += int(v.Clients)
 			g.Clients += int(v.Clients)
 		}
-		if total, l.Gateways = sumLoads(total, r.Total), append(l.Gateways, g); string(r.Owner) != m.Rates.Owner {
+		total, l.Gateways = sumLoads(total, r.Total), append(l.Gateways, g)
+		if string(r.Owner) != m.Rates.Owner {
 			l.others = append(l.others, r)
 		}
 	}

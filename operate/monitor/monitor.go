@@ -212,7 +212,8 @@ func parseQuery(values url.Values) (q query, err error) {
 	if directory := strings.Trim(values.Get("directory"), "/"); directory != "" {
 		q.directory = directory + "/"
 	}
-	if q.cluster, q.stallAfter = values.Has("cluster"), health.StallAfter; values.Has("stall_after") {
+	q.cluster, q.stallAfter = values.Has("cluster"), health.StallAfter
+	if values.Has("stall_after") {
 		if q.stallAfter, err = time.ParseDuration(values.Get("stall_after")); err != nil {
 			return q, fmt.Errorf("%w: stall_after %.40q: give a duration such as 30s", backend.ErrInvalid, values.Get("stall_after"))
 		}

@@ -74,7 +74,8 @@ func (o *Overview) summarize(chunkservers int) {
 	o.State, o.Severity = "degraded", problem.Worst(loud)
 	switch effects := effectsOf(loud); {
 	case len(loud) == 0:
-		if o.State, o.Summary = "healthy", "Healthy, with "+counted(o.Volumes, "volume"); chunkservers > 0 {
+		o.State, o.Summary = "healthy", "Healthy, with "+counted(o.Volumes, "volume")
+		if chunkservers > 0 {
 			o.Summary += " on " + counted(chunkservers, "chunkserver")
 		}
 	case effects != "": // the effect on clients comes before its likely cause, which is the first problem

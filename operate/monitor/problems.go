@@ -43,7 +43,8 @@ func (m *Monitor) find(ctx context.Context, q query) (f findings) {
 		asking.Go(func() { f.cluster = m.cluster.latest(others, q.fresh) })
 		asking.Go(func() {
 			list := m.gateways.latest(others, q.fresh)
-			if e.Gateways = list.value; !errors.Is(list.err, backend.ErrNotSupported) {
+			e.Gateways = list.value
+			if !errors.Is(list.err, backend.ErrNotSupported) {
 				unlisted = list.err
 			}
 		})

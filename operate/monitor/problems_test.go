@@ -78,7 +78,8 @@ func TestLastViewOfAClusterDoesNotPassForThePresentOne(t *testing.T) {
 		time.Sleep(time.Minute)
 		testkit.ExpectProblem(t, only(view[api.Health](r, "health", "fresh").Problems), problem.NoMDS, "cluster")
 		s := view[topology.Status](r, "cluster", "")
-		if testkit.ExpectProblem(t, only(s.Problems), problem.NoMDS, "cluster"); s.Chunkservers[0].Host != "n1" {
+		testkit.ExpectProblem(t, only(s.Problems), problem.NoMDS, "cluster")
+		if s.Chunkservers[0].Host != "n1" {
 			t.Errorf("the servers are %+v", s.Chunkservers)
 		}
 		if s.MDS[0].State != unknown || s.MDS[0].Leader || s.Chunkservers[0].State != unknown {

@@ -43,7 +43,8 @@ func (m *Monitor) Changed(method string, reply any) {
 // promised describes one pool. An unknown one has no space.
 func (m *Monitor) promised(ctx context.Context, pool string) (s Space, err error) {
 	cluster, err := m.askCluster(ctx, false)
-	if s.Capacity = m.capacity(*cluster.In(pool)); err != nil || s.UsableBytes == 0 {
+	s.Capacity = m.capacity(*cluster.In(pool))
+	if err != nil || s.UsableBytes == 0 {
 		return s, err
 	}
 	p := &m.promise
@@ -56,7 +57,8 @@ func (m *Monitor) promised(ctx context.Context, pool string) (s Space, err error
 	}
 	volumes, err := m.Store.Meta.Volumes(ctx, "")
 	sums := sumOfSizes(volumes)
-	if s.PromisedBytes = sums[pool]; err == nil {
+	s.PromisedBytes = sums[pool]
+	if err == nil {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.bytes, p.at = sums, time.Now()

@@ -51,7 +51,8 @@ func (r *LoadReporter) Run(ctx context.Context, gw *gateway.Gateway, problems fu
 		report := r.describe(meter, problems())
 		_, _ = r.Local.ReportLoad(ctx, report) // one gateway does not reach the limit
 		idle := report.Total == nil && last.Total == nil && len(report.Volumes) == len(last.Volumes) && bytes.Equal(report.ProblemList, last.ProblemList)
-		if skipped++; r.MDS == nil || idle && skipped < idleEvery {
+		skipped++
+		if r.MDS == nil || idle && skipped < idleEvery {
 			continue
 		}
 		last, skipped = report, 0
@@ -75,7 +76,8 @@ func (r *LoadReporter) describe(meter *gateway.Meter, problems []problem.Problem
 	for _, p := range problems[:min(len(problems), maxProblems)] {
 		report.Problems = append(report.Problems, []byte(p.Sentence()))
 	}
-	if report.ProblemList = problem.ListOf(problems...).Encode(); report.ProblemList == nil {
+	report.ProblemList = problem.ListOf(problems...).Encode()
+	if report.ProblemList == nil {
 		report.ProblemList = []byte("[]") // a report without any list is that of an older gateway
 	}
 	return report

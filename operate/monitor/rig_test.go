@@ -174,7 +174,8 @@ func newClusterRig(t *testing.T) (*rig, *fakeCluster) {
 	on := bufconn.Listen(1 << 16)
 	server := grpc.NewServer(grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (reply any, err error) {
 		c.edit(func() {
-			if err = c.err; err == nil {
+			err = c.err
+			if err == nil {
 				reply, err = handle(ctx, req)
 			}
 		})

@@ -28,7 +28,8 @@ func (m *Monitor) taskLoader() func(context.Context) ([]taskView, error) {
 			left := 0.0
 			if t.State == string(task.Running) {
 				s := cmp.Or(first[t.ID], sighting{time.Now(), t.PositionBytes})
-				if running[t.ID] = s; t.PositionBytes > s.position && t.TotalBytes > t.PositionBytes {
+				running[t.ID] = s
+				if t.PositionBytes > s.position && t.TotalBytes > t.PositionBytes {
 					left = 1 + time.Since(s.at).Seconds()*float64(t.TotalBytes-t.PositionBytes)/float64(t.PositionBytes-s.position)
 				}
 			}

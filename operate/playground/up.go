@@ -247,7 +247,8 @@ func (s *starter) startAndRegister(ctx context.Context) error {
 			unknown = append(unknown, m)
 		}
 	}
-	if failed = append(failed, s.startAndWait(ctx, known...)); errors.Join(failed...) != nil {
+	failed = append(failed, s.startAndWait(ctx, known...))
+	if errors.Join(failed...) != nil {
 		return errors.Join(failed...)
 	}
 	for _, m := range unknown {

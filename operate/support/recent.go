@@ -16,7 +16,8 @@ type RecentLog struct {
 func (l *RecentLog) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.text = append(l.text, p...); len(l.text) > recentBytes {
+	l.text = append(l.text, p...)
+	if len(l.text) > recentBytes {
 		_, l.text, _ = bytes.Cut(l.text[len(l.text)-recentBytes:], []byte("\n"))
 	}
 	return len(p), nil

@@ -16,7 +16,8 @@ func ClockAhead(members []backend.MDSInfo) time.Duration {
 			ahead = append(ahead, time.Since(m.Now))
 		}
 	}
-	if slices.Sort(ahead); len(ahead) == 0 {
+	slices.Sort(ahead)
+	if len(ahead) == 0 {
 		return 0
 	}
 	return ahead[len(ahead)/2]

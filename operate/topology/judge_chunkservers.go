@@ -46,7 +46,8 @@ func (s *Status) judgeChunkserver(c Chunkserver) []Problem {
 		return nil
 	case c.MaintainedUntil != "":
 		p = c.problem(problem.Maintenance, "is in maintenance until %s", c.MaintainedUntil)
-		if p.Facts.Until = c.MaintainedUntil; c.Silent {
+		p.Facts.Until = c.MaintainedUntil
+		if c.Silent {
 			p.What += ", and away"
 		} else {
 			p.Since = "" // that of some trouble
@@ -104,7 +105,8 @@ func (s *Status) judgeReported(c Chunkserver) (found []Problem) {
 		p := c.problem(own.Kind, "is %s: %s", c.State, own.What)
 		p.Severity = cmp.Or(own.Severity, p.Severity) // only the sender knows that of a later release's kind
 		p.Since, p.Do = cmp.Or(own.Since, c.Since), cmp.Or(own.Do, s.remedyOf(c, own.Kind))
-		switch p.Means, p.Facts.Copysets = s.effectOnData(c); own.Kind {
+		p.Means, p.Facts.Copysets = s.effectOnData(c)
+		switch own.Kind {
 		case problem.DataAwaited:
 			p.Means = "reads of these blocks wait; all other data is served"
 		case problem.DataLost:

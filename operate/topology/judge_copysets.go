@@ -140,7 +140,8 @@ type serverIndex struct {
 func (s *Status) index() serverIndex {
 	x := serverIndex{map[string]Chunkserver{}, map[string]bool{}, map[string][]string{}, s.byZone}
 	for _, c := range s.Chunkservers {
-		if x.byID[c.ID] = c; c.State == string(backend.ServerOnline) {
+		x.byID[c.ID] = c
+		if c.State == string(backend.ServerOnline) {
 			x.zones[c.Zone] = true
 		}
 		if c.Machine != "" && !c.Silent && c.State != string(backend.ServerRetired) && !slices.Contains(x.machines[c.Machine], c.Zone) {
@@ -162,7 +163,8 @@ func (x serverIndex) judgeZones(c Copyset) (p copysetProblem, bad bool) {
 	in := map[string]int{}
 	for _, id := range c.Peers {
 		zone := x.byID[id].Zone
-		if in[zone]++; zone != "" && in[zone] > 1 && 2*in[zone] > len(c.Peers) {
+		in[zone]++
+		if zone != "" && in[zone] > 1 && 2*in[zone] > len(c.Peers) {
 			return copysetProblem{
 				kind: problem.ReplicasTogether, has: "has most replicas in zone " + zone, have: "have most replicas in zone " + zone,
 				means: "if that zone fails, reads and writes wait",
@@ -252,7 +254,8 @@ func ranges(ids []uint32) string {
 		for n < len(ids) && ids[n] == ids[n-1]+1 {
 			n++
 		}
-		if parts = append(parts, fmt.Sprint(ids[0])); n > 1 {
+		parts = append(parts, fmt.Sprint(ids[0]))
+		if n > 1 {
 			parts[len(parts)-1] += fmt.Sprint("-", ids[n-1])
 		}
 		ids = ids[n:]
@@ -332,8 +335,11 @@ func (s *Status) judgeStall(c Copyset, servers serverIndex) copysetProblem {
 		p.do = lost.help()
 	} else if servers.byID[c.Leader].onlyLostData && c.voter(c.Leader).State == string(backend.ReplicaCatchingUp) {
 		p.means, p.do = "requests for the blocks that its leader lacks wait", "see the problem of "+c.Leader
-	} else if lost.well -= len(behind); lost.most() && servers.blame(behind...) == "" {
-		p.do = fmt.Sprintf("wait: there is no quorum until %s has caught up; its log says how that goes", strings.Join(behind, " or "))
+	} else {
+		lost.well -= len(behind)
+		if lost.most() && servers.blame(behind...) == "" {
+			p.do = fmt.Sprintf("wait: there is no quorum until %s has caught up; its log says how that goes", strings.Join(behind, " or "))
+		}
 	}
 	return p
 }

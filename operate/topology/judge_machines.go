@@ -16,7 +16,8 @@ func (x serverIndex) mostOnOneMachine(ids []string) (name string, most int) {
 	on := map[string]int{}
 	for _, id := range ids {
 		if m := x.byID[id].Machine; m != "" {
-			if on[m]++; on[m] > most {
+			on[m]++
+			if on[m] > most {
 				name, most = m, on[m]
 			}
 		}

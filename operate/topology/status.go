@@ -275,7 +275,8 @@ func (f *facts) viewMDS() []MDS {
 func viewMember(one backend.MDSInfo, pid int) MDS {
 	m := memberOf(one)
 	view := MDS{ID: m.ID, PID: pid, Address: m.Address, Leader: one.Leads, State: m.State, Trouble: m.Trouble, Version: m.Version, since: timeText(one.Since)}
-	if view.reported = one.Problems; one.Leads {
+	view.reported = one.Problems
+	if one.Leads {
 		view.State = stateServing
 	}
 	return view
@@ -321,7 +322,8 @@ func (f *facts) viewChunkservers() []Chunkserver {
 			i = len(views) - 1
 		}
 		view := &views[i]
-		if view.PID = m.PID; m.PID == 0 && view.State != string(backend.ServerRetired) {
+		view.PID = m.PID
+		if m.PID == 0 && view.State != string(backend.ServerRetired) {
 			view.State, view.Leaders = stateDown, 0
 		}
 	}

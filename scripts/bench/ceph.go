@@ -138,7 +138,8 @@ func (c *ceph) spawn(program, id string) {
 		return
 	}
 	cmd := c.command(context.Background(), program, "-f", "-i", id)
-	if c.err = cmd.Start(); c.err == nil {
+	c.err = cmd.Start()
+	if c.err == nil {
 		c.daemons, c.others = append(c.daemons, cmd), append(c.others, process{program + " " + id, cmd.Process.Pid})
 	}
 }

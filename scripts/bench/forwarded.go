@@ -116,7 +116,8 @@ func (p *gatewayPair) stayAt(s *server) error {
 	if err != nil {
 		return err
 	}
-	if p.idle = append(p.idle, client); s == p.owner {
+	p.idle = append(p.idle, client)
+	if s == p.owner {
 		err = doBlock(client, false)
 	}
 	go func() { _, _ = client.await() }() // this answers pings

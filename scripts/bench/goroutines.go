@@ -115,7 +115,8 @@ func busiestIn(recorded io.Reader) (b busiest, _ error) {
 		}
 		total += sampleTime
 		id := e.Goroutine()
-		if each[id] += sampleTime; id > 0 && each[id] > b.cpu { // The scheduler's own time has no goroutine.
+		each[id] += sampleTime
+		if id > 0 && each[id] > b.cpu { // The scheduler's own time has no goroutine.
 			b.cpu, b.function = each[id], cmp.Or(outermost(e.Stack()), b.function)
 		}
 	}

@@ -113,7 +113,8 @@ func runLife(c config, store string, rows []lifeRow) (*results, error) {
 		return nil, fmt.Errorf("-workload: %w", err)
 	}
 	table := newResults("life-"+store, nil)
-	if rows = slices.DeleteFunc(rows, func(r lifeRow) bool { return !filter.MatchString(r.name) }); len(rows) == 0 {
+	rows = slices.DeleteFunc(rows, func(r lifeRow) bool { return !filter.MatchString(r.name) })
+	if len(rows) == 0 {
 		return table, nil
 	}
 	err = withSubjects(c, store, func(subjects []*subject) {

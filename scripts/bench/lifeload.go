@@ -89,7 +89,8 @@ func (s *subject) settle() {
 	for range 80 {
 		syscall.Sync()
 		before := requests()
-		if s.sleep(time.Second / 2); requests()-before < idleRequests {
+		s.sleep(time.Second / 2)
+		if requests()-before < idleRequests {
 			return
 		}
 	}
@@ -123,7 +124,8 @@ func (s *subject) rebuild(volume string, _ time.Duration) result {
 }
 
 func percentile99(values []float64) float64 {
-	if slices.Sort(values); len(values) == 0 {
+	slices.Sort(values)
+	if len(values) == 0 {
 		return 0
 	}
 	return values[len(values)*99/100]

@@ -126,11 +126,13 @@ func dialNBD(address string) (lightClient, error) {
 
 func (c *nbdClient) add(id int, write bool, offset int64, data []byte) {
 	magicAndCommand := uint64(0x25609513 << 32)
-	if c.data[id] = data; write {
+	c.data[id] = data
+	if write {
 		magicAndCommand, c.data[id] = magicAndCommand|1, nil
 	}
 	c.out = be.AppendUint64(be.AppendUint64(c.out, magicAndCommand), uint64(id))
-	if c.out = be.AppendUint32(be.AppendUint64(c.out, uint64(offset)), uint32(len(data))); write {
+	c.out = be.AppendUint32(be.AppendUint64(c.out, uint64(offset)), uint32(len(data)))
+	if write {
 		c.addData(data)
 	}
 }
@@ -152,7 +154,8 @@ type iscsiClient struct {
 }
 
 func (c *iscsiClient) use(unit int) {
-	if c.lun = uint16(unit); unit > 255 {
+	c.lun = uint16(unit)
+	if unit > 255 {
 		c.lun |= 0x4000 // flat addressing
 	}
 }
@@ -194,7 +197,8 @@ func (c *iscsiClient) readData() []byte {
 
 func (c *iscsiClient) add(id int, write bool, offset int64, data []byte) {
 	h, immediate := [48]byte{0x01, 0xc1, 19: byte(id), 32: 0x88}, []byte(nil) // READ(16)
-	if c.data[id] = data; write {
+	c.data[id] = data
+	if write {
 		h[1], h[32], immediate = 0xa1, 0x8a, data[:min(len(data), iscsiSegment)]
 	}
 	be.PutUint16(h[8:], c.lun)
@@ -248,7 +252,8 @@ func (c *iscsiClient) answerPing(ping []byte) {
 func (c *iscsiClient) answerR2T(r2t, data []byte, offset uint32) {
 	for n := uint32(0); len(data) > 0; n++ {
 		h, part := [48]byte{0x05}, data[:min(len(data), iscsiSegment)]
-		if data = data[len(part):]; len(data) == 0 {
+		data = data[len(part):]
+		if len(data) == 0 {
 			h[1] = 0x80
 		}
 		copy(h[16:24], r2t[16:24]) // both tags

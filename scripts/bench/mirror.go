@@ -62,7 +62,8 @@ func withSites(c config, store string, run func(*mirrorBench)) (err error) {
 		if err != nil {
 			return err
 		}
-		if *s = all[0]; s == &b.to {
+		*s = all[0]
+		if s == &b.to {
 			b.to.argv, b.to.setup = append(b.to.argv, "--nbd-listen", "tcp:"+address, "--nbd-tls", "on"), b.to.evenLeaders
 		}
 		defer all[0].stop()
@@ -166,7 +167,8 @@ func (b *mirrorBench) changes() {
 	var overheads []float64
 	b.inTurn([2]string{"Ceph's round of 1 %", "ours"}, func(round, which int) float64 {
 		job := fmt.Sprintf("--rw=randwrite --bs=4k --number_ios=%d --randrepeat=0 --randseed=%d", blocks, seed+round)
-		if b.write([]*server{peer, b.from}[which], job); which == 0 {
+		b.write([]*server{peer, b.from}[which], job)
+		if which == 0 {
 			// Its time has neither the creation of the snapshot nor the removal of the old ones. Ours has both.
 			b.do(peer, fmt.Sprintf("rbd snap create bench@%d", round+1))
 			return b.do(peer, fmt.Sprintf("rbd export-diff --from-snap %d bench@%d - | rbd import-diff - far", round, round+1))

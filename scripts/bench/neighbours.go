@@ -69,7 +69,8 @@ func runNeighbours(c config) error {
 		var runs [2][]result
 		for turn := range 2 * c.rounds {
 			r, err := measureBeside(floods[turn%2], own, c)
-			if runs[turn%2] = append(runs[turn%2], r); err != nil {
+			runs[turn%2] = append(runs[turn%2], r)
+			if err != nil {
 				return err
 			}
 		}

@@ -56,7 +56,8 @@ func (f tcpFront) server(set string, c config) (*server, error) {
 	}
 	s := servers[0]
 	s.name, s.portal, s.dial = "curve-nbd "+f.name+c.label, portal, f.dial
-	if s.argv = append(s.argv, f.flag("listen"), "tcp:"+s.portal); f.target != "" {
+	s.argv = append(s.argv, f.flag("listen"), "tcp:"+s.portal)
+	if f.target != "" {
 		s.setup = append(s.setup, targetCommands(c, f.target, s.export)...)
 	}
 	return s, nil
@@ -102,10 +103,13 @@ func (s *server) runLight(l vhosttest.Load) (perSecond float64, _ error) {
 			send(id)
 		} else if err != nil {
 			return 0, err
-		} else if done++; time.Since(began) < l.For {
-			add(id)
 		} else {
-			open--
+			done++
+			if time.Since(began) < l.For {
+				add(id)
+			} else {
+				open--
+			}
 		}
 	}
 	return float64(done) / time.Since(began).Seconds(), nil

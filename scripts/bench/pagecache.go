@@ -125,7 +125,8 @@ func pinAll(dirs []string, lock func([]byte) error) (release func()) {
 	var releases []func()
 	for _, dir := range dirs {
 		release, err := pinFiles(dir, lock)
-		if releases = append(releases, release); err != nil {
+		releases = append(releases, release)
+		if err != nil {
 			fmt.Fprintln(os.Stderr, "the disk may be measured too, as the page cache cannot be kept:", err)
 		}
 	}

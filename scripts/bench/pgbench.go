@@ -94,7 +94,8 @@ func (s *subject) stopPostgres(dir string) {
 	text, _ := os.ReadFile(dir + "/ext4/data/postmaster.pid") // pg_ctl reports a server that does not run.
 	_, _ = fmt.Sscan(string(text), &pid)
 	process, err := unix.PidfdOpen(pid, 0)
-	if s.postgres(dir, "pg_ctl", "stop"); err != nil {
+	s.postgres(dir, "pg_ctl", "stop")
+	if err != nil {
 		s.ok(os.NewSyscallError("pidfd_open", err))
 		return
 	}

@@ -43,7 +43,8 @@ func (s *site) checked(_ any, err error) { s.check(err) }
 func startSite(ctx context.Context, bin string, cluster bool) *site {
 	dir, err := os.MkdirTemp("", "bench-scale")
 	s := &site{bin: bin, dir: dir}
-	if s.ctx, s.fail = context.WithCancelCause(ctx); !s.check(err) {
+	s.ctx, s.fail = context.WithCancelCause(ctx)
+	if !s.check(err) {
 		return s
 	}
 	starting, cancel := context.WithTimeout(s.ctx, time.Minute)
@@ -60,7 +61,8 @@ func startSite(ctx context.Context, bin string, cluster bool) *site {
 			s.pids = append(s.pids, server.PID)
 		}
 	}
-	if s.gateway = s.command("serve", storage, "--nbd-listen=unix:"+dir+"/nbd"); !s.check(s.gateway.Start()) {
+	s.gateway = s.command("serve", storage, "--nbd-listen=unix:"+dir+"/nbd")
+	if !s.check(s.gateway.Start()) {
 		return s
 	}
 	s.pids = append(s.pids, s.gateway.Process.Pid)

@@ -75,7 +75,8 @@ func (t *trial) under(volume, job string, work func()) (h history) {
 	log := filepath.Join(t.dir, "load")
 	args := append(t.fioArgs(volume, job+" --time_based --runtime=1h --log_unix_epoch=1 --log_entries=1000000 --disable_slat=1 --disable_clat=1"), "--write_lat_log="+log)
 	fio := exec.CommandContext(t.ctx, "fio", args...)
-	if fio.Env = append(os.Environ(), t.env...); !t.ok(fio.Start()) {
+	fio.Env = append(os.Environ(), t.env...)
+	if !t.ok(fio.Start()) {
 		return nil
 	}
 	t.sleep(2 * time.Second) // until it has its speed
@@ -112,7 +113,8 @@ func (h history) between(from, to time.Time) (iops, longest float64) {
 
 // spread prints the median of values, and their range.
 func spread(format string, values []float64) string {
-	if slices.Sort(values); len(values) == 0 {
+	slices.Sort(values)
+	if len(values) == 0 {
 		return "none"
 	}
 	return fmt.Sprintf(format+" ("+format+" to "+format+")", values[len(values)/2], values[0], values[len(values)-1])

@@ -132,7 +132,8 @@ func (t *trial) removal() {
 	t.job("large", "--rw=randwrite --bs=64k --iodepth=32 --io_size=%dM --end_fsync=1", t.sizeMiB)
 	await := func() (left float64) {
 		for began := time.Now(); ; t.sleep(time.Second) {
-			if left = t.used("large") - used; left <= used/1000 {
+			left = t.used("large") - used
+			if left <= used/1000 {
 				return 0
 			} else if time.Since(began) > reapPatience {
 				return left

@@ -61,7 +61,8 @@ func runSnapshots(c config, interrupted <-chan os.Signal) error {
 			if kind == "Ceph" && w.name != "cut" {
 				continue
 			}
-			if (&trial{config: c, ctx: ctx, fail: fail}).measure(kind, w); ctx.Err() != nil {
+			(&trial{config: c, ctx: ctx, fail: fail}).measure(kind, w)
+			if ctx.Err() != nil {
 				return fmt.Errorf("%s on %s: %w", w.name, kind, context.Cause(ctx))
 			}
 		}
@@ -77,7 +78,8 @@ func (t *trial) measure(kind string, w snapshotWorkload) {
 	}
 	defer syscall.Sync()
 	defer os.RemoveAll(t.dir)
-	if t.served = cephServer(t.config); kind != "Ceph" {
+	t.served = cephServer(t.config)
+	if kind != "Ceph" {
 		servers, err := serversOf(kind, t.config)
 		if !t.ok(err) {
 			return

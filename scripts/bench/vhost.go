@@ -68,7 +68,8 @@ func (s *server) startFront() error {
 	if err != nil {
 		return err
 	}
-	if s.others = append(s.others, process{"qemu-storage-daemon", s.front.Process.Pid}); s.shares != nil {
+	s.others = append(s.others, process{"qemu-storage-daemon", s.front.Process.Pid})
+	if s.shares != nil {
 		s.others = slices.Concat(s.others, []process{{s.shares.name, s.shares.cmd.Process.Pid}}, s.shares.others)
 	}
 	for range 500 {
@@ -107,7 +108,8 @@ func (s *server) guest(w workload, runtime time.Duration, sizeMiB int) (r result
 	after, err := s.cpuTimes()
 	for i := range after {
 		one := float64((after[i] - before[i]).Microseconds()) / r.IOPS / runtime.Seconds()
-		if r.CPUMicros += one; len(after) > 1 {
+		r.CPUMicros += one
+		if len(after) > 1 {
 			r.ByProcess = append(r.ByProcess, one)
 		}
 	}

@@ -99,7 +99,8 @@ func TestEachBackendGetsItsContainersWithLeastPrivilege(t *testing.T) {
 				}
 			}
 		}
-		if slices.Sort(got); !slices.Equal(got, slices.Sorted(strings.FieldsSeq(want))) {
+		slices.Sort(got)
+		if !slices.Equal(got, slices.Sorted(strings.FieldsSeq(want))) {
 			t.Errorf("%s: %v", values, got)
 		}
 	}

@@ -50,7 +50,8 @@ func newSite(t *testing.T) site {
 }
 
 func (s site) must(err error) {
-	if s.Helper(); err != nil {
+	s.Helper()
+	if err != nil {
 		s.Fatal(err)
 	}
 }

@@ -92,7 +92,8 @@ func run(ctx context.Context, c config) error {
 	}
 	if c.test != "" {
 		c.modes = "alone"
-		if names = slices.DeleteFunc(names, func(n string) bool { return !strings.HasPrefix(n, c.test) }); len(names) == 0 {
+		names = slices.DeleteFunc(names, func(n string) bool { return !strings.HasPrefix(n, c.test) })
+		if len(names) == 0 {
 			return fmt.Errorf("no test begins with %q", c.test)
 		}
 	}

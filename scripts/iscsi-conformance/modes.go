@@ -93,7 +93,8 @@ func (j *judged) whole(ctx context.Context, c config, mode string, tests int) er
 				run.Initiator = fmt.Sprintf("suite%d", i+1)
 			}
 			var said string
-			if results[i], said, failed[i] = run.All(ctx); failed[i] == nil {
+			results[i], said, failed[i] = run.All(ctx)
+			if failed[i] == nil {
 				failed[i] = keep(c, j.name+"-"+name, said)
 			}
 		})

@@ -49,7 +49,8 @@ func families(w io.Writer, all []*judged, names []string) {
 	tests := make(map[string]int)
 	for _, name := range names {
 		family := testcu.Result{Name: name}.Family()
-		if tests[family]++; tests[family] == 1 {
+		tests[family]++
+		if tests[family] == 1 {
 			order = append(order, family)
 		}
 	}

@@ -96,7 +96,8 @@ func (t *Target) Stop() {
 		return
 	}
 	wait := patience
-	if _ = t.cmd.Process.Signal(syscall.SIGTERM); t.deaf {
+	_ = t.cmd.Process.Signal(syscall.SIGTERM)
+	if t.deaf {
 		wait = 0
 	}
 	select {

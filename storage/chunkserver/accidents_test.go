@@ -100,7 +100,8 @@ func TestDamagedIdentityIsReadFromItsCopy(t *testing.T) {
 			uuid := c.uuids[0]
 			c.kill(0)
 			c.flipRecord(0, "/data", name)
-			if c.start(0); c.uuids[0] != uuid {
+			c.start(0)
+			if c.uuids[0] != uuid {
 				t.Errorf("without %s the server is %s, before it was %s", name, c.uuids[0], uuid)
 			}
 		}

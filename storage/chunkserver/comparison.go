@@ -55,7 +55,8 @@ func (w *watchdog) runComparison() {
 		if self >= slowSync {
 			others = w.syncTimeOfOthers()
 		}
-		if history <<= 1; others > 0 && self >= leadership.MuchFaster*others {
+		history <<= 1
+		if others > 0 && self >= leadership.MuchFaster*others {
 			history |= 1
 		}
 		looks := bits.TrailingZeros64(^history)

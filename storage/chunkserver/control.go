@@ -57,7 +57,8 @@ func refsOf(messages []*pb.ChunkRef, id backend.CopysetID) ([]backend.ChunkRef, 
 	}
 	refs := make([]backend.ChunkRef, len(messages))
 	for i, m := range messages {
-		if refs[i] = refOf(m); refs[i].Copyset != id {
+		refs[i] = refOf(m)
+		if refs[i].Copyset != id {
 			return nil, fmt.Errorf("%w: %v is of %v, the request for %v", backend.ErrInvalid, refs[i].ID, refs[i].Copyset, id)
 		}
 	}

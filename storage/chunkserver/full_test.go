@@ -167,7 +167,8 @@ func TestInterruptedRemovalFreesTheChunksAfterARestart(t *testing.T) {
 			t.Fatalf("the removal was not interrupted: %v", err)
 		}
 		c.kill(2)
-		if c.start(2); c.hasChunk(2, 100) {
+		c.start(2)
+		if c.hasChunk(2, 100) {
 			t.Error("the chunk is left")
 		}
 	})
@@ -202,7 +203,8 @@ func TestElectedReplicaThatCannotApplyItsLogMakesWay(t *testing.T) {
 		full[2].Store(true)
 		_ = c.servers[0].replicas.get(1).TransferLeadership(t.Context(), 3) // it is never announced as the leader
 		began := time.Now()
-		if r.write(1, 101, 0, 3); time.Since(began) > 5*time.Second {
+		r.write(1, 101, 0, 3)
+		if time.Since(began) > 5*time.Second {
 			t.Errorf("a write took %v", time.Since(began))
 		}
 	})

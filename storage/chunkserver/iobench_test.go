@@ -46,7 +46,8 @@ func benchmarkIO(b *testing.B, kind backend.OpKind, size int64, depth int) {
 			op.Done = done
 			for n := d; n < b.N; n += depth {
 				c.Submit(op)
-				if <-done; op.Err != nil {
+				<-done
+				if op.Err != nil {
 					b.Error(op.Err)
 					return
 				}

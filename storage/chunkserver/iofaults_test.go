@@ -194,7 +194,8 @@ func TestSubmitDoesNotWaitForAServerThatHangs(t *testing.T) {
 	for _, w := range waits {
 		select {
 		case op := <-w:
-			if refused++; !errors.Is(op.Err, backend.ErrOverload) {
+			refused++
+			if !errors.Is(op.Err, backend.ErrOverload) {
 				t.Fatalf("beyond the queue: %v", op.Err)
 			}
 		default:

@@ -90,7 +90,8 @@ func (r *request) makeReply(size int64) {
 	if size >= hugeFrom {
 		r.reply = hugepage.Get(n)
 	}
-	if r.huge = r.reply != nil; !r.huge {
+	r.huge = r.reply != nil
+	if !r.huge {
 		r.reply = pb.Pool.Get(n)
 	}
 	r.op.Data = (*r.reply)[dataStart(size):]
@@ -187,7 +188,8 @@ func (r *request) frame() []byte {
 	if reply.Status == pb.StatusOK && r.op.Kind == backend.OpRead && !r.cancelled {
 		b := (*r.reply)[dataStart(r.op.Len)-pb.ReplySize:]
 		reply.Leader, reply.Term = r.op.Voter.Server, r.op.Voter.Term
-		if reply.Hole = r.op.Hole; reply.Hole {
+		reply.Hole = r.op.Hole
+		if reply.Hole {
 			b = b[:pb.ReplySize]
 		}
 		reply.Length = len(b) - pb.ReplySize

@@ -254,7 +254,8 @@ func (st *ioStream) sendLocked(wait bool) {
 	st.mu.Unlock()
 
 	// Updates first: they make the client resend what is refused here.
-	if st.frames = st.frames[:0]; changed != nil {
+	st.frames = st.frames[:0]
+	if changed != nil {
 		st.frames = append(st.frames, pb.AppendRoute(nil, st.leaders.routes(changed, nil)))
 	}
 	for _, r := range st.replies {

@@ -44,7 +44,8 @@ func TestReadCanBeCancelledInTheMiddleOfItsReply(t *testing.T) {
 	}
 	cancelled, outcome := read()
 	<-paused
-	if h.client.Cancel(cancelled); outcome.wait(t) == nil {
+	h.client.Cancel(cancelled)
+	if outcome.wait(t) == nil {
 		t.Error("half a reply has completed the read")
 	}
 	clear(cancelled.Data)

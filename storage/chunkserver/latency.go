@@ -72,7 +72,8 @@ func (h *histogram) count() (n float64) {
 func (h *histogram) p99() time.Duration {
 	left := h.count() / 100
 	for i := latencyClasses - 1; i >= 0; i-- {
-		if left -= h[i]; left < 0 {
+		left -= h[i]
+		if left < 0 {
 			return latencyOf(i)
 		}
 	}

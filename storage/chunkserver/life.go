@@ -86,7 +86,8 @@ func (d *dataDir) saveLife(settled bool) error {
 	for _, name := range lifeNames {
 		err := putRecordAt(d.fs, d.path, name, func(path string) (any, error) {
 			r := d.life
-			if r.Place = "not settled"; settled {
+			r.Place = "not settled"
+			if settled {
 				var err error
 				if r.Place, err = place(d.fs, path); err != nil {
 					return nil, err

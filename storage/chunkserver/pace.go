@@ -138,7 +138,8 @@ type governor struct {
 // look returns how many bytes a second may be copied from now on. copied were in the last one.
 func (g *governor) look(seen *histogram, copied int64) float64 {
 	if copied == 0 {
-		if g.idle++; g.idle > 10 {
+		g.idle++
+		if g.idle > 10 {
 			g.rate, g.recent, g.noticed = patientRate, histogram{}, false
 		}
 		if g.idle > 2 { // what the last copies have slowed down is over

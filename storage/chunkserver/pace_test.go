@@ -27,7 +27,8 @@ func TestLatenciesAreCounted(t *testing.T) {
 	if p := h.p99(); p < 100*time.Millisecond || p > 130*time.Millisecond {
 		t.Errorf("two of a hundred take 100 ms, and the p99 is %v", p)
 	}
-	if h = l.take(); h.count() != 0 || h.p99() != 0 {
+	h = l.take()
+	if h.count() != 0 || h.p99() != 0 {
 		t.Errorf("%v are counted twice", h.count())
 	}
 }

@@ -30,7 +30,8 @@ type registrar struct {
 
 // ensure registers if the MDS does not know this start, or if a peer has refused the server.
 func (r *registrar) ensure() error {
-	if r.registered = r.registered && !r.refused.Load(); r.registered {
+	r.registered = r.registered && !r.refused.Load()
+	if r.registered {
 		return nil
 	}
 	if err := r.register(r.life); err != nil {

@@ -24,7 +24,8 @@ func TestRotIsFoundWhereNobodyReads(t *testing.T) {
 		const header = 64 << 10
 		err := errors.New("never tried")
 		for late := time.Now().Add(20 * time.Second); err != nil; time.Sleep(10 * time.Millisecond) {
-			if err = c.disks[victim].Flip("/data/chunks/64/0000000000000064", header+100, 3); time.Now().After(late) {
+			err = c.disks[victim].Flip("/data/chunks/64/0000000000000064", header+100, 3)
+			if time.Now().After(late) {
 				t.Fatalf("the follower has no such chunk: %v", err)
 			}
 		}
@@ -57,7 +58,8 @@ func TestWhatOneReplicaAloneHasIsReplaced(t *testing.T) {
 			done := make(chan struct{})
 			op.Done = completer(func() { close(done) })
 			store.Submit(&op)
-			if <-done; op.Err != nil {
+			<-done
+			if op.Err != nil {
 				t.Fatal(op.Err)
 			}
 			return p
@@ -116,7 +118,8 @@ func TestScrubsAreSpread(t *testing.T) {
 	if len(days) < 4 {
 		t.Errorf("all are scrubbed in the same %d hours", len(days))
 	}
-	if r.due(all[:2], now, time.Hour); len(r.At) != 2 {
+	r.due(all[:2], now, time.Hour)
+	if len(r.At) != 2 {
 		t.Errorf("it remembers %d copysets of 2", len(r.At))
 	}
 }
@@ -142,7 +145,8 @@ func TestReplicaThatWasScrubbedAsAFollowerComparesWhenItLeads(t *testing.T) {
 func TestAScrubThatIsDatedInTheFutureDoesNotPutOffTheNext(t *testing.T) {
 	now, here := time.Unix(1_700_000_000, 0), []backend.CopysetID{1}
 	r := scrubRecord{At: map[backend.CopysetID]int64{1: now.AddDate(1, 0, 0).Unix()}}
-	if r.due(here, now, time.Hour); r.due(here, now.Add(time.Hour), time.Hour) != 1 {
+	r.due(here, now, time.Hour)
+	if r.due(here, now.Add(time.Hour), time.Hour) != 1 {
 		t.Errorf("it is not due after its period, but dated %v", time.Unix(r.At[1], 0))
 	}
 }

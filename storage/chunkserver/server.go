@@ -199,7 +199,8 @@ func (s *Server) Start(ctx context.Context) error {
 	}
 	s.log = s.log.With("server", uint32(s.ID()))
 	s.scales.adopt()
-	if s.registrar.registered = registered; registered {
+	s.registrar.registered = registered
+	if registered {
 		if err := s.reporter.compareLogs(ctx); err != nil {
 			return err
 		}

@@ -138,7 +138,8 @@ func (s *snapshotter) findNaming() {
 	case pool.CopiedBytes()-s.copied >= manyCopied:
 		least = 2 * s.trailingBytes()
 	}
-	if s.copied = pool.CopiedBytes(); least > 0 {
+	s.copied = pool.CopiedBytes()
+	if least > 0 {
 		s.naming = slices.DeleteFunc(s.replicas.ids(), func(id backend.CopysetID) bool {
 			return !s.worthTrying(id, time.Now()) || s.raftLog.Group(id).PlacedBytes() < least
 		})

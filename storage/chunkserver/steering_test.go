@@ -162,7 +162,8 @@ func testLargePacketsVanish(t *testing.T, mtuOfCalls int, bound time.Duration, m
 		r := c.dial()
 		c.makeLeader(1)
 		r.write(1, 100, 0, 1)
-		if drop.Store(true); meanwhile != nil {
+		drop.Store(true)
+		if meanwhile != nil {
 			time.AfterFunc(500*time.Millisecond, func() {
 				if err := meanwhile(c.servers[0], c.servers[1]); err != nil {
 					t.Error(err)
@@ -290,7 +291,8 @@ func TestClaimDuringAForcedElectionDoesNotMakeTheLeaderCampaign(t *testing.T) {
 		link.Release(t.Context())
 		link.Follow()
 		err := c.servers[1].hosts.link(1).Claim(1)
-		if time.Sleep(10 * time.Millisecond); err != nil || leader.Status().Term != term {
+		time.Sleep(10 * time.Millisecond)
+		if err != nil || leader.Status().Term != term {
 			t.Errorf("after a claim in term %d, the leader is in term %d (%v)", term, leader.Status().Term, err)
 		}
 	})

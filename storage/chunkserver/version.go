@@ -20,7 +20,8 @@ type clusterVersion struct {
 // see takes the cluster version from an answer of the MDS. Once all chunkservers are upgraded, the directory gets the
 // format for places, which the earlier releases refuse. That is for good, and concerns no other server.
 func (v *clusterVersion) see(known uint32) {
-	if v.known.Store(known); known < version.Oldest || v.placing.Swap(true) {
+	v.known.Store(known)
+	if known < version.Oldest || v.placing.Swap(true) {
 		return
 	}
 	v.spawn(func() { // reports do not wait for the disk

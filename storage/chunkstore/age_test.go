@@ -97,7 +97,8 @@ func TestLostBlockStaysLostUntilItIsWritten(t *testing.T) {
 	}
 	sent := 0
 	_, err := r.store.Blocks(t.Context(), testChunk, 1, 0, 4, nil, true, func(i int, data []byte) error {
-		if sent++; bytes.Equal(data, chunkstore.LostBlock) != (i == 1) {
+		sent++
+		if bytes.Equal(data, chunkstore.LostBlock) != (i == 1) {
 			t.Errorf("block %d begins with %.20q", i, data)
 		}
 		return nil

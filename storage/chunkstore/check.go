@@ -56,7 +56,8 @@ func (b *blockSet) remove(block int) {
 		return
 	}
 	b.words[block/64] &^= 1 << (block % 64)
-	if b.n--; b.n == 0 {
+	b.n--
+	if b.n == 0 {
 		b.words = nil
 	}
 }
@@ -158,7 +159,8 @@ func (c *chunk) sumAfterDoubt(block int, content []byte) uint32 {
 // a hole, and the kernel would fill the page cache with its zeros.
 func (c *chunk) readSparse(p []byte, off int64) error {
 	hole := c.file.HoleAt(off, int64(len(p)))
-	if clear(p[:hole]); hole == int64(len(p)) {
+	clear(p[:hole])
+	if hole == int64(len(p)) {
 		return nil
 	}
 	return c.readFile(p[hole:], off+hole)

@@ -97,7 +97,8 @@ func TestCheckAfterACrashDoesNotReadHoles(t *testing.T) {
 		return nil
 	})
 	op := &backend.Op{Kind: backend.OpRead, Volume: 1, Chunk: backend.ChunkRef{ID: 1, Size: backend.DefaultChunkSize}, Len: int64(len(want)), Data: make([]byte, len(want))}
-	if must(t, testkit.Do(after, op)); !bytes.Equal(op.Data, want) {
+	must(t, testkit.Do(after, op))
+	if !bytes.Equal(op.Data, want) {
 		t.Error("flushed blocks between holes are lost")
 	}
 	if after.Stats().ReconciledChunks != 1 || read.Load() > 128<<10 {

@@ -35,7 +35,8 @@ func (s *Store) Gather(vol backend.VolumeID, parts []Part, wait bool) (hole, don
 		s.queues.gathering <- struct{}{}
 		defer func() { <-s.queues.gathering }()
 	}
-	if hole, done = s.cache.gather(vol, parts, access(!wait)); done {
+	hole, done = s.cache.gather(vol, parts, access(!wait))
+	if done {
 		count.Add(1)
 	}
 	return hole, done

@@ -74,7 +74,8 @@ func TestChunkThatFailsInAFlushTakesNoOtherWithIt(t *testing.T) {
 			return nil
 		})
 	}
-	if r.OnCall(nil); r.do(backend.OpFlush, nil, 0) == nil || r.store.Stats().PoisonedChunks != 1 {
+	r.OnCall(nil)
+	if r.do(backend.OpFlush, nil, 0) == nil || r.store.Stats().PoisonedChunks != 1 {
 		t.Errorf("the next flush must fail for one chunk: %d are poisoned", r.store.Stats().PoisonedChunks)
 	}
 	after, err := chunkstore.Open(r.Crash(1), storeDir, chunkstore.Options{Logger: quiet})
@@ -82,7 +83,8 @@ func TestChunkThatFailsInAFlushTakesNoOtherWithIt(t *testing.T) {
 	defer after.Close()
 	for id := backend.ChunkID(1); id <= chunks; id++ {
 		op := &backend.Op{Kind: backend.OpRead, Volume: 1, Chunk: backend.ChunkRef{ID: id, Size: backend.DefaultChunkSize}, Len: block, Data: make([]byte, block)}
-		if must(t, testkit.Do(after, op)); id != failing && !bytes.Equal(op.Data, content(2, block)) {
+		must(t, testkit.Do(after, op))
+		if id != failing && !bytes.Equal(op.Data, content(2, block)) {
 			t.Fatalf("%v has lost its write in the power cut", id)
 		}
 	}

@@ -193,7 +193,8 @@ func (x *index) eachChunk(ctx context.Context, workers int, work func(*chunk) er
 		shards.Go(func() error {
 			var failed []error
 			for _, c := range x.appendChunks(nil, i) {
-				if errs[i] = ctx.Err(); errs[i] != nil {
+				errs[i] = ctx.Err()
+				if errs[i] != nil {
 					return nil
 				}
 				failed = append(failed, work(c))

@@ -111,7 +111,8 @@ func (cc *chunkCache) inspectClosed(ref backend.ChunkRef) error {
 	if h.mark == markClean && c.table.sum() != h.tableSum {
 		return fmt.Errorf("%w: the table of %v does not match its header", backend.ErrChecksum, c.id)
 	}
-	if c.mapped = h.mapped; c.mapped {
+	c.mapped = h.mapped
+	if c.mapped {
 		if _, err := c.readMapAndMasks(); err != nil {
 			return err
 		}
@@ -142,7 +143,8 @@ func (c *chunk) checkExtent() error {
 		if n < blockSize && err != io.EOF {
 			return disk.Error("read "+c.id.String(), err)
 		}
-		if clear(buf[n:]); n < blockSize && entryOf(buf[:], c.upper) != c.table.entry(block) {
+		clear(buf[n:])
+		if n < blockSize && entryOf(buf[:], c.upper) != c.table.entry(block) {
 			return fmt.Errorf("%w: file %s of %v ends before its block %d does", backend.ErrChecksum, c.path, c.id, block)
 		}
 		return nil

@@ -109,7 +109,8 @@ func (l *layers) writeToSink(op backend.Op, all view) *chunk {
 		return nil
 	}
 	hides := top.anyData(op.Off, op.Len)
-	if top.mu.RUnlock(); hides {
+	top.mu.RUnlock()
+	if hides {
 		return nil
 	}
 	op.Chunk = all.layer(sink)

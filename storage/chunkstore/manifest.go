@@ -88,7 +88,8 @@ func (m *manifest) read(f io.ReaderAt) error {
 	damaged := 0
 	for at, end := uint32(0), false; !end; {
 		n, err := f.ReadAt(buf, int64(at)*slotSize)
-		if end = err == io.EOF; err != nil && !end {
+		end = err == io.EOF
+		if err != nil && !end {
 			return err
 		}
 		if at == 0 && n < slotSize {

@@ -166,7 +166,8 @@ func (m *merge) up(ctx context.Context) error {
 	}
 	m.stack.mu.Lock()
 	defer m.stack.mu.Unlock()
-	if m.stack.rising = false; err != nil {
+	m.stack.rising = false
+	if err != nil {
 		return err
 	}
 	return m.remove(m.lower)

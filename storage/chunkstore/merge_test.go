@@ -58,7 +58,8 @@ func TestMergeCatchesUpWithDurableWrites(t *testing.T) {
 		if writing.Load() || c.Op != crashfs.OpSyncData {
 			return nil
 		}
-		if cut(); writes < chunkstore.CatchUps && strings.HasSuffix(c.Path, "0000000000001234") {
+		cut()
+		if writes < chunkstore.CatchUps && strings.HasSuffix(c.Path, "0000000000001234") {
 			writing.Store(true)
 			defer writing.Store(false)
 			writes++
@@ -72,7 +73,8 @@ func TestMergeCatchesUpWithDurableWrites(t *testing.T) {
 	for range 8 {
 		cut()
 	}
-	if r.wantContent(0, want); writes != chunkstore.CatchUps || r.store.Stats().Chunks != 1 {
+	r.wantContent(0, want)
+	if writes != chunkstore.CatchUps || r.store.Stats().Chunks != 1 {
 		t.Errorf("%d rounds have left %d files", writes, r.store.Stats().Chunks)
 	}
 }
@@ -126,7 +128,8 @@ func TestReadSkipsLayersThatLackItsBlock(t *testing.T) {
 		}
 		return nil
 	})
-	if r.wantContent(0, content(1, block)); opens.Load() > 1 {
+	r.wantContent(0, content(1, block))
+	if opens.Load() > 1 {
 		t.Errorf("it opens %d files", opens.Load())
 	}
 }

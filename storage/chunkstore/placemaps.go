@@ -151,7 +151,8 @@ func (m *placeMaps) readClosed(id backend.ChunkID) (stored places.Map, holes uin
 	if isDamage(err) {
 		stored, err = c.salvageMap()
 	} else if stored != nil && h.mark == markClean {
-		if c.table = make(table, c.lay.tableBytes); c.readFile(c.table, tableOff) == nil {
+		c.table = make(table, c.lay.tableBytes)
+		if c.readFile(c.table, tableOff) == nil {
 			holes = c.countHoles(func(off int64) bool { return stored[off/places.Size] != 0 })
 		}
 	}

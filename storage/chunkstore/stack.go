@@ -142,7 +142,8 @@ func (x *stacks) remove(id backend.ChunkID) {
 	defer x.mu.Unlock()
 	if st := x.of[id]; st != nil {
 		volume := backend.VolumeID(st.user.Load() - 1)
-		if delete(x.used[volume], st); len(x.used[volume]) == 0 {
+		delete(x.used[volume], st)
+		if len(x.used[volume]) == 0 {
 			delete(x.used, volume)
 		}
 	}

@@ -104,7 +104,8 @@ func (s *syncer) beginFlush(c *chunk, forRun bool) chunkFlush {
 	if forRun {
 		c.queued = false
 	}
-	if f.pages = c.duePages; s.opts.Replicated {
+	f.pages = c.duePages
+	if s.opts.Replicated {
 		f.pages |= c.dirtyPages // so that data which a dirty file loses does not pass for a hole
 	}
 	if f.pages != 0 {

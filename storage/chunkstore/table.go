@@ -78,7 +78,8 @@ func (t *tableCache) readTable(c *chunk, how access) error {
 func (t *tableCache) allocTable(c *chunk) {
 	t.loaded.add(c)
 	t.bytes.Add(c.lay.tableBytes)
-	if c.table = t.freeTableMemory(); int64(len(c.table)) != c.lay.tableBytes {
+	c.table = t.freeTableMemory()
+	if int64(len(c.table)) != c.lay.tableBytes {
 		c.table = make(table, c.lay.tableBytes)
 	}
 }

@@ -104,7 +104,8 @@ func (l *layers) find(v view, off, n int64, how access) (*chunk, int64, error) {
 			continue
 		}
 		var has content
-		if has, n = c.contentAt(off, n); has == data {
+		has, n = c.contentAt(off, n)
+		if has == data {
 			return c, n, nil
 		}
 		c.mu.RUnlock()
@@ -184,7 +185,8 @@ func (l *layers) read(op *backend.Op) (err error) {
 
 // readBlank serves a read if its chunk is blank.
 func (l *layers) readBlank(op *backend.Op) bool {
-	if op.Hole = l.blank(op.Chunk.ID); op.Hole {
+	op.Hole = l.blank(op.Chunk.ID)
+	if op.Hole {
 		clear(op.Data)
 	}
 	return op.Hole

@@ -100,7 +100,8 @@ func (vs *volumes) get(id backend.VolumeID) *volume {
 	}
 	vs.mu.Lock()
 	defer vs.mu.Unlock()
-	if v = vs.byID[id]; v == nil {
+	v = vs.byID[id]
+	if v == nil {
 		v = &volume{id: id}
 		vs.byID[id] = v
 	}

@@ -27,7 +27,8 @@ func TestFailedSyncIsNotTrustedAfterARestart(t *testing.T) {
 		syncs := 0
 		r.fs.OnCall(func(c crashfs.Call) error {
 			if c.Op == crashfs.OpSyncData && c.Path == testChunkPath {
-				if syncs++; syncs == failing {
+				syncs++
+				if syncs == failing {
 					return unix.ENOSPC
 				}
 			}

@@ -185,7 +185,8 @@ var errCutShort = errors.New("connection lost")
 func (p brokenPeers) Export(ctx context.Context, s backend.ServerID, id backend.CopysetID, req ExportRequest, emit func(Block) error) (ExportInfo, error) {
 	left := p.after
 	return p.peers.Export(ctx, s, id, req, func(b Block) error {
-		if left--; left < 0 {
+		left--
+		if left < 0 {
 			return errCutShort
 		}
 		return emit(b)

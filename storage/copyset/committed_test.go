@@ -119,7 +119,8 @@ func TestAMajorityThatWasSetBackTakesNothingAway(t *testing.T) {
 			data := make([]byte, 4096)
 			op := newCall(backend.Op{Kind: backend.OpRead, Volume: testVolume, Epoch: state.StoreEpoch, Chunk: chunkRef(1), Len: 4096, Data: data})
 			third.store.Submit(&op.Op)
-			if <-op.done; op.Err != nil || string(data) != string(pattern(21, 4096)) {
+			<-op.done
+			if op.Err != nil || string(data) != string(pattern(21, 4096)) {
 				t.Errorf("it has lost the last write: %v", op.Err)
 			}
 		}))

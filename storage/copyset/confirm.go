@@ -254,7 +254,8 @@ func (r *verifier) replaceWrong(ctx context.Context, in chunkPart, before []uint
 	}
 	rotten := false
 	for server, blocks := range v.wrong {
-		if blocks = slices.DeleteFunc(blocks, func(block int) bool { return !isAmong(still, block) }); len(blocks) == 0 {
+		blocks = slices.DeleteFunc(blocks, func(block int) bool { return !isAmong(still, block) })
+		if len(blocks) == 0 {
 			continue
 		}
 		unverifiedWasWrong.Reached()

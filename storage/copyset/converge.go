@@ -35,7 +35,8 @@ func (p *proposer) braked() bool {
 		time.AfterFunc(pause, func() {
 			p.mu.Lock()
 			defer p.mu.Unlock()
-			if p.braking = false; p.leading {
+			p.braking = false
+			if p.leading {
 				p.proposeQueued()
 			}
 		})

@@ -70,7 +70,8 @@ func (c *fileCheck) healAll(ids []backend.ChunkID) error {
 			}
 		}
 		c.remember(ids)
-		if ids = slices.DeleteFunc(ids, c.heal); len(ids) == 0 {
+		ids = slices.DeleteFunc(ids, c.heal)
+		if len(ids) == 0 {
 			break
 		}
 		if err := c.sleep(pause); err != nil {

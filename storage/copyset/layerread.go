@@ -165,7 +165,8 @@ func (r *reader) leadersExtents(ctx context.Context, probe backend.Op, dst []bac
 			return dst[:kept], r.notLeader()
 		}
 		redo := r.gate.redo.Load()
-		if probe.Epoch = r.state.Volumes.EpochOf(probe.Volume); probe.Epoch >= backend.PurgedEpoch { // Its deleted chunks would pass for holes.
+		probe.Epoch = r.state.Volumes.EpochOf(probe.Volume)
+		if probe.Epoch >= backend.PurgedEpoch { // Its deleted chunks would pass for holes.
 			return dst[:kept], r.state.StaleEpoch(probe.Volume, 0)
 		}
 		err := r.readable(&probe, l, redo)

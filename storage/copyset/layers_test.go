@@ -25,7 +25,8 @@ func (g *rig) step(kind backend.StepKind, version uint32, keep ...uint32) (err e
 }
 
 func (g *rig) must(err error) {
-	if g.t.Helper(); err != nil {
+	g.t.Helper()
+	if err != nil {
 		g.t.Fatal(err)
 	}
 }

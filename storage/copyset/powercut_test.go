@@ -134,7 +134,8 @@ func powerCutRound(t *testing.T, seed uint64) {
 	// The slow ones are a majority, and elect one of them. But one whose last write was torn may need the fast one first.
 	late := g.members[backend.ServerID(fast.Load())]
 	for id, m := range g.members {
-		if m.fs = after[id]; m != late {
+		m.fs = after[id]
+		if m != late {
 			g.start(m, nil)
 		}
 	}

@@ -255,7 +255,8 @@ func TestFileThatTheSourceHasLostCostsOnlyItsChangedBlocks(t *testing.T) {
 			g.awaitAllApplied()
 			g.must(l.replica.Load().Snapshot())
 			paths := []string{chunkFile(t, l, 2), chunkFile(t, l, 3)}
-			if g.stop(away.id); third == "hung" {
+			g.stop(away.id)
+			if third == "hung" {
 				w.hung.Store(uint32(away.id))
 			}
 			g.stop(l.id)
@@ -316,7 +317,8 @@ func TestBlockThatWaitsForAHungPeerDelaysNoOther(t *testing.T) {
 				t.Fatalf("writes to other blocks took %v", took)
 			}
 			for _, one := range waiting {
-				if <-one.done; !errors.Is(one.Err, backend.ErrIO) {
+				<-one.done
+				if !errors.Is(one.Err, backend.ErrIO) {
 					t.Fatalf("%v of the damaged block: %v, expected an error that may pass", one.Kind, one.Err)
 				}
 			}

@@ -284,7 +284,8 @@ func (p *proposer) committed(c *state.Command) *proposal {
 
 // announceSoon has the followers learn the commit index, unless another entry tells them first. Caller holds mu.
 func (p *proposer) announceSoon() {
-	if p.announced = p.number; p.announce != nil {
+	p.announced = p.number
+	if p.announce != nil {
 		p.announce.Reset(announceAfter)
 		return
 	}

@@ -68,7 +68,8 @@ func (n *installer) sources(ctx context.Context, req ExportRequest) iter.Seq[bac
 			return
 		}
 		for server := range n.answering(ctx, peers[1:], req.Chunk, req.Volume, req.MinApplied) {
-			if pulledFromFollower.Reached(); !yield(server) {
+			pulledFromFollower.Reached()
+			if !yield(server) {
 				return
 			}
 		}

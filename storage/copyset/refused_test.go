@@ -48,7 +48,8 @@ func TestChunkWhoseIDIsTakenIsRefused(t *testing.T) {
 		for id, m := range g.members {
 			op := newCall(backend.Op{Kind: backend.OpWrite, Volume: stranger, Epoch: state.StoreEpoch, Chunk: chunkRef(taken), Len: 4096, Data: old})
 			m.store.Submit(&op.Op)
-			if <-op.done; op.Err != nil {
+			<-op.done
+			if op.Err != nil {
 				t.Fatalf("member %d: %v", id, op.Err)
 			}
 		}
@@ -88,7 +89,8 @@ func TestChunkWhoseIDIsTakenIsRefused(t *testing.T) {
 			}
 			op := newCall(backend.Op{Kind: backend.OpRead, Volume: stranger, Epoch: state.StoreEpoch, Chunk: chunkRef(taken), Len: 4096, Data: got})
 			o.store.Submit(&op.Op)
-			if <-op.done; op.Err != nil || string(got) != string(old) {
+			<-op.done
+			if op.Err != nil || string(got) != string(old) {
 				t.Errorf("member %d has lost the old chunk: %v", id, op.Err)
 			}
 		}

@@ -251,7 +251,8 @@ func (r *repairer) repairFromPeers(job *repairJob, applying sync.Locker) error {
 	var answered []backend.ServerID
 	for server := range r.answering(r.ctx, peers, job.ref, job.vol, r.applied.Load()) {
 		answered = append(answered, server)
-		if lost, err = try(answered); lost == nil {
+		lost, err = try(answered)
+		if lost == nil {
 			return err
 		}
 	}

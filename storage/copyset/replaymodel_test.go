@@ -137,7 +137,8 @@ func (n *modelNode) hasMerge(id backend.ChunkID) bool {
 }
 
 func (m *replayModel) must(err error) {
-	if m.t.Helper(); err != nil {
+	m.t.Helper()
+	if err != nil {
 		m.t.Fatal(err)
 	}
 }
@@ -178,7 +179,8 @@ func (n *modelNode) encode() []byte {
 
 func (n *modelNode) read(op *backend.Op) error {
 	var query readQuery
-	if query.prepare(op); !n.reads.readHole(&query.q) {
+	query.prepare(op)
+	if !n.reads.readHole(&query.q) {
 		n.reads.readLayers(n.state.Layers.Shown(op.Chunk.ID), op, &query.q, n.do)
 	}
 	op.Hole = query.q.Hole
@@ -194,7 +196,8 @@ func (m *replayModel) check(n *modelNode) {
 			op := m.client.readOp(chunk, 0, got)
 			op.Volume = op.Volume.At(version)
 			m.fail(n.read(&op))
-			if m.showSource(n, &op); !bytes.Equal(got, want[chunk*testChunkSize:][:testChunkSize]) {
+			m.showSource(n, &op)
+			if !bytes.Equal(got, want[chunk*testChunkSize:][:testChunkSize]) {
 				m.fail(fmt.Errorf("%w in %v of %v after entry %d (leader: %t)", errWrongData, chunk, op.Volume, len(m.log), n == m.leader))
 			}
 		}
@@ -399,7 +402,8 @@ func (m *replayModel) catchUp() {
 		}
 	}
 	for _, id := range st.Chunks.Ids() {
-		if m.lead(); m.rng.IntN(30) == 0 {
+		m.lead()
+		if m.rng.IntN(30) == 0 {
 			m.powerCut()
 			return
 		}

@@ -89,7 +89,8 @@ func (n *ruleNode) put(id backend.ChunkID, c cells) {
 
 func (c cells) after(op *backend.Op) cells {
 	for at := op.Off; at < min(op.Off+op.Len, int64(len(c))*cellBytes); at += cellBytes {
-		if c[at/cellBytes] = 0; op.Kind == backend.OpWrite {
+		c[at/cellBytes] = 0
+		if op.Kind == backend.OpWrite {
 			c[at/cellBytes] = op.Data[at-op.Off]
 		}
 	}
@@ -144,7 +145,8 @@ func runRules(seed uint64, planted fault) error {
 	for m.err == nil && m.merge() {
 	}
 	m.powerCut()
-	if m.check(m.follower); len(m.leader.ChunkIDs()) > 1 {
+	m.check(m.follower)
+	if len(m.leader.ChunkIDs()) > 1 {
 		m.fail(fmt.Errorf("without snapshots there are the files %v", m.leader.ChunkIDs()))
 	}
 	return m.err
@@ -210,7 +212,8 @@ func (m *rulesModel) propose(data []byte) {
 
 // send commits an entry, and perhaps later once more.
 func (m *rulesModel) send(data []byte) {
-	if m.commit(data); m.rng.IntN(5) == 0 {
+	m.commit(data)
+	if m.rng.IntN(5) == 0 {
 		m.late = append(m.late, data)
 	}
 }
@@ -336,7 +339,8 @@ func (m *rulesModel) save(n *ruleNode) {
 func (m *rulesModel) load(saved []byte) {
 	ruleReader.Reset(bytes.NewReader(saved))
 	st, err := state.Decode(ruleReader)
-	if m.fail(err); err != nil {
+	m.fail(err)
+	if err != nil {
 		return
 	}
 	(&modelNode{Replica: m.follower.Replica}).load(st)
@@ -374,7 +378,8 @@ func (m *rulesModel) catchUp() {
 		}
 	}
 	for _, id := range n.ChunkIDs() {
-		if m.lead(); m.rng.IntN(30) == 0 {
+		m.lead()
+		if m.rng.IntN(30) == 0 {
 			m.powerCut()
 			return
 		}

@@ -14,7 +14,8 @@ func LogEnd(fsys disk.FS, dir string, log interface{ LastIndex() (uint64, error)
 	if err != nil {
 		return 0
 	}
-	if last = max(last, newestSnapshot(fsys, dir).Index); last == 0 {
+	last = max(last, newestSnapshot(fsys, dir).Index)
+	if last == 0 {
 		return 0
 	}
 	return last + 1

@@ -105,7 +105,8 @@ func (w *writer) readRest(op *backend.Op, read func(*backend.Op) error) error {
 // tryRead reads if that needs no waiting. It needs no lease, because the data is not used.
 func (w *writer) tryRead(op *backend.Op) error {
 	q := *op
-	if q.Epoch = state.StoreEpoch; !w.reads.tryRead(op, &q) {
+	q.Epoch = state.StoreEpoch
+	if !w.reads.tryRead(op, &q) {
 		return errParked
 	}
 	return nil

@@ -92,7 +92,8 @@ func (f *osFile) isUnshared(off, length int64) bool {
 			if e.flags&extentShared != 0 {
 				return false
 			}
-			if from = e.logical + e.length; e.flags&extentLast != 0 {
+			from = e.logical + e.length
+			if e.flags&extentLast != 0 {
 				return true
 			}
 		}

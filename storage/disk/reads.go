@@ -83,7 +83,8 @@ func (r *Reads) run() {
 	for _, c := range r.calls {
 		if c.Err == aio.ErrRefused {
 			var n int
-			if n, c.Err = unix.Pread(c.FD, c.Into, c.Off); c.Err == nil && n < len(c.Into) {
+			n, c.Err = unix.Pread(c.FD, c.Into, c.Off)
+			if c.Err == nil && n < len(c.Into) {
 				c.Err = io.ErrUnexpectedEOF
 			}
 		}

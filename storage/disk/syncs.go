@@ -28,7 +28,8 @@ func SyncTogether(files []File, goroutines int) []error {
 	var refused errgroup.Group
 	refused.SetLimit(goroutines)
 	for i, c := range calls {
-		if errs[i] = c.Err; c.Err == aio.ErrRefused {
+		errs[i] = c.Err
+		if c.Err == aio.ErrRefused {
 			refused.Go(func() error {
 				errs[i] = files[i].SyncData()
 				return nil

@@ -7,7 +7,8 @@ func TestCallsOfOneWriteNeverMeetInsideASector(t *testing.T) {
 		for _, length := range []int{1, writeUnit, writeUnit + 1, 3*writeUnit - 7, 1 << 20} {
 			for off, left := begin, length; left > 0; {
 				n := firstWrite(off, left)
-				if off, left = off+int64(n), left-n; n <= 0 || n > writeUnit || left < 0 || left > 0 && off%512 != 0 {
+				off, left = off+int64(n), left-n
+				if n <= 0 || n > writeUnit || left < 0 || left > 0 && off%512 != 0 {
 					t.Fatalf("%d bytes at %d: a call of %d bytes ends at %d", length, begin, n, off)
 				}
 			}

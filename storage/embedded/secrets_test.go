@@ -21,7 +21,8 @@ func TestSecretsAreSealedAndComeBackWithTheirKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const secret, data = "open-sesame", `{"secret":"open-sesame"}`
 		check := func(err error) {
-			if t.Helper(); err != nil {
+			t.Helper()
+			if err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -182,7 +182,8 @@ func (m fencingMeta) openSnapshot(ctx context.Context, name string, mode backend
 func (s *snapshots) close(id backend.VolumeID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.open[id]--; s.open[id] <= 0 {
+	s.open[id]--
+	if s.open[id] <= 0 {
 		delete(s.open, id)
 	}
 }

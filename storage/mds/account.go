@@ -92,7 +92,8 @@ func (a *account) unknownSnapshots(upTo uint32) (ids []backend.VolumeID) {
 // conclude applies the set of deleted volumes and snapshots to the account, and adds to that set the snapshots that
 // went with them. It adds to moved those that cannot be read. It must be called for a source before its clones.
 func (a *account) conclude(deleted, moved map[backend.VolumeID]bool) {
-	if a.purged = deleted[a.id]; a.purged {
+	a.purged = deleted[a.id]
+	if a.purged {
 		a.garbage, a.unplaced, a.newerSnapshots, a.fenced = append(a.garbage, a.unplaced...), nil, nil, nil
 	}
 	if a.volume == nil {

@@ -56,7 +56,8 @@ func TestAnOpenBringsBackAVolumeThatIsNewerThanTheBackup(t *testing.T) {
 		if next := r.open(n.Name); next.Volume.QoS != n.QoS || next.Epoch < 1<<32 {
 			t.Errorf("the next open is %+v", next)
 		}
-		if n.ID++; r.asksToResume(n.ID) {
+		n.ID++
+		if r.asksToResume(n.ID) {
 			t.Error("an open may resume after its chunks were freed")
 		}
 		r.is(r.resume(n), backend.ErrStaleEpoch)
@@ -84,7 +85,8 @@ func TestOpensBringBackTheirNames(t *testing.T) {
 			t.Helper()
 			v := pg
 			v.ID, v.Name = id, as
-			if r.is(r.resume(v), nil); r.info(gets).ID != id {
+			r.is(r.resume(v), nil)
+			if r.info(gets).ID != id {
 				t.Errorf("%s is not %v", gets, id)
 			}
 		}
@@ -123,7 +125,8 @@ func TestRecordOfABackupLivesAsLongAsItsCloneNeedsIt(t *testing.T) {
 
 		r.restore()
 		done.ID, done.Name = 50, "late"
-		if r.is(r.resume(done), nil); r.info("late").Source != backend.FromBackup {
+		r.is(r.resume(done), nil)
+		if r.info("late").Source != backend.FromBackup {
 			t.Error("an open that is newer than the metadata has lost its backup")
 		}
 	})

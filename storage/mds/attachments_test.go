@@ -53,7 +53,8 @@ func TestClientWithoutALeaseGuardsItsVolumeUntilItLeavesOrFallsSilent(t *testing
 	check(m.ReportAttachments(ctx, nil))
 	m = start()
 	want("at the MDS after that", "")
-	if guest.Name = "\x1b[2J"; !errors.Is(report(5, guest), backend.ErrInvalid) {
+	guest.Name = "\x1b[2J"
+	if !errors.Is(report(5, guest), backend.ErrInvalid) {
 		t.Error("a name with a control character is accepted")
 	}
 }

@@ -65,7 +65,9 @@ func (m *mover) plan(tx store.Txn, v *store.Volume, a backend.MoveAdvance) (step
 	for _, s := range snapshots {
 		if c.Next != 0 || rests {
 			break
-		} else if rests = a.Bulk && s.Version == c.Since && s.Transient; s.Version > c.Since && s.Ready() && born <= s.LastChunk {
+		}
+		rests = a.Bulk && s.Version == c.Since && s.Transient
+		if s.Version > c.Since && s.Ready() && born <= s.LastChunk {
 			c.Next = s.Version
 		}
 	}
@@ -78,7 +80,8 @@ func (m *mover) plan(tx store.Txn, v *store.Volume, a backend.MoveAdvance) (step
 // copyOf returns a misplaced segment and its copy in the pool of the volume. A new copy has no ticket, and is not stored yet.
 func (m *mover) copyOf(tx store.Txn, v *store.Volume, at store.SegmentID) (from backend.Segment, c store.Copy, err error) {
 	from.Index = at.Index
-	switch from.Chunks, err = store.GetSegment(tx, at); {
+	from.Chunks, err = store.GetSegment(tx, at)
+	switch {
 	case err != nil:
 		return from, c, err
 	case from.Chunks == nil || v.MovingFrom == "" || m.cluster.IsIn(v.Pool, from.Chunks):
@@ -90,7 +93,8 @@ func (m *mover) copyOf(tx store.Txn, v *store.Volume, at store.SegmentID) (from 
 	} else if c.Chunks != nil {
 		err = store.DiscardCopy(tx, c)
 	}
-	if c.Since, c.Next, c.Ticket = 0, 0, 0; err == nil {
+	c.Since, c.Next, c.Ticket = 0, 0, 0
+	if err == nil {
 		c.Chunks, err = m.segments.newChunks(tx, v, at.Index)
 	}
 	return from, c, err
@@ -103,7 +107,8 @@ func (m *mover) adopt(ctx context.Context, snapshot backend.VolumeID, step backe
 	return eachCopyset(step.To.Chunks, func(copyset backend.CopysetID, _ []backend.ChunkID) error {
 		for serial := (*uint64)(nil); ; {
 			has, now, err := m.fences.Adopt(ctx, copyset, snapshot, serial)
-			if serial = &now; err == nil && !has {
+			serial = &now
+			if err == nil && !has {
 				err = m.db.View(ctx, func(tx store.Txn) error {
 					_, _, err := readySnapshot(tx, volume.At(step.Next))
 					return err
@@ -124,7 +129,8 @@ func (m *mover) tellRemovals(ctx context.Context, id backend.VolumeID, chunks []
 			return step, err
 		}
 		all, err := store.SnapshotsOf(tx, id)
-		if step = (backend.SnapshotStep{Kind: backend.StepKeep, Volume: id, Version: max(v.Version, 1) - 1}); v.Origin != nil {
+		step = (backend.SnapshotStep{Kind: backend.StepKeep, Volume: id, Version: max(v.Version, 1) - 1})
+		if v.Origin != nil {
 			step.Keep = []uint32{backend.CloneBase}
 		}
 		for _, s := range all {

@@ -292,7 +292,8 @@ func (m *MDS) finishCut(ctx context.Context, c *cut) error {
 				return fmt.Errorf("%w: %q was flattened meanwhile", backend.ErrConflict, v.Name)
 			}
 			s.Creating, s.Size, s.LastChunk, s.Request = false, v.Size, last, c.request
-			if s.Hidden, s.Transient = s.Hidden || c.transient, c.transient; v.Mirror.Secondary && !s.Hidden { // It was demoted meanwhile.
+			s.Hidden, s.Transient = s.Hidden || c.transient, c.transient
+			if v.Mirror.Secondary && !s.Hidden { // It was demoted meanwhile.
 				return pairing.ErrSecondary
 			} else if c.transient {
 				if v.MovingFrom == "" { // nothing would remove it

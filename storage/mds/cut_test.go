@@ -45,7 +45,8 @@ func (p playedCopyset) Step(_ context.Context, _ backend.CopysetID, s backend.Sn
 	if err := errors.Join(s.Check(), r.onStep(s)); err != nil {
 		return err
 	}
-	switch r.newest = max(r.newest, s.Version); s.Kind {
+	r.newest = max(r.newest, s.Version)
+	switch s.Kind {
 	case backend.StepCut:
 		r.living = append(r.living, s.Version)
 	case backend.StepKeep:
@@ -74,7 +75,8 @@ func (r *cutRig) ok(_ any, err error) {
 }
 
 func (r *cutRig) is(err, want error) {
-	if r.t.Helper(); !errors.Is(err, want) {
+	r.t.Helper()
+	if !errors.Is(err, want) {
 		r.t.Fatalf("got %v, want %v", err, want)
 	}
 }

@@ -65,10 +65,12 @@ func (m *MDS) removals(ctx context.Context) (all []removal, err error) {
 			if failed != nil {
 				return failed
 			}
-			if at, err = store.RemovalUptime(tx, volumes[i]); volumes[i].State == store.VolumePurging || standing.Held {
+			at, err = store.RemovalUptime(tx, volumes[i])
+			if volumes[i].State == store.VolumePurging || standing.Held {
 				continue
 			}
-			if all = append(all, removal{volumes[i].ID, cmp.Or(at, now)}); at == 0 {
+			all = append(all, removal{volumes[i].ID, cmp.Or(at, now)})
+			if at == 0 {
 				undated = append(undated, volumes[i].ID)
 			}
 		}

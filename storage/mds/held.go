@@ -18,7 +18,8 @@ func (m *MDS) heldVolumes(ctx context.Context) ([]backend.KeptData, error) {
 		for i := 0; i < len(volumes) && err == nil; i++ {
 			var s store.Standing
 			v := volumes[i]
-			if s, err = store.GetStanding(tx, v.ID); s.Held && v.State == backend.VolumeRecycled {
+			s, err = store.GetStanding(tx, v.ID)
+			if s.Held && v.State == backend.VolumeRecycled {
 				held = append(held, backend.KeptData{Volume: v.ID, Name: v.Name, Bytes: v.Size})
 			}
 		}

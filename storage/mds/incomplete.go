@@ -43,7 +43,8 @@ func (m *MDS) sharedInventory(ctx context.Context, r *store.Restored) (*inventor
 	var inv *inventory
 	err := m.inTurn(ctx, func() (err error) {
 		began := time.Now()
-		if inv = m.recent.inventory; m.recent.restoredAt == r.At && began.Before(m.recent.until) {
+		inv = m.recent.inventory
+		if m.recent.restoredAt == r.At && began.Before(m.recent.until) {
 			return nil
 		}
 		if now, err := store.Read(ctx, m.db, store.GetRestored); err != nil || now == nil { // It was accepted meanwhile.
@@ -76,7 +77,8 @@ func (m *MDS) watchRestore() {
 		if r != nil {
 			_, err = m.sharedInventory(ctx, r)
 		}
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			m.log.Debug("restored metadata cannot be compared with the copysets yet", "err", err)
 		}
 	}

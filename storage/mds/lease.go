@@ -240,7 +240,8 @@ func (m *MDS) ReleaseAll(ctx context.Context) (int, error) {
 			if err != nil {
 				return err
 			}
-			if wasOpen = v.Lease != nil; !wasOpen {
+			wasOpen = v.Lease != nil
+			if !wasOpen {
 				return nil
 			}
 			v.Lease = nil
@@ -320,7 +321,8 @@ func (m *MDS) updateFor(ctx context.Context, tx store.Txn, o backend.Open) (back
 	if err != nil || hash == 0 {
 		return n, err
 	}
-	if n.Mark = hash&^1 | 2; n.Mark == o.Mark && !o.Follows {
+	n.Mark = hash&^1 | 2
+	if n.Mark == o.Mark && !o.Follows {
 		n.Lost = false // or its opener knows
 		return n, nil
 	}

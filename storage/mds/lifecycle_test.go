@@ -91,7 +91,8 @@ func TestPurgeCutShortAnywhereCanBeFinished(t *testing.T) {
 			}
 			err = m.PurgeDone(t.Context(), v.ID)
 		}
-		if finished = err == nil; !finished && !errors.Is(err, errStopped) {
+		finished = err == nil
+		if !finished && !errors.Is(err, errStopped) {
 			t.Fatalf("stopped after %d updates: %v", passed, err)
 		}
 		db.left = -1

@@ -33,7 +33,8 @@ func (m *MDS) LimitWarnings(ctx context.Context) (warnings []string, err error) 
 			backend.LimitWarning("volume "+v.Name, min(n, backend.MaxSnapshots), backend.MaxSnapshots, "snapshots", "remove some, or let its schedule keep fewer"),
 			backend.LimitWarning("volume "+v.Name, int(v.Version)-1, backend.MaxVersion-1, "snapshots in its life", "go on with a `volume copy`"))
 		if len(near) > 0 && v.State == backend.VolumeActive {
-			if crowded++; crowded <= maxVolumeWarnings {
+			crowded++
+			if crowded <= maxVolumeWarnings {
 				warnings = append(warnings, near...)
 			}
 		}

@@ -160,7 +160,8 @@ func putMirror(tx store.Txn, r pairing.Record) error {
 			member.Equals = 0
 		}
 		next := store.Membership{ID: r.ID, Secondary: r.State != pairing.Primary}
-		if member.Name = v.Name; !next.Secondary {
+		member.Name = v.Name
+		if !next.Secondary {
 			next.Term = cmp.Or(v.Mirror.Term, 1+rand.N[uint64](demotionBit-1))
 		} else if member.Shown != 0 {
 			_, s, err := readySnapshot(tx, v.ID.At(member.Shown))
@@ -218,7 +219,8 @@ func editMirror(tx store.Txn, v *store.Volume, change func(*pairing.Record) erro
 	if err != nil || r.ID == "" {
 		return err
 	}
-	if r.Worker, r.Nonce = "", ""; change != nil {
+	r.Worker, r.Nonce = "", ""
+	if change != nil {
 		err = change(&r)
 	}
 	return cmp.Or(err, putMirror(tx, r))

@@ -72,7 +72,8 @@ func (m *MDS) reviewMirror(ctx context.Context, id backend.VolumeID, ended uint6
 			return cmp.Or(err, removeMirror(tx, r))
 		}
 		return editMirror(tx, v, func(r *pairing.Record) error {
-			if r.Pending = (pairing.Round{}); v.Mirror.Secondary || v.Mirror.Term == ended {
+			r.Pending = (pairing.Round{})
+			if v.Mirror.Secondary || v.Mirror.Term == ended {
 				r.State = pairing.Doubtful
 			}
 			return forgetLostRound(tx, r)
@@ -91,7 +92,8 @@ func forgetLostRound(tx store.Txn, r *pairing.Record) error {
 		lost = lost || err != nil || s.Hidden
 	}
 	for i := range r.Members {
-		if r.Members[i].Partial = (pairing.Partial{}); lost {
+		r.Members[i].Partial = (pairing.Partial{})
+		if lost {
 			r.Members[i].Shown = 0
 		}
 	}

@@ -145,7 +145,8 @@ func (m *mover) switchSegment(ctx context.Context, id backend.VolumeID, epoch ba
 			return err
 		}
 		old, err := store.GetSegment(tx, at)
-		if switched, err = true, cmp.Or(err, checkEpoch(v, epoch)); err != nil || slices.Equal(old, to.Chunks) {
+		switched, err = true, cmp.Or(err, checkEpoch(v, epoch))
+		if err != nil || slices.Equal(old, to.Chunks) {
 			return err
 		} else if forgotten {
 			return keepMovedSegment(tx, v, to)

@@ -54,7 +54,8 @@ func keepMovedSegment(tx store.Txn, v *store.Volume, s backend.Segment) error {
 	old, err := store.GetSegment(tx, at)
 	spare, spareErr := store.GetSpare(tx, v.ID)
 	c, copyErr := store.GetCopy(tx, at)
-	switch err = errors.Join(err, spareErr, copyErr); {
+	err = errors.Join(err, spareErr, copyErr)
+	switch {
 	case err != nil:
 		return err
 	case old == nil || len(s.Chunks) == 0:

@@ -51,10 +51,12 @@ func TestEachTakeoverAndExpiryIsToldOnce(t *testing.T) {
 			Keep: time.Hour, Expired: func(v backend.VolumeInfo) { expired <- v.Name },
 			Delete: func(context.Context, backend.VolumeID, []backend.ChunkRef) error { return nil },
 		})
-		if time.Sleep(59 * time.Minute); len(expired) > 0 {
+		time.Sleep(59 * time.Minute)
+		if len(expired) > 0 {
 			t.Error("the volume has expired early")
 		}
-		if time.Sleep(2 * time.Hour); len(expired) != 1 || <-expired != "v" {
+		time.Sleep(2 * time.Hour)
+		if len(expired) != 1 || <-expired != "v" {
 			t.Error("the expiry was not told once")
 		}
 	})

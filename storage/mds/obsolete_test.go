@@ -39,7 +39,8 @@ func TestAcceptingARestoreCorrectsWhatWasDeletedSince(t *testing.T) {
 		if !slices.Equal(got, want) {
 			t.Errorf("obsolete are %q, want %q", got, want)
 		}
-		if r.is(r.AcceptRestore(ctx), backend.ErrBusy); len(r.kept.chunks) != 1 {
+		r.is(r.AcceptRestore(ctx), backend.ErrBusy)
+		if len(r.kept.chunks) != 1 {
 			t.Error("the only data of a clone was freed")
 		}
 		time.Sleep(2 * time.Hour) // leases end
@@ -93,7 +94,8 @@ func TestRecycledVolumesOfABackupExpireOnlyOnceGivenUp(t *testing.T) {
 			time.Sleep(time.Hour)
 			bin, err := r.Recycled(ctx)
 			found, failed := r.Restore(ctx)
-			if r.is(errors.Join(err, failed), nil); len(bin) != want || len(found.Held) != want {
+			r.is(errors.Join(err, failed), nil)
+			if len(bin) != want || len(found.Held) != want {
 				t.Errorf("the recycle bin has %+v, and %+v is held: want %d", bin, found.Held, want)
 			}
 			r.is(r.ReleaseHeld(ctx, []backend.VolumeID{held}), nil)

@@ -86,7 +86,8 @@ func (m *MDS) StartPurger(opts PurgeOptions) *Purger {
 // Stop ends the purger before the MDS is closed, and waits for it.
 func (p *Purger) Stop() {
 	p.cancel()
-	if <-p.done; len(p.waiting) > 0 {
+	<-p.done
+	if len(p.waiting) > 0 {
 		_ = p.mds.noteUptime(p.mds.background) // or the volumes are kept a little longer
 	}
 }
@@ -169,7 +170,8 @@ func (p *Purger) purge(ctx context.Context, id backend.VolumeID, cutoff time.Dur
 	var marked *backend.VolumeInfo // It is nil if the purge had begun before.
 	err := p.mds.markPurging(ctx, id, func(tx store.Txn, v *store.Volume) error {
 		err := expiredBy(cutoff)(tx, v)
-		if marked = nil; err == nil && v.State != store.VolumePurging {
+		marked = nil
+		if err == nil && v.State != store.VolumePurging {
 			marked = new(v.Info())
 		}
 		return err
@@ -195,7 +197,8 @@ func (p *Purger) purge(ctx context.Context, id backend.VolumeID, cutoff time.Dur
 			began := time.Now()
 			deleting, cancel := context.WithTimeout(ctx, purgeTimeout)
 			err := p.delete(deleting, id, p.mds.Remaining(batch))
-			if cancel(); err != nil {
+			cancel()
+			if err != nil {
 				return err
 			}
 			if !waits.Sleep(ctx, min(time.Since(began), purgePause)) {

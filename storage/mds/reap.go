@@ -68,7 +68,8 @@ func (m *MDS) runReaper() {
 		var retry <-chan time.Time
 		if err := m.reapAll(m.background); err != nil {
 			retry = time.After(reapRetry)
-			if failures++; failures%reapWarnEvery == 0 {
+			failures++
+			if failures%reapWarnEvery == 0 {
 				m.log.Warn("the space of removed snapshots is not free yet", "tries", failures, "err", err)
 			}
 		} else {

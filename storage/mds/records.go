@@ -73,7 +73,8 @@ func (m *MDS) listRecords(ctx context.Context, prefix, after string, since backe
 		p = recordPage{mark: last + 1, journal: journal, delta: known && since.Journal == journal}
 		size := 0
 		add := func(r backend.Record) bool {
-			if p.more = size >= bytes; !p.more && (r.Version != 0 || p.delta) {
+			p.more = size >= bytes
+			if !p.more && (r.Version != 0 || p.delta) {
 				p.records = append(p.records, m.db.keys.Unseal(r))
 				size += len(r.Key) + len(r.Data)
 			}

@@ -38,7 +38,8 @@ func newRenewals(ttl time.Duration, now func() time.Time) *renewals {
 func (r *renewals) renew(o backend.Open) {
 	key := openKey{o.Volume, o.Epoch}
 	if _, snapshot := o.Volume.Split(); snapshot != 0 {
-		if r.readers.see(key); r.closed.recent(key) {
+		r.readers.see(key)
+		if r.closed.recent(key) {
 			r.readers.forget(key)
 		}
 		return

@@ -59,7 +59,8 @@ func (m *MDS) updateOnce(ctx context.Context, kind store.RequestKind,
 		// by the monotonic clock, and those of an earlier MDS, whose clock may differ, get their whole time from this one.
 		served := m.now().Sub(m.began)
 		now := m.began.Add(served)
-		if done.Kind, done.At = kind, now.UnixNano(); served >= requestKeep {
+		done.Kind, done.At = kind, now.UnixNano()
+		if served >= requestKeep {
 			if err := store.PruneRequests(tx, id, requestPrune, now.Add(-requestKeep).UnixNano()); err != nil {
 				return err
 			}

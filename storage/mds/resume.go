@@ -73,7 +73,8 @@ func (m *MDS) ResumeVolume(ctx context.Context, r backend.Resumption) error {
 // as a partial volume, after an earlier restore. The caller stores v.
 func noteResumed(tx store.Txn, v *store.Volume, partial bool) error {
 	return store.ChangeStanding(tx, v.ID, func(s *store.Standing) {
-		if v.Partial = partial || s.Lost; !v.Partial {
+		v.Partial = partial || s.Lost
+		if !v.Partial {
 			s.Resumed, s.IncompleteSince = true, time.Time{}
 		}
 	})

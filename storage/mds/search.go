@@ -120,7 +120,8 @@ func (x *binIndex) named(ctx context.Context, db store.Store, name string) (volu
 func (x *binIndex) forget(id backend.VolumeID) {
 	name := x.names[id]
 	delete(x.names, id)
-	if delete(x.ids[name], id); len(x.ids[name]) == 0 {
+	delete(x.ids[name], id)
+	if len(x.ids[name]) == 0 {
 		delete(x.ids, name)
 	}
 }

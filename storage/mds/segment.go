@@ -194,7 +194,8 @@ func (m *MDS) SegmentsFrom(ctx context.Context, id backend.VolumeID, from backen
 			if at.Volume != id {
 				return false, nil
 			}
-			if more = listed >= segmentPageChunks; more {
+			more = listed >= segmentPageChunks
+			if more {
 				return false, nil
 			}
 			segments = append(segments, backend.Segment{Index: at.Index, Chunks: chunks})
@@ -217,7 +218,8 @@ func (m *MDS) EachChunk(ctx context.Context, fn func(backend.ChunkRef)) error {
 		err := m.db.View(ctx, func(tx store.Txn) error {
 			listed := 0
 			return store.ScanSegments(tx, from, func(id store.SegmentID, chunks []backend.ChunkRef) (bool, error) {
-				if more = listed >= segmentPageChunks; more {
+				more = listed >= segmentPageChunks
+				if more {
 					from = id
 					return false, nil
 				}

@@ -79,7 +79,8 @@ func (m *MDS) snapshotSegments(ctx context.Context, id backend.VolumeID, from ba
 		return err
 	})
 	for more = true; err == nil && more && len(segments) == 0; {
-		if segments, more, err = m.SegmentsFrom(ctx, s.Volume, from); more {
+		segments, more, err = m.SegmentsFrom(ctx, s.Volume, from)
+		if more {
 			from = segments[len(segments)-1].Index + 1
 		}
 		err = cmp.Or(err, m.db.View(ctx, func(tx store.Txn) (failed error) {

@@ -34,7 +34,8 @@ func (f *File) CheckPlaces() (missing []int64, damage error) {
 // look whole, with zeros or with the data of another chunk.
 func (p *Pool) checkPlace(place Place) (lost bool, err error) {
 	had, err := p.files.placesAtFirst(place.file())
-	if lost = err == nil && place.index() >= had; lost {
+	lost = err == nil && place.index() >= had
+	if lost {
 		p.space.fail(place.file())
 	}
 	return lost, err
@@ -69,7 +70,8 @@ func (d *files) measure(number int, f io.ReaderAt) {
 	}
 	had := 0
 	if f != nil {
-		if had = maxRun; lacks(maxRun - 1) {
+		had = maxRun
+		if lacks(maxRun - 1) {
 			had = sort.Search(maxRun, lacks)
 		}
 	}

@@ -161,7 +161,8 @@ type piece struct {
 // pieces cuts a range of the file where it changes between home and places, or between runs.
 func (f *File) pieces(m *mapping, off, length int64) iter.Seq[piece] {
 	placeAt := func(off int64) Place {
-		if off -= f.lay.DataOff; off < 0 || off >= f.lay.Size {
+		off -= f.lay.DataOff
+		if off < 0 || off >= f.lay.Size {
 			return 0
 		}
 		return m.at(off / Size)
@@ -177,7 +178,8 @@ func (f *File) pieces(m *mapping, off, length int64) iter.Seq[piece] {
 				}
 				last = next
 			}
-			if p.to = min(p.to, length); !yield(p) {
+			p.to = min(p.to, length)
+			if !yield(p) {
 				return
 			}
 			from = p.to
@@ -251,7 +253,8 @@ func (f *File) WriteWouldWait(off, length int64) bool {
 		if err != nil {
 			return true
 		}
-		if in.done(); !f.mayChange(m.at(i)) || m.masks[i] != (mask{}) {
+		in.done()
+		if !f.mayChange(m.at(i)) || m.masks[i] != (mask{}) {
 			return true
 		}
 	}

@@ -50,7 +50,8 @@ func (k mask) ranges() iter.Seq2[int64, int64] {
 // apply zeros the masked bytes of b, which begins at off of the place. off may be negative.
 func (k mask) apply(b []byte, off int64) {
 	for from, to := range k.ranges() {
-		if from, to = max(from-off, 0), min(to-off, int64(len(b))); from < to {
+		from, to = max(from-off, 0), min(to-off, int64(len(b)))
+		if from < to {
 			clear(b[from:to])
 		}
 	}

@@ -87,12 +87,14 @@ func (p *Pool) Write(l *Payload, entry []byte) error {
 	defer func() { <-p.writes }()
 	buf := getBuffer()
 	defer putBuffer(buf)
-	if l.Sums = l.receivedSums(entry); l.Sums == nil {
+	l.Sums = l.receivedSums(entry)
+	if l.Sums == nil {
 		l.Sums = l.sumsOf(entry)
 	}
 	next, filled := l.First, 0
 	for i, block := range l.blocks(entry) {
-		if filled += copy(buf[filled:], block); filled < len(buf) && i < len(l.Sums)-1 {
+		filled += copy(buf[filled:], block)
+		if filled < len(buf) && i < len(l.Sums)-1 {
 			continue
 		}
 		left, err := p.files.write(next, buf[:filled])
@@ -200,7 +202,8 @@ func DecodePayload(b []byte, rest int) (*Payload, error) {
 		return nil, errBadPayload
 	}
 	l, parts := &Payload{Run: Run{First: Place(le.Uint32(b))}}, int64(le.Uint32(b[4:]))
-	if b = b[payloadHeadBytes:]; parts > maxRun || parts*partBytes > int64(len(b)) {
+	b = b[payloadHeadBytes:]
+	if parts > maxRun || parts*partBytes > int64(len(b)) {
 		return nil, errBadPayload
 	}
 	end := 0

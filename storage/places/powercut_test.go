@@ -103,7 +103,8 @@ func (w waiter) OpDone(*backend.Op) { close(w) }
 
 func (r *replica) do(op *backend.Op, placed places.Extent) error {
 	done := make(waiter)
-	if op.Volume, op.Epoch = volume, 1; placed.Count == 0 && r.store.Try(op) {
+	op.Volume, op.Epoch = volume, 1
+	if placed.Count == 0 && r.store.Try(op) {
 		return op.Err
 	}
 	op.Done = done
@@ -230,7 +231,8 @@ func (h *history) run(r *replica, fsys *crashfs.FS) (after *crashfs.FS, err erro
 		defer h.mu.Unlock()
 		calls--
 		if calls == 0 && after == nil {
-			if after, acknowledged = fsys.Kill(), slices.Clone(h.committed); !kill {
+			after, acknowledged = fsys.Kill(), slices.Clone(h.committed)
+			if !kill {
 				after = after.Crash(seed)
 			}
 		}

@@ -54,7 +54,8 @@ func (b *bitmap) set(i int, to bool) int {
 	if b.has(i) == to {
 		return 0
 	}
-	if b[i/64] ^= 1 << (i % 64); to {
+	b[i/64] ^= 1 << (i % 64)
+	if to {
 		return 1
 	}
 	return -1
@@ -74,7 +75,8 @@ func (b *bitmap) next(i int, want bool) int {
 		if !want {
 			word = ^word
 		}
-		if word >>= i % 64; word != 0 {
+		word >>= i % 64
+		if word != 0 {
 			return i + bits.TrailingZeros64(word)
 		}
 	}
@@ -274,7 +276,8 @@ func (s *space) takeExcess(keep int) (excess []Run) {
 	}
 	slices.SortStableFunc(excess, func(a, b Run) int { return a.Count - b.Count })
 	for i, run := range excess {
-		if s.holdLocked(run.all); s.spares <= keep {
+		s.holdLocked(run.all)
+		if s.spares <= keep {
 			return excess[:i+1]
 		}
 	}

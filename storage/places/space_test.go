@@ -48,7 +48,8 @@ func TestPlaceIsTakenOnlyWhenNobodyHoldsIt(t *testing.T) {
 				held = slices.Delete(held, n%len(held), n%len(held)+1)
 				s.release(run.all, true)
 				for p := range run.all {
-					if holders[p]--; holders[p] > 0 && s.soleHolder(p) != (holders[p] == 1) {
+					holders[p]--
+					if holders[p] > 0 && s.soleHolder(p) != (holders[p] == 1) {
 						t.Fatalf("place %d has %d holders, and soleHolder says %v", p, holders[p], s.soleHolder(p))
 					}
 				}

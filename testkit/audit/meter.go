@@ -103,7 +103,8 @@ func raise(v *atomic.Int64, n int64) {
 // without requests.
 func (m *Meter) InFlight() (n int, stalled time.Duration) {
 	state := m.state.Load()
-	if n = int(state & maxInFlight); n > 0 {
+	n = int(state & maxInFlight)
+	if n > 0 {
 		stalled = time.Duration(max(0, m.clock()-int64(state>>flightBits))) * time.Microsecond
 	}
 	return n, stalled

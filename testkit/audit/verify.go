@@ -190,7 +190,8 @@ func (l *Log) verify(block int64, data []byte, begun uint64, durableOnly bool) (
 		if l.age(v) < rank || v.refused || v.zero != found.Zero() || !v.zero && (v.number != found.Version || v.writer != found.Writer) {
 			continue
 		}
-		if candidates++; candidates == 1 {
+		candidates++
+		if candidates == 1 {
 			oldest = *v
 		}
 	}

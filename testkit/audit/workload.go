@@ -191,7 +191,8 @@ func pause(ctx context.Context, d time.Duration) {
 func (l *load) fail(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.errorCount++; l.errorCount > int64(l.MaxErrors) {
+	l.errorCount++
+	if l.errorCount > int64(l.MaxErrors) {
 		l.stop()
 	}
 	if len(l.errors) < maxNoted {

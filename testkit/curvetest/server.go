@@ -74,7 +74,8 @@ type connection struct {
 func (c *Cluster) newServer(h handlers) *server {
 	s := &server{cluster: c, address: "127.0.0.1:0", handlers: h, conns: make(map[*connection]bool)}
 	s.changed.L = &c.mu
-	if s.listen(); s.listener != nil {
+	s.listen()
+	if s.listener != nil {
 		s.address = s.listener.Addr().String() // it stays, so it can be read without the lock
 	}
 	return s
@@ -150,7 +151,8 @@ func (s *server) read(conn *connection) {
 		for s.hung && !conn.ended {
 			s.changed.Wait()
 		}
-		if ended = err != nil || conn.ended; ended {
+		ended = err != nil || conn.ended
+		if ended {
 			s.end(conn)
 		} else if !conn.dropping {
 			s.serve(conn, &meta, c)

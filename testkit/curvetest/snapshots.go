@@ -172,7 +172,8 @@ func (s *snapshotServer) create(q curvesnap.Query, answer *curvesnap.Answer) cur
 				}
 			}
 		}
-		if made.Status, made.Progress = curvesnap.SnapshotDone, 100; s.s3Broken {
+		made.Status, made.Progress = curvesnap.SnapshotDone, 100
+		if s.s3Broken {
 			made.Status = curvesnap.SnapshotFailed
 		}
 	})

@@ -178,7 +178,8 @@ func (st *store) setLeader(set *copyset, leader *chunkserver) {
 			e.call = nil
 		}
 	}
-	if set.leader = leader; leader != nil {
+	set.leader = leader
+	if leader != nil {
 		if st.cluster.opts.Seed != 0 {
 			set.log = set.log[:st.cluster.random.IntN(len(set.log)+1)]
 		}

@@ -67,7 +67,8 @@ func (p Plan) Run(ctx context.Context) (injected int, err error) {
 
 func (p Plan) choose(ticket int) Fault {
 	for _, f := range p.Faults {
-		if ticket -= f.Weight; ticket < 0 {
+		ticket -= f.Weight
+		if ticket < 0 {
 			return f
 		}
 	}

@@ -19,7 +19,8 @@ func TestPlanIsDeterminedByItsSeed(t *testing.T) {
 			fault := func(name string, weight int) Fault {
 				return Fault{Name: name, Weight: weight, Min: time.Second, Max: 3 * time.Second,
 					Inject: func(_ context.Context, rnd *rand.Rand) (string, func() error, error) {
-						if active++; active > 1 {
+						active++
+						if active > 1 {
 							t.Error("two faults at once")
 						}
 						return fmt.Sprint("victim ", rnd.IntN(3)), func() error { active--; return nil }, nil

@@ -258,7 +258,8 @@ func (f *rpc) responses(w http.ResponseWriter, request *http.Request, flush func
 		}
 		return flush()
 	})
-	if f.err = f.forward(response.Body, false, f.toClient); f.err != nil {
+	f.err = f.forward(response.Body, false, f.toClient)
+	if f.err != nil {
 		return
 	}
 	_ = f.toClient.use(func() error {

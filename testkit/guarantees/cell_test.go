@@ -50,12 +50,14 @@ func newCell(t *testing.T, f *frontEnd, b *backendKind, shared storage) *cell {
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	must(t, err)
 	t.Cleanup(func() {
-		if log.Close(); t.Failed() {
+		log.Close()
+		if t.Failed() {
 			t.Log("\n" + readFile(t, log.Name()))
 		}
 	})
 	c := &cell{T: t, ctx: ctx, front: f, kind: b, storage: shared, number: cellNumbers.Add(1), log: slog.New(slog.NewTextHandler(log, nil))}
-	if c.volume = fmt.Sprint("v", c.number); shared == nil {
+	c.volume = fmt.Sprint("v", c.number)
+	if shared == nil {
 		c.storage = b.start(t)
 	}
 	if f.kind == attach.Unit {

@@ -46,7 +46,8 @@ func (m *machine) withAndWithoutSnapshot(check func(snapshot string)) {
 func (m *machine) awaitListed(at *machine, want bool) (listed *attach.Client) {
 	m.Helper()
 	eventually(m, func() error {
-		if listed, _ = m.lists(at); (listed != nil) != want {
+		listed, _ = m.lists(at)
+		if (listed != nil) != want {
 			return fmt.Errorf("the client that is listed at %s is %v", at.name, listed)
 		}
 		return nil
@@ -74,7 +75,8 @@ func (m *machine) wantCounted(at *machine, snapshot string) {
 	m.Helper()
 	m.wantGuarded(snapshot)
 	if at.relay != nil {
-		if at.relay.awaitListed(at.relay, true); !unseenElsewhere.covers(m.front, m.kind) {
+		at.relay.awaitListed(at.relay, true)
+		if !unseenElsewhere.covers(m.front, m.kind) {
 			m.awaitListed(at.relay, true)
 		}
 	}

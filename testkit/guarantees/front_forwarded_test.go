@@ -51,7 +51,8 @@ func (c *forwardedClient) resume(bool) {
 	probe := func(path blockIO) error { return path.read(block(""), m.kind.size-blockSize) }
 	c.idle.resume(false)
 	err := probe(c.idle)
-	if c.busy.resume(false); !errors.Is(err, errRefused) {
+	c.busy.resume(false)
+	if !errors.Is(err, errRefused) {
 		must(m, err)
 		must(m, probe(c))
 	}

@@ -112,7 +112,8 @@ func (s *iscsiSession) awaitStatus(in []byte) error {
 		case header.Opcode() == iscsi.OpDataIn:
 			var part iscsi.DataIn
 			err := part.Decode(&header)
-			if copy(in[part.BufferOffset:], data); err != nil || part.HasStatus {
+			copy(in[part.BufferOffset:], data)
+			if err != nil || part.HasStatus {
 				return err
 			}
 		case header.Opcode() == iscsi.OpScsiResponse:

@@ -44,7 +44,8 @@ func (c *cell) machine() *machine {
 		}
 		os.RemoveAll(dir)
 	})
-	if m.start(); c.machines == 1 {
+	m.start()
+	if c.machines == 1 {
 		must(c, errorOf(m.gateway.CreateVolume(c.ctx, backend.VolumeSpec{Name: c.volume, Size: c.kind.size, Geometry: c.kind.geometry})))
 	}
 	return m

@@ -48,7 +48,8 @@ func renderPage() string {
 			tested++
 			return "yes"
 		}
-		if impossible++; !slices.Contains(reasons, l) {
+		impossible++
+		if !slices.Contains(reasons, l) {
 			reasons = append(reasons, l)
 		}
 		return fmt.Sprintf("(%d)", slices.Index(reasons, l)+1)
@@ -88,7 +89,8 @@ func renderRules(w io.Writer, rules []rule, mark func(*limit) string) {
 			for _, f := range frontEnds {
 				line += " " + mark(r.limitOf(f, b)) + " |"
 			}
-			if names[line] = append(names[line], b.name); len(names[line]) == 1 {
+			names[line] = append(names[line], b.name)
+			if len(names[line]) == 1 {
 				lines = append(lines, line)
 			}
 		}

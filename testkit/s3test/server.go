@@ -77,7 +77,8 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	if _, err := io.ReadFull(r.Body, body); err != nil {
 		return // S3 keeps nothing of a put that breaks off
 	}
-	if r.Body = io.NopCloser(bytes.NewReader(body)); r.Method == http.MethodPut {
+	r.Body = io.NopCloser(bytes.NewReader(body))
+	if r.Method == http.MethodPut {
 		s.Puts.Add(1)
 		s.Received.Add(r.ContentLength)
 	}

@@ -54,7 +54,8 @@ func TestModelOfAttachmentsFindsPlantedBugs(t *testing.T) {
 		seed := uint64(1)
 		for ; seed <= 200 && !errors.Is(runAttachments(t, seed), want); seed++ {
 		}
-		if t.Logf("%q is found with seed %d", want, seed); seed > 200 {
+		t.Logf("%q is found with seed %d", want, seed)
+		if seed > 200 {
 			t.Errorf("no seed has found %q", want)
 		}
 	}

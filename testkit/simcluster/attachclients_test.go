@@ -77,13 +77,15 @@ func (s *story) request(a *actor) attach.Request {
 // connect attaches a client that is new or away. A guest shows its stamp only after that, as over vhost-user.
 func (s *story) connect(a *actor) (err error) {
 	r := s.request(a)
-	if r.Again = attach.Unanswered; a.policy.Sole {
+	r.Again = attach.Unanswered
+	if a.policy.Sole {
 		r.Stamp = 0
 	}
 	ctx, cancel := context.WithTimeout(a.at.life, settleTime)
 	defer cancel()
 	a.handle, err = a.at.Attach(ctx, r)
-	switch s.note("%v attaches: %v", a, err); {
+	s.note("%v attaches: %v", a, err)
+	switch {
 	case errors.Is(err, backend.ErrBusy) && a.policy.Pins && !a.wrote && s.ownedElsewhere(a.at):
 		s.forget(a)
 		return nil
@@ -158,7 +160,8 @@ func (s *story) excuse(a *actor, err error) error {
 func (s *story) read(a *actor, block int) error {
 	data := bytes.Repeat([]byte{0xff}, blockBytes)
 	err := s.send(a.handle, backend.OpRead, block, data)()
-	if s.note("%v reads block %d: %v", a, block, err); err != nil {
+	s.note("%v reads block %d: %v", a, block, err)
+	if err != nil {
 		return s.excuse(a, err)
 	} else if bytes.Count(data, s.blocks[block:block+1]) != blockBytes {
 		return fmt.Errorf("%w: %v gets %d instead of %d in block %d", errWrongByte, a, data[0], s.blocks[block], block)
@@ -176,7 +179,8 @@ func (s *story) beginWrite(a *actor) (finish func() error) {
 	outcome := s.send(a.handle, op, block, data)
 	return func() error {
 		err := outcome()
-		switch s.note("%v writes %d to block %d: %v", a, fill, block, err); {
+		s.note("%v writes %d to block %d: %v", a, fill, block, err)
+		switch {
 		case errors.Is(err, exports.ErrReadOnly) && !a.wrote && (s.onCurveBS || s.wasPinnedElsewhere(a.at)):
 		case err != nil:
 			return s.excuse(a, err)

@@ -132,7 +132,8 @@ func (s *story) create(o *outpost) error {
 	for block, fill := range s.blocks {
 		err = cmp.Or(err, s.send(h, backend.OpWrite, block, bytes.Repeat([]byte{fill}, blockBytes))())
 	}
-	if h.Release(); err == nil && !s.onCurveBS {
+	h.Release()
+	if err == nil && !s.onCurveBS {
 		if _, err = o.CreateSnapshots(o.life, []string{v.Name + "@s"}); err == nil {
 			v, err = o.CloneVolume(o.life, v.Name+"@s", "v")
 		}
@@ -230,7 +231,8 @@ func (s *story) bury(o *outpost) {
 	s.dying.Go(o.free)
 	for _, a := range slices.Clone(s.actors) {
 		if a.at == o && a.handle != nil {
-			if a.handle, a.mayFail = nil, a.shared; !a.remembers {
+			a.handle, a.mayFail = nil, a.shared
+			if !a.remembers {
 				s.forget(a)
 			}
 		}
@@ -316,7 +318,8 @@ func (s *story) changeMDS(o *outpost) error {
 
 // refusable passes on the error of work on the volume, unless the volume's state or its clients are the reason.
 func (s *story) refusable(o *outpost, what string, err error) error {
-	if s.note("gateway %d %s: %v", o.number, what, err); errors.Is(err, backend.ErrBusy) || errors.Is(err, backend.ErrNotSupported) {
+	s.note("gateway %d %s: %v", o.number, what, err)
+	if errors.Is(err, backend.ErrBusy) || errors.Is(err, backend.ErrNotSupported) {
 		return nil
 	}
 	return err

@@ -81,10 +81,12 @@ func TestClusterSurvivesFaults(t *testing.T) {
 		fmt.Print(table(reached, ran))
 	}
 	fmt.Printf("%d seeds in %v, with %.2f s of processor time each\n", ran, time.Since(began).Round(time.Second), c.used.Seconds()/float64(ran))
-	if slices.Sort(failed); len(failed) > 0 {
+	slices.Sort(failed)
+	if len(failed) > 0 {
 		t.Errorf("%d seeds fail: %v", len(failed), failed)
 	}
-	if slices.Sort(excused); len(excused) > 1+ran/rareLimit {
+	slices.Sort(excused)
+	if len(excused) > 1+ran/rareLimit {
 		t.Errorf("too many seeds are excused from progress: %v", excused)
 	} else if len(excused) > 0 {
 		fmt.Printf("these seeds have lost a quorum, and are excused from progress: %v\n", excused)

@@ -99,7 +99,8 @@ func (n *nemesis) measureAbsence() error {
 		if err == nil {
 			err = want.check(0, got)
 		}
-		if o.close(); err == nil {
+		o.close()
+		if err == nil {
 			_, err = n.meta.RemoveVolume(n.life, o.Name())
 		}
 		return err

@@ -66,7 +66,8 @@ func (n *nemesis) damage(m *machine) func() {
 	if n.damaged == nil && m.id() != 0 {
 		n.damaged = m
 	}
-	if m = n.damaged; m == nil || m.gone {
+	m = n.damaged
+	if m == nil || m.gone {
 		return nil
 	}
 	// The log holds its payloads in places, so their loss may cost a replica too.

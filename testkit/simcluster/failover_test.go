@@ -141,7 +141,8 @@ func (m *multipathModel) judge(f gatewayFault) error {
 	before, writes := m.moves.Load(), m.writes.Load()+1 // one may be under way
 	defer m.healAllBut(nil)
 	defer f.inject(m, owner)()
-	if time.Sleep(f.within); f.within > 0 && m.writes.Load() <= writes {
+	time.Sleep(f.within)
+	if f.within > 0 && m.writes.Load() <= writes {
 		return fmt.Errorf("%s: no write within %v", f.name, f.within)
 	}
 	time.Sleep(6*time.Second - f.within)

@@ -155,7 +155,8 @@ func (g *gateway) explain(err error) error {
 // do waits for a request.
 func (o *open) do(r *volume.Request) error {
 	done := make(waiter)
-	if r.Done = done; !o.Try(r) {
+	r.Done = done
+	if !o.Try(r) {
 		o.Submit(r)
 		<-done
 	}

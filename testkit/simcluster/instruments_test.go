@@ -38,7 +38,8 @@ func instrument(n *raftnode.Node, o raftnode.Options) raftnode.Options {
 	r.update(func(all *record) { all.nodes[replicaID{r.host, r.group}] = r })
 	configured := o.Configured
 	o.Configured = func(c raft.Configuration) {
-		if r.started.Store(true); configured != nil {
+		r.started.Store(true)
+		if configured != nil {
 			configured(c)
 		}
 	}
@@ -263,7 +264,8 @@ func (m *watchedMachine) Restore(from io.ReadCloser) error {
 	if m.r.group != mdsGroup {
 		snapshotInstalled.Reached()
 	}
-	if m.installations++; m.installations == maxInstallations {
+	m.installations++
+	if m.installations == maxInstallations {
 		m.r.violate("%v installs raft snapshots in a loop", m.r.group)
 	}
 	return nil

@@ -48,7 +48,8 @@ func TestSnapshotsWaitInVirtualTimeForAWriteToASlowDisk(t *testing.T) {
 		var snapshots sync.WaitGroup
 		for range 2 {
 			snapshots.Go(func() {
-				if set(chunkstore.Versions{Head: 2, Snapshots: []uint32{1}}); time.Since(start) < slow {
+				set(chunkstore.Versions{Head: 2, Snapshots: []uint32{1}})
+				if time.Since(start) < slow {
 					t.Error("a snapshot has not waited for the write")
 				}
 			})

@@ -143,7 +143,8 @@ func (n *nemesis) chooseVictims(needed *machine) (victims []*machine) {
 		}
 	}
 	if n.damaged != nil {
-		if victims = []*machine{n.damaged}; !n.dispensable(victims) {
+		victims = []*machine{n.damaged}
+		if !n.dispensable(victims) {
 			return nil
 		}
 	}

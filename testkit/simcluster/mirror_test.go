@@ -120,13 +120,15 @@ func (m *mirrorStory) note(format string, args ...any) {
 }
 
 func (m *mirrorStory) must(err error) {
-	if m.t.Helper(); err != nil {
+	m.t.Helper()
+	if err != nil {
 		m.t.Fatalf("%v, after:\n%s", err, strings.Join(m.log, "\n"))
 	}
 }
 
 func (m *mirrorStory) demand(holds bool, format string, args ...any) {
-	if m.t.Helper(); !holds {
+	m.t.Helper()
+	if !holds {
 		m.must(fmt.Errorf(format, args...))
 	}
 }
@@ -168,7 +170,8 @@ func (m *mirrorStory) conclude() {
 	if s.head == nil && (s.other().head != nil || s.status().LagSeconds == nil) {
 		s = s.other()
 	}
-	if m.note("site %d goes on", s.number); s.head == nil && s.status().LagSeconds == nil { // Restores have taken the rounds of both.
+	m.note("site %d goes on", s.number)
+	if s.head == nil && s.status().LagSeconds == nil { // Restores have taken the rounds of both.
 		m.must(errOf(s.any().mirrors.Remove(ctx, "a")))
 		return
 	}
@@ -250,7 +253,8 @@ func (s *mirrorSite) contents(suffix string) (c contents) {
 
 func (s *mirrorSite) check() {
 	status := s.status()
-	if s.demand(status.Role == "primary" == (s.head != nil), "site %d has become %+v without a command", s.number, status); s.head != nil {
+	s.demand(status.Role == "primary" == (s.head != nil), "site %d has become %+v without a command", s.number, status)
+	if s.head != nil {
 		got := s.contents("")
 		s.demand(got == *s.head, "the primary %d has %v, want %v", s.number, got, *s.head)
 	} else if status.LagSeconds != nil {

@@ -99,7 +99,8 @@ func (s *mirrorSite) endureDamagedSecondary() {
 	at := position{s.rnd.IntN(2), s.rnd.Int64N(mirrorBlocks)}
 	// The block is one of the round that is shown, or of the one that arrives.
 	other.rot(at, []contents{other.contents(""), *s.head}[s.rnd.IntN(2)][at.volume][at.block])
-	if s.write(); s.rnd.IntN(2) == 0 {
+	s.write()
+	if s.rnd.IntN(2) == 0 {
 		other.takeOver()
 	} else {
 		s.demandRound()

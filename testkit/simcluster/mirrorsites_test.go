@@ -151,7 +151,8 @@ func (s *mirrorSite) copyOf(dir string) string {
 
 func (s *mirrorSite) crash() {
 	i := s.rnd.IntN(len(s.gateways))
-	if s.note("%s crashes", s.host(i)); s.cluster == nil {
+	s.note("%s crashes", s.host(i))
+	if s.cluster == nil {
 		s.dir = s.copyOf(s.dir)
 	}
 	s.gateways[i].kill()
@@ -178,7 +179,8 @@ func (s *mirrorSite) partition() {
 }
 
 func (s *mirrorSite) backUp() {
-	if s.note("site %d is backed up", s.number); s.cluster == nil {
+	s.note("site %d is backed up", s.number)
+	if s.cluster == nil {
 		s.saved = s.copyOf(s.dir)
 		return
 	}
@@ -189,7 +191,8 @@ func (s *mirrorSite) backUp() {
 // goBack restores the metadata of a cluster, and gives up the newer snapshots. A directory goes back as a whole.
 func (s *mirrorSite) goBack() {
 	c := s.cluster
-	if s.note("site %d is restored", s.number); c == nil {
+	s.note("site %d is restored", s.number)
+	if c == nil {
 		s.gateways[0].kill()
 		s.dir = s.copyOf(s.saved)
 		s.start(0)

@@ -44,7 +44,8 @@ func (s *mirrorSite) changeBlocks(volume, blocks int, choose func(int64) int64) 
 	defer h.Release()
 	for n := range blocks {
 		next, block := *s.head, choose(h.Info().Size/mirrorStride)
-		if s.writes++; n%4 == 1 {
+		s.writes++
+		if n%4 == 1 {
 			next[volume][block] = 0
 			s.must(h.Zero(ctx, block*mirrorStride, mirrorStride))
 		} else {
@@ -61,7 +62,8 @@ func (s *mirrorSite) grow() {
 	s.must(err)
 	_, err = g.ResizeVolume(g.life, v.Name, min(v.Size+2*mirrorStride, volumeBytes))
 	s.note("site %d grows %s: %v", s.number, v.Name, err)
-	if s.demand(err == nil == (s.head != nil), "only a primary can grow"); s.head != nil {
+	s.demand(err == nil == (s.head != nil), "only a primary can grow")
+	if s.head != nil {
 		s.become(new(s.contents(""))) // Restored metadata may have forgotten an earlier growth, whose blocks return.
 	}
 }
@@ -70,7 +72,8 @@ func (s *mirrorSite) snapshot() (name string) {
 	name = fmt.Sprint("user", len(s.log))
 	_, err := s.any().CreateSnapshots(s.t.Context(), []string{"a@" + name, "b@" + name})
 	s.note("site %d makes %s: %v", s.number, name, err)
-	if s.demand(err == nil == (s.head != nil), "only a primary gets snapshots"); err == nil {
+	s.demand(err == nil == (s.head != nil), "only a primary gets snapshots")
+	if err == nil {
 		s.snapshots[name], s.keeps[name] = *s.head, true
 	}
 	return name
@@ -88,7 +91,8 @@ func (s *mirrorSite) someSnapshot(volume int) (name string) {
 func (s *mirrorSite) removeSnapshot() {
 	name := s.someSnapshot(0)
 	_, err := s.any().RemoveSnapshot(s.t.Context(), "a@"+name)
-	if s.note("site %d removes %s: %v", s.number, name, err); err == nil {
+	s.note("site %d removes %s: %v", s.number, name, err)
+	if err == nil {
 		delete(s.keeps, name)
 		delete(s.other().keeps, name)
 	}
@@ -103,7 +107,8 @@ func (s *mirrorSite) rollBack() {
 	}
 	name = mirrored[volume] + "@" + name
 	_, err := g.BeginRollback(g.life, name, true)
-	if s.note("site %d rolls back to %s: %v", s.number, name, err); err == nil {
+	s.note("site %d rolls back to %s: %v", s.number, name, err)
+	if err == nil {
 		s.demand(s.head != nil, "a secondary is rolled back")
 		s.insist(func() error { return g.FinishRollback(g.life, name, noProgress) })
 		next := *s.head
@@ -144,7 +149,8 @@ func (s *mirrorSite) promote(force bool) {
 	if err == nil && s.head == nil {
 		s.checkWhole(s.contents(""), m.SyncedAt)
 	}
-	if s.observe(force); err != nil {
+	s.observe(force)
+	if err != nil {
 		return
 	}
 	s.demand(s.head != nil, "the site is not promoted")
@@ -176,7 +182,8 @@ func (s *mirrorSite) observe(forced bool) {
 		got = s.contents("@" + name)
 	}
 	s.demand(got == *s.head, "the demoted site has kept %v, want %v", got, *s.head)
-	if s.become(nil); !forced {
+	s.become(nil)
+	if !forced {
 		s.handedOver = &got
 		s.demand(s.other().contents("") == got, "the other site lacks the last round")
 		return

@@ -43,7 +43,8 @@ func withTwoPools(t *testing.T, test func(p twoPools)) {
 		p.owner, err = p.gateways[0].Load().open("v", backend.OpenExclusive, nil)
 		p.must(err)
 		p.must(p.owner.write(0, p.data))
-		if test(p); p.failed() {
+		test(p)
+		if p.failed() {
 			t.Error(p.violations)
 		}
 	})
@@ -94,7 +95,8 @@ func (p twoPools) busy() (stop func() time.Duration) {
 			const share = volumeBytes / (clients + 1) // one share spans both segments
 			for ; !stopped.Load(); time.Sleep(p.rest + below(p.cluster, 5*time.Millisecond)) {
 				ch := change{op: pick(p.cluster, backend.OpWrite, backend.OpWrite, backend.OpZero), length: 1 + below(p.cluster, int64(3*blockBytes))}
-				if ch.off = i*share + below(p.cluster, share-ch.length); ch.op == backend.OpWrite {
+				ch.off = i*share + below(p.cluster, share-ch.length)
+				if ch.op == backend.OpWrite {
 					ch.data = p.noise(ch.length)
 				}
 				began := time.Now()
@@ -148,7 +150,8 @@ func TestMoveToAPoolThatHasStoppedFailsNoClient(t *testing.T) {
 			time.Sleep(500 * time.Millisecond)
 			began := time.Now()
 			p.data[0]++
-			if p.must(p.owner.write(0, p.data[:1])); time.Since(began) > bound {
+			p.must(p.owner.write(0, p.data[:1]))
+			if time.Since(began) > bound {
 				t.Errorf("a write took %v, want at most %v", time.Since(began), bound)
 			}
 			p.refused(<-ended, backend.ErrUnreachable, "")
@@ -181,7 +184,8 @@ func TestNextOwnerWaitsUntilTheOldChunksAreFenced(t *testing.T) {
 			p.net.Kill()
 		}
 		err = p.meta.SwitchCopy(p.life, p.owner.ID(), p.owner.Epoch(), step)
-		if p.owner.g.crash(); err == nil {
+		p.owner.g.crash()
+		if err == nil {
 			t.Fatal("the switch has ended without a fence")
 		}
 		p.refused(errOf(other.open("v", backend.OpenTakeOver, nil)), backend.ErrUnreachable, "fence")
@@ -203,7 +207,8 @@ func (p twoPools) copyOnly(index backend.SegmentIndex) backend.MoveStep {
 	p.must(errOf(p.meta.BeginMove(p.life, p.owner.ID(), secondPool, 0)))
 	calls := 0
 	p.must(volume.Opens(func(ctx context.Context, step func(*volume.Volume) error) error {
-		if calls++; calls > 1 {
+		calls++
+		if calls > 1 {
 			return nil
 		}
 		return p.owner.only(ctx, step)

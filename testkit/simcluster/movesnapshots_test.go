@@ -36,7 +36,8 @@ func (p twoPools) snapshot(name string) view {
 func (p twoPools) scribble(v view) {
 	for range 6 {
 		ch := change{op: pick(p.cluster, backend.OpWrite, backend.OpZero), length: 1 + below(p.cluster, int64(9*blockBytes))}
-		if ch.off = below(p.cluster, volumeBytes-ch.length); ch.op == backend.OpWrite {
+		ch.off = below(p.cluster, volumeBytes-ch.length)
+		if ch.op == backend.OpWrite {
 			ch.data = p.noise(ch.length)
 		}
 		p.must(v.do(ch.request()))
@@ -89,7 +90,8 @@ func TestSnapshotsAndOpenClonesFollowTheirVolume(t *testing.T) {
 		for _, m := range p.servers[:3] {
 			m.stop(false)
 		}
-		if p.wantViews(idleReader); !slices.Equal(p.changes(idleLister, "v@1"), changed) {
+		p.wantViews(idleReader)
+		if !slices.Equal(p.changes(idleLister, "v@1"), changed) {
 			t.Error("the changes between two snapshots differ")
 		}
 		now, err := p.meta.ListSnapshots(p.life, "v")
@@ -109,7 +111,8 @@ func TestSnapshotsComeAndGoDuringAMove(t *testing.T) {
 			go func() { ended <- p.owner.moveTo(pool) }()
 			for i := 0; len(ended) == 0; i++ {
 				p.scribble(head)
-				if views = append(views, p.snapshot(fmt.Sprint("v@", round, "-", i))); len(views) > 3 {
+				views = append(views, p.snapshot(fmt.Sprint("v@", round, "-", i)))
+				if len(views) > 3 {
 					gone := below(p.cluster, len(views))
 					views[gone].close()
 					p.must(errOf(p.meta.RemoveSnapshot(p.life, views[gone].Name())))

@@ -109,7 +109,8 @@ func (f *fabric) export(units int) error {
 	err := cmp.Or(errOf(r.Create(f.life, sharedSubsystem, "")), errOf(r.Allow(f.life, sharedSubsystem, registry.AnyInitiator, nil)))
 	for n := 1; n <= units; n++ {
 		spec := volumeSpec(fmt.Sprint("v", n), 4*chunkBytes, 4*chunkBytes)
-		if spec.Geometry.BlockSize = 512; g.Traits().OtherWriters {
+		spec.Geometry.BlockSize = 512
+		if g.Traits().OtherWriters {
 			spec = backend.VolumeSpec{Name: spec.Name, Size: 10 << 30}
 		}
 		err = cmp.Or(err, errOf(g.CreateVolume(f.life, spec)), errOf(r.AddUnit(f.life, sharedSubsystem, registry.Unit{Volume: spec.Name, Number: n, LogicalBlock: 512})))

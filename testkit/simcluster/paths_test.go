@@ -39,7 +39,8 @@ func onFabric(t *testing.T, units int, test func(*fabric) error) {
 func (f *fabric) endure(fault pathFault, atOwner bool) error {
 	victim, before := f.owner(1), f.moves()
 	forwarder := (victim + 1) % 3
-	if f.hosts[1].insists.Store(int32(forwarder + 1)); !atOwner {
+	f.hosts[1].insists.Store(int32(forwarder + 1))
+	if !atOwner {
 		victim = forwarder
 	}
 	err := f.progress()
@@ -93,7 +94,8 @@ func TestUnitOnCurveBSFailsOverBesideAnotherFault(t *testing.T) {
 			owner, moves := f.owner(1), f.moves()
 			c.inject(f.site.(*curveSite).cluster)
 			defer f.crash(owner)()
-			if time.Sleep(c.limit); f.moves() == moves {
+			time.Sleep(c.limit)
+			if f.moves() == moves {
 				return fmt.Errorf("after %s, the unit has not moved within %v", name, c.limit)
 			}
 			return f.progress()
@@ -114,7 +116,8 @@ func onCurveFabric(t *testing.T, units int, test func(*fabric) error) {
 func TestUnitFollowsItsIOButNotBackAndForth(t *testing.T) {
 	onCurveFabric(t, 1, func(f *fabric) error {
 		f.hosts[1].insists.Store(3)
-		if time.Sleep(25 * time.Second); f.moves() > 0 {
+		time.Sleep(25 * time.Second)
+		if f.moves() > 0 {
 			return errors.New("it has moved, though its owner gets half of its IO")
 		}
 		f.hosts[0].insists.Store(2)
@@ -175,7 +178,8 @@ func TestOutageForAllGatewaysMovesNothingAndDelaysNoLogin(t *testing.T) {
 		for i := range f.gateways {
 			heals = append(heals, sever(f.site.(clusterSite).net, i, "10.0.0.1", "10.0.0.2", "10.0.0.3"))
 		}
-		if time.Sleep(10 * time.Second); strings.Contains(f.said(), "moves to another") {
+		time.Sleep(10 * time.Second)
+		if strings.Contains(f.said(), "moves to another") {
 			return errors.New("the unit has moved")
 		}
 		f.crash(0)()
@@ -231,7 +235,8 @@ func TestReadOnlyGatewayOwnsNothing(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		block := make([]byte, blockBytes)
 		_, err = c.Queues[1].Do(nvmetest.Read(1, 0, block))
-		if restart(); err != nil || binary.BigEndian.Uint64(block) == 0 || errOf(c.Queues[1].Do(nvmetest.Write(1, 0, block))) == nil {
+		restart()
+		if err != nil || binary.BigEndian.Uint64(block) == 0 || errOf(c.Queues[1].Do(nvmetest.Write(1, 0, block))) == nil {
 			return fmt.Errorf("it writes, or reads %x: %v", block[:8], err)
 		}
 		return f.progress()

@@ -89,7 +89,8 @@ func (n *nemesis) orderRetirement(m *machine) {
 func (u *user) move() {
 	pool := pick(u.c, backend.DefaultPool, secondPool)
 	u.insist("move "+u.current.name, func() (err error) {
-		if u.perhapsChanging(func() { err = u.owner.moveTo(pool) }); err != nil {
+		u.perhapsChanging(func() { err = u.owner.moveTo(pool) })
+		if err != nil {
 			u.closeVolume()
 		}
 		if errors.Is(err, backend.ErrConflict) { // a task repeats it

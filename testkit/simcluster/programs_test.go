@@ -75,7 +75,8 @@ func (p *process) runChunkserver() error {
 }
 
 func (p *process) space() (free, total int64, err error) {
-	if free = p.fs.Free(); free < 0 {
+	free = p.fs.Free()
+	if free < 0 {
 		free = 100 << 30
 	}
 	return free, 200 << 30, nil

@@ -54,7 +54,8 @@ func (r *refusals) refused(c *cluster, try string, err error) {
 		s = streak{first: now}
 	}
 	s.count, s.last = s.count+1, now
-	if r.seen[key] = s; s.count >= maxRefusals && now.Sub(s.first) >= maxRefusedFor {
+	r.seen[key] = s
+	if s.count >= maxRefusals && now.Sub(s.first) >= maxRefusedFor {
 		delete(r.seen, key)
 		c.violate("a refusal repeats with nothing changed, %d times in %v: %s", s.count, now.Sub(s.first).Round(time.Second), key)
 	}

@@ -117,7 +117,8 @@ func restoreAfter(t *testing.T, seed uint64, makeHistory func(*restoreRun), furt
 	virtual.Run(t, func(t *testing.T) {
 		r := newRestoreRun(t, seed)
 		defer func() {
-			if r.close(); t.Failed() || r.failed() {
+			r.close()
+			if t.Failed() || r.failed() {
 				t.Error(r.violations, r.text.String())
 			}
 		}()
@@ -146,7 +147,8 @@ type restoreRun struct {
 }
 
 func (r *restoreRun) must(err error) {
-	if r.t.Helper(); err != nil {
+	r.t.Helper()
+	if err != nil {
 		r.t.Fatal(err)
 	}
 }
@@ -154,7 +156,8 @@ func (r *restoreRun) must(err error) {
 func (r *restoreRun) makeHistory() {
 	untilBackup := 1 + below(r.cluster, 30)
 	r.midway = func() {
-		if untilBackup--; untilBackup == 0 {
+		untilBackup--
+		if untilBackup == 0 {
 			r.takeBackup()
 		}
 	}
@@ -173,7 +176,8 @@ func (r *restoreRun) takeBackup() {
 	if err == nil {
 		err = from.Copy(r.life, &r.backup)
 	}
-	if r.log.Info("COMMAND: backup"); err != nil {
+	r.log.Info("COMMAND: backup")
+	if err != nil {
 		r.t.Error(err)
 	}
 	for _, v := range r.all {
@@ -216,7 +220,8 @@ func (r *restoreRun) acceptAndCheck() {
 		r.checkAll("after a refusal", r.oneIn(2))
 	}
 	found, err := r.meta.Restore(ctx)
-	if r.must(err); (refusal != nil) != (len(found.Kept) > 0) {
+	r.must(err)
+	if (refusal != nil) != (len(found.Kept) > 0) {
 		r.t.Errorf("accepting ends with %v, and %+v is kept", refusal, found.Kept)
 	}
 	for i, k := range found.Kept {
@@ -244,7 +249,8 @@ func (r *restoreRun) neededData() (all []string) {
 		for _, v := range r.having(func(v *tracked) bool { return !v.deleted }) {
 			if of, version := v.id.Split(); version != 0 && version <= versions[of] {
 				gone, err := r.operator.FindDeleted(r.life, c.ID, []backend.VolumeID{v.id})
-				if r.must(err); len(gone) == 0 {
+				r.must(err)
+				if len(gone) == 0 {
 					all = append(all, fmt.Sprint(v.id, " on ", c.ID))
 				}
 			}
@@ -253,7 +259,8 @@ func (r *restoreRun) neededData() (all []string) {
 					continue
 				}
 				fenced, err := r.operator.FindFenced(r.life, c.ID, []backend.ChunkID{chunk.ID})
-				if r.must(err); len(fenced) == 0 {
+				r.must(err)
+				if len(fenced) == 0 {
 					all = append(all, fmt.Sprint(chunk.ID, " of ", v.id))
 				}
 			}
@@ -338,13 +345,15 @@ func (r *restoreRun) check(when string, v *tracked, name string) error {
 func (r *restoreRun) compare(when string, v *tracked, o *open) (failed error) {
 	for i := range o.Size() / chunkBytes {
 		extents, err := o.Extents(r.life, i*chunkBytes, blockBytes, 1, nil)
-		if failed = cmp.Or(err, failed); err == nil && extents[0].Hole && !r.allows(v, i, 0) {
+		failed = cmp.Or(err, failed)
+		if err == nil && extents[0].Hole && !r.allows(v, i, 0) {
 			r.t.Errorf("%s, block %d of %v is a hole, want that of %v", when, i, v.id, v.blocks)
 		}
 	}
 	for i := range o.Size() / chunkBytes {
 		data, err := o.read(i*chunkBytes, blockBytes)
-		if failed = cmp.Or(err, failed); err == nil && (!r.allows(v, i, data[0]) || bytes.Count(data, data[:1]) != len(data)) {
+		failed = cmp.Or(err, failed)
+		if err == nil && (!r.allows(v, i, data[0]) || bytes.Count(data, data[:1]) != len(data)) {
 			r.t.Errorf("%s, block %d of %v has %d, want that of %v", when, i, v.id, data[0], v.blocks)
 		}
 	}

@@ -202,7 +202,8 @@ func (h *history) moveSegments(v *tracked, alone bool) error {
 		}
 	}
 	info, err := h.meta.Volume(h.life, v.name)
-	if err = errors.Join(err, h.openVolume(v)); alone {
+	err = errors.Join(err, h.openVolume(v))
+	if alone {
 		err = errors.Join(err, h.unburden(v))
 	}
 	if err != nil {
@@ -226,7 +227,8 @@ func (h *history) moveSegments(v *tracked, alone bool) error {
 		for _, other := range h.all {
 			other.touched = other.touched || other.readsFrom(v)
 		}
-		if v.moved = true; h.oneIn(6) {
+		v.moved = true
+		if h.oneIn(6) {
 			return err
 		}
 	}

@@ -229,7 +229,8 @@ func (m *machine) readChunks(chunks map[backend.ChunkID]backend.OwnedChunk) (map
 		data, end := make([]byte, chunkBytes), 0
 		chunk.ID = id
 		_, err := store.Blocks(context.Background(), chunk.ChunkRef, chunk.Volume, 0, chunkBytes/blockBytes, nil, false, func(block int, p []byte) error {
-			if copy(data[block*blockBytes:], p); !backup(p).Empty(0, int64(len(p))) {
+			copy(data[block*blockBytes:], p)
+			if !backup(p).Empty(0, int64(len(p))) {
 				end = (block + 1) * blockBytes
 			}
 			return nil

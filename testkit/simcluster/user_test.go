@@ -162,7 +162,8 @@ func (u *user) interrupted(what string, err error) bool {
 
 // chooseRange often returns to the place of the last change, so that requests of all kinds meet in one block.
 func (u *user) chooseRange(length int64) (off, _ int64) {
-	if off = below(u.c, int64(volumeBytes)); u.c.oneIn(2) {
+	off = below(u.c, int64(volumeBytes))
+	if u.c.oneIn(2) {
 		off = u.near + below(u.c, int64(blockBytes))
 	}
 	return min(off, volumeBytes-length), length
@@ -171,7 +172,8 @@ func (u *user) chooseRange(length int64) (off, _ int64) {
 func (u *user) chooseChange() (kind string, ch change) {
 	c := u.c
 	// Part of a block is the only change that depends on what was there before.
-	if kind = pick(c, u.kinds...); c.oneIn(6) {
+	kind = pick(c, u.kinds...)
+	if c.oneIn(6) {
 		kind = partialWrite
 	}
 	unit, most := int64(blockBytes), int64(4*blockBytes)
@@ -238,7 +240,8 @@ func (u *user) change(meanwhile func()) {
 		}
 		interruptedChange.Reached()
 		s.doubtful = append(s.doubtful, ch)
-		if failure = cmp.Or(failure, errs[i]); !u.c.interrupts(errs[i]) {
+		failure = cmp.Or(failure, errs[i])
+		if !u.c.interrupts(errs[i]) {
 			failure = errs[i]
 		}
 	}
@@ -261,7 +264,8 @@ func (u *user) takeOver() {
 		}
 	})
 	u.closeVolume()
-	if u.owner = next; seen == nil {
+	u.owner = next
+	if seen == nil {
 		u.closeVolume()
 		return
 	}

@@ -67,11 +67,13 @@ func choose(tier Tier) {
 // Add puts a test into tiers. It has a result so that it can stand in a declaration.
 func Add(test func(*testing.T), tiers ...Tier) struct{} {
 	name := runtime.FuncForPC(reflect.ValueOf(test).Pointer()).Name()
-	if name = name[strings.LastIndex(name, ".")+1:]; !strings.HasPrefix(name, "Test") {
+	name = name[strings.LastIndex(name, ".")+1:]
+	if !strings.HasPrefix(name, "Test") {
 		panic("tier.Add: go test does not run " + name)
 	}
 	for _, tier := range tiers {
-		if added[tier] = append(added[tier], name); tier == long {
+		added[tier] = append(added[tier], name)
+		if tier == long {
 			choose(tier)
 		}
 	}

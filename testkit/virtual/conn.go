@@ -84,7 +84,8 @@ func (c *conn) tryRead(p []byte) (n int, until time.Time, err error) {
 	}
 	head := &c.in[0]
 	n = copy(p, head.data)
-	if head.data = head.data[n:]; len(head.data) == 0 {
+	head.data = head.data[n:]
+	if len(head.data) == 0 {
 		c.in = c.in[1:]
 	}
 	return n, until, nil

@@ -198,7 +198,8 @@ func (g *Guest) sendFeatures() error {
 func (g *Guest) Stop() error {
 	for _, q := range g.Queues {
 		state, err := ask[wire.VringState](g, wire.GetVringBase, wire.VringState{Index: uint32(q.index)})
-		if q.base = uint16(state.Number); err != nil {
+		q.base = uint16(state.Number)
+		if err != nil {
 			return err
 		}
 	}

@@ -26,7 +26,8 @@ func (q *Queue) Run(l Load) (perSecond float64, _ error) {
 	add := func(slot int) {
 		data[0] = Span{q.guest.DataAt + (q.index*l.Depth+slot)*l.Size, l.Size}
 		r := Request{Sector: uint64(rand.IntN(l.Span/l.Size) * l.Size / wire.SectorSize), Data: data}
-		if sent[slot] = now; l.Write {
+		sent[slot] = now
+		if l.Write {
 			r.Type = wire.TypeWrite
 		}
 		q.Add(slot, r)

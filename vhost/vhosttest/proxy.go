@@ -44,7 +44,8 @@ func pass(from, to *net.UnixConn) {
 		if err == nil {
 			err = m.Write(to)
 		}
-		if m.Close(); err != nil {
+		m.Close()
+		if err != nil {
 			return
 		}
 	}

@@ -105,7 +105,8 @@ func (q *Queue) Add(slot int, r Request) {
 	le.PutUint32(q.guest.Memory[at:], r.Type)
 	le.PutUint64(q.guest.Memory[at+8:], r.Sector)
 	q.guest.Memory[at+statusAt] = 0xff
-	if PutDescriptor(table, Span{at, wire.RequestHeaderSize}, flags, 1); r.Type == wire.TypeRead || r.Type == wire.TypeGetID {
+	PutDescriptor(table, Span{at, wire.RequestHeaderSize}, flags, 1)
+	if r.Type == wire.TypeRead || r.Type == wire.TypeGetID {
 		flags |= wire.DescWrite
 	}
 	for i, span := range r.Data {
@@ -143,7 +144,8 @@ func (q *Queue) HasAnswer() bool { return q.usedIndex() != q.taken }
 // Await returns the next answer. Like a guest, it sleeps until its interrupt, so a lost one is os.ErrDeadlineExceeded.
 func (q *Queue) Await(timeout time.Duration) (Answer, error) {
 	for !q.HasAnswer() {
-		if q.word(availAt + 4 + 2*QueueSize).Store(uint32(q.taken)); q.HasAnswer() {
+		q.word(availAt + 4 + 2*QueueSize).Store(uint32(q.taken))
+		if q.HasAnswer() {
 			break
 		}
 		var events [1]unix.EpollEvent

@@ -79,7 +79,8 @@ func (j Job) Run(ctx context.Context) (Checkpoint, error) {
 		}
 		slices.SortFunc(r.lost, func(a, b Range) int { return cmp.Compare(a.Offset, b.Offset) })
 		r.From.Lost.Add(r.lost...)
-		if r.From.Next, r.lost = r.next, nil; r.Commit != nil {
+		r.From.Next, r.lost = r.next, nil
+		if r.Commit != nil {
 			if err := r.Commit(ctx, r.From); err != nil {
 				return r.From, err
 			}
@@ -141,7 +142,8 @@ func (r *run) round(ctx context.Context) (err error) {
 	pieces, running := errgroup.WithContext(ctx)
 	slots, began := make(chan struct{}, r.Depth), time.Now()
 	for r.read.Store(0); r.next < r.End && err == nil; {
-		if slots <- struct{}{}; r.Interval > 0 && time.Since(began) >= r.Interval || r.IntervalBytes > 0 && r.read.Load() >= r.IntervalBytes {
+		slots <- struct{}{}
+		if r.Interval > 0 && time.Since(began) >= r.Interval || r.IntervalBytes > 0 && r.read.Load() >= r.IntervalBytes {
 			break
 		}
 		off, p := r.next, Extent{}
@@ -173,7 +175,8 @@ func (r *run) take(ctx context.Context) (p Extent, err error) {
 	}
 	p = r.ahead[0]
 	p.Length = min(p.Length, r.End-r.next, [...]int64{Data: r.Piece - r.next%r.Piece, Zeros: maxZeros, Same: p.Length}[p.Kind])
-	if r.ahead[0].Length -= p.Length; r.ahead[0].Length == 0 {
+	r.ahead[0].Length -= p.Length
+	if r.ahead[0].Length == 0 {
 		r.ahead = r.ahead[1:]
 	}
 	r.next += p.Length

@@ -31,7 +31,8 @@ func TestCopyThatLosesAllButItsCheckpointsEndsWithTheSameDisk(t *testing.T) {
 			return []Extent{{int64(n) * BlockSize, map[byte]Kind{'h': Zeros, 's': Same}[rest[0]]}}, nil
 		}
 		j.Read = Buffered(func(_ context.Context, data []byte, off int64) error {
-			if copy(data, source[off:]); bytes.ContainsRune(data, 'b') {
+			copy(data, source[off:])
+			if bytes.ContainsRune(data, 'b') {
 				return ErrUnreadable
 			}
 			return nil

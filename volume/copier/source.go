@@ -31,7 +31,8 @@ type Extent struct {
 func WithoutHoles(found []backend.Extent, err error) ([]Extent, error) {
 	all := make([]Extent, len(found))
 	for i, e := range found {
-		if all[i].Length = e.Length; e.Hole {
+		all[i].Length = e.Length
+		if e.Hole {
 			all[i].Kind = Same
 		}
 	}

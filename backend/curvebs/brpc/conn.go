@@ -219,7 +219,8 @@ func (c *Conn) enqueue(call *Call) (alone bool, err error) {
 	if c.silentSince.IsZero() {
 		c.silentSince = time.Now()
 	}
-	if c.calls[call.id] = call; alone {
+	c.calls[call.id] = call
+	if alone {
 		call.state, c.sending = callSent, true
 	} else {
 		c.queue = append(c.queue, call)

@@ -11,7 +11,8 @@ func (c *Conn) write() error {
 	var buffers [][]byte
 	for {
 		var lender *Call
-		if buffers, lender = c.nextBatch(buffers[:0]); len(buffers) == 0 {
+		buffers, lender = c.nextBatch(buffers[:0])
+		if len(buffers) == 0 {
 			select {
 			case <-c.wakeup:
 				c.awaitBatch()
@@ -67,7 +68,8 @@ func (c *Conn) sent(lender *Call, err error) {
 	if err != nil {
 		c.failLocked(err)
 	}
-	if c.sending = false; len(c.queue) > 0 {
+	c.sending = false
+	if len(c.queue) > 0 {
 		c.wake()
 	}
 	if lender != nil {

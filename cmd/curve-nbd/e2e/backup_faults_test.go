@@ -60,14 +60,16 @@ func (u *s3User) survive(command, method string, nth int64, moved *atomic.Int64,
 		u.signal(syscall.SIGKILL)
 		u.wait()
 		// Only some lives reach a checkpoint, so that the work lasts for all of them.
-		if reached, _ = u.hold(method, max(1, nth/int64(1+i%4))); i == kills-1 {
+		reached, _ = u.hold(method, max(1, nth/int64(1+i%4)))
+		if i == kills-1 {
 			u.s3.SetFault(nil)
 		}
 		u.gateway = serveAt(u.t, u.control, nil, u.cmd.Args[4:]...)
 	}
 	u.do("task wait " + id)
 	repeated := (int(moved.Load()) - size) / kills
-	if u.t.Logf("%s: %d kills, each repeats %d MiB of %d", command, kills, repeated>>20, size>>20); repeated > 1<<30 {
+	u.t.Logf("%s: %d kills, each repeats %d MiB of %d", command, kills, repeated>>20, size>>20)
+	if repeated > 1<<30 {
 		u.t.Fail()
 	}
 }
@@ -89,7 +91,8 @@ func TestBackupAndRestoreOutliveTheirGateway(t *testing.T) {
 	data.check(u.gateway, "w")
 	u.expectVolumes(2, 1)
 	u.do("backup rm " + bucketURL + " v/latest")
-	if u.do("backup prune " + bucketURL); len(u.packs()) > 0 {
+	u.do("backup prune " + bucketURL)
+	if len(u.packs()) > 0 {
 		t.Errorf("left: %v", u.packs())
 	}
 }
@@ -147,7 +150,8 @@ func TestTaskOutlivesCtrlCAndCanBeCancelled(t *testing.T) {
 	u.expect(0, "1 busy", "backup prune far")
 	u.expect(0, "cancelled", "task cancel "+id)
 	u.expect(exitFailure, "cancelled", "task wait "+id)
-	if u.expectVolumes(1, 0); len(u.packs()) > 0 {
+	u.expectVolumes(1, 0)
+	if len(u.packs()) > 0 {
 		t.Errorf("left: %v", u.packs())
 	}
 

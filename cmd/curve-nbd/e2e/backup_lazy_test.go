@@ -67,7 +67,8 @@ func (g *gateway) scribble(volume string, model []byte, rng *rand.Rand) {
 	for range 30 {
 		off, n := pick()
 		part, err := model[off:off+n], error(nil)
-		if clear(part); rng.IntN(3) == 0 {
+		clear(part)
+		if rng.IntN(3) == 0 {
 			err = conn.WriteZeroes(ctx, uint64(off), uint64(n), 0)
 		} else {
 			copy(part, seededRun(0, byte(1+rng.IntN(255))))
@@ -254,7 +255,8 @@ func TestClientsThatComeAndGoDoNotSetARestoreBack(t *testing.T) {
 		proceed <- struct{}{}
 	}
 	u.s3.SetFault(nil)
-	if u.do("task wait " + id); strings.Contains(u.said(), "tried again") {
+	u.do("task wait " + id)
+	if strings.Contains(u.said(), "tried again") {
 		t.Error("the task has begun again")
 	}
 	data.check(u.gateway, "w")
@@ -271,7 +273,8 @@ func TestBackupIsNotRestoredLazilyWhileItIsRemoved(t *testing.T) {
 		}
 		return false
 	})
-	if u.do("backup rm " + bucketURL + " v/latest"); late.code != exitBusy {
+	u.do("backup rm " + bucketURL + " v/latest")
+	if late.code != exitBusy {
 		t.Errorf("exit code %d: %s", late.code, late.stderr)
 	}
 }

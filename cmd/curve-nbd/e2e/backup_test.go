@@ -126,7 +126,8 @@ func TestBackupSendsOnlyChanges(t *testing.T) {
 	data, changes := seededRuns{}, seededRuns{}
 	for i := range inForm[uint64](20, 1000) {
 		off := i/10*10<<30 + i%10<<20 + 4096
-		if data[off] = 1; i%100 == 5 {
+		data[off] = 1
+		if i%100 == 5 {
 			changes[off] = 2
 		}
 	}
@@ -136,7 +137,8 @@ func TestBackupSendsOnlyChanges(t *testing.T) {
 
 	u.s3.Puts.Store(0)
 	began := time.Now()
-	if u.do("backup create pg-data --to " + plainBucket); u.s3.Puts.Load() != 1 {
+	u.do("backup create pg-data --to " + plainBucket)
+	if u.s3.Puts.Load() != 1 {
 		t.Errorf("%d objects for an unchanged volume", u.s3.Puts.Load())
 	}
 	t.Logf("an unchanged volume takes %v", time.Since(began))
@@ -146,7 +148,8 @@ func TestBackupSendsOnlyChanges(t *testing.T) {
 	u.s3.Received.Store(0)
 	u.do("backup create pg-data --to " + plainBucket)
 	ratio := float64(u.s3.Received.Load()) / float64(len(changes)<<20)
-	if t.Logf("sent %.3f times what has changed", ratio); ratio > 1.3 {
+	t.Logf("sent %.3f times what has changed", ratio)
+	if ratio > 1.3 {
 		t.Fail()
 	}
 	u.expectVolumes(1, 2)

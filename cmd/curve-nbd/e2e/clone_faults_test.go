@@ -60,7 +60,8 @@ func TestFlattenOutlivesItsGateway(t *testing.T) {
 	}
 	u.do("task wait " + id)
 	repeated := max((written+u.written())>>20-2*len(data), 0) / kills
-	if t.Logf("%d kills, %d before the end; each repeats %d MiB of %d", kills, amid, repeated, len(data)); repeated > len(data)/2 {
+	t.Logf("%d kills, %d before the end; each repeats %d MiB of %d", kills, amid, repeated, len(data))
+	if repeated > len(data)/2 {
 		t.Fail()
 	}
 	if source := mustJSON[api.Volume](u.gateway, "volume", "info", "k").Source; source != "" {

@@ -252,7 +252,8 @@ func (f *family) crash() {
 		f.cluster.kill(leader)
 		f.cluster.must("cluster", "start", leader)
 	}
-	if f.gateways[i] = f.serve(i); task != "" {
+	f.gateways[i] = f.serve(i)
+	if task != "" {
 		f.awaitFlat(name, task)
 	}
 	f.checkAt(f.gateways[i], name)
@@ -282,7 +283,8 @@ func (f *family) scribble(name string, conn *client.Conn) {
 	var all errgroup.Group
 	for i, end := 0, f.rng.IntN(len(content)); i < 8 && end < len(content); i++ {
 		off := end
-		if end += 1 + f.rng.IntN(1<<(8+f.rng.IntN(11))); f.rng.IntN(3) == 0 {
+		end += 1 + f.rng.IntN(1<<(8+f.rng.IntN(11)))
+		if f.rng.IntN(3) == 0 {
 			end = (end + 4095) &^ 4095
 		}
 		end = min(end, len(content))

@@ -141,7 +141,8 @@ func (v clusterJSON) mostLeading() string {
 	led := map[string]int{}
 	best := ""
 	for _, s := range v.Copysets {
-		if led[s.Leader]++; s.Leader != "" && (best == "" || led[s.Leader] > led[best]) {
+		led[s.Leader]++
+		if s.Leader != "" && (best == "" || led[s.Leader] > led[best]) {
 			best = s.Leader
 		}
 	}

@@ -58,7 +58,8 @@ func (c *chain) moment(t *testing.T, in volumeGroup) (last uint64) {
 	for i := range found {
 		conn, off := c.slot(in, uint64(i))
 		err := conn.Read(t.Context(), got, off, 0)
-		if found[i] = binary.BigEndian.Uint64(got); err != nil || !bytes.Equal(got, c.content(found[i])) {
+		found[i] = binary.BigEndian.Uint64(got)
+		if err != nil || !bytes.Equal(got, c.content(found[i])) {
 			t.Fatalf("slot %d at %d is torn (%v)", i, c.off, err)
 		}
 		last = max(last, found[i])

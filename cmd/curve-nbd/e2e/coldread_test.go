@@ -48,13 +48,15 @@ func TestLargeColdReadsThroughSnapshots(t *testing.T) {
 			evictFiles(t, c.Path("cs1"))
 			got := make([]byte, request)
 			for off := 0; off < size; off += request {
-				if must(t, conn.Read(t.Context(), got, uint64(off), 0)); !bytes.Equal(got, content[off:][:request]) {
+				must(t, conn.Read(t.Context(), got, uint64(off), 0))
+				if !bytes.Equal(got, content[off:][:request]) {
 					t.Errorf("the read at %d is wrong", off)
 				}
 			}
 			status, _ := c.status()
 			maps, err := os.ReadFile(fmt.Sprintf("/proc/%d/maps", status.Chunkservers[0].PID))
-			if must(t, err); noAIO && bytes.Contains(maps, []byte("[aio]")) {
+			must(t, err)
+			if noAIO && bytes.Contains(maps, []byte("[aio]")) {
 				t.Error("the chunkserver has an AIO context, which delays its end")
 			}
 		})

@@ -44,7 +44,8 @@ func (p provisioner) deleteSnapshot(id string) error {
 }
 
 func wantCode(t *testing.T, err error, code codes.Code, says string) {
-	if t.Helper(); status.Code(err) != code || !strings.Contains(status.Convert(err).Message(), says) {
+	t.Helper()
+	if status.Code(err) != code || !strings.Contains(status.Convert(err).Message(), says) {
 		t.Errorf("got %v, want %v with %q", err, code, says)
 	}
 }
@@ -65,7 +66,8 @@ func TestCSIBackupRestoresAfterItsClusterIsGone(t *testing.T) {
 	reached, release := first.hold(http.MethodPut, 1)
 	pending, err := p.backUp("monday", id)
 	must(t, err)
-	if reached(); pending.ReadyToUse {
+	reached()
+	if pending.ReadyToUse {
 		t.Error("a backup is ready before it is complete")
 	}
 	tuesday.write(first.gateway, id)
@@ -73,7 +75,8 @@ func TestCSIBackupRestoresAfterItsClusterIsGone(t *testing.T) {
 	wantCode(t, err, codes.FailedPrecondition, "until the backup")
 	release()
 	ids := []string{p.awaitBackup("monday", id), p.awaitBackup("tuesday", id)}
-	if first.expectVolumes(1, 1); ids[0] != pending.SnapshotId {
+	first.expectVolumes(1, 1)
+	if ids[0] != pending.SnapshotId {
 		t.Errorf("the ID was %s, and is %s", pending.SnapshotId, ids[0])
 	}
 	first.awaitNoExports()
@@ -163,7 +166,8 @@ func TestCSIChangedBlocksTurnOneSnapshotIntoTheNext(t *testing.T) {
 			content, volume := make([]byte, capacity), g.open(made.Volume.VolumeId)
 			for i := range writes {
 				off, data := uint64(header+rng.Int64N(capacity-100_000)), bytes.Repeat([]byte{byte(i + 1)}, 1+rng.IntN(100_000))
-				if must(t, volume.Write(ctx, data, off, 0)); i%3 == 0 {
+				must(t, volume.Write(ctx, data, off, 0))
+				if i%3 == 0 {
 					must(t, volume.Trim(ctx, uint64(header+rng.Int64N(47)<<20), 1<<20, 0))
 				}
 			}

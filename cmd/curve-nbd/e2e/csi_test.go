@@ -47,7 +47,8 @@ func TestCSIRefusalsHaveTheirCodes(t *testing.T) {
 	c, groups := csi.NewControllerClient(conn), csi.NewGroupControllerClient(conn)
 	want := func(code codes.Code, says string) func(any, error) {
 		return func(_ any, err error) {
-			if t.Helper(); status.Code(err) != code || !strings.Contains(fmt.Sprint(err), says) || strings.Count(fmt.Sprint(err), "rpc error") > 1 {
+			t.Helper()
+			if status.Code(err) != code || !strings.Contains(fmt.Sprint(err), says) || strings.Count(fmt.Sprint(err), "rpc error") > 1 {
 				t.Errorf("got %v, want %v with %q", err, code, says)
 			}
 		}

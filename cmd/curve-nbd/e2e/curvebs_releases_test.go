@@ -61,7 +61,8 @@ func TestCurveBSImportKeepsItsHolesWhenEachChunkIsWritten(t *testing.T) {
 	dirty := mustJSON[api.Status](g, "status").CurveBS.DirtyHoles
 	for conn, zeros := range map[*client.Conn]bool{conn: !dirty, u.serve("--read-only").open(v): true} {
 		hole, err := conn.BlockStatus(t.Context(), 2*chunk, chunk, 0)
-		if must(t, err); hole[0].Flags&client.StateHole == 0 || (hole[0].Flags&client.StateZero != 0) != zeros {
+		must(t, err)
+		if hole[0].Flags&client.StateHole == 0 || (hole[0].Flags&client.StateZero != 0) != zeros {
 			t.Errorf("a hole is %+v, want zeros to be %v", hole, zeros)
 		}
 	}

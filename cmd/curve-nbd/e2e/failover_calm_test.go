@@ -22,7 +22,8 @@ func TestBusyMachineAndDyingServersCauseNoGatewayFailover(t *testing.T) {
 	var gateways [2]*gateway
 	for i := range gateways {
 		address := freeAddress(t)
-		if gateways[i] = c.serve("--nvme-listen", address); i == 0 {
+		gateways[i] = c.serve("--nvme-listen", address)
+		if i == 0 {
 			gateways[i].addSubsystem("db", "128M")
 		}
 		h.must("nvme connect %s -n %s --keep-alive-tmo=1", nvmeFlags(address), subsystemName)
@@ -45,7 +46,8 @@ func TestBusyMachineAndDyingServersCauseNoGatewayFailover(t *testing.T) {
 		c.kill(victim)
 		time.Sleep(10 * time.Second)
 		c.must("cluster", "start", victim)
-		if h.progress(); takeovers(gateways[:]...) > before {
+		h.progress()
+		if takeovers(gateways[:]...) > before {
 			t.Fatalf("the other gateway has taken over after %d kills", kills+1)
 		}
 	}

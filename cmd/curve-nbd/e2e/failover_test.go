@@ -156,7 +156,8 @@ func (s *failoverSite) survive(f siteFault, owner, trial int) {
 	}
 	before := takeovers(s.others(owner)...)
 	s.startProbes(trial)
-	if s.endPhase("between faults"); !f.forwarder {
+	s.endPhase("between faults")
+	if !f.forwarder {
 		release() // at the last moment, since units then begin to spread
 	}
 
@@ -177,7 +178,8 @@ func (s *failoverSite) survive(f siteFault, owner, trial int) {
 
 func (s *failoverSite) bound(what string, limit, took time.Duration) {
 	s.t.Helper()
-	if s.t.Logf("%s took %.2f s", what, took.Seconds()); took > limit && tier.LongKernel() {
+	s.t.Logf("%s took %.2f s", what, took.Seconds())
+	if took > limit && tier.LongKernel() {
 		s.t.Errorf("that is more than %v", limit)
 	}
 }

@@ -21,7 +21,8 @@ var _ = tier.Add(TestAbsenceCostsWhatWasMissed, tier.Faults)
 // TestAbsenceCostsWhatWasMissed lets a chunkserver be away while 1 % of the data changes, and then while the
 // cluster is saturated. With CURVE_FAULTS_SCALE=5 the first absence lasts 10 minutes.
 func TestAbsenceCostsWhatWasMissed(t *testing.T) {
-	if parallelInShortForm(t); longFaults {
+	parallelInShortForm(t)
+	if longFaults {
 		t.Setenv("TMPDIR", "/var/tmp") // three replicas do not fit into memory
 	}
 	size := inForm[int64](512<<20, 4<<30)

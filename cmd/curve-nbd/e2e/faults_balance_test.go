@@ -119,7 +119,8 @@ func (f *fleet) awaitBalance(gone ...backend.ServerID) {
 		for _, c := range copysets {
 			for _, id := range c.Peers {
 				r := c.Replicas[id]
-				if held[id]++; c.Leader == 0 || r.State != backend.ReplicaOK || len(r.Voters) != 3 || !slices.Contains(r.Voters, id) {
+				held[id]++
+				if c.Leader == 0 || r.State != backend.ReplicaOK || len(r.Voters) != 3 || !slices.Contains(r.Voters, id) {
 					return false
 				}
 			}

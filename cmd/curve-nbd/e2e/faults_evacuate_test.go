@@ -107,7 +107,8 @@ func TestVolumeInUseLeavesItsPoolWithSnapshotsClonesAndBackups(t *testing.T) {
 	for _, b := range mustJSON[[]api.Backup](g, "backup", "list", "nas") {
 		added += b.AddedBytes
 	}
-	if t.Logf("all backups have %d MiB", added>>20); added > size*3/2 {
+	t.Logf("all backups have %d MiB", added>>20)
+	if added > size*3/2 {
 		t.Error("a backup after the move is a full one")
 	}
 }

@@ -255,7 +255,8 @@ func (u *mdsUsers) change(client int, key string) {
 		at := time.Since(u.begun)
 		ok = u.timed(client, func(ctx context.Context, meta *remote.Meta) (err error) {
 			out.version, err = do(ctx, meta)
-			if out.conflict = errors.Is(err, backend.ErrConflict); out.conflict || errors.Is(err, backend.ErrNotFound) {
+			out.conflict = errors.Is(err, backend.ErrConflict)
+			if out.conflict || errors.Is(err, backend.ErrNotFound) {
 				err = nil
 			}
 			return err

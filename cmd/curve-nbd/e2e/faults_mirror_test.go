@@ -56,11 +56,13 @@ func startDatabase(g *gateway, volume string, format bool) *database {
 		fuse.wait()
 	})
 	fuse.awaitFile(file)
-	if t.Cleanup(d.unmount); format {
+	t.Cleanup(d.unmount)
+	if format {
 		tool(t, "", "mkfs.ext4", "-q", "-E", "root_owner=65534:65534", file)
 	}
 	tool(t, "", "mount", "-t", "ext4", "-o", "loop", file, d.dir)
-	if must(t, os.Chmod(d.sockets, 0o777)); format {
+	must(t, os.Chmod(d.sockets, 0o777))
+	if format {
 		d.must("initdb", "--data-checksums")
 	}
 	must(t, os.RemoveAll(d.dir+"/data/postmaster.pid")) // It is that of another site, which here shares the process ids.
@@ -139,7 +141,8 @@ func TestDatabaseOutlivesItsSite(t *testing.T) {
 	must(t, err)
 	second := startDatabase(b.gateway, "db", false)
 	has, promised, all := second.transactions(), committedBefore(t, first.sockets, lost), committedBefore(t, first.sockets, time.Now().Add(time.Second))
-	if t.Logf("site B has %d of %d transactions, and has promised %d", has, all, promised); has < promised || promised == 0 {
+	t.Logf("site B has %d of %d transactions, and has promised %d", has, all, promised)
+	if has < promised || promised == 0 {
 		t.Fatal("transactions from before the named time are lost")
 	}
 
@@ -151,7 +154,8 @@ func TestDatabaseOutlivesItsSite(t *testing.T) {
 	began := time.Now()
 	b.mustAll("volume mirror demote db")
 	a.mustAll("volume mirror promote db")
-	if t.Logf("the planned switch took %v", time.Since(began)); longFaults && time.Since(began) >= 5*time.Second {
+	t.Logf("the planned switch took %v", time.Since(began))
+	if longFaults && time.Since(began) >= 5*time.Second {
 		t.Error("that is too long")
 	}
 	a.mustAll("volume clone db@" + kept + " salvage")

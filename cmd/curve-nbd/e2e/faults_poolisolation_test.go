@@ -89,7 +89,8 @@ func TestTroubleOfOnePoolLeavesTheOtherAlone(t *testing.T) {
 			var loads sync.WaitGroup
 			loads.Go(func() { usual = control.write(round) })
 			loads.Go(func() { got = db.write(round) })
-			if loads.Wait(); !archiveWorks {
+			loads.Wait()
+			if !archiveWorks {
 				_ = beside.Process.Kill()
 			}
 			if err := beside.Wait(); err != nil && archiveWorks {

@@ -129,7 +129,8 @@ func TestVolumeMovesThereAndBackThroughKills(t *testing.T) {
 		longest = max(longest, took)
 	}
 	views(g)
-	if t.Logf("under load, the move took at most %v, and the longest write %v", time.Since(began), longest); longFaults && longest > time.Second {
+	t.Logf("under load, the move took at most %v, and the longest write %v", time.Since(began), longest)
+	if longFaults && longest > time.Second {
 		t.Errorf("a write has waited for %v", longest)
 	}
 }

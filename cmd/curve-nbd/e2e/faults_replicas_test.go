@@ -79,7 +79,8 @@ func (f *fleet) compareReplicas() {
 	}
 	c, err := audit.Compare(f.t.Context(), replicas)
 	must(f.t, err)
-	if f.t.Logf("replicas: %d chunks, %d blocks", c.Chunks, c.Blocks); !c.Equal() || c.Chunks == 0 {
+	f.t.Logf("replicas: %d chunks, %d blocks", c.Chunks, c.Blocks)
+	if !c.Equal() || c.Chunks == 0 {
 		f.t.Error(c)
 	}
 }
@@ -118,7 +119,8 @@ func TestReplicaCompareSeesABlockThatDiffers(t *testing.T) {
 			Off: 3 * 4096, Len: 4096, Data: block, Done: make(opDone, 1),
 		}
 		store.Submit(op)
-		if <-op.Done.(opDone); op.Err != nil {
+		<-op.Done.(opDone)
+		if op.Err != nil {
 			t.Fatal(op.Err)
 		}
 		replicas = append(replicas, &storedReplica{name: name, store: store, volumes: map[backend.ChunkID]backend.VolumeID{5: 1}})

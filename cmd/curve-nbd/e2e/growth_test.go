@@ -59,7 +59,8 @@ func TestClusterGrowsFromThreeToNine(t *testing.T) {
 	load.end()
 	got := make([]byte, piece)
 	for i := range int64(after) {
-		if must(t, bulk.Read(t.Context(), got, i*piece)); !bytes.Equal(got, content(i)) {
+		must(t, bulk.Read(t.Context(), got, i*piece))
+		if !bytes.Equal(got, content(i)) {
 			t.Fatalf("MiB %d has changed", i)
 		}
 	}

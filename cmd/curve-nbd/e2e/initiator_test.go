@@ -116,7 +116,8 @@ func (i *initiator) finish() (r scsiResult) {
 		case iscsi.OpDataIn:
 			var d iscsi.DataIn
 			must(i.t, d.Decode(&b))
-			if r.data = append(r.data, data...); d.HasStatus {
+			r.data = append(r.data, data...)
+			if d.HasStatus {
 				i.expSN, r.status = binary.BigEndian.Uint32(b[24:])+1, d.Status
 				return r
 			}
@@ -148,7 +149,8 @@ func (i *initiator) do(cdb, out []byte, room int) (r scsiResult) {
 	i.t.Helper()
 	for range 16 {
 		i.start(cdb, out, room)
-		if r = i.finish(); !r.isUnitAttention() {
+		r = i.finish()
+		if !r.isUnitAttention() {
 			return r
 		}
 	}

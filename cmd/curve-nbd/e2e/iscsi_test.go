@@ -128,7 +128,8 @@ func (u *unit) conforms() {
 			t.Errorf("%s %s: %s\n%s", r.Outcome, r.Name, r.Reason, r.Output(said))
 		}
 	}
-	if t.Logf("%d tests, of which %d were skipped", len(results), len(skipped)); len(results) != len(names) {
+	t.Logf("%d tests, of which %d were skipped", len(results), len(skipped))
+	if len(results) != len(names) {
 		t.Errorf("%d of %d tests were run; they said at last:\n%s", len(results), len(names), said[max(0, len(said)-2000):])
 	}
 	if len(skipped) > maxSkips && u.g != nil {

@@ -158,7 +158,8 @@ func (g *checkedGuest) listen(conn net.Conn) {
 			continue // a migration has cut the line
 		}
 		g.mu.Lock()
-		if g.pause = max(g.pause, time.Duration(longest)*time.Millisecond); done > g.done {
+		g.pause = max(g.pause, time.Duration(longest)*time.Millisecond)
+		if done > g.done {
 			if g.done > 0 {
 				g.pause = max(g.pause, time.Since(g.moved))
 			}

@@ -58,7 +58,8 @@ func startLinuxHost(t *testing.T, cpus int, as *syscall.SysProcAttr) *linuxHost 
 	must(t, cmd.Start())
 	guestOut.Close()
 	t.Cleanup(func() {
-		if _, _, _ = cmd.Process.Kill(), cmd.Wait(), out.Close(); t.Failed() {
+		_, _, _ = cmd.Process.Kill(), cmd.Wait(), out.Close()
+		if t.Failed() {
 			console, _ := os.ReadFile(h.dir + "/console")
 			t.Logf("the guest's console:\n%s", console)
 		}

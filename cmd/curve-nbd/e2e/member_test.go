@@ -54,7 +54,8 @@ func (b *box) Start(ctx context.Context, unit string) error {
 	if name, ok := strings.CutPrefix(strings.TrimSuffix(unit, ".service"), "curve-nbd-"); ok {
 		args = []string{strings.Split(name, "@")[0], "--config", b.Root + "/etc/curve/servers/" + strings.Replace(name, "@", "-", 1) + ".yaml"}
 	}
-	if b.units[unit] = launch(b.t, b.env(), args...); !b.units[unit].says("listening ") {
+	b.units[unit] = launch(b.t, b.env(), args...)
+	if !b.units[unit].says("listening ") {
 		return errors.New(b.units[unit].said())
 	}
 	if b.failing != "" && strings.Contains(unit, b.failing) {
@@ -116,7 +117,8 @@ func (b *box) picture() string {
 	settings, err := os.ReadFile(b.Root + "/etc/curve/curve-nbd.yaml")
 	lines := []string{string(settings), fmt.Sprint(len(b.units), " units")}
 	must(b.t, errors.Join(err, filepath.WalkDir(b.Root, func(path string, _ fs.DirEntry, err error) error {
-		if lines = append(lines, path); path == b.Root+"/run" {
+		lines = append(lines, path)
+		if path == b.Root+"/run" {
 			return fs.SkipDir
 		}
 		return err
@@ -151,7 +153,8 @@ func TestAFailedSetUpLeavesMachineAndClusterAsTheyWere(t *testing.T) {
 		must(t, b.run(plan()))
 		again, err := plan()
 		must(t, err)
-		if again.Close(); len(again.Steps()) > 0 {
+		again.Close()
+		if len(again.Steps()) > 0 {
 			t.Errorf("a repetition would %q", again.Steps())
 		}
 	}

@@ -162,7 +162,8 @@ func (m *machine) awaitStatus(query, want string) {
 	m.t.Helper()
 	var got struct{ Status string }
 	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
-		if got = ask[struct{ Status string }](m, query, nil); got.Status == want {
+		got = ask[struct{ Status string }](m, query, nil)
+		if got.Status == want {
 			return
 		}
 	}

@@ -77,7 +77,8 @@ func TestSnapshotsTravelWithCopiesAndMirrors(t *testing.T) {
 	a.mustAll("volume mirror set v --to "+b.uri("far"), "volume mirror sync v")
 	want := a.history("v")
 	for _, name := range []string{"copy", "far"} {
-		if b.wantVolume(name, model); !slices.Equal(b.history(name), want) {
+		b.wantVolume(name, model)
+		if !slices.Equal(b.history(name), want) {
 			t.Errorf("%s has %q, want %q", name, b.history(name), want)
 		}
 	}

@@ -86,7 +86,8 @@ func moveFileSystem(t *testing.T, old oldStore) {
 	g.killAndWait()
 	g = g.serveAgain()
 	g.awaitLog("export opened")
-	if old.kill(); !g.isImporting("new") {
+	old.kill()
+	if !g.isImporting("new") {
 		t.Error("the import was done before the kills")
 	} else {
 		g.awaitLog("an import waits for its source")

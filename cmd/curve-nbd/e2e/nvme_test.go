@@ -142,7 +142,8 @@ func guideBlock(t *testing.T, guide, begins string) string {
 	text, err := os.ReadFile("../../../docs/guide/" + guide)
 	must(t, err)
 	_, rest, found := strings.Cut(string(text), "\n"+begins)
-	if rest, _, _ = strings.Cut(rest, "```"); !found {
+	rest, _, _ = strings.Cut(rest, "```")
+	if !found {
 		t.Fatalf("%s has no %q", guide, begins)
 	}
 	return begins + rest

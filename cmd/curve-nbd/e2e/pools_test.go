@@ -142,7 +142,8 @@ func classNamesThePool(t *testing.T, c *cluster, p provisioner) {
 		claim := claimOf(pool, 1<<30)
 		claim.Parameters = map[string]string{"pool": pool}
 		free, err := p.GetCapacity(t.Context(), &csi.GetCapacityRequest{Parameters: claim.Parameters})
-		if must(t, err); (free.AvailableCapacity > 0) != (pool == "bulk") {
+		must(t, err)
+		if (free.AvailableCapacity > 0) != (pool == "bulk") {
 			t.Errorf("pool %s has %d bytes free", pool, free.AvailableCapacity)
 		}
 		made, err := p.CreateVolume(t.Context(), claim)

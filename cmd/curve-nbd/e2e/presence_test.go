@@ -24,7 +24,8 @@ func TestMapsStartOneGatewayAndStopEndsIt(t *testing.T) {
 	for i := range said {
 		all.Go(func() {
 			o := cli(t, []string{"CURVE_CONTROL=" + g.control, "CURVE_MEMORY=true"}, "map", "absent", "--device", "/dev/none")
-			if said[i] = o.stderr; o.code != exitUsage { // the gateway's answer, before it would load the driver
+			said[i] = o.stderr
+			if o.code != exitUsage { // the gateway's answer, before it would load the driver
 				t.Errorf("exit code %d: %s", o.code, o.stderr)
 			}
 		})

@@ -84,7 +84,8 @@ func TestProblemsAreNoneWithTwentyThrottledVolumes(t *testing.T) {
 	// A busy test machine makes some seconds slow, but the wait for a limit would be in all of them.
 	slices.Sort(p99)
 	median := p99[len(p99)/2]
-	if t.Logf("the p99 of %d looks has a median of %.4f s, and a maximum of %.4f s", len(p99), median, p99[len(p99)-1]); median == 0 || median > 0.5 {
+	t.Logf("the p99 of %d looks has a median of %.4f s, and a maximum of %.4f s", len(p99), median, p99[len(p99)-1])
+	if median == 0 || median > 0.5 {
 		t.Fail()
 	}
 }

@@ -35,7 +35,8 @@ func codeBlocks(t *testing.T, page string) (blocks []codeBlock) {
 	inside := false
 	for line := range strings.Lines(string(text)) {
 		kind, border := strings.CutPrefix(line, "```")
-		switch kind = strings.TrimSpace(kind); {
+		kind = strings.TrimSpace(kind)
+		switch {
 		case border && !inside && kind == "":
 			t.Errorf("%s has a block of code that does not say what it is, such as ```sh", page)
 			fallthrough
@@ -90,7 +91,8 @@ func TestReadmeQuickStartWorksAsItStands(t *testing.T) {
 	t.Cleanup(func() { _ = syscall.Kill(-running.cmd.Process.Pid, syscall.SIGKILL) })
 	running.awaitLog("Ctrl-C stops it")
 	for _, line := range strings.Split(strings.TrimSpace(usual.Replace(blocks[1].text)), "\n") {
-		if line = strings.ReplaceAll(line, "$PWD", n.home); !strings.Contains(running.said(), line) {
+		line = strings.ReplaceAll(line, "$PWD", n.home)
+		if !strings.Contains(running.said(), line) {
 			t.Errorf("make run does not say to try %q", line)
 		}
 	}

@@ -57,7 +57,8 @@ func TestEventsAreFollowedAcrossARestart(t *testing.T) {
 	g = serveAt(t, g.control, nil, args...)
 	g.must("volume", "create", "second", "--size", "1M")
 	follower.awaitLog("volume create  second")
-	if follower.stop(); strings.Count(follower.said(), "volume create") != 2 {
+	follower.stop()
+	if strings.Count(follower.said(), "volume create") != 2 {
 		t.Errorf("want each event once: %s", follower.said())
 	}
 	for _, filter := range []string{"--volume=second", "--limit=1"} {

@@ -59,7 +59,8 @@ func TestSupportAndAPIHoldNoSecret(t *testing.T) {
 			must(t, err)
 			body, err := io.ReadAll(reply.Body)
 			must(t, errors.Join(err, reply.Body.Close()))
-			if search(view, string(body)); reply.StatusCode != want {
+			search(view, string(body))
+			if reply.StatusCode != want {
 				t.Errorf("%s: %s: %s", view, reply.Status, body)
 			}
 		}

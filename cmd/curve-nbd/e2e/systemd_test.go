@@ -141,7 +141,8 @@ func TestAServerWithoutItsAddressHoldsUpNoBoot(t *testing.T) {
 				return n.pid == mds.cmd.Process.Pid && strings.HasPrefix(n.text, "READY=1") && strings.Contains(n.text, "cluster readdress") == (i == 1)
 			})
 		})
-		if must(t, mds.cmd.Process.Signal(syscall.SIGTERM)); mds.wait() != 0 {
+		must(t, mds.cmd.Process.Signal(syscall.SIGTERM))
+		if mds.wait() != 0 {
 			t.Errorf("it does not stop in good order: %s", mds.said())
 		}
 	}

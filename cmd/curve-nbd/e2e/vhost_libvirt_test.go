@@ -31,7 +31,8 @@ func startVMHosts(t *testing.T) (*cluster, [2]*vmHost) {
 	must(t, err)
 	for i, h := range hosts {
 		h.flags = []string{"--mds", mds[0].Address}
-		if h.gw = serve(t, nil, h.flags...); i == 0 {
+		h.gw = serve(t, nil, h.flags...)
+		if i == 0 {
 			h.gw.must("volume", "create", "disk", "--size", "256M")
 		}
 		h.gw.must("vhost", "add", "disk", "--group", itoa(nobody), "--socket", h.dir+"/disk.sock")
@@ -71,11 +72,13 @@ func TestVhostGuestOfLibvirtOutlivesItsGatewayAndMigrates(t *testing.T) {
 		for range times {
 			do()
 			pause, err := g.goesOn(size, patience)
-			if longest = max(longest, pause); err != nil {
+			longest = max(longest, pause)
+			if err != nil {
 				t.Fatalf("after %s: %v", what, err)
 			}
 		}
-		if t.Logf("%d times %s: the longest pause is %v", times, what, longest); longest > bound {
+		t.Logf("%d times %s: the longest pause is %v", times, what, longest)
+		if longest > bound {
 			t.Errorf("that is more than %v", bound)
 		}
 	}

@@ -89,7 +89,8 @@ func TestVhostSocketsReturnAfterARestart(t *testing.T) {
 	guestIO(t, vm, []byte("before"))
 	g.must("volume", "snapshot", "create", "root@s")
 	guestIO(t, vm, []byte("after"))
-	if sockets = append(sockets, g.addVhost("root@s", "--socket", own)); g.addVhost("root") != sockets[0] || !strings.Contains(g.must("status"), " vhost") {
+	sockets = append(sockets, g.addVhost("root@s", "--socket", own))
+	if g.addVhost("root") != sockets[0] || !strings.Contains(g.must("status"), " vhost") {
 		t.Errorf("the sockets are %v, and the status is\n%s", sockets, g.must("status"))
 	}
 

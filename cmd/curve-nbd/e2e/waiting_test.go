@@ -41,7 +41,8 @@ func TestThrottledClientsLeaveTheLatencyLow(t *testing.T) {
 	// With the wait for the limit, the mean would be about 0.3 s.
 	for _, name := range []string{"curve_gateway_request_seconds", "curve_volume_request_seconds", "curve_volume_stage_seconds"} {
 		mean := total(name+"_sum") / total(name+"_count")
-		if t.Logf("%s: %.4f s for each of %v", name, mean, total(name+"_count")); !(mean < 0.05) {
+		t.Logf("%s: %.4f s for each of %v", name, mean, total(name+"_count"))
+		if !(mean < 0.05) {
 			t.Fail()
 		}
 	}

@@ -41,7 +41,8 @@ func startDriver(g *gateway) *driver {
 // sure fails a test for an error.
 func sure[T any](value T, err error) func(*testing.T) T {
 	return func(t *testing.T) T {
-		if t.Helper(); err != nil {
+		t.Helper()
+		if err != nil {
 			t.Fatal(err)
 		}
 		return value
@@ -148,7 +149,8 @@ func (d *driver) release(c claim) {
 }
 
 func (d *driver) wantRefusal(err error, code codes.Code, says string) {
-	if d.t.Helper(); status.Code(err) != code || !strings.Contains(err.Error(), says) {
+	d.t.Helper()
+	if status.Code(err) != code || !strings.Contains(err.Error(), says) {
 		d.t.Errorf("got %v, want %v with %q", err, code, says)
 	}
 }

@@ -47,7 +47,8 @@ func testReplacedPod(t *testing.T) {
 		sure(started.Read(make([]byte, 1)))(t)
 
 		d.restart()
-		if row.harm(c); !strings.Contains(d.health(c), row.reason) {
+		row.harm(c)
+		if !strings.Contains(d.health(c), row.reason) {
 			t.Errorf("%+v: the health is %s", c, d.health(c))
 		}
 		d.unpublish(c)
@@ -65,7 +66,8 @@ func testSpaceComesBack(t *testing.T) {
 	must(t, "modprobe", "-a", "dm-crypt", "xts", "ecb")
 	d := startDriver(startGateway(t))
 	empty := d.provision("empty", 50<<10, claim{fs: "ext4"})
-	if d.use(empty); d.allocated(empty.VolumeId) > 16<<20 {
+	d.use(empty)
+	if d.allocated(empty.VolumeId) > 16<<20 {
 		t.Errorf("an empty ext4 of 50 GiB takes %d MiB", d.allocated(empty.VolumeId)>>20)
 	}
 	d.release(empty)
@@ -98,7 +100,8 @@ func testMigration(t *testing.T) {
 	}
 	want := func(f *os.File, n int) {
 		t.Helper()
-		if sure(f.ReadAt(block, 0))(t); block[0] != byte(n) {
+		sure(f.ReadAt(block, 0))(t)
+		if block[0] != byte(n) {
 			t.Fatalf("read %d, want %d", block[0], byte(n))
 		}
 	}
@@ -121,7 +124,8 @@ func testMigration(t *testing.T) {
 			}
 			began := time.Now()
 			sure(0, write(target, 3*i+2))(t)
-			if longest = max(longest, time.Since(began)); i == 5 {
+			longest = max(longest, time.Since(began))
+			if i == 5 {
 				from.start()
 			}
 			if write(source, 255) == nil {

@@ -81,7 +81,8 @@ func testFormatsOnlyBlank(t *testing.T) {
 	d.stop(syscall.SIGTERM)
 	must(t, "sh", "-ec", `grep -raobF 'a block that rots' $0/data/chunks | while IFS=: read -r f at _; do printf X | dd of="$f" bs=1 seek=$at conv=notrunc; done`, d.dir)
 	d.start()
-	if c.fs = "ext4"; d.stage(c) == nil {
+	c.fs = "ext4"
+	if d.stage(c) == nil {
 		t.Error("a volume that cannot be read was staged")
 	}
 	d.wantNothingAttached()
@@ -164,7 +165,8 @@ func testTwoNodes(t *testing.T) {
 	shared := a.provision("shared", 32, c)
 	shared.mode = csi.VolumeCapability_AccessMode_MULTI_NODE_READER_ONLY
 	for _, file := range []string{a.use(shared), b.use(shared)} {
-		if wantText(t, file+"2", "journal"); writeSynced(file, "x", 0) == nil {
+		wantText(t, file+"2", "journal")
+		if writeSynced(file, "x", 0) == nil {
 			t.Error("a ReadOnlyMany volume was written")
 		}
 	}

@@ -61,7 +61,8 @@ func newGateway(t *testing.T, backend ...string) *gateway {
 	}
 	g := &gateway{t: t, dir: dir, control: "unix:" + filepath.Join(dir, "control.sock"), logPath: filepath.Join(dir, "log")}
 	g.spawn = (*exec.Cmd).Start
-	if g.backend = backend; len(backend) == 0 {
+	g.backend = backend
+	if len(backend) == 0 {
 		g.backend = []string{"--data-dir", filepath.Join(dir, "data")}
 	}
 	t.Cleanup(func() {

@@ -44,7 +44,8 @@ func testKilledAtRandom(t *testing.T) {
 		for left := inARow; left > 0; left-- {
 			time.Sleep(time.Duration(random.Int64N(int64(time.Second))))
 			g.stop(syscall.SIGKILL)
-			if kills++; left > 1 {
+			kills++
+			if left > 1 {
 				g.launch()
 			}
 		}
@@ -112,7 +113,8 @@ func testMapsAtOnce(t *testing.T) {
 	for i := range devices {
 		all.Go(func() {
 			o := g.run("map", "--boot", fmt.Sprint("v", i))
-			if devices[i] = o.out; o.code != 0 {
+			devices[i] = o.out
+			if o.code != 0 {
 				t.Errorf("exit code %d: %s", o.code, o.errors)
 			}
 		})

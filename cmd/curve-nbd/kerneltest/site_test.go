@@ -103,7 +103,8 @@ func (s *site) onEach(script string, machines ...int) {
 			}
 		})
 	}
-	if running.Wait(); s.t.Failed() {
+	running.Wait()
+	if s.t.Failed() {
 		s.t.FailNow()
 	}
 }
@@ -171,7 +172,8 @@ func (s *site) healthy(after string, chunkservers int) (status topology.Status) 
 	s.t.Helper()
 	s.await("the cluster is healthy after "+after, func() bool {
 		out, err := s.try(2, "curve-nbd cluster status -o json")
-		if status = (topology.Status{}); err != nil || json.Unmarshal([]byte(out), &status) != nil {
+		status = (topology.Status{})
+		if err != nil || json.Unmarshal([]byte(out), &status) != nil {
 			return false
 		}
 		used := 0

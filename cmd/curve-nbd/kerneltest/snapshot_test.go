@@ -97,7 +97,8 @@ func (b *bank) run(ctx context.Context, file string) error {
 	answers := bufio.NewScanner(out)
 	pace := time.Tick(100 * time.Millisecond) // the guest has one processor for all
 	for n := int64(1); ctx.Err() == nil; n++ {
-		if fmt.Fprintf(in, bankTransfer, n); !answers.Scan() {
+		fmt.Fprintf(in, bankTransfer, n)
+		if !answers.Scan() {
 			break
 		}
 		b.committed.Store(n)

@@ -97,7 +97,8 @@ func (s *unattended) wrongClock() {
 		s.verified(1)
 		<-end
 		s.on(1, fmt.Sprint("date -s @", time.Now().Unix())) // as NTP would
-		if s.recovered("a wrong clock", 1, 2, 3); s.on(1, kept) != before {
+		s.recovered("a wrong clock", 1, 2, 3)
+		if s.on(1, kept) != before {
 			s.t.Fatalf("there was\n%s\nand there is\n%s", before, s.on(1, kept))
 		}
 	}
@@ -147,7 +148,8 @@ func (s *unattended) reinstallation() {
 	s.rig("boot", 3)
 	s.on(3, "echo localhost >/etc/hostname; hostname localhost; dpkg -i new/*.deb; mkdir -p /srv/d1; echo /dev/ubdb /srv/d1 ext4 nofail 0 0 >>/etc/fstab; systemctl daemon-reload; mount /srv/d1")
 	s.t.Log(s.join(3))
-	if s.recovered("a reinstallation", 1, 2, 3); s.on(2, ports) != before {
+	s.recovered("a reinstallation", 1, 2, 3)
+	if s.on(2, ports) != before {
 		s.t.Errorf("the chunkservers were\n%s\nand are\n%s", before, s.on(2, ports))
 	}
 	s.on(2, "test $(curve-nbd mds list | grep -c :6700) = 3")

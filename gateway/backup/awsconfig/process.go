@@ -39,7 +39,8 @@ var errLongOutput = fmt.Errorf("credential_process prints more than %d bytes: is
 type boundedOutput []byte
 
 func (o *boundedOutput) Write(p []byte) (int, error) {
-	if *o = append(*o, p...); len(*o) > maxAnswerSize {
+	*o = append(*o, p...)
+	if len(*o) > maxAnswerSize {
 		return 0, errLongOutput
 	}
 	return len(p), nil

@@ -129,7 +129,8 @@ func rootOf(document []byte) (root string, err error) {
 			depth--
 		case xml.StartElement:
 			root = cmp.Or(root, token.Name.Local)
-			if depth++; depth == 2 {
+			depth++
+			if depth == 2 {
 				entries++
 			}
 		}

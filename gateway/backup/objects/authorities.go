@@ -33,7 +33,8 @@ func readAuthorities(path string) (string, error) {
 	if len(all) == 0 {
 		return "", fmt.Errorf("the CA file %q has no certificate: it needs a block that starts with -----BEGIN CERTIFICATE-----", path)
 	}
-	if text = encodeCertificates(all); len(text) > maxAuthoritiesSize {
+	text = encodeCertificates(all)
+	if len(text) > maxAuthoritiesSize {
 		text = encodeCertificates(slices.DeleteFunc(all, func(c *x509.Certificate) bool {
 			_, err := c.Verify(x509.VerifyOptions{KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
 			return err == nil || time.Now().After(c.NotAfter)

@@ -103,7 +103,8 @@ func (b *bucket) listOnce(ctx context.Context, prefix, beginning string, recursi
 	sizes, count, listedBytes := map[string]int64{}, 0, 0
 	for o := range b.client().ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: prefix + beginning, Recursive: recursive}) {
 		name, asked := strings.CutPrefix(o.Key, prefix)
-		switch count, listedBytes = count+1, listedBytes+len(name); {
+		count, listedBytes = count+1, listedBytes+len(name)
+		switch {
 		case o.Err != nil:
 			return nil, o.Err
 		case !asked || o.Size < 0:

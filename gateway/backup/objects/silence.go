@@ -48,7 +48,8 @@ func (ps *SilenceWatch) addUsers(id PlaceID, target string, n int) {
 	if ps.all == nil {
 		ps.all = map[PlaceID]watchedPlace{}
 	}
-	if ps.all[id] = (watchedPlace{cmp.Or(target, ps.all[id].target), ps.all[id].users + n}); ps.all[id].users == 0 {
+	ps.all[id] = (watchedPlace{cmp.Or(target, ps.all[id].target), ps.all[id].users + n})
+	if ps.all[id].users == 0 {
 		delete(ps.all, id)
 		ps.silent.OK(id)
 	}

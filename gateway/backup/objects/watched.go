@@ -73,7 +73,8 @@ func (t watchedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if failed && (r.Context().Err() != nil || time.Since(began) >= silenceTimeout) {
 		return answer, err
 	}
-	if call.Answered(); err == nil {
+	call.Answered()
+	if err == nil {
 		answer.Body = watchedBody{answer.Body, call.Answered}
 	}
 	return answer, err

@@ -45,7 +45,8 @@ func TestOnlyAnAnswerEndsAHang(t *testing.T) {
 				}
 				return &http.Response{StatusCode: c.status, Body: http.NoBody}, nil
 			})}.RoundTrip(request)
-			if end(); during != c.during || places.Hangs(PlaceID{}) != c.atLast {
+			end()
+			if during != c.during || places.Hangs(PlaceID{}) != c.atLast {
 				t.Errorf("%s: hung meanwhile %t, and afterwards %t", c.what, during, places.Hangs(PlaceID{}))
 			}
 		}
@@ -63,7 +64,8 @@ func TestADirectoryStaysHungWhileAnAbandonedCallRuns(t *testing.T) {
 		thaw := make(chan int)
 		_, _ = interrupt(ctx, dir, func() (int, error) { return <-thaw, nil })
 		err := store.Put(t.Context(), "a", nil)
-		if time.Sleep(silenceTimeout); err == nil || !places.Hangs(PlaceID{}) {
+		time.Sleep(silenceTimeout)
+		if err == nil || !places.Hangs(PlaceID{}) {
 			t.Errorf("the directory does not hang: %v", err)
 		}
 		close(thaw)

@@ -58,7 +58,8 @@ func TestDirtySinkGetsTheStoredChunksOrWithoutThatListAll(t *testing.T) {
 		t.Helper()
 		var to chunkList
 		must(r.repo.Restore(t.Context(), m, DirtySink{&to}, false, r, RestorePoint{}))
-		if slices.Sort(to.numbers); !slices.Equal(to.numbers, numbers) {
+		slices.Sort(to.numbers)
+		if !slices.Equal(to.numbers, numbers) {
 			t.Errorf("the chunks %v are written, want %v", to.numbers, numbers)
 		}
 	}

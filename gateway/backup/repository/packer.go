@@ -57,7 +57,8 @@ func (p *packer) upload(ctx context.Context) {
 		err := p.repo.store.Put(ctx, packObject(p.ref.Series, name), data)
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if p.stored[name] = made; p.err == nil {
+		p.stored[name] = made
+		if p.err == nil {
 			p.err = err
 		}
 	})

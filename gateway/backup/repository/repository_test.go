@@ -104,7 +104,8 @@ func TestOnlyChangesAreReadAndSent(t *testing.T) {
 	check := func(what string, frames int64, puts int) {
 		r.read.Store(0)
 		r.puts = 0
-		if r.backUp(); r.read.Load() != frames*frameSize || r.puts != puts {
+		r.backUp()
+		if r.read.Load() != frames*frameSize || r.puts != puts {
 			t.Errorf("%s: read %d frames, put %d objects", what, r.read.Load()/frameSize, r.puts)
 		}
 	}

@@ -36,12 +36,14 @@ func (r *Repository) Restore(ctx context.Context, m *Manifest, to Sink, skipDama
 	// A piece is a region, because its frames are fetched in the order of their packs.
 	job := copier.Job{Piece: regionSize, Depth: 1, IntervalBytes: max(1, r.checkpointBytes), List: m.listRegions, Write: to.Write}
 	for n, region := range m.Regions {
-		if job.End = max(job.End, (n+1)*regionSize); n < at.Next {
+		job.End = max(job.End, (n+1)*regionSize)
+		if n < at.Next {
 			done += region.Frames * frameSize
 		}
 	}
 	read := r.readFrames
-	if _, job.Thick = to.(DirtySink); job.Thick {
+	_, job.Thick = to.(DirtySink)
+	if job.Thick {
 		read, job.End = r.readChunks, m.regionCount()*regionSize
 		done, total = m.storedBefore(min(at.Next, m.regionCount())*regionSize), m.storedBefore(job.End)
 		job.List = func(_ context.Context, _, length int64) ([]copier.Extent, error) {

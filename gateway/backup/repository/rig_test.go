@@ -141,7 +141,8 @@ func (r *rig) Get(_ context.Context, name string, off, length int64) ([]byte, er
 	}
 	data = data[min(int(off), len(data)):min(int(off+length), len(data))]
 	if read := fmt.Sprint(name, off, length); r.garbled != nil {
-		if r.garbled[read] = !r.garbled[read]; r.garbled[read] {
+		r.garbled[read] = !r.garbled[read]
+		if r.garbled[read] {
 			data = append([]byte{^data[0]}, data[1:]...)
 		}
 	}

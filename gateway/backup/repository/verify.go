@@ -145,7 +145,8 @@ func (v *verifier) packs(ctx context.Context, m *Manifest) error {
 			intact := v.sizes[m.Series][name] == p.Size
 			if _, marked := v.sizes[m.Series][name+damagedMark]; intact && (v.data || marked) {
 				_, err := twice(func() (any, error) { return nil, v.readPack(ctx, packObject(m.Series, name), p) })
-				if intact = err == nil; !intact && !isLost(err) {
+				intact = err == nil
+				if !intact && !isLost(err) {
 					return err
 				}
 			}

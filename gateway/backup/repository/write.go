@@ -172,7 +172,8 @@ func (w *writer) writeRegions(ctx context.Context) error {
 		for len(known) > 0 && known[0] <= n {
 			known = known[1:]
 		}
-		if w.at.Next = max(n+1, find.holeEnd/regionSize); len(known) > 0 {
+		w.at.Next = max(n+1, find.holeEnd/regionSize)
+		if len(known) > 0 {
 			w.at.Next = min(w.at.Next, known[0])
 		}
 		// The drafts of a huge volume stay below 1 % of its data.

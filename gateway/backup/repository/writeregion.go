@@ -106,11 +106,13 @@ func (f *frame) load(ctx context.Context, source Source, at Range, before frameS
 	if err := source.Read(ctx, f.plain[:at.Length], at.Offset); err != nil {
 		return fmt.Errorf("read %d bytes at %d of the snapshot: %w", at.Length, at.Offset, err)
 	}
-	if f.zero = isZero(f.plain); f.zero {
+	f.zero = isZero(f.plain)
+	if f.zero {
 		return nil
 	}
 	f.sum = frameSum(sumOf(f.plain))
-	if f.same = f.sum == before; !f.same {
+	f.same = f.sum == before
+	if !f.same {
 		f.compressed = compress(f.compressed, f.plain)
 	}
 	return nil

@@ -57,7 +57,8 @@ func (c *Client) Call(f *Frame, into [][]byte, caller Caller) bool {
 type question chan Frame
 
 func (q question) Replied(f Frame, err error) {
-	if f.Head = nil; err == nil {
+	f.Head = nil
+	if err == nil {
 		q <- f
 	}
 	close(q)
@@ -101,7 +102,8 @@ func (c *Client) readReply() error {
 	c.mu.Lock()
 	p, known := c.pending[f.ID]
 	delete(c.pending, f.ID)
-	if c.mu.Unlock(); !known {
+	c.mu.Unlock()
+	if !known {
 		return fmt.Errorf("%w: it answers no request", ErrMalformed)
 	}
 	if _, asked := p.caller.(question); asked {

@@ -88,7 +88,8 @@ func Length(data [][]byte) (n int64) {
 func prefix(data [][]byte, n int64) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		for _, b := range data {
-			if b = b[:min(int64(len(b)), n)]; len(b) > 0 && !yield(b) {
+			b = b[:min(int64(len(b)), n)]
+			if len(b) > 0 && !yield(b) {
 				return
 			}
 			n -= int64(len(b))

@@ -80,7 +80,8 @@ func (l *Link) watch(timeout time.Duration) {
 	const ticks = 16
 	silent := 0
 	for range waits.Ticks(l.life, timeout/ticks) {
-		if silent++; l.heard.Swap(false) {
+		silent++
+		if l.heard.Swap(false) {
 			silent = 0
 		} else if silent == ticks {
 			l.fail(ErrSilent)
@@ -95,7 +96,8 @@ func (l *Link) Context() context.Context { return l.life }
 func (l *Link) Send(f *Frame, lender Lender) {
 	l.mu.Lock()
 	if l.closed {
-		if l.mu.Unlock(); lender != nil {
+		l.mu.Unlock()
+		if lender != nil {
 			lender.Sent()
 		}
 		return
@@ -110,7 +112,8 @@ func (l *Link) Send(f *Frame, lender Lender) {
 	if lender != nil {
 		q.lenders = append(q.lenders, lender)
 	}
-	if l.mu.Unlock(); start == 0 {
+	l.mu.Unlock()
+	if start == 0 {
 		waits.Wake(l.wake)
 	}
 }
@@ -121,7 +124,8 @@ func (l *Link) write() {
 		open = waits.Nap(l.life, waits.Forever, l.wake)
 		l.mu.Lock()
 		b, l.queued, l.closed = l.queued, b, !open
-		if l.mu.Unlock(); open {
+		l.mu.Unlock()
+		if open {
 			if err := l.conn.WriteBuffers(b.vectors); err != nil {
 				l.fail(err)
 			}

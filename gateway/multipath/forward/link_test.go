@@ -55,7 +55,8 @@ func TestCallsEndWithTheirLink(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			near, far := pipe(t)
 			ended := make(chan error, 1)
-			if near.Call(&Frame{}, [][]byte{make([]byte, 8)}, callerFunc(func(_ Frame, err error) { ended <- err })); c.reply != nil {
+			near.Call(&Frame{}, [][]byte{make([]byte, 8)}, callerFunc(func(_ Frame, err error) { ended <- err }))
+			if c.reply != nil {
 				far.Send(c.reply, nil)
 			}
 			if err := <-ended; !errors.Is(err, c.want) {

@@ -101,7 +101,8 @@ func tokenize(text string) (token.Tokens, error) {
 		if rest := strings.TrimLeft(line, " \t\u00a0"); !strings.HasPrefix(rest, "#") {
 			content.WriteString(strings.ReplaceAll(line[:len(line)-len(rest)], "\u00a0", " ") + rest)
 		}
-		if content.WriteByte('\n'); content.Len() > maxContent {
+		content.WriteByte('\n')
+		if content.Len() > maxContent {
 			return nil, fmt.Errorf("has more than %d bytes besides its comments", maxContent)
 		}
 	}

@@ -47,10 +47,12 @@ func ParseDuration(text string) (time.Duration, error) {
 			return 0, fmt.Errorf("the unit %.20q is not known: %s", m[2], cure)
 		}
 		n, _ := strconv.ParseFloat(m[1], 64) // too large a number is infinite
-		if sum += n * float64(unit); sum >= math.MaxInt64 {
+		sum += n * float64(unit)
+		if sum >= math.MaxInt64 {
 			return 0, errors.New("give at most 292 years")
 		}
-		if text = text[len(m[0]):]; text == "" {
+		text = text[len(m[0]):]
+		if text == "" {
 			return time.Duration(math.Round(sum)), nil
 		}
 	}

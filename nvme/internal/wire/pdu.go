@@ -164,7 +164,8 @@ func (f Framing) DecodeLayout(b []byte) (Layout, error) {
 	default:
 		return l, Fatalf(InvalidHeader, FieldType, "a PDU has the type %#x, which no NVMe/TCP host without TLS sends", b[FieldType])
 	}
-	if l.DataAt = l.HeaderLen; f.HeaderDigest {
+	l.DataAt = l.HeaderLen
+	if f.HeaderDigest {
 		l.DataAt += DigestSize
 	}
 	switch hasData := l.Len > l.DataAt; {
@@ -180,7 +181,8 @@ func (f Framing) DecodeLayout(b []byte) (Layout, error) {
 		return l, Fatalf(InvalidHeader, FieldDataAt, "the data of a PDU begins at byte %d", b[FieldDataAt])
 	}
 	l.DataAt = int(b[FieldDataAt])
-	if l.DataLen = l.Len - l.DataAt; f.DataDigest {
+	l.DataLen = l.Len - l.DataAt
+	if f.DataDigest {
 		l.DataLen -= DigestSize
 	}
 	switch {
@@ -218,12 +220,14 @@ func (f Framing) AppendHeader(b []byte, t Type, flags byte, specific []byte, n i
 	if n > 0 {
 		align := 4 * (int(f.Alignment) + 1)
 		dataAt = (front + align - 1) / align * align
-		if length = dataAt + n; f.DataDigest {
+		length = dataAt + n
+		if f.DataDigest {
 			length += DigestSize
 		}
 	}
 	b = append(b, byte(t), flags|f.digestFlags(n > 0), byte(headerLen), byte(dataAt))
-	if b = append(le.AppendUint32(b, uint32(length)), specific...); f.HeaderDigest {
+	b = append(le.AppendUint32(b, uint32(length)), specific...)
+	if f.HeaderDigest {
 		b = le.AppendUint32(b, crc32.Checksum(b[start:], castagnoli))
 	}
 	return append(b, make([]byte, max(dataAt-front, 0))...)

@@ -76,7 +76,8 @@ func (d Disk) look() (c content, err error) {
 		return c, fmt.Errorf("the volume cannot be read, and was not formatted: %w", err)
 	}
 	c.marked = string(mark) == markText
-	if c.reserved = ParseHead(head).Kind == Reserved; c.reserved {
+	c.reserved = ParseHead(head).Kind == Reserved
+	if c.reserved {
 		return c, nil
 	}
 	c.kind, err = mount.NewSafeFormatAndMount(nil, utilexec.New()).GetDiskFormat(d.Path)

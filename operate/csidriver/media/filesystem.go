@@ -31,7 +31,8 @@ func (d Disk) Mount(path, kind string, options []string) error {
 	if err != nil {
 		return err
 	}
-	if options = slices.Clone(options); d.Discards && !d.ReadOnly { // first, so that nodiscard overrides it
+	options = slices.Clone(options)
+	if d.Discards && !d.ReadOnly { // first, so that nodiscard overrides it
 		options = slices.Insert(options, 0, "discard")
 	}
 	if kind == XFS { // a clone has the UUID of its source
@@ -76,7 +77,8 @@ func (d Disk) prepare(want string) (string, error) {
 func (d Disk) makeFileSystem(found content, kind string) error {
 	if kind == Ext4 && d.KeepsZeros && !found.marked {
 		err := d.format(found, "", append(slices.Clone(mkfs[kind]), "-Enodiscard,assume_storage_prezeroed=1")...)
-		if found.marked = true; exitCode(err) != 1 { // e2fsprogs before 1.47 refuses the option
+		found.marked = true
+		if exitCode(err) != 1 { // e2fsprogs before 1.47 refuses the option
 			return err
 		}
 	}

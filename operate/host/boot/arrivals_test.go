@@ -34,7 +34,8 @@ func TestAUnitStartsWhenItsVolumeCanBeReadHoursAfterItWasMapped(t *testing.T) {
 		var started []string
 		for more := true; more; time.Sleep(time.Second) {
 			var names []string
-			if names, more, _ = a.Look(t.Context()); time.Since(readable) > 2*time.Minute {
+			names, more, _ = a.Look(t.Context())
+			if time.Since(readable) > 2*time.Minute {
 				t.Fatal("it never ends")
 			}
 			started = append(started, names...)

@@ -55,7 +55,8 @@ func TestAVolumeOfTheTableIsAProblemUntilItIsMappedOrRemoved(t *testing.T) {
 	if len(got) != 2 || got[1].Subject.Name != "logs" {
 		t.Errorf("%v", got)
 	}
-	if got = report(); len(got) > 0 {
+	got = report()
+	if len(got) > 0 {
 		t.Errorf("after a success: %v", got)
 	}
 }

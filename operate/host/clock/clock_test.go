@@ -35,7 +35,8 @@ func start(t *testing.T, m *machine, mds ...*machine) *Clock {
 
 func wantOff(t *testing.T, c *Clock, after, want time.Duration, when string) {
 	t.Helper()
-	if time.Sleep(after); c.Now().Sub(truth()) != want {
+	time.Sleep(after)
+	if c.Now().Sub(truth()) != want {
 		t.Errorf("%s, the clock is off by %v, want %v", when, c.Now().Sub(truth()), want)
 	}
 }
@@ -72,7 +73,8 @@ func TestMostMDSOutvoteTheOwnClockForEver(t *testing.T) {
 		m, others := new(machine), new(machine)
 		m.set(year)
 		c := start(t, m, m, others, others)
-		if wantOff(t, c, 0, 0, "after a start with a wrong clock"); c.Skew() != year {
+		wantOff(t, c, 0, 0, "after a start with a wrong clock")
+		if c.Skew() != year {
 			t.Errorf("the skew is %v", c.Skew())
 		}
 		wantOff(t, c, 24*time.Hour, 0, "a day later")
@@ -89,7 +91,8 @@ func TestNothingExpiresByAClockThatMostMDSHaveLeft(t *testing.T) {
 		c := start(t, m, m)
 		for _, off := range []time.Duration{0, 2 * year} {
 			m.set(off)
-			if time.Sleep(time.Minute); c.Lenient().Sub(truth()) != min(off, year) {
+			time.Sleep(time.Minute)
+			if c.Lenient().Sub(truth()) != min(off, year) {
 				t.Errorf("after a jump to %v, it judges by %v", off, c.Lenient().Sub(truth()))
 			}
 		}
@@ -109,7 +112,8 @@ func TestAChunkserverAsksOnlyWhileItsClockIsInDoubt(t *testing.T) {
 		wantOff(t, c, time.Hour, 0, "after a start with a wrong clock")
 		m.set(0)
 		before := asked.Load()
-		if wantOff(t, c, time.Hour, 0, "after NTP"); asked.Load() > before+1 {
+		wantOff(t, c, time.Hour, 0, "after NTP")
+		if asked.Load() > before+1 {
 			t.Errorf("it has asked %d times since", asked.Load()-before)
 		}
 		m.set(year)

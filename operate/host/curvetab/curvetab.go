@@ -100,7 +100,8 @@ func parseTab(text string) (*Table, error) {
 				Device: fields[1], Image: plain.Unescape(fields[2]), options: fields[3], behind: lastFields(line, fields[4:]),
 			})
 		default:
-			if t.lines = append(t.lines, Entry{text: line}); len(bad) < maxReported {
+			t.lines = append(t.lines, Entry{text: line})
+			if len(bad) < maxReported {
 				bad = append(bad, fmt.Errorf("%w: line %d: %.200q is skipped: write it as + DEVICE VOLUME OPTIONS, - DEVICE, or - any VOLUME", backend.ErrInvalid, i+1, line))
 			}
 		}
@@ -159,8 +160,11 @@ func (t *Table) Put(entry Entry, replaces func(Entry) bool) {
 			if e.Device == AnyDevice {
 				entry.Device = AnyDevice
 			}
-		} else if kept = append(kept, e); e.Device == entry.Device {
-			entry.Device = AnyDevice
+		} else {
+			kept = append(kept, e)
+			if e.Device == entry.Device {
+				entry.Device = AnyDevice
+			}
 		}
 	}
 	if at < 0 {
@@ -229,7 +233,8 @@ func Edit(path string, edit func(*Table)) error {
 		return t.BadLines
 	}
 	before := t.String()
-	if edit(t); t.String() == before {
+	edit(t)
+	if t.String() == before {
 		return nil
 	}
 	return renameio.WriteFile(path, []byte(t.String()), 0o644)
@@ -253,7 +258,8 @@ func (e Entry) Request(asCurve bool) (*controlpb.MapVolumeRequest, error) {
 	}
 	for _, option := range strings.Split(e.options, ",") {
 		name, value, _ := strings.Cut(option, "=")
-		switch name = strings.ReplaceAll(name, "_", "-"); name {
+		name = strings.ReplaceAll(name, "_", "-")
+		switch name {
 		case "", "rw", "defaults", "try-netlink", "nebd-conf": // the last two mean nothing here
 		case "read-only", "readonly", "ro":
 			req.ReadOnly = true

@@ -50,7 +50,8 @@ func release(ctx context.Context, m machine, devices []int, say func(string)) {
 	go func() {
 		defer usersEnded()
 		for quiet := 0; quiet < quietPolls && waits.Sleep(users, poll); {
-			if quiet++; m.othersRun(users) {
+			quiet++
+			if m.othersRun(users) {
 				quiet = 0
 			}
 		}

@@ -43,7 +43,8 @@ func takeDown(ctx context.Context, device string, read func() (*Stack, error), r
 				errs = append(errs, run(ctx, command))
 			}
 		}
-		if before = layers; ctx.Err() == nil || refused == nil {
+		before = layers
+		if ctx.Err() == nil || refused == nil {
 			refused = errors.Join(errs...)
 		}
 	}

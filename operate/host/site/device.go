@@ -27,7 +27,8 @@ func deviceOf(sys string, m Mount) (device, serial string) {
 	if !ok {
 		return m.Source, ""
 	}
-	if device = m.Source; device == "/dev/root" { // the kernel's name for what it has booted from
+	device = m.Source
+	if device == "/dev/root" { // the kernel's name for what it has booted from
 		device = "/dev/" + filepath.Base(dir)
 	}
 	serials := serialsOf(dir, maxStacked)

@@ -94,7 +94,8 @@ func (in surroundings) find(configFile, dataDir string) Site {
 		mount := in.mounts.Of(s.Dir)
 		s.Device, s.Serial = deviceOf(in.sys, mount)
 		// A directory deep in a file system shares it with others, so the mount point would not tell them apart.
-		if s.Disk = s.Dir; mount.Point != "/" && mount.Point == filepath.Dir(s.Dir) {
+		s.Disk = s.Dir
+		if mount.Point != "/" && mount.Point == filepath.Dir(s.Dir) {
 			s.Disk = mount.Point
 		}
 	}

@@ -104,7 +104,8 @@ func (b *Brake) Pause(now func() time.Time) time.Duration {
 		return 0
 	}
 	at := now()
-	if b.expire(at); b.rate == 0 {
+	b.expire(at)
+	if b.rate == 0 {
 		return 0
 	}
 	if earliest := at.Add(-slack); b.next.Before(earliest) {

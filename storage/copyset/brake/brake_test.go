@@ -21,7 +21,8 @@ type leader struct {
 func (l *leader) write(d time.Duration) (bytes float64) {
 	for end := l.now.Add(d); l.now.Before(end); bytes += entryBytes {
 		step := max(l.Pause(func() time.Time { return l.now }), time.Second*entryBytes/clientRate)
-		if l.now = l.now.Add(step); l.rate != 0 {
+		l.now = l.now.Add(step)
+		if l.rate != 0 {
 			l.limited += step
 		}
 		l.Wrote(entryBytes)

@@ -59,7 +59,8 @@ func Decode(from io.Reader) (Frozen, error) {
 			w.last = s.last - d.Uvarint("entry")
 			lowest := d.Count("bits of a word", 63)
 			w.bits = d.Uvarint("word") << lowest
-			if ordered = ordered && w.bits != 0 && w.last <= s.last && (n == 0 || compareWords(before, w) < 0); d.Err != nil || !ordered {
+			ordered = ordered && w.bits != 0 && w.last <= s.last && (n == 0 || compareWords(before, w) < 0)
+			if d.Err != nil || !ordered {
 				break
 			}
 			s.words, before = append(s.words, w), w

@@ -93,11 +93,13 @@ func (j *Journal) Record(last uint64, ops []backend.Op) {
 			count := min(blocks.Last+1-first, 64-first%64)
 			j.open.words = append(j.open.words, word{op.Chunk.ID, ^uint64(0) >> (64 - count) << (first % 64), last, uint32(first / 64)})
 		}
-		if j.open.weight++; !state.FreesSpace(op) {
+		j.open.weight++
+		if !state.FreesSpace(op) {
 			j.open.weight += uint64(blocks.Last - blocks.First)
 		}
 	}
-	if j.open.last = max(j.open.last, last); j.open.weight >= sealAt {
+	j.open.last = max(j.open.last, last)
+	if j.open.weight >= sealAt {
 		j.sealLocked()
 	}
 	// A merge drops the chunks that do not exist, so it must wait while the journal has learned of later entries.

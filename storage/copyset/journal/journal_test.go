@@ -151,7 +151,8 @@ func TestForgottenEntriesAreUnknown(t *testing.T) {
 		t.Error("the changes since a forgotten entry count as known")
 	}
 	m.check(t, 600)
-	if m.Forget(m.index); m.Weight() != 0 {
+	m.Forget(m.index)
+	if m.Weight() != 0 {
 		t.Errorf("a journal that has forgotten everything weighs %d", m.Weight())
 	}
 }

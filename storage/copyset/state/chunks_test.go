@@ -37,7 +37,8 @@ func TestStateOfManyLayersFitsIntoARaftSnapshot(t *testing.T) {
 	st, scattered := NewMachine(1, false).At(0, 0), slices.Repeat(BlockMap{1}, MapWords(size))
 	for id := range backend.ChunkID(256 << 30 / size) {
 		for version := range uint32(31) {
-			if st.Chunks.create(LayerID(id, version), ChunkInfo{Volume: 7, size: size}); version > 0 {
+			st.Chunks.create(LayerID(id, version), ChunkInfo{Volume: 7, size: size})
+			if version > 0 {
 				st.Layers.stacks[id] = append(st.Layers.stacks[id], Layer{Version: version, Blocks: scattered})
 			}
 		}

@@ -131,7 +131,8 @@ func EncodedOp(op *backend.Op) int {
 
 // AppendOp appends an operation that has passed checkChange.
 func AppendOp(dst []byte, op *backend.Op) []byte {
-	if dst = AppendOpHeader(dst, op); op.Kind == backend.OpWrite {
+	dst = AppendOpHeader(dst, op)
+	if op.Kind == backend.OpWrite {
 		dst = append(dst, op.Data...)
 	}
 	return dst

@@ -78,7 +78,8 @@ func (m *Machine) applyAdoption(snapshot backend.VolumeID, serial uint64) error 
 func (m *Machine) applyGraft(w *Writes, g backend.Graft) error {
 	volume, version := g.Snapshot.Split()
 	op := backend.Op{Kind: backend.OpTrim, Volume: volume, Epoch: StoreEpoch, Chunk: g.Chunk, Off: g.Off, Len: g.Len}
-	if op.Chunk.Copyset = m.id; len(g.Data) > 0 {
+	op.Chunk.Copyset = m.id
+	if len(g.Data) > 0 {
 		op.Kind, op.Data = backend.OpWrite, g.Data
 	}
 	v, _ := m.Layers.VersionsOf(volume)

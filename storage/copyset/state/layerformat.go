@@ -117,7 +117,8 @@ func (c *Command) Move() (m Move, err error) {
 	rest := c.Body[moveHeaderSize:]
 	for len(rest) >= 4 && len(m.Blocks) < c.Count {
 		b := Block{Index: int(le.Uint32(rest) &^ holeBit), Hole: le.Uint32(rest)&holeBit != 0}
-		if rest = rest[4:]; !b.Hole {
+		rest = rest[4:]
+		if !b.Hole {
 			if len(rest) < BlockBytes {
 				break
 			}
@@ -159,7 +160,8 @@ func decodeLayerTable(d *decoder, chunks *Chunks) (*Layers, error) {
 		if i > 0 && id <= last {
 			d.fail("snapshots of %v after those of %v", id, last)
 		}
-		if t.volumes[id], last = decodeVersions(d), id; d.Err != nil {
+		t.volumes[id], last = decodeVersions(d), id
+		if d.Err != nil {
 			return nil, d.Err
 		}
 	}
@@ -246,7 +248,8 @@ func kindOfWord(word uint64) byte {
 func (m BlockMap) encode(to *Encoder) {
 	for _, word := range m {
 		kind := kindOfWord(word)
-		if to.byte(kind); kind == wordMixed {
+		to.byte(kind)
+		if kind == wordMixed {
 			to.uint64(word)
 		}
 	}

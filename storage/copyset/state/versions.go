@@ -153,7 +153,8 @@ func (t *Layers) publish() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, s := range t.pending {
-		if t.stacks[id] = s; len(s) == 0 {
+		t.stacks[id] = s
+		if len(s) == 0 {
 			delete(t.stacks, id)
 		}
 	}

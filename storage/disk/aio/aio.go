@@ -116,7 +116,8 @@ func (q *queue) step(uintptr) (done bool) {
 		return q.outcome != nil
 	}
 	c, done, err := q.collect()
-	if q.outcome = err; done {
+	q.outcome = err
+	if done {
 		q.outcome = c.outcome(int64(q.request.bytes))
 	}
 	return done || err != nil

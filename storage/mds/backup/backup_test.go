@@ -197,7 +197,8 @@ func TestScheduleKeepsTheNewest(t *testing.T) {
 		s := backup.Schedule{
 			Dir: dir, Every: time.Hour, Keep: 3,
 			Make: func(path string) error {
-				if made++; made == 2 {
+				made++
+				if made == 2 {
 					return errors.New("no space")
 				}
 				return os.WriteFile(path, nil, 0o600)
@@ -246,7 +247,8 @@ func TestBackupsOfAClockThatWasAheadDoNotDisplaceNewOnes(t *testing.T) {
 	keep(365 * 24 * time.Hour)
 	keep(0)
 	entries, err := os.ReadDir(dir)
-	if must(t, err); len(entries) != 2 {
+	must(t, err)
+	if len(entries) != 2 {
 		t.Fatalf("it keeps %v", entries)
 	}
 	for _, e := range entries {

@@ -40,7 +40,8 @@ type Schedule struct {
 func (s *Schedule) Run(ctx context.Context) {
 	for wait := time.Duration(0); ; {
 		due, err := s.next()
-		if wait = time.Until(due); err == nil && wait <= 0 {
+		wait = time.Until(due)
+		if err == nil && wait <= 0 {
 			err, wait = s.once(), 0
 		}
 		if err != nil {

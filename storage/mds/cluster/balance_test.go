@@ -248,7 +248,8 @@ func TestImprovementsEnd(t *testing.T) {
 		// Replicas move one at a time, so the time depends on their number. It ends after 10 rounds without a move.
 		for round, lastMove := 0, 80; round < lastMove+10; round++ {
 			moved := o.moves
-			if o.round(); o.moves > moved {
+			o.round()
+			if o.moves > moved {
 				lastMove = max(lastMove, round)
 			}
 			// A replica may move once for its zone, and once for space.

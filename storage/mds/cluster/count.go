@@ -43,7 +43,8 @@ func (c *Cluster) SetReplicas(ctx context.Context, name string, replicas int, ma
 		if restored != nil {
 			return fmt.Errorf("%w: the metadata were restored: run `curve-nbd mds accept-restore` first", backend.ErrBusy)
 		}
-		if named.Replicas = replicas; err == nil && key != "" {
+		named.Replicas = replicas
+		if err == nil && key != "" {
 			err = store.PutPool(tx, named)
 		}
 		return cmp.Or(err, store.PutReplicaGoal(tx, key, replicas))
@@ -66,7 +67,8 @@ func (c *Cluster) checkCount(key string, replicas int, mayLower bool) error {
 	for _, one := range c.situation(v).Copysets {
 		data += one.Bytes
 	}
-	if pool.Replicas = replicas; !c.fits(v, pool, data, func(s backend.ServerInfo) float64 { return schedule.NoReplicas * float64(s.Capacity()) }) {
+	pool.Replicas = replicas
+	if !c.fits(v, pool, data, func(s backend.ServerInfo) float64 { return schedule.NoReplicas * float64(s.Capacity()) }) {
 		return fmt.Errorf("%w: the disks of %s have no room for %d replicas of %s: add disks first", backend.ErrNoSpace, v.title(), replicas, units.BytesSize(float64(data)))
 	}
 	return nil

@@ -97,7 +97,8 @@ func TestRestoredMetadataAdoptThousandsOfNewerCopysets(t *testing.T) {
 func TestAnAddedCopysetGetsNoChunksBeforeItHasALeader(t *testing.T) {
 	s := newSmallSite(t, byDefault)
 	createCopysets(t, s.m, 7, 3)
-	if s.write(1); chunkCounts(t, s.m)[7] != 0 {
+	s.write(1)
+	if chunkCounts(t, s.m)[7] != 0 {
 		t.Error("it has got chunks")
 	}
 	s.settle(replicasRest)
@@ -126,7 +127,8 @@ func TestAddressesAreSentOnlyWhenTheyChange(t *testing.T) {
 			register(t, m, serverOf(4, "zone-4"))
 		}
 		answer := beat(t, m, r)
-		if r.Book = answer.Book; len(answer.Servers) != want {
+		r.Book = answer.Book
+		if len(answer.Servers) != want {
 			t.Errorf("answer %d has %d servers, want %d", i, len(answer.Servers), want)
 		}
 	}

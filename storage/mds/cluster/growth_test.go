@@ -39,7 +39,8 @@ func TestGrowthTo300Disks(t *testing.T) {
 			s.wantEven("leaders", (*siteDisk).leads, 0.2)
 			t.Logf("%d TB were moved; the MDS needs %d MiB of heap for the cluster", s.moved/1e12, s.heapOfMDS()>>20)
 			took := s.repair("node7", 100<<20)
-			if t.Logf("a lost machine is repaired in %v", took); took > time.Hour {
+			t.Logf("a lost machine is repaired in %v", took)
+			if took > time.Hour {
 				t.Error("want an hour at most")
 			}
 			s.wantCopysets("after the repair", 2900)

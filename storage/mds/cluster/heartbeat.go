@@ -183,7 +183,8 @@ func (c *Cluster) limitWipes(answer *backend.Instructions) {
 	if !ok {
 		return
 	}
-	if _, answer.WipeWithin = db.Lease(); answer.WipeWithin > 0 {
+	_, answer.WipeWithin = db.Lease()
+	if answer.WipeWithin > 0 {
 		return
 	}
 	for i := range answer.Replicas {
@@ -246,7 +247,8 @@ func (c *Cluster) keep(known *topology, r *backend.Report, heartbeat bool) bool 
 		c.heartbeats++
 		s.heartbeat, s.version, s.program = c.heartbeats, r.Version, version.Printable(r.Program)
 		s.scale = timing.Scale(r.TimeScale).Valid()
-		if s.medium = ""; r.Medium == backend.SSD || r.Medium == backend.HDD {
+		s.medium = ""
+		if r.Medium == backend.SSD || r.Medium == backend.HDD {
 			s.medium = r.Medium
 		}
 	}

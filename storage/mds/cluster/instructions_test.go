@@ -37,7 +37,8 @@ func TestInstructions(t *testing.T) {
 	removedAt := backend.LogPosition{Term: 4, Index: 77}
 	rebuild := func(wipe bool, which ...backend.ServerID) *backend.Instruction {
 		o := plain
-		if o.Rebuild, o.Wipe = which, wipe; wipe {
+		o.Rebuild, o.Wipe = which, wipe
+		if wipe {
 			o.RemovedAt = removedAt
 		}
 		return &o

@@ -54,7 +54,8 @@ func TestReplicaThatHasGoneBackIsRecognised(t *testing.T) {
 		{"stopped", &replica{reached: 149, past: 149, outdated: true}, status(backend.ReplicaDamaged, 0, 0), false},
 	} {
 		now := replica{status: tc.now}
-		if now.compare(tc.before); now.outdated != tc.want {
+		now.compare(tc.before)
+		if now.outdated != tc.want {
 			t.Errorf("%s: gone back %v", tc.name, now.outdated)
 		}
 	}

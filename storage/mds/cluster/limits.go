@@ -53,7 +53,8 @@ func (v *view) stateWarnings() []string {
 	near, most, fullest := 0, 0.0, backend.CopysetID(0)
 	for _, record := range v.copysets {
 		if fill := v.reported[record.ID].stateFill(); fill >= nearLimit {
-			if near++; fill > most {
+			near++
+			if fill > most {
 				most, fullest = fill, record.ID
 			}
 		}

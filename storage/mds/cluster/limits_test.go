@@ -31,7 +31,8 @@ func TestACopysetNearItsLimitIsNamedAndSpared(t *testing.T) {
 	wantWarning(t, m, "")
 	beat(t, m, report(s[0], backend.ReplicaStatus{Copyset: 2, State: backend.ReplicaOK, StateFill: 0.8}))
 	wantWarning(t, m, "copyset 2 is at 80 %")
-	if allocate(t, m, openMany(t, m, "v", 1), 0); chunkCounts(t, m)[2] != 0 {
+	allocate(t, m, openMany(t, m, "v", 1), 0)
+	if chunkCounts(t, m)[2] != 0 {
 		t.Error("it has got more chunks")
 	}
 }

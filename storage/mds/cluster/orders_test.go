@@ -191,7 +191,8 @@ func TestOrdersOfAClockThatWasAheadDoNotLastUntilItsTime(t *testing.T) {
 	o.m = newCluster(t, db, o.now, cluster.Options{OfflineAfter: time.Minute})
 	o.rounds(10)
 	o.silent[3] = true
-	if o.rounds(5 * 60); o.loads()[3] != 0 {
+	o.rounds(5 * 60)
+	if o.loads()[3] != 0 {
 		t.Errorf("%d replicas still count on a server that is dead", o.loads()[3])
 	}
 	o.silent[1], o.silent[2], o.silent[5] = true, true, true

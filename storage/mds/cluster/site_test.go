@@ -121,7 +121,8 @@ func (s *site) obey(d *siteDisk, i backend.Instruction) {
 	case g.leader != d.ID:
 		return
 	case !slices.Equal(g.voters, i.Peers):
-		if g.copied += s.step; g.copied >= g.bytes {
+		g.copied += s.step
+		if g.copied >= g.bytes {
 			g.voters, g.copied = i.Peers, 0
 			s.moved += g.bytes
 		}
@@ -143,7 +144,8 @@ func (s *site) settle(rest int) {
 	s.t.Helper()
 	s.quiet = 0
 	for rounds := 0; s.quiet < rest; rounds++ {
-		if s.round(); rounds > 2000 {
+		s.round()
+		if rounds > 2000 {
 			s.t.Fatal("the cluster does not come to rest")
 		}
 	}
@@ -203,7 +205,8 @@ func (s *site) wantEven(what string, of func(*siteDisk) int64, within float64) {
 // wantCopysets also checks that each has three replicas on three machines.
 func (s *site) wantCopysets(when string, n int) {
 	s.t.Helper()
-	if s.settle(replicasRest); len(s.groups) != n {
+	s.settle(replicasRest)
+	if len(s.groups) != n {
 		s.t.Fatalf("%s: %d copysets, want %d", when, len(s.groups), n)
 	}
 	for id, g := range s.groups {

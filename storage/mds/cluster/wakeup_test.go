@@ -80,7 +80,8 @@ func TestARepairBeginsAsSoonAsThereIsAServerForIt(t *testing.T) {
 		r := newSlowRepair(t, 1)
 		r.pass(moment * halfSecond)
 		r.addSpare()
-		if r.pass(halfSecond); len(r.begun()) != 1 {
+		r.pass(halfSecond)
+		if len(r.begun()) != 1 {
 			t.Errorf("%v into the rest: half a second after a new server has joined, it gets %v", moment*halfSecond, r.begun())
 		}
 	}
@@ -95,7 +96,8 @@ func TestTheNextCopyOfARepairBeginsWhenOneEnds(t *testing.T) {
 		t.Fatalf("%v are being copied, want one copyset", first)
 	}
 	r.copied[first[0]] = true
-	if r.report(); len(r.begun()) != 2 {
+	r.report()
+	if len(r.begun()) != 2 {
 		t.Error("the heartbeat that reports the end of the first copy does not start the second")
 	}
 }
@@ -126,7 +128,8 @@ func TestTheFirstCopyToAQuicklyReplacedDiskIsARepair(t *testing.T) {
 			beat(t, r.m, old)
 		}
 		join(7001)
-		if r.pass(10 * time.Second); len(r.begun()) == 0 {
+		r.pass(10 * time.Second)
+		if len(r.begun()) == 0 {
 			t.Errorf("moment %d: no repair has begun", moment)
 		}
 		for _, c := range copysets(t, r.m) {

@@ -122,7 +122,8 @@ func TestChunksTellOfAnOldCopy(t *testing.T) {
 			if answer, err = m.Heartbeat(t.Context(), report); err != nil {
 				t.Fatal(err)
 			}
-			if restores = answer.Metadata.Restores; restores != 1 {
+			restores = answer.Metadata.Restores
+			if restores != 1 {
 				t.Errorf("%d restores, want 1: the copy is older than %v", restores, before.chunk)
 			}
 		}

@@ -56,7 +56,8 @@ func TestMembersFindEachOtherAfterAllHaveMoved(t *testing.T) {
 							return o.who().GetLeader() != 0 && slices.EqualFunc(o.who().GetMembers(), g, func(m *pb.Member, at *one) bool { return m.GetAddress() == at.address })
 						})
 					}
-					if time.Sleep(10 * time.Second); get(t, g.leader().store(), "xkey") != "value" {
+					time.Sleep(10 * time.Second)
+					if get(t, g.leader().store(), "xkey") != "value" {
 						t.Error("a change is lost")
 					}
 					for _, o := range g {

@@ -59,7 +59,8 @@ func powerCut(t *testing.T, seed uint64) {
 			t.Fatal(err)
 		}
 		for dir := o.dir; dir != "/"; {
-			if dir = filepath.Dir(dir); disks[o].SyncDir(dir) != nil {
+			dir = filepath.Dir(dir)
+			if disks[o].SyncDir(dir) != nil {
 				t.Fatalf("sync %s", dir)
 			}
 		}

@@ -26,7 +26,8 @@ func TestFailureOfAnyFsyncDuringAStartIsAnErrorAndLosesNothing(t *testing.T) {
 			var syncs atomic.Int64
 			o.fs = &hangingDisk{FS: disk.OS(), failsSync: func() bool { return syncs.Add(1) > good }}
 			err := o.start()
-			if started = err == nil; started {
+			started = err == nil
+			if started {
 				if good == 0 {
 					t.Error("it has started without an fsync")
 				}

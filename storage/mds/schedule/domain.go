@@ -70,7 +70,8 @@ func (p *planner) fewestOnMachine(c *copyset, out *server) int {
 	fewest := len(c.peers)
 	for _, s := range p.servers {
 		if s.canTake(c, anyCopies) {
-			if fewest = min(fewest, c.sharing(s, out).machines()); fewest == 0 {
+			fewest = min(fewest, c.sharing(s, out).machines())
+			if fewest == 0 {
 				break
 			}
 		}

@@ -90,7 +90,8 @@ func TestAReplacementWaitsForTheRightMachine(t *testing.T) {
 			}
 		}
 		for range 30 {
-			if s.run(time.Hour); s.fewestMachines() != 3 {
+			s.run(time.Hour)
+			if s.fewestMachines() != 3 {
 				t.Fatalf("state %d: a copyset is on %d machines", state, s.fewestMachines())
 			}
 		}

@@ -104,7 +104,8 @@ func TestStepsAreSafe(t *testing.T) {
 			if s.Need != Retire && zonesOf(after) < zonesOf(c.Peers) {
 				t.Fatalf("%+v: %d zones, were %d", s, zonesOf(after), zonesOf(c.Peers))
 			}
-			if copies[s.In]++; copies[s.In] > usual.Improvements {
+			copies[s.In]++
+			if copies[s.In] > usual.Improvements {
 				t.Fatalf("%+v: %d copies at once", s, copies[s.In])
 			}
 		}

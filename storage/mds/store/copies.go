@@ -89,7 +89,8 @@ func pin(tx Txn, c Copy, step int) error {
 		if err != nil {
 			return err
 		}
-		if s.Pins += step; s.Hidden {
+		s.Pins += step
+		if s.Hidden {
 			s.Drop()
 		}
 		if err := PutSnapshot(tx, s); err != nil {

@@ -140,7 +140,8 @@ func (s *boltFile) stage(tx *bolt.Tx, group []*Pending) error {
 // fails, its changes are undone.
 func (s *boltFile) runOne(b *bolt.Bucket, m *Pending) ([]keyValue, error) {
 	t := &boltTxn{bucket: b, writable: true}
-	if m.err = m.fn(t); m.err == nil {
+	m.err = m.fn(t)
+	if m.err == nil {
 		return t.old, nil
 	}
 	return nil, s.undo(t)

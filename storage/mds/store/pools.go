@@ -95,7 +95,8 @@ func PutReplicaGoal(tx Txn, pool string, n int) error {
 	}
 	goals := map[string]int{}
 	maps.Copy(goals, old)
-	if goals[pool] = n; n == 0 {
+	goals[pool] = n
+	if n == 0 {
 		delete(goals, pool)
 	}
 	return putJSON(tx, []byte(keyReplicas), poolVersion, goals)

@@ -43,7 +43,8 @@ func ChangeStanding(tx Txn, id backend.VolumeID, change func(*Standing)) error {
 		return err
 	}
 	after := before
-	switch change(&after); after {
+	change(&after)
+	switch after {
 	case before:
 		return nil
 	case Standing{Volume: id}:

@@ -187,7 +187,8 @@ func (s *State) Try(group []*Pending) (changes Changes, n int, err error) {
 // tryOne runs one function and adds the size of its changes.
 func (s *State) tryOne(b *bolt.Bucket, m *Pending, size *int) ([]keyValue, error) {
 	t := &boltTxn{bucket: b, writable: true}
-	if m.err = m.fn(t); m.err == nil {
+	m.err = m.fn(t)
+	if m.err == nil {
 		mine := changesHead
 		for _, kv := range t.old {
 			mine += changeHead + len(kv.key) + len(b.Get(kv.key))

@@ -203,7 +203,8 @@ func (v *Volume) Info() backend.VolumeInfo {
 	if v.RollingBack && v.State == backend.VolumeActive {
 		i.State = backend.VolumeRollingBack
 	}
-	if i.Mirror = v.Mirror.ID; v.Mirror.Secondary && v.State == backend.VolumeActive {
+	i.Mirror = v.Mirror.ID
+	if v.Mirror.Secondary && v.State == backend.VolumeActive {
 		i.State = backend.VolumeSecondary
 	}
 	if v.Mirror.Shown != "" {

@@ -137,13 +137,15 @@ func (m *Machine) Heard(now time.Time, followers map[backend.ServerID]Follower) 
 	answered := slices.DeleteFunc(slices.Clone(f.Others), func(id backend.ServerID) bool { return !followers[id].Answered })
 	switch why := m.move.Why; why {
 	case Hung:
-		if m.sharedStall = allStalled(followers, f.Stall); !m.sharedStall && (!f.FreshStall || f.Stuck > 0) {
+		m.sharedStall = allStalled(followers, f.Stall)
+		if !m.sharedStall && (!f.FreshStall || f.Stuck > 0) {
 			return m.begin(now, 0)
 		}
 	case Stranded:
 		// The followers that are silent here may reach those that answer, and be a quorum with them. If they are not, this
 		// member is elected again, and has twice the time to bring a follower up to date.
-		if m.term.committing.since = now; len(answered) > 0 {
+		m.term.committing.since = now
+		if len(answered) > 0 {
 			m.begin(now, answered[m.term.committing.doublings%len(answered)])
 			return m.Tried(false) // no follower has the whole log, so no transfer can succeed
 		}
@@ -161,7 +163,8 @@ func (m *Machine) Heard(now time.Time, followers map[backend.ServerID]Follower) 
 func (m *Machine) begin(now time.Time, to backend.ServerID) Action {
 	// A transfer needs several round trips. The congested link that starves a client may let none finish in time.
 	force := reasons[m.move.Why].force || m.move.Why == Claimed && !m.term.tried.IsZero()
-	if m.charge(now); !force {
+	m.charge(now)
+	if !force {
 		return m.next(Transfer, to, m.Times.Transfer)
 	}
 	others := m.move.facts.Others

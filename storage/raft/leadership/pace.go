@@ -50,7 +50,8 @@ func (m *Machine) charge(now time.Time) {
 	giveUp := func(p *progress, first time.Duration) {
 		p.since, m.futile = now, streak{p.doublings + 1, now, p.limit(first)}
 	}
-	switch m.term.tried = now; m.move.Why {
+	m.term.tried = now
+	switch m.move.Why {
 	case Broken:
 	case Unready:
 		giveUp(&m.term.applying, m.Times.Unready)

@@ -25,7 +25,8 @@ func (r *rescue) elected(now time.Time) {
 // succeeded, ten calls make none, in case that the new leader does not help.
 func (m *Machine) Rescue(now time.Time, peerIsLeaderless bool) (claim bool) {
 	r := &m.rescue
-	if r.looks++; !peerIsLeaderless || now.Sub(r.won) < 10*m.Times.Transfer {
+	r.looks++
+	if !peerIsLeaderless || now.Sub(r.won) < 10*m.Times.Transfer {
 		r.looks = 0
 	}
 	return r.looks > 1

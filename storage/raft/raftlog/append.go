@@ -178,7 +178,8 @@ func (g *Group) releaseThrough(high uint64) {
 }
 
 func (g *Group) releaseFrom(low uint64) {
-	if g.evicted = nil; low <= g.rotten {
+	g.evicted = nil
+	if low <= g.rotten {
 		g.rotten = 0
 	}
 	for ; g.slots.n > 0 && g.last >= low; g.last-- {

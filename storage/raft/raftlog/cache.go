@@ -60,7 +60,8 @@ func (c *cache) drop(r run) bool {
 			return false
 		}
 		c.bytes -= int64(s.size)
-		if g.evicted = nil; g.cached+1 >= g.last && s.size <= keepEvicted {
+		g.evicted = nil
+		if g.cached+1 >= g.last && s.size <= keepEvicted {
 			last := *s.log
 			last.Data, last.Extensions = bytes.Clone(last.Data), bytes.Clone(last.Extensions) // not the whole message
 			g.evicted = &last

@@ -20,7 +20,8 @@ import (
 func TestNoRotLosesTheLastEntryUnnoticed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		check := func(err error) {
-			if t.Helper(); err != nil {
+			t.Helper()
+			if err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -32,7 +32,8 @@ func TestEntryDoesNotWaitForTheSyncOfALaterOne(t *testing.T) {
 		go func() { durable <- g.WaitDurable(1) }()
 		go func() { durable <- g.WaitDurable(2) }()
 		for done := range 3 {
-			if synctest.Wait(); len(durable) != done {
+			synctest.Wait()
+			if len(durable) != done {
 				t.Fatalf("%d entries are durable after %d syncs", len(durable), done)
 			}
 			if done < 2 {

@@ -67,7 +67,8 @@ func (h segmentHeader) encode(b []byte) {
 	clear(b[:sectorBytes])
 	copy(b, segmentMagic)
 	le := binary.LittleEndian
-	if b[8] = formatVersion; h.placing {
+	b[8] = formatVersion
+	if h.placing {
 		b[8] = placingVersion
 	}
 	le.PutUint32(b[12:], h.seq)

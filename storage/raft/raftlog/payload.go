@@ -109,7 +109,8 @@ func (w *writer) eachPayload(step func(payloadWrite) error) {
 		}
 		w.l.busy(true)
 		err := step(*p)
-		if w.l.busy(false); err == nil {
+		w.l.busy(false)
+		if err == nil {
 			continue
 		}
 		if !w.payloadFailed {

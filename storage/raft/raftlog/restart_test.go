@@ -71,7 +71,8 @@ func TestLogOpensWithoutASpareSegment(t *testing.T) {
 	created := 0
 	full := func(c crashfs.Call) error {
 		if c.Op == crashfs.OpCreate && strings.HasSuffix(c.Path, ".segment") {
-			if created++; created > 1 {
+			created++
+			if created > 1 {
 				return syscall.ENOSPC
 			}
 		}

@@ -253,7 +253,8 @@ func (w *writer) writeBatch(flags uint8, sole bool) (err error) {
 	if err != nil {
 		return err
 	}
-	if w.dirty = !durable; durable {
+	w.dirty = !durable
+	if durable {
 		w.synced = at(w.head.seq, w.end+h.bytes())
 	}
 	w.l.meters.batches.Inc()

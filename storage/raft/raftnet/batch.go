@@ -36,7 +36,8 @@ func (q *batch) reset() {
 	clear(q.spans)
 	q.spans, q.bytes = q.spans[:0], 0
 	clear(q.vec)
-	if q.arena = q.arena[:0]; cap(q.arena) > keepArena {
+	q.arena = q.arena[:0]
+	if cap(q.arena) > keepArena {
 		q.arena = nil
 	}
 }

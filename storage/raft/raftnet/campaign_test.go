@@ -85,7 +85,8 @@ func TestPreVotesTakeTheirTurnInACampaign(t *testing.T) {
 	answer(2, true) // at its first turn, which nobody has to wait for
 	over("without a campaign", done, outcome{granted: true, term: 2})
 	g.mu.Lock()
-	if g.camp.due = 0; !g.camp.on {
+	g.camp.due = 0
+	if !g.camp.on {
 		t.Error("no campaign has begun")
 	}
 	g.mu.Unlock()

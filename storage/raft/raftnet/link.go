@@ -115,7 +115,8 @@ func (l *link) write() {
 			err = l.writeLocked(true)
 			continue
 		}
-		if l.work.Wait(); l.kind == kindData {
+		l.work.Wait()
+		if l.kind == kindData {
 			// The copysets that are ready to run add their messages first.
 			l.mu.Unlock()
 			runtime.Gosched()

@@ -162,7 +162,8 @@ func (n *Net) Group(id backend.CopysetID, gate Gate) *Group {
 // setGroupLocked sets the Group of a copyset, or removes it if g is nil.
 func (n *Net) setGroupLocked(id backend.CopysetID, g *Group) {
 	groups := maps.Clone(*n.groups.Load())
-	if groups[id] = g; g == nil {
+	groups[id] = g
+	if g == nil {
 		delete(groups, id)
 	}
 	n.groups.Store(&groups)

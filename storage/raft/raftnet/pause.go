@@ -75,7 +75,8 @@ func (g *Group) beginPause(to backend.ServerID, f *future) (over <-chan struct{}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	m := g.memberLocked(to)
-	if m.repeats++; m.repeats < pauseAfter || m.pause != nil || !g.isFollowedLocked(m, f.args.Term) {
+	m.repeats++
+	if m.repeats < pauseAfter || m.pause != nil || !g.isFollowedLocked(m, f.args.Term) {
 		return nil
 	}
 	m.pause = &pause{answer: f, over: make(chan struct{})}

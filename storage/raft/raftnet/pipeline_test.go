@@ -75,7 +75,8 @@ func TestRequestsToSilentFollowersAreSent(t *testing.T) {
 	n := p.nets[0]
 	for range 100 { // a pong may come in between
 		n.peer(2).heard.Store(int64(n.now() - instant(n.opts.Lease)))
-		if send(); len(seen) > 0 {
+		send()
+		if len(seen) > 0 {
 			return
 		}
 	}

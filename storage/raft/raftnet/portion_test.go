@@ -25,7 +25,8 @@ func TestPortionFollowsTheSpeedOfTheLink(t *testing.T) {
 	if timeouts := send(20, 100<<10); timeouts == 0 || timeouts > 3 {
 		t.Errorf("%d of 20 requests time out at 100 KiB/s, want 1 to 3", timeouts)
 	}
-	if send(10, 100<<20); p.bytes() != softAppendBody {
+	send(10, 100<<20)
+	if p.bytes() != softAppendBody {
 		t.Errorf("after 10 requests at 100 MiB/s, the portion is still %d bytes", p.bytes())
 	}
 	p.note(appendHeadBytes, 0, appendTimeout, backend.ErrUnreachable)

@@ -104,7 +104,8 @@ type parts struct {
 
 // addPart keeps a part. The caller must not use body afterwards.
 func (in *inboundLink) addPart(h head, body []byte) error {
-	if in.parts.size += int64(len(body)); in.parts.size > maxSnapshot {
+	in.parts.size += int64(len(body))
+	if in.parts.size > maxSnapshot {
 		return fmt.Errorf("%w: raft snapshot of more than %d bytes", errWire, maxSnapshot)
 	}
 	in.parts.list = append(in.parts.list, body)

@@ -43,7 +43,8 @@ func fitAppend(a *raft.AppendEntriesRequest, limit int) (size int, _ error) {
 			a.Entries = a.Entries[:i]
 			break
 		}
-		if size += entry; size > maxAppendBody {
+		size += entry
+		if size > maxAppendBody {
 			return 0, fmt.Errorf("raft log entry %d is of %d bytes, at most %d can be sent", l.Index, size, maxAppendBody)
 		}
 	}

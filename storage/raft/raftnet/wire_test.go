@@ -160,7 +160,8 @@ func FuzzHead(f *testing.F) {
 			return
 		}
 		var again [headBytes]byte
-		if h.put(again[:]); !bytes.Equal(again[:], b) || h.length > bodyLimit(h.kind) {
+		h.put(again[:])
+		if !bytes.Equal(again[:], b) || h.length > bodyLimit(h.kind) {
 			t.Fatalf("%x decodes to %+v", b, h)
 		}
 	})

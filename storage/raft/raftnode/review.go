@@ -63,7 +63,8 @@ func (n *Node) Rescue(peerIsLeaderless bool) (claim bool) {
 
 func (n *Node) reviewWhile(l *Leadership, needed func() bool) {
 	for range waits.NowAndTicks(l.Ctx, n.opts.Times.Step/4) {
-		if n.review(l, leadership.Facts{}); !needed() {
+		n.review(l, leadership.Facts{})
+		if !needed() {
 			return
 		}
 	}

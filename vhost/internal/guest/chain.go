@@ -79,7 +79,8 @@ func (b *Buffers) next(limit int) (address uint64, n int) {
 // DropBuffers keeps only the status address, and frees the memory of a long chain.
 func (c *Chain) DropBuffers() {
 	const kept = 8
-	if c.Out, c.In = (Buffers{}), (Buffers{}); cap(c.segments) > kept {
+	c.Out, c.In = (Buffers{}), (Buffers{})
+	if cap(c.segments) > kept {
 		c.segments = nil
 	}
 }

@@ -72,7 +72,8 @@ func CreateInflight(asked wire.Inflight) (fd int, made wire.Inflight, err error)
 
 // Open replaces the area. No Ledger of the former one may be in use.
 func (a *Inflight) Open(about wire.Inflight, fd int, quota *volume.Limits) (err error) {
-	if a.Close(); about.Size < inflightSize(about) || about.Offset%wordSize != 0 {
+	a.Close()
+	if about.Size < inflightSize(about) || about.Offset%wordSize != 0 {
 		return errors.New("the in-flight area is not one of this program: reboot the guest")
 	}
 	var file unix.Stat_t
@@ -88,14 +89,16 @@ func (a *Inflight) Open(about wire.Inflight, fd int, quota *volume.Limits) (err 
 	if a.mapping, err = mapFile(fd, about.Offset, about.Size, quota); err != nil {
 		return err
 	}
-	if a.queues, a.queueSize = int(about.Queues), int(about.QueueSize); about.Size < inflightSize(about)+wordSize {
+	a.queues, a.queueSize = int(about.Queues), int(about.QueueSize)
+	if about.Size < inflightSize(about)+wordSize {
 		return nil
 	}
 	own, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
-	if a.note = (&Note{os.NewFile(uintptr(own), "in-flight area"), noteAt}); about.Size >= extendedSize(about) {
+	a.note = (&Note{os.NewFile(uintptr(own), "in-flight area"), noteAt})
+	if about.Size >= extendedSize(about) {
 		a.largeAt, a.regionsAt = int(inflightSize(about)/wordSize)+1, end-regionListSize
 	}
 	return nil
@@ -103,7 +106,8 @@ func (a *Inflight) Open(about wire.Inflight, fd int, quota *volume.Limits) (err 
 
 // Close unmaps the area.
 func (a *Inflight) Close() {
-	if a.unmap(); a.note != nil {
+	a.unmap()
+	if a.note != nil {
 		_ = a.note.file.Close()
 	}
 	*a = Inflight{}
@@ -120,10 +124,12 @@ func (a *Inflight) Claim(volume uint64) error {
 	if len(words) == 0 {
 		return nil
 	}
-	if words[0].CompareAndSwap(0, inflightVersion); words[0].Load() != inflightVersion {
+	words[0].CompareAndSwap(0, inflightVersion)
+	if words[0].Load() != inflightVersion {
 		return errors.New("another program or a later release has served the guest until now: go back to that, or reboot the guest")
 	}
-	if words[1].CompareAndSwap(0, volume); words[1].Load() != volume {
+	words[1].CompareAndSwap(0, volume)
+	if words[1].Load() != volume {
 		return errors.New("the guest was started with another volume of this name: bring that back and run `curve-nbd volume disconnect`, or restart the guest")
 	}
 	return nil
@@ -162,7 +168,8 @@ type Ledger struct {
 // Resume begins the ring, and returns the requests that an earlier gateway has left unanswered, oldest first.
 func (l *Ledger) Resume() (again []uint16) {
 	r := l.ring
-	if r.begin(); l.cleared == nil {
+	r.begin()
+	if l.cleared == nil {
 		return nil
 	}
 	// A crash may have come between the publishing of answers and the clearing of their entries.
@@ -175,7 +182,8 @@ func (l *Ledger) Resume() (again []uint16) {
 	l.cleared.Store(isSet | uint64(r.published))
 	orders := make([]uint64, r.size)
 	for head := range r.size {
-		if orders[head] = l.entries[head].Load(); orders[head] != 0 {
+		orders[head] = l.entries[head].Load()
+		if orders[head] != 0 {
 			again, l.taken[head], l.order = append(again, head), true, max(l.order, orders[head])
 		}
 	}
@@ -190,7 +198,8 @@ func (l *Ledger) Take(head uint16) error {
 		return fmt.Errorf("descriptor %d begins a request while it is still in flight", head)
 	}
 	l.taken[head] = true
-	if l.order++; l.entries != nil {
+	l.order++
+	if l.entries != nil {
 		l.entries[head].Store(l.order)
 	}
 	l.ring.Next++
@@ -202,7 +211,8 @@ func (l *Ledger) Take(head uint16) error {
 func (l *Ledger) GiveBack(heads []uint16) {
 	for _, head := range slices.Backward(heads) { // in this order, a crash at any step leaves each request in one place
 		l.ring.putBack(head)
-		if l.taken[head] = false; l.entries != nil {
+		l.taken[head] = false
+		if l.entries != nil {
 			l.entries[head].Store(0)
 		}
 	}
@@ -221,11 +231,13 @@ func (l *Ledger) Publish() (interrupt bool) {
 	}
 	interrupt = l.ring.publish()
 	for _, head := range l.answered {
-		if l.taken[head] = false; l.entries != nil {
+		l.taken[head] = false
+		if l.entries != nil {
 			l.entries[head].Store(0)
 		}
 	}
-	if l.answered = l.answered[:0]; l.cleared != nil {
+	l.answered = l.answered[:0]
+	if l.cleared != nil {
 		l.cleared.Store(isSet | uint64(l.ring.published))
 	}
 	return interrupt

@@ -38,7 +38,8 @@ func parseMaps(maps io.Reader) (all []clientMapping) {
 		var m clientMapping
 		var major, minor uint32
 		_, err := fmt.Sscanf(lines.Text(), "%x-%x %s %x %x:%x %d", &m.from, &m.to, &m.mode, &m.offset, &major, &minor, &m.file.inode)
-		if m.file.device = unix.Mkdev(major, minor); err == nil && m.file.inode != 0 {
+		m.file.device = unix.Mkdev(major, minor)
+		if err == nil && m.file.inode != 0 {
 			all = append(all, m)
 		}
 	}

@@ -76,7 +76,8 @@ func (s *Signal) Unblock() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	before := s.seen
-	if s.seen = s.steps.Load(); s.seen == before && s.seen%2 == 1 && s.fd >= 0 {
+	s.seen = s.steps.Load()
+	if s.seen == before && s.seen%2 == 1 && s.fd >= 0 {
 		_, _ = unix.Preadv2(s.fd, [][]byte{make([]byte, len(one))}, -1, unix.RWF_NOWAIT)
 	}
 }
@@ -122,10 +123,12 @@ func (k *Kick) Run(work func() (done bool)) error {
 	step := func(uintptr) bool {
 		for {
 			k.asleep.Store(false)
-			if k.woken.Store(false); work() {
+			k.woken.Store(false)
+			if work() {
 				return true
 			}
-			if k.asleep.Store(true); !k.woken.Load() {
+			k.asleep.Store(true)
+			if !k.woken.Load() {
 				return false
 			}
 		}
@@ -142,7 +145,8 @@ func (k *Kick) Run(work func() (done bool)) error {
 
 // Wake has Run call its function again. It never blocks, and may follow Close.
 func (k *Kick) Wake() {
-	if k.woken.Store(true); k.asleep.Swap(false) {
+	k.woken.Store(true)
+	if k.asleep.Swap(false) {
 		_ = k.file.SetReadDeadline(time.Unix(1, 0))
 	}
 }

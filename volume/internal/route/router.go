@@ -286,7 +286,8 @@ func (r *Router) run() {
 			logged = true
 			r.logFatal(err)
 		}
-		if pause = waits.Forever; !next.IsZero() {
+		pause = waits.Forever
+		if !next.IsZero() {
 			pause = max(time.Until(next), minSweepPause)
 		}
 	}

@@ -145,7 +145,8 @@ func (c *copyset) stalled(now time.Time) (s Stall, some bool) {
 	s = Stall{Copyset: c.id, Since: c.quietSince(), Waiting: c.count, For: c.waitsFor(c.oldest), Leader: c.route.leader, Term: c.route.term}
 	some = now.Sub(s.Since) >= c.router.tryTimeout
 	if o, count := c.refused(); o != nil && now.Sub(o.entered) >= refusedAfter {
-		if s.Refusal, s.For = o.lastErr.Error(), fmt.Sprintf("another try after: %v", o.lastErr); !some {
+		s.Refusal, s.For = o.lastErr.Error(), fmt.Sprintf("another try after: %v", o.lastErr)
+		if !some {
 			s.Waiting = count
 		}
 		s.Since, some = o.entered, true

@@ -23,7 +23,8 @@ func SetCommands(app *cli.App, groups []CommandGroup) {
 	for _, g := range groups {
 		help += "\n" + g.Title + ":\n"
 		for _, c := range g.Commands {
-			if app.Commands = append(app.Commands, c); !c.Hidden {
+			app.Commands = append(app.Commands, c)
+			if !c.Hidden {
 				help += fmt.Sprintf("   %-12s {{%q}}\n", strings.Join(c.Names(), ", "), c.Usage)
 			}
 		}

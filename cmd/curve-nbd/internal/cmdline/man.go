@@ -66,7 +66,8 @@ func (p *manPage) text(s string) {
 		case !in && asIs:
 			p.WriteString(".fi\n")
 		}
-		if asIs = in; line == "" {
+		asIs = in
+		if line == "" {
 			line = ".PP"
 		} else {
 			line = roff(line)

@@ -76,7 +76,8 @@ func (b *ProgressBar) Set(position, total int64) {
 
 // Say prints a line, above the bar if there is one.
 func (b *ProgressBar) Say(line string) {
-	if line = plain.Message(line); b.writer != nil {
+	line = plain.Message(line)
+	if b.writer != nil {
 		b.writer.Log("%s", line)
 	} else {
 		fmt.Fprintln(b.out, line)

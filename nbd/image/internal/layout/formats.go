@@ -11,7 +11,8 @@ func (f *file) vmdk() {
 	const compressed, grainHeader, zeroGrain = 1 << 16, 12, 1
 	h := f.read(0, sector)
 	if le64(h[56:]) == math.MaxUint64 && f.need(0, 3*sector) { // a stream has its real header before the end marker
-		if h = f.read(f.size-2*sector, sector); !has(h, 0, "KDMV") {
+		h = f.read(f.size-2*sector, sector)
+		if !has(h, 0, "KDMV") {
 			f.fail(errFooter)
 		}
 	}

@@ -90,7 +90,8 @@ func (f *file) table(off, entries, width uint64) iter.Seq2[uint64, []byte] {
 	return func(yield func(uint64, []byte) bool) {
 		for n := uint64(0); off != 0 && n < entries && f.err == nil; {
 			part := f.read(off+n*width, min(batch, entries-n)*width)
-			if f.tables += uint64(len(part)); f.tables > f.size {
+			f.tables += uint64(len(part))
+			if f.tables > f.size {
 				f.fail(errTables)
 			}
 			for ; len(part) > 0 && f.err == nil; part, n = part[width:], n+1 {

@@ -13,7 +13,8 @@ func IsVHDFooter(last []byte, size int64) bool {
 // RawSize returns the least size of a raw disk that begins with head, and the structure that says so.
 // The size is 0 if nothing does.
 func RawSize(head []byte) (size uint64, by string) {
-	if size = partitionsEnd(head); size > 0 {
+	size = partitionsEnd(head)
+	if size > 0 {
 		return size, "partition table"
 	}
 	return fileSystemEnd(head), "file system"

@@ -62,7 +62,8 @@ func (a *archive) nextDisk() (member, error) {
 		if err != nil {
 			return m, err
 		}
-		if a.members++; a.members > maxMembers {
+		a.members++
+		if a.members > maxMembers {
 			return m, errTooMany
 		}
 		if m.content == nil || m.size == 0 {
@@ -72,7 +73,8 @@ func (a *archive) nextDisk() (member, error) {
 		if err != nil {
 			return m, err
 		}
-		if m.content = s; a.IsDisk(m.name, s.Head, m.size) {
+		m.content = s
+		if a.IsDisk(m.name, s.Head, m.size) {
 			m.certain = a.IsCertain(m.name, s.Head)
 			return m, nil
 		}

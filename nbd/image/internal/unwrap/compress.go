@@ -63,7 +63,8 @@ func openGzip(s *Stream) (io.Reader, error) {
 			z.Multistream(false)
 			n, err := z.Read(p)
 			if err == io.EOF {
-				if s.skipZeros(); s.isOpenWrtTrailer() {
+				s.skipZeros()
+				if s.isOpenWrtTrailer() {
 					return n, io.EOF
 				}
 				if err = z.Reset(s.Reader); errors.Is(err, gzip.ErrHeader) {

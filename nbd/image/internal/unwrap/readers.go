@@ -38,7 +38,8 @@ func AtEnd(r io.Reader, check func() error) io.Reader {
 func Limit(r io.Reader, limit int64, tooLong error) io.Reader {
 	return ReadFunc(func(p []byte) (int, error) {
 		n, err := r.Read(p)
-		if limit -= int64(n); limit < 0 {
+		limit -= int64(n)
+		if limit < 0 {
 			return 0, tooLong
 		}
 		return n, err
