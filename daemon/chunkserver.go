@@ -92,7 +92,7 @@ func (c ChunkserverConfig) start(ctx context.Context, s *server) error {
 		return err
 	}
 	started = true
-	s.unwell = func() []string {
+	s.healthProblems = func() []string {
 		if trouble := chunks.Trouble(); trouble != "" {
 			return []string{trouble}
 		}

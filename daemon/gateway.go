@@ -258,7 +258,7 @@ func (p *gatewayParts) openExports(s *server) (err error) {
 	}
 	p.gw = gateway.New(p.store.Meta, p.store.Chunks, o)
 	s.running.push("gateway", closeTimeout, p.gw.Close)
-	s.unwell = func() []string {
+	s.healthProblems = func() []string {
 		return api.HealthOf(api.StatusOf(control.StatusOf(p.gw.Status()), nil), true, defaultStallAfter).Reasons
 	}
 	return nil

@@ -16,8 +16,8 @@ import (
 	"github.com/opencurve/curve-nbd/operate/host/site"
 )
 
-// peersPatience bounds the question where the other servers are. A server must also start without an MDS.
-const peersPatience = time.Second
+// peersTimeout bounds the question where the other servers are. A server must also start without an MDS.
+const peersTimeout = time.Second
 
 // guardDisk refuses a data directory whose disk is not mounted, and notes the mount point for the next start.
 func (s *server) guardDisk(dir string) error {
@@ -63,7 +63,7 @@ func peersOf(ctx context.Context, meta *remote.Meta) []string {
 	if !slices.ContainsFunc(all, func(a string) bool { return !endpoint.MeansLoopback(endpoint.Host(a)) }) {
 		return all
 	}
-	ctx, cancel := timing.Within(ctx, meta, peersPatience)
+	ctx, cancel := timing.Within(ctx, meta, peersTimeout)
 	defer cancel()
 	servers, _ := meta.Servers(ctx)
 	for _, s := range servers {

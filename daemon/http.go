@@ -78,7 +78,7 @@ func (s *server) startPage(views *monitor.Monitor, cluster *pki.Links, admit fun
 		return fmt.Errorf("--http-listen: %w", err)
 	}
 	s.announce("http", on.Addr().String())
-	routes := httpHandler(s.metrics, &s.ready, s.unwell)
+	routes := httpHandler(s.metrics, &s.ready, s.healthProblems)
 	if views != nil {
 		web.Register(routes, views.View, s.config.TLS.Names...)
 		routes.HandleFunc("GET /targets", targetsHandler(views))

@@ -117,7 +117,7 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	}
 	s.metrics.MustRegister(watcher)
 	s.keepRunning("cluster watch", watcher.Run)
-	s.unwell = member.Trouble
+	s.healthProblems = member.Trouble
 	s.announce("mds", on.Addr().String())
 	return s.startHTTP(c.DataDir)
 }

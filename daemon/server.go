@@ -81,8 +81,8 @@ type server struct {
 	site atomic.Pointer[site.Site]
 	// replaced is closed when another process takes over. It may be nil.
 	replaced <-chan struct{}
-	// unwell lists the health problems. It may be nil.
-	unwell func() []string
+	// healthProblems lists the health problems. It may be nil.
+	healthProblems func() []string
 	// alive is the self-check for systemd's watchdog. It may be nil.
 	alive func(context.Context) error
 }

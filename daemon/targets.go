@@ -86,12 +86,12 @@ func (t *targets) RemoveTarget(ctx context.Context, req *controlpb.RemoveTargetR
 	return &controlpb.RemoveTargetReply{}, err
 }
 
-// releasePatience bounds how long a command waits for all the units that it has removed.
-const releasePatience = 5 * time.Second
+// releaseTimeout bounds how long a command waits for all the units that it has removed.
+const releaseTimeout = 5 * time.Second
 
 // awaitRelease waits until the gateways have closed the volumes of removed units, so that the next command finds them free.
 func (t *targets) awaitRelease(ctx context.Context, removed ...registry.Unit) {
-	ctx, cancel := timing.Within(ctx, t.meta, releasePatience)
+	ctx, cancel := timing.Within(ctx, t.meta, releaseTimeout)
 	defer cancel()
 	for _, u := range removed {
 		if t.registry.Unused(u.ID) == nil {

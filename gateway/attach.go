@@ -32,7 +32,7 @@ func (g *Gateway) Attach(ctx context.Context, r attach.Request) (h *Handle, err 
 
 func (g *Gateway) attachOnce(ctx context.Context, r attach.Request) (*Handle, error) {
 	h, err := g.attachUnlessOutdated(ctx, r)
-	if r.Stays && errors.Is(err, attach.ErrOutdated) { // as a reader, it disturbs nobody
+	if r.KeepIfOutdated && errors.Is(err, attach.ErrOutdated) { // as a reader, it disturbs nobody
 		if h, err = g.attachUnlessOutdated(ctx, attach.Request{Volume: r.Volume, Granted: r.Granted, Policy: attach.Reader, Kind: r.Kind, Client: r.Client}); err == nil {
 			_ = h.attachment.outdate(ctx)
 		}

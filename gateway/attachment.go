@@ -16,7 +16,7 @@ import (
 type attachment struct {
 	attach.Request
 	export *export
-	entry  *rollEntry
+	entry  *reportedAttachment
 	// writes is the open for the client's requests while its state is Writing, else nil. A writer never follows the
 	// export to another open by itself, so no race can take its write past the check whether it is outdated.
 	writes atomic.Pointer[volume.Volume]
@@ -242,7 +242,7 @@ func (a *attachment) judgeSoon() {
 		defer a.export.mu.Unlock()
 		return a.handles == 0
 	}
-	a.export.waiting.add(pending{need: need{attachment: a}, forsaken: released, next: func(error) {}})
+	a.export.waiting.add(pending{need: need{attachment: a}, abandoned: released, next: func(error) {}})
 }
 
 // Expect implements attach.Attachment.

@@ -16,9 +16,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend/attach"
 )
 
-// gonePatience is how long the requests of a client that has hung up may make no progress
+// goneTimeout is how long the requests of a client that has hung up may make no progress
 // before they are given up.
-const gonePatience = 3 * time.Second
+const goneTimeout = 3 * time.Second
 
 // Link is the connection of a client.
 type Link interface {
@@ -71,7 +71,7 @@ type client struct {
 	counts opCounters
 	// wanted ends when nobody waits for the answers any more.
 	wanted  context.Context
-	forsake context.CancelFunc
+	abandon context.CancelFunc
 	left    chan struct{} // closed when its handle is released
 	// goneSince is when the client was found to have hung up, or when a request of it was last
 	// completed after that. Guarded by clients.mu.
@@ -81,7 +81,7 @@ type client struct {
 // cut ends the connection, and gives up the requests that wait.
 func (c *client) cut(reason string) {
 	c.link.Cut(reason)
-	c.forsake()
+	c.abandon()
 }
 
 // clients are all that are connected.
@@ -95,7 +95,7 @@ type clients struct {
 func (h *Handle) Introduce(link Link) {
 	now := time.Now()
 	c := &client{Client: Client{Peer: link.Peer(), Since: now, Active: now}, handle: h, link: link, left: make(chan struct{})}
-	c.wanted, c.forsake = context.WithCancel(context.Background())
+	c.wanted, c.abandon = context.WithCancel(context.Background())
 	h.client, h.counts = c, &c.counts
 	all := &h.export.gateway.clients
 	all.mu.Lock()
@@ -114,7 +114,7 @@ func (all *clients) remove(c *client) {
 	c.gather(time.Now())
 	delete(all.all, c.ID)
 	all.mu.Unlock()
-	c.forsake()
+	c.abandon()
 	close(c.left)
 }
 
@@ -201,7 +201,7 @@ func (all *clients) stuck(c *client, now time.Time) bool {
 	if c.goneSince.IsZero() || c.Active.After(c.goneSince) {
 		c.goneSince = now
 	}
-	return now.Sub(c.goneSince) >= gonePatience
+	return now.Sub(c.goneSince) >= goneTimeout
 }
 
 // Disconnect cuts off the clients of a volume, all or the one with that address or id. It

@@ -53,7 +53,7 @@ func TestWhatAClientThatIsGoneWaitsForIsGivenUp(t *testing.T) {
 				h, written := stalledWrite(t, g, link)
 				time.Sleep(10 * time.Minute) // who waits for long is not gone for long
 				g.LookAfterClients()
-				time.Sleep(gonePatience - time.Second)
+				time.Sleep(goneTimeout - time.Second)
 				g.LookAfterClients()
 				if link.reason.Load() != nil {
 					t.Error("cut off too early")

@@ -51,7 +51,7 @@ type export struct {
 	// attached are the attachments whose state is not final. The slice is replaced when one leaves.
 	attached []*attachment
 	// tenure is nil unless the export owns its volume.
-	tenure *attach.Tenure
+	tenure *attach.OpenRecord
 	// lists has copies of lists of writers, by their names. They were read since the present open began.
 	lists map[string]attach.Writers
 	// vacated says that a writer whose policy has Sole has left the present open.
@@ -90,7 +90,7 @@ func (e *export) key() string {
 }
 
 // presentTenure returns nil unless the export owns its volume, as far as it knows.
-func (e *export) presentTenure() *attach.Tenure {
+func (e *export) presentTenure() *attach.OpenRecord {
 	e.noteLoss()
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -159,7 +159,7 @@ func (e *export) openFirst(ctx context.Context, r attach.Request) error {
 	case r.Rollback:
 		return e.own(ctx, backend.OpenRollback, attach.Purpose{})
 	case r.Claim == attach.AtOnce && r.Stamp != 0:
-		return e.own(ctx, returnMode, attach.Purpose{Stamp: r.Stamp, Wary: r.Wary})
+		return e.own(ctx, returnMode, attach.Purpose{Stamp: r.Stamp, FenceAfterRestore: r.FenceAfterRestore})
 	case r.Claim == attach.AtOnce:
 		return e.own(ctx, backend.OpenExclusive, attach.Purpose{})
 	case e.forReaders, g.traits.OtherWriters:

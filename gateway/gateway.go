@@ -71,7 +71,7 @@ type Gateway struct {
 	stages    *volume.Stats
 	stats     *stats
 	clients   clients
-	roll      *roll
+	roll      *attachmentReporter
 	book      *attach.Book
 	refused   onset.Board[refusedKey, *attach.Refusal]
 	failing   failing
@@ -122,7 +122,7 @@ func New(meta backend.Meta, chunks backend.Chunks, o Options) *Gateway {
 	g.renewal, g.heartbeat = renewal{gateway: g, run: g.renewLeases}, renewal{gateway: g, run: g.sendHeartbeats}
 	g.relayed = volume.NewLimits(g.limits, max(1, o.MaxRequests/2), o.MaxBytes/2)
 	g.buffers = &bufferPool{limit: o.MaxBytes, shares: &g.shares}
-	g.stats, g.roll = newStats(g, o.Metrics), newRoll(g)
+	g.stats, g.roll = newStats(g, o.Metrics), newAttachmentReporter(g)
 	if raiser, raises := meta.(attach.Raiser); raises {
 		raiser.OnRaise(g.epochRaised)
 	}

@@ -78,13 +78,13 @@ func (e *export) checkLoss(ctx context.Context) error {
 // errNoOtherOpen says that a request keeps the error with which it was refused.
 var errNoOtherOpen = errors.New("no other open would serve it")
 
-func (g *Gateway) ledger() *attach.Ledger {
-	return &attach.Ledger{Records: g.meta, Traits: g.traits, Gateway: g.opts.Owner, Patience: g.times().Call, Log: g.log}
+func (g *Gateway) writerHistory() *attach.WriterHistory {
+	return &attach.WriterHistory{Records: g.meta, Traits: g.traits, Gateway: g.opts.Owner, OpenTimeout: g.times().Call, Log: g.log}
 }
 
 // lease gets the lease of a volume. Every open of this gateway goes through it, so the ledger sees them all.
-func (g *Gateway) lease(ctx context.Context, v backend.VolumeInfo, mode backend.OpenMode, p attach.Purpose) (backend.Lease, *attach.Tenure, error) {
-	return g.ledger().Open(ctx, v, p, func(ctx context.Context) (backend.Lease, error) {
+func (g *Gateway) lease(ctx context.Context, v backend.VolumeInfo, mode backend.OpenMode, p attach.Purpose) (backend.Lease, *attach.OpenRecord, error) {
+	return g.writerHistory().Open(ctx, v, p, func(ctx context.Context) (backend.Lease, error) {
 		lease, err := g.meta.OpenVolume(ctx, v.Name, g.opts.Owner, mode)
 		if err != nil || lease.Volume.ID == v.ID {
 			return lease, err
@@ -96,7 +96,7 @@ func (g *Gateway) lease(ctx context.Context, v backend.VolumeInfo, mode backend.
 }
 
 // openVolume opens a volume under a new lease.
-func (g *Gateway) openVolume(ctx context.Context, v backend.VolumeInfo, mode backend.OpenMode, p attach.Purpose) (*volume.Volume, *attach.Tenure, error) {
+func (g *Gateway) openVolume(ctx context.Context, v backend.VolumeInfo, mode backend.OpenMode, p attach.Purpose) (*volume.Volume, *attach.OpenRecord, error) {
 	lease, t, err := g.lease(ctx, v, mode, p)
 	if err != nil {
 		return nil, nil, err
@@ -179,7 +179,7 @@ func (e *export) letWrite(ctx context.Context, a *attachment) (err error) {
 		return nil
 	}
 	if a.Kind != attach.Unit { // each of its hosts enters by itself
-		err = e.enlist(ctx, t, attach.Entrant{Writer: a.Writer})
+		err = e.enlist(ctx, t, attach.Applicant{Writer: a.Writer})
 	}
 	if err != nil {
 		return err
@@ -209,7 +209,7 @@ func (e *export) letWrite(ctx context.Context, a *attachment) (err error) {
 }
 
 // grant lets a client write under the open of a tenure, unless that was lost meanwhile.
-func (e *export) grant(a *attachment, t *attach.Tenure, event attach.Event) {
+func (e *export) grant(a *attachment, t *attach.OpenRecord, event attach.Event) {
 	stamp := t.Stamp()
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -226,7 +226,7 @@ const returnMode = backend.OpenMove
 // readmit clears or outdates a client that is Returning.
 func (e *export) readmit(ctx context.Context, a *attachment) (err error) {
 	e.mu.Lock()
-	p := attach.Purpose{Stamp: a.stamp, Wary: a.Wary, Fenced: a.fenced}
+	p := attach.Purpose{Stamp: a.stamp, FenceAfterRestore: a.FenceAfterRestore, Fenced: a.fenced}
 	e.mu.Unlock()
 	if e.presentTenure() == nil {
 		err = e.own(ctx, returnMode, p)
@@ -273,7 +273,7 @@ func (e *export) noteLoss() {
 }
 
 // replace makes next the open of the export and closes the old one. t is nil if next only follows the volume.
-func (e *export) replace(next *volume.Volume, t *attach.Tenure) {
+func (e *export) replace(next *volume.Volume, t *attach.OpenRecord) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	former := e.current.Swap(next)

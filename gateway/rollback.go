@@ -38,8 +38,8 @@ func (g *Gateway) BeginRollback(ctx context.Context, name string, discard bool) 
 	return kept, err
 }
 
-// estimatePatience bounds the estimate of a rollback's space, for which a command waits.
-const estimatePatience = 3 * time.Second
+// estimateTimeout bounds the estimate of a rollback's space, for which a command waits.
+const estimateTimeout = 3 * time.Second
 
 // Room returns how many more bytes the volumes may take on this machine's disk, or math.MaxInt64 if they are elsewhere.
 func (g *Gateway) Room() int64 {
@@ -62,7 +62,7 @@ func (g *Gateway) checkRoom(ctx context.Context, r rollback, discard bool) error
 		}
 		newest, help = all[len(all)-1].Name, "free some, or remove newer snapshots"
 	}
-	ctx, cancel := timing.Within(ctx, g.meta, estimatePatience)
+	ctx, cancel := timing.Within(ctx, g.meta, estimateTimeout)
 	defer cancel()
 	needed, _ := r.volume.RollbackSpace(ctx, r.snapshot, newest) // a part may be too much already
 	if room := g.Room(); needed > room {

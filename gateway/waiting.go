@@ -29,8 +29,8 @@ type waiting struct {
 type pending struct {
 	need
 	since time.Time
-	// forsaken says that nobody waits for it any more.
-	forsaken func() bool
+	// abandoned says that nobody waits for it any more.
+	abandoned func() bool
 	// next is called when the request can be routed again, or with an error.
 	next func(error)
 }
@@ -56,7 +56,7 @@ func (w *waiting) add(p pending) {
 // await returns when a need is met or has failed.
 func (w *waiting) await(ctx context.Context, n need) error {
 	next := make(chan error, 1)
-	w.add(pending{need: n, forsaken: func() bool { return ctx.Err() != nil }, next: func(err error) { next <- err }})
+	w.add(pending{need: n, abandoned: func() bool { return ctx.Err() != nil }, next: func(err error) { next <- err }})
 	select {
 	case err := <-next:
 		return err
@@ -83,7 +83,7 @@ func (w *waiting) round() error {
 		switch deadline := w.export.gateway.opts.Deadline; {
 		case !mayPass(err):
 			p.next(err)
-		case p.forsaken():
+		case p.abandoned():
 			p.next(fmt.Errorf("%w: the client is gone: %w", backend.ErrIO, err))
 		case w.export.life.Err() != nil, deadline > 0 && time.Since(p.since) >= deadline:
 			p.next(fmt.Errorf("%w: %w", backend.ErrIO, err))

@@ -189,12 +189,12 @@ func (e *export) outdateListed(ctx context.Context, list attach.Writers, which f
 }
 
 // judgeStamps marks the listed writers whose stamps are outdated. t is nil unless the export owns the volume.
-func (e *export) judgeStamps(ctx context.Context, t *attach.Tenure, list attach.Writers) (attach.Writers, error) {
+func (e *export) judgeStamps(ctx context.Context, t *attach.OpenRecord, list attach.Writers) (attach.Writers, error) {
 	outdated := func(s attach.Stamp) bool { return !t.Admits(s, false) }
 	if t == nil {
 		v, err := e.lookUp(ctx)
 		if err == nil {
-			outdated, err = e.gateway.ledger().Judge(ctx, v)
+			outdated, err = e.gateway.writerHistory().Judge(ctx, v)
 		}
 		if err != nil {
 			return nil, err
@@ -203,8 +203,8 @@ func (e *export) judgeStamps(ctx context.Context, t *attach.Tenure, list attach.
 	return e.outdateListed(ctx, list, func(l attach.Listed) bool { return l.Stamp != 0 && outdated(l.Stamp) })
 }
 
-// judgeEntrant returns the volume's list, or an *attach.Refusal. t is nil unless the export owns the volume. The caller has the turn.
-func (e *export) judgeEntrant(ctx context.Context, t *attach.Tenure, r attach.Entrant) (attach.Writers, error) {
+// judgeApplicant returns the volume's list, or an *attach.Refusal. t is nil unless the export owns the volume. The caller has the turn.
+func (e *export) judgeApplicant(ctx context.Context, t *attach.OpenRecord, r attach.Applicant) (attach.Writers, error) {
 	list, err := e.refreshList(ctx, listOf(e.id))
 	if err == nil && e.awaitsListed() {
 		list, err = e.judgeStamps(ctx, t, list)
@@ -225,14 +225,14 @@ func (e *export) judgeEntrant(ctx context.Context, t *attach.Tenure, r attach.En
 
 // enlist must succeed before the first write of a client under an open. r is zero for a client that keeps a stamp. The
 // caller has the turn.
-func (e *export) enlist(ctx context.Context, t *attach.Tenure, r attach.Entrant) error {
+func (e *export) enlist(ctx context.Context, t *attach.OpenRecord, r attach.Applicant) error {
 	g := e.gateway
 	if r.Name != "" {
 		awaitClaim(ctx, e.volume()) // the former owner may be about to outdate this very client
 	} else if known, hasCopy := e.knownList(listOf(e.id)); hasCopy && len(known) == 0 {
 		return nil
 	}
-	list, err := e.judgeEntrant(ctx, t, r)
+	list, err := e.judgeApplicant(ctx, t, r)
 	if err != nil {
 		return err
 	}
@@ -280,7 +280,7 @@ func (e *export) awaitsListed() bool {
 }
 
 // Enter implements attach.Attachment.
-func (a *attachment) Enter(ctx context.Context, r attach.Entrant, writes bool) error {
+func (a *attachment) Enter(ctx context.Context, r attach.Applicant, writes bool) error {
 	e := a.export
 	writes = writes && !e.readOnly
 	if writes && a.State() == attach.Standby {
@@ -300,7 +300,7 @@ func (a *attachment) Enter(ctx context.Context, r attach.Entrant, writes bool) e
 	t := e.presentTenure()
 	switch {
 	case !writes:
-		_, err = e.judgeEntrant(ctx, t, r)
+		_, err = e.judgeApplicant(ctx, t, r)
 	case t == nil:
 		err = fmt.Errorf("%w: volume %q has just been opened elsewhere", backend.ErrUnreachable, e.name)
 	default:
@@ -327,7 +327,7 @@ func (a *attachment) unlistWriter(final bool) {
 
 // Unlist takes a host off the lists of a volume and its unit when it has logged out. If it is outdated, that needs
 // proven: the session is one from before. It is for the front ends of this module.
-func (g *Gateway) Unlist(ctx context.Context, volume string, id backend.VolumeID, r attach.Entrant, proven bool) {
+func (g *Gateway) Unlist(ctx context.Context, volume string, id backend.VolumeID, r attach.Applicant, proven bool) {
 	g.amend(ctx, volume, listsOf(volume, id, r.Unit), func(l attach.Writers) attach.Writers {
 		entry, _ := l.Find(r.Writer)
 		if entry.Volume != id || entry.Outdated && !proven {

@@ -222,7 +222,7 @@ func TestShutdownEndsAListenerThatIsOutOfDescriptors(t *testing.T) {
 	l := &scarceListener{}
 	l.failures.Store(1 << 30)
 	tg := serve(t, setup{listen: func(inner net.Listener) net.Listener { l.Listener = inner; return l }})
-	poll.Wait{Limit: patience, Every: time.Millisecond}.Until(t, "an accept has failed", func() bool { return l.failures.Load() < 1<<30 })
+	poll.Wait{Limit: testTimeout, Every: time.Millisecond}.Until(t, "an accept has failed", func() bool { return l.failures.Load() < 1<<30 })
 	tg.stop() // waits for Serve
 }
 

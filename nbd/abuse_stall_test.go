@@ -17,7 +17,7 @@ import (
 	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
-var eventually = poll.Wait{Limit: patience, Every: 2 * time.Millisecond}.Until
+var eventually = poll.Wait{Limit: testTimeout, Every: 2 * time.Millisecond}.Until
 
 // idle waits until nothing of any client is left in the gateway.
 func idle(t testing.TB, tg *target) {

@@ -20,7 +20,7 @@ func TestStatusNamesClients(t *testing.T) {
 			must(t, c.Write(within(t), make([]byte, 4096), 0, 0))
 			must(t, c.Read(within(t), make([]byte, 512), 0, 0))
 			var got gateway.Client
-			for end := time.Now().Add(patience); min(got.Reads, got.ReadBytes, got.Writes, got.WriteBytes) == 0 && time.Now().Before(end); { // counted once it is answered
+			for end := time.Now().Add(testTimeout); min(got.Reads, got.ReadBytes, got.Writes, got.WriteBytes) == 0 && time.Now().Before(end); { // counted once it is answered
 				clients := tg.gateway.Status().Exports[0].Clients
 				if len(clients) != 1 {
 					t.Fatalf("clients %+v, want one", clients)
@@ -75,14 +75,14 @@ func TestClientThatVanishesWhileItsWritesWait(t *testing.T) {
 			}
 		}
 	}()
-	for end := time.Now().Add(patience); tg.gateway.Status().InFlightBytes < 7*mib; time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(testTimeout); tg.gateway.Status().InFlightBytes < 7*mib; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("the writes do not come")
 		}
 	}
 	w.NetConn().Close()
 	var err error
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 		if _, err = tg.gateway.RemoveVolume(t.Context(), testVolume, false); err == nil {
 			return
 		}

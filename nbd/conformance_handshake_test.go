@@ -24,7 +24,7 @@ func plain(t testing.TB, tg *target) net.Conn {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	conn.SetDeadline(time.Now().Add(patience))
+	conn.SetDeadline(time.Now().Add(testTimeout))
 	return conn
 }
 
@@ -347,8 +347,8 @@ func TestHandshakeThatGoesOnForEverEnds(t *testing.T) {
 		if _, err := h.Info(within(t), testVolume); err != nil {
 			break
 		}
-		if time.Since(started) > patience {
-			t.Fatalf("still served after %v", patience)
+		if time.Since(started) > testTimeout {
+			t.Fatalf("still served after %v", testTimeout)
 		}
 	}
 	tg = serve(t, setup{}) // ten seconds for each step: it is the bytes that end it

@@ -161,7 +161,7 @@ func (c *conn) resume(a agreement) error {
 		c.contexts = []metaContext{{name: allocationContext}}
 	}
 	r := c.request(a.Volume, !a.ReadOnly)
-	r.Identity, r.Stays = attach.ParseIdentity(a.Identity), true
+	r.Identity, r.KeepIfOutdated = attach.ParseIdentity(a.Identity), true
 	if a.Stamp != nil {
 		r.Stamp = *a.Stamp
 	} else {

@@ -36,8 +36,8 @@ const (
 	foreignExportEnv = "CURVE_NBD_FOREIGN_EXPORT"
 )
 
-// patience bounds every wait for something that must happen.
-const patience = 2 * time.Minute
+// testTimeout bounds every wait for something that must happen.
+const testTimeout = 2 * time.Minute
 
 const (
 	testVolume = "vol"
@@ -141,7 +141,7 @@ func serve(t testing.TB, s setup) *target {
 			return
 		}
 		stopped = true
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		for what, err := range map[string]error{
 			"shutdown":      tg.server.Shutdown(ctx),
@@ -237,7 +237,7 @@ func forEachStyle(t *testing.T, test func(t *testing.T, tg *target, style client
 // dial returns a handshake that has greeted.
 func dial(t testing.TB, tg *target) *client.Handshake {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	h, err := client.Dial(ctx, tg.Network, tg.Address)
 	if err != nil {
@@ -292,7 +292,7 @@ func connect(t testing.TB, tg *target, style client.ReplyStyle) *client.Conn {
 
 // within is a context for something that must not take long.
 func within(t testing.TB) context.Context {
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -348,7 +348,7 @@ func haggling(t testing.TB, h *client.Handshake) {
 // more bytes.
 func wantHangUp(t testing.TB, r io.Reader, conn net.Conn, limit int64) {
 	t.Helper()
-	conn.SetReadDeadline(time.Now().Add(patience))
+	conn.SetReadDeadline(time.Now().Add(testTimeout))
 	n, err := io.Copy(io.Discard, io.LimitReader(r, limit+1))
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Fatalf("server sent %d bytes and did not hang up", n)

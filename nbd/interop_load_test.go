@@ -111,7 +111,7 @@ func fuseFile(t *testing.T, uri string) string {
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		if out, err := exec.CommandContext(ctx, "fusermount3", "-u", dir).CombinedOutput(); err != nil {
 			t.Errorf("fusermount3 -u: %v: %s", err, out)

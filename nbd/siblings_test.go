@@ -99,7 +99,7 @@ func (k kernelEnd) send(command uint16, cookie, off uint64, length uint32, data 
 
 func (k kernelEnd) write(b []byte) {
 	k.t.Helper()
-	k.nc.SetWriteDeadline(time.Now().Add(patience))
+	k.nc.SetWriteDeadline(time.Now().Add(testTimeout))
 	if _, err := k.nc.Write(b); err != nil {
 		k.t.Fatal(err)
 	}
@@ -118,7 +118,7 @@ func (k kernelEnd) request(command uint16, cookie, off uint64, length uint32, da
 // answer takes a simple reply without data, or with length bytes of it.
 func (k kernelEnd) answer(cookie uint64, length int) []byte {
 	k.t.Helper()
-	k.nc.SetReadDeadline(time.Now().Add(patience))
+	k.nc.SetReadDeadline(time.Now().Add(testTimeout))
 	b := make([]byte, 16+length)
 	if _, err := io.ReadFull(k.nc, b); err != nil {
 		k.t.Fatal(err)
@@ -132,7 +132,7 @@ func (k kernelEnd) answer(cookie uint64, length int) []byte {
 // refusal takes a simple reply without data, and returns its error.
 func (k kernelEnd) refusal(cookie uint64) uint32 {
 	k.t.Helper()
-	k.nc.SetReadDeadline(time.Now().Add(patience))
+	k.nc.SetReadDeadline(time.Now().Add(testTimeout))
 	b := make([]byte, 16)
 	if _, err := io.ReadFull(k.nc, b); err != nil {
 		k.t.Fatal(err)

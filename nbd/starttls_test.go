@@ -165,10 +165,10 @@ func TestTLSEndsInOrder(t *testing.T) {
 	c := connect(t, tg, client.StructuredReplies)
 	must(t, c.Disconnect(within(t)))
 	w := attach(t, tg, client.StructuredReplies)
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	must(t, tg.server.Drain(ctx))
-	w.NetConn().SetReadDeadline(time.Now().Add(patience))
+	w.NetConn().SetReadDeadline(time.Now().Add(testTimeout))
 	if _, err := w.Read(make([]byte, 1)); !errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		t.Errorf("a drained client reads %v, want the end", err)
 	}

@@ -158,7 +158,7 @@ func TestACancelledTokenWorksAtNoMDS(t *testing.T) {
 	token, invitation, other := s.token(Gateway, time.Hour), s.invitation(time.Hour), s.token(Gateway, time.Hour)
 	must(t, errors.Join(CancelToken(s.first.dir, token), CancelToken(s.first.dir, invitation.text())))
 	invitation.MDS = s.mds[2:]
-	for _, err := range []error{join(t.Context(), t.TempDir(), token, s.mds[2:], optionsOf(Gateway)), invitation.Visit(t.Context(), t.TempDir(), "n4")} {
+	for _, err := range []error{join(t.Context(), t.TempDir(), token, s.mds[2:], optionsOf(Gateway)), invitation.StoreTemporaryCertificate(t.Context(), t.TempDir(), "n4")} {
 		if !errors.Is(err, backend.ErrDenied) || !strings.Contains(err.Error(), "cancelled") {
 			t.Errorf("%v, want a refusal", err)
 		}

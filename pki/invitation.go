@@ -85,9 +85,9 @@ func isNoAddress(text string) bool {
 // Check returns backend.ErrInvalid if a directory has the certificates of another cluster.
 func (i Invitation) Check(dir string) error { return i.token.checkDir(dir) }
 
-// Visit stores an admin certificate, or with GatewayOnly a viewer's, in an empty directory. With that, a machine can
+// StoreTemporaryCertificate stores an admin certificate, or with GatewayOnly a viewer's, in an empty directory. With that, a machine can
 // inspect the cluster before it joins. The certificate lasts an hour, and the MDS logs it but does not list it.
-func (i Invitation) Visit(ctx context.Context, dir, name string) error {
+func (i Invitation) StoreTemporaryCertificate(ctx context.Context, dir, name string) error {
 	role := Admin
 	if i.GatewayOnly() {
 		role = Viewer

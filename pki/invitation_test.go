@@ -33,7 +33,7 @@ func TestAnInvitationServesSeveralMachinesAndRoles(t *testing.T) {
 
 func TestAVisitLeavesNoCertificateInTheList(t *testing.T) {
 	s, dir := newSite(t), t.TempDir()
-	must(t, s.invitation(time.Hour).Visit(t.Context(), dir, "visitor"))
+	must(t, s.invitation(time.Hour).StoreTemporaryCertificate(t.Context(), dir, "visitor"))
 	visitor := &machine{Links: links(t, dir, Admin, ModeRequire)}
 	must(t, visitor.reaches(t, s.first))
 	if left := time.Until(visitor.source.current.Load().own.Leaf.NotAfter); left > time.Hour {

@@ -281,11 +281,11 @@ func (s *Source) keepInMemory(files *trustFiles, why error) {
 	s.sayUnstored.Do(func() {
 		s.opts.Logger.Error("cannot store what the MDS sends: revocations count, but the certificate cannot be renewed", "directory", s.dir, "error", why)
 	})
-	s.heed(files)
+	s.enforceRevocations(files)
 }
 
-// heed puts the revocations and lockouts of an MDS in force, even if the directory can be neither read nor written.
-func (s *Source) heed(files *trustFiles) {
+// enforceRevocations puts the revocations and lockouts of an MDS in force, even if the directory can be neither read nor written.
+func (s *Source) enforceRevocations(files *trustFiles) {
 	theirs, err := files.parse(s.dir)
 	if err != nil {
 		return

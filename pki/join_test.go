@@ -258,7 +258,7 @@ func TestRevocationsCountThatCannotBeStored(t *testing.T) {
 
 func TestSilentStrangersKeepNobodyOut(t *testing.T) {
 	s := newSite(t)
-	for i := range maxStrangers() + 100 {
+	for i := range maxUnauthenticated() + 100 {
 		conn, err := net.Dial("tcp", s.first.address)
 		must(t, err)
 		defer conn.Close()

@@ -96,7 +96,7 @@ func (k *Links) CatchUp(ctx context.Context, mds []string) {
 	for _, address := range mds {
 		asking.Go(func() {
 			if a, err := ask(ctx, address, k.source.current.Load().dials(MDS), question{}); err == nil && a.Trust != nil {
-				first.Do(func() { k.source.heed(a.Trust) })
+				first.Do(func() { k.source.enforceRevocations(a.Trust) })
 				cancel()
 			}
 		})

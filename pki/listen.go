@@ -27,10 +27,10 @@ const (
 	probeSize = 16
 )
 
-// maxStrangers bounds the connections of a port that have not shown a certificate yet. The oldest
+// maxUnauthenticated bounds the connections of a port that have not shown a certificate yet. The oldest
 // makes room: a true peer needs milliseconds, so those who stay silent cannot keep it out. They must
 // not take the files that the process needs.
-func maxStrangers() int {
+func maxUnauthenticated() int {
 	limit := unix.Rlimit{Cur: 1024}
 	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &limit)
 	return int(min(1024, max(16, limit.Cur/16)))
@@ -74,8 +74,8 @@ type listener struct {
 	running sync.WaitGroup
 
 	mu sync.Mutex // guards strangers
-	// strangers has the context.CancelFunc of each connection that Accept has not returned, oldest first.
-	strangers list.List
+	// unauthenticated has the context.CancelFunc of each connection that Accept has not returned, oldest first.
+	unauthenticated list.List
 }
 
 // Accept implements net.Listener.
@@ -98,7 +98,7 @@ func (l *listener) Close() error {
 func (l *listener) run() {
 	defer l.end()
 	// Those who had to make room are closed a moment later. A flood must not outrun that.
-	open := make(chan struct{}, 2*maxStrangers())
+	open := make(chan struct{}, 2*maxUnauthenticated())
 	_ = socket.AcceptEach(l.Listener, nil, func(raw net.Conn) { // Accept then reports a closed listener
 		ctx, leave := l.enter()
 		open <- struct{}{}
@@ -115,15 +115,15 @@ func (l *listener) enter() (ctx context.Context, leave func()) {
 	ctx, cancel := context.WithTimeout(l.life, handshakeTimeout)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.strangers.Len() >= maxStrangers() {
-		l.strangers.Remove(l.strangers.Front()).(context.CancelFunc)()
+	if l.unauthenticated.Len() >= maxUnauthenticated() {
+		l.unauthenticated.Remove(l.unauthenticated.Front()).(context.CancelFunc)()
 	}
-	place := l.strangers.PushBack(cancel)
+	place := l.unauthenticated.PushBack(cancel)
 	return ctx, func() {
 		cancel()
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.strangers.Remove(place)
+		l.unauthenticated.Remove(place)
 	}
 }
 
@@ -157,7 +157,7 @@ func (l *listener) shakeHands(ctx context.Context, raw net.Conn) (net.Conn, erro
 	case first[0] != handshakeRecord && l.links.mode == ModeAccept:
 		return below, nil
 	case first[0] == 0:
-		return nil, nil // AnswersStrangers
+		return nil, nil // AnswersWithoutTLS
 	case first[0] != handshakeRecord:
 		return nil, errPlain
 	}
@@ -193,8 +193,8 @@ func linger(raw net.Conn) {
 	}
 }
 
-// AnswersStrangers says whether the MDS or chunkserver at an address speaks to a client without TLS.
-func AnswersStrangers(ctx context.Context, address string) bool {
+// AnswersWithoutTLS says whether the MDS or chunkserver at an address speaks to a client without TLS.
+func AnswersWithoutTLS(ctx context.Context, address string) bool {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return false

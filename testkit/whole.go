@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// wholePatience bounds waits that a passing test never sees the end of.
-	wholePatience = time.Minute
-	wholeBlock    = backend.ChecksumBlock
+	// wholeTimeout bounds waits that a passing test never sees the end of.
+	wholeTimeout = time.Minute
+	wholeBlock   = backend.ChecksumBlock
 )
 
 // WithBackend calls test with an empty backend, and closes that afterwards. It may do so in virtual time.
@@ -66,7 +66,7 @@ func errorOnly[T any](_ T, err error) error { return err }
 // eventually repeats a step until it returns true.
 func (t *wholeTest) eventually(what string, step func() bool) {
 	t.Helper()
-	poll.Wait{Limit: wholePatience, Every: 10 * time.Millisecond}.Until(t, what, step)
+	poll.Wait{Limit: wholeTimeout, Every: 10 * time.Millisecond}.Until(t, what, step)
 }
 
 // view is the first chunk of an open volume or snapshot.

@@ -59,7 +59,7 @@ func (c *conn) request() attach.Request {
 		Volume: c.disk.Volume, Identity: attach.ParseIdentity(c.history.Identity), Policy: attach.Reader, Kind: attach.Guest, Client: c.Peer().Address,
 	}
 	if !c.disk.ReadOnly {
-		r.Policy, r.Stamp, r.Stays, r.Remember = attach.Roaming, c.history.Stamp, true, c.remember
+		r.Policy, r.Stamp, r.KeepIfOutdated, r.Remember = attach.Roaming, c.history.Stamp, true, c.remember
 		r.Sole, r.Caches = !c.shares(), c.history.unknown
 	}
 	return r

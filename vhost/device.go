@@ -115,7 +115,7 @@ func (d *device) start(index int, s *slot, kick *guest.Kick, pid int) error {
 		err = q.ring.CheckShared(pid)
 	}
 	if err == nil {
-		q.ledger, err = d.inflight.Ledger(index, q.ring)
+		q.inflight, err = d.inflight.ForRing(index, q.ring)
 	}
 	if err != nil {
 		kick.Close()

@@ -47,7 +47,7 @@ func (q *queue) givesBack() bool { return !q.postponed.isEmpty() && q.isDraining
 
 // giveBack must follow the publishing of all answers.
 func (q *queue) giveBack() {
-	q.ledger.GiveBack(append(q.postponed.takeAll(), q.again...))
+	q.inflight.GiveBack(append(q.postponed.takeAll(), q.again...))
 	q.again = nil
 	if p := q.pause.Load(); p != nil {
 		p.backlog = 0

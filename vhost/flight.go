@@ -150,7 +150,7 @@ func (q *queue) answer(r *request, err error) {
 		q.postpone(r, errUnshared)
 		return
 	}
-	q.ledger.Answer(r.head, uint32(min(r.written+1, math.MaxUint32)))
+	q.inflight.Answer(r.head, uint32(min(r.written+1, math.MaxUint32)))
 	q.open--
 	if !q.postponed.isEmpty() {
 		q.again = append(q.again, q.postponed.answered(r.head)...)

@@ -191,7 +191,7 @@ func (c *conn) setVringFile(m *wire.Message, which wire.VringFile) error {
 	}
 	c.growth.announced.Store(0)
 	if err == nil {
-		c.socket.forgive()
+		c.socket.clearProblem()
 	}
 	return err
 }

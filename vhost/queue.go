@@ -20,11 +20,11 @@ const (
 // queue is a virtqueue from its start to its stop. One goroutine does all its work, also that on requests which the
 // volume completes elsewhere. So the rings need no lock, and a client that makes an access slow delays nobody else.
 type queue struct {
-	device *device
-	index  int
-	ring   *guest.Ring
-	ledger *guest.Ledger
-	kick   *guest.Kick
+	device   *device
+	index    int
+	ring     *guest.Ring
+	inflight *guest.RingInflight
+	kick     *guest.Kick
 	// signals belong to the device, and outlast a stop.
 	signals *signals
 	// stopping has the goroutine take no further request, and end when all are answered. It then closes ended.
@@ -109,7 +109,7 @@ func (q *queue) batch() (more bool) {
 	if d.ctx.Err() != nil { // the rings may belong to the next connection already
 		return false
 	}
-	if q.ledger.Publish() {
+	if q.inflight.Publish() {
 		q.signals.call.Load().Raise()
 	}
 	q.report()
@@ -145,7 +145,7 @@ func (q *queue) prepare() bool {
 		return false
 	}
 	if !q.resumed {
-		q.resumed, q.again = true, q.ledger.Resume()
+		q.resumed, q.again = true, q.inflight.Resume()
 		q.signals.call.Load().Raise() // the last gateway may have died before its interrupt
 	}
 	if d.volume != nil && !q.claimed {
@@ -193,7 +193,7 @@ func (q *queue) takeOne() bool {
 		err = nil
 	}
 	if err == nil && !isOld {
-		err = q.ledger.Take(r.head)
+		err = q.inflight.Take(r.head)
 	}
 	if err != nil {
 		q.breakDown(fmt.Errorf("the guest has damaged its queue %d, which stands still until the guest resets the device or reboots: %w", q.index, err))

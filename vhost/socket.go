@@ -99,8 +99,8 @@ func (k *Socket) Troubles() (found []backend.Trouble) {
 	return found
 }
 
-// forgive ends the problem of earlier clients, unless one of them still has it.
-func (k *Socket) forgive() {
+// clearProblem ends the problem of earlier clients, unless one of them still has it.
+func (k *Socket) clearProblem() {
 	if !slices.ContainsFunc(k.conns(), func(c *conn) bool { return c.broken.Load() > 0 }) {
 		k.failing.OK(nil)
 	}

@@ -24,11 +24,11 @@ import (
 var (
 	// brake delays each change of the segment, from the round brakeFrom on.
 	brake = timing.Backoff{First: 2 * time.Millisecond, Last: 128 * time.Millisecond}
-	// holdTime is how long a round may hold the changes. It grows from the round patientFrom on, so that slow disks get there too.
+	// holdTime is how long a round may hold the changes. It grows from the round longerHoldFrom on, so that slow disks get there too.
 	holdTime = timing.Backoff{First: 500 * time.Millisecond, Last: time.Minute}
 )
 
-const brakeFrom, patientFrom = 2, 16
+const brakeFrom, longerHoldFrom = 2, 16
 
 // mover has the segment that is about to switch.
 type mover struct {
@@ -123,7 +123,7 @@ func (a *approach) cross(ctx context.Context, v *Volume) error {
 
 // takeRound copies what has changed since a step. If it could hold the changes meanwhile, it switches the segment.
 func (a *approach) takeRound(ctx context.Context, x *crossing, step backend.MoveStep) (_ backend.MoveStep, switched bool, _ error) {
-	budget := timing.Of(a.of.meta).Stretch(holdTime.At(max(0, a.round-patientFrom)))
+	budget := timing.Of(a.of.meta).Stretch(holdTime.At(max(0, a.round-longerHoldFrom)))
 	changed, err := x.hasChanged(ctx, step)
 	h := new(hold)
 	defer h.end()
@@ -163,7 +163,7 @@ func (h *hold) begin(ctx context.Context, x *crossing, budget time.Duration) err
 	if !x.v.gate.enter() {
 		return backend.ErrClosed
 	}
-	ctx, cancel := context.WithTimeout(ctx, 2*route.SpacePatience)
+	ctx, cancel := context.WithTimeout(ctx, 2*route.SpaceTimeout)
 	defer cancel()
 	unlock, err := x.locks.lockWithin(ctx, 0, math.MaxInt64)
 	h.release = append(h.release, sync.OnceFunc(func() {

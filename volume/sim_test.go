@@ -109,8 +109,8 @@ const (
 	simClients = 6
 	simBlocks  = 6 // half of them on each copyset
 	simTime    = 20 * time.Second
-	// simPatience is longer than any fault lasts.
-	simPatience = time.Minute
+	// simTimeout is longer than any fault lasts.
+	simTimeout = time.Minute
 )
 
 // simulate runs clients against a cluster and returns the checker's verdict.
@@ -198,8 +198,8 @@ func (rec *simRecorder) access(v *Volume, id int, a access) {
 	v.Submit(r)
 	select {
 	case <-done:
-	case <-time.After(simPatience):
-		panic(fmt.Sprintf("no outcome of %+v after %v: %+v", a, simPatience, v.Stalls()))
+	case <-time.After(simTimeout):
+		panic(fmt.Sprintf("no outcome of %+v after %v: %+v", a, simTimeout, v.Stalls()))
 	}
 	op.Return = rec.clock.Add(1)
 	if r.Err != nil {

@@ -25,7 +25,7 @@ func TestWriteOnAFullDiskFailsOnceNobodyWaits(t *testing.T) {
 			v.Submit(r)
 			requests = append(requests, r)
 		}
-		time.Sleep(route.SpacePatience - time.Second)
+		time.Sleep(route.SpaceTimeout - time.Second)
 		if n, _ := v.Queued(); n != 3 {
 			t.Errorf("%d writes wait, want 3", n)
 		}
@@ -59,7 +59,7 @@ func TestWritesFailWhereNoReplicaHasSpace(t *testing.T) {
 		}
 		for range 2 {
 			full.Store(true)
-			if took, err := write(); !errors.Is(err, backend.ErrNoSpace) || took < route.SpacePatience || took > route.SpacePatience+5*time.Second {
+			if took, err := write(); !errors.Is(err, backend.ErrNoSpace) || took < route.SpaceTimeout || took > route.SpaceTimeout+5*time.Second {
 				t.Errorf("the first write: %v after %v", err, took)
 			}
 			if took, err := write(); !errors.Is(err, backend.ErrNoSpace) || took > route.SpaceTry+2*time.Second {

@@ -3,7 +3,7 @@
 //
 //   - A front end describes its client in a Request, and gateway.Gateway.Attach makes the attachment.
 //   - State.After is the table of what can become of an attachment.
-//   - A client that has written keeps a Stamp. When it returns to its volume, the Ledger decides whether another
+//   - A client that has written keeps a Stamp. When it returns to its volume, the WriterHistory decides whether another
 //     writer has had the volume since, in which case the client is outdated for good.
 //   - A client that cannot keep a stamp is a Writer. The Book lists it until it says goodbye, and every new writer marks
 //     it as outdated there.

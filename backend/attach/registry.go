@@ -96,8 +96,8 @@ type Foreign struct {
 const (
 	// foreignMark is set in the ids of such volumes. No volume or snapshot of the group's own has it.
 	foreignMark = backend.VolumeID(1) << 63
-	// homePatience lets a command name the group as the cause before its own deadline.
-	homePatience = 5 * time.Second
+	// homeTimeout lets a command name the group as the cause before its own deadline.
+	homeTimeout = 5 * time.Second
 )
 
 // ReportAttachments implements Registry.
@@ -115,7 +115,7 @@ func (f Foreign) ListAttachments(ctx context.Context, volume backend.VolumeID) (
 	if volume != 0 {
 		volume |= foreignMark
 	}
-	asking, cancel := context.WithTimeout(ctx, homePatience)
+	asking, cancel := context.WithTimeout(ctx, homeTimeout)
 	defer cancel()
 	all, err := f.Home.ListAttachments(asking, volume)
 	if Unanswered(err) && ctx.Err() == nil {

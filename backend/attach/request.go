@@ -96,11 +96,11 @@ type Request struct {
 	HasHost func(name string) bool
 	// Stamp is that of the client's earlier attachment. If it is outdated, Attach fails with ErrOutdated.
 	Stamp Stamp
-	// Stays makes Attach return an attachment in the state Outdated instead. A client that was disconnected would come
+	// KeepIfOutdated makes Attach return an attachment in the state Outdated instead. A client that was disconnected would come
 	// back without its stamp.
-	Stays bool
-	// Wary makes that stamp outdated if restored metadata have forgotten the open under which it was given.
-	Wary bool
+	KeepIfOutdated bool
+	// FenceAfterRestore makes that stamp outdated if restored metadata have forgotten the open under which it was given.
+	FenceAfterRestore bool
 	// Remember, if set, stores a stamp where the client's next gateway finds it, unless a higher one is there. If it
 	// fails before the client's first write, so does that write. It may be called concurrently.
 	Remember func(context.Context, Stamp) error
@@ -127,7 +127,7 @@ type Attachment interface {
 	Goodbye(said bool)
 	// Enter must succeed before a host reads from a unit, and with writes before it writes. It returns a *Refusal for a
 	// host that is outdated.
-	Enter(ctx context.Context, host Entrant, writes bool) error
+	Enter(ctx context.Context, host Applicant, writes bool) error
 	// Movable says that no client of the volume needs this very gateway to own it.
 	Movable() bool
 	// Stalled says whether requests have got no answer for some time, and from which copysets unless it is the MDS.

@@ -22,8 +22,8 @@ type Writer struct {
 	Host bool `json:"host,omitzero"`
 }
 
-// Entrant is a Writer that asks for a volume.
-type Entrant struct {
+// Applicant is a Writer that asks for a volume.
+type Applicant struct {
 	Writer
 	// Unit names the target and the number under which a host has the volume. It differs from all names of volumes.
 	Unit string
@@ -38,7 +38,7 @@ type Listed struct {
 	// Gateway is the one through which it has written last. It is "" for a host, which may use several at once.
 	Gateway  string `json:"gateway,omitzero"`
 	Outdated bool   `json:"outdated,omitzero"`
-	// Stamp is 0 unless a gateway that cannot see this list may write to the volume. The Ledger then judges the writer too.
+	// Stamp is 0 unless a gateway that cannot see this list may write to the volume. The WriterHistory then judges the writer too.
 	Stamp Stamp `json:"stamp,omitzero"`
 }
 

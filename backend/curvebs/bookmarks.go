@@ -208,7 +208,7 @@ func (m *meta) unpin(ctx context.Context, f *file, s snapshot, bookmark bool) er
 		n.Snapshots = slices.DeleteFunc(n.Snapshots, func(other snapshot) bool { return other.SN == s.SN })
 		return nil
 	})
-	if errors.Is(err, backend.ErrNoSpace) && dropped != nil && !bookmark { // tendPins notes it once there is room
+	if errors.Is(err, backend.ErrNoSpace) && dropped != nil && !bookmark { // maintainPins notes it once there is room
 		err = nil
 	}
 	f.views.Delete(uint32(s.SN))
@@ -220,7 +220,7 @@ func (m *meta) unpin(ctx context.Context, f *file, s snapshot, bookmark bool) er
 		defer close(deleted)
 		f.pinning.Lock()
 		defer f.pinning.Unlock()
-		_ = m.deletePin(m.life.ctx, f, *dropped) // tendPins tries again
+		_ = m.deletePin(m.life.ctx, f, *dropped) // maintainPins tries again
 	})
 	select {
 	case <-deleted:

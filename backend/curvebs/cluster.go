@@ -72,8 +72,8 @@ type Cluster struct {
 	mirrors  *recordCopy[pairing.Record]
 	// rereading is when reread has begun, and nil while it does not run.
 	rereading atomic.Pointer[time.Time]
-	// tending is set while tendPins has a turn under way.
-	tending atomic.Bool
+	// maintaining is set while maintainPins has a turn under way.
+	maintaining atomic.Bool
 	// raised is the function of meta.OnRaise, or nil.
 	raised atomic.Pointer[func(id backend.VolumeID, opened, now backend.Epoch)]
 }

@@ -44,13 +44,13 @@ func (w written) follows(d *doubt) bool {
 func (f *fence) doubt(s *server, w written, epoch uint64, conn *brpc.Conn, call *brpc.Call) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	d, patience := &doubt{w, f.gateLocked(s), epoch}, time.Duration(0)
+	d, timeout := &doubt{w, f.gateLocked(s), epoch}, time.Duration(0)
 	if conn.SilentFor() < silence {
-		f.doubts, patience = append(f.doubts, d), settleTime
+		f.doubts, timeout = append(f.doubts, d), settleTime
 	}
 	d.gate.unsettled++
 	f.life.start(func() {
-		answered := conn.Settle(call, patience)
+		answered := conn.Settle(call, timeout)
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		d.gate.unsettled--

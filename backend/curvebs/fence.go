@@ -309,7 +309,7 @@ func (f *fence) tell(ctx context.Context, s *server) (*brpc.Conn, uint64, error)
 		switch {
 		case err != nil:
 		case answer.GetStatus() == curvepb.WrongEpoch:
-			if err = f.outrun(ctx, s, epoch); err == nil && f.present() > epoch {
+			if err = f.onHigherEpoch(ctx, s, epoch); err == nil && f.present() > epoch {
 				continue
 			}
 		case answer.GetStatus() != curvepb.OK:
@@ -319,9 +319,9 @@ func (f *fence) tell(ctx context.Context, s *server) (*brpc.Conn, uint64, error)
 	}
 }
 
-// outrun is called when a chunkserver has a higher epoch than sent. It returns nil unless that is of another open. After a
+// onHigherEpoch is called when a chunkserver has a higher epoch than sent. It returns nil unless that is of another open. After a
 // restart a chunkserver has the epoch of the MDS, and then gets no write until this open has a higher one. ErrStaleEpoch.
-func (f *fence) outrun(ctx context.Context, s *server, sent uint64) error {
+func (f *fence) onHigherEpoch(ctx context.Context, s *server, sent uint64) error {
 	ours := f.atMDS.Load()
 	restarted, err := s.accepts(ctx, f.id, ours)
 	if err != nil {
@@ -390,8 +390,8 @@ func (f *fence) gaps() (servers string, since time.Time) {
 }
 
 // await waits for some time until every chunkserver knows the epoch or is down. It returns the others.
-func (f *fence) await(ctx context.Context, patience time.Duration) (gaps string) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func (f *fence) await(ctx context.Context, timeout time.Duration) (gaps string) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	defer context.AfterFunc(f.ctx, cancel)()
 	_ = f.changed.Until(ctx, func() bool { gaps, _ = f.gaps(); return gaps == "" }) // gaps tells

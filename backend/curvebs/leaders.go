@@ -23,13 +23,13 @@ const askTimeout = time.Second
 // counts the changes of belief. Only a server that names itself is believed.
 type leaders struct {
 	mu       sync.Mutex // guards all below; held while watchers are called
-	believed map[backend.CopysetID]leaderBelief
+	cached   map[backend.CopysetID]cachedLeader
 	watchers []backend.RouteWatcher
 
 	asking sync.Map // has a leaderQuestion for each that is in flight
 }
 
-type leaderBelief struct {
+type cachedLeader struct {
 	server backend.ServerID
 	term   uint64
 }
@@ -42,19 +42,19 @@ type leaderQuestion struct {
 func (l *leaders) of(copyset backend.CopysetID) backend.ServerID {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.believed[copyset].server
+	return l.cached[copyset].server
 }
 
-func (l *leaders) believe(copyset backend.CopysetID, server backend.ServerID) {
+func (l *leaders) setCached(copyset backend.CopysetID, server backend.ServerID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	b := l.believed[copyset]
+	b := l.cached[copyset]
 	if b.server != server {
-		b = leaderBelief{server, b.term + 1}
-		if l.believed == nil {
-			l.believed = make(map[backend.CopysetID]leaderBelief)
+		b = cachedLeader{server, b.term + 1}
+		if l.cached == nil {
+			l.cached = make(map[backend.CopysetID]cachedLeader)
 		}
-		l.believed[copyset] = b
+		l.cached[copyset] = b
 	}
 	for _, w := range l.watchers {
 		w.LeaderIs(copyset, server, b.term)
@@ -66,7 +66,7 @@ func (l *leaders) Watch(w backend.RouteWatcher) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.watchers = append(l.watchers, w)
-	for copyset, b := range l.believed {
+	for copyset, b := range l.cached {
 		w.LeaderIs(copyset, b.server, b.term)
 	}
 }
@@ -109,7 +109,7 @@ func (c *chunks) findLeader(ctx context.Context, s *server, copyset backend.Copy
 			return nil
 		}
 	}
-	c.believe(copyset, s.id)
+	c.setCached(copyset, s.id)
 	return s
 }
 
@@ -159,7 +159,7 @@ func (c *chunks) atLeader(ctx context.Context, copyset backend.CopysetID, call f
 		err := call(try, s)
 		cancel()
 		if err == nil && s.id != leader {
-			c.believe(copyset, s.id)
+			c.setCached(copyset, s.id)
 		}
 		if err == nil || ctx.Err() != nil || errors.Is(err, backend.ErrClosed) {
 			return err

@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// tellPatience is how long an open waits for all chunkservers to confirm its epoch, unless it needs them.
-	tellPatience = 300 * time.Millisecond
+	// tellTimeout is how long an open waits for all chunkservers to confirm its epoch, unless it needs them.
+	tellTimeout = 300 * time.Millisecond
 	// takeOverMargin is how long a takeover waits for writes that had passed the fence. A leader that is cut off
 	// steps down within 2 s.
 	takeOverMargin = 3 * time.Second
@@ -140,7 +140,7 @@ func (m *meta) open(ctx context.Context, f *file, described *curvepb.File, owner
 		m.tryEditNotes(ctx, f, func(n *notes) { n.Locked = max(n.Locked, uint64(s.opened)) })
 	}
 	if len(others) == 0 {
-		s.fence.await(ctx, tellPatience)
+		s.fence.await(ctx, tellTimeout)
 	} else if err = m.takeOver(ctx, s, others); err == nil && m.opts.TakenOver != nil {
 		m.opts.TakenOver(f.name(), describe(others), owner)
 	}
@@ -232,7 +232,7 @@ func (m *meta) takeOver(ctx context.Context, s *session, others []client) error 
 	margin := takeOverMargin
 	switch {
 	case m.opts.ForceTakeOver:
-		s.fence.await(ctx, tellPatience)
+		s.fence.await(ctx, tellTimeout)
 	case slices.ContainsFunc(others, client.isCurves):
 		if err := m.awaitFence(ctx, s, others); err != nil {
 			return err
@@ -255,7 +255,7 @@ func (m *meta) takeOver(ctx context.Context, s *session, others []client) error 
 // awaitFence waits until every chunkserver that may run knows the epoch, for as long as ctx allows.
 func (m *meta) awaitFence(ctx context.Context, s *session, others []client) error {
 	for warned := false; ; warned = true {
-		gaps := s.fence.await(ctx, gapPatience)
+		gaps := s.fence.await(ctx, gapTimeout)
 		if gaps == "" {
 			return nil
 		}
@@ -303,7 +303,7 @@ func (m *meta) CloseVolume(ctx context.Context, id backend.VolumeID, epoch backe
 	defer unlock()
 	if lost == nil && !s.fence.off && !s.awaited.Load() {
 		m.unlock(ctx, s)
-		s.fence.await(ctx, tellPatience)
+		s.fence.await(ctx, tellTimeout)
 	} else {
 		s.close()
 	}

@@ -105,7 +105,7 @@ func (c *Cluster) lockoutHasLapsed(ctx context.Context, f *file, epoch uint64, s
 	if epoch == 0 || c.notesOf(f.id).Locked != epoch {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, tellPatience)
+	ctx, cancel := context.WithTimeout(ctx, tellTimeout)
 	defer cancel()
 	return anyServer(ctx, servers, func(ctx context.Context, s *server) bool {
 		accepts, _ := s.accepts(ctx, f.id, epoch)

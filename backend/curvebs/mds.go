@@ -26,8 +26,8 @@ const (
 	mdsTryTimeout = 1500 * time.Millisecond
 	// mdsOnceTimeout is longer, for a call that cannot simply be repeated.
 	mdsOnceTimeout = 5 * time.Second
-	// mdsPatience is how long a call looks for an MDS. A standby serves some 5 s after the leader has failed.
-	mdsPatience = 15 * time.Second
+	// mdsTimeout is how long a call looks for an MDS. A standby serves some 5 s after the leader has failed.
+	mdsTimeout = 15 * time.Second
 	// mdsPause is the pause after no MDS has answered.
 	mdsPause = 100 * time.Millisecond
 	// relistTime is how long the clients of a volume need to find a new MDS and get into its list.
@@ -118,7 +118,7 @@ type mdsSearch struct {
 }
 
 func newMDSSearch() *mdsSearch {
-	return &mdsSearch{until: time.Now().Add(mdsPatience), timeout: mdsTryTimeout}
+	return &mdsSearch{until: time.Now().Add(mdsTimeout), timeout: mdsTryTimeout}
 }
 
 func (s *mdsSearch) over(ctx context.Context) bool {
@@ -153,7 +153,7 @@ func (m *mdsClient) send(ctx context.Context, search *mdsSearch, method brpc.Met
 		case errors.As(err, &remote) && remote.Code == brpc.CodeBadRequest:
 			return fmt.Errorf("%w: the MDS at %s cannot read a call of %s: %w", backend.ErrInvalid, m.links[at].address, method.Name, err)
 		case errors.Is(err, context.DeadlineExceeded):
-			search.timeout = timing.Backoff{First: mdsTryTimeout, Last: 2 * mdsPatience}.After(search.timeout)
+			search.timeout = timing.Backoff{First: mdsTryTimeout, Last: 2 * mdsTimeout}.After(search.timeout)
 		}
 		m.failed(at)
 		search.failures++

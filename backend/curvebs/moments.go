@@ -48,7 +48,7 @@ func (m *meta) CreateSnapshots(ctx context.Context, names []string) (made []back
 			if err == nil {
 				one.file.pinning.Unlock()
 			} else if one.pin.State != "" {
-				m.life.start(func() { _ = m.dropPin(m.life.ctx, one.file, one.pin) }) // tendPins tries again
+				m.life.start(func() { _ = m.dropPin(m.life.ctx, one.file, one.pin) }) // maintainPins tries again
 			}
 		}
 	}()

@@ -88,7 +88,7 @@ func (c *Cluster) notesOf(id backend.VolumeID) notes { return c.notes.get(notesK
 func (c *Cluster) readRecords(ctx context.Context) error {
 	err := c.notes.follower.Refresh(ctx)
 	if err == nil {
-		c.tendPins()
+		c.maintainPins()
 		err = c.mirrors.follower.Refresh(ctx)
 	}
 	if err != nil {

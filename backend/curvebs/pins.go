@@ -18,8 +18,8 @@ import (
 // the volume's notes from before it is made until it is gone, so any gateway of its user can delete it after a crash.
 
 const (
-	// tendEvery is how often a gateway looks after the pins. It is well below the 50 s for which a guard stays listed.
-	tendEvery = 10 * time.Second
+	// maintainEvery is how often a gateway looks after the pins. It is well below the 50 s for which a guard stays listed.
+	maintainEvery = 10 * time.Second
 	// pinPoll is how often a gateway asks whether a snapshot is gone.
 	pinPoll = 100 * time.Millisecond
 	// makingTime is longer than a gateway takes to make a pin, and than the clocks of gateway and MDS may differ.
@@ -108,7 +108,7 @@ func (c *Cluster) reservePin(ctx context.Context, f *file, use pinUse) (p pin, _
 	if err != nil {
 		f.pinning.Unlock()
 	}
-	c.tendPins()
+	c.maintainPins()
 	return p, err
 }
 
@@ -176,13 +176,13 @@ func (c *Cluster) deletePin(ctx context.Context, f *file, p pin) error {
 		}
 		if found != nil && found.GetSn() == p.SN && (p.Made || createdAt(found).Sub(p.Began).Abs() < makingTime) {
 			p.Made = true
-			if time.Since(guarded) >= tendEvery {
+			if time.Since(guarded) >= maintainEvery {
 				guarded, err = time.Now(), c.postGuard(ctx, f)
 			}
 			if err == nil && found.GetState() != curvepb.StatePurging && !c.serverHasAdopted(ctx, f, p) {
 				err = c.mds.call(ctx, curvepb.DeleteSnapshot, &curvepb.DeleteSnapshotRequest{Path: f.path.Load(), Sn: &p.SN}, new(curvepb.StatusResponse))
 			}
-		} else if p.Made || p.SN == 0 || err != nil || time.Since(p.Began).Abs() > mdsPatience { // until then the MDS may still serve the call
+		} else if p.Made || p.SN == 0 || err != nil || time.Since(p.Began).Abs() > mdsTimeout { // until then the MDS may still serve the call
 			break
 		}
 		if status := statusOf(err); err != nil && status != curvepb.BeingDeleted && status != curvepb.NoSuchSnapshot {
@@ -217,7 +217,7 @@ func (c *Cluster) serverHasAdopted(ctx context.Context, f *file, p pin) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
-	all, _ := c.meta.snapshots.everybodysSnapshots(ctx, *f.path.Load()) // a server that is away must not keep a pin for ever
+	all, _ := c.meta.snapshots.snapshotsOfAllUsers(ctx, *f.path.Load()) // a server that is away must not keep a pin for ever
 	return slices.ContainsFunc(all, func(s curvesnap.Snapshot) bool { return s.Status == curvesnap.SnapshotPending && s.SeqNum == p.SN })
 }
 
@@ -245,28 +245,28 @@ func (c *Cluster) outdateLateWrites(s *session) {
 	}
 }
 
-// tendPins looks after the pins of this user in the background, for as long as there are any.
-func (c *Cluster) tendPins() {
+// maintainPins looks after the pins of this user in the background, for as long as there are any.
+func (c *Cluster) maintainPins() {
 	ours := func(n notes) bool { return n.Pin != nil && n.Pin.User == c.opts.User }
-	if !slices.ContainsFunc(c.notes.all(), ours) || !c.tending.CompareAndSwap(false, true) {
+	if !slices.ContainsFunc(c.notes.all(), ours) || !c.maintaining.CompareAndSwap(false, true) {
 		return
 	}
 	c.life.start(func() {
 		for _, n := range c.notes.all() {
 			if ours(n) {
-				c.life.start(func() { c.tendPin(n) })
+				c.life.start(func() { c.maintainPin(n) })
 			}
 		}
-		if sleep(c.life.ctx, tendEvery) == nil {
+		if sleep(c.life.ctx, maintainEvery) == nil {
 			c.tryReadRecords(c.life.ctx)
-			c.tending.Store(false)
-			c.tendPins()
+			c.maintaining.Store(false)
+			c.maintainPins()
 		}
 	})
 }
 
-// tendPin keeps the guard of a pin listed, and deletes a pin that is of no use. After an error, the next turn tries again.
-func (c *Cluster) tendPin(n notes) {
+// maintainPin keeps the guard of a pin listed, and deletes a pin that is of no use. After an error, the next turn tries again.
+func (c *Cluster) maintainPin(n notes) {
 	ctx := c.life.ctx
 	f, err := c.meta.fileOf(ctx, n.ID)
 	if errors.Is(err, backend.ErrNotFound) { // Curve's tools have deleted the pin, and removed the volume

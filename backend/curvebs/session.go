@@ -16,8 +16,8 @@ import (
 const (
 	// abandonedAfter is how long an open may go without Renew before it no longer counts as in use.
 	abandonedAfter = 10 * time.Second
-	// gapPatience is how long a chunkserver may fail to confirm the epoch before that is a trouble.
-	gapPatience = 3 * time.Second
+	// gapTimeout is how long a chunkserver may fail to confirm the epoch before that is a trouble.
+	gapTimeout = 3 * time.Second
 )
 
 // session is an open of a volume.

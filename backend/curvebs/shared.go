@@ -34,7 +34,7 @@ func (m *meta) outdateOwners(ctx context.Context, f *file, owner string) error {
 	}
 	m.unlock(ctx, s)
 	// Two first sharers may raise it at once. The chunkservers then get the higher epoch, which is as good.
-	s.fence.await(ctx, gapPatience)
+	s.fence.await(ctx, gapTimeout)
 	if ctx.Err() != nil {
 		return fmt.Errorf("%w: %w", backend.ErrUnreachable, context.Cause(ctx))
 	}

@@ -53,8 +53,8 @@ func (s *snapshotServer) snapshotsOf(ctx context.Context, path string) ([]curves
 	return all, err
 }
 
-// everybodysSnapshots returns the snapshots of a path, whoever has made them. They share their names in S3.
-func (s *snapshotServer) everybodysSnapshots(ctx context.Context, path string) ([]curvesnap.Snapshot, error) {
+// snapshotsOfAllUsers returns the snapshots of a path, whoever has made them. They share their names in S3.
+func (s *snapshotServer) snapshotsOfAllUsers(ctx context.Context, path string) ([]curvesnap.Snapshot, error) {
 	if curvesnap.CheckValue(path) != nil { // no call can have named it
 		return nil, nil
 	}
@@ -156,7 +156,7 @@ func (m *meta) checkRename(ctx context.Context, f *file, to string) error {
 			"use a gateway with --curve-snapshot-server or, if the cluster has no such server, Curve's `curve rename`", backend.ErrBusy)
 	}
 	for _, path := range []string{*f.path.Load(), to} {
-		all, err := m.snapshots.everybodysSnapshots(ctx, path)
+		all, err := m.snapshots.snapshotsOfAllUsers(ctx, path)
 		if err != nil {
 			return err
 		}
@@ -176,7 +176,7 @@ func (s *snapshotServer) CheckSnapshot(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	all, err := s.everybodysSnapshots(ctx, path) // before the volume, whose number is then above those of its snapshots
+	all, err := s.snapshotsOfAllUsers(ctx, path) // before the volume, whose number is then above those of its snapshots
 	if err != nil {
 		return err
 	}
@@ -238,8 +238,8 @@ func (s *snapshotServer) findOrBegin(ctx context.Context, name string) (curvesna
 	} else if err != nil {
 		return curvesnap.Snapshot{}, err
 	}
-	defer func() { _ = s.meta.dropPin(ctx, f, reserved) }() // tendPins tries again
-	all, err := s.everybodysSnapshots(ctx, path)
+	defer func() { _ = s.meta.dropPin(ctx, f, reserved) }() // maintainPins tries again
+	all, err := s.snapshotsOfAllUsers(ctx, path)
 	if slices.ContainsFunc(all, curvesnap.Snapshot.IsUnfinished) {
 		return curvesnap.Snapshot{}, errOtherUnfinished
 	}

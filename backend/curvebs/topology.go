@@ -31,8 +31,8 @@ func numberOf(id backend.CopysetID) *uint32 { return new(uint32(id) % copysetsPe
 const (
 	// peersFresh is for how long the peers of a copyset are not asked for again.
 	peersFresh = time.Second
-	// peersPatience is how long a caller waits for newer peers before it gets the known ones.
-	peersPatience = 200 * time.Millisecond
+	// peersTimeout is how long a caller waits for newer peers before it gets the known ones.
+	peersTimeout = 200 * time.Millisecond
 )
 
 // server is a chunkserver at one address.
@@ -148,7 +148,7 @@ func (t *topology) freshPeers(ctx context.Context, id backend.CopysetID) ([]*ser
 	}
 	var enough <-chan time.Time
 	if len(known.servers) > 0 {
-		enough = time.After(peersPatience)
+		enough = time.After(peersTimeout)
 	}
 	select {
 	case err := <-fetched:

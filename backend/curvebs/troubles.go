@@ -50,7 +50,7 @@ func (c *Cluster) Troubles() (all []backend.Trouble) {
 		if s.live() {
 			all = append(all, s.troubles()...)
 		}
-		if gaps, since := s.gaps(); !since.IsZero() && time.Since(since) >= gapPatience {
+		if gaps, since := s.gaps(); !since.IsZero() && time.Since(since) >= gapTimeout {
 			p := problem.New(problem.CurveBSFenceGap, problem.Volume.Named(f.name()), "the fence of volume %q has a gap, as %s cannot be told its epoch", f.name(), gaps).
 				Explained("it would also refuse the writes of Curve's own client", "bring the chunkserver back or restart it, and check that an MDS runs")
 			all = append(all, backend.TroubleOf(p, since))
@@ -63,7 +63,7 @@ func (s *session) troubles() []backend.Trouble {
 	all := s.unrenewed.troubles(s.file.name(), fmt.Sprintf("writes to volume %q wait, as its lease cannot be renewed", s.file.name()))
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.others) > 0 && time.Since(s.othersSince) >= gapPatience { // an open that is refused is in the list for a moment
+	if len(s.others) > 0 && time.Since(s.othersSince) >= gapTimeout { // an open that is refused is in the list for a moment
 		effect := "its writes fail there until the volume is closed here"
 		if s.held {
 			effect = "writes wait here, as Curve's own client cannot be fenced if it has opened the volume before its first epoch"

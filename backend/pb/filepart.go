@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// partPatience is how long the next part of a file may take: the sender may wait for an entry
+	// partTimeout is how long the next part of a file may take: the sender may wait for an entry
 	// first.
-	partPatience = 10 * time.Second
+	partTimeout = 10 * time.Second
 	// partBytes is the size of a FilePart.
 	partBytes = 256 << 10
 )
@@ -36,7 +36,7 @@ func CopyFile(ctx context.Context, from MembersClient, index uint64, w io.Writer
 func ReceiveFile[Req any](ctx context.Context, get func(context.Context, Req, ...grpc.CallOption) (grpc.ServerStreamingClient[FilePart], error), req Req, w io.Writer) (size int64, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	slow := time.AfterFunc(partPatience, cancel)
+	slow := time.AfterFunc(partTimeout, cancel)
 	defer slow.Stop()
 	parts, err := get(ctx, req)
 	if err != nil {
@@ -51,7 +51,7 @@ func ReceiveFile[Req any](ctx context.Context, get func(context.Context, Req, ..
 		if err != nil {
 			return size, err
 		}
-		slow.Reset(partPatience)
+		slow.Reset(partTimeout)
 		if part.GetLast() {
 			if found := sum.Sum32(); found != part.GetChecksum() {
 				return size, fmt.Errorf("%w: copy of the metadata: found %#x, expected %#x", backend.ErrChecksum, found, part.GetChecksum())

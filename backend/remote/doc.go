@@ -4,7 +4,7 @@
 // # Chunks
 //
 // Options.Streams data connections go to each chunkserver (package pb), made when they are first
-// needed and made again for as long as they are wanted. Deep reads get more (sidelane.go). Other calls go by gRPC.
+// needed and made again for as long as they are wanted. Deep reads get more (sidechannel.go). Other calls go by gRPC.
 // Chunks sends each operation once, to the server that it names, and
 // retries nothing; who leads, and what to do about an operation without an answer,
 // is the caller's to decide, helped by the servers' updates (Watch, Ask).

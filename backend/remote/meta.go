@@ -144,11 +144,11 @@ func (c *mdsConns) close() error {
 // call does one call, at one address after the other, until one of them answers or
 // ctx is done.
 func (m *Meta) call(ctx context.Context, do func(context.Context, *grpc.ClientConn) error) error {
-	patience := metaRetryFor
+	timeout := metaRetryFor
 	if _, ok := ctx.Deadline(); !ok {
-		patience = m.opts.CallTimeout
+		timeout = m.opts.CallTimeout
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	defer context.AfterFunc(m.life, cancel)()
 

@@ -77,9 +77,9 @@ func (a *answers[K, V]) get(ctx context.Context, key K, maxAge time.Duration) (V
 	}
 	a.mu.Unlock()
 
-	patience := (<-chan time.Time)(nil)
+	timeout := (<-chan time.Time)(nil)
 	if have {
-		patience = time.After(staleWait)
+		timeout = time.After(staleWait)
 	}
 	select {
 	case <-q.done:
@@ -87,7 +87,7 @@ func (a *answers[K, V]) get(ctx context.Context, key K, maxAge time.Duration) (V
 			return old.value, nil
 		}
 		return q.value, q.err
-	case <-patience:
+	case <-timeout:
 		return old.value, nil
 	case <-ctx.Done():
 		if have {

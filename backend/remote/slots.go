@@ -20,7 +20,7 @@ type slot struct {
 	next int32 // in the list of free slots
 }
 
-// slots are the requests of a lane. A request's number is the turn and index of its
+// slots are the requests of a channel. A request's number is the turn and index of its
 // slot, so that finding it takes no map.
 type slots struct {
 	limit int

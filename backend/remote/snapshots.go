@@ -15,20 +15,20 @@ import (
 var _ backend.Snapshots = (*Meta)(nil)
 
 const (
-	// snapshotPatience is how long snapshots are tried again, and snapshotBackoff the first pause. It
+	// snapshotTimeout is how long snapshots are tried again, and snapshotBackoff the first pause. It
 	// doubles, because each try may make writes wait.
-	snapshotPatience = 30 * time.Second
-	snapshotBackoff  = 50 * time.Millisecond
+	snapshotTimeout = 30 * time.Second
+	snapshotBackoff = 50 * time.Millisecond
 )
 
 // CreateSnapshots implements backend.Snapshots. A try fails if a leader changes meanwhile, so it makes
 // several.
 func (m *Meta) CreateSnapshots(ctx context.Context, names []string) ([]backend.VolumeInfo, error) {
 	req := &pb.CutSnapshotsRequest{RequestId: newRequestID(), Names: each.Map(names, func(name string) []byte { return []byte(name) })}
-	ctx, cancel := context.WithTimeout(ctx, snapshotPatience)
+	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
-	pauses := timing.Backoff{First: snapshotBackoff, Last: snapshotPatience}
+	pauses := timing.Backoff{First: snapshotBackoff, Last: snapshotTimeout}
 	for n := 0; ; n++ {
 		pause := pauses.At(n)
 		page, err := ask(ctx, m, pb.MetaClient.CutSnapshots, req)

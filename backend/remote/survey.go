@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// surveyPatience bounds a survey. Its caller looks ahead, and may never need a copyset that has no leader.
-	surveyPatience = time.Second
+	// surveyTimeout bounds a survey. Its caller looks ahead, and may never need a copyset that has no leader.
+	surveyTimeout = time.Second
 	// surveysAtOnce bounds the chunkservers that are asked at a time.
 	surveysAtOnce = 32
 )
@@ -23,7 +23,7 @@ var _ backend.Surveyor = (*Chunks)(nil)
 
 // Survey implements backend.Surveyor, with one call to each leading chunkserver.
 func (c *Chunks) Survey(ctx context.Context, q backend.Survey, chunks []backend.ChunkRef) map[backend.ChunkID][]backend.Extent {
-	ctx, cancel := timing.Within(ctx, c.where, surveyPatience)
+	ctx, cancel := timing.Within(ctx, c.where, surveyTimeout)
 	defer cancel()
 	var mu sync.Mutex // guards found
 	found := make(map[backend.ChunkID][]backend.Extent, len(chunks))

@@ -60,7 +60,7 @@ func (r *confirmedRead) askVoter(named backend.Voter) {
 	if s == nil || time.Now().UnixNano() < s.voters.pausedUntil.Load() {
 		return
 	}
-	if _, up := s.lane(r.op.Chunk.Copyset).load(); !up {
+	if _, up := s.channel(r.op.Chunk.Copyset).load(); !up {
 		return
 	}
 	r.voter, r.sent = s, named
@@ -76,7 +76,7 @@ func (r *confirmedRead) askVoter(named backend.Voter) {
 func (r *confirmedRead) OpDone(op *backend.Op) {
 	if op == r.op && r.unfinished.Load() > 1 {
 		if r.needsVoter() {
-			r.voter.lane(op.Chunk.Copyset).flush()
+			r.voter.channel(op.Chunk.Copyset).flush()
 			// The question may have left only with this flush, so one round trip is no sign of trouble.
 			r.timeout = time.AfterFunc(2*timing.Of(r.c.where).RoundTrip(), func() { r.c.Cancel(&r.ask) })
 		} else {

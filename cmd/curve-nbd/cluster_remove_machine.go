@@ -45,7 +45,7 @@ while a server or a gateway of that machine answers.
 				r, err := askRoster(ctx, deadline, meta)
 				e := health.Evidence{Cluster: status, Gateways: r.gateways}
 				if err == nil {
-					e.Ledger, err = health.NewLedgerReader(meta).Read(deadline)
+					e.Records, err = health.NewRecordsReader(meta).Read(deadline)
 				}
 				if err != nil {
 					return err
@@ -123,7 +123,7 @@ func removeServers(ctx *cli.Context, deadline context.Context, meta *remote.Meta
 func lockOut(ctx *cli.Context, links *pki.Links, e health.Evidence, m *health.Machine) error {
 	var held []*x509.Certificate
 	for _, id := range slices.Concat(m.MDS, m.Chunkservers) {
-		if c := e.Ledger.Servers[id].Certificate; c != nil {
+		if c := e.Records.Servers[id].Certificate; c != nil {
 			held = append(held, c)
 		}
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/pki"
 )
 
-// csiPatience bounds one call to the gateway. Kubernetes usually gives up earlier, and repeats its own call.
-const csiPatience = 10 * time.Minute
+// csiTimeout bounds one call to the gateway. Kubernetes usually gives up earlier, and repeats its own call.
+const csiTimeout = 10 * time.Minute
 
 func csiCommand() *cli.Command {
 	return &cli.Command{
@@ -54,7 +54,7 @@ func serveCSI(ctx *cli.Context) error {
 	defer stop()
 	say(ctx, "listening csi unix:%s", path)
 	return csidriver.Serve(running, on, csidriver.Options{
-		Gateway: admin.Gateway{Address: ctx.String("control"), Timeout: csiPatience},
+		Gateway: admin.Gateway{Address: ctx.String("control"), Timeout: csiTimeout},
 		NodeID:  cmp.Or(ctx.String("node-id"), pki.HostName()), Directory: ctx.String("directory"), Version: buildVersion().Version, Log: log,
 	})
 }

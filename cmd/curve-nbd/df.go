@@ -59,8 +59,8 @@ func spaceRow(v monitor.Fill) table.Row {
 	return table.Row{raw, usable, used, share, plain.Size(v.PromisedBytes), days, orDash(v.FullOn)}
 }
 
-// noteOverpromise says so if the volumes of a pool are larger than its space. It is silent without a prompt answer.
-func noteOverpromise(ctx *cli.Context, pool string) {
+// noteOvercommit says so if the volumes of a pool are larger than its space. It is silent without a prompt answer.
+func noteOvercommit(ctx *cli.Context, pool string) {
 	gw := gatewayOf(ctx, "control")
 	gw.Timeout = 300 * time.Millisecond
 	var s monitor.Space

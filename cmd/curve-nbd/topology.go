@@ -77,7 +77,7 @@ func askStatus(ctx *cli.Context) (status topology.Status, err error) {
 	err = withStatus(ctx, func(deadline context.Context, meta *remote.Meta, _ *pki.Links, found topology.Status) error {
 		e := health.Evidence{Cluster: found}
 		if found.Err == nil {
-			e.Ledger, _ = health.NewLedgerReader(meta).Read(deadline) // the servers are of use without their sites
+			e.Records, _ = health.NewRecordsReader(meta).Read(deadline) // the servers are of use without their sites
 		}
 		status = e.Status(time.Now())
 		return nil

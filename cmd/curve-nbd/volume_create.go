@@ -68,7 +68,7 @@ func createVolume(ctx *cli.Context) error {
 	}
 	v, err := admin.Create(ctx.Context, gatewayOf(ctx, "control"), spec)
 	if err == nil {
-		defer noteOverpromise(ctx, v.Pool)
+		defer noteOvercommit(ctx, v.Pool)
 	}
 	return showOrFail(ctx, viewOf(v), err)
 }

@@ -114,7 +114,7 @@ func hasReported(c topology.Chunkserver) bool { return c.FreeBytes+c.UsedBytes >
 func (t *term) followServers(ctx context.Context) {
 	defer t.surveys.Store(nil)
 	for range waits.Each(ctx, t.looked) {
-		status, ledger, old := valueOf(&t.status), valueOf(&t.ledger), valueOf(&t.surveys)
+		status, ledger, old := valueOf(&t.status), valueOf(&t.records), valueOf(&t.surveys)
 		targets := surveyTargets(status)
 		next := map[string]surveyed{}
 		var mu sync.Mutex // guards next

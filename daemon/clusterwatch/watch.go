@@ -56,7 +56,7 @@ type term struct {
 	// mayWrite says that the chunkservers have reported. Only a chunkserver can tell the MDS that its metadata are
 	// stale, so nothing is written before that.
 	mayWrite  atomic.Bool
-	ledger    atomic.Pointer[health.Ledger]
+	records   atomic.Pointer[health.Records]
 	inherited atomic.Pointer[[]roster.Gateway]
 }
 
@@ -91,7 +91,7 @@ func (w *Watcher) watchTerm(ctx context.Context, m *mds.MDS, former string) {
 
 	began, witnessed := time.Now(), false
 	var before topology.Status
-	gateways, ledger := gatewayStates{}, health.NewLedgerReader(m)
+	gateways, ledger := gatewayStates{}, health.NewRecordsReader(m)
 	journal := health.Journal{Store: m, Who: "cluster", Owner: "cluster", Add: w.Events.Add}
 	for range waits.NowAndTicks(ctx, lookEvery) {
 		if current, _ := w.Current(ctx); current != m {
@@ -129,12 +129,12 @@ func (w *Watcher) watchTerm(ctx context.Context, m *mds.MDS, former string) {
 
 // findProblems updates Watcher.Problems. It returns those of the cluster's servers, without the ones that gateways
 // report, since each gateway records the events of these itself.
-func (t *term) findProblems(ctx context.Context, status topology.Status, reader *health.LedgerReader) []problem.Problem {
+func (t *term) findProblems(ctx context.Context, status topology.Status, reader *health.RecordsReader) []problem.Problem {
 	ctx, cancel := context.WithTimeout(ctx, backend.CheckTimeout)
 	defer cancel()
 	ledger, _ := reader.Read(ctx) // the last one is still of use
-	t.ledger.Store(&ledger)
-	e := health.Evidence{Cluster: status, Gateways: t.gateways(ctx), Ledger: ledger}
+	t.records.Store(&ledger)
+	e := health.Evidence{Cluster: status, Gateways: t.gateways(ctx), Records: ledger}
 	ofServers := e.Problems(time.Now())
 	loads, _ := t.Rates.ListLoads(ctx, &pb.ListLoadsRequest{}) // it reads its memory
 	e.Reports = loads.GetGateways()

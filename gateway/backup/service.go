@@ -56,9 +56,9 @@ func (s *Service) OnExpiry(tell func(volume string, taken time.Time)) { s.onExpi
 func New(gw *gateway.Gateway, meta backend.Meta, tasks *task.Runner, log *slog.Logger) *Service {
 	s := &Service{gw: gw, meta: meta, tasks: tasks, log: log, inUse: backupLocks{users: map[string]int{}}, cleanups: cleanups{places: map[string]*cleanup{}}}
 	watched := s.watch.watched
-	tasks.Register(kindBackup, task.Kind{Run: watched(patient(s.runBackup)), Undo: s.undoBackup, Queue: queueOf(func(a backupArgs) Target { return a.To })})
-	tasks.Register(kindRestore, task.Kind{Run: watched(patient(s.runRestore)), Undo: s.undoRestore, Queue: queueOf(func(a restoreArgs) Target { return a.From })})
-	tasks.Register(kindLazyRestore, task.Kind{Run: watched(patient(s.runLazyRestore)), MixedQueue: true, Queue: func(json.RawMessage) string { return kindLazyRestore }})
+	tasks.Register(kindBackup, task.Kind{Run: watched(retried(s.runBackup)), Undo: s.undoBackup, Queue: queueOf(func(a backupArgs) Target { return a.To })})
+	tasks.Register(kindRestore, task.Kind{Run: watched(retried(s.runRestore)), Undo: s.undoRestore, Queue: queueOf(func(a restoreArgs) Target { return a.From })})
+	tasks.Register(kindLazyRestore, task.Kind{Run: watched(retried(s.runLazyRestore)), MixedQueue: true, Queue: func(json.RawMessage) string { return kindLazyRestore }})
 	tasks.Register(kindVerify, task.Kind{Run: watched(s.runVerify), Queue: queueOf(func(a verifyArgs) Target { return a.In })})
 	tasks.Register(kindPrune, task.Kind{Run: watched(s.runPrune), Queue: queueOf(func(a pruneArgs) Target { return a.In })})
 	gw.WatchLimits(s.near.warnings)
@@ -76,7 +76,7 @@ func queueOf[Args any](place func(Args) Target) func(json.RawMessage) string {
 
 type work = func(context.Context, *task.Run) (any, error)
 
-func patient(do work) work {
+func retried(do work) work {
 	return func(ctx context.Context, run *task.Run) (any, error) {
 		result, err := do(ctx, run)
 		return result, mayPass(err)

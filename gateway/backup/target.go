@@ -25,8 +25,8 @@ const (
 	nameLetters   = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-"
 )
 
-// directoryPatience leaves a disk time to spin up.
-const directoryPatience = 25 * time.Second
+// directoryTimeout leaves a disk time to spin up.
+const directoryTimeout = 25 * time.Second
 
 // Target is a place for backups. One that has only a Name stands for what AddTarget has stored.
 type Target struct {
@@ -65,7 +65,7 @@ func (t Target) open(ctx context.Context, create bool) (*repository.Repository, 
 func (t Target) openIn(ctx context.Context, store objects.Store, create bool) (*repository.Repository, error) {
 	if t.IsDir() { // before the command gives up on the gateway
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, directoryPatience, fmt.Errorf("%w: the file system of %s does not answer: check its mount", backend.ErrUnreachable, t.URL))
+		ctx, cancel = context.WithTimeoutCause(ctx, directoryTimeout, fmt.Errorf("%w: the file system of %s does not answer: check its mount", backend.ErrUnreachable, t.URL))
 		defer cancel()
 	}
 	needsKey := create && !t.IsDir() && len(t.Key) == 0 && !t.NoEncryption

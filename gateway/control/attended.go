@@ -27,8 +27,8 @@ type Attended struct {
 	ID      string `json:"id"`
 	Kind    string `json:"kind"`
 	Subject string `json:"subject"`
-	// Patience ends a call that makes no progress for so long, with backend.ErrUnreachable. 0 is for ever.
-	Patience time.Duration `json:"patience"`
+	// Timeout ends a call that makes no progress for so long, with backend.ErrUnreachable. 0 is for ever.
+	Timeout time.Duration `json:"patience"`
 }
 
 const (
@@ -49,7 +49,7 @@ func (a Attended) Context(ctx context.Context) context.Context {
 }
 
 func decodeAttended(header string) (a Attended, err error) {
-	if len(header) > maxAttendedBytes || json.Unmarshal([]byte(header), &a) != nil || a.ID == "" || a.Patience < 0 {
+	if len(header) > maxAttendedBytes || json.Unmarshal([]byte(header), &a) != nil || a.ID == "" || a.Timeout < 0 {
 		return Attended{}, fmt.Errorf("%w: header %s", backend.ErrInvalid, attendedHeader)
 	}
 	return a, nil
@@ -83,13 +83,13 @@ func (all *attendedTasks) intercept(call context.Context, req any, _ *grpc.Unary
 	defer cancel(nil)
 	t := &attendedTask{Attended: a, began: time.Now(), cancel: cancel, done: make(chan struct{})}
 	all.byID.Store(a.ID, t)
-	patience := cmp.Or(a.Patience, math.MaxInt64)
-	stall := time.AfterFunc(patience, func() {
-		cancel(fmt.Errorf("the storage is %w: the gateway works, but has made no progress for %v", backend.ErrUnreachable, patience))
+	timeout := cmp.Or(a.Timeout, math.MaxInt64)
+	stall := time.AfterFunc(timeout, func() {
+		cancel(fmt.Errorf("the storage is %w: the gateway works, but has made no progress for %v", backend.ErrUnreachable, timeout))
 	})
 	defer stall.Stop()
 	resp, err := handler(backend.WithProgress(ctx, func(position, total int64) {
-		stall.Reset(patience)
+		stall.Reset(timeout)
 		t.position.Store(position)
 		t.total.Store(total)
 	}), req)
@@ -121,9 +121,9 @@ func (all *attendedTasks) list() (tasks []task.Task) {
 
 var errCancelled = errors.New("the task was cancelled")
 
-// wait describes the task when it has ended, or after patience.
-func (t *attendedTask) wait(ctx context.Context, patience time.Duration) task.Task {
-	waits.Nap(ctx, patience, t.done)
+// wait describes the task when it has ended, or after timeout.
+func (t *attendedTask) wait(ctx context.Context, timeout time.Duration) task.Task {
+	waits.Nap(ctx, timeout, t.done)
 	return t.describe()
 }
 

@@ -15,7 +15,7 @@ import (
 func FuzzDecodeAttended(f *testing.F) {
 	f.Add(`{"id":"1","kind":"du","patience":5}`)
 	f.Fuzz(func(t *testing.T, header string) {
-		if a, err := decodeAttended(header); err == nil && (a.ID == "" || a.Patience < 0) {
+		if a, err := decodeAttended(header); err == nil && (a.ID == "" || a.Timeout < 0) {
 			t.Fatalf("accepted %+v", a)
 		}
 	})
@@ -24,7 +24,7 @@ func FuzzDecodeAttended(f *testing.F) {
 func TestAttendedTaskLivesWhileItMakesProgress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var all attendedTasks
-		header, _ := metadata.FromOutgoingContext(Attended{ID: "1", Patience: time.Minute}.Context(t.Context()))
+		header, _ := metadata.FromOutgoingContext(Attended{ID: "1", Timeout: time.Minute}.Context(t.Context()))
 		_, err := all.intercept(metadata.NewIncomingContext(t.Context(), header), nil, nil, func(ctx context.Context, _ any) (any, error) {
 			for i := range int64(10) {
 				time.Sleep(50 * time.Second)

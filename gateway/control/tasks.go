@@ -10,8 +10,8 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/task"
 )
 
-// taskPatience is how long WaitTask waits. Its caller draws a progress bar from the answers.
-const taskPatience = 500 * time.Millisecond
+// taskTimeout is how long WaitTask waits. Its caller draws a progress bar from the answers.
+const taskTimeout = 500 * time.Millisecond
 
 // AddTasks has the server answer the calls of tasks.proto. Call it before Serve.
 func (s *Server) AddTasks(runner *task.Runner) {
@@ -42,14 +42,14 @@ func (s *taskService) ListTasks(ctx context.Context, _ *controlpb.ListTasksReque
 }
 
 func (s *taskService) WaitTask(ctx context.Context, req *controlpb.TaskRequest) (*controlpb.Task, error) {
-	patience := taskPatience
+	timeout := taskTimeout
 	if end, ok := ctx.Deadline(); ok { // or the caller takes the gateway for dead
-		patience = min(patience, time.Until(end)/4)
+		timeout = min(timeout, time.Until(end)/4)
 	}
 	if t := s.attended.find(req.GetId()); t != nil {
-		return taskOf(t.wait(ctx, patience)), nil
+		return taskOf(t.wait(ctx, timeout)), nil
 	}
-	t, err := s.runner.Wait(ctx, req.GetId(), patience)
+	t, err := s.runner.Wait(ctx, req.GetId(), timeout)
 	return taskOf(t), err
 }
 

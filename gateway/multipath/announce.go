@@ -76,7 +76,7 @@ func (s *Portals) withdraw(ctx context.Context, key string) {
 	if len(s.written) == 0 {
 		return
 	}
-	ctx, cancel := timing.Within(context.WithoutCancel(ctx), s.records, portalPatience)
+	ctx, cancel := timing.Within(context.WithoutCancel(ctx), s.records, portalTimeout)
 	defer cancel()
 	_, _ = records.Update(ctx, s.records, key, func(stored backend.Record) ([]byte, error) {
 		if !slices.Contains(s.written, string(stored.Data)) {

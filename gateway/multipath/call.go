@@ -39,9 +39,9 @@ type Command interface {
 	executor
 	// NeedsOwner is false if a standby can answer it.
 	NeedsOwner() bool
-	// Encode appends its description for Guest.Command, and returns its data and the memory for its answer.
+	// Encode appends its description for RemoteSession.Command, and returns its data and the memory for its answer.
 	Encode(b []byte) (head []byte, out, in [][]byte)
-	// Decode takes the result from Visit.Result, after n bytes of the answer have arrived.
+	// Decode takes the result from ForwardedCommand.Result, after n bytes of the answer have arrived.
 	Decode(result []byte, n int64) error
 	// Finish ends it, on any goroutine.
 	Finish(Outcome)
@@ -53,11 +53,11 @@ type Call struct {
 	lane *Lane
 	// host is set at the gateway of the session, and visit at the owner of a forwarded command.
 	host      Command
-	visit     *visit
+	forwarded *forwardedCall
 	wanted    context.Context
 	cancelled atomic.Bool
 	// way is that of the last attempt, and planned says that span is from that attempt.
-	way              *way
+	routing          *routing
 	span             Span
 	planned, entered bool
 	// counted says that it reads or writes, and lacked is the first permit that has not let it.
@@ -76,8 +76,8 @@ type Call struct {
 
 // Begin starts a call for a new command, which is cancelled when wanted ends. It returns the state of the path.
 func (c *Call) Begin(wanted context.Context, l *Lane, command Command) State {
-	*c = Call{lane: l, host: command, wanted: wanted, way: l.path.way.Load(), arrived: l.refusals.Load(), head: c.head}
-	return c.way.State
+	*c = Call{lane: l, host: command, wanted: wanted, routing: l.path.routing.Load(), arrived: l.refusals.Load(), head: c.head}
+	return c.routing.State
 }
 
 // Count notes that the command is a read or a write, for the questions which gateway gets the unit's IO, and whether its
@@ -87,7 +87,7 @@ func (c *Call) Count() {
 	c.lane.load.Add(1)
 }
 
-func (c *Call) stale() bool { return c.way != c.lane.path.way.Load() }
+func (c *Call) stale() bool { return c.routing != c.lane.path.routing.Load() }
 
 // Displaced says that the unit has left or come since the command was planned, so that a failure is not final.
 func (c *Call) Displaced() bool {
@@ -102,13 +102,13 @@ func (c *Call) Displaced() bool {
 // TryEnter returns whether the front end may execute a command that it has planned itself. Leave or Executed must follow then.
 func (c *Call) TryEnter(s Span) bool {
 	c.span, c.planned = s, true
-	return c.way.State == Owning && !c.stale() && c.isPermitted() && (!s.Effect || c.lane.path.order.enter(c) == admitted)
+	return c.routing.State == Owning && !c.stale() && c.isPermitted() && (!s.Effect || c.lane.path.order.enter(c) == admitted)
 }
 
 // Leave undoes TryEnter.
 func (c *Call) Leave() {
 	if p := c.lane.path; c.entered && p.order.leave(c) {
-		p.stir()
+		p.reroute()
 	}
 	c.planned = false
 }
@@ -116,7 +116,7 @@ func (c *Call) Leave() {
 // Executed finishes a command. If it has failed because the unit has left this gateway, it follows the unit instead.
 func (c *Call) Executed(failed bool) {
 	c.Leave()
-	if failed && (c.Displaced() || c.visit != nil && c.lane.closed.Load()) {
+	if failed && (c.Displaced() || c.forwarded != nil && c.lane.closed.Load()) {
 		c.Route()
 	} else {
 		c.finish(Done)
@@ -131,8 +131,8 @@ func (c *Call) Cancel() {
 
 func (c *Call) finish(o Outcome) {
 	c.planned = false
-	if c.visit != nil {
-		c.visit.finish(o)
+	if c.forwarded != nil {
+		c.forwarded.finish(o)
 	} else {
 		c.host.Finish(o)
 	}
@@ -141,16 +141,16 @@ func (c *Call) finish(o Outcome) {
 // Route has the command executed here or at the owner, or holds it until one of them can. It does not wait.
 func (c *Call) Route() {
 	p := c.lane.path
-	if stirs := p.stirs.Load(); !c.step(p.way.Load()) {
+	if stirs := p.stirs.Load(); !c.step(p.routing.Load()) {
 		p.hold(c, stirs)
 	}
 }
 
 // step returns false if the call has to wait until its path is stirred.
-func (c *Call) step(w *way) bool {
+func (c *Call) step(w *routing) bool {
 	d := c.doubt
-	if w != c.way {
-		c.way, c.planned, d = w, false, nil
+	if w != c.routing {
+		c.routing, c.planned, d = w, false, nil
 	}
 	c.doubt = nil
 	switch {
@@ -165,7 +165,7 @@ func (c *Call) step(w *way) bool {
 		c.finish(Doubtful)
 	case w.State == Owning:
 		return c.execute()
-	case c.visit != nil: // its lane is closed if the unit really leaves
+	case c.forwarded != nil: // its lane is closed if the unit really leaves
 		return false
 	case w.State == Forwarding:
 		return c.forward()
@@ -183,8 +183,8 @@ func (c *Call) step(w *way) bool {
 
 func (c *Call) execute() bool {
 	e, order, v := executor(c.host), &c.lane.path.order, admitted
-	if c.visit != nil {
-		e = c.visit.command
+	if c.forwarded != nil {
+		e = c.forwarded.command
 	}
 	if !c.planned {
 		c.span, c.planned = e.Plan()
@@ -193,7 +193,7 @@ func (c *Call) execute() bool {
 			return true
 		}
 	}
-	if c.way.State == Owning && !c.isPermitted() {
+	if c.routing.State == Owning && !c.isPermitted() {
 		err := c.seekPermit()
 		if err != nil {
 			e.Refuse(err)
@@ -201,15 +201,15 @@ func (c *Call) execute() bool {
 		}
 		return err != nil
 	}
-	if c.way.State == Owning && c.span.Effect {
+	if c.routing.State == Owning && c.span.Effect {
 		v = order.enter(c)
 	}
 	switch {
-	case c.way.State != Owning && c.span.Off < c.span.End:
+	case c.routing.State != Owning && c.span.Off < c.span.End:
 		c.finish(Inaccessible)
 	case v == admitted:
 		e.Execute()
-	case v == doubted && c.visit != nil:
+	case v == doubted && c.forwarded != nil:
 		c.finish(Doubtful)
 	case v == doubted:
 		c.question(&c.lane.proven, order.stamp())
@@ -226,13 +226,13 @@ func (c *Call) question(proven *atomic.Uint64, stamp uint64) {
 }
 
 func (c *Call) forward() bool {
-	c.sentOn = c.lane.remoteOn(c.way)
+	c.sentOn = c.lane.remoteOn(c.routing)
 	if c.sentOn == nil {
 		return false
 	}
 	head, out, in := c.host.Encode(c.head[:0])
 	c.head = head
-	return c.way.link.Call(&forward.Frame{Kind: runCommand, Lane: c.sentOn.id, Stamp: c.sentOn.proven.Load(), Head: head, Data: out}, in, c)
+	return c.routing.link.Call(&forward.Frame{Kind: runCommand, Lane: c.sentOn.id, Stamp: c.sentOn.proven.Load(), Head: head, Data: out}, in, c)
 }
 
 // crowdedPause is the wait before a command is sent again to an owner that has had no memory for it.
@@ -253,7 +253,7 @@ func (c *Call) Replied(f forward.Frame, err error) {
 		return
 	case c.lane.remote.CompareAndSwap(c.sentOn, nil):
 		c.sentOn.detach()
-		c.lane.path.stir()
+		c.lane.path.reroute()
 	}
 	c.Route()
 }

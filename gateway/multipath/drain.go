@@ -21,7 +21,7 @@ type Remaining struct {
 // Drain has a gateway give its units away and accept none, or ends that, or only looks if on is nil. It returns those
 // that are still there. The gateway is this one for "", or else the one with that name or on that machine.
 func (m *Mesh) Drain(ctx context.Context, name string, on *bool) ([]Remaining, error) {
-	found := map[string]*news{}
+	found := map[string]*peerState{}
 	if name == "" || name == m.Name || name == m.Host {
 		found[m.Name] = nil
 	}
@@ -60,7 +60,7 @@ func (m *Mesh) drain(_ context.Context, on *bool) (left []Remaining, _ error) {
 		n.mu.Unlock()
 		for _, p := range n.allPaths() {
 			p.mu.Lock()
-			if t := p.tenure; t != nil {
+			if t := p.ownership; t != nil {
 				if news {
 					t.obstacle, t.failures, t.notBefore = "", 0, time.Time{}
 				}

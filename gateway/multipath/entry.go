@@ -15,24 +15,24 @@ import (
 // The owner of a unit keeps outdated hosts out. It asks its gateway about each lane when the lane or the unit arrives, and
 // again before the lane's first write, which lists the host as a writer. A logout takes the host off that list.
 
-// right is what a lane may do. Each includes the ones before it.
-type right uint32
+// accessLevel is what a lane may do. Each includes the ones before it.
+type accessLevel uint32
 
 const (
-	toRead right = 1 << iota
+	toRead accessLevel = 1 << iota
 	toWrite
 )
 
 // permit is the gateway's last answer about a lane. It holds for one way.
 type permit struct {
-	way     *way
-	granted right
+	routing *routing
+	granted accessLevel
 	// denial is why a further right was not granted, or nil if none was asked for.
 	denial error
 }
 
 // needs returns the right that a planned call needs, or 0.
-func (c *Call) needs() right {
+func (c *Call) needs() accessLevel {
 	switch p := c.lane.path; {
 	case !c.counted || p.reads || p.opts.ReadOnly:
 		return 0
@@ -44,7 +44,7 @@ func (c *Call) needs() right {
 
 func (c *Call) isPermitted() bool {
 	needed, p := c.needs(), c.lane.permit.Load()
-	return needed == 0 || p.way == c.way && p.granted >= needed
+	return needed == 0 || p.routing == c.routing && p.granted >= needed
 }
 
 // seekPermit is for a call that is not permitted. It returns an error once the gateway has denied that since the call's
@@ -55,38 +55,38 @@ func (c *Call) seekPermit() error {
 	if c.lacked == nil {
 		c.lacked = p
 	}
-	if p != c.lacked && p.way == c.way && p.granted < needed && p.denial != nil {
+	if p != c.lacked && p.routing == c.routing && p.granted < needed && p.denial != nil {
 		return p.denial
 	}
-	if right(l.sought.Or(uint32(needed)))&needed == 0 {
-		l.path.stir()
+	if accessLevel(l.sought.Or(uint32(needed)))&needed == 0 {
+		l.path.reroute()
 	}
 	return nil
 }
 
-func (l *Lane) entrant() attach.Entrant {
-	return attach.Entrant{Writer: attach.Writer{Name: l.host, Host: true}, Unit: l.unit, Multipath: l.path.node.Shared}
+func (l *Lane) applicant() attach.Applicant {
+	return attach.Applicant{Writer: attach.Writer{Name: l.host, Host: true}, Unit: l.unit, Multipath: l.path.node.Shared}
 }
 
 // lacksPermit says that the gateway has yet to be asked about the lane.
-func (l *Lane) lacksPermit(w *way) bool {
-	return w.State == Owning && !l.path.reads && !l.path.opts.ReadOnly && l.permit.Load().way != w
+func (l *Lane) lacksPermit(w *routing) bool {
+	return w.State == Owning && !l.path.reads && !l.path.opts.ReadOnly && l.permit.Load().routing != w
 }
 
 // enter renews the permit in the background, if that is due.
-func (l *Lane) enter(w *way, background *sync.WaitGroup) {
-	sought, h := right(l.sought.Load()), l.path.Handle()
+func (l *Lane) enter(w *routing, background *sync.WaitGroup) {
+	sought, h := accessLevel(l.sought.Load()), l.path.Handle()
 	if w.State != Owning || h == nil || sought == 0 && !l.lacksPermit(w) || l.entering.Swap(true) {
 		return
 	}
 	background.Go(func() {
 		p := l.path
-		next := &permit{way: w, granted: toRead}
+		next := &permit{routing: w, granted: toRead}
 		next.denial = attach.Retry(l.life, w.over, func() error {
 			ctx, cancel := context.WithTimeout(l.life, attemptTimeout)
 			defer cancel()
-			return h.Attachment().Enter(ctx, l.entrant(), sought >= toWrite)
-		}, func(err error) bool { return p.way.Load() == w && (attach.Unanswered(err) || h.IsLost()) })
+			return h.Attachment().Enter(ctx, l.applicant(), sought >= toWrite)
+		}, func(err error) bool { return p.routing.Load() == w && (attach.Unanswered(err) || h.IsLost()) })
 		switch {
 		case errors.Is(next.denial, attach.ErrOutdated), next.denial != nil && sought < toWrite:
 			next.granted = 0
@@ -99,30 +99,30 @@ func (l *Lane) enter(w *way, background *sync.WaitGroup) {
 		l.permit.Store(next)
 		l.sought.And(^uint32(sought))
 		l.entering.Store(false)
-		p.stir()
+		p.reroute()
 		p.changed.Wake()
 	})
 }
 
-// place is a volume under a number of a target.
-type place struct {
+// unitKey is a volume under a number of a target.
+type unitKey struct {
 	volume backend.VolumeID
 	unit   string
 }
 
-// maxPlaces is more than a target has. A session that has had so many forgets those that are gone.
-const maxPlaces = 4096
+// maxSessionUnits is more than a target has. A session that has had so many forgets those that are gone.
+const maxSessionUnits = 4096
 
 func (s *Session) noteLane(l *Lane) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.lanes == nil {
-		s.lanes = map[place]*Lane{}
+		s.lanes = map[unitKey]*Lane{}
 	}
-	if len(s.lanes) >= maxPlaces {
-		maps.DeleteFunc(s.lanes, func(_ place, old *Lane) bool { return old.closed.Load() })
+	if len(s.lanes) >= maxSessionUnits {
+		maps.DeleteFunc(s.lanes, func(_ unitKey, old *Lane) bool { return old.closed.Load() })
 	}
-	at := place{l.path.opts.ID, l.unit}
+	at := unitKey{l.path.opts.ID, l.unit}
 	if earlier := s.lanes[at]; earlier != nil {
 		l.entered.Store(earlier.entered.Load())
 	}
@@ -151,7 +151,7 @@ func (l *Lane) logout(ctx context.Context) {
 	r := l.remote.Swap(nil)
 	l.Close()
 	if r != nil {
-		_, err := ask[bool](ctx, r.way.link, logoutLane, r.id)
+		_, err := ask[bool](ctx, r.routing.link, logoutLane, r.id)
 		if err == nil {
 			return
 		}
@@ -159,12 +159,12 @@ func (l *Lane) logout(ctx context.Context) {
 	}
 	p := l.path
 	if !p.node.present(p).order.has(l.host) {
-		p.node.Gateway.Unlist(ctx, p.opts.Volume, p.opts.ID, l.entrant(), l.entered.Load())
+		p.node.Gateway.Unlist(ctx, p.opts.Volume, p.opts.ID, l.applicant(), l.entered.Load())
 	}
 }
 
 // logout serves logoutLane.
-func (v *visitor) logout(ctx context.Context, id uint32) (bool, error) {
+func (v *peerConn) logout(ctx context.Context, id uint32) (bool, error) {
 	l := v.lane(id)
 	if l == nil {
 		return false, errNotServed

@@ -17,8 +17,8 @@ import (
 // wantedFor is how long a command counts as a sign that a host has turned to this gateway.
 const wantedFor = time.Second
 
-// chance is a reason to open the volume.
-type chance struct {
+// openReason is a reason to open the volume.
+type openReason struct {
 	// failure says what has happened to the owner, and is "" if the volume is free or offered.
 	failure string
 	// from is the epoch of the open to replace. Without it, the MDS must confirm the failure.
@@ -43,7 +43,7 @@ func (p *Path) seek(ctx context.Context) (h *gateway.Handle) {
 	defer p.releasing.Go(stop) // it may wait for the MDS
 	w := watch{Path: p, updates: updates, last: backend.VolumeUpdate{Volume: p.found}}
 	_ = attach.Retry(ctx, nil, func() error {
-		c, err := w.awaitChance(ctx)
+		c, err := w.awaitOpenReason(ctx)
 		if err == nil {
 			h, err = p.try(ctx, func(ctx context.Context) (*gateway.Handle, error) { return w.take(ctx, c) })
 		}
@@ -56,16 +56,16 @@ func (p *Path) seek(ctx context.Context) (h *gateway.Handle) {
 	return h
 }
 
-// awaitChance lets the gateways go one after the other, in an order that differs from volume to volume. So the units of
+// awaitOpenReason lets the gateways go one after the other, in an order that differs from volume to volume. So the units of
 // a gateway that has failed spread over the others, and two of them seldom take one over at once.
-func (w *watch) awaitChance(ctx context.Context) (chance, error) {
+func (w *watch) awaitOpenReason(ctx context.Context) (openReason, error) {
 	var turn <-chan time.Time
 	for due := false; ; {
 		w.mu.Lock()
 		invited, leaving := w.invited, w.leaving
 		w.mu.Unlock()
 		if invited != nil {
-			return chance{from: invited.From}, nil
+			return openReason{from: invited.From}, nil
 		}
 		others := w.node.claimsOf(w.Path)
 		switch c, is := w.judge(others); {
@@ -84,13 +84,13 @@ func (w *watch) awaitChance(ctx context.Context) (chance, error) {
 			due = true
 		case <-w.woken:
 		case <-ctx.Done():
-			return chance{}, ctx.Err()
+			return openReason{}, ctx.Err()
 		}
 	}
 }
 
 // judge returns the chance that there is now. It offers the path to hosts while the owner is silent.
-func (w *watch) judge(others claims) (c chance, is bool) {
+func (w *watch) judge(others claims) (c openReason, is bool) {
 	presence, v := w.last.Presence, w.last.Volume
 	if t := w.node.traits; t.OtherWriters && !t.NoEpochs && !others.claimed && others.orphan > 0 && (others.orphan >= v.Epoch || w.attempted != "" && w.attempted == v.Owner) {
 		presence, c.from = others.presence, max(others.orphan, v.Epoch) // the MDS of CurveBS watches nobody, so the link is the witness
@@ -101,11 +101,11 @@ func (w *watch) judge(others claims) (c chance, is bool) {
 	w.offered, w.owner = silent, v.Owner
 	w.mu.Unlock()
 	if news {
-		w.stir() // held commands then report that they want the volume
+		w.reroute() // held commands then report that they want the volume
 	}
 	switch wanted := w.wanted.Load(); {
 	case w.free.Load() || (w.last.Free || w.reads) && pairing.CheckWhole(v.State) == nil:
-		return chance{}, true
+		return openReason{}, true
 	case presence == backend.PresenceGone:
 		c.failure = "its connection broke"
 	case silent && others.fresh:
@@ -116,7 +116,7 @@ func (w *watch) judge(others claims) (c chance, is bool) {
 	return c, c.failure != ""
 }
 
-func (w *watch) take(ctx context.Context, c chance) (*gateway.Handle, error) {
+func (w *watch) take(ctx context.Context, c openReason) (*gateway.Handle, error) {
 	if c.failure != "" && c.from == 0 {
 		if err := w.node.Gateway.FailOver(ctx, w.opts.Volume); err != nil {
 			return nil, err

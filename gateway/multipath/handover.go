@@ -14,14 +14,14 @@ import (
 // closes the volume, so the next open has nobody to fence. An owner that is stuck cannot do that, and is fenced instead.
 // If the other gateway fails in between, the volume is free, and any gateway takes it.
 type move struct {
-	path   *Path
-	tenure *tenure
-	to     []candidate
+	path      *Path
+	ownership *ownership
+	to        []candidate
 	offer
 }
 
 func (m *move) run(ctx context.Context) error {
-	p, t := m.path, m.tenure
+	p, t := m.path, m.ownership
 	if err := m.obstacle(); err != nil {
 		return err
 	}
@@ -30,8 +30,8 @@ func (m *move) run(ctx context.Context) error {
 		return err
 	}
 	m.From = t.epoch()
-	if m.Motive != unfit {
-		err = m.letGo(ctx)
+	if m.Motive != storageStalled {
+		err = m.release(ctx)
 	} else if p.node.reaches(t.life, m.offer) == nil { // it is asked last, so that the end of an outage for all moves nothing
 		err = errors.New("its requests wait, and would at any gateway")
 	} else {
@@ -47,9 +47,9 @@ func (m *move) run(ctx context.Context) error {
 
 func (m *move) obstacle() error {
 	switch {
-	case !m.tenure.handle.Attachment().Movable():
+	case !m.ownership.handle.Attachment().Movable():
 		return errors.New("the volume has other clients at this gateway: stop them")
-	case m.Motive != unfit && m.path.front.Volatile():
+	case m.Motive != storageStalled && m.path.front.Volatile():
 		return errors.New("an initiator has used RESERVE, MODE SELECT, SANITIZE or a removable medium, and a move would undo that: end it at the initiator, or stop the gateway, which resets the unit")
 	}
 	return nil
@@ -58,7 +58,7 @@ func (m *move) obstacle() error {
 func (m *move) choose() (candidate, error) {
 	err := errors.New("no other gateway is linked to this one and accepts units")
 	for _, c := range m.to {
-		if _, err = ask[bool](m.tenure.life, c.link, offerUnit, m.offer); err == nil {
+		if _, err = ask[bool](m.ownership.life, c.link, offerUnit, m.offer); err == nil {
 			return c, nil
 		}
 		err = fmt.Errorf("gateway %q cannot take it: %w", c.name, err)
@@ -66,9 +66,9 @@ func (m *move) choose() (candidate, error) {
 	return candidate{}, err
 }
 
-// letGo ends the tenure between two commands.
-func (m *move) letGo(ctx context.Context) error {
-	p, t := m.path, m.tenure
+// release ends the tenure between two commands.
+func (m *move) release(ctx context.Context) error {
+	p, t := m.path, m.ownership
 	brief, cancel := context.WithTimeout(t.life, p.node.times().Silent)
 	defer cancel()
 	p.change(func() { p.leaving = t.isLive() })
@@ -95,7 +95,7 @@ func (n *Node) consider(ctx context.Context, o offer) (bool, error) {
 		return false, gateway.ErrReadOnly
 	case o.From != 0:
 		return true, n.accept(ctx, o)
-	case n.Mesh.draining.Load() && o.Motive != unfit:
+	case n.Mesh.draining.Load() && o.Motive != storageStalled:
 		return false, errors.New("it is being drained")
 	case o.Motive == spread && n.units()+2 > o.Units:
 		return false, errors.New("it has enough units")
@@ -117,7 +117,7 @@ func (n *Node) accept(ctx context.Context, o offer) error {
 		waits.Sleep(n.life, n.times().Hold)
 	})
 	p.change(func() {
-		if !p.tenure.isLive() {
+		if !p.ownership.isLive() {
 			p.invited = &o
 		}
 	})
@@ -127,7 +127,7 @@ func (n *Node) accept(ctx context.Context, o offer) error {
 	err = p.changed.Until(ctx, func() bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		taken = p.tenure != nil
+		taken = p.ownership != nil
 		return p.invited == nil
 	})
 	if err == nil && !taken {

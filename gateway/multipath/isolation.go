@@ -17,7 +17,7 @@ var errIsolated = fmt.Errorf("%w: this gateway reaches neither the volume's chun
 
 // reviewIsolationLocked notes which hosts have other paths, and sends them there if this gateway is cut off.
 func (p *Path) reviewIsolationLocked(lanes []*Lane, now time.Time) {
-	n, t := p.node, p.tenure
+	n, t := p.node, p.ownership
 	for _, l := range lanes {
 		if l.session == nil {
 			t.elsewhere[l.host] = now
@@ -31,13 +31,13 @@ func (p *Path) reviewIsolationLocked(lanes []*Lane, now time.Time) {
 	mayRun := slices.ContainsFunc(n.allPeers(), func(o *peer) bool { return !o.news.Load().gone })
 	t.isolated = mayRun && t.handle.Attachment().CutOff(n.times().Silent)
 	for _, l := range lanes {
-		if l.session != nil && t.shuns(l.host) {
+		if l.session != nil && t.redirects(l.host) {
 			go l.session.Cut(errIsolated.Error())
 		}
 	}
 }
 
-func (t *tenure) shuns(host string) bool {
+func (t *ownership) redirects(host string) bool {
 	return t.isLive() && t.isolated && !t.elsewhere[host].IsZero()
 }
 
@@ -48,7 +48,7 @@ func (l *Lane) refusal() error {
 	defer p.mu.Unlock()
 	if err := p.broken.Load(); err != nil {
 		return *err
-	} else if p.tenure.shuns(l.host) {
+	} else if p.ownership.redirects(l.host) {
 		return errIsolated
 	}
 	return nil

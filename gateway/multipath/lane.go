@@ -45,8 +45,8 @@ type Lane struct {
 
 // remoteLane is a lane at another gateway. It ends with its link, and when that gateway stops serving the unit.
 type remoteLane struct {
-	way *way
-	id  uint32
+	routing *routing
+	id      uint32
 	// attached is the number of the owner's last change before the lane, and proven is Lane.proven in the owner's numbers.
 	attached uint64
 	proven   atomic.Uint64
@@ -54,7 +54,7 @@ type remoteLane struct {
 
 func (r *remoteLane) detach() {
 	if r != nil {
-		r.way.link.Send(&forward.Frame{Kind: detachLane, Lane: r.id}, nil)
+		r.routing.link.Send(&forward.Frame{Kind: detachLane, Lane: r.id}, nil)
 	}
 }
 
@@ -63,7 +63,7 @@ func (r *remoteLane) detach() {
 func (p *Path) Attach(s *Session, unit string, hello []byte) *Lane {
 	l := p.addLane(&Lane{host: s.Host, unit: unit, session: s, hello: hello})
 	s.noteLane(l)
-	p.stir()
+	p.reroute()
 	return l
 }
 
@@ -75,8 +75,8 @@ func (p *Path) addLane(l *Lane) *Lane {
 	return l
 }
 
-func (l *Lane) remoteOn(w *way) *remoteLane {
-	if r := l.remote.Load(); r != nil && r.way == w {
+func (l *Lane) remoteOn(w *routing) *remoteLane {
+	if r := l.remote.Load(); r != nil && r.routing == w {
 		return r
 	}
 	return nil
@@ -84,7 +84,7 @@ func (l *Lane) remoteOn(w *way) *remoteLane {
 
 // follow gives the lane its counterpart at the owner, in the background. That happens before any command, since the
 // owner goes by its lanes when it looks for the gateways that a host can use.
-func (l *Lane) follow(w *way, background *sync.WaitGroup) {
+func (l *Lane) follow(w *routing, background *sync.WaitGroup) {
 	if l.session == nil || l.remoteOn(w) != nil || l.attaching.Load() {
 		return
 	}
@@ -95,20 +95,20 @@ func (l *Lane) follow(w *way, background *sync.WaitGroup) {
 	l.attaching.Store(true)
 	background.Go(func() {
 		p := l.path
-		_ = attach.Retry(l.life, w.over, func() error { return l.attachTo(w) }, func(error) bool { return p.way.Load() == w })
+		_ = attach.Retry(l.life, w.over, func() error { return l.attachTo(w) }, func(error) bool { return p.routing.Load() == w })
 		l.attaching.Store(false)
 		if l.closed.Load() {
 			l.remote.Swap(nil).detach()
 		}
-		p.stir()
+		p.reroute()
 		p.changed.Wake()
 	})
 }
 
-func (l *Lane) attachTo(w *way) error {
+func (l *Lane) attachTo(w *routing) error {
 	got, err := ask[laneGrant](w.link.Context(), w.link, attachLane, laneRequest{l.path.opts.ID, l.host, l.unit, l.hello})
 	if err == nil {
-		l.remote.Store(&remoteLane{way: w, id: got.Lane, attached: got.Stamp})
+		l.remote.Store(&remoteLane{routing: w, id: got.Lane, attached: got.Stamp})
 	}
 	return err
 }
@@ -122,7 +122,7 @@ func (l *Lane) Buffer(ctx context.Context, n int64) (*gateway.Buffer, error) {
 }
 
 // Sweep ends the held calls whose context has ended.
-func (l *Lane) Sweep() { l.path.stir() }
+func (l *Lane) Sweep() { l.path.reroute() }
 
 // Close ends the calls that are held, and those that follow. It does not wait, and may be repeated.
 func (l *Lane) Close() {
@@ -130,5 +130,5 @@ func (l *Lane) Close() {
 	l.stop()
 	l.remote.Swap(nil).detach()
 	l.path.order.remove(l)
-	l.path.stir()
+	l.path.reroute()
 }

@@ -74,6 +74,6 @@ func Welcome(ctx context.Context, lanes []*Lane) map[*Lane]error {
 }
 
 func (l *Lane) isSettled() bool {
-	w := l.path.way.Load()
+	w := l.path.routing.Load()
 	return w == l.path.told.Load() && w.State != Opening && w.State != Moving && (w.State != Forwarding || l.remoteOn(w) != nil) && !l.lacksPermit(w)
 }

@@ -62,7 +62,7 @@ func (m *Mesh) serveLink(ctx context.Context, conn net.Conn) (err error) {
 	if err != nil {
 		return err
 	}
-	v := &visitor{link: link, lanes: map[uint32]*guestLane{}}
+	v := &peerConn{link: link, lanes: map[uint32]*inboundLane{}}
 	answer(link, f.ID, data, func(_ context.Context, g greeting) (string, error) {
 		node, serves := m.nodes.Load(g.Protocol)
 		if !serves || g.Version != linkVersion || g.Cluster != m.Cluster || g.To != m.Name {

@@ -14,15 +14,15 @@ import (
 // Only the owner decides that a unit which it serves goes elsewhere, so two gateways cannot pull at it. It knows enough,
 // because every session of the unit has a lane there. This file has the reasons, and handover.go carries them out.
 
-// motive is the reason for a move, as the log has it.
-type motive string
+// moveReason is the reason for a move, as the log has it.
+type moveReason string
 
 const (
-	unfit    motive = "its requests get no answer at this gateway"
-	drained  motive = "this gateway is being drained"
-	deserted motive = "its hosts use only other gateways"
-	worked   motive = "the other gateway gets its IO"
-	spread   motive = "the other gateway has fewer units"
+	storageStalled  moveReason = "its requests get no answer at this gateway"
+	drained         moveReason = "this gateway is being drained"
+	noLocalSessions moveReason = "its hosts use only other gateways"
+	followLoad      moveReason = "the other gateway gets its IO"
+	spread          moveReason = "the other gateway has fewer units"
 )
 
 const (
@@ -38,7 +38,7 @@ var rest = timing.Backoff{First: 30 * time.Second, Last: 2 * time.Hour, Factor: 
 
 // history goes with a unit from owner to owner.
 type history struct {
-	Motive motive
+	Motive moveReason
 	// Moves counts those for the sake of speed.
 	Moves int
 	// Settled says that the hosts have not followed a move for the sake of balance, so that there is no second one.
@@ -47,15 +47,15 @@ type history struct {
 	Copysets []backend.CopysetID
 }
 
-// residence is what the owner keeps for its decision. The lock of the path guards it.
-type residence struct {
+// unitUsage is what the owner keeps for its decision. The lock of the path guards it.
+type unitUsage struct {
 	history
-	// visited is when the unit last had a session at this gateway, and counted when the period of its load began.
-	arrived, visited, counted time.Time
+	// lastLocalSession is when the unit last had a session at this gateway, and counted when the period of its load began.
+	arrived, lastLocalSession, counted time.Time
 	// busiest is the other gateway that has got the IO in the last period, or "".
 	busiest string
 	// attempted is the motive of the last move, and moving says that it is under way.
-	attempted motive
+	attempted moveReason
 	moving    bool
 	// failures counts the moves that have failed, obstacle says why the last one has, and notBefore is the next attempt.
 	failures  int
@@ -63,18 +63,18 @@ type residence struct {
 	notBefore time.Time
 }
 
-func (r *residence) settle(o *offer) {
+func (r *unitUsage) settle(o *offer) {
 	now := time.Now()
-	r.arrived, r.visited, r.counted = now, now, now
+	r.arrived, r.lastLocalSession, r.counted = now, now, now
 	if o != nil {
 		r.history = o.history
 	}
 }
 
 // observe looks at the lanes of the unit.
-func (r *residence) observe(lanes []*Lane, now time.Time) {
+func (r *unitUsage) observe(lanes []*Lane, now time.Time) {
 	if slices.ContainsFunc(lanes, func(l *Lane) bool { return l.session != nil }) {
-		r.visited = now
+		r.lastLocalSession = now
 	}
 	if now.Sub(r.counted) < loadPeriod {
 		return
@@ -99,11 +99,11 @@ func (r *residence) observe(lanes []*Lane, now time.Time) {
 }
 
 // after returns the history that the next owner gets.
-func (h history) after(m motive) history {
-	if m == worked || m == spread {
+func (h history) after(m moveReason) history {
+	if m == followLoad || m == spread {
 		h.Moves++
 	}
-	h.Settled, h.Motive = m == worked && (h.Settled || h.Motive == spread), m
+	h.Settled, h.Motive = m == followLoad && (h.Settled || h.Motive == spread), m
 	return h
 }
 
@@ -123,7 +123,7 @@ func (n *Node) reviewUnits(ctx context.Context) {
 func (p *Path) review(ctx context.Context) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	n, t, now := p.node, p.tenure, time.Now()
+	n, t, now := p.node, p.ownership, time.Now()
 	if !t.isLive() {
 		if p.offered { // a silent owner may be heard on its link again
 			waits.Wake(p.woken)
@@ -165,8 +165,8 @@ func (p *Path) review(ctx context.Context) {
 
 // planLocked returns the move that is due, or nil.
 func (p *Path) planLocked(lanes []*Lane, now time.Time) *move {
-	n, t := p.node, p.tenure
-	plan := func(why motive, fits func(candidate) bool) *move {
+	n, t := p.node, p.ownership
+	plan := func(why moveReason, fits func(candidate) bool) *move {
 		to := slices.DeleteFunc(n.candidates(p, lanes), func(c candidate) bool { return !fits(c) })
 		if len(to) == 0 && why != drained {
 			return nil
@@ -179,27 +179,27 @@ func (p *Path) planLocked(lanes []*Lane, now time.Time) *move {
 	stayed := now.Sub(t.arrived)
 	switch copysets, stalled := t.handle.Attachment().Stalled(n.times().Silent); {
 	case stalled:
-		if m := plan(unfit, func(candidate) bool { return true }); m != nil {
+		if m := plan(storageStalled, func(candidate) bool { return true }); m != nil {
 			m.Copysets = copysets
 			return m
 		}
 	case !t.active:
 	case n.Mesh.draining.Load():
 		return plan(drained, func(c candidate) bool { return !c.Draining })
-	case now.Sub(t.visited) > n.times().Renew:
-		return plan(deserted, func(c candidate) bool { return !c.Draining && c.hosts > 0 })
+	case now.Sub(t.lastLocalSession) > n.times().Renew:
+		return plan(noLocalSessions, func(c candidate) bool { return !c.Draining && c.hosts > 0 })
 	case stayed < loadPeriod || t.Moves > 0 && stayed < rest.At(t.Moves-1):
 	case t.busiest != "":
-		return plan(worked, func(c candidate) bool { return !c.Draining && c.name == t.busiest })
+		return plan(followLoad, func(c candidate) bool { return !c.Draining && c.name == t.busiest })
 	case slices.ContainsFunc(n.allPeers(), (*peer).isNew): // gateways that start together get their shares together
 	case !t.Settled && !n.spreading.Load() && slices.ContainsFunc(n.allPeers(), func(o *peer) bool { return n.outweighs(o.news.Load()) }):
-		return plan(spread, func(c candidate) bool { return n.outweighs(c.news) && c.hosts == countHosts(lanes, "") })
+		return plan(spread, func(c candidate) bool { return n.outweighs(c.peerState) && c.hosts == countHosts(lanes, "") })
 	}
 	return nil
 }
 
 // outweighs says whether a unit less here and one more at a peer would be better.
-func (n *Node) outweighs(peer *news) bool {
+func (n *Node) outweighs(peer *peerState) bool {
 	return peer.link != nil && !peer.Draining && n.units() >= len(peer.Claims)+2
 }
 
@@ -211,7 +211,7 @@ func (o *peer) isNew() bool {
 // candidate is a gateway to which a unit may go.
 type candidate struct {
 	name string
-	*news
+	*peerState
 	// hosts counts those that reach the unit through it.
 	hosts int
 }

@@ -100,8 +100,8 @@ func (n *Node) peerNamed(name string) *peer {
 	return nil
 }
 
-// enlist makes a path the one that other gateways hear of. Its predecessor for the same volume may still be closing.
-func (n *Node) enlist(p *Path) (undo func()) {
+// register makes a path the one that other gateways hear of. Its predecessor for the same volume may still be closing.
+func (n *Node) register(p *Path) (undo func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !p.reads {
@@ -123,7 +123,7 @@ func (n *Node) allPaths() []*Path {
 	return slices.Collect(maps.Values(n.paths))
 }
 
-func (n *Node) stirAll() {
+func (n *Node) rerouteAll() {
 	for _, p := range n.allPaths() {
 		p.reconsider()
 	}
@@ -131,14 +131,14 @@ func (n *Node) stirAll() {
 
 // reconsider has a path act on news of other gateways.
 func (p *Path) reconsider() {
-	p.stir()
+	p.reroute()
 	waits.Wake(p.woken)
 }
 
 var errNotServed = errors.New("the unit is not served here")
 
 // serving returns the path of a unit that this gateway serves, and its tenure.
-func (n *Node) serving(id backend.VolumeID) (*Path, *tenure, error) {
+func (n *Node) serving(id backend.VolumeID) (*Path, *ownership, error) {
 	n.mu.Lock()
 	p := n.paths[id]
 	n.mu.Unlock()
@@ -146,7 +146,7 @@ func (n *Node) serving(id backend.VolumeID) (*Path, *tenure, error) {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if p.isServingLocked() {
-			return p, p.tenure, nil
+			return p, p.ownership, nil
 		}
 	}
 	return nil, nil, errNotServed
@@ -198,7 +198,7 @@ const strandedAfter = 15 * time.Second
 func (n *Node) Troubles() []backend.Trouble {
 	all := n.Portals.Troubles("--" + n.Protocol + "-portal-group")
 	for _, p := range n.allPaths() {
-		w, lanes := p.way.Load(), p.order.lanes()
+		w, lanes := p.routing.Load(), p.order.lanes()
 		p.mu.Lock()
 		owner := p.owner
 		p.mu.Unlock()

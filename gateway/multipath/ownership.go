@@ -14,8 +14,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// tenure is the time in which this gateway has the volume of a path open.
-type tenure struct {
+// ownership is the time in which this gateway has the volume of a path open.
+type ownership struct {
 	handle *gateway.Handle
 	life   context.Context
 	end    context.CancelCauseFunc
@@ -26,7 +26,7 @@ type tenure struct {
 	// elsewhere has when each host last had a lane through another gateway, and isolated says that they are sent there.
 	elsewhere map[string]time.Time
 	isolated  bool
-	residence
+	unitUsage
 }
 
 // The causes of the end of a tenure.
@@ -35,21 +35,21 @@ var (
 	errGiven = errors.New("the volume was given to another gateway")
 )
 
-func (t *tenure) isLive() bool { return t != nil && t.life.Err() == nil }
+func (t *ownership) isLive() bool { return t != nil && t.life.Err() == nil }
 
 // epoch is that of the storage, which on CurveBS can rise during an open.
-func (t *tenure) epoch() backend.Epoch {
+func (t *ownership) epoch() backend.Epoch {
 	return max(t.handle.Epoch(), backend.Epoch(t.handle.Attachment().Stamp()))
 }
 
 // Follow serves the unit until ctx ends. It opens the volume in the background, and again whenever it gets a chance.
 func (p *Path) Follow(ctx context.Context, front Front) {
 	p.front = front
-	defer p.node.enlist(p)()
+	defer p.node.register(p)()
 	var steering sync.WaitGroup
 	defer steering.Wait()
 	steering.Go(func() { p.steer(ctx) })
-	p.stir()
+	p.reroute()
 	if !waits.Nap(ctx, waits.Forever, p.begun) {
 		return
 	}
@@ -130,12 +130,12 @@ func (p *Path) attach(ctx context.Context, from backend.Epoch) (*gateway.Handle,
 
 // own serves the unit with a handle until the volume leaves or ctx ends. It returns false if the unit never became active.
 func (p *Path) own(ctx context.Context, h *gateway.Handle, untouched bool) bool {
-	t := &tenure{handle: h, released: make(chan struct{}), elsewhere: map[string]time.Time{}}
+	t := &ownership{handle: h, released: make(chan struct{}), elsewhere: map[string]time.Time{}}
 	p.released = t.released
 	t.life, t.end = context.WithCancelCause(ctx)
 	p.change(func() {
 		t.settle(p.invited)
-		p.tenure, p.trying, p.offered, p.invited = t, false, false, nil
+		p.ownership, p.trying, p.offered, p.invited = t, false, false, nil
 		h.SetClients(p.clients)
 	})
 	release := func() {
@@ -154,7 +154,7 @@ func (p *Path) own(ctx context.Context, h *gateway.Handle, untouched bool) bool 
 		p.awaitLoss(t)
 	}
 	t.end(cmp.Or(err, errTaken))
-	p.change(func() { p.tenure = nil })
+	p.change(func() { p.ownership = nil })
 	if err != nil {
 		p.log.Debug("the logical unit has not become active", "error", err)
 		release()
@@ -166,7 +166,7 @@ func (p *Path) own(ctx context.Context, h *gateway.Handle, untouched bool) bool 
 }
 
 // activate gives the front end the volume, once no earlier owner can write. That takes as long as a copyset has no leader.
-func (p *Path) activate(t *tenure) (err error) {
+func (p *Path) activate(t *ownership) (err error) {
 	if p.Handle() == t.handle {
 		return nil
 	}
@@ -186,7 +186,7 @@ func (p *Path) activate(t *tenure) (err error) {
 }
 
 // awaitLoss follows the size of the volume while the tenure lasts.
-func (p *Path) awaitLoss(t *tenure) {
+func (p *Path) awaitLoss(t *ownership) {
 	for h := t.handle; ; {
 		updated := h.Updated()
 		p.front.Resized(h.Info().Size)
@@ -197,7 +197,7 @@ func (p *Path) awaitLoss(t *tenure) {
 }
 
 // deactivate returns when no command uses the handle of a tenure that has ended.
-func (p *Path) deactivate(ctx context.Context, t *tenure) {
+func (p *Path) deactivate(ctx context.Context, t *ownership) {
 	if context.Cause(t.life) == errTaken {
 		p.log.Warn("another gateway has taken the volume: the logical unit is no longer active here")
 		t.handle.Attachment().Lose() // requests may wait for chunkservers that would tell them so

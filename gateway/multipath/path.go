@@ -26,7 +26,7 @@ type Front interface {
 	Steered(State)
 	Resized(size int64)
 	// Admit makes the owner's side of a lane, from the hello that Path.Attach has got at another gateway.
-	Admit(ctx context.Context, hello []byte) (Guest, error)
+	Admit(ctx context.Context, hello []byte) (RemoteSession, error)
 	// Volatile says that hosts rely on a state of the unit that a move would lose.
 	Volatile() bool
 }
@@ -54,25 +54,25 @@ type Path struct {
 	// handle is set while the front end has it.
 	handle atomic.Pointer[gateway.Handle]
 	// relay has the memory for commands while there is no handle.
-	relay     *gateway.Memory
-	way, told atomic.Pointer[way]
+	relay         *gateway.Memory
+	routing, told atomic.Pointer[routing]
 	// broken is why the volume cannot be opened, if that will last.
 	broken atomic.Pointer[error]
 	// begin lets Follow make its first attempt.
 	begin func()
 	begun chan struct{}
-	// stirred wakes the goroutine that steers, and woken the one that waits for the volume.
-	stirred, woken chan struct{}
-	stirs          atomic.Uint64
-	free           atomic.Bool
-	wanted         atomic.Pointer[time.Time]
-	changed        waits.Broadcast
-	releasing      sync.WaitGroup
+	// rerouteDue wakes the goroutine that steers, and woken the one that waits for the volume.
+	rerouteDue, woken chan struct{}
+	stirs             atomic.Uint64
+	free              atomic.Bool
+	wanted            atomic.Pointer[time.Time]
+	changed           waits.Broadcast
+	releasing         sync.WaitGroup
 	// released is that of the last tenure. Only Follow uses it.
 	released chan struct{}
 
-	mu     sync.Mutex // guards all below
-	tenure *tenure
+	mu        sync.Mutex // guards all below
+	ownership *ownership
 	// trying says that this gateway is opening the volume, and leaving that it is giving it to another.
 	trying, leaving, offered, ended bool
 	// expected is until when commands wait for an owner although none is in sight.
@@ -89,11 +89,11 @@ type Path struct {
 func (n *Node) NewPath(o Options) *Path {
 	p := &Path{
 		opts: o, node: n, log: n.Log.With("volume", o.Volume), relay: n.Gateway.RelayMemory(), trying: true,
-		begun: make(chan struct{}), stirred: make(chan struct{}, 1), woken: make(chan struct{}, 1),
+		begun: make(chan struct{}), rerouteDue: make(chan struct{}, 1), woken: make(chan struct{}, 1),
 		order: order{now: 1, floor: 1, keep: fewChanges},
 	}
 	p.begin = sync.OnceFunc(func() { close(p.begun) })
-	p.way.Store(&way{since: time.Now(), over: make(chan struct{})})
+	p.routing.Store(&routing{since: time.Now(), over: make(chan struct{})})
 	return p
 }
 
@@ -130,7 +130,7 @@ func IsLasting(err error) bool {
 // Size returns a size of the volume that is no older than what any other path has reported, or an error if this gateway
 // cannot know it. A host that gets an older one shrinks its disk.
 func (p *Path) Size(ctx context.Context) (int64, error) {
-	if w := p.way.Load(); w.State == Forwarding {
+	if w := p.routing.Load(); w.State == Forwarding {
 		return ask[int64](ctx, w.link, askSize, p.opts.ID)
 	} else if h := p.Handle(); h != nil {
 		return h.Attachment().Size(ctx), nil
@@ -174,16 +174,16 @@ func (p *Path) SetClients(n int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.clients = n
-	if p.tenure != nil {
-		p.tenure.handle.SetClients(n)
+	if p.ownership != nil {
+		p.ownership.handle.SetClients(n)
 	}
 }
 
 // Lost reports that another gateway has taken the volume. It does not block, nor do Free and Wanted.
 func (p *Path) Lost() {
 	p.change(func() {
-		if p.tenure != nil {
-			p.tenure.end(errTaken)
+		if p.ownership != nil {
+			p.ownership.end(errTaken)
 		}
 	})
 }

@@ -22,11 +22,11 @@ type peer struct {
 	name, host string
 	addresses  []string
 	stop       context.CancelFunc
-	news       atomic.Pointer[news]
+	news       atomic.Pointer[peerState]
 }
 
-// news is what was last heard of a peer. It is never changed, only replaced.
-type news struct {
+// peerState is what was last heard of a peer. It is never changed, only replaced.
+type peerState struct {
 	// link is nil while there is none, and err says why.
 	link          *forward.Client
 	err           error
@@ -56,13 +56,13 @@ func (n *Node) followPeers(ctx context.Context) {
 				p.stop()
 			}
 		}
-		n.stirAll()
+		n.rerouteAll()
 		return false
 	})
 }
 
 func (n *Node) startPeer(ctx context.Context, r portalRecord) *peer {
-	p, first := &peer{name: r.Gateway, host: r.Host, addresses: r.Forward}, &news{}
+	p, first := &peer{name: r.Gateway, host: r.Host, addresses: r.Forward}, &peerState{}
 	if former := n.peerNamed(p.name); former != nil { // it has restarted on another port
 		first.orphans, first.gone = former.news.Load().orphans, true
 	}
@@ -88,7 +88,7 @@ func (n *Node) listenTo(ctx context.Context, p *peer, address string) error {
 		err = n.hear(ctx, p, link)
 	}
 	last := p.news.Load()
-	next := &news{err: err, heard: last.heard, orphans: last.orphans, address: last.address, gone: last.gone}
+	next := &peerState{err: err, heard: last.heard, orphans: last.orphans, address: last.address, gone: last.gone}
 	if last.link != nil || address == last.address { // a refusal at an address that has never worked says nothing
 		next.address, next.gone = address, errors.Is(err, syscall.ECONNREFUSED)
 	}
@@ -97,7 +97,7 @@ func (n *Node) listenTo(ctx context.Context, p *peer, address string) error {
 	}
 	p.news.Store(next)
 	if last.link != nil || next.gone != last.gone {
-		n.stirAll()
+		n.rerouteAll()
 	}
 	if link != nil {
 		link.Close(err)

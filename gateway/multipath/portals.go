@@ -29,9 +29,9 @@ const (
 	portalLife    = 10 * time.Minute
 	// refreshEvery is how often a gateway reads the records of the others.
 	refreshEvery = 2 * time.Second
-	// portalPatience bounds one call to the metadata.
-	portalPatience = 2 * time.Second
-	maxPortals     = 64
+	// portalTimeout bounds one call to the metadata.
+	portalTimeout = 2 * time.Second
+	maxPortals    = 64
 )
 
 // portalRecord is a gateway's portals as they are stored.
@@ -195,7 +195,7 @@ func (s *Portals) refresh(ctx context.Context) error {
 
 func (s *Portals) follow(ctx context.Context) {
 	for again := true; again; again = waits.Nap(ctx, refreshEvery, s.outdated) {
-		brief, cancel := timing.Within(ctx, s.records, portalPatience)
+		brief, cancel := timing.Within(ctx, s.records, portalTimeout)
 		_ = s.refresh(brief) // status shows an MDS that does not answer
 		cancel()
 	}

@@ -36,7 +36,7 @@ type Session struct {
 	overdue bool
 	refused map[fingerprint]*doubt
 	// lanes has the last lane to each unit that the session has had.
-	lanes map[place]*Lane
+	lanes map[unitKey]*Lane
 }
 
 // doubt is the open question whether the host has used its session after the change with some number.
@@ -53,7 +53,7 @@ type doubt struct {
 func (d *doubt) clear() {
 	raise(d.proven, d.stamp)
 	d.cleared.Store(true)
-	d.path.stir()
+	d.path.reroute()
 }
 
 func raise(number *atomic.Uint64, to uint64) {
@@ -89,7 +89,7 @@ func (s *Session) giveUp(sent bool) {
 	defer s.mu.Unlock()
 	for _, d := range slices.Concat(s.asked, s.later) {
 		d.unanswered.Store(true)
-		d.path.stir()
+		d.path.reroute()
 	}
 	s.asked, s.later, s.overdue = nil, nil, s.timeout != nil
 	if !sent {

@@ -22,12 +22,12 @@ import (
 const (
 	// payloadSpins is some 10 us of trying.
 	payloadSpins = 50
-	// lonelySpins is some 20 us, with the processor offered to others each time.
-	lonelySpins = 60
-	// lonelySingles in a row make a client one of depth 1.
-	lonelySingles = 16
-	// forgivenMisses in a row change nothing; each further one halves the patience.
-	forgivenMisses = 3
+	// depthOneSpins is some 20 us, with the processor offered to others each time.
+	depthOneSpins = 60
+	// depthOneSingles in a row make a client one of depth 1.
+	depthOneSingles = 16
+	// toleratedMisses in a row change nothing; each further one halves the patience.
+	toleratedMisses = 3
 	// After retryMisses misses the patience is restored, for another chance.
 	retryMisses = 64
 )
@@ -38,31 +38,31 @@ var several = runtime.NumCPU() > 1
 // busyPoll learns whether waiting awake for the next request pays off. The zero
 // value sleeps at once until it learns otherwise.
 type busyPoll struct {
-	patience int // tries before sleeping
-	misses   int // in a row
+	spinLimit int // tries before sleeping
+	misses    int // in a row
 }
 
 // nextSpins returns how many tries are worth while. It yields the processor, as the client may
 // need it to send the next request.
 func (p *busyPoll) nextSpins() int {
-	if p.patience > 0 {
+	if p.spinLimit > 0 {
 		_, _, _ = unix.RawSyscall(unix.SYS_SCHED_YIELD, 0, 0, 0)
 	}
-	return p.patience
+	return p.spinLimit
 }
 
 // learn notes the outcome of a wait: hit says that the reader did not sleep.
 func (p *busyPoll) learn(hit bool) {
 	if hit {
-		p.misses, p.patience = 0, lonelySpins
+		p.misses, p.spinLimit = 0, depthOneSpins
 		return
 	}
 	p.misses++
 	switch {
 	case p.misses%retryMisses == 0:
-		p.patience = lonelySpins
-	case p.misses > forgivenMisses:
-		p.patience /= 2
+		p.spinLimit = depthOneSpins
+	case p.misses > toleratedMisses:
+		p.spinLimit /= 2
 	}
 }
 

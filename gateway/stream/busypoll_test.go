@@ -4,29 +4,29 @@ import "testing"
 
 func TestBusyPollLearnsFromTheClient(t *testing.T) {
 	var p busyPoll
-	if p.patience != 0 {
+	if p.spinLimit != 0 {
 		t.Error("a new connection waits awake")
 	}
 	p.learn(true)
-	if p.patience != lonelySpins {
-		t.Errorf("patience %d after a hit", p.patience)
+	if p.spinLimit != depthOneSpins {
+		t.Errorf("spin limit %d after a hit", p.spinLimit)
 	}
-	for range forgivenMisses {
+	for range toleratedMisses {
 		p.learn(false)
 	}
-	if p.patience != lonelySpins {
-		t.Errorf("patience %d after a few misses", p.patience)
+	if p.spinLimit != depthOneSpins {
+		t.Errorf("spin limit %d after a few misses", p.spinLimit)
 	}
 	for range 10 {
 		p.learn(false)
 	}
-	if p.patience != 0 {
-		t.Errorf("patience %d with a client that thinks long", p.patience)
+	if p.spinLimit != 0 {
+		t.Errorf("spin limit %d with a client that thinks long", p.spinLimit)
 	}
 	chances := 0
 	for range 10 * retryMisses {
 		p.learn(false)
-		if p.patience == lonelySpins {
+		if p.spinLimit == depthOneSpins {
 			chances++
 		}
 	}
@@ -37,14 +37,14 @@ func TestBusyPollLearnsFromTheClient(t *testing.T) {
 
 func TestOnlyALoneClientWithNothingInFlightIsAwaited(t *testing.T) {
 	var in Input
-	for range lonelySingles {
+	for range depthOneSingles {
 		in.NoteBatch(1, false)
-		if in.lone && in.singles < lonelySingles {
+		if in.lone && in.singles < depthOneSingles {
 			t.Fatalf("awaited after %d single requests", in.singles)
 		}
 	}
 	if !in.lone {
-		t.Errorf("not awaited after %d single requests", lonelySingles)
+		t.Errorf("not awaited after %d single requests", depthOneSingles)
 	}
 	in.NoteBatch(1, true)
 	if in.lone {

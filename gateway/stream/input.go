@@ -254,7 +254,7 @@ func (in *Input) NoteBatch(served int, busy bool) {
 	case served > 1:
 		in.singles = 0
 	}
-	in.lone = in.singles >= lonelySingles && !busy
+	in.lone = in.singles >= depthOneSingles && !busy
 }
 
 // spins is how often a read that finds nothing is tried again before the reader sleeps.

@@ -89,9 +89,9 @@ func (r *Runner) Errors(ctx context.Context) (map[string]string, error) {
 	return errorOf, err
 }
 
-// Wait returns a task when it has ended, or as it is after patience. ErrNotFound.
-func (r *Runner) Wait(ctx context.Context, id string, patience time.Duration) (Task, error) {
-	for late := time.Now().Add(patience); ; {
+// Wait returns a task when it has ended, or as it is after timeout. ErrNotFound.
+func (r *Runner) Wait(ctx context.Context, id string, timeout time.Duration) (Task, error) {
+	for late := time.Now().Add(timeout); ; {
 		rec, err := r.get(ctx, id)
 		if err != nil {
 			return Task{}, err

@@ -346,7 +346,7 @@ func TestLongCommandsTakeTurns(t *testing.T) {
 		if c.Status != Good {
 			t.Errorf("status %#x, sense % x", c.Status, c.Sense())
 		}
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Error("a WRITE AND VERIFY waits for the VERIFYs to end")
 	}
 	r.unit.AbortTaskSet(r.a, func() {})

@@ -56,7 +56,7 @@ func FuzzCDB(f *testing.F) {
 			if !r.unit.Execute(c) {
 				select {
 				case <-done:
-				case <-time.After(patience):
+				case <-time.After(testTimeout):
 					t.Fatalf("% x does not end", cdb)
 				}
 			}

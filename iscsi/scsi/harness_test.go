@@ -17,11 +17,11 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const (
-	// patience bounds every wait for something that must happen.
-	patience  = 2 * time.Minute
-	testSize  = 16 << 20
-	testBlock = 512
-	testCount = testSize / testBlock
+	// testTimeout bounds every wait for something that must happen.
+	testTimeout = 2 * time.Minute
+	testSize    = 16 << 20
+	testBlock   = 512
+	testCount   = testSize / testBlock
 )
 
 // rig is a unit on a volume in memory, with two paths from different initiators
@@ -157,7 +157,7 @@ func (r *rig) run(c *Command, supply func()) []byte {
 	if !(r.tries && r.unit.Try(c)) && !r.unit.Execute(c) {
 		select {
 		case <-done:
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			r.t.Fatalf("%s % x does not end", c.Name(), c.CDB)
 		}
 	}

@@ -175,7 +175,7 @@ func TestSanitizeGoesOn(t *testing.T) {
 
 func (r *rig) eventuallyReady(n *Nexus) {
 	r.t.Helper()
-	for deadline := time.Now().Add(patience); r.do(n, turCDB, nil, 0).Status != Good; time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); r.do(n, turCDB, nil, 0).Status != Good; time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			r.t.Fatal("the unit does not become ready")
 		}
@@ -268,7 +268,7 @@ func TestSanitizeThatIsSlow(t *testing.T) {
 	r.unit.Abort(c)
 	select {
 	case <-done:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatal("the command does not end")
 	}
 	r.fails(r.b, turCDB, nil, 0, NotReady, NotReadySanitize)

@@ -105,18 +105,18 @@ func (u *Unit) storeChange(ctx context.Context, apply func(reservations) (reserv
 	return c, ErrReservationsChanged
 }
 
-// abortPatience bounds how long Refresh waits for commands to end.
-const abortPatience = 200 * time.Millisecond
+// abortTimeout bounds how long Refresh waits for commands to end.
+const abortTimeout = 200 * time.Millisecond
 
 var errAborting = errors.New("commands that a preemption ends are still in execution")
 
 // Refresh loads the stored reservations and enforces them. The transport calls it when
 // another gateway may have changed them. The version that it returns is enforced, and the
 // commands that a PREEMPT AND ABORT has ended are over. While some are not it fails after
-// abortPatience: call it again.
+// abortTimeout: call it again.
 func (u *Unit) Refresh(ctx context.Context) (version uint64, err error) {
 	version, err = u.reload(ctx)
-	patient, cancel := context.WithTimeout(ctx, abortPatience)
+	patient, cancel := context.WithTimeout(ctx, abortTimeout)
 	defer cancel()
 	if err == nil && waits.PollFor(patient, func() bool { return u.aborting.Load() <= 0 }) != nil {
 		err = cmp.Or(ctx.Err(), errAborting)

@@ -48,7 +48,7 @@ func TestATryThatComesLateChangesNothing(t *testing.T) {
 func untilIn(t *testing.T, function string) {
 	t.Helper()
 	stacks := make([]byte, 1<<20)
-	for began := time.Now(); time.Since(began) < patience; runtime.Gosched() {
+	for began := time.Now(); time.Since(began) < testTimeout; runtime.Gosched() {
 		if strings.Contains(string(stacks[:runtime.Stack(stacks, true)]), function) {
 			return
 		}

@@ -191,7 +191,7 @@ func TestHalfOpenLoginsAreDropped(t *testing.T) {
 	}
 	p.login(t).alive() // there is room beside them
 	for _, nc := range conns {
-		_ = nc.SetReadDeadline(time.Now().Add(patience))
+		_ = nc.SetReadDeadline(time.Now().Add(testTimeout))
 		if _, err := nc.Read(make([]byte, 1)); err == nil || os.IsTimeout(err) {
 			t.Fatalf("half-open login ends with %v", err)
 		}

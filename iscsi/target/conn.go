@@ -77,7 +77,7 @@ func (c *conn) log() *slog.Logger {
 func (c *conn) sayEnd(loggedIn bool, err error) {
 	var refused *iscsi.LoginError
 	log, warn := c.log(), slog.LevelWarn
-	if !loggedIn && !c.server.unwelcome.Allow() {
+	if !loggedIn && !c.server.refusalLog.Allow() {
 		warn = slog.LevelDebug
 	}
 	var cut stream.CutOff

@@ -7,14 +7,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// hangupPatience bounds the wait for sessions whose initiator has hung up. They end at once, unless
+// hangupTimeout bounds the wait for sessions whose initiator has hung up. They end at once, unless
 // their reader waits for memory.
-const hangupPatience = 5 * time.Second
+const hangupTimeout = 5 * time.Second
 
 // awaitHangups lets the sessions end that the initiator of s has closed before this login. Their
 // readers may not have seen that yet, and s would meet their RESERVE or PREVENT.
 func (t *sessions) awaitHangups(ctx context.Context, s *session) {
-	ctx, cancel := context.WithTimeout(ctx, hangupPatience)
+	ctx, cancel := context.WithTimeout(ctx, hangupTimeout)
 	defer cancel()
 	for _, old := range t.of(s.target) {
 		if old != s && old.initiator == s.initiator && old.conn.hungUp() {

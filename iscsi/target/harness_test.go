@@ -20,8 +20,8 @@ import (
 	"github.com/opencurve/curve-nbd/testkit/poll"
 )
 
-// patience bounds every wait for something that must happen.
-const patience = 2 * time.Minute
+// testTimeout bounds every wait for something that must happen.
+const testTimeout = 2 * time.Minute
 
 const (
 	targetName    = "iqn.2026-11.io.curve:vm1"
@@ -122,7 +122,7 @@ func (p *portal) listen(t testing.TB, s setup, closeBackend func() error) {
 	go func() { served <- p.server.Serve(l) }()
 	p.stop = sync.OnceFunc(func() {
 		p.chunks.open()
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		check := func(what string, err error) {
 			if err != nil {
@@ -236,7 +236,7 @@ func (g *gatedChunks) wait(t testing.TB) {
 	t.Helper()
 	select {
 	case <-g.came:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatal("no operation reaches the backend")
 	}
 }
@@ -252,7 +252,7 @@ func must(t testing.TB, err error) {
 	}
 }
 
-var eventually = poll.Wait{Limit: patience, Every: time.Millisecond}.Until
+var eventually = poll.Wait{Limit: testTimeout, Every: time.Millisecond}.Until
 
 // pattern is n bytes that tell where they belong: byte i is 7*(i>>9) ^ i ^ seed.
 func pattern(n int, seed byte) []byte {

@@ -81,7 +81,7 @@ func (i *initiator) appendFrame(pdu []byte, b iscsi.BHS, ahs, data []byte) []byt
 // raw sends bytes.
 func (i *initiator) raw(b []byte) {
 	i.t.Helper()
-	_ = i.nc.SetWriteDeadline(time.Now().Add(patience))
+	_ = i.nc.SetWriteDeadline(time.Now().Add(testTimeout))
 	if _, err := i.nc.Write(b); err != nil {
 		i.t.Fatalf("send: %v", err)
 	}
@@ -94,7 +94,7 @@ func (i *initiator) send(b iscsi.BHS, data []byte) {
 
 // read takes the next PDU off the connection.
 func (i *initiator) read() (a answer, err error) {
-	_ = i.nc.SetReadDeadline(time.Now().Add(patience))
+	_ = i.nc.SetReadDeadline(time.Now().Add(testTimeout))
 	full := func(b []byte) {
 		if err == nil {
 			_, err = io.ReadFull(i.r, b)
@@ -197,7 +197,7 @@ func (i *initiator) wantReject(reason iscsi.RejectReason, of iscsi.BHS) {
 // wantClosed checks that the server hangs up, after whatever it has to say.
 func (i *initiator) wantClosed() {
 	i.t.Helper()
-	_ = i.nc.SetReadDeadline(time.Now().Add(patience))
+	_ = i.nc.SetReadDeadline(time.Now().Add(testTimeout))
 	if n, err := io.Copy(io.Discard, i.r); errors.Is(err, os.ErrDeadlineExceeded) {
 		i.t.Fatalf("server sent %d bytes and does not hang up", n)
 	}
@@ -308,7 +308,7 @@ func (i *initiator) login(operational ...string) {
 func (i *initiator) ready(lun int) {
 	i.t.Helper()
 	var r result
-	for end := time.Now().Add(patience); time.Now().Before(end); {
+	for end := time.Now().Add(testTimeout); time.Now().Before(end); {
 		r = i.do(command{cdb: testUnitReady(), lun: lun})
 		if r.status == good {
 			return

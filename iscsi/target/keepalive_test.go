@@ -189,7 +189,7 @@ func TestStalledInitiators(t *testing.T) {
 // wantGone is wantClosed for a connection that may be reset.
 func (i *initiator) wantGone() {
 	i.t.Helper()
-	_ = i.nc.SetReadDeadline(time.Now().Add(patience))
+	_ = i.nc.SetReadDeadline(time.Now().Add(testTimeout))
 	if n, err := io.Copy(io.Discard, i.r); errors.Is(err, os.ErrDeadlineExceeded) {
 		i.t.Fatalf("server sent %d bytes and does not hang up", n)
 	}

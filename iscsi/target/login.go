@@ -110,14 +110,14 @@ func (p *policy) Target(name string) (iscsi.TargetInfo, error) {
 	return iscsi.TargetInfo{PortalGroup: p.conn.server.opts.PortalGroup, Alias: t.Alias}, nil
 }
 
-// lookPatience bounds how long a login waits for the metadata.
-const lookPatience = 2 * time.Second
+// lookTimeout bounds how long a login waits for the metadata.
+const lookTimeout = 2 * time.Second
 
 // lookAgain refreshes the directory before a login is refused: the target or its permission
 // may just have been added at another gateway, and initiators do not repeat a login that was
 // refused. They do repeat one that gets iscsi.ErrUnavailable.
 func (p *policy) lookAgain() error {
-	ctx, cancel := context.WithTimeout(p.ctx, lookPatience)
+	ctx, cancel := context.WithTimeout(p.ctx, lookTimeout)
 	defer cancel()
 	if err := p.conn.server.directory.Refresh(ctx); err != nil {
 		return fmt.Errorf("%w: it is not known whether this login was just allowed: %w", iscsi.ErrUnavailable, err)

@@ -187,7 +187,7 @@ func TestResetIsSeenByOtherSessions(t *testing.T) {
 				t.Fatalf("result %d", got)
 			}
 			// Its commands are not left without an answer, or it would find out by its own
-			// patience, and begin to reset the unit itself.
+			// testTimeout, and begin to reset the unit itself.
 			other.finish(&executing).wants(t, taskAborted, 0)
 			other.raw(other.dataOut(&w, r.TargetTransferTag, 0, 8192, 4096))
 			other.finish(&w).wants(t, taskAborted, 0)

@@ -30,7 +30,7 @@ func TestLibiscsiPassesOnAUnitWithoutTrim(t *testing.T) {
 	p.listen(t, s, b.Close)
 
 	url := "iscsi://" + p.address + "/" + targetName + "/0"
-	results, said, err := testcu.Run{Test: testcu.Others, URL: url, Second: url, Limit: 2 * patience}.Do(t.Context())
+	results, said, err := testcu.Run{Test: testcu.Others, URL: url, Second: url, Limit: 2 * testTimeout}.Do(t.Context())
 	must(t, err)
 	count := map[testcu.Outcome]int{}
 	for _, r := range results {

@@ -37,7 +37,7 @@ func TestLogoutThatTheTargetHasAskedForIsNoGoodbye(t *testing.T) {
 	other, err := p.gateway.Open(t.Context(), volumeOf(0))
 	must(t, err)
 	defer other.Release()
-	err = other.Attachment().Enter(t.Context(), attach.Entrant{Writer: attach.Writer{Name: initiatorName, Host: true}}, false)
+	err = other.Attachment().Enter(t.Context(), attach.Applicant{Writer: attach.Writer{Name: initiatorName, Host: true}}, false)
 	if !errors.Is(err, attach.ErrOutdated) {
 		t.Errorf("the host enters with error %v", err)
 	}

@@ -93,7 +93,7 @@ func TestGatewaysNameEachOther(t *testing.T) {
 		served := make(chan error, 1)
 		go func() { served <- s.Serve(l) }()
 		return l.Addr().String(), func() {
-			ctx, cancel := context.WithTimeout(context.Background(), patience)
+			ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 			defer cancel()
 			for _, err := range []error{s.Shutdown(ctx), <-served, r.Close(), g.Close(ctx)} {
 				must(t, err)

@@ -91,12 +91,12 @@ type Server struct {
 	log       *slog.Logger
 	units     *units
 	sessions  sessions
-	// unwelcome bounds what is logged of connections that come to no session: anybody may
+	// refusalLog bounds what is logged of connections that come to no session: anybody may
 	// make as many as he likes.
-	unwelcome *rate.Limiter
-	spill     spill
-	metrics   metrics
-	node      *multipath.Node
+	refusalLog *rate.Limiter
+	spill      spill
+	metrics    metrics
+	node       *multipath.Node
 
 	// watchdog has what watches targets, reservations and other gateways; unwatch ends it.
 	watchdog sync.WaitGroup
@@ -107,11 +107,11 @@ type Server struct {
 func NewServer(g *gateway.Gateway, d Directory, o Options) *Server {
 	o.setDefaults()
 	s := &Server{
-		gateway:   g,
-		directory: d,
-		opts:      o,
-		log:       o.Logger,
-		unwelcome: rate.NewLimiter(10, 100),
+		gateway:    g,
+		directory:  d,
+		opts:       o,
+		log:        o.Logger,
+		refusalLog: rate.NewLimiter(10, 100),
 	}
 	var shared multipath.Records
 	if o.Shared {

@@ -53,8 +53,8 @@ type session struct {
 	units    unitTable
 	host     multipath.Session
 	// wanted ends when the session begins to end.
-	wanted context.Context
-	unwant context.CancelFunc
+	wanted         context.Context
+	cancelCommands context.CancelFunc
 
 	mu      sync.Mutex // guards all below
 	tasks   map[uint32]*task
@@ -83,7 +83,7 @@ func newSession(c *conn, r *iscsi.SessionRequest) *session {
 		ended:  true, // or a message could go out in the middle of the login
 	}
 	s.sender.session, s.units.session = s, s
-	s.wanted, s.unwant = context.WithCancel(c.ctx)
+	s.wanted, s.cancelCommands = context.WithCancel(c.ctx)
 	s.host.Host, s.host.Cut, s.host.Ping = r.Initiator, c.Cut, func() bool {
 		s.post(s.ping(&s.probe))
 		return true
@@ -137,7 +137,7 @@ func (s *session) end(cause error) {
 	s.ended = true // first: until then a command in pieces comes back to wait for the next
 	s.mu.Unlock()
 	s.dropWaiting(func(*task) bool { return true })
-	s.unwant()
+	s.cancelCommands()
 	for _, l := range s.units.all() {
 		l.lane.Sweep()
 	}

@@ -174,7 +174,7 @@ func (i *initiator) ordered(action byte, key, actionKey uint64) {
 // insists gives an order until it is neither BUSY nor in the way of a unit attention.
 func (i *initiator) insists(action byte, key, actionKey uint64) {
 	i.t.Helper()
-	for end := time.Now().Add(patience); time.Now().Before(end); {
+	for end := time.Now().Add(testTimeout); time.Now().Before(end); {
 		r := i.order(action, key, actionKey)
 		if r.status == busy || r.status == checkCondition && r.sense[2]&0xf == 6 {
 			continue

@@ -217,14 +217,14 @@ func (c *Conn) reason() error {
 // errClosed is why requests fail after Close or Disconnect.
 var errClosed = fmt.Errorf("connection %w by this side", backend.ErrClosed)
 
-// goodbyePatience bounds the goodbye of Close, which waits only if the server does not read.
-const goodbyePatience = 100 * time.Millisecond
+// goodbyeTimeout bounds the goodbye of Close, which waits only if the server does not read.
+const goodbyeTimeout = 100 * time.Millisecond
 
 // Close is Abort after a goodbye, if that can be sent at once. A gateway takes a writer that leaves without one for a
 // client that may come back with its cache.
 func (c *Conn) Close() error {
 	if c.reason() == nil && c.writeMu.TryLock() {
-		_ = c.conn.SetWriteDeadline(time.Now().Add(goodbyePatience))
+		_ = c.conn.SetWriteDeadline(time.Now().Add(goodbyeTimeout))
 		_ = c.sayGoodbyeLocked()
 		c.fail(errClosed)
 		c.writeMu.Unlock()

@@ -94,8 +94,8 @@ func (m *mapping) update() {
 	switch r := m.recorded(); {
 	case r.BlockSize == 0:
 		step = m.learnBlockSize
-	case !r.Patient && m.waitsForOnly():
-		step = m.bePatient
+	case !r.LongTimeout && m.waitsForOnly():
+		step = m.extendKernelTimeout
 	case m.newSize() == 0:
 		return
 	}

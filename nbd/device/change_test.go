@@ -86,7 +86,7 @@ func TestManagerEndsWhileTheKernelChangesADevice(t *testing.T) {
 		if err != nil {
 			t.Error(err)
 		}
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		t.Error("it waits for the kernel")
 	}
 }
@@ -140,7 +140,7 @@ func TestKernelWaitsForSlowConnections(t *testing.T) {
 		r.kernel.mu.Lock()
 		r.kernel.devices[0].config.Timeout, r.kernel.devices[0].resend = one.Timeout, 0
 		r.kernel.mu.Unlock()
-		r.amend(r.list()[0], func(old *record) { old.Patient = false })
+		r.amend(r.list()[0], func(old *record) { old.LongTimeout = false })
 		must(t, r.save())
 		r.restart()
 		r.until("the kernel knows when to send again", func() bool { c, resend := config(r); return c.Timeout == 0 && resend == one.Timeout })

@@ -35,7 +35,7 @@ func (m *Manager) checkHolder(ctx context.Context, r record) error {
 	switch found, err := m.records.Record(ctx, r.Holder); {
 	case err != nil && !errors.Is(err, backend.ErrNotFound), err == nil && string(found.Data) == r.Backend:
 		return err
-	case r.isWary() || found.Version > r.HolderVersion:
+	case r.fencesAfterRestore() || found.Version > r.HolderVersion:
 		return attach.ErrOutdated
 	}
 	return nil
@@ -72,14 +72,14 @@ func (m *mapping) learnBlockSize() error {
 	return err
 }
 
-// bePatient makes the kernel wait for the connection of a device that a gateway up to version 0.4.0 has made, however slow it is.
-func (m *mapping) bePatient() error {
+// extendKernelTimeout makes the kernel wait for the connection of a device that a gateway up to version 0.4.0 has made, however slow it is.
+func (m *mapping) extendKernelTimeout() error {
 	change := m.change()
 	change.Resend = m.record.Timeout
 	// Without the turn: only the process that makes this change waits for it.
 	err := m.manager.system.Change(m.life, change)
 	if m.life.Err() == nil {
-		m.manager.amend(m, func(r *record) { r.Patient = true }) // on an error too, which is logged: it would fail again
+		m.manager.amend(m, func(r *record) { r.LongTimeout = true }) // on an error too, which is logged: it would fail again
 	}
 	return err
 }

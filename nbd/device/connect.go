@@ -134,6 +134,6 @@ func (m *mapping) prepare(ctx context.Context, c kernel.Config) error {
 	} else if failed != nil { // as in a container without the device's node, or with a read-only sysfs
 		m.manager.log.Warn("device cannot be changed", "device", m.path(), "volume", m.record.Volume, "error", failed)
 	}
-	m.manager.amend(m, func(r *record) { r.Patient = change.Resend > 0 })
+	m.manager.amend(m, func(r *record) { r.LongTimeout = change.Resend > 0 })
 	return nil
 }

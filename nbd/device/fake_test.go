@@ -289,7 +289,7 @@ func request(c net.Conn, command byte, offset int64, payload []byte) error {
 	if _, err := c.Write(append(request, payload...)); err != nil {
 		return err
 	}
-	c.SetReadDeadline(time.Now().Add(patience))
+	c.SetReadDeadline(time.Now().Add(timeout))
 	reply := make([]byte, 16)
 	if n, err := c.Read(reply); err != nil || n != 16 {
 		return errors.Join(err, fmt.Errorf("%d bytes of a reply", n))
@@ -300,7 +300,7 @@ func request(c net.Conn, command byte, offset int64, payload []byte) error {
 	return nil
 }
 
-const patience = 2 * time.Minute
+const timeout = 2 * time.Minute
 
 // stallable are chunks that answer nothing between stall and resume.
 type stallable struct {
@@ -406,7 +406,7 @@ func (r *rig) restart() {
 
 func (r *rig) until(what string, ok func() bool) {
 	r.t.Helper()
-	poll.Wait{Limit: patience, Every: time.Millisecond}.Until(r.t, what, ok, func() string { return fmt.Sprintf("devices %+v", r.Devices()) })
+	poll.Wait{Limit: timeout, Every: time.Millisecond}.Until(r.t, what, ok, func() string { return fmt.Sprintf("devices %+v", r.Devices()) })
 }
 
 func spec(volume string) Spec {

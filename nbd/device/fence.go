@@ -16,8 +16,8 @@ import (
 
 var errMoved = errors.New("another writer has had the volume since, so this device fails all requests: unmap it")
 
-// isWary says that other machines are expected to use the volume, so that the device must fail in doubt.
-func (r *record) isWary() bool { return r.Movable || r.Standby }
+// fencesAfterRestore says that other machines are expected to use the volume, so that the device must fail in doubt.
+func (r *record) fencesAfterRestore() bool { return r.Movable || r.Standby }
 
 // policy says how a device holds its volume.
 func (r *record) policy(traits backend.Traits) attach.Policy {
@@ -49,7 +49,7 @@ func (m *mapping) handle(ctx context.Context) (h *gateway.Handle, err error) {
 	r := m.recorded()
 	request := attach.Request{
 		Volume: r.Volume, Identity: attach.ParseIdentity(r.Identity), Policy: r.policy(g.Traits()),
-		Kind: attach.Device, Key: r.Backend, Stamp: r.Stamp, Wary: r.isWary(),
+		Kind: attach.Device, Key: r.Backend, Stamp: r.Stamp, FenceAfterRestore: r.fencesAfterRestore(),
 	}
 	if !r.ReadOnly {
 		request.Remember = m.remember

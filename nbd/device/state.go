@@ -47,8 +47,8 @@ type record struct {
 	Since       time.Time     `json:"since"`
 	// Ioctl: the device has ended with the gateway that wrote this.
 	Ioctl bool `json:"ioctl,omitempty"`
-	// Patient says that the kernel was told to wait for a slow connection. To tell it again would stop the device for a moment.
-	Patient bool `json:"patient,omitempty"`
+	// LongTimeout says that the kernel was told to wait for a slow connection. To tell it again would stop the device for a moment.
+	LongTimeout bool `json:"patient,omitempty"`
 	// Image and Store are those of the Spec.
 	Image string `json:"image,omitempty"`
 	Store string `json:"store,omitempty"`

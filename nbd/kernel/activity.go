@@ -41,10 +41,10 @@ const (
 
 var errStalled = errors.New("its requests are not being answered")
 
-// awaitCalm returns at the safest moment for a resize. The kernel waits for the requests in flight while it holds the
+// awaitIdle returns at the safest moment for a resize. The kernel waits for the requests in flight while it holds the
 // lock that a new socket needs, so the device hangs if its server dies before it has answered them. The best moment has
 // no request in flight. A device that is never idle is resized right after an answer, which shows that its server works.
-func (s System) awaitCalm(index int) error {
+func (s System) awaitIdle(index int) error {
 	var before Activity
 	for began := time.Now(); time.Since(began) < flowWait; time.Sleep(activityPoll) {
 		now, err := s.Activity(index)

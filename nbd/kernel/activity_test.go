@@ -26,7 +26,7 @@ func TestResizeWaitsForAnIdleMomentOrAnAnswer(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			defer time.AfterFunc(step-activityPoll/2, func() { os.WriteFile(s.block(0, "stat"), []byte(c.then), 0) }).Stop()
 			began := time.Now()
-			if err := s.awaitCalm(0); err != c.err || time.Since(began) != c.took {
+			if err := s.awaitIdle(0); err != c.err || time.Since(began) != c.took {
 				t.Errorf("%s: %v after %v", name, err, time.Since(began))
 			}
 		})

@@ -134,7 +134,7 @@ func (s System) applyByNetlink(c Change) error {
 		}
 	}
 	if c.Size > 0 {
-		if err = s.awaitCalm(c.Index); err == nil {
+		if err = s.awaitIdle(c.Index); err == nil {
 			err = driver.change(c, attrSize, uint64(c.Size))
 		}
 		if err != nil {

@@ -82,7 +82,7 @@ func (s *Service) serve(ctx context.Context, l *link, first request, peer nbd.Mi
 		return s.discard(ctx, h)
 	case stepJoin:
 		if in, found := s.intakes.Load(h.Mirror + h.Worker); found {
-			return in.(*intake).serveLane(l)
+			return in.(*roundWriter).serveConn(l)
 		}
 		return fmt.Errorf("%w: this gateway does not receive that round", backend.ErrNotFound)
 	}

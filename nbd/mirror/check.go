@@ -49,7 +49,7 @@ func (s *Service) checkOf(r pairing.Record) check {
 }
 
 // checkDueIn leaves the check of a primary to the gateway that has sent its last round. The caller holds mu.
-func (s *Service) checkDueIn(r sighting) time.Duration {
+func (s *Service) checkDueIn(r seenRecord) time.Duration {
 	idle := r.State == pairing.Primary && r.Whole() && r.Error == "" && r.Worker == "" && r.Gateway == s.Name
 	waiting := r.State.Receives() && r.State != pairing.Releasing && !s.onlySends()
 	c := s.checkOf(r.Record)
@@ -62,7 +62,7 @@ func (s *Service) checkDueIn(r sighting) time.Duration {
 	return checkEvery - time.Since(c.at)
 }
 
-func (s *Service) check(ctx context.Context, r sighting) {
+func (s *Service) check(ctx context.Context, r seenRecord) {
 	role := pairing.Secondary
 	if r.State == pairing.Primary {
 		role = pairing.Primary
@@ -127,7 +127,7 @@ func (s *Service) noteContact(ctx context.Context, r stored, h hello) error {
 }
 
 // expiryFor is expiryOf, but parses no certificate that the sighting has.
-func (r sighting) expiryFor(p pairing.Peer) int64 {
+func (r seenRecord) expiryFor(p pairing.Peer) int64 {
 	if p.Certificate == r.Peer.Certificate {
 		return r.expires
 	}

@@ -26,8 +26,8 @@ const (
 	maxTravelled = (backend.MaxSnapshots + backend.MaxStoredSnapshots) / 2
 )
 
-// parcel is a snapshot to send: what differs from base or, if that is the zero value, all its data.
-type parcel struct {
+// delta is a snapshot to send: what differs from base or, if that is the zero value, all its data.
+type delta struct {
 	member   int
 	of, base backend.VolumeInfo
 	// room, unless it is 0, is the space that this parcel and those after it need.
@@ -45,7 +45,7 @@ func isOfContents(err error) bool { return errors.As(err, new(contentsError)) }
 // their checksums; its IO errors are those of requests that were given up.
 func (t *transfer) isUnreadable(err error) bool {
 	badSector := errors.Is(err, backend.ErrIO) && t.Gateway.Traits().Replicas == nil
-	return t.lanes.first.life.Err() == nil && (errors.Is(err, backend.ErrChecksum) || badSector)
+	return t.connPool.first.life.Err() == nil && (errors.Is(err, backend.ErrChecksum) || badSector)
 }
 
 // replaceAfter drops the round if its contents are the cause of an error, and then adds the cure to that.
@@ -67,12 +67,12 @@ func (t *transfer) replaceAfter(err error) error {
 
 // plan lists the snapshots after the newest one that both sites have, up to those of the round. It omits a snapshot of a user
 // that would keep the round from arriving.
-func (t *transfer) plan() (all []parcel, _ error) {
+func (t *transfer) plan() (all []delta, _ error) {
 	r := t.record()
 	omitted, room := make([][]uint32, len(t.ours)), int64(0)
 	for i, ours := range t.ours {
 		omitted[i] = slices.Clone(r.Members[i].Omitted)
-		p, missing := parcel{member: i}, ours[:slices.Index(ours, ours.named(t.round.Name))+1]
+		p, missing := delta{member: i}, ours[:slices.Index(ours, ours.named(t.round.Name))+1]
 		for j, v := range slices.Backward(missing) {
 			if pairing.SnapshotOf(v).In(t.theirs[i]) {
 				p.base, missing = v, missing[j+1:]
@@ -113,7 +113,7 @@ func (t *transfer) plan() (all []parcel, _ error) {
 }
 
 // dryRun reads a parcel and returns the bytes of its data, if the last round has failed by its contents.
-func (t *transfer) dryRun(p parcel) (int64, error) {
+func (t *transfer) dryRun(p delta) (int64, error) {
 	if !t.record().DryRun {
 		return 0, nil
 	}
@@ -123,7 +123,7 @@ func (t *transfer) dryRun(p parcel) (int64, error) {
 			bytes.Add(int64(len(data)))
 			return nil
 		}
-		_, err := job.Run(t.lanes.first.life)
+		_, err := job.Run(t.connPool.first.life)
 		return err
 	})
 	return bytes.Load(), err

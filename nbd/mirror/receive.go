@@ -33,12 +33,12 @@ func (s *Service) receive(ctx context.Context, l *link, h hello) error {
 		return nil
 	}, func(w *worker) error {
 		w.storage.armed.Store(true)
-		r := &receiver{worker: w, offer: h, intake: newIntake(w.ctx, &w.storage)}
+		r := &receiver{worker: w, offer: h, writer: newRoundWriter(w.ctx, &w.storage)}
 		key := h.Mirror + w.record().Worker
-		s.intakes.Store(key, r.intake)
+		s.intakes.Store(key, r.writer)
 		defer s.intakes.Delete(key)
-		defer r.intake.redirect(nil, 0)
-		defer context.AfterFunc(w.ctx, func() { r.intake.redirect(nil, 0) })() // The link may be silent, and a command waits.
+		defer r.writer.redirect(nil, 0)
+		defer context.AfterFunc(w.ctx, func() { r.writer.redirect(nil, 0) })() // The link may be silent, and a command waits.
 		return failedRound(r.run(l))
 	})
 }
@@ -58,7 +58,7 @@ func giveUpCommand(r pairing.Record) string {
 	return fmt.Sprintf("`volume mirror demote %s --force`", r.Members[0].Name)
 }
 
-func rivalText(r pairing.Record) string {
+func twoPrimariesText(r pairing.Record) string {
 	return "both sites are primaries: choose the one that goes on, and at the other run " + giveUpCommand(r) + ", which keeps its state as a snapshot"
 }
 
@@ -70,7 +70,7 @@ func checkReceives(r pairing.Record) error {
 	case r.State == pairing.Promoting:
 		return refuse(backend.ErrBusy, "a `volume mirror promote` or `volume mirror rm` has begun there: repeat it, or let this site go on with %s there", giveUpCommand(r))
 	case !r.State.Receives():
-		return refuse(backend.ErrBusy, "%s", rivalText(r))
+		return refuse(backend.ErrBusy, "%s", twoPrimariesText(r))
 	}
 	return nil
 }
@@ -101,7 +101,7 @@ func (s *Service) checkOffer(ctx context.Context, r pairing.Record, h hello) err
 type receiver struct {
 	*worker
 	offer  hello
-	intake *intake
+	writer *roundWriter
 	ours   []history
 	// volume gets the snapshot that began describes, and is nil between two snapshots.
 	volume *held
@@ -116,7 +116,7 @@ func (r *receiver) run(l *link) (err error) {
 	reply := answer{Worker: r.record().Worker, Snapshots: identitiesOf(r.ours), Empty: !r.record().Whole()}
 	for err == nil {
 		var q request
-		if q, err = r.intake.exchange(l, reply); err != nil {
+		if q, err = r.writer.exchange(l, reply); err != nil {
 			return err
 		}
 		reply = (answer{})
@@ -151,7 +151,7 @@ func (r *receiver) begin(q request) (next int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	defer r.intake.redirect(h.Handle, q.Size)
+	defer r.writer.redirect(h.Handle, q.Size)
 	if err := h.grow(q.Size); err != nil {
 		return 0, err
 	}
@@ -174,12 +174,12 @@ func (r *receiver) begin(q request) (next int64, err error) {
 }
 
 func (r *receiver) checkpoint(next int64) error {
-	if err := r.intake.flush(); err != nil || next < 0 || next >= r.began.Size {
+	if err := r.writer.flush(); err != nil || next < 0 || next >= r.began.Size {
 		return cmp.Or(err, errMalformed)
 	}
 	return group{r.volume}.commit(func(u *pairing.Update) {
 		u.Record.Members[r.began.Member].Partial.Next = next
-		r.noteProgress(&u.Record, r.intake.received.Load())
+		r.noteProgress(&u.Record, r.writer.received.Load())
 	})
 }
 
@@ -188,13 +188,13 @@ func (r *receiver) seal() (err error) {
 	if r.ours[r.began.Member].named(as.Name).ID != 0 {
 		as = as.Alias()
 	}
-	if err = r.intake.flush(); err == nil {
+	if err = r.writer.flush(); err == nil {
 		err = group{r.volume}.seal(as, func(record *pairing.Record, m *pairing.Member, version uint32) {
 			m.Shared = append(slices.Clip(m.Shared), version)
-			r.noteProgress(record, r.intake.received.Load())
+			r.noteProgress(record, r.writer.received.Load())
 		})
 	}
-	r.intake.redirect(nil, 0)
+	r.writer.redirect(nil, 0)
 	r.volume = nil
 	if err == nil {
 		r.ours, err = r.histories(r.ctx, r.record())
@@ -208,7 +208,7 @@ func (r *receiver) publish(age time.Duration) error {
 		return errMalformed
 	}
 	err := r.commit(func(u *pairing.Update) {
-		r.noteProgress(&u.Record, r.intake.received.Load())
+		r.noteProgress(&u.Record, r.writer.received.Load())
 		u.Record.State, u.Record.AsOf, u.Record.Fresh = pairing.Secondary, round.AsOf, r.Now().Add(-age)
 		for i, h := range r.ours {
 			m := &u.Record.Members[i]

@@ -29,8 +29,8 @@ func (w *worker) round(final bool) (present bool, _ error) {
 		if round, present, err = w.nextRound(final); err != nil {
 			return err
 		}
-		t := &transfer{worker: w, lanes: newLanes(c), round: round}
-		defer t.lanes.close()
+		t := &transfer{worker: w, connPool: newConnPool(c), round: round}
+		defer t.connPool.close()
 		if err = t.run(); isOfContents(err) {
 			return err
 		}

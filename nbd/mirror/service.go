@@ -58,7 +58,7 @@ type Service struct {
 	peers     peers
 
 	mu      sync.Mutex // guards all below; the maps are by the id of the mirror
-	known   map[string]sighting
+	known   map[string]seenRecord
 	workers map[string]*worker
 	// started has the mirrors for which Serve runs a round or a check.
 	started map[string]bool
@@ -67,8 +67,8 @@ type Service struct {
 	stalledAt time.Time
 }
 
-// sighting is a record, and when this gateway has first seen its version or has last failed to work on it.
-type sighting struct {
+// seenRecord is a record, and when this gateway has first seen its version or has last failed to work on it.
+type seenRecord struct {
 	stored
 	at     time.Time
 	failed bool
@@ -80,7 +80,7 @@ type sighting struct {
 
 // New returns a service that starts no round until Serve.
 func New(o Options) *Service {
-	s := &Service{Options: o, wake: make(chan struct{}, 1), known: map[string]sighting{}, workers: map[string]*worker{}, started: map[string]bool{}, checks: map[string]check{}}
+	s := &Service{Options: o, wake: make(chan struct{}, 1), known: map[string]seenRecord{}, workers: map[string]*worker{}, started: map[string]bool{}, checks: map[string]check{}}
 	s.peers.all = map[string]*peer{}
 	if o.Gateway.Traits().Layers != nil {
 		s.store, _ = o.Meta.(pairing.Store)
@@ -106,7 +106,7 @@ func (s *Service) apply(changed []backend.Record) {
 	defer s.mu.Unlock()
 	for _, one := range changed {
 		if r, err := pairing.Decode(one); err == nil {
-			s.known[r.ID] = sighting{stored: stored{r, one.Version}, at: time.Now(), expires: expiryOf(r.Peer)}
+			s.known[r.ID] = seenRecord{stored: stored{r, one.Version}, at: time.Now(), expires: expiryOf(r.Peer)}
 		} else {
 			id := strings.TrimPrefix(one.Key, pairing.Prefix)
 			delete(s.known, id)
@@ -159,7 +159,7 @@ func (s *Service) startDue(ctx context.Context, rounds *sync.WaitGroup) time.Dur
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	next, used := waits.Forever, map[string]bool{}
-	for _, r := range slices.SortedFunc(maps.Values(s.known), func(a, b sighting) int { return a.Tried.Compare(b.Tried) }) {
+	for _, r := range slices.SortedFunc(maps.Values(s.known), func(a, b seenRecord) int { return a.Tried.Compare(b.Tried) }) {
 		used[keyOf(r.Peer)] = true
 		if s.started[r.ID] || s.ReadOnly || len(r.Peer.Gateways) == 0 || !slices.Contains([]string{"", s.Host, s.Group}, r.Peer.Host) {
 			continue
@@ -193,7 +193,7 @@ func (s *Service) startDue(ctx context.Context, rounds *sync.WaitGroup) time.Dur
 
 // dueIn goes by the time of day, so that a restart delays no round, but never waits longer than an interval for a wrong clock.
 // The caller holds mu.
-func (s *Service) dueIn(r sighting) time.Duration {
+func (s *Service) dueIn(r seenRecord) time.Duration {
 	seen := time.Since(r.at)
 	switch {
 	case r.State != pairing.Primary && r.State != pairing.Releasing:
@@ -212,7 +212,7 @@ func (s *Service) dueIn(r sighting) time.Duration {
 	return r.Every - max(seen, s.Now().Sub(r.Tried))
 }
 
-func (s *Service) takeTurn(ctx context.Context, due sighting) {
+func (s *Service) takeTurn(ctx context.Context, due seenRecord) {
 	err := s.work(ctx, due.ID, func(r *stored) error {
 		r.Tried = s.Now()
 		if r.version != due.version {

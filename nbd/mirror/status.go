@@ -45,7 +45,7 @@ func (s *Service) hasRetired(r pairing.Record) bool {
 func (s *Service) failureOf(r pairing.Record) string {
 	switch {
 	case r.State == pairing.Primary && r.Other.Rival && !r.Refused:
-		return rivalText(r)
+		return twoPrimariesText(r)
 	case r.State == pairing.Primary && len(r.Peer.Gateways) == 0:
 		return noPeer
 	}
@@ -126,10 +126,10 @@ func (s *Service) List(ctx context.Context, volume string) ([]api.Mirror, error)
 	return []api.Mirror{s.describe(r.Record)}, err
 }
 
-func (s *Service) records() []sighting {
+func (s *Service) records() []seenRecord {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.SortedFunc(maps.Values(s.known), func(a, b sighting) int { return cmp.Compare(a.Members[0].Name, b.Members[0].Name) })
+	return slices.SortedFunc(maps.Values(s.known), func(a, b seenRecord) int { return cmp.Compare(a.Members[0].Name, b.Members[0].Name) })
 }
 
 // Find describes a mirror as this gateway has last read it, or returns nil. It does no IO.

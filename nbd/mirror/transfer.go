@@ -25,8 +25,8 @@ const (
 // transfer is the primary's side of one round.
 type transfer struct {
 	*worker
-	lanes *lanes
-	round pairing.Round
+	connPool *connPool
+	round    pairing.Round
 	// ours has the snapshots of each member, and theirs those that the secondary had at the offer.
 	ours   []history
 	theirs [][]pairing.Snapshot
@@ -43,7 +43,7 @@ func (t *transfer) run() error {
 	for i := 0; i < len(plan) && err == nil; i++ {
 		err = t.send(plan[i])
 	}
-	if err = orCause(t.lanes.first.life, err); err != nil {
+	if err = orCause(t.connPool.first.life, err); err != nil {
 		return t.replaceAfter(err)
 	}
 	return t.publish(plan)
@@ -62,12 +62,12 @@ func (t *transfer) offer() error {
 		return err
 	}
 	h.Round, h.Snapshots = t.round, identitiesOf(t.ours)
-	reply, err := t.lanes.first.call(request{Step: stepOffer, Hello: h})
+	reply, err := t.connPool.first.call(request{Step: stepOffer, Hello: h})
 	if err != nil || len(reply.Snapshots) != len(t.ours) {
 		return cmp.Or(err, errMalformed)
 	}
 	t.theirs = reply.Snapshots
-	t.lanes.join = func(ctx context.Context) (*caller, error) { return t.join(ctx, h, reply.Worker) }
+	t.connPool.join = func(ctx context.Context) (*caller, error) { return t.join(ctx, h, reply.Worker) }
 	if reply.Empty && r.Whole() {
 		return t.commit(func(u *pairing.Update) { t.beginAnew(&u.Record) })
 	}
@@ -75,8 +75,8 @@ func (t *transfer) offer() error {
 }
 
 // publish has the secondary show the round.
-func (t *transfer) publish(sent []parcel) error {
-	reply, err := t.lanes.first.call(request{Step: stepPublish, Age: t.Now().Sub(t.round.AsOf)})
+func (t *transfer) publish(sent []delta) error {
+	reply, err := t.connPool.first.call(request{Step: stepPublish, Age: t.Now().Sub(t.round.AsOf)})
 	if err != nil {
 		return err
 	}
@@ -143,7 +143,7 @@ func (t *transfer) beginAnew(r *pairing.Record) {
 
 func (t *transfer) noteProgress(r *pairing.Record) {
 	r.Peer.Answered = true
-	t.Service.noteProgress(r, t.lanes.sent.Load())
+	t.Service.noteProgress(r, t.connPool.sent.Load())
 }
 
 func (s *Service) noteProgress(r *pairing.Record, sent int64) {
@@ -156,7 +156,7 @@ func (s *Service) noteProgress(r *pairing.Record, sent int64) {
 
 // join makes a further connection to the gateway that receives the round.
 func (t *transfer) join(ctx context.Context, h hello, worker string) (*caller, error) {
-	c, err := t.connect(ctx, t.record().Peer, t.lanes.first.gateway)
+	c, err := t.connect(ctx, t.record().Peer, t.connPool.first.gateway)
 	if err != nil {
 		return nil, err
 	}
@@ -167,32 +167,32 @@ func (t *transfer) join(ctx context.Context, h hello, worker string) (*caller, e
 }
 
 // send sends one snapshot, from where an earlier attempt has come to.
-func (t *transfer) send(p parcel) error {
+func (t *transfer) send(p delta) error {
 	return t.withJob(p, func(job copier.Job) error {
 		begin := request{Step: stepBegin, Member: p.member, Size: p.of.Size, Room: p.room, Partial: pairing.Partial{Of: pairing.SnapshotOf(p.of)}}
 		if p.base.ID != 0 {
-			begin.Partial.Base, job.Zero = pairing.SnapshotOf(p.base), t.lanes.zero
+			begin.Partial.Base, job.Zero = pairing.SnapshotOf(p.base), t.connPool.zero
 		}
-		resume, err := t.lanes.first.call(begin)
+		resume, err := t.connPool.first.call(begin)
 		if err != nil || resume.Next < 0 || resume.Next >= p.of.Size {
 			return cmp.Or(err, errMalformed)
 		}
-		job.From.Next, job.Interval, job.Rate, job.Write = resume.Next, checkpointEvery, t.record().BPS, t.lanes.write
+		job.From.Next, job.Interval, job.Rate, job.Write = resume.Next, checkpointEvery, t.record().BPS, t.connPool.write
 		job.Commit = func(_ context.Context, c copier.Checkpoint) error { return t.checkpoint(c.Next, p.of.Size) }
-		job.Done = func(int64) { backend.ReportProgress(t.ctx, t.lanes.sent.Load(), 0) }
-		_, err = job.Run(t.lanes.first.life)
+		job.Done = func(int64) { backend.ReportProgress(t.ctx, t.connPool.sent.Load(), 0) }
+		_, err = job.Run(t.connPool.first.life)
 		return err
 	})
 }
 
 // withJob calls do with a job that reads what a parcel has. Its snapshots stay open meanwhile, so nobody removes them.
-func (t *transfer) withJob(p parcel, do func(copier.Job) error) (err error) {
+func (t *transfer) withJob(p delta, do func(copier.Job) error) (err error) {
 	defer func() {
 		if err != nil {
 			err = fmt.Errorf("send %s: %w", p.of.Name, err)
 		}
 	}()
-	ctx, opened := t.lanes.first.life, sync.OnceFunc(t.storage.call())
+	ctx, opened := t.connPool.first.life, sync.OnceFunc(t.storage.call())
 	defer opened()
 	from, err := t.read(ctx, p.of.Name, p.of.ID)
 	if err != nil {
@@ -239,11 +239,11 @@ func (t *transfer) checkpoint(next, size int64) error {
 	if next >= size {
 		r.Step = stepSeal
 	}
-	if err := t.lanes.drain(); err != nil {
+	if err := t.connPool.drain(); err != nil {
 		return err
-	} else if _, err := t.lanes.first.call(r); err != nil {
+	} else if _, err := t.connPool.first.call(r); err != nil {
 		return err
 	}
-	t.progress(t.lanes.sent.Load(), 0)
+	t.progress(t.connPool.sent.Load(), 0)
 	return t.commit(func(u *pairing.Update) { t.noteProgress(&u.Record) })
 }

@@ -54,7 +54,7 @@ func (s *Server) subsystemFor(name, host string) (*registry.Target, error) {
 const refreshTimeout = 400 * time.Millisecond
 
 func (s *Server) refresh(ctx context.Context) error {
-	if s.opts.Shared != nil && s.strangers.Allow() {
+	if s.opts.Shared != nil && s.unadmitted.Allow() {
 		ctx, cancel := timing.Within(ctx, s.opts.Shared, refreshTimeout)
 		defer cancel()
 		return s.registry.Refresh(ctx)

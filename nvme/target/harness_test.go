@@ -27,11 +27,11 @@ import (
 )
 
 const (
-	subsystem  = "nqn.2026-12.io.curve:DB"
-	otherHost  = "nqn.2026-12.io.curve:other"
-	kib, mib   = 1 << 10, 1 << 20
-	volumeSize = 128 * mib
-	patience   = time.Minute
+	subsystem   = "nqn.2026-12.io.curve:DB"
+	otherHost   = "nqn.2026-12.io.curve:other"
+	kib, mib    = 1 << 10, 1 << 20
+	volumeSize  = 128 * mib
+	testTimeout = time.Minute
 )
 
 var le = binary.LittleEndian
@@ -92,7 +92,7 @@ func (r *rig) listen() nvmetest.Host {
 	return nvmetest.Host{Address: l.Addr().String(), Subsystem: subsystem, Dial: func(address string) (net.Conn, error) {
 		conn, err := net.Dial("tcp", address)
 		if err == nil {
-			err = conn.SetDeadline(time.Now().Add(patience))
+			err = conn.SetDeadline(time.Now().Add(testTimeout))
 		}
 		return conn, err
 	}}
@@ -155,7 +155,7 @@ func (r *rig) gauge(name string) (sum int) {
 
 func (r *rig) until(what string, holds func() bool) {
 	r.Helper()
-	poll.Wait{Limit: patience, Every: time.Millisecond}.Until(r, what, holds)
+	poll.Wait{Limit: testTimeout, Every: time.Millisecond}.Until(r, what, holds)
 }
 
 func filled(b byte, n int) []byte { return bytes.Repeat([]byte{b}, n) }

@@ -229,7 +229,7 @@ func (q *queue) logEnd(err error) {
 	switch {
 	case ordinary && known && q.id == 0:
 		q.log().Info("NVMe host disconnected")
-	case ordinary || !known && !q.server.strangers.Allow():
+	case ordinary || !known && !q.server.unadmitted.Allow():
 		q.log().Debug("NVMe connection ended", "reason", err)
 	case q.admitted:
 		q.log().Warn("NVMe host cut off", "reason", err)

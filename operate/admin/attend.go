@@ -16,14 +16,14 @@ import (
 const (
 	// quietTime is how long attended work runs before it gets a progress bar.
 	quietTime = 500 * time.Millisecond
-	// minPatience is how long one step may take in any case, however short the Timeout is.
-	minPatience = 10 * time.Second
+	// minTimeout is how long one step may take in any case, however short the Timeout is.
+	minTimeout = 10 * time.Second
 )
 
 // Attend is Ask for work that may take longer than Timeout. The calls of ask run as a task with a progress bar. They
 // fail if the gateway gives no sign of life for Timeout, or if its storage lets it make no progress for so long.
 func (g Gateway) Attend(ctx context.Context, kind, subject string, ask func(context.Context, *control.Client) error) error {
-	return g.attend(ctx, control.Attended{Kind: kind, Subject: subject, Patience: max(g.Timeout, minPatience)}, ask)
+	return g.attend(ctx, control.Attended{Kind: kind, Subject: subject, Timeout: max(g.Timeout, minTimeout)}, ask)
 }
 
 func (g Gateway) attend(ctx context.Context, a control.Attended, ask func(context.Context, *control.Client) error) error {

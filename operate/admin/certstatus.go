@@ -49,7 +49,7 @@ func Unprotected(ctx context.Context, status topology.Status) (open, silent []st
 	var trying sync.WaitGroup
 	try := func(i int, id, address string) {
 		trying.Go(func() {
-			if pki.AnswersStrangers(ctx, address) {
+			if pki.AnswersWithoutTLS(ctx, address) {
 				open[i] = id
 			} else if ctx.Err() != nil {
 				silent[i] = id

@@ -11,9 +11,9 @@ import (
 	"time"
 )
 
-// udevPatience bounds how long a command waits for udev, which may be at work on
+// udevTimeout bounds how long a command waits for udev, which may be at work on
 // others' devices too.
-const udevPatience = 10 * time.Second
+const udevTimeout = 10 * time.Second
 
 // deviceOf follows a link, such as udev makes, to the device. What is no link stays.
 func deviceOf(text string) string {
@@ -37,7 +37,7 @@ func awaitUdev(ctx context.Context) error {
 	if !hasUdev() {
 		return nil
 	}
-	return exec.CommandContext(ctx, "udevadm", "settle", fmt.Sprintf("--timeout=%d", int(udevPatience.Seconds()))).Run()
+	return exec.CommandContext(ctx, "udevadm", "settle", fmt.Sprintf("--timeout=%d", int(udevTimeout.Seconds()))).Run()
 }
 
 // awaitLinks waits until udev has made the links of a device and its partitions, and has closed them. It sends an event

@@ -22,8 +22,8 @@ import (
 )
 
 const (
-	// leasePatience is how long a node waits for another one's lease, which lasts 10 s by default.
-	leasePatience = 20 * time.Second
+	// leaseTimeout is how long a node waits for another one's lease, which lasts 10 s by default.
+	leaseTimeout = 20 * time.Second
 	// restartTime is how long the volume must then stay free: a gateway that is replaced closes it for a moment.
 	restartTime = 2 * time.Second
 	pollEvery   = 200 * time.Millisecond
@@ -93,7 +93,7 @@ func (n *node) attach(ctx context.Context, req *controlpb.MapVolumeRequest) (*co
 		}
 		d, refusal := gw.MapVolume(ctx, req)
 		for began, held := time.Now(), time.Now(); errors.Is(refusal, backend.ErrBusy); {
-			if time.Since(began) > leasePatience || !waits.Sleep(ctx, pollEvery) {
+			if time.Since(began) > leaseTimeout || !waits.Sleep(ctx, pollEvery) {
 				return nil, fmt.Errorf("another node uses the volume, and keeps it until its pod ends or the node falls silent: %w", refusal)
 			}
 			if v, err := gw.Volume(ctx, volume); err != nil {

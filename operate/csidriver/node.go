@@ -143,7 +143,7 @@ func (n *node) NodeExpandVolume(ctx context.Context, req *csi.NodeExpandVolumeRe
 		})
 	}
 	for began := time.Now(); err == nil && a.GetSizeBytes() < v.Size; { // this gateway learns of the size with its next renewal
-		if time.Since(began) > leasePatience || !waits.Sleep(ctx, pollEvery) {
+		if time.Since(began) > leaseTimeout || !waits.Sleep(ctx, pollEvery) {
 			return nil, status.Error(codes.Unavailable, "the device has not grown yet: see `curve-nbd list-mapped` on this node")
 		}
 		a, err = n.attachment(ctx, req.VolumeId)

@@ -85,7 +85,7 @@ func (c *calls) intercept(ctx context.Context, req any, info *grpc.UnaryServerIn
 	}
 	began := time.Now()
 	reply, err := handler(ctx, req)
-	for changes && isMDSAway(err) && time.Since(began) < mdsPatience && waits.Sleep(ctx, time.Second) { // each call is idempotent
+	for changes && isMDSAway(err) && time.Since(began) < mdsTimeout && waits.Sleep(ctx, time.Second) { // each call is idempotent
 		reply, err = handler(ctx, req)
 	}
 	if err != nil { // a request may have secrets, so it is not logged
@@ -105,8 +105,8 @@ func (c *calls) interceptStream(service any, stream grpc.ServerStream, info *grp
 	return nil
 }
 
-// mdsPatience lets a call outlast an election of the MDS, so that the claim gets no warning for it.
-const mdsPatience = 30 * time.Second
+// mdsTimeout lets a call outlast an election of the MDS, so that the claim gets no warning for it.
+const mdsTimeout = 30 * time.Second
 
 func isMDSAway(err error) bool {
 	return errors.Is(err, backend.ErrUnreachable) && !errors.Is(err, control.ErrUnreachable)

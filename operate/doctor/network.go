@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// patience bounds each question to a server. It is above the time that a server tries to connect back.
-	patience = 6 * time.Second
+	// questionTimeout bounds each question to a server. It is above the time that a server tries to connect back.
+	questionTimeout = 6 * time.Second
 	// largeProbe fills several packets of any MTU.
 	largeProbe = 128 << 10
 	// maxSkew is far above what NTP leaves.
@@ -87,7 +87,7 @@ func (s Server) examine(ctx context.Context, links *pki.Links, own []string) (r 
 	}
 	defer conn.Close()
 	probe := func(request *pb.ProbeRequest) (*pb.ProbeReply, error) {
-		ctx, cancel := context.WithTimeout(ctx, patience)
+		ctx, cancel := context.WithTimeout(ctx, questionTimeout)
 		defer cancel()
 		return pb.NewNetworkClient(conn).Probe(ctx, request)
 	}
@@ -121,14 +121,14 @@ func (s Server) stillAnswers(ctx context.Context, links *pki.Links) bool {
 		return false
 	}
 	defer conn.Close()
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, questionTimeout)
 	defer cancel()
 	_, err = pb.NewNetworkClient(conn).Probe(ctx, &pb.ProbeRequest{})
 	return err == nil
 }
 
 func (s Server) reach(ctx context.Context, address string) Finding {
-	conn, err := (&net.Dialer{Timeout: patience}).DialContext(ctx, "tcp", address)
+	conn, err := (&net.Dialer{Timeout: questionTimeout}).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return found("ports out", "this machine cannot reach %s (%v)", s.ID, err).but(Failed, "start that server or see its log, or open the port in the firewalls")
 	}
@@ -172,7 +172,7 @@ func (s Server) certificate(ctx context.Context, links *pki.Links) Report {
 	if links == nil {
 		return Report{found(check, "TLS is off").but(Warning, "anyone who reaches a server can change every volume; turn TLS on")}
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, questionTimeout)
 	defer cancel()
 	switch shown := links.Shown(ctx, s.Role, s.Addresses[0]); {
 	case shown == nil: // the probe says why

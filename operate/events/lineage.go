@@ -26,12 +26,12 @@ var creations = []string{"volume create", "volume clone", "volume import", "back
 type lineage struct {
 	// id is 0 if no event has told it.
 	id      backend.VolumeID
-	tenures []*tenure
+	tenures []*nameSpan
 }
 
-// tenure has the events, by their IDs, in which a name means a volume. It lasts until another volume takes the name, so it
+// nameSpan has the events, by their IDs, in which a name means a volume. It lasts until another volume takes the name, so it
 // includes what follows a removal, such as the end of a task. until is 0 for the last tenure of a name.
-type tenure struct {
+type nameSpan struct {
 	of          *lineage
 	name        string
 	from, until uint64
@@ -40,10 +40,10 @@ type tenure struct {
 }
 
 // tenures has the last tenure of each name.
-type tenures map[string]*tenure
+type tenures map[string]*nameSpan
 
 // last gives a name that no event has given away to a volume that is older than the log.
-func (all tenures) last(name string) *tenure {
+func (all tenures) last(name string) *nameSpan {
 	if all[name] == nil {
 		all.give(name, new(lineage), 0)
 	}
@@ -54,7 +54,7 @@ func (all tenures) give(name string, to *lineage, from uint64) {
 	if before := all[name]; before != nil {
 		before.until = from
 	}
-	all[name] = &tenure{of: to, name: name, from: from}
+	all[name] = &nameSpan{of: to, name: name, from: from}
 	to.tenures = append(to.tenures, all[name])
 }
 
@@ -98,7 +98,7 @@ func (v *lineage) has(e *Event) bool {
 	if e.Action == VolumePurged && e.VolumeID != 0 && v.id != 0 { // Another volume may have its name by then.
 		return e.VolumeID == v.id
 	}
-	return slices.ContainsFunc(v.tenures, func(t *tenure) bool {
+	return slices.ContainsFunc(v.tenures, func(t *nameSpan) bool {
 		return e.ID >= t.from && (t.until == 0 || e.ID < t.until) && e.concerns(t.name)
 	})
 }

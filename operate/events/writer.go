@@ -14,8 +14,8 @@ import (
 const (
 	// maxWaiting events wait for metadata that do not answer.
 	maxWaiting = 4096
-	// patience is how long a change waits for its event to be stored, and the pause after a failure.
-	patience     = 500 * time.Millisecond
+	// storeTimeout is how long a change waits for its event to be stored, and the pause after a failure.
+	storeTimeout = 500 * time.Millisecond
 	writeTimeout = 10 * time.Second
 )
 
@@ -52,7 +52,7 @@ func (w *Writer) Add(e Event) {
 	if !w.failing.Load() {
 		select {
 		case <-p.stored:
-		case <-time.After(patience):
+		case <-time.After(storeTimeout):
 			w.failing.Store(true)
 		}
 	}
@@ -75,7 +75,7 @@ func (w *Writer) Run(ctx context.Context) {
 
 func (w *Writer) insist(ctx context.Context, batch []pending) {
 	for w.write(ctx, batch) != nil {
-		if !waits.Sleep(ctx, patience) {
+		if !waits.Sleep(ctx, storeTimeout) {
 			w.giveUp(batch...)
 			break
 		}

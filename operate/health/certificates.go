@@ -19,11 +19,11 @@ type certified struct {
 // certified returns the servers whose certificate is known.
 func (e Evidence) certified() (all []certified) {
 	for _, m := range e.Cluster.MDS {
-		all = append(all, certified{e.Ledger.server(m.ID, m.Address), problem.MDS.Named(m.ID)})
+		all = append(all, certified{e.Records.server(m.ID, m.Address), problem.MDS.Named(m.ID)})
 	}
 	for _, c := range e.Cluster.Chunkservers {
 		if c.State != string(backend.ServerRetired) {
-			all = append(all, certified{e.Ledger.server(c.ID, c.Address), problem.Chunkserver.Named(c.ID)})
+			all = append(all, certified{e.Records.server(c.ID, c.Address), problem.Chunkserver.Named(c.ID)})
 		}
 	}
 	return slices.DeleteFunc(all, func(s certified) bool { return s.Certificate == nil })

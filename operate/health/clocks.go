@@ -33,8 +33,8 @@ func ClockProblem(machine, host string, skew time.Duration) problem.Problem {
 // clockProblems reports each machine with a server whose clock disagrees.
 func (e Evidence) clockProblems() (found []problem.Problem) {
 	seen := map[[2]string]bool{}
-	for _, id := range slices.Sorted(maps.Keys(e.Ledger.Servers)) {
-		s := e.Ledger.Servers[id]
+	for _, id := range slices.Sorted(maps.Keys(e.Records.Servers)) {
+		s := e.Records.Servers[id]
 		host := endpoint.Host(s.Address)
 		// A gateway alone, which has no list of servers, reports only its own problems.
 		if key := [2]string{s.Site.Machine, host}; s.Skew != 0 && !seen[key] && len(e.Cluster.MDS) > 0 {

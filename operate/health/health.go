@@ -28,7 +28,7 @@ type Evidence struct {
 	// Own are the problems of the viewer, if it is a gateway, after Located. Reports are those of other gateways.
 	Own     []problem.Problem
 	Reports []*pb.LoadReport
-	Ledger  Ledger
+	Records Records
 }
 
 // Problems returns what is wrong: first with the cluster's servers, then with gateways and their volumes. Muted problems
@@ -47,7 +47,7 @@ func (e Evidence) Problems(now time.Time) []problem.Problem {
 	for i, p := range all {
 		all[i] = e.withRemedy(p)
 	}
-	return e.Ledger.Mutes.apply(all, now)
+	return e.Records.Mutes.apply(all, now)
 }
 
 // addNew adds the problems of one source, unless an earlier source has reported them.
@@ -69,11 +69,11 @@ func (e Evidence) Status(now time.Time) topology.Status {
 	s := e.Cluster
 	s.MDS, s.Chunkservers = slices.Clone(s.MDS), slices.Clone(s.Chunkservers)
 	for i, m := range s.MDS {
-		s.MDS[i].Host = e.Ledger.server(m.ID, m.Address).Site.Machine
+		s.MDS[i].Host = e.Records.server(m.ID, m.Address).Site.Machine
 	}
 	for i := range s.Chunkservers {
 		c := &s.Chunkservers[i]
-		at := e.Ledger.server(c.ID, c.Address).Site
+		at := e.Records.server(c.ID, c.Address).Site
 		c.Host, c.Disk, c.Device, c.Serial = at.Machine, at.Disk, at.Device, at.Serial
 	}
 	s.SetProblems(e.Problems(now))

@@ -40,13 +40,13 @@ func newStore(t *testing.T) backend.RecordStore {
 
 // threeMachines has mdsN, csN and a gateway on each machine nN.
 func threeMachines(setup site.Setup) *Evidence {
-	e := &Evidence{Ledger: Ledger{Servers: map[string]Server{}}}
+	e := &Evidence{Records: Records{Servers: map[string]Server{}}}
 	for i := 1; i <= 3; i++ {
 		n := strconv.Itoa(i)
 		at := site.Site{Machine: "n" + n, Setup: setup, Unit: "unit.service", Namespace: "ns", Dir: "/d1/data", Disk: "/d1", Device: "/dev/sdb", Serial: "S" + n}
 		m, c := topology.MDS{ID: "mds" + n, Address: "h" + n + ":6700", State: "serving"}, topology.Chunkserver{ID: "cs" + n, Address: "h" + n + ":6710", State: "online", Copysets: 2}
 		e.Cluster.MDS, e.Cluster.Chunkservers = append(e.Cluster.MDS, m), append(e.Cluster.Chunkservers, c)
-		e.Ledger.Servers[m.ID], e.Ledger.Servers[c.ID] = Server{Role: "mds", Address: m.Address, Site: at}, Server{Role: "chunkserver", Address: c.Address, Site: at}
+		e.Records.Servers[m.ID], e.Records.Servers[c.ID] = Server{Role: "mds", Address: m.Address, Site: at}, Server{Role: "chunkserver", Address: c.Address, Site: at}
 		e.Gateways = append(e.Gateways, roster.Gateway{Owner: "gw" + n, Host: "pod" + n, Site: at, State: roster.Online, OpenVolumes: 4, SeenAt: now.Format(time.RFC3339)})
 	}
 	return e
@@ -73,9 +73,9 @@ func (e *Evidence) lose(ids ...string) *Evidence {
 
 func (e *Evidence) edit(change func(*Server), ids ...string) *Evidence {
 	for _, id := range ids {
-		s := e.Ledger.Servers[id]
+		s := e.Records.Servers[id]
 		change(&s)
-		e.Ledger.Servers[id] = s
+		e.Records.Servers[id] = s
 	}
 	return e
 }

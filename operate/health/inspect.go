@@ -42,7 +42,7 @@ func Inspect(ctx context.Context, store backend.RecordStore, links *pki.Links, s
 	}
 	var unlisted, unread error
 	asking.Go(func() { e.Gateways, unlisted = roster.List(ctx, links, Answering(status)) })
-	e.Ledger, unread = NewLedgerReader(store).Read(ctx)
+	e.Records, unread = NewRecordsReader(store).Read(ctx)
 	asking.Wait()
 	switch {
 	case isSilence(unlisted):
@@ -53,11 +53,11 @@ func Inspect(ctx context.Context, store backend.RecordStore, links *pki.Links, s
 		e.Own = append(e.Own, p.Explained("problems of machines and clocks may be missing from this list, and muted ones may be in it", askAgain))
 	}
 	for id, s := range shown {
-		stored := e.Ledger.server(id, s.Address)
+		stored := e.Records.server(id, s.Address)
 		s.Site, s.Skew = stored.Site, stored.Skew
 		shown[id] = s
 	}
-	e.Ledger = e.Ledger.With(shown)
+	e.Records = e.Records.With(shown)
 	return e
 }
 

@@ -43,11 +43,11 @@ func (e Evidence) Machines(now time.Time) (all []*Machine) {
 	}
 	var servers []server
 	for _, m := range e.Cluster.MDS {
-		servers = append(servers, server{m.ID, endpoint.Host(m.Address), true, m.State != down, e.Ledger.server(m.ID, m.Address).Site})
+		servers = append(servers, server{m.ID, endpoint.Host(m.Address), true, m.State != down, e.Records.server(m.ID, m.Address).Site})
 	}
 	for _, c := range e.Cluster.Chunkservers {
 		if c.State != string(backend.ServerRetired) {
-			servers = append(servers, server{c.ID, endpoint.Host(c.Address), false, !c.Silent && c.State != down, e.Ledger.server(c.ID, c.Address).Site})
+			servers = append(servers, server{c.ID, endpoint.Host(c.Address), false, !c.Silent && c.State != down, e.Records.server(c.ID, c.Address).Site})
 		}
 	}
 	byHost, byName := map[string][]*Machine{}, map[string][]*Machine{}

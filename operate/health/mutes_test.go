@@ -14,9 +14,9 @@ import (
 
 // heard returns the problems as a viewer sees them that reads the mutes from the store.
 func heard(t *testing.T, store backend.RecordStore, at time.Time, all ...problem.Problem) []problem.Problem {
-	ledger, err := NewLedgerReader(store).Read(t.Context())
+	ledger, err := NewRecordsReader(store).Read(t.Context())
 	must(t, err)
-	return Evidence{Own: all, Ledger: ledger}.Problems(at)
+	return Evidence{Own: all, Records: ledger}.Problems(at)
 }
 
 func TestMuteCoversOneProblemAsItWas(t *testing.T) {

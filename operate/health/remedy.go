@@ -32,7 +32,7 @@ func (e Evidence) withRemedy(p problem.Problem) problem.Problem {
 	}
 	p.Subject = at.Locate(p.Subject)
 	if p.Since == "" && (slices.Contains(silences, p.Kind) || p.Kind == problem.Retiring) { // an MDS that has led before saw it begin
-		p.Since = e.Ledger.Servers[id].SilentSince
+		p.Since = e.Records.Servers[id].SilentSince
 	}
 	at.Machine, at.Disk = harmless(at.Machine), harmless(at.Disk)
 	is := func(state backend.ServerState) bool {
@@ -57,12 +57,12 @@ func (e Evidence) withRemedy(p problem.Problem) problem.Problem {
 // siteOf returns the site of a server. The Evidence of a gateway alone has no list of servers to check the address with.
 func (e Evidence) siteOf(id string) site.Site {
 	if i := slices.IndexFunc(e.Cluster.Chunkservers, func(c topology.Chunkserver) bool { return c.ID == id }); i >= 0 {
-		return e.Ledger.server(id, e.Cluster.Chunkservers[i].Address).Site
+		return e.Records.server(id, e.Cluster.Chunkservers[i].Address).Site
 	}
 	if i := slices.IndexFunc(e.Cluster.MDS, func(m topology.MDS) bool { return m.ID == id }); i >= 0 {
-		return e.Ledger.server(id, e.Cluster.MDS[i].Address).Site
+		return e.Records.server(id, e.Cluster.MDS[i].Address).Site
 	}
-	return e.Ledger.Servers[id].Site
+	return e.Records.Servers[id].Site
 }
 
 func chunkserverRemedy(at site.Site, id string) string {
@@ -99,8 +99,8 @@ func mdsRemedy(at site.Site, id string) string {
 
 // mdsStarts continues a remedy with how each MDS is started that the ledger had when it was last read.
 func (e Evidence) mdsStarts() (text string) {
-	for _, id := range slices.Sorted(maps.Keys(e.Ledger.Servers)) {
-		switch s := e.Ledger.Servers[id]; {
+	for _, id := range slices.Sorted(maps.Keys(e.Records.Servers)) {
+		switch s := e.Records.Servers[id]; {
 		case s.Role != string(pki.MDS) || s.Site.Machine == "":
 		case s.Site.Setup == site.Playground:
 			text += "; if " + id + " does not run, " + playgroundStart(s.Site, id)

@@ -26,8 +26,8 @@ import (
 // signs reports whether the machine has the key of the certificate authority, and so makes its own certificates.
 func (m Machine) signs() bool { return exists(m.path(tlsDir) + "/ca-key.pem") }
 
-// visit connects to the cluster of an invitation, and leaves no file behind.
-func (p *planner) visit(ctx context.Context, invitation pki.Invitation) error {
+// inspectCluster connects to the cluster of an invitation, and leaves no file behind.
+func (p *planner) inspectCluster(ctx context.Context, invitation pki.Invitation) error {
 	if err := invitation.Check(p.path(tlsDir)); errors.Is(err, backend.ErrInvalid) && p.member {
 		return fmt.Errorf("%w: this machine belongs to another cluster than the token: run `curve-nbd cluster leave` first", backend.ErrExists)
 	} else if errors.Is(err, backend.ErrInvalid) {
@@ -40,7 +40,7 @@ func (p *planner) visit(ctx context.Context, invitation pki.Invitation) error {
 	defer os.RemoveAll(dir)
 	asking, cancel := context.WithTimeout(ctx, answerTimeout/2)
 	defer cancel()
-	if err := invitation.Visit(asking, dir, p.profile.Certificate); errors.Is(err, backend.ErrUnreachable) {
+	if err := invitation.StoreTemporaryCertificate(asking, dir, p.profile.Certificate); errors.Is(err, backend.ErrUnreachable) {
 		if ip := net.ParseIP(endpoint.Host(invitation.MDS[0])); len(invitation.MDS) == 1 && ip.IsGlobalUnicast() && endpoint.IsOwn(ip) && len(p.mds) == 0 {
 			return fmt.Errorf("%w\nthe token names %s, which is an address of this machine too, as behind the NAT of Vagrant or VirtualBox: "+
 				"on the first machine, run `curve-nbd cluster readdress --address ADDRESS` with an address that this one reaches, and make a new token", err, endpoint.Host(invitation.MDS[0]))

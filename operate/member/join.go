@@ -74,7 +74,7 @@ func (m Machine) Join(ctx context.Context, invitation pki.Invitation, r Request)
 		if err := p.planProfile(r, invitation.MDS); err != nil {
 			return err
 		}
-		if err := p.visit(ctx, invitation); err != nil {
+		if err := p.inspectCluster(ctx, invitation); err != nil {
 			return err
 		}
 		var err error

@@ -45,7 +45,7 @@ func (p *planner) findFormerSelf(ctx context.Context, disks []string) (*formerSe
 	if len(kept) == 0 {
 		return nil, nil
 	}
-	ledger, err := health.NewLedgerReader(p.cluster.Meta).Read(ctx)
+	ledger, err := health.NewRecordsReader(p.cluster.Meta).Read(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("ask the cluster what this machine was before: %w", err)
 	}

@@ -13,10 +13,10 @@ const (
 	// A value is used for minRest, or for restFactor times as long as it took to load.
 	minRest    = 500 * time.Millisecond
 	restFactor = 100
-	// A view waits shortPatience for the successor of a recent value, and else longPatience.
-	shortPatience = 20 * time.Millisecond
-	longPatience  = 1500 * time.Millisecond
-	recentFor     = 5 * time.Second
+	// A view waits shortTimeout for the successor of a recent value, and else longTimeout.
+	shortTimeout = 20 * time.Millisecond
+	longTimeout  = 1500 * time.Millisecond
+	recentFor    = 5 * time.Second
 )
 
 // cache loads a value only while it is asked for, and once for all viewers. It keeps the value if a load fails.
@@ -112,9 +112,9 @@ func (c *cache[T]) start(force bool) (done chan struct{}, until time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if now := time.Now(); c.loading == nil && (force || !now.Before(c.due)) {
-		c.loading, c.awaited = make(chan struct{}), now.Add(shortPatience)
+		c.loading, c.awaited = make(chan struct{}), now.Add(shortTimeout)
 		if now.Sub(c.due) > recentFor {
-			c.awaited = now.Add(longPatience)
+			c.awaited = now.Add(longTimeout)
 		}
 		c.spawn(c.renew)
 	}

@@ -145,7 +145,7 @@ func TestSilentBackupTargetHoldsUpNoViewAndHasOneCall(t *testing.T) {
 		for _, volume := range []string{"a", "b", "c"} {
 			began := time.Now()
 			all := view[[]targetBackups](r, "backups", "limit=1&volume="+volume)
-			if nas := all[0]; nas.Total != 2 || nas.Items[0].Name != volume+"/new" || nas.ListedAt == "" || time.Since(began) > longPatience {
+			if nas := all[0]; nas.Total != 2 || nas.Items[0].Name != volume+"/new" || nas.ListedAt == "" || time.Since(began) > longTimeout {
 				t.Errorf("after %v: %+v", time.Since(began), nas)
 			}
 			r.want(all[1], "{silent 0 []  }")

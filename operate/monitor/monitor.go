@@ -60,7 +60,7 @@ type Monitor struct {
 	status *cache[api.Status]
 	// glances has the status without the iSCSI sessions, which needs no call on the control socket.
 	glances  *cache[api.Status]
-	ledger   *cache[health.Ledger]
+	records  *cache[health.Records]
 	cluster  *cache[topology.Status]
 	gateways *cache[[]roster.Gateway]
 	loads    *cache[loads]
@@ -84,7 +84,7 @@ func New(o Options) *Monitor {
 	m := &Monitor{Options: o, sizes: sizes{wanted: make(chan *backend.VolumeInfo, queueOfShown), known: map[backend.VolumeID]size{}}}
 	m.life, m.end = context.WithCancel(context.Background())
 	m.status, m.glances = newCache(m, time.Second, m.loadStatus), newCache(m, time.Second, m.loadGlance)
-	m.ledger = newCache(m, time.Second, fromMeta(m, health.NewLedgerReader(o.Store.Meta).Read))
+	m.records = newCache(m, time.Second, fromMeta(m, health.NewRecordsReader(o.Store.Meta).Read))
 	m.cluster, m.gateways = newCache(m, minRest, m.loadCluster), newCache(m, roster.Every, m.loadGateways)
 	m.loads, m.tasks = newCache(m, minRest, m.loadLoads), newCache(m, 5*time.Second, m.taskLoader())
 	m.catalog, m.usage = newCache(m, 30*time.Second, fromMeta(m, m.loadCatalog)), newCache(m, time.Minute, fromMeta(m, m.loadUsage))
@@ -267,7 +267,7 @@ func (m *Monitor) clusterStatus(ctx context.Context, q query) (topology.Status, 
 	if last := m.cluster.peek(); last.err != nil {
 		p := topology.NoMDS(last.err).From(last.at)
 		p.Means = "the states of the servers are unknown, and their figures are shown as they were then"
-		status = health.Evidence{Cluster: status, Ledger: m.ledger.peek().value}.Status(time.Now())
+		status = health.Evidence{Cluster: status, Records: m.records.peek().value}.Status(time.Now())
 		for i := range status.MDS {
 			status.MDS[i].State, status.MDS[i].Leader = unknown, false
 		}
@@ -277,7 +277,7 @@ func (m *Monitor) clusterStatus(ctx context.Context, q query) (topology.Status, 
 		status.SetProblems([]problem.Problem{p})
 		return status, err
 	}
-	e := health.Evidence{Cluster: status, Gateways: m.gateways.latest(ctx, q.fresh).value, Ledger: m.ledger.latest(ctx, q.fresh).value}
+	e := health.Evidence{Cluster: status, Gateways: m.gateways.latest(ctx, q.fresh).value, Records: m.records.latest(ctx, q.fresh).value}
 	return e.Status(time.Now()), err
 }
 

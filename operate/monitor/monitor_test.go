@@ -50,7 +50,7 @@ func TestViewersShareALoadAndDoNotWaitForOneThatHangs(t *testing.T) {
 		time.Sleep(time.Second)
 		began := time.Now()
 		for range 10 {
-			if got := c.get(); got.value != 1 || time.Since(began) > shortPatience || loads.Load() != 2 {
+			if got := c.get(); got.value != 1 || time.Since(began) > shortTimeout || loads.Load() != 2 {
 				t.Fatalf("got %+v after %v and %d loads", got, time.Since(began), loads.Load())
 			}
 		}

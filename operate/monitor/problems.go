@@ -17,8 +17,8 @@ import (
 	"github.com/opencurve/curve-nbd/operate/topology"
 )
 
-// freshPatience is how long a command waits for the cluster's part of the problems.
-const freshPatience = 5 * time.Second
+// freshTimeout is how long a command waits for the cluster's part of the problems.
+const freshTimeout = 5 * time.Second
 
 // findings are the problems of the installation, with what they were made of.
 type findings struct {
@@ -35,9 +35,9 @@ func (m *Monitor) find(ctx context.Context, q query) (f findings) {
 	var e health.Evidence
 	var asking sync.WaitGroup
 	var unlisted error
-	others, cancel := context.WithTimeout(ctx, freshPatience)
+	others, cancel := context.WithTimeout(ctx, freshTimeout)
 	defer cancel()
-	asking.Go(func() { e.Ledger = m.ledger.latest(others, q.fresh).value })
+	asking.Go(func() { e.Records = m.records.latest(others, q.fresh).value })
 	asking.Go(func() { f.load = m.loads.latest(others, q.fresh).value })
 	if m.Store.Cluster != nil {
 		asking.Go(func() { f.cluster = m.cluster.latest(others, q.fresh) })
@@ -116,9 +116,9 @@ func isMuted(p problem.Problem) bool { return p.MutedUntil != "" }
 func (m *Monitor) review(own []problem.Problem) []problem.Problem {
 	e := health.Evidence{Own: health.Located(own, m.Site)}
 	if slices.ContainsFunc(own, isNoMDS) {
-		e.Ledger = m.ledger.peek().value
+		e.Records = m.records.peek().value
 	} else if len(own) > 0 {
-		e.Ledger = m.ledger.get().value
+		e.Records = m.records.get().value
 	}
 	return e.Problems(time.Now())
 }
@@ -174,7 +174,7 @@ func (m *Monitor) Mute(ctx context.Context, kind problem.Kind, subject string, l
 		return err
 	})
 	if err == nil {
-		m.ledger.latest(ctx, true) // the page and the metrics of this gateway follow at once
+		m.records.latest(ctx, true) // the page and the metrics of this gateway follow at once
 	}
 	return muted, err
 }

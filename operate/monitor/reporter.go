@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	// patience bounds a call to an MDS. It is below the time between two reports.
-	patience    = 800 * time.Millisecond
-	maxProblems = 20
+	// mdsCallTimeout bounds a call to an MDS. It is below the time between two reports.
+	mdsCallTimeout = 800 * time.Millisecond
+	maxProblems    = 20
 )
 
 // LoadReporter feeds the samplers with the load of a gateway, and asks them for the load of all.
@@ -113,7 +113,7 @@ func (r *LoadReporter) send(ctx context.Context, address string, report *pb.Load
 
 // try drops a connection that fails, since gRPC would wait ever longer before it connects again.
 func (r *LoadReporter) try(ctx context.Context, c connection, call func(context.Context, pb.RatesClient) error) bool {
-	ctx, cancel := timing.Within(ctx, r.Meta, patience)
+	ctx, cancel := timing.Within(ctx, r.Meta, mdsCallTimeout)
 	defer cancel()
 	err := call(ctx, pb.NewRatesClient(c))
 	if err != nil {

@@ -42,7 +42,7 @@ func (m *Monitor) Targets(self string, clientIsLocal bool) ([]TargetGroup, error
 		add("gateway", m.Site.Machine, "", site.Site{Machine: m.Site.Machine, Metrics: self})
 		return groups, nil
 	}
-	ledger, gateways := m.ledger.get(), m.gateways.get()
+	ledger, gateways := m.records.get(), m.gateways.get()
 	if ledger.at.IsZero() || gateways.at.IsZero() { // after an error, Prometheus keeps its last list
 		return nil, cmp.Or(ledger.err, gateways.err)
 	}

@@ -32,8 +32,8 @@ const (
 	lockName        = "lock"
 	logsName        = "logs"
 
-	// lockPatience is for how long a change waits for another one to be done.
-	lockPatience = 30 * time.Second
+	// lockTimeout is for how long a change waits for another one to be done.
+	lockTimeout = 30 * time.Second
 )
 
 // Path is where something of the cluster is, as an absolute path: servers have a working
@@ -109,7 +109,7 @@ func (c *Cluster) locked(ctx context.Context, do func() error) error {
 		return fmt.Errorf("lock the cluster: %w", err)
 	}
 	defer lock.Close()
-	ctx, cancel := context.WithTimeout(ctx, lockPatience)
+	ctx, cancel := context.WithTimeout(ctx, lockTimeout)
 	defer cancel()
 	for range waits.Polls(ctx) {
 		err = unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB)

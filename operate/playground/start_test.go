@@ -54,7 +54,7 @@ func (c *Cluster) has(t *testing.T, server, what string) {
 func TestStartStartsAllThatCan(t *testing.T) {
 	for _, c := range []struct {
 		name, server, fault string
-		patience            time.Duration
+		testTimeout         time.Duration
 		says                []string
 	}{
 		{"MDS ends", "mds1", "broken", time.Minute, []string{"mds1", "its disk is gone"}},
@@ -64,7 +64,7 @@ func TestStartStartsAllThatCan(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			cluster := programCluster(t, sampleFile())
 			cluster.has(t, c.server, c.fault)
-			ctx, cancel := context.WithTimeout(t.Context(), c.patience)
+			ctx, cancel := context.WithTimeout(t.Context(), c.testTimeout)
 			defer cancel()
 			err := cluster.Start(ctx)
 			for _, part := range c.says {

@@ -19,8 +19,8 @@ import (
 	"github.com/opencurve/curve-nbd/pki"
 )
 
-// patience is how long a silent MDS delays a call.
-const patience = 2 * time.Second
+// mdsTimeout is how long a silent MDS delays a call.
+const mdsTimeout = 2 * time.Second
 
 // States of a Gateway.
 const (
@@ -127,7 +127,7 @@ func merge(all []*pb.Announcement) []Gateway {
 
 // askEach calls all MDS at once, and returns an error if every call has failed.
 func askEach(ctx context.Context, links *pki.Links, mds []string, ask func(context.Context, int, pb.RosterClient) error) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, mdsTimeout)
 	defer cancel()
 	failures := make([]error, len(mds))
 	var asking sync.WaitGroup

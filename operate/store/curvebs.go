@@ -70,7 +70,7 @@ func attachmentsAt(group *remote.Meta, prefix string) attach.Registry {
 
 // ConnectCurveBS returns a client once an MDS has accepted the user. backend.ErrUnreachable, soon.
 func ConnectCurveBS(ctx context.Context, o curvebs.Options) (cluster *curvebs.Cluster, about gateway.CurveBS, err error) {
-	ctx, cancel := context.WithTimeout(ctx, startPatience)
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	if o.Log != nil {
 		defer time.AfterFunc(sayAfter, func() { o.Log.Warn("waiting for an answer of the MDS of CurveBS", "mds", o.MDS) }).Stop()

@@ -24,11 +24,11 @@ import (
 )
 
 const (
-	// startPatience is how long a gateway that starts waits for an MDS that is there, but does not answer
+	// startTimeout is how long a gateway that starts waits for an MDS that is there, but does not answer
 	// yet: it may be busy, or about to lead.
-	startPatience = 30 * time.Second
-	// joinPatience is how long it waits for its first certificate.
-	joinPatience = 5 * time.Second
+	startTimeout = 30 * time.Second
+	// joinTimeout is how long it waits for its first certificate.
+	joinTimeout = 5 * time.Second
 	// sayAfter is when it says that it waits.
 	sayAfter = time.Second
 )
@@ -110,7 +110,7 @@ func local(b *embedded.Backend, err error) (*Store, error) {
 
 // ConnectCluster returns the cluster of c.MDS once an MDS has answered, or soon backend.ErrUnreachable.
 func ConnectCluster(ctx context.Context, c Config, tls pki.Config, log *slog.Logger) (*Store, error) {
-	joining, joined := context.WithTimeout(ctx, joinPatience)
+	joining, joined := context.WithTimeout(ctx, joinTimeout)
 	defer joined()
 	links, err := tls.Links(joining, pki.Gateway, c.MDS, log)
 	if err != nil {
@@ -120,7 +120,7 @@ func ConnectCluster(ctx context.Context, c Config, tls pki.Config, log *slog.Log
 	if err != nil {
 		return nil, fmt.Errorf("--mds: %w", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, startPatience)
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	defer time.AfterFunc(sayAfter, func() { log.Warn("waiting for an answer of the MDS", "mds", c.MDS) }).Stop()
 	there := func(ctx context.Context) error { return endpoint.AnyMDSListens(ctx, c.MDS) }

@@ -24,8 +24,8 @@ import (
 	"github.com/opencurve/curve-nbd/pki"
 )
 
-// patience bounds the collection. All parts are read at once.
-const patience = 10 * time.Second
+// collectTimeout bounds the collection. All parts are read at once.
+const collectTimeout = 10 * time.Second
 
 // Write creates the archive, and returns a line for each reason why parts are missing from it.
 func Write(ctx context.Context, path string, from Sources) (missing []string, err error) {
@@ -45,7 +45,7 @@ func Write(ctx context.Context, path string, from Sources) (missing []string, er
 }
 
 func collect(ctx context.Context, parts []part) (missing []string) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, collectTimeout)
 	defer cancel()
 	var reading sync.WaitGroup
 	for i := range parts {

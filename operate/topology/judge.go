@@ -52,7 +52,7 @@ func (s *Status) problems() (found []Problem) {
 			found = append(found, s.judgeMember(m)...)
 		}
 	}
-	strangers := s.judgeStrangers()
+	strangers := s.judgeUnknownServers()
 	found = append(found, strangers...)
 	for _, c := range s.Chunkservers {
 		found = append(found, s.judgeChunkserver(c)...)
@@ -86,17 +86,17 @@ func (s *Status) allDown() bool {
 		!slices.ContainsFunc(s.MDS, func(m MDS) bool { return m.State != stateDown })
 }
 
-// stranger says that the MDS does not know a chunkserver that has data.
-func (s *Status) stranger(c Chunkserver) bool {
+// unknownServer says that the MDS does not know a chunkserver that has data.
+func (s *Status) unknownServer(c Chunkserver) bool {
 	return s.Err == nil && c.State == stateUnknown && c.Copysets > 0
 }
 
-// judgeStrangers finds an MDS that has lost its metadata, or was started on an empty directory.
-func (s *Status) judgeStrangers() []Problem {
+// judgeUnknownServers finds an MDS that has lost its metadata, or was started on an empty directory.
+func (s *Status) judgeUnknownServers() []Problem {
 	var ids []string
 	address := ""
 	for _, c := range s.Chunkservers {
-		if s.stranger(c) {
+		if s.unknownServer(c) {
 			ids = append(ids, c.ID)
 			address = cmp.Or(address, c.Address)
 		}

@@ -58,7 +58,7 @@ func (s *Status) judgeChunkserver(c Chunkserver) []Problem {
 		}
 	case c.State == stateDown:
 		p = c.problem(problem.ChunkserverDown, "is down").Explained("", "curve-nbd cluster start "+c.ID)
-	case s.stranger(c):
+	case s.unknownServer(c):
 		return nil
 	case c.State == stateUnknown && s.Err == nil:
 		p = c.problem(problem.ChunkserverUnknown, "is not known to the MDS").Explained("", "see its log")

@@ -296,7 +296,7 @@ func (s *Status) judgeService(c Copyset, servers serverIndex) (p copysetProblem,
 		do: "wait for the election; if it lasts, their --peer-listen ports may not reach each other: run `curve-nbd doctor` on the machines of " + strings.Join(slices.Sorted(slices.Values(c.Peers)), ", "),
 	}
 	if lost := s.lost(c); lost.most() {
-		majority := fmt.Sprintf(" and no majority: %d of %d replicas are available", lost.well, lost.votes)
+		majority := fmt.Sprintf(" and no majority: %d of %d replicas are available", lost.healthy, lost.votes)
 		p.has, p.have, p.do = p.has+majority, p.have+majority, lost.help()
 		p.kind, p.missing = problem.NoQuorum, strings.Join(slices.Concat(lost.off, lost.damaged), ",")
 		if len(lost.damaged) > 0 {
@@ -336,7 +336,7 @@ func (s *Status) judgeStall(c Copyset, servers serverIndex) copysetProblem {
 	} else if servers.byID[c.Leader].onlyLostData && c.voter(c.Leader).State == string(backend.ReplicaCatchingUp) {
 		p.means, p.do = "requests for the blocks that its leader lacks wait", "see the problem of "+c.Leader
 	} else {
-		lost.well -= len(behind)
+		lost.healthy -= len(behind)
 		if lost.most() && servers.blame(behind...) == "" {
 			p.do = fmt.Sprintf("wait: there is no quorum until %s has caught up; its log says how that goes", strings.Join(behind, " or "))
 		}
@@ -347,7 +347,7 @@ func (s *Status) judgeStall(c Copyset, servers serverIndex) copysetProblem {
 // lostReplicas are those of a copyset that do not count for a majority.
 type lostReplicas struct {
 	// votes is how many have a say, and well how many of them count.
-	votes, well int
+	votes, healthy int
 	// off are the servers that do not run. On damaged, which do, the replica is damaged or set back.
 	off, damaged []string
 }
@@ -363,7 +363,7 @@ func (s *Status) lost(c Copyset) lostReplicas {
 		case r.State == string(backend.ReplicaDamaged):
 			l.damaged = append(l.damaged, r.ID)
 		default:
-			l.well++
+			l.healthy++
 		}
 	}
 	slices.Sort(l.off)
@@ -383,7 +383,7 @@ func (c Copyset) voter(id string) Replica {
 }
 
 // most says that there is no majority without them.
-func (l lostReplicas) most() bool { return 2*l.well <= l.votes }
+func (l lostReplicas) most() bool { return 2*l.healthy <= l.votes }
 
 func (l lostReplicas) help() string {
 	const recover = "`curve-nbd copyset recover COPYSET` says what may be missing without them, and goes on"

@@ -45,7 +45,7 @@ func TestEachFaultOfAClusterHasItsKindAndSubject(t *testing.T) {
 		{problem.MDSNoVote, "mds2", func(f *facts) { addMDS(f, backend.MDSInfo{Alive: true}) }},
 		{problem.MetadataLost, "cluster", func(f *facts) {
 			f.servers, f.copysets = nil, nil
-			f.strangers = map[backend.ServerID]*pb.ServerStatus{2: {Replicas: []*pb.ReplicaReport{{Copyset: 7}}}}
+			f.unknownServers = map[backend.ServerID]*pb.ServerStatus{2: {Replicas: []*pb.ReplicaReport{{Copyset: 7}}}}
 		}},
 		{problem.ChunkserverDown, "cs3", func(f *facts) { f.chunkservers[2].PID = 0 }},
 		{problem.ChunkserverDown, "cs1", func(f *facts) { silence(f, 1) }},

@@ -18,8 +18,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// serverPatience is how long Look waits for the chunkservers, if no MDS answers.
-const serverPatience = 500 * time.Millisecond
+// serverTimeout is how long Look waits for the chunkservers, if no MDS answers.
+const serverTimeout = 500 * time.Millisecond
 
 // Server is a server that the caller knows of without asking anybody.
 type Server struct {
@@ -49,9 +49,9 @@ func Look(ctx context.Context, meta *remote.Meta, dial remote.DialFunc, mds, chu
 	f.err = backend.WhileMetaAnswers(ctx, meta.Check, func(ctx context.Context) error { return f.askMDS(ctx, meta) })
 	if f.err != nil {
 		known := running(chunkservers)
-		f.believe(known, known.ask(ctx, dial))
+		f.addServerReports(known, known.ask(ctx, dial))
 	} else if unknown := f.unknown(); len(unknown) > 0 {
-		f.strangers = unknown.ask(ctx, dial)
+		f.unknownServers = unknown.ask(ctx, dial)
 	}
 	return f.status()
 }
@@ -102,7 +102,7 @@ func (a addresses) ask(ctx context.Context, dial remote.DialFunc) map[backend.Se
 	if len(a) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, serverPatience)
+	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
 	chunks := remote.NewChunks(a, remote.Options{Client: "cluster status", Dial: dial})
 	defer chunks.Close()
@@ -112,8 +112,8 @@ func (a addresses) ask(ctx context.Context, dial remote.DialFunc) map[backend.Se
 	})
 }
 
-// believe takes what chunkservers say of themselves for the facts.
-func (f *facts) believe(known addresses, said map[backend.ServerID]*pb.ServerStatus) {
+// addServerReports takes what chunkservers say of themselves for the facts.
+func (f *facts) addServerReports(known addresses, said map[backend.ServerID]*pb.ServerStatus) {
 	f.servers, f.copysets = nil, nil
 	copysets := map[backend.CopysetID]*backend.CopysetInfo{}
 	for _, id := range slices.Sorted(maps.Keys(said)) {
@@ -141,7 +141,7 @@ func (f *facts) believe(known addresses, said map[backend.ServerID]*pb.ServerSta
 				}
 				copysets[c.ID] = c
 			}
-			believeReplica(c, id, r)
+			addReplicaReport(c, id, r)
 		}
 		f.servers = append(f.servers, info)
 	}
@@ -150,9 +150,9 @@ func (f *facts) believe(known addresses, said map[backend.ServerID]*pb.ServerSta
 	}
 }
 
-// believeReplica adds what one replica says to its copyset: the newest term knows
+// addReplicaReport adds what one replica says to its copyset: the newest term knows
 // the leader and the members.
-func believeReplica(c *backend.CopysetInfo, server backend.ServerID, status backend.ReplicaStatus) {
+func addReplicaReport(c *backend.CopysetInfo, server backend.ServerID, status backend.ReplicaStatus) {
 	c.Replicas[server] = status
 	if len(c.Peers) > 0 && (status.Term < c.Term || status.Term == c.Term && status.Leader == 0) {
 		return

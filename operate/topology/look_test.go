@@ -36,7 +36,7 @@ func TestChunkserversAreBelievedByTheNewestTerm(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var f facts
-			f.believe(known, c.said)
+			f.addServerReports(known, c.said)
 			if len(f.copysets) != 1 || len(f.servers) != len(c.said) {
 				t.Fatalf("%d copysets, %d servers; want 1, %d", len(f.copysets), len(f.servers), len(c.said))
 			}
@@ -63,7 +63,7 @@ func TestChunkserversAreBelievedByTheNewestTerm(t *testing.T) {
 
 func TestTheMDSIsAwaySinceTheFirstChunkserverMissedIt(t *testing.T) {
 	f := facts{err: backend.ErrUnreachable}
-	f.believe(addresses{}, map[backend.ServerID]*pb.ServerStatus{1: {MdsAwaySinceNs: 8e9}, 2: {MdsAwaySinceNs: 5e9}, 3: {}})
+	f.addServerReports(addresses{}, map[backend.ServerID]*pb.ServerStatus{1: {MdsAwaySinceNs: 8e9}, 2: {MdsAwaySinceNs: 5e9}, 3: {}})
 	if p := f.status().Problems[0]; p.Since != "1970-01-01T00:00:05Z" {
 		t.Errorf("%+v", p)
 	}

@@ -195,8 +195,8 @@ type facts struct {
 	servers  []backend.ServerInfo
 	copysets []backend.CopysetInfo
 	notes    backend.ClusterNotes
-	// strangers are chunkservers that the MDS does not know, as they describe themselves.
-	strangers map[backend.ServerID]*pb.ServerStatus
+	// unknownServers are chunkservers that the MDS does not know, as they describe themselves.
+	unknownServers map[backend.ServerID]*pb.ServerStatus
 }
 
 // status judges the facts.
@@ -317,7 +317,7 @@ func (f *facts) viewChunkservers() []Chunkserver {
 		}
 		if i < 0 {
 			views = append(views, Chunkserver{
-				ID: m.ID, Address: m.Address, PeerAddress: m.PeerAddress, State: stateUnknown, Copysets: f.heldByStranger(m.ID),
+				ID: m.ID, Address: m.Address, PeerAddress: m.PeerAddress, State: stateUnknown, Copysets: f.heldByUnknownServer(m.ID),
 			})
 			i = len(views) - 1
 		}
@@ -330,9 +330,9 @@ func (f *facts) viewChunkservers() []Chunkserver {
 	return views
 }
 
-// heldByStranger is how many copysets a chunkserver has that the MDS does not know.
-func (f *facts) heldByStranger(name string) int {
-	for id, said := range f.strangers {
+// heldByUnknownServer is how many copysets a chunkserver has that the MDS does not know.
+func (f *facts) heldByUnknownServer(name string) int {
+	for id, said := range f.unknownServers {
 		if id.Name() == name {
 			return len(said.GetReplicas())
 		}

@@ -150,9 +150,9 @@ func TestClusterStatusFindsWhatIsWrong(t *testing.T) {
 		}, []string{"copyset 7 has no leader and no majority: 2 of 4 replicas"}},
 		{"MDS on an empty directory", func(f *facts) {
 			f.servers, f.copysets = nil, nil
-			f.strangers = map[backend.ServerID]*pb.ServerStatus{}
+			f.unknownServers = map[backend.ServerID]*pb.ServerStatus{}
 			for _, id := range []backend.ServerID{1, 2, 3} {
-				f.strangers[id] = &pb.ServerStatus{Replicas: []*pb.ReplicaReport{{Copyset: 7}}}
+				f.unknownServers[id] = &pb.ServerStatus{Replicas: []*pb.ReplicaReport{{Copyset: 7}}}
 			}
 		}, []string{"the MDS does not know cs1, cs2, cs3, which have data"}},
 		{"all down", func(f *facts) {
@@ -211,7 +211,7 @@ func TestClusterStatusNamesTheCommandThatHelps(t *testing.T) {
 		}, []string{"start cs2", "copyset recover"}},
 		{"unknown chunkservers with data", func(f *facts) {
 			f.servers, f.copysets = nil, nil
-			f.strangers = map[backend.ServerID]*pb.ServerStatus{2: {Replicas: []*pb.ReplicaReport{{Copyset: 7}}}}
+			f.unknownServers = map[backend.ServerID]*pb.ServerStatus{2: {Replicas: []*pb.ReplicaReport{{Copyset: 7}}}}
 		}, []string{"mds rebuild --chunkserver 127.0.0.1:6720"}},
 		{"no copysets", func(f *facts) { f.copysets, f.servers, f.chunkservers = nil, nil, nil }, []string{"start more chunkservers", "mds rebuild"}},
 		{"all down", func(f *facts) {

@@ -22,8 +22,8 @@ import (
 
 const (
 	stoppedPool = "stopped"
-	// loginPatience ends a wait that has hung.
-	loginPatience = 2 * time.Minute
+	// loginTimeout ends a wait that has hung.
+	loginTimeout = 2 * time.Minute
 )
 
 // unitClient is a client of a target.
@@ -121,7 +121,7 @@ func (b *loginBench) addUnits() error {
 	for i := 1; i < b.units && err == nil; i++ {
 		spec := backend.VolumeSpec{Name: fmt.Sprint("unit", i), Size: b.gateway.size, Pool: []string{"", stoppedPool}[i%2]}
 		_, err = gateway.CreateVolume(ctx, spec)
-		for began := time.Now(); i == 1 && err != nil && time.Since(began) < loginPatience; { // the new pool is not ready yet
+		for began := time.Now(); i == 1 && err != nil && time.Since(began) < loginTimeout; { // the new pool is not ready yet
 			time.Sleep(100 * time.Millisecond)
 			_, err = gateway.CreateVolume(ctx, spec)
 		}
@@ -161,7 +161,7 @@ func (b *loginBench) logOut() {
 // write writes a block to the units below end, in steps from the first.
 func (b *loginBench) write(end, step int) error {
 	began := time.Now()
-	defer time.AfterFunc(loginPatience, b.host.Close).Stop()
+	defer time.AfterFunc(loginTimeout, b.host.Close).Stop()
 	for unit := 0; unit < end; unit += step {
 		b.host.use(unit)
 		if err := doBlock(b.host, true); err != nil {

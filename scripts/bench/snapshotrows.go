@@ -9,8 +9,8 @@ import (
 
 const (
 	cutEvery = 5 * time.Second
-	// reapPatience is how long the space of a removed snapshot is waited for, with load and then without.
-	reapPatience = time.Minute
+	// reapTimeout is how long the space of a removed snapshot is waited for, with load and then without.
+	reapTimeout = time.Minute
 )
 
 // cuts makes a snapshot for each round under random writes, after as long a time without.
@@ -135,7 +135,7 @@ func (t *trial) removal() {
 			left = t.used("large") - used
 			if left <= used/1000 {
 				return 0
-			} else if time.Since(began) > reapPatience {
+			} else if time.Since(began) > reapTimeout {
 				return left
 			}
 		}

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// patience is how long a target may take to start or to stop.
-const patience = 20 * time.Second
+// timeout is how long a target may take to start or to stop.
+const timeout = 20 * time.Second
 
 // Options say what to start.
 type Options struct {
@@ -95,7 +95,7 @@ func (t *Target) Stop() {
 	if t.cmd == nil {
 		return
 	}
-	wait := patience
+	wait := timeout
 	_ = t.cmd.Process.Signal(syscall.SIGTERM)
 	if t.deaf {
 		wait = 0
@@ -134,7 +134,7 @@ func (t *Target) launch(argv ...string) error {
 
 // await asks until the answer is yes, or the process is gone.
 func (t *Target) await(what string, yes func() bool) error {
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(timeout); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 		if yes() {
 			return nil
 		}
@@ -142,7 +142,7 @@ func (t *Target) await(what string, yes func() bool) error {
 			return fmt.Errorf("%s has ended before %s: %s", t.Name, what, t.Log())
 		}
 	}
-	return fmt.Errorf("%s: not within %v: %s: %s", t.Name, patience, what, t.Log())
+	return fmt.Errorf("%s: not within %v: %s: %s", t.Name, timeout, what, t.Log())
 }
 
 // freePort is one that nobody listens on.

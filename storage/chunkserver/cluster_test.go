@@ -123,7 +123,7 @@ func TestDrainHandsEveryLeadershipOver(t *testing.T) {
 		s := c.servers[i]
 		led := s.leaders.ledBy(s.ID())
 		c.servers[i] = nil
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 		defer cancel()
 		begin := time.Now()
 		if err := s.Drain(ctx); err != nil {

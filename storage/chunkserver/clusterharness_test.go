@@ -149,7 +149,7 @@ func (m *fakeMDS) Copyset(_ context.Context, id backend.CopysetID) (c backend.Co
 // eventually waits until ok holds of what was reported.
 func (m *fakeMDS) await(t testing.TB, what string, ok func(*fakeMDS) bool) {
 	t.Helper()
-	deadline := time.After(patience)
+	deadline := time.After(testTimeout)
 	for {
 		m.mu.Lock()
 		done, heard := ok(m), m.heard
@@ -328,7 +328,7 @@ func (r *router) do(op *backend.Op) (attempts int) {
 		r.mu.Unlock()
 	}
 	peers, _ := r.mds.Copyset(r.t.Context(), op.Chunk.Copyset)
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(testTimeout)
 	for {
 		attempts++
 		r.leaders.mu.Lock()
@@ -363,7 +363,7 @@ func (r *router) attempt(op *backend.Op) error {
 	done := start(r.Chunks, op)
 	late := time.NewTicker(100 * time.Millisecond)
 	defer late.Stop()
-	for deadline := time.Now().Add(patience); time.Now().Before(deadline); {
+	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); {
 		select {
 		case op := <-done:
 			return op.Err

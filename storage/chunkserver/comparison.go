@@ -22,13 +22,13 @@ const (
 	// of them in a row must find this one much slower. Servers that share a busy disk differ for moments.
 	compareEvery = time.Second
 	slowLooks    = 5
-	// sickLooks is how many of the last 64 comparisons must have found it so before operators are told. Handing
+	// slowSyncSamples is how many of the last 64 comparisons must have found it so before operators are told. Handing
 	// over costs little, but a report degrades the cluster and suggests a new disk.
-	sickLooks = 30
-	// slowSync is the sync time below which a disk is never too slow to lead, and sickSync that below
+	slowSyncSamples = 30
+	// slowSync is the sync time below which a disk is never too slow to lead, and slowDiskSync that below
 	// which it is never reported: some disks are just slower than others.
-	slowSync = 5 * time.Millisecond
-	sickSync = 20 * time.Millisecond
+	slowSync     = 5 * time.Millisecond
+	slowDiskSync = 20 * time.Millisecond
 	// logIdle is how long the raft log tells how quick the disk is after it was last written.
 	logIdle = 5 * time.Second
 )
@@ -61,7 +61,7 @@ func (w *watchdog) runComparison() {
 		}
 		looks := bits.TrailingZeros64(^history)
 		var slow problem.Problem
-		if looks >= slowLooks && bits.OnesCount64(history) >= sickLooks && self >= sickSync {
+		if looks >= slowLooks && bits.OnesCount64(history) >= slowSyncSamples && self >= slowDiskSync {
 			slow = ownProblem(problem.DiskSlow, "the disk is slow: a sync takes %v, on other chunkservers %v", self.Round(time.Millisecond), others.Round(100*time.Microsecond))
 		}
 		w.trouble.Report(troubleSlow, slow)

@@ -32,8 +32,8 @@ func (c *core) othersOf(ids []backend.ServerID) []backend.ServerID {
 type condition struct {
 	known bool // it has answered
 	// sync is how long its syncs take, 0 if it does not say.
-	sync         time.Duration
-	full, unwell bool
+	sync            time.Duration
+	full, unhealthy bool
 	// free is the free space of its disk.
 	free int64
 }
@@ -46,7 +46,7 @@ func (p *peers) condition(ctx context.Context, server backend.ServerID) conditio
 	}
 	return condition{
 		known: true, sync: time.Duration(st.GetSyncNs()), full: st.GetFull(), free: st.GetFreeBytes(),
-		unwell: st.GetDraining() || st.GetUnwell(),
+		unhealthy: st.GetDraining() || st.GetUnwell(),
 	}
 }
 

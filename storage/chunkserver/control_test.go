@@ -62,7 +62,7 @@ func TestCallsFindTheLeader(t *testing.T) {
 			replicas[1].chunks.Submit(&backend.Op{Kind: backend.OpWrite, Volume: 7, Chunk: ref, Off: 8192, Len: 4096, Data: make([]byte, 4096)})
 			tc.script(servers, replicas)
 			c := dialChunks(t, bookOf(servers...), remote.Options{})
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 			defer cancel()
 			got, err := c.Extents(ctx, 7, ref, 4096, 16384, nil)
 			want := []backend.Extent{{Length: 4096, Hole: true}, {Length: 4096}, {Length: 8192, Hole: true}}

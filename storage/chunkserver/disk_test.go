@@ -146,7 +146,7 @@ func TestFullDiskRefusesChangesAndRecoversByItself(t *testing.T) {
 	})
 }
 
-var eventually = poll.Wait{Limit: patience, Every: 5 * time.Millisecond}.Until
+var eventually = poll.Wait{Limit: testTimeout, Every: 5 * time.Millisecond}.Until
 
 func TestDamagedLogIsReportedAndTheReplicaMadeAgain(t *testing.T) {
 	virtual.Run(t, func(t *testing.T) {

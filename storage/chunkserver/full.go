@@ -49,12 +49,12 @@ type spaceGuard struct {
 	fullAt atomic.Pointer[time.Time]
 	// byCopyset is what the chunks of each replica take.
 	byCopyset atomic.Pointer[map[backend.CopysetID]int64]
-	// cramped are the copysets that are led here, and of which no majority has space.
-	cramped atomic.Pointer[map[backend.CopysetID]bool]
+	// withoutSpace are the copysets that are led here, and of which no majority has space.
+	withoutSpace atomic.Pointer[map[backend.CopysetID]bool]
 }
 
-func (g *spaceGuard) isCramped(id backend.CopysetID) bool {
-	all := g.cramped.Load()
+func (g *spaceGuard) lacksSpace(id backend.CopysetID) bool {
+	all := g.withoutSpace.Load()
 	return all != nil && (*all)[id]
 }
 
@@ -128,7 +128,7 @@ func (g *spaceGuard) checkSpace() {
 	g.raftLog.SaveSpace(full)
 	for id, r := range g.replicas.each {
 		// Each time, because a replica may have been opened meanwhile.
-		r.Full(full || g.isCramped(id))
+		r.Full(full || g.lacksSpace(id))
 	}
 }
 

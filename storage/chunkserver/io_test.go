@@ -17,8 +17,8 @@ import (
 	"github.com/opencurve/curve-nbd/testkit"
 )
 
-// patience bounds waits that a test that passes never sees the end of.
-const patience = 2 * time.Minute
+// testTimeout bounds waits that a test that passes never sees the end of.
+const testTimeout = 2 * time.Minute
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
@@ -96,7 +96,7 @@ func (c completion) wait(t testing.TB) error {
 	select {
 	case op := <-c:
 		return op.Err
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatal("an operation does not complete")
 		return nil
 	}

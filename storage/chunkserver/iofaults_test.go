@@ -47,7 +47,7 @@ func (h *holder) await(t testing.TB, n int) {
 	for range n {
 		select {
 		case <-h.came:
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			t.Fatal("an operation does not reach the replica")
 		}
 	}
@@ -187,7 +187,7 @@ func TestSubmitDoesNotWaitForAServerThatHangs(t *testing.T) {
 	}()
 	select {
 	case <-done:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatal("Submit waits")
 	}
 	refused := 0
@@ -260,7 +260,7 @@ func TestCancelledInTheQueueIsNotSent(t *testing.T) {
 		t.Fatal(err)
 	}
 	book := &addressBook{servers: map[backend.ServerID]string{1: lis.Addr().String()}}
-	c := dialChunks(t, book, remote.Options{MaxOps: 8, ConnectTimeout: patience})
+	c := dialChunks(t, book, remote.Options{MaxOps: 8, ConnectTimeout: testTimeout})
 	for range 100 { // many times what there is room for
 		op := newOp(backend.OpWrite, 0, 4096)
 		wait := start(c, op)
@@ -351,7 +351,7 @@ func TestCallEndsAsUnreachableWithTheDataConnection(t *testing.T) {
 	s, _ := serveMemory(t)
 	first := make(chan net.Conn, 1)
 	var dials atomic.Int32
-	c := dialChunks(t, bookOf(s), remote.Options{ConnectTimeout: patience, Dial: func(ctx context.Context, address string) (net.Conn, error) {
+	c := dialChunks(t, bookOf(s), remote.Options{ConnectTimeout: testTimeout, Dial: func(ctx context.Context, address string) (net.Conn, error) {
 		switch dials.Add(1) {
 		case 1:
 			conn, err := net.Dial("tcp", address)
@@ -421,7 +421,7 @@ func TestReplyThatCompletesDuringALargeReadIsSent(t *testing.T) {
 	submit(newOp(backend.OpRead, 0, 1<<20))
 	select {
 	case <-trimmed:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Error("the reply waits for another request")
 	}
 }

@@ -124,7 +124,7 @@ func TestClientThatTakesNoRepliesHoldsUpOnlyItself(t *testing.T) {
 		}
 	}
 	// It may still be serving the reads that fit.
-	for end := time.Now().Add(patience); s.admission.bytes.Load() != 0; time.Sleep(time.Millisecond) {
+	for end := time.Now().Add(testTimeout); s.admission.bytes.Load() != 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("the replies that nobody takes hold %d bytes of the server's limit", s.admission.bytes.Load())
 		}

@@ -318,7 +318,7 @@ func (w *watcher) bang() {
 // eventually waits until ok holds of what was heard.
 func (w *watcher) await(t testing.TB, what string, ok func(*watcher) bool) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	for {
 		w.mu.Lock()

@@ -22,28 +22,28 @@ func (g *spaceGuard) runMajorityGuard() {
 		stalled = g.checkLogs(stalled)
 		g.freeAhead()
 		if refuses || g.raftLog.Idle() < logIdle { // else nothing is sent to the followers
-			cramped := g.findCramped()
-			g.cramped.Store(&cramped)
+			cramped := g.findWithoutSpace()
+			g.withoutSpace.Store(&cramped)
 			refuses = len(cramped) > 0
 		}
 	})
 }
 
-func (g *spaceGuard) findCramped() map[backend.CopysetID]bool {
+func (g *spaceGuard) findWithoutSpace() map[backend.CopysetID]bool {
 	ids := g.leaders.ledBy(g.id())
 	known := g.askConditions(ids)
 	known[g.id()] = condition{known: true} // checkSpace knows better
 	cramped := map[backend.CopysetID]bool{}
 	for _, id := range ids {
-		if r := g.replicas.get(id); r != nil && isCramped(r.Status().Voters, known, g.isCramped(id)) {
+		if r := g.replicas.get(id); r != nil && lacksSpace(r.Status().Voters, known, g.lacksSpace(id)) {
 			cramped[id] = true
 		}
 	}
 	return cramped
 }
 
-// isCramped says whether no majority has space. Silence alone neither begins nor ends that.
-func isCramped(voters []backend.ServerID, known map[backend.ServerID]condition, was bool) bool {
+// lacksSpace says whether no majority has space. Silence alone neither begins nor ends that.
+func lacksSpace(voters []backend.ServerID, known map[backend.ServerID]condition, was bool) bool {
 	roomy, full := 0, was
 	for _, id := range voters {
 		if c := known[id]; c.full {

@@ -18,8 +18,8 @@ const (
 	repairRate = 20 << 20
 	// firstRepairRate is what a repair begins with.
 	firstRepairRate = 100 << 20
-	// patientRate is what is left for copies that nobody needs. They begin with it.
-	patientRate = 1 << 20
+	// minRebalanceRate is what is left for copies that nobody needs. They begin with it.
+	minRebalanceRate = 1 << 20
 	// startFactor is how much faster copies become in each of their first seconds.
 	startFactor = 1.5
 	// paceBurst is the largest piece that is copied at once. A client's request may wait for one.
@@ -32,8 +32,8 @@ const (
 	slowerBy = 1.3
 	// noticeable is the latency below which nobody minds.
 	noticeable = 2 * time.Millisecond
-	// bearable is how long one request in a hundred may take while lost replicas are rebuilt.
-	bearable = 50 * time.Millisecond
+	// rebuildLatencyTarget is how long one request in a hundred may take while lost replicas are rebuilt.
+	rebuildLatencyTarget = 50 * time.Millisecond
 )
 
 // pace decides how fast replicas are copied from and to this server. It watches how long clients wait. While they
@@ -43,7 +43,7 @@ const (
 type pace struct {
 	clients latencies
 	// repair is for replicas that are missing, patient for those that only make the cluster better.
-	repair, patient *rate.Limiter
+	repair, rebalancing *rate.Limiter
 	// unneeded are the copysets that have all their replicas elsewhere.
 	unneeded atomic.Pointer[map[backend.CopysetID]bool]
 	speed    atomic.Pointer[backend.Speed]
@@ -52,8 +52,8 @@ type pace struct {
 }
 
 func (p *pace) init() {
-	p.repair, p.patient = rate.NewLimiter(repairRate, paceBurst), rate.NewLimiter(patientRate, paceBurst)
-	p.governor.rate = patientRate
+	p.repair, p.rebalancing = rate.NewLimiter(repairRate, paceBurst), rate.NewLimiter(minRebalanceRate, paceBurst)
+	p.governor.rate = minRebalanceRate
 }
 
 // instruct takes what the MDS says.
@@ -82,7 +82,7 @@ func (p *pace) wait(ctx context.Context, id backend.CopysetID, bytes int) error 
 		return ctx.Err()
 	}
 	if unneeded := p.unneeded.Load(); unneeded != nil && (*unneeded)[id] {
-		return p.patient.WaitN(ctx, bytes)
+		return p.rebalancing.WaitN(ctx, bytes)
 	}
 	return p.repair.WaitN(ctx, bytes)
 }
@@ -106,7 +106,7 @@ func (p *pace) run(ctx context.Context) {
 			r, urgent = min(r, repairRate/4), repairRate
 		}
 		p.repair.SetLimit(rate.Limit(max(r, urgent)))
-		p.patient.SetLimit(rate.Limit(max(r, patientRate)))
+		p.rebalancing.SetLimit(rate.Limit(max(r, minRebalanceRate)))
 	}
 }
 
@@ -114,7 +114,7 @@ func (p *pace) run(ctx context.Context) {
 // a delay that clients notice, so it doubles for as long as their latency is bearable.
 func nextRepairRate(was float64, seen *histogram, copied int64) float64 {
 	switch {
-	case seen.p99() > bearable:
+	case seen.p99() > rebuildLatencyTarget:
 		was = min(was, float64(copied)) / 2
 	case copied == 0: // The next copyset may follow in a moment.
 		was = max(0.9*was, firstRepairRate)
@@ -140,7 +140,7 @@ func (g *governor) look(seen *histogram, copied int64) float64 {
 	if copied == 0 {
 		g.idle++
 		if g.idle > 10 {
-			g.rate, g.recent, g.noticed = patientRate, histogram{}, false
+			g.rate, g.recent, g.noticed = minRebalanceRate, histogram{}, false
 		}
 		if g.idle > 2 { // what the last copies have slowed down is over
 			g.quiet.add(seen, 59.0/60)
@@ -166,7 +166,7 @@ func (g *governor) look(seen *histogram, copied int64) float64 {
 	}
 	g.recent = histogram{}
 	// What is far above the speed of the disks could not be taken back soon.
-	g.rate = max(min(g.rate, max(2*float64(copied), repairRate)), patientRate)
+	g.rate = max(min(g.rate, max(2*float64(copied), repairRate)), minRebalanceRate)
 	return g.rate
 }
 

@@ -61,13 +61,13 @@ func TestCopiesAreAsFastAsClientsDoNotNotice(t *testing.T) {
 	for range 30 {
 		g.look(clientsAt(15*time.Millisecond, 500), int64(g.rate))
 	}
-	if g.rate != patientRate {
+	if g.rate != minRebalanceRate {
 		t.Errorf("that goes on, and the rate is %.0f MiB/s", g.rate/(1<<20))
 	}
 	for range 20 {
 		g.look(clientsAt(4*time.Millisecond, 500), 0)
 	}
-	if g.rate != patientRate {
+	if g.rate != minRebalanceRate {
 		t.Errorf("the next copies begin with %.0f MiB/s", g.rate/(1<<20))
 	}
 	for range 10 {
@@ -96,7 +96,7 @@ func TestLostReplicasKeepTheirPace(t *testing.T) {
 	var p pace
 	p.init()
 	p.repair.SetLimit(repairRate)
-	p.patient.SetLimit(patientRate)
+	p.rebalancing.SetLimit(minRebalanceRate)
 	took := func(id backend.CopysetID) time.Duration {
 		began := time.Now()
 		for range 4 << 20 / paceBurst {

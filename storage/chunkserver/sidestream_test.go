@@ -67,7 +67,7 @@ func (h *heldReads) spreadTo(want ...int) {
 	h.t.Helper()
 	for began := time.Now(); ; {
 		carried, failed := h.round(backend.OpRead, 128, nil)
-		if failed > 0 || time.Since(began) > patience {
+		if failed > 0 || time.Since(began) > testTimeout {
 			h.t.Fatalf("%d reads failed, and the streams carry %v, want %v", failed, carried, want)
 		} else if slices.Equal(carried, want) {
 			return

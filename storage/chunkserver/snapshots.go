@@ -18,8 +18,8 @@ import (
 const (
 	// snapshotTick is the time between two checks whether a raft snapshot is due.
 	snapshotTick = time.Second
-	// futileRest is how long a copyset is passed over whose raft snapshot has left its old entries in the log.
-	futileRest = 10 * time.Second
+	// ineffectiveSnapshotPause is how long a copyset is passed over whose raft snapshot has left its old entries in the log.
+	ineffectiveSnapshotPause = 10 * time.Second
 	// compactTimeout bounds the raft snapshots before a stop.
 	compactTimeout = 5 * time.Second
 	// manyCopied is how many bytes of places chunks may copy home between two checks, before raft snapshots are cheaper.
@@ -47,8 +47,8 @@ type snapshotter struct {
 	// mu guards running and futile. One raft snapshot is taken at a time.
 	mu      sync.Mutex
 	running bool
-	// futile has when a raft snapshot was of no use: without a majority, the last entries are not applied.
-	futile map[backend.CopysetID]time.Time
+	// ineffective has when a raft snapshot was of no use: without a majority, the last entries are not applied.
+	ineffective map[backend.CopysetID]time.Time
 	// done gets a token when a raft snapshot has made way for the next one.
 	done chan struct{}
 }
@@ -59,7 +59,7 @@ func (s *snapshotter) run() {
 	defer tasks.Wait()
 	s.due = make(map[backend.CopysetID]time.Time)
 	s.applied = make(map[backend.CopysetID]uint64)
-	s.futile = make(map[backend.CopysetID]time.Time)
+	s.ineffective = make(map[backend.CopysetID]time.Time)
 	s.done = make(chan struct{}, 1)
 	for {
 		select {
@@ -99,9 +99,9 @@ func (s *snapshotter) takeSnapshot(id backend.CopysetID, r replica) bool {
 	old, stillPlaced := s.hasOldEntries(id), s.raftLog.Group(id).PlacedBytes()
 	futile := (wasOld && old || placed > 0 && stillPlaced >= placed) && r.Status().Applied == applied
 	s.mu.Lock()
-	delete(s.futile, id)
+	delete(s.ineffective, id)
 	if futile {
-		s.futile[id] = time.Now()
+		s.ineffective[id] = time.Now()
 	}
 	s.mu.Unlock()
 	return futile || wasOld && !old || s.pinning() != pinning || stillPlaced < placed
@@ -154,10 +154,10 @@ func (s *snapshotter) hasOldEntries(id backend.CopysetID) bool {
 // worthTrying says whether a raft snapshot of a copyset may free something.
 func (s *snapshotter) worthTrying(id backend.CopysetID, now time.Time) bool {
 	s.mu.Lock()
-	futile := s.futile[id]
+	futile := s.ineffective[id]
 	s.mu.Unlock()
 	r := s.replicas.get(id)
-	return r != nil && (now.Sub(futile) >= futileRest || r.Status().Applied != s.applied[id])
+	return r != nil && (now.Sub(futile) >= ineffectiveSnapshotPause || r.Status().Applied != s.applied[id])
 }
 
 func (s *snapshotter) begin() bool {

@@ -76,7 +76,7 @@ func (s *steering) tellLeaders(awake *timing.Awake, health leadership.Health) {
 		if r, ok := s.replicas.get(id).(*copyset.Replica); ok {
 			health.Stuck = awake.Observed(r.Stuck())
 			raftnode.Of(r).Review(raftnode.Report{Health: health, Ask: ask})
-			if health.Stuck >= 2*s.times.Stall && !s.space.isCramped(id) { // else the full ones report it
+			if health.Stuck >= 2*s.times.Stall && !s.space.lacksSpace(id) { // else the full ones report it
 				stuck = append(stuck, id.String())
 			}
 		}
@@ -106,7 +106,7 @@ func (s *steering) askOnce() func(backend.ServerID) leadership.Follower {
 			close(c.answered)
 		}
 		<-c.answered
-		return leadership.Follower{Answered: c.known, Sync: c.sync, Full: c.full, Unwell: c.unwell}
+		return leadership.Follower{Answered: c.known, Sync: c.sync, Full: c.full, Unhealthy: c.unhealthy}
 	}
 }
 

@@ -201,7 +201,7 @@ func TestFollowerTakesOverForAClientThatDoesNotReachTheLeader(t *testing.T) {
 }
 
 // A snapshot needs three calls to each leader within one deadline, and is tried again as a whole.
-func TestCallerWithLittlePatienceGetsPastASlowLeader(t *testing.T) {
+func TestCallerWithAShortDeadlineGetsPastASlowLeader(t *testing.T) {
 	const deadline = 2500 * time.Millisecond
 	for _, test := range []struct {
 		name  string

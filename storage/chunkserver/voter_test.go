@@ -38,7 +38,7 @@ func TestReadNeedsTheVoterThatTheLeaderLeftItTo(t *testing.T) {
 			return confirmedByLeader.Load() > before, err
 		}
 
-		poll.Wait{Limit: patience}.Until(t, "the client asks the voter", func() bool {
+		poll.Wait{Limit: testTimeout}.Until(t, "the client asks the voter", func() bool {
 			byLeader, err := read()
 			return !byLeader && err == nil
 		})

@@ -78,10 +78,10 @@ func (s *Store) ConfirmLoss(err error) {
 	}
 }
 
-// Forgive takes back what Expect said of a chunk that was not used since.
-func (s *Store) Forgive(id backend.ChunkID) {
+// Unexpect takes back what Expect said of a chunk that was not used since.
+func (s *Store) Unexpect(id backend.ChunkID) {
 	_, err := s.dir.allocated(id)
-	s.index.forgive(id, !disk.NotExist(err))
+	s.index.unexpect(id, !disk.NotExist(err))
 }
 
 // lostText is in every block whose content is lost.

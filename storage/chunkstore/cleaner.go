@@ -41,7 +41,7 @@ func (m *dirtyMarks) cleanIdle(ticks uint32) {
 			if m.tick.Load()-c.touched.Load() >= ticks {
 				m.cleanIfIdle(c)
 			} else if (m.tick.Load()+hashChunk(c.id))%cleanTicks == 0 {
-				m.tend(c)
+				m.maintain(c)
 			}
 		}
 		clear(batch)
@@ -63,9 +63,9 @@ func (m *dirtyMarks) cleanIfIdle(c *chunk) {
 	}
 }
 
-// tend does for a chunk that stays dirty what cleaning would do for its checksums. It checks the blocks that a crash has left
+// maintain does for a chunk that stays dirty what cleaning would do for its checksums. It checks the blocks that a crash has left
 // unchecked. Without replicas it also writes the table, so that a power cut leaves few blocks with an old checksum.
-func (m *dirtyMarks) tend(c *chunk) {
+func (m *dirtyMarks) maintain(c *chunk) {
 	c.sync.Lock()
 	defer c.sync.Unlock()
 	if c.gone || c.state != stateDirty || c.poison.Load() != nil || m.frozen.Load() {

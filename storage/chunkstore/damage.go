@@ -103,7 +103,7 @@ func (s *Store) Recover(ctx context.Context, id backend.ChunkID) error {
 	if err != nil {
 		return err
 	}
-	s.marks.tend(c)
+	s.marks.maintain(c)
 	s.cache.judge(ref, h.volume, listed.among(0, c.lay.blocks))
 	return nil
 }

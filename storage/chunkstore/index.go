@@ -126,7 +126,7 @@ func (x *index) remove(c *chunk) {
 }
 
 // removeFile records that the chunk has no file.
-func (x *index) removeFile(id backend.ChunkID) { x.forgive(id, false) }
+func (x *index) removeFile(id backend.ChunkID) { x.unexpect(id, false) }
 
 // age returns the age of a chunk's file, and whether it has one.
 func (x *index) age(id backend.ChunkID) (age uint64, hasFile bool) {
@@ -149,8 +149,8 @@ func (x *index) expect(id backend.ChunkID, age uint64) {
 	}
 }
 
-// forgive forgets the age of a chunk's file. Without hasFile, it forgets the file too.
-func (x *index) forgive(id backend.ChunkID, hasFile bool) {
+// unexpect forgets the age of a chunk's file. Without hasFile, it forgets the file too.
+func (x *index) unexpect(id backend.ChunkID, hasFile bool) {
 	sh := x.shard(id)
 	sh.mu.Lock()
 	defer sh.mu.Unlock()

@@ -61,13 +61,13 @@ func (s *raftStorage) runCommitted() {
 		}(stored)
 		select {
 		case <-stored:
-		case <-time.After(storePatience):
+		case <-time.After(storeTimeout):
 		}
 	}
 }
 
-// storePatience is how long a replica that closes waits for a disk that may hang.
-const storePatience = time.Second
+// storeTimeout is how long a replica that closes waits for a disk that may hang.
+const storeTimeout = time.Second
 
 // committedLog is a log from which raft cannot delete what the group had agreed upon.
 type committedLog struct {

@@ -68,12 +68,12 @@ func (s *raftStorage) lastSettled() uint64 {
 	return 0
 }
 
-// dropRotten drops the entries up to one with a damaged payload. It fails unless a raft snapshot covers them.
-func (s *raftStorage) dropRotten() error {
+// dropDamaged drops the entries up to one with a damaged payload. It fails unless a raft snapshot covers them.
+func (s *raftStorage) dropDamaged() error {
 	if s.opts.Log == nil {
 		return nil
 	}
-	rotten, newest := s.opts.Log.LastRotten(), s.snaps.newest()
+	rotten, newest := s.opts.Log.LastDamaged(), s.snaps.newest()
 	if rotten != 0 && (newest == nil || rotten > newest.Index) {
 		return fmt.Errorf("%w: the payload of entry %d, which no raft snapshot covers", backend.ErrChecksum, rotten)
 	}

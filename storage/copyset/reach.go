@@ -17,8 +17,8 @@ import (
 // only from those that answer, and gives up on a copy that stands still.
 
 const (
-	// shunFactor times as long as it was waited for in vain, a peer is not asked again.
-	shunFactor = 2
+	// skipPeerFactor times as long as it was waited for in vain, a peer is not asked again.
+	skipPeerFactor = 2
 )
 
 var (
@@ -47,7 +47,7 @@ func (c *core) export(ctx context.Context, server backend.ServerID, req ExportRe
 	})
 	if err != nil && context.Cause(ctx) == errSilent {
 		peerFellSilent.Reached()
-		c.silent.until.Store(server, time.Now().Add(shunFactor*timeout))
+		c.silent.until.Store(server, time.Now().Add(skipPeerFactor*timeout))
 		return info, errSilent
 	}
 	return info, err
@@ -90,7 +90,7 @@ func (c *core) answering(ctx context.Context, servers []backend.ServerID, ref ba
 // soon as it answers. A timeout does not prove that a peer hangs: it answers only once it has applied the entries that
 // the request names, and it may itself have been waiting for a third replica.
 func (c *core) awaitAnswer(server backend.ServerID, req ExportRequest) {
-	ctx, cancel := context.WithTimeout(c.ctx, shunFactor*c.times.Peer)
+	ctx, cancel := context.WithTimeout(c.ctx, skipPeerFactor*c.times.Peer)
 	defer cancel()
 	_, err := c.opts.Peers.Export(ctx, server, c.opts.ID, req, func(Block) error { return nil })
 	if ctx.Err() == nil && !errors.Is(err, backend.ErrUnreachable) {

@@ -21,8 +21,8 @@ const (
 	repairTimeout = 20 * time.Second
 	// repairRetry is the time between two tries to repair a chunk.
 	repairRetry = time.Second
-	// repairPatience is how long an entry that changes part of a damaged block waits for peers that may have the rest.
-	repairPatience = 20 * time.Second
+	// repairWaitLimit is how long an entry that changes part of a damaged block waits for peers that may have the rest.
+	repairWaitLimit = 20 * time.Second
 )
 
 var (
@@ -189,7 +189,7 @@ func (r *repairer) repairOrGiveUp(job *repairJob) error {
 // repairForApply repairs a chunk that op, of an entry, needs. This replica cannot apply anything before, so it marks
 // the blocks that no peer can send now as lost; a later repair fetches them from a peer that returns. op leaves such a
 // block alone if it covers only a part of it, because nothing true can be written there without the rest. Only then
-// does the replica wait for absent peers, up to repairPatience, and the refusal is the outcome for the client.
+// does the replica wait for absent peers, up to repairWaitLimit, and the refusal is the outcome for the client.
 func (r *repairer) repairForApply(op *backend.Op) (refusal, err error) {
 	cause := op.Err
 	if !r.replay.deletedAgain(op.Chunk.ID) {
@@ -209,7 +209,7 @@ func (r *repairer) repairForApply(op *backend.Op) (refusal, err error) {
 			return cause, nil
 		case !cutLost(&trial, lost.blocks):
 			return nil, r.giveUp(job, lost)
-		case lost.everywhere() || time.Since(begin) > repairPatience:
+		case lost.everywhere() || time.Since(begin) > repairWaitLimit:
 			cutLost(op, lost.blocks)
 			return lost, r.giveUp(job, lost)
 		}
@@ -332,7 +332,7 @@ func (r *repairer) damage(ctx context.Context, job *repairJob) (blocks []int, wh
 	if !whole {
 		blocks, err = r.store.Damaged(ctx, job.ref, job.vol, nil)
 		if errors.Is(err, backend.ErrChecksum) && r.replay.deletedAgain(job.ref.ID) {
-			r.store.Forgive(job.ref.ID)
+			r.store.Unexpect(job.ref.ID)
 			blocks, err = r.store.Damaged(ctx, job.ref, job.vol, nil)
 		}
 		whole = repairable(err)

@@ -139,7 +139,7 @@ func (r *Replica) restoreLocal() error {
 	if err := r.storage.checkUnreadable(first); err != nil {
 		return err
 	}
-	if err := r.storage.dropRotten(); err != nil {
+	if err := r.storage.dropDamaged(); err != nil {
 		return err
 	}
 	if st == nil {

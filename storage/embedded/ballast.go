@@ -18,9 +18,9 @@ const ballastName = "ballast"
 // maxBallast is enough for hundreds of changes of the metadata.
 const maxBallast = 16 << 20
 
-// tendBallast makes the ballast while the disk has room, and removes it when the disk is nearly full. The next call
+// maintainBallast makes the ballast while the disk has room, and removes it when the disk is nearly full. The next call
 // repeats what has failed.
-func (d *dataDir) tendBallast() {
+func (d *dataDir) maintainBallast() {
 	if d.readOnly || !disk.OS().MayCopy(d.path) {
 		return
 	}

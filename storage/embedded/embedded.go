@@ -113,7 +113,7 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 		return nil, err
 	}
 	opened = append(opened, d.close)
-	d.tendBallast()
+	d.maintainBallast()
 	db, err := as.openMeta(d.metaFile())
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)

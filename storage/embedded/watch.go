@@ -69,7 +69,7 @@ func (b *Backend) CheckDisk() {
 		return
 	}
 	b.reportMissingFiles()
-	b.dir.tendBallast()
+	b.dir.maintainBallast()
 	full, reserve, err := b.reserve.Full()
 	if err != nil {
 		b.troubles.Report(troubleSpace, diskFails(err))

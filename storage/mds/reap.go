@@ -17,10 +17,10 @@ import (
 // all copysets of the volume.
 
 const (
-	// reapRetry is the pause while some of them have not heard it, and reapPatience how long the reaper
+	// reapRetry is the pause while some of them have not heard it, and reapTimeout how long the reaper
 	// waits for those of one volume.
-	reapRetry    = 2 * time.Second
-	reapPatience = 10 * time.Second
+	reapRetry   = 2 * time.Second
+	reapTimeout = 10 * time.Second
 	// reapWarnEvery is how many failures in a row make one line of the log.
 	reapWarnEvery = 30
 )
@@ -119,7 +119,7 @@ func (m *MDS) reapAll(ctx context.Context) (failed error) {
 }
 
 func (m *MDS) reap(ctx context.Context, id backend.VolumeID) error {
-	ctx, cancel := context.WithTimeout(ctx, reapPatience)
+	ctx, cancel := context.WithTimeout(ctx, reapTimeout)
 	defer cancel()
 	var all []store.Snapshot
 	var v *store.Volume

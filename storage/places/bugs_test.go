@@ -11,7 +11,7 @@ import (
 
 func TestPowerCutsFindEachBrokenRule(t *testing.T) {
 	tier.SkipQuick(t)
-	const patience = 3000
+	const testTimeout = 3000
 	defer places.Plant(places.NoBug)
 	for name, bug := range map[string]places.Bug{
 		"a record is written before its payload is durable":     places.PayloadNotSynced,
@@ -23,13 +23,13 @@ func TestPowerCutsFindEachBrokenRule(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			places.Plant(bug)
-			for seed := range uint64(patience) {
+			for seed := range uint64(testTimeout) {
 				if err := survive(t, seed); err != nil {
 					t.Logf("found with seed %d: %v", seed, err)
 					return
 				}
 			}
-			t.Errorf("not found with %d seeds", patience)
+			t.Errorf("not found with %d seeds", testTimeout)
 		})
 	}
 }

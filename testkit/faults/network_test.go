@@ -79,7 +79,7 @@ func dial(t *testing.T, addr string) *echoClient {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := c.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(testTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
@@ -107,7 +107,7 @@ func (e *echoServer) expect(t *testing.T, want string) {
 		if got != want {
 			t.Fatalf("received %q, want %q", got, want)
 		}
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatalf("%q did not arrive", want)
 	}
 }
@@ -172,7 +172,7 @@ func TestOneWayBlockLetsTheOtherWayPass(t *testing.T) {
 		t.Fatalf("byte %q came back", b)
 	}
 	n.Heal()
-	if err := c.SetReadDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	c.hear(t, "two")
@@ -213,7 +213,7 @@ func TestPartitionHidesTheEndOfAConnection(t *testing.T) {
 		t.Fatalf("during the partition: %v", err)
 	}
 	n.Heal()
-	if err := c.SetReadDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := c.in.ReadByte(); !errors.Is(err, syscall.ECONNRESET) {
@@ -300,7 +300,7 @@ func TestProxyOfADeadServerRefuses(t *testing.T) {
 	c.hear(t, "two")
 }
 
-var eventually = poll.Wait{Limit: patience, Every: time.Millisecond}.Until
+var eventually = poll.Wait{Limit: testTimeout, Every: time.Millisecond}.Until
 
 func TestDelayAndLimit(t *testing.T) {
 	e := startEcho(t, "127.0.0.1:0")

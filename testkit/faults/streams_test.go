@@ -17,8 +17,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// patience is how long anything here may take before the test gives up.
-const patience = 2 * time.Minute
+// testTimeout is how long anything here may take before the test gives up.
+const testTimeout = 2 * time.Minute
 
 // rawCodec sends strings as they are.
 type rawCodec struct{}
@@ -83,7 +83,7 @@ func (r *recorder) expect(t *testing.T, want ...string) {
 			if got != w {
 				t.Fatalf("the server received %.20q, want %.20q", got, w)
 			}
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			t.Fatalf("the server did not receive %.20q", w)
 		}
 	}
@@ -106,7 +106,7 @@ func openStream(t *testing.T, addr string) grpc.ClientStream {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
-	ctx, cancel := context.WithTimeout(metadata.AppendToOutgoingContext(context.Background(), "word", "hello"), patience)
+	ctx, cancel := context.WithTimeout(metadata.AppendToOutgoingContext(context.Background(), "word", "hello"), testTimeout)
 	t.Cleanup(cancel)
 	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, "/curve.Chunks/IO")
 	if err != nil {
@@ -198,7 +198,7 @@ func TestKeptMessageIsOvertakenAndDeliveredLate(t *testing.T) {
 
 func awaitKept(t *testing.T, s *Streams, n int) []*Kept {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	kept, err := s.AwaitKept(ctx, n)
 	if err != nil {
@@ -289,7 +289,7 @@ func TestClientThatHangsUpEndsTheServersStream(t *testing.T) {
 		if err == nil {
 			t.Error("the stream ended well")
 		}
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Error("the stream goes on")
 	}
 }
@@ -305,7 +305,7 @@ func TestServerThatDiesBreaksTheClientsConnection(t *testing.T) {
 	if err := stream.RecvMsg(&m); status.Code(err) != codes.Unavailable {
 		t.Errorf("%v", err)
 	}
-	if _, err := net.DialTimeout("tcp", s.Addr(), patience); err != nil {
+	if _, err := net.DialTimeout("tcp", s.Addr(), testTimeout); err != nil {
 		t.Errorf("the proxy is gone too: %v", err)
 	}
 }

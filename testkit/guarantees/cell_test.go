@@ -18,8 +18,8 @@ import (
 
 const (
 	blockSize = 4096
-	// patience ends a wait that has hung. No check depends on how fast anything is.
-	patience = time.Minute
+	// testTimeout ends a wait that has hung. No check depends on how fast anything is.
+	testTimeout = time.Minute
 )
 
 var (
@@ -45,7 +45,7 @@ type cell struct {
 
 // newCell starts a backend unless one is shared. A cell that fails shows the logs of its gateways.
 func newCell(t *testing.T, f *frontEnd, b *backendKind, shared storage) *cell {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*patience)
+	ctx, cancel := context.WithTimeout(context.Background(), 5*testTimeout)
 	t.Cleanup(cancel)
 	log, err := os.Create(filepath.Join(t.TempDir(), "log"))
 	must(t, err)
@@ -145,7 +145,7 @@ func errorOf[T any](_ T, err error) error { return err }
 // eventually repeats try until it succeeds.
 func eventually(t testing.TB, try func() error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	must(t, attach.Retry(ctx, nil, try, attach.Always))
 }

@@ -54,7 +54,7 @@ func (m *machine) runTask(start func(*volumetask.Service) (task.Task, error)) (r
 		if started, refusal = start(s); refusal != nil {
 			return
 		}
-		if ended, err := r.Wait(m.ctx, started.ID, patience); err != nil || !ended.State.Ended() || ended.Error != "" {
+		if ended, err := r.Wait(m.ctx, started.ID, testTimeout); err != nil || !ended.State.Ended() || ended.Error != "" {
 			m.Fatalf("the task is %+v, with error %v", ended, err)
 		}
 	})

@@ -15,7 +15,7 @@ type libraryServer struct {
 }
 
 func (s *libraryServer) start() {
-	s.store = vdisk.New(s.m.link.meta, s.m.link.chunks, vdisk.Options{Owner: s.m.name, Deadline: patience, Log: s.m.logger()})
+	s.store = vdisk.New(s.m.link.meta, s.m.link.chunks, vdisk.Options{Owner: s.m.name, Deadline: testTimeout, Log: s.m.logger()})
 }
 
 func (s *libraryServer) stop(bool) { s.store.Close() }

@@ -143,7 +143,7 @@ func (c *initiator) resume(bool) {
 func dialPortal(address string) (net.Conn, error) {
 	conn, err := net.Dial("tcp", address)
 	if err == nil {
-		err = conn.SetDeadline(time.Now().Add(5 * patience))
+		err = conn.SetDeadline(time.Now().Add(5 * testTimeout))
 	}
 	return conn, err
 }

@@ -109,7 +109,7 @@ func (d *blockDevice) write(p []byte, off int64) error { return d.do(nbdclient.C
 // gateway makes requests fail.
 func (d *blockDevice) do(command nbdclient.Command, off int64, out, in []byte) error {
 	request := nbdclient.AppendRequest(nil, nbdclient.SimpleReplies, nbdclient.Header{Command: command, Offset: uint64(off), Length: uint64(len(out) + len(in))})
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		d.mu.Lock()
 		sockets, config := d.sockets, d.config
 		d.mu.Unlock()

@@ -21,7 +21,7 @@ func (c *cell) openRival(takeOver bool) (*rival, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := vdisk.New(l.meta, l.chunks, vdisk.Options{Owner: name, TakeOver: takeOver, Deadline: patience, Log: c.log.With("at", name)})
+	s := vdisk.New(l.meta, l.chunks, vdisk.Options{Owner: name, TakeOver: takeOver, Deadline: testTimeout, Log: c.log.With("at", name)})
 	r := &rival{leave: sync.OnceFunc(func() {
 		s.Close()
 		l.close()

@@ -62,7 +62,7 @@ func (a *actor) String() string {
 func (a *actor) works() bool { return a.handle != nil && a.at.heal == nil }
 
 func (s *story) request(a *actor) attach.Request {
-	r := attach.Request{Volume: "v", Identity: attach.Identity{Volume: s.id}, Policy: a.policy, Client: a.String(), Stamp: attach.Stamp(a.stamp.Load()), Stays: true}
+	r := attach.Request{Volume: "v", Identity: attach.Identity{Volume: s.id}, Policy: a.policy, Client: a.String(), Stamp: attach.Stamp(a.stamp.Load()), KeepIfOutdated: true}
 	if life := a.at.life; a.remembers {
 		r.Remember = func(_ context.Context, stamp attach.Stamp) error {
 			if life.Err() == nil {

@@ -45,8 +45,8 @@ func init() {
 const (
 	// workerVariable names the file to which the process of one seed writes its outcome.
 	workerVariable = "CURVE_SIMULATION_OUTCOME"
-	// seedPatience is the processor time after which a seed counts as hanging.
-	seedPatience = 90 * time.Second
+	// seedTimeout is the processor time after which a seed counts as hanging.
+	seedTimeout = 90 * time.Second
 	// A marked path must be reached by one in rareLimit seeds. Fewer than judgedSeeds cannot show that.
 	rareLimit   = 100
 	judgedSeeds = 1000
@@ -268,8 +268,8 @@ func endStandstill() {
 		var usage syscall.Rusage
 		_ = syscall.Getrusage(syscall.RUSAGE_SELF, &usage) // it fails only for bad arguments
 		used := time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
-		if used > seedPatience {
-			panic(fmt.Sprintf("it does not end within %v: a goroutine never sleeps, or a server does not close", seedPatience))
+		if used > seedTimeout {
+			panic(fmt.Sprintf("it does not end within %v: a goroutine never sleeps, or a server does not close", seedTimeout))
 		}
 		working := []metrics.Sample{{Name: "/sched/goroutines/runnable:goroutines"}, {Name: "/sched/goroutines/not-in-go:goroutines"}}
 		metrics.Read(working)

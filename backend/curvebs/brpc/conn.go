@@ -169,9 +169,9 @@ func givenUp(sent bool, cause error) error {
 }
 
 // Settle waits for the late answer to a call with a payload that was given up, and says whether it has
-// come. If it has not after patience, Settle resets the connection, which drops what is not delivered yet.
-func (c *Conn) Settle(call *Call, patience time.Duration) (answered bool) {
-	timer := time.NewTimer(patience)
+// come. If it has not after timeout, Settle resets the connection, which drops what is not delivered yet.
+func (c *Conn) Settle(call *Call, timeout time.Duration) (answered bool) {
+	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	select {
 	case err := <-call.done:

@@ -43,7 +43,7 @@ func (u *s3User) hold(method string, nth int64) (reached, release func()) {
 		u.t.Helper()
 		select {
 		case <-arrived:
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			u.t.Fatalf("%s number %d does not come", method, nth)
 		}
 	}, func() { close(released) }

@@ -72,7 +72,7 @@ func emptyMachine(t *testing.T, s3 *s3test.Server) *s3User {
 }
 
 func (u *s3User) env() []string {
-	return append(u.s3.Env(), "CURVE_CONTROL="+u.control, "CURVE_CONTROL_TIMEOUT="+patience.String())
+	return append(u.s3.Env(), "CURVE_CONTROL="+u.control, "CURVE_CONTROL_TIMEOUT="+testTimeout.String())
 }
 
 // expect runs a command, and checks its exit code, a part of what it says, and that no secret gets out.

@@ -124,7 +124,7 @@ func (c *cluster) status() (clusterJSON, int) {
 func (c *cluster) await(what string, cond func(v clusterJSON) bool) (v clusterJSON) {
 	c.t.Helper()
 	var err error
-	poll.Wait{Limit: patience, Every: 10 * time.Millisecond}.Until(c.t, what, func() bool {
+	poll.Wait{Limit: testTimeout, Every: 10 * time.Millisecond}.Until(c.t, what, func() bool {
 		v.Status, err = c.Status(c.t.Context())
 		return err == nil && cond(v)
 	}, func() string { return fmt.Sprintf("%v, %q\n%+v", err, v.Reasons, v) }, c.logs)
@@ -228,7 +228,7 @@ func (g *gateway) startLoad(name string) *verifiedLoad {
 	l.stop = cancel
 	g.t.Cleanup(cancel)
 	go func() {
-		outcome, err := work.Run(ctx, patience)
+		outcome, err := work.Run(ctx, testTimeout)
 		g.t.Log(outcome)
 		l.done <- errors.Join(err, outcome.Err())
 	}()
@@ -255,7 +255,7 @@ func (l *verifiedLoad) end() {
 		if err != nil {
 			l.t.Error(err)
 		}
-	case <-time.After(2 * patience):
+	case <-time.After(2 * testTimeout):
 		l.t.Fatal("the load does not end")
 	}
 }

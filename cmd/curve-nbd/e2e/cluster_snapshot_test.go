@@ -99,7 +99,7 @@ func (s *cuts) acked() (at [3]uint64) {
 
 func (s *cuts) create(name string) {
 	before := s.acked()
-	s.g.must("volume", "snapshot", "create", "a"+name, "b"+name, "c"+name, "--control-timeout", patience.String())
+	s.g.must("volume", "snapshot", "create", "a"+name, "b"+name, "c"+name, "--control-timeout", testTimeout.String())
 	after := s.acked()
 	s.made[name] = s.moments(name)
 	for i, at := range s.made[name] {

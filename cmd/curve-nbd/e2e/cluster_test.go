@@ -353,7 +353,7 @@ func TestServersByHandAsOnManyMachines(t *testing.T) {
 		"--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--http-listen", "127.0.0.1:0", "--zone", "rack-7")
 	chunkserver.awaitLog("listening chunkserver ")
 	ask := &cluster{&playground.Cluster{Dir: filepath.Join(dir, "none")}, t}
-	for deadline := time.Now().Add(patience); ask.cli("cluster", "status", "--mds", address).code != 0; {
+	for deadline := time.Now().Add(testTimeout); ask.cli("cluster", "status", "--mds", address).code != 0; {
 		if time.Now().After(deadline) {
 			t.Fatal(ask.cli("cluster", "status", "--mds", address).stderr)
 		}

@@ -253,7 +253,7 @@ func answerOf(t *testing.T, address string, config *tls.Config) string {
 	conn, err := net.Dial("tcp", address)
 	must(t, err)
 	defer conn.Close()
-	conn.SetDeadline(time.Now().Add(patience))
+	conn.SetDeadline(time.Now().Add(testTimeout))
 	if config != nil {
 		config.InsecureSkipVerify = true
 		conn = tls.Client(conn, config)

@@ -67,7 +67,7 @@ func TestServiceManagerIsTold(t *testing.T) {
 	notify, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	must(t, err)
 	defer notify.Close()
-	must(t, notify.SetReadDeadline(time.Now().Add(patience)))
+	must(t, notify.SetReadDeadline(time.Now().Add(testTimeout)))
 	g := serve(t, []string{"NOTIFY_SOCKET=" + path}, "--memory", "--nbd-listen", "tcp:127.0.0.1:0")
 	told := func(want string) {
 		t.Helper()

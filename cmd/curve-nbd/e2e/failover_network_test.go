@@ -106,7 +106,7 @@ func (n lossyNetwork) traffic(links ...link) (bytes []int) {
 
 // awaitDelivery returns when TCP has repeated all that was lost.
 func (n lossyNetwork) awaitDelivery() {
-	poll.Wait{Limit: patience, Every: 200 * time.Millisecond}.Until(n.t, "no connection waits to send a packet again", func() bool {
+	poll.Wait{Limit: testTimeout, Every: 200 * time.Millisecond}.Until(n.t, "no connection waits to send a packet again", func() bool {
 		return !strings.Contains(n.run("ss", "--tcp", "--numeric", "--info"), " backoff:")
 	})
 }

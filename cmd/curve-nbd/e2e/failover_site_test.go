@@ -41,7 +41,7 @@ type failoverProtocol struct {
 var (
 	sitePortals = []string{"127.0.0.1:5000", "127.0.0.1:5001", "127.0.0.1:5002"}
 	siteVolumes = []string{"shared", "own0", "own1"}
-	siteWait    = poll.Wait{Limit: patience, Every: 200 * time.Millisecond}
+	siteWait    = poll.Wait{Limit: testTimeout, Every: 200 * time.Millisecond}
 )
 
 func startFailoverSite(t *testing.T, p failoverProtocol) *failoverSite {

@@ -165,7 +165,7 @@ func (s *failoverSite) survive(f siteFault, owner, trial int) {
 	s.t.Logf("%s at %s", name, began.Format("15:04:05.000"))
 	heal := f.inject(victim)
 	if f.takeover > 0 {
-		s.bound("the takeover", f.takeover, poll.Wait{Limit: patience, Every: 10 * time.Millisecond}.Until(s.t, "other gateways serve", func() bool {
+		s.bound("the takeover", f.takeover, poll.Wait{Limit: testTimeout, Every: 10 * time.Millisecond}.Until(s.t, "other gateways serve", func() bool {
 			return takeovers(s.others(owner)...) >= before+len(siteVolumes)
 		}))
 	}

@@ -73,7 +73,7 @@ func (c *contest) play(t *testing.T, way func(c *contest)) {
 	way(c)
 	c.owner.work()
 	c.former.end()
-	if j := c.history.Check(patience, violationDir(t)); j.Answer != audit.Linearizable {
+	if j := c.history.Check(testTimeout, violationDir(t)); j.Answer != audit.Linearizable {
 		t.Error(j)
 	}
 }
@@ -147,7 +147,7 @@ const (
 func (c *contest) newTenure(r *rival) *tenure {
 	c.f.t.Helper()
 	c.tenures++
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	idle, err := r.opener(c.volume.name)(ctx)
 	must(c.f.t, err)
@@ -171,7 +171,7 @@ func (l *tenure) work() {
 		}()
 	}
 	target := completed(l.meter) + 2*l.c.volume.blocks
-	for deadline := time.Now().Add(patience); completed(l.meter) < target; time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); completed(l.meter) < target; time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) || len(l.failed) > 0 {
 			t.Fatalf("%s has the volume, but %d of its clients had an error, and %d requests are missing", l.name, len(l.failed), target-completed(l.meter))
 		}
@@ -202,7 +202,7 @@ func (l *tenure) load() audit.Registers {
 func (l *tenure) stall() {
 	t := l.c.f.t
 	t.Helper()
-	for deadline := time.Now().Add(patience); ; time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); ; time.Sleep(time.Millisecond) {
 		n, stalled := l.meter.InFlight()
 		if n == tenureClients && stalled > 100*time.Millisecond {
 			return
@@ -229,7 +229,7 @@ func (l *tenure) end() {
 	select {
 	case err := <-l.done:
 		t.Logf("%s: %v; %.300v", l.name, l.meter.Stalls(), err)
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Errorf("the load at %s does not end", l.name)
 	}
 }

@@ -113,7 +113,7 @@ func (d *duplicates) run(block int64, late func(*duplicates, int64) *faults.Kept
 	if want == audit.Linearizable {
 		dir = violationDir(t)
 	}
-	j := d.history.Check(patience, dir)
+	j := d.history.Check(testTimeout, dir)
 	t.Logf("%v; block log: %v", j, damage)
 	harmed = damage != nil
 	if harmed && want == audit.Linearizable {
@@ -133,7 +133,7 @@ func (d *duplicates) write(block int64) {
 
 // tryWrite may run on any goroutine.
 func (d *duplicates) tryWrite(block int64) error {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	data := make([]byte, audit.BlockBytes)
 	change, err := d.log.Write(1, block, data)
@@ -155,7 +155,7 @@ func (d *duplicates) read(block int64) error {
 	read, err := d.log.BeginRead(block, 1)
 	must(d.f.t, err)
 	call := d.history.Read(0, block)
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	must(d.f.t, d.conn.Read(ctx, data, uint64(block)*audit.BlockBytes, 0))
 	call.Saw(audit.ValueOf(data, d.stamp(block)))
@@ -187,7 +187,7 @@ func (d *duplicates) intercept(leader *fleetServer, block int64, action faults.A
 func (d *duplicates) keep(leader *fleetServer, block int64, action faults.Action) (*faults.Kept, <-chan error) {
 	t := d.f.t
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	before, err := leader.streams.AwaitKept(ctx, 0)
 	must(t, err)
@@ -215,7 +215,7 @@ func (d *duplicates) succeed(done <-chan error) {
 	select {
 	case err := <-done:
 		must(d.f.t, err)
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		d.f.t.Fatal("the write does not succeed")
 	}
 }

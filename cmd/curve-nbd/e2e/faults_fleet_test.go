@@ -133,7 +133,7 @@ func startFleet(t *testing.T, o fleetOptions) *fleet {
 	}}
 	f.start(f.mds)
 	var err error
-	if f.meta, err = remote.DialMeta([]string{f.mds.listen}, remote.MetaOptions{CallTimeout: patience, Dialer: dialAs(t, pki.Admin, pki.MDS)}); err != nil {
+	if f.meta, err = remote.DialMeta([]string{f.mds.listen}, remote.MetaOptions{CallTimeout: testTimeout, Dialer: dialAs(t, pki.Admin, pki.MDS)}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { f.meta.Close() })

@@ -14,9 +14,9 @@ import (
 // await polls the MDS, a few milliseconds apart.
 func (f *fleet) await(what string, ok func(ctx context.Context) bool) {
 	f.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
-	poll.Wait{Limit: patience, Every: 10 * time.Millisecond}.Until(f.t, what, func() bool { return ok(ctx) }, f.describe)
+	poll.Wait{Limit: testTimeout, Every: 10 * time.Millisecond}.Until(f.t, what, func() bool { return ok(ctx) }, f.describe)
 }
 
 func (f *fleet) describe() string {

@@ -71,10 +71,10 @@ func (r *registers) end() {
 		if err != nil {
 			r.t.Error(err)
 		}
-	case <-time.After(2 * patience):
+	case <-time.After(2 * testTimeout):
 		r.t.Fatal("the load does not end")
 	}
-	j := r.history.Check(patience, violationDir(r.t))
+	j := r.history.Check(testTimeout, violationDir(r.t))
 	r.t.Logf("%v; %v", j, r.meter.Stalls())
 	if j.Answer != audit.Linearizable {
 		r.t.Error(j)

@@ -85,7 +85,7 @@ func (f *fleet) loadThrough(open func(ctx context.Context) (audit.Device, error)
 	})
 	go func() {
 		defer close(ended)
-		outcome, err := work.Run(ctx, patience)
+		outcome, err := work.Run(ctx, testTimeout)
 		f.t.Log(outcome)
 		l.done <- errors.Join(err, outcome.Err())
 	}()
@@ -96,7 +96,7 @@ func (f *fleet) loadThrough(open func(ctx context.Context) (audit.Device, error)
 // progress waits until the load has completed n more requests than now.
 func (l *faultLoad) progress(n int64) {
 	l.t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(testTimeout)
 	for target := completed(l.meter) + n; completed(l.meter) < target; {
 		select {
 		case err := <-l.done:
@@ -104,7 +104,7 @@ func (l *faultLoad) progress(n int64) {
 		case <-time.After(5 * time.Millisecond):
 		}
 		if time.Now().After(deadline) {
-			l.t.Fatalf("the load does not go on: %d requests missing after %v", target-completed(l.meter), patience)
+			l.t.Fatalf("the load does not go on: %d requests missing after %v", target-completed(l.meter), testTimeout)
 		}
 	}
 }
@@ -126,7 +126,7 @@ func (l *faultLoad) end() {
 		l.t.Error(err)
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	dev, err := l.open(ctx)
 	must(l.t, err)
@@ -142,7 +142,7 @@ func (l *faultLoad) outcome() error {
 	select {
 	case err := <-l.done:
 		return err
-	case <-time.After(2 * patience):
+	case <-time.After(2 * testTimeout):
 		l.t.Fatal("the load does not end")
 		return nil
 	}

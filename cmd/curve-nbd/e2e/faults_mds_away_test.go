@@ -55,7 +55,7 @@ func TestVolumeWithoutMDS(t *testing.T) {
 // fill writes all blocks of a log once, and closes the device.
 func fill(t *testing.T, d audit.Device, log *audit.Log) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	data := make([]byte, log.Options().Blocks*audit.BlockBytes)
 	change, err := log.Write(1000, 0, data)

@@ -108,7 +108,7 @@ func startMDSUsers(c *cluster) *mdsUsers {
 	u := &mdsUsers{c: c, t: c.t, begun: time.Now(), stopped: make(chan struct{}), chunks: map[backend.ChunkID]string{}}
 	u.stop = sync.OnceFunc(func() { close(u.stopped) })
 	// A busy machine may take long to elect a leader: no call has a deadline of its own.
-	life, cancel := context.WithTimeout(context.Background(), patience)
+	life, cancel := context.WithTimeout(context.Background(), testTimeout)
 	u.life = life
 	c.t.Cleanup(func() { // a test that has failed has not waited for them
 		u.stop()
@@ -123,7 +123,7 @@ func startMDSUsers(c *cluster) *mdsUsers {
 		addresses = append(addresses, m.Address)
 	}
 	for range mdsWorkers {
-		meta, err := remote.DialMeta(addresses, remote.MetaOptions{CallTimeout: patience, Dialer: dialAs(c.t, pki.Gateway, pki.MDS)}) // the machine may be busy
+		meta, err := remote.DialMeta(addresses, remote.MetaOptions{CallTimeout: testTimeout, Dialer: dialAs(c.t, pki.Gateway, pki.MDS)}) // the machine may be busy
 		must(c.t, err)
 		u.metas = append(u.metas, meta)
 	}
@@ -307,7 +307,7 @@ func (u *mdsUsers) longest() (wait time.Duration) {
 func (u *mdsUsers) progress() {
 	u.t.Helper()
 	for i := range u.done {
-		for end, deadline := u.done[i].Load()+10, time.Now().Add(patience); u.done[i].Load() < end; time.Sleep(time.Millisecond) {
+		for end, deadline := u.done[i].Load()+10, time.Now().Add(testTimeout); u.done[i].Load() < end; time.Sleep(time.Millisecond) {
 			if time.Now().After(deadline) || u.t.Failed() {
 				u.t.Fatalf("worker %d makes no progress\n%s", i, u.c.logs())
 			}

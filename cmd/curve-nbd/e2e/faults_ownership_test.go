@@ -74,7 +74,7 @@ func TestTakeOverNeedsTheFence(t *testing.T) {
 		c.owner.work()
 		c.lateWrites()
 		c.former.end()
-		if c.history.Check(patience, "").Answer == audit.Violated {
+		if c.history.Check(testTimeout, "").Answer == audit.Violated {
 			return
 		}
 	}

@@ -151,7 +151,7 @@ func (d *volatileDisk) detach() {
 func (d *volatileDisk) start(ready, name string, args ...string) *exec.Cmd {
 	cmd := exec.Command(name, args...)
 	must(d.t, cmd.Start())
-	for deadline := time.Now().Add(patience); os.Remove(ready) != nil; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(testTimeout); os.Remove(ready) != nil; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			d.t.Fatalf("%s does not start", name)
 		}

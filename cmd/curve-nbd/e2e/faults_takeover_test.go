@@ -50,7 +50,7 @@ func testTakeOver(f *fleet, g *gateway) {
 
 // oneWrite makes a write that is known to have happened, or not.
 func oneWrite(conn *client.Conn, log *audit.Log, block int64) error {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	data := make([]byte, audit.BlockBytes)
 	change, err := log.Write(1000, block, data)

@@ -28,9 +28,9 @@ func TestSilentConnectionsLeaveAServerItsFiles(t *testing.T) {
 	chunkserver := start(t, cmd)
 
 	// A port accepts in order: when one of these returns, the server has seen the whole flood.
-	knock := func(t *testing.T, address string) { pki.AnswersStrangers(t.Context(), address) }
+	knock := func(t *testing.T, address string) { pki.AnswersWithoutTLS(t.Context(), address) }
 	askHealth := func(t *testing.T, address string) {
-		answer, err := (&http.Client{Timeout: patience}).Get("http://" + address + "/healthz")
+		answer, err := (&http.Client{Timeout: testTimeout}).Get("http://" + address + "/healthz")
 		must(t, err)
 		answer.Body.Close()
 	}

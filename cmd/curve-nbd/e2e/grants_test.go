@@ -27,7 +27,7 @@ func (f *fleet) rawGateway(name string) *rawGateway {
 		f.t.Fatal(err)
 	}
 	links := linksOf(f.t, dir, pki.Gateway)
-	meta, err := remote.DialMeta([]string{f.mds.listen}, remote.MetaOptions{CallTimeout: patience, Dialer: links.Dial(pki.MDS)})
+	meta, err := remote.DialMeta([]string{f.mds.listen}, remote.MetaOptions{CallTimeout: testTimeout, Dialer: links.Dial(pki.MDS)})
 	must(f.t, err)
 	g := &rawGateway{meta, remote.NewChunks(meta, remote.Options{Dial: links.Dial(pki.Chunkserver)}), make(chan struct{}, 1)}
 	f.t.Cleanup(func() { g.chunks.Close(); meta.Close() })

@@ -103,7 +103,7 @@ func (f *fleet) awaitShares(n int, data int64) {
 			f.t.Logf("after %v:%s", time.Since(began).Round(time.Second), table)
 			return
 		}
-		if time.Since(began) > 5*time.Minute+2*patience { // a leadership that has just moved rests for five minutes
+		if time.Since(began) > 5*time.Minute+2*testTimeout { // a leadership that has just moved rests for five minutes
 			f.t.Fatalf("the chunkservers are not even:%s", table)
 		}
 	}

@@ -29,7 +29,7 @@ func startQemu(t *testing.T, name, pidFlag string, args ...string) *gateway {
 
 func (g *gateway) awaitFile(path string) {
 	g.t.Helper()
-	for late := time.After(patience); ; {
+	for late := time.After(testTimeout); ; {
 		if _, err := os.Stat(path); err == nil {
 			return
 		}

@@ -31,7 +31,7 @@ func TestAChunkserverCannotPoseAsAnother(t *testing.T) {
 	f := startFleet(t, fleetOptions{copysets: 1, anonymous: true})
 	victim, err := f.meta.Server(t.Context(), 1)
 	must(t, err)
-	thief, err := remote.DialMeta([]string{f.mds.listen}, remote.MetaOptions{CallTimeout: patience, Dialer: dialAs(t, pki.Chunkserver, pki.MDS)})
+	thief, err := remote.DialMeta([]string{f.mds.listen}, remote.MetaOptions{CallTimeout: testTimeout, Dialer: dialAs(t, pki.Chunkserver, pki.MDS)})
 	must(t, err)
 	defer thief.Close()
 	_, registering := thief.Register(t.Context(), victim)

@@ -82,7 +82,7 @@ func (i *initiator) send(b iscsi.BHS, data []byte) {
 
 func (i *initiator) receive() (b iscsi.BHS, data []byte) {
 	i.t.Helper()
-	_ = i.nc.SetReadDeadline(time.Now().Add(patience))
+	_ = i.nc.SetReadDeadline(time.Now().Add(testTimeout))
 	_, err := io.ReadFull(i.r, b[:])
 	if err == nil {
 		data = make([]byte, iscsi.Padded(b.DataLength()))
@@ -165,7 +165,7 @@ func (i *initiator) order(action byte, key, actionKey uint64) {
 	list := binary.BigEndian.AppendUint64(nil, key)
 	list = append(binary.BigEndian.AppendUint64(list, actionKey), make([]byte, 8)...)
 	cdb := []byte{0x5f, action, 5, 0, 0, 0, 0, 0, byte(len(list)), 0}
-	for end := time.Now().Add(patience); time.Now().Before(end); {
+	for end := time.Now().Add(testTimeout); time.Now().Before(end); {
 		r := i.do(cdb, list, 0)
 		switch r.status {
 		case scsiGood:

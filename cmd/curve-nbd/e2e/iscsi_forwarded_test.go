@@ -45,7 +45,7 @@ func TestISCSIConformanceThroughAGatewayThatForwards(t *testing.T) {
 		cleaner := owner.login(t, host2)
 		cleaner.do(write10(256*512), make([]byte, 512), 0)
 		cleaner.nc.Close()
-		results, said, err := testcu.Run{Test: "MultipathIO", URL: urls[pair[0]], Second: urls[pair[1]], Limit: patience}.Do(t.Context())
+		results, said, err := testcu.Run{Test: "MultipathIO", URL: urls[pair[0]], Second: urls[pair[1]], Limit: testTimeout}.Do(t.Context())
 		must(t, err)
 		for _, r := range results {
 			if r.Outcome != testcu.Passed {

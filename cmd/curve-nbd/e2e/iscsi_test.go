@@ -79,7 +79,7 @@ func serveUnitAs(t *testing.T, o iscsitarget.Options, tools ...string) *unit {
 // tool runs a program, which must succeed, and returns all that it said.
 func (u *unit) tool(name string, args ...string) string {
 	u.t.Helper()
-	ctx, cancel := context.WithTimeout(u.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(u.t.Context(), testTimeout)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
 	if err != nil {
@@ -115,7 +115,7 @@ func (u *unit) conforms() {
 	names, err := testcu.List(testcu.Program)
 	must(t, err)
 	names = slices.DeleteFunc(names, func(n string) bool { return n == testcu.Apart })
-	results, said, err := testcu.Run{Test: testcu.Others, URL: u.url, Second: u.url, Limit: 2 * patience}.Do(t.Context())
+	results, said, err := testcu.Run{Test: testcu.Others, URL: u.url, Second: u.url, Limit: 2 * testTimeout}.Do(t.Context())
 	must(t, err)
 	var skipped []string // shown only if they are too many, so that they do not hide a failure
 	for _, r := range results {

@@ -55,7 +55,7 @@ func startHypervisor(t *testing.T, number int) *hypervisor {
 		}
 	})
 	for began := time.Now(); h.try("list").code != 0; time.Sleep(100 * time.Millisecond) {
-		if time.Since(began) > patience {
+		if time.Since(began) > testTimeout {
 			h.virsh("list")
 		}
 	}

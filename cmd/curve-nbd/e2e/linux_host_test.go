@@ -69,7 +69,7 @@ func startLinuxHost(t *testing.T, cpus int, as *syscall.SysProcAttr) *linuxHost 
 
 func (h *linuxHost) awaitBoot() {
 	h.t.Helper()
-	if said, code := h.answer(2 * patience); code != 0 {
+	if said, code := h.answer(2 * testTimeout); code != 0 {
 		h.t.Fatalf("the guest does not boot: %s", said)
 	}
 	h.must("modprobe -a nvme-tcp ext4 && nvme gen-hostnqn >/etc/nvme/hostnqn && cat /proc/sys/kernel/random/uuid >/etc/nvme/hostid")
@@ -98,7 +98,7 @@ func (hosts linuxHosts) must(format string, args ...any) (all []string) {
 		fmt.Fprintln(h.in, command)
 	}
 	for i, h := range hosts {
-		said, code := h.answer(2 * patience)
+		said, code := h.answer(2 * testTimeout)
 		if code < 0 {
 			t.Fatalf("host %d: no end of %s: %s", i, command, said)
 		} else if code != 0 {

@@ -19,7 +19,7 @@ func TestMDSRecordsEvents(t *testing.T) {
 	for _, m := range c.awaitHealthy().MDS {
 		addresses = append(addresses, m.Address)
 	}
-	meta, err := remote.DialMeta(addresses, remote.MetaOptions{CallTimeout: patience, Dialer: dialAs(t, pki.Admin, pki.MDS)})
+	meta, err := remote.DialMeta(addresses, remote.MetaOptions{CallTimeout: testTimeout, Dialer: dialAs(t, pki.Admin, pki.MDS)})
 	must(t, err)
 	defer meta.Close()
 	find := func(text string) []events.Event {

@@ -209,4 +209,4 @@ func TestMachinesThatJoinAtOnceRunThreeMDS(t *testing.T) {
 	}
 }
 
-var waitFor = poll.Wait{Limit: patience, Every: 200 * time.Millisecond}.Until
+var waitFor = poll.Wait{Limit: testTimeout, Every: 200 * time.Millisecond}.Until

@@ -24,7 +24,7 @@ func TestMemoryStaysBoundedUnderManyLargeWrites(t *testing.T) {
 	for i := range data {
 		data[i] = byte(i * 7)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	stop := time.Now().Add(3 * time.Second)
 	var writers sync.WaitGroup

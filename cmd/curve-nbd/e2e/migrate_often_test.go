@@ -114,7 +114,7 @@ func startTwoDiskGuest(t *testing.T, g *gateway, options diskOptions, args ...st
 // order waits until the guest has carried out an order. Between two orders, it verifies both disks.
 func (g twoDiskGuest) order(order byte, when string) {
 	g.t.Helper()
-	must(g.t, g.serial.SetDeadline(time.Now().Add(patience)))
+	must(g.t, g.serial.SetDeadline(time.Now().Add(testTimeout)))
 	b := []byte{order}
 	_, err := g.serial.Write(b)
 	must(g.t, err)

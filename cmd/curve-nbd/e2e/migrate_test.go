@@ -75,7 +75,7 @@ type guestDisk struct {
 
 func (d guestDisk) number(sector uint64) uint32 {
 	d.t.Helper()
-	ctx, cancel := context.WithTimeout(d.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(d.t.Context(), testTimeout)
 	defer cancel()
 	b := make([]byte, 512)
 	must(d.t, d.conn.Read(ctx, b, sector*512, 0))
@@ -86,7 +86,7 @@ func (d guestDisk) number(sector uint64) uint32 {
 func (d guestDisk) awaitProgress() {
 	d.t.Helper()
 	begun := d.number(counterSector)
-	for end := time.Now().Add(patience); d.number(counterSector) < begun+10; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); d.number(counterSector) < begun+10; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			d.t.Fatalf("the guest does not get on: it was at %d and is at %d", begun, d.number(counterSector))
 		}

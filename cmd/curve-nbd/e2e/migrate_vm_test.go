@@ -97,7 +97,7 @@ func launchMachine(t *testing.T, args ...string) *machine {
 		_ = m.cmd.Wait()
 	}()
 	t.Cleanup(m.kill)
-	for end := time.Now().Add(patience); ; time.Sleep(10 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); ; time.Sleep(10 * time.Millisecond) {
 		var err error
 		if m.monitor, err = net.Dial("unix", qmp); err == nil {
 			break
@@ -128,7 +128,7 @@ func (m *machine) do(command string, arguments map[string]any) { ask[any](m, com
 // ask runs a command of the monitor and returns what it answers.
 func ask[T any](m *machine, command string, arguments map[string]any) (answered T) {
 	m.t.Helper()
-	_ = m.monitor.SetDeadline(time.Now().Add(patience))
+	_ = m.monitor.SetDeadline(time.Now().Add(testTimeout))
 	request := map[string]any{"execute": command}
 	if arguments != nil {
 		request["arguments"] = arguments
@@ -161,7 +161,7 @@ func ask[T any](m *machine, command string, arguments map[string]any) (answered 
 func (m *machine) awaitStatus(query, want string) {
 	m.t.Helper()
 	var got struct{ Status string }
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 		got = ask[struct{ Status string }](m, query, nil)
 		if got.Status == want {
 			return
@@ -178,7 +178,7 @@ func (m *machine) awaitFailedWrite() {
 			Failed int `json:"failed_wr_operations"`
 		}
 	}
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); time.Now().Before(end); time.Sleep(20 * time.Millisecond) {
 		if disks := ask[[]disk](m, "query-blockstats", nil); len(disks) > 0 && disks[0].Stats.Failed > 0 {
 			return
 		}

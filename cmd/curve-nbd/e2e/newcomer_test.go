@@ -66,7 +66,7 @@ func (n *newcomer) own(dir string) {
 // command is a command of the newcomer's, in the home, and a process group of its own as
 // a shell makes one.
 func (n *newcomer) command(variables []string, name string, args ...string) *exec.Cmd {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	n.t.Cleanup(cancel)
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Dir = n.home

@@ -13,7 +13,7 @@ import (
 // connect opens a device until the end of the test.
 func connect(t *testing.T, open func(ctx context.Context) (audit.Device, error)) audit.Device {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	d, err := open(ctx)
 	must(t, err)
@@ -58,8 +58,8 @@ func (p *pending) wait(t *testing.T) error {
 	t.Helper()
 	select {
 	case <-p.done:
-	case <-time.After(patience):
-		t.Fatalf("a request is not over after %v", patience)
+	case <-time.After(testTimeout):
+		t.Fatalf("a request is not over after %v", testTimeout)
 	}
 	return p.err
 }

@@ -62,7 +62,7 @@ func watchTrialCluster(t *testing.T) (*cluster, onCall) {
 // until waits for a check to have no complaint.
 func (o onCall) until(check func() (complaint string)) {
 	o.t.Helper()
-	for end := time.Now().Add(patience); ; time.Sleep(500 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); ; time.Sleep(500 * time.Millisecond) {
 		if complaint := check(); complaint == "" {
 			return
 		} else if time.Now().After(end) {

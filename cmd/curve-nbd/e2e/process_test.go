@@ -28,9 +28,9 @@ import (
 // program is the binary, built once.
 var program string
 
-// patience is how long anything here may take before the test gives up; it is
+// testTimeout is how long anything here may take before the test gives up; it is
 // long because the machine may be busy, and nothing waits for it to pass.
-const patience = 3 * time.Minute
+const testTimeout = 3 * time.Minute
 
 func TestMain(m *testing.M) {
 	tier.QuickOnlyIfAdded()
@@ -77,7 +77,7 @@ func finish(t *testing.T, cmd *exec.Cmd) outcome {
 	var stdout, stderr strings.Builder
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	must(t, cmd.Start())
-	late := time.AfterFunc(patience, func() { _ = cmd.Process.Kill() })
+	late := time.AfterFunc(testTimeout, func() { _ = cmd.Process.Kill() })
 	err := cmd.Wait()
 	if exit := new(exec.ExitError); !late.Stop() || err != nil && !errors.As(err, &exit) {
 		t.Fatalf("%s: %v\n%s", strings.Join(cmd.Args, " "), err, &stderr)
@@ -248,7 +248,7 @@ func (g *gateway) says(part string) bool {
 		return true
 	case <-g.exited:
 		return strings.Contains(g.said(), part)
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		g.t.Fatalf("it does not say %q:\n%s", part, g.said())
 		return false
 	}
@@ -268,7 +268,7 @@ func (g *gateway) address(kind string) string {
 func (g *gateway) waitReady() {
 	g.t.Helper()
 	g.awaitLog("listening nbd")
-	for deadline := time.Now().Add(patience); ; {
+	for deadline := time.Now().Add(testTimeout); ; {
 		if o := cli(g.t, nil, "health", "--control", g.control); o.code == 0 {
 			return
 		} else if time.Now().After(deadline) {
@@ -318,7 +318,7 @@ func (g *gateway) standStill() {
 		stat, err := p.Stat()
 		return err == nil && stat.State != "T"
 	}
-	for end := time.Now().Add(patience); time.Now().Before(end); {
+	for end := time.Now().Add(testTimeout); time.Now().Before(end); {
 		threads, err := procfs.AllThreads(g.cmd.Process.Pid)
 		must(g.t, err)
 		if !slices.ContainsFunc(threads, running) {
@@ -334,7 +334,7 @@ func (g *gateway) wait() int {
 	select {
 	case <-g.exited:
 		return g.cmd.ProcessState.ExitCode()
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		g.t.Fatalf("gateway does not exit:\n%s", g.said())
 		return -1
 	}

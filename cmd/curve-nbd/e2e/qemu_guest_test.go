@@ -120,7 +120,7 @@ func (g *guest) line(text string) {
 // guest fails before that.
 func (g *guest) until(what string, cond func() bool) {
 	g.t.Helper()
-	poll.Wait{Limit: 2 * patience, Every: 5 * time.Millisecond}.Until(g.t, "the guest: "+what, func() bool {
+	poll.Wait{Limit: 2 * testTimeout, Every: 5 * time.Millisecond}.Until(g.t, "the guest: "+what, func() bool {
 		g.mu.Lock()
 		met, failures := cond(), slices.Clone(g.failures)
 		g.mu.Unlock()
@@ -249,7 +249,7 @@ func (g *guest) powerOff() string {
 	g.tell("poweroff")
 	select {
 	case <-g.exited:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		g.t.Fatal("the guest does not power off")
 	}
 	if code := g.cmd.ProcessState.ExitCode(); code != 0 || g.words["off"] == 0 || len(g.failures) > 0 {

@@ -113,7 +113,7 @@ func TestReadmeQuickStartWorksAsItStands(t *testing.T) {
 	}
 	select {
 	case <-running.exited:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatal("make run does not end")
 	}
 	gone := n.command(nil, "bin/curve-nbd", "status")

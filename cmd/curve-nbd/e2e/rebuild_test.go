@@ -82,7 +82,7 @@ type copyJSON struct {
 // awaitCopies waits until the chunkservers have copies of the metadata as ok wants them.
 func (c *cluster) awaitCopies(chunkserver string, ok func([]copyJSON) bool) {
 	c.t.Helper()
-	poll.Wait{Limit: patience, Every: 100 * time.Millisecond}.Until(c.t, "the chunkservers have the right copies of the metadata", func() bool {
+	poll.Wait{Limit: testTimeout, Every: 100 * time.Millisecond}.Until(c.t, "the chunkservers have the right copies of the metadata", func() bool {
 		var copies []copyJSON
 		text := c.must("mds", "rebuild", "--dry-run", "--chunkserver", chunkserver, "-o", "json")
 		if err := json.Unmarshal([]byte(text), &copies); err != nil {

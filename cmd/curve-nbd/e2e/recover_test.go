@@ -31,7 +31,7 @@ func TestCopysetGoesOnFromItsLastReplica(t *testing.T) {
 		}
 	}
 	o := recoverCopyset()
-	for deadline := time.Now().Add(patience); o.code != 0 && time.Now().Before(deadline); o = recoverCopyset() {
+	for deadline := time.Now().Add(testTimeout); o.code != 0 && time.Now().Before(deadline); o = recoverCopyset() {
 		time.Sleep(100 * time.Millisecond) // until the MDS counts them as silent
 	}
 	for _, want := range []string{"from " + survivor.id.Name(), "nothing is known to be missing", "volumes", "pg", "--yes"} {

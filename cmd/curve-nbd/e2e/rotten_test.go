@@ -33,7 +33,7 @@ func TestBlockThatIsDamagedOnAllReplicas(t *testing.T) {
 	g := f.serve()
 	g.must("volume", "create", "v", "--size", "64M")
 	conn := g.open("v")
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	block := bytes.Repeat([]byte("precious"), 512)
 	must(t, conn.Write(ctx, block, 8192, 0))
@@ -58,7 +58,7 @@ func TestBlockThatIsDamagedOnAllReplicas(t *testing.T) {
 	status := func(what string, ok func(o outcome) bool) {
 		t.Helper()
 		o := cli(t, nil, "cluster", "status", "--mds", f.mds.listen)
-		for deadline := time.Now().Add(patience); !ok(o) && time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
+		for deadline := time.Now().Add(testTimeout); !ok(o) && time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
 			o = cli(t, nil, "cluster", "status", "--mds", f.mds.listen)
 		}
 		if !ok(o) {

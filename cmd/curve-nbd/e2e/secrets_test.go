@@ -117,7 +117,7 @@ func (u secretUser) wantNoSecret(dirs ...string) {
 		must(u.t, os.WriteFile(filepath.Join(said, name), []byte(text), 0o600))
 	}
 	var found []string
-	poll.Wait{Limit: patience, Every: time.Second}.Until(u.t, "no file has a secret", func() bool {
+	poll.Wait{Limit: testTimeout, Every: time.Second}.Until(u.t, "no file has a secret", func() bool {
 		found = nil
 		for _, dir := range append(dirs, said) {
 			found = append(found, testkit.FilesWith(dir, append(forms, "CURVE STORE KEY")...)...)

@@ -22,7 +22,7 @@ import (
 // eventually asks again until cond holds.
 func (g *gateway) eventually(complaint string, cond func() bool) {
 	g.t.Helper()
-	poll.Wait{Limit: patience, Every: time.Millisecond}.Until(g.t, complaint, cond)
+	poll.Wait{Limit: testTimeout, Every: time.Millisecond}.Until(g.t, complaint, cond)
 }
 
 func TestSecondGatewayIsToldWhoHoldsTheData(t *testing.T) {
@@ -129,7 +129,7 @@ func TestHealthIsDegradedWhileItStalls(t *testing.T) {
 		return o.code == 7 && strings.Contains(o.stdout, "degraded") && strings.Contains(o.stderr, "slow")
 	})
 	if o := g.cli("health", "--stall-after", "1h"); o.code != 0 || !strings.Contains(o.stdout, "healthy") {
-		t.Errorf("with an hour's patience: exit code %d: %s%s", o.code, o.stdout, o.stderr)
+		t.Errorf("with a timeout of an hour: exit code %d: %s%s", o.code, o.stdout, o.stderr)
 	}
 }
 

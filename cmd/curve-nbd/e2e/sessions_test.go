@@ -29,7 +29,7 @@ type sessionJSON struct {
 // as the test lasts.
 func (u *unit) stay() {
 	u.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	cmd := exec.CommandContext(ctx, "qemu-io", "-f", "raw", u.url)
 	in, inErr := cmd.StdinPipe()
 	out, outErr := cmd.StdoutPipe()

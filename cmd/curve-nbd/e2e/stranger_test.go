@@ -301,7 +301,7 @@ func (s stranger) tryWithoutCertificate(address string) {
 	raw, err := s.dial(address)
 	must(s.t, err)
 	defer raw.Close()
-	must(s.t, raw.SetDeadline(time.Now().Add(patience)))
+	must(s.t, raw.SetDeadline(time.Now().Add(testTimeout)))
 	_, err = tls.Client(raw, anonymousTLS()).Read(make([]byte, 1))
 	if err == nil || !strings.Contains(err.Error(), "remote error: tls") {
 		s.t.Errorf("%s: TLS without a certificate: %v", s.what, err)

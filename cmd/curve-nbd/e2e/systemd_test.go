@@ -101,7 +101,7 @@ func (m *manager) pings(pid int) (count int) {
 
 func (m *manager) until(what string, ok func() bool) {
 	m.t.Helper()
-	poll.Wait{Limit: patience, Every: 5 * time.Millisecond}.Until(m.t, what, ok, func() string { return fmt.Sprint("heard ", m.all()) })
+	poll.Wait{Limit: testTimeout, Every: 5 * time.Millisecond}.Until(m.t, what, ok, func() string { return fmt.Sprint("heard ", m.all()) })
 }
 
 func (m *manager) variables() []string {

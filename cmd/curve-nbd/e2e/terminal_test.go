@@ -89,7 +89,7 @@ func (term *terminal) press(keys string) {
 // it has written since.
 func (term *terminal) await(from int, part string) string {
 	term.t.Helper()
-	late := time.After(patience)
+	late := time.After(testTimeout)
 	for {
 		if text := term.shown()[from:]; strings.Contains(text, part) {
 			return text

@@ -62,7 +62,7 @@ func TestVhostGuestOfLibvirtOutlivesItsGatewayAndMigrates(t *testing.T) {
 	kills, upgrades, migrations, bound := 20, 5, 10, 2*time.Second
 	if !tier.LongKernel() {
 		t.Parallel()
-		kills, upgrades, migrations, bound = 2, 1, 2, patience
+		kills, upgrades, migrations, bound = 2, 1, 2, testTimeout
 	}
 	c, hosts := startVMHosts(t)
 	g, h, size := newCheckedGuest(t), hosts[0], int64(256<<20)
@@ -71,7 +71,7 @@ func TestVhostGuestOfLibvirtOutlivesItsGatewayAndMigrates(t *testing.T) {
 		var longest time.Duration
 		for range times {
 			do()
-			pause, err := g.goesOn(size, patience)
+			pause, err := g.goesOn(size, testTimeout)
 			longest = max(longest, pause)
 			if err != nil {
 				t.Fatalf("after %s: %v", what, err)
@@ -109,11 +109,11 @@ func TestVhostMigrationWithoutTheDirtyLogIsNoticed(t *testing.T) {
 	must(t, os.Chown(h.dir+"/disk.sock", nobody, nobody))
 	go vhosttest.DropDirtyLog(proxy, h.dir+"/real.sock")
 	h.virsh("create", h.file(g.domain(h.disk)))
-	_, err = g.goesOn(256<<20, patience)
+	_, err = g.goesOn(256<<20, testTimeout)
 	must(t, err)
 	h.virsh("migrate-setspeed", "vm", "30") // in MiB/s, so that the guest reads a lot meanwhile
 	h.migrate(g, hosts[1])
-	if _, err = g.goesOn(256<<20, patience/6); err == nil {
+	if _, err = g.goesOn(256<<20, testTimeout/6); err == nil {
 		t.Fatal("the guest has noticed nothing")
 	}
 	t.Log(err)
@@ -128,12 +128,12 @@ func TestVhostGuestThatIsPausedOrHasAHotPluggedDisk(t *testing.T) {
 	h.gw.must("vhost", "add", "disk", "--group", itoa(nobody), "--socket", h.dir+"/disk.sock")
 	after := func(what string) {
 		t.Helper()
-		if _, err := g.goesOn(256<<20, patience); err != nil {
+		if _, err := g.goesOn(256<<20, testTimeout); err != nil {
 			t.Fatalf("after %s: %v", what, err)
 		}
 	}
 	awaitClient := func() {
-		for began := time.Now(); mustJSON[[]vhostSocketJSON](h.gw, "vhost", "list")[0].Clients == 0 && time.Since(began) < patience; {
+		for began := time.Now(); mustJSON[[]vhostSocketJSON](h.gw, "vhost", "list")[0].Clients == 0 && time.Since(began) < testTimeout; {
 			time.Sleep(100 * time.Millisecond)
 		}
 	}

@@ -177,7 +177,7 @@ func runQEMU(t *testing.T, g *gateway, volume, options string) {
 		case <-qemu.exited:
 			t.Fatalf("QEMU has ended: %s", qemu.said())
 		default:
-			if time.Since(began) > patience {
+			if time.Since(began) > testTimeout {
 				t.Fatal("the guest does not write")
 			}
 		}
@@ -260,7 +260,7 @@ func TestReplaceKeepsLocalNBDClients(t *testing.T) {
 			if len(exports) > 0 && len(exports[0].Clients) > 0 && exports[0].Clients[0].Writes > 5 {
 				pid = exports[0].Clients[0].PID
 				break
-			} else if time.Since(began) > patience {
+			} else if time.Since(began) > testTimeout {
 				t.Fatal("QEMU does not write")
 			}
 		}

@@ -28,7 +28,7 @@ type volumeJSON struct {
 func (g *gateway) open(volume string) *client.Conn {
 	g.t.Helper()
 	network, address, _ := strings.Cut(g.address("nbd"), ":")
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	conn, err := client.Open(ctx, client.Target{Network: network, Address: address, Export: volume}, client.Options{})
 	must(g.t, err)

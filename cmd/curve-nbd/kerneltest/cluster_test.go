@@ -38,7 +38,7 @@ func clusterUp(t *testing.T, dir, program string, o playground.Options) *cluster
 	t.Helper()
 	c := &cluster{t: t, Cluster: &playground.Cluster{Dir: dir, Program: program}}
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), patience)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		defer cancel()
 		if err := c.Purge(ctx, syscall.SIGTERM); err != nil {
 			t.Error(err)
@@ -63,7 +63,7 @@ func (c *cluster) kill(id string) {
 
 func (c *cluster) start(id string) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.t.Context(), testTimeout)
 	defer cancel()
 	if err := c.Start(ctx, id); err != nil {
 		c.t.Fatal(err)

@@ -74,7 +74,7 @@ func testDiesWhileMapping(t *testing.T, g *gateway) {
 		if o.code != 6 || o.out != "" {
 			t.Errorf("map: exit code %d, %q, %s", o.code, o.out, o.errors)
 		}
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Error("map hangs")
 	}
 	text, err := os.ReadFile(pid)

@@ -25,8 +25,8 @@ import (
 	"github.com/opencurve/curve-nbd/testkit/poll"
 )
 
-// patience bounds what should take a moment, on a guest of one slow processor.
-const patience = 60 * time.Second
+// testTimeout bounds what should take a moment, on a guest of one slow processor.
+const testTimeout = 60 * time.Second
 
 // gateway is a `curve-nbd serve` in the guest that is killed and started again.
 type gateway struct {
@@ -96,7 +96,7 @@ func (g *gateway) replace() {
 		if code := cmd.ProcessState.ExitCode(); code != 0 {
 			g.t.Errorf("the gateway that was replaced ended with exit code %d", code)
 		}
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		g.t.Fatal("the gateway that was replaced still runs")
 	}
 }
@@ -135,7 +135,7 @@ func (g *gateway) start(flags ...string) {
 			}
 			status, err := gw.GetStatus(ctx, &controlpb.GetStatusRequest{})
 			// The one that is replaced answers too.
-			healthy = status.GetPid() == int64(g.cmd.Process.Pid) && len(api.HealthOf(api.StatusOf(status, nil), serving, patience).Reasons) == 0
+			healthy = status.GetPid() == int64(g.cmd.Process.Pid) && len(api.HealthOf(api.StatusOf(status, nil), serving, testTimeout).Reasons) == 0
 			return err
 		})
 		return healthy
@@ -145,7 +145,7 @@ func (g *gateway) start(flags ...string) {
 // ask asks the gateway a question, without starting a program for it, which takes a guest
 // long. What is a user's to do goes through run.
 func (g *gateway) ask(question func(context.Context, *control.Client) error) error {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	gw, err := control.Dial(ctx, g.control)
 	if err != nil {
@@ -161,8 +161,8 @@ func (g *gateway) stop(sig syscall.Signal) {
 	g.cmd.Process.Signal(sig)
 	select {
 	case <-g.exited:
-	case <-time.After(patience):
-		g.t.Fatalf("the gateway still runs %v after %v", patience, sig)
+	case <-time.After(testTimeout):
+		g.t.Fatalf("the gateway still runs %v after %v", testTimeout, sig)
 	}
 }
 
@@ -171,7 +171,7 @@ func (g *gateway) until(what string, ok func() bool) {
 	until(g.t, what, ok)
 }
 
-var until = poll.Wait{Limit: patience, Every: 5 * time.Millisecond}.Until
+var until = poll.Wait{Limit: testTimeout, Every: 5 * time.Millisecond}.Until
 
 // outcome is how a command ended.
 type outcome struct {
@@ -240,7 +240,7 @@ func (g *gateway) device(volume, size string, flags ...string) string {
 
 func execute(t *testing.T, env []string, program string, args ...string) outcome {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 3*patience)
+	ctx, cancel := context.WithTimeout(context.Background(), 3*testTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, program, args...)
 	cmd.Env = append(os.Environ(), env...)
@@ -348,7 +348,7 @@ func (l *load) end() time.Duration {
 		if err != nil && !(l.stopped && l.cmd.ProcessState.ExitCode() == interrupted) {
 			l.t.Fatalf("load: %v\n%s", err, l.out.String())
 		}
-	case <-time.After(3 * patience):
+	case <-time.After(3 * testTimeout):
 		l.cmd.Process.Kill()
 		l.t.Fatalf("the load does not end")
 	}

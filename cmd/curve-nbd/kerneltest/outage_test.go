@@ -127,7 +127,7 @@ func testForceUnderLoad(t *testing.T) {
 		if err == nil {
 			t.Error("fio has noticed nothing")
 		}
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Error("fio hangs after unmap --force")
 		cmd.Process.Kill()
 	}
@@ -156,7 +156,7 @@ func testKilledWhileUnmapping(t *testing.T) {
 		if o.code != 6 {
 			t.Errorf("unmap: exit code %d: %s", o.code, o.errors)
 		}
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatal("unmap hangs")
 	}
 	g.start()

@@ -26,7 +26,7 @@ var startResident = sync.OnceValues(func() (socket string, err error) {
 	if err := cmd.Start(); err != nil {
 		return "", err
 	}
-	for end := time.Now().Add(patience); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(testTimeout); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		if conn, err := net.Dial("unix", socket); err == nil {
 			return socket, conn.Close()
 		}
@@ -46,7 +46,7 @@ func runResident(t *testing.T, args ...string) outcome {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(3 * patience))
+	_ = conn.SetDeadline(time.Now().Add(3 * testTimeout))
 	var answer struct {
 		Code           int
 		Stdout, Stderr string

@@ -1,6 +1,6 @@
 // Asks the gateway, and puts each way in which that fails into a sentence.
 
-const patienceSeconds = 5;
+const timeoutSeconds = 5;
 
 /** Returns the answer of a view of docs/reference/api.md, or throws an Error whose message is for people.
  * @type {(view: string, query?: Record<string, string | number>) => Promise<any>} */
@@ -9,10 +9,10 @@ export async function get(view, query = {}) {
   const url = new URL(`api/v1/${view}?${new URLSearchParams(query)}`, location.origin + location.pathname);
   let answer, body;
   try {
-    answer = await fetch(url, { signal: AbortSignal.timeout(patienceSeconds * 1000) });
+    answer = await fetch(url, { signal: AbortSignal.timeout(timeoutSeconds * 1000) });
     body = await answer.text();
   } catch (error) {
-    throw new Error(error.name === "TimeoutError" ? `The gateway has not answered for ${patienceSeconds} s` : "The gateway cannot be reached");
+    throw new Error(error.name === "TimeoutError" ? `The gateway has not answered for ${timeoutSeconds} s` : "The gateway cannot be reached");
   }
   const type = answer.headers.get("Content-Type") ?? "";
   if (type.startsWith("application/json")) {

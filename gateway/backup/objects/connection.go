@@ -8,16 +8,16 @@ import (
 	"time"
 )
 
-type patience struct {
+type timeouts struct {
 	// stall ends a connection on which no byte moves. A limit for whole requests would fail on slow links.
 	stall time.Duration
 	// pause is before the second attempt, and doubles.
 	pause time.Duration
 }
 
-var defaultPatience = patience{stall: time.Minute, pause: 100 * time.Millisecond}
+var defaultTimeouts = timeouts{stall: time.Minute, pause: 100 * time.Millisecond}
 
-func (p patience) transport(authorities string) *http.Transport {
+func (p timeouts) transport(authorities string) *http.Transport {
 	t := &http.Transport{
 		Proxy: http.ProxyFromEnvironment, DialContext: p.dial, DisableCompression: true, MaxIdleConnsPerHost: 16, IdleConnTimeout: p.stall / 2,
 		MaxResponseHeaderBytes: maxHeaderSize,
@@ -28,7 +28,7 @@ func (p patience) transport(authorities string) *http.Transport {
 	return t
 }
 
-func (p patience) dial(ctx context.Context, network, address string) (net.Conn, error) {
+func (p timeouts) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	conn, err := (&net.Dialer{Timeout: p.stall}).DialContext(ctx, network, address)
 	if err != nil {
 		return nil, err

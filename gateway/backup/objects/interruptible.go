@@ -11,8 +11,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// abandonedPatience is how long a call waits for an abandoned call to the same directory.
-const abandonedPatience = 3 * time.Second
+// abandonedTimeout is how long a call waits for an abandoned call to the same directory.
+const abandonedTimeout = 3 * time.Second
 
 // abandoned has the directories of the calls that nobody waits for, by the channel that closes at their end.
 var abandoned sync.Map
@@ -29,7 +29,7 @@ func interrupt[T any](ctx context.Context, d directory, call func() (T, error)) 
 		}
 		select {
 		case <-ended.(chan struct{}):
-		case <-time.After(abandonedPatience):
+		case <-time.After(abandonedTimeout):
 			WatchedCallOf(ctx).unanswered()
 			return none, fmt.Errorf("%w: the file system of %s does not answer: check its mount", backend.ErrUnreachable, dir)
 		}

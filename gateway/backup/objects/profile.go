@@ -73,7 +73,7 @@ func (l *Location) takeCredentials(ctx context.Context, p awsconfig.Profile) err
 	if err != nil {
 		return err
 	}
-	transport := defaultPatience.transport(l.Authorities)
+	transport := defaultTimeouts.transport(l.Authorities)
 	defer transport.CloseIdleConnections()
 	v, err := p.Credentials(ctx, networkOf(endpoint, transport))
 	if err != nil {

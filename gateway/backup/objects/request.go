@@ -77,8 +77,8 @@ func (b *bucket) do(ctx context.Context, verb, name string, request func(context
 		if err = request(context.WithValue(ctx, exchangeKey{}, seen)); err == nil {
 			return nil
 		}
-		cause, pause := classify(err, seen), b.patience.pause<<(attempt-1)
-		pause = max(pause+rand.N(pause/2+1), min(seen.retryAfter, maxRetryAfter*b.patience.pause))
+		cause, pause := classify(err, seen), b.timeouts.pause<<(attempt-1)
+		pause = max(pause+rand.N(pause/2+1), min(seen.retryAfter, maxRetryAfter*b.timeouts.pause))
 		switch {
 		case attempt == attempts:
 		case b.reroute(used, cause, minio.ToErrorResponse(err).Region):

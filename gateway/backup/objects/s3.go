@@ -30,7 +30,7 @@ type bucket struct {
 	where        Location
 	endpoint     *url.URL
 	name, prefix string
-	patience     patience
+	timeouts     timeouts
 	transport    *http.Transport
 	keyring      *keyring
 	route        atomic.Pointer[route]
@@ -38,13 +38,13 @@ type bucket struct {
 	hidesOnly atomic.Bool
 }
 
-func openS3(l Location, p patience) (Store, error) {
+func openS3(l Location, p timeouts) (Store, error) {
 	name, prefix, badURL := l.bucket()
 	endpoint, badEndpoint := l.endpoint()
 	if err := cmp.Or(badURL, badEndpoint, l.checkAccess()); err != nil {
 		return nil, err
 	}
-	b := &bucket{where: l, endpoint: endpoint, name: name, prefix: prefix, patience: p, transport: p.transport(l.Authorities)}
+	b := &bucket{where: l, endpoint: endpoint, name: name, prefix: prefix, timeouts: p, transport: p.transport(l.Authorities)}
 	b.keyring = newKeyring(l, networkOf(endpoint, b.transport))
 	if err := b.setRoute(l.Region, lookups[l.Addressing]); err != nil {
 		return nil, err

@@ -38,7 +38,7 @@ func Open(l Location) (Store, error) {
 	if l.IsDir() {
 		return interruptible{directory(l.URL)}, nil
 	}
-	return openS3(l, defaultPatience)
+	return openS3(l, defaultTimeouts)
 }
 
 var errTooMany = fmt.Errorf("%w: more than %d objects in one listing", backend.ErrNotSupported, MaxListing)

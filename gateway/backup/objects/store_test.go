@@ -20,7 +20,7 @@ func locationOf(s *s3test.Server) Location {
 }
 
 func connect(t *testing.T, l Location, stall time.Duration) Store {
-	store, err := openS3(l, patience{stall: stall})
+	store, err := openS3(l, timeouts{stall: stall})
 	if err != nil {
 		t.Fatal(err)
 	}

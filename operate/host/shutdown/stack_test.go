@@ -54,9 +54,9 @@ func machineWith(t *testing.T, rows [][3]string) *Stack {
 }
 
 func TestLayersGoFromTheTopOnceTheirUsersHaveEnded(t *testing.T) {
-	for patience, wantLeft := range map[time.Duration]int{time.Minute: 0, time.Second: 4} {
+	for testTimeout, wantLeft := range map[time.Duration]int{time.Minute: 0, time.Second: 4} {
 		synctest.Test(t, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 			defer cancel()
 			left, began, busy := tower, time.Now(), errors.New("target is busy")
 			err := takeDown(ctx, "/dev/nbd1", func() (*Stack, error) { return machineWith(t, left), nil }, func(_ context.Context, command []string) error {
@@ -69,7 +69,7 @@ func TestLayersGoFromTheTopOnceTheirUsersHaveEnded(t *testing.T) {
 				return nil
 			})
 			if len(left) != wantLeft || errors.Is(err, busy) != (wantLeft > 0) || wantLeft == 0 && err != nil {
-				t.Errorf("within %v: %d layers are left: %v", patience, len(left), err)
+				t.Errorf("within %v: %d layers are left: %v", testTimeout, len(left), err)
 			}
 		})
 	}

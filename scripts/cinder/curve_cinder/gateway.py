@@ -44,7 +44,7 @@ ERRORS = {2: Invalid, 3: NotFound, 4: Busy, 5: Exists, 6: Unreachable}
 # A command with this exit code has printed its result, which lists a problem.
 DEGRADED = 7
 # This outlasts the restart of a gateway, a failover of the MDS, and the lease of a gateway that has crashed.
-PATIENCE_SECONDS = 15
+RETRY_SECONDS = 15
 
 Call = TypeVar("Call", bound=Callable[..., Any])
 
@@ -59,7 +59,7 @@ def repeated_on(passing: type[Failed]) -> Callable[[Call], Call]:
                 try:
                     return call(*args, **kwargs)
                 except passing:
-                    deadline = deadline or time.monotonic() + PATIENCE_SECONDS
+                    deadline = deadline or time.monotonic() + RETRY_SECONDS
                     if time.monotonic() > deadline:
                         raise
                 time.sleep(1)

@@ -8,7 +8,7 @@ from typing import Any
 
 import requests
 
-from servers import PATIENCE, until
+from servers import TIMEOUT, until
 
 Fields = dict[str, Any]
 
@@ -28,7 +28,7 @@ def disk_io(connection: Fields, *commands: str, host: str = "one", path: int = 0
                f"initiator-name={connector(host)['initiator']}")
     done = subprocess.run(["qemu-io", "--object", f"secret,id=s,data={connection['auth_password']}",
                            *(f"-c{command}" for command in commands), "--image-opts", options],
-                          capture_output=True, text=True, timeout=PATIENCE)
+                          capture_output=True, text=True, timeout=TIMEOUT)
     return f"{done.returncode}: {done.stdout}{done.stderr}" if done.returncode else ""
 
 
@@ -49,7 +49,7 @@ class Rest:
 
     def call(self, method: str, path: str, **body: Any) -> Any:
         """Return the answer, or None for a GET of something that does not exist."""
-        answer = requests.request(method, f"{self.url}/{path}", **body, timeout=PATIENCE, headers={
+        answer = requests.request(method, f"{self.url}/{path}", **body, timeout=TIMEOUT, headers={
             "X-Service-Token": self.token,  # Cinder leaves some detaches to services such as Nova.
             "X-Auth-Token": self.token, "OpenStack-API-Version": "volume 3.70",
             "Content-Type": "application/octet-stream" if "data" in body else "application/json"})

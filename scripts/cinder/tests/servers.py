@@ -11,13 +11,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-PATIENCE = 600
+TIMEOUT = 600
 # These are below the ports that the kernel gives to clients, so a server that restarts finds its own free.
 PORTS = itertools.count(18000)
 
 
 def until(what: str, holds: Callable[[], Any], every: float = 0.3) -> Any:
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while not (result := holds()):
         assert time.monotonic() < deadline, f"it is not so that {what}"
         time.sleep(every)

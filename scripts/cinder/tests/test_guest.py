@@ -13,7 +13,7 @@ import pytest
 
 from cloud import GUIDE, HERE, Cloud
 from rest import Rest, connector
-from servers import PATIENCE, until
+from servers import TIMEOUT, until
 from storage import Cluster
 
 Shell = Callable[[str], str]
@@ -35,7 +35,7 @@ def guest(tmp_path: Path) -> Iterator[Shell]:
 
     with subprocess.Popen([HERE.parents[1] / "initiator-guest.sh", tmp_path], text=True,
                           env={**os.environ, "GUEST_CPUS": "1"}, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as qemu:
-        limit = threading.Timer(2 * PATIENCE, qemu.kill)
+        limit = threading.Timer(2 * TIMEOUT, qemu.kill)
         limit.start()
         try:
             answer()

@@ -16,9 +16,9 @@ const (
 	fitGood fitness = iota
 	// fitDegraded: a majority of the peers is at work.
 	fitDegraded
-	// fitCramped: a peer is above schedule.NoChunks, or the copyset is near its limit on chunk files, but a
+	// fitNearlyFull: a peer is above schedule.NoChunks, or the copyset is near its limit on chunk files, but a
 	// majority is at work and has space.
-	fitCramped
+	fitNearlyFull
 	// fitDown: no majority is at work, or it was added and has had no leader yet.
 	// Chunks are placed here only if all copysets are down: their writes wait for the servers to come back.
 	fitDown
@@ -67,7 +67,7 @@ func (v *view) fittestCopysets() ([]backend.CopysetID, error) {
 			fit = max(fit, fitDown)
 		}
 		if v.reported[record.ID].stateFill() >= nearLimit {
-			fit = max(fit, fitCramped)
+			fit = max(fit, fitNearlyFull)
 		}
 		if fit < best {
 			best, ids = fit, ids[:0]
@@ -102,7 +102,7 @@ func (v *view) fitness(peers []backend.ServerID) fitness {
 	case 2*full >= len(peers):
 		return fitFull
 	case 2*atWork > len(peers) && full > 0:
-		return fitCramped
+		return fitNearlyFull
 	case 2*atWork > len(peers):
 		return fitDegraded
 	}

@@ -49,8 +49,8 @@ type Cluster struct {
 	reported   map[backend.CopysetID]replicas
 	led        map[backend.CopysetID]time.Time // when a leader last reported
 	// leads says who leads each copyset and since when, wishes who shall.
-	leads  map[backend.CopysetID]lead
-	wishes map[backend.CopysetID]lead
+	leads           map[backend.CopysetID]lead
+	leaderTransfers map[backend.CopysetID]lead
 	// moves has the last move of each copyset that this MDS has decided.
 	moves     map[backend.CopysetID]schedule.Step
 	stalls    map[backend.CopysetID]stall
@@ -75,14 +75,14 @@ func Open(db store.Store, opts Options, now func() time.Time, log *slog.Logger) 
 	}
 	c := &Cluster{
 		opts: opts, db: db, now: now, log: log, start: now(), balanced: now(), grown: now(),
-		surveyed: make(chan struct{}),
-		servers:  map[backend.ServerID]*server{},
-		reported: map[backend.CopysetID]replicas{},
-		led:      map[backend.CopysetID]time.Time{},
-		leads:    map[backend.CopysetID]lead{},
-		moves:    map[backend.CopysetID]schedule.Step{},
-		wishes:   map[backend.CopysetID]lead{},
-		stalls:   map[backend.CopysetID]stall{},
+		surveyed:        make(chan struct{}),
+		servers:         map[backend.ServerID]*server{},
+		reported:        map[backend.CopysetID]replicas{},
+		led:             map[backend.CopysetID]time.Time{},
+		leads:           map[backend.CopysetID]lead{},
+		moves:           map[backend.CopysetID]schedule.Step{},
+		leaderTransfers: map[backend.CopysetID]lead{},
+		stalls:          map[backend.CopysetID]stall{},
 
 		unreached: map[backend.ServerID]stall{},
 		first:     map[string]backend.CopysetID{},

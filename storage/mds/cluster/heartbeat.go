@@ -172,7 +172,7 @@ func (c *Cluster) heartbeat(ctx context.Context, r backend.Report) (backend.Inst
 		answer.Servers = c.view().servers
 	}
 	c.limitWipes(&answer)
-	c.addWishes(&answer)
+	c.addLeaderTransfers(&answer)
 	c.addPace(&answer)
 	return answer, nil
 }

@@ -17,8 +17,8 @@ const (
 	// leaderRest is how long a leadership stays where it is. After a restart, or a leader that was chosen by
 	// hand, nobody is in a hurry.
 	leaderRest = 5 * time.Minute
-	// wishFor is how long a server is told who shall lead: it hears so several times.
-	wishFor = 5 * time.Second
+	// leaderTransferLife is how long a server is told who shall lead: it hears so several times.
+	leaderTransferLife = 5 * time.Second
 	// afterNothing is how long the scheduler rests when there was nothing to do: copies take their time.
 	afterNothing = 2 * time.Second
 )
@@ -49,7 +49,7 @@ func (c *Cluster) situation(v *view) schedule.View {
 	for i, name := range c.machinesOf(v.servers) {
 		s.Servers[i] = serverFor(&v.servers[i])
 		if s.Servers[i].State == schedule.Ready && early[v.servers[i].ID] {
-			s.Servers[i].State = schedule.Unwell
+			s.Servers[i].State = schedule.Unhealthy
 		}
 		s.Servers[i].Machine = name
 		if s.Servers[i].SilentSince.IsZero() {
@@ -86,7 +86,7 @@ func earlySuccessors(byID []backend.ServerInfo) map[backend.ServerID]bool {
 }
 
 func serverFor(s *backend.ServerInfo) schedule.Server {
-	one := schedule.Server{ID: s.ID, Zone: s.Zone, Capacity: s.Capacity(), Filled: s.Filled(), SilentSince: s.Since, State: schedule.Unwell, Pool: s.Pool.Name}
+	one := schedule.Server{ID: s.ID, Zone: s.Zone, Capacity: s.Capacity(), Filled: s.Filled(), SilentSince: s.Since, State: schedule.Unhealthy, Pool: s.Pool.Name}
 	one.CutOff = s.Problems.Has(problem.ChunkserverUnreachable)
 	switch {
 	case s.State == backend.ServerOffline:
@@ -182,7 +182,7 @@ func (c *Cluster) carryOut(ctx context.Context, steps []schedule.Step) error {
 	c.mu.Lock()
 	for _, s := range steps {
 		if s.Leader != 0 {
-			c.wishes[s.Copyset] = lead{s.Leader, c.now()}
+			c.leaderTransfers[s.Copyset] = lead{s.Leader, c.now()}
 			continue
 		}
 		if s.Need == schedule.Space {
@@ -200,17 +200,17 @@ func (c *Cluster) carryOut(ctx context.Context, steps []schedule.Step) error {
 	return c.save(ctx, nil, changed)
 }
 
-// addWishes tells a server who shall lead in its place. Call it with mu held.
-func (c *Cluster) addWishes(answer *backend.Instructions) {
-	if len(c.wishes) == 0 {
+// addLeaderTransfers tells a server who shall lead in its place. Call it with mu held.
+func (c *Cluster) addLeaderTransfers(answer *backend.Instructions) {
+	if len(c.leaderTransfers) == 0 {
 		return
 	}
 	for i := range answer.Replicas {
 		id := answer.Replicas[i].Copyset
-		if w, ok := c.wishes[id]; ok && c.now().Sub(w.since) < wishFor {
+		if w, ok := c.leaderTransfers[id]; ok && c.now().Sub(w.since) < leaderTransferLife {
 			answer.Replicas[i].Leader = w.server
 		} else if ok {
-			delete(c.wishes, id)
+			delete(c.leaderTransfers, id)
 		}
 	}
 }

@@ -8,7 +8,7 @@ import (
 )
 
 func TestALostBlockDoesNotKeepReplicasFromAServer(t *testing.T) {
-	for only, want := range map[bool]schedule.State{true: schedule.Ready, false: schedule.Unwell} {
+	for only, want := range map[bool]schedule.State{true: schedule.Ready, false: schedule.Unhealthy} {
 		if got := serverFor(&backend.ServerInfo{State: backend.ServerUnstable, Trouble: "some", OnlyLostData: only}).State; got != want {
 			t.Errorf("only lost data %v: state %v, want %v", only, got, want)
 		}

@@ -12,10 +12,10 @@ import (
 )
 
 const (
-	// witnessPatience is how long a request waits for witnesses: less than clients wait for an answer.
-	witnessPatience = 1500 * time.Millisecond
-	// doubtPatience is how long requests wait for chunkservers that are expected soon. Clients repeat them meanwhile.
-	doubtPatience = 6 * time.Second
+	// witnessTimeout is how long a request waits for witnesses: less than clients wait for an answer.
+	witnessTimeout = 1500 * time.Millisecond
+	// doubtTimeout is how long requests wait for chunkservers that are expected soon. Clients repeat them meanwhile.
+	doubtTimeout = 6 * time.Second
 	// minorityAfter is when fewer than half of the chunkservers are enough: those that are gone may be
 	// gone for good.
 	minorityAfter = 10 * time.Second
@@ -33,8 +33,8 @@ type witnesses struct {
 	heardAt     map[backend.ServerID]time.Time
 	// counted is how many of those that count were heard.
 	counted int
-	// heir: one that is not among them has answered, and has data. It may have replaced them.
-	heir bool
+	// replacement: one that is not among them has answered, and has data. It may have replaced them.
+	replacement bool
 	// outvoted: more chunkservers follow another MDS.
 	outvoted bool
 	// expected is until when requests wait for witnesses, zero if none are expected.
@@ -61,7 +61,7 @@ func (w *witnesses) init(t *topology, now time.Time) {
 func (w *witnesses) begin(now time.Time) {
 	w.change(func() {
 		w.since, w.last, w.expected = now, time.Time{}, time.Time{}
-		w.heardAt, w.counted, w.heir = map[backend.ServerID]time.Time{}, 0, false
+		w.heardAt, w.counted, w.replacement = map[backend.ServerID]time.Time{}, 0, false
 	})
 }
 
@@ -86,14 +86,14 @@ func (w *witnesses) heard(id backend.ServerID, hasData bool, now time.Time) {
 			w.counted++
 		}
 		w.heardAt[id], w.last = now, now
-		w.heir = w.heir || hasData && !w.of[id]
+		w.replacement = w.replacement || hasData && !w.of[id]
 	})
 }
 
 // expect has requests wait longer, once. Call it with mu held.
 func (w *witnesses) expect() {
 	if w.expected.IsZero() {
-		w.expected = time.Now().Add(doubtPatience)
+		w.expected = time.Now().Add(doubtTimeout)
 	}
 }
 
@@ -122,7 +122,7 @@ func (c *Cluster) doubt() (why string, changed <-chan struct{}, until time.Time)
 	w, now := &c.witnesses, c.now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	minority := (w.counted > 0 || w.heir) && now.Sub(w.since) >= minorityAfter
+	minority := (w.counted > 0 || w.replacement) && now.Sub(w.since) >= minorityAfter
 	switch {
 	case w.outvoted:
 		why = "most chunkservers follow another MDS"
@@ -153,7 +153,7 @@ func (c *Cluster) AwaitWitnesses(ctx context.Context) error {
 		}
 		select {
 		case <-changed:
-		case <-time.After(max(timing.Scale(c.opts.TimeScale).Stretch(witnessPatience)-time.Since(began), time.Until(until))):
+		case <-time.After(max(timing.Scale(c.opts.TimeScale).Stretch(witnessTimeout)-time.Since(began), time.Until(until))):
 			return fmt.Errorf("%w: %s: without them it cannot know whether its metadata are the newest. "+
 				"Start the chunkservers, with the address of this MDS", backend.ErrUnreachable, why)
 		case <-ctx.Done():

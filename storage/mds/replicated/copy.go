@@ -34,7 +34,7 @@ func (m *Member) CopyTo(w io.Writer) error {
 
 // restoreTrouble says, in office, that what the metadata do not know is still there.
 func (m *Member) restoreTrouble() (what []backend.Trouble) {
-	if m.office.Load() == nil {
+	if m.servedTerm.Load() == nil {
 		return nil
 	}
 	r, err := read(m.life, m, store.GetRestored)

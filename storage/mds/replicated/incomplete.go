@@ -13,7 +13,7 @@ const maxIncomplete = 20
 
 // volumeProblems returns, in office, the problems that a restore has left to volumes. They are no trouble of this member.
 func (m *Member) volumeProblems() []problem.Problem {
-	if m.office.Load() == nil {
+	if m.servedTerm.Load() == nil {
 		return nil
 	}
 	found, err := read(m.life, m, incompleteVolumes)

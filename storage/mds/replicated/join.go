@@ -109,7 +109,7 @@ func (m *Member) settled() bool {
 }
 
 func (m *Member) askAgain() error {
-	if m.office.Load() != nil { // the leader itself, at a new address
+	if m.servedTerm.Load() != nil { // the leader itself, at a new address
 		_, err := m.join(m.life, &pb.JoinRequest{Uuid: m.self.UUID, Address: m.opts.Address, Started: true, Applied: m.applied.Load(), Version: version.Current})
 		return err
 	}
@@ -139,7 +139,7 @@ func (m *Member) wantsVote(id backend.ServerID) bool {
 
 // join takes a member in, on the leader. It may be repeated.
 func (m *Member) join(ctx context.Context, r *pb.JoinRequest) (*pb.JoinReply, error) {
-	t := m.office.Load()
+	t := m.servedTerm.Load()
 	if t == nil {
 		return nil, backend.ErrClosed
 	}

@@ -47,10 +47,10 @@ type Member struct {
 	addresses addressBook
 	links     *raftnet.Group
 	node      *raftnode.Node
-	// office is the term that is being served, nil for none. changed wakes when it or the leader changes, and
+	// servedTerm is the term that is being served, nil for none. changed wakes when it or the leader changes, and
 	// when this member fails.
-	office  atomic.Pointer[term]
-	changed waits.Broadcast
+	servedTerm atomic.Pointer[term]
+	changed    waits.Broadcast
 	// proposing is held while an entry is in flight, and during a transfer.
 	proposing waits.Mutex
 

@@ -11,7 +11,7 @@ func (m *Member) collectors() []prometheus.Collector {
 	}
 	return []prometheus.Collector{
 		gauge("curve_mds_leads", "1 on the MDS that leads.", func() float64 {
-			if m.office.Load() != nil {
+			if m.servedTerm.Load() != nil {
 				return 1
 			}
 			return 0

@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// entryPatience is how long an upload waits for an entry.
-	entryPatience = 5 * time.Second
+	// entryTimeout is how long an upload waits for an entry.
+	entryTimeout = 5 * time.Second
 )
 
 // askMember calls another member.
@@ -114,7 +114,7 @@ func (m *Member) download(ctx context.Context, address string, index uint64, pat
 
 // upload sends the file, once it has the entry at index.
 func (m *Member) upload(ctx context.Context, index uint64, send func(*pb.FilePart) error) error {
-	wait, cancel := context.WithTimeout(ctx, entryPatience)
+	wait, cancel := context.WithTimeout(ctx, entryTimeout)
 	defer cancel()
 	for m.applied.Load() < index {
 		if !waits.Sleep(wait, applyRetry/10) {

@@ -57,7 +57,7 @@ func (s *service) Who(ctx context.Context, r *pb.WhoRequest) (*pb.MemberList, er
 	}
 	s.addTroubles(list)
 	var err error
-	if seen, office := r.GetMetadata(), s.office.Load(); seen != nil && office != nil {
+	if seen, office := r.GetMetadata(), s.servedTerm.Load(); seen != nil && office != nil {
 		list.Older, err = s.lacks(ctx, seen.ToBackend())
 		list.Older = list.Older && office.Confirm(ctx) == nil
 	}
@@ -112,7 +112,7 @@ func (s *service) RemoveMember(ctx context.Context, r *pb.RemoveMemberRequest) (
 	if err := s.Await(ctx); err != nil {
 		return nil, err
 	}
-	t := s.office.Load()
+	t := s.servedTerm.Load()
 	if t == nil {
 		return nil, backend.ErrClosed
 	}

@@ -50,7 +50,7 @@ func (m *Member) addTroubles(list *pb.MemberList) {
 		list.TroubleSinceNs = min(cmp.Or(list.TroubleSinceNs, since), since)
 	}
 	problems = append(problems, m.volumeProblems()...)
-	if m.office.Load() != nil {
+	if m.servedTerm.Load() != nil {
 		problems = append(problems, m.lostSecrets.Problems()...)
 	}
 	list.Trouble, list.Problems = strings.Join(what, "; "), problem.ListOf(problems...).Encode()

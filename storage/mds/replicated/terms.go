@@ -44,7 +44,7 @@ func (m *Member) begin(t *term) {
 		return
 	}
 	t.end = end
-	m.office.Store(t)
+	m.servedTerm.Store(t)
 	m.changed.Wake()
 	m.log.Info("leads the MDS", "term", t.number, "loaded_in", time.Since(begun))
 }
@@ -58,7 +58,7 @@ func (m *Member) confirmed(t *term) bool {
 
 func (m *Member) endTerm(t *term) {
 	t.cancel()
-	served := m.office.Swap(nil) != nil
+	served := m.servedTerm.Swap(nil) != nil
 	if t.end == nil {
 		return
 	}
@@ -77,7 +77,7 @@ func (m *Member) Await(ctx context.Context) error {
 	defer cancel()
 	for {
 		changed := m.changed.Wait()
-		if t := m.office.Load(); t != nil && t.life.Err() == nil {
+		if t := m.servedTerm.Load(); t != nil && t.life.Err() == nil {
 			return nil
 		}
 		if err := m.failure(); err != nil {
@@ -101,6 +101,6 @@ func (m *Member) Await(ctx context.Context) error {
 // members that are not running yet.
 func (m *Member) Ready(ctx context.Context) error {
 	m.awaitListed(ctx)
-	err := m.changed.Until(ctx, func() bool { return m.failure() != nil || !m.node.Alone() || m.office.Load() != nil })
+	err := m.changed.Until(ctx, func() bool { return m.failure() != nil || !m.node.Alone() || m.servedTerm.Load() != nil })
 	return cmp.Or(m.failure(), err)
 }

@@ -65,7 +65,7 @@ func (s *server) refusal(c *copyset, limit int) string {
 }
 
 var stateTexts = [...]string{
-	Unwell: "it reports trouble", Maintained: "it is in maintenance", Silent: "it is silent", Gone: "it is lost", Retiring: "it retires, or has retired",
+	Unhealthy: "it reports trouble", Maintained: "it is in maintenance", Silent: "it is silent", Gone: "it is lost", Retiring: "it retires, or has retired",
 }
 
 func (s *server) hasRoom(c *copyset) bool { return s.filledWith(s.coming+c.Bytes) <= NoReplicas }
@@ -98,7 +98,7 @@ func (p *planner) choose(c *copyset, out *server, limit int, fits func(*server) 
 		if crowding(r[0]) > crowd || best != nil && slices.Compare(r[:2], least[:2]) > 0 {
 			continue
 		}
-		r[2], r[3] = p.acquaintance(s, c.peers, out)
+		r[2], r[3] = p.scatterCost(s, c.peers, out)
 		r[4] = lot(c.ID, s.ID)
 		if best == nil || r.less(least) {
 			best, least = s, r
@@ -151,9 +151,9 @@ func (p *planner) introduce(peers []*server) {
 	}
 }
 
-// acquaintance says how many servers would have too many partners if s joined the peers but for out, and how
+// scatterCost says how many servers would have too many partners if s joined the peers but for out, and how
 // many of these are its partners already.
-func (p *planner) acquaintance(s *server, peers []*server, out *server) (tooMany, known int) {
+func (p *planner) scatterCost(s *server, peers []*server, out *server) (tooMany, known int) {
 	if !p.introduced {
 		for _, c := range p.copysets {
 			p.introduce(c.peers)

@@ -25,7 +25,7 @@ func (p *planner) shrink() {
 			continue
 		}
 		out := slices.MaxFunc(c.peers, func(a, b *server) int {
-			return cmp.Or(c.unfitness(a)-c.unfitness(b), cmp.Compare(c.sharing(a, a), c.sharing(b, b)), cmp.Compare(a.fillWith(0), b.fillWith(0)))
+			return cmp.Or(c.removalRank(a)-c.removalRank(b), cmp.Compare(c.sharing(a, a), c.sharing(b, b)), cmp.Compare(a.fillWith(0), b.fillWith(0)))
 		})
 		p.steps = append(p.steps, Step{Copyset: c.ID, Need: Count, Out: out.ID})
 		c.moved, out.weight = true, out.weight-c.weight
@@ -43,12 +43,12 @@ func (p *planner) keepLeaving() {
 	}
 }
 
-// unfitness is highest for the replica that the copyset can best do without.
-func (c *copyset) unfitness(s *server) int {
+// removalRank is highest for the replica that the copyset can best do without.
+func (c *copyset) removalRank(s *server) int {
 	switch {
 	case s.State == Gone || s.State == Silent:
 		return 3
-	case s.State == Unwell || slices.Contains(c.Behind, s.ID):
+	case s.State == Unhealthy || slices.Contains(c.Behind, s.ID):
 		return 2
 	case s.State != Ready:
 		return 1

@@ -40,6 +40,6 @@ func (p *planner) exchange() {
 // movable returns the replicas of a server that another one could take now.
 func (p *planner) movable(from, to *server) []*copyset {
 	return slices.DeleteFunc(slices.Clone(from.copysets), func(c *copyset) bool {
-		return !c.othersAreWell(from) || !to.canTake(c, p.Improvements) || c.sharing(to, from) > c.sharing(from, from)
+		return !c.othersAreHealthy(from) || !to.canTake(c, p.Improvements) || c.sharing(to, from) > c.sharing(from, from)
 	})
 }

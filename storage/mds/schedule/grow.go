@@ -45,7 +45,7 @@ func (p *planner) deal(c *copyset, dealt []int) (best *server) {
 		if !s.canTake(c, anyCopies) || s.held+dealt[s.at] >= mostHeld {
 			continue
 		}
-		tooMany, known := p.acquaintance(s, c.peers, nil)
+		tooMany, known := p.scatterCost(s, c.peers, nil)
 		turn := p.inReplicas(float64(dealt[s.at]+1) * p.ordinary / s.capacity)
 		r := [...]int{int(c.sharing(s, nil)), tooMany, turn, known, p.inReplicas(s.fillWith(0)), lot(c.ID, s.ID)}
 		if best == nil || slices.Compare(r[:], least[:]) < 0 {

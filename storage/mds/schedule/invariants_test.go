@@ -17,7 +17,7 @@ func drawCluster(t *rapid.T) View {
 	v := View{Now: time.Unix(1_700_000_000, 0)}
 	zones := rapid.IntRange(1, 5).Draw(t, "zones")
 	rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 0))
-	states := []State{Ready, Ready, Ready, Ready, Unwell, Maintained, Silent, Gone, Retiring}
+	states := []State{Ready, Ready, Ready, Ready, Unhealthy, Maintained, Silent, Gone, Retiring}
 	if rapid.Bool().Draw(t, "calm") {
 		states = states[:1]
 	}
@@ -197,7 +197,7 @@ func TestACopyToAServerThatHasFilledUpGoesToAnother(t *testing.T) {
 	s.add(5, 5, func(int) int64 { return tb })
 	s.v.Copysets = []Copyset{{ID: 1, Peers: []backend.ServerID{1, 2, 4}, Copying: []backend.ServerID{4}, Changing: true, Bytes: gib, Leader: 1}}
 	s.server(3).State = Gone
-	s.server(4).State, s.server(4).Filled = Unwell, backend.NoChanges
+	s.server(4).State, s.server(4).Filled = Unhealthy, backend.NoChanges
 	if steps := Plan(s.v, s.o); len(steps) != 1 || steps[0].Out != 4 || steps[0].In != 5 {
 		t.Errorf("steps are %+v", steps)
 	}

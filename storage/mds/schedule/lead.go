@@ -23,14 +23,14 @@ func (p *planner) lead() {
 	for _, s := range busy {
 		switch {
 		case s.State == Maintained:
-			p.flee(s)
+			p.evacuate(s)
 		case p.LeaderRest > 0 && s.State != Gone && s.State != Silent && !s.handsOver:
 			p.share(s)
 		}
 	}
 }
 
-func (p *planner) flee(s *server) {
+func (p *planner) evacuate(s *server) {
 	for _, c := range s.copysets {
 		if c.leader != s {
 			continue

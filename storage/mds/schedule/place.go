@@ -48,7 +48,7 @@ func (p *planner) join(c *copyset) *server {
 		if best != nil && r[0] > least[0] {
 			continue
 		}
-		r[1], r[3] = p.acquaintance(s, c.peers, nil)
+		r[1], r[3] = p.scatterCost(s, c.peers, nil)
 		r[2], r[4] = p.inReplicas(4*s.fillWith(c.weight)), lot(c.ID, s.ID)
 		if best == nil || r.less(least) {
 			best, least = s, r

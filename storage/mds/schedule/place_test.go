@@ -99,7 +99,7 @@ func TestALargeDiskGetsMoreReplicas(t *testing.T) {
 }
 
 func TestNothingIsPlacedWhereServersAreMissing(t *testing.T) {
-	v := View{Servers: []Server{{ID: 1}, {ID: 2, Filled: 0.9}, {ID: 3, State: Unwell}, {ID: 4}}}
+	v := View{Servers: []Server{{ID: 1}, {ID: 2, Filled: 0.9}, {ID: 3, State: Unhealthy}, {ID: 4}}}
 	if placed := Place(v, usual, 1, 3); placed != nil {
 		t.Errorf("%v, and only two servers can take anything", placed)
 	}

@@ -71,7 +71,9 @@ func (p *planner) relieve() {
 func (s *server) isGoing() bool { return s.State == Gone || s.State == Retiring }
 
 // keeps says whether a server works and shall have what it has.
-func (s *server) keeps() bool { return s.State == Ready || s.State == Unwell || s.State == Maintained }
+func (s *server) keeps() bool {
+	return s.State == Ready || s.State == Unhealthy || s.State == Maintained
+}
 
 // needsRelief says whether a server will be nearly full though some replicas are leaving it.
 func (s *server) needsRelief() bool {
@@ -169,9 +171,9 @@ func (c *copyset) heard() (n int) {
 }
 
 // canSpare says that all other replicas are well, so that it takes no risk to replace that of out for the better.
-func (c *copyset) canSpare(out *server) bool { return c.canChange() && c.othersAreWell(out) }
+func (c *copyset) canSpare(out *server) bool { return c.canChange() && c.othersAreHealthy(out) }
 
-func (c *copyset) othersAreWell(out *server) bool {
+func (c *copyset) othersAreHealthy(out *server) bool {
 	return !slices.ContainsFunc(c.peers, func(s *server) bool {
 		return s != out && (s.State == Gone || s.State == Silent || slices.Contains(c.Behind, s.ID))
 	})

@@ -57,7 +57,7 @@ func (p *planner) giveAway(from *server, free []*server, limit float64) {
 		if !p.isWorthAMove(from, to) || to.fillWith(0) >= limit {
 			return
 		}
-		if best := p.bestGift(from, to); best != nil {
+		if best := p.bestReplicaToMove(from, to); best != nil {
 			p.take(best, from, to, Space)
 			from.leaving++
 			p.spreading = true
@@ -70,16 +70,16 @@ func (p *planner) giveAway(from *server, free []*server, limit float64) {
 // the same capacity. With any value below a half, each move makes the servers more equal.
 const overshoot = 0.1
 
-// bestGift returns the replica that makes two servers most equal, and rather one that others lead: to hand over costs
+// bestReplicaToMove returns the replica that makes two servers most equal, and rather one that others lead: to hand over costs
 // their clients a moment. It is nil if none can move now.
 //
 // Empty copysets have a weight too, but to move them spreads no data. So a replica is passed over if another one evens
 // out the data twice as well, even if that one is busy. And one that evens out no data must even out the numbers of
 // replicas.
-func (p *planner) bestGift(from, to *server) (best *copyset) {
+func (p *planner) bestReplicaToMove(from, to *server) (best *copyset) {
 	fits := func(c *copyset) bool {
 		weight := (1 - overshoot) * c.weight
-		return c.leader != nil && c.othersAreWell(from) && to.fillWith(weight) <= from.fillWith(-weight) &&
+		return c.leader != nil && c.othersAreHealthy(from) && to.fillWith(weight) <= from.fillWith(-weight) &&
 			to.canTake(c, p.Improvements) && c.sharing(to, from) <= c.sharing(from, from)
 	}
 	// To move this much weight, or data, would make the two equal.

@@ -27,7 +27,7 @@ func TestDataSpreadsInWhateverOrderServersJoin(t *testing.T) {
 			}
 			for i := range v.Servers {
 				if round < 100 && random.IntN(4) == 0 {
-					v.Servers[i].State = Unwell
+					v.Servers[i].State = Unhealthy
 				}
 			}
 			for _, step := range Plan(v, o) {

@@ -33,8 +33,8 @@ type State uint8
 const (
 	// Ready: it gets replicas and leaderships.
 	Ready State = iota
-	// Unwell: it keeps what it has.
-	Unwell
+	// Unhealthy: it keeps what it has.
+	Unhealthy
 	// Maintained: it keeps its replicas, and others lead.
 	Maintained
 	// Silent: it does not report, and may come back.

@@ -94,6 +94,6 @@ type Health struct {
 type Follower struct {
 	Answered bool
 	// Sync is how long an fsync takes, or 0 if the server does not say.
-	Sync         time.Duration
-	Full, Unwell bool
+	Sync            time.Duration
+	Full, Unhealthy bool
 }

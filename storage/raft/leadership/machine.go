@@ -44,9 +44,9 @@ type Machine struct {
 	rest streak
 	// applied is the last applied entry at the last move.
 	applied uint64
-	// futile has the moves of leaders that made no progress at all. Each gives the next term twice the time, so that one
+	// failedMoves has the moves of leaders that made no progress at all. Each gives the next term twice the time, so that one
 	// member succeeds if all are slow.
-	futile streak
+	failedMoves streak
 	// sharedStall says that the followers stood still too, as they do on common storage. The leadership then stays after the
 	// stall as well. It holds until Health.Changes differs from changes.
 	sharedStall bool
@@ -84,8 +84,8 @@ func (m *Machine) Review(now time.Time, f Facts) Action {
 	if f.Changes > m.changes { // no earlier wait may keep a leadership on a disk that has just begun to hang
 		m.changes, m.rest, m.sharedStall = f.Changes, streak{}, false
 	}
-	m.term.applying.note(now, f.Applied, !f.Serves && f.Applied < f.Commit, m.futile)
-	m.term.committing.note(now, f.Commit, !(f.Serves && f.Compares) && f.Commit < f.Last, m.futile)
+	m.term.applying.note(now, f.Applied, !f.Serves && f.Applied < f.Commit, m.failedMoves)
+	m.term.committing.note(now, f.Commit, !(f.Serves && f.Compares) && f.Commit < f.Last, m.failedMoves)
 	why := m.why(now, f)
 	if why == None || len(f.Others) == 0 || m.term.givenUp || !m.due(now, why, f) {
 		return Action{}

@@ -48,7 +48,7 @@ func (p progress) overdue(now time.Time, first time.Duration) bool {
 // charge counts the move that begins towards the waits of later ones.
 func (m *Machine) charge(now time.Time) {
 	giveUp := func(p *progress, first time.Duration) {
-		p.since, m.futile = now, streak{p.doublings + 1, now, p.limit(first)}
+		p.since, m.failedMoves = now, streak{p.doublings + 1, now, p.limit(first)}
 	}
 	m.term.tried = now
 	switch m.move.Why {

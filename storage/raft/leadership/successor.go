@@ -18,7 +18,7 @@ const (
 func allStalled(followers map[backend.ServerID]Follower, stall time.Duration) bool {
 	answered := false
 	for _, f := range followers {
-		if f.Answered && (f.Sync < stall/MuchFaster || stall == 0 && !f.Unwell) {
+		if f.Answered && (f.Sync < stall/MuchFaster || stall == 0 && !f.Unhealthy) {
 			return false
 		}
 		answered = answered || f.Answered
@@ -31,7 +31,7 @@ func betterLeader(why Reason, l Health, stall time.Duration, followers map[backe
 	now := commitTime(l, followers, 0)
 	best, bestTime := backend.ServerID(0), time.Duration(0)
 	for id, f := range followers {
-		if !f.Answered || f.Unwell || f.Full {
+		if !f.Answered || f.Unhealthy || f.Full {
 			continue
 		}
 		after := commitTime(l, followers, id)

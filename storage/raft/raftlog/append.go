@@ -179,8 +179,8 @@ func (g *Group) releaseThrough(high uint64) {
 
 func (g *Group) releaseFrom(low uint64) {
 	g.evicted = nil
-	if low <= g.rotten {
-		g.rotten = 0
+	if low <= g.lastDamaged {
+		g.lastDamaged = 0
 	}
 	for ; g.slots.n > 0 && g.last >= low; g.last-- {
 		g.releaseSlot(g.slots.at(g.slots.n - 1))

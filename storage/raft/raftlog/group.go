@@ -40,8 +40,8 @@ type Group struct {
 	damage  error
 	// unmovable: an entry that had to be moved could not be read.
 	unmovable bool
-	// rotten: see LastRotten.
-	rotten uint64
+	// lastDamaged: see LastDamaged.
+	lastDamaged uint64
 	// parts: see SetPayloads.
 	parts func(data []byte) []places.Part
 	// evicted is the entry that left the cache last, if it is small and was one of the newest two. Raft asks for

@@ -186,7 +186,7 @@ func (g *Group) holdPayloads() error {
 		l.opts.Places.Hold(s.payload.Run)
 		if _, err := g.read(index, *s); errors.Is(err, backend.ErrChecksum) || errors.Is(err, syscall.EIO) {
 			l.opts.Logger.Error("the payload of a raft entry is damaged", "copyset", g.id, "index", index, "error", err)
-			g.rotten = index
+			g.lastDamaged = index
 		} else if err != nil {
 			return err
 		}
@@ -194,13 +194,13 @@ func (g *Group) holdPayloads() error {
 	return nil
 }
 
-// LastRotten returns the newest entry whose payload Open has found damaged, 0 if the log has none. That does not make
+// LastDamaged returns the newest entry whose payload Open has found damaged, 0 if the log has none. That does not make
 // the group damaged: a raft snapshot may cover the entry, and then only a block of a chunk needs repair.
-func (g *Group) LastRotten() uint64 {
+func (g *Group) LastDamaged() uint64 {
 	g.parent.mu.Lock()
 	defer g.parent.mu.Unlock()
-	if g.slot(g.rotten) == nil {
+	if g.slot(g.lastDamaged) == nil {
 		return 0
 	}
-	return g.rotten
+	return g.lastDamaged
 }

@@ -62,7 +62,9 @@ func (g *Group) step() time.Duration {
 }
 
 // afterVoteLocked is how long a voter leaves the election to the candidate it has voted for.
-func (g *Group) afterVoteLocked() time.Duration { return max(3*g.net.times.Stagger, g.camp.pace()) }
+func (g *Group) afterVoteLocked() time.Duration {
+	return max(3*g.net.times.Stagger, g.campaignState.pace())
+}
 
 // died is called when an incarnation of a peer is known to be dead.
 func (n *Net) died(p *peer, incarnation uint64, why string) {
@@ -94,7 +96,7 @@ func (g *Group) leaderDied(id backend.ServerID, incarnation uint64) {
 
 // leaderLostLocked begins a campaign because the last leader is lost.
 func (g *Group) leaderLostLocked() {
-	if g.camp.on && g.camp.leaderLost || g.leading.term > g.follows.term {
+	if g.campaignState.on && g.campaignState.leaderLost || g.leading.term > g.follows.term {
 		return // this replica was the last leader, so the others campaign
 	}
 	g.beginLocked(true)
@@ -107,11 +109,11 @@ func (g *Group) beginLocked(lost bool) {
 	}
 	now := g.net.now()
 	next := campaign{on: true, leaderLost: lost, term: g.follows.term, step: g.step()}
-	if g.camp.tries > 0 && now < g.camp.due.add(campaignMemory) {
-		next.tries = g.camp.tries - 1
+	if g.campaignState.tries > 0 && now < g.campaignState.due.add(campaignMemory) {
+		next.tries = g.campaignState.tries - 1
 	}
 	next.due = now.add(time.Duration(g.rankLocked()) * next.pace())
-	g.camp = next
+	g.campaignState = next
 	g.net.clock.at(next.nextLook(now), g)
 }
 
@@ -139,7 +141,7 @@ func (g *Group) rankLocked() int {
 // stand makes raft stand for election if it is this replica's turn and a majority is in reach.
 func (g *Group) stand() {
 	g.mu.Lock()
-	c, now := &g.camp, g.net.now()
+	c, now := &g.campaignState, g.net.now()
 	if !c.on || g.leading.on || g.isClosed || g.follows.term > c.term {
 		g.stopCampaignLocked()
 		g.mu.Unlock()
@@ -183,13 +185,13 @@ func (c *campaign) nextLook(now instant) instant {
 
 // takeTurnLocked makes raft stand if it can, and says whether it did.
 func (g *Group) takeTurnLocked() bool {
-	if g.camp.leaderLost {
+	if g.campaignState.leaderLost {
 		g.net.stats.campaigns.Add(1)
 	}
 	switch {
 	case g.standingLocked():
 		g.nextTurnLocked()
-	case g.camp.leaderLost:
+	case g.campaignState.leaderLost:
 		g.injectLocked()
 	default:
 		return false // raft is not a candidate now
@@ -217,8 +219,8 @@ func (g *Group) nextTurnLocked() {
 }
 
 func (g *Group) stopCampaignLocked() {
-	if g.camp.on {
-		g.camp.on = false
+	if g.campaignState.on {
+		g.campaignState.on = false
 		g.nextTurnLocked()
 	}
 }
@@ -238,7 +240,7 @@ func (g *Group) adjustElectionTimeout() {
 	want := g.step()
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	c := &g.camp
+	c := &g.campaignState
 	if end := c.due.add(campaignMemory); c.on || c.tries > 0 && g.net.now() < end {
 		want = min(electionPaces*c.pace(), electionTimeoutMax)
 		if !c.on {

@@ -12,7 +12,7 @@ import (
 func (g *Group) campaigning(tries int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.camp = campaign{on: true, leaderLost: true, term: 1, due: g.net.now().add(time.Hour), step: g.net.times.Stagger, tries: tries}
+	g.campaignState = campaign{on: true, leaderLost: true, term: 1, due: g.net.now().add(time.Hour), step: g.net.times.Stagger, tries: tries}
 }
 
 // A raft that stands by its own timers begins a campaign, if there is none, and does
@@ -39,7 +39,7 @@ func TestPreVotesTakeTheirTurnInACampaign(t *testing.T) {
 			g.mu.Lock()
 			defer g.mu.Unlock()
 			q := g.memberLocked(2).preVote
-			return q != last && (q.waiting || !g.camp.leaderLost)
+			return q != last && (q.waiting || !g.campaignState.leaderLost)
 		})
 		return done
 	}
@@ -53,7 +53,7 @@ func TestPreVotesTakeTheirTurnInACampaign(t *testing.T) {
 			return g.standingLocked()
 		})
 		g.mu.Lock()
-		g.camp.due = 0
+		g.campaignState.due = 0
 		g.mu.Unlock()
 		g.stand()
 	}
@@ -65,7 +65,7 @@ func TestPreVotesTakeTheirTurnInACampaign(t *testing.T) {
 				t.Fatalf("the voter got %T", r.Command)
 			}
 			r.Respond(&raft.RequestPreVoteResponse{Term: term, Granted: granted}, nil)
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			t.Fatal("the voter is asked nothing")
 		}
 	}
@@ -76,7 +76,7 @@ func TestPreVotesTakeTheirTurnInACampaign(t *testing.T) {
 			if got.granted != want.granted || got.term != want.term || !errors.Is(got.err, want.err) {
 				t.Errorf("%s: %+v, want %+v", what, got, want)
 			}
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			t.Fatalf("%s: no outcome", what)
 		}
 	}
@@ -85,8 +85,8 @@ func TestPreVotesTakeTheirTurnInACampaign(t *testing.T) {
 	answer(2, true) // at its first turn, which nobody has to wait for
 	over("without a campaign", done, outcome{granted: true, term: 2})
 	g.mu.Lock()
-	g.camp.due = 0
-	if !g.camp.on {
+	g.campaignState.due = 0
+	if !g.campaignState.on {
 		t.Error("no campaign has begun")
 	}
 	g.mu.Unlock()
@@ -137,7 +137,7 @@ func TestNobodyStandsWhileRaftVotes(t *testing.T) {
 	}()
 	vote := <-rafts
 	g.mu.Lock()
-	g.camp.due = 0
+	g.campaignState.due = 0
 	g.mu.Unlock()
 	g.stand()
 	select {
@@ -155,7 +155,7 @@ func TestNobodyStandsWhileRaftVotes(t *testing.T) {
 			t.Errorf("raft gets %T, want a TimeoutNow", r.Command)
 		}
 		r.Respond(&raft.TimeoutNowResponse{}, nil)
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Error("nobody stands after the vote")
 	}
 }
@@ -163,8 +163,8 @@ func TestNobodyStandsWhileRaftVotes(t *testing.T) {
 func TestCampaignSpeedsUpWhenTheDiskRecovers(t *testing.T) {
 	g := newPair(t, [2]Gate{}).groups[0]
 	g.mu.Lock()
-	g.camp = campaign{on: true, leaderLost: true, term: 1, due: g.net.now().add(stepMax), step: stepMax}
-	g.net.clock.at(g.camp.nextLook(g.net.now()), g)
+	g.campaignState = campaign{on: true, leaderLost: true, term: 1, due: g.net.now().add(stepMax), step: stepMax}
+	g.net.clock.at(g.campaignState.nextLook(g.net.now()), g)
 	g.mu.Unlock()
 	select {
 	case <-g.Consumer():
@@ -173,7 +173,7 @@ func TestCampaignSpeedsUpWhenTheDiskRecovers(t *testing.T) {
 	}
 }
 
-func TestPatienceFollowsTheCampaignAndTheDisk(t *testing.T) {
+func TestTimeoutFollowsTheCampaignAndTheDisk(t *testing.T) {
 	p := newPair(t, [2]Gate{promptGate(30 * time.Millisecond)})
 	g := p.groups[0]
 	var told time.Duration
@@ -190,13 +190,13 @@ func TestPatienceFollowsTheCampaignAndTheDisk(t *testing.T) {
 		{"just after it", func() {
 			g.mu.Lock()
 			defer g.mu.Unlock()
-			g.camp.due = g.net.now()
+			g.campaignState.due = g.net.now()
 			g.stopCampaignLocked()
 		}, electionTimeoutMax},
 		{"long after it", func() {
 			g.mu.Lock()
 			defer g.mu.Unlock()
-			g.camp.due -= instant(campaignMemory)
+			g.campaignState.due -= instant(campaignMemory)
 		}, 120 * time.Millisecond},
 	} {
 		c.do()

@@ -257,10 +257,10 @@ func (c *cluster) restart(s *server) {
 	}
 }
 
-// patience bounds every wait for something that must happen, on however slow a machine.
-const patience = 2 * time.Minute
+// testTimeout bounds every wait for something that must happen, on however slow a machine.
+const testTimeout = 2 * time.Minute
 
-var eventually = poll.Wait{Limit: patience, Every: 500 * time.Microsecond}.Until
+var eventually = poll.Wait{Limit: testTimeout, Every: 500 * time.Microsecond}.Until
 
 // leader waits for the leader of group i among the running servers, and for its lease: a
 // majority follows it.
@@ -283,7 +283,7 @@ func (c *cluster) leader(i int) *server {
 // that it leads.
 func (c *cluster) lease(s *server, i int) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.t.Context(), testTimeout)
 	defer cancel()
 	eventually(c.t, "a lease", func() bool {
 		err := s.replicas[i].group.AwaitLease(ctx)

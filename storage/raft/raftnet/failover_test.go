@@ -227,8 +227,8 @@ func TestSplitVoteDoesNotWaitForTheSilentLeader(t *testing.T) {
 		for _, s := range c.servers {
 			if g := s.replicas[0].group; s != l {
 				g.mu.Lock()
-				g.camp = campaign{on: true, leaderLost: true, term: term, due: g.net.now().add(turn), step: g.step()}
-				g.net.clock.at(g.camp.due, g)
+				g.campaignState = campaign{on: true, leaderLost: true, term: term, due: g.net.now().add(turn), step: g.step()}
+				g.net.clock.at(g.campaignState.due, g)
 				g.mu.Unlock()
 			}
 		}

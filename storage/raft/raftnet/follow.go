@@ -87,7 +87,7 @@ func (in *inboundLink) ping(seq uint64, body []byte, now instant) error {
 	if p.pinged != 0 {
 		p.gap = max(p.gap, now-p.pinged)
 	}
-	p.hurries.Store(now-p.pinged < instant(2*in.net.opts.Ping))
+	p.pingsFast.Store(now-p.pinged < instant(2*in.net.opts.Ping))
 	p.pinged = now
 	p.mu.Unlock()
 

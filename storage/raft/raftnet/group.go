@@ -60,7 +60,7 @@ type Group struct {
 	confirmations confirmations
 	follows       following
 	votes         votes
-	camp          campaign
+	campaignState campaign
 	// turn counts the turns of this replica, and the ends of campaigns, from 1. turned wakes at
 	// the next one.
 	turn   uint64

@@ -28,7 +28,7 @@ func (o takeover) write(leader *server) {
 func (o takeover) stand() {
 	g := o.heir.replicas[0].group
 	g.mu.Lock()
-	g.camp = campaign{tries: 6, due: g.net.now(), step: g.step()}
+	g.campaignState = campaign{tries: 6, due: g.net.now(), step: g.step()}
 	g.mu.Unlock()
 	g.adjustElectionTimeout()
 	g.mu.Lock()

@@ -78,7 +78,7 @@ func Start(o Options) (*Net, error) {
 	n.clock.wake = make(chan struct{}, 1)
 	n.wg.Go(n.accept)
 	if o.Rest > 0 {
-		n.wg.Go(n.tendPauses)
+		n.wg.Go(n.maintainPauses)
 	}
 	n.wg.Go(func() { n.clock.run(n) })
 	return n, nil

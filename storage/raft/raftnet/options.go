@@ -145,10 +145,10 @@ const (
 	appendTimeout = 10 * time.Second
 	// snapshotTimeout bounds InstallSnapshot, during which the receiver also pulls the chunks.
 	snapshotTimeout = 30 * time.Minute
-	// strangerPause is long: a cluster may have lost many servers whose addresses others have now. A
+	// wrongServerPause is long: a cluster may have lost many servers whose addresses others have now. A
 	// new address, or a link from the peer, ends it.
-	strangerPause = 5 * time.Second
-	writeTimeout  = 10 * time.Second
+	wrongServerPause = 5 * time.Second
+	writeTimeout     = 10 * time.Second
 	// idleTimeout closes an inbound control link on which no pings arrive.
 	idleTimeout = 10 * time.Second
 	// heartbeatEvery is the time between two heartbeats that the local raft gets.

@@ -9,7 +9,7 @@ import (
 
 // For each follower, a leader's raft has two goroutines on short random timers: one sends heartbeats, the other
 // repeats its last request. They never rest, but both call the transport. So while a follower has all there is,
-// these calls do not return. Raft steps down unless it hears from its followers: tendPauses sees to that.
+// these calls do not return. Raft steps down unless it hears from its followers: maintainPauses sees to that.
 
 // pauseAfter requests in a row that say nothing new, the replication to a follower pauses. They are counted, and
 // not timed, so that raft has seen what Resume was called for, even if the process stood still in between.
@@ -89,8 +89,8 @@ func (g *Group) isFollowedLocked(m *member, term uint64) bool {
 	return d.on && !d.released && d.term == term && g.term == term && m.supports == term && slices.Contains(g.voters, m.id)
 }
 
-// tendPauses stands in for the heartbeats of all groups that pause, until the Net closes.
-func (n *Net) tendPauses() {
+// maintainPauses stands in for the heartbeats of all groups that pause, until the Net closes.
+func (n *Net) maintainPauses() {
 	for {
 		select {
 		case <-n.ctx.Done():
@@ -98,14 +98,14 @@ func (n *Net) tendPauses() {
 		case <-waits.NextBeat(heartbeatEvery):
 		}
 		for _, g := range *n.groups.Load() {
-			g.tendPauses()
+			g.maintainPauses()
 		}
 	}
 }
 
-// tendPauses lets raft hear from a follower on the same terms as its heartbeats would be answered. Otherwise the
+// maintainPauses lets raft hear from a follower on the same terms as its heartbeats would be answered. Otherwise the
 // pause ends, and raft finds out by itself.
-func (g *Group) tendPauses() {
+func (g *Group) maintainPauses() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, m := range g.members {

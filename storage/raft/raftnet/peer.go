@@ -29,8 +29,8 @@ type peer struct {
 	// heard is when the last message from it arrived.
 	heard     atomic.Int64
 	suspected atomic.Bool
-	// hurries: it pings at the full rate.
-	hurries atomic.Bool
+	// pingsFast: it pings at the full rate.
+	pingsFast atomic.Bool
 	// lastHeard is heard as of the last ping, silence how long it has not changed. Only the pinging
 	// goroutine uses them.
 	lastHeard, silence instant
@@ -153,13 +153,13 @@ var redialPause = timing.Backoff{First: 10 * time.Millisecond, Last: 200 * time.
 // redialAfter is how long to wait after a dial has failed, and last was the pause before it. Where another
 // chunkserver answers, the peer is most likely lost, and its address was given away.
 func redialAfter(err error, last time.Duration) time.Duration {
-	if errors.Is(err, errStranger) {
-		return strangerPause
+	if errors.Is(err, errWrongServer) {
+		return wrongServerPause
 	}
 	return redialPause.After(last)
 }
 
-var errStranger = fmt.Errorf("%w: another chunkserver has the address", backend.ErrInvalid)
+var errWrongServer = fmt.Errorf("%w: another chunkserver has the address", backend.ErrInvalid)
 
 // dial connects to the peer and does the handshake.
 func (p *peer) dial(ctx context.Context, kind uint8, address string) (*link, error) {
@@ -190,7 +190,7 @@ func (p *peer) dial(ctx context.Context, kind uint8, address string) (*link, err
 		err = fmt.Errorf("%w: %v has links to another process that is %v too", backend.ErrBusy, p.id, n.opts.Self)
 	}
 	if err == nil && (h.from != p.id || h.to != n.opts.Self || h.cluster != n.cluster || h.kind != kind || h.verdict != verdictOK) {
-		err = fmt.Errorf("%w: %s is %v of cluster %#x, wanted %v of %#x", errStranger, address, h.from, h.cluster, p.id, n.cluster)
+		err = fmt.Errorf("%w: %s is %v of cluster %#x, wanted %v of %#x", errWrongServer, address, h.from, h.cluster, p.id, n.cluster)
 	}
 	if err != nil {
 		conn.Close()

@@ -19,8 +19,8 @@ func TestPausesBetweenDials(t *testing.T) {
 		{refused, 0, redialPause.First},
 		{refused, redialPause.First, 2 * redialPause.First},
 		{refused, redialPause.Last, redialPause.Last},
-		{fmt.Errorf("%w: it is 7", errStranger), 0, strangerPause},
-		{refused, strangerPause, redialPause.Last}, // the other one has ended
+		{fmt.Errorf("%w: it is 7", errWrongServer), 0, wrongServerPause},
+		{refused, wrongServerPause, redialPause.Last}, // the other one has ended
 	} {
 		if got := redialAfter(c.err, c.last); got != c.want {
 			t.Errorf("after %v and %v: %v, want %v", c.err, c.last, got, c.want)

@@ -47,7 +47,7 @@ func (p *peer) pace(now, pinged instant) (due bool, next time.Duration) {
 	switch {
 	case !p.net.rests(now) && !p.isBystander(), p.lastHeard < pinged, p.silence > instant(3*o.Ping):
 		return true, o.Ping
-	case p.hurries.Load():
+	case p.pingsFast.Load():
 		return now-pinged >= instant(o.Rest), o.Ping
 	}
 	return true, o.Rest

@@ -44,7 +44,7 @@ func wantFailure(t *testing.T, name string, result chan error) {
 		if err == nil {
 			t.Errorf("the %s has succeeded", name)
 		}
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Errorf("the %s still waits", name)
 	}
 }

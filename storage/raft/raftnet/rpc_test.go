@@ -343,7 +343,7 @@ func TestStrangersAreRefused(t *testing.T) {
 		}
 		b := h.encode()
 		conn.Write(b[:])
-		conn.SetDeadline(time.Now().Add(patience))
+		conn.SetDeadline(time.Now().Add(testTimeout))
 		if got, err := readHello(conn); err != nil || got.verdict == verdictOK {
 			t.Errorf("%s: %+v, %v", name, got, err)
 		}

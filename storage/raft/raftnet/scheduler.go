@@ -67,7 +67,7 @@ func (s *scheduler) run(n *Net) {
 // alarm does what is due in the group.
 func (g *Group) alarm() {
 	g.mu.Lock()
-	held, standing := len(g.votes.held) > 0, g.camp.on
+	held, standing := len(g.votes.held) > 0, g.campaignState.on
 	g.mu.Unlock()
 	if held {
 		g.deliverHeldVotes()

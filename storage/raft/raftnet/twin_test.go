@@ -33,7 +33,7 @@ func TestSecondProcessWithAnIDIsRefusedWhileTheFirstIsAlive(t *testing.T) {
 		}
 		before := links()
 		twin.SetAddresses(c.book())
-		limit := time.After(patience)
+		limit := time.After(testTimeout)
 		for by := map[backend.ServerID]int{}; by[2] < 5 || by[3] < 5; {
 			select {
 			case peer := <-refused:
@@ -47,7 +47,7 @@ func TestSecondProcessWithAnIDIsRefusedWhileTheFirstIsAlive(t *testing.T) {
 		}
 		c.stop(original)
 		for _, id := range []backend.ServerID{2, 3} {
-			for deadline := time.Now().Add(patience); twin.peer(id).control.Load() == nil; time.Sleep(time.Millisecond) {
+			for deadline := time.Now().Add(testTimeout); twin.peer(id).control.Load() == nil; time.Sleep(time.Millisecond) {
 				if time.Now().After(deadline) {
 					t.Fatalf("%v refuses the process though the first one has ended", id)
 				}

@@ -122,7 +122,7 @@ func (g *Group) voteAnswered(in *inbound, granted bool) {
 		g.votes.granted, g.votes.grantedTerm = now, in.term
 	}
 	g.computeLeaseLocked()
-	if g.camp.on {
+	if g.campaignState.on {
 		g.net.clock.at(now, g) // stand may wait for this answer
 	}
 }
@@ -224,7 +224,7 @@ func (g *Group) electionLost(voter backend.ServerID, term uint64) bool {
 		}
 	}
 	v.lost = possible <= len(g.voters)/2
-	if v.lost && !g.camp.on && g.follows.term < term {
+	if v.lost && !g.campaignState.on && g.follows.term < term {
 		g.beginLocked(false)
 	}
 	return v.lost
@@ -250,11 +250,11 @@ func (g *Group) nobodyWon(term uint64) bool {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if !g.camp.on || g.term > term {
+	if !g.campaignState.on || g.term > term {
 		return false
 	}
-	g.camp.due = g.net.now().add(g.net.times.Stagger/4 + time.Duration(g.rankLocked())*g.camp.pace() + jitter(g.camp.pace()))
-	g.net.clock.at(g.camp.nextLook(g.net.now()), g)
+	g.campaignState.due = g.net.now().add(g.net.times.Stagger/4 + time.Duration(g.rankLocked())*g.campaignState.pace() + jitter(g.campaignState.pace()))
+	g.net.clock.at(g.campaignState.nextLook(g.net.now()), g)
 	return true
 }
 
@@ -319,10 +319,10 @@ func (g *Group) newPreVote(to backend.ServerID, term uint64) *preVote {
 		close(older.replaced)
 	}
 	q.member.preVote = q
-	if !g.camp.on {
+	if !g.campaignState.on {
 		g.beginLocked(false)
 	}
-	if g.camp.on {
+	if g.campaignState.on {
 		q.turn = g.turn
 	}
 	return q
@@ -338,7 +338,7 @@ func (g *Group) awaitTurn(q *preVote) error {
 	for q.turn > 0 {
 		g.mu.Lock()
 		turned := g.turned.Wait()
-		over := !g.camp.on || !g.currentLocked(q)
+		over := !g.campaignState.on || !g.currentLocked(q)
 		q.waiting = !over && g.turn == q.turn
 		wait := q.waiting
 		q.turn = g.turn

@@ -70,7 +70,7 @@ func CreateInflight(asked wire.Inflight) (fd int, made wire.Inflight, err error)
 	return fd, made, nil
 }
 
-// Open replaces the area. No Ledger of the former one may be in use.
+// Open replaces the area. No RingInflight of the former one may be in use.
 func (a *Inflight) Open(about wire.Inflight, fd int, quota *volume.Limits) (err error) {
 	a.Close()
 	if about.Size < inflightSize(about) || about.Offset%wordSize != 0 {
@@ -135,9 +135,9 @@ func (a *Inflight) Claim(volume uint64) error {
 	return nil
 }
 
-// Ledger returns the part of the area for a ring. Without an area, it returns one that only this process has.
-func (a *Inflight) Ledger(queue int, r *Ring) (*Ledger, error) {
-	l := &Ledger{ring: r, taken: make([]bool, r.size)}
+// ForRing returns the part of the area for a ring. Without an area, it returns one that only this process has.
+func (a *Inflight) ForRing(queue int, r *Ring) (*RingInflight, error) {
+	l := &RingInflight{ring: r, taken: make([]bool, r.size)}
 	switch {
 	case a.data == nil:
 	case queue >= a.queues || r.Size() > a.queueSize && a.largeAt == 0:
@@ -152,8 +152,8 @@ func (a *Inflight) Ledger(queue int, r *Ring) (*Ledger, error) {
 	return l, nil
 }
 
-// Ledger knows which requests of one ring are in flight.
-type Ledger struct {
+// RingInflight knows which requests of one ring are in flight.
+type RingInflight struct {
 	ring *Ring
 	// taken is by head. It is what the gateway relies on, as the client can change the entries.
 	taken []bool
@@ -166,7 +166,7 @@ type Ledger struct {
 }
 
 // Resume begins the ring, and returns the requests that an earlier gateway has left unanswered, oldest first.
-func (l *Ledger) Resume() (again []uint16) {
+func (l *RingInflight) Resume() (again []uint16) {
 	r := l.ring
 	r.begin()
 	if l.cleared == nil {
@@ -193,7 +193,7 @@ func (l *Ledger) Resume() (again []uint16) {
 }
 
 // Take notes that the request at the ring's Next is being served, and moves on.
-func (l *Ledger) Take(head uint16) error {
+func (l *RingInflight) Take(head uint16) error {
 	if l.taken[head] {
 		return fmt.Errorf("descriptor %d begins a request while it is still in flight", head)
 	}
@@ -208,7 +208,7 @@ func (l *Ledger) Take(head uint16) error {
 
 // GiveBack returns all unanswered requests to the available ring, as if they had never been taken. All answers must
 // be published.
-func (l *Ledger) GiveBack(heads []uint16) {
+func (l *RingInflight) GiveBack(heads []uint16) {
 	for _, head := range slices.Backward(heads) { // in this order, a crash at any step leaves each request in one place
 		l.ring.putBack(head)
 		l.taken[head] = false
@@ -219,13 +219,13 @@ func (l *Ledger) GiveBack(heads []uint16) {
 }
 
 // Answer ends a request. The guest sees that after Publish.
-func (l *Ledger) Answer(head uint16, written uint32) {
+func (l *RingInflight) Answer(head uint16, written uint32) {
 	l.ring.Put(head, written)
 	l.answered = append(l.answered, head)
 }
 
 // Publish shows the guest the answers, and returns whether it wants an interrupt.
-func (l *Ledger) Publish() (interrupt bool) {
+func (l *RingInflight) Publish() (interrupt bool) {
 	if len(l.answered) == 0 {
 		return false
 	}

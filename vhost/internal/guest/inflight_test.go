@@ -30,7 +30,7 @@ func TestCrashAtAnyStepLeavesExactlyTheUnpublishedRequests(t *testing.T) {
 		ring, _ := NewRing(memory, size, 0)
 		ring.Address = wire.VringAddr{Avail: 1024, Used: 2048}
 		locateErr := ring.Locate()
-		ledger, err := area.Ledger(1, ring)
+		ledger, err := area.ForRing(1, ring)
 		if err = errors.Join(locateErr, err); err != nil {
 			t.Fatal(err)
 		}
@@ -71,8 +71,8 @@ func TestAreaOfTheLastReleaseKeepsItsEntriesAndGainsTheNewParts(t *testing.T) {
 	defer area.Close()
 	for life := range 2 {
 		openErr := area.Open(wire.Inflight{Size: uint64(len(stored)), Queues: 2, QueueSize: 2}, file, volume.NewLimits(nil, 1, 1<<20))
-		small, smallErr := area.Ledger(1, &Ring{size: 2})
-		_, largeErr := area.Ledger(1, &Ring{size: maxRingSize})
+		small, smallErr := area.ForRing(1, &Ring{size: 2})
+		_, largeErr := area.ForRing(1, &Ring{size: maxRingSize})
 		regions := area.Regions()
 		if err := errors.Join(fileErr, writeErr, openErr, smallErr, largeErr, area.Claim(77), area.NoteRegions(make([]wire.Region, 1))); err != nil {
 			t.Fatal(err)

@@ -34,8 +34,8 @@ func (w *usualWait) note(took time.Duration) {
 	}
 }
 
-// patience returns for how long a leader may be silent.
-func (w *usualWait) patience() time.Duration {
+// timeout returns for how long a leader may be silent.
+func (w *usualWait) timeout() time.Duration {
 	return min(max(claimTimes*time.Duration(w.mean.Load()), w.claimAfter), 5*w.claimAfter)
 }
 
@@ -61,7 +61,7 @@ func (c *copyset) claimLeadership(clock *sweepClock, out *actions, overdue bool)
 	if s.heard.After(quiet) {
 		quiet = s.heard
 	}
-	if !clock.due(quiet.Add(c.router.wait.patience())) {
+	if !clock.due(quiet.Add(c.router.wait.timeout())) {
 		s.count, s.next = 0, time.Time{}
 		return
 	}

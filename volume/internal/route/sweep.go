@@ -232,7 +232,7 @@ func (c *copyset) expired(o *Operation, clock *sweepClock) error {
 		return c.expiredError(o, "nobody waits for it")
 	}
 	if c.isFull(o, clock) {
-		return c.expiredError(o, "no replica has taken a change for "+SpacePatience.String())
+		return c.expiredError(o, "no replica has taken a change for "+SpaceTimeout.String())
 	}
 	if d := c.router.deadline; d > 0 && clock.due(o.entered.Add(d)) {
 		return c.expiredError(o, fmt.Sprintf("gave up after %v", d))
@@ -240,17 +240,17 @@ func (c *copyset) expired(o *Operation, clock *sweepClock) error {
 	return nil
 }
 
-// On a full disk, a change waits for another replica with space to lead. If none does for SpacePatience, changes
+// On a full disk, a change waits for another replica with space to lead. If none does for SpaceTimeout, changes
 // fail after SpaceTry: whoever waits for ever cannot free anything.
 const (
-	SpacePatience = 10 * time.Second
-	SpaceTry      = 2 * time.Second
+	SpaceTimeout = 10 * time.Second
+	SpaceTry     = 2 * time.Second
 )
 
 // isFull says whether an operation has no chance to find space soon.
 func (c *copyset) isFull(o *Operation, clock *sweepClock) bool {
 	return errors.Is(o.lastErr, backend.ErrNoSpace) && !c.fullSince.IsZero() &&
-		clock.due(c.fullSince.Add(SpacePatience)) && clock.due(o.entered.Add(SpaceTry))
+		clock.due(c.fullSince.Add(SpaceTimeout)) && clock.due(o.entered.Add(SpaceTry))
 }
 
 func (c *copyset) expiredError(o *Operation, why string) error {

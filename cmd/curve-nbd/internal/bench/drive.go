@@ -73,12 +73,12 @@ func newDriver(handle *gateway.Handle, op backend.OpKind, depth int) *driver {
 // one starts a request, waiting for another to end when all are in flight.
 func (d *driver) one(ctx context.Context, off, length int64) error {
 	for len(d.free) == 0 {
-		d.harvest()
+		d.awaitOne()
 	}
 	started := time.Now()
 	buffer := d.handle.TryBuffer(length)
 	for buffer == nil && d.inFlight > 0 {
-		d.harvest()
+		d.awaitOne()
 		buffer = d.handle.TryBuffer(length)
 	}
 	if buffer == nil {
@@ -106,8 +106,8 @@ func (d *driver) one(ctx context.Context, off, length int64) error {
 	return d.err
 }
 
-// harvest waits for one submitted request.
-func (d *driver) harvest() {
+// awaitOne waits for one submitted request.
+func (d *driver) awaitOne() {
 	r := <-d.done
 	d.inFlight--
 	d.finish(r)
@@ -127,7 +127,7 @@ func (d *driver) finish(r *request) {
 // drain waits for all requests in flight and returns the first error of any.
 func (d *driver) drain() error {
 	for d.inFlight > 0 {
-		d.harvest()
+		d.awaitOne()
 	}
 	return d.err
 }

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	refresh  = time.Second / 2
-	patience = 3 * time.Second
+	refresh     = time.Second / 2
+	callTimeout = 3 * time.Second
 )
 
 // The tabs.
@@ -32,7 +32,7 @@ const (
 func Run(ctx context.Context, gw admin.Gateway, terminal io.Writer) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	gw.Timeout = min(gw.Timeout, patience)
+	gw.Timeout = min(gw.Timeout, callTimeout)
 	m := &model{sortBy: [tabs]int{queueColumn, queueColumn, iopsColumn}}
 	p := tea.NewProgram(m, tea.WithContext(ctx), tea.WithOutput(terminal))
 	go poll[monitor.Overview](ctx, gw, "overview", p)

@@ -14,9 +14,9 @@ import (
 
 const (
 	// Volume is the name under which an example must serve.
-	Volume   = "db"
-	size     = 64 << 20
-	patience = time.Minute
+	Volume      = "db"
+	size        = 64 << 20
+	testTimeout = time.Minute
 )
 
 // Check runs serve on a data directory, and waits until it listens at address. Through url, qemu-io must then
@@ -27,7 +27,7 @@ func Check(t *testing.T, serve func(ctx context.Context, dir string) error, netw
 		_, err := disk.WriteAt(bytes.Repeat([]byte{0x11}, 8192), 0)
 		return err
 	})
-	ctx, stop := context.WithTimeout(t.Context(), patience)
+	ctx, stop := context.WithTimeout(t.Context(), testTimeout)
 	defer stop()
 	ended := make(chan error, 1)
 	go func() { ended <- serve(ctx, dir) }()

@@ -30,8 +30,8 @@ const (
 	Standby
 )
 
-// way is one period in which a path has the same state and the same owner. Calls compare ways by their address.
-type way struct {
+// routing is one period in which a path has the same state and the same owner. Calls compare ways by their address.
+type routing struct {
 	course
 	since time.Time
 	over  chan struct{}
@@ -45,12 +45,12 @@ type course struct {
 }
 
 // State returns the present state.
-func (p *Path) State() State { return p.way.Load().State }
+func (p *Path) State() State { return p.routing.Load().State }
 
-// stir has the path choose its way anew, and then route the held calls again. It does not block.
-func (p *Path) stir() {
+// reroute has the path choose its way anew, and then route the held calls again. It does not block.
+func (p *Path) reroute() {
 	p.stirs.Add(1)
-	waits.Wake(p.stirred)
+	waits.Wake(p.rerouteDue)
 }
 
 // hold keeps a call until the next stir. stirs is their number from before the call has found that it must wait.
@@ -64,7 +64,7 @@ func (p *Path) hold(c *Call, stirs uint64) {
 	p.held = append(p.held, c)
 	p.mu.Unlock()
 	if p.stirs.Load() != stirs {
-		waits.Wake(p.stirred)
+		waits.Wake(p.rerouteDue)
 	}
 }
 
@@ -73,7 +73,7 @@ func (p *Path) steer(ctx context.Context) {
 	var attaching sync.WaitGroup
 	defer attaching.Wait()
 	for again := waits.Forever; ; {
-		open := waits.Nap(ctx, again, p.stirred)
+		open := waits.Nap(ctx, again, p.rerouteDue)
 		p.mu.Lock()
 		again = p.chooseLocked()
 		held := p.held
@@ -95,8 +95,8 @@ func (p *Path) steer(ctx context.Context) {
 }
 
 // tell gives the front end the present state.
-func (p *Path) tell() *way {
-	w := p.way.Load()
+func (p *Path) tell() *routing {
+	w := p.routing.Load()
 	if p.told.Load() != w {
 		p.front.Steered(w.State)
 		p.told.Store(w)
@@ -110,14 +110,14 @@ func (p *Path) change(edit func()) {
 	defer p.mu.Unlock()
 	edit()
 	p.chooseLocked()
-	p.stir()
+	p.reroute()
 }
 
 // chooseLocked derives the way from all that the path knows. It returns when time alone may change the result.
 func (p *Path) chooseLocked() (again time.Duration) {
-	old, now, grace := p.way.Load(), time.Now(), p.node.times().Hold
+	old, now, grace := p.routing.Load(), time.Now(), p.node.times().Hold
 	others := p.node.claimsOf(p)
-	if t := p.tenure; t != nil && others.epoch > t.epoch() && !p.node.traits.NoEpochs {
+	if t := p.ownership; t != nil && others.epoch > t.epoch() && !p.node.traits.NoEpochs {
 		t.end(errTaken)
 	}
 	switch {
@@ -130,9 +130,9 @@ func (p *Path) chooseLocked() (again time.Duration) {
 	switch {
 	case p.isServingLocked():
 		next.State = Owning
-	case others.ready.link != nil && !p.tenure.isLive():
+	case others.ready.link != nil && !p.ownership.isLive():
 		next = others.ready
-	case p.trying || p.leaving || p.tenure.isLive() || others.claimed || now.Before(p.expected):
+	case p.trying || p.leaving || p.ownership.isLive() || others.claimed || now.Before(p.expected):
 		next.State, again = old.State, old.since.Add(grace).Sub(now)
 		if !slices.Contains([]State{Opening, Moving, Stalled}, old.State) {
 			next.State, again = Moving, grace
@@ -146,7 +146,7 @@ func (p *Path) chooseLocked() (again time.Duration) {
 		next.State = Offered
 	}
 	if next != old.course {
-		p.way.Store(&way{next, now, make(chan struct{})})
+		p.routing.Store(&routing{next, now, make(chan struct{})})
 		p.stirs.Add(1)
 		close(old.over)
 	}
@@ -154,12 +154,14 @@ func (p *Path) chooseLocked() (again time.Duration) {
 	return again
 }
 
-func (p *Path) isServingLocked() bool { return p.tenure.isLive() && p.tenure.active && !p.leaving }
+func (p *Path) isServingLocked() bool {
+	return p.ownership.isLive() && p.ownership.active && !p.leaving
+}
 
 // claimLocked returns what the other gateways are told of the unit, which is nothing for the zero value.
 func (p *Path) claimLocked() claim {
 	c := claim{Trying: p.trying && waits.IsClosed(p.begun), Leaving: p.leaving, Ready: p.isServingLocked()}
-	if t := p.tenure; t.isLive() {
+	if t := p.ownership; t.isLive() {
 		c.Epoch, c.Movable = t.epoch(), t.handle.Attachment().Movable()
 	}
 	return c

@@ -13,16 +13,16 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Guest is the owner's side of a lane whose session is at another gateway.
-type Guest interface {
+// RemoteSession is the owner's side of a lane whose session is at another gateway.
+type RemoteSession interface {
 	// Command decodes what Command.Encode has described, and must not keep head. The visit reports to call.
-	Command(call *Call, head []byte, out, in [][]byte) (Visit, error)
+	Command(call *Call, head []byte, out, in [][]byte) (ForwardedCommand, error)
 	// Close ends its commands, and returns when the unit may be closed.
 	Close()
 }
 
-// Visit is a forwarded command at the owner.
-type Visit interface {
+// ForwardedCommand is a forwarded command at the owner.
+type ForwardedCommand interface {
 	executor
 	// Result appends the outcome of a complete command, and returns how many bytes its answer has.
 	Result(b []byte) (result []byte, n int64)
@@ -30,26 +30,26 @@ type Visit interface {
 	Free()
 }
 
-// visitor is another gateway on the link that it has made.
-type visitor struct {
+// peerConn is another gateway on the link that it has made.
+type peerConn struct {
 	node    *Node
 	name    string
 	link    *forward.Link
 	running sync.WaitGroup
 
 	mu       sync.Mutex // guards all below
-	lanes    map[uint32]*guestLane
+	lanes    map[uint32]*inboundLane
 	lastLane uint32
 }
 
-type guestLane struct {
+type inboundLane struct {
 	*Lane
-	guest  Guest
-	visits atomic.Int64
+	session RemoteSession
+	calls   atomic.Int64
 }
 
 // serve reads requests until the link ends. It never waits for a unit or for memory, so one unit holds up no other.
-func (v *visitor) serve() {
+func (v *peerConn) serve() {
 	defer v.running.Wait()
 	defer context.AfterFunc(v.node.life, func() { v.link.Close(backend.ErrClosed) })()
 	waits.Wake(v.node.Portals.outdated) // it may be new
@@ -65,13 +65,13 @@ func (v *visitor) serve() {
 	v.link.Close(err)
 }
 
-func (v *visitor) lane(id uint32) *guestLane {
+func (v *peerConn) lane(id uint32) *inboundLane {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.lanes[id]
 }
 
-func (v *visitor) request(f forward.Frame) error {
+func (v *peerConn) request(f forward.Frame) error {
 	data, err := v.link.ReadAll(&f)
 	if err != nil {
 		return err
@@ -108,7 +108,7 @@ func (n *Node) size(ctx context.Context, id backend.VolumeID) (int64, error) {
 }
 
 // attach makes a lane, which lasts as long as the link and this gateway's tenure.
-func (v *visitor) attach(ctx context.Context, r laneRequest) (laneGrant, error) {
+func (v *peerConn) attach(ctx context.Context, r laneRequest) (laneGrant, error) {
 	p, t, err := v.node.serving(r.Volume)
 	if err != nil {
 		return laneGrant{}, err
@@ -120,8 +120,8 @@ func (v *visitor) attach(ctx context.Context, r laneRequest) (laneGrant, error) 
 		release()
 		return laneGrant{}, errNotServed
 	}
-	l := &guestLane{Lane: p.addLane(&Lane{host: r.Host, unit: r.Unit, from: v.name})}
-	if l.guest, err = p.front.Admit(l.life, r.Hello); err != nil {
+	l := &inboundLane{Lane: p.addLane(&Lane{host: r.Host, unit: r.Unit, from: v.name})}
+	if l.session, err = p.front.Admit(l.life, r.Hello); err != nil {
 		l.Close()
 		release()
 		return laneGrant{}, err
@@ -136,7 +136,7 @@ func (v *visitor) attach(ctx context.Context, r laneRequest) (laneGrant, error) 
 		defer context.AfterFunc(t.life, l.Close)()
 		waits.Nap(ctx, waits.Forever, l.life.Done())
 		l.Close()
-		l.guest.Close()
+		l.session.Close()
 		v.mu.Lock()
 		defer v.mu.Unlock()
 		delete(v.lanes, id)
@@ -144,21 +144,21 @@ func (v *visitor) attach(ctx context.Context, r laneRequest) (laneGrant, error) 
 	return laneGrant{id, p.order.stamp()}, nil
 }
 
-// visit is a forwarded command with its memory.
-type visit struct {
+// forwardedCall is a forwarded command with its memory.
+type forwardedCall struct {
 	Call
-	visitor  *visitor
-	on       *guestLane
+	conn     *peerConn
+	on       *inboundLane
 	id       uint64
-	command  Visit
+	command  ForwardedCommand
 	data     [][]byte
 	buffers  []*gateway.Buffer
 	reserved int64
 }
 
-var visits = sync.Pool{New: func() any { return new(visit) }}
+var forwardedCalls = sync.Pool{New: func() any { return new(forwardedCall) }}
 
-func (v *visitor) command(f *forward.Frame) error {
+func (v *peerConn) command(f *forward.Frame) error {
 	if f.Len > 0 && f.Room > 0 {
 		return fmt.Errorf("%w: its command moves data both ways", forward.ErrMalformed)
 	}
@@ -166,9 +166,9 @@ func (v *visitor) command(f *forward.Frame) error {
 	if l == nil {
 		return v.decline(f, notHere)
 	}
-	x := visits.Get().(*visit)
-	x.visitor, x.on, x.id = v, l, f.ID
-	if !x.allocate(f.Len+f.Room, l.visits.Add(1) == 1) {
+	x := forwardedCalls.Get().(*forwardedCall)
+	x.conn, x.on, x.id = v, l, f.ID
+	if !x.allocate(f.Len+f.Room, l.calls.Add(1) == 1) {
 		x.Sent()
 		return v.decline(f, noMemory)
 	}
@@ -177,10 +177,10 @@ func (v *visitor) command(f *forward.Frame) error {
 		out, in = in, out
 	}
 	x.Begin(context.Background(), l.Lane, nil)
-	x.visit = x
+	x.forwarded = x
 	err := v.link.ReadData(f, out)
 	if err == nil {
-		x.command, err = l.guest.Command(&x.Call, f.Head, out, in)
+		x.command, err = l.session.Command(&x.Call, f.Head, out, in)
 	}
 	if err != nil {
 		x.Sent()
@@ -191,7 +191,7 @@ func (v *visitor) command(f *forward.Frame) error {
 	return nil
 }
 
-func (v *visitor) decline(f *forward.Frame, why forward.Outcome) error {
+func (v *peerConn) decline(f *forward.Frame, why forward.Outcome) error {
 	defer v.link.Send(&forward.Frame{ID: f.ID, Outcome: why}, nil)
 	return v.link.ReadData(f, nil)
 }
@@ -201,7 +201,7 @@ func (v *visitor) decline(f *forward.Frame, why forward.Outcome) error {
 const maxReserve = 16 << 20
 
 // allocate gets n bytes of memory, or a bare permit for 0.
-func (x *visit) allocate(n int64, alone bool) bool {
+func (x *forwardedCall) allocate(n int64, alone bool) bool {
 	for {
 		part := min(n, gateway.MaxBuffer)
 		b := x.on.TryBuffer(part)
@@ -218,14 +218,14 @@ func (x *visit) allocate(n int64, alone bool) bool {
 		}
 	}
 	x.reserved = n
-	if x.visitor.node.Mesh.reserved.Add(n) > maxReserve || !alone {
+	if x.conn.node.Mesh.reserved.Add(n) > maxReserve || !alone {
 		return false
 	}
 	x.data = slices.AppendSeq(x.data, slices.Chunk(make([]byte, n), gateway.MaxBuffer))
 	return true
 }
 
-func (x *visit) finish(o Outcome) {
+func (x *forwardedCall) finish(o Outcome) {
 	f := forward.Frame{ID: x.id, Outcome: notHere, Data: x.data}
 	switch o {
 	case Done:
@@ -234,19 +234,19 @@ func (x *visit) finish(o Outcome) {
 	case Doubtful:
 		f.Outcome, f.Stamp = inDoubt, x.lane.path.order.stamp()
 	}
-	link := x.visitor.link
+	link := x.conn.link
 	if f.Len == 0 { // the next write may arrive before the link reports this reply as sent
 		x.releaseMemory()
 	}
 	link.Send(&f, x)
 }
 
-func (x *visit) releaseMemory() {
+func (x *forwardedCall) releaseMemory() {
 	for _, b := range x.buffers {
 		b.Release()
 	}
 	if x.reserved > 0 {
-		x.visitor.node.Mesh.reserved.Add(-x.reserved)
+		x.conn.node.Mesh.reserved.Add(-x.reserved)
 	}
 	clear(x.buffers)
 	clear(x.data)
@@ -254,12 +254,12 @@ func (x *visit) releaseMemory() {
 }
 
 // Sent implements forward.Lender.
-func (x *visit) Sent() {
+func (x *forwardedCall) Sent() {
 	x.releaseMemory()
 	if x.command != nil {
 		x.command.Free()
 	}
-	x.on.visits.Add(-1)
-	x.visitor, x.on, x.command = nil, nil, nil
-	visits.Put(x)
+	x.on.calls.Add(-1)
+	x.conn, x.on, x.command = nil, nil, nil
+	forwardedCalls.Put(x)
 }

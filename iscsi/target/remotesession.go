@@ -54,16 +54,16 @@ func decodeRequest(b []byte) (request, error) {
 	return request{iscsi.TaskFunction(b[0]), b[1] != 0, number(2), number(6), number(10), b[cdbAt:]}, nil
 }
 
-// guest is a multipath.Guest and a scsi.Target.
-type guest struct {
+// remoteSession is a multipath.Guest and a scsi.Target.
+type remoteSession struct {
 	hello
 	unit  *unit
 	nexus *scsi.Nexus
 }
 
 // Admit implements multipath.Front. The other gateway has checked the initiator's access.
-func (u *unit) Admit(_ context.Context, described []byte) (multipath.Guest, error) {
-	g := &guest{unit: u}
+func (u *unit) Admit(_ context.Context, described []byte) (multipath.RemoteSession, error) {
+	g := &remoteSession{unit: u}
 	if err := json.Unmarshal(described, &g.hello); err != nil {
 		return nil, err
 	}
@@ -71,16 +71,16 @@ func (u *unit) Admit(_ context.Context, described []byte) (multipath.Guest, erro
 	return g, nil
 }
 
-func (g *guest) Close() {
+func (g *remoteSession) Close() {
 	over := make(chan struct{})
 	g.unit.Detach(g.nexus, func() { close(over) })
 	<-over
 }
 
 // LUNs is not needed, since the gateway of the session answers REPORT LUNS.
-func (g *guest) LUNs() []uint64 { return nil }
+func (g *remoteSession) LUNs() []uint64 { return nil }
 
-func (g *guest) Units() (all []*scsi.Unit) {
+func (g *remoteSession) Units() (all []*scsi.Unit) {
 	s := g.unit.server
 	if t, found := s.directory.Target(g.Port.Device); found {
 		seen, _ := t.Sees(g.Initiator)
@@ -93,8 +93,8 @@ func (g *guest) Units() (all []*scsi.Unit) {
 	return all
 }
 
-// visit is a multipath.Visit.
-type visit struct {
+// forwardedCommand is a multipath.Visit.
+type forwardedCommand struct {
 	call            *multipath.Call
 	unit            *unit
 	command         scsi.Command
@@ -103,9 +103,9 @@ type visit struct {
 	began           time.Time
 }
 
-var visits = sync.Pool{New: func() any { return new(visit) }}
+var forwardedCommands = sync.Pool{New: func() any { return new(forwardedCommand) }}
 
-func (g *guest) Command(call *multipath.Call, head []byte, out, in [][]byte) (multipath.Visit, error) {
+func (g *remoteSession) Command(call *multipath.Call, head []byte, out, in [][]byte) (multipath.ForwardedCommand, error) {
 	r, err := decodeRequest(head)
 	if err != nil {
 		return nil, err
@@ -118,7 +118,7 @@ func (g *guest) Command(call *multipath.Call, head []byte, out, in [][]byte) (mu
 	if g.unit.NeedOf(r.cdb) == scsi.NeedsOwner {
 		call.Count()
 	}
-	v := visits.Get().(*visit)
+	v := forwardedCommands.Get().(*forwardedCommand)
 	v.call, v.unit, v.from, v.to, v.began = call, g.unit, r.from, r.from+forward.Length(out)+forward.Length(in), volume.Now()
 	c := &v.command
 	c.CDB, c.Nexus, c.ExpectedOut, c.ExpectedIn, c.Done = append(v.cdb[:0], r.cdb...), g.nexus, r.expectedOut, r.expectedIn, v
@@ -126,31 +126,31 @@ func (g *guest) Command(call *multipath.Call, head []byte, out, in [][]byte) (mu
 	return v, nil
 }
 
-func (v *visit) Plan() (span multipath.Span, planned bool) {
+func (v *forwardedCommand) Plan() (span multipath.Span, planned bool) {
 	v.total, span, planned = planPiece(v.unit.Unit, &v.command, v.from, v.to)
 	return span, planned
 }
 
-func (v *visit) Execute() {
+func (v *forwardedCommand) Execute() {
 	if v.unit.Execute(&v.command) {
 		v.CommandDone(&v.command)
 	}
 }
 
-func (v *visit) Refuse(err error) { refuse(&v.command, err) }
+func (v *forwardedCommand) Refuse(err error) { refuse(&v.command, err) }
 
-func (v *visit) CommandDone(c *scsi.Command) {
+func (v *forwardedCommand) CommandDone(c *scsi.Command) {
 	v.unit.observe(c, v.began)
 	v.call.Executed(c.Status != scsi.Good)
 }
 
-func (v *visit) Result(b []byte) ([]byte, int64) {
+func (v *forwardedCommand) Result(b []byte) ([]byte, int64) {
 	c := &v.command
 	return c.AppendOutcome(binary.BigEndian.AppendUint32(b, uint32(v.total))), max(0, min(c.InLen-v.from, forward.Length(c.In)))
 }
 
-func (v *visit) Free() {
+func (v *forwardedCommand) Free() {
 	v.command.Reset()
 	v.call, v.unit = nil, nil
-	visits.Put(v)
+	forwardedCommands.Put(v)
 }

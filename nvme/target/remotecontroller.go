@@ -48,30 +48,30 @@ func (o *operation) answerLen() int64 {
 	return 0
 }
 
-// guest is a multipath.Guest: a controller of another gateway.
-type guest struct {
+// remoteController is a multipath.Guest: a controller of another gateway.
+type remoteController struct {
 	namespace *namespace
 	life      context.Context
 }
 
 // Admit implements multipath.Front.
-func (n *namespace) Admit(life context.Context, _ []byte) (multipath.Guest, error) {
-	return guest{n, life}, nil
+func (n *namespace) Admit(life context.Context, _ []byte) (multipath.RemoteSession, error) {
+	return remoteController{n, life}, nil
 }
 
 // Close has nothing to wait for, as each command in execution holds the medium.
-func (guest) Close() {}
+func (remoteController) Close() {}
 
-// visit is a multipath.Visit.
-type visit struct{ operation }
+// forwardedCommand is a multipath.Visit.
+type forwardedCommand struct{ operation }
 
-var visits = sync.Pool{New: func() any { return new(visit) }}
+var forwardedCommands = sync.Pool{New: func() any { return new(forwardedCommand) }}
 
-func (g guest) Command(call *multipath.Call, head []byte, out, in [][]byte) (multipath.Visit, error) {
+func (g remoteController) Command(call *multipath.Call, head []byte, out, in [][]byte) (multipath.ForwardedCommand, error) {
 	if len(head) != requestSize || len(out)+len(in) > 1 {
 		return nil, forward.ErrMalformed
 	}
-	v := visits.Get().(*visit)
+	v := forwardedCommands.Get().(*forwardedCommand)
 	v.operationState = operationState{call: call, namespace: g.namespace, blockSize: int64(le.Uint16(head[2:])), began: volume.Now()}
 	v.Op, v.Flags, v.Off, v.Len, v.Wanted = backend.OpKind(head[0]), backend.Flags(head[1]), int64(le.Uint64(head[4:])), int64(le.Uint64(head[12:])), g.life
 	if v.Op == backend.OpRead {
@@ -87,7 +87,7 @@ func (g guest) Command(call *multipath.Call, head []byte, out, in [][]byte) (mul
 	return v, nil
 }
 
-func (v *visit) isValid() bool {
+func (v *forwardedCommand) isValid() bool {
 	switch v.Op {
 	case backend.OpRead, backend.OpWrite:
 		return int64(len(v.Data)) == v.Len
@@ -97,12 +97,12 @@ func (v *visit) isValid() bool {
 	return (v.Op == backend.OpFlush || v.Op == backend.OpZero) && v.Data == nil
 }
 
-func (v *visit) Result(b []byte) ([]byte, int64) {
+func (v *forwardedCommand) Result(b []byte) ([]byte, int64) {
 	return le.AppendUint16(b, uint16(v.status)), v.answerLen()
 }
 
-func (v *visit) Free() {
+func (v *forwardedCommand) Free() {
 	v.Reset()
 	v.operationState = operationState{}
-	visits.Put(v)
+	forwardedCommands.Put(v)
 }

@@ -9,9 +9,9 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// errand is a submitted request on its way to an open that serves it. It is the request's Relay, so that the
+// pendingRequest is a submitted request on its way to an open that serves it. It is the request's Relay, so that the
 // front end sees nothing of an open that has refused the request and was replaced.
-type errand struct {
+type pendingRequest struct {
 	attachment *attachment
 	request    *volume.Request
 	sentTo     *volume.Volume
@@ -19,7 +19,7 @@ type errand struct {
 	refreshed bool
 }
 
-var errands = sync.Pool{New: func() any { return new(errand) }}
+var pendingRequests = sync.Pool{New: func() any { return new(pendingRequest) }}
 
 func changes(r *volume.Request) bool { return r.Op.Changes() && r.Len != 0 }
 
@@ -38,7 +38,7 @@ func (a *attachment) try(r *volume.Request) bool {
 }
 
 func (a *attachment) submit(r *volume.Request) {
-	q := errands.Get().(*errand)
+	q := pendingRequests.Get().(*pendingRequest)
 	q.attachment, q.request = a, r
 	q.send()
 }
@@ -66,7 +66,7 @@ func (a *attachment) finalOr(err error) error {
 	return err
 }
 
-func (q *errand) send() {
+func (q *pendingRequest) send() {
 	a, r := q.attachment, q.request
 	q.sentTo = a.route(changes(r))
 	if q.sentTo != nil {
@@ -84,7 +84,7 @@ func (q *errand) send() {
 }
 
 // RequestDone implements volume.Completer.
-func (q *errand) RequestDone(r *volume.Request) {
+func (q *pendingRequest) RequestDone(r *volume.Request) {
 	switch e := q.attachment.export; {
 	case r.Err == nil:
 		q.finish()
@@ -98,17 +98,17 @@ func (q *errand) RequestDone(r *volume.Request) {
 	}
 }
 
-func (q *errand) wait() {
+func (q *pendingRequest) wait() {
 	a, r := q.attachment, q.request
 	if err := a.finalOr(nil); err != nil {
 		q.next(err)
 		return
 	}
-	a.export.waiting.add(pending{need: need{attachment: a, change: changes(r), refused: q.sentTo}, forsaken: r.Unwanted, next: q.next})
+	a.export.waiting.add(pending{need: need{attachment: a, change: changes(r), refused: q.sentTo}, abandoned: r.Unwanted, next: q.next})
 }
 
 // next routes the request again, or fails it.
-func (q *errand) next(err error) {
+func (q *pendingRequest) next(err error) {
 	if err == nil {
 		q.request.Renew()
 		q.send()
@@ -120,10 +120,10 @@ func (q *errand) next(err error) {
 	q.finish()
 }
 
-func (q *errand) finish() {
+func (q *pendingRequest) finish() {
 	r := q.request
-	*q = errand{}
-	errands.Put(q)
+	*q = pendingRequest{}
+	pendingRequests.Put(q)
 	r.Done.RequestDone(r)
 }
 

@@ -14,13 +14,13 @@ import (
 	"github.com/opencurve/curve-nbd/volume/copier"
 )
 
-// intake writes the data that the lanes of a round bring to the volume whose snapshot arrives.
-type intake struct {
+// roundWriter writes the data that the connections of a round bring to the volume whose snapshot arrives.
+type roundWriter struct {
 	ctx      context.Context
 	storage  *watchdog
 	memory   *semaphore.Weighted
 	received atomic.Int64
-	lanes    atomic.Int32
+	connPool atomic.Int32
 	// users is a lock on the fields below that requests share. A redirect takes all of it, and so waits for them.
 	users  *semaphore.Weighted
 	volume *gateway.Handle
@@ -28,22 +28,22 @@ type intake struct {
 }
 
 const (
-	// intakeBytes bounds the buffers of one round, and intakeRequests its requests to the volume.
-	intakeBytes    = 16 << 20
-	intakeRequests = 128
+	// roundBytes bounds the buffers of one round, and roundRequests its requests to the volume.
+	roundBytes    = 16 << 20
+	roundRequests = 128
 )
 
 // buffers has a pool for each power of two.
 var buffers [21]sync.Pool
 
-func newIntake(ctx context.Context, storage *watchdog) *intake {
-	return &intake{ctx: ctx, storage: storage, memory: semaphore.NewWeighted(intakeBytes), users: semaphore.NewWeighted(intakeRequests)}
+func newRoundWriter(ctx context.Context, storage *watchdog) *roundWriter {
+	return &roundWriter{ctx: ctx, storage: storage, memory: semaphore.NewWeighted(roundBytes), users: semaphore.NewWeighted(roundRequests)}
 }
 
 // redirect releases the present volume, and sends further data to another one, or refuses it for nil.
-func (in *intake) redirect(volume *gateway.Handle, size int64) {
-	_ = in.users.Acquire(context.Background(), intakeRequests)
-	defer in.users.Release(intakeRequests)
+func (in *roundWriter) redirect(volume *gateway.Handle, size int64) {
+	_ = in.users.Acquire(context.Background(), roundRequests)
+	defer in.users.Release(roundRequests)
 	if in.volume != nil {
 		in.volume.Release()
 	}
@@ -51,7 +51,7 @@ func (in *intake) redirect(volume *gateway.Handle, size int64) {
 }
 
 // use makes a request that ends at an offset.
-func (in *intake) use(end int64, request func(*gateway.Handle) error) error {
+func (in *roundWriter) use(end int64, request func(*gateway.Handle) error) error {
 	if err := in.users.Acquire(in.ctx, 1); err != nil {
 		return err
 	}
@@ -63,12 +63,12 @@ func (in *intake) use(end int64, request func(*gateway.Handle) error) error {
 	return request(in.volume)
 }
 
-func (in *intake) flush() error {
+func (in *roundWriter) flush() error {
 	return in.use(0, func(h *gateway.Handle) error { return h.Flush(in.ctx) })
 }
 
 // exchange sends an answer, and returns the next request of the link when all data before it is written.
-func (in *intake) exchange(l *link, reply answer) (q request, _ error) {
+func (in *roundWriter) exchange(l *link, reply answer) (q request, _ error) {
 	writes, running := errgroup.WithContext(in.ctx)
 	err := l.send(reply)
 	for f := (frame{}); err == nil && f.kind != kindMessage; {
@@ -82,13 +82,13 @@ func (in *intake) exchange(l *link, reply answer) (q request, _ error) {
 }
 
 // take reads the payload of a frame, and starts its request.
-func (in *intake) take(ctx context.Context, writes *errgroup.Group, l *link, f frame) error {
+func (in *roundWriter) take(ctx context.Context, writes *errgroup.Group, l *link, f frame) error {
 	var payload int64
 	if f.kind == kindData {
 		payload = f.length
 	}
 	class := bits.Len64(uint64(max(payload, copier.BlockSize) - 1))
-	weight := max(int64(1)<<class, intakeBytes/intakeRequests)
+	weight := max(int64(1)<<class, roundBytes/roundRequests)
 	if err := in.memory.Acquire(ctx, weight); err != nil {
 		return err
 	}
@@ -118,9 +118,9 @@ func (in *intake) take(ctx context.Context, writes *errgroup.Group, l *link, f f
 	return nil
 }
 
-// serveLane serves a further connection of the round.
-func (in *intake) serveLane(l *link) error {
-	if in.lanes.Add(1) >= maxLanes {
+// serveConn serves a further connection of the round.
+func (in *roundWriter) serveConn(l *link) error {
+	if in.connPool.Add(1) >= maxConns {
 		return errMalformed
 	}
 	for {

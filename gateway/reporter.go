@@ -18,9 +18,9 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// roll lists the attachments of a gateway by volume, and keeps the registry of the MDS informed. Its goroutine sends a
+// attachmentReporter lists the attachments of a gateway by volume, and keeps the registry of the MDS informed. Its goroutine sends a
 // change at once and everything once a second, until the last withdrawal has arrived. IO never depends on it.
-type roll struct {
+type attachmentReporter struct {
 	times   func() timing.Gateway
 	gateway string
 	// registry is nil where no other gateway can learn of the attachments.
@@ -34,18 +34,18 @@ type roll struct {
 	sender  sync.WaitGroup
 
 	mu      sync.Mutex // guards all below, and the entries
-	entries map[backend.VolumeID][]*rollEntry
+	entries map[backend.VolumeID][]*reportedAttachment
 	// unsent has the sequence number of each volume's last change, until the MDS has it.
 	unsent   map[backend.VolumeID]uint64
 	sequence uint64
 	sending  bool
 }
 
-// rollEntry is one attachment in the roll.
-type rollEntry struct {
-	roll   *roll
-	volume backend.VolumeID
-	client attach.Client
+// reportedAttachment is one attachment in the roll.
+type reportedAttachment struct {
+	reporter *attachmentReporter
+	volume   backend.VolumeID
+	client   attach.Client
 	// size returns the size that the attachment goes by, and is nil if it needs none.
 	size func() int64
 	// expires is zero until the client is left to the gateway's successor.
@@ -55,10 +55,10 @@ type rollEntry struct {
 // keptFor is how long a client that is left to a successor is still reported, if this gateway lives that long.
 const keptFor = 5 * renewEvery
 
-func newRoll(g *Gateway) *roll {
-	l := &roll{
+func newAttachmentReporter(g *Gateway) *attachmentReporter {
+	l := &attachmentReporter{
 		times: g.times, gateway: g.opts.Owner, process: rand.Uint64(), silent: func() bool { return g.metaWatch.silentFor() > 0 }, wake: make(chan struct{}, 1),
-		entries: map[backend.VolumeID][]*rollEntry{}, unsent: map[backend.VolumeID]uint64{},
+		entries: map[backend.VolumeID][]*reportedAttachment{}, unsent: map[backend.VolumeID]uint64{},
 	}
 	l.life, l.stop = context.WithCancel(context.Background())
 	if g.opts.CurveBS != nil {
@@ -69,8 +69,8 @@ func newRoll(g *Gateway) *roll {
 	return l
 }
 
-func (l *roll) add(id backend.VolumeID, c attach.Client, size func() int64) *rollEntry {
-	en := &rollEntry{roll: l, volume: id, client: c, size: size}
+func (l *attachmentReporter) add(id backend.VolumeID, c attach.Client, size func() int64) *reportedAttachment {
+	en := &reportedAttachment{reporter: l, volume: id, client: c, size: size}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.entries[id] = append(l.entries[id], en)
@@ -78,32 +78,32 @@ func (l *roll) add(id backend.VolumeID, c attach.Client, size func() int64) *rol
 	return en
 }
 
-func (en *rollEntry) set(c attach.Client) {
-	en.roll.mu.Lock()
-	defer en.roll.mu.Unlock()
+func (en *reportedAttachment) set(c attach.Client) {
+	en.reporter.mu.Lock()
+	defer en.reporter.mu.Unlock()
 	en.client = c
-	en.roll.changedLocked(en.volume)
+	en.reporter.changedLocked(en.volume)
 }
 
 // remove returns when the MDS knows that the volume's last client here has left, so that a command which follows at
 // another gateway finds the volume free. A client that is kept for this gateway's successor still counts for a while.
-func (en *rollEntry) remove(kept bool) {
-	l := en.roll
+func (en *reportedAttachment) remove(kept bool) {
+	l := en.reporter
 	l.mu.Lock()
 	if kept && l.registry != nil {
 		en.expires, en.size = time.Now().Add(keptFor), nil
 		l.mu.Unlock()
 		return
 	}
-	l.dropLocked(en.volume, func(other *rollEntry) bool { return other == en })
-	last := !slices.ContainsFunc(l.entries[en.volume], func(other *rollEntry) bool { return other.size != nil && !other.client.State.Final() })
+	l.dropLocked(en.volume, func(other *reportedAttachment) bool { return other == en })
+	last := !slices.ContainsFunc(l.entries[en.volume], func(other *reportedAttachment) bool { return other.size != nil && !other.client.State.Final() })
 	l.mu.Unlock()
 	if last {
 		l.flush(l.life, en.volume)
 	}
 }
 
-func (l *roll) dropLocked(id backend.VolumeID, which func(*rollEntry) bool) {
+func (l *attachmentReporter) dropLocked(id backend.VolumeID, which func(*reportedAttachment) bool) {
 	l.entries[id] = slices.DeleteFunc(l.entries[id], which)
 	if len(l.entries[id]) == 0 {
 		delete(l.entries, id)
@@ -112,13 +112,13 @@ func (l *roll) dropLocked(id backend.VolumeID, which func(*rollEntry) bool) {
 }
 
 // changed has a volume reported soon.
-func (l *roll) changed(id backend.VolumeID) {
+func (l *attachmentReporter) changed(id backend.VolumeID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.changedLocked(id)
 }
 
-func (l *roll) changedLocked(id backend.VolumeID) {
+func (l *attachmentReporter) changedLocked(id backend.VolumeID) {
 	if l.registry == nil || l.life.Err() != nil {
 		return
 	}
@@ -131,7 +131,7 @@ func (l *roll) changedLocked(id backend.VolumeID) {
 	}
 }
 
-func (l *roll) run() {
+func (l *attachmentReporter) run() {
 	tick := time.NewTicker(renewEvery)
 	defer tick.Stop()
 	for {
@@ -154,12 +154,12 @@ func (l *roll) run() {
 }
 
 // due returns the volumes to report now. If it says that there will never be any, the goroutine must end.
-func (l *roll) due(everything bool) (ids []backend.VolumeID, idle bool) {
+func (l *attachmentReporter) due(everything bool) (ids []backend.VolumeID, idle bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if everything {
 		for id := range l.entries {
-			l.dropLocked(id, func(en *rollEntry) bool { return !en.expires.IsZero() && time.Now().After(en.expires) })
+			l.dropLocked(id, func(en *reportedAttachment) bool { return !en.expires.IsZero() && time.Now().After(en.expires) })
 		}
 	}
 	l.sending = len(l.entries)+len(l.unsent) > 0
@@ -167,7 +167,7 @@ func (l *roll) due(everything bool) (ids []backend.VolumeID, idle bool) {
 }
 
 // flush waits a moment for the MDS to have the last change of a volume.
-func (l *roll) flush(ctx context.Context, id backend.VolumeID) {
+func (l *attachmentReporter) flush(ctx context.Context, id backend.VolumeID) {
 	l.mu.Lock()
 	_, unsent := l.unsent[id]
 	l.mu.Unlock()
@@ -176,7 +176,7 @@ func (l *roll) flush(ctx context.Context, id backend.VolumeID) {
 	}
 }
 
-func (l *roll) send(ctx context.Context, ids []backend.VolumeID) {
+func (l *attachmentReporter) send(ctx context.Context, ids []backend.VolumeID) {
 	ctx, cancel := context.WithTimeout(ctx, l.times().Renew)
 	defer cancel()
 	reports := l.reports(ids)
@@ -196,7 +196,7 @@ func (l *roll) send(ctx context.Context, ids []backend.VolumeID) {
 }
 
 // reports describes some volumes, or for nil all. Where clients must be left out, those that guard the volume stay.
-func (l *roll) reports(ids []backend.VolumeID) (all []attach.Report) {
+func (l *attachmentReporter) reports(ids []backend.VolumeID) (all []attach.Report) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if ids == nil {
@@ -230,7 +230,7 @@ func printable(name string) string {
 	return strings.Join(strings.FieldsFunc(name, unicode.IsControl), " ")
 }
 
-func (l *roll) close() {
+func (l *attachmentReporter) close() {
 	l.mu.Lock()
 	l.stop()
 	l.mu.Unlock()

@@ -20,32 +20,32 @@ const (
 	batchBytes = 256 << 10
 )
 
-// laneState is the state of a lane's stream:
+// channelState is the state of a channel's stream:
 //
 //	down ⇄ queueing → up → down
-type laneState uint8
+type channelState uint8
 
 const (
-	// laneDown: the server was not reached; submitting fails.
-	laneDown laneState = iota
-	// laneQueueing: it is being dialled; operations wait.
-	laneQueueing
-	// laneUp: the stream is there.
-	laneUp
+	// channelDown: the server was not reached; submitting fails.
+	channelDown channelState = iota
+	// channelQueueing: it is being dialled; operations wait.
+	channelQueueing
+	// channelUp: the stream is there.
+	channelUp
 )
 
-// lane is one stream to a chunkserver, with its queue and the operations in flight. It outlives its
+// channel is one stream to a chunkserver, with its queue and the operations in flight. It outlives its
 // connections.
 //
 // An operation is in a slot from submit until its reply, or the end of the stream.
 // Whoever takes it out of the slot, under mu, completes it.
-type lane struct {
+type channel struct {
 	s *server
 
 	// mu guards everything below.
 	mu    sync.Mutex
-	state laneState
-	// why the state is laneDown.
+	state channelState
+	// why the state is channelDown.
 	why    error
 	stream pb.Stream
 	// shown has the grants that the stream has seen. It is nil without TLS.
@@ -70,22 +70,22 @@ type lane struct {
 	buffers []*[]byte
 }
 
-func newLane(s *server) *lane {
-	return &lane{s: s, why: errUnreachable, idle: make(chan struct{}), wake: make(chan struct{}, 1), slots: slots{limit: s.c.opts.MaxOps}, state: laneQueueing}
+func newChannel(s *server) *channel {
+	return &channel{s: s, why: errUnreachable, idle: make(chan struct{}), wake: make(chan struct{}, 1), slots: slots{limit: s.c.opts.MaxOps}, state: channelQueueing}
 }
 
 // accepts is a look ahead whether submit would refuse, before a payload is copied.
-func (l *lane) accepts(op *backend.Op) error {
+func (l *channel) accepts(op *backend.Op) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.refusalLocked(int64(len(op.Data)))
 }
 
-func (l *lane) refusalLocked(bytes int64) error {
+func (l *channel) refusalLocked(bytes int64) error {
 	switch {
 	case l.refusing:
 		return errClosed
-	case l.state == laneDown:
+	case l.state == channelDown:
 		return l.why
 	case l.slots.full(), l.queued > 0 && l.queued+bytes > l.s.c.opts.MaxBytes:
 		return errQueueFull
@@ -94,7 +94,7 @@ func (l *lane) refusalLocked(bytes int64) error {
 }
 
 // submit sends op in frame, or queues it. On an error nothing happened.
-func (l *lane) submit(op *backend.Op, frame *[]byte) error {
+func (l *channel) submit(op *backend.Op, frame *[]byte) error {
 	size := int64(len(*frame))
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -128,7 +128,7 @@ func (l *lane) submit(op *backend.Op, frame *[]byte) error {
 }
 
 // flush has the sender send what waits.
-func (l *lane) flush() {
+func (l *channel) flush() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.pendingLocked() {
@@ -137,12 +137,12 @@ func (l *lane) flush() {
 }
 
 // pendingLocked says whether there is something to send, and nobody does.
-func (l *lane) pendingLocked() bool {
-	return l.state == laneUp && !l.sending && (l.queue.len() > 0 || len(l.controls) > 0 || l.begun)
+func (l *channel) pendingLocked() bool {
+	return l.state == channelUp && !l.sending && (l.queue.len() > 0 || len(l.controls) > 0 || l.begun)
 }
 
 // sendLocked sends a batch. It unlocks mu meanwhile.
-func (l *lane) sendLocked(wait bool) {
+func (l *channel) sendLocked(wait bool) {
 	l.fillBatchLocked()
 	l.sending = true
 	stream, all := l.stream, true
@@ -162,7 +162,7 @@ func (l *lane) sendLocked(wait bool) {
 }
 
 // send is the sender's loop, for one stream.
-func (l *lane) send(ctx context.Context) {
+func (l *channel) send(ctx context.Context) {
 	for range waits.Each(ctx, l.wake) {
 		l.mu.Lock()
 		for l.pendingLocked() {
@@ -173,7 +173,7 @@ func (l *lane) send(ctx context.Context) {
 }
 
 // fillBatchLocked moves what waits to l.batch.
-func (l *lane) fillBatchLocked() {
+func (l *channel) fillBatchLocked() {
 	l.batch, l.buffers = append(l.batch[:0], l.controls...), l.buffers[:0]
 	clear(l.controls)
 	l.controls = l.controls[:0]
@@ -192,7 +192,7 @@ func (l *lane) fillBatchLocked() {
 }
 
 // showLocked adds a grant to l.batch if the server lacks it.
-func (l *lane) showLocked(grant backend.Grant) {
+func (l *channel) showLocked(grant backend.Grant) {
 	if grant == "" || l.shown == nil || l.shown[grant] {
 		return
 	}
@@ -204,17 +204,17 @@ func (l *lane) showLocked(grant backend.Grant) {
 }
 
 // ask asks who leads, and reports false when the stream is not there.
-func (l *lane) ask(copyset backend.CopysetID) bool {
+func (l *channel) ask(copyset backend.CopysetID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.state != laneUp {
+	if l.state != channelUp {
 		return false
 	}
 	l.controlLocked(pb.AppendAsk(nil, copyset))
 	return true
 }
 
-func (l *lane) controlLocked(frame []byte) {
+func (l *channel) controlLocked(frame []byte) {
 	if len(l.controls) >= maxControls {
 		return
 	}
@@ -224,7 +224,7 @@ func (l *lane) controlLocked(frame []byte) {
 
 // cancel takes op out of its slot; the caller completes it. False when it is not
 // there.
-func (l *lane) cancel(op *backend.Op) bool {
+func (l *channel) cancel(op *backend.Op) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	id, slot := l.slots.find(op)
@@ -243,7 +243,7 @@ func (l *lane) cancel(op *backend.Op) bool {
 }
 
 // countDoneLocked counts an operation that has left its slot.
-func (l *lane) countDoneLocked() {
+func (l *channel) countDoneLocked() {
 	l.slots.ops--
 	if l.refusing && l.slots.ops == 0 {
 		close(l.idle)
@@ -251,7 +251,7 @@ func (l *lane) countDoneLocked() {
 }
 
 // deliver copies a piece of a reply into its read, unless that was cancelled or does not match the reply.
-func (l *lane) deliver(r pb.Reply, at int, piece []byte) {
+func (l *channel) deliver(r pb.Reply, at int, piece []byte) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if slot := l.slots.get(r.Request); slot != nil && slot.op != nil && slot.op.Kind == backend.OpRead && len(slot.op.Data) == r.Length {
@@ -261,7 +261,7 @@ func (l *lane) deliver(r pb.Reply, at int, piece []byte) {
 
 // claim takes the operation that a reply answers out of its slot; nil for one that
 // was cancelled.
-func (l *lane) claim(request uint64) (*backend.Op, error) {
+func (l *channel) claim(request uint64) (*backend.Op, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	slot := l.slots.get(request)
@@ -277,17 +277,17 @@ func (l *lane) claim(request uint64) (*backend.Op, error) {
 }
 
 // dialling lets operations wait for the stream.
-func (l *lane) dialling() {
+func (l *channel) dialling() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.state = laneQueueing
+	l.state = channelQueueing
 }
 
-// up gives the lane its stream.
-func (l *lane) up(stream pb.Stream, encrypted bool) {
+// up gives the channel its stream.
+func (l *channel) up(stream pb.Stream, encrypted bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.state, l.stream, l.shown = laneUp, stream, nil
+	l.state, l.stream, l.shown = channelUp, stream, nil
 	if encrypted {
 		l.shown = map[backend.Grant]bool{}
 	}
@@ -296,9 +296,9 @@ func (l *lane) up(stream pb.Stream, encrypted bool) {
 
 // down takes the stream away; everything in flight completes. The stream must have
 // ended, so that nobody stays in Send.
-func (l *lane) down(why error) {
+func (l *channel) down(why error) {
 	l.mu.Lock()
-	l.state, l.why, l.stream = laneDown, why, nil
+	l.state, l.why, l.stream = channelDown, why, nil
 	l.queue.clear()
 	l.queued = 0
 	clear(l.controls)
@@ -318,7 +318,7 @@ func (l *lane) down(why error) {
 
 // refuse makes submit fail with ErrClosed; the channel is closed when no operation is
 // in flight any more.
-func (l *lane) refuse() <-chan struct{} {
+func (l *channel) refuse() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.refusing {

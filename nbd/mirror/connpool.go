@@ -8,9 +8,9 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// lanes are the connections of a round. Linux's default buffers let one connection carry about 3 MB for each round trip, which
+// connPool has the connections of a round. Linux's default buffers let one connection carry about 3 MB for each round trip, which
 // is 60 MB/s between distant sites. So a round that has much to send opens more, and data takes whichever is free.
-type lanes struct {
+type connPool struct {
 	// first also carries the requests.
 	first *caller
 	join  func(context.Context) (*caller, error)
@@ -18,7 +18,7 @@ type lanes struct {
 	sent  atomic.Int64
 
 	widen sync.Once
-	// life is that of the further lanes, which stopJoining ends.
+	// life is that of the further connections, which stopJoining ends.
 	life        context.Context
 	stopJoining context.CancelFunc
 	joining     sync.WaitGroup
@@ -27,29 +27,29 @@ type lanes struct {
 }
 
 const (
-	maxLanes   = 16
+	maxConns   = 16
 	widenAfter = 4 << 20
 )
 
-func newLanes(first *caller) *lanes {
-	l := &lanes{first: first, free: make(chan *caller, maxLanes)}
+func newConnPool(first *caller) *connPool {
+	l := &connPool{first: first, free: make(chan *caller, maxConns)}
 	l.life, l.stopJoining = context.WithCancel(first.life)
 	l.free <- first
 	return l
 }
 
-func (l *lanes) write(_ context.Context, data []byte, off int64) error {
+func (l *connPool) write(_ context.Context, data []byte, off int64) error {
 	return l.send(frame{kindData, off, int64(len(data))}, data)
 }
 
-func (l *lanes) zero(_ context.Context, off, length int64) error {
+func (l *connPool) zero(_ context.Context, off, length int64) error {
 	return l.send(frame{kindZeros, off, length}, nil)
 }
 
-func (l *lanes) send(f frame, payload []byte) error {
+func (l *connPool) send(f frame, payload []byte) error {
 	if l.sent.Add(headerBytes+int64(len(payload))) > widenAfter {
 		l.widen.Do(func() {
-			for range maxLanes - 1 {
+			for range maxConns - 1 {
 				l.joining.Go(l.add)
 			}
 		})
@@ -59,8 +59,8 @@ func (l *lanes) send(f frame, payload []byte) error {
 	return orCause(c.life, c.write(f, payload))
 }
 
-// add does without a lane that fails, as one does that a load balancer takes to another gateway.
-func (l *lanes) add() {
+// add opens one more connection. A failure is ignored: a load balancer may have sent it to another gateway.
+func (l *connPool) add() {
 	if c, err := l.join(l.life); err == nil {
 		l.mu.Lock()
 		defer l.mu.Unlock()
@@ -69,8 +69,8 @@ func (l *lanes) add() {
 	}
 }
 
-// drain returns when the secondary has written all that the further lanes have carried. On the first, any request does that.
-func (l *lanes) drain() error {
+// drain returns when the secondary has written all that the further connections have carried. On the first, any request does that.
+func (l *connPool) drain() error {
 	l.mu.Lock()
 	others := l.others
 	l.mu.Unlock()
@@ -84,8 +84,8 @@ func (l *lanes) drain() error {
 	return calls.Wait()
 }
 
-// close closes the further lanes.
-func (l *lanes) close() {
+// close closes the further connections.
+func (l *connPool) close() {
 	l.stopJoining()
 	l.joining.Wait()
 	for _, c := range l.others {

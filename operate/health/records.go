@@ -17,17 +17,17 @@ import (
 )
 
 const (
-	// ledgerPrefix has the records of the Ledger. The MDS lets a viewer read these, so none may hold a secret.
-	ledgerPrefix = "health/"
-	serverPrefix = ledgerPrefix + "server/"
-	mutesKey     = ledgerPrefix + "mutes"
+	// recordsPrefix has the records of the Records. The MDS lets a viewer read these, so none may hold a secret.
+	recordsPrefix = "health/"
+	serverPrefix  = recordsPrefix + "server/"
+	mutesKey      = recordsPrefix + "mutes"
 	// format is that of all records of this package.
 	format = 1
 )
 
-// Ledger is what the metadata keep for the list of problems. A dead server cannot say where it was, and the MDS that
+// Records is what the metadata keep for the list of problems. A dead server cannot say where it was, and the MDS that
 // knew may have failed over since, so that is stored.
-type Ledger struct {
+type Records struct {
 	// Servers has the MDS and the chunkservers, by ID.
 	Servers map[string]Server
 	Mutes   Mutes
@@ -55,7 +55,7 @@ func (s Server) Equal(other Server) bool {
 }
 
 // server returns nothing for another address: restored metadata may give an ID to another server.
-func (l Ledger) server(id, address string) Server {
+func (l Records) server(id, address string) Server {
 	if s := l.Servers[id]; s.Address == address {
 		return s
 	}
@@ -63,11 +63,11 @@ func (l Ledger) server(id, address string) Server {
 }
 
 // With returns the ledger with newer knowledge of some servers.
-func (l Ledger) With(servers map[string]Server) Ledger {
+func (l Records) With(servers map[string]Server) Records {
 	all := make(map[string]Server, len(l.Servers))
 	maps.Copy(all, l.Servers)
 	maps.Copy(all, servers)
-	return Ledger{all, l.Mutes}
+	return Records{all, l.Mutes}
 }
 
 // serverRecord is the stored form of a Server.
@@ -128,23 +128,23 @@ func deleteRecord(ctx context.Context, store backend.RecordStore, key string) er
 	return err
 }
 
-// LedgerReader has a copy of the Ledger, and reads only what has changed. Its methods may be called concurrently.
-type LedgerReader struct {
+// RecordsReader has a copy of the Records, and reads only what has changed. Its methods may be called concurrently.
+type RecordsReader struct {
 	follower *records.Follower
 
 	mu   sync.Mutex // guards last
-	last Ledger
+	last Records
 }
 
-// NewLedgerReader reads nothing before Read.
-func NewLedgerReader(store backend.RecordStore) *LedgerReader {
-	r := new(LedgerReader)
-	r.follower = records.Follow(records.FeedOf(store), ledgerPrefix, r.apply)
+// NewRecordsReader reads nothing before Read.
+func NewRecordsReader(store backend.RecordStore) *RecordsReader {
+	r := new(RecordsReader)
+	r.follower = records.Follow(records.FeedOf(store), recordsPrefix, r.apply)
 	return r
 }
 
 // apply leaves out records that it cannot read. Their problems are then shown without a place, or unmuted.
-func (r *LedgerReader) apply(changed []backend.Record) {
+func (r *RecordsReader) apply(changed []backend.Record) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.last = r.last.With(nil) // readers keep the old map
@@ -160,7 +160,7 @@ func (r *LedgerReader) apply(changed []backend.Record) {
 }
 
 // Read returns the ledger as it is now. With an error, it returns the last one that it has read.
-func (r *LedgerReader) Read(ctx context.Context) (Ledger, error) {
+func (r *RecordsReader) Read(ctx context.Context) (Records, error) {
 	err := r.follower.Refresh(ctx)
 	r.mu.Lock()
 	defer r.mu.Unlock()

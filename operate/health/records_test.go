@@ -25,7 +25,7 @@ func TestReaderFollowsTheServersAndLeavesOldCopiesAlone(t *testing.T) {
 	raw, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, public, private)
 	must(t, err)
 	store, bare := newStore(t), Server{Role: "chunkserver", Address: "h1:6710", Site: site.Site{Machine: "n1"}, Refusal: "is revoked"}
-	certified, reader := bare, NewLedgerReader(store)
+	certified, reader := bare, NewRecordsReader(store)
 	certified.Certificate = &x509.Certificate{Raw: raw}
 	must(t, errors.Join(StoreServer(t.Context(), store, "cs1", certified), StoreServer(t.Context(), store, "cs2", bare)))
 	first, err := reader.Read(t.Context())
@@ -45,11 +45,11 @@ func TestUnreadableRecordsAreLeftOutAndNoMuteReplacesThem(t *testing.T) {
 	store := newStore(t)
 	for key, data := range map[string]string{
 		serverPrefix + "cs1": `{"format":1}`, serverPrefix + "cs2": `{"format":2}`, serverPrefix + "cs3": "{", serverPrefix + "cs4": `{"format":1,"certificate":"AAAA"}`,
-		ledgerPrefix + "later": `{"format":1}`, mutesKey: `{"format":2,"mutes":[{}]}`,
+		recordsPrefix + "later": `{"format":1}`, mutesKey: `{"format":2,"mutes":[{}]}`,
 	} {
 		put(t, store, key, data)
 	}
-	if l, err := NewLedgerReader(store).Read(t.Context()); err != nil || len(l.Servers) != 1 || l.Mutes != nil {
+	if l, err := NewRecordsReader(store).Read(t.Context()); err != nil || len(l.Servers) != 1 || l.Mutes != nil {
 		t.Errorf("%+v, %v", l, err)
 	}
 	present := []problem.Problem{problem.New(problem.NoMDS, problem.WholeCluster(), "away")}
@@ -63,9 +63,9 @@ func FuzzLedgerRecords(f *testing.F) {
 	f.Add([]byte(`{"format":1,"mutes":[{"kind":"chunkserver-down","type":"chunkserver","name":"cs1","until":"2027-01-01T13:00:00Z","severity":"outage","extent":9}]}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		e := threeMachines(site.Package).lose("cs1")
-		reader := LedgerReader{last: e.Ledger}
+		reader := RecordsReader{last: e.Records}
 		reader.apply([]backend.Record{{Key: mutesKey, Data: data, Version: 1}, {Key: serverPrefix + "cs1", Data: data, Version: 1}})
-		e.Ledger = reader.last
+		e.Records = reader.last
 		all := e.Problems(now)
 		if len(all) == 0 || all[0].MutedUntil > now.Add(longestMute+time.Hour).Format(time.RFC3339) {
 			t.Errorf("a record has hidden the problem, or muted it for too long: %#v", all)

@@ -13,7 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Ledger decides whether a client that returns to a volume is outdated.
+// WriterHistory decides whether a client that returns to a volume is outdated.
 //
 // Nobody writes without opening the volume, and each open raises its epoch. So a client is safe if the volume still has
 // the epoch of its stamp, and every later open counts as another writer. That needs nothing but epochs, and so holds on
@@ -22,14 +22,14 @@ import (
 // But many opens bring no other writer: that of the client's own gateway after a crash, that of a flatten or a move,
 // and that of a client which only looks. Such an open vouches for itself in the volume's entry, and takes that back
 // before it lets a new client write. An entry that is missing or damaged can only fence a client without need.
-type Ledger struct {
+type WriterHistory struct {
 	Records backend.RecordStore
 	Traits  backend.Traits
 	// Gateway is the name under which this gateway opens volumes.
 	Gateway string
-	// Patience is how long an open that has begun goes on after its caller has cancelled it.
-	Patience time.Duration
-	Log      *slog.Logger
+	// OpenTimeout is how long an open that has begun goes on after its caller has cancelled it.
+	OpenTimeout time.Duration
+	Log         *slog.Logger
 }
 
 // EntryKey is the key of the record with a volume's entry. It exists only while a writer may return.
@@ -63,7 +63,7 @@ func entryAt(epoch backend.Epoch) entry {
 }
 
 // covers says whether an entry accounts for the last open of a volume.
-func (l *Ledger) covers(e entry, v backend.VolumeInfo) bool {
+func (l *WriterHistory) covers(e entry, v backend.VolumeInfo) bool {
 	if l.Traits.Replicas == nil && len(e.Opening) > 0 { // a data directory forgets its leases when its process ends
 		return v.Epoch <= e.Through+1
 	}
@@ -71,7 +71,7 @@ func (l *Ledger) covers(e entry, v backend.VolumeInfo) bool {
 }
 
 // edit replaces the entry of a volume, or deletes it if change returns the zero value.
-func (l *Ledger) edit(ctx context.Context, id backend.VolumeID, change func(entry) entry) error {
+func (l *WriterHistory) edit(ctx context.Context, id backend.VolumeID, change func(entry) entry) error {
 	return editRecord(ctx, l.Records, EntryKey(id), func(old backend.Record) []byte {
 		next := change(decodeEntry(old.Data))
 		if next.Version == 0 {
@@ -82,8 +82,8 @@ func (l *Ledger) edit(ctx context.Context, id backend.VolumeID, change func(entr
 	})
 }
 
-// doWithout drops a lasting failure to vouch, since a volume must open on a full or read-only disk too.
-func (l *Ledger) doWithout(id backend.VolumeID, err error) error {
+// ignoreLastingError drops a lasting failure to vouch, since a volume must open on a full or read-only disk too.
+func (l *WriterHistory) ignoreLastingError(id backend.VolumeID, err error) error {
 	if err == nil || Unanswered(err) {
 		return err
 	}
@@ -94,8 +94,8 @@ func (l *Ledger) doWithout(id backend.VolumeID, err error) error {
 // Purpose says what an open is for.
 type Purpose struct {
 	// Stamp is that of the client that returns, or 0. Wary is that of its Request.
-	Stamp Stamp
-	Wary  bool
+	Stamp             Stamp
+	FenceAfterRestore bool
 	// Fenced says that the storage has refused the open of that stamp.
 	Fenced bool
 	// Harmless says that the open will not change what the volume holds.
@@ -105,7 +105,7 @@ type Purpose struct {
 }
 
 // outdates says whether a returning client is outdated, where since is the last open that may have brought a writer.
-func (l *Ledger) outdates(p Purpose, v backend.VolumeInfo, since backend.Epoch) bool {
+func (l *WriterHistory) outdates(p Purpose, v backend.VolumeInfo, since backend.Epoch) bool {
 	switch stamp := backend.Epoch(p.Stamp); {
 	case p.Stamp == 0:
 		return false
@@ -118,14 +118,14 @@ func (l *Ledger) outdates(p Purpose, v backend.VolumeInfo, since backend.Epoch) 
 	case l.Traits.NoEpochs:
 		return false
 	case stamp > v.Epoch:
-		return p.Wary || l.Traits.OtherWriters
+		return p.FenceAfterRestore || l.Traits.OtherWriters
 	default:
 		return stamp < since
 	}
 }
 
 // Judge returns the test whether a stamp is outdated, for a volume that was just looked up. It opens nothing.
-func (l *Ledger) Judge(ctx context.Context, v backend.VolumeInfo) (outdated func(Stamp) bool, _ error) {
+func (l *WriterHistory) Judge(ctx context.Context, v backend.VolumeInfo) (outdated func(Stamp) bool, _ error) {
 	stored, err := l.Records.Record(ctx, EntryKey(v.ID))
 	if Unanswered(err) {
 		return nil, err
@@ -138,13 +138,13 @@ func (l *Ledger) Judge(ctx context.Context, v backend.VolumeInfo) (outdated func
 }
 
 // Open calls open for a volume that was just looked up, and vouches for it if a writer may return. For an outdated
-// client it returns ErrOutdated, and disturbs nobody. The caller must still ask Tenure.Admits afterwards, as another
+// client it returns ErrOutdated, and disturbs nobody. The caller must still ask OpenRecord.Admits afterwards, as another
 // writer may have come in between. If an error follows the open, the lease stays until it expires.
 //
 // The MDS may grant a lease although its caller has given up, and nobody could close a lease whose answer was dropped. So
 // a cancellation does not interrupt an open that has begun: the caller gets the lease, and can give it back.
-func (l *Ledger) Open(ctx context.Context, v backend.VolumeInfo, p Purpose, open func(context.Context) (backend.Lease, error)) (backend.Lease, *Tenure, error) {
-	t := &Tenure{ledger: l, volume: v.ID, off: l.Traits.NoEpochs || v.State == backend.VolumeSnapshot}
+func (l *WriterHistory) Open(ctx context.Context, v backend.VolumeInfo, p Purpose, open func(context.Context) (backend.Lease, error)) (backend.Lease, *OpenRecord, error) {
+	t := &OpenRecord{history: l, volume: v.ID, off: l.Traits.NoEpochs || v.State == backend.VolumeSnapshot}
 	if TrustOnCurveBS.Planted() && l.Traits.OtherWriters && !p.Fenced {
 		t.off, p.Stamp = true, 0
 	}
@@ -173,10 +173,10 @@ func (l *Ledger) Open(ctx context.Context, v backend.VolumeInfo, p Purpose, open
 	} else {
 		err = nil
 	}
-	if err := cmp.Or(l.doWithout(v.ID, err), ctx.Err()); err != nil {
+	if err := cmp.Or(l.ignoreLastingError(v.ID, err), ctx.Err()); err != nil {
 		return backend.Lease{}, nil, err
 	}
-	ctx, stop := waits.Linger(ctx, l.Patience)
+	ctx, stop := waits.Linger(ctx, l.OpenTimeout)
 	defer stop()
 	lease, err := open(ctx)
 	if err != nil || t.off {
@@ -184,7 +184,7 @@ func (l *Ledger) Open(ctx context.Context, v backend.VolumeInfo, p Purpose, open
 		return lease, t, err
 	}
 	previous := cmp.Or(lease.Previous, v.Epoch)
-	t.opened, t.epoch, t.since, t.vouched, t.recorded = lease.Epoch, lease.Epoch, previous, vouch, vouch
+	t.opened, t.epoch, t.since, t.noNewWriter, t.recorded = lease.Epoch, lease.Epoch, previous, vouch, vouch
 	if vouch {
 		err = l.edit(ctx, v.ID, func(e entry) entry {
 			if e.Version == 0 || e.Through < previous {
@@ -196,11 +196,11 @@ func (l *Ledger) Open(ctx context.Context, v backend.VolumeInfo, p Purpose, open
 	} else if previous == v.Epoch && !(p.Forced && elsewhere) {
 		t.since = found.Since
 	}
-	return lease, t, l.doWithout(v.ID, err)
+	return lease, t, l.ignoreLastingError(v.ID, err)
 }
 
 // announced returns the entry that says that this gateway is about to open a volume.
-func (l *Ledger) announced(e entry, v backend.VolumeInfo) entry {
+func (l *WriterHistory) announced(e entry, v backend.VolumeInfo) entry {
 	if !l.covers(e, v) {
 		e = entryAt(v.Epoch)
 	}
@@ -213,7 +213,7 @@ func (l *Ledger) announced(e entry, v backend.VolumeInfo) entry {
 
 // withdrawn returns an entry without the announcement of this gateway. A data directory has one gateway at a time, so
 // all of its announcements end.
-func (l *Ledger) withdrawn(e entry) entry {
+func (l *WriterHistory) withdrawn(e entry) entry {
 	e.Opening = slices.DeleteFunc(e.Opening, func(name string) bool { return name == l.Gateway || l.Traits.Replicas == nil })
 	return e
 }

@@ -8,23 +8,23 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Tenure is the ledger's view of one open, from its start to its close. Its methods may be called concurrently.
-type Tenure struct {
+// OpenRecord is the ledger's view of one open, from its start to its close. Its methods may be called concurrently.
+type OpenRecord struct {
 	// Previous is the epoch of the open before this one, or 0.
 	Previous backend.Epoch
-	ledger   *Ledger
+	history  *WriterHistory
 	volume   backend.VolumeID
 	// off says that the open has no real epoch, so nothing is recorded.
 	off bool
 	// opened is the epoch of the lease, and since that of the last earlier open that may have brought a writer.
 	opened, since backend.Epoch
 
-	// turn is the lock on all below. It is held during calls to the MDS.
-	turn waits.Mutex
+	// mu is the lock on all below. It is held during calls to the MDS.
+	mu waits.Mutex
 	// epoch is above opened if the backend has raised it.
 	epoch backend.Epoch
 	// recorded says that the volume's entry includes this open, and vouched that it says that no new client writes.
-	recorded, vouched bool
+	recorded, noNewWriter bool
 	// begun and continued say that a new writer, or one that has returned, has been let in.
 	begun, continued bool
 }
@@ -34,20 +34,20 @@ type Raiser interface {
 	OnRaise(func(id backend.VolumeID, opened, now backend.Epoch))
 }
 
-func (t *Tenure) lock() (unlock func()) {
-	t.turn.Lock()
-	return t.turn.Unlock
+func (t *OpenRecord) lock() (unlock func()) {
+	t.mu.Lock()
+	return t.mu.Unlock
 }
 
 // Stamp returns the stamp for the writers of this open.
-func (t *Tenure) Stamp() Stamp {
+func (t *OpenRecord) Stamp() Stamp {
 	defer t.lock()()
 	return Stamp(t.epoch)
 }
 
 // Admits says whether a client may go on writing under this open. The clients of one open share the volume, so a new
 // writer here outdates only a client whose Policy has Sole.
-func (t *Tenure) Admits(s Stamp, sole bool) bool {
+func (t *OpenRecord) Admits(s Stamp, sole bool) bool {
 	defer t.lock()()
 	since := t.since
 	if sole && t.begun {
@@ -60,16 +60,16 @@ func (t *Tenure) Admits(s Stamp, sole bool) bool {
 
 // Begin must succeed before a new client writes. It outdates the writers of earlier opens, and needs the MDS only if
 // this open has vouched for itself. It returns backend.ErrStaleEpoch if a later open has relied on that.
-func (t *Tenure) Begin(ctx context.Context) error {
+func (t *OpenRecord) Begin(ctx context.Context) error {
 	defer t.lock()()
-	if t.vouched {
+	if t.noNewWriter {
 		superseded := false
-		err := t.ledger.edit(ctx, t.volume, func(e entry) entry {
+		err := t.history.edit(ctx, t.volume, func(e entry) entry {
 			superseded = e.Through > t.epoch
 			if superseded {
 				return e
 			}
-			return t.ledger.withdrawn(entry{entryVersion, t.opened, t.epoch, e.Opening})
+			return t.history.withdrawn(entry{entryVersion, t.opened, t.epoch, e.Opening})
 		})
 		if err != nil {
 			return fmt.Errorf("record the new writer of %v: %w", t.volume, err)
@@ -77,12 +77,12 @@ func (t *Tenure) Begin(ctx context.Context) error {
 			return backend.ErrStaleEpoch
 		}
 	}
-	t.vouched, t.begun = false, true
+	t.noNewWriter, t.begun = false, true
 	return nil
 }
 
 // Keep says that a writer of this open may return after its end, so that later opens vouch for themselves.
-func (t *Tenure) Keep(ctx context.Context) error {
+func (t *OpenRecord) Keep(ctx context.Context) error {
 	defer t.lock()()
 	if t.recorded || t.off {
 		return nil
@@ -90,8 +90,8 @@ func (t *Tenure) Keep(ctx context.Context) error {
 	return t.recordLocked(ctx)
 }
 
-func (t *Tenure) recordLocked(ctx context.Context) error {
-	err := t.ledger.edit(ctx, t.volume, func(e entry) entry {
+func (t *OpenRecord) recordLocked(ctx context.Context) error {
+	err := t.history.edit(ctx, t.volume, func(e entry) entry {
 		if e.Through < t.opened {
 			e = entryAt(t.opened)
 		}
@@ -99,11 +99,11 @@ func (t *Tenure) recordLocked(ctx context.Context) error {
 		return e
 	})
 	t.recorded = t.recorded || err == nil
-	return t.ledger.doWithout(t.volume, err)
+	return t.history.ignoreLastingError(t.volume, err)
 }
 
 // Raise notes that the backend has given this open a higher epoch.
-func (t *Tenure) Raise(ctx context.Context, epoch backend.Epoch) error {
+func (t *OpenRecord) Raise(ctx context.Context, epoch backend.Epoch) error {
 	defer t.lock()()
 	t.epoch = max(t.epoch, epoch)
 	if !t.recorded {
@@ -113,12 +113,12 @@ func (t *Tenure) Raise(ctx context.Context, epoch backend.Epoch) error {
 }
 
 // End says that the clients of this open have left for good. The entry stays if it is there for those of an earlier one.
-func (t *Tenure) End(ctx context.Context) error {
+func (t *OpenRecord) End(ctx context.Context) error {
 	defer t.lock()()
-	if !t.recorded || t.vouched && !t.continued {
+	if !t.recorded || t.noNewWriter && !t.continued {
 		return nil
 	}
-	return t.ledger.edit(ctx, t.volume, func(e entry) entry {
+	return t.history.edit(ctx, t.volume, func(e entry) entry {
 		if e.Through > t.epoch {
 			return e
 		}

@@ -11,54 +11,54 @@ import (
 )
 
 // One goroutine at each end of a stream copies and encrypts all of its data, so a stream carries no more than one core can,
-// which is less than a fast disk reads. A client that has the cores therefore spreads deep reads over side lanes: further
+// which is less than a fast disk reads. A client that has the cores therefore spreads deep reads over side channels: further
 // streams to the same chunkserver, which are opened under such a load and closed when they fall silent. They only add
 // speed. A chunkserver may refuse them, and the end of one costs only the reads that it had in flight. Changes stay on the
-// copyset's own lane, which keeps their order.
+// copyset's own channel, which keeps their order.
 
 const (
-	maxSideLanes = 7
-	// A lane is busy with busyOps operations in flight, or with so many that they would be busyBytes at the size of the next
+	maxSideChannels = 7
+	// A channel is busy with busyOps operations in flight, or with so many that they would be busyBytes at the size of the next
 	// one. With fewer, sharing system calls saves more than another core adds.
 	busyOps   = 16
 	busyBytes = 1 << 20
 )
 
-// sideLanesFor leaves half of the cores to the front ends.
-func sideLanesFor(cores int) int { return min(max(cores/2-1, 0), maxSideLanes) }
+// sideChannelsFor leaves half of the cores to the front ends.
+func sideChannelsFor(cores int) int { return min(max(cores/2-1, 0), maxSideChannels) }
 
-type sideLane struct {
-	*lane
-	// wanted has a token when a read has come from a busy lane.
+type sideChannel struct {
+	*channel
+	// wanted has a token when a read has come from a busy channel.
 	wanted chan struct{}
 }
 
-func newSideLane(s *server) sideLane {
-	l := newLane(s)
-	l.state = laneDown
-	return sideLane{l, make(chan struct{}, 1)}
+func newSideChannel(s *server) sideChannel {
+	l := newChannel(s)
+	l.state = channelDown
+	return sideChannel{l, make(chan struct{}, 1)}
 }
 
-// load returns how many requests have no reply, and whether the lane has a stream.
-func (l *lane) load() (requests int, up bool) {
+// load returns how many requests have no reply, and whether the channel has a stream.
+func (l *channel) load() (requests int, up bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.slots.used, l.state == laneUp
+	return l.slots.used, l.state == channelUp
 }
 
-// laneForRead stays with one lane until that is busy, and then takes the next one that is not, or else the least busy one. So
-// the lanes get equal shares, in bursts that share system calls.
-func (s *server) laneForRead(own *lane, bytes int64) *lane {
+// channelForRead stays with one channel until that is busy, and then takes the next one that is not, or else the least busy one. So
+// the channels get equal shares, in bursts that share system calls.
+func (s *server) channelForRead(own *channel, bytes int64) *channel {
 	best, least := own, math.MaxInt32
-	lanes, first := len(s.sides)+1, int(s.turn.Load())
-	for i := range lanes {
-		l, turn := own, (first+i)%lanes
+	channels, first := len(s.sides)+1, int(s.turn.Load())
+	for i := range channels {
+		l, turn := own, (first+i)%channels
 		if turn > 0 {
-			l = s.sides[turn-1].lane
+			l = s.sides[turn-1].channel
 		}
 		switch requests, up := l.load(); {
 		case turn > 0 && !up:
-			if least < math.MaxInt32 { // Another lane was busy.
+			if least < math.MaxInt32 { // Another channel was busy.
 				waits.Wake(s.sides[turn-1].wanted)
 			}
 		case requests < busyOps && int64(requests)*bytes < busyBytes:
@@ -71,8 +71,8 @@ func (s *server) laneForRead(own *lane, bytes int64) *lane {
 	return best
 }
 
-// keepSide gives a side lane a stream whenever it is wanted, until the link ends.
-func (k *link) keepSide(l sideLane) {
+// keepSide gives a side channel a stream whenever it is wanted, until the link ends.
+func (k *link) keepSide(l sideChannel) {
 	for range waits.Each(k.life, l.wanted) {
 		if err := k.serveSide(l); err != nil {
 			k.s.c.log.Debug("no further stream to the chunkserver", "server", k.s.id, "err", err)
@@ -82,7 +82,7 @@ func (k *link) keepSide(l sideLane) {
 }
 
 // serveSide returns when the stream has ended. It returns an error only if it could not open one.
-func (k *link) serveSide(l sideLane) error {
+func (k *link) serveSide(l sideChannel) error {
 	life, end := context.WithCancel(k.life)
 	defer end()
 	limit, cancel := timing.Within(life, k.s.c.where, k.s.c.opts.ConnectTimeout)
@@ -99,7 +99,7 @@ func (k *link) serveSide(l sideLane) error {
 	running.Go(func() { l.send(life) })
 	running.Go(func() {
 		defer end()
-		_ = k.receive(l.lane, st) // If the server is lost, its own lanes report that.
+		_ = k.receive(l.channel, st) // If the server is lost, its own channels report that.
 	})
 	for range waits.Ticks(life, watchEvery) {
 		if st.silent.Add(1) == giveUpAfter {
@@ -115,11 +115,11 @@ func (k *link) serveSide(l sideLane) error {
 	return nil
 }
 
-// allLanes returns the lanes of the copysets, and the side lanes.
-func (s *server) allLanes() []*lane {
-	all := slices.Clip(s.lanes)
+// allChannels returns the channels of the copysets, and the side channels.
+func (s *server) allChannels() []*channel {
+	all := slices.Clip(s.channels)
 	for _, side := range s.sides {
-		all = append(all, side.lane)
+		all = append(all, side.channel)
 	}
 	return all
 }
