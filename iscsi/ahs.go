@@ -65,21 +65,6 @@ func ParseCommandAHS(ahs []byte) (CommandAHS, error) {
 	return c, nil
 }
 
-// Append adds the segments of c to dst, padded.
-func (c *CommandAHS) Append(dst []byte) []byte {
-	if n := len(c.ExtendedCDB); n > 0 {
-		dst = binary.BigEndian.AppendUint16(dst, uint16(n+1))
-		dst = append(dst, ahsExtendedCDB, 0)
-		dst = append(dst, c.ExtendedCDB...)
-		dst = append(dst, make([]byte, Padded(n)-n)...)
-	}
-	if c.HasBidi {
-		dst = append(dst, 0, 5, ahsBidiLength, 0)
-		dst = binary.BigEndian.AppendUint32(dst, c.BidiReadLength)
-	}
-	return dst
-}
-
 func badAHS(what string, found, limit int) error {
 	return &PDUError{OpScsiCommand, RejectInvalidField, "additional header " + what, found, limit}
 }

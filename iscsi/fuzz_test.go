@@ -7,66 +7,6 @@ import (
 	"testing"
 )
 
-// pduOf returns an empty PDU of an opcode, nil if there is none to encode.
-func pduOf(o Opcode) codec {
-	for _, c := range goldenPDUs {
-		var b BHS
-		c.pdu.Encode(&b)
-		if b.Opcode() == o {
-			return reflect.New(reflect.TypeOf(c.pdu).Elem()).Interface().(codec)
-		}
-	}
-	return nil
-}
-
-// FuzzPDU decodes any header and additional headers. What decodes comes back
-// the same when encoded and decoded again, and lengths keep to the limits.
-func FuzzPDU(f *testing.F) {
-	for _, c := range goldenPDUs {
-		f.Add(bhs(f, c.hex)[:], []byte{})
-	}
-	for _, c := range conversations {
-		for _, e := range c.exchanges {
-			f.Add(e.request(f)[:], []byte{})
-		}
-	}
-	f.Add(bhs(f, "01c1000000000000000000000000000055eabd9000000040241ab6fb0000000612000000400000000000000000000000")[:], []byte{0, 5, 2, 0, 0, 0, 16, 0})
-	f.Add(bhs(f, goldenPDUs[3].hex)[:], append([]byte{0, 17, 1, 0}, make([]byte, 16)...))
-	f.Fuzz(func(t *testing.T, header, ahs []byte) {
-		if len(header) != BHSSize {
-			return
-		}
-		b := (*BHS)(header)
-		limits := Limits{MaxDataSegment: 65536, MaxAHS: MaxCommandAHS}
-		if b.CheckLengths(limits) == nil && (b.DataLength() > limits.MaxDataSegment || b.AHSLength() > limits.MaxAHS) {
-			t.Fatal("a header beyond its limits passed")
-		}
-		if b.Check(limits) == nil && !b.Opcode().fromInitiator() {
-			t.Fatal("a PDU that no initiator sends passed")
-		}
-		if p := pduOf(b.Opcode()); p != nil && p.Decode(b) == nil {
-			var again BHS
-			p.Encode(&again)
-			q := pduOf(b.Opcode())
-			if err := q.Decode(&again); err != nil || !reflect.DeepEqual(p, q) {
-				t.Fatalf("%+v comes back as %+v, %v", p, q, err)
-			}
-			if b.Opcode().mayCarryData() && again.DataLength() != b.DataLength() {
-				t.Fatal("the data length changed")
-			}
-		}
-		if c, err := ParseCommandAHS(ahs); err == nil {
-			if len(c.ExtendedCDB) > MaxCDB-baseCDB {
-				t.Fatalf("CDB of %d more bytes", len(c.ExtendedCDB))
-			}
-			again, err := ParseCommandAHS(c.Append(nil))
-			if err != nil || !bytes.Equal(again.ExtendedCDB, c.ExtendedCDB) || again.HasBidi != c.HasBidi || again.BidiReadLength != c.BidiReadLength {
-				t.Fatalf("%+v comes back as %+v, %v", c, again, err)
-			}
-		}
-	})
-}
-
 // FuzzText decodes any text: what is accepted keeps to its bounds and comes
 // back the same, however it is cut. Every parser of values sees every value.
 func FuzzText(f *testing.F) {

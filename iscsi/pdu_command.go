@@ -72,19 +72,6 @@ func (c *ScsiCommand) Decode(b *BHS) error {
 	return nil
 }
 
-// Encode writes c to b.
-func (c *ScsiCommand) Encode(b *BHS) {
-	flags := flagBit(c.Final, flagFinal) | flagBit(c.Read, cmdRead) | flagBit(c.Write, cmdWrite) | byte(c.Attribute)&cmdAttr
-	b.start(OpScsiCommand, c.Immediate, flags, c.InitiatorTaskTag)
-	b[4] = byte(Padded(c.AHSLength) / 4)
-	b.putDataLength(c.DataLength)
-	b.putLUN(c.LUN)
-	b.put32(20, c.ExpectedDataLength)
-	b.put32(24, c.CmdSN)
-	b.put32(28, c.ExpStatSN)
-	copy(b[32:], c.CDB[:])
-}
-
 // Residual is the difference between the data that was moved and what the initiator expected.
 // Over and Under are never both set.
 type Residual struct {
@@ -144,22 +131,4 @@ func (r *ScsiResponse) Encode(b *BHS) {
 	b.put32(36, r.ExpDataSN)
 	b.put32(40, r.BidiResidual.Count)
 	b.put32(44, r.Residual.Count)
-}
-
-// Decode reads r from b.
-func (r *ScsiResponse) Decode(b *BHS) error {
-	if err := b.expect(OpScsiResponse); err != nil {
-		return err
-	}
-	*r = ScsiResponse{
-		Response: ServiceResponse(b[2]), Status: b[3],
-		DataLength:       b.DataLength(),
-		InitiatorTaskTag: b.u32(16),
-		SnackTag:         b.u32(20),
-		ExpDataSN:        b.u32(36),
-		BidiResidual:     Residual{b.flag(1, respBidiOver), b.flag(1, respBidiUnder), b.u32(40)},
-		Residual:         Residual{b.flag(1, respOver), b.flag(1, respUnder), b.u32(44)},
-	}
-	r.Window.decode(b)
-	return nil
 }

@@ -28,16 +28,6 @@ func (n *NopOut) Decode(b *BHS) error {
 	return nil
 }
 
-// Encode writes n to b.
-func (n *NopOut) Encode(b *BHS) {
-	b.start(OpNopOut, n.Immediate, flagFinal, n.InitiatorTaskTag)
-	b.putDataLength(n.DataLength)
-	b.putLUN(n.LUN)
-	b.put32(20, n.TargetTransferTag)
-	b.put32(24, n.CmdSN)
-	b.put32(28, n.ExpStatSN)
-}
-
 // NopIn answers a ping with its data, or is one, RFC 7143 11.19. As a ping it
 // has InitiatorTaskTag ReservedTag and does not consume its StatSN.
 type NopIn struct {
@@ -55,16 +45,6 @@ func (n *NopIn) Encode(b *BHS) {
 	b.putLUN(n.LUN)
 	b.put32(20, n.TargetTransferTag)
 	n.Window.encode(b)
-}
-
-// Decode reads n from b.
-func (n *NopIn) Decode(b *BHS) error {
-	if err := b.expect(OpNopIn); err != nil {
-		return err
-	}
-	*n = NopIn{DataLength: b.DataLength(), LUN: b.lun(), InitiatorTaskTag: b.u32(16), TargetTransferTag: b.u32(20)}
-	n.Window.decode(b)
-	return nil
 }
 
 // LogoutReason is what an initiator wants closed.
@@ -103,14 +83,6 @@ func (l *LogoutRequest) Decode(b *BHS) error {
 	return nil
 }
 
-// Encode writes l to b.
-func (l *LogoutRequest) Encode(b *BHS) {
-	b.start(OpLogoutRequest, l.Immediate, flagFinal|byte(l.Reason)&0x7f, l.InitiatorTaskTag)
-	b.put16(20, l.CID)
-	b.put32(24, l.CmdSN)
-	b.put32(28, l.ExpStatSN)
-}
-
 // LogoutResult is how a logout ended.
 type LogoutResult uint8
 
@@ -138,16 +110,6 @@ func (l *LogoutResponse) Encode(b *BHS) {
 	l.Window.encode(b)
 	b.put16(40, l.Time2Wait)
 	b.put16(42, l.Time2Retain)
-}
-
-// Decode reads l from b.
-func (l *LogoutResponse) Decode(b *BHS) error {
-	if err := b.expect(OpLogoutResponse); err != nil {
-		return err
-	}
-	*l = LogoutResponse{Result: LogoutResult(b[2]), InitiatorTaskTag: b.u32(16), Time2Wait: b.u16(40), Time2Retain: b.u16(42)}
-	l.Window.decode(b)
-	return nil
 }
 
 // RejectReason says what is wrong with a PDU.
@@ -186,16 +148,6 @@ func (r *Reject) Encode(b *BHS) {
 	b.put32(36, r.DataSN)
 }
 
-// Decode reads r from b.
-func (r *Reject) Decode(b *BHS) error {
-	if err := b.expect(OpReject); err != nil {
-		return err
-	}
-	*r = Reject{Reason: RejectReason(b[2]), DataLength: b.DataLength(), DataSN: b.u32(36)}
-	r.Window.decode(b)
-	return nil
-}
-
 // AsyncEvent is what a target reports unasked.
 type AsyncEvent uint8
 
@@ -232,18 +184,4 @@ func (a *AsyncMessage) Encode(b *BHS) {
 	b.put16(38, a.Parameter1)
 	b.put16(40, a.Parameter2)
 	b.put16(42, a.Parameter3)
-}
-
-// Decode reads a from b.
-func (a *AsyncMessage) Decode(b *BHS) error {
-	if err := b.expect(OpAsyncMessage); err != nil {
-		return err
-	}
-	*a = AsyncMessage{
-		Event: AsyncEvent(b[36]), VendorCode: b[37],
-		DataLength: b.DataLength(), LUN: b.lun(),
-		Parameter1: b.u16(38), Parameter2: b.u16(40), Parameter3: b.u16(42),
-	}
-	a.Window.decode(b)
-	return nil
 }

@@ -40,17 +40,6 @@ func (d *DataOut) Decode(b *BHS) error {
 // End is the offset behind the PDU's last byte; it does not wrap.
 func (d *DataOut) End() uint64 { return uint64(d.BufferOffset) + uint64(d.DataLength) }
 
-// Encode writes d to b.
-func (d *DataOut) Encode(b *BHS) {
-	b.start(OpDataOut, false, flagBit(d.Final, flagFinal), d.InitiatorTaskTag)
-	b.putDataLength(d.DataLength)
-	b.putLUN(d.LUN)
-	b.put32(20, d.TargetTransferTag)
-	b.put32(28, d.ExpStatSN)
-	b.put32(36, d.DataSN)
-	b.put32(40, d.BufferOffset)
-}
-
 // DataIn carries data of a read, RFC 7143 11.7. With Status set it is the
 // command's response too; only then StatSN, Status and Residual mean something.
 type DataIn struct {
@@ -88,26 +77,6 @@ func (d *DataIn) Encode(b *BHS) {
 	b.put32(44, d.Residual.Count)
 }
 
-// Decode reads d from b.
-func (d *DataIn) Decode(b *BHS) error {
-	if err := b.expect(OpDataIn); err != nil {
-		return err
-	}
-	*d = DataIn{
-		Final: b.flag(1, flagFinal), Acknowledge: b.flag(1, dataAcknowledge), HasStatus: b.flag(1, dataStatus),
-		Status:            b[3],
-		DataLength:        b.DataLength(),
-		LUN:               b.lun(),
-		InitiatorTaskTag:  b.u32(16),
-		TargetTransferTag: b.u32(20),
-		DataSN:            b.u32(36),
-		BufferOffset:      b.u32(40),
-		Residual:          Residual{b.flag(1, respOver), b.flag(1, respUnder), b.u32(44)},
-	}
-	d.Window.decode(b)
-	return nil
-}
-
 // R2T asks the initiator for data of a write, RFC 7143 11.8. Its StatSN is the
 // next one, which the PDU does not consume.
 type R2T struct {
@@ -129,21 +98,4 @@ func (r *R2T) Encode(b *BHS) {
 	b.put32(36, r.R2TSN)
 	b.put32(40, r.BufferOffset)
 	b.put32(44, r.DesiredLength)
-}
-
-// Decode reads r from b.
-func (r *R2T) Decode(b *BHS) error {
-	if err := b.expect(OpR2T); err != nil {
-		return err
-	}
-	*r = R2T{
-		LUN:               b.lun(),
-		InitiatorTaskTag:  b.u32(16),
-		TargetTransferTag: b.u32(20),
-		R2TSN:             b.u32(36),
-		BufferOffset:      b.u32(40),
-		DesiredLength:     b.u32(44),
-	}
-	r.Window.decode(b)
-	return nil
 }

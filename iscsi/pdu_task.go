@@ -48,17 +48,6 @@ func (t *TaskRequest) Decode(b *BHS) error {
 	return nil
 }
 
-// Encode writes t to b.
-func (t *TaskRequest) Encode(b *BHS) {
-	b.start(OpTaskRequest, t.Immediate, flagFinal|byte(t.Function)&0x7f, t.InitiatorTaskTag)
-	b.putLUN(t.LUN)
-	b.put32(20, t.ReferencedTaskTag)
-	b.put32(24, t.CmdSN)
-	b.put32(28, t.ExpStatSN)
-	b.put32(32, t.RefCmdSN)
-	b.put32(36, t.ExpDataSN)
-}
-
 // TaskResult is how a task management function ended.
 type TaskResult uint8
 
@@ -86,14 +75,4 @@ func (t *TaskResponse) Encode(b *BHS) {
 	b.start(OpTaskResponse, false, flagFinal, t.InitiatorTaskTag)
 	b[2] = byte(t.Result)
 	t.Window.encode(b)
-}
-
-// Decode reads t from b.
-func (t *TaskResponse) Decode(b *BHS) error {
-	if err := b.expect(OpTaskResponse); err != nil {
-		return err
-	}
-	*t = TaskResponse{Result: TaskResult(b[2]), InitiatorTaskTag: b.u32(16)}
-	t.Window.decode(b)
-	return nil
 }

@@ -1,28 +1,15 @@
-package iscsi
+package iscsi_test
 
 import (
-	"encoding/hex"
+	"bytes"
 	"errors"
 	"reflect"
 	"strings"
 	"testing"
+
+	. "github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/iscsitest"
 )
-
-// codec is what every PDU can do.
-type codec interface {
-	Decode(*BHS) error
-	Encode(*BHS)
-}
-
-// bhs reads 12 words of hexadecimal; blanks do not count.
-func bhs(t testing.TB, s string) *BHS {
-	t.Helper()
-	raw, err := hex.DecodeString(strings.Join(strings.Fields(s), ""))
-	if err != nil || len(raw) != BHSSize {
-		t.Fatalf("%d bytes of header, %v", len(raw), err)
-	}
-	return (*BHS)(raw)
-}
 
 var window = Window{StatSN: 0x11, ExpCmdSN: 0x22, MaxCmdSN: 0x33}
 
@@ -37,7 +24,7 @@ const (
 var goldenPDUs = []struct {
 	name string
 	hex  string
-	pdu  codec
+	pdu  any
 }{
 	{"ping", "40800000 00000004 " + lun5 + " 00000007 " + none + commandSNs + zero12 + "00000000",
 		&NopOut{Immediate: true, DataLength: 4, LUN: LUN{1: 5}, InitiatorTaskTag: 7, TargetTransferTag: ReservedTag, CmdSN: 0x22, ExpStatSN: 0x11}},
@@ -86,15 +73,15 @@ var goldenPDUs = []struct {
 func TestPDUGoldenBytes(t *testing.T) {
 	for _, c := range goldenPDUs {
 		t.Run(c.name, func(t *testing.T) {
-			want := bhs(t, c.hex)
+			want := ParseBHS(t, c.hex)
 			got := *want
 			got[2] ^= 0xff // Encode must set every byte
-			c.pdu.Encode(&got)
+			iscsitest.Encode(c.pdu, &got)
 			if got != *want {
 				t.Errorf("encoded\n%x, want\n%x", got, *want)
 			}
-			decoded := reflect.New(reflect.TypeOf(c.pdu).Elem()).Interface().(codec)
-			must(t, decoded.Decode(want))
+			decoded := reflect.New(reflect.TypeOf(c.pdu).Elem()).Interface()
+			Must(t, iscsitest.Decode(decoded, want))
 			if !reflect.DeepEqual(decoded, c.pdu) {
 				t.Errorf("decoded\n%+v, want\n%+v", decoded, c.pdu)
 			}
@@ -105,11 +92,10 @@ func TestPDUGoldenBytes(t *testing.T) {
 func TestPDUDecodeRefusesAnotherOpcode(t *testing.T) {
 	wrong := &BHS{0: 0x3e}
 	for _, c := range goldenPDUs {
-		if err := c.pdu.Decode(wrong); err == nil {
+		if err := iscsitest.Decode(c.pdu, wrong); err == nil {
 			t.Errorf("%T takes an unknown opcode", c.pdu)
 		}
 	}
-
 }
 
 // What contradicts itself is refused before anyone acts on it.
@@ -117,7 +103,7 @@ func TestPDUDecodeRefusesContradictions(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		hex  string
-		pdu  codec
+		pdu  any
 		want string
 	}{
 		{"command with the reserved tag", "01800000 00000000 " + lun5 + none + "00000000" + commandSNs + "00000000" + zero12, &ScsiCommand{}, "tag is reserved"},
@@ -130,7 +116,7 @@ func TestPDUDecodeRefusesContradictions(t *testing.T) {
 		{"text that is final and goes on", "04c00000 00000000 " + lun5 + "00000007" + none + commandSNs + zero12 + "00000000", &TextRequest{}, "goes on"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			err := c.pdu.Decode(bhs(t, c.hex))
+			err := iscsitest.Decode(c.pdu, ParseBHS(t, c.hex))
 			var e *PDUError
 			if !errors.As(err, &e) || !strings.Contains(err.Error(), c.want) || e.Reason != RejectInvalidField {
 				t.Errorf("got %v, want one of %q", err, c.want)
@@ -182,12 +168,12 @@ func TestEncodeRefusesWhatTheLengthFieldCannotSay(t *testing.T) {
 
 func TestPDUCodecDoesNotAllocate(t *testing.T) {
 	for _, c := range goldenPDUs {
-		b := bhs(t, c.hex)
+		b := ParseBHS(t, c.hex)
 		if n := testing.AllocsPerRun(100, func() {
-			if b.CheckLengths(Limits{1 << 20, MaxCommandAHS}) != nil || c.pdu.Decode(b) != nil {
+			if b.CheckLengths(Limits{1 << 20, MaxCommandAHS}) != nil || iscsitest.Decode(c.pdu, b) != nil {
 				t.Fatal("refused")
 			}
-			c.pdu.Encode(b)
+			iscsitest.Encode(c.pdu, b)
 		}); n != 0 {
 			t.Errorf("%s: %v allocations", c.name, n)
 		}
@@ -222,4 +208,62 @@ func TestSNBefore(t *testing.T) {
 			t.Errorf("%#x before %#x: %v", c.a, c.b, got)
 		}
 	}
+}
+
+// pduOf returns an empty PDU of an opcode, nil if there is none to encode.
+func pduOf(o Opcode) any {
+	for _, c := range goldenPDUs {
+		var b BHS
+		iscsitest.Encode(c.pdu, &b)
+		if b.Opcode() == o {
+			return reflect.New(reflect.TypeOf(c.pdu).Elem()).Interface()
+		}
+	}
+	return nil
+}
+
+// FuzzPDU decodes any header and additional headers. What decodes comes back
+// the same when encoded and decoded again, and lengths keep to the limits.
+func FuzzPDU(f *testing.F) {
+	for _, c := range goldenPDUs {
+		f.Add(ParseBHS(f, c.hex)[:], []byte{})
+	}
+	for _, b := range LoginRequests(f) {
+		f.Add(b[:], []byte{})
+	}
+	f.Add(ParseBHS(f, "01c1000000000000000000000000000055eabd9000000040241ab6fb0000000612000000400000000000000000000000")[:], []byte{0, 5, 2, 0, 0, 0, 16, 0})
+	f.Add(ParseBHS(f, goldenPDUs[3].hex)[:], append([]byte{0, 17, 1, 0}, make([]byte, 16)...))
+	f.Fuzz(func(t *testing.T, header, ahs []byte) {
+		if len(header) != BHSSize {
+			return
+		}
+		b := (*BHS)(header)
+		limits := Limits{MaxDataSegment: 65536, MaxAHS: MaxCommandAHS}
+		if b.CheckLengths(limits) == nil && (b.DataLength() > limits.MaxDataSegment || b.AHSLength() > limits.MaxAHS) {
+			t.Fatal("a header beyond its limits passed")
+		}
+		if b.Check(limits) == nil && !FromInitiator(b.Opcode()) {
+			t.Fatal("a PDU that no initiator sends passed")
+		}
+		if p := pduOf(b.Opcode()); p != nil && iscsitest.Decode(p, b) == nil {
+			var again BHS
+			iscsitest.Encode(p, &again)
+			q := pduOf(b.Opcode())
+			if err := iscsitest.Decode(q, &again); err != nil || !reflect.DeepEqual(p, q) {
+				t.Fatalf("%+v comes back as %+v, %v", p, q, err)
+			}
+			if MayCarryData(b.Opcode()) && again.DataLength() != b.DataLength() {
+				t.Fatal("the data length changed")
+			}
+		}
+		if c, err := ParseCommandAHS(ahs); err == nil {
+			if len(c.ExtendedCDB) > MaxCDB-BaseCDB {
+				t.Fatalf("CDB of %d more bytes", len(c.ExtendedCDB))
+			}
+			again, err := ParseCommandAHS(iscsitest.AppendAHS(nil, &c))
+			if err != nil || !bytes.Equal(again.ExtendedCDB, c.ExtendedCDB) || again.HasBidi != c.HasBidi || again.BidiReadLength != c.BidiReadLength {
+				t.Fatalf("%+v comes back as %+v, %v", c, again, err)
+			}
+		}
+	})
 }

@@ -155,16 +155,6 @@ func (t *TextRequest) Decode(b *BHS) error {
 	return nil
 }
 
-// Encode writes t to b.
-func (t *TextRequest) Encode(b *BHS) {
-	b.start(OpTextRequest, t.Immediate, flagBit(t.Final, flagFinal)|flagBit(t.Continue, flagContinue), t.InitiatorTaskTag)
-	b.putDataLength(t.DataLength)
-	b.putLUN(t.LUN)
-	b.put32(20, t.TargetTransferTag)
-	b.put32(24, t.CmdSN)
-	b.put32(28, t.ExpStatSN)
-}
-
 // TextResponse is RFC 7143 11.11.
 type TextResponse struct {
 	Final             bool
@@ -183,18 +173,4 @@ func (t *TextResponse) Encode(b *BHS) {
 	b.putLUN(t.LUN)
 	b.put32(20, t.TargetTransferTag)
 	t.Window.encode(b)
-}
-
-// Decode reads t from b.
-func (t *TextResponse) Decode(b *BHS) error {
-	if err := b.expect(OpTextResponse); err != nil {
-		return err
-	}
-	*t = TextResponse{
-		Final: b.flag(1, flagFinal), Continue: b.flag(1, flagContinue),
-		DataLength: b.DataLength(), LUN: b.lun(),
-		InitiatorTaskTag: b.u32(16), TargetTransferTag: b.u32(20),
-	}
-	t.Window.decode(b)
-	return nil
 }

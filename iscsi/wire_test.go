@@ -89,9 +89,6 @@ func TestParseCommandAHS(t *testing.T) {
 			if c.want != nil && !reflect.DeepEqual(got, *c.want) {
 				t.Errorf("got %+v, want %+v", got, *c.want)
 			}
-			if c.want != nil && !strings.HasPrefix(c.name, "reserved") && !bytes.Equal(c.want.Append(nil), raw) {
-				t.Errorf("Append gives %x, want %x", c.want.Append(nil), raw)
-			}
 		})
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/iscsitest"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/iscsi/target"
 	"github.com/opencurve/curve-nbd/testkit/tier"
@@ -44,9 +45,9 @@ func TestPDUsThatBroughtAnotherTargetDown(t *testing.T) {
 		{"WRITE of 4 GiB", command{cdb: write10(0, 1), write: true, expected: 1<<32 - 512, data: pattern(4096, 1), attached: 4096}},
 		{"an opcode that there is not", command{cdb: []byte{0xff, 0, 0, 0, 0, 0}}},
 		{"a bidirectional command", command{cdb: read10(0, 1), read: true, write: true, expected: 512, data: pattern(512, 1), attached: 512,
-			ahs: (&iscsi.CommandAHS{HasBidi: true, BidiReadLength: 1 << 31}).Append(nil)}},
-		{"an extended CDB", command{cdb: append([]byte{0x7f}, make([]byte, 15)...), ahs: (&iscsi.CommandAHS{ExtendedCDB: pattern(244, 1)}).Append(nil)}},
-		{"both", command{cdb: read10(0, 1), read: true, expected: 512, ahs: (&iscsi.CommandAHS{ExtendedCDB: pattern(13, 1), HasBidi: true}).Append(nil)}},
+			ahs: iscsitest.AppendAHS(nil, &iscsi.CommandAHS{HasBidi: true, BidiReadLength: 1 << 31})}},
+		{"an extended CDB", command{cdb: append([]byte{0x7f}, make([]byte, 15)...), ahs: iscsitest.AppendAHS(nil, &iscsi.CommandAHS{ExtendedCDB: pattern(244, 1)})}},
+		{"both", command{cdb: read10(0, 1), read: true, expected: 512, ahs: iscsitest.AppendAHS(nil, &iscsi.CommandAHS{ExtendedCDB: pattern(13, 1), HasBidi: true})}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			before := heap()
@@ -122,7 +123,7 @@ func TestOtherPDUsDuringLogin(t *testing.T) {
 	}
 	n := iscsi.NopOut{Immediate: true, InitiatorTaskTag: 5, TargetTransferTag: iscsi.ReservedTag, CmdSN: i.cmdSN}
 	var b iscsi.BHS
-	n.Encode(&b)
+	iscsitest.Encode(&n, &b)
 	i.send(b, nil)
 	a, err := i.read()
 	must(t, err)

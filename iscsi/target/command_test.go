@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/iscsitest"
 )
 
 // SCSI statuses and sense codes that the tests look for.
@@ -89,7 +90,7 @@ func (i *initiator) header(c *command) iscsi.BHS {
 	}
 	copy(h.CDB[:], c.cdb)
 	var b iscsi.BHS
-	h.Encode(&b)
+	iscsitest.Encode(&h, &b)
 	return b
 }
 
@@ -114,7 +115,7 @@ func (i *initiator) dataOut(c *command, ttt uint32, off, n, segment int) []byte 
 			ExpStatSN: i.statSN, DataSN: sn, BufferOffset: uint32(off),
 		}
 		var h iscsi.BHS
-		d.Encode(&h)
+		iscsitest.Encode(&d, &h)
 		b = i.appendFrame(b, h, nil, c.data[off:off+part])
 		off += part
 	}
@@ -139,9 +140,9 @@ func (i *initiator) finish(c *command) (r result) {
 	i.t.Helper()
 	for {
 		a := i.recv()
-		if ping := new(iscsi.NopIn); a.Opcode() == iscsi.OpNopIn && ping.Decode(&a.BHS) == nil && ping.TargetTransferTag != iscsi.ReservedTag {
+		if ping := new(iscsi.NopIn); a.Opcode() == iscsi.OpNopIn && iscsitest.Decode(ping, &a.BHS) == nil && ping.TargetTransferTag != iscsi.ReservedTag {
 			var b iscsi.BHS
-			(&iscsi.NopOut{Immediate: true, InitiatorTaskTag: iscsi.ReservedTag, TargetTransferTag: ping.TargetTransferTag, CmdSN: i.cmdSN}).Encode(&b)
+			iscsitest.Encode(&iscsi.NopOut{Immediate: true, InitiatorTaskTag: iscsi.ReservedTag, TargetTransferTag: ping.TargetTransferTag, CmdSN: i.cmdSN}, &b)
 			i.send(b, nil)
 			continue
 		}
@@ -160,7 +161,7 @@ func (i *initiator) take(c *command, r *result, a answer) bool {
 	switch a.Opcode() {
 	case iscsi.OpR2T:
 		var q iscsi.R2T
-		must(i.t, q.Decode(&a.BHS))
+		must(i.t, iscsitest.Decode(&q, &a.BHS))
 		if int(q.R2TSN) != len(r.r2ts)+c.asked {
 			i.t.Fatalf("R2TSN %d, want %d", q.R2TSN, len(r.r2ts)+c.asked)
 		}
@@ -172,7 +173,7 @@ func (i *initiator) take(c *command, r *result, a answer) bool {
 		i.raw(i.dataOut(c, q.TargetTransferTag, int(q.BufferOffset), int(q.DesiredLength), 32*kib))
 	case iscsi.OpDataIn:
 		var d iscsi.DataIn
-		must(i.t, d.Decode(&a.BHS))
+		must(i.t, iscsitest.Decode(&d, &a.BHS))
 		if int(d.DataSN) != len(r.ins) || int(d.BufferOffset) != len(r.data) {
 			i.t.Fatalf("Data-In %d at %d, want %d at %d", d.DataSN, d.BufferOffset, len(r.ins), len(r.data))
 		}
@@ -186,7 +187,7 @@ func (i *initiator) take(c *command, r *result, a answer) bool {
 		}
 	case iscsi.OpScsiResponse:
 		s := new(iscsi.ScsiResponse)
-		must(i.t, s.Decode(&a.BHS))
+		must(i.t, iscsitest.Decode(s, &a.BHS))
 		r.status, r.residual, r.response = s.Status, s.Residual, s
 		if int(s.ExpDataSN) != len(r.ins)+len(r.r2ts)+c.asked {
 			i.t.Fatalf("ExpDataSN %d after %d Data-In and %d R2T", s.ExpDataSN, len(r.ins), len(r.r2ts))

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/iscsitest"
 )
 
 // initiator speaks raw PDUs to a server, and holds every answer against the rules
@@ -185,7 +186,7 @@ func (i *initiator) wantReject(reason iscsi.RejectReason, of iscsi.BHS) {
 	i.t.Helper()
 	a := i.want(iscsi.OpReject)
 	var r iscsi.Reject
-	must(i.t, r.Decode(&a.BHS))
+	must(i.t, iscsitest.Decode(&r, &a.BHS))
 	if r.Reason != reason {
 		i.t.Fatalf("rejected for reason %#x, want %#x", uint8(r.Reason), uint8(reason))
 	}

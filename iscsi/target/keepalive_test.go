@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/iscsitest"
 	"github.com/opencurve/curve-nbd/iscsi/target"
 	"github.com/opencurve/curve-nbd/testkit/tier"
 )
@@ -20,13 +21,13 @@ import (
 func (i *initiator) pong(a answer) {
 	i.t.Helper()
 	var n iscsi.NopIn
-	must(i.t, n.Decode(&a.BHS))
+	must(i.t, iscsitest.Decode(&n, &a.BHS))
 	if n.InitiatorTaskTag != iscsi.ReservedTag || n.TargetTransferTag == iscsi.ReservedTag {
 		i.t.Fatalf("ping %+v", n)
 	}
 	o := iscsi.NopOut{Immediate: true, InitiatorTaskTag: iscsi.ReservedTag, TargetTransferTag: n.TargetTransferTag, CmdSN: i.cmdSN, ExpStatSN: i.statSN}
 	var b iscsi.BHS
-	o.Encode(&b)
+	iscsitest.Encode(&o, &b)
 	i.send(b, nil)
 }
 
@@ -115,7 +116,7 @@ func stayBusy(t *testing.T) {
 	i := login()
 	n := iscsi.NopOut{Immediate: true, DataLength: 512, InitiatorTaskTag: 5, TargetTransferTag: iscsi.ReservedTag, CmdSN: i.cmdSN}
 	var b iscsi.BHS
-	n.Encode(&b)
+	iscsitest.Encode(&n, &b)
 	var many []byte
 	for range 32 {
 		many = append(many, i.frame(b, nil, make([]byte, 512))...)

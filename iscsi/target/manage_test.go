@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/iscsitest"
 )
 
 // manage sends an immediate task management request.
@@ -14,7 +15,7 @@ func (i *initiator) manage(r iscsi.TaskRequest) (tag uint32) {
 		r.ReferencedTaskTag = iscsi.ReservedTag
 	}
 	var b iscsi.BHS
-	r.Encode(&b)
+	iscsitest.Encode(&r, &b)
 	i.send(b, nil)
 	return r.InitiatorTaskTag
 }
@@ -24,7 +25,7 @@ func (i *initiator) managed(tag uint32) iscsi.TaskResult {
 	i.t.Helper()
 	a := i.want(iscsi.OpTaskResponse)
 	var r iscsi.TaskResponse
-	must(i.t, r.Decode(&a.BHS))
+	must(i.t, iscsitest.Decode(&r, &a.BHS))
 	if r.InitiatorTaskTag != tag {
 		i.t.Fatalf("answer to task management %d, want %d", r.InitiatorTaskTag, tag)
 	}
@@ -157,7 +158,7 @@ func TestTaskManagementComesBehindAnswers(t *testing.T) {
 			CmdSN: i.cmdSN, RefCmdSN: i.cmdSN - 1, ExpStatSN: i.statSN,
 		}
 		var h iscsi.BHS
-		r.Encode(&h)
+		iscsitest.Encode(&r, &h)
 		i.raw(append(b, h[:]...))
 		i.finish(&c).wants(t, good, 0)
 		if got := i.managed(r.InitiatorTaskTag); got != iscsi.TaskUnknown {
@@ -224,7 +225,7 @@ func TestAbortOfCommandsThatAreJustGivenRoom(t *testing.T) {
 			}
 			aborts[r.InitiatorTaskTag] = c.tag
 			var h iscsi.BHS
-			r.Encode(&h)
+			iscsitest.Encode(&r, &h)
 			b = append(b, h[:]...)
 		}
 		i.raw(b)

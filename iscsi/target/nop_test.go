@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/iscsitest"
 )
 
 // nop sends a ping and returns its tag.
@@ -15,7 +16,7 @@ func (i *initiator) nop(immediate bool, data []byte) uint32 {
 		CmdSN: i.next(immediate), ExpStatSN: i.statSN,
 	}
 	var b iscsi.BHS
-	n.Encode(&b)
+	iscsitest.Encode(&n, &b)
 	i.send(b, data)
 	return n.InitiatorTaskTag
 }
@@ -25,7 +26,7 @@ func (i *initiator) wantNop(tag uint32, data []byte) {
 	i.t.Helper()
 	a := i.want(iscsi.OpNopIn)
 	var n iscsi.NopIn
-	must(i.t, n.Decode(&a.BHS))
+	must(i.t, iscsitest.Decode(&n, &a.BHS))
 	if n.InitiatorTaskTag != tag || n.TargetTransferTag != iscsi.ReservedTag || !bytes.Equal(a.data, data) {
 		i.t.Fatalf("answer %+v with %d bytes; want tag %d with %d bytes", n, len(a.data), tag, len(data))
 	}

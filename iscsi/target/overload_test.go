@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/iscsitest"
 	"github.com/opencurve/curve-nbd/iscsi/target"
 	"github.com/opencurve/curve-nbd/testkit/tier"
 )
@@ -250,7 +251,7 @@ func (i *initiator) managedAmong(tag uint32) iscsi.TaskResult {
 			continue
 		}
 		var r iscsi.TaskResponse
-		must(i.t, r.Decode(&a.BHS))
+		must(i.t, iscsitest.Decode(&r, &a.BHS))
 		return r.Result
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/iscsitest"
 	"github.com/opencurve/curve-nbd/iscsi/target"
 )
 
@@ -45,7 +46,7 @@ func TestRejectedPDUs(t *testing.T) {
 	logout := func(immediate bool) func(*initiator) (iscsi.BHS, []byte, []byte) {
 		return func(i *initiator) (b iscsi.BHS, _, _ []byte) {
 			l := iscsi.LogoutRequest{Immediate: immediate, Reason: 9, InitiatorTaskTag: i.tag()}
-			l.Encode(&b)
+			iscsitest.Encode(&l, &b)
 			numbered(i, &b)
 			return b, nil, nil
 		}
@@ -53,7 +54,7 @@ func TestRejectedPDUs(t *testing.T) {
 	textOf := func(ttt uint32, data []byte) func(*initiator) (iscsi.BHS, []byte, []byte) {
 		return func(i *initiator) (b iscsi.BHS, _, _ []byte) {
 			r := iscsi.TextRequest{Final: true, InitiatorTaskTag: i.tag(), TargetTransferTag: ttt, DataLength: len(data)}
-			r.Encode(&b)
+			iscsitest.Encode(&r, &b)
 			numbered(i, &b)
 			return b, nil, data
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/iscsitest"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 )
 
@@ -15,11 +16,11 @@ func (i *initiator) logout(reason iscsi.LogoutReason, cid uint16) iscsi.LogoutRe
 	i.t.Helper()
 	l := iscsi.LogoutRequest{Reason: reason, InitiatorTaskTag: i.tag(), CID: cid, CmdSN: i.next(false), ExpStatSN: i.statSN}
 	var b iscsi.BHS
-	l.Encode(&b)
+	iscsitest.Encode(&l, &b)
 	i.send(b, nil)
 	a := i.want(iscsi.OpLogoutResponse)
 	var r iscsi.LogoutResponse
-	must(i.t, r.Decode(&a.BHS))
+	must(i.t, iscsitest.Decode(&r, &a.BHS))
 	return r.Result
 }
 

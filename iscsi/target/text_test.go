@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/iscsitest"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 )
 
@@ -18,11 +19,11 @@ func (i *initiator) ask(keys ...string) (pairs []string, pdus int) {
 	for {
 		r.CmdSN, r.ExpStatSN, r.DataLength = i.next(false), i.statSN, len(data)
 		var b iscsi.BHS
-		r.Encode(&b)
+		iscsitest.Encode(&r, &b)
 		i.send(b, data)
 		a := i.want(iscsi.OpTextResponse)
 		var got iscsi.TextResponse
-		must(i.t, got.Decode(&a.BHS))
+		must(i.t, iscsitest.Decode(&got, &a.BHS))
 		if got.InitiatorTaskTag != r.InitiatorTaskTag || got.Final == got.Continue || got.Final != (got.TargetTransferTag == iscsi.ReservedTag) {
 			i.t.Fatalf("answer %+v", got)
 		}

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/iscsitest"
 )
 
 // out sends one Data-Out PDU.
@@ -12,7 +13,7 @@ func (i *initiator) out(c *command, d iscsi.DataOut) {
 	i.t.Helper()
 	d.InitiatorTaskTag, d.ExpStatSN = c.tag, i.statSN
 	var b iscsi.BHS
-	d.Encode(&b)
+	iscsitest.Encode(&d, &b)
 	i.send(b, make([]byte, d.DataLength))
 }
 
@@ -20,7 +21,7 @@ func (i *initiator) out(c *command, d iscsi.DataOut) {
 func (i *initiator) wantR2T(c *command) (r iscsi.R2T) {
 	i.t.Helper()
 	a := i.want(iscsi.OpR2T)
-	must(i.t, r.Decode(&a.BHS))
+	must(i.t, iscsitest.Decode(&r, &a.BHS))
 	c.asked++
 	return r
 }

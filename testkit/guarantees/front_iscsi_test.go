@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/iscsitest"
 	iscsitarget "github.com/opencurve/curve-nbd/iscsi/target"
 )
 
@@ -44,7 +45,7 @@ func loginISCSI(address, target, initiator string) (session, error) {
 	s := &iscsiSession{conn: conn}
 	text := iscsi.AppendText(nil, iscsi.Pair{Key: "InitiatorName", Value: initiator}, iscsi.Pair{Key: "TargetName", Value: target})
 	login := iscsi.LoginRequest{Transit: true, Current: iscsi.StageOperational, Next: iscsi.StageFullFeature, DataLength: len(text), ISID: iscsi.ISID{0x80}}
-	if err := s.send(login.Encode, text); err != nil {
+	if err := s.send(&login, text); err != nil {
 		return nil, err
 	}
 	var answer iscsi.LoginResponse
@@ -59,16 +60,16 @@ func (s *iscsiSession) close() { s.conn.Close() }
 
 func (s *iscsiSession) logout() {
 	request := iscsi.LogoutRequest{Immediate: true, InitiatorTaskTag: s.cmdSN, CmdSN: s.cmdSN}
-	for err := s.send(request.Encode, nil); err == nil; { // the target closes the connection after its answer
+	for err := s.send(&request, nil); err == nil; { // the target closes the connection after its answer
 		_, _, err = s.receive()
 	}
 }
 
-func (s *iscsiSession) send(encode func(*iscsi.BHS), data []byte) error {
-	pdu := make([]byte, iscsi.BHSSize+iscsi.Padded(len(data)))
-	encode((*iscsi.BHS)(pdu))
-	copy(pdu[iscsi.BHSSize:], data)
-	return errorOf(s.conn.Write(pdu))
+func (s *iscsiSession) send(pdu any, data []byte) error {
+	frame := make([]byte, iscsi.BHSSize+iscsi.Padded(len(data)))
+	iscsitest.Encode(pdu, (*iscsi.BHS)(frame))
+	copy(frame[iscsi.BHSSize:], data)
+	return errorOf(s.conn.Write(frame))
 }
 
 func (s *iscsiSession) receive() (header iscsi.BHS, data []byte, err error) {
@@ -91,7 +92,7 @@ func (s *iscsiSession) do(operation byte, off int64, out, in []byte) error {
 	for {
 		c.CmdSN, c.InitiatorTaskTag = s.cmdSN, s.cmdSN
 		s.cmdSN++
-		if err := s.send(c.Encode, out); err != nil {
+		if err := s.send(&c, out); err != nil {
 			return err
 		}
 		if err := s.awaitStatus(in); !errors.Is(err, errAttention) {
@@ -111,14 +112,14 @@ func (s *iscsiSession) awaitStatus(in []byte) error {
 			}
 		case header.Opcode() == iscsi.OpDataIn:
 			var part iscsi.DataIn
-			err := part.Decode(&header)
+			err := iscsitest.Decode(&part, &header)
 			copy(in[part.BufferOffset:], data)
 			if err != nil || part.HasStatus {
 				return err
 			}
 		case header.Opcode() == iscsi.OpScsiResponse:
 			var response iscsi.ScsiResponse
-			if err := response.Decode(&header); err != nil || response.Status == 0 {
+			if err := iscsitest.Decode(&response, &header); err != nil || response.Status == 0 {
 				return err
 			}
 			return senseError(response.Status, data)
@@ -128,11 +129,11 @@ func (s *iscsiSession) awaitStatus(in []byte) error {
 
 func (s *iscsiSession) answerPing(header *iscsi.BHS) error {
 	var ping iscsi.NopIn
-	if err := ping.Decode(header); err != nil || ping.TargetTransferTag == iscsi.ReservedTag {
+	if err := iscsitest.Decode(&ping, header); err != nil || ping.TargetTransferTag == iscsi.ReservedTag {
 		return err
 	}
 	answer := iscsi.NopOut{Immediate: true, LUN: ping.LUN, InitiatorTaskTag: iscsi.ReservedTag, TargetTransferTag: ping.TargetTransferTag, CmdSN: s.cmdSN}
-	return s.send(answer.Encode, nil)
+	return s.send(&answer, nil)
 }
 
 // senseError reads sense data in the fixed format, which follow their length of two bytes.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/iscsitest"
 )
 
 // initiator is one that does as the test says: a session to unit 0 of vm1, and one
@@ -103,7 +104,7 @@ func (i *initiator) start(cdb, out []byte, room int) {
 	copy(q.CDB[:], cdb)
 	i.cmdSN++
 	var b iscsi.BHS
-	q.Encode(&b)
+	iscsitest.Encode(&q, &b)
 	i.send(b, out)
 }
 
@@ -115,7 +116,7 @@ func (i *initiator) finish() (r scsiResult) {
 		switch b.Opcode() {
 		case iscsi.OpDataIn:
 			var d iscsi.DataIn
-			must(i.t, d.Decode(&b))
+			must(i.t, iscsitest.Decode(&d, &b))
 			r.data = append(r.data, data...)
 			if d.HasStatus {
 				i.expSN, r.status = binary.BigEndian.Uint32(b[24:])+1, d.Status
@@ -123,7 +124,7 @@ func (i *initiator) finish() (r scsiResult) {
 			}
 		case iscsi.OpScsiResponse:
 			var s iscsi.ScsiResponse
-			must(i.t, s.Decode(&b))
+			must(i.t, iscsitest.Decode(&s, &b))
 			i.expSN, r.status = binary.BigEndian.Uint32(b[24:])+1, s.Status
 			if len(data) > 2 {
 				r.sense = data[2:]
@@ -131,11 +132,11 @@ func (i *initiator) finish() (r scsiResult) {
 			return r
 		case iscsi.OpNopIn: // whether it is there
 			var n iscsi.NopIn
-			must(i.t, n.Decode(&b))
+			must(i.t, iscsitest.Decode(&n, &b))
 			if n.TargetTransferTag != iscsi.ReservedTag {
 				a := iscsi.NopOut{Immediate: true, InitiatorTaskTag: iscsi.ReservedTag, TargetTransferTag: n.TargetTransferTag, CmdSN: i.cmdSN, ExpStatSN: i.expSN}
 				var h iscsi.BHS
-				a.Encode(&h)
+				iscsitest.Encode(&a, &h)
 				i.send(h, nil)
 			}
 		default:

@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/iscsi"
+	"github.com/opencurve/curve-nbd/iscsi/iscsitest"
 	"github.com/opencurve/curve-nbd/scripts/testcu"
 	"github.com/opencurve/curve-nbd/testkit/need"
 )
@@ -69,9 +70,9 @@ func (i *initiator) answerPings() {
 			return
 		}
 		_, _ = i.r.Discard(iscsi.Padded(b.DataLength()))
-		if ping := new(iscsi.NopIn); b.Opcode() == iscsi.OpNopIn && ping.Decode(&b) == nil && ping.TargetTransferTag != iscsi.ReservedTag {
+		if ping := new(iscsi.NopIn); b.Opcode() == iscsi.OpNopIn && iscsitest.Decode(ping, &b) == nil && ping.TargetTransferTag != iscsi.ReservedTag {
 			pong := iscsi.NopOut{Immediate: true, InitiatorTaskTag: iscsi.ReservedTag, TargetTransferTag: ping.TargetTransferTag, CmdSN: i.cmdSN, ExpStatSN: i.expSN}
-			pong.Encode(&b)
+			iscsitest.Encode(&pong, &b)
 			_, _ = i.nc.Write(b[:]) // the next read fails too
 		}
 	}
