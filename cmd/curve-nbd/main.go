@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/urfave/cli/v2"
@@ -137,14 +139,26 @@ func onUsageError(_ *cli.Context, err error, _ bool) error {
 	return plain.UsageErrorf("%v", err)
 }
 
-// named puts the command and its first argument before an error's words.
+// named puts the command before an error's words, with its first argument unless the error names that itself.
 func named(ctx *cli.Context, err error) error {
 	if err == nil {
 		return nil
 	}
 	words := strings.TrimPrefix(ctx.Command.HelpName, ctx.App.Name+" ")
 	if arg := ctx.Args().First(); arg != "" && ctx.Command.ArgsUsage != tokenArgument {
-		words += " " + plain.Name(withoutSecrets(arg))
+		if arg := plain.Name(withoutSecrets(arg)); !mentions(err.Error(), arg) {
+			words += " " + arg
+		}
 	}
 	return fmt.Errorf("%s: %w", words, err)
+}
+
+// mentions reports whether a message has a name in quotes, or as a word of its own. A name of letters alone counts only
+// in quotes, since it might be an ordinary word of the message.
+func mentions(message, name string) bool {
+	if strings.Contains(message, strconv.Quote(name)) {
+		return true
+	}
+	isName := func(word string) bool { return strings.TrimRight(word, ":,") == name }
+	return strings.ContainsAny(name, "/:@.-_") && slices.ContainsFunc(strings.Fields(message), isName)
 }

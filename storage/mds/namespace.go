@@ -17,21 +17,24 @@ type step struct {
 }
 
 // walk follows a clean name. It returns its steps and the entry of the last one.
-// ErrNotFound if an element is missing.
+// ErrNotFound if an element is missing. The errors of this file leave out the name, which the operation puts in front.
 func walk(tx store.Txn, name string) ([]step, store.Entry, error) {
 	elements := strings.Split(name, "/")
 	steps := make([]step, 0, len(elements))
 	at := store.Entry{Kind: store.DirectoryEntry, ID: store.RootDirectory}
 	for i, element := range elements {
 		if at.Kind != store.DirectoryEntry {
-			return nil, store.Entry{}, fmt.Errorf("%w: %q: %q is a volume, not a directory", backend.ErrNotFound, name, strings.Join(elements[:i], "/"))
+			return nil, store.Entry{}, fmt.Errorf("%w: %q is a volume, not a directory", backend.ErrNotFound, strings.Join(elements[:i], "/"))
 		}
 		next, ok, err := store.GetEntry(tx, at.ID, element)
 		if err != nil {
 			return nil, store.Entry{}, err
 		}
+		if !ok && i == len(elements)-1 {
+			return nil, store.Entry{}, fmt.Errorf("%w: `volume list` shows the volumes that exist", backend.ErrNotFound)
+		}
 		if !ok {
-			return nil, store.Entry{}, fmt.Errorf("%w: no volume or directory %q", backend.ErrNotFound, strings.Join(elements[:i+1], "/"))
+			return nil, store.Entry{}, fmt.Errorf("%w: there is no directory %q", backend.ErrNotFound, strings.Join(elements[:i+1], "/"))
 		}
 		steps, at = append(steps, step{at.ID, element}), next
 	}
@@ -45,13 +48,9 @@ func findVolume(tx store.Txn, name string) (*store.Volume, error) {
 		return nil, err
 	}
 	if e.Kind != store.VolumeEntry {
-		return nil, fmt.Errorf("%w: %q is a directory, not a volume", backend.ErrNotFound, name)
+		return nil, fmt.Errorf("%w: it is a directory, not a volume", backend.ErrNotFound)
 	}
-	v, err := store.GetVolume(tx, backend.VolumeID(e.ID))
-	if err != nil {
-		return nil, fmt.Errorf("name %q: %w", name, err)
-	}
-	return v, nil
+	return store.GetVolume(tx, backend.VolumeID(e.ID))
 }
 
 // link gives a volume a clean name, and makes the directories that are missing.
@@ -65,7 +64,7 @@ func link(tx store.Txn, name string, id backend.VolumeID) error {
 		case err != nil:
 			return err
 		case ok && e.Kind != store.DirectoryEntry:
-			return fmt.Errorf("%w: %q is a volume, so %q cannot be in it: choose another name", backend.ErrExists, strings.Join(elements[:i+1], "/"), name)
+			return fmt.Errorf("%w: %q is a volume, not a directory: choose another name", backend.ErrExists, strings.Join(elements[:i+1], "/"))
 		case !ok:
 			e.Kind = store.DirectoryEntry
 			if e.ID, err = store.DirectoryIDs.Take(tx, 1); err != nil {
@@ -82,7 +81,7 @@ func link(tx store.Txn, name string, id backend.VolumeID) error {
 		return err
 	}
 	if ok {
-		return fmt.Errorf("%w: %q is a %s: choose another name", backend.ErrExists, name, e.Kind)
+		return fmt.Errorf("%w: a %s has this name: choose another name", backend.ErrExists, e.Kind)
 	}
 	return store.PutEntry(tx, directory, elements[last], store.Entry{Kind: store.VolumeEntry, ID: uint64(id)})
 }

@@ -85,7 +85,7 @@ func (m *MDS) RecoverVolume(ctx context.Context, id backend.VolumeID, newName st
 			v.Name = newName
 		}
 		if err := link(tx, v.Name, id); err != nil {
-			return nil, err
+			return nil, fmt.Errorf("name %q: %w", v.Name, err)
 		}
 		if err := leaveBin(tx, v); err != nil {
 			return nil, err

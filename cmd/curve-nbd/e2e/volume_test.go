@@ -141,7 +141,7 @@ func TestResultsAloneGoToStdout(t *testing.T) {
 		t.Errorf("rm: code %d, stdout %q, stderr %q", o.code, o.stdout, o.stderr)
 	}
 	o = g.cli("volume", "info", "none")
-	if o.code != 3 || o.stdout != "" || !strings.HasPrefix(o.stderr, "curve-nbd: volume info none: ") {
+	if o.code != 3 || o.stdout != "" || !strings.HasPrefix(o.stderr, `curve-nbd: volume info: volume "none": not found: `) {
 		t.Errorf("info of nothing: code %d, stdout %q, stderr %q", o.code, o.stdout, o.stderr)
 	}
 }
@@ -166,4 +166,23 @@ func TestClientsThatKeepAVolumeAreCutOff(t *testing.T) {
 	}
 	g.must("volume", "disconnect", "kept", "--client", me)
 	g.must("volume", "rm", "kept") // at once
+}
+
+var _ = tier.Add(TestAnErrorNamesItsSubjectOnce, tier.Quick)
+
+func TestAnErrorNamesItsSubjectOnce(t *testing.T) {
+	t.Parallel()
+	g := serve(t, nil, "--memory", "--nbd-listen", "tcp:127.0.0.1:0")
+	g.must("volume", "create", "taken", "--size", "1M")
+	for _, command := range []string{
+		"volume info absent", "volume rm absent", "volume list absent", "volume resize absent 1G", "volume rename absent other",
+		"volume clone absent other", "volume flatten absent", "volume snapshot list absent", "volume snapshot create absent@s",
+		"volume recover absent", "volume create taken --size 1M", "volume resize taken 4K",
+		"vhost rm absent", "task wait absent",
+	} {
+		o := g.cli(strings.Fields(command)...)
+		if n := strings.Count(o.stderr, "absent") + strings.Count(o.stderr, "taken"); o.code == 0 || n != 1 {
+			t.Errorf("%s: exit code %d, and the name %d times: %s", command, o.code, n, o.stderr)
+		}
+	}
 }
