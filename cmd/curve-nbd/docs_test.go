@@ -5,8 +5,11 @@ import (
 	"os"
 	"path"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/internal/each"
 )
 
 var (
@@ -55,6 +58,42 @@ func TestLayoutPagesNameWhatExists(t *testing.T) {
 			if beside != nil && below != nil {
 				t.Errorf("%s names %s, which does not exist", file, m[1])
 			}
+		}
+	}
+}
+
+var (
+	citedRow = regexp.MustCompile(`(?m)^\| \[[^]]*\]\((docs/[^#)]*)#([^)]*)\) (\|.*)$`)
+	figureIn = regexp.MustCompile(`\d (IOPS|MiB/s|transactions/s|ms|s)\b`)
+)
+
+// The README repeats measured figures only in table rows whose first cell links to their section of a page. That section
+// must have a row with the same label and the same figures, in the same order.
+func TestReadmeRepeatsTheFiguresOfTheirPages(t *testing.T) {
+	read := func(name string) string {
+		text, err := os.ReadFile(path.Join(repoRoot(t), name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return string(text)
+	}
+	readme := read("README.md")
+	rows := citedRow.FindAllStringSubmatch(readme, -1)
+	if len(rows) == 0 {
+		t.Fatal("the README has no row that links to its figures")
+	}
+	for _, row := range rows {
+		page, heading := row[1], row[2]
+		cells := each.Map(strings.Split(strings.Trim(row[3], "|"), "|"), regexp.QuoteMeta)
+		sameRow := regexp.MustCompile(`(?m)^\|` + strings.Join(cells, `\|(.*\|)?`) + `\|`)
+		hasRow := func(section string) bool { return slugs("#" + section)[heading] && sameRow.MatchString(section) }
+		if !slices.ContainsFunc(strings.Split(read(page), "\n#"), hasRow) {
+			t.Errorf("%s#%s has no row like %s", page, heading, row[3])
+		}
+	}
+	for line := range strings.Lines(citedRow.ReplaceAllString(readme, "")) {
+		if figureIn.MatchString(line) {
+			t.Errorf("no page confirms the figure in: %s", line)
 		}
 	}
 }

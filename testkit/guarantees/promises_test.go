@@ -1,36 +1,34 @@
 package guarantees
 
-const e2e = "cmd/curve-nbd/e2e"
-
 // promises has the titles of the README, in its order.
 var promises = []promise{{
 	title: "A crash of the gateway loses no acknowledged write",
 	rules: []rule{
 		{"A write that was not flushed is there after a crash of its gateway.", writeSurvivesCrash, nil},
 	},
-	elsewhere: []citation{
-		{"In a directory, flushed writes survive a power cut.", "storage/chunkstore", "TestFlushedBlocksSurviveEveryPowerCut"},
-		{"In a cluster, acknowledged writes survive a power cut of all servers.", "storage/chunkserver", "TestPowerCutOfAllServersLosesNothingAcknowledged"},
+	elsewhere: []string{
+		"In a directory, flushed writes survive a power cut.",                   // TestFlushedBlocksSurviveEveryPowerCut
+		"In a cluster, acknowledged writes survive a power cut of all servers.", // TestPowerCutOfAllServersLosesNothingAcknowledged
 	},
 }, {
 	title: "A failed server causes a pause, not an IO error",
 	rules: []rule{
 		{"Reads and writes go on after the leading chunkserver has ended.", leaderFails, of(noServers)},
 	},
-	elsewhere: []citation{
-		{"Failover takes the [stated times](faults.md).", e2e, "TestFaults"},
-		{"An open volume works without an MDS.", e2e, "TestVolumeWithoutMDS"},
-		{"A second gateway takes over for iSCSI.", e2e, "TestGatewayFailoverOverISCSI"},
-		{"A second gateway takes over for NVMe/TCP.", e2e, "TestGatewayFailoverOverNVMe"},
+	elsewhere: []string{
+		"Failover takes the [stated times](faults.md).", // TestFaults
+		"An open volume works without an MDS.",          // TestVolumeWithoutMDS
+		"A second gateway takes over for iSCSI.",        // TestGatewayFailoverOverISCSI
+		"A second gateway takes over for NVMe/TCP.",     // TestGatewayFailoverOverNVMe
 	},
 }, {
 	title: "Corruption is detected",
 	rules: []rule{
 		{"The read of a damaged block fails in a directory, and repairs it in a cluster.", blockRots, of(noChecksums)},
 	},
-	elsewhere: []citation{
-		{"A kill of the gateway does not make a damaged block valid.", "storage/chunkstore", "TestKillDoesNotMakeRotValid"},
-		{"After a crash, a cluster serves no block that its replicas have not verified.", "storage/copyset", "TestReadOfAnUnverifiedBlockWaitsForAPeer"},
+	elsewhere: []string{
+		"A kill of the gateway does not make a damaged block valid.",                    // TestKillDoesNotMakeRotValid
+		"After a crash, a cluster serves no block that its replicas have not verified.", // TestReadOfAnUnverifiedBlockWaitsForAPeer
 	},
 }, {
 	title: "No read is stale",
@@ -38,16 +36,16 @@ var promises = []promise{{
 		{"Clients of one gateway see each other's writes.", clientsShare, nil},
 		{"A reader sees each write that another gateway has acknowledged.", readerFollows, of(oneGateway, standbyPath)},
 	},
-	elsewhere: []citation{
-		{"That holds while servers fail.", e2e, "TestRandomFaultsStayLinearizable"},
-		{"It holds while clocks stop and firewalls reject.", "testkit/simcluster", "TestClusterSurvivesFaults"},
+	elsewhere: []string{
+		"That holds while servers fail.",                   // TestRandomFaultsStayLinearizable
+		"It holds while clocks stop and firewalls reject.", // TestClusterSurvivesFaults
 	},
 }, {
 	title: "A copy shows one moment",
-	elsewhere: []citation{
-		{"The export of a volume in use shows one moment, or fails.", e2e, "TestExportShowsOneMomentOrFails"},
-		{"So does `volume copy`.", e2e, "TestCopyShowsOneMoment"},
-		{"An interrupted `import --overwrite` does not pass for a whole volume.", e2e, "TestInterruptedOverwriteDoesNotPassForWhole"},
+	elsewhere: []string{
+		"The export of a volume in use shows one moment, or fails.",             // TestExportShowsOneMomentOrFails
+		"So does `volume copy`.",                                                // TestCopyShowsOneMoment
+		"An interrupted `import --overwrite` does not pass for a whole volume.", // TestInterruptedOverwriteDoesNotPassForWhole
 	},
 }, {
 	title: "A volume has one writing gateway",
@@ -68,7 +66,7 @@ var promises = []promise{{
 		{"A host does not reach the next volume under the same number of a target.", nextUnitOfANumberIsNotReached, of(noUnits)},
 	},
 }, {
-	title: "Nobody is fenced without need",
+	title: "Routine work fences no client",
 	rules: []rule{
 		{"A writer goes on after crashes, restarts and replacements of its gateway.", ownRestartsAreHarmless, nil},
 		{"A writer goes on after a client has only read while its gateway was stopped.", lookIsHarmless, nil},
@@ -82,7 +80,7 @@ var promises = []promise{{
 		{"Hosts that share a unit never outdate each other.", hostsShareAUnit, of(noUnits)},
 	},
 }, {
-	title: "Whoever is attached counts",
+	title: "A volume in use is protected",
 	rules: []rule{
 		{"Its gateway lists a client that reads, is idle or writes. Remove, purge, rename and rollback refuse and name it.", countsHere, of(noCommands)},
 		{"So does every other gateway.", countsElsewhere, of(oneGateway, unseenElsewhere)},
@@ -93,7 +91,7 @@ var promises = []promise{{
 		{"An outdated client holds nothing.", outdatedHoldsNothing, of(oneGateway, unitHolds)},
 	},
 }, {
-	title: "Nobody reads by an outdated layout",
+	title: "Every gateway sees a change of layout",
 	rules: []rule{
 		{"A writer keeps its data through a flatten and the removal of the source.", flattenReachesWriter, of(noCommands)},
 		{"A writer keeps its data through a move.", moveReachesWriter, of(noPools, noCommands)},
@@ -113,8 +111,8 @@ var promises = []promise{{
 		{"A promoted volume has the last complete round, and takes writes.", promotedWorks, of(onlySends)},
 		{"A writer whose gateway was stopped while its volume received a round is outdated after the promotion.", demotionOutdates, of(onlySends, opensAnew)},
 	},
-	elsewhere: []citation{
-		{"That holds through crashes, partitions and restores, and two primaries never overwrite each other.", "testkit/simcluster", "TestMirrorsShowWholeRoundsAndLoseNothing"},
+	elsewhere: []string{
+		"That holds through crashes, partitions and restores, and two primaries never overwrite each other.", // TestMirrorsShowWholeRoundsAndLoseNothing
 	},
 }, {
 	title: "A second running guest on a disk is refused",
@@ -124,23 +122,23 @@ var promises = []promise{{
 	},
 }, {
 	title: "The cluster and NBD use mutual TLS on the network",
-	elsewhere: []citation{
-		{"Servers accept only certificates of their cluster.", e2e, "TestClusterLetsInItsOwn"},
-		{"NBD clients need a certificate.", e2e, "TestClientsWithACertificate"},
+	elsewhere: []string{
+		"Servers accept only certificates of their cluster.", // TestClusterLetsInItsOwn
+		"NBD clients need a certificate.",                    // TestClientsWithACertificate
 	},
 }, {
 	title: "Memory is bounded",
-	elsewhere: []citation{
-		{"Many large writes over NBD leave the process within its bound.", e2e, "TestMemoryStaysBoundedUnderManyLargeWrites"},
-		{"Guests wait for memory.", "vhost", "TestQueuesThatAskForMoreThanTheClientsMemoryAllGetOn"},
-		{"iSCSI commands wait for memory.", "iscsi/target", "TestWritesBeyondAllMemory"},
-		{"NVMe commands wait for memory.", "nvme/target", "TestFullQueueNeedsBoundedMemoryAndCompletes"},
+	elsewhere: []string{
+		"Many large writes over NBD leave the process within its bound.", // TestMemoryStaysBoundedUnderManyLargeWrites
+		"Guests wait for memory.",         // TestQueuesThatAskForMoreThanTheClientsMemoryAllGetOn
+		"iSCSI commands wait for memory.", // TestWritesBeyondAllMemory
+		"NVMe commands wait for memory.",  // TestFullQueueNeedsBoundedMemoryAndCompletes
 	},
 }, {
 	title: "Scripts and stored data survive upgrades",
-	elsewhere: []citation{
-		{"Every released name stays.", "cmd/curve-nbd", "TestSurfaceIsKept"},
-		{"The stores of earlier releases open.", e2e, "TestStoresOfReleasesOpen"},
-		{"The last release works beside this one.", e2e, "TestLastReleaseWorksWithThisProgram"},
+	elsewhere: []string{
+		"Every released name stays.",              // TestSurfaceIsKept
+		"The stores of earlier releases open.",    // TestStoresOfReleasesOpen
+		"The last release works beside this one.", // TestLastReleaseWorksWithThisProgram
 	},
 }}

@@ -16,7 +16,7 @@ type promise struct {
 	title string
 	rules []rule
 	// elsewhere has the parts that do not depend on a pair of a front end and a backend.
-	elsewhere []citation
+	elsewhere []string
 }
 
 // rule is one row of the table.
@@ -25,9 +25,6 @@ type rule struct {
 	check  func(*cell)
 	limits []*limit
 }
-
-// citation names a test of another package, by its directory and its function.
-type citation struct{ text, dir, test string }
 
 // name is that of the rule's check.
 func (r rule) name() string {
