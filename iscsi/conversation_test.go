@@ -5,6 +5,8 @@ import (
 	"encoding/hex"
 	"strings"
 	"testing"
+
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
 // Logins as initiators in the field hold them. Those of libiscsi are recorded
@@ -132,12 +134,7 @@ var conversations = []struct {
 	}},
 }
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 // request is the PDU of an exchange.
 func (e exchange) request(t testing.TB) *BHS {

@@ -24,6 +24,7 @@ import (
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/client"
 	"github.com/opencurve/curve-nbd/storage/embedded"
+	"github.com/opencurve/curve-nbd/testkit"
 	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
@@ -297,13 +298,7 @@ func within(t testing.TB) context.Context {
 	return ctx
 }
 
-// must fails the test on err.
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 // wantErrno checks that a request was refused with errno, 0 for success.
 func wantErrno(t testing.TB, err error, want client.Errno) {

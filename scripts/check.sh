@@ -40,6 +40,12 @@ tidy() { # an overlay hides the imports of untracked files
   go mod tidy -diff -overlay <(echo "{\"Replace\": {$hidden}}")
 }
 
+no_dead_code() {
+  local dead
+  dead=$(go tool deadcode ./cmd/curve-nbd) || return
+  [[ -z $dead ]] || { echo "$dead"; return 1; }
+}
+
 mapfile -t packages < <(tracked_packages)
 mapfile -t planted < <(tracked_packages -tags planted)
 
@@ -48,6 +54,7 @@ step "go vet" go vet "${packages[@]}"
 step "go vet, with planted bugs" go vet -tags planted "${planted[@]}"
 step "go vet, as make test builds" go vet -tags planted,quick "${planted[@]}"
 step "staticcheck" go tool staticcheck -tags planted "${planted[@]}"
+step "every function of the program can be reached" no_dead_code
 step "flake8" /usr/bin/flake8 --max-line-length 120 scripts/cinder/{curve_cinder,tests}
 step "mypy" /usr/bin/mypy --config-file scripts/cinder/pyproject.toml --cache-dir .cache/mypy scripts/cinder/curve_cinder
 step "import directions and layout" go test -count=1 -run '^TestLayout' ./cmd/curve-nbd

@@ -41,12 +41,7 @@ type (
 	ioOrder = vhosttest.Request
 )
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 var until = poll.Wait{Limit: vhosttest.Timeout, Every: time.Millisecond}.Until
 

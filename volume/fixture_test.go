@@ -15,14 +15,10 @@ import (
 	"github.com/opencurve/curve-nbd/backend/memory"
 	"github.com/opencurve/curve-nbd/storage/mds"
 	"github.com/opencurve/curve-nbd/storage/mds/store"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/storage/mds"
 	"github.com/opencurve/curve-nbd/storage/mds/store"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
 // forgetful hands requests on to an MDS, and loses each call's first answer.
@@ -33,12 +34,7 @@ type forgetful struct {
 	lost atomic.Int64
 }
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 // losing calls, and fails as a connection does that breaks before the answer.
 func losing[Req fmt.Stringer, Resp any](f *forgetful, ctx context.Context, call func(context.Context, Req, ...grpc.CallOption) (Resp, error), req Req) (Resp, error) {

@@ -16,14 +16,10 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/operate/roster"
 	"github.com/opencurve/curve-nbd/storage/embedded"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 // site has the real records and the real roster. All its machines have one host name and one path for the socket.
 type site struct {

@@ -19,15 +19,11 @@ import (
 	iscsi "github.com/opencurve/curve-nbd/iscsi/target"
 	nvme "github.com/opencurve/curve-nbd/nvme/target"
 	"github.com/opencurve/curve-nbd/storage/embedded"
+	"github.com/opencurve/curve-nbd/testkit"
 	"github.com/opencurve/curve-nbd/testkit/poll"
 )
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 type replies chan struct{}
 

@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/storage/embedded"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
 const (
@@ -26,12 +27,7 @@ const (
 	secretText = "open-sesame-1234"
 )
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 func openMeta(t *testing.T) backend.Meta {
 	t.Helper()

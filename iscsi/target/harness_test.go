@@ -17,6 +17,7 @@ import (
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 	"github.com/opencurve/curve-nbd/iscsi/target"
 	"github.com/opencurve/curve-nbd/storage/embedded"
+	"github.com/opencurve/curve-nbd/testkit"
 	"github.com/opencurve/curve-nbd/testkit/poll"
 )
 
@@ -244,13 +245,7 @@ func (g *gatedChunks) wait(t testing.TB) {
 // Close implements backend.Chunks: the backend is closed by who opened it.
 func (g *gatedChunks) Close() error { return nil }
 
-// must fails the test on err.
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 var eventually = poll.Wait{Limit: testTimeout, Every: time.Millisecond}.Until
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/storage/embedded"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
 func newRules(t *testing.T, meta backend.Meta) *Rules {
@@ -49,12 +50,7 @@ func openMeta(t *testing.T, volumes ...string) backend.Meta {
 	return b.Meta()
 }
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 func TestWhoMayUseWhat(t *testing.T) {
 	r := newRules(t, openMeta(t, "pg", "db/own", "a"))

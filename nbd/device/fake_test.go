@@ -18,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/nbd"
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 	"github.com/opencurve/curve-nbd/storage/embedded"
+	"github.com/opencurve/curve-nbd/testkit"
 	"github.com/opencurve/curve-nbd/testkit/poll"
 )
 
@@ -61,12 +62,7 @@ type fakeDevice struct {
 	resend     time.Duration
 }
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 func newFakeKernel() *fakeKernel {
 	return &fakeKernel{devices: make(map[int]*fakeDevice), announced: make(map[int]string)}

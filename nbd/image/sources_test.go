@@ -14,16 +14,12 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/testkit"
 	"github.com/opencurve/curve-nbd/testkit/need"
 	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 // made runs a script beside disk.raw, and returns the file "out" that it writes, and disk.raw after it.
 func made(t *testing.T, script string) (out, disk []byte) {

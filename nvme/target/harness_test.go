@@ -23,6 +23,7 @@ import (
 	"github.com/opencurve/curve-nbd/nvme/nvmetest"
 	"github.com/opencurve/curve-nbd/nvme/target"
 	"github.com/opencurve/curve-nbd/storage/embedded"
+	"github.com/opencurve/curve-nbd/testkit"
 	"github.com/opencurve/curve-nbd/testkit/poll"
 )
 
@@ -40,12 +41,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m, goleak.IgnoreAnyFunction("os/signal.NotifyContext.func1"))
 }
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 func second[T any](_ T, err error) error { return err }
 

@@ -24,6 +24,7 @@ import (
 	"github.com/opencurve/curve-nbd/operate/admin"
 	"github.com/opencurve/curve-nbd/operate/store"
 	"github.com/opencurve/curve-nbd/pki"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
 const (
@@ -103,12 +104,7 @@ func (r *rig) connect(address string) *grpc.ClientConn {
 	return conn
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 // errOf drops the reply of a call.
 func errOf[T any](_ T, err error) error { return err }

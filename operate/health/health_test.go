@@ -24,12 +24,7 @@ import (
 
 var now = time.Date(2027, 1, 1, 12, 0, 0, 0, time.UTC)
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 func newStore(t *testing.T) backend.RecordStore {
 	b, err := embedded.OpenMemory(embedded.Options{})

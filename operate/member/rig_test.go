@@ -27,16 +27,12 @@ import (
 	"github.com/opencurve/curve-nbd/daemon"
 	"github.com/opencurve/curve-nbd/operate/store"
 	"github.com/opencurve/curve-nbd/pki"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
 var errPlanted = errors.New("planted failure")
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 // testSite is what all MDS of a cluster know. It has no raft and no heartbeats, so no test waits for a timeout. The
 // certificates, tokens and connections are real. Package e2e has real servers.

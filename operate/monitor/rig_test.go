@@ -24,18 +24,14 @@ import (
 	"github.com/opencurve/curve-nbd/operate/roster"
 	"github.com/opencurve/curve-nbd/operate/store"
 	"github.com/opencurve/curve-nbd/storage/embedded"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
 const gib = 1 << 30
 
 var quiet = slog.New(slog.DiscardHandler)
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 // rig is a Monitor beside a real gateway on machine n1. It opens no socket, so it runs in a synctest bubble.
 type rig struct {

@@ -32,20 +32,6 @@ func (c *Cluster) Servers() (mds, chunkservers []topology.Server, err error) {
 	return mds, chunkservers, nil
 }
 
-// Status asks the servers how they are. backend.ErrNotFound.
-func (c *Cluster) Status(ctx context.Context) (topology.Status, error) {
-	f, err := c.read()
-	if err != nil {
-		return topology.Status{}, err
-	}
-	meta, err := f.dial()
-	if err != nil {
-		return topology.Status{}, err
-	}
-	defer meta.Close()
-	return f.look(ctx, meta), nil
-}
-
 // Start starts those of the named servers that do not run, and waits until they listen.
 // Without names it is all servers. backend.ErrNotFound, ErrNotReady, *ExitError.
 func (c *Cluster) Start(ctx context.Context, ids ...string) error {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/operate/playground"
+	"github.com/opencurve/curve-nbd/operate/playground/playgroundtest"
 	"github.com/opencurve/curve-nbd/pki"
 )
 
@@ -81,7 +82,7 @@ func (s *server) restartOthers(cluster *playground.Cluster) error {
 			return err
 		}
 	}
-	status, err := cluster.Status(ctx)
+	status, err := playgroundtest.Status(ctx, cluster)
 	if err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/opencurve/curve-nbd/operate/playground/playgroundtest"
 	"github.com/opencurve/curve-nbd/operate/topology"
 )
 
@@ -50,7 +51,7 @@ func (o *ourSystem) overNBD(volume string) (string, func()) {
 func unixURI(export, socket string) string { return "nbd+unix:///" + export + "?socket=" + socket }
 
 func (o *ourSystem) status() topology.Status {
-	status, err := o.cluster.Status(o.ctx)
+	status, err := playgroundtest.Status(o.ctx, o.cluster)
 	o.ok(err)
 	return status
 }

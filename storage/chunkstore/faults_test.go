@@ -30,12 +30,7 @@ type rig struct {
 	store *chunkstore.Store
 }
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 func newRig(t *testing.T, opts crashfs.Options) *rig {
 	r := &rig{T: t, fs: crashfs.New(opts)}

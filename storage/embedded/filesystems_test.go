@@ -45,12 +45,7 @@ func TestSuiteOnFileSystems(t *testing.T) {
 	})
 }
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 // diskVolume is an open volume of one segment with the default geometry, in a directory below root.
 type diskVolume struct {

@@ -11,14 +11,10 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 func newRing(t testing.TB) *Ring { return Load(filepath.Join(t.TempDir(), "tls", FileName)) }
 

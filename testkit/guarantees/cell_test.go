@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend/attach"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
 const (
@@ -133,12 +134,7 @@ func (c *cell) wantFenced(cl blockIO) {
 	c.wantRefusal("a second write", cl.write(block("outdated"), 0))
 }
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 func errorOf[T any](_ T, err error) error { return err }
 

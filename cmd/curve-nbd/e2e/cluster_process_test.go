@@ -19,6 +19,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/nbd/client"
 	"github.com/opencurve/curve-nbd/operate/playground"
+	"github.com/opencurve/curve-nbd/operate/playground/playgroundtest"
 	"github.com/opencurve/curve-nbd/operate/topology"
 	"github.com/opencurve/curve-nbd/testkit/audit"
 	"github.com/opencurve/curve-nbd/testkit/faults"
@@ -125,7 +126,7 @@ func (c *cluster) await(what string, cond func(v clusterJSON) bool) (v clusterJS
 	c.t.Helper()
 	var err error
 	poll.Wait{Limit: testTimeout, Every: 10 * time.Millisecond}.Until(c.t, what, func() bool {
-		v.Status, err = c.Status(c.t.Context())
+		v.Status, err = playgroundtest.Status(c.t.Context(), c.Cluster)
 		return err == nil && cond(v)
 	}, func() string { return fmt.Sprintf("%v, %q\n%+v", err, v.Reasons, v) }, c.logs)
 	return v

@@ -349,12 +349,7 @@ func (g *gateway) stop() {
 	}
 }
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 // awaitHealth waits until `health` says something, or that all is well for "".
 func (g *gateway) awaitHealth(says string) {

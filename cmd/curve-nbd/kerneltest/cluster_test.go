@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/operate/playground"
+	"github.com/opencurve/curve-nbd/operate/playground/playgroundtest"
 	"github.com/opencurve/curve-nbd/operate/topology"
 )
 
@@ -77,7 +78,7 @@ func (c *cluster) awaitLeader() string {
 	var status topology.Status
 	until(c.t, "the cluster is healthy", func() bool {
 		var err error
-		status, err = c.Status(c.t.Context())
+		status, err = playgroundtest.Status(c.t.Context(), c.Cluster)
 		return err == nil && len(status.Reasons) == 0
 	})
 	leader := slices.MaxFunc(status.Chunkservers, func(a, b topology.Chunkserver) int { return cmp.Compare(a.Leaders, b.Leaders) })

@@ -47,8 +47,8 @@ def guest(tmp_path: Path) -> Iterator[Shell]:
 
 def start_initiator(guest: Shell, share: Path) -> None:
     blocks = re.findall("```text\n(.*?)```", GUIDE.with_name("iscsi.md").read_text(), re.S)
-    for name, block in zip(("multipath.conf", "iscsid.conf"), blocks):
-        (share / name).write_text(block)
+    for name, start in (("multipath.conf", "defaults {"), ("iscsid.conf", "node.conn[0].timeo")):
+        (share / name).write_text(next(block for block in blocks if block.startswith(start)))
     shutil.copy(HERE / "brick.py", share)
     guest("cp multipath.conf /etc && mount -t tmpfs tmpfs /etc/iscsi && cp iscsid.conf /etc/iscsi")
     guest(f"echo InitiatorName={connector('one')['initiator']} >/etc/iscsi/initiatorname.iscsi")

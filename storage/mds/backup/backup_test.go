@@ -17,16 +17,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/storage/mds/backup"
 	"github.com/opencurve/curve-nbd/storage/mds/store"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
 var cluster = backup.Description{Cluster: "c1", Members: []string{"10.0.0.1:6700"}, At: time.Unix(1_700_000_000, 0).UTC()}
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = testkit.Must
 
 // metadata writes the file of a group with one volume, and what it has given out.
 func metadata(t *testing.T) func(io.Writer) error {
