@@ -1,8 +1,40 @@
 // Package leadership decides when a member of a raft group gives up its leadership, for copysets and for the MDS.
 //
-// Raft's heartbeats show that a leader is alive, but not that it gets anything done. So servers report facts, and a
-// Machine answers with the next step. It does no IO and reads no clock: package raftnode carries the steps out.
-// docs/design/raft.md has the table of reasons, and testdata a script for each.
+// Raft's heartbeats show that a leader is alive, but not that it makes progress. So servers report facts, and a Machine
+// answers with the next step. It does no IO and reads no clock: package raftnode carries the steps out.
+//
+// # Reasons
+//
+// The first row that applies decides, and testdata has a script for each. The times are the defaults of chunkservers.
+//
+//	reason     condition                                          next leader                    forced
+//	Broken     the member has failed                              any                            no
+//	Claimed    a gateway reaches only a follower, or only a       that follower                  at the second try
+//	           follower reaches the last good copy of a block
+//	Hung       a write fails or hangs for 1 s; on a chunkserver,  any, unless all their disks    yes
+//	           also for 10 s afterwards                           stall too
+//	Leaseless  an MDS has waited 1.5 s for a lease                any                            yes
+//	Unready    a new leader applies nothing for 2 s               any                            no
+//	Stranded   a new leader or an MDS commits nothing for 5 s     any that answers               at once
+//	Stuck      a copyset commits nothing for 1 s                  one with a fast enough disk;   yes
+//	                                                              any, if none answers for 2 s
+//	Leaving    the replica moves to another server                any                            no
+//	Full       the disk is full                                   one with space                 no
+//	Slow       for 5 s, fsyncs take at least 5 ms and four        one that commits four times    no
+//	           times as long as elsewhere                         as fast
+//
+// # Moves
+//
+// A move is one attempt to make another member the leader. It begins with a transfer to a follower that has the whole
+// log. If that fails and the move is forced, the leader makes each follower campaign, and then abdicates.
+//
+// A copyset's moves back off from 2 s to a minute, unless the group has worked in between and clients again get no
+// answers. An Unready or Stranded leader does not back off; if it is soon elected again, it gets twice the time
+// instead. A Stranded leader hands over even if only one follower answers, because the silent one may be cut off from
+// the leader alone. If that follower is really down, the same leader is elected again, and each election delays the
+// catch-up of the remaining follower.
+//
+// Transfers that an operator, a shutdown or the balancer orders do not go through this package.
 package leadership
 
 import (
@@ -14,7 +46,7 @@ import (
 // Reason is why another member should lead.
 type Reason uint8
 
-// The reasons, in the order in which they count.
+// The reasons, from the highest priority to the lowest.
 const (
 	None Reason = iota
 	Broken
@@ -33,7 +65,7 @@ var reasons = [...]struct {
 	text string
 	// first is the step with which the move begins.
 	first Step
-	// force says that an election is forced if a transfer fails, since that may be waiting for the very fault.
+	// force says that an election is forced if the transfer fails, because the same fault may be blocking the transfer.
 	force bool
 	// atOnce says that the back-off does not apply, because nobody is served while this member leads.
 	atOnce bool
@@ -63,7 +95,7 @@ type Facts struct {
 	Applied, Commit, Last uint64
 	// Serves is false until all entries of earlier terms are applied. Broken says that the member cannot go on.
 	Serves, Broken bool
-	// Compares says that the followers can be asked how their disks are.
+	// Compares says that the followers can be asked for the health of their disks.
 	Compares bool
 	// Claimant is a follower that has asked for the leadership on behalf of a client or of a repair, or 0. Only the
 	// claim of a voter counts.
@@ -81,7 +113,7 @@ type Health struct {
 	Unhealthy bool
 	Changes   int
 	Stall     time.Duration
-	// FreshStall is true while idle followers cannot have noticed a stall of storage that they share with it.
+	// FreshStall is true while a stall is so recent that idle followers on the same storage cannot have noticed it yet.
 	FreshStall bool
 	Full, Slow bool
 	// Draining is true while the server shuts down, which transfers all leaderships anyway.

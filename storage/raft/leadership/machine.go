@@ -8,13 +8,13 @@ import (
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
-// Step is what a member does next. The last three are a ladder: each is taken if the one before has failed.
+// Step is what a member does next. The last three escalate: each is taken if the one before has failed.
 type Step uint8
 
 const (
 	// Stay ends a move, or begins none.
 	Stay Step = iota
-	// Ask asks the servers of the followers how they are, and Probe sends them a heartbeat. Call Heard next.
+	// Ask asks the followers' servers for their health, and Probe sends them a heartbeat. Call Heard next.
 	Ask
 	Probe
 	// Transfer waits until a follower has the whole log, and makes it campaign. Call Tried after this step and the following ones.
@@ -40,15 +40,16 @@ type Machine struct {
 
 	term term
 	move move
-	// rest keeps a leadership from going round in circles: if all servers are bad, it comes back, and this one must serve.
+	// rest is the back-off between moves. It keeps a leadership from circling: if all servers are bad, the leadership
+	// comes back, and this member must then serve.
 	rest streak
 	// applied is the last applied entry at the last move.
 	applied uint64
-	// failedMoves has the moves of leaders that made no progress at all. Each gives the next term twice the time, so that one
-	// member succeeds if all are slow.
+	// failedMoves counts the recent moves for Unready or Stranded. Each gives the next term twice the time, so that one
+	// member succeeds even if all are slow.
 	failedMoves streak
-	// sharedStall says that the followers stood still too, as they do on common storage. The leadership then stays after the
-	// stall as well. It holds until Health.Changes differs from changes.
+	// sharedStall says that the followers' disks stalled too, as they do on shared storage. The leadership then also
+	// stays here after the stall. It is reset when Health.Changes exceeds changes.
 	sharedStall bool
 	changes     int
 	rescue      rescue
@@ -60,7 +61,8 @@ type term struct {
 	// tried is when the last move began, and firstClaim when the present run of claims did.
 	began, tried, firstClaim time.Time
 	applying, committing     progress
-	// givenUp is set by the first Force. A raft that hangs does not notice a newer term, and goes on saying that it leads.
+	// givenUp is set by the first Force, and prevents further moves in this term. A hung raft does not notice the newer
+	// term, and goes on saying that it leads.
 	givenUp bool
 }
 
@@ -81,7 +83,7 @@ func (m *Machine) Review(now time.Time, f Facts) Action {
 		m.term = term{number: f.Term, began: now}
 		m.rescue.elected(now)
 	}
-	if f.Changes > m.changes { // no earlier wait may keep a leadership on a disk that has just begun to hang
+	if f.Changes > m.changes { // an earlier back-off must not keep a leadership on a disk that has just begun to hang
 		m.changes, m.rest, m.sharedStall = f.Changes, streak{}, false
 	}
 	m.term.applying.note(now, f.Applied, !f.Serves && f.Applied < f.Commit, m.failedMoves)
@@ -150,7 +152,7 @@ func (m *Machine) Heard(now time.Time, followers map[backend.ServerID]Follower) 
 			return m.Tried(false) // no follower has the whole log, so no transfer can succeed
 		}
 	default:
-		// The fault that holds the changes up, such as the loss of large packets, may hold the question up too.
+		// The fault that blocks the changes, such as the loss of large packets, may block the question too.
 		blind := why == Stuck && f.Stuck >= 2*m.Times.Stall && len(answered) == 0
 		if to := betterLeader(why, f.Health, m.Times.Stall, followers); to != 0 || blind {
 			return m.begin(now, to)
@@ -159,7 +161,7 @@ func (m *Machine) Heard(now time.Time, followers map[backend.ServerID]Follower) 
 	return m.next(Stay, 0, 0)
 }
 
-// begin takes the first step of the ladder.
+// begin starts the escalation with a Transfer.
 func (m *Machine) begin(now time.Time, to backend.ServerID) Action {
 	// A transfer needs several round trips. The congested link that starves a client may let none finish in time.
 	force := reasons[m.move.Why].force || m.move.Why == Claimed && !m.term.tried.IsZero()
@@ -173,7 +175,7 @@ func (m *Machine) begin(now time.Time, to backend.ServerID) Action {
 	return m.next(Transfer, to, m.Times.Ask)
 }
 
-// Tried takes the result of a step of the ladder: whether the leader of a later term is known.
+// Tried takes the result of a Transfer, Force or Abdicate: whether the leader of a later term is known.
 func (m *Machine) Tried(succeeded bool) Action {
 	switch left := m.move.candidates; {
 	case m.move.Step != Abdicate && !succeeded && len(left) > 0:

@@ -9,12 +9,13 @@ import (
 // streak counts moves that have followed each other closely.
 type streak struct {
 	count int
-	// last is when the last one began, and wait the time that went with it.
+	// last is when the last one began, and wait the back-off or timeout that it set.
 	last time.Time
 	wait time.Duration
 }
 
-// at returns the count, or 0 if the streak has ended: a leadership goes round three members within four waits.
+// at returns the count, or 0 if the streak has ended. It ends after four waits, because a leadership that circles among
+// three members is back by then.
 func (s streak) at(now time.Time) int {
 	if now.Sub(s.last) > 4*s.wait {
 		return 0
@@ -45,7 +46,7 @@ func (p progress) overdue(now time.Time, first time.Duration) bool {
 	return !p.since.IsZero() && now.Sub(p.since) >= p.limit(first)
 }
 
-// charge counts the move that begins towards the waits of later ones.
+// charge records a move that begins, so that later moves wait longer.
 func (m *Machine) charge(now time.Time) {
 	giveUp := func(p *progress, first time.Duration) {
 		p.since, m.failedMoves = now, streak{p.doublings + 1, now, p.limit(first)}
@@ -63,13 +64,13 @@ func (m *Machine) charge(now time.Time) {
 	}
 }
 
-// electionEntries is more than a leadership adds to a log on its way round three servers, with the changes that each
-// has in flight.
+// electionEntries is more than the entries that elections alone add to a log while a leadership circles once among
+// three servers, including the changes that each has in flight.
 const electionEntries = 20
 
-// due says whether a move is allowed. The back-off ends early if clients get nothing here, and the group has worked since
-// its last move. Then the fault comes and goes, and another leader helps. If it has not worked, the wait must grow: a
-// change may need longer than any leader has had.
+// due says whether the back-off allows a move. The back-off ends early if clients get no answers here although the
+// group has worked since its last move: the fault then comes and goes, and another leader helps. If the group has not
+// worked, the back-off must grow, because a change may need more time than any leader has had so far.
 func (m *Machine) due(now time.Time, why Reason, f Facts) bool {
 	if reasons[why].atOnce {
 		return now.Sub(m.term.tried) >= m.Times.Step

@@ -8,7 +8,7 @@ import "time"
 // a peer that the leader cannot reach, that peer never gets so far. A follower that waits for such a peer, and does
 // reach it, therefore claims the leadership. The peer then catches up from it, and the repairs go on.
 type rescue struct {
-	// looks counts the calls in a row that found the peer without a leader.
+	// looks counts the consecutive calls of Rescue that found the peer without a leader.
 	looks int
 	// won is when a claim last succeeded.
 	won time.Time
@@ -21,8 +21,8 @@ func (r *rescue) elected(now time.Time) {
 }
 
 // Rescue takes whether this follower waits for a peer that knows no leader, and says whether it should claim the
-// leadership. Call it once in Times.Transfer, which is longer than an ordinary election takes. After a claim that has
-// succeeded, ten calls make none, in case that the new leader does not help.
+// leadership. Call it once in Times.Transfer, which is longer than an ordinary election takes. After a successful
+// claim, it makes no other for ten such intervals, in case the new leader does not help.
 func (m *Machine) Rescue(now time.Time, peerIsLeaderless bool) (claim bool) {
 	r := &m.rescue
 	r.looks++

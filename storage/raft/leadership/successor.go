@@ -10,7 +10,7 @@ import (
 const (
 	// MuchFaster is how many times faster another disk must be to count as better.
 	MuchFaster = 4
-	// busyChanges is for how many commit times a leader may get nothing through where all disks are busy.
+	// busyChanges is for how many commit times a leader may commit nothing merely because all disks are busy.
 	busyChanges = 32
 )
 

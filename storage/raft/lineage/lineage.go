@@ -35,7 +35,7 @@ type Verdict uint8
 
 // The verdicts.
 const (
-	// Contained: the history has the change, so the witness is level with it or behind.
+	// Contained: the history has the change, so the witness is not ahead of it.
 	Contained Verdict = iota
 	// Forgotten: the history does not remember that far back.
 	Forgotten
@@ -43,7 +43,7 @@ const (
 	Ahead
 	// Diverged: the history has another change in its place.
 	Diverged
-	// Superseded: the history lacks the change, and an operator has chosen it since.
+	// Superseded: the history lacks the change, but an operator has since chosen to go on with this history.
 	Superseded
 )
 

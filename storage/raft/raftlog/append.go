@@ -63,7 +63,7 @@ func (g *Group) startAt(next uint64) {
 	g.clamp(next - 1)
 }
 
-// clamp lowers what counts as durable, or is being written, to last.
+// clamp lowers the durable index, and the index that is being written, to at most last.
 func (g *Group) clamp(last uint64) {
 	if g.parent.opts.planted.has(skipClamp) {
 		return

@@ -8,8 +8,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// asyncWriter writes a batch and makes it durable with one request, for which no thread waits. That makes nothing else
-// in the file durable, so it serves only a round that consists of one batch, as nearly all do.
+// asyncWriter writes a batch and makes it durable with one Linux AIO request, because a blocked thread costs Go more
+// CPU time than a small write does. The request makes nothing else in the file durable, so it is used only for a round
+// that consists of one batch, as nearly all do.
 type asyncWriter struct {
 	// refused: a request has been refused, and the reason is logged.
 	refused bool

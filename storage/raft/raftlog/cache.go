@@ -2,8 +2,8 @@ package raftlog
 
 import "bytes"
 
-// cache bounds the entries in memory. Each group has its newest ones there, from Group.cached on.
-// runs has the sequence in which the entries of all groups came.
+// cache bounds the entries in memory. Each group has its newest ones there, from Group.cached on. runs has the order in
+// which the entries of all groups were appended. Log.mu guards the cache.
 type cache struct {
 	limit int64
 	bytes int64

@@ -2,7 +2,7 @@ package raftlog
 
 import "time"
 
-// demand is how many segments the log uses, and how many it has lately used at most.
+// demand tracks the number of segments in use, and its recent peak. pool.mu guards it.
 type demand struct {
 	now, peak int
 	// peakEnded is when the log last used peak segments.

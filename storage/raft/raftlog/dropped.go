@@ -7,9 +7,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// Open drops a last batch that is not whole. It may have been torn by a power cut, and then nobody relied on it. But it may
-// also have been durable and acknowledged, and have rotted since. Only the other replicas can tell. So each group that may
-// have had records in it gets a stable value, which says how far its log may have reached.
+// Open drops a last batch that is incomplete. It may have been torn by a power cut, and then nobody relied on it. But
+// it may also have been durable and acknowledged, and have been corrupted since. Only the other replicas can tell. So
+// each group that may have had records in it gets a stable value, which says how far its log may have reached.
 
 // droppedKey is the key of that value: a term and an index, little endian.
 const droppedKey = "DroppedUpTo"

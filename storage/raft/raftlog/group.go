@@ -30,19 +30,21 @@ type Group struct {
 	bytes, placed int64
 	// cached is the first entry that is in memory.
 	cached uint64
+	// stable has the values of the raft.StableStore, by key.
 	stable map[string]*value
 	// num is the number of the group's newest record, which may still be queued.
 	num uint64
-	// round is the one that writes the newest record.
+	// round is the writer's round that writes the group's newest record.
 	round uint64
 	// writing is the durable index once the present round is durable.
 	writing uint64
+	// damage is set if the group has lost records that were durable. Only Delete clears it.
 	damage  error
-	// unmovable: an entry that had to be moved could not be read.
+	// unmovable says that an entry that had to be moved (move.go) could not be read.
 	unmovable bool
-	// lastDamaged: see LastDamaged.
+	// lastDamaged is the newest entry whose payload Open found damaged, or 0.
 	lastDamaged uint64
-	// parts: see SetPayloads.
+	// parts is the function from SetPayloads, or nil.
 	parts func(data []byte) []places.Part
 	// evicted is the entry that left the cache last, if it is small and was one of the newest two. Raft asks for
 	// the entry before those that it sends, also several times a second while the group is idle.

@@ -51,8 +51,9 @@ type Log struct {
 	after, writingAfter []func()
 	done, writingDone   chan struct{}
 
-	// reconsider: it may now be worth emptying the oldest segment.
+	// reconsider says that it may now be worth emptying the oldest segment: see chooseMoves.
 	reconsider bool
+	// err is the failure that has stopped the log for good, or nil.
 	err        error
 	closing    bool
 	// lost is set if records were destroyed and their groups are not known.
@@ -69,7 +70,7 @@ type Log struct {
 	openedSeq uint32
 	// headRoom is what is left of the newest segment, in bytes.
 	headRoom atomic.Int64
-	// placing: see UsePlaces. payloads are the goroutines that write them.
+	// placing is set by UsePlaces. payloads are the goroutines that write payloads to places.
 	placing  atomic.Bool
 	payloads sync.WaitGroup
 }
@@ -84,7 +85,7 @@ type item struct {
 	log     *raftEntry
 	value   *value
 	payload payloadWrite
-	// from and fromOff are the old place of a record that is moved.
+	// from and fromOff are the old location of a record that is moved.
 	from    *segment
 	fromOff uint32
 	// seg and off are where the writer has put the record.
@@ -94,7 +95,7 @@ type item struct {
 	together int64
 }
 
-// drop has bytes of a segment, or places, that are not needed any more once its round is durable.
+// drop is a number of bytes in a segment, or a run of places, that can be freed once the drop's round is durable.
 type drop struct {
 	seg    *segment
 	bytes  int64
@@ -219,8 +220,8 @@ func (l *Log) clock() int64 { return int64(time.Since(l.opened)) + 1 }
 // and waits when it needs another.
 func (l *Log) Full() bool { return l.pool.full.Load() }
 
-// Room returns how many bytes of entries the log should still be given, if it is Full. It keeps half a
-// segment for the records that let it use old segments again.
+// Room returns how many more bytes of entries the log should accept, if it is Full. It reserves half a segment for the
+// deletion records that let it reuse old segments.
 func (g *Group) Room() (bytes int64, full bool) {
 	l := g.parent
 	if !l.Full() {
@@ -243,8 +244,8 @@ func (l *Log) SaveSpace(on bool) {
 	}
 }
 
-// Leave makes the log fail rather than wait for disk space, so that whoever waits for it can be closed
-// before the log is.
+// Leave makes the log fail rather than wait for disk space, so that replicas that wait for it can be closed before the
+// log is.
 func (l *Log) Leave() { l.left.Do(func() { close(l.leaving) }) }
 
 // Close writes and syncs what is queued, and closes the files. Do not use the Log afterwards.

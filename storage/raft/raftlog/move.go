@@ -9,8 +9,9 @@ import "github.com/opencurve/curve-nbd/internal/planted"
 // with a reset. So after a crash either the old records count or the new ones. If it has only
 // stable values there, only those are moved, because its entries may be many.
 //
-// A group without a majority cannot commit its last entries, so no raft snapshot takes them away. They would
-// keep all later segments in use, for as long as other groups write. So an overgrown log moves much more.
+// A group without a majority cannot commit its last entries, so no raft snapshot removes them. They would keep all
+// later segments in use, for as long as other groups write. So a log that has grown too large moves much more data: see
+// overgrown.
 
 // move is a group whose records are moved. fetched has the entries that were not in memory.
 type move struct {
@@ -80,7 +81,7 @@ func (l *Log) chooseMoves() []move {
 		if bytes > limit || total > oldest.size/4 && !overgrown || !m.values && (g.unmovable || !l.wantsOldest()) {
 			return nil // a raft snapshot frees the segment: see Pinning
 		}
-		if total <= l.opts.maxRecord() { // the others in later rounds, because clients wait meanwhile
+		if total <= l.opts.maxRecord() { // the other groups move in later rounds, because clients wait meanwhile
 			moves = append(moves, m)
 		}
 	}
@@ -88,8 +89,9 @@ func (l *Log) chooseMoves() []move {
 	return moves
 }
 
-// overgrown says whether large moves are worth it. A full disk has no room for them. Moved records may fill only
-// half of a segment, so the moves end only if far less than that is needed. Caller holds mu.
+// overgrown says whether the log is so large, and so much of it garbage, that large moves pay off. A full disk has no
+// room for them. Moved records may fill only half of each segment, so the log shrinks only if far less than half of it
+// is live. Caller holds mu.
 func (l *Log) overgrown() bool {
 	if len(l.segs) <= l.mostSegments() || l.Full() {
 		return false
@@ -118,8 +120,8 @@ func (l *Log) maxMove() int64 {
 	return min(1<<20, l.opts.SegmentBytes/16)
 }
 
-// wantsOldest says whether the oldest segment is worth moving entries; stable values are always worth it.
-// Up to release 3, each Open began a segment, so those from before may be nearly empty. Caller holds mu.
+// wantsOldest says whether the oldest segment is worth moving entries; stable values are always worth it. Segments from
+// before this Open may be nearly empty, because releases up to 3 begin one at each start. Caller holds mu.
 func (l *Log) wantsOldest() bool {
 	n := len(l.segs)
 	return n > keepSegments || n > 1 && l.Full() || n > 2 && l.segs[1].seq < l.openedSeq

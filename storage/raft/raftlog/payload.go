@@ -14,9 +14,9 @@ import (
 // The payload of a large entry goes to places, where a chunk can adopt it: see package places. Its record is written
 // when the payload is durable.
 //
-// Such an entry still counts with its whole size: in the queue, in the cache, and in its segment, of which that much
-// stays unused. So the limits of the log bound its places too, and the entry can always go into the segment as a
-// whole instead: when its places cannot be written, and when it is moved.
+// Such an entry still counts with its full size in the queue, in the cache, and in its segment, where that much space
+// stays unused. So the limits of the log also bound its places, and the whole entry can always be written to the
+// segment instead. That happens when its places cannot be written, and when it is moved.
 
 // UsePlaces lets the log write payloads to Options.Places from now on. Its segments then get format version 2.
 func (l *Log) UsePlaces() { l.placing.Store(l.opts.Places != nil) }

@@ -21,9 +21,9 @@ type pool struct {
 	fs   disk.FS
 	dir  string
 	opts Options
-	// full: a segment for the reserve could not be made.
+	// full says that a segment for the reserve could not be created.
 	full atomic.Bool
-	// saving: see Log.SaveSpace.
+	// saving is set by Log.SaveSpace.
 	saving atomic.Bool
 	// firstDurable is the oldest segment that the newest durable header needs. Older files may be
 	// removed.
@@ -31,8 +31,7 @@ type pool struct {
 	// wipeThrough is the number of the newest file that is to be overwritten and removed, or 0.
 	wipeThrough atomic.Uint64
 
-	// making is held while a segment is made, so that whoever needs one waits for it. It guards
-	// number.
+	// making is held while a segment is made, so that the writer waits for it if it needs one. It guards number.
 	making waits.Mutex
 	number uint64 // of the newest file
 
@@ -40,7 +39,7 @@ type pool struct {
 	spares []*segment
 	used   demand
 
-	// wakeWriter has the writer look at wantsHeader.
+	// wakeWriter wakes the log's writer, so that it checks wantsHeader.
 	wakeWriter func()
 
 	woken   chan struct{}
@@ -253,7 +252,7 @@ func (p *pool) setUsed(segments int) {
 	}
 }
 
-// aboveUsual says whether there are spare segments that will be too many when the last peak is over.
+// aboveUsual says whether some spare segments will be surplus once the recent peak in demand has expired.
 func (p *pool) aboveUsual() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -292,11 +291,12 @@ func (p *pool) wantsHeader() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	keep := p.keep()
-	// For a single one it is futile, because the segment that ends may take its place.
+	// A new segment does not help against a single named spare, because the segment that ends may become the next one.
 	return len(p.spares) > keep && p.countNamed() >= max(keep, 2)
 }
 
-// namesSpares says whether the newest durable header refers to more spare segments than the one that may replace them.
+// namesSpares says whether the newest durable header refers to at least two spare segments. Only then does a new
+// segment reduce their number, because the segment that ends may become spare itself.
 func (p *pool) namesSpares() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -51,7 +51,7 @@ type recovery struct {
 	// files are all segment files, used those that belong to the log, in order.
 	files []segmentFile
 	used  []segmentFile
-	// durable: damage before this position is not a torn write.
+	// durable is how far the log is known to have been durable. Damage before this position is not a torn write.
 	durable position
 	maxSeq  uint32
 
@@ -62,11 +62,11 @@ type recovery struct {
 	lenient bool
 	// markApplied: the roster of the mark was applied.
 	markApplied bool
-	// lost is the end of the last loss that may concern any group.
+	// lost is the end of the last destroyed range whose records may belong to any group.
 	lost position
 	// flawed: this replay has found damage, of a group or only of a roster.
 	flawed bool
-	// tail is of the segment that is being read.
+	// tail describes the segment that is being read.
 	tail    tail
 	dropped droppedRecords
 }
@@ -74,7 +74,7 @@ type recovery struct {
 // track is how far the records of a group were checked.
 type track struct {
 	group *Group
-	// proven: no record of the group before this position is missing.
+	// proven is the position before which no record of the group is missing.
 	proven position
 	seen   bool
 }
@@ -241,8 +241,8 @@ func (r *recovery) extent(i int) int64 {
 	return f.size
 }
 
-// rewriteTail writes the end of the log again, and syncs it. It may be only in the page cache,
-// which may wrongly take it for synced.
+// rewriteTail writes the end of the log again, and syncs it. That data may be only in the page cache, and may wrongly
+// be marked as clean there.
 func (r *recovery) rewriteTail(s *segment, buf []byte, end int64) error {
 	from := int64(dataStart)
 	if r.durable.seq() == s.seq {

@@ -30,7 +30,7 @@ func (w *writer) roll() error {
 	return w.startSegment(next, w.synced)
 }
 
-// releaseSpares begins the next segment early, if that lets the pool remove spare ones.
+// releaseSpares begins the next segment early, if that lets the pool remove spare segments.
 func (w *writer) releaseSpares() error {
 	if !w.l.pool.wantsHeader() {
 		return nil
@@ -58,9 +58,8 @@ func (w *writer) rest() error {
 	return w.writeMark()
 }
 
-// untilSpace repeats a step of the writer while the disk has no space for it. Nothing is lost
-// meanwhile: what waits was not acknowledged. It looks like a disk that hangs (Stalled), so other
-// servers take over.
+// untilSpace repeats a step of the writer while the disk has no space for it. Nothing is lost meanwhile, because the
+// waiting records were not acknowledged. The wait looks like a hung disk (Log.Stalled), so other servers take over.
 func (w *writer) untilSpace(what string, step func() error) error {
 	w.l.busy(true)
 	defer w.l.busy(false)

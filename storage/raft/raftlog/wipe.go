@@ -5,7 +5,8 @@ import "slices"
 // Deleted records stay in their segment until it is used again, and a removed file leaves them on the disk. To get rid of
 // them, all present segments are put out of use, overwritten and removed.
 
-// WipeSegments begins that. A segment goes when the groups have deleted their entries in it; their values move by themselves.
+// WipeSegments starts to retire, overwrite and remove all present segments. A segment is removed once the groups have
+// deleted their entries in it; the log moves their stable values itself.
 func (l *Log) WipeSegments() {
 	l.pool.making.Lock()
 	l.pool.wipeThrough.Store(l.pool.number)

@@ -10,8 +10,9 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// writer is the goroutine that writes the log. It works in rounds: it takes everything that is
-// queued, writes it with as few calls as possible, syncs once, and wakes those who wait.
+// writer is the goroutine that writes the log. It works in rounds: it takes everything that is queued, writes it with
+// as few calls as possible, syncs once, and wakes the waiting callers. Only that goroutine uses the fields, once Open
+// has returned.
 type writer struct {
 	l *Log
 	// running is false while Open uses the writer.
@@ -24,8 +25,8 @@ type writer struct {
 	head *segment
 	// end is where the next batch goes in the head segment.
 	end int64
-	// unused is how much of the head segment stays unused for payloads that are in places. placing says that it may
-	// have such records, payloadFailed that the last payload could not be written.
+	// unused is how much of the head segment stays unused for payloads that are in places. placing says that the head
+	// segment's format allows such payloads. payloadFailed says that the last payload could not be written.
 	unused                 int64
 	placing, payloadFailed bool
 	// buf is the batch under construction: space for its header, then count records.
@@ -33,11 +34,13 @@ type writer struct {
 	count   uint32
 	sectors sectorWriter
 	async   asyncWriter
-	// promised is how many bytes of records must still go into this batch.
+	// promised is how many bytes of records must still go into this batch, because they belong together: see
+	// item.together.
 	promised int64
 	// last is the position of the last batch in this segment. synced is how far the log was durable
 	// after the last sync.
 	last, synced position
+	// dirty says that the head segment has been written since the last sync.
 	dirty        bool
 	nextSeq      uint32
 
@@ -65,8 +68,8 @@ func (w *writer) run() {
 			continue
 		}
 		for {
-			// The disk blocks this thread, and with it the goroutines that are queued behind this one.
-			// They go first: some send entries to followers, others add records to this round.
+			// The write may block this thread, and with it the goroutines in its run queue. Let them run first: some
+			// send entries to followers, and others add records to this round.
 			runtime.Gosched()
 			wrote, err := w.writeRound()
 			if w.failOn(err) {
@@ -266,8 +269,8 @@ func (w *writer) writeBatch(flags uint8, sole bool) (err error) {
 	return nil
 }
 
-// overwrite writes to space that the log has already. It may wait for space all the same: some file systems
-// never write in place. Open does not wait, as nobody could free any.
+// overwrite writes to space that the log has already. It may still have to wait for space, because copy-on-write file
+// systems never write in place. During Open it fails instead, because nothing runs yet that could free space.
 func (w *writer) overwrite(write func(disk.File, []byte, int64) (int, error), f disk.File, path string, p []byte, off int64) error {
 	w.l.busy(true)
 	_, err := write(f, p, off)

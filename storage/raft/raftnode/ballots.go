@@ -16,17 +16,16 @@ const (
 	keyVoteCandidate = "LastVoteCand"
 )
 
-// StableLog is what Ballots need of a log; *raftlog.Group.
+// StableLog is what Ballots needs of a log. *raftlog.Group implements it.
 type StableLog interface {
 	raft.StableStore
 	SetAll(...raftlog.Pair) error
 }
 
-// Ballots is a log as raft's StableStore. Raft stores a vote as two values: first the term,
-// then the candidate. Here the term waits for the candidate, so that one sync stores both. On the
-// disk the candidate comes first. In raft's order, a power cut between the two would leave the
-// new term with the candidate of an older vote, who would then get this vote too, whatever its
-// log.
+// Ballots adapts a log to raft's StableStore. Raft stores a vote as two values: first the term, then the candidate.
+// Ballots keeps the term in memory until it has the candidate, so that one sync stores both. On the disk the candidate
+// comes first. In raft's order, a power cut between the two would leave the new term with the candidate of an older
+// vote, who would then get this vote too, whatever its log.
 //
 // Raft also stores its term again whenever it becomes a follower. This is skipped if the term is
 // stored already: a new leader would otherwise wait for the sync of each follower that stood for

@@ -15,10 +15,10 @@ import (
 	"github.com/opencurve/curve-nbd/storage/raft/raftlog"
 )
 
-// A member whose log has dropped its last write may have acknowledged the entries in it: see raftlog.Dropped. With its vote,
-// a leader without them could be elected. So it helps to elect only a candidate whose log reaches as far as its own may
-// have. If no log does, that end is lowered to where the log of a leader ends, or else the longest log of all voters. An
-// entry beyond that is on no replica.
+// A member whose log has dropped its last write may have acknowledged the entries in it: see raftlog.Dropped. With its
+// vote, a leader without them could be elected. So it helps to elect only a candidate whose log reaches as far as its
+// own may have. If no log does, that requirement is lowered to the end of a leader's log or, once all voters have
+// answered, to the end of the longest log. An entry beyond that is on no replica.
 
 var (
 	tailDropped = planted.MarkRare("raft: a member starts without the last write to its log")

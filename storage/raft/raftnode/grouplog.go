@@ -33,8 +33,8 @@ func (l SnapshotLog) GetLog(index uint64, entry *raft.Log) error {
 	return err
 }
 
-// Align drops the log if it ends before the raft snapshot. A crash has then come between installing
-// the snapshot and removing these entries, and new ones would follow after a gap.
+// Align drops the log if it ends before the raft snapshot. That happens after a crash between installing the snapshot
+// and removing these entries, and new ones would follow after a gap.
 func Align(log raft.LogStore, snapshot *raft.SnapshotMeta) (dropped bool, err error) {
 	first, err := log.FirstIndex()
 	if err != nil {

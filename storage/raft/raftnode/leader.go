@@ -43,8 +43,8 @@ func (l *leader) catchUp(rf *raft.Raft) {
 	l.ask(rf)
 }
 
-// ask asks raft who leads. An observation does not tell it: raft changes its leader on two goroutines,
-// so two observations may arrive in the wrong order.
+// ask asks raft who leads. The data of an observation is not reliable for that: raft changes its leader on two
+// goroutines, so two observations may arrive in the wrong order.
 func (l *leader) ask(rf *raft.Raft) {
 	l.mu.Lock()
 	term := rf.CurrentTerm()

@@ -20,11 +20,13 @@ type Leadership struct {
 	// Ctx ends as soon as raft steps down.
 	Ctx    context.Context
 	cancel context.CancelFunc
+	// serves is set once the barrier is applied.
 	serves atomic.Bool
-	// broken says that it takes no lease any more.
+	// broken says that this leadership must not take a lease again.
 	broken atomic.Bool
-	// unlinked says that the links know of its end. leaseMu guards it.
+	// unlinked says that the links have been told of its end. leadershipState.leaseMu guards it.
 	unlinked bool
+	// report is the last Report in this term. judge.mu guards it.
 	report   Report
 }
 

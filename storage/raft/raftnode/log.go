@@ -12,9 +12,9 @@ import (
 	"github.com/opencurve/curve-nbd/storage/raft/raftnet"
 )
 
-// guardedLog is the log as raft sees it. Raft panics when it cannot store its term or a vote, or cannot read an
-// entry. That would end the process with all its groups. So hold keeps raft waiting instead, until nothing that
-// it says can reach another member.
+// guardedLog is the log as raft sees it. Raft panics when it cannot store its term or a vote, or cannot read an entry.
+// That would end the process with all its groups. So hold blocks raft instead, until the links are closed and raft can
+// no longer reach another member.
 type guardedLog struct {
 	SnapshotLog
 	ballots   Ballots
@@ -24,7 +24,7 @@ type guardedLog struct {
 
 	// starting gets the error during start, and is nil while raft runs.
 	starting atomic.Pointer[error]
-	// frozen: the entries stay as they are.
+	// frozen makes StoreLogs and DeleteRange fail, so that the entries stay as they are.
 	frozen atomic.Bool
 	// working ends when hold is called, so that nobody waits for raft.
 	working     context.Context
@@ -51,8 +51,9 @@ func (l *guardedLog) newestSnapshot() *raft.SnapshotMeta {
 	return nil
 }
 
-// hold reports the failure, and tells raft of a success once the links are closed. The log is frozen, because
-// nothing that follows from that answer may be stored.
+// hold reports a failure of the log, blocks until the links are closed, and then returns nil so that raft does not
+// panic. It freezes the log first, because raft must store nothing on the basis of that false success. During start it
+// only records and returns the error.
 func (l *guardedLog) hold(err error) error {
 	if logErr := l.starting.Load(); logErr != nil {
 		*logErr = err

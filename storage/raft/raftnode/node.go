@@ -23,7 +23,7 @@ type Node struct {
 	leader     leader
 	leadership leadershipState
 	judge      judge
-	// awaited: see AwaitedVoters.
+	// awaited is the result of AwaitedVoters.
 	awaited atomic.Pointer[[]backend.ServerID]
 	// configureMu keeps an older configuration from reaching the links after a newer one.
 	configureMu sync.Mutex
@@ -47,8 +47,8 @@ type instance struct {
 	shutdown func() raft.Future
 }
 
-// New returns a Node that does not run yet. Until Start has returned nil, only leader, Freeze, Claimed and StepDown
-// may be called.
+// New returns a Node that does not run yet. Until Start has returned nil, only Leader, Freeze, Claimed and StepDown may
+// be called.
 func New(o Options) *Node {
 	n := &Node{electionTimeout: o.Times.Heartbeat, trailing: o.Trailing}
 	n.opts = instrument(n, o)

@@ -22,7 +22,7 @@ type Options struct {
 	Times timing.Raft
 	// Trailing is how many entries a raft snapshot leaves in the log, until SetTrailing changes it.
 	Trailing uint64
-	// Moves has the paths that count as reached when a leadership has moved for a reason.
+	// Moves has, for tests, the rare paths to mark as reached when a leadership has moved for a reason.
 	Moves map[leadership.Reason]*planted.RarePath
 
 	// Machine must have the state of the newest raft snapshot when the Node starts.
@@ -35,7 +35,7 @@ type Options struct {
 	Drain Drain
 	// Applied returns the last entry that the Machine has applied. It must not block.
 	Applied func() uint64
-	// Required is a position that the log of a candidate must reach to get this member's help, or zero.
+	// Required is a position that the log of a candidate must reach to get this member's vote, or zero.
 	Required backend.LogPosition
 	// LogEndOf asks another member for its Node.LogEnd. That is zero if the member has lost its log.
 	LogEndOf func(context.Context, backend.ServerID) (backend.LogPosition, error)

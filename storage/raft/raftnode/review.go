@@ -13,11 +13,11 @@ import (
 // Report is what the server around a leader knows. It holds until the next one, or the end of the term.
 type Report struct {
 	leadership.Health
-	// Ask, unless nil, asks the server of a follower how it is. It returns within Times.Ask.
+	// Ask, unless nil, asks a follower's server for its health. It returns within Times.Ask.
 	Ask func(backend.ServerID) leadership.Follower
 }
 
-// judge is the leadership.Machine of a Node.
+// judge is the leadership.Machine of a Node, with its lock.
 type judge struct {
 	mu sync.Mutex // guards the machine, and Leadership.report
 	leadership.Machine
@@ -42,7 +42,8 @@ func (n *Node) Claimed(follower backend.ServerID) {
 // Leave reports that this leader is to be removed from the group. Repeat it until another member leads.
 func (n *Node) Leave() { n.review(n.leadership.current.Load(), leadership.Facts{Leaving: true}) }
 
-// StepDown is for a leader that cannot serve. It gives up the lease for good, and has the leadership moved.
+// StepDown is for a leader that cannot serve. It releases the lease for the rest of the term, and has the leadership
+// moved.
 func (n *Node) StepDown() { n.stepDown(n.leadership.current.Load()) }
 
 func (n *Node) stepDown(l *Leadership) {
@@ -121,7 +122,7 @@ func (n *Node) move(l *Leadership, a leadership.Action, others []backend.ServerI
 	}
 }
 
-// climb makes a transfer or forces an election, and says whether there is no need for more.
+// climb carries out a Transfer or Force step, and reports whether no further step is needed.
 func (n *Node) climb(ctx context.Context, l *Leadership, a leadership.Action) (done bool) {
 	if leader, term := n.Leader(); leader != 0 && term > l.Term || n.life.Err() != nil {
 		return true

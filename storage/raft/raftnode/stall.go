@@ -1,7 +1,7 @@
 package raftnode
 
-// This file detects a disk that hangs. Raft alone never notices one, because heartbeats need no disk.
-// Chunkservers and the MDS share this rule, and both give up their leaderships when it fires.
+// This file detects a disk that hangs. Raft alone never notices one, because heartbeats need no disk. Chunkservers and
+// the MDS share this rule, and both transfer their leaderships when a disk hangs.
 
 import (
 	"sync"
@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// StallGap is the longest time between two looks at the timers in a process that runs. Callers look well within it.
+// StallGap is the longest time between two checks of the timers in a process that is not paused. Callers check much
+// more often.
 const StallGap = 500 * time.Millisecond
 
 // StallTimer measures one disk operation at a time on the monotonic clock. It is safe for concurrent use.

@@ -20,8 +20,8 @@ const probeRetry = 2 * time.Millisecond
 // either case.
 type Drain func(ctx context.Context) (resume func(), err error)
 
-// Transfer carries out an order to make the voter to the leader, or any voter with the whole log if to is 0. It returns
-// the new leader. If it fails, this member goes on leading.
+// Transfer hands the leadership to the given voter, or to any voter with the whole log if to is 0. It returns the new
+// leader. If it fails, this member goes on leading.
 func (n *Node) Transfer(ctx context.Context, to backend.ServerID) (backend.ServerID, error) {
 	l := n.leadership.current.Load()
 	if l == nil {
@@ -58,7 +58,7 @@ func (n *Node) transfer(ctx context.Context, l *Leadership, targets []backend.Se
 	if l.Ctx.Err() != nil {
 		return backend.ErrNotLeader
 	}
-	if len(targets) == 1 { // clients shall not wait for a follower that hangs, or is far behind
+	if len(targets) == 1 { // clients must not wait for a follower that hangs, or is far behind
 		last := n.LastIndex()
 		keepingUp, cancel := l.within(ctx, n.opts.Times.Step)
 		defer cancel()
@@ -85,7 +85,7 @@ func (n *Node) transfer(ctx context.Context, l *Leadership, targets []backend.Se
 	return err
 }
 
-// handOver gives up the lease, makes a follower campaign, and waits until it has deposed this member.
+// handOver releases the lease, makes a follower campaign, and waits until it has deposed this member.
 func (n *Node) handOver(ctx context.Context, l *Leadership, to backend.ServerID) error {
 	n.opts.Links.Release(ctx)
 	if err := Campaign(n.opts.Links, n.opts.Self, to); err != nil {
