@@ -1,5 +1,6 @@
 // Package crashfs is a file system in memory that simulates crashes and power cuts. It implements
-// disk.FS for tests.
+// disk.FS for tests. The real system calls, including Linux AIO, are tested by the power cuts in cmd/curve-nbd/e2e.
+// Those use ext4 on a loop device over nbdkit's write-back cache, which loses all unflushed writes when it is killed.
 //
 // # What a crash may do
 //

@@ -1,5 +1,8 @@
 // Package need lets a test say what it needs of the machine. A test that lacks something is skipped, and the summary of
 // the run gives the reason. With CURVE_REQUIRE_TOOLS set, as in CI and the long targets, it fails instead.
+//
+// Tests that check the project's files get them from TrackedFiles, which needs a git checkout. An untracked Go file in
+// a tracked package still counts, because Go compiles it with the package.
 package need
 
 import (

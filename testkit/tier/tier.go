@@ -7,6 +7,9 @@
 //
 // The flag -short chooses the quick tier, and the variable CURVE_TIER a long one. The flag -run overrides the tier's
 // choice of tests, but not their form.
+//
+// `make test` also sets the build tag quick. A file with the constraint !quick is then not compiled, which saves the time
+// for most process tests and for large dependencies. Such a file must add no test to Quick.
 package tier
 
 import (
