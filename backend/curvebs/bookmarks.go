@@ -15,13 +15,14 @@ import (
 
 var _ backend.Bookmarks = (*meta)(nil)
 
-// snapshot is a pin with a name, or the bookmark that is left of one.
+// snapshot is a named pin, or the bookmark that remains after its pin was deleted.
 type snapshot struct {
 	SN      uint64    `json:"sn"`
 	Name    string    `json:"name"`
 	Created time.Time `json:"created"`
 	Size    int64     `json:"size"`
-	// Loose says that Curve's client had the volume open. It goes on writing with this sn while it has no MDS.
+	// Loose is set if Curve's client had the volume open when the pin was made. That client keeps writing with the
+	// pin's sn while it cannot reach an MDS, so chunks with this sn may have changed since.
 	Loose    bool `json:"loose,omitempty"`
 	Bookmark bool `json:"bookmark,omitempty"`
 }
@@ -38,7 +39,7 @@ func (n notes) find(is func(snapshot) bool) *snapshot {
 	return nil
 }
 
-// These three return nil if there is no such snapshot.
+// named, at and pinned return nil if there is no such snapshot.
 func (n notes) named(name string) *snapshot {
 	return n.find(func(s snapshot) bool { return s.Name == name })
 }
@@ -47,7 +48,7 @@ func (n notes) at(sn uint32) *snapshot {
 }
 func (n notes) pinned() *snapshot { return n.find(func(s snapshot) bool { return !s.Bookmark }) }
 
-// lookUpSnapshot returns the snapshot VOLUME@SNAPSHOT, and its volume. ErrNotFound.
+// lookUpSnapshot returns the snapshot VOLUME@SNAPSHOT and its volume, or ErrNotFound.
 func (m *meta) lookUpSnapshot(ctx context.Context, name string) (*file, snapshot, error) {
 	volume, label, _ := backend.SplitSnapshot(name)
 	f, _, err := m.lookUpName(ctx, volume)
@@ -133,7 +134,8 @@ func (m *meta) watchSnapshot(u *backend.VolumeUpdate) error {
 	return nil
 }
 
-// RemoveSnapshot implements backend.Snapshots. Only readers at this gateway keep a snapshot; others get errors.
+// RemoveSnapshot implements backend.Snapshots. Only readers at this gateway prevent the removal. Readers at other
+// gateways get errors afterwards.
 func (m *meta) RemoveSnapshot(ctx context.Context, name string) (backend.VolumeInfo, error) {
 	f, s, err := m.lookUpSnapshot(ctx, name)
 	if volume, is := strings.CutSuffix(name, "@"+strayName); is && errors.Is(err, backend.ErrNotFound) {
@@ -151,10 +153,11 @@ func (m *meta) RemoveSnapshot(ctx context.Context, name string) (backend.VolumeI
 	return info, err
 }
 
-// strayName stands for a snapshot at the MDS that the records do not know, such as the pin of a gateway whose records are lost.
+// strayName is the name under which a user can remove a snapshot that is at the MDS but not in the records, such as the
+// pin of a gateway that has lost its records.
 const strayName = "stray"
 
-// removeStray deletes such a snapshot, unless there is a sign that it is in use.
+// removeStray deletes a volume's unrecorded snapshot at the MDS, unless it appears to be in use.
 func (m *meta) removeStray(ctx context.Context, volume string) (info backend.VolumeInfo, _ error) {
 	f, _, err := m.lookUpName(ctx, volume)
 	if err != nil {
@@ -187,10 +190,12 @@ func (m *meta) MakeBookmark(ctx context.Context, name string) error {
 	return m.unpin(ctx, f, s, true)
 }
 
-// unpinTimeout is how long the removal of a snapshot waits for the MDS to delete its pin, which then goes on in the background.
+// unpinTimeout is how long the removal of a snapshot waits for the MDS to delete the pin. The deletion then continues
+// in the background.
 const unpinTimeout = 3 * time.Second
 
-// unpin removes a snapshot from the notes, or leaves its bookmark there. It also deletes its pin.
+// unpin deletes the pin of a snapshot. It removes the snapshot from the notes or, if bookmark is set, turns it into a
+// bookmark.
 func (m *meta) unpin(ctx context.Context, f *file, s snapshot, bookmark bool) error {
 	if !s.Bookmark && f.viewAt(uint32(s.SN)).opens.Load() > 0 {
 		return fmt.Errorf("%w: a client has the snapshot %s@%s open", backend.ErrBusy, f.name(), s.Name)
@@ -208,7 +213,7 @@ func (m *meta) unpin(ctx context.Context, f *file, s snapshot, bookmark bool) er
 		n.Snapshots = slices.DeleteFunc(n.Snapshots, func(other snapshot) bool { return other.SN == s.SN })
 		return nil
 	})
-	if errors.Is(err, backend.ErrNoSpace) && dropped != nil && !bookmark { // maintainPins notes it once there is room
+	if errors.Is(err, backend.ErrNoSpace) && dropped != nil && !bookmark { // maintainPins updates the notes once there is space
 		err = nil
 	}
 	f.views.Delete(uint32(s.SN))

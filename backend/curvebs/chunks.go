@@ -22,11 +22,11 @@ type chunks struct {
 	*Cluster
 	leaders
 	readIndexes sync.Map // a *readIndex for each backend.CopysetID
-	// filling has a unit for each fill in flight.
+	// filling limits the fills in flight to fillsAtOnce.
 	filling *semaphore.Weighted
 
 	inFlightMu sync.Mutex             // guards inFlight
-	inFlight   map[*backend.Op]func() // cancels; nil once it was called
+	inFlight   map[*backend.Op]func() // the function that cancels each operation; nil once it was called
 }
 
 var (
@@ -60,7 +60,8 @@ func (c *chunks) goServe(op *backend.Op, serve func(context.Context) error) {
 	}
 }
 
-// onCancel sets what cancels the next step of an operation. It calls that if the step before was cancelled too late.
+// onCancel registers the function that cancels the next step of an operation. If the operation was already cancelled
+// during its previous step, onCancel calls the function at once.
 func (c *chunks) onCancel(op *backend.Op, cancel func()) {
 	c.inFlightMu.Lock()
 	defer c.inFlightMu.Unlock()
@@ -119,7 +120,7 @@ func (c *chunks) serve(ctx context.Context, op *backend.Op) error {
 	return fmt.Errorf("%w: CurveBS has no %v", backend.ErrNotSupported, op.Kind)
 }
 
-// request returns the message for a range of a chunk. With f, it names the source of a lazy clone.
+// request returns the message for a range of a chunk. If f is a lazy clone, the message names its source. f may be nil.
 func request(op int32, f *file, chunk backend.ChunkRef, off, size int64) *curvepb.ChunkRequest {
 	r := &curvepb.ChunkRequest{Op: &op, Pool: poolOf(chunk.Copyset), Copyset: numberOf(chunk.Copyset),
 		Chunk: new(curveChunk(chunk.ID)), Offset: new(uint32(off)), Size: new(uint32(size))}
@@ -144,8 +145,8 @@ func (f *file) segmentOf(chunk backend.ChunkRef) backend.SegmentIndex {
 	return backend.SegmentIndex(chunkPosition(chunk.ID) * chunk.Size / f.geometry.SegmentSize)
 }
 
-// claim returns once no earlier open can change a copyset. A chunkserver checks the epoch when a write arrives,
-// so a write that has passed may still be in its log.
+// claim returns once no earlier open can change a copyset. Confirming the epoch is not enough: a chunkserver checks it
+// when a write arrives, so a write that has passed the check may still be in the raft log.
 func (c *chunks) claim(ctx context.Context, s *session, leader *server, chunk backend.ChunkRef) error {
 	if _, _, err := s.fence.admit(ctx, leader, written{}); err != nil {
 		return callError(leader, err)
@@ -156,8 +157,9 @@ func (c *chunks) claim(ctx context.Context, s *session, leader *server, chunk ba
 	return c.barrier(ctx, leader, chunk)
 }
 
-// barrier returns once a server has proved that it leads, and has applied the writes to a chunk that are in its log.
-// Unlike other reads, that of a snapshot goes through the log and to the thread that writes the chunk.
+// barrier returns once a server has proved that it leads, and has applied the logged writes to a chunk. It reads a
+// snapshot that does not exist, because a snapshot read always goes through the raft log and then to the thread that
+// writes the chunk.
 func (c *chunks) barrier(ctx context.Context, leader *server, chunk backend.ChunkRef) error {
 	r := request(curvepb.OpReadSnapshot, nil, chunk, 0, defaultBlockSize)
 	r.Sn = new(uint64(0)) // no snapshot has it
@@ -165,8 +167,8 @@ func (c *chunks) barrier(ctx context.Context, leader *server, chunk backend.Chun
 	return err
 }
 
-// snsAt returns the sn of a chunk and that of its copy for a snapshot, or none if it is missing. A leader that was deposed
-// and does not know it answers too.
+// snsAt returns the sn of a chunk and that of its snapshot copy, or nothing if the chunk is missing. The answer may be
+// stale, because a deposed leader that does not know it yet answers too.
 func snsAt(ctx context.Context, leader *server, chunk backend.ChunkRef) ([]uint64, error) {
 	var answer curvepb.ChunkInfoResponse
 	r := &curvepb.ChunkInfoRequest{Pool: poolOf(chunk.Copyset), Copyset: numberOf(chunk.Copyset), Chunk: new(curveChunk(chunk.ID))}
@@ -179,7 +181,7 @@ func snsAt(ctx context.Context, leader *server, chunk backend.ChunkRef) ([]uint6
 	return answer.Sns, nil
 }
 
-// confirmedSNs is snsAt with all writes that were acknowledged, or that are in the log.
+// confirmedSNs is snsAt after a barrier, so the result reflects all writes that were acknowledged or are in the log.
 func (c *chunks) confirmedSNs(ctx context.Context, leader *server, chunk backend.ChunkRef) ([]uint64, error) {
 	if err := c.barrier(ctx, leader, chunk); err != nil {
 		return nil, err
@@ -187,7 +189,7 @@ func (c *chunks) confirmedSNs(ctx context.Context, leader *server, chunk backend
 	return snsAt(ctx, leader, chunk)
 }
 
-// probe makes a read whose data nobody needs, and says whether it has found its chunk.
+// probe makes a read, discards the data, and reports whether the chunk exists.
 func (c *chunks) probe(ctx context.Context, leader *server, copyset backend.CopysetID, method brpc.Method, r *curvepb.ChunkRequest) (bool, error) {
 	var answer curvepb.ChunkResponse
 	sent := time.Now()

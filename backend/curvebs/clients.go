@@ -11,8 +11,9 @@ import (
 	"github.com/opencurve/curve-nbd/internal/each"
 )
 
-// The MDS has a list of clients for each volume. RefreshSession puts a client in, and CloseFile or 50 s of
-// silence takes it out. The list keeps the volume from being removed or renamed, but excludes no other client.
+// The MDS has a list of clients for each volume. RefreshSession adds a client, and CloseFile or 50 s without a refresh
+// removes it. A listed client keeps the volume from being removed or renamed, but excludes no other client. A new MDS
+// starts with empty lists.
 
 // clientVersion sorts above every release. A client with a version that sorts too low blocks snapshots.
 const clientVersion = "9.9.9"
@@ -20,7 +21,7 @@ const clientVersion = "9.9.9"
 // The ports that stand for owners are above those of Curve's client, which begin at 9000.
 const firstOwnerPort, ownerPorts = 20000, 45000
 
-// client is an entry of that list. Nothing needs to listen at its port.
+// client is an entry of a volume's client list. Nothing needs to listen at its port.
 type client struct {
 	ip   string
 	port uint32
@@ -28,7 +29,8 @@ type client struct {
 
 func (c client) String() string { return fmt.Sprintf("client %.60s:%d", c.ip, c.port) }
 
-// clientFor returns the entry of an owner on this machine. It is the same after a restart.
+// clientFor returns the entry of an owner on this machine. The port is a hash of the owner's name, so a gateway
+// recognises its entry after a restart.
 func (c *Cluster) clientFor(owner string) client {
 	h := fnv.New32a()
 	h.Write([]byte(owner))
@@ -38,12 +40,13 @@ func (c *Cluster) clientFor(owner string) client {
 	return client{c.mds.localIP(), firstOwnerPort + h.Sum32()%ownerPorts}
 }
 
+// clientsOf returns the client list of a volume, without the guard of a pin.
 func (c *Cluster) clientsOf(ctx context.Context, f *file) ([]client, error) {
 	all, err := c.entriesOf(ctx, f)
 	return without(all, guard), err
 }
 
-// entriesOf is clientsOf with the guard of a pin.
+// entriesOf returns the whole client list of a volume, including the guard of a pin.
 func (c *Cluster) entriesOf(ctx context.Context, f *file) (all []client, err error) {
 	var answer curvepb.ClientsResponse
 	err = c.mds.call(ctx, curvepb.FindClients, &curvepb.PathRequest{Path: f.path.Load()}, &answer)
@@ -56,7 +59,8 @@ func (c *Cluster) entriesOf(ctx context.Context, f *file) (all []client, err err
 	return all, nil
 }
 
-// list puts a client into the list of a volume, or keeps it there. It returns what is at the volume's path.
+// list adds a client to the list of a volume, or refreshes its entry. It returns the file that is now at the volume's
+// path, which may be another volume.
 func (c *Cluster) list(ctx context.Context, f *file, who client) (*curvepb.File, error) {
 	var answer curvepb.RefreshResponse
 	request := &curvepb.RefreshRequest{Path: f.path.Load(), Token: new(""), Version: new(clientVersion), Ip: &who.ip, Port: &who.port}
@@ -72,7 +76,7 @@ func (c *Cluster) unlist(ctx context.Context, f *file, who client) error {
 	return nil
 }
 
-// ownerOf names who has a volume open, "" for nobody.
+// ownerOf describes the clients that have a volume open, or returns "" if there are none.
 func (c *Cluster) ownerOf(f *file, listed []client) string {
 	if s := f.session.Load(); s.live() {
 		return s.owner

@@ -39,7 +39,8 @@ func (s *snapshotServer) Clone(ctx context.Context, snapshot, name string) error
 	return s.meta.withDirectories(ctx, path, func() error { return s.install(ctx, curvesnap.Clone, source, path, 0) })
 }
 
-// install returns when a lazy clone of a snapshot is at a path. replaced is the volume that is there before, 0 for none.
+// install has the server create a lazy clone of a snapshot at a path, and waits until it is there. replaced is the
+// volume that the clone replaces, or 0.
 func (s *snapshotServer) install(ctx context.Context, action curvesnap.Action, source curvesnap.Snapshot, path string, replaced backend.VolumeID) error {
 	for task := ""; ; {
 		f, described, err := s.meta.lookUp(ctx, path)
@@ -91,7 +92,8 @@ func (s *snapshotServer) cleanFailed(ctx context.Context, source curvesnap.Snaps
 	}
 }
 
-// taskOf returns the task that has created a volume at some time. Earlier volumes at its path may have tasks too. ErrNotFound.
+// taskOf returns the clone task that created the volume at a path, or ErrNotFound. It goes by the creation time,
+// because earlier volumes at that path may have tasks too.
 func (s *snapshotServer) taskOf(ctx context.Context, path string, created time.Time) (curvesnap.CloneTask, error) {
 	answer, err := s.call(ctx, curvesnap.ListClones, curvesnap.Query{"Destination": path})
 	for _, task := range answer.TaskInfos {
@@ -126,7 +128,8 @@ func (s *snapshotServer) CheckReplace(ctx context.Context, snapshot string) (bac
 	return s.meta.info(source.File, described), cmp.Or(err, checkLineage(described, source))
 }
 
-// Replace implements backend.SnapshotServer.
+// Replace implements backend.SnapshotServer. The rollback is lazy, which keeps the time short in which a client could
+// open the old volume. It fails if the volume was opened since CheckReplace returned old.
 func (s *snapshotServer) Replace(ctx context.Context, snapshot string, old backend.VolumeInfo) error {
 	source, err := s.find(ctx, snapshot, curvesnap.SnapshotDone)
 	if err != nil {

@@ -34,7 +34,8 @@ type Options struct {
 	// Owner is the name under which this client opens volumes. With it, the client recognises the volumes
 	// that it had open before a restart.
 	Owner string
-	// Records keeps the records of front ends. With nil there are none, and none can be stored.
+	// Records stores what CurveBS cannot: the records of front ends, and the notes of volumes. With nil, no records can
+	// be stored.
 	Records backend.RecordStore
 	// Unfenced writes without epochs, as the releases of CurveBS that have none require. Then nothing keeps a
 	// former owner of a volume from writing.
@@ -43,7 +44,7 @@ type Options struct {
 	Shared bool
 	// ForceTakeOver lets backend.OpenTakeOver go on even if the former owner cannot be fenced.
 	ForceTakeOver bool
-	// TakenOver, if set, is told of each volume that an open has taken from other clients. It must not block.
+	// TakenOver, if set, is called for each volume that an open has taken from other clients. It must not block.
 	TakenOver func(volume, from, to string)
 	// Limits applies the limits that the cluster has for each volume. Curve's client ignores them by default.
 	Limits bool
@@ -70,15 +71,16 @@ type Cluster struct {
 	chunks   *chunks
 	notes    *recordCopy[notes]
 	mirrors  *recordCopy[pairing.Record]
-	// rereading is when reread has begun, and nil while it does not run.
+	// rereading is when the goroutine of reread started, or nil while it does not run.
 	rereading atomic.Pointer[time.Time]
-	// maintaining is set while maintainPins has a turn under way.
+	// maintaining is set while a round of maintainPins is in progress.
 	maintaining atomic.Bool
 	// raised is the function of meta.OnRaise, or nil.
 	raised atomic.Pointer[func(id backend.VolumeID, opened, now backend.Epoch)]
 }
 
-// Connect returns a client once an MDS has accepted the user. ErrInvalid, ErrUnreachable, ErrDenied.
+// Connect returns a client once an MDS has accepted the user. Its errors include ErrInvalid, ErrUnreachable and
+// ErrDenied.
 func Connect(ctx context.Context, o Options) (*Cluster, error) {
 	if err := o.check(); err != nil {
 		return nil, err
@@ -159,7 +161,7 @@ func (c *Cluster) Close() error {
 	return nil
 }
 
-// lifetime has the goroutines of a client, and ends them.
+// lifetime tracks the goroutines of a client, so that Close can cancel them and wait for them.
 type lifetime struct {
 	ctx     context.Context
 	cancel  context.CancelCauseFunc

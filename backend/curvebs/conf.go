@@ -37,8 +37,8 @@ func ReadConf(path string) (mds []string, err error) {
 }
 
 // SnapshotServersNear returns the snapshot servers in Curve's settings, or nil. A client.conf usually names none, so it
-// also reads the tools.conf in the same directory, if that is for one of the same MDS.
-// An error says why a tools.conf was not used.
+// also reads the tools.conf in the same directory, provided that both files have an MDS in common. An error says why a
+// tools.conf was not used.
 func SnapshotServersNear(clientConf string) ([]string, error) {
 	const key = "snapshotCloneAddr"
 	client, _, _ := readText(clientConf, maxConfSize)

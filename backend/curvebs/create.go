@@ -127,7 +127,7 @@ func (m *meta) withDirectories(ctx context.Context, at string, call func() error
 	if err != nil {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 		defer cancel()
-		for _, dir := range slices.Backward(made) { // the MDS keeps one that has got an entry meanwhile
+		for _, dir := range slices.Backward(made) { // the MDS refuses to delete a directory that is no longer empty
 			_ = m.mds.call(ctx, curvepb.DeleteFile, &curvepb.DeleteRequest{Path: &dir}, new(curvepb.StatusResponse))
 		}
 	}

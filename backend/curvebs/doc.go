@@ -21,5 +21,25 @@
 //   - Curve's own client takes no lease. An open locks it out of writing (lockout.go), but not of allocating segments.
 //   - Records have no place in the cluster. They are kept where Options.Records says.
 //
-// docs/design/curvebs.md has the reasons.
+// # Terms
+//
+//   - Curve's client is the client library of CurveBS, as opposed to this package.
+//   - The client list of a volume is the MDS's list of the clients that have it open (clients.go).
+//   - The sn is a volume's sequence number, which each snapshot raises. A chunk has the sn of its last write.
+//   - A pin is a snapshot that a gateway makes at the MDS (pins.go). A bookmark is what is kept of a deleted pin to
+//     find later changes (marks.go).
+//   - The notes of a volume are the record in which gateways store what CurveBS cannot (notes.go).
+//   - A sharer is a gateway that writes without epochs, together with others (shared.go).
+//
+// # Tests
+//
+// The tests run in virtual time against testkit/curvetest, which is checked against recordings of real servers. The
+// conformance suites of testkit do not run here, because they choose chunk ids, geometries and sizes that CurveBS does
+// not allow.
+//
+// With CURVEBS_MDS=HOST:PORT,... the tests that inject no faults use a real cluster, and leave volumes there. Its root
+// must have the password root_password, and its MDS must have led for a minute. CURVEBS_SNAPSHOT_SERVER=HOST:PORT adds
+// the tests of snapshots.
+//
+// docs/design/curvebs.md explains the design.
 package curvebs

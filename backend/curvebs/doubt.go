@@ -17,30 +17,31 @@ const (
 	silence = time.Second
 )
 
-// written is the range of a write. seq is the same each time the write is sent.
+// written identifies a write by its range. seq is the same each time the write is sent.
 type written struct {
 	chunk    backend.ChunkID
 	off, end int64
 	seq      uint64
 }
 
-// doubt is a write that a chunkserver has not answered, and may still apply if it comes to lead again.
+// doubt is a write that a chunkserver has not answered, and may still apply if it becomes the leader again.
 //
-// Later writes of its blocks wait for as long as that chunkserver answers other calls. If it is silent they go
-// on, or a machine that has lost its power would stop the volume. Such a chunkserver cannot lead before it has
-// read its connections again, and they have the new epoch by then.
+// Later writes of the same blocks wait while that chunkserver answers other calls. If it is silent they proceed,
+// because a machine without power would otherwise stop the volume. A silent chunkserver cannot lead before it reads its
+// connections again, and the new epoch is waiting on them by then.
 type doubt struct {
 	written
 	gate  *gate
 	epoch uint64
 }
 
-// follows says whether a late copy of d could undo w.
+// follows reports whether w overlaps d and is a different write, so that a late copy of d could undo it.
 func (w written) follows(d *doubt) bool {
 	return w.chunk == d.chunk && w.off < d.end && d.off < w.end && w.seq != d.seq
 }
 
-// doubt notes a write that was sent under an epoch, and has no answer.
+// doubt records a write that was sent with an epoch and has no answer. It waits briefly in the background for a late
+// answer. If none comes, the connection is reset and the epoch must be raised before s gets another write.
 func (f *fence) doubt(s *server, w written, epoch uint64, conn *brpc.Conn, call *brpc.Call) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -64,8 +65,9 @@ func (f *fence) doubt(s *server, w written, epoch uint64, conn *brpc.Conn, call 
 	})
 }
 
-// dropDoubtsLocked is called after an attempt to tell a chunkserver the epoch.
+// dropDoubtsLocked is called after an attempt to tell a chunkserver the epoch. It drops that server's doubts if the
+// server is away, and those whose epoch is below the one that it has confirmed.
 func (f *fence) dropDoubtsLocked(g *gate) {
-	away := g.err != nil && !errors.Is(g.err, backend.ErrUnreachable) // which is the error of the MDS
+	away := g.err != nil && !errors.Is(g.err, backend.ErrUnreachable) // ErrUnreachable comes from the MDS, not the chunkserver
 	f.doubts = slices.DeleteFunc(f.doubts, func(d *doubt) bool { return d.gate == g && (away || g.told > d.epoch) })
 }

@@ -25,25 +25,26 @@ var tellAgain = timing.Backoff{First: 20 * time.Millisecond, Last: 2 * time.Seco
 // fence keeps two kinds of writes out of a volume: writes of earlier opens, and late copies of this open's
 // writes. A chunkserver accepts only the epoch that it was last told, and any epoch if it was told none.
 //
-//   - Every chunkserver of the cluster is told the epoch, as any of them may come to lead. One that does not
-//     answer is told again and again.
+//   - Every chunkserver of the cluster is told the epoch, because any of them may become a leader. One that does not
+//     answer is retried until it does.
 //   - A write goes to a chunkserver only on a connection on which it has confirmed the present epoch.
-//   - A write without an answer may still arrive, and would overwrite newer data. Its chunkserver gets no more
-//     writes until it has answered, has refused a connection, or has confirmed a higher epoch. So long,
-//     later writes of the same blocks wait too, unless that chunkserver is silent (doubt.go).
+//   - A write without an answer may still arrive, and would overwrite newer data. Its chunkserver gets no more writes
+//     until it has answered, has refused a connection, or has confirmed a higher epoch. Until then, later writes of the
+//     same blocks wait too, unless that chunkserver is silent (doubt.go).
 //
 // So the epoch in CurveBS may rise while the volume is open. Package volume keeps the epoch of the open. Until the
 // close, the MDS has a higher epoch than the chunkservers (lockout.go).
 type fence struct {
 	id   backend.VolumeID
 	name string
-	// off: the cluster gets no epochs; see Options.Unfenced.
+	// off is set if writes carry no epochs; see Options.Unfenced and Options.Shared. Like id and name, it is constant.
 	off bool
 	// increase gets a new epoch for the writes, above from, and calls setEpoch.
 	increase func(ctx context.Context, from uint64) error
-	// atMDS is the highest epoch of the MDS that this open has made.
+	// atMDS is the highest epoch to which this open has raised the MDS.
 	atMDS atomic.Uint64
-	// exposed says that a chunkserver was found with that epoch, since it was last raised.
+	// exposed is set if a chunkserver was found to accept atMDS, which Curve's client may use too. The next raise
+	// clears it.
 	exposed atomic.Bool
 	life    *lifetime
 	// ctx ends when the volume is lost or opened again. Its cause is the error for all writes.
@@ -53,31 +54,36 @@ type fence struct {
 	raising waits.Mutex
 
 	mu       sync.Mutex // guards all below, and the gates
+	// epoch is the present epoch: the one that chunkservers are told, and that writes carry.
 	epoch    uint64
 	gates    map[*server]*gate
 	doubts   []*doubt
 	retired  bool            // the volume is closed
-	unlocked bool            // and Curve's client may write it
+	unlocked bool            // the volume is closed, and Curve's client may write to it again
 	changed  waits.Broadcast // wakes when a gate has changed
 }
 
-// gate is what the fence knows of one chunkserver.
+// gate is what the fence knows of one chunkserver. Writes to the server pass only while its gate is open (see isOpen).
+// fence.mu guards all fields.
 type gate struct {
 	// told is the epoch that the chunkserver has confirmed on conn.
 	told uint64
 	conn *brpc.Conn
-	// unsettled counts cancelled writes whose answer is awaited. doubted is the highest epoch of a write
-	// that has got none.
+	// unsettled counts the unanswered writes for which doubt still awaits a late answer.
 	unsettled int
+	// doubted is the highest epoch of a write that never got an answer, or that a restarted server has refused. The
+	// gate stays closed until told is higher.
 	doubted   uint64
-	// err is why the last attempt to tell it has failed, and failingSince when the first has.
+	// err is the error of the last attempt to tell the server the epoch, or nil.
 	err          error
+	// failingSince is when the attempts began to fail. It is valid only if err is set.
 	failingSince time.Time
 	// wake is not nil while keepTelling runs.
 	wake chan struct{}
 }
 
-// down says whether the chunkserver's process has ended. It asks the MDS for the epochs when it starts.
+// down reports whether the chunkserver refuses connections, which is taken to mean that its process has ended. Such a
+// server is safe, because it fetches the epochs from the MDS when it starts.
 func (g *gate) down() bool { return errors.Is(g.err, syscall.ECONNREFUSED) }
 
 func (f *fence) isOpen(g *gate) bool {
@@ -90,7 +96,7 @@ func (f *fence) present() uint64 {
 	return f.epoch
 }
 
-// wire returns an epoch as a request has it.
+// wire returns the epoch field for a request, which is nil if the fence is off.
 func (f *fence) wire(epoch uint64) *uint64 {
 	if f.off {
 		return nil
@@ -98,13 +104,14 @@ func (f *fence) wire(epoch uint64) *uint64 {
 	return &epoch
 }
 
-// lose makes all writes fail, and returns their error.
+// lose marks the volume as lost, so that all writes fail, and returns their error.
 func (f *fence) lose(why string) error {
 	f.cancel(fmt.Errorf("%w: volume %q: %s", backend.ErrStaleEpoch, f.name, why))
 	return context.Cause(f.ctx)
 }
 
-// refused is called when the MDS has a higher epoch than sent. It returns nil if this open has raised it.
+// refused is called when the MDS has a higher epoch than sent. It returns nil if this open has raised the epoch, and
+// otherwise marks the volume as lost.
 func (f *fence) refused(ctx context.Context, sent uint64) error {
 	if !f.raising.Acquire(ctx) {
 		return fmt.Errorf("%w: %w", backend.ErrUnreachable, context.Cause(ctx))
@@ -116,8 +123,9 @@ func (f *fence) refused(ctx context.Context, sent uint64) error {
 	return f.lose("another client has raised its epoch")
 }
 
-// retire ends the writes and the raising of the epoch when the volume is closed: Curve's client may open it at any moment,
-// and would be fenced. With unlock, the chunkservers get the epoch of the MDS. Those that do not answer are still told.
+// retire stops writes and further raises when the volume is closed, because Curve's client may open it at any moment
+// and a raise would fence that client. With unlock, the chunkservers are told the epoch of the MDS, which ends the
+// lockout. Those that do not answer are still retried.
 func (f *fence) retire(unlock bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -147,7 +155,7 @@ func (f *fence) tellReconnected() {
 	}
 }
 
-// setEpoch begins to tell an epoch to chunkservers.
+// setEpoch makes an epoch the present one, and starts telling it to the given chunkservers.
 func (f *fence) setEpoch(epoch uint64, servers []*server) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -222,7 +230,8 @@ func (f *fence) admit(ctx context.Context, s *server, w written) (*brpc.Conn, ui
 	}
 }
 
-// tellAgain is called when a chunkserver has refused a write for its epoch.
+// tellAgain is called when a chunkserver has refused a write because of its epoch. It closes the server's gate, so that
+// the next write has the epoch confirmed again.
 func (f *fence) tellAgain(s *server, sent uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -231,7 +240,7 @@ func (f *fence) tellAgain(s *server, sent uint64) {
 	}
 }
 
-// keepTelling runs until the gate of a chunkserver is open.
+// keepTelling retries tellOnce until the gate of a chunkserver is open.
 func (f *fence) keepTelling(s *server, g *gate, wake <-chan struct{}) {
 	for pause := tellAgain.First; f.ctx.Err() == nil; {
 		conn, told, err := f.tellOnce(s, g)
@@ -280,6 +289,7 @@ func (f *fence) tellOnce(s *server, g *gate) (*brpc.Conn, uint64, error) {
 	return f.tell(ctx, s)
 }
 
+// raiseAbove raises the epoch unless it is already above doubted.
 func (f *fence) raiseAbove(doubted uint64) error {
 	if f.present() > doubted {
 		return nil
@@ -295,7 +305,8 @@ func (f *fence) raiseAbove(doubted uint64) error {
 	return f.increase(f.ctx, from)
 }
 
-// tell returns once a chunkserver has confirmed the present epoch. ErrStaleEpoch.
+// tell sends the present epoch to a chunkserver, and returns the connection and the epoch that was sent. It returns
+// ErrStaleEpoch if another open has the volume.
 func (f *fence) tell(ctx context.Context, s *server) (*brpc.Conn, uint64, error) {
 	for {
 		epoch := f.present()
@@ -319,8 +330,9 @@ func (f *fence) tell(ctx context.Context, s *server) (*brpc.Conn, uint64, error)
 	}
 }
 
-// onHigherEpoch is called when a chunkserver has a higher epoch than sent. It returns nil unless that is of another open. After a
-// restart a chunkserver has the epoch of the MDS, and then gets no write until this open has a higher one. ErrStaleEpoch.
+// onHigherEpoch is called when a chunkserver has a higher epoch than sent. It returns ErrStaleEpoch if that epoch
+// belongs to another open. It may also be this open's epoch at the MDS, which a chunkserver fetches when it restarts.
+// That server then gets no write until the epoch has been raised again.
 func (f *fence) onHigherEpoch(ctx context.Context, s *server, sent uint64) error {
 	ours := f.atMDS.Load()
 	restarted, err := s.accepts(ctx, f.id, ours)
@@ -343,8 +355,8 @@ func (f *fence) onHigherEpoch(ctx context.Context, s *server, sent uint64) error
 	return nil
 }
 
-// prove returns nil if a quorum of a copyset's peers knows no newer epoch. A new owner has told a quorum too
-// before it serves, so there is none yet.
+// prove returns nil if a quorum of a copyset's peers knows no newer epoch. That proves that no new owner serves yet,
+// because a new owner must tell a quorum first.
 func (f *fence) prove(ctx context.Context, peers []*server) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -371,7 +383,8 @@ func (f *fence) prove(ctx context.Context, peers []*server) error {
 	return nil
 }
 
-// gaps returns the chunkservers that may run and do not know the epoch, and since when one has failed to answer.
+// gaps returns the chunkservers that may be running and have not confirmed the epoch, and the earliest time since which
+// one of them fails to answer.
 func (f *fence) gaps() (servers string, since time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -389,11 +402,12 @@ func (f *fence) gaps() (servers string, since time.Time) {
 	return strings.Join(names, ", "), since
 }
 
-// await waits for some time until every chunkserver knows the epoch or is down. It returns the others.
+// await waits up to timeout until every chunkserver has confirmed the epoch or is down. It returns the names of the
+// remaining ones, or "".
 func (f *fence) await(ctx context.Context, timeout time.Duration) (gaps string) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	defer context.AfterFunc(f.ctx, cancel)()
-	_ = f.changed.Until(ctx, func() bool { gaps, _ = f.gaps(); return gaps == "" }) // gaps tells
+	_ = f.changed.Until(ctx, func() bool { gaps, _ = f.gaps(); return gaps == "" }) // a timeout shows in gaps
 	return gaps
 }

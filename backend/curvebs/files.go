@@ -24,7 +24,7 @@ const maxNameSize = 4096
 // defaultBlockSize is the block size of a cluster that does not state one.
 const defaultBlockSize = 4096
 
-// pathOf returns the path in CurveBS of a volume or directory. Any bytes may be in a name. ErrInvalid.
+// pathOf returns the path in CurveBS of a volume or directory, or ErrInvalid. A name need not be UTF-8.
 func pathOf(name string) (string, error) {
 	clean := strings.TrimPrefix(name, "/")
 	if len(clean) > maxNameSize {
@@ -49,7 +49,7 @@ type file struct {
 	id       backend.VolumeID
 	geometry backend.Geometry
 	path     atomic.Pointer[string]
-	// limits are those that the MDS has last named.
+	// limits are the volume's limits as the MDS last reported them.
 	limits atomic.Pointer[curvepb.Limits]
 	// source is nil unless the volume is a lazy clone, and its segments have been asked for.
 	source atomic.Pointer[cloneSource]
@@ -62,16 +62,16 @@ type file struct {
 	// asking is held while a segment is asked for. The MDS locks the volume for that, so a second call would only
 	// occupy one of its threads.
 	asking *semaphore.Weighted
-	// checked has the time at which each segment was last compared with the MDS; see checkSegment.
+	// checked has a checkedSegment for each backend.SegmentIndex that was compared with the MDS; see checkSegment.
 	checked sync.Map
-	// unplaced is why the MDS allocates no segment, if it does not.
+	// unplaced records why the MDS refuses to allocate segments, while it does.
 	unplaced refusal
 	fills    fills
 	// views has a *view for the sn of each snapshot that was used.
 	views sync.Map
-	// pinning is held while this client makes, tends or deletes the volume's pin.
+	// pinning is held while this client makes, maintains or deletes the volume's pin.
 	pinning waits.Mutex
-	// renumbered is when the volume has got an unnamed pin, or nil if it has had a snapshot since.
+	// renumbered is when renumber last raised the volume's sn, or nil if it has not since the last snapshot.
 	renumbered atomic.Pointer[time.Time]
 }
 
@@ -103,7 +103,8 @@ func (t *fileTable) note(path string, described *curvepb.File) *file {
 	return f
 }
 
-// get returns a volume that was noted, also for the id of one of its snapshots. ErrNotFound.
+// get returns a volume that was passed to note, given its id or that of one of its snapshots. Otherwise it returns
+// ErrNotFound.
 func (t *fileTable) get(id backend.VolumeID) (*file, error) {
 	id, _ = id.Split()
 	t.mu.RLock()
@@ -179,7 +180,7 @@ func isVolume(f *curvepb.File) bool {
 
 var errDirectory = fmt.Errorf("%w: it is a directory, which only Curve's tools remove or rename", backend.ErrNotFound)
 
-// lookUp asks the MDS for the volume at a path. ErrNotFound.
+// lookUp asks the MDS for the volume at a path. It returns ErrNotFound if there is none.
 func (c *Cluster) lookUp(ctx context.Context, path string) (*file, *curvepb.File, error) {
 	var answer curvepb.FileResponse
 	err := c.mds.call(ctx, curvepb.GetFileInfo, &curvepb.FileRequest{Path: &path}, &answer)
@@ -206,7 +207,8 @@ func (c *Cluster) lookUpName(ctx context.Context, name string) (*file, *curvepb.
 	return c.lookUp(ctx, path)
 }
 
-// lookUpAgain asks for a volume that was seen before. ErrNotFound, also if another volume has its name now.
+// lookUpAgain asks the MDS for a volume that was seen before. It returns ErrNotFound if the volume is gone, also if
+// another volume has its name now.
 func (c *Cluster) lookUpAgain(ctx context.Context, f *file) (*curvepb.File, error) {
 	now, described, err := c.lookUp(ctx, *f.path.Load())
 	if err == nil && now.id != f.id {

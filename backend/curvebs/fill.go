@@ -9,8 +9,10 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Some releases make a new chunk from the file of a deleted one, without clearing it. There, the owner of a volume fills a
-// missing chunk with zeros before it first writes to it. The fill is one call, so no crash leaves a part of it undone.
+// Some releases make a new chunk from the file of a deleted one, without clearing it, so unwritten blocks would show
+// old data. On those releases, the owner of a volume fills a missing chunk with zeros before it first writes to it. The
+// fill is one call, so no crash leaves it half done. A chunk exists a moment before its zeros do, so a read that
+// overlaps a fill is repeated. Other clients do not fill, so zeros that a user asks for must still be written.
 
 // fillsAtOnce bounds the fills of one client, as each keeps a raft log busy for as long as thousands of small writes.
 const fillsAtOnce = 2
@@ -21,14 +23,16 @@ var zeros [backend.MaxChunkSize]byte
 // fills is what a client knows of the chunks of one volume that it has written.
 type fills struct {
 	chunks sync.Map // a *chunkFill for each backend.ChunkID
-	// begun and ended count the fills. A read has overlapped none if, at its end, begun is what ended was at its start.
+	// begun and ended count the fills. A read has overlapped no fill if begun, at the end of the read, equals what
+	// ended was at its start.
 	begun, ended atomic.Uint64
 }
 
 // chunkFill is the state of one chunk.
 type chunkFill struct {
 	exists atomic.Bool
-	// ended is fills.ended after the chunk's fill, and 0 without one. It is the highest value until a fill is known to have applied.
+	// ended is the value of fills.ended after this chunk's fill, or 0 if it had none. It is unended from the start of a
+	// fill until the fill is known to have been applied.
 	ended atomic.Uint64
 	// mu is held during a fill, and during a read that must not overlap one.
 	mu waits.Mutex
@@ -44,7 +48,8 @@ func (f *fills) of(id backend.ChunkID) *chunkFill {
 	return state.(*chunkFill)
 }
 
-// overlapped says whether a chunk may have been filled during a read, which began when since fills had ended.
+// overlapped reports whether a chunk may have been filled during a read. since is the value of f.ended when the read
+// began.
 func (f *fills) overlapped(id backend.ChunkID, since uint64) bool {
 	if f.begun.Load() == since {
 		return false
@@ -53,8 +58,8 @@ func (f *fills) overlapped(id backend.ChunkID, since uint64) bool {
 	return known && state.(*chunkFill).ended.Load() > since
 }
 
-// mayFill says whether a write to a chunk must see to its fill. A sharer cannot know that nobody else writes the chunk,
-// and a missing chunk of a lazy clone has the data of its source.
+// mayFill reports whether a chunk may need a fill before a write. A sharer never fills, because another client may be
+// writing the chunk. Chunks for which a lazy clone has data in its source are not filled either.
 func (c *chunks) mayFill(f *file, chunk backend.ChunkRef) bool {
 	return !c.release.ClearsChunks && !c.opts.Shared && f.sourceOf(chunk) == nil && !f.fills.of(chunk.ID).exists.Load()
 }
@@ -92,7 +97,7 @@ func (c *chunks) fill(ctx context.Context, s *session, leader *server, op *backe
 		if err != nil || len(sns) > 0 {
 			return err
 		}
-		data, seq = zeros[:op.Chunk.Size], 0 // no write has this number, so each waits for a fill that is in doubt
+		data, seq = zeros[:op.Chunk.Size], 0 // no write has seq 0, so all writes wait for a fill that is in doubt
 	}
 	if err := c.filling.Acquire(ctx, 1); err != nil {
 		return callError(leader, err)

@@ -19,8 +19,8 @@ import (
 // askTimeout is how long a chunkserver may take for a call that moves no data of a client.
 const askTimeout = time.Second
 
-// leaders has what this client believes of each copyset's leader. CurveBS does not tell terms, so a term here
-// counts the changes of belief. Only a server that names itself is believed.
+// leaders caches the leader of each copyset. CurveBS does not report raft terms, so a term here counts how often the
+// cached leader has changed. A server is cached only if it says itself that it leads.
 type leaders struct {
 	mu       sync.Mutex // guards all below; held while watchers are called
 	cached   map[backend.CopysetID]cachedLeader
@@ -96,8 +96,9 @@ func (c *chunks) Ask(id backend.ServerID, copyset backend.CopysetID) {
 	})
 }
 
-// findLeader asks a member who leads, and returns that server if it is the member itself or one that the MDS does not
-// list. The MDS learns of a new member only with a heartbeat, up to 10 s later. The caller asks the listed ones itself.
+// findLeader asks the member s who leads a copyset. It returns the leader if that is s itself or a server that the MDS
+// does not list as a member, and otherwise nil: the caller asks the listed members anyway. An unlisted server can lead
+// because the MDS learns of a new member only with a heartbeat, up to 10 s later.
 func (c *chunks) findLeader(ctx context.Context, s *server, copyset backend.CopysetID) *server {
 	named := leaderNamedBy(ctx, s, copyset)
 	if named != s.raftAddress {
@@ -129,7 +130,8 @@ func leaderNamedBy(ctx context.Context, s *server, copyset backend.CopysetID) st
 	return address
 }
 
-// candidates yields the servers that may lead a copyset: the believed leader, the listed members, and one that these name.
+// candidates yields the servers that may lead a copyset: the cached leader, the listed members, and a leader that a
+// member names.
 func (c *chunks) candidates(ctx context.Context, copyset backend.CopysetID) iter.Seq[*server] {
 	return func(yield func(*server) bool) {
 		peers, leader := c.topology.peers(copyset).servers, c.topology.server(c.of(copyset))

@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// tellTimeout is how long an open waits for all chunkservers to confirm its epoch, unless it needs them.
+	// tellTimeout is how long an open waits for all chunkservers to confirm its epoch, if it can proceed without them.
 	tellTimeout = 300 * time.Millisecond
 	// takeOverMargin is how long a takeover waits for writes that had passed the fence. A leader that is cut off
 	// steps down within 2 s.
@@ -29,7 +29,7 @@ const (
 	unlistTimeout = 2 * time.Second
 )
 
-// lock keeps other opens and closes of this client waiting, as they share entries in the volume's list.
+// lock serializes this client's opens and closes of a volume, because they share entries in its client list.
 func (f *file) lock(ctx context.Context) (unlock func(), err error) {
 	if !f.opening.Acquire(ctx) {
 		return nil, fmt.Errorf("%w: volume %q is being opened or closed: %w", backend.ErrUnreachable, f.name(), context.Cause(ctx))
@@ -70,12 +70,12 @@ func (m *meta) OpenVolume(ctx context.Context, name, owner string, mode backend.
 	}
 	info := m.info(*f.path.Load(), described)
 	info.Epoch, info.Owner = f.session.Load().opened, owner
-	// Taken, since a client that was cut off from the MDS for 50 s is in no list, and may still write.
+	// Taken is always set: a client that was cut off from the MDS for 50 s is not listed, but may still write.
 	return backend.Lease{Volume: info, Epoch: info.Epoch, Mode: mode, Session: backend.SessionID(rand.Uint64() | 1), Taken: true, Previous: f.session.Load().previous}, nil
 }
 
-// checkOpen refuses an open before it has changed anything at the MDS. Up to release 1.2.3, and in 1.3, the list
-// has one place only, so entering it would hide the client that has the volume.
+// checkOpen refuses an open before anything has changed at the MDS. Up to release 1.2.3, and in 1.3, the client list
+// holds only one entry, so entering it would hide the client that has the volume.
 func (m *meta) checkOpen(ctx context.Context, f *file, described *curvepb.File, owner string, takeOver bool) error {
 	if err := checkWritable(described); err != nil {
 		return err
@@ -154,7 +154,8 @@ func (m *meta) open(ctx context.Context, f *file, described *curvepb.File, owner
 	return described, err
 }
 
-// completeClientsOf is clientsOf, but gives the clients time to find an MDS that has just begun to lead.
+// completeClientsOf is like clientsOf. But a new MDS starts with empty lists, so after a change of MDS it first gives
+// the clients time to enter them again.
 func (c *Cluster) completeClientsOf(ctx context.Context, f *file) ([]client, error) {
 	for {
 		listed, err := c.clientsOf(ctx, f)
@@ -198,7 +199,7 @@ func (m *meta) beginSession(ctx context.Context, f *file, owner string, unfenced
 		epoch++ // only to tell this client's opens apart
 	}
 	if former != nil {
-		if former.fence.off || !unfenced { // otherwise it is closed, and still tells its epoch to chunkservers that were away
+		if former.fence.off || !unfenced { // otherwise it is closed, and keeps telling its epoch to chunkservers that were away
 			_ = former.fence.lose("it was opened again")
 		}
 		if unfenced {
@@ -228,6 +229,11 @@ func (m *meta) beginSession(ctx context.Context, f *file, owner string, unfenced
 }
 
 // takeOver returns once the clients that had the volume can no longer write.
+//
+// Curve's client is stopped only by the epoch, so every chunkserver that may be running must confirm it. A gateway also
+// stops when its write lease ends, because the MDS now reports the loss instead of renewing the lease. So a silent
+// chunkserver delays a takeover from a gateway only by the lease time. outdateLateWrites handles the writes that were
+// already sent to it.
 func (m *meta) takeOver(ctx context.Context, s *session, others []client) error {
 	margin := takeOverMargin
 	switch {
@@ -244,7 +250,7 @@ func (m *meta) takeOver(ctx context.Context, s *session, others []client) error 
 		return fmt.Errorf("%w: waiting for the last writes of %s: %w", backend.ErrUnreachable, describe(others), err)
 	}
 	m.log.Warn("took the volume over", "volume", s.file.name(), "from", describe(others))
-	for _, other := range others { // a client that goes on enters the list again, and is then reported
+	for _, other := range others { // a client that is still running enters the list again, and is then reported
 		if err := m.unlist(ctx, s.file, other); err != nil {
 			return err
 		}
@@ -267,7 +273,7 @@ func (m *meta) awaitFence(ctx context.Context, s *session, others []client) erro
 		if !warned {
 			m.log.Warn("the takeover waits", "volume", s.file.name(), "why", why)
 		}
-		if _, err := s.renew(ctx); errors.Is(err, backend.ErrStaleEpoch) { // which keeps this client in the list
+		if _, err := s.renew(ctx); errors.Is(err, backend.ErrStaleEpoch) { // the renewal keeps this client in the list
 			return err
 		}
 	}
@@ -311,7 +317,8 @@ func (m *meta) CloseVolume(ctx context.Context, id backend.VolumeID, epoch backe
 	return lost
 }
 
-// unlock closes an open. The notes come first, or a crash would make the close look like a lockout that has lapsed.
+// unlock closes an open and ends its lockout. It updates the notes first, because a crash in between would otherwise
+// make the close look like a lockout that has lapsed.
 func (m *meta) unlock(ctx context.Context, s *session) {
 	defer s.close()
 	m.tryEditNotes(ctx, s.file, func(n *notes) {
@@ -402,6 +409,7 @@ func (m *meta) watch(ctx context.Context, u *backend.VolumeUpdate) error {
 	return err
 }
 
+// markOf returns a non-zero hash of an update, by which Renew detects changes.
 func markOf(u backend.VolumeUpdate) uint64 {
 	h := fnv.New64a()
 	fmt.Fprintln(h, u.Volume.Name, u.Volume.Size, u.Volume.QoS, u.Volume.Epoch, u.Volume.Owner, u.Lost, u.Free)

@@ -69,7 +69,7 @@ func (l *link) get(ctx context.Context) (*brpc.Conn, error) {
 	}
 }
 
-// connect dials, and then stays to close the connection with the client.
+// connect dials, and then keeps running to close the connection when it fails or the client is closed.
 func (l *link) connect(attempt *dialAttempt) {
 	ctx, cancel := context.WithTimeout(l.life.ctx, dialTimeout)
 	raw, err := l.dial(ctx, l.address)

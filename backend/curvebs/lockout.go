@@ -15,16 +15,28 @@ import (
 	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
 )
 
-// Curve's own client takes the epoch of the MDS when it opens a volume, and a chunkserver accepts only the epoch that it
-// was told. So an open locks that client out: it raises the epoch twice, and tells the chunkservers the first value.
-// The close tells them the second. This file has the ways round the lockout, and what is done about each.
+// Curve's client opens a volume without checking for an owner, so a gateway has to lock it out of writing. That client
+// uses the epoch that the MDS has at its open, and a chunkserver accepts only the exact epoch that it was told. So an
+// open raises the epoch twice, and tells the chunkservers the first value. The close tells them the second.
+//
+// This file handles the four ways round the lockout:
+//
+//   - A client that opened the volume before its first epoch sends none, and cannot be fenced. CreateVolume therefore
+//     raises the epoch. In the first open of any other volume, writes wait while such a client is listed (noteOthers).
+//   - A client opens the volume between the two raises, and gets the epoch of the writes. If a new client is listed
+//     after listingDelay, the epoch is raised again (checkRaise).
+//   - A chunkserver restarts, and fetches the epoch of the MDS. While Curve's client is listed, the owner polls all
+//     chunkservers, and raises the epoch as soon as one does not answer (checkLockout). If the restart was faster, that
+//     client may have written, and the owner stops (session.increase).
+//   - A chunkserver restarts after the owner has crashed. The next open asks each chunkserver which epoch it accepts,
+//     and outdates a returning writer if that is the epoch of the MDS (lockoutHasLapsed).
 
-// listingDelay is how long after its open Curve's client is in the volume's list: a quarter of its lease, and some time
-// for the call.
+// listingDelay is how long Curve's client takes after its open to appear in the client list: a quarter of its lease,
+// plus some time for the call.
 const listingDelay = defaultLeaseTime/4 + 100*time.Millisecond
 
-// noteOthers takes note of the other clients in the volume's list. It returns whether one of Curve's may have an epoch
-// that a chunkserver accepts, now or after a restart.
+// noteOthers records the other clients in the volume's list, and holds writes while one of them cannot be fenced. It
+// reports whether one of Curve's clients may have an epoch that a chunkserver accepts, now or after a restart.
 func (s *session) noteOthers(listed []client) (mayHaveEpoch bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -40,8 +52,8 @@ func (s *session) noteOthers(listed []client) (mayHaveEpoch bool) {
 	return !s.fence.off && slices.ContainsFunc(s.others, func(c client) bool { return c.isCurves() && !slices.Contains(s.outdated, c) })
 }
 
-// checkLockout is called at each renewal. A chunkserver that restarts gets the epoch of the MDS, which Curve's client may
-// have too. So that client is outdated as soon as a chunkserver does not answer.
+// checkLockout is called at each renewal. A chunkserver that restarts gets the epoch of the MDS, which a listed client
+// of Curve's may have too. So the epoch is raised as soon as any chunkserver does not answer.
 func (s *session) checkLockout(listed []client) {
 	s.fence.tellReconnected()
 	if !s.noteOthers(listed) || !s.checking.CompareAndSwap(false, true) {
@@ -59,7 +71,8 @@ func (s *session) checkLockout(listed []client) {
 	})
 }
 
-// checkRaise follows each pair of raises. A client that has opened the volume between the two has the epoch of the writes.
+// checkRaise runs after each pair of raises. A client that opened the volume between the two has the same epoch as this
+// open's writes. So checkRaise waits until such a client would be listed, and raises the epoch again if there is one.
 func (s *session) checkRaise(epoch uint64) {
 	for pause := listingDelay; sleep(s.fence.ctx, pause) == nil && !s.closed.Load(); pause = mdsPause {
 		listed, err := s.cluster.clientsOf(s.fence.ctx, s.file)
@@ -69,7 +82,8 @@ func (s *session) checkRaise(epoch uint64) {
 	}
 }
 
-// anyServer says whether a test holds for one of some chunkservers. Each has askTimeout.
+// anyServer runs a test on all given chunkservers in parallel, for at most askTimeout, and reports whether it holds for
+// any.
 func anyServer(ctx context.Context, servers []*server, test func(context.Context, *server) bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
@@ -85,8 +99,8 @@ func anyServer(ctx context.Context, servers []*server, test func(context.Context
 	return found.Load()
 }
 
-// accepts says whether a chunkserver takes writes of a volume with an epoch. It changes nothing: a chunkserver checks the
-// epoch first, and then finds that the offset is invalid.
+// accepts reports whether a chunkserver takes writes to a volume with an epoch. It sends an empty write at an invalid
+// offset, which changes nothing: a chunkserver checks the epoch first, and then rejects the offset.
 func (s *server) accepts(ctx context.Context, id backend.VolumeID, epoch uint64) (bool, error) {
 	r := request(curvepb.OpWrite, nil, backend.ChunkRef{}, 1, 0)
 	r.FileId, r.Epoch = new(uint64(id)), &epoch
@@ -100,7 +114,8 @@ func (s *server) accepts(ctx context.Context, id backend.VolumeID, epoch uint64)
 	return answer.GetStatus() == curvepb.Invalid, nil
 }
 
-// lockoutHasLapsed says whether a chunkserver has come to accept Curve's client since an open that was never closed.
+// lockoutHasLapsed reports whether Curve's client may have written since an open that was never closed. That is
+// possible if a chunkserver now accepts epoch, the one that the open left at the MDS.
 func (c *Cluster) lockoutHasLapsed(ctx context.Context, f *file, epoch uint64, servers []*server) bool {
 	if epoch == 0 || c.notesOf(f.id).Locked != epoch {
 		return false
@@ -113,7 +128,7 @@ func (c *Cluster) lockoutHasLapsed(ctx context.Context, f *file, epoch uint64, s
 	})
 }
 
-// Unlock implements backend.Unlocker. It raises the epoch, so that a gateway that is only cut off cannot go on.
+// Unlock implements backend.Unlocker. It raises the epoch, which fences a gateway that is only cut off and not dead.
 func (m *meta) Unlock(ctx context.Context, name string) (bool, error) {
 	f, described, err := m.lookUpName(ctx, name)
 	if err != nil || described.GetEpoch() == 0 {
@@ -138,7 +153,8 @@ func (m *meta) Unlock(ctx context.Context, name string) (bool, error) {
 	return true, m.outdateOwners(ctx, f, m.opts.Owner)
 }
 
-// unlistDead takes the owning gateway out of a volume's list, and says whether there was one. ErrBusy if it comes back.
+// unlistDead removes the owning gateway from a volume's client list, and reports whether there was one. It returns
+// ErrBusy if the entry comes back, which shows that the gateway is running.
 func (m *meta) unlistDead(ctx context.Context, f *file) (found bool, _ error) {
 	owners := func() ([]client, error) {
 		listed, err := m.completeClientsOf(ctx, f)
@@ -166,7 +182,7 @@ func (m *meta) isLocked(ctx context.Context, f *file, described *curvepb.File) (
 	if m.notesOf(f.id).Locked == described.GetEpoch() {
 		return true, nil
 	}
-	if _, err := m.askSegments(ctx, f, 0, segmentCount(f, described), 1, false); err != nil { // which names chunkservers
+	if _, err := m.askSegments(ctx, f, 0, segmentCount(f, described), 1, false); err != nil { // this adds chunkservers to the topology
 		return false, err
 	}
 	return anyServer(ctx, m.topology.all(), func(ctx context.Context, s *server) bool {

@@ -12,9 +12,11 @@ import (
 	"github.com/opencurve/curve-nbd/backend/records"
 )
 
-// A chunk has changed since a snapshot if its sn is higher than the snapshot's. But Curve's client goes on with an old sn
-// while it has no MDS, and may write to a chunk after that was read from the snapshot. So a bookmark also keeps a mark
-// for each chunk, and a chunk whose mark would be another one now has changed too.
+// A bookmark finds the chunks that have changed since a pin, after the pin is gone. A chunk has changed if its sn is
+// higher than the pin's. That test is not enough, because Curve's client keeps using an old sn while it cannot reach an
+// MDS, and may write to a chunk after the transfer has read it. So a bookmark also stores a mark for each chunk, which
+// says how its sn compared with the pin's. A chunk whose mark would now be different has changed too. If Curve's client
+// was listed (snapshot.Loose), all chunks with the pin's sn count as changed.
 
 var _ backend.Layers = (*chunks)(nil)
 
@@ -38,7 +40,8 @@ func markFor(chunk, snapshot uint64) byte {
 	return markHigher
 }
 
-// marks has one for each chunk of a volume, by its position. Chunks beyond its end are missing. It is nil if they are unknown.
+// marks has the mark of each chunk of a volume, indexed by position. Chunks beyond its end are missing. It is nil if
+// the marks are unknown.
 type marks []byte
 
 func marksKey(id backend.VolumeID, sn uint64) string {
@@ -107,8 +110,8 @@ func (c *Cluster) marksOf(ctx context.Context, f *file, s *snapshot) (marks, err
 	return *v.marks.Load(), nil
 }
 
-// reallocate allocates the segments of a bookmark that Curve's client has freed since. A comparison visits only allocated
-// segments, and would otherwise miss that their chunks are gone.
+// reallocate allocates the segments of a bookmark that Curve's client has freed since. A comparison looks only at
+// allocated segments, and would otherwise miss that their chunks are gone.
 func (m *meta) reallocate(ctx context.Context, f *file, id backend.VolumeID) error {
 	_, sn := id.Split()
 	s := m.notesOf(f.id).at(sn)
@@ -140,7 +143,7 @@ func (c *chunks) Changes(ctx context.Context, id backend.VolumeID, since uint32,
 	return []backend.Extent{{Length: chunk.Size, Hole: !changed}}, err
 }
 
-// hasChanged says whether a chunk that has the sn now may differ from what a snapshot has shown.
+// hasChanged reports whether a chunk, whose present sn is now, may differ from its contents in the snapshot since.
 func (c *chunks) hasChanged(ctx context.Context, f *file, since uint32, chunk backend.ChunkRef, now uint64) (bool, error) {
 	s := c.notesOf(f.id).at(since)
 	if s == nil {

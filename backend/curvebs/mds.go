@@ -37,9 +37,9 @@ const (
 // errUnanswered is in the error of callOnce if the MDS may have served the call.
 var errUnanswered = errors.New("no answer")
 
-// mdsCallsAtOnce is well below the nine threads that an MDS has at least. A call that waits for a volume's lock
-// occupies a thread. When that happened to all threads, the MDS of commit 46d4b59 deadlocked for every client of the
-// cluster, and its standby did not take over.
+// mdsCallsAtOnce is well below nine, the least number of threads that an MDS has. A call that waits for a volume's lock
+// occupies a thread. If all threads are occupied that way, the MDS of Curve's commit 46d4b59 deadlocks for every client
+// of the cluster, and its standby does not take over.
 const mdsCallsAtOnce = 4
 
 // mdsLink is the connection to one MDS, with at most mdsCallsAtOnce calls in flight.
@@ -65,8 +65,9 @@ type mdsClient struct {
 
 	mu      sync.Mutex // guards all below
 	current int        // the link to try first
-	// answeredOn is the connection of the last answer. newSince is when another MDS may have begun to lead.
+	// answeredOn is the connection of the last answer.
 	answeredOn *brpc.Conn
+	// newSince is when another MDS may have begun to lead, with empty client lists.
 	newSince   time.Time
 	// ip is the address of this client in the lists of the MDS.
 	ip string
@@ -86,13 +87,14 @@ type response interface {
 	GetStatus() int32
 }
 
-// call makes a call that may be repeated. A status other than OK is a *statusError. ErrUnreachable.
+// call makes a call that is safe to repeat. It returns a *statusError for a status other than OK, and ErrUnreachable if
+// no MDS answers.
 func (m *mdsClient) call(ctx context.Context, method brpc.Method, request proto.Message, answer response) error {
 	_, err := m.change(ctx, method, request, answer)
 	return err
 }
 
-// change is call, and says whether an earlier attempt may have been served too.
+// change is like call, and also reports whether an earlier, unanswered attempt may have been served.
 func (m *mdsClient) change(ctx context.Context, method brpc.Method, request proto.Message, answer response) (repeated bool, err error) {
 	for search := newMDSSearch(); ; repeated = true {
 		if err = m.send(ctx, search, method, request, answer); !errors.Is(err, errUnanswered) || search.over(ctx) {
@@ -101,7 +103,7 @@ func (m *mdsClient) change(ctx context.Context, method brpc.Method, request prot
 	}
 }
 
-// callOnce is call for a request that must not be served twice. errUnanswered.
+// callOnce is call for a request that must not be served twice. It returns errUnanswered if the outcome is unknown.
 func (m *mdsClient) callOnce(ctx context.Context, method brpc.Method, request proto.Message, answer response) error {
 	search := newMDSSearch()
 	search.timeout = mdsOnceTimeout
@@ -183,7 +185,7 @@ func (m *mdsClient) failed(at int) {
 	}
 }
 
-// answered notes an answer. waited: no MDS had answered just before.
+// answered records an answer from the MDS with the index at. waited is set if the call had failed at every MDS before.
 func (m *mdsClient) answered(at int, conn *brpc.Conn, waited bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -215,7 +217,8 @@ func (m *mdsClient) localIP() string {
 	return m.ip
 }
 
-// checkUser asks for a volume that nobody has. The MDS checks date and signature before it looks.
+// checkUser checks the credentials by asking for a volume that does not exist. The MDS verifies date and signature
+// before it looks the volume up.
 func (m *mdsClient) checkUser(ctx context.Context) error {
 	err := m.call(ctx, curvepb.GetFileInfo, &curvepb.FileRequest{Path: new("/" + rand.Text())}, new(curvepb.FileResponse))
 	if statusOf(err) == curvepb.NotFound {

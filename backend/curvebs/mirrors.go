@@ -11,8 +11,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/pairing"
 )
 
-// Volumes of CurveBS can be the primary of a mirror, and hand that role over. They cannot receive rounds, for which a
-// volume needs two snapshots. The record of the mirror alone says what its volumes are.
+// A volume of CurveBS can be the primary of a mirror, and can hand that role over. It cannot receive rounds, which
+// would need two snapshots at once. A volume's role is stored only in the record of the mirror.
 
 var _ pairing.Store = (*meta)(nil)
 

@@ -14,14 +14,17 @@ import (
 	"github.com/opencurve/curve-nbd/backend/pairing"
 )
 
-// This file makes pins into snapshots that show one moment, whoever writes to their volumes.
+// This file turns pins into snapshots that show a single point in time, whichever client writes to their volumes. A pin
+// is consistent only once no write with its sn can arrive any more. The owner switches to the new sn at once, and waits
+// for its own older writes. If other clients are listed, the gateway waits twice the lease time for them to switch. For
+// a group of volumes, it holds all writes while the pins are made.
 
 const (
 	// occupiedTimeout is how long a new snapshot waits for the transfer that has its volume's pin.
 	occupiedTimeout = 20 * time.Second
 	// holdTimeout bounds how long writes wait while the MDS makes the pins.
 	holdTimeout = 5 * time.Second
-	// renumberedFor is how long an unnamed pin saves the next snapshot from making one.
+	// renumberedFor is how long after a call of renumber the next snapshot can skip its own.
 	renumberedFor = 10 * time.Minute
 )
 
@@ -33,7 +36,7 @@ type moment struct {
 	pin pin
 }
 
-// CreateSnapshots implements backend.Snapshots. Several volumes must be open here, or at no client.
+// CreateSnapshots implements backend.Snapshots. In a group of several volumes, no other client may have one open.
 func (m *meta) CreateSnapshots(ctx context.Context, names []string) (made []backend.VolumeInfo, err error) {
 	var all []*moment
 	for _, name := range names {
@@ -94,7 +97,7 @@ func (s *session) isSoleWriter() bool {
 	return s.live() && s.serving.Load() && !s.fence.off && !s.lease.isHeld()
 }
 
-// otherWriters returns the clients that may write to a volume, and that this client cannot tell of a new sn.
+// otherWriters returns the other clients that may write to a volume. This client cannot make them switch to a new sn.
 func (m *meta) otherWriters(ctx context.Context, f *file) ([]client, error) {
 	if f.session.Load().isSoleWriter() {
 		return nil, nil
@@ -115,8 +118,8 @@ func (m *meta) reserveAll(ctx context.Context, all []*moment) error {
 		if len(others) > 0 && len(all) > 1 {
 			return errNoGroup(one.file, others)
 		}
-		// Curve's client may go on with the sn of the snapshot, so the next backup must read the chunks with that sn again.
-		// A new sn keeps them few.
+		// Curve's client may keep writing with the sn of the snapshot, so the next backup must read all chunks with
+		// that sn again. Raising the sn first keeps these chunks few.
 		one.Loose = slices.ContainsFunc(others, client.isCurves)
 		if one.Loose && !one.file.isRenumbered() {
 			if err := m.whenVacant(ctx, one.file, func() error { return m.renumber(ctx, one.file) }); err != nil {
@@ -147,7 +150,8 @@ func errNoGroup(f *file, others []client) error {
 		backend.ErrBusy, describe(others), f.name())
 }
 
-// whenVacant repeats a call while it returns errOccupied, and the snapshot that is in its way will soon be gone.
+// whenVacant repeats a call while it returns errOccupied, for up to occupiedTimeout. It fails at once if the volume's
+// present snapshot will not go away by itself.
 func (m *meta) whenVacant(ctx context.Context, f *file, call func() error) error {
 	for began := time.Now(); ; {
 		err := call()
@@ -174,7 +178,7 @@ func (m *meta) whenVacant(ctx context.Context, f *file, call func() error) error
 	}
 }
 
-// isBrief says whether a snapshot is one that a backup, a copy or a round of a mirror gives up by itself.
+// isBrief reports whether a snapshot is temporary: a backup, a copy or a round of a mirror removes it when it ends.
 func (s snapshot) isBrief() bool {
 	return strings.HasPrefix(s.Name, pairing.KindBackup+"-") || !(pairing.Snapshot{Name: s.Name}).Travels()
 }
@@ -200,7 +204,7 @@ func (m *meta) pinAll(ctx context.Context, all []*moment) error {
 	return nil
 }
 
-// awaitWriters returns when no write with the sn of a snapshot can come any more.
+// awaitWriters returns when no more writes with the sn of a snapshot can arrive.
 func (m *meta) awaitWriters(ctx context.Context, all []*moment) error {
 	began := time.Now()
 	for _, one := range all {

@@ -188,7 +188,7 @@ func (m *meta) RenameVolume(ctx context.Context, id backend.VolumeID, newName st
 	info, lookUpErr := m.Volume(ctx, to)
 	switch {
 	case lookUpErr == nil && info.ID == id:
-		m.tryEditNotes(ctx, f, func(*notes) {}) // which have its path
+		m.tryEditNotes(ctx, f, func(*notes) {}) // updates the path in the notes
 		return info, nil
 	case err == nil:
 		err = fmt.Errorf("%w: it was moved again at once", errors.Join(backend.ErrNotFound, lookUpErr))

@@ -17,17 +17,17 @@ import (
 const (
 	notesPrefix = "curvebs/volume/"
 	notesFormat = 1
-	// notesTimeout bounds a call to the records from which the IO of CurveBS must stay independent.
+	// notesTimeout bounds a call to the record store, so that its failure does not block IO on CurveBS.
 	notesTimeout = time.Second
 )
 
-// notes are what gateways know of a volume and CurveBS cannot store. They are one record.
+// notes is the record in which gateways store what CurveBS cannot store about a volume.
 type notes struct {
 	Format int              `json:"format"`
 	ID     backend.VolumeID `json:"volume"`
 	// Path finds the volume after a restart, as CurveBS has no call that takes an id.
 	Path string `json:"path"`
-	// Locked is the epoch at the MDS of an open that has locked Curve's client out, and was not closed.
+	// Locked is the epoch at the MDS of an open that has locked Curve's client out and has not been closed, or 0.
 	Locked uint64      `json:"locked,omitempty"`
 	QoS    backend.QoS `json:"qos,omitzero"`
 	// Pins counts the pins that the volume has had. Each has raised its sn.
@@ -109,7 +109,7 @@ func (c *Cluster) reread() {
 	})
 }
 
-// tryReadRecords is readRecords for a caller that can do with the old copies.
+// tryReadRecords is readRecords for a caller that can continue with the old copies.
 func (c *Cluster) tryReadRecords(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, notesTimeout)
 	defer cancel()
@@ -118,7 +118,8 @@ func (c *Cluster) tryReadRecords(ctx context.Context) {
 
 var errNoNotes = errors.New("there is no record to delete")
 
-// editNotes changes the notes of a volume, and deletes them once they say nothing. change may be called again.
+// editNotes changes the notes of a volume, and deletes the record once it is empty. change may be called more than
+// once.
 func (c *Cluster) editNotes(ctx context.Context, f *file, change func(*notes) error) error {
 	_, err := records.Update(ctx, c.opts.Records, notesKey(f.id), func(old backend.Record) (_ []byte, err error) {
 		var n notes
@@ -148,7 +149,8 @@ func (c *Cluster) editNotes(ctx context.Context, f *file, change func(*notes) er
 	return c.notes.follower.Refresh(ctx)
 }
 
-// tryEditNotes is editNotes for what may be lost, since a volume must work while its records are away or their disk is full.
+// tryEditNotes is editNotes for changes that may be lost. It ignores errors, because a volume must work while the
+// record store is unreachable or full.
 func (c *Cluster) tryEditNotes(ctx context.Context, f *file, change func(*notes)) {
 	ctx, cancel := context.WithTimeout(ctx, notesTimeout)
 	defer cancel()
@@ -158,7 +160,8 @@ func (c *Cluster) tryEditNotes(ctx context.Context, f *file, change func(*notes)
 	})
 }
 
-// fileOf returns the volume with an id, also one that this process has not seen yet. ErrNotFound.
+// fileOf returns the volume with an id, or ErrNotFound. It finds a volume that this process has not seen yet by the
+// path in its notes.
 func (m *meta) fileOf(ctx context.Context, id backend.VolumeID) (*file, error) {
 	if f, err := m.files.get(id); err == nil {
 		return f, nil

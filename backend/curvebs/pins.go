@@ -26,8 +26,9 @@ const (
 	makingTime = time.Minute
 )
 
-// guard is in the list of a volume with a pin. Its version is so low that the MDS refuses every request for a snapshot.
-// Without it, Curve's snapshot server would take the pin for its own snapshot, and delete it.
+// guard is a fake client that gateways keep in the list of a volume with a pin. Without it, Curve's snapshot server
+// would adopt the pin as its own snapshot, and delete it. The guard's version is so low that the MDS refuses every
+// request for a snapshot while it is listed.
 var guard = client{"0.0.0.0", 1}
 
 const guardVersion = "0.0.0"
@@ -40,15 +41,18 @@ const (
 	pinDeleting pinState = "deleting"
 )
 
+// pin is the state of a volume's pin, as its notes store it.
 type pin struct {
-	// SN is the volume's sn before the pin, and that of the pin. With 0, no snapshot at the MDS is this pin.
+	// SN is the sn of the pin, which is the volume's sn before the pin raised it. 0 means that this is only a
+	// reservation, with no snapshot at the MDS.
 	SN    uint64   `json:"sn"`
 	State pinState `json:"state"`
 	// Made says that the MDS has confirmed the pin. Until then, a snapshot with its sn may be somebody else's.
 	Made bool `json:"made,omitempty"`
-	// asked says that the MDS may have got the call. It is not stored, so after a crash that is assumed.
+	// asked is set if the MDS may have received the call that makes the pin. It is not stored, so after a crash that is
+	// assumed.
 	asked bool
-	// The Gateway of a User has begun it at some time.
+	// User, Gateway and Began say for which user, by which gateway and when the pin was reserved.
 	User    string    `json:"user"`
 	Gateway string    `json:"gateway"`
 	Began   time.Time `json:"began"`
@@ -75,7 +79,8 @@ type pinUse bool
 
 const forGateway, forServer pinUse = false, true
 
-// reservePin notes that this gateway is about to make a pin. It locks f.pinning, which dropPin unlocks. errOccupied.
+// reservePin records in the notes that this gateway is about to make a pin. On success it has locked f.pinning, which
+// dropPin unlocks. It returns errOccupied if the volume has a pin or another snapshot at the MDS.
 func (c *Cluster) reservePin(ctx context.Context, f *file, use pinUse) (p pin, _ error) {
 	other, volume, err := c.snapshotAtMDS(ctx, f)
 	switch {
@@ -119,7 +124,7 @@ func (c *Cluster) makePin(ctx context.Context, f *file, p *pin) error {
 		return c.mds.change(ctx, curvepb.CreateSnapshot, &curvepb.FileRequest{Path: f.path.Load()}, &answer)
 	}
 	repeated, err := create()
-	if statusOf(err) == curvepb.OldClient && c.unlist(ctx, f, guard) == nil { // that of an earlier pin
+	if statusOf(err) == curvepb.OldClient && c.unlist(ctx, f, guard) == nil { // an earlier pin has left its guard
 		repeated, err = create()
 	}
 	status := statusOf(err)
@@ -147,7 +152,8 @@ func (p *pin) is(other pin) bool {
 	return p != nil && p.Began.Equal(other.Began) && p.Gateway == other.Gateway
 }
 
-// dropPin gives up a pin that this client has reserved. It returns once the pin is gone or ctx has ended.
+// dropPin deletes a pin that this client has reserved, and unlocks f.pinning. It returns once the pin is gone or ctx
+// has ended.
 func (c *Cluster) dropPin(ctx context.Context, f *file, p pin) error {
 	defer f.pinning.Unlock()
 	p.State = pinDeleting
@@ -209,8 +215,8 @@ func (c *Cluster) deletePin(ctx context.Context, f *file, p pin) error {
 	})
 }
 
-// serverHasAdopted says whether Curve's snapshot server reads a pin as its own snapshot, which it can while no guard is
-// listed. It then deletes the pin itself.
+// serverHasAdopted reports whether Curve's snapshot server has adopted a pin as its own snapshot, which can happen
+// while no guard is listed. The server then deletes the pin itself.
 func (c *Cluster) serverHasAdopted(ctx context.Context, f *file, p pin) bool {
 	if c.meta.snapshots == nil {
 		return false
@@ -221,8 +227,9 @@ func (c *Cluster) serverHasAdopted(ctx context.Context, f *file, p pin) bool {
 	return slices.ContainsFunc(all, func(s curvesnap.Snapshot) bool { return s.Status == curvesnap.SnapshotPending && s.SeqNum == p.SN })
 }
 
-// renumber raises the sn of a volume by a pin that it deletes at once. The deletion gives each chunk the new sn as its
-// least one. So chunks then refuse every write that was sent before, through whichever server it comes.
+// renumber raises the sn of a volume by making a pin and deleting it at once. The deletion makes the new sn the lowest
+// that each existing chunk accepts. Unlike the epoch, this limit is replicated and is checked when a write is applied,
+// so the chunks refuse every earlier write, on any server.
 func (c *Cluster) renumber(ctx context.Context, f *file) error {
 	p, err := c.reservePin(ctx, f, forGateway)
 	if err != nil {
@@ -245,7 +252,7 @@ func (c *Cluster) outdateLateWrites(s *session) {
 	}
 }
 
-// maintainPins looks after the pins of this user in the background, for as long as there are any.
+// maintainPins runs maintainPin in the background for each pin of this user, every maintainEvery, while there are any.
 func (c *Cluster) maintainPins() {
 	ours := func(n notes) bool { return n.Pin != nil && n.Pin.User == c.opts.User }
 	if !slices.ContainsFunc(c.notes.all(), ours) || !c.maintaining.CompareAndSwap(false, true) {
@@ -265,7 +272,8 @@ func (c *Cluster) maintainPins() {
 	})
 }
 
-// maintainPin keeps the guard of a pin listed, and deletes a pin that is of no use. After an error, the next turn tries again.
+// maintainPin keeps the guard of a pin listed, and deletes a pin that is no longer needed. After an error, the next
+// round tries again.
 func (c *Cluster) maintainPin(n notes) {
 	ctx := c.life.ctx
 	f, err := c.meta.fileOf(ctx, n.ID)

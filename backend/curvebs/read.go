@@ -16,7 +16,7 @@ type chunkRead struct {
 	op     *backend.Op
 	file   *file
 	leader *server
-	// owner: the read belongs to the open that has the volume, and has seen all its writes.
+	// owner is set if the read belongs to the open that owns the volume, which has seen all writes to it.
 	owner bool
 	index *readIndex
 	sent  time.Time
@@ -52,7 +52,7 @@ func (r *chunkRead) outcome(err error) error {
 	return nil
 }
 
-// needsCheck says whether a read that has succeeded may be wrong all the same.
+// needsCheck reports whether a successful read may still be wrong; see check.
 func (r *chunkRead) needsCheck() bool {
 	if r.op.Hole {
 		return !r.owner

@@ -8,8 +8,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
 )
 
-// leaderLease is for how long a server that has committed an entry is certain to be the only leader. Its followers
-// start no election for Curve's election timeout after they have got the entry, and this is half of the default.
+// leaderLease is how long a server that has committed an entry is certain to be the only leader. After they receive the
+// entry, its followers start no election for Curve's election timeout. leaderLease is half of the default timeout.
 const leaderLease = 500 * time.Millisecond
 
 // readIndex keeps the reads of one copyset out of its raft log, without letting them be stale.
@@ -26,11 +26,14 @@ const leaderLease = 500 * time.Millisecond
 // Later releases ignore the index.
 type readIndex struct {
 	mu sync.Mutex // guards all below
-	// highest is the highest index in any answer, and applied says whether its server counts it as applied.
+	// highest is the highest log index in any answer.
 	highest uint64
+	// applied is set if the server that reported highest counts it as applied.
 	applied bool
-	// leader has committed a request that was sent at confirmed. confirming is when a read was last sent for that.
+	// leader is the server that last committed a request of this client, or nil.
 	leader                *server
+	// confirmed is when that request was sent, and confirming when a read was last sent through the log to renew the
+	// lease.
 	confirmed, confirming time.Time
 }
 
@@ -49,7 +52,7 @@ func (x *readIndex) forRead(at *server, owner bool) *uint64 {
 	return new(uint64(0))
 }
 
-// note learns from the answer of a server to a request that was sent at some time.
+// note updates the index and the lease from a server's answer. sent is when the request was sent.
 func (x *readIndex) note(at *server, request *curvepb.ChunkRequest, answer *curvepb.ChunkResponse, sent time.Time) {
 	status, index := answer.GetStatus(), answer.GetAppliedIndex()
 	if answer.AppliedIndex == nil || status != curvepb.OK && status != curvepb.NoChunk {

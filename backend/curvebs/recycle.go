@@ -148,7 +148,8 @@ func (m *meta) RecoverNamed(ctx context.Context, name, newName string) (backend.
 	return info, nil
 }
 
-// recover gives a name to the removed volume with an id or, for nil, to the newest that had the name.
+// recover brings the removed volume with an id back under a name. If id is nil, it recovers the newest volume that had
+// the name.
 func (m *meta) recover(ctx context.Context, name string, id *uint64) (backend.VolumeInfo, error) {
 	at, err := pathOf(name)
 	if err = cmp.Or(err, m.require(curvepb.Recovery)); err != nil {

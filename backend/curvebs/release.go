@@ -18,8 +18,9 @@ import (
 // "1.2.5, 1.2.6", or is "unknown".
 func (c *Cluster) Release() string { return c.release.Name }
 
-// findRelease makes each call that only some releases have. The calls name a volume that does not exist, so they
-// change nothing, and any status shows that the MDS has the call.
+// findRelease identifies the release, which no call reports. It tries each call that only some releases have, and looks
+// the result up in curvepb's table. The calls name a volume that does not exist, so they change nothing, and any status
+// shows that the MDS has the call. Chunkservers are assumed to be as new as the MDS.
 func (m *mdsClient) findRelease(ctx context.Context) (curvepb.Release, error) {
 	nowhere := new("/" + rand.Text())
 	var found curvepb.Calls
@@ -40,7 +41,7 @@ func (m *mdsClient) findRelease(ctx context.Context) (curvepb.Release, error) {
 	return curvepb.ReleaseWith(found), nil
 }
 
-// withoutCall has the consequence and the cure for each call that a release may lack.
+// withoutCall has, for each call that a release may lack, the consequence and the advice for an error message.
 var withoutCall = map[curvepb.Calls]string{
 	curvepb.Epochs: "has no epochs, so nothing could keep a former owner from writing: " +
 		"upgrade it, use the volume read-only, or accept that risk with --curve-unfenced",

@@ -13,8 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/each"
 )
 
-// A backend.ChunkID has the chunk's position in its volume above Curve's id, as a read of a lazy clone must
-// name that position.
+// A backend.ChunkID has Curve's chunk id in its low bits, and the chunk's position in the volume in its high bits. A
+// read of a lazy clone must name that position.
 const (
 	positionShift = 40
 	maxCurveChunk = 1<<positionShift - 1
@@ -33,8 +33,8 @@ type cloneSource struct {
 // has says whether the source has data in a segment. s may be nil.
 func (s *cloneSource) has(index backend.SegmentIndex) bool { return s != nil && s.segments[index] }
 
-// inspect asks for a volume before its chunks are used, and for the source of a lazy clone. A clone of a snapshot
-// names none, as its chunks exist and know where their data is.
+// inspect fetches and checks a volume before its chunks are used. For a lazy clone of a volume, it also fetches the
+// source. A clone of a snapshot names no source, because its chunks exist and know where their data is.
 func (c *Cluster) inspect(ctx context.Context, f *file) (*curvepb.File, error) {
 	described, err := c.lookUpAgain(ctx, f)
 	if err == nil {
@@ -45,7 +45,7 @@ func (c *Cluster) inspect(ctx context.Context, f *file) (*curvepb.File, error) {
 	}
 	var answer curvepb.OpenResponse // OpenFile changes nothing
 	if err := c.mds.call(ctx, curvepb.OpenFile, &curvepb.OpenRequest{Path: f.path.Load(), Version: new(clientVersion)}, &answer); err != nil {
-		// Without the class, as "not found" would mean that the clone has a hole.
+		// The error is not wrapped, because callers would take ErrNotFound for a hole in the clone.
 		class := backend.ErrIO
 		if errors.Is(err, backend.ErrUnreachable) {
 			class = backend.ErrUnreachable
@@ -97,8 +97,9 @@ func (c *Cluster) askSegment(ctx context.Context, f *file, index backend.Segment
 	return segment, nil
 }
 
-// askSegments returns the allocated segments in [from, to), and stops once it has enough. With fill it
-// allocates the segments in which a lazy clone has data of its source, as only their chunks can read it.
+// askSegments returns the allocated segments in [from, to), but at most enough of them. With fill it also allocates the
+// segments in which the source of a lazy clone has data, because a chunkserver reads the source only for a chunk of an
+// allocated segment. That copies no data, but the pool counts the segments as allocated.
 func (c *Cluster) askSegments(ctx context.Context, f *file, from, to backend.SegmentIndex, enough int, fill bool) ([]backend.Segment, error) {
 	var all []backend.Segment
 	source := f.source.Load()
@@ -175,7 +176,8 @@ func (m *meta) SegmentsFrom(ctx context.Context, id backend.VolumeID, from backe
 	return found, len(found) > 0 && found[len(found)-1].Index+1 < count, err
 }
 
-// Segment implements backend.Segments. A hole takes one call, as every read of one comes here.
+// Segment implements backend.Segments. It makes only one call for a hole, because every read of a hole comes here:
+// Curve's client may allocate a segment at any time.
 func (m *meta) Segment(ctx context.Context, id backend.VolumeID, index backend.SegmentIndex) (backend.Segment, error) {
 	f, err := m.files.get(id)
 	if err != nil {
@@ -232,7 +234,7 @@ func (c *Cluster) allocateSource(ctx context.Context, f *file, described *curvep
 	return err
 }
 
-// recheckEvery is how often a reader compares a segment with missing chunks with the MDS.
+// recheckEvery is how often a reader that finds chunks missing compares their segment with the MDS.
 const recheckEvery = time.Second
 
 // checkSegment returns ErrStaleEpoch if a chunk is no longer a part of its volume. Curve's client frees a

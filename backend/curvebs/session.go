@@ -16,7 +16,7 @@ import (
 const (
 	// abandonedAfter is how long an open may go without Renew before it no longer counts as in use.
 	abandonedAfter = 10 * time.Second
-	// gapTimeout is how long a chunkserver may fail to confirm the epoch before that is a trouble.
+	// gapTimeout is how long a chunkserver may fail to confirm the epoch before Troubles reports it.
 	gapTimeout = 3 * time.Second
 )
 
@@ -26,18 +26,19 @@ type session struct {
 	file    *file
 	owner   string
 	client  client
-	// opened is the epoch of the lease, as the MDS had it. The fence has the present one.
+	// opened is the epoch that the MDS had after the open. It identifies the open to package volume and is constant.
+	// The fence has the present epoch.
 	opened backend.Epoch
 	// previous is the epoch before the open, or 0 if a repeated call may have raised it twice.
 	previous backend.Epoch
 	fence    *fence
 	lease    writeLease
-	// unrenewed is why the MDS refuses renewals, if it does.
+	// unrenewed records why the MDS refuses renewals, while it does.
 	unrenewed refusal
 	closed    atomic.Bool
 	// unowned is the last epoch of the MDS at which a sharer has found no owner.
 	unowned atomic.Uint64
-	// listing has an element while the open is being put into the volume's list.
+	// listing is a lock that is held while a call puts the open into the volume's client list.
 	listing chan struct{}
 	// firstEpoch says that the volume had no epoch before the open.
 	firstEpoch bool
@@ -50,8 +51,9 @@ type session struct {
 
 	mu      sync.Mutex // guards all below
 	renewed time.Time
-	// others are the other clients in the volume's list, and othersSince when the first was seen.
+	// others are the other clients in the volume's list.
 	others      []client
+	// othersSince is when others was last empty.
 	othersSince time.Time
 	// outdated are the others that had opened the volume before the epoch was last raised.
 	outdated []client
@@ -69,7 +71,8 @@ func newSession(c *Cluster, f *file, owner string, epoch uint64, leaseTime time.
 	return s
 }
 
-// sessionOf returns the open of a volume with an epoch. ErrStaleEpoch.
+// sessionOf returns the open of a volume that has an epoch, or ErrStaleEpoch. If the open has lost the volume but is
+// not closed yet, it returns both.
 func (c *Cluster) sessionOf(id backend.VolumeID, epoch backend.Epoch) (*session, error) {
 	if f, err := c.files.get(id); err == nil {
 		if s := f.session.Load(); s != nil && s.opened == epoch && !s.closed.Load() {
@@ -103,8 +106,8 @@ func (s *session) list(ctx context.Context) (*curvepb.File, error) {
 	return s.cluster.list(ctx, s.file, s.client)
 }
 
-// close returns once no call of list is in flight. The MDS could serve it after the call that leaves the list, and
-// the volume would then be busy for 50 s.
+// close marks the open as closed, and waits up to unlistTimeout for a call of list that is in flight. The MDS could
+// otherwise serve that call after the one that leaves the list, and the volume would be busy for 50 s.
 func (s *session) close() {
 	s.closed.Store(true)
 	s.fence.retire(!s.awaited.Load())
@@ -115,7 +118,8 @@ func (s *session) close() {
 	}
 }
 
-// refresh keeps the open in the volume's list, and returns the volume. ErrStaleEpoch.
+// refresh keeps the open in the volume's client list, extends its write lease, and returns the volume. It returns
+// ErrStaleEpoch if the volume is lost.
 func (s *session) refresh(ctx context.Context) (*curvepb.File, error) {
 	present, asked := s.fence.atMDS.Load(), time.Now()
 	described, err := s.list(ctx)
@@ -142,7 +146,7 @@ func (s *session) refresh(ctx context.Context) (*curvepb.File, error) {
 	return described, nil
 }
 
-// renew is refresh, and looks for other clients.
+// renew calls refresh, and then checks the client list for other clients.
 func (s *session) renew(ctx context.Context) (*curvepb.File, error) {
 	s.mu.Lock()
 	s.renewed = time.Now()
@@ -210,8 +214,9 @@ func (s *session) lockOut(servers []*server) {
 	s.cluster.life.start(func() { s.checkRaise(epoch) })
 }
 
-// increaseOnce raises the epoch at the MDS, and returns all chunkservers. The MDS does not compare it with ours, so an open
-// that has lost the volume would take it back. That is why the epoch is checked before and after.
+// increaseOnce raises the epoch at the MDS, and returns all chunkservers. The MDS has no compare-and-swap for this, so
+// an open that has lost the volume would take it back. That is why the epoch is checked before and after the call. If
+// two gateways raise it at the same moment, both lose the volume.
 //
 // Once an answer is lost, increaseOnce does not return before it knows the outcome: the rest of the session would
 // take the new epoch for another client's.
@@ -246,8 +251,9 @@ func (s *session) increaseOnce(ctx context.Context, from uint64) ([]*server, err
 	}
 }
 
-// checkOurs returns nil if this open has made the epoch of the MDS. It expects an epoch, plus at most one for each
-// call whose answer was lost. Another gateway that had raised the epoch would be in the list. ErrStaleEpoch.
+// checkOurs returns nil if this open has set the epoch that the MDS has, and otherwise ErrStaleEpoch. That epoch must
+// be expected, plus at most one for each call whose answer was lost. A higher epoch than expected counts as ours only
+// if no other gateway is listed, because one that had raised it would be.
 func (s *session) checkOurs(ctx context.Context, described *curvepb.File, expected, unanswered uint64) error {
 	switch epoch := described.GetEpoch(); {
 	case described.GetId() != uint64(s.file.id):
@@ -262,8 +268,8 @@ func (s *session) checkOurs(ctx context.Context, described *curvepb.File, expect
 	return s.fence.lose("another client has raised its epoch")
 }
 
-// awaited makes the IO of an open volume wait instead of fail if the MDS denies a call. The volume was opened as
-// the same user, so a clock has gone wrong.
+// awaited turns ErrDenied from the MDS into ErrUnreachable, so that the IO of an open volume waits instead of failing.
+// The same user has opened the volume, so the likely cause is a wrong clock.
 func awaited(err error) error {
 	if errors.Is(err, backend.ErrDenied) {
 		return fmt.Errorf("%w: %v", backend.ErrUnreachable, err)

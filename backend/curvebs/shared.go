@@ -20,13 +20,15 @@ func (c client) owns() bool      { return c.port >= firstOwnerPort }
 func (c client) isGateway() bool { return c.port >= firstSharerPort }
 func (c client) isCurves() bool  { return !c.isGateway() }
 
-// rivals returns the entries that keep an owner from opening a volume.
+// rivals returns the listed clients that conflict with an open by owner: all others or, for a sharer, the owning
+// gateways.
 func (c *Cluster) rivals(listed []client, owner string) []client {
 	return slices.DeleteFunc(without(listed, c.clientFor(owner)), func(other client) bool { return c.opts.Shared && !other.owns() })
 }
 
-// outdateOwners opens a volume as its owner, and closes it. A former owner that is only cut off is thereby fenced, and one
-// that restarts finds its clients outdated. Of the sharers only the first does so, as Curve's client may use the epoch.
+// outdateOwners opens a volume as its owner and closes it again. That fences a former owner that is only cut off, and
+// one that restarts finds its clients outdated. Only the first sharer calls it, because a later raise could fence
+// Curve's client.
 func (m *meta) outdateOwners(ctx context.Context, f *file, owner string) error {
 	s, _, err := m.beginSession(ctx, f, owner, false)
 	if err != nil {
@@ -41,8 +43,8 @@ func (m *meta) outdateOwners(ctx context.Context, f *file, owner string) error {
 	return nil
 }
 
-// yieldToOwner ends the open of a sharer if an owner has come, as one may while the sharer is cut off from the MDS. No
-// epoch fences a sharer, so this check comes before its write lease is renewed.
+// yieldToOwner ends the open of a sharer if an owner has opened the volume, which can happen while the sharer is cut
+// off from the MDS. No epoch fences a sharer, so this check must come before its write lease is renewed.
 func (s *session) yieldToOwner(ctx context.Context, epoch uint64) error {
 	if epoch == s.unowned.Load() {
 		return nil

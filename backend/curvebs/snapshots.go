@@ -34,8 +34,9 @@ func splitSnapshot(name string) (path, label string, err error) {
 
 var isLabel = regexp.MustCompile(`^[\w.-]{1,128}$`).MatchString
 
-// snapshotsOf returns the user's snapshots of a path, "" for all, oldest first. Curve's tools allow any name, and the
-// same one twice. A finished snapshot whose name is no label, or is shared, gets its UUID as its name.
+// snapshotsOf returns the user's snapshots of a path, or of all paths for "", oldest first. Curve's tools allow any
+// name, even the same one twice. A snapshot whose name is not a valid label, or is used by several finished snapshots,
+// gets its UUID as its name.
 func (s *snapshotServer) snapshotsOf(ctx context.Context, path string) ([]curvesnap.Snapshot, error) {
 	answer, err := s.call(ctx, curvesnap.ListSnapshots, curvesnap.Query{"File": path})
 	all, uses := answer.Snapshots, make(map[string]int)
@@ -53,7 +54,7 @@ func (s *snapshotServer) snapshotsOf(ctx context.Context, path string) ([]curves
 	return all, err
 }
 
-// snapshotsOfAllUsers returns the snapshots of a path, whoever has made them. They share their names in S3.
+// snapshotsOfAllUsers returns the snapshots of a path that any user has made. Their data share one namespace in S3.
 func (s *snapshotServer) snapshotsOfAllUsers(ctx context.Context, path string) ([]curvesnap.Snapshot, error) {
 	if curvesnap.CheckValue(path) != nil { // no call can have named it
 		return nil, nil
@@ -64,7 +65,8 @@ func (s *snapshotServer) snapshotsOfAllUsers(ctx context.Context, path string) (
 
 func snapshotName(s curvesnap.Snapshot) string { return strings.TrimPrefix(s.File, "/") + "@" + s.Name }
 
-// find returns the snapshot with a name or UUID, in the first of some states in which there is one. ErrNotFound.
+// find returns the snapshot with a name or UUID, or ErrNotFound. It considers only the given states, and prefers the
+// earlier ones.
 func (s *snapshotServer) find(ctx context.Context, name string, states ...curvesnap.SnapshotStatus) (curvesnap.Snapshot, error) {
 	path, label, err := splitSnapshot(name)
 	if err != nil {
@@ -217,7 +219,8 @@ func (s *snapshotServer) MakeSnapshot(ctx context.Context, name string, progress
 
 var errOtherUnfinished = errors.New("the server is still making or deleting another snapshot of the volume")
 
-// findOrBegin returns the snapshot with a name, and has the server begin it if there is none. errOtherUnfinished.
+// findOrBegin returns the snapshot with a name, and has the server begin it if there is none. It returns
+// errOtherUnfinished while the server has other work on the volume.
 //
 // The server would queue a snapshot behind its other work on the volume, but a restart shuffles that queue. A snapshot
 // that then overtakes an unfinished one takes over its moment and its data in S3. It lacks the writes since that
@@ -231,7 +234,7 @@ func (s *snapshotServer) findOrBegin(ctx context.Context, name string) (curvesna
 	if err != nil {
 		return curvesnap.Snapshot{}, err
 	}
-	// The reservation keeps out the pins, and the other gateways that share the records, until the server has listed the snapshot.
+	// Until the server lists the snapshot, the reservation excludes pins and the other gateways that share the records.
 	reserved, err := s.meta.reservePin(ctx, f, forServer)
 	if errors.Is(err, errOccupied) {
 		return curvesnap.Snapshot{}, errOtherUnfinished

@@ -18,7 +18,7 @@ import (
 const (
 	// taskPoll is how often the snapshot server is asked how far its work is.
 	taskPoll = 500 * time.Millisecond
-	// verdictLasts is for how long a server is believed to be of this cluster, or of another.
+	// verdictLasts is how long the result of checkCluster is cached.
 	verdictLasts = time.Minute
 )
 
@@ -32,7 +32,7 @@ type snapshotServer struct {
 	verdicts sync.Map // a verdict for each address
 }
 
-// verdict says whether a server belonged to this cluster at some time.
+// verdict records whether a server belonged to this cluster when it was checked.
 type verdict struct {
 	ours bool
 	at   time.Time
@@ -46,7 +46,7 @@ func (m *meta) SnapshotServer() backend.SnapshotServer {
 	return m.snapshots
 }
 
-// call makes a call at the server that leads. ErrUnreachable.
+// call makes a call at the server that leads. It returns ErrUnreachable if none answers.
 func (s *snapshotServer) call(ctx context.Context, action curvesnap.Action, query curvesnap.Query) (answer curvesnap.Answer, err error) {
 	var failures []string
 	addresses, first := s.meta.opts.SnapshotServers, int(s.current.Load())
@@ -83,8 +83,9 @@ func (s *snapshotServer) checkCluster(ctx context.Context, address string) (err 
 	return nil
 }
 
-// seesOurNames finds out whether a server uses our MDS, which none of its calls tells. It makes a directory with a
-// random name for a moment, and asks the server to clone nothing to that name. Only our server finds the name taken.
+// seesOurNames finds out whether a server uses our MDS, which none of its calls reports. It makes a temporary directory
+// with a random name, and asks the server to clone a source that does not exist to that name. Only our server finds the
+// name taken.
 func (s *snapshotServer) seesOurNames(ctx context.Context, address string) (bool, error) {
 	probe := "/curve-nbd-probe-" + rand.Text()
 	if _, err := s.client.Call(ctx, address, curvesnap.ListSnapshots, curvesnap.Query{"File": probe}); err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/curvebs/curvepb"
 )
 
-// errRemoved is for the IO of a volume that is gone. ErrNotFound would stand for a hole.
+// errRemoved is the error for IO on a volume that is gone. Callers would take ErrNotFound for a hole.
 var errRemoved = fmt.Errorf("%w: the volume was removed or renamed", backend.ErrStaleEpoch)
 
 // meaning is what a status of CurveBS means in the terms of package backend.
@@ -43,7 +43,7 @@ var mdsStatuses = map[int32]meaning{
 	curvepb.HasClones:        {backend.ErrBusy, "a lazy clone reads from it: flatten the clone first"},
 	curvepb.LazyInBin:        {backend.ErrNotSupported, "CurveBS cannot recover a lazy clone"},
 	curvepb.OldEpoch:         {backend.ErrStaleEpoch, "the MDS has a newer epoch"},
-	// These may pass, and callers wait for an MDS that is unreachable.
+	// These may be temporary. They map to ErrUnreachable so that callers wait and retry.
 	curvepb.CannotPlace: {backend.ErrUnreachable, "no pool of CurveBS takes a new segment: " +
 		"add space, purge volumes, or allow a logical pool again; `curve_ops_tool space` shows what is free"},
 	curvepb.StorageError:  {backend.ErrUnreachable, "the MDS cannot use its etcd: see its log"},
@@ -73,7 +73,7 @@ func (m *mdsClient) statusError(status int32) error {
 	return &statusError{status, what}
 }
 
-// isUnanswered says whether an error leaves open what the MDS has.
+// isUnanswered reports whether err is a failure other than ErrNotFound, which leaves the state at the MDS unknown.
 func isUnanswered(err error) bool { return err != nil && !errors.Is(err, backend.ErrNotFound) }
 
 // statusOf returns the status of the MDS in an error, and OK if it has none.

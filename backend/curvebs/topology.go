@@ -29,7 +29,7 @@ func poolOf(id backend.CopysetID) *uint32   { return new(uint32(id) / copysetsPe
 func numberOf(id backend.CopysetID) *uint32 { return new(uint32(id) % copysetsPerPool) }
 
 const (
-	// peersFresh is for how long the peers of a copyset are not asked for again.
+	// peersFresh is how long the peers of a copyset are cached.
 	peersFresh = time.Second
 	// peersTimeout is how long a caller waits for newer peers before it gets the known ones.
 	peersTimeout = 200 * time.Millisecond
@@ -112,7 +112,7 @@ func (t *topology) knownAt(raftAddress string) (found *server) {
 	return found
 }
 
-// note returns the chunkservers at locations that the MDS has named.
+// note records the locations that the MDS has named, and returns their chunkservers.
 func (t *topology) note(locations []*curvepb.Location) (servers []*server) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -11,7 +11,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
-// refusal is an answer of the MDS that IO waits out. Without a report, the volume would hang for no visible reason.
+// refusal records an error status of the MDS that makes IO wait. Without a report, the volume would hang for no visible
+// reason.
 type refusal struct{ onset.Board[struct{}, string] }
 
 // note records the outcome of a call. Errors without a status of the MDS change nothing.
@@ -23,7 +24,7 @@ func (r *refusal) note(err error) {
 	}
 }
 
-// troubles reports the refusal, if it lasts, behind what follows from it.
+// troubles reports the refusal if it still holds. The message begins with consequence.
 func (r *refusal) troubles(volume, consequence string) []backend.Trouble {
 	f, lasts := r.Get(struct{}{})
 	if !lasts {
@@ -36,8 +37,9 @@ func (r *refusal) troubles(volume, consequence string) []backend.Trouble {
 // recordsAwayAfter is longer than an MDS group of curve-nbd takes to fail over.
 const recordsAwayAfter = 5 * time.Second
 
-// Troubles reports records that are away, and volumes whose IO waits for the MDS, that another client has open too, or whose epoch a
-// chunkserver does not know. The last kind outlasts the open.
+// Troubles reports an unreachable record store, and three kinds of volumes: those whose IO waits for the MDS, those
+// that another client has open too, and those whose epoch a chunkserver has not confirmed. The last kind is reported
+// even after the volume is closed.
 func (c *Cluster) Troubles() (all []backend.Trouble) {
 	if since := c.rereading.Load(); since != nil && time.Since(*since) >= recordsAwayAfter {
 		p := problem.New(problem.NoMDS, problem.WholeCluster(), "the MDS group of --mds, which has the records for CurveBS, is away").
@@ -86,9 +88,9 @@ func (s *session) gaps() (servers string, since time.Time) {
 	return servers, since
 }
 
-// finishFences gives the chunkservers a last moment to learn the epochs that this client has raised. A chunkserver
-// demands the very epoch that it knows, and Curve's client takes that of the MDS without telling anybody. So one that
-// stays behind fails that client's writes, and the operator must hear of it.
+// finishFences briefly waits for the chunkservers to confirm the epochs that this client has raised, and logs those
+// that do not. A chunkserver accepts only the exact epoch that it knows, and Curve's client uses that of the MDS
+// without telling the chunkservers. So a server that is left behind fails that client's writes.
 func (c *Cluster) finishFences() {
 	ctx, cancel := context.WithTimeout(c.life.ctx, askTimeout)
 	defer cancel()

@@ -16,8 +16,9 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// A chunk has the sn of its last write. A snapshot is read by naming the sn that each chunk had then, which either gives
-// that data or fails. So a snapshot that is deleted under its reader causes errors, and never holes or newer data.
+// A chunk has the sn of its last write. To read a snapshot, the client asks each chunk for its sns, confirms that the
+// snapshot still exists, and then reads by the sn that the chunk had in the snapshot. Such a read returns exactly that
+// data or fails. So a snapshot that is deleted under its reader causes errors, and never holes or newer data.
 
 // view is what this client knows of a snapshot or a bookmark.
 type view struct {
@@ -28,7 +29,8 @@ type view struct {
 	marks atomic.Pointer[marks]
 }
 
-// viewedSegment has the sn of each chunk of a segment in a snapshot, 0 for a missing one. It is asked for once.
+// viewedSegment has the sn that each chunk of a segment has in a snapshot, or 0 for a missing chunk. mu guards sns,
+// which is fetched once.
 type viewedSegment struct {
 	mu  waits.Mutex
 	sns []uint64

@@ -16,7 +16,7 @@ var (
 	errRefused = errors.New("the write was refused for its epoch or its sn")
 )
 
-// noWait is a context that has ended.
+// noWait is a cancelled context. It makes beginWrite fail where it would have to wait.
 var noWait = func() context.Context {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -37,7 +37,8 @@ type chunkWrite struct {
 	answer  curvepb.ChunkResponse
 }
 
-// beginWrite returns a call that the fence and the write lease allow. It must be made, and end must follow. errNoLease.
+// beginWrite returns a call once the fence admits it, or errNoLease if the write lease does not allow it. The caller
+// must make the call, and then call end.
 func (c *chunks) beginWrite(ctx context.Context, s *session, leader *server, chunk backend.ChunkRef, off int64, data []byte, seq uint64) (*chunkWrite, error) {
 	blocks := written{chunk.ID, off, off + int64(len(data)), seq}
 	conn, epoch, err := s.fence.admit(ctx, leader, blocks)
@@ -77,7 +78,7 @@ func (w *chunkWrite) end(err error) error {
 	}
 }
 
-// mend removes the reason for errRefused.
+// mend prepares the retry after errRefused: it fetches the new sn, or has the epoch told to the chunkserver again.
 func (w *chunkWrite) mend(ctx context.Context) error {
 	if w.answer.GetStatus() == curvepb.OldSN {
 		return w.session.refreshSN(ctx, w.request.GetSn())

@@ -27,16 +27,17 @@ type writeLease struct {
 	mu      sync.Mutex // guards all below
 	sn      uint64
 	expires time.Time
-	// renewal is closed when the call that writes wait for has ended. It is nil while there is none.
+	// renewal is closed when the present attempt to renew the lease has ended. It is nil while there is none.
 	renewal chan struct{}
 	// holds counts the reasons for which no write may begin.
 	holds int
-	// inFlight counts the writes with sn, and older those with lower numbers.
+	// inFlight counts the writes in flight that carry sn, and older those that carry lower numbers.
 	inFlight, older int
 	changed         waits.Broadcast // wakes when holds or older has reached 0
 }
 
-// extend records the number that the MDS has given to a request which was made at asked.
+// extend renews the lease with the sn from an answer of the MDS. The lease counts from asked, when the request was
+// sent.
 func (l *writeLease) extend(sn uint64, asked time.Time) {
 	l.learn(sn)
 	l.mu.Lock()
@@ -46,7 +47,7 @@ func (l *writeLease) extend(sn uint64, asked time.Time) {
 	}
 }
 
-// learn has all further writes use a number, unless a higher one is known.
+// learn makes all further writes use sn, unless a higher one is known.
 func (l *writeLease) learn(sn uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -62,7 +63,7 @@ func (l *writeLease) current() uint64 {
 	return l.sn
 }
 
-// begin returns the number for a write, if one may be sent now. Then end must follow.
+// begin returns the sn for a write, and whether the write may be sent now. If so, the caller must call end afterwards.
 func (l *writeLease) begin() (sn uint64, valid bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -86,7 +87,7 @@ func (l *writeLease) end(sn uint64) {
 	}
 }
 
-// hold keeps writes from beginning, or takes that back.
+// hold adds or removes one reason for which no write may begin.
 func (l *writeLease) hold(held bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -133,7 +134,8 @@ func (l *writeLease) renewing(life *lifetime, renew func()) <-chan struct{} {
 }
 
 // awaitLease returns after one attempt to renew the write lease, which all waiting writes share. If the MDS does not
-// answer, it asks peers whether the volume was taken over, so that the writes do not wait in vain. ErrStaleEpoch.
+// answer, it asks peers whether the volume was taken over, so that the writes of a lost volume fail instead of waiting.
+// It returns ErrStaleEpoch in that case.
 func (s *session) awaitLease(ctx context.Context, peers []*server) error {
 	attempted := s.lease.renewing(s.cluster.life, func() {
 		if s.lease.isHeld() {

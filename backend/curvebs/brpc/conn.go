@@ -16,11 +16,11 @@ import (
 )
 
 const (
-	// writeGrace is how long a payload that is being written may still take when its call is given up.
+	// writeGrace is how long the writer may keep writing the payload of a call that was abandoned.
 	writeGrace = 50 * time.Millisecond
-	// deadAfter is how long a connection may answer nothing before a call that is given up ends it.
+	// deadAfter is how long a connection may be silent. After that, abandoning a call resets the connection.
 	deadAfter = 5 * time.Second
-	// CopyUpTo is the largest payload that is copied behind its frame. A larger one is written from where it is.
+	// CopyUpTo is the largest payload that is copied into its frame. A larger one is written from the caller's buffer.
 	CopyUpTo = 16 << 10
 	// readBuffer is so small that most of a large payload goes straight to its destination.
 	readBuffer = 32 << 10
@@ -43,8 +43,9 @@ type Call struct {
 
 	id    int64
 	frame []byte
-	// done receives the outcome of Do, and that of any call after it was given up. then gets that of Start.
+	// done receives the outcome of Do, and the late outcome of any abandoned call.
 	done chan error
+	// then receives the outcome of Start.
 	then func(error)
 	// Guarded by Conn.mu:
 	state     callState
@@ -146,7 +147,7 @@ func (c *Conn) Start(call *Call, then func(error)) {
 	}
 }
 
-// Cancel gives up a call of Start, also before that has begun. Unless it is complete by then, it fails.
+// Cancel abandons a call of Start, which then fails unless it is already complete. Cancel may be called before Start.
 func (c *Conn) Cancel(call *Call) {
 	c.mu.Lock()
 	var then func(error)
@@ -160,7 +161,7 @@ func (c *Conn) Cancel(call *Call) {
 	}
 }
 
-// givenUp returns the error of a call that was given up.
+// givenUp returns the error of an abandoned call.
 func givenUp(sent bool, cause error) error {
 	if !sent {
 		return fmt.Errorf("%w: %w", ErrNotSent, cause)
@@ -168,8 +169,8 @@ func givenUp(sent bool, cause error) error {
 	return cause
 }
 
-// Settle waits for the late answer to a call with a payload that was given up, and says whether it has
-// come. If it has not after timeout, Settle resets the connection, which drops what is not delivered yet.
+// Settle waits for the late answer to an abandoned call with a payload, and reports whether it came. If none comes
+// within timeout, Settle resets the connection, so that the kernel does not deliver the request later.
 func (c *Conn) Settle(call *Call, timeout time.Duration) (answered bool) {
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
@@ -191,8 +192,8 @@ func (c *Conn) start(call *Call) error {
 	return err
 }
 
-// enqueue makes the frame of a call. If no other call is in flight, the socket has room for a small frame. Then
-// the caller sends it, which saves waking the writer.
+// enqueue encodes a call and queues it for the writer. A small call that is the only one in flight is not queued:
+// enqueue returns alone, and the caller sends it. The socket has room for it then, and this saves waking the writer.
 func (c *Conn) enqueue(call *Call) (alone bool, err error) {
 	small, room := len(call.Payload) <= CopyUpTo, 160
 	if small {

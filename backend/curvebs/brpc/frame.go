@@ -56,8 +56,8 @@ type RemoteError struct {
 
 func (e *RemoteError) Error() string { return fmt.Sprintf("code %d, %.200q", e.Code, e.Text) }
 
-// AppendRequest appends the frame of a request to dst, without the payload that must follow. It
-// refuses a payload whose size differs from the size that the message states.
+// AppendRequest appends the frame of a request to dst, without the payload that must follow. It refuses a payload whose
+// size differs from the size that the message states, because such a write aborts every replica of CurveBS.
 func AppendRequest(dst []byte, method Method, id int64, message proto.Message, payload []byte) ([]byte, error) {
 	stated := 0
 	if sized, ok := message.(sized); ok {
@@ -90,8 +90,8 @@ func AppendFrame(dst []byte, meta *Meta, message proto.Message, payloadSize int)
 	return frame, nil
 }
 
-// ReadFrame reads a frame up to its payload, whose size is in meta. The caller reads the payload next.
-// The message is valid until then. errProtocol.
+// ReadFrame reads a frame up to its payload, whose size is in meta. The caller reads the payload next, and the message
+// is valid until then. A malformed frame gives errProtocol.
 func ReadFrame(r *bufio.Reader, meta *Meta) (message []byte, err error) {
 	head, err := next(r, headSize)
 	if err != nil {

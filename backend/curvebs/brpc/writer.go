@@ -61,7 +61,8 @@ func (c *Conn) nextBatch(buffers [][]byte) (_ [][]byte, lender *Call) {
 	return buffers, lender
 }
 
-// sent follows every write to the connection. lender is the call whose payload it has used, or nil.
+// sent is called after every write to the connection. lender is the call whose payload buffer the write has used, or
+// nil.
 func (c *Conn) sent(lender *Call, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -177,8 +177,8 @@ func Sign(request proto.Message, user, password string, at time.Time) {
 	}
 }
 
-// PayloadSize implements brpc.Sized. A chunkserver logs a write before it looks at the payload. If the
-// size differs, every replica of the copyset then aborts when it applies the write.
+// PayloadSize lets brpc.AppendRequest check the payload. A chunkserver logs a write before it looks at the payload. If
+// the size differs, every replica of the copyset then aborts when it applies the write.
 func (r *ChunkRequest) PayloadSize() int {
 	if r.GetOp() != OpWrite {
 		return 0

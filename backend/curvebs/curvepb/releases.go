@@ -6,8 +6,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/curvebs/brpc"
 )
 
-// Calls is a set of the calls that only some releases have. No call of an MDS names its release, so a client tells
-// the releases apart by this set.
+// Calls is a set of the calls that only some releases have. No call of an MDS reports its release, so a client
+// identifies the release by this set.
 type Calls uint8
 
 // The members of Calls.
@@ -32,11 +32,11 @@ var OptionalMethods = map[Calls]brpc.Method{
 type Release struct {
 	Name string
 	Calls
-	// ClearsChunks: a new chunk reads as zeros. Otherwise it is made from the file of a deleted chunk, and shows
-	// the data of that one wherever it was not written.
+	// ClearsChunks is set if a new chunk reads as zeros. Otherwise it is made from the file of a deleted chunk, and
+	// shows that chunk's data wherever it was not written.
 	ClearsChunks bool
-	// LeaseReads: a leader serves reads under a raft lease. Otherwise it puts a read into the raft log, unless the
-	// read names an index that the leader has applied.
+	// LeaseReads is set if a leader serves reads under a raft lease. Otherwise it puts a read into the raft log, unless
+	// the read names an index that the leader has applied.
 	LeaseReads bool
 }
 

@@ -46,7 +46,8 @@ func CheckValue(text string) error {
 	return nil
 }
 
-// Call makes a call at the server with an address. A refusal is a Code. ErrUnreachable, ErrInvalid.
+// Call makes a call at the server with an address. If the server refuses, the error is a Code. Other errors are
+// ErrUnreachable or ErrInvalid.
 func (c *Client) Call(ctx context.Context, address string, action Action, query Query) (Answer, error) {
 	arguments := Query{"Action": string(action), "Version": "0.0.6", "User": c.user, "Limit": strconv.Itoa(maxEntries)}
 	maps.Copy(arguments, query)
@@ -71,7 +72,7 @@ func (c *Client) Call(ctx context.Context, address string, action Action, query 
 	}
 	defer response.Body.Close()
 	answer, err := decode(response.Body)
-	if errors.Is(err, errNoAnswer) { // such as that of a proxy whose servers are away
+	if errors.Is(err, errNoAnswer) { // for example, the error page of a proxy whose servers are down
 		return Answer{}, fmt.Errorf("%s is %w: %v (HTTP status %d)", address, backend.ErrUnreachable, err, response.StatusCode)
 	}
 	return answer, err
