@@ -14,9 +14,9 @@ import (
 // Attachment is a connection that a server serves without a handshake.
 type Attachment struct{ conn *conn }
 
-// Attach serves a connection without a handshake, with simple replies, as the kernel wants it.
-// The server closes nc and releases h, also on an error. siblings, if not nil, are the
-// connections of the same client. backend.ErrClosed after Shutdown.
+// Attach serves a connection without a handshake and with simple replies, as the kernel expects. The server closes nc
+// and releases h, also on an error. siblings, if not nil, are the connections of the same client. After Shutdown,
+// Attach returns backend.ErrClosed.
 func (s *Server) Attach(nc net.Conn, h *gateway.Handle, siblings *Siblings) (*Attachment, error) {
 	a := &Attachment{}
 	if s.Server.Attach(nc, func(sc *stream.Conn) stream.Client {
@@ -42,16 +42,15 @@ func (a *Attachment) Ended() <-chan struct{} { return a.conn.Ended() }
 // Cut closes the connection, without replies to what is under way.
 func (a *Attachment) Cut(reason string) { a.conn.Cut(reason) }
 
-// Detach stops serving between two requests, answers those that were read, and returns the
-// socket. Another process can serve it on, and the client notices nothing. It returns nil when
-// the connection broke before.
+// Detach stops serving between two requests, answers those that were read, and returns the socket. Another process can
+// continue to serve it, and the client notices nothing. Detach returns nil if the connection has already broken.
 func (a *Attachment) Detach() *os.File {
 	a.conn.In.Interrupt()
 	<-a.Ended()
 	return a.conn.detached
 }
 
-// detach keeps a reference of the socket, as the server closes its own.
+// detach duplicates the socket's descriptor, because the server closes its own.
 func (c *conn) detach() error {
 	unixConn, ok := c.Socket.(*net.UnixConn)
 	if !ok {

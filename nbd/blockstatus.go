@@ -15,12 +15,13 @@ import (
 // either form.
 const maxExtents = 4000
 
-// maxLongStatuses bounds the replies of that size that a connection has under way. They take
-// as much memory as a batch of reads, should the client not read them.
+// maxLongStatuses bounds the replies with several extents that a connection has in flight. If the client does not read
+// them, they take as much memory as a batch of reads.
 const maxLongStatuses = 4
 
-// status serves BLOCK_STATUS on another goroutine, since it may wait for metadata. The reply
-// is encoded into the command's buffer.
+// status queues a BLOCK_STATUS for another goroutine, since it may wait for metadata. A list of extents can be large,
+// and a client need not read its replies. So the reply is encoded into a gateway.Buffer, where it counts against the
+// gateway's memory limits.
 func (c *conn) status(cmd *command) (err error) {
 	asked := contextSet(1)<<len(c.contexts) - 1
 	if cmd.Payload {
@@ -81,9 +82,9 @@ func (cmd *command) extents(asked contextSet) int {
 // longStatus says whether the reply may have more than one extent.
 func (t *task) longStatus() bool { return t.contexts.count()*t.command.extents(t.contexts) > 1 }
 
-// statuses are the BLOCK_STATUS commands of a connection that wait for their extents. They
-// are served one after the other: while the extents of a fragmented chunk are collected, they
-// take several times the memory of the reply.
+// statuses queues the BLOCK_STATUS commands of a connection. They are served one at a time, because collecting the
+// extents of a fragmented chunk takes several times the memory of the reply. So a command that waits for a copyset
+// without a leader delays the next one.
 type statuses struct {
 	long chan struct{} // has an entry for each long reply under way
 
@@ -102,7 +103,7 @@ func (s *statuses) add(t *task) {
 	}
 }
 
-// work ends when nothing waits.
+// work serves the queue, and returns when it is empty.
 func (s *statuses) work() {
 	room := extentRooms.Get().(*[]backend.Extent)
 	defer extentRooms.Put(room)
@@ -112,7 +113,7 @@ func (s *statuses) work() {
 	}
 }
 
-// extentRooms has slices to collect extents in.
+// extentRooms pools the scratch slices in which extents are collected.
 var extentRooms = sync.Pool{New: func() any { return new([]backend.Extent) }}
 
 func (s *statuses) next() *task {
@@ -161,7 +162,8 @@ func (f format) statusSize(extents int) int {
 	return structuredReplySize + 4 + 8*extents
 }
 
-// blockStatus makes the reply in the task's buffer: a chunk for each context. room is for collecting extents.
+// blockStatus encodes the reply into the task's buffer, with one chunk for each context. room is scratch space for the
+// extents.
 func (t *task) blockStatus(room *[]backend.Extent) ([]byte, error) {
 	reply := t.buffer.Head[:0]
 	if t.longStatus() {

@@ -14,9 +14,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend/attach"
 )
 
-// A gateway that is replaced passes the connections of its local clients on to its successor. It stops each between
-// two requests, and sends the socket with what the handshake has settled. The client notices only a pause. A connection
-// with TLS cannot be passed on, because crypto/tls does not give its keys away.
+// A gateway that is replaced passes the connections of its local clients to its successor. It stops each connection
+// between two requests, and sends the socket with the result of the handshake. The client notices only a pause. A
+// connection with TLS cannot be passed on, because crypto/tls does not export its keys.
 
 // Handed is a connection on its way from one gateway to the next.
 type Handed struct {
@@ -25,28 +25,28 @@ type Handed struct {
 	State string
 }
 
-// agreement is Handed.State. A successor closes a connection with another version.
+// agreement is the content of Handed.State. A successor closes a connection whose version it does not know.
 type agreement struct {
 	Version  int    `json:"v"`
 	Listener string `json:"on"`
 	Volume   string `json:"volume"`
-	// Identity keeps the client from going on with a volume that has only got the name of its own.
+	// Identity keeps the client from continuing with another volume that has taken the name.
 	Identity   string `json:"id"`
 	Structured bool   `json:"structured,omitempty"`
 	Extended   bool   `json:"extended,omitempty"`
 	ReadOnly   bool   `json:"ro,omitempty"`
 	// Allocation says that base:allocation is the one meta context.
 	Allocation bool `json:"allocation,omitempty"`
-	// Stamp is nil from release 4, so the client may have written.
+	// Stamp is nil if a gateway of release 4 has sent the state. The client must then be assumed to have written.
 	Stamp *attach.Stamp `json:"stamp"`
 }
 
 // An outdated client has a version of its own, because a successor of release 4 would ignore its stamp.
 const agreementVersion, outdatedVersion = 1, 2
 
-// handOver has the connections that a server passes on, and those that it has got.
+// handOver has the connections that a server passes to its successor, and those that it has inherited.
 type handOver struct {
-	// from is nil until HandOver.
+	// from selects the listeners whose connections are passed on. It is nil until HandOver.
 	from atomic.Pointer[func(net.Addr) bool]
 	// resuming has the agreement of each net.Conn that was handed to this server and is not served yet.
 	resuming sync.Map
@@ -65,7 +65,8 @@ func (s *Server) HandOver(ctx context.Context, from func(net.Addr) bool) ([]Hand
 	return slices.Clone(s.handOver.handed), err
 }
 
-// noteMovable is called after the handshake. A dirty bitmap has state that the next gateway would lack.
+// noteMovable records after the handshake whether the connection can be handed over. One with a dirty bitmap cannot,
+// because the next gateway would lack the bitmap's state.
 func (c *conn) noteMovable() {
 	_, isUnix := c.Socket.(*net.UnixConn)
 	hasBitmap := slices.ContainsFunc(c.contexts, func(m metaContext) bool { return m.name != allocationContext })
@@ -81,7 +82,8 @@ func (c *conn) Drain() {
 	}
 }
 
-// agreement describes a connection that is to be passed on, but for its stamp, which requests in flight may still change.
+// agreement describes a connection that is to be passed on. passOn adds the stamp later, because requests in flight may
+// still change it.
 func (c *conn) agreement() (*agreement, error) {
 	ctx, cancel := context.WithTimeout(c.Context(), describePatience)
 	defer cancel()
@@ -111,8 +113,8 @@ func (c *conn) passOn(a *agreement) error {
 	return nil
 }
 
-// Resume returns a listener that first accepts those of the handed connections which have come through its address. So
-// they count in its limits, and obey its rule for TLS. The caller closes the sockets of handed afterwards.
+// Resume returns a listener that first accepts the handed connections that originally came through l's address. They
+// thus count against its limits, and obey its rule for TLS. The caller closes the sockets of handed afterwards.
 func (s *Server) Resume(l net.Listener, handed []Handed) net.Listener {
 	r := &resuming{Listener: l, first: make(chan net.Conn, len(handed))}
 	for _, h := range handed {
@@ -148,7 +150,7 @@ func (r *resuming) Close() error {
 	return r.Listener.Close()
 }
 
-// resume takes the place of the handshake for a connection that was handed over.
+// resume replaces the handshake for a connection that was handed over.
 func (c *conn) resume(a agreement) error {
 	if c.encryption().Required {
 		return errors.New("the client has come without TLS, which this gateway requires")

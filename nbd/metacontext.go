@@ -20,10 +20,10 @@ const (
 	stateDirty = uint32(1)
 )
 
-// metaContext is something that BLOCK_STATUS can tell about an export.
+// metaContext is one kind of information that BLOCK_STATUS reports: allocation, or a dirty bitmap.
 type metaContext struct {
 	name string
-	// since is the snapshot of a dirty bitmap that is selected.
+	// since is the snapshot to which a selected dirty bitmap refers. It is nil for base:allocation.
 	since *volume.Baseline
 }
 
@@ -39,8 +39,8 @@ func (m metaContext) extents(c *conn, cmd *command, limit int, dst []backend.Ext
 	return c.handle.Changes(c.Context(), m.since, cmd.offset(), cmd.length(), limit, dst)
 }
 
-// state returns the flags of an extent. A client that writes relies on the flag for zeros, and skips zeroing such a
-// range. So it does not get the flag if a write nearby could change the range.
+// state returns the flags of an extent. A client that writes relies on the zero flag, and skips zeroing such a range.
+// So on a store with DirtyHoles, where a write nearby can change what a hole reads as, it does not get that flag.
 func (m metaContext) state(c *conn, e backend.Extent) uint32 {
 	switch {
 	case m.since == nil && e.Hole && c.server.gateway.Traits().DirtyHoles && !c.readOnly && !c.handle.Info().ReadOnly:
@@ -89,7 +89,7 @@ func (n *negotiation) metaContext(ctx context.Context, option uint32, data []byt
 	return n.reply(option, repAck, "")
 }
 
-// findContexts returns the contexts that queries pick: by name, or, in a list, by a namespace.
+// findContexts returns the contexts that the queries match by name or, when listing, by namespace.
 func (n *negotiation) findContexts(ctx context.Context, export string, queries []string, listing bool) (found []metaContext, err error) {
 	everything := listing && len(queries) == 0
 	picked := func(name string) bool {
@@ -100,7 +100,8 @@ func (n *negotiation) findContexts(ctx context.Context, export string, queries [
 	if picked(allocationContext) {
 		found = append(found, metaContext{name: allocationContext})
 	}
-	// Other clients must be able to connect to an open export while the MDS is away.
+	// Snapshots are looked up only if a query needs them, so that other clients can connect to an open export while the
+	// MDS is away.
 	if !everything && !slices.ContainsFunc(queries, func(q string) bool { return strings.HasPrefix(q, "qemu:") }) {
 		return found, nil
 	}

@@ -11,18 +11,20 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/stream"
 )
 
-// OptMirror is an option of ours. It has no data, and after its acknowledgement the connection carries the stream of a mirror
-// from another site. So mirrors need no port, certificates or access rules of their own.
+// OptMirror is a private NBD option of curve-nbd. It has no data, and after its acknowledgement the connection carries
+// the stream of a mirror from another site. So mirrors need no port, certificates or access rules of their own.
 const OptMirror uint32 = 0x4356_0001
 
 // MirrorPeer is the other site of a mirror.
 type MirrorPeer interface {
 	// Who returns the name in its certificate, or "", and its address.
 	Who() (client, address string)
-	// MayWrite returns backend.ErrDenied unless it may write a volume. The connection is cut when that is taken back.
+	// MayWrite returns backend.ErrDenied unless the peer may write a volume. The connection is cut if that right is
+	// withdrawn later.
 	MayWrite(ctx context.Context, volume string, id backend.VolumeID) error
-	// MayCreate returns backend.ErrDenied unless it may create a volume. Created says that it has, and lets it write.
+	// MayCreate returns backend.ErrDenied unless the peer may create a volume.
 	MayCreate(ctx context.Context, volume string) error
+	// Created records that the peer has created a volume, and lets it write to that volume.
 	Created(ctx context.Context, volume string, id backend.VolumeID) error
 }
 

@@ -22,18 +22,20 @@ type Access interface {
 	Created(ctx context.Context, client, volume string, id backend.VolumeID) error
 }
 
-// stay is what the watchdog needs to know of a client that is in the transmission phase.
+// stay records which volume a client in the transmission phase uses, so that checkPermission can check it again. It is
+// not changed once stored.
 type stay struct {
 	volume string
 	id     backend.VolumeID
 	writes bool
-	// next is a further volume of a mirror.
+	// next is the next volume, on a mirror's connection that uses several.
 	next *stay
 }
 
 var errNotAllowed = errors.New("not allowed")
 
-// checkUser returns the error of Options.Admit for a client without a certificate, and logs it once.
+// checkUser applies Options.Admit to a client without a certificate. It calls Admit only once for a connection, and
+// logs a refusal.
 func (c *conn) checkUser() error {
 	if c.server.opts.Admit == nil || c.certificate.Load() != nil {
 		return nil
@@ -55,8 +57,8 @@ func (c *conn) access() Access {
 	return c.encryption().Access
 }
 
-// permit describes a volume, and says whether the client may write to it. errNotAllowed if it may not even read. Whether
-// there is such a volume it then does not learn.
+// permit describes a volume, and reports whether the client may write to it. If the client may not even read, permit
+// returns errNotAllowed whether or not the volume exists, so that names do not leak.
 func (c *conn) permit(ctx context.Context, volume string) (info gateway.Info, writes bool, err error) {
 	info, err = c.server.gateway.Describe(ctx, volume)
 	if c.access() == nil {
@@ -71,7 +73,7 @@ func (c *conn) permit(ctx context.Context, volume string) (info gateway.Info, wr
 	return info, write, err
 }
 
-// permitted are those of some volumes that the client may use.
+// permitted returns those of the given volumes that the client may read.
 func (c *conn) permitted(volumes []gateway.Listed) []gateway.Listed {
 	access := c.access()
 	if access == nil {
@@ -86,7 +88,7 @@ func (c *conn) permitted(volumes []gateway.Listed) []gateway.Listed {
 	return own
 }
 
-// checkPermission returns an error when the client may no longer do what it could when it came.
+// checkPermission returns an error if the client has lost a right that it had when it opened the export.
 func (c *conn) checkPermission() error {
 	access := c.access()
 	for now := c.stay.Load(); access != nil && now != nil; now = now.next {
@@ -97,14 +99,14 @@ func (c *conn) checkPermission() error {
 	return nil
 }
 
-// begin notes what the client may do from now on.
+// begin records the volume and the rights with which the client enters the transmission phase.
 func (c *conn) begin(writes bool) {
 	c.readOnly = !writes
 	info := c.handle.Info()
 	c.stay.Store(&stay{volume: info.Name, id: info.ID, writes: writes})
 }
 
-// restrict is info as a client sees it that may write, or not.
+// restrict returns info as the client should see it: read-only unless it may write.
 func restrict(info gateway.Info, writes bool) gateway.Info {
 	info.ReadOnly = info.ReadOnly || !writes
 	return info

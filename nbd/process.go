@@ -27,8 +27,8 @@ func (c *conn) identify() attach.Writer {
 	return attach.Writer{Name: name, Process: id}
 }
 
-// noteEnd tells the gateway whether the client has left for good. Other programs may have the same address, so there
-// only a connection that has written speaks for the client.
+// noteEnd tells the gateway whether the client has disconnected in an orderly way. Several programs may share an
+// address. So unless the client is a known process, only a connection that has written counts.
 func (c *conn) noteEnd() {
 	if c.wrote || c.isProcess {
 		c.handle.Attachment().Goodbye(c.disconnected)

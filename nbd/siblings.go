@@ -12,13 +12,12 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/stream"
 )
 
-// Siblings are the connections of one client. When one fails, the client sends its requests
-// again over another, as the kernel does. The old copy of a write must not land after a newer
-// write. So before a connection serves a request, it waits for siblings that the client has
-// given up, until nothing of theirs is under way.
+// Siblings are the connections of one client. When one fails, a client such as the kernel resends its requests over
+// another. The old copy of a write must not land after a newer write. So before a connection serves a request, it waits
+// until every sibling that the client has closed has no request in flight.
 //
-// The client closes a connection before it sends again. So if no sibling is closed after a
-// request was read, none has an older copy of it.
+// The client closes a connection before it resends. So if all siblings are still open after a request was read, none of
+// them has an older copy of it.
 type Siblings struct {
 	mu    sync.Mutex // guards all below
 	conns []*conn
@@ -37,7 +36,7 @@ func (s *Siblings) add(c *conn) {
 	}
 }
 
-// remove is called once nothing of c is under way any more.
+// remove is called once c has no request in flight any more.
 func (s *Siblings) remove(c *conn) {
 	s.mu.Lock()
 	s.conns = slices.DeleteFunc(s.conns, func(x *conn) bool { return x == c })
@@ -52,13 +51,12 @@ func (s *Siblings) remove(c *conn) {
 	close(c.over)
 }
 
-// givenUp says whether the client has given c up. If not, it returns another connection that
-// the client has given up, or nil: two that are given up must not wait for each other.
+// givenUp reports whether the client has closed c. Only if not, it returns another connection that the client has
+// closed, or nil. Two closed connections therefore never wait for each other.
 func (s *Siblings) givenUp(c *conn) (self bool, other *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// With one connection there is no other to send again on. One that is added later
-	// waits for it.
+	// With one connection, the client has no other to resend on. A connection that is added later waits for this one.
 	if len(s.conns) == 1 || s.hungUp.none() && !slices.ContainsFunc(s.conns, (*conn).wasCut) {
 		return false, nil
 	}
@@ -101,12 +99,12 @@ type hangUp struct {
 	yes bool
 }
 
-// up says that the connection is closed, by the client or here.
+// up reports whether either side has closed the connection.
 func (h *hangUp) up(raw syscall.RawConn) bool {
 	if h.ask == nil {
 		h.ask = func(fd uintptr) {
 			fds := [1]unix.PollFd{{Fd: int32(fd), Events: unix.POLLRDHUP}}
-			n, _ := unix.Poll(fds[:], 0) // what cannot be asked is not hung up
+			n, _ := unix.Poll(fds[:], 0) // a failed poll counts as not hung up
 			h.yes = n > 0 && fds[0].Revents&(unix.POLLRDHUP|unix.POLLHUP|unix.POLLERR) != 0
 		}
 	}
@@ -117,8 +115,8 @@ func (h *hangUp) up(raw syscall.RawConn) bool {
 // wasCut says that c was closed on this side.
 func (c *conn) wasCut() bool { return c.Context().Err() != nil }
 
-// hangUps finds out with one system call that no client has closed any of many connections.
-// It does not see those that were closed here.
+// hangUps checks with one system call whether the client has closed any of several connections. It does not see
+// connections that were closed on this side.
 type hangUps struct {
 	fd     int // an epoll instance, -1 if there is none: ask each connection then
 	events [1]unix.EpollEvent
@@ -140,7 +138,7 @@ func (h *hangUps) add(c *conn) {
 	if h.fd < 0 {
 		return
 	}
-	// An error means that it is closed here, which wasCut says.
+	// An error means that c was closed on this side, which wasCut reports.
 	_ = c.Raw().Control(func(fd uintptr) {
 		if unix.EpollCtl(h.fd, unix.EPOLL_CTL_ADD, int(fd), &unix.EpollEvent{Events: unix.EPOLLRDHUP}) != nil {
 			h.close()

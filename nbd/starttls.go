@@ -12,8 +12,8 @@ import (
 type Encryption struct {
 	// TLS is the server's side.
 	TLS *tls.Config
-	// Check, if not nil, says what is wrong with the certificate of a client that is connected. It is
-	// asked every second, and an error ends the connection.
+	// Check, if not nil, is called every second with the certificate of each connected client. An error ends the
+	// connection.
 	Check func(*x509.Certificate) error
 	// Access says which volumes a client may use, by the name in its certificate; nil for all.
 	Access Access
@@ -36,7 +36,7 @@ func (c *conn) encryption() Encryption {
 	return l.Encryption
 }
 
-// tooPlain says that the client has to encrypt before it asks for that option.
+// tooPlain reports whether an option must be refused because the client has not started TLS yet.
 func (n *negotiation) tooPlain(option uint32) bool {
 	return n.encryption().Required && !n.sealed && option != optStartTLS && option != optAbort
 }
@@ -62,7 +62,7 @@ func (n *negotiation) startTLS(data []byte) error {
 	}
 	n.Heard()
 	n.sealed = true
-	// What was agreed on in clear text may not be the client's will (CVE-2021-3716).
+	// A man in the middle may have injected options in clear text, so the negotiation starts again (CVE-2021-3716).
 	n.format, n.selected, n.metaExport = format{}, nil, ""
 	if len(state.PeerCertificates) > 0 {
 		n.client = state.PeerCertificates[0].Subject.CommonName
@@ -74,8 +74,8 @@ func (n *negotiation) startTLS(data []byte) error {
 	return nil
 }
 
-// Check implements stream.Client: it also cuts off whose certificate is revoked, and who may no longer
-// use his volume.
+// Check implements stream.Client. It also disconnects a client whose certificate is revoked, or that may no longer use
+// its volume.
 func (c *conn) Check(clock int64) {
 	c.Conn.Check(clock)
 	if err := c.checkPermission(); err != nil {

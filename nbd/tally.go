@@ -8,14 +8,14 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// timedBatches: one batch in so many is timed. Where reading the clock takes a system call,
-// it costs as much as the IO itself.
+// timedBatches says that only one batch in this many is timed. Where reading the clock takes a system call, it costs as
+// much as the IO itself.
 const timedBatches = 8
 
-// tallies counts what the reader has served inline since its last report.
+// tallies counts the requests that the reader has served inline since its last report. The reader's goroutine owns it.
 type tallies struct {
 	tally gateway.Tally
-	// open: there are requests since the last report.
+	// open is set if there were requests since the last report.
 	open bool
 	// began is when the first of them came, zero in batches that are not timed.
 	began   time.Time
@@ -23,9 +23,9 @@ type tallies struct {
 	// read is when the requests that are being served were read, zero while it is not
 	// needed.
 	read time.Time
-	// count has the requests whose latency was not reported yet. lastBegan and lastEnded are
-	// the times of the batch that was timed last.
+	// count has, for each operation, the number of requests whose latency was not reported yet.
 	count                [int(backend.OpFlush) + 1]int
+	// lastBegan and lastEnded are the times of the last batch that was timed.
 	lastBegan, lastEnded time.Time
 }
 

@@ -12,15 +12,20 @@ import (
 	"github.com/opencurve/curve-nbd/internal/strictjson"
 )
 
-// A second record of each client binds its rules to the ids of their volumes. Gateways up to 0.5.0 read and change the
-// record of the rules too, and would refuse it with another field.
+// A rule must not pass to another volume that gets the same name. So each rule is bound to its volume's id, which is
+// never reused. No command has to delete a rule with its volume, and it does not matter which gateway removes the
+// volume or is down meanwhile. The rules of removed volumes stay in the list. A rollback on CurveBS makes a new id, and
+// records.Successors leads from the old one to it.
 //
-// A change writes the rules first. A rule that this record lacks is then bound by the first gateway that sees it, to
-// the volume that has its name.
+// The ids are in a second record of each client, because gateways up to 0.5.0 also read and change the record of the
+// rules, and refuse unknown fields in it.
+//
+// A change writes the rules first, and then the bindings. A rule without a binding is "loose". The first gateway that
+// sees it binds it to the volume that has its name, or else to none.
 const bindingPrefix = "nbd/binding/"
 
-// bindings go by the name in the rule. The id 0 says that no volume had that name. Rules that may write and rules that
-// may read are apart, so a rule whose right has changed never counts with the binding from before.
+// bindings maps the volume name in a rule to an id. The id 0 means that no volume had that name. Writable and read-only
+// rules have separate maps, so a rule whose right has changed never uses its earlier binding.
 type bindings struct {
 	Format int                         `json:"format"`
 	Write  map[string]backend.VolumeID `json:"write,omitempty"`
@@ -75,8 +80,8 @@ func encodeBindings(rules []Rule) ([]byte, error) {
 	return json.Marshal(b)
 }
 
-// bind brings the bindings of a client in line with its stored rules. It takes them from given where that has the same
-// rule, keeps the others, and binds the rules that have none.
+// bind updates the bindings of a client to match its stored rules. A rule that is in given takes its binding from
+// there. Other rules keep theirs, and loose ones are bound by name.
 func (r *Rules) bind(ctx context.Context, client string, given ...Rule) error {
 	var data []byte
 	errNothing := errors.New("there are no bindings, and none are needed")

@@ -15,11 +15,11 @@ import (
 // Rule lets a client use volumes.
 type Rule struct {
 	Client string
-	// Volume is the name of a volume, or of a directory, which ends with a slash. "/" is all there
-	// are.
+	// Volume is the name of a volume, or of a directory, which ends with a slash. "/" stands for all volumes.
 	Volume   string
 	ReadOnly bool
-	// Create lets a mirror create a volume of that name, once. The rule is then for that volume, and until then for none.
+	// Create lets a mirror create a volume of that name, once. Until then the rule grants no access, and afterwards it
+	// applies to the new volume.
 	Create bool
 	// Removed is set by List if the volume is in the recycle bin, or gone.
 	Removed bool
@@ -51,11 +51,12 @@ func (r Rule) covers(volume string) bool {
 const (
 	maxClient = 128
 	maxVolume = 255
-	// fewerRules is the cure for a client whose record is full.
+	// fewerRules is the advice for a client whose record is full.
 	fewerRules = "put volumes into a directory, and allow that"
 )
 
-// check returns the rule as it is stored. backend.ErrInvalid.
+// check validates the rule, and returns it in the form in which it is stored. It returns backend.ErrInvalid for a bad
+// one.
 func (r Rule) check() (Rule, error) {
 	if r.Volume != "/" {
 		r.Volume = strings.TrimPrefix(r.Volume, "/")
@@ -118,7 +119,7 @@ func encode(rules []Rule) ([]byte, error) {
 	return data, err
 }
 
-// decode refuses what it does not know: that may be a restriction.
+// decode refuses a record with unknown fields, because they may restrict a rule.
 func decode(record backend.Record, verbatim bool) ([]Rule, error) {
 	client := clientOf(keyPrefix, record.Key)
 	var s storedRules

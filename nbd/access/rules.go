@@ -18,13 +18,13 @@ import (
 const (
 	// pollEvery is how often Rules look for what others have changed.
 	pollEvery = 2 * time.Second
-	// lookAgain bounds a look at the metadata that somebody waits for.
+	// lookAgain bounds a read of the metadata for which a client or a command waits.
 	lookAgain = 2 * time.Second
 	// firstLook bounds how long New delays the start of a gateway.
 	firstLook = time.Second
 	// bindTimeout bounds the second write of a change, which goes on when the command is interrupted.
 	bindTimeout = 10 * time.Second
-	// watched begins the keys of rules, bindings and successors.
+	// watched is the common prefix of the keys of rules, bindings and successors.
 	watched = "nbd/"
 )
 
@@ -37,10 +37,10 @@ type Meta interface {
 	DeleteRecord(ctx context.Context, key string, version uint64) error
 }
 
-// NamesOf returns the present names of those of some volumes that are not removed.
+// NamesOf returns the present names of the given volumes. It leaves out those that were removed.
 type NamesOf func(context.Context, []backend.VolumeID) (map[backend.VolumeID]string, error)
 
-// Rules are those of a cluster.
+// Rules is a gateway's copy of the access rules of its cluster. It is safe for concurrent use.
 type Rules struct {
 	meta     Meta
 	namesOf  NamesOf
@@ -55,7 +55,7 @@ type Rules struct {
 	successors records.Successors
 }
 
-// client has the two records of a client, and the rules that they say. Such a list is replaced, never changed.
+// client has the two records of a client, and the rules decoded from them. The slice is replaced, never changed.
 type client struct {
 	listed, bound backend.Record
 	rules         []Rule
@@ -108,8 +108,8 @@ func (r *Rules) May(client, volume string, id backend.VolumeID) (read, write boo
 	return ok, ok && !rule.ReadOnly
 }
 
-// Check is May for a client that connects. In doubt it asks the metadata: somebody may just have allowed the client, or
-// rolled the volume back, at another gateway. A rule that cannot be bound allows nothing.
+// Check is May for a client that connects. Before it refuses, it reads the metadata again, because another gateway may
+// just have added a rule or rolled the volume back. A rule that cannot be bound allows nothing.
 func (r *Rules) Check(ctx context.Context, client, volume string, id backend.VolumeID) (read, write bool) {
 	rule, ok := r.deciding(client, volume, id)
 	byName, _ := r.deciding(client, volume, 0)
@@ -128,7 +128,7 @@ func (r *Rules) Check(ctx context.Context, client, volume string, id backend.Vol
 	return ok, ok && !rule.ReadOnly
 }
 
-// deciding returns the rule that is bound to a volume, or else the one that counts by its name.
+// deciding returns the rule that applies to a volume. Bound rules match by id, and all others by name.
 func (r *Rules) deciding(client, volume string, id backend.VolumeID) (Rule, bool) {
 	id, _ = id.Split()
 	r.mu.RLock()
@@ -146,8 +146,8 @@ func Deciding(rules []Rule, volume string) (found Rule, ok bool) {
 	return longest(rules, func(rule Rule) bool { return rule.covers(volume) })
 }
 
-// longest returns the fitting rule for a volume, or else for the deepest directory. Of two for one volume, it returns the
-// one that allows less.
+// longest returns the most specific rule that fits: one for the volume itself, or else for the deepest directory. Of
+// two rules for one volume, the read-only one wins.
 func longest(rules []Rule, fits func(Rule) bool) (found Rule, ok bool) {
 	best := 0
 	for _, rule := range rules {
@@ -179,8 +179,7 @@ func (r *Rules) Created(ctx context.Context, client, volume string, id backend.V
 	return err
 }
 
-// lookAgain is for a client that may not do what it wants: somebody may just have allowed it at
-// another gateway.
+// lookAgain refreshes the rules without waiting for the next poll. After an error the old ones stay.
 func (r *Rules) lookAgain(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, lookAgain)
 	defer cancel()
@@ -204,8 +203,8 @@ func (r *Rules) List(ctx context.Context) []Rule {
 	return all
 }
 
-// Allow adds a rule, or replaces the one for the same client and volume. backend.ErrInvalid. backend.ErrNotFound if
-// there is no such volume, and with Create backend.ErrExists if there is.
+// Allow adds a rule, or replaces the one for the same client and volume. It returns backend.ErrInvalid for a bad rule,
+// and backend.ErrNotFound if there is no such volume. With Create, it returns backend.ErrExists if there is one.
 func (r *Rules) Allow(ctx context.Context, rule Rule) error {
 	rule.verbatim = r.verbatim
 	rule, err := rule.check()
@@ -228,7 +227,7 @@ func (r *Rules) Allow(ctx context.Context, rule Rule) error {
 	return err
 }
 
-// Disallow removes a rule. backend.ErrNotFound.
+// Disallow removes a rule, or returns backend.ErrNotFound.
 func (r *Rules) Disallow(ctx context.Context, client, volume string) error {
 	rule, err := Rule{Client: client, Volume: volume, verbatim: r.verbatim}.check()
 	if err != nil {
@@ -281,8 +280,9 @@ func (r *Rules) edit(ctx context.Context, client string, fn func([]Rule) ([]Rule
 	return err
 }
 
-// renamed returns the rules under the present names of their volumes, one for each name. The rule of a removed volume
-// gives way to another. A rule can be taken back while volumes cannot be looked up, so the names then stay.
+// renamed returns the rules under the present names of their volumes, with one rule for each name. The rule of a
+// removed volume loses against any other. If volumes cannot be looked up, the old names stay, so that a rule can still
+// be withdrawn.
 func (r *Rules) renamed(ctx context.Context, rules []Rule) []Rule {
 	ctx, cancel := context.WithTimeout(ctx, lookAgain)
 	defer cancel()
@@ -315,7 +315,7 @@ func (r *Rules) LimitWarnings() (all []string) {
 	return all
 }
 
-// apply takes over the records that have changed.
+// apply merges changed records into the copy.
 func (r *Rules) apply(changed []backend.Record) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

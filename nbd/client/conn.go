@@ -42,7 +42,7 @@ func (w *Wire) Read(b []byte) (int, error) { return w.in.r.Read(b) }
 // ReadHeader reads the header of a reply; its payload is the caller's to Read.
 func (w *Wire) ReadHeader() (ReplyHeader, error) { return readReplyHeader(w.in.r, &w.in.header) }
 
-// Close closes the connection without a goodbye.
+// Close closes the connection without NBD_CMD_DISC.
 func (w *Wire) Close() error { return w.conn.Close() }
 
 // Conn is an export in use. All methods may be called concurrently.
@@ -55,7 +55,7 @@ type Conn struct {
 	window   chan struct{} // holds a token for each request in flight
 
 	writeMu sync.Mutex // guards all writes and the four fields below
-	last    uint64     // cookie
+	last    uint64     // the last cookie that was used
 	header  []byte
 	vec     [2][]byte
 	unsent  net.Buffers // what is left of vec
@@ -64,7 +64,7 @@ type Conn struct {
 	pending map[uint64]*Request
 	err     error // why requests fail from now on
 
-	closed chan struct{} // when err is set
+	closed chan struct{} // closed when err is set
 	reader sync.WaitGroup
 }
 
@@ -98,9 +98,8 @@ func (c *Conn) Style() ReplyStyle { return c.style }
 // Contexts are the metadata contexts that block status reports.
 func (c *Conn) Contexts() []MetaContext { return c.contexts }
 
-// Start sends r, which belongs to the connection until Wait returns. ctx bounds
-// the wait for a place in the window; a server that does not read makes Start
-// wait until Close.
+// Start sends r, which belongs to the connection until Wait returns. ctx bounds the wait for a slot in the window. If
+// the server does not read, Start blocks until Close.
 func (c *Conn) Start(ctx context.Context, r *Request) error {
 	if c.style != ExtendedHeaders && r.Length > math.MaxUint32 {
 		return fmt.Errorf("%w: %v of %d bytes: %v replies allow at most %d, extended headers more",
@@ -132,7 +131,7 @@ func (c *Conn) Start(ctx context.Context, r *Request) error {
 	return nil
 }
 
-// enlist makes r known to the reader, before the server can answer.
+// enlist registers r for the reader. That must happen before r is sent.
 func (c *Conn) enlist(r *Request) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -217,11 +216,11 @@ func (c *Conn) reason() error {
 // errClosed is why requests fail after Close or Disconnect.
 var errClosed = fmt.Errorf("connection %w by this side", backend.ErrClosed)
 
-// goodbyeTimeout bounds the goodbye of Close, which waits only if the server does not read.
+// goodbyeTimeout bounds the write of NBD_CMD_DISC in Close, which blocks only if the server does not read.
 const goodbyeTimeout = 100 * time.Millisecond
 
-// Close is Abort after a goodbye, if that can be sent at once. A gateway takes a writer that leaves without one for a
-// client that may come back with its cache.
+// Close sends NBD_CMD_DISC if it can do so at once, and then calls Abort. Without that command, a gateway assumes that
+// a writer may come back with its cache.
 func (c *Conn) Close() error {
 	if c.reason() == nil && c.writeMu.TryLock() {
 		_ = c.conn.SetWriteDeadline(time.Now().Add(goodbyeTimeout))
@@ -245,8 +244,8 @@ func (c *Conn) sayGoodbyeLocked() error {
 	return err
 }
 
-// Disconnect sends a goodbye, and waits until everything in flight is answered and the server
-// has closed the connection. So no write is lost on the way. It does not flush.
+// Disconnect waits until all requests in flight are answered, sends NBD_CMD_DISC, and waits until the server has closed
+// the connection. So no write is lost on the way. It does not flush.
 func (c *Conn) Disconnect(ctx context.Context) error {
 	defer c.Abort()
 	defer context.AfterFunc(ctx, func() { c.fail(context.Cause(ctx)) })() // it also ends a write that the server does not read

@@ -5,7 +5,7 @@ import "slices"
 // coverage notes which bytes of a read have arrived. Content chunks may come in
 // any order, and must neither overlap nor leave a gap.
 type coverage struct {
-	// spans are in order, apart from each other and not empty.
+	// spans are sorted and not empty, and they neither overlap nor touch.
 	spans []span
 }
 

@@ -27,5 +27,5 @@
 //     complete. When the request's context ends before, the connection is closed:
 //     there is no other way to get the buffer back.
 //
-// There is no TLS.
+// Handshake.StartTLS, or a Target with Encrypted, encrypts the connection.
 package client

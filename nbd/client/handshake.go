@@ -72,7 +72,7 @@ func (h *Handshake) NetConn() net.Conn { return h.conn }
 // Rest reads what follows an option that ends NBD on the connection.
 func (h *Handshake) Rest() io.Reader { return h.r }
 
-// Close closes the connection without a goodbye.
+// Close closes the connection without NBD_OPT_ABORT.
 func (h *Handshake) Close() error { return h.conn.Close() }
 
 // bound makes the end of ctx interrupt reads and writes until the returned
@@ -82,8 +82,7 @@ func (h *Handshake) bound(ctx context.Context) (release func()) {
 	return func() { stop() }
 }
 
-// cause returns the end of ctx in place of the time-out by which it interrupted the
-// connection.
+// cause returns the cause of ctx if that has ended, instead of the timeout by which bound has interrupted the IO.
 func cause(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -132,7 +131,7 @@ func readOptionReply(r io.Reader) (OptionReply, error) {
 	return reply, nil
 }
 
-// unexpected turns an end between two messages into one inside a message.
+// unexpected turns io.EOF into io.ErrUnexpectedEOF, for reads in the middle of a message.
 func unexpected(err error) error {
 	if err == io.EOF {
 		return io.ErrUnexpectedEOF

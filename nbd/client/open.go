@@ -19,9 +19,10 @@ type Target struct {
 	// Network is "tcp" or "unix", Address what net.Dial takes for it.
 	Network, Address string
 	Export           string
-	// Encrypted asks for TLS. Certificates is the directory of the client's own, with the files that
-	// libnbd looks for; "" for where it looks by default.
+	// Encrypted asks for TLS.
 	Encrypted    bool
+	// Certificates is the directory with the client's certificate files, named as libnbd names them. "" means libnbd's
+	// default directory.
 	Certificates string
 }
 

@@ -119,7 +119,8 @@ func (s ReplyStyle) check(h ReplyHeader, r *Request) error {
 	return nil
 }
 
-// errNoRoom: a read that was to be refused was served.
+// errNoRoom means that the server has answered a read with data, although the caller gave no buffer because it expected
+// a refusal.
 var errNoRoom = errors.New("data came for a read that has no room for it")
 
 func (in *replies) simple(h ReplyHeader, r *Request) error {

@@ -33,8 +33,8 @@ type Request struct {
 	payload  []byte // what follows the header
 	cover    coverage
 	contents int // content chunks so far
-	// parts are what is left to do before the request is complete: to be sent,
-	// and to be answered. A server may answer before it has read a payload.
+	// parts counts the two events that a request still needs to be complete: it was sent, and it was answered. They
+	// come in any order, because a server may answer before it has read the payload.
 	parts atomic.Int32
 	done  chan struct{} // takes one token at completion
 }
@@ -89,7 +89,7 @@ func (r *Request) prepare(style ReplyStyle, cookie uint64) Header {
 	return h
 }
 
-// part notes that one of the two parts is done.
+// part records that r was sent or answered, and completes r after both.
 func (r *Request) part() {
 	if r.parts.Add(-1) == 0 {
 		r.done <- struct{}{}

@@ -21,7 +21,7 @@ func (h *Handshake) StartTLS(ctx context.Context, config *tls.Config) error {
 	if err := h.Option(ctx, OptStartTLS, nil, nil); err != nil {
 		return err
 	}
-	if n := h.r.Buffered(); n > 0 { // somebody on the way may have added it
+	if n := h.r.Buffered(); n > 0 { // a man in the middle may have injected it
 		return broken("%d bytes behind the answer to STARTTLS", n)
 	}
 	defer h.bound(ctx)()

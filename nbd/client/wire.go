@@ -149,7 +149,7 @@ const (
 	StateZero = uint64(1 << 1)
 )
 
-// BaseAllocation is the metadata context that tells data from holes.
+// BaseAllocation is the metadata context that distinguishes data from holes.
 const BaseAllocation = "base:allocation"
 
 // Sizes on the wire, in bytes.

@@ -15,9 +15,9 @@ import (
 // syncTimeout bounds how long Sync waits for the kernel.
 const syncTimeout = 5 * time.Second
 
-// turn admits one call to the driver at a time. While the kernel changes a device it holds
-// locks that the calls for all devices need, and a process that waits for them cannot be
-// killed. So calls wait here instead.
+// turn is a lock that admits one call to the driver at a time. While the kernel changes a device, it holds locks that
+// the calls for all devices need, and a process that waits for them cannot be killed. So calls wait here instead, where
+// a context can cancel them.
 type turn struct {
 	taken  chan struct{}
 	holder atomic.Pointer[string]
@@ -25,8 +25,7 @@ type turn struct {
 
 func newTurn() turn { return turn{taken: make(chan struct{}, 1)} }
 
-// acquire waits for the turn. When ctx ends first, the error names the holder.
-// backend.ErrBusy.
+// acquire waits for the turn. If ctx ends first, it returns backend.ErrBusy, with the name of the holder.
 func (t *turn) acquire(ctx context.Context, who string) (release func(), err error) {
 	select {
 	case t.taken <- struct{}{}:
@@ -41,7 +40,7 @@ func (t *turn) acquire(ctx context.Context, who string) (release func(), err err
 	return nil, fmt.Errorf("%w: %s: %w", backend.ErrBusy, text, ctx.Err())
 }
 
-// changeTimeout is how long a manager that ends waits for the kernel.
+// changeTimeout is how long a closing manager waits for a change in the kernel to finish.
 const changeTimeout = 3 * time.Second
 
 // awaitDriver lets the kernel finish a change, while the requests that the change waits for
@@ -57,7 +56,7 @@ func (m *Manager) awaitDriver() {
 	release()
 }
 
-// ask makes a call to the driver about m in its turn.
+// ask makes a driver call for m while it holds the manager's turn.
 func (m *mapping) ask(ctx context.Context, call func() error) error {
 	release, err := m.manager.turn.acquire(ctx, m.path())
 	if err != nil {
@@ -67,8 +66,8 @@ func (m *mapping) ask(ctx context.Context, call func() error) error {
 	return call()
 }
 
-// deviceSize is the volume's size in whole blocks. The volume serves the last block though
-// it may end within.
+// deviceSize returns the volume's size, rounded up to whole blocks. The volume serves the last block even if it ends
+// within that block.
 func (m *mapping) deviceSize(volumeSize int64) int64 {
 	block := max(m.record.BlockSize, 1) // it may not be known yet, and Sync must wait all the same
 	return (volumeSize + block - 1) / block * block
@@ -87,7 +86,7 @@ func (m *mapping) newSize() int64 {
 	return 0
 }
 
-// update changes the device to what it should be. It works in the background, since the
+// update starts the next change that the device needs, such as a resize. The change runs in the background, since the
 // kernel may take long, and the keeper has to replace connections that break meanwhile.
 func (m *mapping) update() {
 	step := m.resize
@@ -114,7 +113,7 @@ func (m *mapping) update() {
 	}()
 }
 
-// change returns a change of the device that changes nothing yet.
+// change returns an empty kernel.Change for the device.
 func (m *mapping) change() kernel.Change {
 	if m.record.Ioctl {
 		return kernel.Change{Index: m.record.Index}
@@ -122,10 +121,9 @@ func (m *mapping) change() kernel.Change {
 	return kernel.Change{Index: m.record.Index, Backend: m.record.Backend}
 }
 
-// resize gives the device its volume's size, once the volume is known to answer. The kernel
-// stops the device until all requests under way are answered. If this gateway died before
-// that, no other could bring fresh connections, and the device would hang until the machine
-// is restarted. With a volume that answers, that danger lasts milliseconds.
+// resize gives the device its volume's size, once the volume is known to answer. The kernel freezes the device until
+// all requests in flight are answered. If this gateway died before that, no other could supply fresh connections, and
+// the device would hang until a reboot. With a volume that answers, that window lasts milliseconds.
 func (m *mapping) resize() error {
 	if err := m.answers(); err != nil {
 		return err
@@ -158,8 +156,8 @@ func (m *mapping) setSize(ctx context.Context) error {
 	})
 }
 
-// answers waits until all earlier requests are answered. The volume does not know of those that were lost with a
-// connection, until the kernel's timer has sent them again.
+// answers waits until the volume has answered all requests from before the call. That includes requests that were lost
+// with a connection: the volume sees them only after the kernel's timer has resent them.
 func (m *mapping) answers() error {
 	for begun := time.Now(); ; {
 		m.mu.Lock()
@@ -183,8 +181,8 @@ func (m *mapping) answers() error {
 	}
 }
 
-// Sync gives the devices of a volume its size now. backend.ErrBusy when that is not possible
-// yet: they get it later by themselves.
+// Sync waits until the devices of a volume have its size. It returns backend.ErrBusy if that takes too long. The
+// devices then grow later by themselves.
 func (m *Manager) Sync(ctx context.Context, volume string) error {
 	ctx, cancel := context.WithTimeout(ctx, syncTimeout)
 	defer cancel()

@@ -11,12 +11,14 @@ import (
 	"github.com/opencurve/curve-nbd/backend/records"
 )
 
-// A device of release 3 or 4 has no stamp. It names itself in a record instead, and counts as outdated once a later
-// device has done so. This file judges such a device when its gateway is upgraded, and fences one whose gateway is not.
+// This file handles devices that a gateway of release 3 or 4 has mapped. They have no stamp. Such a device writes its
+// identifier into a "holder" record instead, and counts as outdated once another device has overwritten it. checkHolder
+// applies that rule after an upgrade of the device's gateway. displaceHolder fences a device whose gateway is not
+// upgraded yet.
 
 func holderKey(id backend.VolumeID) string { return fmt.Sprint("device-holder/", uint64(id)) }
 
-// holding is what such a device knows of the record that names it.
+// holding is the state file's reference to the holder record of such a device.
 type holding struct {
 	// Holder is the key of the record, and HolderVersion the version with which it was written.
 	Holder        string `json:"holder,omitempty"`
@@ -41,7 +43,8 @@ func (m *Manager) checkHolder(ctx context.Context, r record) error {
 	return nil
 }
 
-// displaceHolder names a device in the record of its volume, if there is one that names a device of another machine.
+// displaceHolder overwrites the holder record of r's volume with r's identifier, if that record names a device of
+// another machine.
 func (m *Manager) displaceHolder(ctx context.Context, r record) error {
 	if m.records == nil || r.Store != "" {
 		return nil
@@ -72,11 +75,12 @@ func (m *mapping) learnBlockSize() error {
 	return err
 }
 
-// extendKernelTimeout makes the kernel wait for the connection of a device that a gateway up to version 0.4.0 has made, however slow it is.
+// extendKernelTimeout makes the kernel keep a slow connection, for a device that a gateway up to version 0.4.0 has
+// mapped without that setting.
 func (m *mapping) extendKernelTimeout() error {
 	change := m.change()
 	change.Resend = m.record.Timeout
-	// Without the turn: only the process that makes this change waits for it.
+	// This does not take the turn, because only the helper process waits for this change.
 	err := m.manager.system.Change(m.life, change)
 	if m.life.Err() == nil {
 		m.manager.amend(m, func(r *record) { r.LongTimeout = true }) // on an error too, which is logged: it would fail again

@@ -40,7 +40,8 @@ func (m *mapping) connect(ctx context.Context, spec Spec) error {
 	defer s.close()
 	c := m.config(s)
 	c.Size = m.deviceSize(h.Info().Size)
-	// udev hears of a device before the kernel shows its mark, so a guest's device is empty at first.
+	// udev gets the connect event before the kernel shows the mark of a guest's disk. So that device starts with the
+	// size 0, which leaves nothing to probe, and grows afterwards.
 	if m.record.isForGuest() && !m.record.Ioctl {
 		c.Size = 0
 	}
@@ -112,8 +113,8 @@ func (m *mapping) awaitSize(ctx context.Context, size int64) error {
 	}
 }
 
-// prepare replaces what an earlier user of the device's number has left, so that a script can use the device and its
-// partitions at once.
+// prepare resets the settings that an earlier user of the device's number has left, and has the kernel read the
+// partition table. A script can then use the device and its partitions at once.
 func (m *mapping) prepare(ctx context.Context, c kernel.Config) error {
 	change := m.change()
 	change.NoPartitions = m.record.isForGuest()

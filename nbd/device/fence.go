@@ -11,12 +11,14 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// A device outlives its gateway, and so does the kernel's cache of it. The state file therefore has the device's stamp,
-// which each gateway shows before it serves the device.
+// A device outlives its gateway, and so does the kernel's cache of it. If another writer has had the volume in between,
+// that cache is stale, and writing it back would corrupt the volume. The state file therefore has the device's stamp
+// (see package attach), which each gateway presents before it serves the device.
 
 var errMoved = errors.New("another writer has had the volume since, so this device fails all requests: unmap it")
 
-// fencesAfterRestore says that other machines are expected to use the volume, so that the device must fail in doubt.
+// fencesAfterRestore reports whether other machines are expected to use the volume. Such a device must fail if it is
+// unknown whether there was another writer.
 func (r *record) fencesAfterRestore() bool { return r.Movable || r.Standby }
 
 // policy says how a device holds its volume.
@@ -68,8 +70,8 @@ func (m *mapping) handle(ctx context.Context) (h *gateway.Handle, err error) {
 	return h, err
 }
 
-// remember writes the device's stamp to the state file. Only the first stamp of a device of an earlier release may
-// fail to get there, as its gateway must start on a full disk too.
+// remember writes the device's stamp to the state file. A failure is an error, except for the first stamp of a device
+// from an earlier release, because its gateway must start on a full disk too.
 func (m *mapping) remember(ctx context.Context, s attach.Stamp) error {
 	before := m.recorded()
 	first := before.Stamp == 0 && s != attach.OutdatedStamp
@@ -87,7 +89,8 @@ func (m *mapping) remember(ctx context.Context, s attach.Stamp) error {
 	return err
 }
 
-// hasMigrated says that the volume of a Spec.Standby device has moved on, so that nothing can be written back to it.
+// hasMigrated reports whether another machine has taken over the volume of a Spec.Standby device, so that nothing can
+// be written back to it.
 func (m *mapping) hasMigrated(ctx context.Context) bool {
 	m.mu.Lock()
 	h, state := m.anchor, m.state
@@ -95,8 +98,9 @@ func (m *mapping) hasMigrated(ctx context.Context) bool {
 	return m.record.Standby && (state == StateMoved || h != nil && errors.Is(h.ProveOwner(ctx), backend.ErrStaleEpoch))
 }
 
-// failRequests ends the waiting of a device, but keeps its number taken. Waiting requests learn of a shorter timeout
-// only when a socket arrives.
+// failRequests makes the device fail its requests instead of holding them, but leaves it connected so that its number
+// stays taken. Waiting requests notice a shorter timeout only when a socket arrives, so it gives the kernel a socket
+// that nothing serves.
 func (m *mapping) failRequests() error {
 	for _, socket := range m.handed {
 		socket.Close()

@@ -10,7 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
-// endTimeout bounds how long the devices that go with the gateway may take to.
+// endTimeout bounds the disconnect of devices at the gateway's end, or after a failed connect.
 const endTimeout = 10 * time.Second
 
 func (m *mapping) driver() Driver {
@@ -20,7 +20,7 @@ func (m *mapping) driver() Driver {
 	return m.manager.driver
 }
 
-// is says that the kernel's device is this mapping's, and there.
+// is reports whether the kernel's device is connected and belongs to this mapping.
 func (m *mapping) is(st kernel.State) bool {
 	if !m.record.Ioctl {
 		return st.Connected && st.Backend == m.record.Backend
@@ -30,8 +30,8 @@ func (m *mapping) is(st kernel.State) bool {
 	return st.Connected && st.PID == m.thread
 }
 
-// broken says what it means that a device which is attached by ioctl has lost
-// connections: the kernel goes on with the others, and ends it with the last.
+// broken returns errLost if a device that is attached by ioctl has lost all its connections. While one is left, the
+// kernel continues with it.
 func (m *mapping) broken() error {
 	if m.live.Load() > 0 {
 		return nil
@@ -39,7 +39,7 @@ func (m *mapping) broken() error {
 	return errLost
 }
 
-// reduced says what is wrong with a device that works.
+// reduced returns the problem of a device that still works, or nil.
 func (m *mapping) reduced() error {
 	if missing := m.missing(); m.record.Ioctl && missing > 0 {
 		return fmt.Errorf("%d of %d connections broke, which attached by ioctl cannot be brought back", missing, m.record.Connections)
@@ -51,7 +51,8 @@ func (m *mapping) reduced() error {
 
 var errLost = fmt.Errorf("%w, or it broke: what is attached by ioctl cannot get fresh connections: map it again", errGone)
 
-// end takes a device down that would go with the gateway anyway.
+// end disconnects a device that is attached by ioctl, which cannot outlive the gateway. It flushes the device first
+// unless it is in use.
 func (m *Manager) end(ctx context.Context, d *mapping) error {
 	release := func() {}
 	users, err := m.system.Users(d.record.Index)
@@ -74,21 +75,20 @@ func (m *Manager) end(ctx context.Context, d *mapping) error {
 	return err
 }
 
-// lost tells of a device that an earlier gateway did not take down.
+// lost logs a device that an earlier gateway had attached by ioctl, and did not disconnect.
 func (m *Manager) lost(r record) {
 	if r.Index == kernel.AnyDevice {
-		return // it never was one
+		return // it was never connected
 	}
 	var users []string
 	if st, err := m.observer.Connection(r.Index); err == nil && st.Connected && st.Backend == "" {
-		users, _ = m.system.Users(r.Index) // to say more, if that is possible
+		users, _ = m.system.Users(r.Index) // only for the log
 	}
 	m.log.Warn("device was attached by ioctl and is gone with its gateway: map it again",
 		"device", kernel.DevicePath(r.Index), "volume", r.Volume, "users", users)
 }
 
-// MayHandOver says why the devices cannot go over to another gateway, nil when they
-// can. backend.ErrNotSupported.
+// MayHandOver returns backend.ErrNotSupported if a device cannot be handed to another gateway.
 func (m *Manager) MayHandOver() error {
 	var errs []error
 	for _, d := range m.Devices() {

@@ -52,7 +52,7 @@ type Options struct {
 	Gateway *gateway.Gateway
 	Server  *nbd.Server
 	Driver  Driver
-	// Ioctl attaches what is not to be attached by Driver.
+	// Ioctl is the driver for devices with Spec.Ioctl.
 	Ioctl  Driver
 	System System
 	// StatePath is the file that lists what is mapped.
@@ -128,10 +128,9 @@ func (m *mapping) device() Device {
 	}
 }
 
-// Map makes a device of a volume and returns when it is usable. On an error nothing is left
-// of it. backend.ErrExists when the volume has a device and the spec is not Shared; ErrBusy
-// when the device is in use, or the volume is open elsewhere; ErrNotFound, ErrInvalid,
-// ErrNotSupported, ErrClosed.
+// Map makes a device of a volume, and returns when it is usable. After an error nothing is left of it. Map returns
+// backend.ErrExists if the volume has a device and the spec is not Shared, and ErrBusy if the device is in use or the
+// volume is open elsewhere. Other errors include ErrNotFound, ErrInvalid, ErrNotSupported and ErrClosed.
 func (m *Manager) Map(ctx context.Context, spec Spec) (Device, error) {
 	spec = m.complete(spec)
 	if err := spec.check(); err != nil {
@@ -174,9 +173,9 @@ func (m *Manager) Map(ctx context.Context, spec Spec) (Device, error) {
 	return d.device(), nil
 }
 
-// backendID makes the identifier that the kernel shows of a mapping: a prefix for all
-// gateways, a random text for this mapping, and the volume, from which udev makes the
-// device's name.
+// backendID makes the identifier that the kernel shows for a mapping in sysfs. It has a prefix that all gateways share,
+// a random text for this mapping, and the volume's name. A udev rule makes the link in /dev/curve from that name, so
+// the link is right even while no gateway runs.
 func backendID(volume string, guest bool) string {
 	prefix := backendPrefix
 	if guest {
@@ -204,7 +203,7 @@ func (m *Manager) announce(d *mapping) {
 	}
 }
 
-// add lists a mapping, in the state file first.
+// add registers a mapping, and writes the state file. It must precede the connect.
 func (m *Manager) add(d *mapping) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -227,7 +226,7 @@ func (m *Manager) add(d *mapping) error {
 	return nil
 }
 
-// amend changes the record of a mapping.
+// amend changes the record of a mapping, under both Manager.mu and mapping.mu.
 func (m *Manager) amend(d *mapping, change func(*record)) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -282,9 +281,9 @@ func (m *Manager) Devices() []Device {
 	return list
 }
 
-// Restore brings the devices of the state file back, in the background; their users wait
-// meanwhile. It forgets devices that are gone. Sockets that another gateway has handed over
-// are served on. backend.ErrInvalid for a state file that cannot be read.
+// Restore reattaches the devices of the state file in the background, and their IO waits meanwhile. It drops devices
+// that are gone, and continues to serve the sockets that another gateway has handed over. It returns backend.ErrInvalid
+// for a malformed state file.
 func (m *Manager) Restore(handed []Handed) error {
 	records, err := loadState(m.path)
 	if err != nil {
@@ -353,8 +352,8 @@ func (m *Manager) stopAll() []*mapping {
 	return all
 }
 
-// Close stops looking after the devices. The next gateway gets them, but for those that are
-// attached by ioctl, which Close disconnects. Call it before the server's Shutdown.
+// Close stops the keepers, and leaves the devices to the next gateway. It disconnects those that are attached by ioctl.
+// Call it before the server's Shutdown.
 func (m *Manager) Close() error {
 	all := m.stopAll()
 	ctx, cancel := context.WithTimeout(context.Background(), endTimeout)

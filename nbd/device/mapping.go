@@ -33,23 +33,24 @@ const (
 	maxGiveUp = 5 * time.Minute
 )
 
-// mapping is one device. Its keeper goroutine replaces connections that break.
+// mapping is the gateway's side of one device. Its keeper, the goroutine that runs keep, replaces connections that
+// break.
 type mapping struct {
 	manager *Manager
-	// record changes only under both locks: see amend. Once the keeper runs, only its identity and stamp do,
-	// and what an earlier version has left out of it.
+	// record is written under both Manager.mu and mu (see amend), so either lock allows reading it. Once the keeper
+	// runs, only the identity, the stamp, and fields that an earlier version did not record still change.
 	record record
-	// gateway has the volume. It is nil until the record's Store is open.
+	// gateway is the gateway that has the volume. It is nil until the record's Store is open.
 	gateway atomic.Pointer[gateway.Gateway]
 
 	// live is the number of connections that are served.
 	live     atomic.Int64
 	siblings nbd.Siblings
-	// handed are sockets that another gateway has served; the keeper serves them on.
+	// handed are the sockets inherited from another gateway, until the keeper adopts them.
 	handed []*os.File
-	// giveUp is how long the kernel lets a request take before it gives up one of
-	// several connections, and fresh since when these were there; the keeper's.
+	// giveUp is the kernel's request timeout, after which it drops one of several connections. The keeper owns it.
 	giveUp time.Duration
+	// fresh is when the device last got connections. The keeper owns it.
 	fresh  time.Time
 	// updating is set while update is at work.
 	updating atomic.Bool
@@ -57,20 +58,21 @@ type mapping struct {
 	unmapping chan struct{}
 	// wake has a token when the keeper should look.
 	wake chan struct{}
-	// life ends when the keeper is to stop; kept is closed when it has.
+	// life ends when the keeper is to stop. kept is closed when it has stopped.
 	life context.Context
 	stop context.CancelFunc
 	kept chan struct{}
 
 	mu      sync.Mutex // guards all below
+	// anchor keeps the volume open while connections come and go. It is nil before open and after release.
 	anchor  *gateway.Handle
 	links   []*nbd.Attachment // those that are served
 	state   string
-	problem string // why it is not attached, in words
-	size    int64  // the device's
-	thread  int64  // that has it, when attached by ioctl
+	problem string // why it is not attached, or what is wrong although it is
+	size    int64  // the size that the kernel has for the device
+	thread  int64  // the id of the thread that serves it, when attached by ioctl
 	late    error  // why the last update failed
-	// changed is when it got its state.
+	// changed is when state last changed.
 	changed time.Time
 	// resent is when the kernel will have sent again all requests that were lost with the last broken connection.
 	resent time.Time
@@ -121,7 +123,8 @@ func (m *mapping) config(s *sockets) kernel.Config {
 	return c
 }
 
-// waitsForOnly says that the kernel can be set to wait for a slow connection.
+// waitsForOnly reports whether the kernel can be told to keep the device's connection however slow it is. That needs
+// netlink, Linux 5.8, and a device with only one connection.
 func (m *mapping) waitsForOnly() bool {
 	return m.record.Connections == 1 && !m.record.Ioctl && m.manager.system.WaitsForOnly()
 }
@@ -148,7 +151,7 @@ func (m *mapping) open(ctx context.Context) (*gateway.Handle, error) {
 	return h, nil
 }
 
-// identify notes which volume a new device has, as another may get its name.
+// identify records the identity of a new device's volume, because another volume may get its name later.
 func (m *mapping) identify(ctx context.Context, h *gateway.Handle) error {
 	if m.record.Identity != "" {
 		return nil
@@ -156,7 +159,7 @@ func (m *mapping) identify(ctx context.Context, h *gateway.Handle) error {
 	identity, err := h.Identity(ctx)
 	if err == nil {
 		m.manager.amend(m, func(r *record) { r.Identity = identity })
-	} else if errors.Is(err, backend.ErrReadOnly) { // a copy of old that has none, and cannot be given one
+	} else if errors.Is(err, backend.ErrReadOnly) { // a read-only copy of an old store has no identity, and cannot get one
 		return nil
 	}
 	return err
@@ -205,7 +208,7 @@ func (m *mapping) keep() {
 	}
 }
 
-// errGone: the kernel has no such device of ours any more.
+// errGone means that the kernel no longer has this mapping's device.
 var errGone = errors.New("somebody else disconnected it")
 
 // restore replaces the connections that have ended.
@@ -245,13 +248,13 @@ func (m *mapping) restore() error {
 		return err
 	}
 	defer s.close()
-	// The kernel may have given up connections that were only slow: then requests get more
-	// time. Connections that broke earlier than that had another reason.
+	// If the connections lasted for a whole timeout, the kernel may have dropped them only because they were slow, so
+	// the timeout is raised. Connections that broke sooner had another reason.
 	if !m.fresh.IsZero() && time.Since(m.fresh) >= m.giveUp {
 		m.giveUp, m.fresh = timing.Backoff{First: m.giveUp, Last: max(m.giveUp, maxGiveUp)}.At(1), time.Now()
 	}
-	// The kernel may not have noticed yet that a connection is gone, and then takes no fresh
-	// one. That one ends when it is closed here, and the keeper tries again.
+	// If the kernel has not noticed yet that a connection is gone, it takes no fresh one. The unused connection then
+	// ends when s is closed, and the keeper tries again.
 	if err := m.ask(ctx, func() error { return m.driver().Reconfigure(m.config(s)) }); err != nil {
 		return err
 	}

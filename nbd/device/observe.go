@@ -2,14 +2,15 @@ package device
 
 import "github.com/opencurve/curve-nbd/nbd/kernel"
 
-// observer is the part of kernel.System whose calls never wait for a device. Until a device has its sockets, the manager
-// makes no other call about it: a call that waited would keep the manager from bringing the sockets that it waits for.
+// observer is the part of kernel.System whose calls never wait for a device. Until a device has its sockets, the
+// manager makes no other call about it. Such a call could deadlock: it would wait for sockets that only the manager can
+// supply.
 type observer interface {
 	Connection(index int) (kernel.State, error)
 	Activity(index int) (kernel.Activity, error)
 }
 
-// stateOnly observes through a System that has only the methods of that interface.
+// stateOnly adapts a System that does not implement observer.
 type stateOnly struct{ System }
 
 func (s stateOnly) Connection(index int) (kernel.State, error) { return s.State(index) }

@@ -22,8 +22,8 @@ const (
 	MaxReattach     = 10 * DefaultReattach
 )
 
-// DefaultTimeout is the default of Spec.Timeout. The driver gives up one of several
-// connections even when it is only slow, so these get more time.
+// DefaultTimeout is the default of Spec.Timeout. The driver drops one of several connections even if it is only slow,
+// so such devices get more time.
 func DefaultTimeout(connections int) time.Duration {
 	if connections > 1 {
 		return 30 * time.Second
@@ -41,9 +41,8 @@ type Spec struct {
 	Connections int
 	// BlockSize is that of the device's logical blocks, 0 for what suits the volume.
 	BlockSize int64
-	// Timeout is when a request is sent again whose connection broke or, if there are
-	// several, is only slow. Reattach is how long requests wait for the gateway before
-	// they fail.
+	// Timeout is when the kernel resends a request whose connection has broken or, with several connections, is only
+	// slow. Reattach is how long requests wait for the gateway before they fail.
 	Timeout, Reattach time.Duration
 	// Shared allows a volume to have more than one device.
 	Shared bool
@@ -51,14 +50,15 @@ type Spec struct {
 	Ioctl bool
 	// Image is another name that the user has given for the volume. It is only shown.
 	Image string
-	// Movable is for a volume that an orchestrator gives to one machine after another. A writable device fails for
-	// good unless the cluster can confirm that no other has had its volume since. A read-only device takes no lease, so many machines can have one.
+	// Movable is for a volume that an orchestrator gives to one machine after another. A writable device fails
+	// permanently unless the cluster can confirm that no other writer has had its volume since. A read-only device
+	// takes no lease, so many machines can have one.
 	Movable bool
 	// Standby is for the disk of a virtual machine that migrates. It can be mapped while another machine has the
-	// volume, and its first write takes the volume over from a device that has Standby too. That one fails for good.
+	// volume. Its first write takes the volume over from a device that has Standby too, which then fails permanently.
 	Standby bool
-	// Guest is for a disk whose contents are not the host's. The device gets no partitions, and a mark by which udev
-	// leaves it alone. Standby includes it.
+	// Guest is for the disk of a virtual machine, whose contents the host must not interpret. The device gets no
+	// partitions, and a mark that keeps udev from probing it. Standby implies Guest.
 	Guest bool
 	// OrAny takes another device if that of Index is taken. A device in Reserved is taken only if Index asks for it.
 	OrAny    bool
@@ -73,7 +73,7 @@ type Spec struct {
 func (m *Manager) complete(s Spec) Spec {
 	s.Connections = cmp.Or(s.Connections, DefaultConnections)
 	if s.Connections == 1 && !s.Ioctl && !m.system.WaitsForOnly() {
-		s.Connections = 2 // the driver forgives one of several
+		s.Connections = 2 // with several, the driver resends a slow request on another one
 	}
 	s.Timeout = cmp.Or(s.Timeout, DefaultTimeout(s.Connections))
 	s.Reattach = cmp.Or(s.Reattach, DefaultReattach)

@@ -33,10 +33,10 @@ type record struct {
 	// Index is kernel.AnyDevice until it is known.
 	Index  int    `json:"index"`
 	Volume string `json:"volume"`
-	// Identity is the volume's, as another volume may get its name. "" until it is known, and
-	// in files of older gateways.
+	// Identity identifies the volume, because another one may get its name. It is "" until it is known, and in files of
+	// older gateways.
 	Identity string `json:"identity,omitempty"`
-	// Backend is the mapping's identifier in the kernel. No other has it.
+	// Backend is the mapping's unique identifier in the kernel.
 	Backend  string `json:"backend"`
 	ReadOnly bool   `json:"read_only,omitempty"`
 	// BlockSize is 0 until it is known, and in files of older gateways; the kernel has it.
@@ -45,9 +45,9 @@ type record struct {
 	Timeout     time.Duration `json:"timeout_ns"`
 	Reattach    time.Duration `json:"reattach_timeout_ns"`
 	Since       time.Time     `json:"since"`
-	// Ioctl: the device has ended with the gateway that wrote this.
+	// Ioctl is set for a device that ends with the gateway that has mapped it.
 	Ioctl bool `json:"ioctl,omitempty"`
-	// LongTimeout says that the kernel was told to wait for a slow connection. To tell it again would stop the device for a moment.
+	// LongTimeout is set once the kernel was told to keep a slow connection. Telling it again would pause the device.
 	LongTimeout bool `json:"patient,omitempty"`
 	// Image and Store are those of the Spec.
 	Image string `json:"image,omitempty"`
@@ -66,7 +66,7 @@ func (r record) valid() bool {
 		r.BlockSize >= 0 && r.BlockSize <= maxBlockSize && r.Connections > 0 && r.Connections <= MaxConnections && r.Timeout > 0 && r.Reattach > 0
 }
 
-// loadState reads the state file; one that is missing is empty. backend.ErrInvalid.
+// loadState reads the state file. A missing file counts as empty, and a malformed one gives backend.ErrInvalid.
 func loadState(path string) ([]record, error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -43,7 +43,8 @@ func clusterOf(g *gateway.Gateway) string {
 	return ""
 }
 
-// cluster is clusterOf for the device's gateway, even before that is open. The caller has one of the locks of the record.
+// cluster is clusterOf for the device's gateway, and works even before that is open. The caller holds Manager.mu or
+// mapping.mu.
 func (m *mapping) cluster() string {
 	if g := m.gateway.Load(); g != nil {
 		return clusterOf(g)

@@ -14,9 +14,9 @@ import (
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
-// On the wire each device is the length of its Backend, in four bytes in network order that
-// carry the sockets (SCM_RIGHTS), and then the Backend. A length of 0 ends the list. A length
-// of refusal stands for no list: the reason follows, up to the end of the stream.
+// On the wire, each device is the length of its Backend as four big-endian bytes, which carry the sockets (SCM_RIGHTS),
+// followed by the Backend. A length of 0 ends the list. The length refusal replaces the list, and is followed by the
+// reason, up to the end of the stream.
 const refusal = 1<<32 - 1
 
 // maxHanded bounds the devices that Receive accepts.
@@ -56,8 +56,8 @@ func Refuse(to io.Writer, reason error) error {
 // maxReason is the longest reason that is read, in bytes.
 const maxReason = 4096
 
-// Receive returns the devices that the process at the other end sends. backend.ErrInvalid
-// when it sends something else, ErrBusy with its reason when it refuses.
+// Receive returns the devices that the process at the other end sends. It returns backend.ErrInvalid for malformed
+// data, and ErrBusy with the reason if that process refuses.
 func Receive(from *net.UnixConn) (list []Handed, err error) {
 	defer func() {
 		if err != nil {

@@ -12,9 +12,12 @@ import (
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
-// Unmap disconnects a device, which target names by its volume or as /dev/nbdN, and returns
-// when it is gone. backend.ErrBusy, with the users, while the device is in use. With force it
-// goes all the same, and its users get errors. backend.ErrNotFound when target is not mapped.
+// Unmap disconnects a device, which target names by its volume or as /dev/nbdN, and returns when it is gone. It returns
+// backend.ErrNotFound if target is not mapped.
+//
+// The kernel would disconnect a mounted device without a warning. So Unmap returns backend.ErrBusy, with the users,
+// while the device is in use. Otherwise it flushes the device first. With force it skips both steps, and the users get
+// errors.
 func (m *Manager) Unmap(ctx context.Context, target string, force bool) (Device, error) {
 	d, err := m.lookup(target)
 	if err != nil {
@@ -64,7 +67,7 @@ func (m *Manager) Unmap(ctx context.Context, target string, force bool) (Device,
 	return d.device(), nil
 }
 
-// goodBye is how long the driver may take to say goodbye on its connections.
+// goodBye is how long the driver may take to send NBD_CMD_DISC on its connections.
 const goodBye = time.Second
 
 // detach stops the keeper, and disconnects the device.
@@ -77,8 +80,7 @@ func (m *mapping) detach(ctx context.Context) error {
 	case <-m.kept:
 	case <-ctx.Done(): // the keeper waits for the volume, and stops later
 	}
-	// The driver writes a goodbye to each socket, and waits for those that are full, as they
-	// are when the volume stalls.
+	// The driver writes NBD_CMD_DISC to each socket, and blocks if one is full, as it is when the volume stalls.
 	cut := time.AfterFunc(goodBye, m.cut)
 	defer cut.Stop()
 	return m.driver().Disconnect(m.record.Index)
@@ -122,7 +124,7 @@ func (m *Manager) claim(ctx context.Context, d *mapping) (release func(), err er
 		return nil, busyError(d.path()+" is in use", users)
 	}
 	release, err = m.system.Flush(ctx, d.record.Index)
-	if errors.Is(err, backend.ErrBusy) { // by somebody who just came, or whom Users does not see
+	if errors.Is(err, backend.ErrBusy) { // by a user that has just come, or that Users cannot see
 		users, _ = m.system.Users(d.record.Index)
 		if len(users) == 0 {
 			users = []string{"the kernel holds it, as for a btrfs, an overlay, or a file system that was unmounted lazily or while frozen"}

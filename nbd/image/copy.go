@@ -31,8 +31,9 @@ type Sink interface {
 type Options struct {
 	// Blank says that the Sink reads as zeros before the copy: zeros are left out.
 	Blank bool
-	// Chunks is for a Sink on CurveBS in which zeros last only where they were written. It gets whole chunks, with their
-	// zeros, since a smaller first write would cost a whole chunk too. Blank then leaves out only the source's holes.
+	// Chunks is for a Sink on a release of CurveBS that does not clear new chunks. The copy writes whole chunks,
+	// including their zeros, since a smaller first write would cost a whole chunk too. Blank then skips only the
+	// source's holes.
 	Chunks bool
 	// Progress, if not nil, is called with how many more bytes of the image are done, from
 	// several goroutines at once.
@@ -40,7 +41,7 @@ type Options struct {
 }
 
 const (
-	// pieceSize is what a worker reads and writes at a time, workers how many do.
+	// pieceSize is how much a worker reads and writes at a time, and workers is their number.
 	pieceSize = 1 << 20
 	workers   = 16
 	// pageSize is the unit in which zeros are looked for. Pieces start at a page, so

@@ -30,13 +30,14 @@ type Export struct {
 	conns []*client.Conn
 	next  atomic.Uint32 // of conns
 	about client.Export
-	// solid: the server does not report holes.
+	// solid is set if the server does not report holes.
 	solid bool
-	// zeroFlags are the flags of base:allocation of which each means that a range reads as zeros.
+	// zeroFlags has the flags of base:allocation that mean that a range reads as zeros. Any one of them suffices.
 	zeroFlags uint64
 
 	mu sync.Mutex // guards the fields below
-	// ahead is the rest of the last answer about holes, from aheadAt on. It serves a caller of Extent who goes on there.
+	// ahead is the unused rest of the last block status, which begins at aheadAt. It answers the next Extent at that
+	// offset.
 	ahead   []client.Extent
 	aheadAt int64
 }
@@ -55,7 +56,7 @@ func OpenExport(ctx context.Context, t client.Target) (*Export, error) {
 	for e.about.Flags.Has(client.CanMultiConn) && len(e.conns) < connections {
 		more, err := client.Open(ctx, t, client.Options{})
 		if err != nil {
-			break // the server allows no more connections; fewer do
+			break // the server allows no more connections, and fewer are enough
 		}
 		e.conns = append(e.conns, more)
 	}
@@ -144,7 +145,7 @@ func (e *Export) WriteAt(ctx context.Context, p []byte, off int64) error {
 	})
 }
 
-// missing is how many bytes lie between end and the end of its block.
+// missing returns the number of bytes from end to the end of its block, or of the export.
 func (e *Export) missing(end int64) int64 {
 	block := max(int64(e.about.Blocks.Min), 1)
 	return min((block-end%block)%block, max(e.Size()-end, 0))
@@ -188,7 +189,7 @@ func (e *Export) Flush(ctx context.Context) error {
 	return e.conn().Flush(ctx)
 }
 
-// Abandon closes the connections at once, where what was written does not matter any more.
+// Abandon closes the connections at once. Use it when the written data no longer matters.
 func (e *Export) Abandon() {
 	for _, c := range e.conns {
 		_ = c.Close() // an error would say that it was broken before

@@ -11,7 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// MustFetch says that the image comes in a stream and is not raw: QEMU has to seek in it.
+// MustFetch reports whether the image is a stream and not raw. QEMU has to seek in such an image, so it needs Fetch.
 func (i *Image) MustFetch() bool { return i.stream != nil && i.Format != Raw }
 
 // Fetch copies a stream into a temporary file without a name.

@@ -29,8 +29,8 @@ func NewFile(f *os.File) (*File, error) {
 	return &File{file: f, size: size}, nil
 }
 
-// dropFooter leaves out the footer of a fixed VHD that is also named as one. Unlike checkEnd, it applies if the
-// caller has named the format Raw too.
+// dropFooter excludes the footer of a fixed VHD from the size, if the file is named .vhd. Unlike checkEnd, it also
+// applies if the caller has named the format Raw.
 func (f *File) dropFooter() error {
 	const footer, diskType, fixed = 512, 60, 2
 	if formatOfName(f.file.Name()) != "vpc" || f.size < footer {

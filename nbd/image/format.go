@@ -31,7 +31,7 @@ type format struct {
 	name  string // QEMU's
 	magic string
 	at    int // where the magic stands
-	// check returns what an image needs besides its file, in words that follow "the image".
+	// check returns why an image is refused, as words that follow "the image", or "".
 	check func(head []byte) string
 	// extension is that of its files, without the dot.
 	extension string
@@ -60,7 +60,7 @@ func Formats() []string {
 	return names
 }
 
-// knownFormat reports, as backend.ErrInvalid, that there is no such format.
+// knownFormat returns backend.ErrInvalid if there is no format with that name.
 func knownFormat(name string) error {
 	if slices.Contains(Formats(), name) {
 		return nil
@@ -71,9 +71,9 @@ func knownFormat(name string) error {
 // formatOfName is the format by a file's extension, Raw for an unknown one.
 func formatOfName(name string) string { return cmp.Or(namedFormat(name), Raw) }
 
-// detect returns the format of an image by its first bytes, as QEMU would. A guest that
-// writes the first bytes of its raw disk can make it look like another format, so call check
-// next. backend.ErrInvalid for what is no image.
+// detect returns the format of an image by its first bytes, as QEMU would, or backend.ErrInvalid for a file that is
+// recognizably no image. A guest can make its raw disk look like another format by writing these bytes, so call check
+// next.
 func detect(head []byte) (string, error) {
 	for _, f := range formats {
 		if f.is(head) {
@@ -90,9 +90,9 @@ func (f format) is(head []byte) bool {
 	return len(head) >= f.at+len(f.magic) && string(head[f.at:f.at+len(f.magic)]) == f.magic
 }
 
-// check reports, as backend.ErrInvalid, why QEMU must not open an image in that format: it
-// has another one, or needs other files. An image may name any file, and QEMU would read it
-// with the rights of the user who imports the image.
+// check returns backend.ErrInvalid if QEMU must not open an image in that format, because it has another format or
+// needs other files. An image can name any file, and QEMU would read it with the rights of the user who imports the
+// image.
 func check(name string, head []byte) error {
 	if name == Raw {
 		return nil
@@ -146,8 +146,8 @@ func checkQcow2(head []byte) string {
 	return ""
 }
 
-// checkVMDK: after a header without a capacity comes a description of other files. After an
-// ordinary header the description may name a parent.
+// checkVMDK refuses two cases: a header without a capacity, whose descriptor lists other files, and a descriptor that
+// names a parent.
 func checkVMDK(head []byte) string {
 	const capacity, description = 12, 512
 	switch {

@@ -21,8 +21,7 @@ func interruptible(ctx context.Context, r io.Reader) io.Reader {
 	})
 }
 
-// waiting reads a pipe or terminal, whose reads cannot be interrupted. So it reads only when
-// there is something.
+// waiting reads a pipe or terminal until ctx ends. Reads of these cannot be interrupted, so it polls first.
 type waiting struct {
 	ctx  context.Context
 	file *os.File

@@ -12,7 +12,8 @@ import (
 
 // The name of a file decides its format wherever it can, because a guest can give its raw disk any first bytes.
 
-// namedFormat returns the format that a file's name promises, or "". Images of every format are named .img.
+// namedFormat returns the format that a file's name implies, or "". The extension .img implies none, because
+// distributions use it for every format.
 func namedFormat(name string) string {
 	name = strings.ToLower(name)
 	if slices.Contains([]string{".raw", ".iso"}, path.Ext(name)) || strings.HasSuffix(name, "-flat.vmdk") {
@@ -33,7 +34,7 @@ func isNamedDisk(name string) bool {
 	})
 }
 
-// isPipeName says whether a name is none, or one that a shell gives a pipe.
+// isPipeName reports whether a name is empty, or one that a shell gives to a pipe.
 func isPipeName(name string) bool {
 	return name == "" || name == "/dev/stdin" || strings.HasPrefix(name, "/dev/fd/")
 }
@@ -72,7 +73,8 @@ func FormatForNewFile(name, asked string) (string, error) {
 	return asked, knownFormat(asked)
 }
 
-// CheckSectors refuses a format that declares sectors of 512 bytes for a disk with larger ones. The others declare none.
+// CheckSectors refuses to write a disk with larger sectors in a format that declares sectors of 512 bytes. Raw, qcow2
+// and qed declare no sector size.
 func CheckSectors(format string, sector int64) error {
 	if sector == sectorSize || slices.Contains([]string{Raw, "qcow2", "qed"}, format) {
 		return nil

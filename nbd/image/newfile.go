@@ -15,9 +15,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// NewImage is an image file that is being written. It is in a directory of its own beside its
-// place, and Done moves it there. It has its final name from the start, since some formats
-// store the name in the file. It reads as zeros before it is written. Only its owner can read it.
+// NewImage is an image file that is being written. It is in a temporary directory next to its destination, and Done
+// moves it there. It has its final base name from the start, since some formats store the name in the file. It reads as
+// zeros before it is written. Only its owner can read it.
 type NewImage struct {
 	Sink
 	path string // where Done moves it
@@ -28,7 +28,8 @@ type NewImage struct {
 	alive *os.File
 }
 
-// removeKilled removes the files of exports to the same place that were killed.
+// removeKilled removes the temporary directories that killed exports to the same destination have left. begun is the
+// prefix of their paths.
 func removeKilled(begun string) {
 	left, _ := filepath.Glob(globEscape.Replace(begun) + "*") // a pattern that is wrong finds nothing
 	for _, dir := range left {
@@ -56,8 +57,8 @@ func lockDir(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// CreateFile begins an image of that size and format. backend.ErrExists if there is a file at
-// its place, unless replace is set.
+// CreateFile begins an image of that size and format. It returns backend.ErrExists if path exists, unless replace is
+// set.
 func CreateFile(ctx context.Context, path, format string, size int64, replace bool) (*NewImage, error) {
 	if err := knownFormat(format); err != nil {
 		return nil, err
@@ -66,7 +67,7 @@ func CreateFile(ctx context.Context, path, format string, size int64, replace bo
 	if err == nil && !replace {
 		return nil, fmt.Errorf("%w: file %s", backend.ErrExists, path)
 	}
-	if target, err := filepath.EvalSymlinks(path); err == nil { // the file goes, not the link
+	if target, err := filepath.EvalSymlinks(path); err == nil { // replace the link's target, not the link
 		path = target
 	}
 	begun := filepath.Join(filepath.Dir(path), "."+filepath.Base(path)+".partial-")
@@ -113,7 +114,8 @@ func (n *NewImage) create(ctx context.Context, format string, size int64) (err e
 	return nil
 }
 
-// Done makes the image durable and moves it to its place. Call Abandon after it all the same.
+// Done makes the image durable and moves it to its destination. Call Abandon afterwards in any case, to remove the
+// temporary directory.
 func (n *NewImage) Done(ctx context.Context, replace bool) error {
 	if n.qemu != nil {
 		if err := n.qemu.Close(ctx); err != nil {

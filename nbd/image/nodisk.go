@@ -34,8 +34,7 @@ const (
 
 func unpackIt(command string) string { return "unpack it first, with `" + command + "`" }
 
-// signatures are those of files that have an image inside, but cannot be read in place, or not be
-// checked for being whole.
+// signatures identify files that are not raw disks, and that cannot be read in place or checked for completeness.
 var signatures = []struct{ magic, name, cure string }{
 	{"\x1f\x8b", "gzip", unpackIt("gzip -dc")},
 	{"\xfd7zXZ\x00", "xz", unpackIt("xz -dc")},
@@ -153,8 +152,8 @@ func checkRawText(head []byte, size int64) error {
 	return nil
 }
 
-// checkPartialSector judges a file that ends within a sector. Most files do, and no real disk does, so it passes only
-// with no sign of being anything else, and with the name of a disk image or, like a pipe, none.
+// checkPartialSector checks a file that ends within a sector. Most ordinary files do, and no real disk does. So it
+// passes only if nothing shows that it is something else, and if it is a pipe or has the name of a disk image.
 func checkPartialSector(name string, head []byte, size int64) error {
 	found, err := detect(head)
 	err = cmp.Or(err, checkRawText(head, size))
@@ -186,7 +185,8 @@ func mayBeDisk(name string, head []byte, size int64) bool {
 	return checkMediaType(http.DetectContentType(head)) == nil && checkRawText(head, size) == nil
 }
 
-// looksLikeDisk asks for some sign of a disk. A raw image may have none but its name.
+// looksLikeDisk reports whether a file has a positive sign of being a disk. For a raw image, its name may be the only
+// one.
 func looksLikeDisk(name string, head []byte) bool {
 	size, _ := layout.RawSize(head)
 	return isNamedDisk(name) || size > 0 || slices.ContainsFunc(formats, func(f format) bool { return f.is(head) })

@@ -25,7 +25,7 @@ type Image struct {
 	// Format is the one that the caller named, or that was detected.
 	Format string
 
-	size   int64  // -1 where nobody knows
+	size   int64  // -1 if it is unknown
 	source Source // nil for a stream
 	stream *bufio.Reader
 	closes []func(context.Context) error
@@ -33,7 +33,7 @@ type Image struct {
 	name string
 	// sector is the logical sector size of a block device, and otherwise 0.
 	sector int64
-	// probed says that only the first bytes have told the format.
+	// probed is set if the format was detected from the first bytes alone, without help from the name.
 	probed bool
 	// declared is the media type that a web server has named.
 	declared string
@@ -184,8 +184,7 @@ func (i *Image) openFile(ctx context.Context, f *os.File) error {
 	return err
 }
 
-// judge detects or checks the format by the first bytes. size is that of the file, or less than
-// that of head if it is not known.
+// judge detects or checks the format by the first bytes. size is that of the file, or negative if it is unknown.
 func (i *Image) judge(head []byte, size int64) (err error) {
 	if len(head) < headSize {
 		size = int64(len(head))
@@ -240,8 +239,8 @@ func (i *Image) serve(ctx context.Context, f *os.File) error {
 	return nil
 }
 
-// checkNotInsideDisk refuses a probed qcow2 image that may as well be a raw disk on which a guest keeps that image. Such a
-// file has the size of a disk, and goes on far beyond the image's last cluster.
+// checkNotInsideDisk refuses a probed qcow2 image that could also be a raw disk on which a guest stores that image.
+// Such a file has a size of whole MiB, and extends far beyond the image's last cluster.
 func (i *Image) checkNotInsideDisk(f *os.File) error {
 	const mib = 1 << 20
 	size, err := f.Seek(0, io.SeekEnd)

@@ -21,14 +21,14 @@ import (
 )
 
 const (
-	// A qemu-nbd that starts is tried for up to startLimit.
+	// startLimit is how long a new qemu-nbd may take to accept a connection.
 	startLimit = 30 * time.Second
 	// maxComplaint bounds what is kept of its error messages, in bytes.
 	maxComplaint = 4 << 10
 )
 
-// qemu is an image in any format, served by a qemu-nbd of its own. That process ends with its
-// last client, even if this one is killed.
+// qemu is an image in any format, served by a private qemu-nbd. That process ends with its last client, even if this
+// process is killed.
 type qemu struct {
 	*Export
 	process  *os.Process
@@ -81,12 +81,12 @@ func blockdev(f *os.File, format string) string {
 	if info, err := f.Stat(); err == nil && info.Mode()&os.ModeDevice != 0 {
 		file["driver"] = "host_device"
 	}
-	b, _ := json.Marshal(map[string]any{"driver": format, "backing": nil, "file": file}) // of strings
+	b, _ := json.Marshal(map[string]any{"driver": format, "backing": nil, "file": file}) // strings always marshal
 	return "json:" + string(b)
 }
 
-// wholeImage reports, as backend.ErrInvalid, that an image is damaged or was cut short, for
-// example by a download that broke off. QEMU would read the missing part as zeros.
+// wholeImage returns backend.ErrInvalid if an image is damaged or was cut short, for example by an interrupted
+// download. QEMU would read the missing part as zeros.
 func wholeImage(ctx context.Context, f *os.File, format string) error {
 	const leaksSpace, cannotTell = 3, 63 // exit codes of qemu-img check
 	if err := notWritten(f); err != nil {
@@ -153,7 +153,7 @@ func (q *qemu) Close(ctx context.Context) error {
 // abandon kills qemu-nbd. The image may be damaged.
 func (q *qemu) abandon() {
 	q.Export.Abandon()
-	_ = q.kill() // of a directory with a socket
+	_ = q.kill() // it can only fail to remove the socket's directory
 }
 
 func (q *qemu) kill() error {
@@ -204,7 +204,7 @@ func (c *complaint) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// err is why the program failed, in its words.
+// err returns why the program failed, from its own error output if there is any.
 func (c *complaint) err(exit error) error {
 	text := strings.TrimSpace(c.said.String())
 	if text == "" {

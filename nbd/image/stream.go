@@ -15,9 +15,8 @@ import (
 // growAhead is how much is read ahead of a Sink that has to grow first.
 const growAhead = 16 << 20
 
-// FromStream copies r, up to its end, to the beginning of dst, and returns how many bytes
-// that were. If grow is not nil, it is called with the size that dst needs, before that is
-// written.
+// FromStream copies all of r to the beginning of dst, and returns the number of bytes. If grow is not nil, it is called
+// with the size that dst needs, before data up to that size is written.
 func FromStream(ctx context.Context, dst Sink, r io.Reader, o Options, grow func(ctx context.Context, size int64) error) (size int64, err error) {
 	in := &inStream{r: r, grow: grow}
 	in.buffers.New = func() any { return new(make([]byte, o.piece())) }

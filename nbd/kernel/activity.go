@@ -34,7 +34,7 @@ func (s System) Activity(index int) (a Activity, err error) {
 }
 
 const (
-	// idleWait is how long a resize looks for a moment without requests, and flowWait how long for any answer.
+	// idleWait is how long a resize waits for a moment without requests, and flowWait how long it waits for any answer.
 	idleWait, flowWait = 100 * time.Millisecond, time.Second
 	activityPoll       = 200 * time.Microsecond
 )

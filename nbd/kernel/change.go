@@ -39,11 +39,10 @@ type Change struct {
 	NoPartitions bool `json:",omitempty"`
 }
 
-// Change changes a connected device, and returns when the kernel has done it. That can take
-// as long as the requests under way. The kernel takes no other call before, so Change does
-// not return earlier when ctx ends.
+// Change changes a connected device, and returns when the kernel has done it. That can take as long as the requests in
+// flight. The kernel accepts no other call until then, so Change does not return earlier when ctx ends.
 //
-// A process of its own does it (System.Changer), for the reason that Flush has.
+// A helper process (System.Changer) makes the call, because the server of a device must never wait for it; see Flush.
 func (s System) Change(ctx context.Context, c Change) error {
 	text, err := json.Marshal(c)
 	if err != nil {
@@ -61,8 +60,8 @@ func (s System) Change(ctx context.Context, c Change) error {
 	return nil
 }
 
-// Apply makes a Change that is encoded in text. The process of System.Changer calls it.
-// backend.ErrInvalid.
+// Apply makes the Change that is encoded in text. The process of System.Changer calls it. It returns backend.ErrInvalid
+// for a malformed text.
 func (s System) Apply(text string) error {
 	var c Change
 	if err := json.Unmarshal([]byte(text), &c); err != nil {
@@ -144,13 +143,14 @@ func (s System) applyByNetlink(c Change) error {
 	return nil
 }
 
-// setTimer sets the timer of requests: the driver looks at each that is not answered by then.
+// setTimer sets the block layer's request timeout, after which the driver handles an unanswered request.
 func (s System) setTimer(index int, d time.Duration) error {
 	return writeAttribute(s.block(index, "queue/io_timeout"), strconv.FormatInt(d.Milliseconds(), 10))
 }
 
-// WaitsForOnly says whether the driver can wait for a slow server on the only socket of a
-// device. Before Linux 5.8 it fails requests that take too long, or never sends them again.
+// WaitsForOnly reports whether the driver can keep the only socket of a device while its server is slow. Before Linux
+// 5.8 it fails requests that take too long, or never resends them. That follows from the driver's source, and is not
+// tested.
 func (s System) WaitsForOnly() bool {
 	var name unix.Utsname
 	if unix.Uname(&name) != nil {

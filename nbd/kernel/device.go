@@ -22,7 +22,7 @@ const maxIndex = 1<<20/16 - 1
 // DevicePath is /dev/nbdN.
 func DevicePath(index int) string { return fmt.Sprintf("/dev/nbd%d", index) }
 
-// ParseDevice takes /dev/nbdN, or nbdN. backend.ErrInvalid.
+// ParseDevice parses /dev/nbdN or nbdN. It returns backend.ErrInvalid for anything else.
 func ParseDevice(text string) (index int, err error) {
 	digits, ok := strings.CutPrefix(strings.TrimPrefix(text, "/dev/"), "nbd")
 	index, err = strconv.Atoi(digits)
@@ -36,22 +36,20 @@ func ParseDevice(text string) (index int, err error) {
 type State struct {
 	// Connected: the device has a server, or waits for a fresh socket.
 	Connected bool
-	// Backend is the Config.Backend that it was connected with, "" if by ioctl; PID
-	// the process that did, or its thread.
+	// Backend is the Config.Backend with which it was connected, or "" after a connect by ioctl.
 	Backend string
+	// PID is the process or thread that has connected it.
 	PID     int64
 	// Size in bytes, BlockSize of a logical block.
 	Size, BlockSize int64
 	ReadOnly        bool
 }
 
-// System is the machine whose devices are looked at. The zero value is this one.
+// System reads and changes devices through sysfs, procfs and helper processes. The zero value uses this machine.
 type System struct {
-	// Claimer is the command of a process that calls Claim with the device that is
-	// its last argument, for Flush.
+	// Claimer is the command of the helper process for Flush. It must call Claim with its last argument.
 	Claimer []string
-	// Changer is the command of a process that calls Apply with its last argument,
-	// for Change.
+	// Changer is the command of the helper process for Change. It must call Apply with its last argument.
 	Changer []string
 	root    string // "" is this machine
 }
@@ -64,8 +62,9 @@ func (s System) block(index int, elem ...string) string {
 	return s.path(append([]string{"sys/block", filepath.Base(DevicePath(index))}, elem...)...)
 }
 
-// State is Connection with the block size. That is in the queue's directory, whose lock a writer there may hold until
-// the device has answered its requests. So the server of a device must not call State while the device lacks a socket.
+// State is Connection plus the block size. That is read from the queue's directory in sysfs, whose lock another process
+// may hold until the device has answered its requests. So the server of a device must not call State while the device
+// lacks a socket.
 func (s System) State(index int) (State, error) {
 	st, err := s.Connection(index)
 	if err == nil && st.Connected {
@@ -79,7 +78,7 @@ func (s System) Connection(index int) (State, error) {
 	var st State
 	var err error
 	if st.PID, err = s.number(index, "pid"); err != nil {
-		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODEV) { // just going
+		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODEV) { // it is being disconnected
 			err = nil
 		}
 		return State{}, err
@@ -99,7 +98,7 @@ func (s System) Connection(index int) (State, error) {
 	return st, err
 }
 
-// Devices are the indices of those that exist, in order.
+// Devices returns the indices of the existing nbd devices, in order.
 func (s System) Devices() ([]int, error) {
 	entries, err := os.ReadDir(s.path("sys/block"))
 	if err != nil {

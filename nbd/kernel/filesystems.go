@@ -15,8 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
-// fileSystems has a directory of each file system, by its device number. It is nil for one that cannot be
-// reached.
+// fileSystems maps the device number of each file system to its open mount point, or to nil if that cannot be reached.
 type fileSystems map[string]*os.File
 
 func (all fileSystems) close() {
@@ -25,7 +24,7 @@ func (all fileSystems) close() {
 	}
 }
 
-// openFileSystems adds those on a device, in any mount namespace.
+// openFileSystems adds to all the file systems on a device, in any mount namespace.
 func (s System) openFileSystems(device string, all fileSystems) error {
 	index, err := strconv.Atoi(strings.TrimPrefix(device, "/dev/nbd"))
 	if err != nil {
@@ -70,8 +69,8 @@ func withHolders(nodes []node) []node {
 	return nodes
 }
 
-// openMount returns nil unless the mount point leads to that very mount: the path may have come to mean
-// another file system, even the root one.
+// openMount opens a mount point, and returns nil unless it still leads to that mount. The path may lead to another file
+// system by now, even the root one.
 func (s System) openMount(pid int, m *procfs.MountInfo) *os.File {
 	point := plain.UnescapeMountField(m.MountPoint)
 	fd, err := unix.Open(s.path("proc", strconv.Itoa(pid), "root", point), unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)

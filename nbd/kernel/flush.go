@@ -21,13 +21,12 @@ const (
 	saysBusy    = "busy"
 )
 
-// Flush claims a device, so that nobody can mount it or build on it until release, and
-// writes the kernel's cache of it back. backend.ErrBusy when somebody else has claimed it.
-// When ctx ends first, the claim ends after the flush.
+// Flush opens a device exclusively, so that nothing can mount it or build on it until release, and writes the kernel's
+// cache of it back. It returns backend.ErrBusy if another user has it exclusively. If ctx ends first, the claim ends
+// after the flush.
 //
-// A process of its own does that (System.Claimer). A process that waits in the kernel for a
-// device cannot be killed. If it were the one that serves the device, the wait would never
-// end.
+// A helper process (System.Claimer) does that. A process that waits in the kernel for a device cannot be killed, and if
+// it also served the device, the wait would never end.
 func (s System) Flush(ctx context.Context, index int) (release func(), err error) {
 	cmd := exec.Command(s.Claimer[0], append(s.Claimer[1:len(s.Claimer):len(s.Claimer)], s.path(DevicePath(index)))...)
 	in, err := cmd.StdinPipe()
@@ -42,8 +41,8 @@ func (s System) Flush(ctx context.Context, index int) (release func(), err error
 		return nil, fmt.Errorf("flush %s: %w", DevicePath(index), err)
 	}
 	release = func() {
-		_ = in.Close()                 // it ends
-		go func() { _ = cmd.Wait() }() // whenever that is
+		_ = in.Close()                 // this makes the helper exit
+		go func() { _ = cmd.Wait() }() // that may take long
 	}
 	says := make(chan string, 1)
 	go func() {
@@ -74,7 +73,7 @@ func (s System) Flush(ctx context.Context, index int) (release func(), err error
 // Claim is what System.Claimer does: it claims and flushes a device, says so, and keeps
 // it until in ends.
 func Claim(device string, in io.Reader, out io.Writer) error {
-	_ = os.WriteFile("/proc/self/comm", []byte("curve-nbd"), 0) // for whom it is in the way
+	_ = os.WriteFile("/proc/self/comm", []byte("curve-nbd"), 0) // the name under which Users lists this process
 	fd, err := unix.Open(device, unix.O_RDWR|unix.O_EXCL|unix.O_CLOEXEC, 0)
 	if errors.Is(err, unix.EROFS) || errors.Is(err, unix.EACCES) {
 		fd, err = unix.Open(device, unix.O_RDONLY|unix.O_EXCL|unix.O_CLOEXEC, 0)

@@ -35,11 +35,12 @@ const (
 	saysThawed = "thawed"
 )
 
-// Freeze syncs and freezes the file systems on devices, on their partitions, and on devices made of those.
-// thaw fails if they did not stay frozen until then. backend.ErrInvalid for a device without any.
+// Freeze syncs and freezes the file systems on devices, on their partitions, and on devices made of those. It returns
+// backend.ErrInvalid for a device without any. thaw fails if they did not stay frozen until it was called.
 //
-// freezer is a command that runs HoldFrozen. Being a process of its own, it thaws them even if this one is
-// killed or stopped.
+// A file system stays frozen if the process that froze it dies. So a helper process does it: freezer is a command that
+// runs HoldFrozen, which thaws them even if this process is killed or stopped. If the helper itself gets SIGKILL, an
+// operator must run fsfreeze --unfreeze.
 func (s System) Freeze(freezer, devices []string) (thaw func() error, err error) {
 	cmd := exec.Command(freezer[0], freezer[1:]...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // out of reach of Ctrl-C and Ctrl-Z
@@ -90,7 +91,8 @@ func HoldFrozen(names []string, in io.Reader, out io.Writer) error {
 		_, _ = io.Copy(io.Discard, in)
 		end(errors.New(saysThawed))
 	}()
-	// Each on its own: one that does not freeze must not keep the others from thawing.
+	// Each file system has its own goroutine, so that one that hangs in the freeze does not keep the others from
+	// thawing.
 	var frozen, thawed sync.WaitGroup
 	failures := make([]error, len(names))
 	frozen.Add(len(names))

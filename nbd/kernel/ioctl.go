@@ -16,16 +16,16 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Ioctl connects devices by ioctl, for kernels whose nbd driver has no generic netlink and
-// for network namespaces that do not see it. Each device needs a thread of this process,
-// which waits in the kernel, and ends with it: broken sockets are not replaced, and no other
-// process can go on with the device.
+// Ioctl connects devices by ioctl, for kernels whose nbd driver has no generic netlink, and for network namespaces that
+// do not see it. Each device needs a thread of this process that waits in the kernel, and the device ends with that
+// thread. Broken sockets are not replaced, and no other process can take the device over.
 //
 // Config.Backend and Config.Timeout have no effect. Safe for concurrent use; the zero value
 // is ready.
 type Ioctl struct {
 	system System
 
+	// mu guards devices.
 	mu      sync.Mutex
 	devices map[int]*ioctlDevice
 }
@@ -38,7 +38,7 @@ type ioctlDevice struct {
 
 	mu sync.Mutex // guards all below
 	fd int
-	// sockets are references of the kernel's ends.
+	// sockets are duplicates of the kernel's ends.
 	sockets []int
 	closed  bool
 }
@@ -48,8 +48,8 @@ const (
 	ioctlTimeoutMost = 30 * 24 * time.Hour
 )
 
-// Connect makes a device of c and returns its index. backend.ErrBusy when the device
-// is connected already, or all are.
+// Connect makes a device of c and returns its index. It returns backend.ErrBusy if the device is connected already or,
+// for AnyDevice, if all are.
 func (d *Ioctl) Connect(c Config) (index int, err error) {
 	candidates := []int{c.Index}
 	if c.Index == AnyDevice {

@@ -15,8 +15,8 @@ import (
 // Module has the parameters of the driver, as text; "" is the driver's default.
 type Module struct{ MaxDevices, MaxPartitions string }
 
-// Load loads the driver. If it is there already, the parameters have no effect, and loaded
-// is false. backend.ErrNotSupported when it cannot be loaded.
+// Load loads the driver. If it is loaded already, the parameters have no effect, and loaded is false. Load returns
+// backend.ErrNotSupported if modprobe fails.
 func (s System) Load(ctx context.Context, p Module) (loaded bool, err error) {
 	switch _, err := os.Stat(s.path("sys/module/nbd")); {
 	case err == nil:

@@ -6,8 +6,8 @@ import (
 	"github.com/prometheus/procfs"
 )
 
-// Mounted are the nodes, /dev/nbdN or /dev/nbdNpM, of a device and of its partitions
-// on which this process sees a file system mounted.
+// Mounted returns the nodes of a device and its partitions, /dev/nbdN or /dev/nbdNpM, on which this process sees a
+// mounted file system.
 func (s System) Mounted(index int) ([]string, error) {
 	nodes, err := s.nodes(index)
 	if err != nil {
@@ -34,8 +34,8 @@ func (s System) Mounted(index int) ([]string, error) {
 	return mounted, nil
 }
 
-// mountOf says whether a mount is of a node. File systems of several devices have a
-// number of their own.
+// mountOf reports whether a mount is of a node. It also compares the source, because a file system that can span
+// several devices has a device number of its own.
 func mountOf(m *procfs.MountInfo, n node) bool {
 	return m.MajorMinorVer == n.number || m.Source == "/dev/"+n.name
 }

@@ -59,14 +59,13 @@ type Config struct {
 	ReadOnly        bool
 	// NoTrim makes a device without discard.
 	NoTrim bool
-	// Timeout is how long a request may take, in whole seconds. Then the driver gives its
-	// socket up and sends it again on another. With 0 it waits for ever, which works with
-	// one socket only: see Change.Resend.
+	// Timeout is how long a request may take, in whole seconds. Then the driver drops its socket, and resends it on
+	// another. With 0 the driver waits for ever, which works with one socket only: see Change.Resend.
 	Timeout time.Duration
 	// DeadTimeout is how long requests wait for a fresh socket when there is none,
 	// before they fail; whole seconds.
 	DeadTimeout time.Duration
-	// Backend identifies the server: only who names it can bring fresh sockets.
+	// Backend identifies the server. Only a caller that names it can supply fresh sockets.
 	Backend string
 	// Sockets are the kernel's ends. The caller closes them after the call.
 	Sockets []*os.File
@@ -79,7 +78,7 @@ type Driver struct {
 	family genetlink.Family
 }
 
-// Open finds the driver. backend.ErrNotSupported when the kernel has none (see Load).
+// Open finds the driver. It returns backend.ErrNotSupported if the kernel has none (see Load).
 func Open() (*Driver, error) {
 	conn, err := genetlink.Dial(&netlink.Config{Strict: true})
 	if errors.Is(err, unix.EAFNOSUPPORT) {
@@ -102,8 +101,7 @@ func Open() (*Driver, error) {
 // Close closes the netlink socket. Devices stay as they are.
 func (d *Driver) Close() error { return d.conn.Close() }
 
-// Connect makes a device of c and returns its index. backend.ErrBusy when the device
-// is connected already.
+// Connect makes a device of c and returns its index. It returns backend.ErrBusy if the device is connected already.
 func (d *Driver) Connect(c Config) (index int, err error) {
 	encoder := netlink.NewAttributeEncoder()
 	if c.Index != AnyDevice {
@@ -138,10 +136,9 @@ func (d *Driver) Connect(c Config) (index int, err error) {
 	return 0, errors.New("the nbd driver does not say which device it has connected")
 }
 
-// Reconfigure gives a connected device fresh sockets in the place of broken ones. A
-// Timeout of 0 leaves the device as it is.
-// errNoBroken when none is broken, backend.ErrNotFound when the device is not
-// connected, or by another backend.
+// Reconfigure gives a connected device fresh sockets in place of broken ones. A Timeout of 0 leaves the timeout as it
+// is. It returns errNoBroken if no socket is broken, and backend.ErrNotFound if the device is not connected or has
+// another Backend.
 func (d *Driver) Reconfigure(c Config) error {
 	encoder := netlink.NewAttributeEncoder()
 	encoder.Uint32(attrIndex, uint32(c.Index))

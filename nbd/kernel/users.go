@@ -16,9 +16,9 @@ import (
 // maxUsers bounds what Users lists: a few are enough to know what to do.
 const maxUsers = 16
 
-// Users says, in words, who uses a device: mounts of it and of its partitions in
-// any mount namespace, swap, device mapper, md and loop devices on top, and processes
-// that have it open. Empty when nobody does, as far as this process may look.
+// Users describes the users of a device, for an error message: mounts of it and of its partitions in any mount
+// namespace, swap, device mapper, md and loop devices on top, and processes that have it open. It finds only those that
+// this process has the right to see.
 func (s System) Users(index int) ([]string, error) {
 	nodes, err := s.nodes(index)
 	if err != nil {
@@ -74,7 +74,7 @@ func (s System) mounts(nodes []node) (users []string, err error) {
 	return users, err
 }
 
-// eachMount looks into every process's mounts: a container's are its own.
+// eachMount calls visit for the mounts of every mount namespace, since containers have their own.
 func (s System) eachMount(visit func(pid int, m *procfs.MountInfo)) error {
 	proc, err := procfs.NewFS(s.path("proc"))
 	if err != nil {
@@ -125,7 +125,7 @@ func (s System) swaps(nodes []node) ([]string, error) {
 	return users, nil
 }
 
-// loops are the loop devices on top, which neither holders nor openers has.
+// loops lists the loop devices on top of the nodes, which neither holders nor openers finds.
 func (s System) loops(nodes []node) ([]string, error) {
 	files, err := filepath.Glob(s.path("sys/block/loop*/loop/backing_file"))
 	if err != nil {
@@ -162,8 +162,8 @@ func (s System) holders(nodes []node) ([]string, error) {
 	return users, nil
 }
 
-// openers are the other processes that have the device open. This one has those open that
-// are attached by ioctl.
+// openers lists the other processes that have the device open. It skips this process, which holds the devices that are
+// attached by ioctl.
 func (s System) openers(nodes []node) ([]string, error) {
 	links, err := filepath.Glob(s.path("proc/[0-9]*/fd/*"))
 	if err != nil {

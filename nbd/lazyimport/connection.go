@@ -18,7 +18,7 @@ import (
 
 const (
 	blockSize = backend.ChecksumBlock
-	// maxCalls bounds the calls in flight on a connection, and so the memory of those that nobody waits for any more.
+	// maxCalls bounds the calls in flight on a connection, and so the memory that abandoned calls still hold.
 	maxCalls = 32
 	// maxRead is the longest read for a server that names no limit.
 	maxRead = 1 << 20
@@ -101,8 +101,8 @@ func (c *connection) close() {
 	c.calls.Release(maxCalls)
 }
 
-// call makes one request. NBD cannot cancel a request except by closing the connection, which others use too. So if
-// ctx ends, the request goes on alone, and the caller must not touch its buffer again.
+// call makes one request. NBD cannot cancel a request except by closing the connection, which others use too. So if ctx
+// ends, the request continues in the background, and the caller must not touch its buffer again.
 func (c *connection) call(ctx context.Context, request func(context.Context) error) error {
 	if err := c.calls.Acquire(ctx, 1); err != nil {
 		return err

@@ -1,7 +1,7 @@
 // Package lazyimport makes volumes of NBD exports that can be used while they are copied.
 //
-// Such a volume is that of a lazy restore, with the export in the place of the backup: it has backend.FromBackup, and
-// its backend.BackupRecord says where the export is, how to recognize it, and how far it is copied.
+// Such a volume is a lazy restore with an export in place of the backup. It has backend.FromBackup, and its
+// backend.BackupRecord says where the export is, how to recognize it, and how much of it is copied.
 //
 //	an open volume ─► reader ─┐
 //	                          ├─► source (reconnects, checks the fingerprint) ─► connection ─► export

@@ -69,8 +69,8 @@ func (f filler) read(ctx context.Context, off, length int64, use copier.Use) ([]
 	})
 }
 
-// commit records the progress, if the source still looks the same. The data must be durable first, because neither
-// readers nor later attempts ask the source for what the record counts as copied.
+// commit records the progress, if the source still matches its fingerprint. The data must be durable first, because
+// neither readers nor later attempts ask the source for what the record counts as copied.
 func (f filler) commit(ctx context.Context, at copier.Checkpoint) error {
 	o, copied := f.from.cached(), at.Next
 	check := o.Fingerprint.checkHead

@@ -12,8 +12,8 @@ import (
 
 const originFormat = 1
 
-// origin is the data of a volume's backend.BackupRecord. It must never get a field "from": for lack of that, a gateway
-// of release 2 or 3 finds no backup in the record, and lets reads wait.
+// origin is the data of a volume's backend.BackupRecord. It must never get a field named "from". Without that field, a
+// gateway of release 2 or 3 finds no backup in the record, and lets reads wait.
 type origin struct {
 	Format int    `json:"import_format"`
 	URI    string `json:"uri"`
@@ -22,7 +22,8 @@ type origin struct {
 	Fingerprint fingerprint `json:"fingerprint"`
 	// Size is how many bytes the volume takes from the export, which may have grown since.
 	Size int64 `json:"size"`
-	// Copied is the offset before which the volume durably has all data. It never goes back.
+	// Copied is the offset before which the volume durably has all data. Invariant: 0 <= Copied <= Size, and it never
+	// decreases.
 	Copied int64 `json:"copied"`
 }
 

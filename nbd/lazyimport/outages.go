@@ -12,6 +12,9 @@ import (
 	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
+// An outage is any reason for which a source cannot be used: it is away, slow, changed, or local to another machine.
+// Reads wait during an outage instead of failing, so Troubles has to report it.
+
 // slowCall is how long a call may wait for its source before that is a trouble.
 var slowCall = onset.WaitLimit(problem.SourceAway)
 
@@ -51,10 +54,10 @@ func (e *outageError) explain() (what, do string) {
 		"bring it back, or repeat `volume import --lazy` with its new address; if it is lost, see `backup abandon --help`"
 }
 
-// Unwrap hides the cause, so that nobody takes the export's ErrNotFound or ErrClosed for the volume's.
+// Unwrap hides the cause, so that callers do not mistake the export's ErrNotFound or ErrClosed for the volume's.
 func (e *outageError) Unwrap() error { return backend.ErrUnreachable }
 
-// outage is the failure of a source. It has no error if the source keeps a call waiting.
+// outage is the failure of a source. err is nil if the source is only slow to answer.
 type outage struct {
 	source *source
 	err    error

@@ -10,9 +10,10 @@ import (
 	"github.com/opencurve/curve-nbd/backend/pairing"
 )
 
-// A lazy copy between two stores of this program reads a pin, which the task removes when it is done. The pin of a volume is a
-// snapshot, so later writes do not reach the copy, and the MDS refuses to remove or rename a volume that has one. The pin of a
-// snapshot is a clone, which keeps the data if the snapshot is removed.
+// A lazy copy between two curve-nbd stores needs a source that stays unchanged. So it reads a pin, which the task
+// removes when it is done. The pin of a volume is a snapshot: later writes do not reach the copy, and the MDS refuses
+// to remove or rename a volume that has one. The pin of a snapshot is a clone, which keeps the data if the snapshot is
+// removed.
 
 // NewPin returns a name for the pin of a volume or a snapshot.
 func NewPin(source string) string {

@@ -11,7 +11,8 @@ import (
 // statusTimeout is how long a client's block status waits for the source.
 const statusTimeout = 2 * time.Second
 
-// Or returns the function for gateway.Options.Backup. It leaves the volumes that are not importing to backups.
+// Or returns the function for gateway.Options.Backup. That function serves importing volumes from their sources, and
+// passes all others to backups.
 func (all *Sources) Or(backups func(backend.VolumeInfo) volume.Backup) func(backend.VolumeInfo) volume.Backup {
 	return func(v backend.VolumeInfo) volume.Backup {
 		if !v.Importing() {
@@ -28,6 +29,9 @@ type reader struct {
 	release func()
 }
 
+// Read reads from the source. For a range that is already copied it returns volume.ErrFilled, and the volume reads its
+// own chunks again. Returning zeros would be wrong, because the task may have filled the block since the volume looked
+// at its layers.
 func (r reader) Read(ctx context.Context, data []byte, off int64) error {
 	o, err := r.source.origin(ctx)
 	if err != nil {

@@ -62,6 +62,7 @@ func (all *Sources) acquire(v backend.VolumeInfo) (_ *source, release func()) {
 type source struct {
 	all    *Sources
 	volume backend.VolumeInfo
+	// users is guarded by Sources.mu.
 	users  int
 	life   context.Context
 	end    context.CancelFunc
@@ -74,7 +75,7 @@ type source struct {
 	attempt *attempt
 }
 
-// attempt is one try to connect, which serves all callers until it fails or its connection does.
+// attempt is one attempt to connect. All callers share it until it fails or its connection breaks.
 type attempt struct {
 	cancel context.CancelFunc
 	done   chan struct{} // is closed when the fields below are set
@@ -115,8 +116,8 @@ func (s *source) origin(ctx context.Context) (origin, error) {
 	return o, nil
 }
 
-// read returns a range in a new buffer. A server that fails all reads counts as away, since it may have lost its own
-// storage. One that reads its first block, and then fails this range again, gives errUnreadable.
+// read returns a range in a new buffer. It returns errUnreadable only if the server fails the range twice, and delivers
+// its first block in between. A server that fails all reads counts as away, since it may have lost its own storage.
 func (s *source) read(ctx context.Context, off, end int64) (data []byte, _ error) {
 	var unreadable error
 	err := s.use(ctx, func(ctx context.Context, c *connection) (err error) {
@@ -167,7 +168,7 @@ func (s *source) use(ctx context.Context, call func(context.Context, *connection
 	return s.fail(ctx, err)
 }
 
-// fail adds the cure to an error, and reports it as an outage unless the caller has only given up.
+// fail wraps an error with advice, and reports it as an outage unless the caller or the source was cancelled.
 func (s *source) fail(ctx context.Context, cause error) error {
 	err := &outageError{uri: s.cached().URI, cause: cause}
 	if ctx.Err() == nil && s.life.Err() == nil {
@@ -219,8 +220,8 @@ func (s *source) connect(ctx context.Context) (*connection, error) {
 	return c, nil
 }
 
-// suspend closes the connection, and lets no new one begin until resume. That leaves room for another client at a
-// server that accepts only one.
+// suspend closes the connection, and allows no new one until resume. That lets a probe connect to a server that accepts
+// only one client.
 func (s *source) suspend(ctx context.Context) (resume func(), _ error) {
 	if err := s.turn.Acquire(ctx, 1); err != nil {
 		return nil, err

@@ -69,7 +69,8 @@ func (s *Service) create(ctx context.Context, spec backend.VolumeSpec, o origin)
 	if spec.Size < o.Size {
 		return v, fmt.Errorf("%w: --size is %d bytes, and the source has %d: give at least that", backend.ErrInvalid, spec.Size, o.Size)
 	}
-	// A second look finds a server that ends with its first client, and may find a source that is still in use.
+	// A second connection detects a server that exits with its first client, and may detect a source that is still
+	// being written.
 	if err := s.probe(ctx, o.URI, o.Fingerprint.check); errors.As(err, new(*changedError)) {
 		return v, fmt.Errorf("%w: the source is changing: %v; stop whatever writes to it", backend.ErrBusy, err)
 	} else if err != nil {
@@ -142,7 +143,7 @@ func (s *Service) resume(ctx context.Context, v backend.VolumeInfo, next origin,
 	return err
 }
 
-// probe runs look on a connection of its own, for a user who waits. It passes a *changedError on as it is.
+// probe runs look on a separate connection, for a command whose user is waiting. It returns a *changedError unwrapped.
 func (s *Service) probe(ctx context.Context, uri string, look func(context.Context, *connection) error) error {
 	ownStore, err := s.sources.meta.ClusterID(ctx)
 	if err != nil {
@@ -163,7 +164,7 @@ func (s *Service) probe(ctx context.Context, uri string, look func(context.Conte
 	return nil
 }
 
-// explain gives the error of a probe its cure, and the class that selects the exit code.
+// explain adds advice to the error of a probe, and the class that selects the exit code.
 func explain(uri string, err error) error {
 	switch {
 	case errors.As(err, new(*changedError)):

@@ -54,7 +54,7 @@ func URI(t client.Target) string {
 	return u.String()
 }
 
-// IsLocal says whether the address would lead to another server on another machine.
+// IsLocal reports whether the address is meaningful only on this machine.
 func IsLocal(t client.Target) bool {
 	host, _, _ := net.SplitHostPort(t.Address)
 	ip := net.ParseIP(host)

@@ -44,7 +44,8 @@ func DiskSize(format string, head []byte) int64 {
 	return max(int64(sizes[format]), 0)
 }
 
-// file keeps its first error. After that it reads as zeros, and its tables are empty.
+// file is an image that is being checked. It keeps its first error. After that it reads as zeros, and its tables are
+// empty.
 type file struct {
 	r            io.ReaderAt
 	size, tables uint64

@@ -58,9 +58,10 @@ func NewStream(r io.Reader, size int64) (*Stream, error) {
 type Options struct {
 	// IsOpaque says that the content of a file with this name is no wrapper, whatever it looks like.
 	IsOpaque func(name string) bool
-	// IsDisk tells the disk in an archive from the files that accompany it.
+	// IsDisk distinguishes the disk in an archive from the files that accompany it.
 	IsDisk func(name string, head []byte, size int64) bool
-	// IsCertain is false for a disk that may as well be any other file. It counts only as the sole file of an archive.
+	// IsCertain reports whether a file shows a positive sign of being a disk. If not, it is accepted only as the sole
+	// file of an archive.
 	IsCertain func(name string, head []byte) bool
 	// Spool stores a zip archive, whose directory is at its end.
 	Spool func(io.Reader) (io.ReaderAt, int64, error)
