@@ -12,9 +12,10 @@ import (
 	"github.com/opencurve/curve-nbd/vhost/internal/wire"
 )
 
-// A guest outlives its connection, and so does its cache. Its stamp is therefore kept beside the in-flight area, which
-// the client shows again after a reconnect, and drops only when the guest resets the device. Not every client has such
-// an area, so a gateway that is replaced also passes the stamp to its successor.
+// A guest outlives its connection, and so does its cache. To find out whether another writer has made that cache stale,
+// the gateway needs the guest's stamp (see package attach) after a reconnect. The stamp is therefore kept at the end of
+// the in-flight area, which the client sends again after a reconnect, and drops only when the guest resets the device.
+// Not every client has such an area, so a gateway that is replaced also passes the stamp to its successor.
 
 // history is what a gateway tells its successor about a guest. It travels as the body of a SetConfig message, which a
 // successor of release 4 ignores.
@@ -25,7 +26,7 @@ type history struct {
 	Shares bool `json:"shares,omitempty"`
 	// Slots says that the client uses memory slots.
 	Slots bool `json:"slots,omitempty"`
-	// unknown says that the last gateway has told nothing, so the guest may have written.
+	// unknown is set if the previous gateway has sent no history, so the guest must be assumed to have written.
 	unknown bool
 }
 
@@ -42,14 +43,15 @@ type run struct {
 	writer atomic.Pointer[attach.Attachment]
 	// refusal is not nil once the guest was refused because another one ran.
 	refusal atomic.Pointer[error]
-	// stamped says that a queue has started on this connection, so that the in-flight area keeps the guest's stamp.
+	// stamped is set once a queue has started on this connection, from when on the in-flight area has the guest's
+	// stamp.
 	stamped atomic.Bool
 
 	starting sync.Mutex // guards begun
 	begun    bool
 
 	mu sync.Mutex // guards note
-	// note is in the in-flight area of the last run, or nil.
+	// note holds the stamp in the in-flight area of the last run, or is nil.
 	note *guest.Note
 }
 
@@ -67,7 +69,7 @@ func (c *conn) request() attach.Request {
 
 func (c *conn) shares() bool { return c.disk.Shared || c.history.Shares }
 
-// remember is called when the gateway has found the guest to be a writer, or to be outdated.
+// remember stores the guest's stamp. The gateway calls it when the guest has become a writer, or is outdated.
 func (c *conn) remember(_ context.Context, s attach.Stamp) error {
 	if err := c.run.raise(s); err != nil || s == attach.OutdatedStamp {
 		return err
@@ -83,8 +85,8 @@ func (r *run) raise(s attach.Stamp) error {
 	return err
 }
 
-// beginRun is called by each queue before its first request. It shows the gateway the stamp of a guest that has
-// reconnected. If two guests run on the disk now, it refuses the later one, unless only that one has written. The
+// beginRun is called by each queue before its first request. It presents the stamp of a guest that has reconnected to
+// the gateway. If two guests now run on the disk, it refuses the later one, unless only that one has written. The
 // caller holds the device's mu.
 func (c *conn) beginRun() error {
 	r, a := &c.run, c.volume.Attachment()
@@ -110,16 +112,16 @@ func (c *conn) beginRun() error {
 	return nil
 }
 
-// expectReturn is called before the volume is released. It tells the gateway if a writer may come back with an older
-// stamp than that of the volume's next open. That is so unless the client has hung up after a queue has started: only then
-// does its in-flight area have the stamp of this open.
+// expectReturn is called before the volume is released. If the guest is a writer, it tells the gateway that the guest
+// may reconnect with an older stamp than that of the volume's next open. The exception is a client that has hung up
+// itself after a queue has started, because then its in-flight area has the stamp of this open.
 func (c *conn) expectReturn(a attach.Attachment) {
 	if a.State() == attach.Writing && !(isHangUp(context.Cause(c.ctx)) && c.run.stamped.Load()) {
 		a.Expect()
 	}
 }
 
-// refuse fences the connection's guest for good, in favour of another one.
+// refuse permanently fences the connection's guest, in favour of another one.
 func (c *conn) refuse(a attach.Attachment, other *conn) error {
 	a.Return(attach.OutdatedStamp)
 	refusal := fmt.Errorf("the guest of %s is refused, and all its requests fail, because that of %s runs on this disk "+
@@ -150,8 +152,9 @@ func (r *run) end() {
 	r.writer.Store(nil)
 }
 
-// admit counts the guest of a connection as running, or returns another one that runs on its disk. In a migration, the
-// source has stopped its queues before the destination starts its own. A guest that may be outdated is in nobody's way.
+// admit registers the guest of a connection as running, unless another guest runs on its disk, which it then returns. A
+// migration passes, because the source has stopped its queues before the destination starts its own. A running guest
+// that may be outdated blocks no other.
 func (s *Server) admit(c *conn, a attach.Attachment, stamp attach.Stamp) (rival *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

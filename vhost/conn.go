@@ -37,18 +37,19 @@ type conn struct {
 	// usesSlots says that the client sends only the changes of its memory.
 	usesSlots  bool
 	hypervisor func() hypervisor
-	// earlierMessages are those of a connection that was handed over.
+	// earlierMessages are the sockets from which replay reads the setup of a connection that was handed over.
 	earlierMessages []*net.UnixConn
 	// history does not change once the volume is being opened.
 	history history
-	// silentSince is nil once the client has said something.
+	// silentSince is when the client connected. It is nil once the first message has arrived.
 	silentSince atomic.Pointer[time.Time]
 
 	phase sync.Mutex // guards answering and draining
-	// answering says that the goroutine is not waiting for the next message. So it would not notice the client's end, and
-	// must not be interrupted: a message that was begun could not be handed over.
+	// answering is set while the goroutine handles a message instead of waiting for the next. It would then not notice
+	// a hang-up, and must not be interrupted, because a half-read message cannot be handed over. draining is set by
+	// drain.
 	answering, draining bool
-	// ended is closed when none of its requests is under way, and the volume is released.
+	// ended is closed when no request is in flight any more, and the volume is released.
 	ended chan struct{}
 }
 
@@ -71,7 +72,7 @@ func (c *conn) serve(earlier []*conn) {
 	var helpers sync.WaitGroup
 	helpers.Go(func() {
 		<-c.ctx.Done()
-		_ = c.change(c.nc.Close) // between two batches, as the client then reads how far the queues have come
+		_ = c.change(c.nc.Close) // close between two batches, because the client then reads the position of the queues
 	})
 	// A connection that says nothing, such as a probe of the socket, does not open the volume.
 	heard := sync.OnceFunc(func() {
@@ -131,7 +132,7 @@ func (c *conn) setAnswering(answering bool) (draining bool) {
 	return c.draining
 }
 
-// isReady says that a socket has one of the events, or has ended.
+// isReady reports whether a socket has one of the events, or has ended.
 func isReady(fd uintptr, events int16) bool {
 	for {
 		if n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: events}}, 0); err != unix.EINTR {
@@ -140,7 +141,7 @@ func isReady(fd uintptr, events int16) bool {
 	}
 }
 
-// apply does what a message asks for, and closes it.
+// apply executes a message, and closes its descriptors.
 func (c *conn) apply(m *wire.Message) (reply wire.Message, err error) {
 	defer m.Close()
 	if err = c.setup.note(m); err == nil {
@@ -188,7 +189,7 @@ func (c *conn) logEnd(cause error) {
 	}
 }
 
-// drain has the connection answer the requests that it has taken, and then end.
+// drain makes the connection answer the requests that it has taken, and then end.
 func (c *conn) drain() {
 	c.phase.Lock()
 	defer c.phase.Unlock()
@@ -198,7 +199,8 @@ func (c *conn) drain() {
 	}
 }
 
-// look does what no event of the connection triggers. It never waits.
+// look does the periodic checks for which there is no event: a hang-up during a message, a blocked eventfd, and growth
+// of the volume. It never waits.
 func (c *conn) look() {
 	c.phase.Lock()
 	answering := c.answering

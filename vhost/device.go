@@ -18,24 +18,25 @@ import (
 type device struct {
 	disk Disk
 	log  *slog.Logger
-	// ctx ends with the connection. fail ends it, and complain reports a fault that the connection outlasts.
+	// ctx ends with the connection, and fail ends it.
 	ctx      context.Context
 	fail     context.CancelCauseFunc
+	// complain reports a fault that does not end the connection.
 	complain func(error)
-	// leaving says that the queues stop because the gateway does.
+	// leaving is set if the queues stop because the gateway stops.
 	leaving atomic.Bool
-	// broken counts the queues that stand still after a fault of the guest.
+	// broken counts the queues that have stopped taking requests after a fault of the guest.
 	broken atomic.Int32
-	// turns lets a guest's queues use half of the processors at a time. With more, a guest that floods many queues
-	// would leave no processor to notice the requests of other clients.
+	// turns is a semaphore that lets a guest's queues use half of the processors at a time. With more, a guest that
+	// floods many queues would leave no processor to notice the requests of other clients.
 	turns    chan struct{}
 	presence *presence
 	run      run
 	// begin must succeed before a queue serves its first request.
 	begin func() error
 
-	// mu guards the fields below. A queue holds it for reading during a batch, and change holds it for writing. So
-	// the memory can be mapped anew while requests wait for the volume.
+	// mu guards the fields below. A queue holds it for reading during a batch, and change holds it for writing. So the
+	// memory can be remapped while requests wait for the volume.
 	mu       sync.RWMutex
 	features uint64
 	memory   guest.Memory
@@ -48,7 +49,8 @@ type device struct {
 	slots [maxQueues]atomic.Pointer[slot]
 }
 
-// slot has the settings of a queue, which outlast its stop.
+// slot has the settings of a queue, which outlast its stop. It is unrelated to memory slots. The goroutine that reads
+// messages owns size, base and address.
 type slot struct {
 	size    uint32
 	base    uint16
@@ -88,7 +90,7 @@ func (d *device) eachSlot(yield func(*slot) bool) {
 	}
 }
 
-// change calls do while no queue is within a batch, and has the queues look at the result.
+// change calls do while no queue is within a batch, and then wakes the queues so that they see the change.
 func (d *device) change(do func() error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -102,7 +104,7 @@ func (d *device) change(do func() error) error {
 	return err
 }
 
-// start runs a queue with the settings of its slot, and takes the kick over. pid is the client's process.
+// start runs a queue with the settings of its slot, and takes ownership of kick. pid is the client's process.
 func (d *device) start(index int, s *slot, kick *guest.Kick, pid int) error {
 	q := &queue{device: d, index: index, kick: kick, signals: &s.signals, ended: make(chan struct{})}
 	q.postponed.shortage = &s.shortage
@@ -137,8 +139,8 @@ func (d *device) isRunning() bool {
 	return false
 }
 
-// stop returns when all requests that a queue has taken are answered, or the connection has ended. A migration takes
-// only the rings along, so it would lose a request that was still in flight.
+// stop returns when all requests that a queue has taken are answered or given back, or the connection has ended. A
+// migration carries only the rings, so it would lose a request that was still in flight.
 func (d *device) stop(s *slot) {
 	q := s.running
 	if q == nil {

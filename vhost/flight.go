@@ -13,7 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// flight has the requests of a queue between their start and their answer. Each is in one of these places:
+// flight tracks the requests of a queue between their start and their answer. The queue's goroutine owns it. A request
+// takes this path:
 //
 //	begin ─► advance ─────────────► answer ─► report
 //	          │   ▲
@@ -21,9 +22,9 @@ import (
 type flight struct {
 	// open counts the requests that have begun and are not answered.
 	open int
-	// starved has the requests that need a buffer, in order. A goroutine waits for that of the first.
+	// starved has the requests that wait for a buffer, in order. A separate goroutine waits for the first one's buffer.
 	starved []*request
-	// inHand has the posted requests that are being used, and current is the one that the goroutine works on. After a
+	// inHand has the posted requests that usePosted is working through, and current is the request in advance. After a
 	// fault in the guest's memory, abandon finds their buffers here.
 	inHand  []*request
 	current *request
@@ -80,13 +81,14 @@ func (q *queue) advance(r *request) {
 	r.releaseBuffer()
 }
 
-// overlaps says that a piece should go to the volume's workers even if it need not wait. For a large one, the change of
-// threads costs little, and this goroutine can copy the payload of another request meanwhile.
+// overlaps reports whether a piece should go to the volume's workers even if it need not wait. For a large piece, the
+// thread switch costs little, and this goroutine can copy the payload of another request meanwhile.
 func (q *queue) overlaps(r *request) bool {
 	return len(r.piece.Data) >= batchBytes && (q.open > 1 || q.ring.HasRequest())
 }
 
-// lend gives a request a buffer, or has it wait for one behind those that do so already.
+// lend gives a request a buffer. If none is free or other requests already wait, it queues the request and returns
+// false.
 func (q *queue) lend(r *request) bool {
 	if len(q.starved) == 0 {
 		r.buffer = q.device.volume.TryBuffer(r.payload())
@@ -101,7 +103,8 @@ func (q *queue) lend(r *request) bool {
 	return false
 }
 
-// awaitBuffer waits on another goroutine, because this one must go on to return the buffers of requests that complete.
+// awaitBuffer waits for a buffer on another goroutine, because this one must keep releasing the buffers of completed
+// requests.
 func (q *queue) awaitBuffer(r *request) {
 	q.outside.Add(1)
 	go func(h *gateway.Handle) {
@@ -161,7 +164,7 @@ func (q *queue) answer(r *request, err error) {
 	q.answered = append(q.answered, r)
 }
 
-// postpone ends a request without an answer. It begins anew later.
+// postpone ends a request without an answer. It is started again from the beginning later.
 func (q *queue) postpone(r *request, cause error) {
 	q.open--
 	if q.postponed.add(r.head, cause) {

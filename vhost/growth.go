@@ -13,16 +13,16 @@ import (
 // although the volume may have grown meanwhile. So each size that this connection has not read is announced.
 type growth struct {
 	channel atomic.Pointer[guest.Signal]
-	// read is the number of sectors that the client has last read, and announced the one that it was last told about.
+	// read is the number of sectors that the client last read, and announced the number that it was last notified of.
 	// announced returns to 0 when a queue starts, because QEMU ignores the message for a device that is stopped.
 	read, announced atomic.Uint64
 
 	// The goroutine that reads messages owns these fields. hasPaused says that the guest has stopped a queue on this
 	// connection, and hasNewArea that it has got an in-flight area since.
 	hasPaused, hasNewArea bool
-	// overstates has the next read of the size get one block more, and be corrected at once. QEMU 7.2 interrupts its
-	// guest only if the size differs from the one that QEMU has read last, whatever the guest knows. Later
-	// releases are told apart by ProtocolDeviceState, and never get a wrong size.
+	// overstates makes the next read of the size return one block too many, which is corrected at once. QEMU 7.2
+	// interrupts its guest only if the size differs from the one that QEMU last read, whatever the guest knows. Later
+	// releases are recognized by ProtocolDeviceState, and never get a wrong size.
 	overstates bool
 }
 

@@ -19,8 +19,9 @@ import (
 // A gateway that is replaced passes its connections on, because not every guest survives a reconnect: QEMU 7.2 misses
 // it while the guest is paused, and libvirt 9.0 turns reconnecting off for a disk that it hot-plugs.
 //
-// A device is what the client's messages have made it. So a connection keeps the last message of each kind, with copies
-// of its descriptors. It writes these to socket pairs, from which the successor reads them as if the client had sent them.
+// The state of a device follows from the client's messages. So instead of serializing it, a connection keeps the last
+// message of each kind, with copies of its descriptors. It writes these to socket pairs, from which the successor reads
+// them as if the client had sent them.
 
 // Handed is a connection on its way from one gateway to the next.
 type Handed struct {
@@ -45,7 +46,7 @@ var setupOrder = []wire.Kind{
 	wire.SetVringNum, wire.SetVringAddr, wire.SetVringBase, wire.SetVringEnable, wire.SetVringCall, wire.SetVringErr, wire.SetVringKick,
 }
 
-// setup has the last message of each kind, by its place in setupOrder and its queue.
+// setup has the last message of each kind. The key is the kind's index in setupOrder, and the queue.
 type setup map[[2]int]wire.Message
 
 func placeOf(kind wire.Kind, queue int) [2]int {
@@ -56,7 +57,7 @@ func placeOf(kind wire.Kind, queue int) [2]int {
 	return [2]int{rank, queue}
 }
 
-// note keeps a copy of a message, before it is served. One that is refused ends the connection.
+// note keeps a copy of a message before it is served. That is safe because a refused message ends the connection.
 func (s setup) note(m *wire.Message) error {
 	queue := 0
 	if len(m.Body) > 0 {
@@ -119,7 +120,8 @@ func (s setup) messages() (all []wire.Message) {
 	return all
 }
 
-// writeMessages appends sockets with the messages to files. Nobody reads them yet, so it begins another when one is full.
+// writeMessages writes the messages to new socket pairs, and appends their reading ends to files. Nothing reads them
+// yet, so it starts another pair when one is full.
 func writeMessages(files []*os.File, messages []wire.Message) ([]*os.File, error) {
 	writer := -1
 	defer func() { _ = unix.Close(writer) }()
@@ -160,7 +162,7 @@ func (c *conn) leave() {
 		return
 	}
 	handed, err := Handed{c.disk.Volume, []*os.File{socket}}, context.Cause(c.ctx)
-	if err == nil || c.setup.has(wire.SetInflightFD) { // which has the requests that were cut off
+	if err == nil || c.setup.has(wire.SetInflightFD) { // the in-flight area has the requests that were cut off
 		for i := range c.slots {
 			if s := c.slots[i].Load(); s != nil {
 				_ = c.setup.note(&wire.Message{Kind: wire.SetVringBase, Body: wire.Body(wire.VringState{Index: uint32(i), Number: uint32(s.base)})}) // it has no file
@@ -206,7 +208,8 @@ func (k *Socket) Resume(h Handed) error {
 	return nil
 }
 
-// replay serves the messages that an earlier gateway has kept. The client has had their replies.
+// replay serves the messages that an earlier gateway has kept. It sends no replies, because the client already has
+// them.
 func (c *conn) replay(heard func()) error {
 	defer func() {
 		for _, from := range c.earlierMessages {

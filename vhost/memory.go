@@ -19,9 +19,9 @@ const remapTime = 5 * time.Second
 
 // offersSlots says whether the client may send its memory region by region.
 //
-// QEMU then sends only changes, and 7.2 misses a reconnect while the guest is paused. That leaves recoverMemory, which
-// needs privileges. So a QEMU that has no use for slots gets none. libblkio always needs them, also within QEMU. Unlike
-// QEMU's own device, it begins with SetOwner.
+// With slots, QEMU sends only changes, and 7.2 misses a reconnect while the guest is paused. The only remedy is
+// recoverMemory, which needs privileges. So a QEMU that has no use for slots gets none. libblkio always needs them,
+// also within QEMU. It is recognized because it begins with SetOwner, unlike QEMU's own device.
 func (c *conn) offersSlots() bool {
 	return c.setup.has(wire.SetOwner) || !c.hypervisor().hasPlainMemory
 }
@@ -41,7 +41,8 @@ func (all regionFiles) close() {
 	}
 }
 
-// messages returns a table, which 0.4.0 understands too, and slots for the rest. They only borrow the descriptors.
+// messages returns the messages that rebuild the memory: a table, which 0.4.0 understands too, and one slot for each
+// region that does not fit into it. They only borrow the descriptors.
 func (all regionFiles) messages() []wire.Message {
 	if len(all) == 0 {
 		return nil
@@ -115,7 +116,7 @@ func (all regionFiles) find(r wire.Region) int {
 func (c *conn) removeRegion(s wire.MemSlot) error {
 	i := c.regions.find(s.Region)
 	if i < 0 && !c.setup.has(wire.SetOwner) {
-		return nil // only the last gateway has had it
+		return nil // only the previous gateway had this region
 	} else if i < 0 {
 		return fmt.Errorf("it removes %d bytes at %#x, which are no region", s.Size, s.Guest)
 	}
@@ -136,8 +137,9 @@ func (c *conn) noteMemory() error {
 	return c.inflight.NoteRegions(list)
 }
 
-// recoverMemory follows SetInflightFD. If QEMU has missed the reconnect, and so the handshake, it maps the regions that
-// only the last gateway was sent.
+// recoverMemory runs after SetInflightFD. If QEMU has missed the reconnect, and so skipped the handshake, it has sent
+// some regions only to the previous gateway. recoverMemory finds those in the in-flight area, and opens them through
+// /proc.
 func (c *conn) recoverMemory() error {
 	var missing []wire.Region
 	if !c.setup.has(wire.SetOwner) {
@@ -164,5 +166,5 @@ func (c *conn) whyNoMemory() error {
 	return guest.ErrUnshared
 }
 
-// mayRemap says that memory which a request lacks may be about to return.
+// mayRemap reports whether a memory slot has changed recently, so that missing memory may be about to return.
 func (q *queue) mayRemap() bool { return q.now.Before(q.device.remapUntil) }

@@ -138,7 +138,8 @@ func (c *conn) setVringState(kind wire.Kind, state wire.VringState) (reply []byt
 		s.base = uint16(state.Number)
 	case wire.GetVringBase:
 		if s.size == 0 && !c.setup.has(wire.SetOwner) {
-			// QEMU has missed the reconnect, and means a queue of the last gateway. After an empty reply, it reads the ring itself.
+			// QEMU has missed the reconnect, and asks about a queue of the previous gateway. After an empty reply, it
+			// reads the position from the ring itself.
 			return []byte{}, nil
 		}
 		d.stop(s)
@@ -196,7 +197,8 @@ func (c *conn) setVringFile(m *wire.Message, which wire.VringFile) error {
 	return err
 }
 
-// replaceSignal puts the descriptor of a message in the place of another. A message without one only removes that.
+// replaceSignal replaces a signal by the descriptor of a message. A message without a descriptor only removes the
+// signal.
 func replaceSignal(d *device, place *atomic.Pointer[guest.Signal], m *wire.Message) error {
 	var next *guest.Signal
 	if len(m.Files) > 0 {
@@ -210,7 +212,7 @@ func replaceSignal(d *device, place *atomic.Pointer[guest.Signal], m *wire.Messa
 	}
 	return d.change(func() error {
 		place.Swap(next).Close()
-		if m.Kind == wire.SetVringCall && d.isRunning() { // the client may no longer have listened to the former one
+		if m.Kind == wire.SetVringCall && d.isRunning() { // the client may have missed a notification on the old descriptor
 			next.Raise()
 		}
 		return nil

@@ -29,12 +29,12 @@ type openVolume struct {
 	hash uint64
 }
 
-// open gets the volume for a connection, in the background and for as long as that takes.
+// open opens the connection's volume. It runs in the background, and retries for as long as the connection lasts.
 //
 // QEMU stops the whole guest while it waits for a reply, and some of its releases never reconnect after a handshake
 // that has failed. So a client that reconnects gets all its replies at once, and only its queues wait for the volume.
 //
-// earlier are the connections to the same volume that there were when this one came.
+// earlier are the connections to the same volume that existed when this one arrived.
 func (c *conn) open(earlier []*conn) {
 	tried := sync.OnceFunc(func() { close(c.tried) })
 	defer c.socket.failing.OK(c)

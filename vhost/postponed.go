@@ -16,12 +16,14 @@ const retryEvery = 100 * time.Millisecond
 var errGivenBack = errors.New("the queue stops")
 
 // postponed has the requests of a queue that cannot succeed yet, because the store is full or their memory is being
-// mapped anew. Virtio has no status for that, and an error would make the guest abort its file system.
+// remapped. Virtio has no status for that, and an error would make the guest abort its file system.
 //
-// Only the head of a request is kept, and it begins anew. So it holds no buffer, and reads and discards go on. One
-// request at a time is tried again, and its answer releases the others.
+// Only the head of a request is kept, and it starts again from the beginning. So it holds no buffer, and reads and
+// discards continue. One request at a time is retried, and its answer releases the others. The queue's goroutine owns
+// all fields that are not atomic.
 type postponed struct {
-	// waiting has the heads that wait for their next attempt. unanswered also has those that are being tried.
+	// waiting has the heads that wait for their next attempt. unanswered also has those that are being retried.
+	// Invariant: each head in waiting is in unanswered.
 	waiting    []uint16
 	unanswered map[uint16]bool
 	// due is set by the timer, which is nil if none was started since the last attempt.
@@ -43,7 +45,7 @@ func lacksSpace(err error) bool {
 
 func (p *postponed) isEmpty() bool { return len(p.unanswered) == 0 }
 
-// add returns true for the request with which a wait for space begins.
+// add postpones a request, and reports whether it is the first one that waits for space.
 func (p *postponed) add(head uint16, cause error) (isFirst bool) {
 	if p.unanswered == nil {
 		p.unanswered = map[uint16]bool{}
@@ -65,7 +67,7 @@ func (p *postponed) answered(head uint16) (released []uint16) {
 	return released
 }
 
-// next returns the head whose attempt is due, if any. Otherwise it has the queue woken in time.
+// next returns the head whose retry is due, if any. Otherwise it makes sure that a timer will wake the queue.
 func (p *postponed) next(kick *guest.Kick) (due []uint16) {
 	switch {
 	case p.isEmpty() || len(p.waiting) < len(p.unanswered):

@@ -11,14 +11,15 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// A batch ends with so many requests or bytes. Then the guest gets its answers, and another queue its turn.
+// A batch ends after this many requests or bytes. Then the guest gets its answers, and another queue its turn.
 const (
 	batchRequests = 16
 	batchBytes    = 256 << 10
 )
 
-// queue is a virtqueue from its start to its stop. One goroutine does all its work, also that on requests which the
-// volume completes elsewhere. So the rings need no lock, and a client that makes an access slow delays nobody else.
+// queue is a virtqueue from its start to its stop. One goroutine does all its work, and requests that the volume
+// completes elsewhere are posted back to it. So the rings need no lock. And a client that makes an access slow delays
+// only itself, never a goroutine that reads a chunkserver's replies for all volumes.
 type queue struct {
 	device   *device
 	index    int
@@ -27,18 +28,20 @@ type queue struct {
 	kick     *guest.Kick
 	// signals belong to the device, and outlast a stop.
 	signals *signals
-	// stopping has the goroutine take no further request, and end when all are answered. It then closes ended.
+	// stopping makes the goroutine take no further request, and end when all are answered. It then closes ended.
 	stopping atomic.Bool
 	ended    chan struct{}
 	// pause is not nil while the client waits for a disabled queue to drain.
 	pause atomic.Pointer[pause]
 
-	// The goroutine owns these fields.
+	// The goroutine owns the fields from here to mu. resumed is set once the in-flight area was read, and claimed once
+	// device.begin was called.
 	resumed, claimed bool
 	// again has the requests that an earlier gateway has left unanswered, and postponed ones whose turn has come.
 	again     []uint16
 	postponed postponed
-	// broken says that the guest has violated the protocol. The queue then takes no more requests until it restarts.
+	// broken is set if the guest has violated the protocol or was refused. The queue then takes no more requests until
+	// it restarts. The connection stays, because QEMU would reconnect and offer the same request again.
 	broken bool
 	flight
 	spinner stream.Spinner
@@ -47,7 +50,7 @@ type queue struct {
 	mu sync.Mutex // guards posted
 	// posted has the requests that have come back from the volume, or have got a buffer.
 	posted []*request
-	// outside counts the requests that will be posted.
+	// outside counts the requests that other goroutines have, and will post.
 	outside sync.WaitGroup
 }
 
@@ -159,8 +162,8 @@ func (q *queue) prepare() bool {
 	return d.volume != nil
 }
 
-// mayTakeAgain and mayTakeNew say whether a request of either source could begin. None begins while others wait for a
-// buffer, so the gateway's limits on buffers also bound the memory for requests.
+// mayTakeAgain and mayTakeNew report whether a request from q.again or from the ring may begin. None begins while
+// others wait for a buffer, so the gateway's limits on buffers also bound the memory for requests.
 func (q *queue) mayTakeAgain() bool {
 	return len(q.again) > 0 && !q.broken && len(q.starved) == 0 && !q.givesBack()
 }

@@ -20,11 +20,12 @@ var (
 	errUnshared    = fmt.Errorf("%w: a request has a buffer outside of the shared memory, and fails: share all of the guest's memory, also what is hot-plugged", backend.ErrInvalid)
 )
 
-// request is a block request of the guest. Its payload passes through a buffer of the gateway, a piece of at most
-// gateway.MaxBuffer at a time. The store must never see the guest's own memory: it computes checksums in a second pass,
-// and a guest that changed its buffer in between would leave a block that can no longer be read.
+// request is a block request of the guest. Its payload passes through a buffer of the gateway, in pieces of at most
+// gateway.MaxBuffer. The store must never see the guest's own memory: it computes checksums in a second pass, and a
+// guest that changed its buffer in between would leave a block that can no longer be read. Windows even repeats one
+// page within a read.
 type request struct {
-	// piece is the part that the volume has, or has had last.
+	// piece is the part of the request that is at the volume, or was there last.
 	piece  volume.Request
 	buffer *gateway.Buffer
 	// away says that piece was submitted, and that its outcome was not used yet.
@@ -39,7 +40,7 @@ type request struct {
 	flags backend.Flags
 	// off and length are the whole range in bytes, of which done are served.
 	off, length, done int64
-	// written is how many bytes the guest has got.
+	// written is how many bytes were written to the guest's buffers.
 	written int64
 }
 
@@ -74,7 +75,7 @@ func (r *request) decode(d *device) error {
 	default:
 		return errUnsupported
 	}
-	if r.op.Changes() && d.features&wire.FeatureFlush == 0 { // such a guest takes the disk for one without a cache
+	if r.op.Changes() && d.features&wire.FeatureFlush == 0 { // such a guest assumes that the disk has no write cache
 		r.flags |= backend.FlagFUA
 	}
 	if r.payload() == 0 {

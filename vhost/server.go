@@ -65,7 +65,7 @@ func NewServer(g *gateway.Gateway, o Options) *Server {
 }
 
 // Serve offers a disk on a unix socket, in the background, until the result is closed. The disk must pass its Check,
-// and must be ReadOnly if its volume cannot be written. Whoever can connect may use it.
+// and must be ReadOnly if its volume cannot be written. Any process that can connect may use it.
 func (s *Server) Serve(l net.Listener, d Disk) *Socket {
 	k := &Socket{
 		server: s, disk: d, listener: l, log: s.opts.Logger.With("volume", d.Volume),
@@ -113,7 +113,7 @@ func (s *Server) which(is func(*conn) bool) []*conn {
 	return slices.DeleteFunc(slices.Collect(maps.Keys(s.conns)), func(c *conn) bool { return !is(c) })
 }
 
-// look is one timer for all connections, so that idle guests cost next to nothing.
+// look runs conn.look for all connections from one timer, so that idle guests cost almost nothing.
 func (s *Server) look(ctx context.Context) {
 	for range waits.Ticks(ctx, lookEvery) {
 		anyEnded := false

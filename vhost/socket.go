@@ -35,7 +35,8 @@ type Socket struct {
 	// complaints bounds the log: a client that is refused comes back every second.
 	complaints *rate.Limiter
 	accepting  sync.WaitGroup
-	// failing has why each connection does not get its volume, and under nil the last failure of any client.
+	// failing has, for each connection, why its volume cannot be opened. The key nil has the last failure of any
+	// client.
 	failing onset.Board[*conn, error]
 }
 
@@ -67,8 +68,8 @@ func (k *Socket) conns() []*conn { return k.server.which(func(c *conn) bool { re
 // Clients is the number of connections.
 func (k *Socket) Clients() int { return len(k.conns()) }
 
-// Troubles reports a guest that waits for the volume or for space, and the last failure of a client. That counts while a queue
-// stands still, and otherwise for five minutes or until a client starts a queue.
+// Troubles reports a guest that waits for the volume or for space, and the last failure of a client. That failure is
+// reported while a queue is broken, and otherwise for five minutes or until a client starts a queue.
 func (k *Socket) Troubles() (found []backend.Trouble) {
 	subject := problem.Volume.Named(k.disk.Volume)
 	last, lasts := k.failing.Get(nil)
@@ -99,7 +100,7 @@ func (k *Socket) Troubles() (found []backend.Trouble) {
 	return found
 }
 
-// clearProblem ends the problem of earlier clients, unless one of them still has it.
+// clearProblem clears the failure of earlier clients, unless one of them still has a broken queue.
 func (k *Socket) clearProblem() {
 	if !slices.ContainsFunc(k.conns(), func(c *conn) bool { return c.broken.Load() > 0 }) {
 		k.failing.OK(nil)

@@ -19,16 +19,18 @@ const maxCredit = 40 * time.Millisecond
 
 // activity tells the queues of a server whether several guests use it.
 type activity struct {
-	// last stands for the guest that began the latest batch. It is no pointer to the device, which it would keep alive.
+	// last identifies the guest that began the latest batch. It does not point to the device, because that would keep
+	// the device from being freed.
 	last atomic.Pointer[presence]
 }
 
-// presence is one guest's view of the activity.
+// presence identifies one guest in an activity, by its address.
 type presence struct{ all *activity }
 
 // yielder decides when one queue yields.
 type yielder struct {
-	// The queue yields from notBefore to until.
+	// The queue may yield from notBefore on. until is when the other guests stop counting as active, or zero if there
+	// are none.
 	notBefore, until time.Time
 }
 
@@ -44,8 +46,8 @@ func (y *yielder) beginBatch(guest *presence, now time.Time) {
 	}
 }
 
-// offer calls yield if it is due. On average the queue works for at least as long as it is away, because a busy vCPU on
-// the same processor would otherwise get a whole time slice for each request.
+// offer calls yield if that is due. On average the queue works for at least as long as its yields take, because a busy
+// vCPU on the same processor would otherwise get a whole time slice for each request.
 func (y *yielder) offer(now func() time.Time, yield func()) {
 	if y.until.IsZero() {
 		return

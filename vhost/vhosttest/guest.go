@@ -90,7 +90,7 @@ func (g *Guest) Close() {
 // Reset drops the in-flight area, as a reboot does.
 func (g *Guest) Reset() { g.inflight.Close() }
 
-// Disconnect closes the connection without a word.
+// Disconnect closes the connection without stopping the queues.
 func (g *Guest) Disconnect() {
 	if g.conn != nil {
 		_ = g.conn.Close()
@@ -231,7 +231,8 @@ func (g *Guest) Config() (wire.BlockConfig, error) {
 	return reply.BlockConfig, err
 }
 
-// AwaitGrowth gives the server a channel for that, calls grow, and waits for the message that the size has changed.
+// AwaitGrowth gives the server a channel for its own messages, calls grow, and waits for the message that the size has
+// changed.
 func (g *Guest) AwaitGrowth(grow func() error) error {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -15,7 +15,7 @@ const maxChain = 1024
 // ErrOutside is the error of a chain with a part that is in no region.
 var ErrOutside = errors.New("outside of the guest's shared memory")
 
-// Chain has the buffers of one request. It holds guest addresses and no pointers, so the memory may be mapped anew
+// Chain has the buffers of one request. It holds guest addresses instead of pointers, so the memory may be remapped
 // while the request waits.
 type Chain struct {
 	// Out is what the guest sends, and In is its room for the answer, without the status byte.

@@ -21,9 +21,9 @@ import (
 //
 //	| version | volume | and for each queue: | cleared | an entry for each descriptor | and then: | note |
 //
-// A new area is all zeros. volume is a hash of the volume's identity. An entry is 0, or the order in which the request
-// with that head was taken. Entries are cleared after their answers are published, and cleared is the used index up to
-// which that has happened, with the bit isSet. note.go describes the note.
+// A new area is all zeros. volume is a hash of the volume's identity. An entry is 0, or a counter that orders the
+// requests in flight, for the request with that head. Entries are cleared after their answers are published. cleared is
+// the used index up to which that has happened, with the bit isSet. note.go describes the note.
 //
 // QEMU 10 names a queue size when it asks for the area, and then lets the guest choose a larger one. So the note is
 // followed by a second part for each queue, with maxRingSize entries, which only such a queue uses. The list of
@@ -117,8 +117,8 @@ func (a *Inflight) words() []atomic.Uint64 {
 	return unsafe.Slice((*atomic.Uint64)(unsafe.Pointer(unsafe.SliceData(a.data))), len(a.data)/wordSize)
 }
 
-// Claim notes in a new area which volume the guest uses, and refuses an area of another volume. A running guest must
-// never go on with a volume that has only got the name of its own.
+// Claim records in a new area which volume the guest uses, and refuses an area of another volume. A running guest must
+// never continue with a different volume that has taken the name.
 func (a *Inflight) Claim(volume uint64) error {
 	words := a.words()
 	if len(words) == 0 {
@@ -135,7 +135,7 @@ func (a *Inflight) Claim(volume uint64) error {
 	return nil
 }
 
-// ForRing returns the part of the area for a ring. Without an area, it returns one that only this process has.
+// ForRing returns the part of the area for a ring. Without an area, the result tracks requests only in this process.
 func (a *Inflight) ForRing(queue int, r *Ring) (*RingInflight, error) {
 	l := &RingInflight{ring: r, taken: make([]bool, r.size)}
 	switch {
@@ -152,10 +152,11 @@ func (a *Inflight) ForRing(queue int, r *Ring) (*RingInflight, error) {
 	return l, nil
 }
 
-// RingInflight knows which requests of one ring are in flight.
+// RingInflight tracks which requests of one ring are in flight. The goroutine of its queue owns it.
 type RingInflight struct {
 	ring *Ring
-	// taken is by head. It is what the gateway relies on, as the client can change the entries.
+	// taken says for each head whether it is in flight. The gateway relies on this copy, as the client can change
+	// entries.
 	taken []bool
 	// cleared and entries are in the area, or nil.
 	cleared *atomic.Uint64

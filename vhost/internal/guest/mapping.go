@@ -2,7 +2,7 @@
 // the dirty log of a migration, the in-flight area, and the descriptors for interrupts.
 //
 // The client can change all of it at any moment, so each value is read once and then checked. It can also truncate a
-// file, which turns an access into SIGBUS. So whatever touches shared memory must run below Guard.
+// file, which turns an access into SIGBUS. So all code that touches shared memory must run inside Guard.
 package guest
 
 import (

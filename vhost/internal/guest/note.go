@@ -7,14 +7,15 @@ import (
 	"os"
 )
 
-// Note is a number in the word that follows the in-flight area, in the same file. It is read and written through the file
-// and not through a mapping, so any goroutine may use it, and an area of release 4 grows by that word.
+// Note is a number, the guest's stamp, in the word that follows the in-flight area in the same file. It is accessed
+// through the file instead of a mapping. So any goroutine may use it without Guard, and a write extends an area of
+// release 4 by that word.
 type Note struct {
 	file *os.File
 	at   int64
 }
 
-// Note returns nil, which is still usable, if there is no area or no room behind it.
+// Note returns the area's note. It returns nil, which is still usable, if there is no area or no room after it.
 func (a *Inflight) Note() *Note { return a.note }
 
 // Raise stores a number unless a higher one is there, and returns the higher of the two. It does nothing once the area

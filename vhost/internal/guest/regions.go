@@ -49,7 +49,7 @@ func decodeRegions(stored []byte) []wire.Region {
 	return list
 }
 
-// Reopen opens the files of regions through /proc, and lends each descriptor to use.
+// Reopen opens the files of regions through /proc, and calls use with each descriptor, which use must not keep.
 //
 // The gateway may have more rights than its client, so it opens only what the client could have sent: the process must
 // belong to the client's user, and must have mapped both this area and the region as shared and writable.

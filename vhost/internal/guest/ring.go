@@ -87,10 +87,11 @@ func load16(b []byte) uint16 {
 	return uint16(atomic.LoadUint32((*uint32)(unsafe.Add(p, -int(odd)))) >> (8 * odd))
 }
 
-// begin continues the used ring where its last writer has stopped. That one may have crashed before it logged a write.
+// begin continues the used ring where the previous gateway has stopped. It marks the whole ring in the dirty log,
+// because that gateway may have crashed between a write and its logging.
 //
-// The base that a client gives is not used. After a crash it is only a guess, and cloud-hypervisor gives the available
-// index, which would skip the requests that wait.
+// Next starts at the used index, and the base that the client gives is ignored. After a crash that base is only a
+// guess, and cloud-hypervisor gives the available index, which would skip the requests that wait.
 func (r *Ring) begin() {
 	r.answered = load16(r.used[indexAt:])
 	r.published, r.Next = r.answered, r.answered
@@ -112,8 +113,9 @@ func (r *Ring) Peek() (uint16, error) {
 	return head, nil
 }
 
-// putBack makes a head the next request. Answers come in any order, so its place may name one that is answered, and
-// must then be overwritten. The guest cannot have reused the place, as it never has more requests than entries.
+// putBack makes a head the next request in the available ring. Answers come in any order, so that entry may name a
+// request that is already answered, and must then be overwritten. The guest cannot have reused the entry, as it never
+// has more requests than entries. Virtio reserves this ring for the driver, but Linux never reads its entries.
 func (r *Ring) putBack(head uint16) {
 	r.Next--
 	at := entriesAt + availEntry*int(r.Next&(r.size-1))
@@ -145,8 +147,8 @@ func (r *Ring) publish() (interrupt bool) {
 	return load16(r.avail)&quiet == 0
 }
 
-// AskForKick has the guest announce its next request. A request that it has just added is not announced, so
-// HasRequest must follow.
+// AskForKick makes the guest send a notification for its next request. The guest sends none for a request that it has
+// just added, so the caller must check HasRequest afterwards.
 func (r *Ring) AskForKick() {
 	if r.eventIndex {
 		*(*uint16)(unsafe.Pointer(&r.used[len(r.used)-eventSize])) = r.Next

@@ -14,8 +14,8 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// kindOf tells the two kinds of descriptor that can be used without waiting for the client. It asks /proc, because a
-// call on the descriptor itself could wait for a file system of the client.
+// kindOf recognizes the two kinds of descriptor that can be used without waiting for the client. It asks /proc, because
+// a call such as fstat could block on a file system that the client serves.
 func kindOf(fd int) (isEvent, isSocket bool) {
 	name, _ := os.Readlink(fmt.Sprint("/proc/self/fd/", fd))
 	_, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
@@ -31,7 +31,7 @@ type Signal struct {
 	steps atomic.Uint64
 	seen  uint64
 
-	mu sync.Mutex // keeps Unblock from a descriptor that Close has given up
+	mu sync.Mutex // guards seen, and keeps Unblock from using a descriptor that Close has closed
 }
 
 // NewSignal takes over an eventfd, or a socket as User-mode Linux sends it. After an error it closes the descriptor.
@@ -67,8 +67,8 @@ func (s *Signal) Send(message []byte) {
 	}
 }
 
-// Unblock ends a Raise that has waited since the last call. A write to an eventfd waits if the client has filled its
-// counter and made it blocking, and no flag of the write prevents that. Reading the counter empties it.
+// Unblock releases a Raise that has been blocked since the last call. A write to an eventfd blocks if the client has
+// filled its counter and made it blocking, and no flag of the write prevents that. Reading the counter empties it.
 func (s *Signal) Unblock() {
 	if s == nil {
 		return
@@ -102,7 +102,7 @@ type Kick struct {
 	file  *os.File
 	raw   syscall.RawConn
 	quota *volume.Limits
-	// woken is set by Wake. asleep says that the sleeper may not look at woken again by itself.
+	// woken is set by Wake. asleep is set while Run may be sleeping, so that Wake has to interrupt it.
 	woken, asleep atomic.Bool
 }
 

@@ -68,7 +68,7 @@ const (
 	MaxFiles   = 8
 )
 
-// Message is a request or a reply. Whoever has read it must close it.
+// Message is a request or a reply. The caller of Read must close it.
 type Message struct {
 	Kind  Kind
 	Flags uint32
