@@ -5,8 +5,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/places"
 )
 
-// SubmitPlaced is Submit for a write of which the raft log has put an extent into places. The chunk adopts these
-// places, and writes only the rest. The caller holds them until the write is complete.
+// SubmitPlaced is Submit for a write whose data the raft log has already stored in places, at least in part. The chunk
+// adopts these places, and writes only the rest. The caller must hold the places until the write is complete.
 func (s *Store) SubmitPlaced(op *backend.Op, placed places.Extent) {
 	covered := op.Kind == backend.OpWrite && placed.Off >= op.Off && placed.Off+placed.Bytes() <= op.Off+op.Len
 	if !covered || placed.Count == 0 || s.opts.Layers {
@@ -16,7 +16,8 @@ func (s *Store) SubmitPlaced(op *backend.Op, placed places.Extent) {
 	s.submit(change{Op: op, placed: &placed})
 }
 
-// adopt makes a write with an extent in places, and returns its chunk.
+// adopt applies a write whose extent placed is already in places. It writes the unaligned ends, points the chunk's map
+// to the places, and returns the chunk.
 func (w *writer) adopt(op *backend.Op, placed *places.Extent) (*chunk, error) {
 	c, err := w.lockForChange(op)
 	if err != nil {

@@ -14,19 +14,19 @@ import (
 //	  0  magic     8 bytes  "CurveAge"
 //	  8  chunk id  u64
 //	 16  age       u64
-//	 24  token     u64      of the shadow that has followed all changes since the dirty mark, or 0
+//	 24  token     u64      of the shadow that has tracked all changes since the dirty mark, or 0
 //	 32  flushes   u8       1 if, on a replica, each flush since the dirty mark has included the table
 //	 33  reserved  475      zeros
 //	508  sum       u32      crc32c of bytes 0 to 507
 //
-// The age grows with each dirty mark, and a chunk that is made again begins above its last age. So
-// a copy of the file from before the mark is recognised: it is younger than the file has been.
-// Files of earlier versions of this program have zeros there, and are not judged.
+// The age is a generation number: a higher age means a newer file. It grows with each dirty mark, and a chunk that is
+// created again starts above its last age. So a copy of the file from before the latest mark has a lower age than
+// expected, and is detected. An age of 0 is unknown, as in the files of early releases, and is not compared.
 const (
 	ageMagic = "CurveAge"
 	ageOff   = sectorSize
-	// flushesOff is that field's offset in the file. Releases before 0.6.0 leave it 0, and those before 0.4.0 did
-	// not flush the table.
+	// flushesOff is the file offset of the field flushes. Releases before 0.6.0 leave the field 0, and those before
+	// 0.4.0 did not write the table with each flush.
 	flushesOff = ageOff + 32
 )
 
@@ -54,12 +54,12 @@ func decodeAge(src []byte, id backend.ChunkID) (age, token uint64) {
 // or should be one.
 func (s *Store) Age(id backend.ChunkID) (age uint64, exists bool) { return s.index.age(id) }
 
-// Expect says that a chunk has a file of at least this age. If the file is missing or younger, each
-// use of the chunk fails with backend.ErrChecksum, until the chunk is deleted or freed as a whole.
-// Call it before the first use of the chunk.
+// Expect records that a chunk must have a file of at least this age. If the file is missing or has a lower age, each
+// use of the chunk fails with backend.ErrChecksum, until the chunk is deleted or freed as a whole. Call it before the
+// first use of the chunk.
 func (s *Store) Expect(id backend.ChunkID, age uint64) { s.index.expect(id, age) }
 
-// lostFileError is the damage of a file that is missing, empty or older than expected.
+// lostFileError wraps the error for a file that is missing, empty or an old copy.
 type lostFileError struct{ error }
 
 func (e lostFileError) Unwrap() error { return e.error }
@@ -69,16 +69,17 @@ func isLostFile(err error) bool {
 	return lost
 }
 
-// ConfirmLoss counts and logs the error of a change that has found its file missing, empty or old. With
-// Options.Replicated the store leaves that to its caller: a replica that applies its log again also meets
-// files that later entries have removed. Other errors were counted already.
+// ConfirmLoss counts and logs the error of a change that found its file missing, empty or outdated. With
+// Options.Replicated, the store does not count such errors itself, because they are normal while a replica replays its
+// log: a later entry may have removed the file. The caller calls ConfirmLoss when the loss is real. Other errors are
+// ignored, since they were counted already.
 func (s *Store) ConfirmLoss(err error) {
 	if s.opts.Replicated && isLostFile(err) {
 		s.countDamage(err)
 	}
 }
 
-// Unexpect takes back what Expect said of a chunk that was not used since.
+// Unexpect undoes Expect. The chunk must not have been used in between.
 func (s *Store) Unexpect(id backend.ChunkID) {
 	_, err := s.dir.allocated(id)
 	s.index.unexpect(id, !disk.NotExist(err))
@@ -87,9 +88,9 @@ func (s *Store) Unexpect(id backend.ChunkID) {
 // lostText is in every block whose content is lost.
 const lostText = "curve-nbd: the content of this block is lost. 7e0d3a5c-92f4-4f0b-8a61-c5d1b7e92f38\n"
 
-// LostBlock is the content of a block that is lost: no replica has a good copy. Write it to such a
-// block, so that a crash does not make the damage look like data. To read the block fails with
-// backend.ErrChecksum, until all of it is written anew.
+// LostBlock is the content that marks a block as lost: no replica has a good copy. Write it to such a block, so that
+// recovery after a crash cannot accept the damaged content as data. Reads of the block fail with backend.ErrChecksum
+// until it is overwritten as a whole.
 var LostBlock = func() []byte {
 	b := make([]byte, blockSize)
 	for n := 0; n < len(b); {

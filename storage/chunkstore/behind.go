@@ -8,26 +8,27 @@ import (
 )
 
 const (
-	// behindBytes is the smallest write that goes to the disk at once. Smaller ones are left to the next
-	// flush, because the page cache may put several of them together.
+	// behindBytes is the smallest write whose writeback starts at once. Smaller ones are left to the next flush,
+	// because the page cache may combine several of them.
 	behindBytes = 64 << 10
-	// maxBehind bounds the ranges that wait. What comes beyond is left to the next flush.
+	// maxBehind bounds the queue of written ranges. Ranges that do not fit are left to the next flush.
 	maxBehind = 256
-	// pieceChanges is about how many changed blocks a flush gives to the disk at once. A chunk with less than
-	// fewChanges is just synced.
+	// pieceChanges is about how many changed blocks a flush submits to the disk at once. A chunk with fewer than
+	// fewChanges changes is synced in one step.
 	pieceChanges = 256
 	fewChanges   = 16
 )
 
-// writeBehind spreads the writeback of a store with Options.WriteBehind, so that no flush has much to write at
-// once. It never makes anything durable.
+// writeBehind spreads writeback over time, for a store with Options.WriteBehind. On a chunkserver the raft log shares
+// the disk with the chunks, and its fsync would queue behind a large flush. So large writes start their writeback at
+// once (run), and a flush writes the other changes in pieces (writeOut). Neither makes anything durable.
 type writeBehind struct {
 	*common
 	syncer *syncer
 
 	written chan writtenRange // nil without Options.WriteBehind
 	worker  sync.WaitGroup
-	// writingOut lets one chunk at a time be written out. Lock it before the chunk.
+	// writingOut ensures that only one chunk at a time is in writeOut. Lock it before the chunk.
 	writingOut fastMutex
 }
 
@@ -62,8 +63,8 @@ func (b *writeBehind) noteWritten(c *chunk, op *backend.Op) {
 	}
 }
 
-// run begins to write what has been queued. Without it, the flush of a raft snapshot has
-// hundreds of megabytes to write at once, and delays everybody who uses the disk.
+// run starts the writeback of the queued ranges. Without it, the flush for a raft snapshot would have hundreds of
+// megabytes to write at once, and would delay all other IO on the disk.
 func (b *writeBehind) run() {
 	for w := range b.written {
 		if !w.c.sync.TryLock() {

@@ -16,7 +16,8 @@ const BlockSize = blockSize
 // exportStep is how many blocks are copied at once, under the chunk's lock.
 const exportStep = 64
 
-// verifyBlocks is how many blocks are verified at once. A client may wait for that.
+// verifyBlocks is how many blocks are verified under one hold of the chunk's lock. It is small, because a client's
+// write may be waiting for that lock.
 const verifyBlocks = 16
 
 // scrubber reads, verifies and marks single blocks, so that replicas can be compared and repaired. It ignores
@@ -48,11 +49,11 @@ func (s *scrubber) Sums(ctx context.Context, ref backend.ChunkRef, vol backend.V
 	return dst, true, nil
 }
 
-// fingerprint tells two versions of a block apart. Its checksum alone cannot: blocks that end with their own
-// CRC-32C, as those of ext4 do, all have the same one.
+// fingerprint distinguishes two contents of a block. The checksum alone cannot: blocks that end with their own CRC-32C,
+// as some of ext4's do, all have the same checksum.
 func fingerprint(sum uint32, block []byte) uint64 { return uint64(sum)<<32 | xxhash.Sum64(block)>>32 }
 
-// Fingerprint returns what Fingerprints has for a block, which is nil for a hole.
+// Fingerprint returns the value that Fingerprints reports for a block with this content. Pass nil for a hole.
 func Fingerprint(block []byte) uint64 {
 	if len(block) == 0 {
 		return 0
@@ -60,8 +61,8 @@ func Fingerprint(block []byte) uint64 {
 	return fingerprint(blockSum(block), block)
 }
 
-// Fingerprints reads a chunk, and returns a number for each block: 0 for one without space. It returns none
-// if the chunk has no file. If the table is damaged, it fails with backend.ErrChecksum.
+// Fingerprints reads a chunk, and returns the Fingerprint of each block, which is 0 for a hole. It returns nil if the
+// chunk has no file. If the table is damaged, it fails with backend.ErrChecksum.
 func (s *scrubber) Fingerprints(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID) (all []uint64, exists bool, err error) {
 	if err := ref.CheckRange(0, 0); err != nil {
 		return nil, false, err
@@ -77,8 +78,8 @@ func (s *scrubber) Fingerprints(ctx context.Context, ref backend.ChunkRef, vol b
 	return all, exists, err
 }
 
-// lockForBlocks returns the chunk with mu and the store's gate held shared. If the chunk has no
-// file, it returns nil and holds neither. The entries of the blocks [first, first+count) can be relied on.
+// lockForBlocks returns the chunk with its mu and the store's gate held shared. If the chunk has no file, it returns
+// nil and holds neither. None of the blocks [first, first+count) is unchecked.
 func (s *scrubber) lockForBlocks(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first, count int) (*chunk, error) {
 	if err := s.gate.use(ctx); err != nil {
 		return nil, err
@@ -96,12 +97,13 @@ func (s *scrubber) lockForBlocks(ctx context.Context, ref backend.ChunkRef, vol 
 	return c, nil
 }
 
-// Blocks reads and verifies the blocks [first, first+count) of a chunk, and calls emit for each
-// that differs from the caller's. have has the caller's Fingerprints from block first on;
-// blocks beyond its end are holes. emit gets nil for a hole, and may use data until it returns. The
-// chunk may change between two calls. At a damaged block, Blocks fails with backend.ErrChecksum; or,
-// with lost, emit gets LostBlock. Blocks reports whether the chunk has a file; without one it is all
-// holes.
+// Blocks reads and verifies the blocks [first, first+count) of a chunk, and calls emit for each one that differs from
+// the caller's copy. have holds the fingerprints of that copy from block first on; blocks beyond the end of have count
+// as holes. emit gets nil for a hole, and must not keep data after it returns. The chunk may change between two calls
+// of emit.
+//
+// At a damaged block, Blocks fails with backend.ErrChecksum, unless lost is set: then emit gets LostBlock. exists
+// reports whether the chunk has a file; without one, all its blocks are holes.
 func (s *scrubber) Blocks(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, first, count int, have []uint64, lost bool,
 	emit func(block int, data []byte) error) (exists bool, err error) {
 	blocks := int(ref.Size / blockSize)
@@ -134,13 +136,13 @@ func (s *scrubber) Blocks(ctx context.Context, ref backend.ChunkRef, vol backend
 	return exists, nil
 }
 
-// blockStep is some blocks copied out of a chunk.
+// blockStep holds the blocks that one call of copyBlocks has copied out of a chunk.
 type blockStep struct {
 	n     int
 	block [exportStep]int
 	hole  [exportStep]bool
 	data  []byte
-	// lost: LostBlock stands for a damaged block.
+	// lost says that a damaged block is replaced by LostBlock instead of causing an error.
 	lost bool
 }
 
@@ -203,7 +205,7 @@ func (s *scrubber) Damaged(ctx context.Context, ref backend.ChunkRef, vol backen
 	return s.Verify(ctx, ref, vol, dst, func(int64) error { return nil })
 }
 
-// Verify is Damaged in small steps. pace is called after each one with the number of bytes that were read.
+// Verify is Damaged with a rate limit: after each small step, it calls pace with the number of bytes that were read.
 func (s *scrubber) Verify(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, dst []int, pace func(bytes int64) error) ([]int, error) {
 	buf := make([]byte, verifyBlocks*blockSize)
 	for first := 0; first < int(ref.Size/blockSize); first += verifyBlocks {

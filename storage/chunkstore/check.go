@@ -8,11 +8,16 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// recovery makes tables match their data after a crash, when the entries of a chunk with the dirty mark may be
-// wrong. After a kill, the shadow has the right entries but for the blocks of the last change. Otherwise all blocks are
-// unchecked. A block is checked when an operation needs its entry. A write that replaces the whole block does not: so
-// a restarted server takes writes at once, and need not read 16 MiB for each chunk. The cleaner checks the other blocks.
-// On a replica, a block that gets a new checksum is unverified.
+// recovery makes tables match their data after a crash, when any table entry of a chunk with the dirty mark may be
+// wrong. Such blocks are "unchecked". If only the process was killed, the shadow has the right entries, and only the
+// blocks of the last change are unchecked. Otherwise all blocks are.
+//
+// After random writes nearly every chunk is dirty, and reading 16 MiB for each would stall a restarted server. So a
+// block is checked only when an operation needs its entry, which a write of the whole block does not. The cleaner
+// checks the remaining blocks in the background. Upper layers are checked in full when they are loaded, because their
+// table also says which blocks they have.
+//
+// On a replica, a block that gets a new checksum is unverified: see unverified.go.
 type recovery struct {
 	*common
 	tables *tableCache
@@ -39,7 +44,7 @@ func allBlocks(n int) blockSet {
 
 func (b *blockSet) has(block int) bool { return b.n > 0 && b.words[block/64]&(1<<(block%64)) != 0 }
 
-// add adds a block of a chunk that has so many.
+// add adds a block to the set. blocks is the number of blocks of the chunk.
 func (b *blockSet) add(block, blocks int) {
 	if b.has(block) {
 		return
@@ -73,7 +78,7 @@ func (b *blockSet) next(block, limit int) int {
 	return limit
 }
 
-// blocksOf returns the first and the last block of a range. An empty one has the block that it is in.
+// blocksOf returns the first and the last block of a byte range. For an empty range, both are the block at off.
 func blocksOf(off, length int64) (first, last int) {
 	return int(off / blockSize), int((off + max(length, 1) - 1) / blockSize)
 }
@@ -88,8 +93,8 @@ const checkBytes = 1 << 20
 
 var checkBufs = sync.Pool{New: func() any { return new([checkBytes]byte) }}
 
-// check makes the entries of the blocks from first to last match their data. Caller holds mu
-// exclusively, and table and file are there.
+// check makes the table entries of the unchecked blocks from first to last match their data. Caller holds mu
+// exclusively; the table must be in memory and the file open.
 func (r *recovery) check(c *chunk, first, last int) error {
 	if c.unchecked.next(first, last+1) > last {
 		return nil
@@ -115,7 +120,9 @@ func (r *recovery) check(c *chunk, first, last int) error {
 	}
 }
 
-// adopt gives blocks the checksums of their data, which begins at the block first.
+// adopt sets the table entries of consecutive blocks, from first on, to the checksums of data. If an entry changes, a
+// replica lists the block as suspect, and any other store reports it to Options.Recomputed, unless the shadow shows
+// that it was being written.
 func (r *recovery) adopt(c *chunk, first int, data []byte) error {
 	var sums [checkBytes / blockSize]uint32
 	var changed []int
@@ -145,7 +152,8 @@ func (r *recovery) adopt(c *chunk, first int, data []byte) error {
 	return nil
 }
 
-// sumAfterDoubt returns the entry of a block that a change may have reached. Known damage stays damage.
+// sumAfterDoubt returns the table entry for a block that an interrupted change may have modified. On one machine, a
+// block that is listed as damaged does not get the checksum of its content, so it stays damaged.
 func (c *chunk) sumAfterDoubt(block int, content []byte) uint32 {
 	was := c.table.entry(block)
 	sum := adoptedSum(was, content, c.upper)
@@ -155,8 +163,8 @@ func (c *chunk) sumAfterDoubt(block int, content []byte) uint32 {
 	return cmp.Or(was, lostSum)
 }
 
-// readSparse is readFile that does not read the hole with which a range may begin. Most of a snapshot layer or of a thin chunk is
-// a hole, and the kernel would fill the page cache with its zeros.
+// readSparse is readFile, but does not read a hole at the start of the range. Most of a snapshot layer or of a thin
+// chunk is a hole, and the kernel would fill the page cache with its zeros.
 func (c *chunk) readSparse(p []byte, off int64) error {
 	hole := c.file.HoleAt(off, int64(len(p)))
 	clear(p[:hole])
@@ -210,8 +218,8 @@ func (r *recovery) checkForRead(c *chunk, off, length int64) error {
 	return r.check(c, first, last)
 }
 
-// checkIdle checks what is left of an idle chunk, a part at a time so that nobody waits for long. Caller
-// holds sync.
+// checkIdle checks all blocks of c that are still unchecked. It releases mu after each part, so that clients do not
+// wait long. Caller holds sync.
 func (r *recovery) checkIdle(c *chunk) error {
 	for first := 0; first < c.lay.blocks; first += checkBytes / blockSize {
 		if err := r.checkPart(c, first, min(first+checkBytes/blockSize, c.lay.blocks)-1); err != nil {
@@ -233,8 +241,10 @@ func (r *recovery) checkPart(c *chunk, first, last int) error {
 	return r.check(c, first, last)
 }
 
-// reconcile sees to it that the table matches the data after a crash. The data is on the disk already.
-// If another crash loses the new table, the mark is still set, and the table is computed again.
+// reconcile starts the recovery of a chunk that is loaded with its dirty mark set. It checks the blocks at once if the
+// shadow limits them to a few, if c is an upper layer, or if the store is frozen. Otherwise it only marks them all as
+// unchecked. The data is on the disk already. If another crash loses the new table, the mark is still set, and the
+// table is computed again.
 func (r *recovery) reconcile(c *chunk) error {
 	c.state = stateDirty
 	c.touched.Store(r.tick.Load())
@@ -272,8 +282,9 @@ func (r *recovery) reconcile(c *chunk) error {
 	return nil
 }
 
-// keepNewBlocks makes the entries of new blocks durable, whose data is. If such a block was freed
-// before that, a crash could show those below again. Caller holds both locks.
+// keepNewBlocks makes the table of an upper layer durable if recovery has found new blocks in it. Their data is durable
+// already. Without its entry, such a block could be freed, and a crash would then expose the older data below it.
+// Caller holds both locks.
 func (r *recovery) keepNewBlocks(c *chunk) error {
 	if !c.newBlocks {
 		return nil
@@ -288,9 +299,9 @@ func (r *recovery) keepNewBlocks(c *chunk) error {
 	return nil
 }
 
-// adoptedSum returns the table entry that matches the content of a block. Zeros become a hole,
-// unless the old entry says that they are zeros with space. If an upper layer had the block, it was
-// freed there, and goes on hiding those below.
+// adoptedSum returns the table entry that matches the content of a block. A block of zeros becomes a hole (entry 0),
+// with two exceptions. Either the old entry says that it is zeros with disk space, or an upper layer had the block:
+// then it was freed in that layer, and must keep hiding the layers below.
 func adoptedSum(entry uint32, block []byte, upper bool) uint32 {
 	if isZero(block) && entry != zeroBlockSum && (entry == 0 || !upper) {
 		return 0

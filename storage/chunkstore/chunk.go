@@ -32,80 +32,85 @@ const (
 	stateClean
 )
 
-// chunk is one chunk in memory. Lock sync before mu. A field that both guard is changed with both
-// held, and read with either.
+// chunk is one chunk in memory. It has two locks; take sync before mu. A field that both guard is changed with both
+// held, and may be read with either. The fields above the locks are constant.
 type chunk struct {
 	id   backend.ChunkID
 	lay  layout
 	path string
-	// upper: c is a layer above version 0; see stack.
+	// upper says that the chunk is a layer above version 0: see stack.go.
 	upper bool
 	// replicated is Options.Replicated.
 	replicated bool
 
-	// sync is held, also during disk IO, to rewrite header or table, to sync, and to make, remove
-	// or close the file. Try never waits for it.
+	// sync is held to rewrite the header or the table, to sync the file, and to create, remove or close it. It is held
+	// during disk IO, so Try never waits for it.
 	sync fastMutex
 	// mu orders changes and reads. It is held shared during reads, and exclusively during writes to
 	// the page cache, but never during a sync.
 	mu fastRWMutex
 
-	// Guarded by both. A dirty chunk without a file is durable: the file was closed to make room,
-	// and is opened again when it is needed.
+	// These fields are guarded by both locks. If a dirty chunk has no file, the file was synced and closed to free a
+	// descriptor, and is opened again when it is needed.
 	file  disk.File
 	state chunkState
 	vol   *volume
 	// age and token are those in the age sector of the file.
 	age, token uint64
-	// tableLagged: the file was found dirty, and its table may lack changes that were flushed.
+	// tableLagged says that the file was dirty when it was loaded, and that its last writer did not store the table
+	// with each flush. The table may then lack changes that were flushed.
 	tableLagged bool
-	// gone: the chunk was removed from memory. Look it up again.
+	// gone says that the chunk was removed from memory. A goroutine that finds it set must look the chunk up again.
 	gone bool
 
-	// Guarded by mu. table is nil if it was evicted: see table.go.
+	// The fields from here to queued are guarded by mu. table is nil if it was evicted (see table.go), or if the chunk
+	// is absent.
 	table table
 	// tableSum is the checksum of the table in the file. It is 0, for unknown, if the table in
 	// memory differs.
 	tableSum uint32
-	// mapped: the file has a map of places. masked: its header says that it may have masks.
+	// mapped says that the file has a map of places, and masked that its header announces masks.
 	mapped, masked bool
-	// unchecked has the blocks whose entries may not match their data, since a crash: see check.go.
+	// unchecked has the blocks whose table entries may not match their data because of a crash: see check.go.
 	unchecked blockSet
 	suspects  suspects
-	// slots has the copy in the shadow of each table page that has one. Invariant: if the shadow follows the chunk, every
-	// page that differs from the file has one.
+	// slots has, for each table page, its copy in the shadow, if there is one. Invariant: if the shadow follows the
+	// chunk, every page that differs from the file has a copy.
 	slots []shadowSlot
 	// dirtyPages has a bit for each page of table that differs from the file.
 	dirtyPages uint32
-	// duePages are the dirty pages that the next flush writes. The others can wait until the chunk
-	// is cleaned, because reconcile can compute them. It cannot do so for blocks of zeros that have
-	// space: without their entry they look like holes. The holder of sync may change bits of
-	// dirtyPages and duePages with mu held shared.
+	// duePages has a bit for each dirty page that the next flush must write. The other dirty pages can wait until the
+	// chunk is cleaned, because recovery can compute them from the data. That is not possible for allocated blocks of
+	// zeros: without their entry, they look like holes. A holder of sync may change dirtyPages and duePages with mu
+	// held shared.
 	duePages uint32
-	// newBlocks: an upper layer has blocks that it inherited at the last flush. Their data must be
-	// durable before their entries are: an entry over data that is missing looks like a freed
-	// block. The same order holds for new suspect blocks. The holder of sync may change it with mu held shared.
+	// newBlocks says that the next flush must sync the file before it writes the table. It is set when an upper layer
+	// gets a block that it inherited until now: an entry whose data is missing after a crash would look like a freed
+	// block. It is also set when blocks become suspect, so that their list is durable before their new checksums. A
+	// holder of sync may change it with mu held shared.
 	newBlocks bool
-	// hiding has the blocks of an upper layer that became zeros in the present change.
+	// hiding has the blocks of an upper layer that the change in progress has turned into zeros: see writeHiding.
 	hiding blockRange
-	// merging: a block is being merged into c. It may use the space that is reserved, since that
-	// frees more.
+	// merging says that a merge is writing to the chunk. It may use the reserved space, because it frees more than it
+	// takes.
 	merging bool
-	// uncopied has the blocks that a merge still has to copy down; nil without one.
+	// uncopied has the blocks that changed while a merge copies this layer into the one below. It is nil at other
+	// times.
 	uncopied []bool
-	// gen counts changes.
+	// gen counts the changes of the chunk.
 	gen uint64
-	// queued: the chunk is in its volume's list of dirty chunks, or about to be flushed from it.
-	// The holder of sync may change it with mu held shared.
+	// queued says that the chunk is in its volume's list of dirty chunks, or that a flush run has taken it from there
+	// and not yet begun to flush it. A holder of sync may change it with mu held shared.
 	queued bool
 
-	// Guarded by sync.
+	// The fields from here to entryDirty are guarded by sync. flushedGen is the value of gen that the last successful
+	// flush covered.
 	flushedGen uint64
-	// synced: the whole file was synced since header or table were last written without a sync.
+	// synced says that the file has been synced since its header or table was last written.
 	synced bool
-	// sealed: the seal is written.
+	// sealed says that the seal has been written: see format.go.
 	sealed bool
-	// entryDirty: the file was created or removed, and the directory is not synced yet.
+	// entryDirty says that the file was created or removed, and its directory has not been synced since.
 	entryDirty bool
 
 	// poison is set when a sync fails, and cleared when the file is removed.
@@ -115,9 +120,10 @@ type chunk struct {
 
 	// touched is common.tick at the last change.
 	touched atomic.Uint32
-	// used says that the chunk was used since a clock last came by.
+	// used says that the chunk was used since the hand of a clock last passed it.
 	used atomic.Bool
-	// clockPos is the chunk's position in each clock, from 1; 0 for none. The clock guards it.
+	// clockPos is the chunk's position in each clock, counted from 1, or 0 if it is not in that clock. Each element is
+	// guarded by the mu of its clock.
 	clockPos [clocks]int
 	// dirtyPos is the position in volume.dirty, -1 for none; guarded by volume.mu.
 	dirtyPos int
@@ -176,8 +182,8 @@ func (c *chunk) queue() {
 	}
 }
 
-// touch marks c as used. It loads first, because a store would take the cache line from other
-// cores.
+// touch marks c as used. It reads the flag first, because an unconditional store would invalidate the cache line on
+// other cores.
 func (c *chunk) touch() {
 	if !c.used.Load() {
 		c.used.Store(true)

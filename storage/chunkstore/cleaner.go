@@ -28,8 +28,8 @@ func (m *dirtyMarks) stop() {
 	m.cleanDone.Wait()
 }
 
-// cleanIdle cleans the dirty chunks that have not changed for a number of ticks. It tends each of the others once in
-// cleanTicks.
+// cleanIdle cleans the dirty chunks that have not changed for the given number of ticks. For each of the others, it
+// calls maintain once every cleanTicks ticks.
 func (m *dirtyMarks) cleanIdle(ticks uint32) {
 	var batch []*chunk
 	for i := range m.index.shards {
@@ -63,7 +63,7 @@ func (m *dirtyMarks) cleanIfIdle(c *chunk) {
 	}
 }
 
-// maintain does for a chunk that stays dirty what cleaning would do for its checksums. It checks the blocks that a crash has left
+// maintain updates the checksums of a chunk that is too busy to be cleaned. It checks the blocks that a crash has left
 // unchecked. Without replicas it also writes the table, so that a power cut leaves few blocks with an old checksum.
 func (m *dirtyMarks) maintain(c *chunk) {
 	c.sync.Lock()
@@ -83,7 +83,8 @@ func (m *dirtyMarks) maintain(c *chunk) {
 	}
 }
 
-// keepTable writes the table of a dirty chunk without unchecked blocks, and has the shadow follow it. Caller holds sync.
+// keepTable writes the table of a dirty chunk, without a sync, and makes the shadow track the chunk's changes if it
+// does not yet. The chunk must have no unchecked blocks. Caller holds sync.
 func (m *dirtyMarks) keepTable(c *chunk) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -103,7 +104,7 @@ func (m *dirtyMarks) keepTable(c *chunk) error {
 	return m.writeDirtyHeader(c, c.age, c.token)
 }
 
-// syncManifest makes the entries of new files durable. An error loses no data.
+// syncManifest makes the manifest's entries for new files durable. An error loses no data, and is only logged.
 func (m *dirtyMarks) syncManifest() {
 	if m.frozen.Load() {
 		return

@@ -2,8 +2,8 @@ package chunkstore
 
 import "sync"
 
-// clock chooses the chunk that gives up its file or its table, by the second-chance algorithm: the
-// hand goes round, and skips chunks that were used since it last came by.
+// clock chooses the chunk whose file or table is evicted next, by the second-chance (CLOCK) algorithm: a hand moves
+// around a ring of chunks, and skips those that were used since it last passed them.
 type clock struct {
 	// slot is the index of this clock in chunk.clockPos.
 	slot int
@@ -52,7 +52,8 @@ func (k *clock) len() int {
 	return len(k.ring)
 }
 
-// next moves the hand, and returns the chunk there, or nil if that was used.
+// next advances the hand by one chunk and returns that chunk. If the chunk was used since the hand last passed it, next
+// clears its flag and returns nil.
 func (k *clock) next() *chunk {
 	k.mu.Lock()
 	defer k.mu.Unlock()

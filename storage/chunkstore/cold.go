@@ -8,10 +8,13 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// A large read is cold if the page cache lacks most of it. Filling the cache costs more CPU time than the rest of such a
-// read, and is wasted on data that is read once, as by a backup. So a cold read goes to the disk directly. A range that
-// misses a second time is worth caching, and is read through the cache. If it still misses after that, it does not fit
-// into memory, and only each cacheEvery-th miss tries again.
+// A large read is cold if the page cache lacks more than half of it. Filling the cache costs more CPU time than the
+// rest of such a read, and is wasted on data that is read once, as by a backup. So a cold read uses direct IO. A range
+// that misses a second time is worth caching, and is read through the cache. If it still misses after that, it does not
+// fit into memory, and only one in cacheEvery misses goes through the cache.
+//
+// A direct read never returns stale data: the chunk is locked, the kernel writes dirty pages back first, and each block
+// is verified.
 const (
 	// largeRead is the size from which a read can be cold. Smaller ones need the kernel's readahead.
 	largeRead  = 256 << 10
@@ -20,7 +23,7 @@ const (
 
 var readDirectly = planted.MarkRare("read: a cold read bypasses the page cache")
 
-// misses counts the cold reads of a chunk, for each largeRead bytes in which one can begin.
+// misses counts the cold reads of a chunk by where they begin, with one counter for every largeRead bytes.
 type misses struct {
 	counts atomic.Pointer[[]atomic.Uint32]
 }
@@ -33,7 +36,7 @@ func (m *misses) add(off, size int64) (cache bool) {
 	return (*m.counts.Load())[off/largeRead].Add(1)%cacheEvery == 2
 }
 
-// run is whole blocks of a chunk that have space, from block on, and the memory for them.
+// run is a sequence of allocated blocks of a chunk that starts at block, together with the buffer to read them into.
 type run struct {
 	c     *chunk
 	p     []byte
@@ -44,8 +47,8 @@ func (r run) fileOff() int64 { return r.c.lay.dataOff + int64(r.block)*blockSize
 
 func isLarge(bytes int) bool { return int64(bytes) >= planted.SimulatedSize(largeRead, blockSize) }
 
-// readRuns fills the runs of one request, and verifies them. It chooses between the page cache and the disk once for
-// all. Caller holds the mu of each chunk, so no write comes between.
+// readRuns reads and verifies the runs of one request. It makes one choice between the page cache and direct IO for all
+// of them. Caller holds the mu of each chunk, so no write can intervene.
 func readRuns(how access, runs ...run) error {
 	switch {
 	case !areCold(runs):
@@ -56,7 +59,7 @@ func readRuns(how access, runs ...run) error {
 		readDirectly.Reached()
 		return nil
 	}
-	// This also judges what a direct read has failed at: the cache may have the only good copy of a block.
+	// A failed direct read is also repeated here, because the cache may have the only good copy of a block.
 	for _, r := range runs {
 		if err := r.c.readBlocks(r.p, r.block, how); err != nil {
 			return err

@@ -13,8 +13,9 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// Without replicas, nobody can say after a power cut whether a mismatch is damage or an unflushed write. So the store finds
-// damage early, and lists each damaged block durably before it reports the error. A listed block keeps its checksum.
+// Without replicas, the store cannot know after a power cut whether a mismatch is damage or an unflushed write, and has
+// to give the block a new checksum. To keep that from hiding damage, it looks for damage early (Scrub), and lists each
+// damaged block durably in its file before it reports the error. Recovery never gives a listed block a new checksum.
 
 // blockError says that blocks of a file do not match their checksums, or are lost.
 type blockError struct {
@@ -29,7 +30,8 @@ func (e *blockError) Error() string {
 
 func (*blockError) Unwrap() error { return backend.ErrChecksum }
 
-// noteDamage lists the blocks of a *blockError. The caller holds no lock of the chunk.
+// noteDamage durably lists the damaged blocks if err is a *blockError and the store has no replicas. The caller must
+// hold no lock of the chunk.
 func (cc *chunkCache) noteDamage(err error) {
 	if err == nil || cc.opts.Replicated {
 		return
@@ -39,7 +41,8 @@ func (cc *chunkCache) noteDamage(err error) {
 	}
 }
 
-// judge reads blocks again, and durably makes those suspect that fail, and only those.
+// judge reads the given blocks again and updates the chunk's list of suspect blocks: it adds those that fail, and
+// removes those that are intact. It flushes the chunk if the list has changed.
 func (cc *chunkCache) judge(ref backend.ChunkRef, volume backend.VolumeID, blocks []int) {
 	if cc.frozen.Load() {
 		return
@@ -77,8 +80,8 @@ func (cc *chunkCache) judge(ref backend.ChunkRef, volume backend.VolumeID, block
 	}
 }
 
-// Damage returns the first damaged ranges of each file of a store without replicas, as far as it is known. Damage ends when
-// the blocks are written or freed, and flushed.
+// Damage returns the damage that a store without replicas has found so far: the first few damaged ranges of each file.
+// A range is no longer listed once its blocks are overwritten or freed, and flushed.
 func (s *Store) Damage() []backend.LostRange {
 	_, ranges := s.suspects.list()
 	return ranges
@@ -87,8 +90,10 @@ func (s *Store) Damage() []backend.LostRange {
 // Files returns the ids of all chunk files and layers, in order.
 func (s *Store) Files() []backend.ChunkID { return s.index.ids() }
 
-// Recover finishes with one file what Open has begun, in a store without replicas. It checks the blocks that a power cut has
-// left unchecked, before more of them can rot, and finds the damage that the file lists. For any other file it reads one page.
+// Recover completes the crash recovery of one file, in a store without replicas. It checks the blocks that a power cut
+// has left unchecked, because damage that occurs before that check would get a new checksum. It also rereads the blocks
+// that the file lists as damaged, so that Damage reports them. Of a clean file without such blocks it reads only one
+// page.
 func (s *Store) Recover(ctx context.Context, id backend.ChunkID) error {
 	if err := s.gate.use(ctx); err != nil {
 		return err
@@ -157,13 +162,13 @@ func (cc *chunkCache) peek(id backend.ChunkID) (h header, listed blockSet, err e
 }
 
 const (
-	// leastScrubRate is read per second, so that a small store is soon done.
+	// leastScrubRate is the lowest rate of a scrub in bytes per second, so that a small store is done soon.
 	leastScrubRate = 1 << 20
 	// scrubBurst is the most that is read without a pause.
 	scrubBurst = 256 << 10
 )
 
-// ScrubPace returns a pace for Verify at which a store with so many bytes is read in half the time between two scrubs.
+// ScrubPace returns a pace function for Verify that reads used bytes in half of every, the time between two scrubs.
 func ScrubPace(ctx context.Context, used int64, every time.Duration) func(bytes int64) error {
 	limit := rate.NewLimiter(rate.Limit(max(leastScrubRate, 2*float64(used)/every.Seconds())), scrubBurst)
 	return func(bytes int64) (err error) {

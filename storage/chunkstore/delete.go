@@ -9,8 +9,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// Delete implements backend.Chunks. It deletes damaged chunks too. The caller must stop using the
-// volume first: a change still in flight would make a deleted chunk again.
+// Delete implements backend.Chunks. It deletes damaged chunks too. The caller must stop using the volume first, because
+// a change that is still in flight would recreate a deleted chunk.
 func (s *Store) Delete(ctx context.Context, vol backend.VolumeID, chunks []backend.ChunkRef) error {
 	if err := s.gate.use(ctx); err != nil {
 		return err
@@ -72,7 +72,8 @@ func (cc *chunkCache) removeFiles(chunks []backend.ChunkRef) error {
 	return cc.syncRemovals(chunks)
 }
 
-// syncRemovals makes it durable that files of some chunks were removed, whichever layers these were.
+// syncRemovals makes earlier removals of these chunks' files durable. That covers all their layers, which are in the
+// same subdirectory.
 func (cc *chunkCache) syncRemovals(chunks []backend.ChunkRef) error {
 	var touched [subdirs]bool
 	for _, ref := range chunks {
@@ -120,8 +121,8 @@ func (cc *chunkCache) removeFile(id backend.ChunkID) error {
 	return nil
 }
 
-// unlink removes the file of c, after its entry in the manifest. That takes a sync, unless the caller has
-// unlisted the file before it took mu.
+// unlink removes c from the manifest, and then removes its file. The first step takes an fsync, unless the caller has
+// done it already, before it locked mu.
 func (cc *chunkCache) unlink(c *chunk) error {
 	if err := cc.manifest.remove(c.id); err != nil {
 		return err

@@ -17,7 +17,7 @@ type directory struct {
 	*common
 	fs   disk.FS
 	path string
-	// failed has the failed fsync of each subdirectory.
+	// failed has, for each subdirectory, the error of a failed fsync, or nil.
 	failed [subdirs]atomic.Pointer[poisonError]
 	// removals counts the files that were removed from each subdirectory, and durable those that an fsync has covered.
 	removals, durable [subdirs]atomic.Uint64

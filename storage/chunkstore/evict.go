@@ -9,10 +9,10 @@ const (
 	noNewFile                 // sync, but open no other file
 )
 
-// evict closes the file of c, and reports whether it did. It does not if c is in use, or if c is
-// poisoned, because later flushes must go on failing. It syncs the file first: the kernel may
-// report a failed write only to a process that has the file open. A dirty chunk stays in memory
-// without its file; a clean one is removed from memory.
+// evict closes the file of c, and reports whether it did. It skips a chunk that is in use, and a poisoned one, whose
+// later flushes must keep failing. Only a synced file is closed, because the kernel may report a failed writeback only
+// to a process that has the file open. A dirty chunk stays in memory without its file; a clean one is removed from
+// memory.
 func (cc *chunkCache) evict(c *chunk, how eviction) bool {
 	if !c.sync.TryLock() {
 		return false

@@ -10,8 +10,9 @@ import (
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
-// fastMutex is a sync.Mutex that may be held during disk IO, for paths on which a waits.Mutex would cost too much. Only in the
-// simulation of a cluster does it differ: there a goroutine sleeps until the lock is free.
+// fastMutex is a sync.Mutex that may be held during disk IO, for paths on which a waits.Mutex would cost too much. A
+// goroutine that waits for a plain sync.Mutex would stop the virtual time of a simulated cluster. So in a simulation,
+// and only there, Lock polls and sleeps.
 type fastMutex struct{ sync.Mutex }
 
 // Lock waits for the lock.

@@ -8,13 +8,15 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// flusher serves flush operations. A volume has one run at a time, and flushes that arrive meanwhile share the
-// next run:
+// flusher serves flush operations. A run syncs all chunks of a volume that are dirty when it begins. A volume has one
+// run at a time, and flushes that arrive meanwhile share the next run:
 //
 //	Submit ── volume.waiting ──► flush worker: beginRun, flush the dirty chunks together or give each to
 //	a sync worker, wait, complete the operations of the run, repeat while some wait.
 //
 // The volume is in the flush workers' queue at most once (volume.flushing).
+//
+// One syncfs would be simpler than a sync of each file, but it would also wait for the changes of all other volumes.
 type flusher struct {
 	*common
 	volumes *volumes
@@ -112,7 +114,7 @@ func (f *flusher) runFlush(vol *volume) {
 	}
 }
 
-// startWriteback gives the disk the changes of all chunks at once. The fsyncs that follow then find their data written at
+// startWriteback starts the writeback of all chunks at once. The fsyncs that follow then find their data written at
 // about the same time, and the kernel serves those that wait together with one flush of the disk's cache.
 func startWriteback(chunks []*chunk) {
 	for _, c := range chunks {
@@ -142,8 +144,9 @@ func (f *flusher) flushForRun(vol *volume, c *chunk) {
 	vol.noteFlush(c, f.syncer.flushChunk(c, true))
 }
 
-// flushTogether flushes chunks with shared flushes of the disk's cache. It holds the locks of all, so it waits for none,
-// and it opens no directory, for which other files may have to be closed. It appends to left what it skips for these reasons.
+// flushTogether flushes several chunks at once, so that they share the flushes of the disk's cache. It holds the sync
+// locks of all of them, so it must not wait for another lock, nor open a directory, which may require evicting other
+// files. It skips the chunks that would need either, and returns them appended to left.
 func (f *flusher) flushTogether(vol *volume, chunks, left []*chunk) []*chunk {
 	all := make([]chunkFlush, 0, len(chunks))
 	for _, c := range chunks {

@@ -51,9 +51,9 @@ import (
 // Both fit into a sector, because a disk writes a sector whole or not at all. So the state changes
 // atomically, and a header that is neither valid nor blank is damage: no crash leaves one.
 //
-// The seal shows whether a blank header was wiped. If there is no seal, the header was never
-// written: a crash came before the first flush. The seal is written after a sync has made the
-// header durable, and is in another page.
+// A blank header has two possible causes, which the seal distinguishes. The seal is written after a sync has made the
+// header durable, and is in another page. So without a seal, a crash came before the file's first flush, and the file
+// can be discarded. With a seal, the header was wiped, which is damage.
 const (
 	blockSize  = backend.ChecksumBlock
 	sectorSize = 512
@@ -90,8 +90,8 @@ func blockSum(b []byte) uint32 {
 	return 1
 }
 
-// entryOf is blockSum for a layer. In an upper one, zeroBlockSum says that the block need not be read, so
-// other data with that checksum gets another entry.
+// entryOf is blockSum for a block of a layer. In an upper layer, the entry zeroBlockSum means that the block is zeros
+// and need not be read. So other data that happens to have this checksum gets the entry 1.
 func entryOf(block []byte, upper bool) uint32 { return entryWith(blocksum.Of(block), block, upper) }
 
 // entryWith returns the table entry of a block whose CRC-32C is known.

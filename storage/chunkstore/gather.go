@@ -6,9 +6,13 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// A large read of a chunk with snapshots has many small parts in several files. One by one, each would wait for the disk, and
-// be too small to bypass the page cache. So they are gathered: all files are locked, and the parts are read as one request.
-// Gathering only saves time. After any obstacle or error, the caller reads the parts one by one, and learns the reason.
+// A large read of a chunk with snapshots has many small parts in several files. Read one by one, each part would wait
+// for the disk, and be too small to bypass the page cache. So the parts are gathered: all files are locked, and the
+// parts go to the disk together. Parts that are close to each other are not joined, because that reads more and is no
+// faster.
+//
+// Gathering is only an optimisation. If it fails for any reason, the caller reads the parts one by one, and gets the
+// error from there.
 
 // Part is a range of one file, and the memory for its data.
 type Part struct {
@@ -20,8 +24,8 @@ type Part struct {
 // Gathers says whether the parts of a read of this range should be gathered.
 func Gathers(off, length int64) bool { return isLarge(int(length)) && (off|length)%blockSize == 0 }
 
-// Gather reads parts of whole blocks together, and reports whether it has, and whether all are holes. Without wait it is
-// like Try. It ignores epochs.
+// Gather reads parts that consist of whole blocks, all at once. done reports whether it succeeded, and hole whether all
+// parts are holes. Unless wait is set, it does not wait for the disk, like Try. It ignores epochs.
 func (s *Store) Gather(vol backend.VolumeID, parts []Part, wait bool) (hole, done bool) {
 	if slices.ContainsFunc(parts, func(p Part) bool {
 		return p.File.CheckRange(p.Off, int64(len(p.Data))) != nil || (p.Off|int64(len(p.Data)))%blockSize != 0
@@ -42,7 +46,7 @@ func (s *Store) Gather(vol backend.VolumeID, parts []Part, wait bool) (hole, don
 	return hole, done
 }
 
-// gather never waits for a lock while it holds another, so the order of the files does not matter.
+// gather implements Gather. It never waits for a lock while it holds another, so it can lock the files in any order.
 func (cc *chunkCache) gather(vol backend.VolumeID, parts []Part, how access) (hole, done bool) {
 	for i := 0; i < len(parts) && how == mayWait; i++ { // This loads the files.
 		if c, err := cc.lockForRead(parts[i].File, vol, parts[i].Off, int64(len(parts[i].Data))); err != nil {
@@ -95,7 +99,7 @@ func (c *chunk) appendRuns(runs []run, p []byte, block int) []run {
 	return runs
 }
 
-// gatherView is gather for what the store's own layers show.
+// gatherView is gather for a range of a view: it finds the layer of each part first.
 func (l *layers) gatherView(v view, p []byte, off int64, how access) (hole, done bool) {
 	var parts []Part
 	for len(p) > 0 {

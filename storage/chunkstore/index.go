@@ -16,8 +16,8 @@ import (
 // indexShards is a power of two, and large enough that two lookups rarely need the same shard.
 const indexShards = 64
 
-// index has all chunks that have a file, and all that are in memory. So a missing chunk needs no
-// look at the disk.
+// index lists all chunks that have a file, and all that are in memory. So an access to a chunk without a file needs no
+// system call.
 type index struct {
 	shards [indexShards]indexShard
 	// count is the number of entries in the files of all shards.
@@ -27,7 +27,8 @@ type index struct {
 type indexShard struct {
 	// mu guards all fields. Never held across IO.
 	mu sync.RWMutex
-	// files has the ages of the files, 0 if not known. It also has files that are missing: see Expect.
+	// files maps each chunk file to its age, or to 0 if that is unknown. It includes files that should exist but are
+	// missing: see Expect.
 	files map[backend.ChunkID]uint64
 	// unused has the files that Open has found, until they are first used.
 	unused map[backend.ChunkID]struct{}
@@ -183,8 +184,8 @@ func (x *index) ids() []backend.ChunkID {
 	return ids
 }
 
-// eachChunk calls work for all chunks in memory, on at most so many goroutines, and joins the errors. It stops
-// early when ctx ends.
+// eachChunk calls work for all chunks in memory, on at most workers goroutines, and joins the errors. It stops early
+// when ctx ends.
 func (x *index) eachChunk(ctx context.Context, workers int, work func(*chunk) error) error {
 	var errs [indexShards]error
 	var shards errgroup.Group

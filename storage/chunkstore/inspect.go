@@ -15,14 +15,16 @@ import (
 // maxInspections is how many files are inspected at the same time, by all replicas together.
 const maxInspections = 4
 
-// inspector finds the chunks whose files are missing, cut short or old, and reads no data for that. It relies on the
-// table in the file, which a store with Options.Replicated writes at every flush.
+// inspector finds the chunks whose files are missing, cut short or outdated, so that a replica can repair them at its
+// start instead of at the next scrub. For each chunk it reads the header, the table, the map and at most one block.
+// Other damage is left to reads and to the scrub. It relies on the table in the file, which a store with
+// Options.Replicated writes at every flush.
 type inspector struct {
 	// turns has a token for each inspection under way.
 	turns chan struct{}
 
-	// mu guards found, which has what was wrong with files when they were first loaded. A write may make a file as long
-	// as it should be, so that would not be seen later.
+	// mu guards found, which has the defects of files as they were when first loaded. They must be recorded then,
+	// because a later write may extend a truncated file to its expected length.
 	mu    sync.Mutex
 	found map[backend.ChunkID]error
 }
@@ -31,10 +33,10 @@ func newInspector() *inspector {
 	return &inspector{turns: make(chan struct{}, maxInspections), found: map[backend.ChunkID]error{}}
 }
 
-// Inspect says whether the store has all files of a chunk: its own, and those of its places. It reads the header, the
-// table and the map, but no data. It returns backend.ErrChecksum if something is damaged, missing, cut short or older
-// than Expect has said. A power cut can make a file look so too, until the log is replayed: Damaged and Unverified
-// then say which blocks are wrong. It is for stores with Options.Replicated, once after Open.
+// Inspect checks that the store has all files of a chunk: its own, and those of its places. It returns
+// backend.ErrChecksum if one is damaged, missing, cut short, or has a lower age than Expect requires. A power cut can
+// have the same effect until the log is replayed; after that, Damaged and Unverified report which blocks are wrong.
+// Call it once for each chunk after Open, and only in a store with Options.Replicated.
 func (s *Store) Inspect(ctx context.Context, ref backend.ChunkRef) error {
 	if err := ref.CheckRange(0, 0); err != nil {
 		return err
@@ -61,7 +63,7 @@ func (s *Store) Inspect(ctx context.Context, ref backend.ChunkRef) error {
 	return err
 }
 
-// isLoaded waits for a load that is under way.
+// isLoaded reports whether a chunk is in memory. If the chunk is being loaded, it waits for the outcome.
 func (cc *chunkCache) isLoaded(id backend.ChunkID) bool {
 	c, _ := cc.index.lookup(id)
 	if c == nil {
@@ -85,7 +87,8 @@ func (cc *chunkCache) inspectLoaded(c *chunk) {
 	}
 }
 
-// inspectClosed does not load the chunk, because the store would then read all of a dirty one.
+// inspectClosed inspects a chunk that is not in memory. It does not load the chunk, because recovery would then read
+// all data of a dirty one.
 func (cc *chunkCache) inspectClosed(ref backend.ChunkRef) error {
 	want, hasFile := cc.index.age(ref.ID)
 	if !hasFile {
@@ -123,7 +126,7 @@ func (cc *chunkCache) inspectClosed(ref backend.ChunkRef) error {
 	return c.checkExtent()
 }
 
-// checkExtent checks that the files reach as far as the data that the table and the map know of.
+// checkExtent checks that the files are long enough for all the data that the table and the map refer to.
 func (c *chunk) checkExtent() error {
 	if c.mapped {
 		if missing, err := c.mappedFile().CheckPlaces(); err != nil {
@@ -152,8 +155,8 @@ func (c *chunk) checkExtent() error {
 	return nil
 }
 
-// keepSums exempts the places at these offsets from the check after a crash. No crash removes a place, so its blocks
-// are damaged, and must not get the checksum of the zeros that are read instead.
+// keepSums exempts the missing places at these offsets from the check after a crash. A crash never removes a place, so
+// their blocks are damaged, and must not get the checksum of the zeros that reads return instead.
 func (c *chunk) keepSums(missing []int64) {
 	for _, off := range missing {
 		for first, last := blocksOf(off, places.Size); first <= last; first++ {
@@ -162,7 +165,8 @@ func (c *chunk) keepSums(missing []int64) {
 	}
 }
 
-// reaches says whether the file has at least so many bytes. It must not have its map yet.
+// reaches reports whether the file has at least size bytes. Call it before the map is loaded, because a file with a map
+// has no end.
 func (c *chunk) reaches(size int64) (bool, error) {
 	var last [1]byte
 	n, err := c.file.ReadAt(last[:], size-1)

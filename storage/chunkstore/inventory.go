@@ -9,9 +9,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// Inventory lists the chunks of a store that was closed without errors, so all of them are durable.
-// The process that opens the directory next needs neither to list nor to sync it. It is valid only
-// if nothing has changed the directory since.
+// Inventory lists the chunks of a store that was closed without errors, so all of them are durable. Block devices pause
+// during `serve --replace`, and listing 256 directories and syncing the file system would take most of that pause. With
+// an Inventory, the next process does neither. It is valid only if nothing has changed the directory since.
 type Inventory struct{ ids []backend.ChunkID }
 
 // MaxInventory is the size limit of an encoded Inventory, in bytes. It is enough for 8 million

@@ -24,7 +24,7 @@ type layers struct {
 	versions   atomic.Pointer[versions]
 	publishing fastMutex
 	stacks     stacks
-	// merging is held to merge layers, or to delete chunks: a merge would make a deleted one again.
+	// merging is held to merge layers and to delete chunks, because a concurrent merge would recreate a deleted chunk.
 	merging fastMutex
 	// shortcutBytes is the memory of all shortcuts.
 	shortcutBytes atomic.Int64
@@ -32,8 +32,8 @@ type layers struct {
 
 var errSnapshot = fmt.Errorf("a snapshot is %w", backend.ErrReadOnly)
 
-// lockTop returns the layer that changes go to, with the stack's mu held shared. If a snapshot shows
-// the newest one, it adds one.
+// lockTop returns the version of the layer that takes changes, with the stack's mu held shared. If a snapshot or a link
+// depends on the newest layer, lockTop first adds a new one.
 func (l *layers) lockTop(st *stack, volume backend.VolumeID) (top uint32) {
 	for {
 		st.mu.rLock()
@@ -50,8 +50,8 @@ func (l *layers) lockTop(st *stack, volume backend.VolumeID) (top uint32) {
 	}
 }
 
-// change makes a change of a volume that has versions. It returns the changed layer, nil if
-// there is none, as writer.apply does.
+// change applies a change to a volume that has versions. Like writer.apply, it returns the layer that it changed, or
+// nil if there is none.
 func (l *layers) change(op *backend.Op) (*chunk, error) {
 	volume, snapshot := op.Volume.Split()
 	if snapshot != 0 {
@@ -82,9 +82,9 @@ func (l *layers) change(op *backend.Op) (*chunk, error) {
 	return c, err
 }
 
-// sinkOf returns the layer below the newest one, if no snapshot shows it any more and op writes whole blocks.
-// It gets those that the newest one lacks. Otherwise clients could add to that one faster than it is merged.
-// Caller holds the stack's mu.
+// sinkOf returns the "sink": the second newest layer, if no snapshot depends on it any more and op writes whole blocks.
+// That layer is about to be merged with the newest one. Blocks that the newest layer lacks are written straight to the
+// sink, or else clients could add to the newest layer faster than the merge copies it. Caller holds the stack's mu.
 func (l *layers) sinkOf(st *stack, op *backend.Op) (sink uint32, some bool) {
 	if len(st.layers) < 2 || st.rising || op.Kind != backend.OpWrite || op.Off%blockSize != 0 || op.Len%blockSize != 0 {
 		return 0, false
@@ -98,7 +98,8 @@ func (l *layers) sinkOf(st *stack, op *backend.Op) (sink uint32, some bool) {
 	return sink, some
 }
 
-// writeToSink returns nil unless it has made the write. After a failure the newest layer can still take it.
+// writeToSink tries to apply a write to the sink (see sinkOf), and returns that layer. It returns nil if that is not
+// possible or fails; the caller then writes to the newest layer.
 func (l *layers) writeToSink(op backend.Op, all view) *chunk {
 	sink, some := l.sinkOf(all.stack, &op)
 	if !some {
@@ -120,8 +121,8 @@ func (l *layers) writeToSink(op backend.Op, all view) *chunk {
 	return nil
 }
 
-// freeInView frees a range. If all of it shows as a hole already, it changes nothing,
-// except in a clone.
+// freeInView frees a range. If the whole range reads as a hole already, it changes nothing, except in a clone, where
+// the freed blocks must hide the source.
 func (l *layers) freeInView(op *backend.Op, all view) (*chunk, error) {
 	whole := op.Len == op.Chunk.Size
 	clone := l.versionsOf(op.Volume).Clone
@@ -141,10 +142,11 @@ func (l *layers) freeInView(op *backend.Op, all view) (*chunk, error) {
 		if err := l.volumes.get(op.Volume).admit(op.Epoch); err != nil || !op.Flags.Has(backend.FlagFUA) {
 			return nil, err
 		}
-		return nil, l.flushLayers(all) // one of them may have been freed lately
+		return nil, l.flushLayers(all) // the range may be a hole because of a trim that is not durable yet
 	}
 	if whole && !clone && !l.anyFile(all.below()) {
-		// If one was removed lately, a crash must not bring only that one back.
+		// A lower layer may have been removed recently. Make that durable first, or a crash could bring it back while
+		// the layer that hid it is gone.
 		if err := l.flushLayers(all.below()); err != nil {
 			return nil, err
 		}
@@ -177,7 +179,7 @@ func (l *layers) anyFile(v view) bool {
 	return false
 }
 
-// flushLayers makes all layers durable, and also the removal of those that the stack has forgotten.
+// flushLayers makes all layers of the view durable, and also the removal of layers that are no longer in the stack.
 func (l *layers) flushLayers(v view) error {
 	for _, version := range v.layers {
 		if c, _ := l.index.lookup(layerID(v.chunk.ID, version)); c != nil {
@@ -189,7 +191,8 @@ func (l *layers) flushLayers(v view) error {
 	return l.cache.syncRemovals([]backend.ChunkRef{v.chunk})
 }
 
-// changeLayer changes one layer. op.Chunk refers to it, and below has those below it.
+// changeLayer applies a change to the layer op.Chunk. below is the view of the layers under it, from which it copies
+// the blocks that the change covers only in part.
 func (l *layers) changeLayer(op *backend.Op, below view) (*chunk, error) {
 	parts, err := l.inheritedParts(op, below)
 	if err != nil {
@@ -253,7 +256,8 @@ func (l *layers) inheritedParts(op *backend.Op, below view) (p blockParts, err e
 		if block < 0 || len(below.layers) == 0 || l.opts.planted.has(skipInherited) {
 			continue
 		}
-		// Only changes give the layer a block, and they are made one after the other.
+		// Only a change can give the layer this block, and the changes of a chunk run one at a time. So the answer
+		// stays valid after the lock is released.
 		has := inherited
 		c, err := l.cache.lockForRead(op.Chunk, op.Volume, 0, op.Chunk.Size)
 		if c != nil {

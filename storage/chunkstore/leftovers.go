@@ -7,9 +7,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// DeleteLeftovers deletes the files that Open has found, that nobody has used since, and that keep does not
-// claim. It returns their number. Operations may go on meanwhile: one that comes first keeps its file, and one
-// that comes later finds none. It deletes nothing without Options.Replicated.
+// DeleteLeftovers deletes the files that Open has found, that have not been used since, and for which keep returns
+// false. It returns their number. Operations may run meanwhile: a file that is used before its deletion stays, and an
+// operation that comes after finds no file. It deletes nothing without Options.Replicated.
 func (s *Store) DeleteLeftovers(ctx context.Context, keep func(backend.ChunkID) bool) (deleted int, err error) {
 	for _, id := range slices.DeleteFunc(s.index.ids(), keep) {
 		if err := s.gate.use(ctx); err != nil {
@@ -42,6 +42,6 @@ func (cc *chunkCache) removeUnused(id backend.ChunkID) (removed bool, err error)
 		return false, err
 	}
 	cc.index.removeFile(id)
-	// A replica that finds no file from now on relies on that, also after a crash.
+	// The removal must be durable, because from now on the replica relies on the file's absence.
 	return true, cc.files.syncDir(id)
 }

@@ -9,20 +9,22 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// A rollback must work on a full disk and with damaged blocks, so it copies nothing. It gives the volume a new version with
-// a link, and reads skip the layers between the ends of that link. These stay for the snapshots that show them.
+// A rollback must work on a full disk and with damaged blocks, so it copies nothing. It gives the volume a new version
+// with a link to the snapshot's version, and reads skip the layers in between. The skipped layers stay for the
+// snapshots that need them.
 //
 //	layer 0 ◄── 2 ◄── 3 ◄── 4      the snapshot of version 4
 //	            ▲
 //	            └────────── 6      the volume, rolled back to version 2
 //
-// A layer that neither the volume nor a snapshot reaches is deleted. After that, a link that skips only such layers is idle,
-// and the metadata forget it.
+// A layer that neither the volume nor a snapshot reaches is deleted. A link that skips only deleted layers is idle: it
+// has no effect, and is removed from the metadata.
 
 // present is above all versions: it stands for the volume as it is now.
 const present = math.MaxUint32
 
-// reaches says whether the layer of a version is among those that the volume shows as of the version upTo.
+// reaches reports whether a read of the volume as of version upTo looks at the layer of the given version, following
+// the links.
 func (v *Versions) reaches(upTo, layer uint32) bool {
 	for _, link := range slices.Backward(v.Links) {
 		switch {
@@ -59,8 +61,8 @@ func (v *Versions) IdleLinks() (idle []backend.Link) {
 	return idle
 }
 
-// DropUnreached durably deletes the layers of some chunks that the links of their volume have left behind. It reads none
-// of them, and needs no space. The chunks can be used meanwhile.
+// DropUnreached durably deletes those layers of the given chunks that neither the volume nor a snapshot reaches after a
+// rollback. It reads none of them, and needs no free space. The chunks can be used meanwhile.
 func (s *Store) DropUnreached(ctx context.Context, volume backend.VolumeID, chunks []backend.ChunkRef) error {
 	if err := s.gate.use(ctx); err != nil {
 		return err

@@ -8,9 +8,9 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// chunkCache has the chunks in memory. It loads a chunk at its first use, returns it locked and ready to be read,
-// evicts it (evict.go), and removes its file (delete.go). The index has at most one chunk for an id. A chunk that
-// is gone when the caller gets its lock must be looked up again.
+// chunkCache manages the chunks in memory. It loads a chunk at its first use, returns it locked and ready to be read,
+// evicts it (evict.go), and removes its file (delete.go). The index has at most one chunk for an id. A caller that
+// finds chunk.gone set after it has locked a chunk must look the chunk up again.
 type chunkCache struct {
 	*common
 	index    *index
@@ -164,7 +164,7 @@ func (cc *chunkCache) load(c *chunk) error {
 	return nil
 }
 
-// checkHead decodes the header, and checks that the file is that of c, and at least of the age want.
+// checkHead decodes the header, and checks that the file belongs to c and has an age of at least want.
 func (cc *chunkCache) checkHead(c *chunk, head *[pageSize]byte, want uint64) (header, error) {
 	sector := (*[sectorSize]byte)(head[:])
 	if isZero(sector[:]) {
@@ -195,8 +195,8 @@ func (cc *chunkCache) checkHead(c *chunk, head *[pageSize]byte, want uint64) (he
 	return h, err
 }
 
-// completeCreation gives a file that a power cut has left short before its first flush the length of a new one, so
-// that checkHead does not take it for damaged after that flush.
+// completeCreation extends a file that was never flushed, and that a power cut has left too short, to the length of a
+// new file. Otherwise checkHead would report it as cut short once it has been flushed.
 func (cc *chunkCache) completeCreation(c *chunk, want uint64) error {
 	if want != 0 || !cc.opts.Replicated || cc.frozen.Load() {
 		return nil

@@ -17,8 +17,10 @@ import (
 // manifest is the durable list of the chunk files that must exist: see Options.Manifest. Until it is opened, it
 // lists nothing.
 //
-// It may lag behind the directory, but never claims more than the disk has. So a file is listed after it is
-// durable, without a sync of the manifest, and it is durably unlisted before it is removed.
+// The manifest may lag behind the directory, but never lists a file that a crash could remove. So a file is listed only
+// after it is durable, which needs no sync of the manifest, and it is durably unlisted before it is removed. Slots are
+// overwritten in place, so a removal needs no free space. A manifest that cannot be written is deleted, and the next
+// start rebuilds it from the directory.
 type manifest struct {
 	fs   disk.FS
 	path string
@@ -32,14 +34,16 @@ type manifest struct {
 	syncing sync.Mutex
 
 	mu   sync.Mutex // guards all below; never held during a sync
-	file disk.File  // nil if the manifest is read-only, was given up or is closed
-	// listed has the slot and the age of each file. free are the unused ones of all slots.
+	file disk.File  // nil if the manifest is read-only, was deleted after an error, or is closed
+	// listed has the slot and the age of each listed file.
 	listed map[backend.ChunkID]listing
+	// free has the numbers of the unused slots. slots is the number of all slots, including the header.
 	free   []uint32
 	slots  uint32
-	// changes counts the writes. removed is its value after the last removal, synced at the last sync.
+	// changes counts the writes to the file. removed is its value after the last removal, and synced its value at the
+	// last successful sync. Invariant: removed <= changes and synced <= changes.
 	changes, removed, synced uint64
-	// broken: a write or sync has failed, so the file may list what it should not.
+	// broken is the error of a failed removal or sync, after which the file may list chunks that it should not.
 	broken error
 }
 
@@ -52,7 +56,7 @@ func newManifest(fsys disk.FS, name string, log *slog.Logger) *manifest {
 	return &manifest{fs: fsys, path: name, log: log, listed: map[backend.ChunkID]listing{}, slots: 1}
 }
 
-// open reads the manifest. Unless readOnly, it begins a new one if there is none, or none that is valid.
+// open reads the manifest. If the file is missing or damaged, it starts an empty one, unless readOnly is set.
 func (m *manifest) open(readOnly bool) error {
 	f, err := disk.OpenStored(m.fs, m.path)
 	if err == nil {
@@ -148,8 +152,8 @@ func (m *manifest) removeFile() error {
 	return disk.Error("remove the chunk manifest "+m.path, err)
 }
 
-// add lists a file, or raises its age. Name and age must be durable. If there is no space for the entry, the
-// next call or the next start tries again.
+// add lists a file, or raises its age. The file's name and age must be durable already. If there is no space for the
+// entry, the next call or the next start tries again.
 func (m *manifest) add(id backend.ChunkID, age uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -165,7 +169,7 @@ func (m *manifest) add(id backend.ChunkID, age uint64) {
 		l.slot = m.slots
 		m.slots++
 	}
-	// After an error the slot may have either content, so it stays with this file.
+	// After an error the slot may have its old or its new content, so it stays assigned to this file.
 	if m.write(l.slot, encodeSlot(uint64(id), age)) == nil {
 		l.age = age
 	}
@@ -179,8 +183,8 @@ func (m *manifest) write(at uint32, content slot) error {
 	return err
 }
 
-// remove durably unlists files. Calls at the same time share a sync. If the manifest cannot be written, remove
-// gives it up, because chunks must be removable on a full disk.
+// remove durably unlists files. Concurrent calls share a sync. If the manifest cannot be written, remove deletes it,
+// because chunks must be removable on a full disk.
 func (m *manifest) remove(ids ...backend.ChunkID) error {
 	m.mu.Lock()
 	for _, id := range ids {
@@ -209,7 +213,8 @@ func (m *manifest) sync() error {
 	return m.syncTo(needed)
 }
 
-// syncTo makes so many changes durable, or else removes the file.
+// syncTo makes the first needed changes durable. If that fails, it deletes the manifest's file, and returns an error
+// only if that fails too.
 func (m *manifest) syncTo(needed uint64) error {
 	m.syncing.Lock()
 	defer m.syncing.Unlock()
@@ -281,8 +286,8 @@ func (s *Store) useManifest() error {
 // maxLoggedFiles bounds the lines that a start writes about missing files.
 const maxLoggedFiles = 100
 
-// MissingFiles describes the chunk files that Open did not find although the manifest lists them. It returns ""
-// once all of them are back or were freed. A call looks at about one file.
+// MissingFiles describes the chunk files that Open did not find although the manifest lists them. It returns "" once
+// all of them are back or were freed. It is cheap, because it stops at the first file that is still missing.
 func (s *Store) MissingFiles() string { return s.MissingFilesProblem().Sentence() }
 
 // MissingFilesProblem names a chunk file that should exist and does not. It is the zero value if there is none.
@@ -308,10 +313,11 @@ func (m *manifest) missingProblem(dir *directory) problem.Problem {
 	return problem.Problem{}
 }
 
-// cure is the end of a message about a lost chunk file: what that means, and what helps.
+// cure returns the end of a message about a lost chunk file: the consequence, and the remedy.
 func (m *manifest) cure() string { return problem.Problem{}.Explained(m.explain()).Sentence() }
 
-// explain says what a lost chunk file means, and what helps. A store without a manifest is repaired from other replicas.
+// explain returns the consequence of a lost chunk file, and the remedy. Both are empty for a store without a manifest,
+// which is repaired from other replicas.
 func (m *manifest) explain() (means, do string) {
 	if m.path == "" {
 		return "", ""

@@ -50,8 +50,8 @@ func manifestHeader() slot {
 	return encodeSlot(binary.LittleEndian.Uint64([]byte(manifestMagic)), manifestVersion)
 }
 
-// checkHeader returns backend.ErrNotSupported for the header of another version, and backend.ErrChecksum for
-// what is no header.
+// checkHeader returns backend.ErrNotSupported for the header of another format version, and backend.ErrChecksum if the
+// slot is not a valid header.
 func (b slot) checkHeader() error {
 	switch _, version, ok := b.decode(); {
 	case !ok || string(b[:8]) != manifestMagic:

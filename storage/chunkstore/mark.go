@@ -33,7 +33,7 @@ type dirtyMarks struct {
 	cleanDone    sync.WaitGroup
 }
 
-// errChanged: the chunk changed while it was being cleaned, so it stays dirty.
+// errChanged says that a chunk changed while it was being cleaned, so it stays dirty.
 var errChanged = errors.New("chunk changed meanwhile")
 
 // makeDirty prepares c for changes: it creates the file of an absent chunk, and durably marks a
@@ -67,9 +67,9 @@ func (m *dirtyMarks) makeDirty(c *chunk) error {
 	return nil
 }
 
-// create creates the file with the dirty mark set. It syncs nothing: until the first flush, a crash
-// may remove the file with all its content. Table and seal get their space now, so that a later
-// flush cannot run out of it.
+// create creates the file with the dirty mark set. It syncs nothing: until the first flush, a crash may remove the file
+// with all its content. The table and the seal get their disk space now, so that a later flush cannot fail for lack of
+// space.
 func (m *dirtyMarks) create(c *chunk) error {
 	if err := m.space.allow(c.lay.sealOff+pageSize, mayWait); err != nil {
 		return err
@@ -123,8 +123,8 @@ func (m *dirtyMarks) undoCreate(c *chunk) {
 	m.cache.clearAbsent(c)
 }
 
-// clean flushes c and removes the dirty mark. The mark stays if some blocks have to be checked, because
-// Close must not wait for that. clean returns errChanged if c changes meanwhile. Caller holds sync.
+// clean flushes c and clears its dirty mark. If some blocks are still unchecked, the mark stays, because Close must not
+// wait for their check. clean returns errChanged if c changes meanwhile. Caller holds sync.
 func (m *dirtyMarks) clean(c *chunk) error {
 	if err := m.syncer.flushWhole(c); err != nil {
 		return err
@@ -159,8 +159,8 @@ func (m *dirtyMarks) clean(c *chunk) error {
 			err = m.syncer.poison(c, err)
 		}
 	}
-	// After an error too the header on the disk may say clean, which is true. So the state
-	// must be clean: then the next change sets the mark again.
+	// Even after an error, the header on the disk may say clean. So the state must become clean in any case, which
+	// makes the next change set the mark again.
 	c.mu.Lock()
 	c.state = stateClean
 	c.mu.Unlock()
@@ -192,8 +192,8 @@ func (c *chunk) writeHead(b []byte) error {
 	return nil
 }
 
-// nextAge returns the age of a chunk that gets its dirty mark now. Time makes it grow across
-// deletions and restarts too.
+// nextAge returns the age for a chunk that gets its dirty mark now. It is at least the current time in milliseconds, so
+// it also grows across deletions and restarts.
 func (m *dirtyMarks) nextAge(id backend.ChunkID) uint64 {
 	last, _ := m.index.age(id)
 	return max(last+1, uint64(time.Now().UnixMilli()))

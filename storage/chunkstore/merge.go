@@ -11,15 +11,15 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// errUnwatched: the upper layer has left the memory while it was merged into the lower one.
+// errUnwatched says that the upper layer was evicted from memory while it was being copied into the lower one, so its
+// changes since then are unknown.
 var errUnwatched = errors.New("layer may have changed meanwhile")
 
-// catchUps is how often a merge copies down before it makes clients wait for the rest.
+// catchUps is how many rounds merge.down copies without blocking clients. They wait for what is left after that.
 const catchUps = 4
 
-// Merge gives back the space of what no snapshot shows any more in a chunk: it makes one layer of two
-// that every snapshot shows both of, or neither. The chunk can be used meanwhile. After a crash, or
-// an error, call it again.
+// Merge frees the data of a chunk that no snapshot needs any more. It merges adjacent layers wherever every snapshot
+// sees either both or neither of them. The chunk can be used meanwhile. After a crash or an error, call it again.
 func (s *Store) Merge(ctx context.Context, volume backend.VolumeID, ref backend.ChunkRef) error {
 	if err := s.gate.use(ctx); err != nil {
 		return err
@@ -45,27 +45,31 @@ func (l *layers) mergeAll(ctx context.Context, volume backend.VolumeID, ref back
 	return cmp.Or(failed, ctx.Err())
 }
 
-// merge makes one layer of two neighbours. The one with fewer blocks of its own is copied into the
-// other.
+// merge combines two adjacent layers into one. It copies in the direction that moves fewer blocks, and needs free space
+// for those. The target is synced before the other layer is removed, so the chunk reads the same after a crash at any
+// point.
 type merge struct {
 	*layers
 	stack        *stack
 	volume       backend.VolumeID
 	chunk        backend.ChunkRef
 	lower, upper uint32
-	// removed is the file of a layer that was removed. Closing it frees its space, for which no client must wait.
+	// removed is the still open file of the layer that was removed. Closing it frees its space, which can be slow, so
+	// that is done after the locks are released.
 	removed disk.File
 	buf     []byte
 	// lost has the blocks for which read has returned LostBlock since the last copy.
 	lost []int
 }
 
-// findPair finds two neighbours that no snapshot tells apart, from a version on. It forgets layers without a file.
+// findPair sets lower and upper to the first two adjacent layers, from version from on, that no snapshot or link
+// separates. It reports whether there are any. It also drops layers without a file from the stack.
 func (m *merge) findPair(from uint32) bool {
 	st := m.stack
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	// Under the lock: older versions would not know the snapshot below a layer that has come since.
+	// Read the versions under the stack's lock. An earlier copy could lack the snapshot that lies below a layer that
+	// was added since.
 	versions := m.versionsOf(m.volume)
 	if versions == nil {
 		return false
@@ -119,7 +123,7 @@ func (m *merge) run(ctx context.Context) error {
 	return m.up(ctx)
 }
 
-// removeHidden removes a lower layer whose file is lost or unreadable, now that the upper one has every block.
+// removeHidden removes a lower layer whose file is lost or unreadable. The upper layer must have every block.
 func (m *merge) removeHidden() error {
 	m.stack.mu.Lock()
 	defer m.stack.mu.Unlock()
@@ -133,7 +137,7 @@ func (m *merge) removeHidden() error {
 	return nil
 }
 
-// blocksOf says of each block whether a layer has it.
+// blocksOf reports for each block whether the layer of a version has it.
 func (m *merge) blocksOf(version uint32) ([]bool, error) {
 	has := make([]bool, m.chunk.Size/blockSize)
 	c, err := m.cache.lockForRead(m.layer(version), m.volume, 0, m.chunk.Size)
@@ -146,8 +150,8 @@ func (m *merge) blocksOf(version uint32) ([]bool, error) {
 	return has, err
 }
 
-// up copies what only the lower layer has into the upper one, which may be written meanwhile, and
-// removes the lower one. If a crash brings that back, it is hidden.
+// up copies the blocks that only the lower layer has into the upper one, and removes the lower one. Clients may write
+// to the upper layer meanwhile. If a crash brings the lower layer back, the upper one hides all of it.
 func (m *merge) up(ctx context.Context) error {
 	m.stack.mu.Lock()
 	m.stack.rising = true
@@ -161,7 +165,7 @@ func (m *merge) up(ctx context.Context) error {
 	if err == nil {
 		err = m.copy(ctx, m.lower, m.upper, blocks)
 	}
-	if err == nil { // before clients have to wait for it
+	if err == nil { // This syncs, so do it before the stack is locked.
 		err = m.manifest.remove(m.layer(m.lower).ID)
 	}
 	m.stack.mu.Lock()
@@ -173,8 +177,8 @@ func (m *merge) up(ctx context.Context) error {
 	return m.remove(m.lower)
 }
 
-// down copies the upper layer into the lower one, where it is hidden meanwhile, and removes the upper
-// one. What clients write meanwhile is copied again.
+// down copies the upper layer into the lower one, and removes the upper one. Until then, the upper layer hides the
+// copies. Blocks that clients write meanwhile are copied again.
 func (m *merge) down(ctx context.Context) error {
 	upper, err := m.cache.open(m.layer(m.upper), m.volumes.get(m.volume))
 	if err != nil {
@@ -190,7 +194,7 @@ func (m *merge) down(ctx context.Context) error {
 		if err := m.copy(ctx, m.upper, m.lower, blocks); err != nil {
 			return err
 		}
-		if err := m.manifest.remove(upper.id); err != nil { // before clients have to wait for it
+		if err := m.manifest.remove(upper.id); err != nil { // This syncs, so do it before the stack is locked.
 			return err
 		}
 		m.stack.mu.Lock()
@@ -203,7 +207,8 @@ func (m *merge) down(ctx context.Context) error {
 	}
 }
 
-// swapUncopied returns the blocks that have changed since the last call, nil if that is not known.
+// swapUncopied replaces c.uncopied with next, and returns the blocks that have changed since the last call. It returns
+// nil if they are unknown, because c was evicted.
 func (c *chunk) swapUncopied(next []bool) (blocks []bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -262,8 +267,8 @@ func (m *merge) copy(ctx context.Context, from, to uint32, blocks []bool) error 
 	return nil
 }
 
-// read returns some of the wanted blocks from first on, as far as the layer has them. LostBlock stands for each
-// damaged one, so that the damage moves to the other layer.
+// read returns the content of a run of wanted blocks that starts at first, in the layer from. The run ends at the first
+// block that the layer lacks. A damaged block is returned as LostBlock, so that it stays damaged in the other layer.
 func (m *merge) read(from uint32, first int, wanted []bool) ([]byte, error) {
 	c, err := m.cache.lockForRead(m.layer(from), m.volume, 0, m.chunk.Size)
 	if c == nil {
@@ -293,7 +298,8 @@ func (m *merge) read(from uint32, first int, wanted []bool) ([]byte, error) {
 	return m.buf, nil
 }
 
-// put writes blocks to a layer. The upper one keeps those that it has.
+// put writes blocks to the layer of version to. If that is the upper layer, blocks that it has already are skipped,
+// because they are newer.
 func (m *merge) put(to uint32, first int, content []byte) error {
 	c, err := m.writer.lockOwn(&backend.Op{Volume: m.volume, Chunk: m.layer(to), Off: int64(first) * blockSize, Len: int64(len(content))})
 	if err != nil {

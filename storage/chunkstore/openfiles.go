@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// A call that needs a descriptor tries filesTries times, filesPause apart.
+	// A call that fails for lack of a descriptor is repeated up to filesTries times, with filesPause in between.
 	filesPause = 10 * time.Millisecond
 	filesTries = 200
 )
@@ -38,17 +38,18 @@ type openFiles struct {
 // outOfFiles says that the process, or the machine, has no file descriptor left.
 func outOfFiles(err error) bool { return errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE) }
 
-// withFile calls do, which needs a file descriptor. If none is left, because connections of clients
-// take them, it closes chunk files and tries again. From then on, fewer chunks stay open.
+// withFile calls do, which needs a file descriptor. If the process has none left, as with many client connections, it
+// closes some chunk files and tries again. It also lowers maxOpen for good.
 func (o *openFiles) withFile(do func() error) error { return o.withFileBy(noNewFile, do) }
 
-// withPlacesFile is withFile for a caller that may hold a chunk's mu without its sync, so that a flush could deadlock.
+// withPlacesFile is withFile for a caller that may hold a chunk's mu without its sync. Flushing a chunk could deadlock
+// then, so it only closes files that need no sync.
 func (o *openFiles) withPlacesFile(do func() error) error { return o.withFileBy(noSync, do) }
 
 func (o *openFiles) withFileBy(how eviction, do func() error) error {
 	err := do()
 	for try := 0; try < filesTries && outOfFiles(err); try++ {
-		// One goroutine closes files, and only those for which it needs to open no other.
+		// Only one goroutine at a time closes files. It skips those whose flush would need another descriptor.
 		if o.closingFiles.CompareAndSwap(false, true) {
 			most := max(o.opened.len()*15/16, 1)
 			o.maxOpen.Store(int64(most))
@@ -67,8 +68,8 @@ func (o *openFiles) withFileBy(how eviction, do func() error) error {
 
 // makeRoom closes files until no more than maxOpen are open, or all chunks are in use.
 func (o *openFiles) makeRoom() {
-	// First look for a chunk that needs no sync, but only so many times. Then visit all chunks
-	// twice, because each may have been used before the first visit.
+	// The first choosy tries accept only chunks that need no sync. After that, go around the clock twice, because the
+	// first pass may only clear the chunks' used flags.
 	const choosy = 32
 	most := choosy + 2*o.opened.len()
 	for tries := 0; tries < most && int64(o.opened.len()) > o.maxOpen.Load(); tries++ {

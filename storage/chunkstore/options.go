@@ -28,32 +28,32 @@ type Options struct {
 	// QueueDepth bounds the operations that wait: for each write worker, for all read workers
 	// together, and for all flushes together. Default 256.
 	QueueDepth int
-	// WriteBehind begins to write large changes to the disk when they are made, not with the next
-	// flush, and has flushes write the small ones piece by piece. Use it where all changes are flushed soon,
-	// but nobody waits for that.
+	// WriteBehind starts the writeback of large changes when they are made, instead of at the next flush, and makes
+	// flushes write the small ones in pieces. Use it if all changes are flushed soon, but no client waits for the
+	// flush.
 	WriteBehind bool
-	// Replicated says that other stores have the same chunks. Blocks that get a new checksum after a
-	// crash cannot be read then before they were compared: see ErrUnverified.
+	// Replicated says that other stores have the same chunks. A block that gets a new checksum after a crash then
+	// cannot be read until it has been compared with them: see ErrUnverified.
 	Replicated bool
-	// Inventory is that of the store that had the directory before, nil if unknown. With it, Open
-	// neither lists nor syncs the directory.
+	// Inventory comes from the store that last used the directory, or is nil. With it, Open neither lists nor syncs the
+	// directory.
 	Inventory *Inventory
-	// Manifest is the path of a file in which the store lists its chunk files, "" for none. A listed file that
-	// is missing, empty or an old copy is damage, as after Expect. Open makes a missing manifest from the
-	// directory. Remove it if the directory was changed without it.
+	// Manifest is the path of a file in which the store lists its chunk files, or "" for none. A listed file that is
+	// missing, empty or an old copy is damage, as after Expect. If there is no manifest, Open builds one from the
+	// directory. The caller must delete the manifest if a store that did not use it has changed the directory.
 	Manifest string
-	// Shadow is the path of a file that keeps the checksums when the process is killed, "" for none: see shadow.go. Remove it
-	// if the directory was changed without it.
+	// Shadow is the path of a file that preserves the checksums when the process is killed, or "" for none: see
+	// shadow.go. The caller must delete the file if a store that did not use it has changed the directory.
 	Shadow string
-	// Recomputed, if set, is told which blocks of a chunk have got a new checksum because unflushed writes may have reached
-	// them before a power cut. It must not block, and must not call the store.
+	// Recomputed, if set, is called with the blocks of a chunk that got a new checksum after a power cut, because
+	// unflushed writes may have changed them. It must not block, and must not call the store.
 	Recomputed func(volume backend.VolumeID, chunk backend.ChunkID, blocks []int)
 	// ReadOnly opens the directory without ever writing to it. Changes fail with
 	// backend.ErrReadOnly.
 	ReadOnly bool
-	// Reserve decides whether blocks without space may get some. Nil allows all.
+	// Reserve decides whether a write may take new disk space. If it is nil, every write may.
 	Reserve *disk.Reserve
-	// Layers lets volumes have snapshots. Ids of chunks must be below 1<<40 then.
+	// Layers enables snapshots of volumes. Chunk ids must then be below 1<<40.
 	Layers bool
 	// Logger gets messages about crash recovery and failing disks. Default slog.Default().
 	Logger *slog.Logger
@@ -62,9 +62,8 @@ type Options struct {
 	planted plantedBugs
 }
 
-// defaultOpenChunks returns half of the files that the process may open, because sockets, logs and
-// others need some too. It is at most 65536: 1 TiB of chunks, for which the kernel needs some 100
-// MiB.
+// defaultOpenChunks returns half of the process's limit of open files, because sockets and logs need descriptors too.
+// It is at most 65536, which is 1 TiB of chunks and takes about 100 MiB of kernel memory.
 func defaultOpenChunks() int {
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {

@@ -7,9 +7,10 @@ import (
 	"github.com/opencurve/curve-nbd/internal/planted"
 )
 
-// The data of a request is passed over twice: the kernel copies it, and the store sums it. A large request does not fit
-// into the processor's second-level cache, so both passes are made piece by piece. The chunk stays locked for all
-// pieces, so other requests see all of a write or none of it.
+// The data of a request is read twice: the kernel copies it, and the store computes its checksums. A large request does
+// not fit into the processor's second-level cache, so both passes are made piece by piece. The chunk stays locked for
+// all pieces, so other requests see all of a write or none of it. That would not hold if a front end stored the pieces
+// as they arrive.
 const (
 	pieceBytes  = 256 << 10
 	pieceBlocks = pieceBytes / blockSize

@@ -15,15 +15,15 @@ import (
 
 const (
 	placesName = "places"
-	// countAgain is the time between two tries to read a map.
+	// countAgain is the pause before another attempt to read a map.
 	countAgain = time.Minute
 	// removalsWait lets the removals of a purge share their syncs.
 	removalsWait = 100 * time.Millisecond
 )
 
-// placeMaps sees to it that each chunk file with a map holds its places exactly once (see package places): from
-// when the map is first read, until the removal of the file is durable. After a start, a goroutine reads all maps.
-// Another one makes removals durable, so that their space comes back without a flush.
+// placeMaps ensures that each chunk file with a map is counted exactly once as a holder of its places (see package
+// places), from when the map is first read until the removal of the file is durable. After a start, one goroutine reads
+// all maps. Another one syncs directories after removals, so that the places are freed without waiting for a flush.
 type placeMaps struct {
 	*common
 	dir   *directory
@@ -33,13 +33,13 @@ type placeMaps struct {
 	// mu guards held, and is held while a map is read for the first time. Lock it after the chunk.
 	mu   waits.Mutex
 	held map[backend.ChunkID]heldMap
-	// counting: some maps may not hold their places yet.
+	// counting says that some maps may not have been counted as holders yet.
 	counting atomic.Bool
 
 	// removedMu guards removed, which has the places of removed files until their subdirectory is synced.
 	removedMu sync.Mutex
 	removed   [subdirs]places.Map
-	// removals has a token when there may be some.
+	// removals wakes syncRemovals when places are added to removed.
 	removals chan struct{}
 	trimmed  *trimmedChunks
 
@@ -47,16 +47,19 @@ type placeMaps struct {
 	tasks sync.WaitGroup
 }
 
-// heldMap stands for a map that holds its places. The map itself is in memory only while its file is open.
+// heldMap records that a chunk's map is counted as a holder of its places. The map itself is in memory only while the
+// file is open.
 type heldMap struct {
 	open *places.File
-	// count and sum describe the map of a closed file. A map that is read with another sum is not the one that holds.
+	// count and sum are the number of places and the checksum of a closed file's map. If a map that is read later has
+	// another checksum, it is not the one that was counted.
 	count, sum uint32
-	// holes counts the trimmed blocks in its places, as of when the chunk's table was last seen.
+	// holes is the number of trimmed blocks in the map's places, as of the last time that the chunk's table was in
+	// memory.
 	holes uint32
 }
 
-// isClosed says whether stored is the map that holds, of a closed file.
+// isClosed reports whether h belongs to a closed file, and stored is the map that was counted for it.
 func (h heldMap) isClosed(id backend.ChunkID, stored places.Map) bool {
 	h.holes = 0
 	return h == closedMap(id, stored)
@@ -70,7 +73,8 @@ func closedMap(id backend.ChunkID, m places.Map) heldMap {
 // open.
 func (s *Store) Places() *places.Pool { return s.maps.pool }
 
-// StartPlaces says that the raft log holds its places. From then on, places may be changed, used again and freed.
+// StartPlaces must be called once the raft log has registered as a holder of its places. It starts to count the maps.
+// From then on, places may be changed, and once all maps are counted, also reused and freed.
 func (s *Store) StartPlaces() error {
 	m := s.maps
 	if err := m.pool.Start(); err != nil {
@@ -90,7 +94,8 @@ func (s *Store) StartPlaces() error {
 	return nil
 }
 
-// countAll has all maps hold their places. It does not skip a file that cannot be read, whose places would be freed.
+// countAll registers the maps of all chunks as holders. It retries a file that cannot be read instead of skipping it,
+// because that file's places would otherwise be freed.
 func (m *placeMaps) countAll(ctx context.Context, ids []backend.ChunkID) {
 	for len(ids) > 0 && ctx.Err() == nil {
 		if err := m.count(ids[0]); err == nil {
@@ -106,7 +111,7 @@ func (m *placeMaps) countAll(ctx context.Context, ids []backend.ChunkID) {
 	}
 }
 
-// count has the map of a chunk hold its places, unless it does.
+// count registers the map of one chunk as a holder of its places, unless that has been done.
 func (m *placeMaps) count(id backend.ChunkID) error {
 	if !m.counting.Load() {
 		return nil
@@ -131,8 +136,9 @@ func (m *placeMaps) count(id backend.ChunkID) error {
 	})
 }
 
-// readClosed returns the map in the file of a chunk, nil if it has none. Of a damaged file it returns what is left.
-// It counts the holes in the places only if the file is clean, since the table of a dirty one may be old.
+// readClosed reads the map from the file of a chunk, without loading the chunk. It returns nil if there is no map, and
+// the valid sectors of the map if the file is damaged. It counts the holes in the places only if the file is clean,
+// since the table of a dirty one may be outdated.
 func (m *placeMaps) readClosed(id backend.ChunkID) (stored places.Map, holes uint32, err error) {
 	c := &chunk{id: id}
 	if c.file, err = m.dir.fs.Open(m.dir.pathOf(id)); err != nil {
@@ -183,8 +189,9 @@ func (m *placeMaps) noteHoles(c *chunk) {
 	}
 }
 
-// noteTrim is called after a chunk was zeroed or trimmed. A file with masks gets the header that says so, because a
-// program that ignores masks would show trimmed data. Caller holds mu exclusively, and the state is dirty.
+// noteTrim is called after a range of a chunk was zeroed or trimmed. If the file now has masks, its header gets format
+// 3, so that a release which does not know masks refuses it instead of returning trimmed data. Caller holds mu
+// exclusively, and the state is dirty.
 func (m *placeMaps) noteTrim(c *chunk) {
 	m.trimmed.note(c)
 	if c.masked || !c.mapped || !c.mappedFile().Masked() {
@@ -196,8 +203,9 @@ func (m *placeMaps) noteTrim(c *chunk) {
 	c.masked = c.writeHead(sector[:]) == nil
 }
 
-// salvageMap returns the places in all valid sectors of a map, whatever the size of the chunk. They are kept until
-// the file is removed, since it may be the only copy.
+// salvageMap returns the places in all valid sectors of a damaged file's map. The header may be unreadable, so it tries
+// the map's offset for every chunk size. These places stay held until the file is removed, since they may have the only
+// copy of the data.
 func (c *chunk) salvageMap() (found places.Map, err error) {
 	last := int64(0)
 	for size := int64(backend.MaxChunkSize); size >= backend.MinChunkSize; size /= 2 {
@@ -222,7 +230,7 @@ func (c *chunk) readMap() (places.Map, error) {
 	return places.DecodeMap(b, c.id, c.lay.size)
 }
 
-// readMapAndMasks gives the file the map and the masks that it stores, and returns the map.
+// readMapAndMasks reads the map and the masks from the file, installs them in its places.File, and returns the map.
 func (c *chunk) readMapAndMasks() (places.Map, error) {
 	stored, err := c.readMap()
 	if err != nil {
@@ -239,14 +247,15 @@ func (c *chunk) readMapAndMasks() (places.Map, error) {
 	return stored, err
 }
 
-// wrap returns the file of a chunk, as yet without its map.
+// wrap wraps the file of a chunk in a places.File, which has no map yet.
 func (m *placeMaps) wrap(c *chunk, home disk.File) disk.File {
 	return m.pool.Wrap(home, places.Layout{Chunk: c.id, MapOff: c.lay.mapOff(), DataOff: c.lay.dataOff, Size: c.lay.size})
 }
 
 func (c *chunk) mappedFile() *places.File { return c.file.(*places.File) }
 
-// load gives a file that was just opened its map, if it has one. Caller holds both locks.
+// load reads the map of a file that was just opened, if it has one, and registers it as a holder unless it is one
+// already. Caller holds both locks.
 func (m *placeMaps) load(c *chunk) error {
 	if !c.mapped {
 		return nil
@@ -265,8 +274,8 @@ func (m *placeMaps) load(c *chunk) error {
 	return nil
 }
 
-// begin prepares a chunk for adopting places: it gets a map, unless it has one, and the disk space for that. Caller holds
-// mu exclusively, and the state is dirty.
+// begin prepares a chunk for adopting places: it creates the map and allocates its disk space, unless that has been
+// done. Caller holds mu exclusively, and the state is dirty.
 func (m *placeMaps) begin(c *chunk) error {
 	if c.mapped {
 		return c.beginMap()
@@ -314,7 +323,7 @@ func (m *placeMaps) lookup(id backend.ChunkID) (heldMap, bool) {
 	return h, held
 }
 
-// bytes returns the space of the places of a chunk.
+// bytes returns the disk space that the places of a chunk take.
 func (m *placeMaps) bytes(x *index, id backend.ChunkID) int64 {
 	if c, _ := x.lookup(id); c != nil {
 		c.mu.rLock()

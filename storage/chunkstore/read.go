@@ -46,8 +46,8 @@ func (cc *chunkCache) read(op *backend.Op) error {
 	return err
 }
 
-// lockForRead returns the chunk with mu held shared, or nil if the chunk has no file. The entries of the
-// range can be relied on.
+// lockForRead returns the chunk with mu held shared, or nil if the chunk has no file. The table is in memory, and no
+// block of the range is unchecked.
 func (cc *chunkCache) lockForRead(ref backend.ChunkRef, vol backend.VolumeID, off, length int64) (*chunk, error) {
 	for {
 		c, hasFile := cc.index.lookup(ref.ID)
@@ -112,8 +112,7 @@ func (cc *chunkCache) tryLockForRead(c *chunk) bool {
 	return true
 }
 
-// read fills p from the chunk, and verifies every block. It reports whether no block of the range
-// has space. Caller holds mu.
+// read fills p from the chunk, and verifies every block. It reports whether the whole range is a hole. Caller holds mu.
 func (c *chunk) read(p []byte, off int64, how access) (hole bool, err error) {
 	if c.state == stateAbsent {
 		clear(p)
@@ -150,7 +149,8 @@ func (c *chunk) read(p []byte, off int64, how access) (hole bool, err error) {
 	return hole, nil
 }
 
-// runOf counts the blocks from block on, at most limit, that all have space or all have none.
+// runOf returns the length of the run of blocks from block on, at most limit, that are all allocated or all holes. data
+// reports which of the two.
 func (c *chunk) runOf(block, limit int) (blocks int, data bool) {
 	data = c.table.entry(block) != 0
 	blocks = 1
@@ -170,7 +170,7 @@ func (c *chunk) readPart(p []byte, block int, in int64, how access) error {
 	return nil
 }
 
-// readBlocks fills p with whole blocks that have space and verifies each.
+// readBlocks fills p with whole, allocated blocks, and verifies each.
 func (c *chunk) readBlocks(p []byte, block int, how access) error {
 	for off, piece := range piecesOf(p, int64(block)*blockSize) {
 		if how == noWait {
@@ -183,7 +183,7 @@ func (c *chunk) readBlocks(p []byte, block int, how access) error {
 		if err := c.verify(piece, int(off/blockSize)); err != nil {
 			clear(p)
 			if how == noWait {
-				return disk.ErrWouldBlock // to list or to repair the damage takes the disk
+				return disk.ErrWouldBlock // listing or repairing the damage needs disk IO
 			}
 			return err
 		}
@@ -219,7 +219,7 @@ func (c *chunk) extents(off, length int64, dst []backend.Extent) []backend.Exten
 		last := int((end - 1) / blockSize)
 		blocks, data := c.runOf(block, last-block+1)
 		if unverified := c.suspects.next(block, block+blocks); !data && unverified < block+blocks {
-			blocks, data = max(unverified-block, 1), unverified == block // Its data may have rotted to zeros.
+			blocks, data = max(unverified-block, 1), unverified == block // A suspect hole may be data that damage has zeroed.
 		}
 		next := min(int64(block+blocks)*blockSize, end)
 		dst = backend.AppendExtent(dst, next-off, !data)

@@ -6,14 +6,13 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// A store that was opened read-only, or frozen, writes nothing at all. It reconciles chunks that a
-// crash left dirty in memory, each time it loads them.
+// A frozen store writes nothing at all. A store is frozen if it was opened read-only, or after Freeze. Chunks that a
+// crash has left dirty are reconciled in memory only, each time that they are loaded.
 
 var errReadOnly = fmt.Errorf("the disk is %w", backend.ErrReadOnly)
 
-// Freeze makes the store read-only, because the file system has become so: it would take changes
-// into its cache that never reach the disk. Flushes fail if there are changes that were not flushed
-// before.
+// Freeze makes the store read-only. Call it when the file system has become read-only, because the page cache would
+// still accept changes that never reach the disk. Flushes fail if there are unflushed changes from before.
 func (s *Store) Freeze() { s.frozen.Store(true) }
 
 // refuses says whether op is a change and the store is read-only.

@@ -16,17 +16,20 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// When the process is killed, the page cache keeps the data of a chunk, but the new checksums are lost with the heap. To
-// recompute them would turn damage into valid data. So the table pages that differ from the chunk's file have a copy in
-// the shadow: a file that is mapped into memory, and never synced. Each copy also names the blocks that are being changed.
-// After a kill, only those get a new checksum. A write pays a few stores for that, and no system call.
+// When the process is killed, the page cache keeps the new data of a chunk, but the new checksums are lost with the
+// heap. Recomputing all of them would turn damage into valid data. So each table page that differs from the chunk's
+// file has a copy in the shadow: a file that is mapped into memory, and never synced. Each copy also names the blocks
+// that are being changed. After a kill, only those get a new checksum. That costs a write a few stores to memory, and
+// no system call.
 //
-// The shadow is valid only as long as the page cache lasts. Its token is in the age sector of each chunk whose changes it
-// has followed, and a shadow that is made anew has another token.
+// The shadow is valid only as long as the page cache lasts: for one boot and one mount. Each new shadow has a random
+// token. The shadow "follows" a chunk if the chunk's age sector has that token, which means that all changes since the
+// dirty mark were recorded in it. A chunkserver uses no shadow, because a kill also loses the maps of its places.
 //
-// The file consists of extents. The first page of each has a slotHead for each of its pages, and the others are the copies.
-// The first slotHead of the file has a hash of disk.FS.CacheID as its chunk, and the token as its age. No other machine
-// reads the file, so it has the machine's byte order.
+// The file consists of extents of extentPages pages. The first page of an extent has one slotHead for each of its
+// pages, and the other pages are the slots for the copies. The first slotHead of the file identifies the shadow: its
+// field chunk has a hash of disk.FS.CacheID, and its field age the token. No other machine reads the file, so it has
+// the machine's byte order.
 const (
 	extentPages = 16
 	extentBytes = extentPages * pageSize
@@ -36,11 +39,12 @@ const (
 
 // slotHead says which page of which table a slot has.
 type slotHead struct {
-	// age is that of the chunk's file, or 0 in a free slot. It is stored last.
+	// age is the age of the chunk's file, or 0 in a free slot. It is stored last, which makes the slot valid.
 	age   atomic.Uint64
 	chunk backend.ChunkID
 	page  uint32
-	// changing has the first entry that is being changed in its upper half, and their number in its lower half.
+	// changing has the index of the first entry that is being changed in its upper 16 bits, and the number of such
+	// entries in its lower 16 bits.
 	changing atomic.Uint32
 }
 
@@ -50,19 +54,19 @@ type shadowSlot struct {
 	entries table
 }
 
-// shadow owns the file and its slots. Without Options.Shadow, or once it is void, it has no token and does nothing.
+// shadow owns the file and its slots. Without Options.Shadow, or after void, its token is 0 and it does nothing.
 type shadow struct {
 	*common
 	fs    disk.FS
 	token atomic.Uint64
-	// scarce says that the file must not grow, so chunks give their slots back after each change.
+	// scarce says that the file cannot grow for lack of disk space, so chunks free their slots after each change.
 	scarce atomic.Bool
 
 	mu      sync.Mutex // guards all below
 	file    disk.File
 	extents []disk.Mapping
 	free    []shadowSlot
-	// left has the slots of an earlier process, until their chunk is loaded.
+	// left has the slots that an earlier process has left, by chunk, until that chunk is loaded.
 	left map[backend.ChunkID][]shadowSlot
 }
 
@@ -85,7 +89,7 @@ func (s *shadow) open(lostWrites bool) {
 	}
 }
 
-// resume reports whether there is a file from the time of the present page cache.
+// resume opens the existing file, and reports whether it is valid: it was made during this boot and mount.
 func (s *shadow) resume() bool {
 	var err error
 	s.file, err = s.fs.Open(s.opts.Shadow)
@@ -144,7 +148,7 @@ func headOf(extent disk.Mapping, page int) *slotHead {
 	return &(*[extentPages]slotHead)(unsafe.Pointer(&extent.Bytes[0]))[page]
 }
 
-// grow adds an extent. It is written first, so that a store into it needs no new space.
+// grow adds an extent. It fills the extent with zeros first, so that a store into the mapping needs no new disk space.
 func (s *shadow) grow() error {
 	if _, err := s.file.WriteAt(zeros[:extentBytes], int64(len(s.extents))*extentBytes); err != nil {
 		return err
@@ -170,8 +174,9 @@ func (s *shadow) mapExtent() error {
 	return nil
 }
 
-// survive must be deferred by whoever touches the mapping, with the result of debug.SetPanicOnFault(true). An access
-// faults if the disk cannot read the page, is read-only, or is full and copies on write.
+// survive recovers from a fault in the mapping, and voids the shadow. Every function that touches the mapping must
+// defer it, with the result of debug.SetPanicOnFault(true). An access faults if the disk cannot read the page, is
+// read-only, or is full and copies on write.
 func (s *shadow) survive(panicOnFault bool) {
 	debug.SetPanicOnFault(panicOnFault)
 	p := recover()
@@ -182,7 +187,8 @@ func (s *shadow) survive(panicOnFault bool) {
 	}
 }
 
-// void gives the shadow up, because it may no longer match the page cache. A kill then counts as a power cut.
+// void disables and deletes the shadow, because it may no longer match the page cache. A kill then has the same effect
+// on checksums as a power cut.
 func (s *shadow) void(cause error) {
 	if s.opts.Shadow == "" {
 		return
@@ -226,7 +232,7 @@ func (s *shadow) take() (shadowSlot, error) {
 	return one, nil
 }
 
-// put frees slots. Those with a nil slotHead stand for none.
+// put frees slots. It skips those with a nil slotHead.
 func (s *shadow) put(slots []shadowSlot) {
 	if len(slots) == 0 || s.token.Load() == 0 || s.frozen.Load() {
 		return
@@ -242,7 +248,7 @@ func (s *shadow) put(slots []shadowSlot) {
 	}
 }
 
-// follows says whether the changes of c go into the shadow. Caller holds mu.
+// follows reports whether the changes of c are recorded in the shadow. Caller holds mu.
 func (s *shadow) follows(c *chunk) bool { return c.token != 0 && c.token == s.token.Load() }
 
 // copyPage gives a table page a slot, unless it has one, and reports whether that has succeeded.
@@ -272,7 +278,8 @@ func entriesIn(page, first, last int) (from, to int) {
 	return max(first-base, 0), min(last+1-base, entriesPerPage)
 }
 
-// beginChange precedes a change of the blocks from first to last. Caller holds mu exclusively until endChange.
+// beginChange records that the blocks from first to last are about to change. Caller holds mu exclusively until
+// endChange.
 func (s *shadow) beginChange(c *chunk, first, last int) {
 	if !s.follows(c) {
 		return
@@ -284,7 +291,7 @@ func (s *shadow) beginChange(c *chunk, first, last int) {
 	}
 }
 
-// endChange follows the change, once the table has its entries.
+// endChange copies the new entries of these blocks from the table to the shadow, and records that the change is over.
 func (s *shadow) endChange(c *chunk, first, last int) {
 	if !s.follows(c) {
 		return
@@ -303,8 +310,8 @@ func (s *shadow) release(c *chunk) {
 	c.slots = nil
 }
 
-// copyDirtyPages prepares to follow a chunk that has changes already. It returns the token for its age sector. Caller holds
-// both locks.
+// copyDirtyPages copies the dirty table pages of a chunk that the shadow does not follow yet. It returns the token for
+// the chunk's age sector, or 0 if it fails. Caller holds both locks.
 func (s *shadow) copyDirtyPages(c *chunk) (token uint64) {
 	if s.token.Load() == 0 {
 		return 0
@@ -318,8 +325,9 @@ func (s *shadow) copyDirtyPages(c *chunk) (token uint64) {
 	return s.token.Load()
 }
 
-// recall gives a chunk that is being loaded the entries that an earlier process had in memory, and reports whether these
-// are known. Then only the blocks that were being changed are unchecked. Caller holds both locks.
+// recall restores the table entries that an earlier process had in memory, for a chunk that is being loaded. It reports
+// whether the shadow has followed the chunk. If so, only the blocks that were being changed are unchecked. Caller holds
+// both locks.
 func (s *shadow) recall(c *chunk) (known bool) {
 	if !s.follows(c) {
 		return false

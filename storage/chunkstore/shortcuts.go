@@ -9,25 +9,28 @@ import (
 )
 
 const (
-	// shortcutLayers is the height from which a stack gets shortcuts.
+	// shortcutLayers is the number of layers from which a stack gets shortcuts.
 	shortcutLayers = 4
-	// shortcutShare: they may take this part of Options.TableMemory in addition.
+	// shortcutShare limits the memory of all shortcuts to Options.TableMemory/shortcutShare, in addition to the tables.
 	shortcutShare = 2
 )
 
-// shortcuts spare reads the layers that lack a block. They are learnt from the layers that reads come by, and
-// dropped when a layer comes or goes. A merge may give a skipped layer the block, but only with the content
-// that shows anyway.
+// shortcuts caches for each block how many layers a read can skip, because locking every layer of a tall stack is slow.
+// Layers are added to the cache ("learnt") from the newest downwards, as reads pass them. The cache is dropped when a
+// layer is added or removed. A merge may give a skipped layer the block, but only with the content that the read finds
+// further down anyway.
 type shortcuts struct {
 	mu sync.RWMutex // guards all below; locked after a layer's mu
 	// known is how many layers were learnt, from the newest downwards.
 	known uint8
-	// lacking has for each block how many of these lack it at least, before one has it.
+	// lacking has for each block a lower bound on how many of the newest layers lack it. Invariant: lacking[block] <=
+	// known.
 	lacking []uint8
 }
 
-// skip returns the index of the first layer from i downwards that may have the block at off, and for how many
-// of n bytes those in between have nothing. learn says that this layer is the next to learn. Caller holds mu.
+// skip returns the index of the first layer from i downwards that may have the block at off. length is for how many of
+// the n bytes the skipped layers have nothing. learn says that the returned layer is the next one to add to the cache.
+// Caller holds the stack's mu.
 func (st *stack) skip(i int, off, n int64) (next int, length int64, learn bool) {
 	first := len(st.layers) - 1
 	if len(st.layers) < shortcutLayers {
@@ -69,8 +72,8 @@ func (l *layers) learn(st *stack, i int, c *chunk) {
 	x.known++
 }
 
-// unlearn has reads look for the blocks of a change in all layers. Caller holds mu, and that of the layer that
-// changes exclusively: so that one is not learnt in between.
+// unlearn invalidates the shortcuts for the blocks of a change. Caller holds the stack's mu, and the changed layer's mu
+// exclusively, so that no read can learn that layer before the change is made.
 func (st *stack) unlearn(op *backend.Op) {
 	x := &st.shortcuts
 	x.mu.Lock()
@@ -88,13 +91,14 @@ func (l *layers) setLayers(st *stack, layers []uint32) {
 	}
 }
 
-// forgetLayer follows the removal of a layer's file. Version 0 stays among the layers. Caller holds the stack's mu exclusively.
+// forgetLayer removes a layer from the stack after its file was removed. Version 0 always stays in the stack. Caller
+// holds the stack's mu exclusively.
 func (l *layers) forgetLayer(st *stack, version uint32) {
 	st.layers = slices.DeleteFunc(slices.Clone(st.layers), func(v uint32) bool { return v == version && v != 0 })
 	l.dropShortcuts(st)
 }
 
-// dropShortcuts forgets all that was learnt. Caller holds the stack's mu exclusively.
+// dropShortcuts clears the cache of a stack. Caller holds the stack's mu exclusively.
 func (l *layers) dropShortcuts(st *stack) {
 	l.shortcutBytes.Add(-int64(len(st.shortcuts.lacking)))
 	st.shortcuts = shortcuts{}

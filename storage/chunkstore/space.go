@@ -13,19 +13,23 @@ var errReserved = fmt.Errorf("%w: the remaining space is reserved for metadata; 
 var errCopied = fmt.Errorf("%w: the remaining space is reserved for metadata, and the file system needs new space to overwrite these blocks: "+
 	"remove volumes with --purge, or snapshots and reflinked copies of the data directory", backend.ErrNoSpace)
 
-// littleRoom is the room below which it is cheaper to ask about each overwrite than to count it.
+// littleRoom is the free space below which allowOverwrite first asks the file system whether an overwrite needs space,
+// instead of first charging it to the reserve.
 const littleRoom = 64 << 20
 
-// space refuses writes that would take space from Options.Reserve. It knows how the file system uses and reports
-// space.
+// space refuses writes that would use the disk space that Options.Reserve keeps for metadata. Two kinds of file system
+// need more than counting new blocks. On some, such as btrfs and XFS, overwriting a shared block takes space too. And
+// btrfs counts data as used only after its writeback, so the store syncs the file system whenever it has written as
+// much as was free.
 type space struct {
 	*common
 	dir      *directory
 	recovery *recovery
 
-	// mayCopy: an overwrite may take new space. lags: data counts as used only after its writeback.
+	// mayCopy says that an overwrite may take new space, and lags that data counts as used only after its writeback.
+	// Both are constant after Open.
 	mayCopy, lags bool
-	// budget is the room at the last sync of a file system that lags, less what was allowed since.
+	// budget is used if lags is set. It is the room at the last sync of the file system, minus what was allowed since.
 	budget atomic.Int64
 	// measuring is held to renew the budget.
 	measuring fastMutex
@@ -66,8 +70,8 @@ func (sp *space) allowBlocks(c *chunk, first, last int, how access) error {
 	return sp.allow(holes*blockSize, how)
 }
 
-// mayLackSpace counts the blocks from first to last of which the table does not show that they have space. The entry of
-// a block of zeros does not: a trim leaves it too, in an upper layer or in a power cut.
+// mayLackSpace counts the blocks from first to last that may have no disk space, judging by the table alone. That
+// includes blocks with the entry zeroBlockSum, which a trim leaves in an upper layer, or after a power cut.
 func (c *chunk) mayLackSpace(first, last int) (n int64) {
 	for block := first; block <= last; block++ {
 		if entry := c.table.entry(block); entry == 0 || entry == zeroBlockSum {
@@ -88,8 +92,9 @@ func (c *chunk) holes(first, last int) (n int64) {
 	return n
 }
 
-// allowOverwrite counts blocks that have space against the reserve too, on a file system that may copy them on
-// write. Only on a nearly full disk does it ask whether these blocks would be copied. The caller counts holes of them.
+// allowOverwrite charges the allocated blocks from first to last to the reserve, if the file system may copy them on
+// write. Only on a nearly full disk does it ask whether these particular blocks would be copied. holes is the number of
+// unallocated blocks in the range, which the caller charges.
 func (sp *space) allowOverwrite(c *chunk, first, last int, holes int64, how access) error {
 	if !sp.mayCopy {
 		return nil
@@ -122,7 +127,7 @@ func (sp *space) allow(n int64, how access) error {
 			return disk.ErrWouldBlock
 		}
 		if !sp.renewBudget(n) {
-			sp.opts.Reserve.Allow(n) // so that it knows of the refusal, and reports a full disk
+			sp.opts.Reserve.Allow(n) // lets the Reserve record the refusal, and report a full disk
 			return errReserved
 		}
 	}
@@ -132,7 +137,8 @@ func (sp *space) allow(n int64, how access) error {
 	return nil
 }
 
-// renewBudget takes n bytes from a new budget. It syncs the file system first, so that its free space is true.
+// renewBudget takes n bytes from a new budget, and reports whether there were enough. It syncs the file system first,
+// so that the reported free space is accurate.
 func (sp *space) renewBudget(n int64) bool {
 	sp.measuring.Lock()
 	defer sp.measuring.Unlock()

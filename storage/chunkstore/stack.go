@@ -14,10 +14,10 @@ import (
 // and a dirty mark like any other, and the layer of version 0 is the chunk as it is without
 // snapshots.
 //
-// In a layer above version 0, an entry of 0 in the table means that the block is shown by the layers
-// below. A freed block has the entry of a block of zeros, but no space.
+// A layer above version 0 is an "upper" layer. In its table, an entry of 0 means that the block is inherited from the
+// layers below. A freed block has the entry of a block of zeros, but no disk space, and so hides the layers below.
 
-// layerShift: ids of chunks are below 1<<layerShift.
+// layerShift is the position of the version in a layer's id. Chunk ids are below 1<<layerShift.
 const layerShift = 40
 
 func layerID(id backend.ChunkID, version uint32) backend.ChunkID {
@@ -28,7 +28,7 @@ func splitLayerID(id backend.ChunkID) (chunk backend.ChunkID, version uint32) {
 	return id & (1<<layerShift - 1), uint32(id >> layerShift)
 }
 
-// blockRange covers some blocks, and perhaps others between them.
+// blockRange is the smallest range that includes all blocks that were added. The zero value is empty.
 type blockRange struct {
 	some        bool
 	first, last int
@@ -45,20 +45,20 @@ func (r *blockRange) add(block int) {
 type stack struct {
 	// mu is held shared while layers are read or changed, and exclusively to add or remove one.
 	mu fastRWMutex
-	// layers are the versions of the layers, in ascending order. The first is always 0. A layer
-	// without a file is as good as none.
+	// layers are the versions of the layers, in ascending order. A layer without a file is empty. Invariant: layers[0]
+	// == 0.
 	layers []uint32
-	// rising: a layer is being merged into the one above it, and must not change.
+	// rising says that a layer is being merged into the one above it, so no write may go to a sink: see sinkOf.
 	rising    bool
 	shortcuts shortcuts
-	// user is the volume in whose set of stacks.used it is, plus 1.
+	// user is 1 plus the id of the volume under which stacks.used lists this stack, or 0 if it is not listed.
 	user atomic.Uint64
 }
 
 // top returns the newest layer. Caller holds mu.
 func (st *stack) top() uint32 { return st.layers[len(st.layers)-1] }
 
-// stacks has the stacks of all chunks that are used with layers, or have some.
+// stacks has the stack of each chunk that has upper layers, or has been accessed in a volume with versions.
 type stacks struct {
 	mu sync.RWMutex // guards the maps; locked after a stack's mu
 	of map[backend.ChunkID]*stack
@@ -66,8 +66,8 @@ type stacks struct {
 	used map[backend.VolumeID]map[*stack]struct{}
 }
 
-// use is get for an operation of a volume or of its snapshot. From then on, SetVersions of that volume waits for
-// whoever holds the stack.
+// use is get for an operation on a volume or on one of its snapshots. It lists the stack under that volume, so that
+// SetVersions waits for the operations that hold the stack's lock.
 func (x *stacks) use(id backend.ChunkID, view backend.VolumeID) *stack {
 	st := x.get(id)
 	volume, _ := view.Split()
@@ -112,7 +112,7 @@ func (x *stacks) lookup(id backend.ChunkID) *stack {
 	return x.of[id]
 }
 
-// among returns the stacks that some chunks have.
+// among returns the existing stacks of the given chunks.
 func (x *stacks) among(chunks []backend.ChunkRef) (found []*stack) {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
@@ -150,9 +150,10 @@ func (x *stacks) remove(id backend.ChunkID) {
 	delete(x.of, id)
 }
 
-// blank says whether a chunk has no layer at all. Whoever only looks at such a chunk makes no stack for it.
+// blank reports whether a chunk has no layer at all. Reads of such a chunk create no stack for it.
 func (l *layers) blank(id backend.ChunkID) bool {
-	// In this order: a merge may remove the file of version 0, but only from a chunk that has a stack.
+	// The order of the two tests matters: a merge may remove the file of version 0, but only from a chunk that has a
+	// stack.
 	return !l.index.knows(id) && l.stacks.lookup(id) == nil
 }
 

@@ -37,7 +37,7 @@ type Store struct {
 	inline   *inline
 	gate     *gate
 
-	// orderly: Close has made everything durable.
+	// orderly says that Close has made everything durable.
 	orderly bool
 }
 
@@ -45,12 +45,13 @@ type Store struct {
 type common struct {
 	opts Options
 	log  *slog.Logger
-	// frozen: the store is read-only.
+	// frozen says that the store is read-only: see readonly.go.
 	frozen atomic.Bool
-	// tick is the clock by which chunks become idle. dirtyMarks advances it.
+	// tick measures how long chunks have been idle. The cleaner advances it cleanTicks times in Options.CleanAfter.
 	tick     atomic.Uint32
 	suspects suspectChunks
-	// Every operation writes a counter, and only reads the fields above.
+	// Every operation writes a counter, but only reads the fields above. The padding keeps them in different cache
+	// lines.
 	_        cpu.CacheLinePad
 	counters counters
 }
@@ -69,7 +70,7 @@ func Open(fsys disk.FS, dir string, opts Options) (*Store, error) {
 		return nil, err
 	}
 	s.shadow.open(failedBefore)
-	if failedBefore && !opts.Replicated { // a replica makes its unflushed changes again from its log
+	if failedBefore && !opts.Replicated { // a replica replays its unflushed changes from its log
 		s.cache.poisonUnreported()
 	}
 	s.behind.start()
@@ -112,7 +113,7 @@ func newStore(fsys disk.FS, path string, opts Options) (*Store, *space) {
 	}, space
 }
 
-// findFiles fills the index. For failedBefore see syncLeftovers.
+// findFiles fills the index. failedBefore reports a failed writeback from before this start: see syncLeftovers.
 func (s *Store) findFiles() (failedBefore bool, err error) {
 	found := func(id backend.ChunkID) {
 		s.index.expect(id, 0)

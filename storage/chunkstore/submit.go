@@ -9,8 +9,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/places"
 )
 
-// pendingSlots is a power of two, and large enough that two busy chunks rarely share a slot. If
-// they do, Try only fails more often.
+// pendingSlots is a power of two, and large enough that two busy chunks rarely share a slot. Sharing is harmless: Try
+// merely returns false more often.
 const pendingSlots = 1024
 
 // queues runs submitted reads and changes on a fixed number of goroutines. All changes of a chunk go to the same
@@ -26,7 +26,8 @@ type queues struct {
 	writers []chan change
 	readers chan *backend.Op
 	workers sync.WaitGroup
-	// gathering has a token for each Gather that may wait for the disk. These run on the goroutines of their callers.
+	// gathering limits the calls of Gather that may wait for the disk, which run on their callers' goroutines. Each
+	// holds a token.
 	gathering chan struct{}
 	// pending counts the submitted changes in flight, by hashed chunk id. Try does not touch a
 	// chunk that has one.
@@ -210,7 +211,7 @@ func (q *queues) hasPending(id backend.ChunkID) bool {
 	return q.pending[hashChunk(id)%pendingSlots].Load() != 0
 }
 
-// awaitChanges returns when every change is made that had begun before.
+// awaitChanges waits until all changes that began before the call have been applied.
 func (q *queues) awaitChanges() {
 	var done changesMade
 	done.Add(len(q.writers))
@@ -220,7 +221,7 @@ func (q *queues) awaitChanges() {
 		queue <- change{Op: op}
 	}
 	done.Wait()
-	for i := range q.index.shards { // those of Try
+	for i := range q.index.shards { // wait for the changes that Try is making
 		for _, c := range q.index.appendChunks(nil, i) {
 			awaitHolders(&c.mu)
 		}

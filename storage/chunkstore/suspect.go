@@ -15,11 +15,11 @@ import (
 //   - With Options.Replicated, these are the unverified ones: see unverified.go.
 //   - Otherwise they are those that were found damaged, which never get a new checksum: see damage.go.
 //
-// A block is no longer suspect once it is written or freed as a whole. The file learns that only when the new content is
-// durable, but within the same flush.
+// A block is no longer suspect once it is written or freed as a whole. The next flush removes it from the file's list,
+// after it has made the new content durable.
 //
-// The first page of the file has a bit for each block from suspectOff on, the lowest bit first. The page of the seal has
-// such bits for suspects.written from writtenOff on.
+// The list is a bitmap at suspectOff in the first page of the file, with the lowest bit first. A bitmap of the same
+// form for suspects.written is at writtenOff in the page of the seal.
 const (
 	suspectOff = 2 * sectorSize
 	writtenOff = sectorSize
@@ -30,7 +30,8 @@ type suspects struct {
 	blockSet
 	// listed are those that the file lists. Invariant: it includes all suspect blocks.
 	listed blockSet
-	// written are the listed blocks of a replica that are known to have been in a write at the crash.
+	// written are the listed blocks of a replica that a write may have been changing at the crash, which explains their
+	// mismatch.
 	written blockSet
 	// due says that the next flush must shorten the list. The holder of sync may change it with mu held shared.
 	due bool
@@ -39,8 +40,8 @@ type suspects struct {
 // maxRangesOfFile bounds the ranges that suspectChunks keeps for one file.
 const maxRangesOfFile = 16
 
-// suspectChunks has the files that are known to have suspect blocks, or to be damaged as a whole, each with its first such
-// ranges.
+// suspectChunks lists the files that are known to have suspect blocks, or to be damaged as a whole. It keeps the first
+// few affected ranges of each. mu guards byID.
 type suspectChunks struct {
 	mu   sync.Mutex
 	byID map[backend.ChunkID][]backend.LostRange
@@ -89,7 +90,7 @@ func (s *suspectChunks) list() (ids []backend.ChunkID, ranges []backend.LostRang
 	return ids, ranges
 }
 
-// trust ends the suspicion of a block. The caller holds mu exclusively, and records a change of the chunk.
+// trust marks a block as no longer suspect. The caller holds mu exclusively, and must record a change of the chunk.
 func (c *chunk) trust(block int) {
 	if c.suspects.has(block) {
 		c.suspects.remove(block)
@@ -97,8 +98,8 @@ func (c *chunk) trust(block int) {
 	}
 }
 
-// suspect adds blocks to the list. written says that a write may explain their mismatch. The next flush makes that durable
-// before the table. Caller holds mu exclusively.
+// suspect adds blocks to the list. written says that a write may explain their mismatch. The next flush makes the list
+// durable before it writes the table. Caller holds mu exclusively.
 func (s *syncer) suspect(c *chunk, blocks []int, written bool) error {
 	for _, block := range blocks {
 		c.suspects.add(block, c.lay.blocks)
@@ -114,8 +115,8 @@ func (s *syncer) suspect(c *chunk, blocks []int, written bool) error {
 	return s.writeSuspects(c)
 }
 
-// shortenSuspects takes the blocks off the list that are not suspect, and were not when the flush began. Caller holds
-// sync, and has made the data of that time durable.
+// shortenSuspects removes the blocks from the file's list that are suspect neither now nor in then, the set at the
+// start of the flush. Caller holds sync, and has made the data up to the start of the flush durable.
 func (s *syncer) shortenSuspects(c *chunk, then blockSet) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -166,7 +167,7 @@ func blocksIn(bitmap []byte) (b blockSet) {
 	return b
 }
 
-// bitmap is the reverse of blocksIn, for a chunk of so many blocks.
+// bitmap is the reverse of blocksIn. blocks is the number of blocks of the chunk.
 func (b *blockSet) bitmap(blocks int) []byte {
 	bitmap := make([]byte, blocks/8)
 	for i := 0; i < len(bitmap) && b.n > 0; i++ {

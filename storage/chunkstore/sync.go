@@ -35,9 +35,10 @@ func (s *syncer) changed(c *chunk) {
 	c.queue()
 }
 
-// writeHiding writes the entries of blocks that became zeros to the page cache. If the process dies,
-// the next one cannot tell from the data that they hide what is below. Entries of other new blocks
-// wait for their data: see newBlocks. Caller holds mu exclusively.
+// writeHiding writes the table entries of blocks that became zeros in an upper layer to the page cache. If the process
+// dies, the next one could not distinguish such a block from an inherited one by its data, and the older data below
+// would reappear. The entries of other new blocks must wait until their data is durable: see chunk.newBlocks. Caller
+// holds mu exclusively.
 func (s *syncer) writeHiding(c *chunk) {
 	blocks := c.hiding
 	c.hiding = blockRange{}
@@ -56,7 +57,7 @@ func (s *syncer) writeHiding(c *chunk) {
 	}
 }
 
-// flushNow is FUA: c is durable when it returns.
+// flushNow makes the changes of c durable, as FUA requires. It takes sync itself.
 func (s *syncer) flushNow(c *chunk) error {
 	c.sync.Lock()
 	defer c.sync.Unlock()
@@ -79,15 +80,15 @@ func (s *syncer) flushChunk(c *chunk, forRun bool) error {
 	return s.endFlush(&one[0])
 }
 
-// chunkFlush is the flush of one chunk, whose sync is held from beginFlush to endFlush.
+// chunkFlush is the state of one chunk's flush. The chunk's sync is held from beginFlush to endFlush.
 type chunkFlush struct {
 	c *chunk
-	// gen is the last change that it covers.
+	// gen is the value of chunk.gen that the flush covers.
 	gen uint64
-	// buf has the table pages to write, as they were at the beginning.
+	// pages has a bit for each table page to write, and buf has their content as of beginFlush.
 	pages uint32
 	buf   *tableBuf
-	// syncs: the file must be synced. dataFirst: also before the table is written.
+	// syncs says that the file must be synced, and dataFirst that it must also be synced before the table is written.
 	syncs, dataFirst bool
 	// suspects are the suspect blocks at the beginning, or nil unless their list is to be shortened.
 	suspects *blockSet
@@ -106,7 +107,7 @@ func (s *syncer) beginFlush(c *chunk, forRun bool) chunkFlush {
 	}
 	f.pages = c.duePages
 	if s.opts.Replicated {
-		f.pages |= c.dirtyPages // so that data which a dirty file loses does not pass for a hole
+		f.pages |= c.dirtyPages // then lost data contradicts its checksum, instead of looking like a trim
 	}
 	if f.pages != 0 {
 		f.buf = tableBufs.Get().(*tableBuf)
@@ -129,7 +130,8 @@ func (s *syncer) beginFlush(c *chunk, forRun bool) chunkFlush {
 	return f
 }
 
-// flushFiles makes data and table pages durable. All chunks take each step together. One that fails drops out.
+// flushFiles makes the data and the table pages of several chunks durable. All chunks take each step together. A chunk
+// that fails a step is left out of the following ones.
 func (s *syncer) flushFiles(all []chunkFlush) {
 	s.syncFiles(all, func(f chunkFlush) bool { return f.dataFirst })
 	for i := range all {
@@ -181,7 +183,7 @@ func (s *syncer) syncFiles(all []chunkFlush, chosen func(chunkFlush) bool) {
 	}
 }
 
-// endFlush follows flushFiles. It makes the directory entry durable, and returns the outcome.
+// endFlush completes a flush after flushFiles. It makes the directory entry durable, and returns the outcome.
 func (s *syncer) endFlush(f *chunkFlush) error {
 	c := f.c
 	if f.buf != nil {
@@ -205,7 +207,7 @@ func (s *syncer) endFlush(f *chunkFlush) error {
 	return nil
 }
 
-// writeTablePages leaves the pages due if it fails.
+// writeTablePages writes the captured table pages to the file. If that fails, they stay due for the next flush.
 func (f *chunkFlush) writeTablePages() error {
 	c := f.c
 	length := min(pageSize, int(c.lay.tableBytes))
@@ -254,7 +256,7 @@ func (s *syncer) flushEntry(c *chunk) error {
 	return nil
 }
 
-// relist lists the file of c if it has a durable one. Caller holds sync.
+// relist adds the file of c to the manifest, if c has a file and its directory entry is durable. Caller holds sync.
 func (s *syncer) relist(c *chunk) {
 	if age, exists := s.index.age(c.id); exists && !c.gone && c.state != stateAbsent && !c.entryDirty {
 		s.manifest.add(c.id, age)

@@ -84,8 +84,8 @@ func (t *tableCache) allocTable(c *chunk) {
 	}
 }
 
-// freeTableMemory evicts tables that were not used lately, until the limit is kept or all others
-// are in use. It returns the last one, so that its memory can be used again.
+// freeTableMemory evicts tables that were not used recently, until the memory is within its limit or all remaining
+// tables are in use. It returns the last evicted table, so that the caller can reuse its memory.
 func (t *tableCache) freeTableMemory() (spare table) {
 	for tries := 2 * t.loaded.len(); tries > 0 && t.overLimit(); tries-- {
 		if other := t.loaded.next(); other != nil {

@@ -10,15 +10,17 @@ import (
 	"github.com/opencurve/curve-nbd/storage/places"
 )
 
-// trimsWait lets the trims of a chunk share a flush. While large writes arrive, they wait for places.IdleAfter.
+// trimsWait is the shortest delay before trimmed chunks are flushed, so that several trims share a flush. While large
+// writes are arriving, the delay is up to places.IdleAfter.
 const trimsWait = time.Second
 
-// trimmedChunks finishes the trims that cannot free their space at once. A place that a chunk has given up is free
-// only when the new map is durable, and masked blocks are freed when the raft log has let go of their place.
+// trimmedChunks finishes the trims that cannot free their space at once. A place that was removed from a chunk's map is
+// free only when the new map is durable, so the chunk must be flushed. Masked blocks can be freed only after the raft
+// log has released their place, so the chunk is checked repeatedly until then. mu guards ids.
 type trimmedChunks struct {
 	mu  sync.Mutex
 	ids map[backend.ChunkID]trimmedChunk
-	// some has a token when ids may not be empty.
+	// some wakes run when a chunk is added to ids.
 	some chan struct{}
 }
 
@@ -32,7 +34,8 @@ func newTrimmedChunks() *trimmedChunks {
 	return &trimmedChunks{ids: map[backend.ChunkID]trimmedChunk{}, some: make(chan struct{}, 1)}
 }
 
-// note is called after a trim, and for a chunk that was loaded. Caller holds the chunk's mu.
+// note adds c to the set if it has places to release or masks. It is called after a trim, and after a chunk is loaded.
+// Caller holds the chunk's mu.
 func (t *trimmedChunks) note(c *chunk) {
 	if c.mapped && (c.mappedFile().HasRetired() || c.mappedFile().Masked()) {
 		t.add(c.id, trimmedChunk{c.lay.size, c.vol.id})

@@ -103,7 +103,8 @@ func (t *inline) tryWrite(op *backend.Op) bool {
 	return c != nil && t.tryWriteTo(c, op, nil)
 }
 
-// tryWriteTo writes to c, a layer of a stack. Without versions there is none.
+// tryWriteTo writes to c if that needs no waiting. st is the stack of which c is a layer, or nil for a volume without
+// versions.
 func (t *inline) tryWriteTo(c *chunk, op *backend.Op, st *stack) bool {
 	c.touch()
 	if !c.mu.TryLock() {
@@ -114,7 +115,7 @@ func (t *inline) tryWriteTo(c *chunk, op *backend.Op, st *stack) bool {
 		return false
 	}
 	if st == nil && t.layers.versionsOf(op.Volume) != nil {
-		return false // the first snapshot came between
+		return false // the volume's first snapshot was taken meanwhile
 	}
 	// A change that was submitted meanwhile may have looked at c already.
 	if st != nil && len(st.layers) > 1 && (c.inheritsPart(op) || t.queues.hasPending(op.Chunk.ID)) {
@@ -180,7 +181,7 @@ func (t *inline) tryWriteLayers(op *backend.Op) bool {
 			return false
 		}
 		if !top.anyData(op.Off, op.Len) {
-			defer top.mu.RUnlock() // so that this stays true
+			defer top.mu.RUnlock() // so that the newest layer cannot get these blocks meanwhile
 			c, _ := t.index.lookup(layerID(op.Chunk.ID, sink))
 			return c != nil && c.poison.Load() == nil && t.tryWriteTo(c, op, st)
 		}

@@ -8,14 +8,14 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// On a replica, a block that fails its checksum after a crash was being written, or has rotted. The store cannot tell
-// which, but the log and the other replicas can. So the block gets a provisional checksum, and is unverified until it is
-// confirmed, or written or freed as a whole. It cannot be read meanwhile, and never counts as a hole.
+// On a replica, a block that fails its checksum after a crash was either being written, or is damaged. The store cannot
+// know which, but the raft log and the other replicas can. So the block gets a provisional checksum, and is unverified
+// until it is confirmed, or written or freed as a whole. Meanwhile it cannot be read, and never counts as a hole.
 
 // ErrUnverified is the error of a read of an unverified block. See Confirm.
 var ErrUnverified = errors.New("a block was not compared with other replicas since a crash")
 
-// UnverifiedChunks lists the chunks that wait for Confirm, of those that were used since Open.
+// UnverifiedChunks lists the chunks with unverified blocks. It knows only of chunks that were loaded since Open.
 func (s *Store) UnverifiedChunks() []backend.ChunkID {
 	ids, _ := s.suspects.list()
 	return ids
@@ -39,8 +39,8 @@ func (s *scrubber) Unverified(ctx context.Context, ref backend.ChunkRef, vol bac
 	return blocks, slices.DeleteFunc(slices.Clone(blocks), c.suspects.written.has), nil
 }
 
-// NoteWrite says that a change which was just made may also have been under way at the crash. That explains a mismatch
-// of the blocks that it covers in part. The next flush makes the note durable.
+// NoteWrite records that op, which was just applied, may also have been in progress at the crash. That explains a
+// mismatch in the blocks that op covers in part. The next flush makes the record durable.
 func (s *scrubber) NoteWrite(ctx context.Context, op *backend.Op) error {
 	if op.Len == 0 || !s.suspects.has(op.Chunk.ID) {
 		return nil
@@ -62,7 +62,7 @@ func (s *scrubber) NoteWrite(ctx context.Context, op *backend.Op) error {
 	})
 }
 
-// Confirm says that blocks are right. The next flush makes that durable.
+// Confirm marks unverified blocks as correct. The next flush makes that durable.
 func (s *scrubber) Confirm(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, blocks []int) error {
 	return s.withChunk(ctx, ref, vol, blocks, func(c *chunk) error {
 		for _, block := range blocks {
@@ -76,7 +76,8 @@ func (s *scrubber) Confirm(ctx context.Context, ref backend.ChunkRef, vol backen
 	})
 }
 
-// Distrust makes blocks unverified, because they are copies of such blocks. The next flush makes that durable.
+// Distrust marks blocks as unverified, because they were copied from unverified blocks. The next flush makes that
+// durable.
 func (s *scrubber) Distrust(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, blocks []int) error {
 	if len(blocks) == 0 {
 		return nil
@@ -84,7 +85,8 @@ func (s *scrubber) Distrust(ctx context.Context, ref backend.ChunkRef, vol backe
 	return s.withChunk(ctx, ref, vol, blocks, func(c *chunk) error { return s.syncer.suspect(c, blocks, false) })
 }
 
-// withChunk calls do with mu held exclusively and the file open, if the chunk has one, and has these blocks.
+// withChunk calls do with the chunk's mu held exclusively and its file open. It does nothing if the chunk has no file,
+// and fails if one of the blocks is out of range.
 func (s *scrubber) withChunk(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, blocks []int, do func(*chunk) error) error {
 	for _, block := range blocks {
 		if err := ref.CheckRange(int64(block)*blockSize, blockSize); err != nil {

@@ -12,19 +12,21 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Versions says which versions of a volume there are.
+// Versions describes the versions of one volume: the current one, its snapshots, and the links of its rollbacks.
 type Versions struct {
 	// Head is the version that clients write. It grows with every snapshot, and is never reused.
 	Head uint32
 	// Snapshots are the versions that snapshots show, in ascending order, all below Head.
 	Snapshots []uint32
-	// Clone: a source shows through where no layer has a block, so freed blocks must always hide.
+	// Clone says that the volume reads from a source where no layer has a block. So a freed block must always be
+	// recorded in a layer, to hide the source.
 	Clone bool
 	// Links are in ascending order of From, which is at most Head: see links.go.
 	Links []backend.Link
 }
 
-// shown says whether a snapshot or a link rests on what a layer holds now, so that the layer must not change.
+// shown reports whether a snapshot or a link depends on the present content of a layer, so that the layer must not
+// change.
 func (v *Versions) shown(layer uint32) bool {
 	return len(v.Snapshots) > 0 && v.Snapshots[len(v.Snapshots)-1] >= layer || len(v.Links) > 0 && v.Links[len(v.Links)-1].From > layer
 }
@@ -52,10 +54,10 @@ func (l *layers) versionsOf(id backend.VolumeID) *Versions {
 	return all[volume%versionShards][volume]
 }
 
-// SetVersions says which versions volumes have, once their metadata say so. It takes effect for all
-// of them at one moment: a change that was submitted after another was acknowledged never goes to an
-// older version. SetVersions returns when no change can reach the older versions any more.
-// After Open, call it for each volume that ever had a snapshot, before the first operation.
+// SetVersions sets the versions of volumes, after the metadata have recorded them. It takes effect for all these
+// volumes at one moment: a change that is submitted after another was acknowledged never goes to an older version than
+// that one. It returns when no change can reach the older versions any more. After Open, call it for each volume that
+// ever had a snapshot, before the first operation.
 func (s *Store) SetVersions(ctx context.Context, of map[backend.VolumeID]Versions) error {
 	if !s.opts.Layers {
 		return fmt.Errorf("%w: a chunk store without layers has no versions", backend.ErrNotSupported)
@@ -68,7 +70,7 @@ func (s *Store) SetVersions(ctx context.Context, of map[backend.VolumeID]Version
 	return nil
 }
 
-// setVersions is Store.SetVersions. drain must return when every change that has begun is made.
+// setVersions implements Store.SetVersions. drain must wait until all changes that have begun are applied.
 func (l *layers) setVersions(of map[backend.VolumeID]Versions, drain func()) {
 	l.publishing.Lock()
 	defer l.publishing.Unlock()
@@ -79,13 +81,13 @@ func (l *layers) setVersions(of map[backend.VolumeID]Versions, drain func()) {
 		}
 	}
 	if len(first) > 0 {
-		// Changes that do not look at layers are still under way. Until they are made, there is
-		// only one layer to write to.
+		// Changes that bypass the stacks may still be in flight. Publish versions without snapshots first, so that all
+		// changes go to layer 0 until those are done.
 		l.publish(first)
 		drain()
 	}
 	l.publish(of)
-	// Whoever has one now may have seen the versions of before.
+	// An operation that holds a stack's lock now may have seen the old versions, so wait for it.
 	for id := range of {
 		for _, st := range l.stacks.usedBy(id) {
 			awaitHolders(&st.mu)
@@ -112,14 +114,13 @@ func (l *layers) publish(of map[backend.VolumeID]Versions) {
 	l.versions.Store(&fresh)
 }
 
-// awaitHolders waits for those who hold a lock now.
+// awaitHolders waits until the current holders of a lock have released it.
 func awaitHolders(l sync.Locker) {
 	l.Lock()
 	defer l.Unlock()
 }
 
-// FlushVolume makes every change of a volume durable that was acknowledged before, whoever has it
-// open.
+// FlushVolume makes all acknowledged changes of a volume durable, regardless of which epoch has it open.
 func (s *Store) FlushVolume(id backend.VolumeID) error {
 	for {
 		done := make(waits.Done[backend.Op], 1)

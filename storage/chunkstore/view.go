@@ -11,11 +11,12 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// view is what the layers of a chunk show together. The caller holds the stack's mu.
+// view is a chunk as the volume or one of its snapshots sees it through the layers. It is valid only while the stack's
+// mu is held.
 type view struct {
 	chunk  backend.ChunkRef
 	volume backend.VolumeID
-	// layers are the oldest ones of stack. The view shows those that versions reach from upTo.
+	// layers is a prefix of stack.layers. The view includes those for which versions.reaches(upTo, layer) is true.
 	layers   []uint32
 	stack    *stack
 	versions *Versions
@@ -49,7 +50,7 @@ func (v view) layer(version uint32) backend.ChunkRef {
 type content uint8
 
 const (
-	inherited content = iota // nothing: the layers below show it
+	inherited content = iota // the block comes from the layers below
 	zeroed
 	data
 )
@@ -65,7 +66,7 @@ func (c *chunk) contentOf(block int) content {
 	return data
 }
 
-// contentAt returns what c has at off, and for how many of n bytes that is so. Caller holds mu.
+// contentAt returns what c has at off, and for how many of the next n bytes it has the same. Caller holds mu.
 func (c *chunk) contentAt(off, n int64) (content, int64) {
 	if c.state == stateAbsent {
 		return inherited, n
@@ -78,8 +79,8 @@ func (c *chunk) contentAt(off, n int64) (content, int64) {
 	return has, min(n, int64(block+1)*blockSize-off)
 }
 
-// find returns the layer that shows the data at off, with mu held shared, and for how many of n
-// bytes that is so. It returns nil where nothing shows, or zeros.
+// find returns the layer that has the view's data at off, with its mu held shared, and for how many of the next n bytes
+// that layer is the right one. It returns a nil layer for a range that reads as a hole.
 func (l *layers) find(v view, off, n int64, how access) (*chunk, int64, error) {
 	for i := len(v.layers) - 1; i >= 0; i-- {
 		var learn bool
@@ -140,7 +141,7 @@ func (l *layers) lockLayer(v view, version uint32, how access) (*chunk, error) {
 	return c, nil
 }
 
-// readView fills p. It reports whether nothing of the range has space.
+// readView fills p from the view. It reports whether the whole range is a hole.
 func (l *layers) readView(v view, p []byte, off int64, how access) (hole bool, err error) {
 	if Gathers(off, int64(len(p))) {
 		if hole, done := l.gatherView(v, p, off, how); done {
@@ -239,13 +240,13 @@ var _ backend.Skimmer = (*Store)(nil)
 
 // MayHaveChanged implements backend.Skimmer.
 func (s *Store) MayHaveChanged(id backend.VolumeID, since uint32, chunks []backend.ChunkRef) bool {
-	// In this order: the layers above a snapshot are merged only once it is gone.
+	// Look at the layers before the versions: the layers above a snapshot are merged only after it is removed.
 	newer := s.HasLayersAbove(since, chunks)
 	v := s.layers.versionsOf(id)
 	return newer || v == nil || len(v.Links) > 0 || !slices.Contains(v.Snapshots, since)
 }
 
-// HasLayersAbove says whether one of some chunks has a layer that is newer than a version. It does no IO.
+// HasLayersAbove reports whether any of the chunks has a layer that is newer than version. It does no IO.
 func (s *Store) HasLayersAbove(version uint32, chunks []backend.ChunkRef) bool {
 	return slices.ContainsFunc(s.layers.stacks.among(chunks), func(st *stack) bool {
 		st.mu.rLock()
@@ -254,7 +255,8 @@ func (s *Store) HasLayersAbove(version uint32, chunks []backend.ChunkRef) bool {
 	})
 }
 
-// changes returns, as extents, the blocks of the layers that only one of a view and an older snapshot shows.
+// changes returns as extents the blocks that may differ between the view id and the older snapshot since. These are the
+// blocks of all layers that only one of the two reaches.
 func (l *layers) changes(id backend.VolumeID, since uint32, ref backend.ChunkRef) (changes []backend.Extent, err error) {
 	var all view
 	if v := l.versionsOf(id); v != nil && (l.stacks.lookup(ref.ID) != nil || len(v.Links) > 0 && !l.blank(ref.ID)) {

@@ -16,7 +16,7 @@ type volume struct {
 	mu sync.Mutex
 	// dirty has the chunks with changes that no flush run has taken.
 	dirty []*chunk
-	// flushing: a flush worker has this volume, or is about to get it.
+	// flushing says that a flush worker is serving this volume, or that the volume is queued for one.
 	flushing bool
 	// waiting has the flushes for the next run.
 	waiting []*backend.Op

@@ -96,7 +96,8 @@ func (w *writer) write(c *chunk, p []byte, off int64, how access) error {
 	return nil
 }
 
-// endChange ends what shadow.beginChange has begun. If slots are scarce, it writes the table to free those of c.
+// endChange calls shadow.endChange. If the shadow is short of slots, it also writes the table, which frees the slots of
+// c.
 func (w *writer) endChange(c *chunk, first, last int) {
 	w.shadow.endChange(c, first, last)
 	if w.shadow.scarce.Load() && !c.newBlocks && c.sync.TryLock() {
@@ -105,9 +106,9 @@ func (w *writer) endChange(c *chunk, first, last int) {
 	}
 }
 
-// writePiece stores a piece at off, and sets the table entries of the blocks that it covers whole.
-// With bypass, a full piece goes past the page cache if its blocks are new, as when a replica is rebuilt.
-// After an error, at most the first n bytes have changed.
+// writePiece stores a piece at off, and sets the table entries of the blocks that it covers completely. With bypass, a
+// full-size piece whose blocks are all new bypasses the page cache, as when a replica is rebuilt. After an error, at
+// most the first n bytes have changed.
 func (c *chunk) writePiece(piece []byte, off int64, bypass bool) (n int, err error) {
 	var room pieceEntries
 	skip := min(-off&(blockSize-1), int64(len(piece)))
@@ -150,13 +151,13 @@ func (c *chunk) readOrZero(buf *blockBuf, block int, how access) error {
 	return c.readBlocks(buf[:], block, how)
 }
 
-// adoptAfter handles a change that failed part-way: it makes the table entries of the range that it may have reached
-// match what the file has now. A block that cannot be read keeps its old entry, and later reads report a mismatch. The
-// error is cause, wrapped.
+// adoptAfter handles a change that failed part-way. It recomputes the table entries of the range that the change may
+// have modified from what the file has now. A block that cannot be read keeps its old entry, and later reads report a
+// mismatch. It returns cause, wrapped.
 func (w *writer) adoptAfter(c *chunk, off, length int64, what string, cause error) error {
 	buf := blockBufs.Get().(*blockBuf)
 	defer blockBufs.Put(buf)
-	changed := c.mapped // data may have moved home
+	changed := c.mapped // a place may have been copied into the chunk's own file
 	first, last := blocksOf(off, length)
 	for block := first; block <= last && length > 0; block++ {
 		err := c.readFile(buf[:], c.lay.dataOff+int64(block)*blockSize)
@@ -191,7 +192,7 @@ func (w *writer) lockForChange(op *backend.Op) (*chunk, error) {
 			c.mu.Unlock()
 			c.sync.Lock()
 			err := w.marks.makeDirty(c)
-			c.mu.Lock() // before sync is unlocked, so that nobody cleans it first
+			c.mu.Lock() // before sync is unlocked, so that the cleaner cannot clear the mark again
 			c.sync.Unlock()
 			if err != nil {
 				c.mu.Unlock()
@@ -221,7 +222,8 @@ func (w *writer) lockForChange(op *backend.Op) (*chunk, error) {
 	}
 }
 
-// lockOwn is lockForChange for a change that the store makes itself, whoever has the volume open.
+// lockOwn is lockForChange for a change that the store makes itself. It uses the volume's newest epoch, so it is never
+// fenced.
 func (w *writer) lockOwn(op *backend.Op) (*chunk, error) {
 	for {
 		op.Epoch = w.volumes.get(op.Volume).fence.Newest()

@@ -7,11 +7,11 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// This file deals with writebacks that failed in the time of an earlier process.
+// This file handles writebacks that failed while an earlier process had the directory.
 
-// syncLeftovers makes new directories durable, up to the root, and flushes what a killed process left in
-// the page cache. Linux reports an earlier writeback error of any file to the next syncfs, once, even if its
-// cause is over. So only a second failure is an error; failedBefore reports the first.
+// syncLeftovers syncs the whole file system. That makes new directories durable, and also what a killed process has
+// left in the page cache. Linux reports an earlier writeback error of any file to the next syncfs, once, even if its
+// cause is gone. So a failed syncfs is repeated, and only a second failure is an error. failedBefore reports the first.
 func (d *directory) syncLeftovers() (failedBefore bool, err error) {
 	if d.opts.planted.has(skipOpenSync) {
 		return false, nil
@@ -51,9 +51,9 @@ func (cc *chunkCache) poisonUnreported() {
 	}
 }
 
-// readHead reads the first page of a chunk's file. If it has the dirty mark, any page in the cache may be one
-// that the disk has refused, the first one too. Then readHead drops them, so that the chunk is reconciled with
-// what the disk has. Without the mark, all pages were synced.
+// readHead reads the first page of a chunk's file. If the file has the dirty mark, any of its cached pages, including
+// the first, may be one whose writeback has failed. So readHead then drops the cached pages and reads again, and the
+// chunk is reconciled with what the disk has. Without the mark, all pages were synced.
 func (c *chunk) readHead(head *[pageSize]byte) error {
 	if err := c.readFile(head[:], 0); err != nil {
 		return err

@@ -8,7 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// zeros is written where zeros must have space.
+// zeros is the data for ranges of zeros that must be allocated on the disk.
 var zeros [256 << 10]byte
 
 // anyData says whether a block of the range has space. Caller holds mu.
@@ -24,8 +24,8 @@ func (c *chunk) anyData(off, length int64) bool {
 	return false
 }
 
-// zero makes the range read as zeros. It frees whole blocks, or with keep writes zeros to them.
-// Blocks that are covered in part are merged. Caller holds mu exclusively, and the state is dirty.
+// zero makes the range read as zeros. It frees whole blocks, or writes zeros to them if keep is set. Blocks that are
+// covered in part are read, verified and zeroed in that part. Caller holds mu exclusively, and the state is dirty.
 func (w *writer) zero(c *chunk, off, length int64, keep bool) error {
 	defer w.cache.files.maps.noteTrim(c)
 	first, last := blocksOf(off, length)
@@ -111,7 +111,8 @@ func (w *writer) freeBlocks(c *chunk, first, count int) error {
 	return nil
 }
 
-// zeroAtHome ends a trim that has freed the blocks in places, but could not free those in the chunk's own file.
+// zeroAtHome completes a trim that could not punch a hole into the chunk's own file: it writes zeros there instead.
+// Blocks in places have been freed already, so it only updates their entries.
 func (w *writer) zeroAtHome(c *chunk, first, count int) error {
 	if !c.mapped {
 		return w.writeZeros(c, first, count)
@@ -138,7 +139,7 @@ func (w *writer) setFreed(c *chunk, first, count int) {
 	w.syncer.changed(c)
 }
 
-// writeZeros writes zeros to whole blocks, which so have space.
+// writeZeros writes zeros to whole blocks, which allocates them.
 func (w *writer) writeZeros(c *chunk, first, count int) error {
 	for count > 0 {
 		blocks := min(count, len(zeros)/blockSize)

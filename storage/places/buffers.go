@@ -10,8 +10,9 @@ import (
 // bufferBytes is how much of a payload is written with one call.
 const bufferBytes = 1 << 20
 
-// buffers are aligned for direct writes, which the parts of an entry are not. They are never freed; there are at
-// most maxWrites for each pool in use.
+// buffers are the free buffers for direct writes of payloads. A payload must be copied into one, because the parts of
+// an entry are not aligned in memory. They lie in huge pages, since a direct write from the small pages of Go's heap
+// costs more than the copy. They are never freed; each pool uses at most maxWrites at a time.
 var buffers struct {
 	mu   sync.Mutex
 	free [][]byte

@@ -6,8 +6,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// Uncached implements filesys.Uncached. A file of places that is not open counts as uncached, because opening it drops
-// its cache.
+// Uncached implements disk.File. A file of places that is not open counts as uncached, because opening it drops its
+// cache.
 func (f *File) Uncached(off, length int64) (missing int64) {
 	m := f.mapping.Load()
 	if m == nil {
@@ -24,7 +24,8 @@ func (f *File) Uncached(off, length int64) (missing int64) {
 	return missing
 }
 
-// HoleAt implements filesys.HoleAt. A file with a map may have data where its own file has none.
+// HoleAt implements disk.File. It reports no holes in a file with a map, which may have data in places where its home
+// has a hole.
 func (f *File) HoleAt(off, length int64) int64 {
 	if f.mapping.Load() != nil {
 		return 0
@@ -32,7 +33,8 @@ func (f *File) HoleAt(off, length int64) int64 {
 	return f.File.HoleAt(off, length)
 }
 
-// AddReads serves disk.Reads.
+// AddReads adds the direct reads for a range to a disk.Reads, one for each piece at home or in places. disk.Reads.Add
+// calls it.
 func (f *File) AddReads(to *disk.Reads, b []byte, off int64) error {
 	m := f.mapping.Load()
 	if m == nil {
@@ -65,7 +67,7 @@ func (f *File) withPiece(p piece, off int64, how access, do func(in disk.File, a
 	return do(in.File, p.place.offset()+p.off)
 }
 
-// WriteUncached implements filesys.WriteUncached. A file with a map uses the page cache.
+// WriteUncached implements disk.File. A file with a map uses the page cache.
 func (f *File) WriteUncached(b []byte, off int64) error {
 	if f.mapping.Load() == nil {
 		return f.File.WriteUncached(b, off)

@@ -9,9 +9,9 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// CheckPlaces returns backend.ErrChecksum if the map names a place that its file did not have when this process first
-// opened it, and the offsets in the chunk of all such places. So it is only for maps that an earlier process has
-// written. The file must have a map.
+// CheckPlaces checks that each place of the map existed when this process first opened its file. If not, it returns the
+// chunk offsets of the missing places, and backend.ErrChecksum. It is meaningful only for a map that an earlier process
+// has written. The file must have a map.
 func (f *File) CheckPlaces() (missing []int64, damage error) {
 	for i, p := range f.Map() {
 		if p == 0 {
@@ -29,9 +29,9 @@ func (f *File) CheckPlaces() (missing []int64, damage error) {
 	return missing, damage
 }
 
-// checkPlace says whether a place that an earlier process has written is missing. If so, nothing is written to its file
-// any more. A write would create or extend the file, and after the next start the chunks that have lost data in it would
-// look whole, with zeros or with the data of another chunk.
+// checkPlace reports whether a place that an earlier process has written is missing. If so, its file is marked as
+// failed, and nothing is written to it any more. A write would create or extend the file. After the next start, the
+// chunks that have lost data in it would then look intact, but read zeros or another chunk's data.
 func (p *Pool) checkPlace(place Place) (lost bool, err error) {
 	had, err := p.files.placesAtFirst(place.file())
 	lost = err == nil && place.index() >= had
@@ -56,13 +56,13 @@ func (d *files) placesAtFirst(number int) (int, error) {
 	return had.(int), nil
 }
 
-// measure notes the length of a file that is opened for the first time, before a write can extend or create it. f is
-// nil if there is no such file.
+// measure records how many places a file has when it is first opened, before a write can extend or create it. f is nil
+// if there is no such file.
 func (d *files) measure(number int, f io.ReaderAt) {
 	if _, known := d.atFirst.Load(number); known {
 		return
 	}
-	// A place that cannot be read is there: the scrub finds bad sectors.
+	// A place that gives a read error counts as present. Bad sectors are left to the scrub.
 	lacks := func(index int) bool {
 		var last [1]byte
 		n, err := f.ReadAt(last[:], int64(index+1)*Size-1)

@@ -19,8 +19,8 @@ const fileSuffix = ".places"
 
 func fileName(number int) string { return fmt.Sprintf("%08d%s", number, fileSuffix) }
 
-// files opens the files of a pool when they are needed, and keeps about Options.MaxOpen of them open. A file that
-// is missing reads as zeros, which checksums notice.
+// files opens the files of a pool when they are needed, and keeps about Options.MaxOpen of them open. A missing file
+// reads as zeros, which then fail their checksums.
 type files struct {
 	fs   disk.FS
 	dir  string
@@ -33,7 +33,7 @@ type files struct {
 	open map[int]*file
 	// atFirst has, by the number of a file, how many places it had when it was first opened.
 	atFirst sync.Map
-	// writingOut lets one file at a time be written out before its sync.
+	// writingOut ensures that only one file at a time is in writeOut.
 	writingOut waits.Mutex
 }
 
@@ -43,10 +43,12 @@ type file struct {
 	number    int
 	ready     atomic.Bool
 	opening   waits.Mutex
-	// users counts the callers of use, and files.open as one more. The last one closes the file.
+	// users is a reference count: one for each caller of use, and one while the file is in files.open. The file is
+	// closed when it reaches 0.
 	users atomic.Int32
 
-	// changes counts direct writes, and blocks in the page cache. The first synced of them are durable.
+	// changes counts the direct writes and the blocks that were written to the page cache. synced is the value of
+	// changes that the last successful sync covered. Invariant: synced <= changes.
 	changes, synced atomic.Uint64
 	// syncing is held during a sync, and guards failure. Linux reports a failed writeback only once, but several
 	// chunks may have changes in the file. So all later syncs fail too, and the file stays open.
@@ -59,7 +61,7 @@ type access uint8
 
 const (
 	ifOpen   access = iota // return disk.ErrWouldBlock
-	ifExists               // open it; fs.ErrNotExist
+	ifExists               // open it, and return fs.ErrNotExist if it is missing
 	orCreate
 )
 
@@ -77,7 +79,7 @@ func (d *files) list() (numbers []int, err error) {
 	return numbers, nil
 }
 
-// use returns a file, which stays open until done.
+// use returns the file with this number. It stays open until the caller calls done.
 func (d *files) use(number int, how access) (*file, error) {
 	d.mu.Lock()
 	f := d.open[number]
@@ -105,7 +107,7 @@ func (d *files) use(number int, how access) (*file, error) {
 
 func (f *file) done() {
 	if f.users.Add(-1) == 0 && f.ready.Load() {
-		_ = f.Close() // its changes were synced, or nobody needs them
+		_ = f.Close() // its changes were synced, or are no longer needed
 	}
 }
 
@@ -155,7 +157,8 @@ func (d *files) makeRoom() {
 	}
 }
 
-// closeIdle returns an idle file with changes if it should have closed one, and could not.
+// closeIdle closes idle, synced files until at most MaxOpen are open. If that is not enough, it returns an idle file
+// with unsynced changes, if there is one.
 func (d *files) closeIdle() (changed *file) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -174,7 +177,7 @@ func (d *files) closeIdle() (changed *file) {
 	return changed
 }
 
-// remove removes a file that nobody needs. It does not matter if a crash brings the file back.
+// remove removes a file in which no place is in use. It does not matter if a crash brings the file back.
 func (d *files) remove(number int) error {
 	if err := d.fs.Remove(d.dir + "/" + fileName(number)); err != nil && !disk.NotExist(err) {
 		return err
@@ -212,7 +215,7 @@ func (d *files) read(first Place, p []byte, off int64) error {
 	return readOrZeros(f, p, first.offset()+off)
 }
 
-// readOrZeros takes what is beyond the end of a file for zeros.
+// readOrZeros fills p from f. Bytes beyond the end of the file read as zeros.
 func readOrZeros(f io.ReaderAt, p []byte, off int64) error {
 	n, err := f.ReadAt(p, off)
 	if err == io.EOF {
@@ -222,14 +225,16 @@ func readOrZeros(f io.ReaderAt, p []byte, off int64) error {
 	return err
 }
 
-// unsynced is the changes of a file up to some count. The zero value is none.
+// unsynced identifies what a sync has to cover: the changes of the file in, up to the count upTo. The zero value needs
+// no sync.
 type unsynced struct {
 	in   *file
 	upTo uint64
 }
 
-// write writes past the page cache. If chunks have many changes in the file, it syncs the range at once, so that the
-// raft log need not wait for them. Otherwise it leaves the sync to the caller, because payloads can share it.
+// write writes part of a payload, bypassing the page cache. Normally it leaves the sync to the caller, so that several
+// payloads can share it. But if chunks have many unsynced changes in the file, a sync would make the raft log wait for
+// all of them. Then write makes only its own range durable, at once.
 func (d *files) write(first Place, p []byte) (unsynced, error) {
 	f, err := d.use(first.file(), orCreate)
 	if err != nil {
@@ -248,9 +253,9 @@ func (d *files) write(first Place, p []byte) (unsynced, error) {
 }
 
 const (
-	// fewChanges is how many changes a sync may have to write for which the raft log waits.
+	// fewChanges is the most unsynced changes that a file may have for a payload to share their sync.
 	fewChanges = 64
-	// pieceChanges is about how many changed blocks a sync gives to the disk at once.
+	// pieceChanges is about how many changed blocks a sync submits to the disk at once.
 	pieceChanges = 256
 )
 
@@ -284,8 +289,8 @@ func (d *files) sync(f *file, upTo uint64) error {
 	return nil
 }
 
-// writeOut gives the changes to the disk piece by piece. A sync alone queues thousands of scattered blocks at once,
-// and the raft log waits behind them.
+// writeOut writes the changes of a file to the disk in pieces, before it is synced. A sync alone queues thousands of
+// scattered blocks at once, and the raft log waits behind them.
 func (d *files) writeOut(f *file, pieces int64) error {
 	if pieces == 0 {
 		return nil

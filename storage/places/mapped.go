@@ -19,8 +19,9 @@ type Layout struct {
 	MapOff, DataOff, Size int64
 }
 
-// File is the file of a chunk, with reads and writes that follow its map. Without a map it is just the home file.
-// The caller makes one change at a time, and reads nothing meanwhile. One SyncData may run beside anything.
+// File is the file of a chunk, with reads and writes that follow its map. Without a map, it passes all calls to the
+// home file. The caller must make one change at a time, and must not read during a change. One SyncData may run
+// concurrently with any other call.
 type File struct {
 	disk.File // home
 	pool      *Pool
@@ -30,27 +31,32 @@ type File struct {
 
 // mapping is the map of an open file, and what the next SyncData has to do (sync.go).
 type mapping struct {
-	// now changes only under mu.
+	// now is the current map. It is changed only under mu, and read without a lock.
 	now []atomic.Uint32
 
 	// mu guards the fields below. It is held while data is copied home, and while hidden data is punched.
 	mu waits.Mutex
-	// changed: now differs from the map on the disk. homeFirst: home must be durable before that map is written.
+	// changed says that now differs from the map on the disk. homeFirst says that the home file must be synced before
+	// the new map is written, because that map relies on data in it.
 	changed, homeFirst bool
-	// retired are places that the map on the disk may still name.
+	// retired are the places that were removed from now, but that the map on the disk may still name. They are released
+	// when the new map is durable.
 	retired Map
-	// hidden says of each 64 KiB that was adopted whether home may still have data for it.
+	// hidden says for each adopted 64 KiB whether the home file may still have older data there, which is to be punched
+	// out.
 	hidden []bool
-	// masks belong to the places of now. They change only in a change of the file, so reads need no lock.
+	// masks are the masks of the places in now. Only a change of the file modifies them, so reads need no lock.
 	masks Masks
-	// storedMasks are those on the disk, and roomForMasks says that they have their disk space.
+	// storedMasks are the masks on the disk. roomForMasks says that their disk space is allocated.
 	storedMasks  Masks
 	roomForMasks bool
-	// begun says that the map has its disk space. A header can announce a map that a full disk or a power cut has
-	// left a hole, so only a map that is in use is known to have it. It changes only in a change of the file.
+	// begun says that the disk space of the map is allocated. The chunk's header is no proof of that: a full disk or a
+	// power cut can leave a hole where it announces a map. So a stored map counts as allocated only if it has places or
+	// masks. Only a change of the file modifies begun.
 	begun bool
 
-	// dirtyMu guards dirty, which has for each file of places the count of changes that covers those of this chunk.
+	// dirtyMu guards dirty, which has the files of places that this chunk has changed. The value is the file's count of
+	// changes up to which SyncData must sync it.
 	dirtyMu sync.Mutex
 	dirty   map[*file]uint64
 }
@@ -58,7 +64,8 @@ type mapping struct {
 // Wrap returns a File without a map.
 func (p *Pool) Wrap(home disk.File, lay Layout) *File { return &File{File: home, pool: p, lay: lay} }
 
-// SetMap gives the file the map and the masks that are on its disk. The caller holds the places for it.
+// SetMap installs the map and the masks that were read from the disk. The caller registers the map as a holder of its
+// places.
 func (f *File) SetMap(stored Map, masks Masks) {
 	m := &mapping{now: make([]atomic.Uint32, len(stored)), hidden: make([]bool, len(stored)), dirty: map[*file]uint64{}}
 	for i, p := range stored {
@@ -72,8 +79,9 @@ func (f *File) SetMap(stored Map, masks Masks) {
 	f.mapping.Store(m)
 }
 
-// BeginMap prepares the file for Adopt. Unless its map is in use, it gives the file an empty one, and the disk space for
-// it and for masks, so that SyncData needs none. What the file has now will be durable before the map names a place.
+// BeginMap prepares the file for Adopt. Unless the map is in use already, it writes an empty map and empty masks. That
+// allocates their disk space, so SyncData needs none. The present content of the home file becomes durable before a map
+// that names a place is written.
 func (f *File) BeginMap() error {
 	m := f.mapping.Load()
 	if m != nil && m.begun {
@@ -124,7 +132,8 @@ func (f *File) HasRetired() bool {
 	return len(m.retired) > 0
 }
 
-// Adopt is a write of the extent that moves no data. Call BeginMap first.
+// Adopt applies a write of the extent by pointing the map to its places, and adds the chunk as their holder. No data
+// moves. Call BeginMap first.
 func (f *File) Adopt(e Extent) {
 	m := f.mapping.Load()
 	m.mu.Lock()
@@ -138,7 +147,8 @@ func (f *File) Adopt(e Extent) {
 	}
 }
 
-// set changes the map. Caller holds mu, and the new place.
+// set points the i-th entry of the map to a place, or home if to is 0, and retires the former place. Caller holds mu,
+// and has added the chunk as a holder of the new place.
 func (f *File) set(m *mapping, i int64, to Place) {
 	if was := Place(m.now[i].Swap(uint32(to))); was != 0 && Planted(ReleasedBeforeMap) {
 		f.pool.Release(Run{was, 1})
@@ -304,7 +314,8 @@ func (f *File) writeInPlace(m *mapping, p piece, b []byte) (int, error) {
 	return n, err
 }
 
-// noteChanges has the next SyncData sync a file of places, in which so many blocks were changed.
+// noteChanges records that a number of blocks were changed in a file of places, so that the next SyncData syncs that
+// file.
 func (m *mapping) noteChanges(in *file, blocks uint64) {
 	changes := in.changes.Add(blocks)
 	m.dirtyMu.Lock()
@@ -314,8 +325,8 @@ func (m *mapping) noteChanges(in *file, blocks uint64) {
 
 var placeBufs = sync.Pool{New: func() any { return new([Size]byte) }}
 
-// moveHome copies the i-th 64 KiB from their place into the home file, together with what a write of b at off
-// changes in them. It does not read these bytes, so that the write can replace a bad sector.
+// moveHome copies the i-th 64 KiB from its place into the home file, and applies the part of a write of b at off that
+// falls into it. It does not read the bytes that the write replaces, so a write can repair a bad sector.
 func (f *File) moveHome(m *mapping, i int64, b []byte, off int64) error {
 	buf := placeBufs.Get().(*[Size]byte)
 	defer placeBufs.Put(buf)
@@ -373,8 +384,9 @@ func (f *File) PunchHole(off, length int64) error {
 	return nil
 }
 
-// punchPlacesOnly is PunchHole if home can get no hole, for the given reason. Home may have older data, so the chunk
-// keeps all its places. It returns the reason if a part of the range is at home.
+// punchPlacesOnly is PunchHole for when the home file cannot be punched, with reason as the error. The home file may
+// have older data there, so the places stay in the map and are only trimmed. It returns reason if a part of the range
+// is at home.
 func (f *File) punchPlacesOnly(m *mapping, off, length int64, reason error) error {
 	for i := range f.placed(m, off, length) {
 		from, to := f.partOf(i, off, length)
@@ -396,12 +408,13 @@ func (f *File) partOf(i, off, length int64) (from, to int64) {
 	return max(off-home, 0), min(off+length-home, Size)
 }
 
-// cannotPunch says that the file system has no holes, or no space for the metadata of another one.
+// cannotPunch reports whether err means that the file system does not support holes, or has no space for the metadata
+// of another one.
 func cannotPunch(err error) bool {
 	return errors.Is(err, errors.ErrUnsupported) || errors.Is(err, syscall.ENOSPC)
 }
 
-// WritesInPlace implements filesys.WritesInPlace.
+// WritesInPlace implements disk.File.
 func (f *File) WritesInPlace(off, length int64) bool {
 	return f.mapping.Load() == nil && f.File.WritesInPlace(off, length)
 }

@@ -17,8 +17,9 @@ var (
 	maskPunched = planted.MarkRare("the trimmed sectors of a place were freed after the raft log let go of it")
 )
 
-// mask has a bit for each sector of a place that reads as zeros, although the place still has its data. A chunk
-// masks what it trims in a place that it must not change, because a copy would take space.
+// mask has a bit for each sector of a place that must read as zeros, although the place still has its data. A chunk
+// must not change a place that the raft log holds, and copying the place would need space, which a trim must not. So
+// the chunk masks the trimmed sectors, and frees them later (Unmask).
 type mask [maskWords]uint32
 
 const maskWords = Size / sectorBytes / 32
@@ -57,7 +58,8 @@ func (k mask) apply(b []byte, off int64) {
 	}
 }
 
-// Masks has the masks of a chunk that are not empty, by their index in its Map.
+// Masks has the non-empty masks of a chunk, by the index of their place in its Map. They must be stored, because a raft
+// snapshot may cover a trim while the log still holds the place.
 //
 // On the disk they follow the map, in sectors of the same form: the 4 words of each mask stand where the map has
 // places, and the checksums begin with the complement of the chunk's id. Without masks, these sectors are zeros.
@@ -111,7 +113,7 @@ func (f *File) applyMasks(m *mapping, b []byte, off int64) {
 	}
 }
 
-// Masked says whether the file has masks, or its disk may have.
+// Masked reports whether the file has masks, in memory or on the disk.
 func (f *File) Masked() bool {
 	m := f.mapping.Load()
 	if m == nil {
@@ -179,7 +181,8 @@ func (f *File) zeroInPlace(m *mapping, place Place, from, to int64) error {
 	return errors.Join(err, overwrite(from, first), overwrite(end, to))
 }
 
-// unmask zeros what the mask of the i-th place covers, and drops the mask. The caller may change the place.
+// unmask zeros the masked sectors in the i-th place itself, and drops the mask. The chunk must be the sole holder of
+// the place.
 func (f *File) unmask(m *mapping, i int64) error {
 	k, some := m.masks[i]
 	if !some {

@@ -26,7 +26,7 @@ var (
 	le         = binary.LittleEndian
 )
 
-// Part is Count times Size bytes of a raft entry, from Off on.
+// Part is a range of a raft entry that goes to places: Count*Size bytes from offset Off on.
 type Part struct{ Off, Count int }
 
 func (p Part) end() int { return p.Off + p.Count*Size }
@@ -38,7 +38,7 @@ func PartOf(at int, off, length int64) Part {
 	return Part{Off: at + int(skip), Count: int(max(length-skip, 0) / Size)}
 }
 
-// Payload is the parts of a raft entry that are in places, one after the other.
+// Payload describes the parts of a raft entry that are in places. They are stored one after the other in a single Run.
 type Payload struct {
 	Run
 	Parts []Part
@@ -47,8 +47,9 @@ type Payload struct {
 	unsynced unsynced
 }
 
-// Take returns a payload with free places for the parts. The caller holds them. It returns nil if there are no
-// parts, or if the entry is to stay in the log as a whole.
+// Take allocates one run of free places for the parts, with the caller as their holder. It returns nil if there are no
+// parts, or if the whole entry must stay in the log: the disk is full, the holders are not all counted yet, or no run
+// is large enough.
 func (p *Pool) Take(parts []Part) *Payload {
 	count := 0
 	for _, part := range parts {
@@ -116,8 +117,8 @@ func (l *Payload) sumsOf(entry []byte) []uint32 {
 	return sums
 }
 
-// receivedSums returns the checksums of the payload's blocks that were computed when the entry was received. It
-// returns nil if those are of other blocks.
+// receivedSums returns the checksums of the payload's blocks that were computed when the entry was received: see
+// package bulk. It returns nil if there are none, or if they cover other byte ranges.
 func (l *Payload) receivedSums(entry []byte) []uint32 {
 	tail := entry[l.Parts[0].Off:]
 	if sums := bulk.Sums(tail); len(l.Parts) == 1 && len(sums)*blockSize == len(tail) {
@@ -143,8 +144,8 @@ func (l *Payload) Rest(entry []byte) (pieces [][]byte) {
 	return append(pieces, entry[from:])
 }
 
-// Read returns the entry that consists of a payload and the rest. It returns backend.ErrChecksum if the payload is
-// damaged.
+// Read reads a payload and combines it with rest, the other bytes of its entry, into the whole entry. It returns
+// backend.ErrChecksum if the payload is damaged.
 func (p *Pool) Read(l *Payload, rest []byte) ([]byte, error) {
 	entry := make([]byte, len(rest)+int(l.Bytes()))
 	for _, piece := range l.Rest(entry) {
@@ -181,7 +182,7 @@ func (l *Payload) EncodedBytes() int {
 	return payloadHeadBytes + len(l.Parts)*partBytes + l.Count*blocksPerPlace*crc32.Size
 }
 
-// Encode describes a payload that is written.
+// Encode returns the description of a payload for its record in the log. Write must have set the checksums.
 func (l *Payload) Encode() []byte {
 	b := le.AppendUint32(make([]byte, 0, l.EncodedBytes()), uint32(l.First))
 	b = le.AppendUint32(b, uint32(len(l.Parts)))
@@ -196,7 +197,7 @@ func (l *Payload) Encode() []byte {
 
 var errBadPayload = fmt.Errorf("%w: impossible description of a payload", backend.ErrChecksum)
 
-// DecodePayload decodes what Encode has returned for an entry with rest more bytes.
+// DecodePayload decodes what Encode has returned. rest is the number of the entry's bytes that are not in the payload.
 func DecodePayload(b []byte, rest int) (*Payload, error) {
 	if len(b) < payloadHeadBytes {
 		return nil, errBadPayload
@@ -232,7 +233,8 @@ type Extent struct {
 	Sums []uint32
 }
 
-// ExtentOf returns the extent of a write of the entry, whose arguments are those of PartOf. A nil payload has none.
+// ExtentOf returns the extent for one write of the entry. The arguments are those of PartOf. It returns the zero Extent
+// if the payload is nil or has no part for that write.
 func (l *Payload) ExtentOf(at int, off, length int64) Extent {
 	if l == nil {
 		return Extent{}

@@ -28,7 +28,8 @@ type Options struct {
 const (
 	// The pool frees spares every trimEvery.
 	trimEvery = time.Second
-	// IdleAfter is the time without a payload after which places should hold only the data of chunks.
+	// IdleAfter is the time without a new payload after which the pool counts as idle. Then it frees all spares, and
+	// the raft logs should release their places.
 	IdleAfter = 10 * time.Second
 	// maxWrites is how many payloads are written at the same time.
 	maxWrites = 8
@@ -42,13 +43,14 @@ type Pool struct {
 	// writes has a token for each payload that is being written.
 	writes chan struct{}
 
+	// saving says that the disk is full: see SaveSpace.
 	saving atomic.Bool
-	// taken is when the last payload was taken, as the time since created.
+	// created is when New was called, and taken is when the last payload was taken, as a duration since created.
 	created time.Time
 	taken   atomic.Int64
 	// copied counts the places that chunks have copied home because they could not change them.
 	copied atomic.Int64
-	// wake has a token when there may be spares.
+	// wake wakes the goroutine that frees spares.
 	wake    chan struct{}
 	stop    context.CancelFunc
 	trimmer sync.WaitGroup
@@ -68,8 +70,9 @@ func New(fsys disk.FS, dir string, o Options) *Pool {
 	return p
 }
 
-// Start says that the raft log holds its places. No place is taken before Counted: a map that has not been read
-// may name any place, even one of a file that does not exist.
+// Start must be called once the raft log has registered as a holder of its places. From then on, a sole holder may
+// change its place. But no place is allocated before Counted, because a map that has not been read yet may name any
+// place, even one in a file that is lost.
 func (p *Pool) Start() error {
 	existing, err := p.files.list()
 	if err != nil {
@@ -82,7 +85,8 @@ func (p *Pool) Start() error {
 	return nil
 }
 
-// Counted says that the maps of all chunks hold their places. It opens each file to see whether it has them.
+// Counted must be called once the maps of all chunks are registered as holders. It checks that each file is long enough
+// for its held places, and then allows new payloads.
 func (p *Pool) Counted(ctx context.Context) {
 	for _, last := range p.space.lastHeld() {
 		if ctx.Err() != nil {
@@ -106,13 +110,13 @@ func (p *Pool) Close() {
 // Hold adds a holder to places.
 func (p *Pool) Hold(run Run) { p.space.hold(run.all) }
 
-// Release takes a holder from places.
+// Release removes a holder from places.
 func (p *Pool) Release(run Run) { p.release(run.all) }
 
 // HoldMap adds a holder to the places of a map.
 func (p *Pool) HoldMap(m Map) { p.space.hold(m.all) }
 
-// ReleaseMap takes a holder from the places of a map.
+// ReleaseMap removes a holder from the places of a map.
 func (p *Pool) ReleaseMap(m Map) { p.release(m.all) }
 
 func (p *Pool) release(places iter.Seq[Place]) {
@@ -132,7 +136,8 @@ func (p *Pool) CopiedBytes() int64 { return p.copied.Load() * Size }
 // Idle returns the time since the last payload, or since New.
 func (p *Pool) Idle() time.Duration { return time.Since(p.created) - time.Duration(p.taken.Load()) }
 
-// trim frees the spares that are too many. It sleeps while there are none.
+// trim runs until ctx ends, and returns the disk blocks of surplus spares to the file system. It sleeps while there are
+// no spares.
 func (p *Pool) trim(ctx context.Context) {
 	for waits.Sleep(ctx, waits.UntilBeat(trimEvery)) {
 		keep := spareBytes / Size
@@ -149,8 +154,8 @@ func (p *Pool) trim(ctx context.Context) {
 	}
 }
 
-// freeAll frees the blocks of spares, and releases them. It does not try again after an error: the places can be
-// used all the same, and the next start takes them for spares.
+// freeAll frees the disk blocks of spares that takeExcess has returned, and releases them. It does not retry after an
+// error: the places are still usable, and the next start treats them as spares again.
 func (p *Pool) freeAll(ctx context.Context, spares []Run) {
 	var failed error
 	for _, run := range spares {

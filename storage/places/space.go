@@ -18,8 +18,8 @@ const (
 	maxFiles = 1 << 32 / maxRun
 )
 
-// Place is the number of its file times maxRun, plus its index in the file. Files are numbered from 1, so 0 is no
-// place.
+// Place identifies a place. Its value is the number of its file times maxRun, plus its index in the file. Files are
+// numbered from 1, so 0 means no place.
 type Place uint32
 
 func (p Place) file() int     { return int(p / maxRun) }
@@ -49,7 +49,7 @@ type bitmap [maxRun / 64]uint64
 
 func (b *bitmap) has(i int) bool { return b[i/64]&(1<<(i%64)) != 0 }
 
-// set returns by how much the number of bits has changed.
+// set sets or clears bit i, and returns the change in the number of set bits: -1, 0 or 1.
 func (b *bitmap) set(i int, to bool) int {
 	if b.has(i) == to {
 		return 0
@@ -98,30 +98,33 @@ func (b bitmap) runs(file int) iter.Seq[Run] {
 
 // usage is the state of a file's places. A file without held and spare places does not exist.
 type usage struct {
+	// held has the places with at least one holder, and spare the free ones that may have disk blocks. Invariant: no
+	// place is in both.
 	held, spare bitmap
-	// failed: a sync of the file has failed, or it lacks places that are held. Its places are neither taken nor changed
-	// any more.
+	// failed says that a sync of the file has failed, or that the file lacks a held place. Its places are then neither
+	// allocated nor changed any more.
 	failed bool
 }
 
-// space counts the holders of places, and finds free ones. It does no IO.
+// space counts the holders of places, and finds free ones. It does no IO. mu guards all fields.
 type space struct {
 	mu sync.Mutex
 	// files is indexed by the number of the file.
 	files []usage
-	// shared has the number of holders beyond the first.
+	// shared has, for each place with more than one holder, the number of holders beyond the first.
 	shared map[Place]int
+	// spares is the number of spare places in all files.
 	spares int
-	// logKnown says that the log holds its places, and allKnown that the maps do too.
+	// logKnown says that the raft log's holds are counted, and allKnown that those of all maps are too.
 	logKnown, allKnown bool
 	// inSpares and inFree look for runs of spares, and of any free places.
 	inSpares, inFree search
 }
 
-// search is a next-fit search. It goes on in the file where it ended.
+// search is the state of a next-fit search, which continues in the file where it last ended.
 type search struct {
 	file int
-	// fails is the shortest run that is known not to exist, 0 for none.
+	// fails is the shortest length for which the search is known to find no run, or 0 if there is none.
 	fails int
 }
 
@@ -232,7 +235,7 @@ func (s *space) holdLocked(places iter.Seq[Place]) {
 	}
 }
 
-// release takes one holder from each place. The places that are free then are spares if they have blocks.
+// release removes one holder from each place. A place that has no holder left becomes a spare if haveBlocks is set.
 func (s *space) release(places iter.Seq[Place], haveBlocks bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -258,8 +261,9 @@ func (s *space) soleHolder(p Place) bool {
 	return s.logKnown && s.shared[p] == 0 && !s.usageOf(p.file()).failed
 }
 
-// takeExcess takes spares until at most keep are left, so that the caller can free their blocks. It begins with the
-// shortest runs, which few payloads fit. A file of which nothing is held is one run of maxRun.
+// takeExcess holds and returns spares until at most keep are left, so that the caller can free their blocks. It starts
+// with the shortest runs, which few payloads would fit into. A file without a held place is returned as one run of
+// maxRun places.
 func (s *space) takeExcess(keep int) (excess []Run) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -4,9 +4,9 @@ import (
 	"maps"
 )
 
-// SyncData implements disk.File. The order is: the changes in places, the data that was copied home, the map, and
-// then the masks. Only then are the former places released, and the data punched that places hide. After an error, the
-// former places stay held.
+// SyncData implements disk.File. It makes durable, in this order: the changes in places, the data that was copied home,
+// the map, and the masks. Only then does it release the retired places, and punch out the data at home that adopted
+// places hide. After an error, the retired places stay held.
 func (f *File) SyncData() error {
 	m := f.mapping.Load()
 	if m == nil {
@@ -82,8 +82,9 @@ func (f *File) writeMap(next Map, homeFirst bool) error {
 	return err
 }
 
-// writeMasks first makes a new map durable. Otherwise a power cut could leave a former place without its mask, and
-// trimmed data would be back. An old mask over a new place is harmless: it shows the zeros that were there before.
+// writeMasks writes the masks. If a new map was just written, it first makes that durable. Otherwise a power cut could
+// leave a former place in the map without its mask, and trimmed data would reappear. The opposite, an old mask over a
+// new place, is harmless: it shows the zeros that were there before.
 func (f *File) writeMasks(masks Masks, newMap bool) error {
 	if newMap && !Planted(MasksBeforeMap) {
 		if err := f.File.SyncData(); err != nil {
@@ -94,8 +95,8 @@ func (f *File) writeMasks(masks Masks, newMap bool) error {
 	return err
 }
 
-// punchHidden frees the data at home that neither the durable map nor the present one shows. A failure only wastes
-// space. Caller holds mu.
+// punchHidden frees the data in the home file that places hide both in the durable map and in the current one. A
+// failure only wastes space. Caller holds mu.
 func (f *File) punchHidden(m *mapping, durable Map) {
 	for first := 0; first < len(durable); first++ {
 		end := first
@@ -109,7 +110,7 @@ func (f *File) punchHidden(m *mapping, durable Map) {
 	}
 }
 
-// SyncDescriptor implements filesys.SyncDescriptor.
+// SyncDescriptor implements disk.File. A file with a map has none, because its sync takes several steps.
 func (f *File) SyncDescriptor() (int, bool) {
 	fd, ok := f.File.SyncDescriptor()
 	return fd, ok && f.mapping.Load() == nil
