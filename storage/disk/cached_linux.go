@@ -10,8 +10,8 @@ import (
 
 var pageBytes = int64(os.Getpagesize())
 
-// Uncached implements filesys.Uncached. A read with RWF_NOWAIT cannot answer this question, because it starts to read
-// what is missing.
+// Uncached implements File. A read with RWF_NOWAIT could not be used for it, because that starts to read the missing
+// pages.
 func (f *osFile) Uncached(off, length int64) int64 {
 	first := off &^ (pageBytes - 1)
 	pages := (off + length - first + pageBytes - 1) / pageBytes
@@ -36,7 +36,8 @@ func (f *osFile) hasCachestat() bool {
 	return f.pages.self && !f.fs.noCachestat.Load()
 }
 
-// cachedPages counts how many of the pages from off on are in the page cache. If the kernel does not tell, all count.
+// cachedPages counts how many of the pages from off on are in the page cache. It uses cachestat if it can, and
+// otherwise mincore. If both fail, it counts all pages as cached.
 func (f *osFile) cachedPages(off, pages int64) int64 {
 	if f.hasCachestat() {
 		var stat unix.Cachestat_t

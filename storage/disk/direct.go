@@ -53,8 +53,8 @@ func (d *direct) close() error {
 	return unix.Close(d.fd)
 }
 
-// WriteDirect saves the copy to the page cache, and the next sync's search for dirty pages. That is
-// 15 % of a cluster's CPU time for random writes of 4 KiB, and 20 % for 1 MiB.
+// WriteDirect implements File. It saves the copy to the page cache, and the next sync's search for dirty pages, which
+// together are a considerable share of a chunkserver's CPU time.
 func (f *osFile) WriteDirect(p []byte, off int64) (int, error) {
 	if !aligned(p, off) || f.direct.open(f.fd) < 0 {
 		return f.WriteAt(p, off)
@@ -78,7 +78,8 @@ func (f *osFile) WriteDirect(p []byte, off int64) (int, error) {
 	return done, nil
 }
 
-// WriteThrough implements filesys.WriteThrough. The direct descriptor has errors of its own.
+// WriteThrough implements File. It uses the direct descriptor, which has its own writeback error state, so SyncData
+// still reports the errors of other writes.
 func (f *osFile) WriteThrough(p []byte, off int64) error {
 	if !aligned(p, off) || f.direct.open(f.fd) < 0 {
 		return errors.ErrUnsupported
@@ -101,7 +102,7 @@ func (f *osFile) WriteThrough(p []byte, off int64) error {
 	return nil
 }
 
-// WriteThroughAsync implements filesys.WriteThroughAsync.
+// WriteThroughAsync implements File.
 func (f *osFile) WriteThroughAsync(p []byte, off int64) error {
 	if !aligned(p, off) || f.direct.open(f.fd) < 0 {
 		return errNoDirectIO
@@ -109,11 +110,11 @@ func (f *osFile) WriteThroughAsync(p []byte, off int64) error {
 	return aio.WriteDurable(f.direct.fd, p, off)
 }
 
-// OpenDirect serves Reads. Its descriptor lasts for one request, which costs little beside a large read, so that
-// an open chunk takes no second one.
+// OpenDirect returns a new descriptor with O_DIRECT, for Reads, which closes it after one request. Opening it costs
+// little compared with a large read, and an open chunk then needs no second descriptor.
 func (f *osFile) OpenDirect() (int, error) { return reopenDirect(f.fd, unix.O_RDONLY) }
 
-// WriteUncached implements filesys.WriteUncached.
+// WriteUncached implements File.
 func (f *osFile) WriteUncached(p []byte, off int64) error {
 	once := &osFile{fd: f.fd, fs: f.fs}
 	_, err := once.WriteDirect(p, off)
@@ -131,8 +132,8 @@ func aligned(p []byte, off int64) bool {
 	return len(p)%directAlign == 0 && off%directAlign == 0 && uintptr(unsafe.Pointer(unsafe.SliceData(p)))%directAlign == 0
 }
 
-// DirectSector implements filesys.DirectSector. It tries a direct read, which works on every kernel. btrfs
-// accepts any alignment, but uses the page cache for less than its own block.
+// DirectSector implements File. It finds the alignment by trying a direct read, which works on every kernel. btrfs
+// accepts any alignment, but uses the page cache for IO that is smaller than its own block.
 func (f *osFile) DirectSector() int64 {
 	const large = 4096
 	if f.kind() == unix.BTRFS_SUPER_MAGIC {

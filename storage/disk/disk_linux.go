@@ -16,9 +16,9 @@ import (
 func OS() FS { return &osFS{} }
 
 type osFS struct {
-	// noNowait: the file system does not support RWF_NOWAIT.
+	// noNowait says that the file system does not support RWF_NOWAIT.
 	noNowait atomic.Bool
-	// noCachestat: the kernel is older than 6.5, or a container forbids the system call cachestat.
+	// noCachestat says that the kernel is older than 6.5, or that a container forbids the system call cachestat.
 	noCachestat atomic.Bool
 }
 
@@ -29,8 +29,8 @@ func (*osFS) MkdirAll(path string) error {
 	return os.MkdirAll(path, 0o700)
 }
 
-// openDir avoids os.Open, which tries to add the directory to the poller. `go test` also notes and checks each name that
-// os.Open gets, which for all chunk stores of the tests takes most of a minute.
+// openDir opens a directory without os.Open, which would try to add it to the poller. Also, `go test` logs and checks
+// each name that is passed to os.Open, which is slow for the many directories of the tests' chunk stores.
 func openDir(path string) (*os.File, error) {
 	fd, err := openFollowing(path, unix.O_RDONLY|unix.O_DIRECTORY)
 	if err != nil {
@@ -120,8 +120,8 @@ func (*osFS) Allocated(path string) (int64, error) {
 // lastingInodes are the file systems whose inode numbers are the same after a restart.
 var lastingInodes = []int64{unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.F2FS_SUPER_MAGIC, unix.TMPFS_MAGIC}
 
-// Place implements Placer: the inode and when it was made. The number of the device is not part of it,
-// because it may change with a restart of the machine.
+// Place implements Placer with the inode's number and birth time. The device number is left out, because it may change
+// with a restart of the machine.
 func (*osFS) Place(path string) (string, error) {
 	var kind unix.Statfs_t
 	if err := unix.Statfs(path, &kind); err != nil {
@@ -184,13 +184,12 @@ func (f *osFile) TryReadAt(p []byte, off int64) (int, error) {
 	return n, nil
 }
 
-// writeUnit bounds one write to the page cache. A large write creates large folios, and later a
-// small write to a large folio goes through all of its blocks. That took 13 % of a cluster's CPU
-// time for random writes of 4 KiB into files that had been written 1 MiB at a time.
+// writeUnit bounds one write to the page cache. A large write creates large folios, and each later small write to such
+// a folio iterates over all of its blocks. That slows random writes of 4 KiB into files that were written sequentially.
 const writeUnit = 32 << 10
 
-// firstWrite returns how many of the n bytes at off go to the kernel in one call. A process may be killed between two
-// calls, so they meet at a page boundary of the file, never inside a sector.
+// firstWrite returns how many of the n bytes at off go to the kernel in the first call. A process may be killed between
+// two calls, so the split is at a page boundary of the file, and no sector is left half written.
 func firstWrite(off int64, n int) int {
 	const page = 4096
 	if n <= writeUnit {
@@ -200,7 +199,8 @@ func firstWrite(off int64, n int) int {
 }
 
 func (f *osFile) WriteAt(p []byte, off int64) (int, error) {
-	// Overwriting cached pages creates no folios, so it needs no bound. Asking pays only if it is one system call.
+	// Overwriting cached pages creates no folios, so it need not be split. Checking for that is worthwhile only with
+	// cachestat, which is a single system call.
 	cached := len(p) > 2*writeUnit && f.hasCachestat() && f.Uncached(off, int64(len(p))) == 0
 	done := 0
 	for done < len(p) {
@@ -248,10 +248,10 @@ func (f *osFile) WriteOut(off, length int64) error {
 // call might succeed although data is lost.
 func (f *osFile) SyncData() error { return unix.Fdatasync(f.fd) }
 
-// SyncDescriptor implements filesys.SyncDescriptor.
+// SyncDescriptor implements File.
 func (f *osFile) SyncDescriptor() (int, bool) { return f.fd, true }
 
-// DropCache implements filesys.DropCache.
+// DropCache implements File.
 func (f *osFile) DropCache() error {
 	if err := unix.Fadvise(f.fd, 0, 0, unix.FADV_DONTNEED); err != unix.ENOSYS {
 		return err

@@ -6,8 +6,8 @@ import (
 
 const hugePageBytes = 2 << 20
 
-// HugePage returns 2 MiB for direct IO, which are never freed. They are one huge page if the kernel has one: then
-// it pins one page for a write instead of hundreds, and the disk gets one segment.
+// HugePage returns a buffer of 2 MiB for direct IO, which is never freed. It is a huge page if the kernel has one. A
+// write then pins one page instead of hundreds, and reaches the disk as one segment.
 func HugePage() []byte {
 	if b := hugepage.Map(hugePageBytes); b != nil {
 		return b

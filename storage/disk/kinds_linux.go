@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file has what differs between file systems. Package filesys describes the exported methods.
+// This file has the operations that differ between file systems. FS and File document the exported methods.
 
 // Constants of Linux that package unix lacks.
 const (
@@ -32,21 +32,21 @@ func (f *osFile) kind() uint32 {
 	return uint32(st.Type)
 }
 
-// MayCopy implements filesys.MayCopy.
+// MayCopy implements FS.
 func (*osFS) MayCopy(path string) bool {
 	var st unix.Statfs_t
 	return unix.Statfs(path, &st) == nil && slices.Contains(copying, uint32(st.Type))
 }
 
-// SpaceLags implements filesys.SpaceLags.
+// SpaceLags implements FS.
 func (*osFS) SpaceLags(path string) bool {
 	var st unix.Statfs_t
 	return unix.Statfs(path, &st) == nil && uint32(st.Type) == unix.BTRFS_SUPER_MAGIC
 }
 
-// avoidCopying has btrfs overwrite an empty file in place. Otherwise each overwrite takes new space, and the old
-// extent is freed only when all of it is overwritten. btrfs then keeps no checksums of the file; stores have their own.
-// If it fails, the file works all the same, and WritesInPlace says what it does.
+// avoidCopying turns off copy-on-write for a new, empty file on btrfs. Otherwise each overwrite takes new space, and an
+// old extent is freed only when all of it is overwritten. btrfs then keeps no checksums of the file, but stores have
+// their own. If this fails, the file still works, and WritesInPlace returns false.
 func (f *osFile) avoidCopying() {
 	if f.kind() != unix.BTRFS_SUPER_MAGIC {
 		return
@@ -56,7 +56,7 @@ func (f *osFile) avoidCopying() {
 	}
 }
 
-// WritesInPlace implements filesys.WritesInPlace.
+// WritesInPlace implements File.
 func (f *osFile) WritesInPlace(off, length int64) bool {
 	switch kind := f.kind(); kind {
 	case unix.BTRFS_SUPER_MAGIC:
@@ -104,8 +104,8 @@ func (f *osFile) isUnshared(off, length int64) bool {
 	return true
 }
 
-// ExpectSize implements filesys.ExpectSize. XFS allocates ahead when a file grows, and keeps that space once a
-// later write lands beyond it: scattered writes of 4 KiB took 16 times their size. A file that has its size does not grow.
+// ExpectSize implements File. XFS preallocates space when a file grows, and keeps it once a later write lands beyond
+// it, so scattered small writes take many times their size. To avoid that, the file gets its full length at once.
 func (f *osFile) ExpectSize(size int64) {
 	var st unix.Stat_t
 	if f.kind() == unix.XFS_SUPER_MAGIC && unix.Fstat(f.fd, &st) == nil && st.Size < size {
@@ -113,8 +113,8 @@ func (f *osFile) ExpectSize(size int64) {
 	}
 }
 
-// HoleAt implements filesys.HoleAt. Data that passed for a hole would be lost, so it asks only the file systems that are
-// tested. ZFS has had versions that reported holes in files with recent writes.
+// HoleAt implements File. Data that is mistaken for a hole would be lost, so it uses SEEK_DATA only on the file systems
+// that are tested. Some versions of ZFS report holes in files with recent writes.
 func (f *osFile) HoleAt(off, length int64) int64 {
 	switch f.kind() {
 	case unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.TMPFS_MAGIC:
@@ -128,7 +128,7 @@ func (f *osFile) HoleAt(off, length int64) int64 {
 	return 0
 }
 
-// Preallocate implements filesys.Preallocate.
+// Preallocate implements File.
 func (f *osFile) Preallocate(size int64) {
 	_ = unix.Fallocate(f.fd, 0, 0, size) // otherwise each write allocates its blocks
 }

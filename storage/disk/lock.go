@@ -13,8 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// lockTextSize is the size of the lock file, in bytes. It never changes, so that the file can be
-// rewritten on a full disk. Where even that needs space, the lock works without its text.
+// lockTextSize is the size of the lock file, in bytes. It never changes, so that the file can be rewritten on a full
+// disk. If even that needs space, the lock works without its text.
 const lockTextSize = 128
 
 // TakeLock locks the file at path, which it creates if it is missing, and writes the process id and
@@ -39,8 +39,8 @@ func TakeLock(path, owner string) (*os.File, error) {
 	return f, nil
 }
 
-// ShareLock locks the file at path for reading, without changing it. Several processes may do so,
-// but TakeLock fails meanwhile. If there is no such file, it returns nil. backend.ErrBusy.
+// ShareLock locks the file at path for reading, without changing it. Several processes may do so, but TakeLock fails
+// meanwhile. It returns nil if there is no such file, and backend.ErrBusy if a process holds the exclusive lock.
 func ShareLock(path string) (*os.File, error) {
 	f, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -71,7 +71,7 @@ func ReleaseLock(f *os.File) error {
 func isFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
 
 func writeLockText(f *os.File, text string) error {
-	// The last three bytes stay as they are: see Stamp. A new file has the stamps.
+	// The last three bytes are two stamps and a newline, and are kept: see Stamp. A new file gets both stamps.
 	const room = lockTextSize - 3
 	end := []byte("\t\t\n")
 	_, _ = f.ReadAt(end, room)

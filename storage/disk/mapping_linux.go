@@ -20,7 +20,7 @@ func (f *osFile) Mmap(off int64, length int) (Mapping, error) {
 	return f.mmap(off, length, unix.MAP_SHARED)
 }
 
-// Mmap keeps stores from the file.
+// Mmap maps the file privately, so that stores into the mapping never reach it.
 func (f readOnlyFile) Mmap(off int64, length int) (Mapping, error) {
 	return f.mmap(off, length, unix.MAP_PRIVATE)
 }
@@ -30,7 +30,7 @@ func (f *osFile) mmap(off int64, length, flags int) (Mapping, error) {
 	return Mapping{Bytes: b, Unmap: func() error { return unix.Munmap(b) }}, err
 }
 
-// CacheID implements FS: the boot, the mount of the file system, and the file itself.
+// CacheID implements FS. It combines the identities of the boot, of the mount, and of the file.
 func (o *osFS) CacheID(path string) string {
 	boot, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
@@ -47,11 +47,12 @@ func (o *osFS) CacheID(path string) string {
 	return fmt.Sprintf("%s %s %s", strings.TrimSpace(string(boot)), mount, place)
 }
 
-// mountOf names the time from when the file system of path was mounted to when its last mount ends, within one boot. It
-// returns "" if it cannot.
+// mountOf returns an identity that stays the same from when the file system of path is mounted until its last mount
+// ends, within one boot. It returns "" if there is none.
 //
-// The id of a mount would differ in each container, and in each start of a service with a mount namespace. But the
-// kernel gives a file system a directory in /sys/fs for just that time, and does not reuse its inode number.
+// The mount id is only a fallback, because it differs in each container, and in each start of a service with a mount
+// namespace. Instead, mountOf uses the inode number of the file system's directory in /sys/fs. The kernel keeps that
+// directory for exactly this period, and does not reuse the number.
 func mountOf(path string) string {
 	var fs unix.Statfs_t
 	var file unix.Statx_t

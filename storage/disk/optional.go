@@ -1,8 +1,5 @@
 package disk
 
-// This file has the operations that only some implementations of FS and File offer. Each
-// function says what it does for an implementation that lacks the operation.
-
 // OpenStored opens a file so that reads return what the disk has: see DropCache.
 func OpenStored(fsys FS, path string) (File, error) {
 	f, err := fsys.Open(path)

@@ -7,7 +7,8 @@ import (
 	"os"
 )
 
-// WriteSynced creates or truncates a file that only its owner may read, has fill write it, and calls fsync.
+// WriteSynced creates a file that only its owner may read, or truncates an existing one. It calls fill to write the
+// content, and then fsync.
 func WriteSynced(path string, fill func(io.Writer) error) error {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {

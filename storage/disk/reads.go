@@ -13,8 +13,8 @@ import (
 // maxReadFiles bounds the descriptors that one Reads has open.
 const maxReadFiles = 16
 
-// Reads makes several calls of ReadDirect at the same time, as far as the files allow. The zero value is empty. Finish
-// must be called.
+// Reads collects direct reads from several files, and submits them to the disk together, with Linux AIO if possible.
+// The zero value is empty. The caller must call Finish.
 type Reads struct {
 	calls []aio.Call
 	// direct has a descriptor with O_DIRECT for each file of the calls.
@@ -25,7 +25,7 @@ type Reads struct {
 
 type directOpener interface{ OpenDirect() (fd int, err error) }
 
-// Add has p filled by the time that Finish returns. The file need not stay open.
+// Add adds a read of p from f at off, which is complete when Finish returns. The file need not stay open until then.
 func (r *Reads) Add(f File, p []byte, off int64) {
 	if r.err != nil || len(p) == 0 {
 		return
@@ -64,10 +64,10 @@ func (r *Reads) addCall(f directOpener, p []byte, off int64) (err error) {
 	return nil
 }
 
-// Then has Finish call do when the data is there.
+// Then registers a function that Finish calls after all reads have ended.
 func (r *Reads) Then(do func()) { r.after = append(r.after, do) }
 
-// Finish returns the first error of all reads.
+// Finish waits for all reads, and returns the first error.
 func (r *Reads) Finish() error {
 	r.run()
 	for _, do := range r.after {

@@ -36,8 +36,8 @@ func spaceIn(st *unix.Statfs_t) Space {
 // ReserveShare is the share of a disk that is reserved for metadata: one fiftieth, 2 %.
 const ReserveShare = 50
 
-// ReserveHysteresis: a full disk counts as full until a quarter of the reserve is free in addition
-// to the reserve, so that it does not change back and forth.
+// ReserveHysteresis keeps a disk from alternating between full and not full. After a refused write, the disk counts as
+// full until the reserve, that write, and another 1/ReserveHysteresis of the reserve are free.
 const ReserveHysteresis = 4
 
 const (
@@ -94,8 +94,8 @@ func (r *Reserve) Room() int64 {
 
 func reserved(s Space) int64 { return min(s.Total/ReserveShare, maxReserve) }
 
-// Full checks the disk. If it is full, what describes that, otherwise it is "". reserve is the size
-// of the reserve in bytes.
+// Full checks the disk. If it is full, what is a description of that, and otherwise "". reserve is the size of the
+// reserve in bytes.
 func (r *Reserve) Full() (what string, reserve int64, err error) {
 	space, err := r.space()
 	if err != nil || space.Total == 0 {

@@ -2,18 +2,21 @@ package disk
 
 import "os"
 
-// Stamp is the offset of a tab at the end of a lock file of package disk. TakeLock puts all stamps into a new
-// file and keeps them in an existing one. A release that does not know a stamp writes a space there whenever it takes the lock.
+// Stamp detects that an older release has used a data directory, and so may have outdated a file that it does not know.
+// A stamp is a tab near the end of the lock file, and its value is the tab's offset. TakeLock puts all stamps into a
+// new file, and keeps those of an existing one. A release that does not know a stamp overwrites it with a space
+// whenever it takes the lock.
 type Stamp int64
 
 const (
-	// ManifestStamp is known to the releases after e3a6921.
+	// ManifestStamp is known to the releases after 0.2.0.
 	ManifestStamp Stamp = 126
 	// ShadowStamp is known to the releases after 0.5.0.
 	ShadowStamp Stamp = 125
 )
 
-// IsIn reports that no release without the stamp has held the lock since the file was made or stamped.
+// IsIn reports whether the stamp is intact: no release that does not know it has held the lock since the file was
+// created or stamped.
 func (s Stamp) IsIn(lock *os.File) bool {
 	var b [1]byte
 	n, _ := lock.ReadAt(b[:], int64(s))

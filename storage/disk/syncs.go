@@ -9,11 +9,12 @@ import (
 // MaxSyncs is how many files SyncTogether takes.
 const MaxSyncs = aio.MaxBatch
 
-// SyncTogether is SyncData for each file, and returns their errors. All fdatasyncs run at the same time, so that the kernel
-// serves many of them with one flush of the disk's cache. Files for which it has no AIO are synced by so many goroutines.
+// SyncTogether calls SyncData for each file, and returns their errors. It submits all fdatasyncs at once with Linux
+// AIO, so that the kernel serves many of them with one flush of the disk's cache. If AIO is not available, up to
+// goroutines files are synced at a time.
 //
-// One fdatasync cannot stand for the others, even after their data was written: only the file system knows whether a file
-// has metadata without which its data would be lost.
+// A single fdatasync after the writeback of all files would not be enough: only the file system knows whether another
+// file has unsynced metadata without which its data would be lost.
 func SyncTogether(files []File, goroutines int) []error {
 	calls := make([]aio.Call, len(files))
 	all := true

@@ -11,15 +11,16 @@ import (
 
 // ballastName is a file that holds space for the metadata, and has no content.
 //
-// On a file system that copies on write, every change of the metadata needs free space, whatever was allocated for
-// it in advance. The reserve alone does not keep that space, because other programs ignore it.
+// On a file system that copies on write, every change of the metadata needs free space, even if its file was
+// preallocated. The reserve alone does not protect that space, because other programs ignore it. So the ballast is
+// deleted when the disk is nearly full. That frees nothing if a snapshot of the file system includes it.
 const ballastName = "ballast"
 
 // maxBallast is enough for hundreds of changes of the metadata.
 const maxBallast = 16 << 20
 
-// maintainBallast makes the ballast while the disk has room, and removes it when the disk is nearly full. The next call
-// repeats what has failed.
+// maintainBallast creates the ballast while the disk has room, and deletes it when the disk is nearly full. Errors are
+// ignored, because the next call tries again.
 func (d *dataDir) maintainBallast() {
 	if d.readOnly || !disk.OS().MayCopy(d.path) {
 		return
@@ -29,7 +30,7 @@ func (d *dataDir) maintainBallast() {
 		return
 	}
 	path := filepath.Join(d.path, ballastName)
-	// With the ballast freed, the disk is still within its reserve, so that chunks do not take the space.
+	// The ballast is at most half of the reserve. So deleting it does not make room for chunks.
 	size := min(space.Total/disk.ReserveShare/2, maxBallast)
 	info, err := os.Lstat(path)
 	switch exists := err == nil && info.Size() > 0; {

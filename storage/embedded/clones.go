@@ -9,7 +9,7 @@ import (
 
 var _ backend.Clones = fencingMeta{}
 
-// CloneVolume implements backend.Clones. The chunk store hears of the clone when it is opened.
+// CloneVolume implements backend.Clones. The chunk store learns of the clone when it is opened: see announceClone.
 func (m fencingMeta) CloneVolume(ctx context.Context, snapshot backend.VolumeID, name string) (backend.VolumeInfo, error) {
 	if m.b.ReadOnly() {
 		return backend.VolumeInfo{}, fmt.Errorf("create clone: the disk is %w", backend.ErrReadOnly)
@@ -33,7 +33,8 @@ func (m fencingMeta) CloneBackup(ctx context.Context, spec backend.VolumeSpec, b
 	return m.MDS.CloneBackup(ctx, spec, backup, access)
 }
 
-// announceClone tells the chunk store of a new clone, whose changes must go to layers.
+// announceClone loads the versions of a clone into the chunk store, unless that has been done. All changes of a clone
+// must go to layers.
 func (b *Backend) announceClone(ctx context.Context, v backend.VolumeInfo) error {
 	if v.Source == 0 {
 		return nil

@@ -17,8 +17,9 @@ import (
 // maxRanges bounds the ranges that a problem or an event names.
 const maxRanges = 8
 
-// reportDamage keeps a problem up for as long as the chunk store knows of damage. It looks the names up each time,
-// because its cure would destroy the data of another volume that has taken a name.
+// reportDamage reports a problem for as long as the chunk store knows of damage. It looks up the volumes' names each
+// time: the problem advises overwriting the blocks, and under an outdated name that would destroy the data of another
+// volume.
 func (b *Backend) reportDamage(store *chunkstore.Store) {
 	damage := store.Damage()
 	if len(damage) == 0 {
@@ -37,7 +38,8 @@ func (b *Backend) reportDamage(store *chunkstore.Store) {
 			"overwrite them and remove the snapshots that have them, or restore the volume from a backup"))
 }
 
-// named returns the first ranges, with the name of their volume and their offset in it, as far as the metadata know them.
+// named returns the first maxRanges ranges, each with the name of its volume and its offset in that, as far as the
+// metadata know them.
 func (b *Backend) named(ranges []backend.LostRange) []backend.LostRange {
 	ranges = slices.Clone(ranges[:min(len(ranges), maxRanges)])
 	if err := b.mds.NameRanges(b.background, ranges); err != nil {

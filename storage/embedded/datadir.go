@@ -181,8 +181,8 @@ func (d *dataDir) identify() error {
 	return nil
 }
 
-// initialise creates the data directory. It writes the identity last, so that after a crash, it
-// starts again.
+// initialise creates the data directory. It writes the identity last, so a crash leaves a directory that the next start
+// initialises again.
 func (d *dataDir) initialise() error {
 	if err := d.discardRemains(); err != nil {
 		return err
@@ -193,7 +193,7 @@ func (d *dataDir) initialise() error {
 		}
 	}
 	d.identity = newIdentity()
-	// It gets its name when it is complete, so that there is never an incomplete meta.db.
+	// Create the metadata under a temporary name, so that there is never an incomplete meta.db.
 	m, err := mds.Open(d.metaFile()+tmpSuffix, mds.Options{StoreID: d.identity.UUID})
 	if err != nil {
 		return advise(err)

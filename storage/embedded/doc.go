@@ -8,7 +8,9 @@
 //	meta/meta.db    names, segments, leases, recycle bin (package mds)
 //	chunks/         chunk files (package chunkstore)
 //	chunks.manifest the chunk files that must exist; made from chunks/ if it is missing
-//	ballast         on btrfs and XFS: space that is given up when the disk is full
+//	chunks.shadow   checksums that are not in the chunk files yet, for use after a kill
+//	scrub           the progress of the scrub
+//	ballast         on btrfs and XFS: reserved space, deleted when the disk is nearly full
 //
 // Open creates the data directory if it is missing or empty, or if its creation was interrupted. It
 // refuses any other directory without an identity. It changes nothing before it has the lock, which
@@ -19,15 +21,15 @@
 //
 // # Background work
 //
-// One goroutine purges the recycle bin (mds.Purger), and one gives back the space of removed
-// snapshots. Another one checks whether the disk is full or has become read-only. After Open, one
-// deletes chunk files that belong to no segment. Close stops them and waits.
+// One goroutine purges the recycle bin (mds.Purger), and one frees the space of removed snapshots and of rollbacks. One
+// checks whether the disk is full or has become read-only. One finishes the crash recovery of the chunks, and then
+// scrubs them. After Open, one deletes chunk files that belong to no segment. Close stops them all and waits.
 //
 // # Snapshots
 //
-// CreateSnapshots first stores that snapshots are being made, and new versions for their volumes. Then
-// it tells the chunk store, which writes all of them under the new versions from one moment on, and
-// flushes them. Then the snapshots are complete. If the process dies before, the next one forgets them.
+// CreateSnapshots first records the snapshots as unfinished in the metadata, with new versions for their volumes. Then
+// it passes the versions to the chunk store, which switches all these volumes at one moment, and flushes the volumes.
+// Finally it marks the snapshots as finished. If the process dies before that, the next one discards them.
 //
 // # Fencing
 //

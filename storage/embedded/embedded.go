@@ -42,7 +42,8 @@ type Options struct {
 	Expired func(backend.VolumeInfo)
 	// ScrubEvery is how often all data is read and verified. 0 is DefaultScrubEvery, and below 0 is never.
 	ScrubEvery time.Duration
-	// Recomputed, if set, is told once for each volume which blocks have got a new checksum after a power cut.
+	// Recomputed, if set, is called with a volume's name and a description of its blocks that got a new checksum after
+	// a power cut. It is called once for each such volume.
 	Recomputed func(volume, blocks string)
 	// Chunks configures the chunk store of a data directory.
 	Chunks chunkstore.Options
@@ -53,8 +54,8 @@ type Options struct {
 	Inventory []byte
 	// ReadOnly opens an existing directory, and never writes to it.
 	ReadOnly bool
-	// OrReadOnly does so only if the file system is read-only, and then reports a trouble. Without
-	// it, Open refuses a read-only file system.
+	// OrReadOnly acts like ReadOnly if the file system is read-only, and reports that as a problem. Without it, Open
+	// refuses a read-only file system.
 	OrReadOnly bool
 	// StoreKeys seal the secrets in the records of a data directory. Without them, sealed secrets stay sealed.
 	StoreKeys *storekey.Ring
@@ -72,7 +73,8 @@ type Backend struct {
 
 	purger *mds.Purger // nil if the directory is read-only
 
-	// See watch and memoryLeases.
+	// These fields describe the state of the disk, which watch keeps up to date. leases is used once the metadata
+	// cannot be written.
 	readOnly    atomic.Bool
 	troubles    backend.Troubles
 	lostSecrets *backend.Troubles // nil in memory

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// formatVersion is that of the data directory. The metadata and the chunks have their own.
+	// formatVersion is the format version of the data directory. The metadata and the chunks have their own.
 	formatVersion = 1
 	// maxIdentity bounds the identity file, in bytes.
 	maxIdentity = 4096

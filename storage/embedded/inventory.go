@@ -11,8 +11,9 @@ import (
 // MaxInventory is the longest Inventory, in bytes.
 const MaxInventory = 2 * chunkstore.MaxInventory
 
-// inventory lists the chunks of a data directory. It is valid while the metadata have the same
-// number of changes: before a chunk changes, its volume is opened, which changes the metadata.
+// inventory lists the chunks of a data directory, for the gateway that replaces this one: see chunkstore.Inventory. It
+// is valid as long as the metadata's change counter equals Changes. That suffices because a volume must be opened
+// before its chunks can change, and opening it changes the metadata.
 type inventory struct {
 	UUID    string `json:"uuid"`
 	Changes uint64 `json:"changes"`
@@ -30,7 +31,8 @@ func (b *Backend) Sync(ctx context.Context) error {
 // Inventory returns a value for Options.Inventory, or nil. Call it after Close.
 func (b *Backend) Inventory() []byte { return b.inventory }
 
-// makeInventory needs closed chunks and open metadata.
+// makeInventory returns the encoded inventory, or nil if there is none. The chunk store must be closed, and the
+// metadata still open.
 func (b *Backend) makeInventory() []byte {
 	chunks, onDisk := b.chunks.(*chunkstore.Store)
 	db, counting := b.db.(store.ChangeCounter)

@@ -12,9 +12,9 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds"
 )
 
-// memoryLeases are leases that are kept in memory because the metadata cannot be written. So
-// volumes can still be opened and read. It is safe: no other process has the directory, the chunk
-// store learns every epoch, and the next process ends all leases anyway.
+// memoryLeases keeps leases in memory when the metadata cannot be written, so that volumes can still be opened and
+// read. That is safe: no other process writes to the directory, the chunk store learns every epoch, and the next
+// process ends all leases anyway.
 type memoryLeases struct {
 	mu sync.Mutex // guards all below
 	// cause is why the metadata cannot be written, nil if they can.

@@ -16,8 +16,9 @@ const manifestName = "chunks.manifest"
 
 // manifestFile returns the path of the manifest, "" if there is none to rely on.
 //
-// Releases without a manifest remove chunk files and leave their entries. They also overwrite the stamp in the
-// lock file. So a manifest is outdated if the stamp is gone.
+// A release that does not know the manifest removes chunk files without unlisting them, which would later look like
+// data loss. Such a release also erases the stamp in the lock file. So if the stamp is gone, the manifest is outdated,
+// and is deleted.
 func (d *dataDir) manifestFile(log *slog.Logger) (string, error) {
 	path := filepath.Join(d.path, manifestName)
 	switch {
@@ -43,8 +44,8 @@ func (d *dataDir) manifestFile(log *slog.Logger) (string, error) {
 // shadowName is the file that keeps the checksums when the process is killed: see chunkstore.Options.Shadow.
 const shadowName = "chunks.shadow"
 
-// shadowFile returns the path of the shadow, "" if there is none to rely on. It is outdated if a release without a shadow
-// has had the directory since.
+// shadowFile returns the path of the shadow, or "" if there is none to rely on. It deletes a shadow that is outdated,
+// because a release that does not know it has used the directory since.
 func (d *dataDir) shadowFile() string {
 	path := filepath.Join(d.path, shadowName)
 	if d.lock != nil && disk.ShadowStamp.IsIn(d.lock) {

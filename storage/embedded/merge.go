@@ -14,12 +14,12 @@ import (
 const (
 	// mergeRetry is the pause after layers could not be merged.
 	mergeRetry = 10 * time.Minute
-	// The merger rests after each chunk, for the time of its work divided by mergePause. Most of that
-	// time it has only waited for the disk.
+	// After each chunk, the merger pauses for the time that the chunk took, divided by mergePause. The pause is short
+	// because most of that time is spent waiting for the disk.
 	mergePause = 4
 )
 
-// mergeLayers gives back the space of removed snapshots and of rollbacks until Close.
+// mergeLayers frees the space of removed snapshots and of rollbacks, until Close.
 func (b *Backend) mergeLayers(store *chunkstore.Store) {
 	// The first round is for what the last process has left.
 	for pause := time.Duration(0); waits.Nap(b.background, pause, b.mds.Reapable()); {
@@ -36,7 +36,7 @@ func (b *Backend) mergeLayers(store *chunkstore.Store) {
 func (b *Backend) mergeAll(store *chunkstore.Store) (first error) {
 	s := &b.snapshots
 	s.mu.Lock()
-	first = b.forgetRemoved(b.background) // sources go with their last clone
+	first = b.forgetRemoved(b.background) // a snapshot that is kept for clones is removed with the last of them
 	due := s.unmerged
 	s.unmerged = map[backend.VolumeID]bool{}
 	s.mu.Unlock()
@@ -82,7 +82,8 @@ func (b *Backend) dropUnreached(ctx context.Context, store *chunkstore.Store, id
 	return errors.Join(b.mds.ForgetLinks(ctx, id, idle), b.loadVersions(ctx))
 }
 
-// mergeVolume goes on with the other chunks if one fails, and returns the first error.
+// mergeVolume merges the layers of all chunks of a volume. If one chunk fails, it continues with the others, and
+// returns the first error.
 func (b *Backend) mergeVolume(ctx context.Context, store *chunkstore.Store, id backend.VolumeID) (first error) {
 	segments, err := b.mds.Segments(ctx, id)
 	if err != nil {
@@ -103,7 +104,7 @@ func (b *Backend) mergeVolume(ctx context.Context, store *chunkstore.Store, id b
 	return first
 }
 
-// rest waits, unless that is too short to matter.
+// rest pauses for d, unless that is too short to matter. It returns an error if the Backend is being closed.
 func (b *Backend) rest(d time.Duration) error {
 	if d >= time.Millisecond {
 		waits.Sleep(b.background, d)

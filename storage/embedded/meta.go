@@ -10,7 +10,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds"
 )
 
-// fencingMeta is the MDS, but tells the chunk store each new epoch before OpenVolume returns.
+// fencingMeta wraps the MDS. It passes each new epoch to the chunk store before OpenVolume returns, and keeps the chunk
+// store informed of snapshots and clones.
 type fencingMeta struct {
 	*mds.MDS
 	b *Backend
@@ -51,7 +52,7 @@ func (m fencingMeta) RemoveVolume(ctx context.Context, name string) (backend.Vol
 	return info, nil
 }
 
-// removeVolume refuses a volume if one of its snapshots is open.
+// removeVolume removes a volume from the metadata, unless one of its snapshots is open.
 func (m fencingMeta) removeVolume(ctx context.Context, name string) (backend.VolumeInfo, error) {
 	m.b.snapshots.mu.Lock()
 	defer m.b.snapshots.mu.Unlock()

@@ -12,13 +12,12 @@ type chunkLister interface {
 	ChunkIDs(ctx context.Context) ([]backend.ChunkID, error)
 }
 
-// orphanCandidates lists the chunks in the store before there are any operations. A chunk of the
-// list that is in no segment is an orphan: it cannot get into one later, as ids are never reused.
+// orphanCandidates lists the chunks in the store, before the first operation. A listed chunk that is in no segment is
+// an orphan. It cannot become part of a segment later, because ids are never reused.
 //
-// If a chunk has an id that the metadata have not allocated yet, somebody has restored an older
-// copy of the metadata. Then ids up to the newest chunk's are skipped, so that new segments do not
-// get old data. These chunks are never deleted as orphans, since the newer metadata may be restored
-// too.
+// If a chunk has an id that the metadata have not allocated yet, an older copy of the metadata has been restored. Then
+// all ids up to the newest chunk's are skipped, so that new segments do not get old data. Chunks with such ids are
+// never deleted as orphans, since the newer metadata may still be put back.
 func (b *Backend) orphanCandidates(chunks chunkLister) ([]backend.ChunkID, error) {
 	ids, err := chunks.ChunkIDs(b.background)
 	if err != nil || len(ids) == 0 {

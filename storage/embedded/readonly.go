@@ -16,7 +16,7 @@ import (
 // access says how the parts of a data directory are opened.
 type access struct {
 	readOnly bool
-	// forced: the file system is read-only, though the options did not ask for that.
+	// forced says that the directory is opened read-only because of its file system, not because of Options.ReadOnly.
 	forced bool
 }
 

@@ -17,9 +17,11 @@ import (
 const DefaultScrubEvery = 7 * 24 * time.Hour
 
 const (
-	// scrubName is a file that says how far the scrub has come. Its loss only restarts the week.
+	// scrubName is the file that records the progress of the scrub. If it is lost, the interval to the next scrub
+	// starts again.
 	scrubName = "scrub"
-	// scrubLook is the longest time between two looks whether a scrub is due, and the shortest between two updates of its file.
+	// scrubLook is the longest time between two checks whether a scrub is due, and the shortest time between two
+	// updates of the progress file during a scrub.
 	scrubLook = time.Minute
 	// maxScrubFile bounds what is read of that file.
 	maxScrubFile = 4096
@@ -29,7 +31,7 @@ const (
 type scrubProgress struct {
 	// Began is when the last scrub began.
 	Began time.Time `json:"began"`
-	// Next is the chunk file at which it goes on, or 0 if it is complete.
+	// Next is the chunk file at which the scrub continues, or 0 if it is complete.
 	Next backend.ChunkID `json:"next"`
 }
 
@@ -62,7 +64,7 @@ func (b *Backend) checkChunks(store *chunkstore.Store, every time.Duration) {
 	}
 }
 
-// scrub reads and verifies the files from progress.Next on: bits also rot where nobody reads.
+// scrub reads and verifies the files from progress.Next on, to find damage in data that no client reads.
 func (b *Backend) scrub(store *chunkstore.Store, progress *scrubProgress, every time.Duration) {
 	defer func() { b.writeProgress(*progress) }()
 	space, _ := disk.SpaceOf(b.dir.path) // without it, the scrub has its lowest rate
@@ -87,7 +89,8 @@ func (b *Backend) scrub(store *chunkstore.Store, progress *scrubProgress, every 
 	progress.Next = 0
 }
 
-// readProgress lets the time to the first scrub begin now if there is no usable file.
+// readProgress reads the progress file. If that is missing or unusable, it writes a new one, with which the interval to
+// the next scrub starts now.
 func (b *Backend) readProgress() (p scrubProgress) {
 	f, err := os.Open(filepath.Join(b.dir.path, scrubName))
 	if err == nil {

@@ -22,14 +22,14 @@ type snapshots struct {
 	mu waits.Mutex // serialises changes, and guards all below
 	// open counts the opens of each snapshot.
 	open map[backend.VolumeID]int
-	// loaded is what the chunk store knows.
+	// loaded has the versions that were last passed to the chunk store.
 	loaded map[backend.VolumeID]chunkstore.Versions
 	// unmerged has the volumes that may have layers to merge.
 	unmerged map[backend.VolumeID]bool
 }
 
-// loadVersions tells the chunk store of the snapshots that have come or gone, and of those of some volumes in any
-// case. Caller holds snapshots.mu.
+// loadVersions passes versions from the metadata to the chunk store: those of the volumes whose versions have changed,
+// and those of the volumes in also. Caller holds snapshots.mu.
 func (b *Backend) loadVersions(ctx context.Context, also ...backend.VolumeID) error {
 	store, ok := b.chunks.(*chunkstore.Store)
 	if !ok {
@@ -54,15 +54,15 @@ func (b *Backend) loadVersions(ctx context.Context, also ...backend.VolumeID) er
 			s.unmerged[id] = true
 		}
 	}
-	if err := store.SetVersions(context.WithoutCancel(ctx), of); err != nil { // the MDS names a change only once
+	if err := store.SetVersions(context.WithoutCancel(ctx), of); err != nil { // the MDS reports each change only once
 		return err
 	}
 	maps.Copy(s.loaded, of)
 	return nil
 }
 
-// forgetRemoved takes the snapshots that were removed from the metadata and the chunk store. Caller holds
-// snapshots.mu.
+// forgetRemoved deletes the records of removed snapshots from the metadata, and updates the chunk store's versions.
+// Caller holds snapshots.mu.
 func (b *Backend) forgetRemoved(ctx context.Context) error {
 	if err := b.mds.ForgetUnfinished(ctx); err != nil {
 		return err
@@ -87,7 +87,7 @@ func (m fencingMeta) CreateSnapshots(ctx context.Context, names []string) ([]bac
 		return nil, err
 	}
 	ids := each.Map(infos, func(info backend.VolumeInfo) backend.VolumeID { return info.ID })
-	ctx = context.WithoutCancel(ctx) // what has begun must end
+	ctx = context.WithoutCancel(ctx) // snapshots that have begun must be finished or discarded
 	// From here on, all volumes are written under new versions.
 	if err = b.loadVersions(ctx); err == nil {
 		err = flushVolumes(store, ids)
@@ -104,7 +104,7 @@ func (m fencingMeta) CreateSnapshots(ctx context.Context, names []string) ([]bac
 	return infos, nil
 }
 
-// flushVolumes makes durable what snapshots show.
+// flushVolumes flushes the volumes of these snapshots, which makes the snapshots' data durable.
 func flushVolumes(store *chunkstore.Store, snapshots []backend.VolumeID) error {
 	var all errgroup.Group
 	for _, id := range snapshots {
@@ -137,8 +137,8 @@ func (m fencingMeta) RemoveSnapshot(ctx context.Context, name string) (backend.V
 
 var _ backend.Linker = fencingMeta{}
 
-// LinkVolume implements backend.Linker. The space comes back in the background, unless the disk is full: the next write
-// would then fail for lack of it.
+// LinkVolume implements backend.Linker. Normally the layers that are no longer needed are deleted in the background. On
+// a full disk LinkVolume deletes them itself, because the next write would fail for lack of space.
 func (m fencingMeta) LinkVolume(ctx context.Context, to backend.VolumeID, epoch backend.Epoch) error {
 	b := m.b
 	store, ok := b.chunks.(*chunkstore.Store)

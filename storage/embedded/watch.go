@@ -49,7 +49,7 @@ func (b *Backend) watch(chunks *chunkstore.Store) {
 		if b.ReadOnly() {
 			continue
 		}
-		// An update without changes writes nothing, and fails once any commit has.
+		// Probe the metadata: an empty update writes nothing, but fails if any earlier commit has failed.
 		if err := b.db.Update(b.background, func(store.Txn) error { return nil }); err != nil {
 			b.metadataFailed(err)
 		}
@@ -82,16 +82,15 @@ func (b *Backend) CheckDisk() {
 	}
 }
 
-// reportMissingFiles tells of lost chunk files before a client reads them.
+// reportMissingFiles reports lost chunk files as a problem, without waiting for a client to read them.
 func (b *Backend) reportMissingFiles() {
 	if s, ok := b.chunks.(*chunkstore.Store); ok {
 		b.troubles.Report(troubleFiles, s.MissingFilesProblem())
 	}
 }
 
-// turnReadOnly makes the Backend read-only until the next process, even if the file system becomes
-// writable again. It became read-only after an error, which may have lost data that was only in the
-// cache.
+// turnReadOnly makes the Backend read-only for the rest of the process, even if the file system becomes writable again.
+// A file system turns read-only after an error, which may have lost data that was only in the page cache.
 func (b *Backend) turnReadOnly() {
 	if b.readOnly.Swap(true) {
 		return

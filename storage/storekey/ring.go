@@ -1,7 +1,7 @@
-// Package storekey keeps the secrets in records unreadable for whoever has only the metadata.
+// Package storekey encrypts the secrets in records, so that a copy of the metadata does not reveal them.
 //
-// The metadata lie on data disks and in backups, which leave the site. The store key lies in a file elsewhere. It seals
-// each secret by itself, so a record whose key is lost still says all that is no secret.
+// The metadata are on data disks and in backups, which leave the site. The store key is in a file elsewhere. Each
+// secret is encrypted ("sealed") separately, so the rest of a record stays readable if the key is lost.
 package storekey
 
 import (
@@ -36,20 +36,22 @@ const (
 // key is a key of AES-256.
 type key [32]byte
 
-// Ring has the keys of a file, and all others that this process has seen. It only grows, so rings can be merged in any
-// order, and a file that is deleted or replaced while the process runs gets its keys back. A nil Ring has no key.
+// Ring has the keys in a key file, and all other keys that this process has seen. It only grows, so rings can be merged
+// in any order. If the file is deleted or replaced while the process runs, the next Refresh writes the missing keys
+// back. A nil Ring has no key.
 type Ring struct {
 	path string
-	// updating is held while the file is compared with keys.
+	// updating serialises the updates of keys, sealer and the file.
 	updating sync.Mutex
-	// keys is never nil. A slice that it has pointed to is not changed.
+	// keys is never nil. It is replaced as a whole, and a published slice is never modified.
 	keys atomic.Pointer[[]key]
-	// sealer is the last key that the file had when it was last read or written, else one that was merged, or nil. So a key
-	// that a user appends, and has a copy of, seals from then on.
+	// sealer is the key that seals new secrets. It is the last key in the file, as of the last read or write. So a user
+	// can append a key of which they have a copy, and it is used from then on. If the file has had no key, sealer is a
+	// merged key, or nil.
 	sealer atomic.Pointer[key]
 }
 
-// Load returns the ring of a file, which need not exist. Refresh tells what is wrong with the file.
+// Load returns the ring of a key file, which need not exist. It ignores errors; call Refresh to get them.
 func Load(path string) *Ring {
 	r := &Ring{path: path}
 	r.keys.Store(new([]key))
@@ -79,13 +81,14 @@ func (r *Ring) IsUnreadable() bool {
 // Export returns all keys in the form of the file.
 func (r *Ring) Export() []byte { return encode(r.all()) }
 
-// Refresh takes in the keys that the file has gained, and writes those that it lacks.
+// Refresh adds the file's new keys to the ring, and appends the ring's other keys to the file.
 func (r *Ring) Refresh() error { return r.update(nil, false) }
 
 // Ensure is Refresh, and makes a key if there is none.
 func (r *Ring) Ensure() error { return r.update(nil, true) }
 
-// Merge is Refresh with the keys that Export of another ring has returned. They are in use even if the file cannot be written.
+// Merge adds the keys that Export of another ring has returned, and then does a Refresh. The keys are usable even if
+// the file cannot be written.
 func (r *Ring) Merge(exported []byte) error {
 	keys, err := decode(exported)
 	if err != nil {
@@ -98,7 +101,7 @@ func (r *Ring) update(more []key, create bool) error {
 	r.updating.Lock()
 	defer r.updating.Unlock()
 	r.add(more)
-	if len(more) > 0 { // another MDS has it, so it can seal while this file is unusable
+	if len(more) > 0 { // another MDS stores this key, so it may seal even if our file is unusable
 		r.sealer.CompareAndSwap(nil, &more[0])
 	}
 	_, stored, err := r.read()
@@ -130,13 +133,13 @@ func (r *Ring) read() (text []byte, stored []key, err error) {
 	stored, err = decode([]byte(content))
 	r.add(stored)
 	if info, statErr := os.Stat(r.path); statErr == nil && len(stored) > 0 && info.Mode().Perm()&0o077 != 0 {
-		_ = os.Chmod(r.path, 0o600) // a shell has made it; a Secret of Kubernetes is read-only
+		_ = os.Chmod(r.path, 0o600) // the file may come from a shell; this fails for a read-only Kubernetes Secret
 	}
 	return []byte(content), stored, err
 }
 
-// complete appends the keys that the file lacks, or a new one if there are none at all. stored are the keys
-// of the file, which it returns as they are afterwards.
+// complete appends the ring's keys that the file lacks, or a new key if there is none at all. It returns the keys that
+// the file has afterwards. stored are those that it had at the last read.
 func (r *Ring) complete(stored []key) ([]key, error) {
 	dir := filepath.Dir(r.path)
 	if err := disk.MakePrivateDir(dir); err != nil {
@@ -169,7 +172,8 @@ func (r *Ring) complete(stored []key) ([]key, error) {
 	return append(stored, missing...), nil
 }
 
-// replace writes a file durably. Root gives it to the owner of its directory, whose server must be able to read it.
+// replace replaces a file atomically and durably. If root runs it, the file gets the owner of its directory, because
+// that user's server must be able to read it.
 func replace(path string, text []byte, dir *os.File) error {
 	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(dir.Name()), renameio.WithStaticPermissions(0o600))
 	if err != nil {
@@ -193,7 +197,7 @@ func replace(path string, text []byte, dir *os.File) error {
 	return dir.Sync()
 }
 
-// without returns those of keys that are not among others, each once.
+// without returns the keys that are not in others, without duplicates.
 func without(keys, others []key) (rest []key) {
 	for _, k := range keys {
 		if !slices.Contains(others, k) && !slices.Contains(rest, k) {
@@ -210,7 +214,8 @@ func encode(keys []key) (text []byte) {
 	return text
 }
 
-// decode skips damaged keys. It refuses a text of another kind, so that a wrong path never gets a key appended to it.
+// decode returns the keys in the text of a key file, and skips damaged ones. It refuses any other kind of text, so that
+// a key is never appended to a file whose path was given by mistake.
 func decode(text []byte) (keys []key, _ error) {
 	if len(text) > maxFile {
 		return nil, fmt.Errorf("%w: more than %d bytes of store keys", backend.ErrInvalid, maxFile)

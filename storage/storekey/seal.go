@@ -14,25 +14,28 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// A sealed secret is a JSON string: sealedPrefix, and in base64 the nonce, the ciphertext and the tag of AES-256-GCM. The
-// plaintext is the JSON string that it replaces, with its quotes. The record's key is the additional data, so that a sealed
-// secret opens in no other record.
+// A sealed secret is a JSON string: sealedPrefix, followed by the nonce, the ciphertext and the tag of AES-256-GCM in
+// base64. The plaintext is the JSON string that it replaces, with its quotes. The record's key is the additional data,
+// so a sealed secret cannot be decrypted in another record.
 const sealedPrefix = "curve-sealed1:"
 
-// secretMembers names the members of JSON objects whose strings are secrets, at any depth of a record below secretPrefixes.
+// secretMembers names the JSON object members whose string values are secrets. They count at any depth, but only in
+// records whose keys begin with one of secretPrefixes.
 var (
 	secretMembers  = []string{"secret", "key", "access_key", "secret_key", "session_token"}
 	secretPrefixes = []string{"backup/", "iscsi/", "mirror/", backend.TaskRecords}
 )
 
-// curvePrefix and an id with a slash precede the usual key in the records for a CurveBS cluster.
+// curvePrefix begins the keys of the records for a CurveBS cluster. They have the form cbs/ID/KEY, where KEY is the
+// usual key.
 const curvePrefix = "cbs/"
 
 // Prefixes returns the beginnings of the keys of all records that may have secrets.
 func Prefixes() []string { return append(slices.Clone(secretPrefixes), curvePrefix) }
 
-// IsSealed says whether a secret that was read from a record is still sealed, because its store key is missing. Such a
-// secret must not be used: it stands on every data disk. It can be written back to its record.
+// IsSealed reports whether a secret that was read from a record is still sealed, because its store key is missing. Such
+// a value must not be used as a password or key, since anyone with a data disk can read it. It may be written back to
+// its record.
 func IsSealed[T ~string | ~[]byte](secret T) bool {
 	return strings.HasPrefix(string(secret), sealedPrefix)
 }
@@ -40,12 +43,13 @@ func IsSealed[T ~string | ~[]byte](secret T) bool {
 // ErrMissing says that no store key opens a secret.
 var ErrMissing = fmt.Errorf("%w: the store key is missing", backend.ErrDenied)
 
-// Missing returns the error for the use of a sealed secret. cure says how it is entered again.
+// Missing returns the error for an attempt to use a sealed secret. secret names it, and cure says how to enter it
+// again.
 func Missing(secret, cure string) error {
 	return fmt.Errorf("%w for %s: put %s back, or %s", ErrMissing, secret, FileName, cure)
 }
 
-// Bytes is a secret that JSON has in base64, unless it is sealed.
+// Bytes is a binary secret. In JSON it is in base64, unless it is sealed.
 type Bytes []byte
 
 // MarshalText implements encoding.TextMarshaler.
@@ -134,8 +138,8 @@ func (k *key) cipher() cipher.AEAD {
 	return aead
 }
 
-// replaceSecrets returns the data of a record with what replace returns for each secret. Both are JSON strings with their
-// quotes. All other bytes stay as they are, including those behind an error of syntax.
+// replaceSecrets returns the data of a record with each secret replaced by the result of replace. Argument and result
+// are JSON strings with their quotes. All other bytes stay as they are, including any after a syntax error.
 func replaceSecrets(r backend.Record, replace func(secret []byte) []byte) []byte {
 	name := r.Key
 	if rest, found := strings.CutPrefix(name, curvePrefix); found {

@@ -108,8 +108,8 @@ func (q *queue) write(fd int, p []byte, off int64) error {
 	return q.outcome
 }
 
-// step reports whether the request has its outcome. The poller calls it once after it has forgotten earlier signals,
-// which is the moment to submit, and then after each signal.
+// step reports whether the request is complete. The poller calls it once after it has cleared earlier signals, which is
+// when step submits the request, and then after each signal.
 func (q *queue) step(uintptr) (done bool) {
 	if !q.submitted {
 		q.submitted, q.outcome = true, q.submit()
@@ -123,7 +123,8 @@ func (q *queue) step(uintptr) (done bool) {
 	return done || err != nil
 }
 
-// submit may block, for the file system's journal or a full queue of the disk, so Go's scheduler knows of the call.
+// submit submits the request. That may block, on the file system's journal or a full queue of the disk, so it uses
+// Syscall and not RawSyscall.
 func (q *queue) submit() error {
 	list := [1]*request{&q.request}
 	if _, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, q.context, 1, uintptr(unsafe.Pointer(&list))); errno != 0 {

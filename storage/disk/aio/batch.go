@@ -23,7 +23,8 @@ type Call struct {
 	Err error
 }
 
-// ErrRefused is the outcome of a call that the kernel has not accepted. It has no fdatasync for AIO before Linux 4.18.
+// ErrRefused is the outcome of a call that the kernel has not accepted. For example, AIO has no fdatasync before Linux
+// 4.18.
 var ErrRefused = errors.New("the kernel refuses AIO")
 
 const (
@@ -31,8 +32,8 @@ const (
 	opSyncData = 3 // IOCB_CMD_FDSYNC
 )
 
-// Do gives the kernel all calls together, and blocks one thread until all have ended. The disk so gets scattered reads in
-// one go, and fdatasyncs share the flushes of its cache.
+// Do submits all calls together, and blocks one thread until all have ended. So the disk gets scattered reads at once,
+// and fdatasyncs share the flushes of its cache.
 func Do(calls []Call) {
 	for i := range calls {
 		calls[i].Err = ErrRefused
@@ -47,7 +48,7 @@ func Do(calls []Call) {
 		n, _, errno := unix.Syscall6(unix.SYS_IO_GETEVENTS, b.context, uintptr(left), uintptr(left), uintptr(unsafe.Pointer(&b.completions)), 0, 0)
 		if errno == unix.EINTR {
 			continue
-		} else if errno != 0 { // The kernel may still write to the buffers, so nobody may get them back.
+		} else if errno != 0 { // The kernel may still write to the buffers, so Do must not return.
 			panic(os.NewSyscallError("io_getevents", errno))
 		}
 		for _, c := range b.completions[:n] {
@@ -102,7 +103,8 @@ func (b *batch) submit(calls []Call) int {
 	return int(n)
 }
 
-// RefuseBatches has Do refuse all calls of this process from now on. A process that has used AIO takes longer to end.
+// RefuseBatches makes Do refuse all calls of this process from now on. That avoids AIO contexts, which delay the exit
+// of a process.
 func RefuseBatches() {
 	batches.mu.Lock()
 	defer batches.mu.Unlock()

@@ -10,12 +10,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// contexts has the AIO contexts of one kind that are not in use. They last as long as the process, because destroying one
-// takes tens of milliseconds. There are as many as have been in use at the same time.
+// contexts is a pool of idle AIO contexts of one kind. They last as long as the process, because destroying one takes
+// tens of milliseconds. There are as many as have been in use at the same time. mu guards all fields.
 type contexts[T any] struct {
 	mu   sync.Mutex
 	idle []*T
-	// refusal is why the kernel gives no more: it lacks AIO, seccomp forbids it, or fs.aio-max-nr is used up.
+	// refusal is the reason why no more contexts can be created: the kernel lacks AIO, seccomp forbids it, or
+	// fs.aio-max-nr is used up.
 	refusal error
 }
 
