@@ -1,6 +1,7 @@
-// Package pairing has what a store knows of a mirror: which of its volumes belong to it, whether this site may write them,
-// and which snapshots the other site has. Each of the two sites keeps one Record. The MDS changes it in the same transaction
-// as the volumes and their snapshots, so that a group of volumes changes its role, or shows the next round, at one moment.
+// Package pairing defines what a store records about a mirror: which of its volumes belong to it, whether this site may
+// write them, and which snapshots the other site has. Each of the two sites keeps one Record, and the two share only a
+// random id. The MDS changes the record in the same transaction as the volumes and their snapshots, so all volumes of a
+// mirror change their role, or show the next round, at the same moment.
 package pairing
 
 import (
@@ -13,37 +14,42 @@ import (
 
 // Store is a backend.Meta whose volumes can be mirrored.
 type Store interface {
-	// PutMirror makes an update, and returns the record as it is stored. It returns backend.ErrConflict if the record has
-	// changed since it was read, and backend.ErrStaleEpoch if one of the opens has ended.
+	// PutMirror applies an update, and returns the record as it is stored. It returns backend.ErrConflict if the record
+	// has changed since it was read, and backend.ErrStaleEpoch if one of the opens in u.Epochs has ended.
 	PutMirror(ctx context.Context, u Update) (backend.Record, error)
-	// DateSnapshot gives a snapshot the time of the one of which it is a copy.
+	// DateSnapshot gives the copy of a snapshot the creation time of its original.
 	DateSnapshot(ctx context.Context, snapshot backend.VolumeID, at time.Time) error
 }
 
 // Update replaces the record of a mirror.
 type Update struct {
 	Record  Record
+	// Version is the version of the record to replace, or 0 to create it.
 	Version uint64
-	// Epochs are those of opens that must still own their volumes. They prove that nobody else has written since.
+	// Epochs names opens that must still own their volumes. They prove that no other writer has had the volumes since.
 	Epochs map[backend.VolumeID]backend.Epoch
-	// Sizes makes some of those volumes larger.
+	// Sizes grows some of those volumes.
 	Sizes map[backend.VolumeID]int64
-	// Create makes the volumes of a new secondary. The update is refused unless the volumes can get about Room more bytes.
+	// Create lists the volumes to create for a new secondary.
 	Create []backend.VolumeSpec
+	// Room makes the update fail unless the store has about so many free bytes for the volumes.
 	Room   int64
-	// Seal has snapshots with the record's SealName, and the names and times under which they become visible.
+	// Seal makes hidden snapshots visible. It maps the id of each snapshot that was created under the record's SealName
+	// to its final name and time.
 	Seal map[backend.VolumeID]Snapshot
-	// Remove deletes the record, and leaves ordinary volumes. Try only reports whether the update would be refused.
+	// Remove deletes the record, and leaves its members as ordinary volumes. Try only checks whether the update would
+	// succeed.
 	Remove, Try bool
 }
 
-// ErrSecondary refuses what would change a secondary, or would show it in the middle of a round.
+// ErrSecondary refuses an operation that would change a secondary, or would read it in the middle of a round.
 var ErrSecondary = fmt.Errorf("%w: it is the secondary of a mirror, which only the other site changes: use a snapshot or a clone of it, or `volume mirror promote`", backend.ErrBusy)
 
-// ErrOnlySends refuses what only a store that can receive rounds does.
+// ErrOnlySends refuses an operation that needs a store which can receive rounds.
 var ErrOnlySends = fmt.Errorf("%w: CurveBS can be the primary of a mirror, but takes no rounds: `volume copy` moves a volume there", backend.ErrNotSupported)
 
-// CheckWhole returns why clients cannot use what a volume in this state holds now, because it may be a mixture.
+// CheckWhole returns an error if clients cannot use a volume in this state, because it may hold a mixture of two
+// versions.
 func CheckWhole(state backend.VolumeState) error {
 	switch state {
 	case backend.VolumeRollingBack:

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// Prefix and the id of a mirror are the key of its record.
+	// Prefix, followed by the id of a mirror, is the key of its record.
 	Prefix = "mirror/"
 	// Format is the version of a Record.
 	Format = 1
@@ -21,23 +21,26 @@ const (
 	minEvery, maxEvery = time.Second, 30 * 24 * time.Hour
 )
 
-// State is the role of a site. In all but Primary, clients cannot write, and see the snapshots of Member.Shown.
+// State is the role of a site. In all states except Primary, clients cannot write, and see the snapshots in
+// Member.Shown.
 type State string
 
 const (
 	// Primary is the site whose clients write, and which sends rounds.
 	Primary State = "primary"
-	// Releasing is a former primary that has sent its last round, and still has to say so.
+	// Releasing is a former primary that has sent its last round, and has yet to tell the other site that it was the
+	// last.
 	Releasing State = "releasing"
-	// Secondary takes the rounds that follow the one which it shows.
+	// Secondary takes the rounds that continue the one which it shows.
 	Secondary State = "secondary"
-	// Released is a secondary that has all that the other site has written, and may be promoted without force.
+	// Released is a secondary that has everything that the other site has written, and may be promoted without force.
 	Released State = "released"
-	// Yielded is a secondary whose own state is kept as a snapshot, so it takes a round of any history.
+	// Yielded is a secondary after a forced demotion. Its own state is saved as a snapshot, so it takes a round of any
+	// history.
 	Yielded State = "yielded"
 	// Doubtful is a secondary after a restore of the metadata. Its volumes may hold writes that no snapshot has.
 	Doubtful State = "doubtful"
-	// Promoting takes no more rounds, and discards the unfinished one.
+	// Promoting is a site that is being promoted or removed. It takes no more rounds, and discards the unfinished one.
 	Promoting State = "promoting"
 )
 
@@ -57,32 +60,36 @@ type Record struct {
 	Peer  Peer          `json:"peer,omitzero"`
 	Every time.Duration `json:"every"`
 	BPS   int64         `json:"bps,omitempty"`
-	// Pending is the round that the primary has begun, and the secondary has not confirmed.
+	// Pending is the round that the primary has begun and the secondary has not yet confirmed.
 	Pending Round `json:"pending,omitzero"`
-	// The secondary has every write that was acknowledged before AsOf, by the clock of the primary. Fresh is that time by
-	// this site's clock or, during the first copy, the time of its last progress.
+	// AsOf is a time by the primary's clock. The secondary has every write that was acknowledged before it.
 	AsOf  time.Time `json:"as_of,omitzero"`
+	// Fresh is that time by this site's clock. During the first copy, it is the time of the last progress.
 	Fresh time.Time `json:"fresh,omitzero"`
-	// Tried is when the last round began, Sent how many bytes it has sent, and Error why it has failed. Refused says that
-	// only a command can end that error.
+	// Tried is when the last round began.
 	Tried   time.Time `json:"tried,omitzero"`
+	// Sent is how many bytes that round has sent.
 	Sent    int64     `json:"sent,omitempty"`
+	// Error says why that round has failed, or is "".
 	Error   string    `json:"error,omitempty"`
+	// Refused says that only a command can clear the error.
 	Refused bool      `json:"refused,omitempty"`
-	// DryRun says that a round has failed by its contents, so the next is read through and measured before any of it is
-	// sent. Pause, unless it is 0, is how long that one waits.
+	// DryRun says that a round has failed because of a damaged block or a full secondary. The next round is then read
+	// and measured before any of it is sent.
 	DryRun bool          `json:"dry_run,omitempty"`
+	// Pause is how long that next round waits, or 0.
 	Pause  time.Duration `json:"pause,omitempty"`
 	// Lacking names some of the snapshots of Member.Omitted.
 	Lacking []string `json:"lacking,omitempty"`
-	// WayBack is what the secondary has last told the primary of why its own address does not work, or "".
+	// WayBack is the secondary's last report of why its address of the primary does not work, or "".
 	WayBack string `json:"way_back,omitempty"`
-	// Other is what the other site has last said of itself.
+	// Other is what the other site has last reported about itself.
 	Other Contact `json:"other,omitzero"`
-	// Worker is a random token of whoever works on the mirror now, at the Gateway.
+	// Worker is the random token of the round or command that works on the mirror now, or "".
 	Worker  string `json:"worker,omitempty"`
+	// Gateway names the gateway of the present or the last worker.
 	Gateway string `json:"gateway,omitempty"`
-	// Nonce is new in each update, so that the MDS recognises one whose answer was lost.
+	// Nonce is new in each update, so that the MDS recognizes the retry of an update whose answer was lost.
 	Nonce string `json:"nonce,omitempty"`
 }
 
@@ -90,7 +97,7 @@ type Record struct {
 type Contact struct {
 	// Rival says that both sites are primaries.
 	Rival bool `json:"rival,omitempty"`
-	// Expires is the end of the certificate with which the other site connects, in Unix seconds, or 0.
+	// Expires is when the certificate with which the other site connects expires, in Unix seconds, or 0.
 	Expires int64 `json:"expires,omitempty"`
 }
 
@@ -101,19 +108,20 @@ type Member struct {
 	Name string `json:"name"`
 	// Shown is the version of the snapshot of the last complete round, or 0.
 	Shown uint32 `json:"shown,omitempty"`
-	// Shared has the versions of the snapshots that both sites have had. A secondary removes these when the primary has.
+	// Shared has the versions of the snapshots that both sites have had. A secondary removes such a snapshot once the
+	// primary has removed it.
 	Shared []uint32 `json:"shared,omitempty"`
 	// Omitted has the versions of the snapshots that the primary does not send, because they cannot be read or the
 	// secondary has too many.
 	Omitted []uint32 `json:"omitted,omitempty"`
-	// Equals, unless it is 0, is the version of a snapshot to which the volume of a secondary is known to be equal.
+	// Equals is the version of a snapshot that a secondary's volume is known to equal, or 0.
 	Equals uint32 `json:"equals,omitempty"`
 	// Partial says what the volume of a secondary holds while a snapshot arrives.
 	Partial Partial `json:"partial,omitzero"`
 }
 
-// Partial describes a volume that durably holds the snapshot Of up to the offset Next. Behind that, each block is as in Of
-// or as in Base, which is zero for an empty volume.
+// Partial describes a volume that durably holds the snapshot Of up to the offset Next. Beyond Next, each block is either
+// as in Of or as in Base. A zero Base stands for an empty volume.
 type Partial struct {
 	Of   Snapshot `json:"of"`
 	Base Snapshot `json:"base,omitzero"`
@@ -130,13 +138,14 @@ type Round struct {
 type Peer struct {
 	// Gateways are NBD URIs without an export. They are tried in turn.
 	Gateways []string `json:"gateways"`
-	// Host is the only machine on which they lead to that site, or "" for any.
+	// Host is the only machine from which those URIs reach the other site, or "" if any can.
 	Host string `json:"host,omitempty"`
-	// Names and Pool are for the volumes there, which may be created until the site has once Answered.
+	// Names and Pool describe the volumes at the other site.
 	Names    []string `json:"names"`
 	Pool     string   `json:"pool,omitempty"`
+	// Answered says that the other site has had the volumes at some time, so they are not created again.
 	Answered bool     `json:"answered,omitempty"`
-	// The certificate of this site, its key, and the authority of the other site are in PEM.
+	// Certificate and Key identify this site, and Authority verifies the other one. All are in PEM.
 	Certificate string `json:"certificate,omitempty"`
 	Key         string `json:"key,omitempty"`
 	Authority   string `json:"authority,omitempty"`

@@ -11,8 +11,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// Snapshot identifies the same contents at both sites, by the name and the time that travel with them. Versions cannot:
-// they differ between stores, and repeat after a restore of the metadata.
+// Snapshot identifies the same contents at both sites, by a name and a time that are sent with them. Versions cannot do
+// that, because they differ between stores and repeat after a restore of the metadata.
 type Snapshot struct {
 	Name string `json:"name"`
 	// Time is in Unix nanoseconds.
@@ -25,25 +25,25 @@ func SnapshotOf(v backend.VolumeInfo) Snapshot {
 	return Snapshot{name, v.CreatedAt.UnixNano()}
 }
 
-// Alias is the snapshot under the name that it gets where a different one has its own.
+// Alias returns the snapshot under the name that it gets at a site where a different snapshot already has its name.
 func (s Snapshot) Alias() Snapshot {
 	suffix := time.Unix(0, s.Time).UTC().Format("_20060102-150405.000")
 	return Snapshot{fmt.Sprintf("%.80s%s", strings.TrimSuffix(s.Name, suffix), suffix), s.Time}
 }
 
-// Is says whether two snapshots have the same contents.
+// Is reports whether two snapshots have the same contents. A snapshot and its Alias do.
 func (s Snapshot) Is(other Snapshot) bool { return s.Time == other.Time && s.Alias() == other.Alias() }
 
 // In says whether a list has the snapshot.
 func (s Snapshot) In(list []Snapshot) bool { return slices.ContainsFunc(list, s.Is) }
 
-// NewName returns a name for a snapshot that no other site chooses, even with the same clock.
+// NewName returns a name for a snapshot. A random suffix keeps two sites from choosing the same name at the same time.
 func NewName(kind string, now time.Time) string {
 	return kind + now.UTC().Format("-20060102-150405-") + strings.ToLower(rand.Text()[:6])
 }
 
-// The kinds of names are for a round, for the state that a site has given up, for what a lazy copy reads, and for what
-// an export or another copy reads.
+// The kinds for NewName. KindRound is for a round, KindDiverged for the state that a site has discarded, KindPin for the
+// source of a lazy copy, and KindLent for the source of an export or another copy.
 const KindRound, KindDiverged, KindPin, KindLent = "mirror", "diverged", "lazy-copy", "temporary"
 
 // KindBackup begins the name of a snapshot that was made for a backup.
@@ -58,7 +58,8 @@ var lentName = regexp.MustCompile(`^` + KindLent + nameEnd)
 // IsPin says whether the name of a snapshot or a clone is that of the source of a lazy copy.
 func IsPin(name string) bool { return pinName.MatchString(name) }
 
-// Travels says whether copies and mirrors carry the snapshot. They leave out those that only serve another transfer.
+// Travels reports whether copies and mirrors include the snapshot. They omit the snapshots that exist only for another
+// transfer.
 func (s Snapshot) Travels() bool {
 	return !s.IsRound() && !IsPin(s.Name) && !lentName.MatchString(s.Name)
 }
@@ -75,7 +76,7 @@ func IsSealName(name string) bool {
 	return is && ValidID(worker)
 }
 
-// Pins says whether a snapshot must stay, because clients see it or the next round may begin at it.
+// Pins reports whether a snapshot must be kept, because clients see it or the next round may use it as its base.
 func (r Record) Pins(id backend.VolumeID, s Snapshot) bool {
 	volume, version := id.Split()
 	i := slices.IndexFunc(r.Members, func(m Member) bool { return m.Volume == volume })

@@ -17,7 +17,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Announce keeps the record of this gateway until ctx ends, and then removes it. Meanwhile it follows the others.
+// Announce renews this gateway's portal record until ctx ends, and then removes it. While it runs, it also polls the
+// records of the other gateways.
 func (s *Portals) Announce(ctx context.Context) {
 	if s.records == nil {
 		return
@@ -42,15 +43,15 @@ func (s *Portals) Announce(ctx context.Context) {
 		if trouble {
 			pause = refreshEvery
 		}
-		if !waits.Nap(ctx, pause, s.listening) { // another listener is announced at once
+		if !waits.Nap(ctx, pause, s.listening) { // a new listener is announced at once
 			s.withdraw(ctx, key)
 			return
 		}
 	}
 }
 
-// announcePortal writes the record, whatever was in it, and returns its version. last is that of the
-// previous call, or 0.
+// announcePortal overwrites this gateway's record and returns the new version. last is the version that the previous
+// call returned, or 0. A newer version with other addresses shows that a second gateway uses the same portal group.
 func (s *Portals) announcePortal(ctx context.Context, key string, last uint64) (uint64, error) {
 	addresses := s.addresses()
 	if len(addresses) == 0 {
@@ -86,7 +87,8 @@ func (s *Portals) withdraw(ctx context.Context, key string) {
 	})
 }
 
-// Troubles reports another gateway that has the same portal group. flag is the one that sets the group.
+// Troubles reports a problem if another gateway uses the same portal group. flag is the command-line flag that sets the
+// group.
 func (s *Portals) Troubles(flag string) []backend.Trouble {
 	rival, present := s.rivals.Get(s.group)
 	if !present {
@@ -97,8 +99,8 @@ func (s *Portals) Troubles(flag string) []backend.Trouble {
 	return []backend.Trouble{backend.TroubleOf(p, rival.Since)}
 }
 
-// Announced returns the portals of all gateways for a protocol, and those among them that refuse writes. The portals
-// of a gateway that has crashed stay for some minutes.
+// Announced returns the portals of all gateways for a protocol, and the subset that refuses writes. The portals of a
+// gateway that has crashed stay in the list for portalLife.
 func Announced(ctx context.Context, shared Records, protocol string) (all, readOnly []string, _ error) {
 	s := NewPortals(protocol, 0, shared, nil)
 	err := s.refresh(ctx)

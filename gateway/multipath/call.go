@@ -13,83 +13,102 @@ import (
 type Outcome uint8
 
 const (
-	// Done says that the command has its result, which may be a failure.
+	// Done means that the command has its result, which may be a failure.
 	Done Outcome = iota
-	// Doubtful asks for a status after which the host repeats the command.
+	// Doubtful means that the command may be a late write and was not executed. The front end must return a status that
+	// makes the host retry it.
 	Doubtful
-	// Inaccessible says that this path cannot execute it.
+	// Inaccessible means that this path cannot execute the command.
 	Inaccessible
-	// Cancelled follows Call.Cancel, and Detached follows Lane.Close.
+	// Cancelled means that Call.Cancel was called, or that the call's context has ended.
 	Cancelled
+	// Detached means that the lane or its path was closed.
 	Detached
 )
 
 // executor is a command at the gateway that executes it. Its methods must not block.
 type executor interface {
-	// Plan checks the command against the unit. If it returns false, the command has failed.
+	// Plan checks the command against the unit and returns its span. If it returns false, the command has failed.
 	Plan() (Span, bool)
-	// Execute starts it, and calls Call.Executed when it is complete.
+	// Execute starts the command. The front end calls Call.Executed when the command is complete.
 	Execute()
-	// Refuse takes the place of Execute if the host may not use the volume, and gives the command a status for that.
+	// Refuse is called instead of Execute if the host may not use the volume. It sets the command's status from the
+	// error.
 	Refuse(error)
 }
 
-// Command is one that a host has sent to this gateway, with all its data.
+// Command is a command that a host has sent to this gateway, with all its data.
 type Command interface {
 	executor
-	// NeedsOwner is false if a standby can answer it.
+	// NeedsOwner reports whether only the owner can answer the command. It is false if a standby can.
 	NeedsOwner() bool
-	// Encode appends its description for RemoteSession.Command, and returns its data and the memory for its answer.
+	// Encode appends a description of the command to b, which RemoteSession.Command decodes at the owner. It also
+	// returns the data that the host has sent (out) and the memory for the data of the reply (in).
 	Encode(b []byte) (head []byte, out, in [][]byte)
-	// Decode takes the result from ForwardedCommand.Result, after n bytes of the answer have arrived.
+	// Decode stores the result that ForwardedCommand.Result has encoded at the owner. n bytes of data came with it.
 	Decode(result []byte, n int64) error
-	// Finish ends it, on any goroutine.
+	// Finish ends the command. It may be called on any goroutine.
 	Finish(Outcome)
 }
 
-// Call takes a command to wherever its unit is served, and again if the unit moves meanwhile. A front end has one in each
-// of its commands. On the owner it can do without Route, by TryEnter and Leave.
+// Call routes one command to the gateway that serves its unit, and routes it again if the unit moves meanwhile. A front
+// end embeds a Call in each of its commands. At the owner, the front end may skip Route and execute a command itself,
+// between TryEnter and Leave.
+//
+// One goroutine at a time works on a call. Only Cancel may run concurrently.
 type Call struct {
 	lane *Lane
-	// host is set at the gateway of the session, and visit at the owner of a forwarded command.
+	// host is the command, if the session is at this gateway. Otherwise it is nil.
 	host      Command
+	// forwarded is set instead of host if another gateway has forwarded the command.
 	forwarded *forwardedCall
+	// wanted cancels the call when it ends.
 	wanted    context.Context
 	cancelled atomic.Bool
-	// way is that of the last attempt, and planned says that span is from that attempt.
+	// routing is the routing under which the call was last attempted.
 	routing          *routing
+	// span is valid if planned is set. A new routing clears planned.
 	span             Span
+	// planned says that the command was planned under routing, and entered that the call is in order.running.
 	planned, entered bool
-	// counted says that it reads or writes, and lacked is the first permit that has not let it.
+	// counted says that the command is a read or a write; see Count.
 	counted bool
+	// lacked is the lane's permit at the time when the call first had to wait for one. Only a denial in a newer permit
+	// fails the call.
 	lacked  *permit
-	// place is its index among the running calls of the unit.
+	// place is the call's index in order.running while entered is set. order.mu guards it.
 	place int
-	// arrived is the number of the lane's refusals before the command.
+	// arrived is the value of Lane.refusals when the command arrived. The command can only be the retry of a write that
+	// was refused before that.
 	arrived uint64
+	// doubt is set while the call waits for proof that its host still uses the session.
 	doubt   *doubt
+	// sentOn is the owner's lane on which the call was last forwarded.
 	sentOn  *remoteLane
-	// crowded counts how often the owner has had no memory for it.
+	// crowded counts how often the owner has declined the call for lack of memory.
 	crowded int
+	// head is a buffer for the head of a frame. It is reused from command to command.
 	head    []byte
 }
 
-// Begin starts a call for a new command, which is cancelled when wanted ends. It returns the state of the path.
+// Begin starts a call for a new command, and returns the state of the path. The call is cancelled when wanted ends.
 func (c *Call) Begin(wanted context.Context, l *Lane, command Command) State {
 	*c = Call{lane: l, host: command, wanted: wanted, routing: l.path.routing.Load(), arrived: l.refusals.Load(), head: c.head}
 	return c.routing.State
 }
 
-// Count notes that the command is a read or a write, for the questions which gateway gets the unit's IO, and whether its
-// host is outdated.
+// Count marks the command as a read or a write. Only such commands count as load when the owner decides where the unit
+// goes, and only they are refused if their host is outdated.
 func (c *Call) Count() {
 	c.counted = true
 	c.lane.load.Add(1)
 }
 
+// stale reports whether the path's routing has changed since the call's last attempt.
 func (c *Call) stale() bool { return c.routing != c.lane.path.routing.Load() }
 
-// Displaced says that the unit has left or come since the command was planned, so that a failure is not final.
+// Displaced reports whether the path's routing has changed since the command was planned, as when the unit has moved. A
+// failure of the command is then not final. If the handle has lost its volume, Displaced first tells the path.
 func (c *Call) Displaced() bool {
 	if p := c.lane.path; !c.stale() {
 		if h := p.Handle(); h != nil && h.IsLost() {
@@ -99,7 +118,8 @@ func (c *Call) Displaced() bool {
 	return c.stale()
 }
 
-// TryEnter returns whether the front end may execute a command that it has planned itself. Leave or Executed must follow then.
+// TryEnter reports whether the front end may now execute a command that it has planned itself. If so, the front end must
+// call Leave or Executed afterwards.
 func (c *Call) TryEnter(s Span) bool {
 	c.span, c.planned = s, true
 	return c.routing.State == Owning && !c.stale() && c.isPermitted() && (!s.Effect || c.lane.path.order.enter(c) == admitted)
@@ -113,7 +133,8 @@ func (c *Call) Leave() {
 	c.planned = false
 }
 
-// Executed finishes a command. If it has failed because the unit has left this gateway, it follows the unit instead.
+// Executed finishes a command that the front end has executed. If the command has failed because the unit has left this
+// gateway, Executed routes it again instead.
 func (c *Call) Executed(failed bool) {
 	c.Leave()
 	if failed && (c.Displaced() || c.forwarded != nil && c.lane.closed.Load()) {
@@ -123,7 +144,7 @@ func (c *Call) Executed(failed bool) {
 	}
 }
 
-// Cancel ends a call soon if it is held. One that is forwarded ends when the owner has answered.
+// Cancel makes a held call end soon. A call that is already forwarded ends when the owner has replied.
 func (c *Call) Cancel() {
 	c.cancelled.Store(true)
 	c.lane.Sweep()
@@ -138,7 +159,8 @@ func (c *Call) finish(o Outcome) {
 	}
 }
 
-// Route has the command executed here or at the owner, or holds it until one of them can. It does not wait.
+// Route executes the command here or forwards it to the owner. If neither is possible yet, the path holds the call.
+// Route does not block.
 func (c *Call) Route() {
 	p := c.lane.path
 	if stirs := p.stirs.Load(); !c.step(p.routing.Load()) {
@@ -146,7 +168,8 @@ func (c *Call) Route() {
 	}
 }
 
-// step returns false if the call has to wait until its path is stirred.
+// step makes one attempt to advance the call under the routing w. It returns false if the call must be held until the
+// path's next reroute.
 func (c *Call) step(w *routing) bool {
 	d := c.doubt
 	if w != c.routing {
@@ -165,7 +188,7 @@ func (c *Call) step(w *routing) bool {
 		c.finish(Doubtful)
 	case w.State == Owning:
 		return c.execute()
-	case c.forwarded != nil: // its lane is closed if the unit really leaves
+	case c.forwarded != nil: // never forward it again: its lane closes if the unit really leaves
 		return false
 	case w.State == Forwarding:
 		return c.forward()
@@ -181,6 +204,8 @@ func (c *Call) step(w *routing) bool {
 	return true
 }
 
+// execute plans the command, checks the lane's permit and the order of writes, and starts the command. Like step, it
+// returns false if the call must be held.
 func (c *Call) execute() bool {
 	e, order, v := executor(c.host), &c.lane.path.order, admitted
 	if c.forwarded != nil {
@@ -220,11 +245,14 @@ func (c *Call) execute() bool {
 	return true
 }
 
+// question asks the host whether it still uses the session. If the host answers, proven is raised to stamp.
 func (c *Call) question(proven *atomic.Uint64, stamp uint64) {
 	c.doubt = &doubt{path: c.lane.path, proven: proven, stamp: stamp}
 	c.lane.session.ask(c.doubt)
 }
 
+// forward sends the command to the owner. It returns false if the lane has no counterpart there yet, or if the link has
+// ended.
 func (c *Call) forward() bool {
 	c.sentOn = c.lane.remoteOn(c.routing)
 	if c.sentOn == nil {
@@ -235,7 +263,7 @@ func (c *Call) forward() bool {
 	return c.routing.link.Call(&forward.Frame{Kind: runCommand, Lane: c.sentOn.id, Stamp: c.sentOn.proven.Load(), Head: head, Data: out}, in, c)
 }
 
-// crowdedPause is the wait before a command is sent again to an owner that has had no memory for it.
+// crowdedPause is the back-off before a command is sent again to an owner that had no memory for it.
 var crowdedPause = timing.Backoff{First: time.Millisecond, Last: 250 * time.Millisecond}
 
 // Replied implements forward.Caller.

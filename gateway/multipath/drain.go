@@ -14,12 +14,13 @@ import (
 // Remaining is a unit that a gateway still owns.
 type Remaining struct {
 	Volume string `json:"volume"`
-	// Why says what keeps it there, and is "" while it is on its way.
+	// Why says what keeps the unit at the gateway. It is "" if no move has failed yet.
 	Why string `json:"why"`
 }
 
-// Drain has a gateway give its units away and accept none, or ends that, or only looks if on is nil. It returns those
-// that are still there. The gateway is this one for "", or else the one with that name or on that machine.
+// Drain starts or ends the drain of a gateway, or changes nothing if on is nil. A draining gateway moves its units away
+// and accepts no others. Drain returns the units that the gateway still owns. name is that of a gateway or of its
+// machine, or "" for this gateway.
 func (m *Mesh) Drain(ctx context.Context, name string, on *bool) ([]Remaining, error) {
 	found := map[string]*peerState{}
 	if name == "" || name == m.Name || name == m.Host {
@@ -46,6 +47,7 @@ func (m *Mesh) Drain(ctx context.Context, name string, on *bool) ([]Remaining, e
 	return ask[[]Remaining](ctx, found[names[0]].link, drainGateway, on)
 }
 
+// drain is Drain for this gateway. It also serves drainGateway.
 func (m *Mesh) drain(_ context.Context, on *bool) (left []Remaining, _ error) {
 	news := on != nil
 	if news {

@@ -12,10 +12,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend/attach"
 )
 
-// The owner of a unit keeps outdated hosts out. It asks its gateway about each lane when the lane or the unit arrives, and
-// again before the lane's first write, which lists the host as a writer. A logout takes the host off that list.
+// A host is outdated if another writer has changed the volume since the host last used it, so its caches may be wrong.
+// The owner of a unit must refuse such a host. It asks its gateway for a permit when a lane is added or the unit
+// arrives. It asks again before the lane's first write, and the gateway then lists the host as a writer. A logout takes
+// the host off that list.
 
-// accessLevel is what a lane may do. Each includes the ones before it.
+// accessLevel is what a lane may do. A higher level includes the lower ones.
 type accessLevel uint32
 
 const (
@@ -23,15 +25,15 @@ const (
 	toWrite
 )
 
-// permit is the gateway's last answer about a lane. It holds for one way.
+// permit is the gateway's last decision on what a lane may do. It is immutable, and valid only under its routing.
 type permit struct {
 	routing *routing
 	granted accessLevel
-	// denial is why a further right was not granted, or nil if none was asked for.
+	// denial is why the level that was asked for was not granted, or nil if it was.
 	denial error
 }
 
-// needs returns the right that a planned call needs, or 0.
+// needs returns the access level that a planned call needs, or 0 if it needs no permit.
 func (c *Call) needs() accessLevel {
 	switch p := c.lane.path; {
 	case !c.counted || p.reads || p.opts.ReadOnly:
@@ -47,8 +49,8 @@ func (c *Call) isPermitted() bool {
 	return needed == 0 || p.routing == c.routing && p.granted >= needed
 }
 
-// seekPermit is for a call that is not permitted. It returns an error once the gateway has denied that since the call's
-// arrival. Otherwise the call must wait.
+// seekPermit requests a new permit for a call that lacks one. It returns the denial if the gateway has refused the level
+// since the call began to wait. It returns nil if the call must be held.
 func (c *Call) seekPermit() error {
 	l, needed := c.lane, c.needs()
 	p := l.permit.Load()
@@ -68,12 +70,12 @@ func (l *Lane) applicant() attach.Applicant {
 	return attach.Applicant{Writer: attach.Writer{Name: l.host, Host: true}, Unit: l.unit, Multipath: l.path.node.Shared}
 }
 
-// lacksPermit says that the gateway has yet to be asked about the lane.
+// lacksPermit reports whether the lane needs a permit under w and has none yet.
 func (l *Lane) lacksPermit(w *routing) bool {
 	return w.State == Owning && !l.path.reads && !l.path.opts.ReadOnly && l.permit.Load().routing != w
 }
 
-// enter renews the permit in the background, if that is due.
+// enter asks the gateway for a new permit in the background, if the lane has none for w or a call needs a higher level.
 func (l *Lane) enter(w *routing, background *sync.WaitGroup) {
 	sought, h := accessLevel(l.sought.Load()), l.path.Handle()
 	if w.State != Owning || h == nil || sought == 0 && !l.lacksPermit(w) || l.entering.Swap(true) {
@@ -104,15 +106,17 @@ func (l *Lane) enter(w *routing, background *sync.WaitGroup) {
 	})
 }
 
-// unitKey is a volume under a number of a target.
+// unitKey identifies a volume under one unit number of one target.
 type unitKey struct {
 	volume backend.VolumeID
 	unit   string
 }
 
-// maxSessionUnits is more than a target has. A session that has had so many forgets those that are gone.
+// maxSessionUnits is more than the number of units that a target can have. When Session.lanes reaches this size, the
+// closed lanes are dropped from it.
 const maxSessionUnits = 4096
 
+// noteLane records a lane for Logout. The lane inherits entered from the session's previous lane to the same unit.
 func (s *Session) noteLane(l *Lane) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -129,8 +133,9 @@ func (s *Session) noteLane(l *Lane) {
 	s.lanes[at] = l
 }
 
-// Logout closes the lanes of a session that the host has ended of its own accord. The host then counts as a new client of
-// each unit that the session has ever had, unless it has another session with it.
+// Logout closes the lanes of a session that the host has ended deliberately. It takes the host off the list of writers
+// of every unit that the session has ever had, so the host counts as a new client at its next login. The host stays
+// listed for a unit to which it has another session.
 func (s *Session) Logout() {
 	s.mu.Lock()
 	lanes := slices.Collect(maps.Values(s.lanes))
@@ -145,7 +150,8 @@ func (s *Session) Logout() {
 	inParallel(len(lanes), describedAtOnce, func(i int) { lanes[i].logout(ctx) })
 }
 
-// logout leaves the decision to the owner if it can, because only that knows the host's sessions at all gateways.
+// logout closes the lane, and unlists its host unless that has another lane. If possible, the owner makes that decision,
+// because only the owner knows the host's sessions at all gateways.
 func (l *Lane) logout(ctx context.Context) {
 	l.closed.Store(true)
 	r := l.remote.Swap(nil)
@@ -173,7 +179,8 @@ func (v *peerConn) logout(ctx context.Context, id uint32) (bool, error) {
 	return true, nil
 }
 
-// present returns the path that has taken the place of one which may be closed.
+// present returns the path that is now registered for the volume of p, which may have been closed. If there is none, it
+// returns p.
 func (n *Node) present(p *Path) *Path {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -10,37 +10,44 @@ import (
 	"github.com/opencurve/curve-nbd/gateway"
 )
 
-// A gateway takes a volume when it is free, when its owner asks for that, or when the owner has failed. Silence alone is no
-// failure, since an owner that is slow may still serve its hosts. A host's wish alone is none either, or two hosts with
-// different paths would pass the volume back and forth.
+// A gateway takes a volume when it is free, when its owner hands it over, or when the owner has failed. Silence alone
+// does not count as a failure, because a slow owner may still serve its hosts. Neither does a command that arrives at a
+// standby, or two hosts with different paths would pass the volume back and forth. A silent owner is replaced if a host
+// turns to this gateway, or if the owner still answers on its link and so has lost only the MDS.
+//
+// The MDS of CurveBS does not watch owners, and lists a dead client for 50 s. There, the link shows a failure instead: a
+// gateway remembers which units a peer owned when their link broke (peerState.orphans). The peer counts as gone if it
+// refuses connections, and otherwise as silent. The gateway takes a unit only from the open with the remembered epoch,
+// and only if that open had no other kind of client.
 
 // wantedFor is how long a command counts as a sign that a host has turned to this gateway.
 const wantedFor = time.Second
 
 // openReason is a reason to open the volume.
 type openReason struct {
-	// failure says what has happened to the owner, and is "" if the volume is free or offered.
+	// failure describes how the owner has failed. It is "" if the volume is free or is being handed over.
 	failure string
-	// from is the epoch of the open to replace. Without it, the MDS must confirm the failure.
+	// from is the epoch of the open to replace. If it is 0, the MDS must confirm a failure.
 	from backend.Epoch
 }
 
-// watch is what a path without the volume knows of it.
+// watch is the state of a path that waits for a chance to open its volume. Only the goroutine of Follow uses it.
 type watch struct {
 	*Path
 	updates <-chan backend.VolumeUpdate
 	last    backend.VolumeUpdate
-	// attempted is the owner from which an attempt has failed to take the volume. That attempt may have raised the epoch.
+	// attempted names the owner from which a takeover has last failed. That attempt may have raised the epoch, so the
+	// next one recognizes the failed owner by this name instead.
 	attempted string
 }
 
-// seek returns the volume once this gateway has got it, or nil when ctx ends.
+// seek waits until this gateway has opened the volume, and returns the handle. It returns nil when ctx ends.
 func (p *Path) seek(ctx context.Context) (h *gateway.Handle) {
 	if ctx.Err() != nil {
 		return nil
 	}
 	updates, stop := p.node.Gateway.Follow(p.opts.ID)
-	defer p.releasing.Go(stop) // it may wait for the MDS
+	defer p.releasing.Go(stop) // stop may wait for the MDS
 	w := watch{Path: p, updates: updates, last: backend.VolumeUpdate{Volume: p.found}}
 	_ = attach.Retry(ctx, nil, func() error {
 		c, err := w.awaitOpenReason(ctx)
@@ -56,8 +63,9 @@ func (p *Path) seek(ctx context.Context) (h *gateway.Handle) {
 	return h
 }
 
-// awaitOpenReason lets the gateways go one after the other, in an order that differs from volume to volume. So the units of
-// a gateway that has failed spread over the others, and two of them seldom take one over at once.
+// awaitOpenReason waits until there is a reason to open the volume and it is this gateway's turn. The gateways take
+// turns in an order that differs from volume to volume. So the units of a failed gateway spread over the others, and two
+// gateways seldom try to take the same unit at once.
 func (w *watch) awaitOpenReason(ctx context.Context) (openReason, error) {
 	var turn <-chan time.Time
 	for due := false; ; {
@@ -89,11 +97,11 @@ func (w *watch) awaitOpenReason(ctx context.Context) (openReason, error) {
 	}
 }
 
-// judge returns the chance that there is now. It offers the path to hosts while the owner is silent.
+// judge returns the reason to open the volume now, if there is one. It also sets Path.offered while the owner is silent.
 func (w *watch) judge(others claims) (c openReason, is bool) {
 	presence, v := w.last.Presence, w.last.Volume
 	if t := w.node.traits; t.OtherWriters && !t.NoEpochs && !others.claimed && others.orphan > 0 && (others.orphan >= v.Epoch || w.attempted != "" && w.attempted == v.Owner) {
-		presence, c.from = others.presence, max(others.orphan, v.Epoch) // the MDS of CurveBS watches nobody, so the link is the witness
+		presence, c.from = others.presence, max(others.orphan, v.Epoch) // on CurveBS, only the link shows a failure
 	}
 	silent := presence == backend.PresenceSilent
 	w.mu.Lock()
@@ -101,7 +109,7 @@ func (w *watch) judge(others claims) (c openReason, is bool) {
 	w.offered, w.owner = silent, v.Owner
 	w.mu.Unlock()
 	if news {
-		w.reroute() // held commands then report that they want the volume
+		w.reroute() // held commands then call Wanted
 	}
 	switch wanted := w.wanted.Load(); {
 	case w.free.Load() || (w.last.Free || w.reads) && pairing.CheckWhole(v.State) == nil:

@@ -13,21 +13,23 @@ import (
 	"github.com/opencurve/curve-nbd/backend/records"
 )
 
-// Hosts know a path by its portal group, and persistent reservations name it, so a gateway must keep its group. One
-// record for each protocol has the groups that were given out.
+// Hosts identify a path by its portal group, and persistent reservations refer to the group, so a gateway must keep its
+// group across restarts. One record for each protocol lists the groups that were assigned.
 
-// maxAssignments bounds that record. Beyond it, the gateway that has not started for longest loses its group.
+// maxAssignments bounds the entries of that record. When it is full, the gateway whose last start is longest ago loses
+// its entry.
 const maxAssignments = 256
 
 // assignment is the portal group of a gateway.
 type assignment struct {
 	Group   uint16 `json:"group"`
 	Gateway string `json:"gateway"`
-	// Addresses are its portals. A gateway that replaces it there under another name inherits the group.
+	// Addresses are the gateway's portals. A gateway with another name and the same addresses inherits the group.
 	Addresses []string `json:"addresses"`
 }
 
-// AssignGroup returns the portal group of a gateway with some listeners, from 1 to highest. If want is not 0, it records that one.
+// AssignGroup assigns a portal group from 1 to highest to a gateway with the given listeners, and records it. If want is
+// not 0, that group is assigned.
 func AssignGroup(ctx context.Context, store Records, protocol, gateway string, listeners []net.Listener, want, highest uint16) (uint16, error) {
 	portals := NewPortals(protocol, 0, store, slog.New(slog.DiscardHandler))
 	for _, l := range listeners {
@@ -49,8 +51,8 @@ func AssignGroup(ctx context.Context, store Records, protocol, gateway string, l
 	return own.Group, err
 }
 
-// decodeAssignments returns them in the order of their gateways' last starts. A damaged record has none, since the portals
-// still show which groups are in use.
+// decodeAssignments returns the assignments in the order of their gateways' last starts, oldest first. A damaged record
+// counts as empty, which is safe because the portal records still show which groups are in use.
 func decodeAssignments(b []byte) (all []assignment) {
 	if json.Unmarshal(b, &all) != nil || len(all) > maxAssignments {
 		return nil
@@ -58,7 +60,8 @@ func decodeAssignments(b []byte) (all []assignment) {
 	return all
 }
 
-// chooseGroup prefers the gateway's own group, then that of its addresses, then a new one, and then the oldest.
+// chooseGroup returns a group that no other running gateway has, or 0. It prefers the gateway's previous group, then the
+// group that its addresses had, then an unused one, and last the one with the oldest assignment.
 func chooseGroup(own assignment, all []assignment, running []portalRecord, highest uint16) uint16 {
 	var choices, inherited, fresh, oldest []uint16
 	for _, a := range all {
@@ -71,7 +74,8 @@ func chooseGroup(own assignment, all []assignment, running []portalRecord, highe
 	}
 	taken := map[uint16]bool{0: true}
 	for _, r := range running {
-		// Two machines may both use a loopback address. A gateway before version 0.5.0 has announced no name.
+		// Equal loopback addresses may belong to different machines, so they do not identify a gateway. The record of a
+		// gateway older than version 0.5.0 has no name, so only its addresses can identify it.
 		if r.Gateway == own.Gateway || slices.Equal(r.Addresses, own.Addresses) && (r.Gateway == "" || !r.isLocal()) {
 			inherited = append(inherited, r.Group)
 		} else {

@@ -10,9 +10,10 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// move gives a unit to the first gateway that can serve it. The owner holds new commands, lets the running ones end, and
-// closes the volume, so the next open has nobody to fence. An owner that is stuck cannot do that, and is fenced instead.
-// If the other gateway fails in between, the volume is free, and any gateway takes it.
+// move hands a unit over to the first candidate that can serve it. The owner holds new commands, lets the running ones
+// end, and closes the volume, so the next open has no writer to fence. An owner whose storage has stalled cannot do
+// that, so the next open fences it instead. If the candidate fails after the close, the volume is free, and any gateway
+// may take it.
 type move struct {
 	path      *Path
 	ownership *ownership
@@ -32,7 +33,7 @@ func (m *move) run(ctx context.Context) error {
 	m.From = t.epoch()
 	if m.Motive != storageStalled {
 		err = m.release(ctx)
-	} else if p.node.reaches(t.life, m.offer) == nil { // it is asked last, so that the end of an outage for all moves nothing
+	} else if p.node.reaches(t.life, m.offer) == nil { // checked last, so that nothing moves when an outage of all gateways has just ended
 		err = errors.New("its requests wait, and would at any gateway")
 	} else {
 		err = cmp.Or(t.life.Err(), m.obstacle())
@@ -45,6 +46,7 @@ func (m *move) run(ctx context.Context) error {
 	return err
 }
 
+// obstacle returns why the unit cannot leave this gateway, or nil.
 func (m *move) obstacle() error {
 	switch {
 	case !m.ownership.handle.Attachment().Movable():
@@ -55,6 +57,7 @@ func (m *move) obstacle() error {
 	return nil
 }
 
+// choose returns the first candidate that says it can serve the unit.
 func (m *move) choose() (candidate, error) {
 	err := errors.New("no other gateway is linked to this one and accepts units")
 	for _, c := range m.to {
@@ -66,7 +69,7 @@ func (m *move) choose() (candidate, error) {
 	return candidate{}, err
 }
 
-// release ends the tenure between two commands.
+// release holds new commands, waits for the running ones, and ends the ownership.
 func (m *move) release(ctx context.Context) error {
 	p, t := m.path, m.ownership
 	brief, cancel := context.WithTimeout(t.life, p.node.times().Silent)
@@ -82,13 +85,14 @@ func (m *move) release(ctx context.Context) error {
 	return nil
 }
 
+// reaches checks that this gateway gets answers from the MDS and from the copysets of the offered volume.
 func (n *Node) reaches(ctx context.Context, o offer) error {
 	ctx, cancel := context.WithTimeout(ctx, n.times().Silent)
 	defer cancel()
 	return n.Gateway.Reaches(ctx, o.Volume, o.Copysets)
 }
 
-// consider answers an offer.
+// consider serves offerUnit. Without o.From, it only checks whether this gateway could serve the unit.
 func (n *Node) consider(ctx context.Context, o offer) (bool, error) {
 	switch {
 	case n.readOnly:
@@ -103,7 +107,8 @@ func (n *Node) consider(ctx context.Context, o offer) (bool, error) {
 	return true, n.reaches(ctx, o)
 }
 
-// accept takes a unit, also one that has no session here. That stays open long enough for the lanes of others to arrive.
+// accept takes over an offered unit, even one that has no session here. It keeps the unit open for a while, so that the
+// other gateways have time to attach their lanes.
 func (n *Node) accept(ctx context.Context, o offer) error {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()

@@ -15,22 +15,23 @@ import (
 
 // RemoteSession is the owner's side of a lane whose session is at another gateway.
 type RemoteSession interface {
-	// Command decodes what Command.Encode has described, and must not keep head. The visit reports to call.
+	// Command decodes a command that Command.Encode has described. It must not keep head. The command reports its
+	// completion to call.
 	Command(call *Call, head []byte, out, in [][]byte) (ForwardedCommand, error)
-	// Close ends its commands, and returns when the unit may be closed.
+	// Close ends the session's commands, and returns when the unit may be closed.
 	Close()
 }
 
 // ForwardedCommand is a forwarded command at the owner.
 type ForwardedCommand interface {
 	executor
-	// Result appends the outcome of a complete command, and returns how many bytes its answer has.
+	// Result appends the outcome of a complete command to b, and returns the length n of the reply's data.
 	Result(b []byte) (result []byte, n int64)
 	// Free is called last.
 	Free()
 }
 
-// peerConn is another gateway on the link that it has made.
+// peerConn is the server's side of a link that another gateway has dialled.
 type peerConn struct {
 	node    *Node
 	name    string
@@ -42,17 +43,20 @@ type peerConn struct {
 	lastLane uint32
 }
 
+// inboundLane is the owner's lane for a session at another gateway.
 type inboundLane struct {
 	*Lane
 	session RemoteSession
+	// calls counts the lane's forwarded commands whose replies have not been sent yet.
 	calls   atomic.Int64
 }
 
-// serve reads requests until the link ends. It never waits for a unit or for memory, so one unit holds up no other.
+// serve reads requests until the link ends. It never waits for a unit or for memory, so a stalled unit does not delay
+// the others.
 func (v *peerConn) serve() {
 	defer v.running.Wait()
 	defer context.AfterFunc(v.node.life, func() { v.link.Close(backend.ErrClosed) })()
-	waits.Wake(v.node.Portals.outdated) // it may be new
+	waits.Wake(v.node.Portals.outdated) // the peer may be new, so read the portal records again
 	var err error
 	for err == nil {
 		var f forward.Frame
@@ -107,7 +111,8 @@ func (n *Node) size(ctx context.Context, id backend.VolumeID) (int64, error) {
 	return t.handle.Attachment().Size(ctx), nil
 }
 
-// attach makes a lane, which lasts as long as the link and this gateway's tenure.
+// attach serves attachLane. The new lane lasts until it is detached, the link ends, or this gateway stops owning the
+// unit.
 func (v *peerConn) attach(ctx context.Context, r laneRequest) (laneGrant, error) {
 	p, t, err := v.node.serving(r.Volume)
 	if err != nil {
@@ -116,7 +121,7 @@ func (v *peerConn) attach(ctx context.Context, r laneRequest) (laneGrant, error)
 	held, release, err := v.node.Open(ctx, p.opts.Spec)
 	if err != nil {
 		return laneGrant{}, err
-	} else if held != p { // its last session has just left
+	} else if held != p { // the last session of p has just left, and Open has made a new path
 		release()
 		return laneGrant{}, errNotServed
 	}
@@ -196,11 +201,13 @@ func (v *peerConn) decline(f *forward.Frame, why forward.Outcome) error {
 	return v.link.ReadData(f, nil)
 }
 
-// maxReserve bounds the memory for commands that are alone on their lane and still get no buffers. The share of a lane
-// may be less than one command needs, for ever.
+// maxReserve bounds the reserve for commands that get no buffers although they are alone on their lane. A lane's share
+// of the buffers may be permanently smaller than one command, which without the reserve would be declined for ever.
 const maxReserve = 16 << 20
 
-// allocate gets n bytes of memory, or a bare permit for 0.
+// allocate gets n bytes for the command without waiting, and reports whether it has succeeded. For n == 0 it gets an
+// empty buffer, which still counts against the limits. alone says that the lane has no other command, so this one may
+// use the reserve. The caller must call releaseMemory even after a failure.
 func (x *forwardedCall) allocate(n int64, alone bool) bool {
 	for {
 		part := min(n, gateway.MaxBuffer)
@@ -235,7 +242,7 @@ func (x *forwardedCall) finish(o Outcome) {
 		f.Outcome, f.Stamp = inDoubt, x.lane.path.order.stamp()
 	}
 	link := x.conn.link
-	if f.Len == 0 { // the next write may arrive before the link reports this reply as sent
+	if f.Len == 0 { // release early: the next write may arrive before the link calls Sent
 		x.releaseMemory()
 	}
 	link.Send(&f, x)

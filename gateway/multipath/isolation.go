@@ -9,13 +9,18 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// An owner that has lost the network of the cluster can neither serve a unit nor give it away. Its hosts would wait for it,
-// since it answers their pings, although their other paths work. So it disconnects the hosts that had another path, and
-// refuses their logins, until it gets an answer again. It keeps the volume meanwhile, and hosts with one path go on waiting.
+// An owner that has lost the cluster's network can neither serve a unit nor hand it over. It still answers its hosts'
+// pings, so they would keep waiting for it although their other paths work. It therefore disconnects the hosts that had
+// another path, and refuses their logins until it gets an answer from the cluster again. It keeps the volume meanwhile,
+// and hosts with a single path keep waiting.
+//
+// The owner cannot tell its own isolation from a failure of all the servers that it asks. In that case the disconnected
+// hosts also lose this path to their healthy units.
 
 var errIsolated = fmt.Errorf("%w: this gateway reaches neither the volume's chunkservers, nor the MDS, nor other gateways, and the host has another path", backend.ErrUnreachable)
 
-// reviewIsolationLocked notes which hosts have other paths, and sends them there if this gateway is cut off.
+// reviewIsolationLocked records which hosts have a path through another gateway, and disconnects them if this gateway is
+// isolated.
 func (p *Path) reviewIsolationLocked(lanes []*Lane, now time.Time) {
 	n, t := p.node, p.ownership
 	for _, l := range lanes {
@@ -37,6 +42,7 @@ func (p *Path) reviewIsolationLocked(lanes []*Lane, now time.Time) {
 	}
 }
 
+// redirects reports whether the host is sent to its other paths because this gateway is isolated.
 func (t *ownership) redirects(host string) bool {
 	return t.isLive() && t.isolated && !t.elsewhere[host].IsZero()
 }

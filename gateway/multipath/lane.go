@@ -11,44 +11,52 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// Lane is one session's use of a unit. At the owner, a session of another gateway has a lane too.
+// Lane is one session's use of a unit. A session at another gateway also has a lane at the owner. The fields are
+// constant or atomic, except for running.
 type Lane struct {
 	path *Path
 	host string
-	// unit is that of attach.Entrant.
+	// unit is attach.Applicant.Unit: the target and the number under which the host has the volume.
 	unit string
-	// session is nil, and from is set, if the session is at another gateway.
+	// session is nil if the session is at another gateway.
 	session *Session
+	// from names that other gateway. It is "" for a session at this one.
 	from    string
-	// hello is what the owner's front end needs to know of the session.
+	// hello describes the session to the owner's front end; see Front.Admit.
 	hello []byte
-	// limits are the lane's own, so that a host which gives no memory back takes none from the others.
+	// limits bounds the memory of this lane alone, so that a host that stops reading replies cannot starve other hosts.
 	limits *volume.Limits
-	// proven is the number of the last change here after which the host was seen to use the session.
+	// proven is a change number of this gateway's order. The host was seen to use the session after that change, so the
+	// lane's writes cannot be late with respect to it or to earlier ones. It only grows.
 	proven atomic.Uint64
-	// remote is its lane at the owner, or nil.
+	// remote is the lane's counterpart at the owner, or nil.
 	remote            atomic.Pointer[remoteLane]
+	// attaching says that follow is requesting that counterpart, and closed that the lane was closed.
 	attaching, closed atomic.Bool
-	// permit is never nil, and sought has the rights for which calls wait.
+	// permit says what the lane may do. It is never nil.
 	permit atomic.Pointer[permit]
+	// sought is the set of access levels for which calls wait.
 	sought atomic.Uint32
-	// entering says that the gateway is being asked about the lane, and entered that it has once let the host in.
+	// entering says that a request for a permit is under way, and entered that one has succeeded at some time.
 	entering, entered atomic.Bool
-	// load counts reads and writes since the owner has last looked, and refusals the writes that were refused as doubtful.
+	// load counts the reads and writes of the present loadPeriod. refusals counts the writes that were refused as
+	// Doubtful.
 	load, refusals atomic.Uint64
+	// life ends when the lane is closed.
 	life           context.Context
 	stop           context.CancelFunc
 
-	// running counts its calls in execution. The order guards it.
+	// running counts the lane's calls in order.running. order.mu guards it.
 	running int
 }
 
-// remoteLane is a lane at another gateway. It ends with its link, and when that gateway stops serving the unit.
+// remoteLane refers to a lane at the owner. That lane ends with its link, and when the owner stops serving the unit.
 type remoteLane struct {
 	routing *routing
 	id      uint32
-	// attached is the number of the owner's last change before the lane, and proven is Lane.proven in the owner's numbers.
+	// attached is the owner's change number at the time when the lane was attached.
 	attached uint64
+	// proven is like Lane.proven, but in the owner's change numbers. Each forwarded command carries it.
 	proven   atomic.Uint64
 }
 
@@ -58,8 +66,8 @@ func (r *remoteLane) detach() {
 	}
 }
 
-// Attach adds a lane for a session of this gateway. unit is that of attach.Entrant, and Front.Admit gets hello at the
-// owner. Welcome must follow, and Close.
+// Attach adds a lane for a session at this gateway. unit is attach.Applicant.Unit, and hello is passed to Front.Admit at
+// the owner. The caller must then pass the lane to Welcome, and finally Close it.
 func (p *Path) Attach(s *Session, unit string, hello []byte) *Lane {
 	l := p.addLane(&Lane{host: s.Host, unit: unit, session: s, hello: hello})
 	s.noteLane(l)
@@ -75,6 +83,7 @@ func (p *Path) addLane(l *Lane) *Lane {
 	return l
 }
 
+// remoteOn returns the lane's counterpart at the owner if that was attached under w, and otherwise nil.
 func (l *Lane) remoteOn(w *routing) *remoteLane {
 	if r := l.remote.Load(); r != nil && r.routing == w {
 		return r
@@ -82,8 +91,8 @@ func (l *Lane) remoteOn(w *routing) *remoteLane {
 	return nil
 }
 
-// follow gives the lane its counterpart at the owner, in the background. That happens before any command, since the
-// owner goes by its lanes when it looks for the gateways that a host can use.
+// follow attaches a counterpart of the lane at the owner in the background, and detaches one from an earlier routing. It
+// does not wait for a first command, because the owner learns from its lanes which gateways a host can use.
 func (l *Lane) follow(w *routing, background *sync.WaitGroup) {
 	if l.session == nil || l.remoteOn(w) != nil || l.attaching.Load() {
 		return
@@ -121,10 +130,10 @@ func (l *Lane) Buffer(ctx context.Context, n int64) (*gateway.Buffer, error) {
 	return l.path.memory().BufferFor(ctx, l.limits, n)
 }
 
-// Sweep ends the held calls whose context has ended.
+// Sweep makes the path end the held calls whose context has ended. It does not block.
 func (l *Lane) Sweep() { l.path.reroute() }
 
-// Close ends the calls that are held, and those that follow. It does not wait, and may be repeated.
+// Close ends the lane's held calls, and all later ones, as Detached. It does not wait, and may be called repeatedly.
 func (l *Lane) Close() {
 	l.closed.Store(true)
 	l.stop()

@@ -7,11 +7,11 @@ import (
 	"time"
 )
 
-// A login has at most so many look-ups and opens under way, so that neither it nor IO queues behind a thousand of them. A
-// unit for which a command arrives opens at once.
+// describedAtOnce and openedAtOnce bound the look-ups and the opens that one login runs in parallel, so that neither the
+// login nor IO queues behind a thousand of them. A unit for which a command arrives opens at once.
 const describedAtOnce, openedAtOnce = 64, 16
 
-// AcquireAll calls acquire for many units together, and returns the results in their order.
+// AcquireAll calls acquire for many units in parallel, and returns the results in the order of specs.
 func AcquireAll[Spec, Unit any](specs []Spec, acquire func(Spec) (Unit, error)) ([]Unit, []error) {
 	units, errs := make([]Unit, len(specs)), make([]error, len(specs))
 	inParallel(len(specs), describedAtOnce, func(i int) { units[i], errs[i] = acquire(specs[i]) })
@@ -31,7 +31,8 @@ func inParallel(n, atOnce int, do func(int)) {
 	workers.Wait()
 }
 
-// open starts the first attempt of a path, and returns when that has left the MDS or takes long.
+// open starts the path's first attempt to open its volume. It returns when that attempt has ended, or after a short
+// timeout.
 func (p *Path) open() {
 	ctx, cancel := context.WithTimeout(context.Background(), p.node.times().Glance)
 	defer cancel()
@@ -43,12 +44,13 @@ func (p *Path) open() {
 	})
 }
 
-// welcomeTime is how long a login waits for all its units together. Healthy ones open sooner, so that their hosts see
-// one state instead of a change.
+// welcomeTime is how long a login waits for all its units together. Healthy units open sooner than that, so their hosts
+// see the final state from the start instead of a change.
 const welcomeTime = 100 * time.Millisecond
 
-// Welcome starts to open the units of new lanes, and gives them a moment. Call it just before the host learns of them. It
-// returns the lanes that cannot be used. The login must fail if one of their errors is not lasting.
+// Welcome starts to open the units of new lanes, and waits up to welcomeTime for them. Call it just before the host
+// learns of the units. It returns the lanes that cannot be used, with the reasons. The login must fail if IsLasting is
+// false for any of these errors.
 func Welcome(ctx context.Context, lanes []*Lane) map[*Lane]error {
 	brief, cancel := context.WithTimeout(ctx, welcomeTime)
 	defer cancel()
@@ -56,7 +58,7 @@ func Welcome(ctx context.Context, lanes []*Lane) map[*Lane]error {
 	broken := map[*Lane]error{}
 	for _, l := range lanes {
 		p, limit := l.path, brief
-		if p.node.traits.Replicas == nil { // a data directory opens its volumes without waiting for anybody
+		if p.node.traits.Replicas == nil { // in a data directory an open waits for no server, so the login waits for the open
 			limit = ctx
 		}
 		_ = p.changed.Until(limit, l.isSettled)
@@ -64,7 +66,7 @@ func Welcome(ctx context.Context, lanes []*Lane) map[*Lane]error {
 			broken[l] = err
 		}
 	}
-	for _, l := range lanes { // the host sends nothing on them before it has the answer
+	for _, l := range lanes { // the host cannot have written on these lanes yet, so earlier changes make none of its writes late
 		raise(&l.proven, l.path.order.stamp())
 		if r := l.remote.Load(); r != nil {
 			raise(&r.proven, r.attached)
@@ -73,6 +75,8 @@ func Welcome(ctx context.Context, lanes []*Lane) map[*Lane]error {
 	return broken
 }
 
+// isSettled reports whether the front end knows the path's state, and the lane waits for neither an owner, nor its
+// counterpart there, nor a permit.
 func (l *Lane) isSettled() bool {
 	w := l.path.routing.Load()
 	return w == l.path.told.Load() && w.State != Opening && w.State != Moving && (w.State != Forwarding || l.remoteOn(w) != nil) && !l.lacksPermit(w)

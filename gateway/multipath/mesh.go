@@ -18,9 +18,10 @@ import (
 
 // Mesh is a gateway's end of the links between gateways. Set its fields before any node uses it.
 type Mesh struct {
-	// Name is the gateway's name as the owner of volumes, Host that of its machine, and Cluster the id of its cluster.
+	// Name is the gateway's name as an owner of volumes, Host is the name of its machine, and Cluster is the cluster's
+	// id.
 	Name, Host, Cluster string
-	// Addresses are where others reach the listener of Serve.
+	// Addresses are where other gateways reach the listener of Serve.
 	Addresses []string
 	// Dial connects to another gateway, and authenticates it.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
@@ -28,9 +29,9 @@ type Mesh struct {
 	Scale func() timing.Scale
 
 	nodes    sync.Map // *Node by protocol
-	origins  sync.Map // by the name of a gateway, the IP address from which it has last connected
+	origins  sync.Map // maps a gateway's name to the IP address from which it has last connected
 	draining atomic.Bool
-	// reserved counts the bytes of forwarded commands that have not got buffers of the gateway.
+	// reserved counts the bytes that forwarded commands hold outside the gateway's buffers; see maxReserve.
 	reserved atomic.Int64
 }
 
@@ -48,7 +49,7 @@ func (m *Mesh) Serve(l net.Listener) {
 		}
 	})
 	cancel()
-	_ = serving.Wait() // the gateway that has dialled reports why a link has ended
+	_ = serving.Wait() // the gateway that has dialled a link logs why it has ended
 }
 
 func (m *Mesh) serveLink(ctx context.Context, conn net.Conn) (err error) {
@@ -89,7 +90,8 @@ func (m *Mesh) allNodes() (all []*Node) {
 	return all
 }
 
-// addressesOf returns where to look for a peer. One behind NAT does not know its outer address, but connects from it.
+// addressesOf returns the addresses at which to dial a peer. A peer behind NAT does not know its public address, so the
+// address from which it has last connected is added.
 func (m *Mesh) addressesOf(p *peer) []string {
 	if ip, known := m.origins.Load(p.name); known {
 		_, port, _ := net.SplitHostPort(p.addresses[0])

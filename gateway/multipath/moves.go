@@ -11,10 +11,11 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Only the owner decides that a unit which it serves goes elsewhere, so two gateways cannot pull at it. It knows enough,
-// because every session of the unit has a lane there. This file has the reasons, and handover.go carries them out.
+// Only the owner decides to move a unit that it serves, so two gateways cannot compete for it. The owner has the facts
+// for that decision, because every session of the unit has a lane there. This file decides on moves, and handover.go
+// carries them out.
 
-// moveReason is the reason for a move, as the log has it.
+// moveReason is the reason for a move, in the words of the log.
 type moveReason string
 
 const (
@@ -26,43 +27,51 @@ const (
 )
 
 const (
-	// loadPeriod is the time over which IO is counted, and the least that a unit or a link must have lasted for a move
-	// that only makes things faster.
+	// loadPeriod is the period over which IO is counted. It is also the minimum time that a unit stays before a move for
+	// performance (followLoad or spread), and the minimum age of all links before a move for balance (spread).
 	loadPeriod = 10 * time.Second
-	// A unit follows its IO if nine tenths of it are forwarded in one period, and at least leastLoad commands by one gateway.
+	// leastLoad is the least number of commands that a gateway must forward in one period for the unit to move there. In
+	// addition, nine tenths of all the unit's IO must be forwarded.
 	leastLoad = 5
 )
 
-// rest is how long a unit stays after each move for the sake of speed. It starts anew after twice its longest time.
+// rest is how long a unit stays after each move for performance, so that it cannot move back and forth quickly. The
+// back-off starts over once the unit has stayed for twice rest.Last.
 var rest = timing.Backoff{First: 30 * time.Second, Last: 2 * time.Hour, Factor: 4}
 
-// history goes with a unit from owner to owner.
+// history records the earlier moves of a unit. Each owner passes it to the next.
 type history struct {
+	// Motive is the reason for the last move.
 	Motive moveReason
-	// Moves counts those for the sake of speed.
+	// Moves counts the moves for performance, and selects the step of rest.
 	Moves int
-	// Settled says that the hosts have not followed a move for the sake of balance, so that there is no second one.
+	// Settled says that a move for balance was undone because the IO did not follow. No second one is tried.
 	Settled bool
-	// Copysets were out of reach for an earlier owner. Each next one must reach them.
+	// Copysets are those that an earlier owner could not reach. Every later owner must show that it reaches them.
 	Copysets []backend.CopysetID
 }
 
-// unitUsage is what the owner keeps for its decision. The lock of the path guards it.
+// unitUsage is the state from which the owner decides on moves. Path.mu guards it.
 type unitUsage struct {
 	history
-	// lastLocalSession is when the unit last had a session at this gateway, and counted when the period of its load began.
+	// arrived is when this gateway became the owner, lastLocalSession when the unit last had a session at this gateway,
+	// and counted when the present loadPeriod began.
 	arrived, lastLocalSession, counted time.Time
-	// busiest is the other gateway that has got the IO in the last period, or "".
+	// busiest is the other gateway to which the last period's load would move the unit, or "".
 	busiest string
-	// attempted is the motive of the last move, and moving says that it is under way.
+	// attempted is the reason for the last attempted move.
 	attempted moveReason
+	// moving says that a move is under way.
 	moving    bool
-	// failures counts the moves that have failed, obstacle says why the last one has, and notBefore is the next attempt.
+	// failures counts the failed attempts for that reason.
 	failures  int
+	// obstacle says why the last attempt has failed.
 	obstacle  string
+	// notBefore is the earliest time for the next attempt.
 	notBefore time.Time
 }
 
+// settle starts the statistics of a new owner. o is the offer with which the unit came, or nil.
 func (r *unitUsage) settle(o *offer) {
 	now := time.Now()
 	r.arrived, r.lastLocalSession, r.counted = now, now, now
@@ -71,7 +80,7 @@ func (r *unitUsage) settle(o *offer) {
 	}
 }
 
-// observe looks at the lanes of the unit.
+// observe updates the statistics from the unit's lanes.
 func (r *unitUsage) observe(lanes []*Lane, now time.Time) {
 	if slices.ContainsFunc(lanes, func(l *Lane) bool { return l.session != nil }) {
 		r.lastLocalSession = now
@@ -90,7 +99,7 @@ func (r *unitUsage) observe(lanes []*Lane, now time.Time) {
 			r.busiest = name
 		}
 	}
-	if now.Sub(r.arrived) > rest.At(2) { // the volume may have left them
+	if now.Sub(r.arrived) > rest.At(2) { // the volume may no longer use those copysets
 		r.Copysets = nil
 	}
 	if now.Sub(r.arrived) > 2*rest.Last {
@@ -191,14 +200,14 @@ func (p *Path) planLocked(lanes []*Lane, now time.Time) *move {
 	case stayed < loadPeriod || t.Moves > 0 && stayed < rest.At(t.Moves-1):
 	case t.busiest != "":
 		return plan(followLoad, func(c candidate) bool { return !c.Draining && c.name == t.busiest })
-	case slices.ContainsFunc(n.allPeers(), (*peer).isNew): // gateways that start together get their shares together
+	case slices.ContainsFunc(n.allPeers(), (*peer).isNew): // wait, so that gateways that start together get their shares together
 	case !t.Settled && !n.spreading.Load() && slices.ContainsFunc(n.allPeers(), func(o *peer) bool { return n.outweighs(o.news.Load()) }):
 		return plan(spread, func(c candidate) bool { return n.outweighs(c.peerState) && c.hosts == countHosts(lanes, "") })
 	}
 	return nil
 }
 
-// outweighs says whether a unit less here and one more at a peer would be better.
+// outweighs reports whether moving one unit from this gateway to a peer would improve the balance.
 func (n *Node) outweighs(peer *peerState) bool {
 	return peer.link != nil && !peer.Draining && n.units() >= len(peer.Claims)+2
 }
@@ -212,11 +221,11 @@ func (o *peer) isNew() bool {
 type candidate struct {
 	name string
 	*peerState
-	// hosts counts those that reach the unit through it.
+	// hosts counts the hosts that reach the unit through this candidate.
 	hosts int
 }
 
-// candidates returns the linked peers, first those that most hosts reach.
+// candidates returns the linked peers, sorted so that those which the most hosts reach come first.
 func (n *Node) candidates(p *Path, lanes []*Lane) (all []candidate) {
 	for _, o := range n.allPeers() {
 		if news := o.news.Load(); news.link != nil {
@@ -229,7 +238,7 @@ func (n *Node) candidates(p *Path, lanes []*Lane) (all []candidate) {
 	return all
 }
 
-// countHosts counts those with a lane through a gateway, or through any for "".
+// countHosts counts the hosts that have a lane through the named gateway, or through any gateway for "".
 func countHosts(lanes []*Lane, through string) int {
 	hosts := map[string]bool{}
 	for _, l := range lanes {

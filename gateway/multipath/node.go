@@ -19,16 +19,17 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// NodeOptions of NewNode. Only Gateway and Log are required.
+// NodeOptions configures NewNode. Only Gateway and Log are required.
 type NodeOptions struct {
 	Gateway *gateway.Gateway
 	// Shared says that other gateways may serve the same volumes.
 	Shared bool
-	// Mesh links it to those gateways, and needs the fields below. Without it, their units are in standby here.
+	// Mesh links the node to those gateways, and requires Protocol, Portals and Open. Without a Mesh, the units that
+	// other gateways own are in standby here.
 	Mesh     *Mesh
 	Protocol string
 	Portals  *Portals
-	// Open keeps the unit with an Options.Spec open until release is called, as a session would.
+	// Open opens the unit that an Options.Spec describes, as a session would, and keeps it open until release is called.
 	Open func(ctx context.Context, spec []byte) (_ *Path, release func(), _ error)
 	Log  *slog.Logger
 }
@@ -38,21 +39,25 @@ type Node struct {
 	NodeOptions
 	traits   backend.Traits
 	readOnly bool
+	// peers has the other gateways. Only followPeers replaces the slice, which is never modified.
 	peers    atomic.Pointer[[]*peer]
 	life     context.Context
 	stop     context.CancelFunc
 	running  waits.Group
-	// spreading says that a unit is being moved for the sake of balance.
+	// spreading says that a move for balance is under way. Only one runs at a time.
 	spreading atomic.Bool
+	// changed wakes when version grows.
 	changed   waits.Broadcast
 
-	mu      sync.Mutex // guards all below; it comes after the lock of a path
+	mu      sync.Mutex // guards all below; taken after Path.mu
 	paths   map[backend.VolumeID]*Path
+	// claims is what this gateway announces to its peers. Invariant: no claim is the zero value.
 	claims  map[backend.VolumeID]claim
+	// version grows whenever claims or Mesh.draining changes.
 	version uint64
 }
 
-// NewNode returns a node without paths. With Portals, call Start and Close.
+// NewNode returns a node without paths. If o.Portals is set, the caller must call Start and Close.
 func NewNode(o NodeOptions) *Node {
 	n := &Node{
 		NodeOptions: o, traits: o.Gateway.Traits(), readOnly: o.Gateway.Self().ReadOnly,
@@ -68,7 +73,7 @@ func (n *Node) Start() {
 	if m := n.Mesh; m != nil {
 		n.Portals.gateway = portalRecord{Gateway: m.Name, Host: m.Host, Forward: m.Addresses}
 		m.nodes.Store(n.Protocol, n)
-		// The others look for the record of a gateway when it greets them.
+		// Dial the peers only after the record is stored, because they look it up when this gateway greets them.
 		n.Portals.announced = sync.OnceFunc(func() { n.running.Go(func() { n.followPeers(n.life) }) })
 		n.running.Go(func() { n.reviewUnits(n.life) })
 	}
@@ -100,7 +105,8 @@ func (n *Node) peerNamed(name string) *peer {
 	return nil
 }
 
-// register makes a path the one that other gateways hear of. Its predecessor for the same volume may still be closing.
+// register makes p the path that other gateways see for its volume. It replaces an earlier path for the same volume,
+// which may still be closing. A path that only reads is not registered.
 func (n *Node) register(p *Path) (undo func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -129,7 +135,8 @@ func (n *Node) rerouteAll() {
 	}
 }
 
-// reconsider has a path act on news of other gateways.
+// reconsider makes a path react to a change at another gateway: it chooses its routing again, and checks whether it may
+// open the volume.
 func (p *Path) reconsider() {
 	p.reroute()
 	waits.Wake(p.woken)
@@ -137,7 +144,7 @@ func (p *Path) reconsider() {
 
 var errNotServed = errors.New("the unit is not served here")
 
-// serving returns the path of a unit that this gateway serves, and its tenure.
+// serving returns the path and the ownership of a unit that this gateway serves, or errNotServed.
 func (n *Node) serving(id backend.VolumeID) (*Path, *ownership, error) {
 	n.mu.Lock()
 	p := n.paths[id]
@@ -152,6 +159,7 @@ func (n *Node) serving(id backend.VolumeID) (*Path, *ownership, error) {
 	return nil, nil, errNotServed
 }
 
+// publish announces a path's claim to the peers, if it has changed. The zero claim withdraws it.
 func (n *Node) publish(p *Path, c claim) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -175,7 +183,7 @@ func (n *Node) units() int {
 	return len(n.claims)
 }
 
-// status returns when there is a newer one than a peer has, or a heartbeat is due.
+// status serves askStatus. It returns as soon as the version differs from known, or when a heartbeat is due.
 func (n *Node) status(ctx context.Context, known uint64) (s status, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, backend.MultipathHeartbeat)
 	defer cancel()
@@ -191,10 +199,12 @@ func (n *Node) status(ctx context.Context, known uint64) (s status, _ error) {
 	return s, nil
 }
 
-// strandedAfter is longer than a failover or the restart of a gateway takes.
+// strandedAfter is how long a path must be in standby to count as a problem. A failover or the restart of a gateway
+// takes less time.
 const strandedAfter = 15 * time.Second
 
-// Troubles reports a portal group that another gateway has too, and hosts whose path here leads nowhere. It does no IO.
+// Troubles reports a portal group that another gateway also uses, and paths that have hosts but stay in standby. It does
+// no IO.
 func (n *Node) Troubles() []backend.Trouble {
 	all := n.Portals.Troubles("--" + n.Protocol + "-portal-group")
 	for _, p := range n.allPaths() {

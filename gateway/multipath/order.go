@@ -9,59 +9,77 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// A host that gives a path up repeats its unanswered writes on another one, and then writes newer data. So does a host that
-// takes over from a dead one. The first copies may still be in the network or in a gateway that hangs, for any time. The
-// owner keeps them out with two rules, which hold between all lanes of all hosts:
+// This file keeps late writes from overwriting newer data.
 //
-//   - A change waits for the overlapping changes that are in execution on other lanes.
-//   - A change that overlaps an earlier one on another lane runs only if its host has been seen to use the change's own
-//     session after that. Otherwise it is in doubt, and the host is asked (session.go).
+// A host that abandons a path repeats its unanswered writes on another path, and then writes newer data. So does a host
+// that takes over from a dead one. The first copies of those writes may stay in the network or in a hung gateway for any
+// length of time. The epoch does not fence them, because the owner has not changed. No timeout is safe either, because a
+// host may abandon a path at once.
 //
-// Time is the number of the unit's last change, so no clock is involved. What the owner does not know counts as
-// overlapping: all changes before it got the volume, and those that it has forgotten.
+// The owner therefore applies two rules to changes, which are the commands that modify blocks. The rules hold between
+// all lanes of all hosts, even two lanes at one gateway:
+//
+//   - A change waits for the overlapping changes that are executing on other lanes.
+//   - A change that overlaps an earlier change on another lane runs only if its host was seen to use its session after
+//     that earlier change. Otherwise it is in doubt, and the host is pinged (session.go).
+//
+// The owner numbers the changes of each unit and uses these numbers as time, so no clock is involved. Changes that the
+// owner does not know count as overlapping: those from before it became the owner, and those that it has forgotten.
 
-// Span says how a command takes part in the order.
+// Span describes a command to the order.
 type Span struct {
-	// Off and End are the bytes that it may change.
+	// Off and End delimit the bytes that the command may change. The range is empty if it changes none.
 	Off, End int64
-	// Effect is false for a command that only reads. A unit moves only while no command with an effect is in execution.
+	// Effect is false for a command that only reads. A handover waits until no command with an effect is executing.
 	Effect bool
 }
 
 func (s Span) overlaps(off, end int64) bool { return max(s.Off, off) < min(s.End, end) }
 
-// The owner remembers at least so many changes. Lanes that take turns need more, so that the answer of a host arrives
-// before the changes since the question are forgotten.
+// fewChanges and manyChanges are the values of order.keep. A unit starts with fewChanges, and switches to manyChanges
+// once lanes take turns in writing. A host's answer to a ping must then arrive before the changes since the ping are
+// forgotten, or the write would be in doubt again.
 const fewChanges, manyChanges = 16, 2048
 
-// order has the changes to one unit.
+// order decides when the changes to one unit may execute.
 type order struct {
-	mu sync.Mutex // guards all below, and the running calls of the lanes
-	// now is the number of the last change, and floor stands for all changes at other gateways.
+	mu sync.Mutex // guards all below, and Lane.running and Call.place
+	// now is the number of the last change. floor is the change number at which this gateway last became the owner.
+	// Earlier writes are unknown here, so a session that has not been seen alive since then must be pinged before it
+	// writes. Invariant: 1 <= floor <= now.
 	now, floor uint64
-	// open are the lanes that are not closed, and running the calls in execution, also those of closed lanes.
+	// open has the lanes that are not closed.
 	open    []*Lane
+	// running has the calls with an effect that are executing, including those of closed lanes. Invariant:
+	// running[c.place] == c.
 	running []*Call
-	// awaited says that somebody waits for a call to leave.
+	// awaited says that a call was blocked, so the next leave must trigger a reroute.
 	awaited bool
+	// recent has the latest changes, oldest first. Invariant: len(recent) <= 2*keep.
 	recent  []change
+	// keep is how many changes remain when a full recent is trimmed.
 	keep    int
-	// forgotten is the last change that recent has dropped, and switched the last one on another lane than the newest.
+	// forgotten is the number of the last change that was dropped from recent. switched is the number of the last change
+	// on a lane other than that of the newest change; it spares a sole writer the search of recent.
 	forgotten, switched uint64
 }
 
+// change is a command that was admitted to modify the bytes from off to end.
 type change struct {
 	number   uint64
 	lane     *Lane
 	off, end int64
 }
 
-// verdict is what the order says to a call.
+// verdict is the result of order.enter.
 type verdict uint8
 
 const (
+	// admitted means that the call may execute.
 	admitted verdict = iota
+	// blocked means that the call must be held and routed again.
 	blocked
+	// doubted means that the call may be a late write, so its host must be pinged.
 	doubted
 )
 
@@ -77,7 +95,7 @@ func (o *order) remove(l *Lane) {
 	o.open = slices.DeleteFunc(o.open, func(other *Lane) bool { return other == l })
 }
 
-// lanes returns those that are open.
+// lanes returns a copy of the list of open lanes.
 func (o *order) lanes() []*Lane {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -89,13 +107,15 @@ func (o *order) has(host string) bool {
 	return slices.ContainsFunc(o.lanes(), func(l *Lane) bool { return l.host == host })
 }
 
+// stamp returns the number of the last change.
 func (o *order) stamp() uint64 {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.now
 }
 
-// inherit notes that another gateway may have made any change until now.
+// inherit raises floor when this gateway becomes the owner, because another gateway may have changed any block until
+// now.
 func (o *order) inherit() {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -103,7 +123,7 @@ func (o *order) inherit() {
 	o.floor = o.now
 }
 
-// enter admits a call with an effect, and then leave must follow.
+// enter decides whether a call with an effect may execute now. If it is admitted, the caller must call leave later.
 func (o *order) enter(c *Call) verdict {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -125,13 +145,14 @@ func (o *order) enter(c *Call) verdict {
 	return admitted
 }
 
+// blocks reports whether an overlapping change is executing on another lane.
 func (o *order) blocks(c *Call) bool {
 	return len(o.running) > c.lane.running && slices.ContainsFunc(o.running, func(r *Call) bool {
 		return r.lane != c.lane && c.span.overlaps(r.span.Off, r.span.End)
 	})
 }
 
-// mayBeLate says whether another lane may have changed the blocks of a call after the change with the number proven.
+// mayBeLate reports whether another lane may have changed the blocks of c after change number proven.
 func (o *order) mayBeLate(c *Call, proven uint64) bool {
 	if n := len(o.recent); n == 0 || o.recent[n-1].lane == c.lane && o.switched <= proven {
 		return false
@@ -160,7 +181,7 @@ func (o *order) note(c change) {
 	o.recent = append(o.recent, c)
 }
 
-// leave ends a call, and says whether somebody has waited for that.
+// leave removes a call from running. It reports whether any call was blocked since the last leave.
 func (o *order) leave(c *Call) (awaited bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -14,22 +14,24 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// ownership is the time in which this gateway has the volume of a path open.
+// ownership is one period in which this gateway has the volume of a path open.
 type ownership struct {
 	handle *gateway.Handle
+	// life lasts as long as the ownership. Its cause says why that has ended.
 	life   context.Context
 	end    context.CancelCauseFunc
-	// released is closed when the handle is.
+	// released is closed when handle has been released.
 	released chan struct{}
-	// active says that the front end has the handle. The path's lock guards it, and all below.
+	// active says that the front end has the handle. Path.mu guards this field and all below.
 	active bool
-	// elsewhere has when each host last had a lane through another gateway, and isolated says that they are sent there.
+	// elsewhere records when each host last had a lane through another gateway.
 	elsewhere map[string]time.Time
+	// isolated says that this gateway is cut off from the cluster, and refuses those hosts (isolation.go).
 	isolated  bool
 	unitUsage
 }
 
-// The causes of the end of a tenure.
+// The causes with which an ownership ends.
 var (
 	errTaken = errors.New("another gateway has taken the volume")
 	errGiven = errors.New("the volume was given to another gateway")
@@ -37,12 +39,13 @@ var (
 
 func (t *ownership) isLive() bool { return t != nil && t.life.Err() == nil }
 
-// epoch is that of the storage, which on CurveBS can rise during an open.
+// epoch returns the epoch that the storage knows for this open. On CurveBS it can rise while the volume is open.
 func (t *ownership) epoch() backend.Epoch {
 	return max(t.handle.Epoch(), backend.Epoch(t.handle.Attachment().Stamp()))
 }
 
-// Follow serves the unit until ctx ends. It opens the volume in the background, and again whenever it gets a chance.
+// Follow serves the unit until ctx ends. It opens the volume once a login or a command asks for that, and opens it again
+// whenever it has lost the volume and gets a chance.
 func (p *Path) Follow(ctx context.Context, front Front) {
 	p.front = front
 	defer p.node.register(p)()
@@ -57,7 +60,8 @@ func (p *Path) Follow(ctx context.Context, front Front) {
 	if h == nil {
 		h = p.openFirst(ctx)
 	}
-	// Hosts have logged in after the look-up. If no other gateway has had the volume since, none of their writes can be late.
+	// All hosts have logged in after Describe. If no other gateway has had the volume since then, none of their writes
+	// can be late, and the first write needs no ping.
 	untouched := p.reads || h != nil && !p.node.isOther(p.found.Owner) && h.Attachment().Succeeds(p.found.Epoch)
 	for failures := 0; h != nil || ctx.Err() == nil; h, untouched = p.seek(ctx), false {
 		if h != nil && p.own(ctx, h, untouched) {
@@ -69,9 +73,10 @@ func (p *Path) Follow(ctx context.Context, front Front) {
 	}
 }
 
-// retryPause follows an attempt to serve or to move a unit that has failed.
+// retryPause is the back-off after a failed attempt to activate or to move a unit.
 var retryPause = timing.Backoff{First: 250 * time.Millisecond, Last: 8 * time.Second}
 
+// openFirst makes the first attempt to open the volume, unless a peer is known to have it. It returns nil on failure.
 func (p *Path) openFirst(ctx context.Context) *gateway.Handle {
 	others, err := p.node.claimsOf(p), backend.ErrBusy
 	if others.epoch == 0 && !others.leaving {
@@ -101,12 +106,13 @@ func (p *Path) openFirst(ctx context.Context) *gateway.Handle {
 // attemptTimeout bounds one attempt to open a volume. A takeover on CurveBS needs more than 3 s.
 const attemptTimeout = 15 * time.Second
 
-// try makes one attempt to open the volume. Commands are held from now on, here and at the other gateways.
+// try makes one attempt to open the volume. It first announces the attempt, so that this gateway and its peers hold
+// commands instead of refusing them.
 func (p *Path) try(ctx context.Context, open func(context.Context) (*gateway.Handle, error)) (*gateway.Handle, error) {
 	p.change(func() { p.trying = true })
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	if p.released != nil && !waits.Nap(ctx, waits.Forever, p.released) { // or it would join the open that has ended
+	if p.released != nil && !waits.Nap(ctx, waits.Forever, p.released) { // an earlier Attach would share the open that has ended
 		return nil, ctx.Err()
 	}
 	h, err := open(ctx)
@@ -117,7 +123,7 @@ func (p *Path) try(ctx context.Context, open func(context.Context) (*gateway.Han
 	return h, err
 }
 
-// attach opens the volume. It takes it from an open with the epoch from, but from no other.
+// attach opens the volume. If from is not 0, it takes the volume from the open with that epoch, but from no other.
 func (p *Path) attach(ctx context.Context, from backend.Epoch) (*gateway.Handle, error) {
 	r := attach.Request{Volume: p.opts.Volume, Identity: attach.Identity{Volume: p.opts.ID}, Policy: attach.LocalUnit, Kind: attach.Unit, From: from, HasHost: p.order.has}
 	if p.reads {
@@ -128,7 +134,8 @@ func (p *Path) attach(ctx context.Context, from backend.Epoch) (*gateway.Handle,
 	return p.node.Gateway.Attach(ctx, r)
 }
 
-// own serves the unit with a handle until the volume leaves or ctx ends. It returns false if the unit never became active.
+// own serves the unit with a handle until the volume leaves or ctx ends. untouched says that no other gateway has had
+// the volume since the hosts logged in. own returns false if the unit never became active.
 func (p *Path) own(ctx context.Context, h *gateway.Handle, untouched bool) bool {
 	t := &ownership{handle: h, released: make(chan struct{}), elsewhere: map[string]time.Time{}}
 	p.released = t.released
@@ -165,7 +172,8 @@ func (p *Path) own(ctx context.Context, h *gateway.Handle, untouched bool) bool 
 	return err == nil
 }
 
-// activate gives the front end the volume, once no earlier owner can write. That takes as long as a copyset has no leader.
+// activate gives the volume to the front end once no earlier owner can write any more. It waits for as long as one of
+// the copysets that it needs has no leader.
 func (p *Path) activate(t *ownership) (err error) {
 	if p.Handle() == t.handle {
 		return nil
@@ -185,7 +193,8 @@ func (p *Path) activate(t *ownership) (err error) {
 	return err
 }
 
-// awaitLoss follows the size of the volume while the tenure lasts.
+// awaitLoss returns when the ownership ends or the handle loses its volume. Until then it passes the size of the volume
+// on to the front end.
 func (p *Path) awaitLoss(t *ownership) {
 	for h := t.handle; ; {
 		updated := h.Updated()
@@ -196,15 +205,16 @@ func (p *Path) awaitLoss(t *ownership) {
 	}
 }
 
-// deactivate returns when no command uses the handle of a tenure that has ended.
+// deactivate takes the volume from the front end after the ownership has ended. It returns when no command uses the
+// handle any more.
 func (p *Path) deactivate(ctx context.Context, t *ownership) {
 	if context.Cause(t.life) == errTaken {
 		p.log.Warn("another gateway has taken the volume: the logical unit is no longer active here")
-		t.handle.Attachment().Lose() // requests may wait for chunkservers that would tell them so
+		t.handle.Attachment().Lose() // fail the requests now: the chunkservers that would refuse them may be unreachable
 	}
 	p.handle.Store(nil)
 	unused := make(chan struct{})
 	p.front.Deactivate(func() { close(unused) })
 	<-unused
-	_ = p.order.awaitIdle(ctx) // none of them may meet the next tenure
+	_ = p.order.awaitIdle(ctx) // no call may still run when the next ownership begins
 }

@@ -16,22 +16,24 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// Front is a unit as its protocol serves it.
+// Front is the protocol's side of a unit: an iSCSI logical unit or an NVMe namespace.
 type Front interface {
-	// Activate gives it the volume. After an error it has not got it.
+	// Activate gives the volume to the front end. After an error, the front end must not use the handle.
 	Activate(ctx context.Context, h *gateway.Handle) error
-	// Deactivate takes the volume away. It calls done, which does not block, after the last command on the handle.
+	// Deactivate takes the volume away. The front end calls done after the last command on the handle. done does not
+	// block.
 	Deactivate(done func())
-	// Steered gives each new state of the path, and Resized the size of the volume when that may have changed.
+	// Steered reports each new state of the path.
 	Steered(State)
+	// Resized reports the size of the volume whenever it may have changed.
 	Resized(size int64)
-	// Admit makes the owner's side of a lane, from the hello that Path.Attach has got at another gateway.
+	// Admit creates the owner's side of a lane. hello is what Path.Attach was given at the session's gateway.
 	Admit(ctx context.Context, hello []byte) (RemoteSession, error)
-	// Volatile says that hosts rely on a state of the unit that a move would lose.
+	// Volatile reports whether hosts rely on state of the unit that a move would lose.
 	Volatile() bool
 }
 
-// Options of Node.NewPath.
+// Options configures Node.NewPath.
 type Options struct {
 	Volume string
 	ID     backend.VolumeID
@@ -41,47 +43,60 @@ type Options struct {
 	Spec []byte
 }
 
-// Path is this gateway's way to a volume. Call Describe, run Follow, and then Close.
+// Path is this gateway's access to the volume of one unit. Call Describe, run Follow, and then call Close.
 type Path struct {
 	opts  Options
 	node  *Node
 	front Front
 	log   *slog.Logger
-	// found is the volume as it was before the first login. reads says that the path only reads it, without a lease.
+	// found is the volume as Describe has seen it, before the first login. It is constant afterwards, and so is reads.
 	found backend.VolumeInfo
+	// reads says that the path only reads the volume. It takes no lease and forwards nothing.
 	reads bool
 	order order
-	// handle is set while the front end has it.
+	// handle is set while the front end has the volume.
 	handle atomic.Pointer[gateway.Handle]
 	// relay has the memory for commands while there is no handle.
 	relay         *gateway.Memory
+	// routing is the present routing. It is never nil, and is replaced only under mu. told is the last routing that
+	// Front.Steered has reported.
 	routing, told atomic.Pointer[routing]
-	// broken is why the volume cannot be opened, if that will last.
+	// broken is the error of the last attempt to open the volume if IsLasting holds for it, and otherwise nil.
 	broken atomic.Pointer[error]
-	// begin lets Follow make its first attempt.
+	// begin closes begun, which lets Follow make its first attempt to open the volume. It may be called repeatedly.
 	begin func()
 	begun chan struct{}
-	// rerouteDue wakes the goroutine that steers, and woken the one that waits for the volume.
+	// rerouteDue wakes steer, and woken wakes awaitOpenReason.
 	rerouteDue, woken chan struct{}
+	// stirs counts the reroutes and the changes of routing. hold uses it to detect a wake-up that it has missed.
 	stirs             atomic.Uint64
+	// free says that Free was called since the last attempt to open the volume.
 	free              atomic.Bool
+	// wanted is the time of the last call of Wanted, or nil.
 	wanted            atomic.Pointer[time.Time]
+	// changed wakes after each pass of steer, and when a lane gets a permit or a counterpart at the owner.
 	changed           waits.Broadcast
+	// releasing tracks the clean-up that runs in the background. Close waits for it.
 	releasing         sync.WaitGroup
-	// released is that of the last tenure. Only Follow uses it.
+	// released is ownership.released of the last ownership, or nil. Only the goroutine of Follow uses it.
 	released chan struct{}
 
 	mu        sync.Mutex // guards all below
+	// ownership is nil while this gateway does not have the volume open.
 	ownership *ownership
-	// trying says that this gateway is opening the volume, and leaving that it is giving it to another.
+	// trying says that this gateway is opening the volume or has yet to try, and leaving that it is handing the volume
+	// over. offered says that the owner is silent, so a host's command may take the volume over. ended says that steer
+	// has stopped, so no call can be held.
 	trying, leaving, offered, ended bool
-	// expected is until when commands wait for an owner although none is in sight.
+	// expected is the time until which commands are held for a next owner, even if no gateway claims the unit.
 	expected time.Time
-	// invited is the owner's request to take the volume.
+	// invited is the owner's offer that this gateway has accepted and not yet carried out, or nil.
 	invited *offer
-	// owner is the name that the metadata have for it.
+	// owner is the name of the volume's owner, as last read from the metadata.
 	owner   string
+	// held has the calls that wait for the next pass of steer.
 	held    []*Call
+	// clients is the number from SetClients.
 	clients int
 }
 
@@ -99,7 +114,7 @@ func (n *Node) NewPath(o Options) *Path {
 
 var errReplaced = fmt.Errorf("%w: the volume of this logical unit was removed, another has its name: remove the unit and add it again", backend.ErrNotFound)
 
-// Volume looks the volume up. ErrNotFound also if another one has its name.
+// Volume looks the volume up. It also returns ErrNotFound if a different volume now has that name.
 func (p *Path) Volume(ctx context.Context) (backend.VolumeInfo, error) {
 	return p.unlessReplaced(p.node.Gateway.Volume(ctx, p.opts.Volume))
 }
@@ -111,8 +126,8 @@ func (p *Path) unlessReplaced(v backend.VolumeInfo, err error) (backend.VolumeIn
 	return v, err
 }
 
-// Describe returns what a login needs to know of the volume. It makes one call to the metadata, and so names
-// an owner whose lease has expired too.
+// Describe returns what a login needs to know about the volume. It makes only one call to the metadata, so the result
+// may name an owner whose lease has expired.
 func (p *Path) Describe(ctx context.Context) (_ backend.VolumeInfo, err error) {
 	if p.found, err = p.unlessReplaced(p.node.Gateway.Self().Meta.Volume(ctx, p.opts.Volume)); err != nil {
 		return p.found, fmt.Errorf("volume %q: %w", p.opts.Volume, err)
@@ -127,8 +142,8 @@ func IsLasting(err error) bool {
 	return slices.ContainsFunc(lasting, func(kind error) bool { return errors.Is(err, kind) })
 }
 
-// Size returns a size of the volume that is no older than what any other path has reported, or an error if this gateway
-// cannot know it. A host that gets an older one shrinks its disk.
+// Size returns a size of the volume that is at least as recent as any that another path has reported, or an error if
+// this gateway cannot find that out. A stale size would make the host shrink its disk.
 func (p *Path) Size(ctx context.Context) (int64, error) {
 	if w := p.routing.Load(); w.State == Forwarding {
 		return ask[int64](ctx, w.link, askSize, p.opts.ID)
@@ -169,7 +184,7 @@ func (p *Path) memory() lender {
 	return p.relay
 }
 
-// SetClients has the status of the volume show a number of sessions.
+// SetClients sets the number of sessions that the status of the volume shows.
 func (p *Path) SetClients(n int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -179,7 +194,7 @@ func (p *Path) SetClients(n int) {
 	}
 }
 
-// Lost reports that another gateway has taken the volume. It does not block, nor do Free and Wanted.
+// Lost tells the path that another gateway has taken the volume. Like Free and Wanted, it does not block.
 func (p *Path) Lost() {
 	p.change(func() {
 		if p.ownership != nil {
@@ -188,13 +203,14 @@ func (p *Path) Lost() {
 	})
 }
 
-// Free reports that no gateway has the volume.
+// Free tells the path that no gateway has the volume.
 func (p *Path) Free() {
 	p.free.Store(true)
 	waits.Wake(p.woken)
 }
 
-// Wanted reports that a host has sent a read or a write that this gateway can neither execute nor forward.
+// Wanted tells the path that a host has sent a command that this gateway can neither execute nor forward. If the owner
+// is silent, this triggers a takeover.
 func (p *Path) Wanted() {
 	p.wanted.Store(new(time.Now()))
 	waits.Wake(p.woken)
@@ -215,7 +231,7 @@ func (p *Path) OtherGroups() (all []Group) {
 		owner = ""
 	}
 	others := p.node.Portals.others()
-	// A gateway before version 0.5.0 announces no name, and is taken for the owner if it is the only other one.
+	// A gateway older than version 0.5.0 announces no name. It counts as the owner if it is the only other gateway.
 	for _, r := range others {
 		owns := owner != "" && (r.Gateway == owner || r.Gateway == "" && len(others) == 1)
 		all = append(all, Group{r.Group, owns || p.reads && !p.LastResort()})

@@ -22,24 +22,28 @@ type peer struct {
 	name, host string
 	addresses  []string
 	stop       context.CancelFunc
+	// news is never nil. After startPeer has set it, only the peer's own goroutine replaces it.
 	news       atomic.Pointer[peerState]
 }
 
-// peerState is what was last heard of a peer. It is never changed, only replaced.
+// peerState is the last known state of a peer. It is immutable.
 type peerState struct {
-	// link is nil while there is none, and err says why.
+	// link is nil while there is no link, and err then says why.
 	link          *forward.Client
 	err           error
+	// linked is when the link came up, and heard when the last status arrived.
 	linked, heard time.Time
-	// address is that of the last link that has ended.
+	// address is the address of the last link that has ended.
 	address string
 	status
-	// orphans are its claims from before its link broke. gone says that their process has ended.
+	// orphans are the claims that the peer had when its last link broke, without those that it has made again.
 	orphans map[backend.VolumeID]claim
+	// gone says that the peer no longer serves the orphans: it refuses connections, has restarted, or is linked again
+	// and does not claim them. Otherwise it is merely silent.
 	gone    bool
 }
 
-// followPeers keeps a link to each gateway that has announced an address for that.
+// followPeers keeps a link to each gateway whose portal record has an address for forwarding.
 func (n *Node) followPeers(ctx context.Context) {
 	_ = n.Portals.Changed.Until(ctx, func() bool {
 		old, next := n.allPeers(), []*peer{}
@@ -61,6 +65,7 @@ func (n *Node) followPeers(ctx context.Context) {
 	})
 }
 
+// startPeer starts the goroutine that dials a peer, trying its addresses in turn, and dials again when a link ends.
 func (n *Node) startPeer(ctx context.Context, r portalRecord) *peer {
 	p, first := &peer{name: r.Gateway, host: r.Host, addresses: r.Forward}, &peerState{}
 	if former := n.peerNamed(p.name); former != nil { // it has restarted on another port
@@ -75,13 +80,13 @@ func (n *Node) startPeer(ctx context.Context, r portalRecord) *peer {
 				addresses := n.Mesh.addressesOf(p)
 				return n.listenTo(ctx, p, addresses[i%len(addresses)])
 			}, attach.Always)
-			i-- // that address has worked
+			i-- // the address has worked, so try it first
 		}
 	})
 	return p
 }
 
-// listenTo connects to a peer, and follows its status while the link lasts. It returns an error if it has heard none.
+// listenTo connects to a peer, and follows its status while the link lasts. It returns an error if no status arrived.
 func (n *Node) listenTo(ctx context.Context, p *peer, address string) error {
 	link, err := n.dial(ctx, p, address)
 	for err == nil {
@@ -89,7 +94,7 @@ func (n *Node) listenTo(ctx context.Context, p *peer, address string) error {
 	}
 	last := p.news.Load()
 	next := &peerState{err: err, heard: last.heard, orphans: last.orphans, address: last.address, gone: last.gone}
-	if last.link != nil || address == last.address { // a refusal at an address that has never worked says nothing
+	if last.link != nil || address == last.address { // a refusal proves nothing at an address that has never worked
 		next.address, next.gone = address, errors.Is(err, syscall.ECONNREFUSED)
 	}
 	if last.link != nil {
@@ -131,7 +136,7 @@ func (n *Node) hear(ctx context.Context, p *peer, link *forward.Client) error {
 	next := *last
 	next.heard = time.Now()
 	if last.link == nil {
-		next.link, next.err, next.linked, next.gone = link, nil, next.heard, true // for what it no longer claims
+		next.link, next.err, next.linked, next.gone = link, nil, next.heard, true // gone applies to the orphans that it does not claim again
 		n.Log.Info("linked to another gateway", "gateway", p.name, "protocol", n.Protocol)
 	}
 	if s.Version == last.Version {
@@ -150,18 +155,21 @@ func (n *Node) hear(ctx context.Context, p *peer, link *forward.Client) error {
 	return nil
 }
 
-// claims is what all peers together say of one unit.
+// claims sums up what all peers announce about one unit.
 type claims struct {
-	// ready leads to the newest owner if that serves the unit, and fresh says that it has just been heard.
+	// ready is the course to the peer with the highest epoch if that peer serves the unit, and otherwise zero.
 	ready course
+	// fresh says that the peer with the highest epoch has just sent a status.
 	fresh bool
+	// epoch is the highest epoch that a linked peer claims, or 0.
 	epoch backend.Epoch
-	// claimed says that a peer has the volume or tries to get it, and leaving that one is giving it away.
+	// claimed says that a peer has the volume or is opening it, and leaving that a peer is handing it over.
 	claimed, leaving bool
-	// linked counts the peers, and ahead is how many turns this gateway waits before it takes the volume.
+	// linked counts the linked peers. ahead is how many turns this gateway waits before it tries to open the volume.
 	linked, ahead int
-	// orphan is the epoch of a peer that had the volume when its link broke, and presence is what has become of that peer.
+	// orphan is the highest epoch with which a peer had the volume, and no other kind of client, when its link broke.
 	orphan   backend.Epoch
+	// presence says whether that peer is gone or silent.
 	presence backend.Presence
 }
 
@@ -202,6 +210,7 @@ func (n *Node) claimsOf(path *Path) (all claims) {
 	return all
 }
 
+// rank orders the gateways for one volume. All gateways compute the same order, and it differs between volumes.
 func rank(gateway string, id backend.VolumeID) uint64 {
 	sum := sha256.Sum256(binary.BigEndian.AppendUint64([]byte(gateway), uint64(id)))
 	return binary.BigEndian.Uint64(sum[:])

@@ -19,13 +19,13 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Each gateway stores its portals in a record of the metadata. Discovery at one gateway so
-// lists the portals of all that serve the same targets.
+// Each gateway stores its portals in a record of the metadata, so that discovery at one gateway can list the portals of
+// all gateways that serve the same targets.
 const (
-	// announceEvery is how often a gateway renews its record, portalLife how long others list its
-	// portals without that. It is long, as clocks differ, and a portal that is gone costs an
-	// initiator one login that fails.
+	// announceEvery is how often a gateway renews its record.
 	announceEvery = 30 * time.Second
+	// portalLife is how long other gateways list a record that is not renewed. It is long because clocks differ, and
+	// because a dead portal costs an initiator only one failed login.
 	portalLife    = 10 * time.Minute
 	// refreshEvery is how often a gateway reads the records of the others.
 	refreshEvery = 2 * time.Second
@@ -39,7 +39,8 @@ type portalRecord struct {
 	Group     uint16    `json:"group"`
 	Addresses []string  `json:"addresses"`
 	Updated   time.Time `json:"updated"`
-	// Gateway is its name, Host that of its machine, and Forward has the addresses for other gateways. They may be missing.
+	// Gateway is the gateway's name, Host is the name of its machine, and Forward has the addresses at which other
+	// gateways reach it. All three may be missing.
 	Gateway string   `json:"gateway,omitempty"`
 	Host    string   `json:"host,omitempty"`
 	Forward []string `json:"forward,omitempty"`
@@ -68,8 +69,9 @@ type Portals struct {
 	group     uint16
 	records   Records
 	log       *slog.Logger
-	listening chan struct{} // there is one more portal
-	// rivals has the addresses of another gateway with this portal group. Both write the same record, and so notice each other.
+	listening chan struct{} // signalled when a listener is added
+	// rivals has the addresses of another gateway that uses this portal group. Both gateways write the same record,
+	// which is how they notice each other.
 	rivals onset.Board[uint16, []string]
 	// written has the values that this gateway has sent and that the record may still hold. A write that fails or
 	// is cancelled may have been stored with an unknown version, so the gateway recognizes its record by the value.
@@ -78,8 +80,9 @@ type Portals struct {
 
 	// gateway has the fields that a Node adds to the record.
 	gateway portalRecord
-	// Changed wakes when the portals of the others have changed, and outdated has them read again.
+	// Changed wakes when the portals of the other gateways have changed.
 	Changed    waits.Broadcast
+	// outdated makes follow read their records again at once.
 	outdated   chan struct{}
 	refreshing waits.Mutex
 	// announced is called whenever the record is stored.
@@ -89,12 +92,13 @@ type Portals struct {
 	own []*net.TCPAddr
 	// advertised says that own has the addresses that hosts see, instead of those of the listeners.
 	advertised bool
-	// known are the records of the others as they were last read, and failed is when that last was not possible.
+	// known has the records of the other gateways as last read, sorted by group. The slice is never modified.
 	known  []portalRecord
+	// failed is when reading them has last failed.
 	failed time.Time
 }
 
-// NewPortals returns those of a protocol, such as "iscsi". shared is nil for a gateway that is alone.
+// NewPortals returns the Portals of a protocol, such as "iscsi". shared is nil for a gateway that shares no volumes.
 func NewPortals(protocol string, group uint16, shared Records, log *slog.Logger) *Portals {
 	return &Portals{prefix: protocol + "-portal/", group: group, records: shared, log: log, listening: make(chan struct{}, 1), outdated: make(chan struct{}, 1), announced: func() {}}
 }
@@ -126,8 +130,9 @@ func (s *Portals) AddListener(l net.Listener) {
 	s.Add(address)
 }
 
-// List returns the address that an initiator has reached, the others of this gateway, and those of other gateways. While
-// the metadata are away, those are the last ones known, since hosts disconnect from portals that leave the list.
+// List returns the portal that an initiator has reached, then this gateway's other portals, and then those of the other
+// gateways. While the metadata are unreachable it returns the last known portals, because hosts disconnect from a portal
+// that disappears from the list.
 func (s *Portals) List(ctx context.Context, reached net.Addr) []Portal {
 	s.mu.Lock()
 	if s.advertised {
@@ -163,7 +168,8 @@ func (s *Portals) others() []portalRecord {
 	return s.known
 }
 
-// refresh reads the records of the others. After an outage of the metadata, none expires until all could renew theirs.
+// refresh reads the records of the other gateways. After an outage of the metadata, no record expires until every
+// gateway has had time to renew its own.
 func (s *Portals) refresh(ctx context.Context) error {
 	if !s.refreshing.Acquire(ctx) {
 		return ctx.Err()
@@ -193,17 +199,18 @@ func (s *Portals) refresh(ctx context.Context) error {
 	return nil
 }
 
+// follow polls the records of the other gateways until ctx ends.
 func (s *Portals) follow(ctx context.Context) {
 	for again := true; again; again = waits.Nap(ctx, refreshEvery, s.outdated) {
 		brief, cancel := timing.Within(ctx, s.records, portalTimeout)
-		_ = s.refresh(brief) // status shows an MDS that does not answer
+		_ = s.refresh(brief) // an unreachable MDS is reported elsewhere
 		cancel()
 	}
 }
 
-// otherPortals are the portals of this gateway without the one that was reached. A listener on
-// all addresses of the machine has no others: nobody has said which of them are for
-// initiators. Those of the loopback are for initiators on this machine only.
+// otherPortals returns the portals of this gateway, except the one that the initiator has reached. A wildcard listener
+// adds none, because it is unknown which of the machine's addresses are meant for initiators. Loopback addresses are
+// listed only for an initiator on this machine.
 func (s *Portals) otherPortals(reached Portal) (others []Portal) {
 	local := net.ParseIP(reached.Host).IsLoopback()
 	s.mu.Lock()
@@ -243,15 +250,15 @@ func (p *portalRecord) portals() (all []Portal) {
 	return all
 }
 
-// addresses are those of all listeners; one that listens everywhere has those of the
-// machine, without the loopback's.
+// addresses returns the addresses of all listeners; see Addresses.
 func (s *Portals) addresses() (all []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return Addresses(s.own...)
 }
 
-// Addresses returns where others may reach some listeners.
+// Addresses returns the addresses at which other machines may reach the listeners. A wildcard listener stands for all
+// global unicast addresses of this machine.
 func Addresses(listeners ...*net.TCPAddr) (all []string) {
 	for _, a := range listeners {
 		if !a.IP.IsUnspecified() {

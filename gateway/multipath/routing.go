@@ -14,7 +14,7 @@ import (
 type State uint8
 
 const (
-	// Opening holds them, because the path is new.
+	// Opening holds commands, because the path is new.
 	Opening State = iota
 	// Owning executes them here.
 	Owning
@@ -22,24 +22,27 @@ const (
 	Forwarding
 	// Moving holds them, because a gateway is about to serve the unit.
 	Moving
-	// Stalled is Opening or Moving that lasts. It holds only the commands that need the owner.
+	// Stalled follows when Opening or Moving lasts too long. It holds only the commands that need the owner.
 	Stalled
-	// Offered is a standby whose owner is silent. A command that needs the owner is held, and takes the volume over.
+	// Offered is a standby whose owner is silent. A command that needs the owner is held, and triggers a takeover.
 	Offered
 	// Standby refuses the commands that need the owner.
 	Standby
 )
 
-// routing is one period in which a path has the same state and the same owner. Calls compare ways by their address.
+// routing is one period in which a path keeps the same state and the same owner. It is immutable. Every change makes a
+// new one, so calls detect a change by comparing pointers.
 type routing struct {
 	course
 	since time.Time
+	// over is closed when the next routing replaces this one.
 	over  chan struct{}
 }
 
+// course is where a path sends commands.
 type course struct {
 	State
-	// owner and link are set while it forwards.
+	// owner and link are set only in the state Forwarding.
 	owner *peer
 	link  *forward.Client
 }
@@ -47,13 +50,14 @@ type course struct {
 // State returns the present state.
 func (p *Path) State() State { return p.routing.Load().State }
 
-// reroute has the path choose its way anew, and then route the held calls again. It does not block.
+// reroute makes steer choose the routing again, and then retry the held calls. It does not block.
 func (p *Path) reroute() {
 	p.stirs.Add(1)
 	waits.Wake(p.rerouteDue)
 }
 
-// hold keeps a call until the next stir. stirs is their number from before the call has found that it must wait.
+// hold parks a call until the next reroute. stirs is the value of Path.stirs from before the call found that it must
+// wait. If the counter has moved since, the awaited event may already have happened, so hold wakes steer itself.
 func (p *Path) hold(c *Call, stirs uint64) {
 	p.mu.Lock()
 	if p.ended {
@@ -68,7 +72,8 @@ func (p *Path) hold(c *Call, stirs uint64) {
 	}
 }
 
-// steer is the goroutine that passes each new way on to the front end, the lanes and the held calls.
+// steer is the path's goroutine for routing. After each wake-up it chooses the routing, passes it to the front end and
+// the lanes, and retries the held calls.
 func (p *Path) steer(ctx context.Context) {
 	var attaching sync.WaitGroup
 	defer attaching.Wait()
@@ -94,7 +99,7 @@ func (p *Path) steer(ctx context.Context) {
 	}
 }
 
-// tell gives the front end the present state.
+// tell reports the present state to the front end if that has not seen it yet, and returns the routing.
 func (p *Path) tell() *routing {
 	w := p.routing.Load()
 	if p.told.Load() != w {
@@ -104,7 +109,7 @@ func (p *Path) tell() *routing {
 	return w
 }
 
-// change runs edit with the lock held. The way and the claim of the path follow at once.
+// change runs edit with p.mu held, and updates the path's routing and claim before it unlocks.
 func (p *Path) change(edit func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -113,7 +118,8 @@ func (p *Path) change(edit func()) {
 	p.reroute()
 }
 
-// chooseLocked derives the way from all that the path knows. It returns when time alone may change the result.
+// chooseLocked derives the routing from all that the path knows, and publishes the path's claim. It returns how soon it
+// must run again because a deadline passes.
 func (p *Path) chooseLocked() (again time.Duration) {
 	old, now, grace := p.routing.Load(), time.Now(), p.node.times().Hold
 	others := p.node.claimsOf(p)
@@ -158,7 +164,7 @@ func (p *Path) isServingLocked() bool {
 	return p.ownership.isLive() && p.ownership.active && !p.leaving
 }
 
-// claimLocked returns what the other gateways are told of the unit, which is nothing for the zero value.
+// claimLocked returns what this gateway announces about the unit. The zero value means no claim.
 func (p *Path) claimLocked() claim {
 	c := claim{Trying: p.trying && waits.IsClosed(p.begun), Leaving: p.leaving, Ready: p.isServingLocked()}
 	if t := p.ownership; t.isLive() {

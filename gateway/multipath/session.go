@@ -8,45 +8,56 @@ import (
 	"time"
 )
 
-// A write in doubt is not late if its host still uses the session. Only an answer to a question that was put after the
-// doubt shows that, since anything else may have been held back together with the write. The question is a ping. A host
-// that answers no pings gets a status that it retries, and its repetition of the very same write is the answer.
+// A write in doubt (see order.go) is not late if its host still uses the session. Traffic that merely arrives on the
+// session does not prove that, because it may have been delayed together with the write. Only the reply to a ping that
+// was sent after the doubt arose is proof. The ping is a NOP-In in iSCSI. In NVMe it is an asynchronous event, after
+// which the host requests the next one.
+//
+// If the host cannot be pinged or does not reply in time, the write gets a status that hosts retry. A retry with the
+// same command and data then serves as the proof.
 
 const (
 	// pingTimeout is how long a write waits for the answer to a ping.
 	pingTimeout = time.Second
-	// maxRefused bounds the writes whose repetition a session expects.
+	// maxRefused bounds the refused writes whose retry a session expects.
 	maxRefused = 1024
 )
 
-// Session is a host's connection to this gateway, which the host gives up as a whole: an iSCSI session or an NVMe controller.
+// Session is a host's connection to this gateway, which the host abandons only as a whole: an iSCSI session or an NVMe
+// controller. The exported fields are constant.
 type Session struct {
 	// Host is the name that the host has on all its paths.
 	Host string
-	// Ping asks the host for a sign of life without waiting. It returns false if it cannot. Call Pong at the answer.
+	// Ping sends the host a ping without waiting, and returns false if it cannot. The front end calls Pong when the
+	// reply arrives.
 	Ping func() bool
 	// Cut ends the session.
 	Cut func(reason string)
 
 	mu sync.Mutex // guards all below
-	// asked are the doubts that the ping under way settles, and later those that need another one.
+	// asked has the doubts that the outstanding ping will settle. later has those that arose after it was sent, and so
+	// need another ping.
 	asked, later []*doubt
-	// timeout is set while a ping is under way, and overdue says that it has fired.
+	// timeout is non-nil while a ping is outstanding.
 	timeout *time.Timer
+	// overdue says that the outstanding ping has timed out. Invariant: overdue implies timeout != nil.
 	overdue bool
+	// refused has the writes that were refused for lack of a reply, so that their retries are recognized.
 	refused map[fingerprint]*doubt
-	// lanes has the last lane to each unit that the session has had.
+	// lanes has the session's latest lane to each unit that it has had, for Logout.
 	lanes map[unitKey]*Lane
 }
 
-// doubt is the open question whether the host has used its session after the change with some number.
+// doubt is the open question whether a host has used its session after the change with the number stamp.
 type doubt struct {
 	path   *Path
+	// proven is the Lane.proven or remoteLane.proven that a positive answer raises to stamp.
 	proven *atomic.Uint64
 	stamp  uint64
-	// refusal is the number of the refusal among those of its lane.
+	// refusal is the value of Lane.refusals after this doubt's write was refused. Session.mu guards it.
 	refusal uint64
-	// One of these is set when the call may go on.
+	// cleared says that the host has answered, and unanswered that it has not done so in time. The call is held until
+	// one of them is set.
 	cleared, unanswered atomic.Bool
 }
 
@@ -56,6 +67,7 @@ func (d *doubt) clear() {
 	d.path.reroute()
 }
 
+// raise sets number to the maximum of its value and to.
 func raise(number *atomic.Uint64, to uint64) {
 	for old := number.Load(); old < to && !number.CompareAndSwap(old, to); old = number.Load() {
 	}
@@ -67,7 +79,7 @@ type fingerprint struct {
 	sum  uint64
 }
 
-// ask has a doubt settled, without waiting.
+// ask pings the host to settle doubts, or queues them if a ping is outstanding. It does not wait.
 func (s *Session) ask(doubts ...*doubt) {
 	s.mu.Lock()
 	first, overdue := s.timeout == nil, s.overdue
@@ -82,8 +94,8 @@ func (s *Session) ask(doubts ...*doubt) {
 	}
 }
 
-// giveUp has the writes in doubt refused. A ping that was sent stays under way, so that its late answer is not taken for
-// that of a newer one.
+// giveUp marks all waiting doubts as unanswered. If the ping was sent, it stays outstanding, so that a late reply to it
+// is not mistaken for the reply to a newer ping.
 func (s *Session) giveUp(sent bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -118,8 +130,9 @@ func (s *Session) Pong() {
 	}
 }
 
-// refuse notes a write that its host has not answered for, and returns true. If that write repeats one which was refused
-// before it arrived, refuse settles the doubt about that one instead.
+// refuse decides on a write whose host has not answered the ping. Normally it remembers the write and returns true. If
+// an identical write was refused before this one arrived, this one is the host's retry. refuse then clears the earlier
+// doubt and returns false.
 func (s *Session) refuse(c *Call, d *doubt) bool {
 	key := c.fingerprint()
 	s.mu.Lock()

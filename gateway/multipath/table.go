@@ -16,7 +16,7 @@ type unit interface {
 	SetClients(n int)
 }
 
-// Table has the units that are in use. The zero value is ready.
+// Table has the units that are in use, and counts their references. The zero value is ready to use.
 type Table[K comparable, U unit] struct {
 	mu      sync.Mutex // guards all below
 	entries map[K]*entry[U]
@@ -26,11 +26,11 @@ type Table[K comparable, U unit] struct {
 type entry[U unit] struct {
 	unit            U
 	sessions, holds int
-	ready           bool // else it opens or closes just now
+	ready           bool // false while the unit opens or closes
 }
 
-// Acquire returns a unit for one more session. For the first, it calls create with the table locked, and starts the
-// result. Every success needs one Release.
+// Acquire returns a unit for one more session. For the first session, it calls create with the table locked, and then
+// starts the unit. Each successful call needs one Release.
 func (t *Table[K, U]) Acquire(ctx context.Context, key K, create func() U) (none U, _ error) {
 	for {
 		t.mu.Lock()
@@ -62,7 +62,7 @@ func (t *Table[K, U]) Acquire(ctx context.Context, key K, create func() U) (none
 	}
 }
 
-// settle is called when a unit has opened, or is closed and to be forgotten.
+// settle marks a unit as open, or removes it from the table if ready is false.
 func (t *Table[K, U]) settle(key K, ready bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

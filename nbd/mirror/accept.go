@@ -15,10 +15,10 @@ import (
 	"github.com/opencurve/curve-nbd/nbd"
 )
 
-// maxIntakes bounds the rounds that a gateway receives at a time, and so their memory.
+// maxIntakes bounds the rounds that a gateway receives at a time, and thus the memory for them.
 const maxIntakes = 32
 
-// Accept serves a connection of another site until that hangs up.
+// Accept serves a connection from another site until that site hangs up.
 func (s *Service) Accept(ctx context.Context, conn io.ReadWriteCloser, peer nbd.MirrorPeer) {
 	life, fail := context.WithCancelCause(ctx)
 	l := newLink(conn, fail)
@@ -31,8 +31,8 @@ func (s *Service) Accept(ctx context.Context, conn io.ReadWriteCloser, peer nbd.
 	l.end(answer{CannotSend: s.whyCannotSend(first.Hello.Mirror)}, err)
 }
 
-// end sends the last answer. It waits until the other site hangs up: to close a connection with unread data would reset it,
-// and the answer could be lost.
+// end sends the last answer, and waits until the other site hangs up. Closing a connection with unread data would reset
+// it, and the answer could be lost.
 func (l *link) end(a answer, err error) {
 	defer time.AfterFunc(silence, func() { _ = l.conn.Close() }).Stop()
 	if err != nil {
@@ -43,6 +43,7 @@ func (l *link) end(a answer, err error) {
 	}
 }
 
+// serve checks the other site's access to the mirror, and carries out the first request of a connection.
 func (s *Service) serve(ctx context.Context, l *link, first request, peer nbd.MirrorPeer) error {
 	h := first.Hello
 	if err := s.checkHello(ctx, h); err != nil {
@@ -89,11 +90,11 @@ func (s *Service) serve(ctx context.Context, l *link, first request, peer nbd.Mi
 	return errMalformed
 }
 
-// noteDenied stores why a secondary does not let its primary in. The next round that arrives clears that.
+// noteDenied records why a secondary denies its primary access. The next round that arrives clears the error.
 func (s *Service) noteDenied(ctx context.Context, r stored, why error) {
 	if text := textOf(fmt.Errorf("this site refuses its primary: %w", why)); r.State.Receives() && r.Worker == "" && r.Error != text {
 		r.Error, r.Refused = text, true
-		_, _ = s.put(ctx, pairing.Update{Record: r.Record, Version: r.version}) // the primary comes again
+		_, _ = s.put(ctx, pairing.Update{Record: r.Record, Version: r.version}) // on failure, the primary's next attempt repeats this
 	}
 }
 
@@ -121,7 +122,7 @@ func (s *Service) checkHello(ctx context.Context, h hello) error {
 	return err
 }
 
-// create makes the volumes of a new secondary. try only says whether that would work.
+// create creates the record and the volumes of a new secondary. With try, it only checks whether that would succeed.
 func (s *Service) create(ctx context.Context, h hello, peer nbd.MirrorPeer, try bool) (stored, error) {
 	if len(h.Volumes) == 0 {
 		return stored{}, refuse(backend.ErrNotFound, "it has no such mirror any more: end the mirror here too with `volume mirror rm`, or begin a new copy with `volume mirror set --to`")
@@ -151,7 +152,8 @@ func (s *Service) create(ctx context.Context, h hello, peer nbd.MirrorPeer, try 
 	}
 }
 
-// noteCreated reports the volumes that another site has created, and makes them its own. It goes on if that site hangs up.
+// noteCreated reports the volumes that another site has created, and gives that site access to them. It continues even
+// if that site hangs up.
 func (s *Service) noteCreated(ctx context.Context, peer nbd.MirrorPeer, members []pairing.Member, specs []backend.VolumeSpec) (err error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), silence)
 	defer cancel()
@@ -164,7 +166,8 @@ func (s *Service) noteCreated(ctx context.Context, peer nbd.MirrorPeer, members 
 	return err
 }
 
-// noteRelease lets a secondary be promoted without force if it shows the last round of the other site.
+// noteRelease serves stepRelease. If this secondary shows the other site's last round, it becomes Released, and may then
+// be promoted without force.
 func (s *Service) noteRelease(ctx context.Context, h hello) error {
 	errLate := errors.New("a command has made the release needless")
 	err := s.work(ctx, h.Mirror, func(r *stored) error {

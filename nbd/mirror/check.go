@@ -10,37 +10,43 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// A secondary does not use its way back until the day that it is needed, and a primary may send only once a day. So each site
-// that has an address asks the other one regularly whether it would be let in, and says what its role is. The check of a
-// primary that fails starts a round, which records the cause. A secondary reports its own.
-// Each answer says why that site cannot send, so both know it.
+// A secondary does not use its address of the primary (the "way back") until the roles are switched, and a primary may
+// send only once a day. A wrong address or a revoked certificate would thus go unnoticed until it is needed. So each
+// site that has an address regularly asks the other whether it would be admitted, and sends its own role and the expiry
+// of its certificate. Two primaries notice each other in the same way.
+//
+// When a primary's check fails, the primary starts a round, which records the cause. A secondary reports a failed check
+// itself. Each answer also says why the answering site cannot send, so both sites know of both failures.
 
 const (
 	checkEvery = 30 * time.Second
-	// checkTimeout leaves the other gateway the time to find that its MDS does not answer.
+	// checkTimeout gives the other gateway enough time to find out that its MDS does not answer.
 	checkTimeout = 2 * silence
 )
 
-// check is what this gateway has last found of the address of a mirror.
+// check is the result of this gateway's last check of a mirror's address.
 type check struct {
-	// address is addressOf the mirror at that time.
+	// address is the value of addressOf that was checked.
 	address string
 	// at is when the last check or round has ended.
 	at time.Time
-	// err is nil after a success. Otherwise, all checks have failed since the time since.
+	// err is the error of the last check, or nil.
 	err   error
+	// since is when the present series of failed checks began.
 	since time.Time
-	// theirs is why the other site could not send. It is outdated once the record has another Tried than tried.
+	// theirs is the other site's report of why it cannot send, or "".
 	theirs string
+	// tried is the record's Tried at the time of the check. theirs is outdated once the two differ.
 	tried  time.Time
 }
 
-// lasts says whether the check has failed for more than the restart of a gateway.
+// lasts reports whether the failure is more than a restart of the other gateway: it is a refusal, or at least two checks
+// in a row have failed.
 func (c check) lasts() bool { return c.err != nil && (isRefusal(c.err) || c.at.After(c.since)) }
 
 func addressOf(r pairing.Record) string { return keyOf(r.Peer) + r.Peer.Certificate }
 
-// checkOf returns the zero value unless the present address of a mirror was checked. The caller holds mu.
+// checkOf returns the last check of a mirror's present address, or the zero value if there is none. The caller holds mu.
 func (s *Service) checkOf(r pairing.Record) check {
 	if c := s.checks[r.ID]; c.address == addressOf(r) {
 		return c
@@ -48,7 +54,8 @@ func (s *Service) checkOf(r pairing.Record) check {
 	return check{}
 }
 
-// checkDueIn leaves the check of a primary to the gateway that has sent its last round. The caller holds mu.
+// checkDueIn returns the time until this gateway should check a mirror's address. At a primary, only the gateway that
+// last worked on the mirror checks, and only while the rounds succeed. The caller holds mu.
 func (s *Service) checkDueIn(r seenRecord) time.Duration {
 	idle := r.State == pairing.Primary && r.Whole() && r.Error == "" && r.Worker == "" && r.Gateway == s.Name
 	waiting := r.State.Receives() && r.State != pairing.Releasing && !s.onlySends()
@@ -72,7 +79,7 @@ func (s *Service) check(ctx context.Context, r seenRecord) {
 	reply, err := s.ask(limited, r.Record, stepCheck, func(h *hello) { h.Role, h.Volumes = role, nil })
 	if err == nil && role == pairing.Primary && reply.cannotSend() != r.WayBack {
 		r.WayBack = reply.cannotSend()
-		_, _ = s.put(ctx, pairing.Update{Record: r.Record, Version: r.version}) // the next check repeats it
+		_, _ = s.put(ctx, pairing.Update{Record: r.Record, Version: r.version}) // on failure, the next check repeats this
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -84,7 +91,7 @@ func (s *Service) check(ctx context.Context, r seenRecord) {
 	s.checks[r.ID] = c
 }
 
-// whyCannotSend says why the rounds of a primary fail or the address of a secondary does not work, or returns "".
+// whyCannotSend returns why a primary's rounds fail, or why a secondary's way back does not work, or "".
 func (s *Service) whyCannotSend(id string) string {
 	s.mu.Lock()
 	r := s.known[id]
@@ -95,7 +102,7 @@ func (s *Service) whyCannotSend(id string) string {
 	return s.wayBackError(id)
 }
 
-// wayBackError says why the address of a secondary does not work, or returns "".
+// wayBackError returns why a secondary's address of the primary does not work, or "".
 func (s *Service) wayBackError(id string) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -106,12 +113,14 @@ func (s *Service) wayBackError(id string) string {
 	return ""
 }
 
-// noteContact stores what the other site says of itself, and tells it if this one would take no round. It leaves the record
-// of a worker alone, since the other site comes again.
+// noteContact records the other site's role and the expiry of its certificate. It returns an error if that site is a
+// primary and this one takes no rounds. While a worker has the record, noteContact stores nothing, because an update
+// would end that worker; the other site's next contact brings the same facts.
 func (s *Service) noteContact(ctx context.Context, r stored, h hello) error {
 	sends := h.Role == pairing.Primary
 	other := pairing.Contact{Rival: sends && r.State == pairing.Primary, Expires: h.Expires}
-	// A primary checks only while its rounds work, so an error of this site is then that of an attempt which nobody repeats.
+	// A primary checks only while its rounds succeed. So an error that this site still has at a check is left from an
+	// attempt that will not be repeated, and nothing else would clear it.
 	outdated := sends && h.Round.Name == "" && r.State.Receives() && r.Error != ""
 	if (other != r.Other || outdated) && r.Worker == "" && r.version != 0 {
 		if outdated {
@@ -126,7 +135,7 @@ func (s *Service) noteContact(ctx context.Context, r stored, h hello) error {
 	return nil
 }
 
-// expiryFor is expiryOf, but parses no certificate that the sighting has.
+// expiryFor is like expiryOf, but returns the cached value if the certificate is the one in r.
 func (r seenRecord) expiryFor(p pairing.Peer) int64 {
 	if p.Certificate == r.Peer.Certificate {
 		return r.expires
@@ -134,7 +143,8 @@ func (r seenRecord) expiryFor(p pairing.Peer) int64 {
 	return expiryOf(p)
 }
 
-// expiryOf returns the end of the certificate that this site shows to a peer, in Unix seconds, or 0 without one.
+// expiryOf returns when the certificate that this site presents to a peer expires, in Unix seconds, or 0 if there is
+// none.
 func expiryOf(p pairing.Peer) int64 {
 	block, _ := pem.Decode([]byte(p.Certificate))
 	if block == nil {

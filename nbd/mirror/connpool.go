@@ -8,17 +8,21 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// connPool has the connections of a round. Linux's default buffers let one connection carry about 3 MB for each round trip, which
-// is 60 MB/s between distant sites. So a round that has much to send opens more, and data takes whichever is free.
+// connPool has the connections of one round. With Linux's default buffers, one connection carries about 3 MB per round
+// trip, which is 60 MB/s at 50 ms. So a round with much data opens more connections, and sends each frame on one that is
+// free.
 type connPool struct {
-	// first also carries the requests.
+	// first is the connection that also carries the round's requests.
 	first *caller
+	// join opens a further connection.
 	join  func(context.Context) (*caller, error)
+	// free has the connections on which no frame is being written.
 	free  chan *caller
+	// sent counts the bytes of data and zero frames, with their headers.
 	sent  atomic.Int64
 
 	widen sync.Once
-	// life is that of the further connections, which stopJoining ends.
+	// life bounds the further connections. stopJoining ends it.
 	life        context.Context
 	stopJoining context.CancelFunc
 	joining     sync.WaitGroup
@@ -28,6 +32,7 @@ type connPool struct {
 
 const (
 	maxConns   = 16
+	// widenAfter is the number of bytes after which a round opens its further connections.
 	widenAfter = 4 << 20
 )
 
@@ -69,7 +74,8 @@ func (l *connPool) add() {
 	}
 }
 
-// drain returns when the secondary has written all that the further connections have carried. On the first, any request does that.
+// drain waits until the secondary has written all data that was sent on the further connections. The first connection
+// needs no drain, because any request on it has that effect.
 func (l *connPool) drain() error {
 	l.mu.Lock()
 	others := l.others

@@ -31,7 +31,7 @@ func (s *Service) connect(ctx context.Context, p pairing.Peer, gateway string) (
 
 const noPeer = "this site has no address of the other one: give it with `volume mirror set --to`, or end the mirror with `volume mirror rm`"
 
-// dial takes an NBD handshake as far as the option that turns the connection into a link.
+// dial connects to a gateway, and runs the NBD handshake up to the option that turns the connection into a link.
 func (s *Service) dial(ctx context.Context, p pairing.Peer, gateway string) (_ io.ReadWriteCloser, err error) {
 	ctx, cancel := context.WithTimeout(ctx, silence)
 	defer cancel()
@@ -62,7 +62,7 @@ func (s *Service) dial(ctx context.Context, p pairing.Peer, gateway string) (_ i
 }
 
 func encrypt(ctx context.Context, h *client.Handshake, t client.Target, p pairing.Peer) error {
-	if storekey.IsSealed(p.Key) { // no refusal, so that the mirror goes on by itself when the store key is back
+	if storekey.IsSealed(p.Key) { // not a refusal, so that the mirror resumes by itself when the store key is back
 		return storekey.Missing("the key of the mirror", "repeat `volume mirror set --to`")
 	}
 	config := &tls.Config{RootCAs: x509.NewCertPool(), DynamicRecordSizingDisabled: true}
@@ -77,7 +77,7 @@ func encrypt(ctx context.Context, h *client.Handshake, t client.Target, p pairin
 
 const certificateCure = "get a certificate with `cert client` at the other site, and name its directory in `volume mirror set --to nbds://HOST/VOLUME?tls-certificates=DIR`"
 
-// explain gives the error of a handshake its cure, and the class that selects the exit code.
+// explain adds advice to the error of a handshake, and wraps the error class that selects the exit code.
 func explain(gateway string, err error) error {
 	option, refused := errors.AsType[*client.OptionError](err)
 	op, _ := errors.AsType[*net.OpError](err)
@@ -92,14 +92,14 @@ func explain(gateway string, err error) error {
 		return refuse(backend.ErrDenied, "%s takes mirrors only over TLS: %s", gateway, certificateCure)
 	case errors.As(err, new(x509.HostnameError)):
 		return refuse(backend.ErrDenied, "%s: %v: use a name or an address that its certificate has", gateway, err)
-	case errors.As(err, new(*tls.CertificateVerificationError)), op != nil && op.Op == "remote error": // an alert of TLS
+	case errors.As(err, new(*tls.CertificateVerificationError)), op != nil && op.Op == "remote error": // a TLS alert
 		return refuse(backend.ErrDenied, "%s and this site do not trust each other (%v): %s", gateway, err, certificateCure)
 	}
 	return fmt.Errorf("the other site at %s is %w: %v; its gateway must run, and listen there with --nbd-listen", gateway, backend.ErrUnreachable, err)
 }
 
-// peerOf reads the URIs that a user has given for some volumes. The path is the name of a single volume at the other site,
-// or else a directory for all of them.
+// peerOf parses the URIs that a user has given for some volumes. The path of a URI is the name of a single volume at the
+// other site or, if it is empty or ends with a slash, a directory for all the volumes.
 func (s *Service) peerOf(uris, volumes []string) (p pairing.Peer, _ error) {
 	for _, uri := range uris {
 		t, err := lazyimport.ParseURI(uri)

@@ -13,8 +13,9 @@ import (
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
-// A frame is a kind (1 byte), an offset (8), a length (4) and a payload of that length, in big-endian order. Only data and
-// zeros have an offset. Zeros have no payload, and that of a message is JSON.
+// frame is the header of one frame on a link: a kind (1 byte), an offset (8) and a length (4), in big-endian order. Only
+// kindData and kindZeros use the offset. A payload of that length follows, except for kindZeros. The payload of
+// kindMessage is JSON.
 type frame struct {
 	kind        frameKind
 	off, length int64
@@ -33,8 +34,9 @@ const (
 	headerBytes = 13
 	// protocol is the version of the frames and the messages.
 	protocol = 1
-	// maxData bounds a frame of data, and maxMessage has room for all snapshots of a mirror.
+	// maxData bounds the payload of a data frame.
 	maxData    = 1 << 20
+	// maxMessage bounds a message. It is large enough to list all snapshots of a mirror.
 	maxMessage = 2 << 20
 )
 
@@ -56,39 +58,46 @@ func decodeFrame(b [headerBytes]byte) (frame, error) {
 	return f, nil
 }
 
-// step says what a request asks for. A connection begins with one of the first six.
+// step says what a request asks for. A connection begins with one of the steps from stepCheck to stepJoin.
 type step string
 
 const (
-	// stepCheck changes nothing, and stepCreate only makes the volumes.
+	// stepCheck asks whether the sender would be admitted. It creates nothing.
 	stepCheck  step = "check"
+	// stepCreate only creates the secondary's record and volumes.
 	stepCreate step = "create"
+	// stepOffer begins a round.
 	stepOffer  step = "offer"
-	// stepRelease says that the site has become a secondary after the round that it names.
+	// stepRelease says that the sender has become a secondary, and has written nothing after the round that it names.
 	stepRelease step = "release"
-	// stepDiscard frees what an unfinished round has taken, because it will not go on.
+	// stepDiscard frees the space of an unfinished round that the primary has dropped.
 	stepDiscard step = "discard"
-	// stepJoin adds a connection for data to a round.
+	// stepJoin adds a data connection to a round.
 	stepJoin  step = "join"
+	// stepBegin begins the transfer of one snapshot.
 	stepBegin step = "begin"
-	// stepDrain is answered when all data of its connection is written.
+	// stepDrain is answered when all data that came on its connection is written.
 	stepDrain      step = "drain"
+	// stepCheckpoint makes the data so far durable, so that the transfer can resume there.
 	stepCheckpoint step = "checkpoint"
+	// stepSeal ends the transfer of a snapshot, which the secondary then creates.
 	stepSeal       step = "seal"
+	// stepPublish ends the round, and makes the secondary show it.
 	stepPublish    step = "publish"
 )
 
-// request is a message of the primary. Each gets one answer.
+// request is a message from the site that has dialled, normally the primary. Each request gets one answer.
 type request struct {
 	Step  step  `json:"step"`
 	Hello hello `json:"hello,omitzero"`
-	// Member, Size and Partial describe the snapshot that begins. Partial.Next is the offset of a checkpoint.
+	// Member, Size and Partial describe the snapshot of stepBegin. In stepCheckpoint, Partial.Next is the offset
+	// reached.
 	Member  int             `json:"member,omitempty"`
 	Size    int64           `json:"size,omitempty"`
 	Partial pairing.Partial `json:"partial,omitzero"`
 	// Room, unless it is 0, is the space that the rest of the round needs.
 	Room int64 `json:"room,omitempty"`
-	// Age is the time since the AsOf of the round that is published, so that the clocks of the sites need not agree.
+	// Age, in stepPublish, is the time since the round's AsOf. It is a duration, so the sites' clocks need not agree.
 	Age time.Duration `json:"age,omitempty"`
 }
 
@@ -99,17 +108,17 @@ type hello struct {
 	Mirror   string        `json:"mirror"`
 	Every    time.Duration `json:"every"`
 	Round    pairing.Round `json:"round,omitzero"`
-	// Snapshots has those of each member, oldest first.
+	// Snapshots lists the snapshots of each member, oldest first.
 	Snapshots [][]pairing.Snapshot `json:"snapshots,omitempty"`
-	// Volumes may be created, and need Room bytes.
+	// Volumes describes the volumes to create if the mirror does not exist there yet. They need Room bytes in Pool.
 	Volumes []volumeSpec `json:"volumes,omitempty"`
 	Room    int64        `json:"room,omitempty"`
 	Pool    string       `json:"pool,omitempty"`
-	// Worker is that of the secondary, for stepJoin.
+	// Worker, in stepJoin, is the token of the secondary's worker that receives the round.
 	Worker string `json:"worker,omitempty"`
-	// Role is that of the site that checks its address, and is empty for an address that is not stored yet.
+	// Role is the sender's role in a regular check. It is empty in the probe of an address that is not stored yet.
 	Role pairing.State `json:"role,omitempty"`
-	// Expires is the end of the site's certificate, in Unix seconds.
+	// Expires is when the sender's certificate expires, in Unix seconds.
 	Expires int64 `json:"expires,omitempty"`
 	// Error says why the round is discarded.
 	Error string `json:"error,omitempty"`
@@ -121,22 +130,23 @@ type volumeSpec struct {
 	Geometry backend.Geometry `json:"geometry"`
 }
 
-// answer is a message of the secondary. One with an error may come at any time, and is the last.
+// answer is a message from the site that was dialled. An answer with an error may come at any time, and is the last one.
 type answer struct {
 	Status  pb.Status `json:"status,omitempty"`
 	Error   string    `json:"error,omitempty"`
 	Refused bool      `json:"refused,omitempty"`
-	// Worker and Snapshots answer an offer, and Next says where a snapshot goes on.
+	// Worker and Snapshots answer stepOffer, with the token of the secondary's worker and the secondary's snapshots.
 	Worker    string               `json:"worker,omitempty"`
 	Snapshots [][]pairing.Snapshot `json:"snapshots,omitempty"`
+	// Next answers stepBegin, with the offset at which the transfer resumes.
 	Next      int64                `json:"next,omitempty"`
-	// Empty says that the secondary has no complete round, as when it replaces one that was lost.
+	// Empty says that the secondary has no complete round, for example because it replaces a secondary that was lost.
 	Empty bool `json:"empty,omitempty"`
-	// CannotSend is in the last answer of a connection. It says why the answering site does not get through to the other one.
+	// CannotSend, in the last answer of a connection, says why the answering site cannot send to the other one.
 	CannotSend string `json:"cannot_send,omitempty"`
 }
 
-// refusal is an error that lasts until somebody runs a command.
+// refusal is an error that lasts until an operator runs a command.
 type refusal struct{ error }
 
 func (r refusal) Unwrap() error { return r.error }
@@ -147,12 +157,12 @@ func refuse(class error, format string, args ...any) error {
 
 func isRefusal(err error) bool { return errors.As(err, new(refusal)) }
 
-// textOf makes an error fit for a record and a terminal.
+// textOf returns the text of an error, cut to length and safe to store in a record and to print on a terminal.
 func textOf(err error) string { return plain.Name(fmt.Sprintf("%.1000v", err)) }
 
 func (a answer) cannotSend() string { return textOf(errors.New(a.CannotSend)) }
 
-// answers begins an error of the other site.
+// answers is the prefix of an error that the other site has sent.
 const answers = "the other site answers: "
 
 func (a answer) err() error {

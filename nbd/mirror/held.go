@@ -13,7 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/volume/copier"
 )
 
-// held is a volume that a worker has for itself.
+// held is a member's volume that a worker has opened exclusively.
 type held struct {
 	*gateway.Handle
 	w      *worker
@@ -21,8 +21,8 @@ type held struct {
 	pairing.Member
 }
 
-// hold opens a member, and fences whoever had it. The caller must Release it, and must commit before its first write: only
-// that proves that the volume was not promoted before the open.
+// hold opens a member's volume, and fences its previous writer. The caller must Release it. The caller must also commit
+// before its first write, because only a successful commit proves that the volume was not promoted before the open.
 func (w *worker) hold(member int) (*held, error) {
 	defer w.storage.call()()
 	r, began := w.record(), time.Now()
@@ -30,7 +30,8 @@ func (w *worker) hold(member int) (*held, error) {
 	h, err := w.Gateway.Attach(w.ctx, attach.Request{
 		Volume: m.Name, Identity: attach.Identity{Volume: m.Volume}, Policy: attach.Policy{Ends: true}, Kind: attach.Task, Client: "mirror",
 		Rollback: true, Refusal: fmt.Errorf("%w: its mirror is changing it: see `volume mirror list`", backend.ErrBusy),
-		// Only a former worker can have a secondary, and will let go. The clients of a primary get a moment to finish closing.
+		// At a secondary, only a replaced worker can have the volume, and it will release it, so keep trying. At a
+		// primary, wait only briefly, for clients that are just closing.
 		Again: func(err error) bool {
 			return errors.Is(err, backend.ErrBusy) && (r.State != pairing.Primary || time.Since(began) < heartbeat)
 		},
@@ -44,9 +45,10 @@ func (w *worker) hold(member int) (*held, error) {
 	return &held{h, w, member, m}, nil
 }
 
-// group has all members of a mirror.
+// group is a set of held members, usually all members of a mirror.
 type group []*held
 
+// holdAll holds all members of the mirror while do runs.
 func (w *worker) holdAll(do func(group) error) error {
 	var all group
 	for i := range w.record().Members {
@@ -60,7 +62,7 @@ func (w *worker) holdAll(do func(group) error) error {
 	return do(all)
 }
 
-// commit makes an update that fails if anybody else has opened one of the volumes.
+// commit is like worker.commit, but the update fails if any of the volumes was opened again since hold.
 func (g group) commit(change func(*pairing.Update)) error {
 	return g[0].w.commit(func(u *pairing.Update) {
 		u.Epochs = map[backend.VolumeID]backend.Epoch{}
@@ -71,7 +73,9 @@ func (g group) commit(change func(*pairing.Update)) error {
 	})
 }
 
-// seal makes a snapshot of each volume. It is hidden until an update has proved that it shows only this worker's writes.
+// seal makes a snapshot of each volume, with the name and time of as. A replaced worker could otherwise give that name
+// to another worker's unfinished data, so the snapshots stay hidden until the commit has shown that this worker's epochs
+// are still current. change edits the record in that same commit.
 func (g group) seal(as pairing.Snapshot, change func(r *pairing.Record, m *pairing.Member, version uint32)) error {
 	w := g[0].w
 	defer w.storage.call()()
@@ -93,7 +97,7 @@ func (g group) seal(as pairing.Snapshot, change func(r *pairing.Record, m *pairi
 	})
 }
 
-// grow gives the volume at least a size.
+// grow enlarges the volume to size, unless it is at least that large.
 func (h *held) grow(size int64) error {
 	if size <= h.Info().Size {
 		return nil
@@ -103,8 +107,8 @@ func (h *held) grow(size int64) error {
 	return h.w.Gateway.RenewNow(h.w.ctx, h.Name)
 }
 
-// rewind makes the volume durably equal to one of its snapshots or, for the zero value, empty. The end is zeroed last,
-// because a rollback restores whole chunks, with whatever they had beyond the snapshot's size.
+// rewind makes the volume durably equal to its snapshot to, or empty if to is the zero value. The part beyond the
+// snapshot's size is zeroed last, because a rollback restores whole chunks, including what they held beyond that size.
 func (h *held) rewind(to backend.VolumeInfo) error {
 	defer h.w.storage.call()()
 	if err := h.holds(pairing.Partial{}, 0); err != nil {
@@ -116,7 +120,8 @@ func (h *held) rewind(to backend.VolumeInfo) error {
 	return h.emptyFrom(to.Size)
 }
 
-// holds notes what the volume will hold, before it is changed. It fails unless the store has room for so many more bytes.
+// holds records that the volume is about to be changed as p describes, and so no longer equals any snapshot. It must be
+// called before the change. It fails unless the store has space for room more bytes.
 func (h *held) holds(p pairing.Partial, room int64) error {
 	return group{h}.commit(func(u *pairing.Update) {
 		m := &u.Record.Members[h.member]
@@ -140,7 +145,8 @@ func (h *held) rollBack(to backend.VolumeInfo) error {
 	return h.Rewind(w.ctx, snapshot, w.progress)
 }
 
-// emptyFrom zeroes the end of the volume. Even a part that has just been added may have data, from before a restore of the metadata.
+// emptyFrom zeroes the volume from off to its end. Even a range that was just added by growth may hold data, from before
+// a restore of the metadata.
 func (h *held) emptyFrom(off int64) error {
 	return copier.Job{
 		From: copier.Checkpoint{Next: off}, End: h.Info().Size, Piece: maxData, Depth: depth, Zero: h.Zero,
@@ -155,8 +161,8 @@ func (h *held) emptyFrom(off int64) error {
 	}.RunCounted(h.w.ctx, h.w.progress)
 }
 
-// discardUnfinished takes all volumes back to the last complete round. Some of them may have the snapshot of the next one,
-// which goes too. The snapshots of users stay.
+// discardUnfinished rolls all volumes back to the last complete round. If some of them already have the snapshot of the
+// unfinished round, it removes that too. Snapshots that users have made stay.
 func (g group) discardUnfinished() error {
 	w := g[0].w
 	if w.onlySends() {

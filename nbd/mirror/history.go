@@ -23,7 +23,7 @@ func (h history) identities() []pairing.Snapshot {
 	return all
 }
 
-// find returns a snapshot, or the zero value, which stands for an empty volume.
+// find returns the first snapshot that matches, or the zero value, which stands for an empty volume.
 func (h history) find(is func(backend.VolumeInfo) bool) backend.VolumeInfo {
 	if i := slices.IndexFunc(h, is); i >= 0 {
 		return h[i]
@@ -48,7 +48,7 @@ func versionOf(v backend.VolumeInfo) uint32 {
 	return version
 }
 
-// shared returns the versions of the snapshots that the other site has, or was known to have.
+// shared returns the versions of the snapshots in h that are listed in known or in theirs.
 func (h history) shared(known []uint32, theirs []pairing.Snapshot) (all []uint32) {
 	for _, v := range h {
 		if slices.Contains(known, versionOf(v)) || pairing.SnapshotOf(v).In(theirs) {
@@ -84,7 +84,8 @@ func (s *Service) histories(ctx context.Context, r pairing.Record) (all []histor
 	return all, nil
 }
 
-// checkSame returns ErrNotFound if another volume has got the name of a member. Curve's tools know of no mirrors, and allow that.
+// checkSame returns ErrNotFound if a different volume now has a member's name. That can happen on CurveBS, whose own
+// tools know nothing of mirrors.
 func (s *Service) checkSame(ctx context.Context, m pairing.Member) error {
 	v, err := s.Gateway.Volume(ctx, m.Name)
 	if err == nil && v.ID != m.Volume {
@@ -93,7 +94,8 @@ func (s *Service) checkSame(ctx context.Context, m pairing.Member) error {
 	return err
 }
 
-// prune removes snapshots that the mirror does not pin. One that a client has open stays until a later round.
+// prune removes the unwanted snapshots that the mirror does not pin, both from the store and from all. A snapshot that a
+// client has open stays until a later round.
 func (s *Service) prune(ctx context.Context, r pairing.Record, all []history, unwanted func(member int, v backend.VolumeInfo) bool) {
 	for i, h := range all {
 		all[i] = slices.DeleteFunc(h, func(v backend.VolumeInfo) bool {

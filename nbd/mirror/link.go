@@ -17,8 +17,9 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// link is one connection between the sites. Storage may keep either side busy for any time, so both send pings, and only
-// silence ends a link. One goroutine reads, and any may write.
+// link is one connection between the sites. Storage may keep either side busy for any length of time, so requests have
+// no timeout. Instead both sides send pings, and a link ends when nothing arrives for the time silence. One goroutine
+// reads, and any may write.
 type link struct {
 	conn io.ReadWriteCloser
 	// fail ends the work that uses the link.
@@ -32,7 +33,7 @@ type link struct {
 	out *bufio.Writer
 }
 
-// linkBuffer collects small frames.
+// linkBuffer is the size of a link's read and write buffers, which batch small frames.
 const linkBuffer = 64 << 10
 
 func newLink(conn io.ReadWriteCloser, fail context.CancelCauseFunc) *link {
@@ -55,7 +56,7 @@ func (l *link) close() {
 	l.silent.Stop()
 }
 
-// linkBroken begins the error of a link.
+// linkBroken is the prefix of the error of a broken link.
 const linkBroken = "the other site has become"
 
 func (l *link) broken(err error) error {
@@ -66,7 +67,7 @@ func (l *link) broken(err error) error {
 	return err
 }
 
-// Read reads from the connection, and counts only that time as silence.
+// Read reads from the connection. Only the time spent in Read counts as silence of the other site.
 func (l *link) Read(p []byte) (int, error) {
 	l.silent.Reset(silence)
 	defer l.silent.Stop()
@@ -78,7 +79,7 @@ func (l *link) readFull(p []byte) error {
 	return l.broken(err)
 }
 
-// next returns the next frame that is no ping. The caller reads its payload.
+// next returns the next frame that is not a ping. The caller must read its payload.
 func (l *link) next() (f frame, err error) {
 	for f.kind == kindPing && err == nil {
 		var b [headerBytes]byte
@@ -89,7 +90,8 @@ func (l *link) next() (f frame, err error) {
 	return f, err
 }
 
-// decode reads the payload of a message. Its memory grows only with what arrives.
+// decode reads and decodes the payload of a message. It allocates memory as the bytes arrive, and does not trust the
+// length in the header.
 func (l *link) decode(f frame, message any) error {
 	var text bytes.Buffer
 	if f.kind != kindMessage {
@@ -102,7 +104,8 @@ func (l *link) decode(f frame, message any) error {
 	return nil
 }
 
-// maxValues keeps a message of empty values from taking many times its size once it is decoded.
+// maxValues bounds the JSON values of a message. A message full of empty values would otherwise take many times its size
+// in memory once it is decoded.
 const maxValues = 3 * pairing.MaxMembers * backend.MaxStoredSnapshots
 
 func (l *link) receive(message any) error {
@@ -113,12 +116,12 @@ func (l *link) receive(message any) error {
 	return l.decode(f, message)
 }
 
-// write sends a frame. Data and zeros may wait for the next message.
+// write sends a frame. Data and zeros may stay in the buffer until the next message or ping.
 func (l *link) write(f frame, payload []byte) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	header := f.encode()
-	_, _ = l.out.Write(header[:]) // The writer keeps an error.
+	_, _ = l.out.Write(header[:]) // bufio.Writer returns the error again from the next call
 	_, err := l.out.Write(payload)
 	if f.kind <= kindMessage {
 		err = l.out.Flush()
@@ -134,10 +137,10 @@ func (l *link) send(message any) error {
 	return l.write(frame{kind: kindMessage, length: int64(len(text))}, text)
 }
 
-// caller is the primary's end of a link.
+// caller is the end of a link that has dialled, and sends the requests.
 type caller struct {
 	*link
-	// life ends with the link, and has the cause.
+	// life ends with the link. Its cause says why.
 	life    context.Context
 	answers chan answer
 	// gateway is the URI of the other end.
@@ -177,7 +180,8 @@ func (c *caller) call(r request) (answer, error) {
 	}
 }
 
-// orCause returns why a context has ended, in place of an error that this has caused.
+// orCause returns nil if err is nil. Otherwise it returns the cause of ctx if that has ended, because err is then only a
+// consequence, or else err.
 func orCause(ctx context.Context, err error) error {
 	if err == nil {
 		return nil

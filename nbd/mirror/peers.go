@@ -14,11 +14,11 @@ import (
 	"github.com/opencurve/curve-nbd/backend/pairing"
 )
 
-// A site that is silent holds each attempt for a long time, which must not delay the mirrors to other sites. So the slots
-// for attempts, the pause after a failure and the choice of an address belong to each peer. Mirrors have the same peer if
-// they have the same addresses.
+// Each attempt to reach a silent site takes a long time, and must not delay the mirrors to other sites. So each peer has
+// its own slots for attempts, its own pause after a failure, and its own preferred address. Mirrors with the same list
+// of addresses share a peer.
 
-// work is what a gateway does with a peer by itself. Each kind has slots of its own.
+// work is a kind of background work that a gateway does with a peer. Each kind has its own slots.
 type work int
 
 const (
@@ -27,14 +27,16 @@ const (
 	workCheck
 )
 
+// slots bounds how much work of each kind runs at a time for one peer.
 var slots = [...]int{workFirstCopy: 2, workRound: 8, workCheck: 8}
 
+// peer is this gateway's state for one other site. peers.mu guards it.
 type peer struct {
-	// running counts the slots that are taken.
+	// running counts the slots in use. Invariant: 0 <= running[kind] <= slots[kind].
 	running [len(slots)]int
 	// first is the index of the address that is tried first.
 	first int
-	// away is when no address could be reached, and is zero once one was.
+	// away is when an attempt last failed to reach any of the addresses. A successful attempt resets it to zero.
 	away time.Time
 }
 
@@ -77,16 +79,16 @@ func (ps *peers) release(p pairing.Peer, kind work) {
 	ps.change(p, func(one *peer) { one.running[kind]-- })
 }
 
-// keep forgets the idle peers whose keys are not among some.
+// keep forgets the idle peers whose keys are not in keys.
 func (ps *peers) keep(keys map[string]bool) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
 	maps.DeleteFunc(ps.all, func(key string, one *peer) bool { return !keys[key] && slices.Max(one.running[:]) == 0 })
 }
 
-// atPeer calls do with a link to a gateway of the other site. A gateway may take connections and yet be cut off from its
-// store, so whenever the failure is that of the link or of the other end, the next address is tried. The one that has worked
-// is tried first the next time.
+// atPeer calls do with a link to a gateway of the other site. A gateway may accept connections although it is cut off
+// from its store. So atPeer tries the next address after any failure of the link or of the other end, unless the round's
+// contents are the cause. The address that has worked is tried first the next time.
 func (s *Service) atPeer(ctx context.Context, p pairing.Peer, do func(*caller) error) error {
 	if len(p.Gateways) == 0 {
 		return fmt.Errorf("%w: %s", backend.ErrInvalid, noPeer)

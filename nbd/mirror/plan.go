@@ -13,42 +13,47 @@ import (
 	"github.com/opencurve/curve-nbd/volume/copier"
 )
 
-// A round with a damaged block, or one that the secondary has no room for, would fail in the same way each time, even after
-// the user has overwritten or trimmed the volume. So it is dropped at both sites, and a new one takes its place. That one is
-// first read through and measured, so it neither loads the link nor fills the other disk while the cause lasts.
+// A round normally resumes with the same snapshots after a failure. That cannot work if it has met a damaged block, or
+// if the secondary has no space for it: the snapshots would fail again, even after the user has overwritten or trimmed
+// the volume. Such a round "fails by its contents". Both sites drop it, and a new round replaces it. The new round first
+// makes a dry run, which reads and measures its data without sending any. So while the cause lasts, the attempts neither
+// load the link nor fill the secondary's disk. The price is that a dropped first copy starts over.
 
 const (
-	// After such a failure, a mirror pauses for pauseFactor times as long as the attempt has taken, but at most for maxPause.
+	// pauseFactor and maxPause set the pause after a round has failed by its contents: pauseFactor times the duration of
+	// the attempt, but at most maxPause.
 	pauseFactor = 4
 	maxPause    = 15 * time.Minute
-	// maxTravelled is how many snapshots a secondary can have before it gets no further one of a user. The rest is for rounds
-	// and for forced demotions.
+	// maxTravelled is the number of snapshots at which a secondary is sent no further snapshots of users. The remaining
+	// ones, up to backend.MaxStoredSnapshots, are reserved for rounds and forced demotions.
 	maxTravelled = (backend.MaxSnapshots + backend.MaxStoredSnapshots) / 2
 )
 
-// delta is a snapshot to send: what differs from base or, if that is the zero value, all its data.
+// delta is one snapshot to send. It consists of the blocks in which the snapshot of differs from the snapshot base, or
+// of all its data if base is the zero value.
 type delta struct {
 	member   int
 	of, base backend.VolumeInfo
-	// room, unless it is 0, is the space that this parcel and those after it need.
+	// room is the space that this delta and the following ones need, or 0 if it was not measured.
 	room int64
 }
 
-// contentsError is the failure of a round that was dropped, because it would fail again.
+// contentsError is the error of a round that has failed by its contents and was dropped.
 type contentsError struct{ error }
 
 func (e contentsError) Unwrap() error { return e.error }
 
 func isOfContents(err error) bool { return errors.As(err, new(contentsError)) }
 
-// isUnreadable says whether an error is that of a block that this site cannot read. A cluster knows its damaged blocks by
-// their checksums; its IO errors are those of requests that were given up.
+// isUnreadable reports whether err means that this site cannot read a block. On a cluster only checksum errors count,
+// because an IO error there comes from a request that was abandoned.
 func (t *transfer) isUnreadable(err error) bool {
 	badSector := errors.Is(err, backend.ErrIO) && t.Gateway.Traits().Replicas == nil
 	return t.connPool.first.life.Err() == nil && (errors.Is(err, backend.ErrChecksum) || badSector)
 }
 
-// replaceAfter drops the round if its contents are the cause of an error, and then adds the cure to that.
+// replaceAfter drops the round if err shows that it has failed by its contents, and returns a contentsError with advice.
+// It returns any other error unchanged.
 func (t *transfer) replaceAfter(err error) error {
 	cure := ""
 	switch {
@@ -65,8 +70,9 @@ func (t *transfer) replaceAfter(err error) error {
 	return contentsError{fmt.Errorf("%w; %s, and the mirror goes on by itself", err, cure)}
 }
 
-// plan lists the snapshots after the newest one that both sites have, up to those of the round. It omits a snapshot of a user
-// that would keep the round from arriving.
+// plan lists the deltas to send: for each member, the snapshots after the newest one that both sites have, up to that of
+// the round. It omits a user's snapshot that would make the round fail, because it is unreadable or the secondary has
+// too many.
 func (t *transfer) plan() (all []delta, _ error) {
 	r := t.record()
 	omitted, room := make([][]uint32, len(t.ours)), int64(0)
@@ -112,7 +118,8 @@ func (t *transfer) plan() (all []delta, _ error) {
 	})
 }
 
-// dryRun reads a parcel and returns the bytes of its data, if the last round has failed by its contents.
+// dryRun reads a delta and returns the size of its data. It does so only after a round has failed by its contents, and
+// otherwise returns 0.
 func (t *transfer) dryRun(p delta) (int64, error) {
 	if !t.record().DryRun {
 		return 0, nil

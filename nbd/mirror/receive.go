@@ -14,7 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 )
 
-// receive takes a round. It replaces the worker of an earlier one, whose link may have broken unnoticed.
+// receive receives a round. It replaces the worker of an earlier round, whose link may have broken unnoticed.
 func (s *Service) receive(ctx context.Context, l *link, h hello) error {
 	defer s.receiving.Add(-1)
 	if s.receiving.Add(1) > maxIntakes {
@@ -38,12 +38,12 @@ func (s *Service) receive(ctx context.Context, l *link, h hello) error {
 		s.intakes.Store(key, r.writer)
 		defer s.intakes.Delete(key)
 		defer r.writer.redirect(nil, 0)
-		defer context.AfterFunc(w.ctx, func() { r.writer.redirect(nil, 0) })() // The link may be silent, and a command waits.
+		defer context.AfterFunc(w.ctx, func() { r.writer.redirect(nil, 0) })() // release the volume even if the link is silent: a command may be waiting for it
 		return failedRound(r.run(l))
 	})
 }
 
-// discard frees what a round has taken that the primary has given up, and notes why that one has failed.
+// discard serves stepDiscard. It frees the space of a round that the primary has dropped, and records the reason.
 func (s *Service) discard(ctx context.Context, h hello) error {
 	return s.work(ctx, h.Mirror, func(r *stored) error {
 		r.Error, r.Sent = textOf(errors.New("the primary has dropped a round: "+strings.ReplaceAll(h.Error, answers, ""))), 0
@@ -62,7 +62,7 @@ func twoPrimariesText(r pairing.Record) string {
 	return "both sites are primaries: choose the one that goes on, and at the other run " + giveUpCommand(r) + ", which keeps its state as a snapshot"
 }
 
-// checkReceives tells the primary why this site takes no rounds.
+// checkReceives returns nil if this site takes rounds, and otherwise a refusal that is worded for the primary.
 func checkReceives(r pairing.Record) error {
 	switch {
 	case r.State == pairing.Doubtful:
@@ -75,8 +75,9 @@ func checkReceives(r pairing.Record) error {
 	return nil
 }
 
-// checkOffer is the rule that keeps two sites from overwriting each other: a round must continue the history that this site
-// shows, unless a command has given that up.
+// checkOffer enforces the rule that keeps two sites from overwriting each other: the snapshot that this site shows must
+// be among the primary's snapshots up to the offered round. Only a site that has yielded, or that shows nothing yet,
+// accepts any history.
 func (s *Service) checkOffer(ctx context.Context, r pairing.Record, h hello) error {
 	if len(h.Snapshots) != len(r.Members) {
 		return errMalformed
@@ -103,8 +104,9 @@ type receiver struct {
 	offer  hello
 	writer *roundWriter
 	ours   []history
-	// volume gets the snapshot that began describes, and is nil between two snapshots.
+	// volume is the member that is receiving a snapshot. It is nil between two snapshots.
 	volume *held
+	// began is the stepBegin request of that snapshot.
 	began  request
 }
 
@@ -136,12 +138,14 @@ func (r *receiver) run(l *link) (err error) {
 	return err
 }
 
-// isRemoved says whether the primary has had a snapshot, and has removed it. Those that only this site has had stay.
+// isRemoved reports whether the primary once had a snapshot and has since removed it. It is false for snapshots that
+// only this site has ever had.
 func (r *receiver) isRemoved(member int, v backend.VolumeInfo) bool {
 	return slices.Contains(r.record().Members[member].Shared, versionOf(v)) && !pairing.SnapshotOf(v).In(r.offer.Snapshots[member])
 }
 
-// begin prepares a volume for the changes of a snapshot, and returns how far an earlier attempt has come with the same ones.
+// begin prepares a volume to receive a snapshot. If an earlier attempt was sending the same delta, it returns the offset
+// of that attempt's last checkpoint. Otherwise it makes the volume equal to the delta's base, and returns 0.
 func (r *receiver) begin(q request) (next int64, err error) {
 	base := r.ours[q.Member].same(q.Partial.Base)
 	if base.ID == 0 && q.Partial.Base != (pairing.Snapshot{}) || !q.Partial.Of.In(r.offer.Snapshots[q.Member]) {
@@ -158,7 +162,7 @@ func (r *receiver) begin(q request) (next int64, err error) {
 	q.Partial.Next = h.Partial.Next
 	switch {
 	case q.Partial == h.Partial:
-	case base.ID != 0 && versionOf(base) == h.Equals && h.Info().Size == base.Size: // as after each complete round
+	case base.ID != 0 && versionOf(base) == h.Equals && h.Info().Size == base.Size: // the usual case after a complete round
 		q.Partial.Next = 0
 	default:
 		q.Partial.Next, err = 0, h.rewind(base)

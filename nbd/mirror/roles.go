@@ -12,8 +12,8 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/api"
 )
 
-// command runs do as the worker of the mirror of a volume, and describes the mirror afterwards. do may return the name of a
-// snapshot that keeps what the command has given up.
+// command runs do as the worker of a volume's mirror, and then describes the mirror. do may return the name of a
+// snapshot that preserves the state which the command has discarded.
 func (s *Service) command(ctx context.Context, volume string, admit func(*stored) error, do func(*worker) (kept string, _ error)) (m api.Mirror, _ error) {
 	id, err := s.mirrorOf(ctx, volume)
 	if err = cmp.Or(s.checkAble(), err); err != nil {
@@ -49,8 +49,8 @@ func (s *Service) Sync(ctx context.Context, volume string) (api.Mirror, error) {
 	}, func(w *worker) (string, error) { return "", w.catchUp(false) })
 }
 
-// Demote makes this site a secondary. It first sends all that the other site lacks or, with force, keeps the present state as
-// a snapshot and lets the other site replace it.
+// Demote makes this site a secondary. Without force, it first sends everything that the other site lacks. With force, it
+// keeps the present state as a snapshot, and lets the other site's next round overwrite the volumes.
 func (s *Service) Demote(ctx context.Context, volume string, force bool) (api.Mirror, error) {
 	return s.command(ctx, volume, func(r *stored) error {
 		switch {
@@ -78,7 +78,8 @@ func (s *Service) Demote(ctx context.Context, volume string, force bool) (api.Mi
 	})
 }
 
-// handOver sends the last round. The epochs prove that no client has written after it.
+// handOver sends the last round, and enters the state Releasing. The epochs in the commit prove that no client has
+// written since that round.
 func (g group) handOver() error {
 	if err := g[0].w.catchUp(true); err != nil {
 		return err
@@ -86,8 +87,8 @@ func (g group) handOver() error {
 	return g.commit(func(u *pairing.Update) { u.Record.State = pairing.Releasing })
 }
 
-// yield keeps the state of this site as a snapshot. Clients see that until a round of the other site is complete, unless it
-// may be a mixture.
+// yield keeps this site's state as a snapshot, and enters the state Yielded. Clients see that snapshot until a round
+// from the other site is complete. A Doubtful site does not show it, because its volumes may hold half a round.
 func (g group) yield() (kept string, _ error) {
 	was := g[0].w.record().State
 	if was != pairing.Primary && was != pairing.Doubtful {
@@ -104,6 +105,7 @@ func (g group) yield() (kept string, _ error) {
 	})
 }
 
+// keep saves the present contents of the volumes as a snapshot of the kind KindDiverged, and returns its name.
 func (g group) keep(change func(*pairing.Record, *pairing.Member, uint32)) (name string, _ error) {
 	now := g[0].w.Now()
 	name = pairing.NewName(pairing.KindDiverged, now)
@@ -153,8 +155,8 @@ func (s *Service) Promote(ctx context.Context, volume string, force bool) (api.M
 	return m, err
 }
 
-// Remove ends a mirror at this site, and leaves ordinary volumes. A secondary keeps its last complete round, and is empty
-// without one. After a restore of the metadata it stays as it is.
+// Remove ends a mirror at this site, and leaves its members as ordinary volumes. A secondary's volumes are rolled back
+// to the last complete round, or emptied if there is none. The volumes of a Doubtful site stay as they are.
 func (s *Service) Remove(ctx context.Context, volume string) (api.Mirror, error) {
 	return s.command(ctx, volume, func(r *stored) error {
 		if r.State.Receives() {

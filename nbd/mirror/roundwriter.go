@@ -14,33 +14,35 @@ import (
 	"github.com/opencurve/curve-nbd/volume/copier"
 )
 
-// roundWriter writes the data that the connections of a round bring to the volume whose snapshot arrives.
+// roundWriter takes the data from all connections of a round, and writes it to the volume that is receiving a snapshot.
 type roundWriter struct {
 	ctx      context.Context
 	storage  *watchdog
 	memory   *semaphore.Weighted
 	received atomic.Int64
+	// connPool counts the further connections that have joined the round.
 	connPool atomic.Int32
-	// users is a lock on the fields below that requests share. A redirect takes all of it, and so waits for them.
+	// users is a reader-writer lock on volume and size. Each request to the volume takes one unit. redirect takes all
+	// units, and so waits for the running requests.
 	users  *semaphore.Weighted
 	volume *gateway.Handle
 	size   int64
 }
 
 const (
-	// roundBytes bounds the buffers of one round, and roundRequests its requests to the volume.
+	// roundBytes bounds the buffers of one round, and roundRequests bounds its concurrent requests to the volume.
 	roundBytes    = 16 << 20
 	roundRequests = 128
 )
 
-// buffers has a pool for each power of two.
+// buffers has a pool for each buffer size that is a power of two, up to maxData.
 var buffers [21]sync.Pool
 
 func newRoundWriter(ctx context.Context, storage *watchdog) *roundWriter {
 	return &roundWriter{ctx: ctx, storage: storage, memory: semaphore.NewWeighted(roundBytes), users: semaphore.NewWeighted(roundRequests)}
 }
 
-// redirect releases the present volume, and sends further data to another one, or refuses it for nil.
+// redirect releases the present volume, and sends further data to the given one. With nil, further data is refused.
 func (in *roundWriter) redirect(volume *gateway.Handle, size int64) {
 	_ = in.users.Acquire(context.Background(), roundRequests)
 	defer in.users.Release(roundRequests)
@@ -50,7 +52,8 @@ func (in *roundWriter) redirect(volume *gateway.Handle, size int64) {
 	in.volume, in.size = volume, size
 }
 
-// use makes a request that ends at an offset.
+// use runs a request on the present volume. end is the offset at which the request ends, and must be within the size of
+// the snapshot.
 func (in *roundWriter) use(end int64, request func(*gateway.Handle) error) error {
 	if err := in.users.Acquire(in.ctx, 1); err != nil {
 		return err
@@ -67,7 +70,8 @@ func (in *roundWriter) flush() error {
 	return in.use(0, func(h *gateway.Handle) error { return h.Flush(in.ctx) })
 }
 
-// exchange sends an answer, and returns the next request of the link when all data before it is written.
+// exchange sends an answer, and then writes the data that arrives on the link until the next request comes. It returns
+// that request once all the data before it is written.
 func (in *roundWriter) exchange(l *link, reply answer) (q request, _ error) {
 	writes, running := errgroup.WithContext(in.ctx)
 	err := l.send(reply)
@@ -81,7 +85,7 @@ func (in *roundWriter) exchange(l *link, reply answer) (q request, _ error) {
 	return q, cmp.Or(writes.Wait(), err)
 }
 
-// take reads the payload of a frame, and starts its request.
+// take reads the payload of a data or zeros frame, and starts to write it in the background.
 func (in *roundWriter) take(ctx context.Context, writes *errgroup.Group, l *link, f frame) error {
 	var payload int64
 	if f.kind == kindData {
@@ -110,7 +114,7 @@ func (in *roundWriter) take(ctx context.Context, writes *errgroup.Group, l *link
 			}
 			return h.Write(in.ctx, data, f.off)
 		})
-		if err == nil { // A request that was given up may keep its buffer.
+		if err == nil { // an abandoned request may still use its buffer
 			buffers[class].Put(buffer)
 		}
 		return err

@@ -10,14 +10,15 @@ import (
 	"github.com/opencurve/curve-nbd/backend/pairing"
 )
 
-// round takes the secondary to the round that is pending, or else to the present. It says whether it was the present.
-// final says that the worker holds the volumes.
+// round brings the secondary up to the pending round or, if there is none, to the present state of the volumes. It
+// reports whether it has sent the present state. final says that this is the last round before a demotion, during which
+// the worker holds the volumes.
 func (w *worker) round(final bool) (present bool, _ error) {
 	w.storage.armed.Store(true)
 	defer w.storage.armed.Store(false)
 	r, reached := w.record(), false
 	failing := r.Whole() && r.Error != "" && w.Now().Sub(r.Pending.AsOf) > stuckAfter
-	// No snapshot is made while the other site is away.
+	// Connect first, so that no snapshot is made while the other site is unreachable.
 	err := w.atPeer(w.ctx, r.Peer, func(c *caller) (err error) {
 		if !reached {
 			if err := w.releaseRounds(failing && r.Sent == 0); err != nil {
@@ -38,22 +39,23 @@ func (w *worker) round(final bool) (present bool, _ error) {
 	})
 	switch {
 	case !reached:
-		_ = w.releaseRounds(failing) // the next attempt repeats it
+		_ = w.releaseRounds(failing) // on failure, the next attempt repeats this
 	case errors.Is(err, errDropped):
 		return false, nil
 	case isOfContents(err):
-		_, _ = w.ask(w.ctx, r, stepDiscard, func(h *hello) { h.Error = textOf(err) }) // else the next round does that
+		_, _ = w.ask(w.ctx, r, stepDiscard, func(h *hello) { h.Error = textOf(err) }) // on failure, the next round discards it
 	case err == nil:
 		err = w.releaseRounds(false)
 	}
 	return present, failedRound(err)
 }
 
-// stuckAfter is how long a round that makes no progress keeps the only snapshot that its volumes can have.
+// stuckAfter is how long a failing round may keep its snapshot on CurveBS, where a volume can have only one.
 const stuckAfter = time.Minute
 
-// releaseRounds gives up the data of the rounds that were sent, so that their volumes can have other snapshots. With stuck,
-// it also gives up the round that is pending, which the other site may have all the same.
+// releaseRounds turns the snapshots of completed rounds into bookmarks, so that their volumes can have other snapshots.
+// It applies only to CurveBS, which keeps the data of one snapshot per volume. With stuck, it also releases the pending
+// round, although the other site may already have received it.
 func (w *worker) releaseRounds(stuck bool) error {
 	if !w.onlySends() {
 		return nil
@@ -70,8 +72,8 @@ func (w *worker) releaseRounds(stuck bool) error {
 	return err
 }
 
-// catchUp sends rounds until the secondary has all that was written before the call. A round that fails by its contents may
-// be older than their cure, so the first such round is replaced at once.
+// catchUp sends rounds until the secondary has everything that was written before the call. If a round fails by its
+// contents, its snapshots may predate the user's repair, so the first such round is replaced at once.
 func (w *worker) catchUp(final bool) error {
 	for replaced := w.record().DryRun; ; {
 		present, err := w.round(final)
@@ -83,7 +85,8 @@ func (w *worker) catchUp(final bool) error {
 	}
 }
 
-// nextRound makes the snapshots of a round, unless an interrupted one can go on or nothing has changed.
+// nextRound returns the round to send, and whether it has the present state. That is the pending round if all its
+// snapshots exist, or the last round if nothing has changed. Otherwise nextRound makes the snapshots of a new round.
 func (w *worker) nextRound(final bool) (_ pairing.Round, present bool, _ error) {
 	defer w.storage.call()()
 	r, now := w.record(), w.Now()
@@ -110,7 +113,8 @@ func (w *worker) nextRound(final bool) (_ pairing.Round, present bool, _ error) 
 	return round, true, err
 }
 
-// isIdle says whether the last round still has all writes and snapshots. After an error, a new round is the safe choice.
+// isIdle reports whether nothing was written and no snapshot was made since the last round. After an error it returns
+// false, because a new round is always safe.
 func (w *worker) isIdle(r pairing.Record, all []history) bool {
 	for i, m := range r.Members {
 		last := all[i].at(m.Shown)
@@ -131,7 +135,7 @@ func (w *worker) isIdle(r pairing.Record, all []history) bool {
 	return true
 }
 
-// hello introduces a mirror to the other site.
+// hello builds the hello for a mirror. Until the other site has answered once, it includes the volumes to create.
 func (s *Service) hello(ctx context.Context, r pairing.Record) (h hello, err error) {
 	h = hello{Protocol: protocol, Mirror: r.ID, Every: r.Every, Expires: expiryOf(r.Peer)}
 	if h.Store, err = s.Meta.ClusterID(ctx); err != nil || r.Peer.Answered || len(r.Peer.Names) == 0 {
@@ -145,7 +149,7 @@ func (s *Service) hello(ctx context.Context, r pairing.Record) (h hello, err err
 		snapshots, err := s.Gateway.History(ctx, m.Name)
 		if err != nil {
 			return h, err
-		} else if len(snapshots) > 0 { // The secondary grows as the volume has.
+		} else if len(snapshots) > 0 { // start at the size of the oldest snapshot; the secondary grows with each later one
 			v.Size = snapshots[0].Size
 		}
 		h.Pool, h.Volumes = r.Peer.Pool, append(h.Volumes, volumeSpec{r.Peer.Names[i], v.Size, v.Geometry})

@@ -22,25 +22,26 @@ import (
 )
 
 const (
-	// heartbeat is how often a worker renews its record and a link carries a ping. After silence, either counts as dead.
+	// heartbeat is how often a worker renews its record and a link carries a ping.
 	heartbeat = 2 * time.Second
+	// silence is how long a worker or a link may go without a heartbeat before it counts as dead.
 	silence   = 5 * heartbeat
 	// retryPause is the time between two attempts of a gateway after a failure.
 	retryPause = 3 * heartbeat
 )
 
-// Options of New. All but Room are needed.
+// Options configures New. All fields except Room and Created are required.
 type Options struct {
 	Gateway *gateway.Gateway
 	Meta    backend.Meta
-	// Name is that of this gateway, and Host that of its machine. Group is that of task.Options.
+	// Name is the name of this gateway, and Host is the name of its machine. Group is the same as in task.Options.
 	Name, Host, Group string
 	ReadOnly          bool
 	Now               func() time.Time
 	Dial              func(ctx context.Context, network, address string) (net.Conn, error)
 	// Room returns the free bytes of a data directory.
 	Room func() int64
-	// Created, if set, is told of each volume that another site has created here.
+	// Created, if set, is called for each volume that another site has created here.
 	Created func(by nbd.MirrorPeer, v backend.VolumeSpec)
 	Log     *slog.Logger
 }
@@ -52,8 +53,9 @@ type Service struct {
 	store    pairing.Store
 	follower *records.Follower
 	wake     chan struct{}
-	// intakes has the rounds that arrive here, by mirror and worker, and receiving counts them.
+	// intakes maps a mirror's id, followed by its worker's token, to the roundWriter of a round that is arriving.
 	intakes   sync.Map
+	// receiving counts the rounds that are arriving.
 	receiving atomic.Int32
 	peers     peers
 
@@ -67,14 +69,16 @@ type Service struct {
 	stalledAt time.Time
 }
 
-// seenRecord is a record, and when this gateway has first seen its version or has last failed to work on it.
+// seenRecord is this gateway's cached copy of a record.
 type seenRecord struct {
 	stored
+	// at is when this gateway first saw this version of the record, or when it last failed to work on it.
 	at     time.Time
+	// failed says that an attempt of this gateway has left the version unchanged.
 	failed bool
-	// unrecorded is the error of that attempt, which the record could not take.
+	// unrecorded is the error of that attempt, which could not be stored in the record.
 	unrecorded string
-	// expires is expiryOf the record.
+	// expires caches expiryOf(Peer).
 	expires int64
 }
 
@@ -98,9 +102,11 @@ func (s *Service) checkAble() error {
 	return nil
 }
 
-// onlySends says whether the store keeps the data of one snapshot only, and so cannot be a secondary that takes rounds.
+// onlySends reports whether the store keeps the data of only one snapshot per volume, as CurveBS does. Such a store
+// cannot receive rounds.
 func (s *Service) onlySends() bool { return s.Gateway.Traits().Bookmarks != nil }
 
+// apply updates known with the records that have changed.
 func (s *Service) apply(changed []backend.Record) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -118,7 +124,8 @@ func (s *Service) apply(changed []backend.Record) {
 	}
 }
 
-// enlist stops the worker that a new one at this gateway has replaced, without waiting for its next heartbeat.
+// enlist registers a worker. If this gateway has two workers for the mirror, it cancels the older one at once, instead
+// of leaving it to notice at its next heartbeat.
 func (s *Service) enlist(id string, w *worker) (leave func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -139,10 +146,11 @@ func (s *Service) enlist(id string, w *worker) (leave func()) {
 	}
 }
 
-// Wake says that records may have changed. The service does not look by itself.
+// Wake tells the service that records may have changed. The service does not poll them.
 func (s *Service) Wake() { waits.Wake(s.wake) }
 
-// Serve sends the rounds that are due until ctx ends. All gateways of a store do, and the first to claim a round has it.
+// Serve sends the rounds that are due until ctx ends. Every gateway of a store runs it, and the first to claim a round
+// sends that round.
 func (s *Service) Serve(ctx context.Context) {
 	var rounds sync.WaitGroup
 	defer rounds.Wait()
@@ -154,7 +162,8 @@ func (s *Service) Serve(ctx context.Context) {
 	}
 }
 
-// startDue starts the rounds that have waited longest, and the checks, and returns when the next is due.
+// startDue starts the rounds and checks that are due, beginning with the mirror that has waited longest. It returns the
+// time until the next one is due.
 func (s *Service) startDue(ctx context.Context, rounds *sync.WaitGroup) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -191,8 +200,8 @@ func (s *Service) startDue(ctx context.Context, rounds *sync.WaitGroup) time.Dur
 	return next
 }
 
-// dueIn goes by the time of day, so that a restart delays no round, but never waits longer than an interval for a wrong clock.
-// The caller holds mu.
+// dueIn returns the time until this gateway should start a round of a mirror. It uses the wall clock, so that a restart
+// delays no round. If that clock is wrong, it still waits no longer than one interval. The caller holds mu.
 func (s *Service) dueIn(r seenRecord) time.Duration {
 	seen := time.Since(r.at)
 	switch {
@@ -202,7 +211,7 @@ func (s *Service) dueIn(r seenRecord) time.Duration {
 		return silence - seen
 	case r.failed, r.Error != "":
 		pause := heartbeat
-		if r.failed || r.Gateway == s.Name { // Another gateway may reach the other site, and gets the first try.
+		if r.failed || r.Gateway == s.Name { // let the other gateways try first: one of them may reach the other site
 			pause = retryPause
 		}
 		return max(max(pause, r.Pause)-seen, retryPause-time.Since(s.peers.get(r.Peer).away))
@@ -212,6 +221,7 @@ func (s *Service) dueIn(r seenRecord) time.Duration {
 	return r.Every - max(seen, s.Now().Sub(r.Tried))
 }
 
+// takeTurn sends a round or a release that is due, unless another gateway has changed the record first.
 func (s *Service) takeTurn(ctx context.Context, due seenRecord) {
 	err := s.work(ctx, due.ID, func(r *stored) error {
 		r.Tried = s.Now()

@@ -19,9 +19,10 @@ const defaultEvery = time.Minute
 // Settings describe a new mirror, or what changes in one.
 type Settings struct {
 	Volumes []string
-	// To has the URIs of gateways at the other site. The three files in PEM are for those with TLS.
+	// To has the URIs of gateways at the other site.
 	To                          []string
 	Pool                        string
+	// Certificate, Key and Authority are in PEM, and are needed for URIs with TLS.
 	Certificate, Key, Authority string
 	Every                       *time.Duration
 	BPS                         *int64
@@ -58,7 +59,8 @@ func (s *Service) Set(ctx context.Context, to Settings) (m api.Mirror, _ error) 
 		return m, err
 	}
 	return s.command(ctx, to.Volumes[0], apply, func(w *worker) (string, error) {
-		// The volumes should be there when the command returns. If this fails, the first round makes them or reports why.
+		// Try to create the secondary's volumes now, so that they exist when the command returns. If that fails, the
+		// first round creates them or reports why it cannot.
 		r := w.record()
 		if r.State != pairing.Primary || len(to.To) == 0 {
 			return "", nil
@@ -70,7 +72,7 @@ func (s *Service) Set(ctx context.Context, to Settings) (m api.Mirror, _ error) 
 	})
 }
 
-// recordFor returns the mirror that the volumes have, or a new one.
+// recordFor returns the record of the mirror to which the volumes belong, or a new record that is not stored yet.
 func (s *Service) recordFor(ctx context.Context, to Settings) (r stored, _ error) {
 	if err := s.checkAble(); err != nil {
 		return r, err

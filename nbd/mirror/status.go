@@ -31,17 +31,18 @@ func timeText(t time.Time) string {
 	return t.UTC().Format(time.RFC3339)
 }
 
-// allowance is the lag that is no problem. A round that takes a whole interval already gives two of them.
+// allowance is the largest lag that is not reported as a problem. It is three intervals, because a round that takes a
+// whole interval already causes a lag of two.
 func allowance(r pairing.Record) time.Duration { return 3 * max(r.Every, checkpointEvery) }
 
 func (s *Service) lag(r pairing.Record) time.Duration { return max(0, s.Now().Sub(r.Fresh)) }
 
-// hasRetired says whether this site has handed its volumes over, and can get nothing back.
+// hasRetired reports whether this site has handed its volumes over and cannot receive rounds, as on CurveBS.
 func (s *Service) hasRetired(r pairing.Record) bool {
 	return r.State == pairing.Secondary && s.onlySends()
 }
 
-// failureOf returns why no round of a mirror arrives, or "".
+// failureOf returns why the rounds of a mirror do not arrive, or "".
 func (s *Service) failureOf(r pairing.Record) string {
 	switch {
 	case r.State == pairing.Primary && r.Other.Rival && !r.Refused:
@@ -99,7 +100,7 @@ func (s *Service) describe(r pairing.Record) api.Mirror {
 
 func (s *Service) mirrorOf(ctx context.Context, volume string) (id string, _ error) {
 	v, err := s.Gateway.Volume(ctx, volume)
-	if v.Mirror == "" && s.onlySends() && s.follower.Refresh(ctx) == nil { // its volume may have been removed behind it
+	if v.Mirror == "" && s.onlySends() && s.follower.Refresh(ctx) == nil { // Curve's own tools may have removed the volume
 		for _, r := range s.records() {
 			if slices.Contains(r.Names(), strings.TrimPrefix(volume, "/")) {
 				return r.ID, nil

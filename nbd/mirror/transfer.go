@@ -14,11 +14,14 @@ import (
 )
 
 const (
-	// depth is how many pieces are read at a time, piece is their size, and extentPage bounds one listing.
+	// depth is how many pieces are read in parallel.
 	depth      = 32
+	// piece is the size of one read.
 	piece      = 512 << 10
+	// extentPage bounds the extents of one listing.
 	extentPage = 4096
-	// checkpointEvery bounds the work that a broken link costs. Each checkpoint drains the link.
+	// checkpointEvery bounds the work that is lost when a link breaks. It is long because each checkpoint waits until
+	// all data in flight is written.
 	checkpointEvery = 10 * time.Second
 )
 
@@ -27,7 +30,8 @@ type transfer struct {
 	*worker
 	connPool *connPool
 	round    pairing.Round
-	// ours has the snapshots of each member, and theirs those that the secondary had at the offer.
+	// ours has this site's snapshots of each member, and theirs has those that the secondary listed in its answer to the
+	// offer.
 	ours   []history
 	theirs [][]pairing.Snapshot
 }
@@ -49,7 +53,7 @@ func (t *transfer) run() error {
 	return t.publish(plan)
 }
 
-// offer learns which snapshots the secondary has.
+// offer offers the round to the secondary, and learns which snapshots that has.
 func (t *transfer) offer() error {
 	r := t.record()
 	h, err := t.hello(t.ctx, r)
@@ -57,7 +61,7 @@ func (t *transfer) offer() error {
 		return err
 	}
 	t.ours, err = t.histories(t.ctx, r)
-	// The commit proves that this is the history of a primary.
+	// A successful commit proves that the site was still the primary when the snapshots were listed.
 	if err = cmp.Or(err, t.commit(func(u *pairing.Update) { u.Record.Sent = 0 })); err != nil {
 		return err
 	}
@@ -74,7 +78,7 @@ func (t *transfer) offer() error {
 	return nil
 }
 
-// publish has the secondary show the round.
+// publish makes the secondary show the round, records that here, and removes the snapshots of older rounds.
 func (t *transfer) publish(sent []delta) error {
 	reply, err := t.connPool.first.call(request{Step: stepPublish, Age: t.Now().Sub(t.round.AsOf)})
 	if err != nil {
@@ -103,7 +107,8 @@ func (t *transfer) publish(sent []delta) error {
 	return err
 }
 
-// isGivenUp says whether the other site lacks a snapshot of a round that has no data any more.
+// isGivenUp reports whether the round can no longer be sent, because a snapshot that the secondary lacks was released to
+// a bookmark and has no data; see releaseRounds.
 func (t *transfer) isGivenUp() bool {
 	for i, h := range t.ours {
 		if v := h.named(t.round.Name); v.Bookmark && !pairing.SnapshotOf(v).In(t.theirs[i]) {
@@ -113,8 +118,9 @@ func (t *transfer) isGivenUp() bool {
 	return false
 }
 
-// drop ends a round that will not be complete, and removes its snapshots unless the next round can begin at them. failed says
-// that its contents are the reason, and that the secondary will discard it.
+// drop abandons the round. It removes the snapshots of rounds that the secondary lacks, and keeps the others as bases
+// for the next round. failed says that the round has failed by its contents. The secondary then discards it, so all its
+// snapshots are removed.
 func (t *transfer) drop(failed bool) error {
 	err := t.commit(func(u *pairing.Update) {
 		u.Record.Pending = pairing.Round{}
@@ -124,7 +130,7 @@ func (t *transfer) drop(failed bool) error {
 		return err
 	}
 	t.prune(t.ctx, t.record(), t.ours, func(i int, v backend.VolumeInfo) bool {
-		// That includes those of earlier rounds, which a read that was given up may have kept open when they were dropped.
+		// This also removes snapshots of earlier dropped rounds, which an abandoned read may have kept open at the time.
 		s := pairing.SnapshotOf(v)
 		return s.IsRound() && (failed && s.Name == t.round.Name || !s.In(t.theirs[i]))
 	})
@@ -133,7 +139,7 @@ func (t *transfer) drop(failed bool) error {
 
 var errDropped = errors.New("the round was given up")
 
-// beginAnew makes a round the first copy.
+// beginAnew resets the record for a secondary that has no complete round, so that this round counts as the first copy.
 func (t *transfer) beginAnew(r *pairing.Record) {
 	r.Pending, r.AsOf, r.Fresh = t.round, time.Time{}, t.Now()
 	for i := range r.Members {
@@ -154,7 +160,7 @@ func (s *Service) noteProgress(r *pairing.Record, sent int64) {
 	}
 }
 
-// join makes a further connection to the gateway that receives the round.
+// join opens a further connection to the gateway that receives the round.
 func (t *transfer) join(ctx context.Context, h hello, worker string) (*caller, error) {
 	c, err := t.connect(ctx, t.record().Peer, t.connPool.first.gateway)
 	if err != nil {
@@ -166,7 +172,7 @@ func (t *transfer) join(ctx context.Context, h hello, worker string) (*caller, e
 	return c, err
 }
 
-// send sends one snapshot, from where an earlier attempt has come to.
+// send sends one delta, starting at the last checkpoint of an earlier attempt if there is one.
 func (t *transfer) send(p delta) error {
 	return t.withJob(p, func(job copier.Job) error {
 		begin := request{Step: stepBegin, Member: p.member, Size: p.of.Size, Room: p.room, Partial: pairing.Partial{Of: pairing.SnapshotOf(p.of)}}
@@ -185,7 +191,8 @@ func (t *transfer) send(p delta) error {
 	})
 }
 
-// withJob calls do with a job that reads what a parcel has. Its snapshots stay open meanwhile, so nobody removes them.
+// withJob calls do with a job that reads the blocks of a delta. The delta's snapshots stay open meanwhile, so that they
+// cannot be removed.
 func (t *transfer) withJob(p delta, do func(copier.Job) error) (err error) {
 	defer func() {
 		if err != nil {
@@ -233,7 +240,8 @@ func (t *transfer) withJob(p delta, do func(copier.Job) error) (err error) {
 	})
 }
 
-// checkpoint has the secondary store how far a snapshot has arrived, or at its end seal it.
+// checkpoint makes the secondary record that a snapshot has arrived up to next. At the end of the snapshot, it makes the
+// secondary seal it instead.
 func (t *transfer) checkpoint(next, size int64) error {
 	r := request{Step: stepCheckpoint, Partial: pairing.Partial{Next: next}}
 	if next >= size {

@@ -10,13 +10,14 @@ import (
 	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
-// renewWithin is how long before its end the certificate of a mirror is a problem. Nothing renews it by itself.
+// renewWithin is how long before its expiry a mirror's certificate is reported as a problem. It is never renewed
+// automatically.
 const renewWithin = 14 * 24 * time.Hour
 
 // Troubles lists what is wrong with the mirrors. It does no IO.
 func (s *Service) Troubles() (all []backend.Trouble) {
 	for _, r := range s.records() {
-		if time.Since(r.at) > silence { // A worker that lives renews the record.
+		if time.Since(r.at) > silence { // a live worker would have renewed the record
 			r.Worker = ""
 		}
 		if !s.hasRetired(r.Record) {
@@ -27,13 +28,13 @@ func (s *Service) Troubles() (all []backend.Trouble) {
 	return all
 }
 
-// troubleOf describes a problem of a mirror. The first verb of the format is for the names of its volumes.
+// troubleOf describes a problem of a mirror. The first verb in format gets the names of the mirror's volumes.
 func troubleOf(r pairing.Record, kind problem.Kind, since time.Time, do, format string, args ...any) backend.Trouble {
 	args = append([]any{strings.Join(r.Names(), ", ")}, args...)
 	return backend.TroubleOf(problem.New(kind, problem.Volume.Named(r.Members[0].Name), format, args...).Explained("", do), since)
 }
 
-// obstacles has the one problem of a mirror whose rounds do not arrive, or not in time.
+// obstacles returns the most serious problem that stops or delays a mirror's rounds, if there is one.
 func (s *Service) obstacles(r pairing.Record) []backend.Trouble {
 	failure := s.failureOf(r)
 	cause := cmp.Or(stateText[r.State], failure)
@@ -53,7 +54,7 @@ func (s *Service) obstacles(r pairing.Record) []backend.Trouble {
 	return nil
 }
 
-// weaknesses has the problems that a mirror can have while its rounds arrive.
+// weaknesses returns the problems that a mirror can have even while its rounds arrive.
 func (s *Service) weaknesses(r pairing.Record) (all []backend.Trouble) {
 	s.mu.Lock()
 	expires := s.known[r.ID].expiryFor(r.Peer)

@@ -10,27 +10,30 @@ import (
 	"github.com/opencurve/curve-nbd/backend/pairing"
 )
 
-// A gateway that is cut off from its chunkservers waits for them without end, and its heartbeats and pings go on meanwhile.
-// Its round would then show no error, and no other gateway would take it over. So a round fails if no call of its storage ends.
+// A gateway that is cut off from its chunkservers waits for them indefinitely, while its heartbeats and pings continue.
+// Its round would show no error, and no other gateway would take it over. So a round fails if it has calls to its own
+// storage under way and none of them completes for storageTimeout.
 
 const (
-	// storageTimeout is the bound on the progress of a cluster.
+	// storageTimeout equals the time within which a cluster guarantees progress.
 	storageTimeout = 30 * time.Second
-	// throttledTimeout is for volumes with limits, for which a request may wait too.
+	// throttledTimeout replaces it for volumes with QoS limits, whose requests may also wait for those limits.
 	throttledTimeout = 10 * time.Minute
-	// stallCounts is how long a gateway whose round has failed so lets the others claim rounds first.
+	// stallCounts is how long a gateway whose round has timed out in this way lets the other gateways claim rounds
+	// first.
 	stallCounts = 10 * time.Minute
 )
 
-// watchdog follows the calls that a worker makes to the storage of its site.
+// watchdog tracks the calls that a worker makes to the storage of its own site.
 type watchdog struct {
-	// armed is set for a round. A command waits for as long as its user does.
+	// armed is set during a round. Other work of a command has no timeout, and lasts as long as its user waits.
 	armed atomic.Bool
-	// running counts the calls that are under way, and ended all signs of progress.
+	// running counts the calls under way. ended counts the completed calls and the reports of progress.
 	running, ended atomic.Int64
 
-	// The heartbeat has seen the count of ended to be seen, with calls under way, for the time stalled.
+	// seen is the value of ended at the last heartbeat. Only the heartbeat's goroutine uses seen and stalled.
 	seen    int64
+	// stalled is how long ended has not changed while calls were under way.
 	stalled time.Duration
 }
 

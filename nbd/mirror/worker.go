@@ -14,15 +14,16 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// worker is whoever may change a mirror at this site: a round, or a command. It has put a token of its own into the record,
-// and each of its updates depends on the version of the last. So a new worker need not wait for the old one, which may be
-// dead or behind a broken link: the old one can change nothing more, and notices that at its next heartbeat.
+// worker is the one round or command that may change a mirror at this site. Its predecessor may be dead or behind a
+// broken link, so a new worker cannot wait for it. Instead each worker stores a random token in the record, and makes
+// every update a compare-and-swap on the version of its last one. The old worker can then change nothing more, and
+// notices that at its next heartbeat.
 type worker struct {
 	*Service
 	ctx     context.Context
 	cancel  context.CancelCauseFunc
 	beating sync.WaitGroup
-	// claim is the version of the record with which it has begun.
+	// claim is the version of the record in which the worker stored its token. A later worker has a higher one.
 	claim uint64
 
 	mu      waits.Mutex // guards current, and is held during an update
@@ -62,7 +63,8 @@ func (s *Service) put(ctx context.Context, u pairing.Update) (stored, error) {
 	return stored{record, r.Version}, err
 }
 
-// work runs do as the worker of a mirror, unless admit refuses the record. admit may also change it.
+// work claims a mirror, and runs do as its worker. admit first sees the stored record, and may change it or refuse it
+// with an error. admit runs again if the claim conflicts with another update.
 func (s *Service) work(ctx context.Context, id string, admit func(*stored) error, do func(*worker) error) error {
 	w := &worker{Service: s}
 	for claimed := false; !claimed; {
@@ -96,7 +98,7 @@ func (s *Service) work(ctx context.Context, id string, admit func(*stored) error
 	return err
 }
 
-// progress tells a command that waits how far the worker is.
+// progress reports the worker's progress to a waiting command and to the watchdog.
 func (w *worker) progress(done, total int64) {
 	w.storage.ended.Add(1)
 	backend.ReportProgress(w.ctx, done, total)
@@ -109,7 +111,7 @@ func (w *worker) record() pairing.Record {
 	return w.current.Record
 }
 
-// commit makes an update. A failure ends the worker, which no longer knows what is stored.
+// commit updates the record. A failure cancels the worker, because it no longer knows what is stored.
 func (w *worker) commit(change func(*pairing.Update)) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -131,12 +133,13 @@ func (w *worker) commit(change func(*pairing.Update)) error {
 	return nil
 }
 
-// roundError is the failure of a round. Unlike that of a command, it stays in the record.
+// roundError marks the failure of a round. Unlike other errors of a command, it is stored in the record.
 type roundError struct{ error }
 
 func (e roundError) Unwrap() error { return e.error }
 
-// retire takes the worker's token out of the record. If that fails, the next worker comes when the heartbeats have ended.
+// retire removes the worker's token from the record, and stores outcome there if a round has failed. If that update
+// fails, other gateways take over once they miss the heartbeats.
 func (w *worker) retire(ctx context.Context, outcome error, failed bool) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), heartbeat)
 	defer cancel()
@@ -152,7 +155,7 @@ func (w *worker) retire(ctx context.Context, outcome error, failed bool) {
 	}
 }
 
-// clearFailure notes that whatever kept the rounds from working is over.
+// clearFailure removes the error of the last round from a record.
 func clearFailure(r *pairing.Record) {
 	r.Error, r.Refused, r.Pause, r.Other.Rival = "", false, 0, false
 }

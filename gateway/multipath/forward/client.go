@@ -10,13 +10,13 @@ import (
 
 // Caller waits for a reply.
 type Caller interface {
-	// Replied is called once, and must not block. The head is valid during the call. After an error, the other gateway may
-	// or may not have got the request.
+	// Replied is called once, and must not block. The frame's head is valid only during the call. After an error, the
+	// other gateway may or may not have received the request.
 	Replied(Frame, error)
 }
 
-// Client makes calls on a link. A call ends only with its reply or with the link, so no request that was given up can
-// arrive on a link that is still in use.
+// Client makes calls on a link. A call ends only with its reply or with the link, never by a timeout. So a command that
+// its sender has abandoned cannot arrive later on a link that is still in use.
 type Client struct {
 	*Link
 	reading sync.WaitGroup
@@ -31,15 +31,15 @@ type pending struct {
 	into   [][]byte
 }
 
-// NewClient takes a link over. Close it.
+// NewClient takes ownership of a link. The caller must Close the client.
 func NewClient(l *Link) *Client {
 	c := &Client{Link: l, pending: map[uint64]pending{}}
 	c.reading.Go(c.read)
 	return c
 }
 
-// Call sends a request without waiting. The data of the reply goes into the given memory. It returns false, and does
-// not call the caller, if the link has ended.
+// Call sends a request without waiting. The data of the reply is read into the given memory. If the link has ended, Call
+// returns false and never calls caller.
 func (c *Client) Call(f *Frame, into [][]byte, caller Caller) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -64,7 +64,7 @@ func (q question) Replied(f Frame, err error) {
 	close(q)
 }
 
-// Ask waits for the reply to a request. That has one slice of data, and no head.
+// Ask sends a request and waits for its reply. The reply has one slice of data, and no head.
 func (c *Client) Ask(ctx context.Context, f Frame) (Frame, error) {
 	if q := make(question, 1); c.Call(&f, nil, q) {
 		select {
@@ -84,7 +84,7 @@ func (c *Client) read() {
 	for err == nil {
 		err = c.readReply()
 	}
-	c.Link.Close(err) // the callers may then use their memory again
+	c.Link.Close(err) // afterwards the link no longer uses the callers' memory
 	c.mu.Lock()
 	left := c.pending
 	c.pending = nil

@@ -1,8 +1,8 @@
-// Package forward carries requests between two gateways, and their replies. It knows nothing of their meaning, which
-// package paths gives them.
+// Package forward carries requests and their replies between two gateways. It does not interpret them; package multipath
+// does.
 //
 // A Link is one connection, on which both sides send frames. The side that has dialled wraps it in a Client, which
-// matches replies with calls. Payload is read into the memory of its command, and sent from there.
+// matches replies with calls. Payload is read directly into the memory of its command, and sent from there.
 package forward
 
 import (
@@ -37,10 +37,11 @@ type (
 type Frame struct {
 	Kind    Kind
 	Outcome Outcome
-	// Len is the length of the data, and Room is how much data the reply to a request may have.
+	// Len is the length of the data. Room, in a request, is the most data that the reply may have.
 	Len, Room int64
+	// Lane is the id that the owner has given to the lane of a command.
 	Lane      uint32
-	// ID is the same in a request and its reply.
+	// ID is the same in a request and its reply. Stamp carries a change number of the owner.
 	ID, Stamp uint64
 	// Head has the few bytes that describe a command or its result.
 	Head []byte

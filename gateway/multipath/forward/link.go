@@ -17,9 +17,9 @@ import (
 // ErrSilent ends a link on which nothing has arrived for its timeout.
 var ErrSilent = errors.New("the other gateway is silent")
 
-// Lender has lent a frame its data.
+// Lender owns the memory that a queued frame's data refers to.
 type Lender interface {
-	// Sent is called once, when the link no longer needs the data, also if it has failed. It must not block.
+	// Sent is called once, when the link no longer needs the data, even if the link has failed. It must not block.
 	Sent()
 }
 
@@ -28,7 +28,7 @@ type Link struct {
 	conn socket.Conn
 	in   *bufio.Reader
 	head [MaxHead]byte
-	// heard says that bytes have arrived since the watchdog has last looked.
+	// heard says that a read has returned since the last tick of watch.
 	heard   atomic.Bool
 	life    context.Context
 	fail    context.CancelCauseFunc
@@ -56,7 +56,8 @@ func (b *batch) release() {
 	*b = batch{b.fronts[:0], b.vectors[:0], b.lenders[:0]}
 }
 
-// NewLink takes a connection over. The link fails when ctx ends, or when nothing has arrived for timeout. Close it.
+// NewLink takes ownership of a connection. The link fails when ctx ends, or when nothing has arrived for timeout. The
+// caller must Close the link.
 func NewLink(ctx context.Context, conn net.Conn, timeout time.Duration) *Link {
 	l := &Link{conn: socket.Of(conn), wake: make(chan struct{}, 1)}
 	l.in = bufio.NewReaderSize((*listening)(l), 64<<10)
@@ -66,7 +67,7 @@ func NewLink(ctx context.Context, conn net.Conn, timeout time.Duration) *Link {
 	return l
 }
 
-// listening is a Link as its buffer reads it.
+// listening is the io.Reader below Link.in. It sets heard at each read.
 type listening Link
 
 func (l *listening) Read(b []byte) (int, error) {
@@ -74,7 +75,8 @@ func (l *listening) Read(b []byte) (int, error) {
 	return l.conn.Read(b)
 }
 
-// watch counts ticks instead of time, so that a pause of this process is not taken for the silence of the other.
+// watch fails the link when nothing has arrived for timeout. It counts ticks instead of reading the clock, so that a
+// pause of this process is not mistaken for silence of the other gateway.
 func (l *Link) watch(timeout time.Duration) {
 	defer l.conn.Close()
 	const ticks = 16
@@ -89,7 +91,7 @@ func (l *Link) watch(timeout time.Duration) {
 	}
 }
 
-// Context ends with the link, and has the cause.
+// Context returns a context that ends with the link. Its cause says why the link has ended.
 func (l *Link) Context() context.Context { return l.life }
 
 // Send queues a frame without waiting. It copies the head, but not the data. lender may be nil.
@@ -133,10 +135,11 @@ func (l *Link) write() {
 	}
 }
 
-// Receive returns the next frame without its data, for which ReadData or ReadAll must follow. The head is valid until the next call.
+// Receive returns the next frame without its data. The caller must then call ReadData or ReadAll. The head is valid
+// until the next Receive.
 func (l *Link) Receive() (Frame, error) { return readFront(l.in, &l.head) }
 
-// ReadData reads the data of a frame, and drops what has no room.
+// ReadData reads the data of a frame into the given memory, and discards what does not fit.
 func (l *Link) ReadData(f *Frame, into [][]byte) error {
 	left := int(f.Len)
 	for b := range prefix(into, f.Len) {
