@@ -12,8 +12,8 @@ import (
 // permissions is the gateway's side of the commands about what NBD clients may use.
 type permissions struct{ rules *access.Rules }
 
-// openPermissions opens the rules for NBD clients. They are there without TLS too: another gateway of the
-// cluster may have it. Their poll calls changed when any record has changed.
+// openPermissions opens the access rules for NBD clients. It does so even without TLS, because another gateway of the
+// cluster may use TLS. The poll for the rules calls changed whenever any record has changed.
 func openPermissions(st *store.Store, namesOf access.NamesOf, changed func(), log *slog.Logger) permissions {
 	open := access.New
 	if st.Curve != nil {

@@ -72,12 +72,12 @@ func (c ChunkserverConfig) start(ctx context.Context, s *server) error {
 	opts.PeerListener = links.Listen(opts.PeerListener, pki.Chunkserver)
 	chunks, err := chunkserver.Open(disk.OS(), c.DataDir, opts)
 	if err != nil {
-		// Open may have failed before they were its own; twice does no harm.
+		// Open may have failed before it took ownership of the listeners. Closing them twice does no harm.
 		opts.Listener.Close()
 		opts.PeerListener.Close()
 		return err
 	}
-	// Not before Open: a connection to the MDS would lack the proof.
+	// This must follow Open: an earlier connection to the MDS would lack the chunkserver's proof of identity.
 	s.keepRunning("certificates", func(ctx context.Context) { links.Follow(ctx, meta.Addresses) })
 	s.keepRunning("clock", func(ctx context.Context) { s.clock.FollowInDoubt(ctx, meta.MDS) })
 	started := false

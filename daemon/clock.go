@@ -11,7 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/pki"
 )
 
-// followMDS has the clock of an MDS hear all MDS, until ctx ends.
+// followMDS feeds the times of all MDS into the clock of this MDS, until ctx ends.
 func followMDS(ctx context.Context, c *clock.Clock, addresses []string, links *pki.Links) {
 	meta, err := remote.DialMeta(addresses, remote.MetaOptions{Dialer: links.Dial(pki.MDS)})
 	if err != nil {
@@ -21,8 +21,8 @@ func followMDS(ctx context.Context, c *clock.Clock, addresses []string, links *p
 	c.Follow(ctx, meta.MDS)
 }
 
-// startClock has the clock of a gateway hear the MDS. Schedules begin once they have answered, so that a machine
-// which has booted with a wrong clock takes no turn because of that.
+// startClock feeds the times of the MDS into the gateway's clock. Schedules start only after Learn has returned, so
+// that a machine that boots with a wrong clock does not run them early.
 func (p *gatewayParts) startClock(s *server) {
 	var ask func(context.Context) ([]backend.MDSInfo, error)
 	if p.store.Cluster != nil {

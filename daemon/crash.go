@@ -13,8 +13,11 @@ import (
 	"github.com/opencurve/curve-nbd/pki"
 )
 
-// crashEvent returns an event if the last gateway on a control socket has died, and else nil. A gateway that stops or is
-// replaced removes its socket, so only a dead one leaves a socket on which nobody listens.
+// crashEvent returns an event if the last gateway on a control socket has died, and else nil. A gateway that stops or
+// is replaced removes its socket, so only a dead one leaves a socket on which nobody listens.
+//
+// A record in the metadata would also survive a reboot. But a gateway that stops while the MDS is down could not remove
+// it, and would seem to have crashed.
 func crashEvent(controlPath string) *events.Event {
 	left, err := os.Lstat(controlPath)
 	if err != nil || !errors.Is(endpoint.Listening(controlPath), unix.ECONNREFUSED) {

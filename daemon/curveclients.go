@@ -23,7 +23,7 @@ import (
 // maxCurveClients bounds the clients of CurveBS that a gateway has beside its own store.
 const maxCurveClients = 256
 
-// curveLogin tells the clients of CurveBS apart. Shared is that of curvebs.Options.
+// curveLogin identifies a client of CurveBS. Shared has the same meaning as in curvebs.Options.
 type curveLogin struct {
 	Cluster string `json:"cluster"`
 	User    string `json:"user"`
@@ -91,7 +91,7 @@ func (c *curveClients) storeFor(ctx context.Context, req *controlpb.MapVolumeReq
 	return string(data), a.Shared, err
 }
 
-// gatewayOf is device.Options.Stores.
+// gatewayOf implements device.Options.Stores. It returns the gateway for the text that storeFor has made.
 func (c *curveClients) gatewayOf(ctx context.Context, text string) (*gateway.Gateway, error) {
 	a, err := decodeCurveAccess(text)
 	if err != nil {
@@ -100,7 +100,8 @@ func (c *curveClients) gatewayOf(ctx context.Context, text string) (*gateway.Gat
 	return c.open(ctx, a)
 }
 
-// ownerAs keeps root apart from the other users: it can open their volumes, and must then find them busy.
+// ownerAs returns the owner name for a CurveBS user. Root gets a name of its own: it can open the volumes of other
+// users, and must find them busy if this gateway has them open as those users.
 func (c *curveClients) ownerAs(user string) string {
 	if own := c.own.CurveBS(); user == curvebs.Root && (own == nil || own.User != user) {
 		return c.owner + " as root"
@@ -108,7 +109,7 @@ func (c *curveClients) ownerAs(user string) string {
 	return c.owner
 }
 
-// isOf says whether an access is to the cluster of a gateway, as far as that is known without a call.
+// isOf reports whether a refers to the cluster of g, as far as that is known without a call.
 func (a curveAccess) isOf(g *gateway.Gateway) bool {
 	about := g.CurveBS()
 	if about == nil || a.Cluster != "" {
@@ -129,7 +130,8 @@ func (c *curveClients) findLocked(a curveAccess) *gateway.Gateway {
 	return nil
 }
 
-// open connects without the lock, so that a cluster which is away holds up no other.
+// open returns the gateway for a login, and creates it if needed. It connects without holding the lock, so that an
+// unreachable cluster does not delay the others.
 func (c *curveClients) open(ctx context.Context, a curveAccess) (*gateway.Gateway, error) {
 	c.mu.Lock()
 	g := c.findLocked(a)
@@ -162,7 +164,7 @@ func (c *curveClients) open(ctx context.Context, a curveAccess) (*gateway.Gatewa
 	return g, nil
 }
 
-// options gives another user of the gateway's own cluster the gateway's settings for it.
+// options returns the client options for a login. A login to the gateway's own cluster inherits the gateway's settings.
 func (c *curveClients) options(a curveAccess) (o curvebs.Options, err error) {
 	o.MDS = a.MDS
 	if a.isOf(c.own) {
@@ -186,7 +188,7 @@ func (c *curveClients) all() []curveClient {
 	return slices.Collect(maps.Values(c.others))
 }
 
-// problems returns those of the further clients, whose exports are not in the gateway's status.
+// problems returns the problems of the other CurveBS clients, whose exports are not in the gateway's status.
 func (c *curveClients) problems() (found []problem.Problem) {
 	for _, other := range c.all() {
 		found = append(found, api.HealthOf(api.StatusOf(control.StatusOf(other.Glance()), nil), true, defaultStallAfter).Problems...)

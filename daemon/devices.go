@@ -44,7 +44,8 @@ type devices struct {
 	protect func()
 
 	mu sync.Mutex // guards since
-	// since has the time at which each present problem was first seen. It is no onset.Board, as each look replaces it whole.
+	// since has the time at which each present problem was first seen. It is not an onset.Board, because each call of
+	// troubles replaces the whole map.
 	since map[problemKey]time.Time
 }
 
@@ -96,11 +97,13 @@ func (d *devices) troubles() []backend.Trouble {
 	return found
 }
 
-// releaseTime is below the 90 s after which systemd kills a unit or a session that it stops.
+// releaseTime bounds the release of devices. It is below the 90 s after which systemd kills a unit or a session that it
+// stops.
 const releaseTime = 80 * time.Second
 
-// releaseAtShutdown keeps the gateway serving until its devices are gone, if the machine shuts down: no next gateway would
-// come for them. The package's units have done that before they stop theirs. A helper does the work, as it waits for the devices.
+// releaseAtShutdown keeps the gateway serving until its devices are unmapped, if the machine is shutting down, since no
+// later gateway would serve them. The systemd units of the package unmap the devices before they stop the gateway, so
+// this matters only without them. A helper process does the work, because it blocks on the devices.
 func (d *devices) releaseAtShutdown(ctx context.Context, control string) error {
 	args := []string{"release-devices", "--config=/dev/null", "--control=" + control, "--within=" + releaseTime.String()}
 	mapped := d.manager.Devices()
@@ -194,7 +197,7 @@ func deviceMessage(d device.Device) *controlpb.Device {
 	}
 }
 
-// startDevices takes up the devices of the last gateway on this control socket.
+// startDevices resumes the devices of the previous gateway on this control socket.
 func (p *gatewayParts) startDevices(_ context.Context, s *server, handed handover.State) (started, error) {
 	c := p.config
 	var shared backend.RecordStore

@@ -54,7 +54,8 @@ func (s *server) withDiagnostics(views web.Views) web.Views {
 	}
 }
 
-// diagnosticsService gives an admin the diagnostics of an MDS or a chunkserver, and the leading MDS its site and its clock.
+// diagnosticsService serves the diagnostics of an MDS or a chunkserver to an admin. It also reports the server's site
+// and clock to the leading MDS.
 type diagnosticsService struct {
 	pb.UnsafeDiagnosticsServer
 	server *server

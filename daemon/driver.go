@@ -6,8 +6,9 @@ import (
 	"github.com/opencurve/curve-nbd/nbd/kernel"
 )
 
-// lazyDriver is a kernel.Driver from the first open on.
+// lazyDriver opens the kernel.Driver at its first use.
 type lazyDriver struct {
+	// mu guards driver, which is nil until an open has succeeded.
 	mu     sync.Mutex
 	driver *kernel.Driver
 }

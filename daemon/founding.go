@@ -8,11 +8,12 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/replicated"
 )
 
-// An MDS without Join founds a cluster in an empty directory, but only once. After the loss of its directory it would
-// otherwise serve an empty cluster at the address of the real one. So it notes outside of its directory that it has run.
-// The chart gives Join to every MDS, and a trial cluster is deleted as a whole.
+// An MDS without Join founds a cluster in an empty directory. If it did so again after losing its directory, it would
+// serve an empty cluster at the address of the real one. So it leaves a note outside its directory, and refuses to
+// found a second cluster. Two setups need no note: the Helm chart gives Join to every MDS, and a trial cluster is
+// deleted as a whole.
 
-// FoundCluster makes dir that of the first MDS of a new cluster.
+// FoundCluster initializes dir as the data directory of the first MDS of a new cluster.
 func FoundCluster(dir string) error {
 	if err := claimDir(dir, replicated.FileName, replicated.LogName, replicated.PulledName); err != nil {
 		return err

@@ -20,22 +20,24 @@ type frontEnd struct {
 	name string
 	// addresses are those of the flag --NAME-listen, each with its network.
 	addresses []string
-	// early says that it starts before the control socket and stops after it, because its clients stand still in between.
+	// early makes it start before the control socket and stop after it. That shortens the time for which its clients
+	// are blocked while one gateway replaces another.
 	early bool
 	// start listens, takes over the clients of the former gateway, and puts its own stop on the server's stack.
 	start func(*gatewayParts, context.Context, *server, handover.State) (started, error)
 }
 
-// started is a front end that runs. Each field may be nil.
+// started has the hooks of a running front end. Each field may be nil.
 type started struct {
 	troubles func() []backend.Trouble
 	limits   func() []string
-	// dismiss sends the clients away or hands them to a successor. It is called for all front ends, from the last to the
-	// first, before any of them stops. So nobody waits for initiators to leave while devices stand still.
+	// dismiss disconnects the clients or hands them to a successor. It is called for all front ends, from the last to
+	// the first, before any of them stops. So devices are never blocked while the gateway waits for initiators to
+	// leave.
 	dismiss func(context.Context) error
 }
 
-// frontEnds lists them in the order of their start.
+// frontEnds lists the front ends in the order of their start.
 func (c *GatewayConfig) frontEnds() []frontEnd {
 	return []frontEnd{
 		{"devices", nil, true, (*gatewayParts).startDevices},
@@ -132,9 +134,8 @@ func (p *gatewayParts) serve(s *server, name string, listeners []net.Listener, s
 	})
 }
 
-// drain lets the clients of a server finish until ctx ends. What then still waits, for
-// a throttle or for metadata, would hold its connection for as long as it waits:
-// closing the gateway's exports makes it fail.
+// drain lets the clients of a server finish until ctx ends. A request that is then still waiting, for a throttle or for
+// metadata, could keep its connection open indefinitely. So drain closes the gateway's exports, which makes it fail.
 func (p *gatewayParts) drain(ctx context.Context, shutdown func(context.Context) error) error {
 	var closeErr error
 	closed := make(chan struct{})

@@ -86,10 +86,10 @@ type GatewayConfig struct {
 	// DrainTimeout is how long requests in flight may take at a stop.
 	DrainTimeout time.Duration
 
-	advertised  []netip.AddrPort // of PortalAdvertise, for the listeners that are not open yet
-	controlPath string           // of Control
-	controlGID  int              // of ControlGroup, -1 for none
-	nbdGIDs     []int            // of each TCP address of NBDListen, -1 for none
+	advertised  []netip.AddrPort // parsed from PortalAdvertise, for the listeners that are not open yet
+	controlPath string           // the path of Control
+	controlGID  int              // the id of ControlGroup, -1 for none
+	nbdGIDs     []int            // the group of each TCP address of NBDListen, -1 for none
 	leave       func()           // undoes showPresence
 }
 
@@ -146,8 +146,8 @@ func (c *GatewayConfig) optionalGroup(flag, name string) int {
 	return gid
 }
 
-// showPresence tells commands that there is a gateway while it does not listen. That fails as long as the socket's
-// directory is missing, so it is called again once the socket is there.
+// showPresence lets commands see that a gateway exists even while it is not listening. That fails while the socket's
+// directory is missing, so it is called again once the socket exists.
 func (c *GatewayConfig) showPresence() {
 	if _, err := os.Lstat(c.controlPath); c.leave != nil || err != nil && sameFile(filepath.Dir(c.controlPath), c.Store.DataDir) {
 		return // a new data directory must be empty
@@ -229,7 +229,7 @@ type gatewayParts struct {
 	clock           *clock.Clock
 	// name is nil for a data directory, and with --owner.
 	name *gatewayname.Name
-	// started has the front ends that run. Troubles may be asked for while it grows.
+	// started has the running front ends. It is replaced as a whole, because troubles may read it during the start.
 	started atomic.Pointer[[]started]
 }
 
@@ -281,7 +281,8 @@ func (p *gatewayParts) troubles() []backend.Trouble {
 	return slices.Concat(all, p.tasks.troubles(), p.tasks.placeTroubles(), p.clockTroubles())
 }
 
-// start brings the front ends up last: a wrong address is found out before a client got in.
+// start starts the parts above the exports. The network front ends come last, so that a wrong address fails the start
+// before any client has connected.
 func (p *gatewayParts) start(ctx context.Context, s *server, handed handover.State) error {
 	c := p.config
 	p.nbd = nbd.NewServer(p.gw, nbd.Options{MaxConnections: c.MaxConnections, HandshakeTimeout: c.HandshakeTimeout, StallTimeout: c.StallTimeout, Logger: s.log, Mirrors: p.openMirrors(s).Accept, Admit: p.admitToNBD})
@@ -340,7 +341,7 @@ func (p *gatewayParts) startControl(s *server) error {
 	if crash != nil {
 		go p.events.Add(*crash) // Clients must not wait for slow metadata.
 	}
-	// Tasks need the control socket: it shows that no other gateway has the same name.
+	// Tasks start only after the control socket is bound, which proves that no other gateway has the same name.
 	s.running.push("tasks", closeTimeout, p.tasks.start(p.config.Store.ReadOnly))
 	server := control.NewServer(reviewedStatus{usersSnapshots{p.gw, p.tasks.schedules.Load(), p.tasks.volumes}, p.monitor, &p.tls}, p.devices, p.targets, p.access)
 	server.AddImports(p.tasks.imports.Start)
@@ -361,9 +362,9 @@ func (p *gatewayParts) startControl(s *server) error {
 	return nil
 }
 
-// answers is the self-check of a gateway: its control socket takes a connection, and
-// the volumes and the devices can be looked at. That a volume waits for its cluster is
-// no reason to fail: a restart would not help.
+// answers is the gateway's check for systemd's watchdog: the control socket must accept a connection, and list the
+// volumes and devices. A volume that is waiting for its cluster does not fail the check, because a restart would not
+// help.
 func answers(ctx context.Context, address string) error {
 	client, err := control.Dial(ctx, address)
 	if err != nil {
@@ -376,5 +377,5 @@ func answers(ctx context.Context, address string) error {
 	return errors.Join(err, client.Close())
 }
 
-// defaultStallAfter is far above what any healthy disk takes for one request.
+// defaultStallAfter is how long a request may wait before its volume counts as stalled.
 const defaultStallAfter = health.StallAfter

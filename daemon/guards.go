@@ -16,7 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/operate/host/site"
 )
 
-// peersTimeout bounds the question where the other servers are. A server must also start without an MDS.
+// peersTimeout bounds the call that lists the other servers, because a server must also start without an MDS.
 const peersTimeout = time.Second
 
 // guardDisk refuses a data directory whose disk is not mounted, and notes the mount point for the next start.

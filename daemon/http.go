@@ -40,7 +40,7 @@ const (
 // readiness says whether the gateway takes new work.
 type readiness struct {
 	ready atomic.Bool
-	// also is told of every change.
+	// also, if set, is called at every change.
 	also func(bool)
 }
 
@@ -51,7 +51,7 @@ func (r *readiness) set(ready bool) {
 	}
 }
 
-// doesWithoutHTTP reports whether a server goes on after this failure to listen on HTTPListen.
+// doesWithoutHTTP reports whether a server keeps running without HTTP after this failure to listen on HTTPListen.
 func (c Config) doesWithoutHTTP(err error) bool {
 	return c.HTTPShared && errors.Is(err, backend.ErrBusy)
 }
@@ -64,7 +64,8 @@ func (s *server) startHTTP(dataDir string) error {
 }
 
 // startPage serves metrics, health and profiles, and for a gateway also the web page and the list of all servers'
-// metrics. views and admit, which judges the users of this machine, are nil for other servers. cluster may be nil.
+// metrics. admit decides which local users may see the page. Both views and admit are nil for other servers. cluster
+// may be nil.
 func (s *server) startPage(views *monitor.Monitor, cluster *pki.Links, admit func(net.Conn) error) error {
 	if s.config.HTTPListen == "" {
 		return nil
@@ -107,13 +108,14 @@ func (s *server) serveHTTP(name string, on net.Listener, handler http.Handler) {
 			return nil
 		},
 		func(context.Context) error {
-			// Nobody loses data with a scrape or a profile cut short.
+			// Close without waiting: an interrupted scrape or profile loses no data.
 			return server.Close()
 		})
 }
 
-// quietestMakesRoom closes the connection that has been quiet for longest, when there are too many. They must
-// not take the files that the server needs. If new ones had to wait instead, a flood would fail health checks.
+// quietestMakesRoom returns a ConnState hook that closes the connection that has been idle longest when there are more
+// than httpMaxConns. HTTP clients must not use up the server's file descriptors. Making new connections wait instead
+// would let a flood fail the health checks.
 func quietestMakesRoom() func(net.Conn, http.ConnState) {
 	open, _ := lru.NewWithEvict(httpMaxConns, func(conn net.Conn, _ struct{}) { conn.Close() }) // fails for a size of 0
 	return func(conn net.Conn, state http.ConnState) {
@@ -128,9 +130,8 @@ func quietestMakesRoom() func(net.Conn, http.ConnState) {
 func httpHandler(metrics prometheus.Gatherer, ready *readiness, unwell func() []string) *http.ServeMux {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
-	// Whatever is wrong, the status is 200 while the process lives: a supervisor that restarts an
-	// unhealthy server would add an outage, and mend no disk. Nor does /readyz fail for it:
-	// what can be served is served here or nowhere.
+	// The status is 200 as long as the process lives, whatever is wrong: restarting an unhealthy server would add an
+	// outage, and repair no disk. /readyz ignores problems too, since no other server could serve in this one's stead.
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
 		var wrong []string
 		if unwell != nil {
@@ -182,8 +183,8 @@ func removeDeadSockets(pattern string) {
 	}
 }
 
-// startDebug serves profiles, on a socket for the server's own user: they say much of what it
-// does, and take as much of the processor as the client asks for. A server without them serves on.
+// startDebug serves profiles on a socket that only the server's own user can open, because profiles reveal much and
+// cost as much CPU time as the client asks for. A failure is only logged.
 func (s *server) startDebug(path string) {
 	removeDeadSockets(filepath.Join(filepath.Dir(path), "debug-*.sock"))
 	on, err := control.ListenUnix(path, control.SocketMode)

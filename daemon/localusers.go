@@ -11,10 +11,11 @@ import (
 	"github.com/opencurve/curve-nbd/operate/endpoint"
 )
 
-// refusalLines refusals of the page are logged at once, and then one a second.
+// refusalLines is the burst of refused page requests that is logged. After that, one a second is.
 const refusalLines = 50
 
-// admitToNBD judges a client without a certificate. One on another machine gets this far only if --nbd-tls lets it.
+// admitToNBD decides whether to admit a client without a certificate. A client on another machine gets this far only if
+// --nbd-tls allows it.
 func (p *gatewayParts) admitToNBD(listener net.Addr, client net.Conn) error {
 	if !endpoint.IsLoopback(client.LocalAddr()) && !endpoint.IsOwn(client.RemoteAddr().(*net.TCPAddr).IP) {
 		return nil
@@ -27,7 +28,7 @@ func (p *gatewayParts) admitToNBD(listener net.Addr, client net.Conn) error {
 	return localuser.Admit(client, p.config.withControlGroup(gid), cure)
 }
 
-// admitToPage returns the judge of the users of this machine who ask for the page without a certificate.
+// admitToPage returns the check for local users who request the page without a certificate.
 func (c *GatewayConfig) admitToPage() func(net.Conn) error {
 	groups := c.withControlGroup(c.optionalGroup("--page-group", c.PageGroup))
 	lines := rate.NewLimiter(1, refusalLines)
@@ -40,7 +41,8 @@ func (c *GatewayConfig) admitToPage() func(net.Conn) error {
 	}
 }
 
-// withControlGroup lists a group, which may be -1 for none, and the group that has the rights of the gateway's user.
+// withControlGroup returns gid and the control group, which has the rights of the gateway's user. It omits those that
+// are -1.
 func (c *GatewayConfig) withControlGroup(gid int) []int {
 	return slices.DeleteFunc([]int{gid, c.controlGID}, func(gid int) bool { return gid < 0 })
 }

@@ -103,7 +103,7 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	server.Intercept(watcher.Audit)
 	s.run("mds", clients, server.Serve, server.Shutdown)
 	s.running.push("leadership", closeTimeout, func(ctx context.Context) error {
-		// Clients go to the next leader before this one ends. Alone, there is none.
+		// Hand the leadership over, so that clients move on before this MDS exits. A single MDS gets ErrBusy.
 		if _, err := member.HandOver(ctx, 0); err != nil && !errors.Is(err, backend.ErrBusy) {
 			s.log.Warn("the leadership was not handed over", "error", err)
 		}
@@ -122,7 +122,7 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	return s.startHTTP(c.DataDir)
 }
 
-// open starts the raft member in DataDir, and has it stopped. It sets terms up.
+// open starts the raft member in DataDir, registers its stop, and initializes terms.
 func (c MDSConfig) open(ctx context.Context, s *server, links *pki.Links, members net.Listener, terms *mds.Terms, journal *events.Writer) (*replicated.Member, error) {
 	address, err := c.address(ctx, members.Addr())
 	if err == nil {
@@ -178,8 +178,8 @@ func (c MDSConfig) inDataDir(err error) error {
 	return fmt.Errorf("data directory %s: %w", c.DataDir, err)
 }
 
-// address is where others find this MDS. One that is alone may listen on all addresses without
-// saying which one they can use.
+// address returns the address at which others find this MDS. A single MDS may listen on all addresses without
+// advertising one.
 func (c MDSConfig) address(ctx context.Context, on net.Addr) (string, error) {
 	if tcp, ok := on.(*net.TCPAddr); ok && tcp.IP.IsUnspecified() && c.Advertise == "" && len(c.Join) == 0 {
 		return on.String(), nil
@@ -187,8 +187,8 @@ func (c MDSConfig) address(ctx context.Context, on net.Addr) (string, error) {
 	return port{"listen", c.Listen, "advertise", c.Advertise, on}.address(ctx, func() []string { return c.Join })
 }
 
-// claimDir makes a directory, or takes one that holds no more than the named
-// files. backend.ErrInvalid.
+// claimDir creates a directory, or accepts an existing one that holds only the named files. Otherwise it returns
+// backend.ErrInvalid.
 func claimDir(dir string, names ...string) error {
 	if err := os.MkdirAll(dir, 0o700); errors.Is(err, unix.ENOTDIR) || errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("data directory %s: %w: it is a file: give a directory", dir, backend.ErrInvalid)
@@ -265,7 +265,8 @@ func (r termResolver) Copyset(ctx context.Context, id backend.CopysetID) (backen
 // packageBackups is the directory that the package's unit makes for backups.
 const packageBackups = "/var/lib/curve-nbd-backups"
 
-// backupDir returns "" if the MDS makes no backups. Only the package has a directory for them without being told.
+// backupDir returns the directory for backups of the metadata, or "" for none. Only an MDS that was installed from the
+// package has a default.
 func (c MDSConfig) backupDir() string {
 	if c.BackupDir == "" && c.setup() == site.Package && unix.Access(packageBackups, unix.W_OK) == nil {
 		return packageBackups

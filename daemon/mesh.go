@@ -52,8 +52,9 @@ func (p *gatewayParts) startMesh(s *server, cluster string, portal net.Listener)
 	return nil
 }
 
-// listenForGateways chooses the network of the cluster, since hosts may be on one that is less trusted. If the MDS is on
-// the loopback, other machines can only be on the network of the portal, and only TLS makes it safe to listen there.
+// listenForGateways opens the port for other gateways. By default it is on the network that leads to the MDS, since the
+// hosts' network may be less trusted. If the MDS is on the loopback, other machines can only be on the portal's
+// network, which is used only if TLS is required.
 func (p *gatewayParts) listenForGateways(portal net.Listener) (net.Listener, error) {
 	c := p.config
 	if c.ForwardListen != "" {

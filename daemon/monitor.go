@@ -43,7 +43,7 @@ func (p *gatewayParts) startMonitor(s *server) {
 	}
 }
 
-// reviewedStatus is the gateway for commands, whose troubles say where they are and whether they are muted.
+// reviewedStatus is the gateway as commands see it. It adds to each trouble its location and whether it is muted.
 type reviewedStatus struct {
 	usersSnapshots
 	monitor *monitor.Monitor

@@ -13,8 +13,9 @@ import (
 	"github.com/opencurve/curve-nbd/pki"
 )
 
-// named returns the settings of the store with the gateway's name, or with the way to choose it once the cluster
-// answers. A data directory has no other gateways, and needs no name. succeeds is that of gatewayname.Options.
+// named returns the store's settings with the gateway's name filled in, or with a callback that chooses the name once
+// the cluster answers. A data directory has no other gateways, and needs no name. succeeds is passed to
+// gatewayname.Options.
 func (p *gatewayParts) named(ctx context.Context, s *server, succeeds bool) (store.Config, error) {
 	c := p.config
 	config := c.Store
@@ -61,7 +62,8 @@ func (p *gatewayParts) host() (host string) {
 	return host
 }
 
-// group names the gateways that can go on with each other's work. On CurveBS they are those of one user, and elsewhere all.
+// group names the set of gateways that can take over each other's work. On CurveBS these are the gateways of one user.
+// Elsewhere it is "", which means all.
 func (p *gatewayParts) group() string {
 	if c := p.config.Store.CurveBS; c != nil {
 		return "CurveBS user " + c.User

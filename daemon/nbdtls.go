@@ -34,7 +34,7 @@ func CheckNBDTLS(mode string) error {
 	return nil
 }
 
-// tlsFor says how clients of an address are to encrypt.
+// tlsFor reports whether a listener offers TLS in this mode, and whether it requires it.
 func tlsFor(mode string, on net.Addr) (offered, required bool) {
 	switch mode {
 	case tlsOff:
@@ -54,8 +54,8 @@ type nbdTLS struct {
 	required atomic.Pointer[[]string]
 }
 
-// secure wraps the listeners that offer TLS in this mode. It calls exposed for each that lets the network in without.
-// It reads certificates only if a listener needs them.
+// secure wraps the listeners that offer TLS in this mode. It calls exposed for each listener that accepts network
+// clients without TLS. It reads certificates only if a listener needs them.
 func (t *nbdTLS) secure(s *server, mode string, listeners []net.Listener, cluster *pki.Links, rules *access.Rules, exposed func(address string)) error {
 	if err := CheckNBDTLS(mode); err != nil {
 		return err
@@ -93,7 +93,7 @@ func (t *nbdTLS) secure(s *server, mode string, listeners []net.Listener, cluste
 	return nil
 }
 
-// checkCertificates returns the error that secure would, without listening on the NBD addresses.
+// checkCertificates returns the error that nbdTLS.secure would return, without listening on the NBD addresses.
 func (c *GatewayConfig) checkCertificates() error {
 	if err := CheckNBDTLS(c.NBDTLS); err != nil {
 		return err

@@ -67,7 +67,7 @@ func portalsOf(protocol string, addresses []string, group, highest uint16, newSe
 		if len(addresses) == 0 {
 			return running, nil
 		}
-		// Before the first initiator comes, the targets have to be known: one that finds none would give up.
+		// The targets must be loaded before the first initiator connects, because one that finds none would give up.
 		if err := p.targets.registry.Refresh(ctx); err != nil {
 			return running, err
 		}

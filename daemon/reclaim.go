@@ -16,8 +16,8 @@ import (
 // It signals every thread, so it must run before a device is attached by ioctl, whose thread takes no signals.
 func protectFromReclaim() error {
 	var flusher error
-	// An IO flusher starts no IO when it allocates memory, and is throttled only for the disks that it writes to. The flag is
-	// one of each thread, and new threads inherit it.
+	// An IO flusher starts no IO when it allocates memory, and is throttled only for the disks that it writes to. The
+	// flag is set for each thread, and new threads inherit it.
 	if _, _, errno := syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0, 0); errno != 0 {
 		flusher = os.NewSyscallError("PR_SET_IO_FLUSHER", errno)
 	}

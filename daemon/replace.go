@@ -24,7 +24,7 @@ import (
 )
 
 // replace takes over from the running gateway, if Replace asks for it. It checks the settings first: once the old
-// gateway has let go, there is none to go back to.
+// gateway has handed over, it cannot resume.
 func (c *GatewayConfig) replace(ctx context.Context) (received handover.State, err error) {
 	old, runs := admin.Gateway{Address: c.Control, Timeout: answerTimeout}, false
 	if c.Replace {
@@ -51,10 +51,10 @@ func (c *GatewayConfig) replace(ctx context.Context) (received handover.State, e
 	return received, err
 }
 
-// answerTimeout is how long a new gateway waits for the running one to say what it serves.
+// answerTimeout is how long a new gateway waits for the running one to report what it serves.
 const answerTimeout = time.Minute
 
-// checkSuccession refuses what would leave the volumes of the running gateway without one.
+// checkSuccession refuses settings with which this gateway could not serve the volumes of the running one.
 func (c *GatewayConfig) checkSuccession(ctx context.Context, old admin.Gateway) error {
 	running, err := admin.Call(ctx, old, admin.GetStatus)
 	if err != nil {
@@ -99,7 +99,8 @@ func unserved(theirs, addresses []string) (left []string) {
 	return left
 }
 
-// collide says whether two listeners cannot both be opened. canListen does not notice that, as it tries one at a time.
+// collide reports whether two addresses cannot be listened on at the same time. canListen misses that, because it tries
+// one at a time.
 func collide(a, b string) bool {
 	host := func(address string) string {
 		h, _, _ := net.SplitHostPort(strings.TrimPrefix(address, "tcp:"))
@@ -118,7 +119,7 @@ func endOf(address string) string {
 	return strings.TrimPrefix(address, "unix:")
 }
 
-// sameVolumes says whether this gateway is to serve what the running one does.
+// sameVolumes returns an error unless this gateway would serve the same volumes as the running one.
 func (c *GatewayConfig) sameVolumes(ctx context.Context, running *controlpb.Status) error {
 	if err := sameCurveBS(ctx, c.Store.CurveBS, running.GetCurvebs()); err != nil {
 		return err
@@ -160,7 +161,7 @@ func (c *GatewayConfig) sameVolumes(ctx context.Context, running *controlpb.Stat
 		backend.ErrInvalid, theirs, what)
 }
 
-// sameCurveBS says whether both gateways have the same CurveBS cluster and user, or both none.
+// sameCurveBS returns an error unless both gateways use the same CurveBS cluster and user, or neither uses CurveBS.
 func sameCurveBS(ctx context.Context, ours *curvebs.Options, running *controlpb.CurveBS) error {
 	switch {
 	case running == nil && ours == nil:
@@ -186,7 +187,7 @@ func sameFile(a, b string) bool {
 	return errX == nil && errY == nil && os.SameFile(x, y)
 }
 
-// canListen tries an address, which the running gateway may have now.
+// canListen checks that an address is free, or is in use by the running gateway, whose listeners are theirs.
 func canListen(address string, theirs []string) error {
 	l, err := endpoint.Listen(address)
 	if err == nil {
@@ -228,8 +229,8 @@ func (p *gatewayParts) handOverNBD(ctx context.Context) (err error) {
 	return err
 }
 
-// stopDevices leaves the devices to the next gateway. A successor gets their sockets, and they stand still from HandOver
-// until it serves them, so all that can be done is done before.
+// stopDevices leaves the devices to the next gateway. A successor gets their sockets. The devices are blocked from
+// HandOver until the successor serves them, so as much work as possible is done before that call.
 func (p *gatewayParts) stopDevices(ctx context.Context) error {
 	if !p.successor.Asked() {
 		return p.devices.manager.Close()

@@ -1,10 +1,10 @@
 // Package daemon runs the three servers: RunGateway, RunMDS and RunChunkserver.
 //
 // Each function starts the parts of its server in order, calls Config.Ready, and serves until its context ends or a
-// part fails. It then drains clients, makes data durable, stops the parts in reverse order and returns. A stop that
-// was asked for returns nil, even during the start. A start that fails stops what it has started.
+// part fails. It then drains clients, makes data durable, stops the parts in reverse order and returns. A stop that was
+// asked for returns nil, even during the start. A start that fails stops what it has started.
 //
-// Servers have no global state, but for raising the limit of open files, so a process may run several. Signals
+// Servers have no global state, except that they raise the limit of open files, so a process may run several. Signals
 // (UntilSignal) and systemd (Config.Systemd) are the caller's choice. Errors name settings by their flags.
 package daemon
 
@@ -73,7 +73,7 @@ type server struct {
 	running stopStack
 	// clock has the time of day. Config.TLS goes by it too.
 	clock *clock.Clock
-	// failed receives what ends a part that nobody stopped.
+	// failed receives the errors of parts that have ended on their own.
 	failed    chan error
 	ready     readiness
 	listeners []Listener
@@ -87,7 +87,8 @@ type server struct {
 	alive func(context.Context) error
 }
 
-// runServer calls start, whose context ends when it returns, serves, and stops everything in reverse order.
+// runServer calls start, serves until the server is to stop, and then stops all parts in reverse order. The context of
+// start ends when start returns.
 func runServer(ctx context.Context, c Config, start func(context.Context, *server) error) (err error) {
 	now := clock.New(time.Now)
 	c.TLS.Now = now.Lenient
@@ -147,7 +148,7 @@ func (s *server) announce(kind, address string) {
 	s.listeners = append(s.listeners, Listener{kind, address})
 }
 
-// inBackground runs do until stop, which waits for it.
+// inBackground runs do in a goroutine. stop cancels its context, and waits for it.
 func inBackground(do func(context.Context)) (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -189,7 +190,7 @@ func (s *server) report(part string, err error) {
 	}
 	select {
 	case s.failed <- fmt.Errorf("%s: %w", part, err):
-	default: // the first failures say enough
+	default: // the first failures are enough
 	}
 }
 
@@ -210,7 +211,7 @@ func (s *stopStack) pushClose(name string, close func() error) {
 	s.push(name, closeTimeout, func(context.Context) error { return close() })
 }
 
-// stop stops the last started first, all of them whatever fails.
+// stop stops the parts in reverse order, and continues after a failure.
 func (s *stopStack) stop(log *slog.Logger) error {
 	var errs []error
 	for i := len(s.steps) - 1; i >= 0; i-- {

@@ -28,7 +28,7 @@ func UntilSignal(parent context.Context, log *slog.Logger) (ctx context.Context,
 	if !signal.Ignored(syscall.SIGHUP) { // which systemd sends to a login session right after SIGTERM
 		signal.Notify(signals, syscall.SIGHUP)
 	}
-	// The reader of the log may leave, as `| head` does: that ends no server.
+	// Catch SIGPIPE, so that the server survives when the reader of its log exits, as `| head` does.
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE)
 	go func() {
 		var first time.Time

@@ -19,8 +19,7 @@ import (
 	"github.com/opencurve/curve-nbd/volume/gpt"
 )
 
-// targets is the gateway's side of the commands for iSCSI targets. Names and
-// numbers are checked below.
+// targets is the gateway's side of the commands for iSCSI targets. The registry validates names and numbers.
 type targets struct {
 	registry *registry.Registry
 	gateway  *gateway.Gateway
@@ -28,22 +27,21 @@ type targets struct {
 	curveBS  bool // the volumes are on a CurveBS cluster
 }
 
-// openTargets opens the registry of targets. It is there without any listener for
-// iSCSI too: another gateway may have one. It waits for nothing: where metadata of an
-// older program keep no records, a gateway serves NBD as ever.
+// openTargets opens the registry of targets. It does so even without an iSCSI listener, because another gateway may
+// have one. It does not wait for the metadata, so NBD is served even if the records cannot be read.
 func openTargets(st *store.Store, gw *gateway.Gateway, log *slog.Logger) *targets {
 	return &targets{registry: registry.New(st.Meta, registry.Options{Logger: log, NeedProof: true}), gateway: gw, meta: st.Meta, curveBS: st.Curve != nil}
 }
 
-// freshFor bounds how long a listing waits to be as the metadata have it. A command that then asks for
-// the sizes of volumes has to say within 2 s that the MDS is away.
+// freshFor bounds how long a listing waits for the current records. It is short, because a command that goes on to ask
+// for the sizes of volumes must report within 2 s that the MDS is down.
 const freshFor = 400 * time.Millisecond
 
-// refresh brings in what other gateways have just changed, if that is soon to be had.
+// refresh loads the recent changes of other gateways, if the metadata answer within freshFor.
 func (t *targets) refresh(ctx context.Context) {
 	ctx, cancel := timing.Within(ctx, t.meta, freshFor)
 	defer cancel()
-	_ = t.registry.Refresh(ctx) // the registry logs what is wrong, and what is known is shown
+	_ = t.registry.Refresh(ctx) // the registry logs the error, and its last state is shown
 }
 
 func (t *targets) CreateTarget(ctx context.Context, req *controlpb.CreateTargetRequest) (*controlpb.Target, error) {
@@ -116,7 +114,8 @@ func (t *targets) AddUnit(ctx context.Context, req *controlpb.AddUnitRequest) (*
 	return unitMessage(u), err
 }
 
-// physicalBlock returns the registry.Unit.PhysicalBlock of a new unit. NVMe hosts get at most what no power cut tears.
+// physicalBlock returns the registry.Unit.PhysicalBlock of a new unit. For NVMe, the default is lowered to the logical
+// block, unless a power cut cannot tear a larger one.
 func (t *targets) physicalBlock(ctx context.Context, req *controlpb.AddUnitRequest, id backend.VolumeID, logical int64) int64 {
 	asked := cmp.Or(req.PhysicalBlockBytes, registry.DefaultPhysicalBlock)
 	if !nqn.Is(req.Target) || t.gateway.WritesBlocksWhole() || asked != registry.DefaultPhysicalBlock {
@@ -228,8 +227,7 @@ func (t *targets) Unused(ctx context.Context, id backend.VolumeID) error {
 	return t.registry.Unused(id)
 }
 
-// message is a target as the control protocol has it: with its sessions, and without
-// secrets.
+// message converts a target for the control protocol. It adds the sessions, and leaves out the secrets.
 func (t *targets) message(target *registry.Target, err error) (*controlpb.Target, error) {
 	if err != nil {
 		return nil, err

@@ -21,7 +21,7 @@ import (
 func (p *gatewayParts) taskEnded(s *server) func(context.Context, task.Task) {
 	const kindBackup = "backup"
 	ended := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "curve_tasks_ended_total", Help: "Tasks that have ended on this gateway."}, []string{"kind", "state"})
-	ended.WithLabelValues(kindBackup, string(task.Failed)) // an alert must see its first rise
+	ended.WithLabelValues(kindBackup, string(task.Failed)) // export it as 0, so that an alert sees the first failure as an increase
 	p.backupsRefused = ended.WithLabelValues(kindBackup, "refused")
 	s.metrics.MustRegister(ended)
 	return func(ctx context.Context, t task.Task) {

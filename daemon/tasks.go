@@ -29,7 +29,7 @@ type tasks struct {
 	sources *lazyimport.Sources
 	imports *lazyimport.Service
 	backups *backup.Service
-	// prepared has backups for placeTroubles, which may be called before and during prepare.
+	// prepared publishes backups for placeTroubles, which may be called before and during prepare.
 	prepared  atomic.Pointer[backup.Service]
 	schedules atomic.Pointer[schedule.Scheduler] // metrics may ask for troubles before prepare
 	mirrors   atomic.Pointer[mirror.Service]
@@ -88,7 +88,7 @@ func (t *tasks) start(readOnly bool) (stop func(context.Context) error) {
 	}
 	return func(deadline context.Context) error {
 		cancel()
-		// A directory of backups may hang, and the volumes still need their flush.
+		// A backup directory may hang. Do not wait for it beyond the deadline, since the volumes must still be flushed.
 		return waits.Call(deadline, nil, func() error { serving.Wait(); return nil })
 	}
 }
@@ -99,7 +99,8 @@ func (t *tasks) wake() {
 	t.schedules.Load().Wake()
 }
 
-// usersSnapshots is the gateway for commands. It protects their snapshots from the retention of schedules.
+// usersSnapshots is the gateway as commands see it. It protects the snapshots that users make from the retention of
+// schedules.
 type usersSnapshots struct {
 	*gateway.Gateway
 	schedules *schedule.Scheduler
@@ -115,7 +116,8 @@ func (u usersSnapshots) CreateSnapshots(ctx context.Context, names []string) ([]
 	return u.tasks.CreateSnapshots(ctx, names)
 }
 
-// watchedMeta tells when a poll finds that any record has changed. So tasks need no poll of their own.
+// watchedMeta calls changed when a poll finds that any record has changed. The poll for the NBD access rules goes
+// through it, so tasks and schedules need no poll of their own.
 type watchedMeta struct {
 	backend.Meta
 	changed func()

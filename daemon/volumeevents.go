@@ -11,7 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/operate/store"
 )
 
-// takeoverEvent says that a volume has gone from one gateway to another, which have these names as owners.
+// takeoverEvent returns the event for a volume that has passed from one owner to another.
 func takeoverEvent(volume, from, to string) events.Event {
 	return events.Event{At: time.Now(), Source: events.System, Who: "cluster", Action: "takeover", Subject: volume, Detail: fmt.Sprintf("from %s to %s", from, to)}
 }

@@ -60,9 +60,9 @@ func Serve(ctx context.Context, args []string, address string, out io.Writer) er
 	return ctx.Err()
 }
 
-// backgroundLog is where a gateway in the background logs to: this command's stderr, such as
-// the journal's socket. But a pipe would not end before the gateway does: then it is a file
-// beside the control socket.
+// backgroundLog returns the log file of a background gateway. That is normally this command's stderr, such as the
+// journal's socket. If stderr is a pipe, its reader would wait until the gateway exits, so the log goes to a file
+// beside the control socket instead.
 func backgroundLog(address string) (*os.File, error) {
 	if info, err := os.Stderr.Stat(); err == nil && info.Mode()&os.ModeNamedPipe == 0 {
 		return os.Stderr, nil
@@ -77,9 +77,8 @@ func backgroundLog(address string) (*os.File, error) {
 	return process.OpenLog(path + ".log")
 }
 
-// spawnOrphan starts this program as a process that is nobody's child. One that is to
-// become the main process of a systemd service must be systemd's: that of another
-// process it kills without waiting for its end, and hardly notices when it dies.
+// spawnOrphan starts this program as an orphan, which init adopts. The main process of a systemd service must be a
+// child of systemd: otherwise systemd kills it without waiting for it to exit, and may not notice when it dies.
 func spawnOrphan(args []string, log *os.File) (o orphan, err error) {
 	program, err := os.Executable()
 	if err != nil {
@@ -117,7 +116,7 @@ func spawnOrphan(args []string, log *os.File) (o orphan, err error) {
 	return o, err
 }
 
-// servesAs says that the process serves on a control socket.
+// servesAs reports whether the process with this pid is serving on the control socket at address.
 func servesAs(ctx context.Context, address string, pid int) bool {
 	serving, err := admin.Call(ctx, admin.Gateway{Address: address, Timeout: time.Second}, func(ctx context.Context, gw *control.Client) (bool, error) {
 		if status, err := admin.GetStatus(ctx, gw); err != nil || status.Pid != int64(pid) {
@@ -128,8 +127,8 @@ func servesAs(ctx context.Context, address string, pid int) bool {
 	return err == nil && serving
 }
 
-// The kernel tells only a parent how a process has ended. A gateway in the background is nobody's
-// child, so it tells its exit code itself, on a pipe.
+// Only a parent can get the exit code of a process from the kernel. A background gateway is not a child of the command
+// that started it, so it writes its exit code to an inherited pipe.
 const (
 	starterVariable = "CURVE_NBD_STARTER"
 	starterFD       = 3
@@ -151,11 +150,11 @@ func FindStarter() *Starter {
 // Tell reports the exit code of this process.
 func (s *Starter) Tell(code int) {
 	if s != nil {
-		_, _ = s.pipe.Write([]byte{byte(code)}) // nobody listens any more once the gateway serves
+		_, _ = s.pipe.Write([]byte{byte(code)}) // fails once the gateway serves, since the starter has then closed the pipe
 	}
 }
 
-// orphan is such a process for the one that started it.
+// orphan is the starting command's handle on a process from spawnOrphan.
 type orphan struct {
 	process.ID
 	said *os.File
@@ -170,7 +169,7 @@ func (o orphan) exitCode() int {
 	return int(code[0])
 }
 
-// EndedError is a gateway that ended before it served.
+// EndedError means that the gateway exited before it began to serve.
 type EndedError struct{ PID, Code int }
 
 func (e *EndedError) Error() string {

@@ -13,7 +13,7 @@ import (
 
 const (
 	down = "down"
-	// noticedAfter is the usual time from a chunkserver's death until a look finds it late.
+	// noticedAfter is the usual time from a chunkserver's death until the status shows it as late.
 	noticedAfter = 2500 * time.Millisecond
 )
 
@@ -21,7 +21,8 @@ func happened(at time.Time, action, subject, detail string) events.Event {
 	return events.Event{At: at, Source: events.System, Who: "cluster", Action: action, Subject: subject, Detail: detail}
 }
 
-// changes says what has happened between two looks. A server that has left makes no event.
+// changes returns the events that explain the difference between two statuses. A server that has left the cluster
+// causes no event.
 func changes(before, after *topology.Status, now time.Time) (found []events.Event) {
 	known := map[string]topology.Chunkserver{}
 	for _, c := range before.Chunkservers {
@@ -68,7 +69,7 @@ func changes(before, after *topology.Status, now time.Time) (found []events.Even
 	return append(found, copysetChanges(before.Summary(), after.Summary(), after.Moves, now)...)
 }
 
-// withoutQuorum counts no copysets while their servers may only be starting.
+// withoutQuorum counts the copysets without a quorum. It returns 0 while the silent servers may only be starting.
 func withoutQuorum(s *topology.Status) int {
 	if !slices.ContainsFunc(s.Chunkservers, isLost) {
 		return 0
@@ -76,13 +77,14 @@ func withoutQuorum(s *topology.Status) int {
 	return s.Summary().NoMajority
 }
 
-// isLost is false for a server that has not reported in this term, until it is offline: it may be starting.
+// isLost reports whether a chunkserver counts as down. One that has not reported in this term may still be starting, so
+// it counts only once it is offline.
 func isLost(c topology.Chunkserver) bool {
 	return c.Silent && (c.Since != "" || c.State == string(backend.ServerOffline))
 }
 
-// takenFrom counts the copysets that a late server led by its last report, and that others lead now.
-// A server that drains is not online.
+// takenFrom counts the copysets that a late server led according to its last report, and that others lead now. It
+// returns 0 for a server that is draining, because that is no failover.
 func takenFrom(c topology.Chunkserver, s *topology.Status) int {
 	if !c.Late || c.State != string(backend.ServerOnline) && c.Trouble == "" {
 		return 0

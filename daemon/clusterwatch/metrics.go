@@ -28,10 +28,10 @@ var (
 	certificatesDesc = prometheus.NewDesc("curve_cluster_certificates", "Certificates of MDS and chunkservers: valid, expiring, expired or unknown.", []string{"state"}, nil)
 )
 
-// Describe implements prometheus.Collector. It promises nothing, because a follower has no metrics.
+// Describe implements prometheus.Collector. It describes no metrics, because a follower exports none.
 func (*Watcher) Describe(chan<- *prometheus.Desc) {}
 
-// Collect implements prometheus.Collector. It reports the last look, and never waits.
+// Collect implements prometheus.Collector. It reports the last evaluation, and never waits.
 func (w *Watcher) Collect(to chan<- prometheus.Metric) {
 	s, g := w.status.Load(), gauges(to)
 	if s == nil {

@@ -33,7 +33,7 @@ const (
 	surveyedAtOnce = 16
 )
 
-// These are the names under which a server's diagnostics service tells its site, and its time of day in RFC 3339.
+// These are the names under which a server's diagnostics service returns its site, and its time of day in RFC 3339.
 const (
 	SiteName  = "site"
 	ClockName = "clock"
@@ -54,14 +54,14 @@ func (w *Watcher) followMembers(ctx context.Context) {
 	}
 }
 
-// gateways returns the gateways that any MDS knows. One that died before this MDS started is known only to the others,
-// so a term asks them once. Such a gateway counts until this MDS hears of it.
+// gateways returns the gateways that any MDS knows. A gateway that died before this MDS started is known only to the
+// other MDS, so each term asks them once. Their entry is used until this MDS hears from that gateway itself.
 func (t *term) gateways(ctx context.Context) []roster.Gateway {
 	return roster.Known(ctx, t.Roster, valueOf(&t.inherited)...)
 }
 
 func (t *term) inheritGateways(ctx context.Context) {
-	list, _ := roster.List(ctx, t.Links, t.Addresses()) // an MDS that is away has forgotten them when it returns
+	list, _ := roster.List(ctx, t.Links, t.Addresses()) // an MDS that is down now will have forgotten them when it restarts
 	t.inherited.Store(&list)
 }
 
@@ -69,7 +69,7 @@ func (t *term) inheritGateways(ctx context.Context) {
 type surveyed struct {
 	health.Server
 	at time.Time
-	// pid and alive are as they were then. complete says that nothing is left to ask or to store.
+	// pid and alive are the server's state at that survey. complete is false if something is left to ask or to store.
 	pid             int
 	alive, complete bool
 }
@@ -86,7 +86,7 @@ func (s surveyed) certificateState(now time.Time) string {
 	return "valid"
 }
 
-// surveyTargets returns the servers of a status as a survey that has found nothing yet.
+// surveyTargets returns an empty survey result for each server of a status.
 func surveyTargets(status topology.Status) map[string]surveyed {
 	all := map[string]surveyed{}
 	for _, m := range status.MDS {
@@ -108,9 +108,9 @@ func surveyTargets(status topology.Status) map[string]surveyed {
 
 func hasReported(c topology.Chunkserver) bool { return c.FreeBytes+c.UsedBytes > 0 }
 
-// followServers keeps the sites and the certificates of all servers in the ledger, until ctx ends. It makes new
-// connections, because old ones outlive their certificates. A server that hangs must not delay the judgement, so this
-// runs beside it, after each look.
+// followServers stores the sites and certificates of all servers in records, until ctx ends. It makes new connections,
+// because an old one would still show the certificate with which it was opened. It runs after each evaluation of the
+// cluster, in its own goroutine, so that a hung server does not delay the next evaluation.
 func (t *term) followServers(ctx context.Context) {
 	defer t.surveys.Store(nil)
 	for range waits.Each(ctx, t.looked) {
@@ -142,7 +142,7 @@ func (t *term) followServers(ctx context.Context) {
 	}
 }
 
-// isOutdated reports whether a server must be surveyed again, now that the cluster knows it as is.
+// isOutdated reports whether a server must be surveyed again. The argument is its present state.
 func (s surveyed) isOutdated(is surveyed) bool {
 	every := surveyEvery
 	// The certificates of the MDS are compared with all others after `cert renew`, so they must not lag behind.
@@ -152,7 +152,7 @@ func (s surveyed) isOutdated(is surveyed) bool {
 	return !s.complete || s.Address != is.Address || s.pid != is.pid || s.alive != is.alive || time.Since(s.at) > every
 }
 
-// survey asks one server, and stores what has changed. What a server does not tell stays as the ledger has it.
+// survey asks one server, and stores what has changed. Anything that the server does not report keeps its stored value.
 func (t *term) survey(ctx context.Context, id string, s surveyed, stored health.Server) surveyed {
 	s.at, s.complete = time.Now(), true
 	if stored.Address == s.Address {
@@ -171,7 +171,8 @@ func (t *term) survey(ctx context.Context, id string, s surveyed, stored health.
 		if err == nil {
 			s.Site, s.Skew = at, skewOf(shown, t.agreedTime(), stored.Skew)
 		}
-		// A server of an older release refuses the question for good, but one that is starting or busy soon answers.
+		// A server of an older release will always refuse the call, whereas one that is starting or busy will soon
+		// answer.
 		s.complete = err == nil || errors.Is(err, backend.ErrDenied) || errors.Is(err, backend.ErrNotFound) || errors.Is(err, backend.ErrNotSupported)
 	}
 	if !s.Server.Equal(stored) {

@@ -1,5 +1,9 @@
-// Package clusterwatch judges the cluster in the leading MDS, as `cluster status` does. It exports the result as
-// metrics, and records changes as events. While nothing changes, it writes nothing to the metadata.
+// Package clusterwatch evaluates the cluster once a second in the leading MDS, as `cluster status` does, and exports
+// the result as metrics.
+//
+// Failovers, repairs and problems are not calls, so no interceptor can record them. The package finds them by comparing
+// each evaluation with the previous one, and records the differences as events. While nothing changes, it writes
+// nothing to the metadata.
 package clusterwatch
 
 import (
@@ -47,13 +51,13 @@ type Watcher struct {
 	problems atomic.Pointer[[]problem.Problem]
 }
 
-// term is a Watcher while its MDS leads.
+// term is the state of a Watcher for one period in which its MDS leads.
 type term struct {
 	*Watcher
 	mds *mds.MDS
-	// looked has a token after a look at the cluster.
+	// looked wakes followServers after each evaluation of the cluster.
 	looked chan struct{}
-	// mayWrite says that the chunkservers have reported. Only a chunkserver can tell the MDS that its metadata are
+	// mayWrite is set once the chunkservers have reported. Only a chunkserver can tell the MDS that its metadata are
 	// stale, so nothing is written before that.
 	mayWrite  atomic.Bool
 	records   atomic.Pointer[health.Records]
@@ -80,7 +84,7 @@ func (w *Watcher) Run(ctx context.Context) {
 func (w *Watcher) watchTerm(ctx context.Context, m *mds.MDS, former string) {
 	ctx, cancel := context.WithCancel(ctx)
 	t := &term{Watcher: w, mds: m, looked: make(chan struct{}, 1)}
-	var asking sync.WaitGroup // a server that hangs must not delay the judgement
+	var asking sync.WaitGroup // a hung server must not delay the evaluation
 	asking.Go(func() { w.followMembers(ctx) })
 	asking.Go(func() { t.followServers(ctx) })
 	asking.Go(func() { t.inheritGateways(ctx) })
@@ -132,7 +136,7 @@ func (w *Watcher) watchTerm(ctx context.Context, m *mds.MDS, former string) {
 func (t *term) findProblems(ctx context.Context, status topology.Status, reader *health.RecordsReader) []problem.Problem {
 	ctx, cancel := context.WithTimeout(ctx, backend.CheckTimeout)
 	defer cancel()
-	ledger, _ := reader.Read(ctx) // the last one is still of use
+	ledger, _ := reader.Read(ctx) // after an error, it returns the last records
 	t.records.Store(&ledger)
 	e := health.Evidence{Cluster: status, Gateways: t.gateways(ctx), Records: ledger}
 	ofServers := e.Problems(time.Now())

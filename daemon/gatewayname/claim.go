@@ -17,7 +17,7 @@ import (
 const (
 	// heardWithin is the longest silence of a gateway that runs.
 	heardWithin = roster.Every + 2*time.Second
-	// inFlight is by how much the last announcement of a gateway may arrive after its end.
+	// inFlight is how long after a gateway's exit its last announcement may still arrive.
 	inFlight    = 500 * time.Millisecond
 	listenEvery = 250 * time.Millisecond
 	putTimeout  = 3 * time.Second
@@ -42,7 +42,8 @@ type record struct {
 
 func (n *Name) key() string { return fmt.Sprintf("gateway-name/%.16x", sha256.Sum256([]byte(n.Owner))) }
 
-// holder returns the record of the name, with version 0 if there is none. One that cannot be read is of nobody known.
+// holder returns the record of the name, with version 0 if there is none. A record that cannot be decoded is returned
+// empty, so it matches no gateway.
 func (n *Name) holder(ctx context.Context) (r record, version uint64, err error) {
 	stored, err := n.opts.Cluster.Records.Record(ctx, n.key())
 	if errors.Is(err, backend.ErrNotFound) {
@@ -78,7 +79,7 @@ func (n *Name) claim(ctx context.Context, gone absence) (free bool, err error) {
 	case version != 0 && !ours && (r.Address != c.Address || c.Address == ""):
 		return false, nil
 	case version != 0 && !ours:
-		gone = absence{} // whoever has claimed it since is no predecessor that the files know
+		gone = absence{} // another start has claimed the name since the files were written
 	}
 	if !gone.certain {
 		if heard, err := n.isAnnounced(ctx, gone.atLeast); heard || err != nil {
@@ -93,8 +94,9 @@ func (n *Name) claim(ctx context.Context, gone absence) (free bool, err error) {
 	return true, nil
 }
 
-// isAnnounced reports whether a gateway runs under the name, given that its predecessor has been silent for so long.
-// It waits until the name is either announced again, or has been silent for longer than a gateway that runs can be.
+// isAnnounced reports whether a running gateway has the name. silent is the least time for which the predecessor has
+// been gone. It waits until either a later announcement appears, or the last one is too old to be from a running
+// gateway.
 func (n *Name) isAnnounced(ctx context.Context, silent time.Duration) (bool, error) {
 	for began := time.Now(); ; {
 		asked := time.Since(began)
@@ -114,7 +116,7 @@ func (n *Name) isAnnounced(ctx context.Context, silent time.Duration) (bool, err
 	}
 }
 
-// announced returns the last announcement of the name, unless that was of a gateway that stops.
+// announced returns the last announcement of the name, if that gateway is listed as online.
 func (n *Name) announced(ctx context.Context) (roster.Gateway, bool, error) {
 	all, err := n.opts.Cluster.Gateways(ctx)
 	if i := slices.IndexFunc(all, func(g roster.Gateway) bool { return g.Owner == n.Owner && g.State == roster.Online }); i >= 0 {
@@ -123,11 +125,12 @@ func (n *Name) announced(ctx context.Context) (roster.Gateway, bool, error) {
 	return roster.Gateway{}, false, err
 }
 
-// errTwin means that another gateway has claimed the name. It can have done so only while no MDS heard this one.
+// errTwin means that another gateway has claimed the name. That is possible only while no MDS receives this gateway's
+// announcements.
 var errTwin = fmt.Errorf("%w: another gateway has taken this one's name, because of an equal host name or a cloned disk: start this one again, and it takes a new name", backend.ErrBusy)
 
-// Watch returns errTwin if another gateway runs under the name, and has its record. started is the time that this
-// gateway announces as its start. Watch returns nil when ctx ends.
+// Watch returns errTwin if another gateway runs under the name and owns its record. started is the start time that this
+// gateway announces. Watch returns nil when ctx ends.
 func (n *Name) Watch(ctx context.Context, started time.Time) error {
 	for range waits.Ticks(ctx, watchEvery) {
 		r, version, err := n.holder(ctx)
@@ -137,7 +140,7 @@ func (n *Name) Watch(ctx context.Context, started time.Time) error {
 		if err != nil || version == 0 || slices.Contains(n.tokens, r.Token) {
 			continue
 		}
-		// The list has the last announcement of either gateway, so this looks at it for a whole round.
+		// The list shows only the latest announcement of the two gateways, so watch it for a whole interval.
 		for end := time.Now().Add(roster.Every); time.Now().Before(end) && waits.Sleep(ctx, listenEvery); {
 			if g, listed, _ := n.announced(ctx); listed && g.StartedAt != started.UTC().Format(time.RFC3339) {
 				return errTwin

@@ -19,23 +19,24 @@ import (
 
 const (
 	format = 1
-	// maxFile is far above a state, in bytes.
+	// maxFile bounds the size of a name file, in bytes.
 	maxFile = 16 << 10
 )
 
-// state is what a file has.
+// state is the content of a name file.
 type state struct {
 	Format  int      `json:"format"`
 	Owner   string   `json:"owner"`
 	Machine string   `json:"machine"`
 	Tokens  []string `json:"tokens"`
-	// Boot is the boot id of the kernel that has written the file, and Inode stands for the place to which it was written.
-	// A copy of the file that is read under the same kernel has another Inode.
+	// Boot is the boot id of the kernel under which the file was written. Inode identifies the location to which it was
+	// written, so a copy of the file that is read under the same kernel has the wrong Inode.
 	Boot  string `json:"boot"`
 	Inode string `json:"inode"`
 }
 
-// decode returns the zero state for a file that is damaged or of a newer version. The gateway then has to earn its name again.
+// decode returns the zero state for a file that is damaged or of a newer version. The gateway then has to claim its
+// name again.
 func decode(text string) (s state) {
 	if json.Unmarshal([]byte(text), &s) != nil || s.Format != format || store.CheckOwner(s.Owner) != nil || s.Machine == "" {
 		return state{}
@@ -43,16 +44,17 @@ func decode(text string) (s state) {
 	return s
 }
 
-// absence is what a gateway knows of the last holder of its stored name, if that was really its predecessor.
+// absence is what a starting gateway knows about the end of the process that stored its name.
 type absence struct {
-	// certain says that it has ended. Otherwise it has been silent for atLeast, which is 0 if nothing is known.
+	// certain means that the process has exited. Otherwise it has been silent for atLeast, which is 0 if nothing is
+	// known.
 	certain bool
 	atLeast time.Duration
-	// onSocket says that the name is from beside the control socket, where no other gateway can have found it.
+	// onSocket means that the name was read from beside the control socket, where no other gateway can have found it.
 	onSocket bool
 }
 
-// kernel has the facts that tell a restart from a reboot.
+// kernel has the facts that distinguish a restart of the gateway from a reboot.
 type kernel struct {
 	boot   string
 	uptime time.Duration
@@ -65,11 +67,12 @@ func readKernel() *kernel {
 	return &kernel{strings.TrimSpace(string(boot)), time.Duration(up.Nano())}
 }
 
-// place is a file for a state, and the inode that tells it from a copy.
+// place is the path of a name file, and the inode that distinguishes it from a copy.
 type place struct{ path, inode string }
 
-// files has the places of a name. The first is beside the control socket, and is lost at a reboot. The second outlasts
-// that. It is missing if a gateway of another container has the same directory and path, and has locked it.
+// files has the files that store a name. The first is beside the control socket, and is lost at a reboot. The second
+// survives a reboot. It is left out if a gateway in another container has the same directory and socket path, and has
+// locked it.
 type files struct {
 	opts   Options
 	places []place

@@ -1,14 +1,14 @@
 // Package gatewayname gives a gateway the name under which it owns volumes and tasks.
 //
-// A gateway gets the volumes of its own name at once, without waiting for their leases. So the name must outlast
-// restarts, reboots and a renamed host, and no two gateways that run may have the same one, although they may have the
-// same host name, machine id, and even a copy of the same disk.
+// A gateway gets the volumes of its own name at once, without waiting for their leases. So the name must survive
+// restarts, reboots and a renamed host, and two running gateways must never share it. Yet two gateways may have the
+// same host name and machine id, or even copies of the same disk.
 //
-// A name begins as the host name and the path of the control socket, as it was up to release 3. The gateway keeps it in
-// files. The cluster has a record for each name, with a random token of the start that has last claimed it. A gateway
-// may claim a name only if nobody is announcing it, and if the record is its own: it has one of the gateway's tokens,
-// or is of its address, as after a reinstallation. Of two clones, the second therefore finds a token that it does not
-// know. It takes a new name, with a random suffix.
+// A new name consists of the host name and the path of the control socket. The gateway keeps it in files. The cluster
+// has a record for each name, with a random token of the start that last claimed it. A gateway may claim a name only if
+// nobody is announcing it, and if the record is its own: the record has one of the gateway's tokens or, as after a
+// reinstallation, its address. Of two cloned machines, the second therefore finds a token that it does not know. It
+// takes a new name, with a random suffix.
 package gatewayname
 
 import (
@@ -41,7 +41,8 @@ type Options struct {
 
 // Name is the name of a gateway that runs.
 type Name struct {
-	// Owner holds volumes and tasks. Machine stands in work that only this machine can do, such as a backup to a directory.
+	// Owner is the name under which it holds volumes and tasks. Machine marks work that only this machine can do, such
+	// as a backup to a directory.
 	Owner, Machine string
 
 	opts  Options
@@ -63,7 +64,8 @@ func Choose(ctx context.Context, o Options) (*Name, error) {
 		n.begin("")
 		gone = absence{certain: o.Succeeds}
 	}
-	// Without a cluster to ask, only a name that is known to be left, or that is from before a reboot, is free.
+	// Without a cluster to ask, a name is free only if its holder is known to have exited, or if it is from before a
+	// reboot.
 	free := gone.certain || gone.atLeast > 0
 	var err error
 	if o.Cluster != nil {

@@ -11,15 +11,15 @@ import (
 	"github.com/opencurve/curve-nbd/vhost"
 )
 
-// The connections of clients travel in the list of devices, each as a device whose name is a mark and its state. A
-// successor of release 3 closes the devices that it does not know, so those clients just reconnect.
+// Client connections are sent in the list of devices. Each is a pseudo-device whose name is a prefix followed by its
+// state. A successor closes any device that it does not recognize, so such a client just reconnects.
 const (
 	clientMark, guestMark = "nbd-client ", "vhost-client/1 "
 	// maxHanded is the longest list that any successor accepts.
 	maxHanded = 4095
 )
 
-// list returns all that is to be sent. It leaves out the clients that do not fit.
+// list returns the devices and connections to send. It leaves out the clients that exceed the limits.
 func (s State) list() []device.Handed {
 	list := slices.Clone(s.Devices)
 	add := func(name string, files ...*os.File) {

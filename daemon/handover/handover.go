@@ -25,9 +25,8 @@ import (
 	"github.com/opencurve/curve-nbd/vhost"
 )
 
-// replaceTimeout bounds how long the gateway that is replaced may take to let go. It ends in any case once it has
-// been asked, so to give up early would leave no gateway. While its cluster stalls, it takes twice the drain
-// timeout.
+// replaceTimeout bounds how long the old gateway may take to hand over. Once asked, it exits in any case, so a
+// successor that gave up early would leave no gateway at all. If its cluster stalls, it needs twice the drain timeout.
 const replaceTimeout = 2 * time.Minute
 
 // StartLimit is how long a gateway that takes over may take until it serves: the old one may take its time to drain.
@@ -36,15 +35,15 @@ const StartLimit = replaceTimeout + time.Minute
 // sendTimeout bounds sending the State.
 const sendTimeout = 30 * time.Second
 
-// Path is the socket beside the control socket on which a gateway waits for
-// its successor. It has the same permissions.
+// Path returns the socket on which a gateway waits for its successor. It is beside the control socket, and has the same
+// permissions.
 func Path(controlPath string) string { return controlPath + ".replace" }
 
-// replaceRequest is what a successor says: a mere connection, such as a probe
-// of the socket, must not stop a gateway.
+// replaceRequest is what a successor sends first. A mere connection, such as a probe of the socket, must not stop a
+// gateway.
 const replaceRequest = "replace 1\n"
 
-// requestTimeout bounds how long a successor may take to say it.
+// requestTimeout bounds how long a successor may take to send replaceRequest.
 const requestTimeout = 5 * time.Second
 
 // State is what a gateway gives to the one that replaces it.
@@ -56,8 +55,8 @@ type State struct {
 	Inventory []byte
 }
 
-// TakeOver asks the gateway that runs on a control socket, if one does, to stop, and
-// takes its devices once it has let go of everything else.
+// TakeOver asks the gateway that runs on a control socket, if one does, to stop, and takes its devices once it has
+// closed everything else.
 func TakeOver(ctx context.Context, controlPath string, log *slog.Logger) (got State, err error) {
 	ctx, cancel := context.WithTimeout(ctx, replaceTimeout)
 	defer cancel()
@@ -85,8 +84,7 @@ func TakeOver(ctx context.Context, controlPath string, log *slog.Logger) (got St
 		return got, fmt.Errorf("the running gateway did not hand over: %w: see its log; if it has ended, start without --replace", err)
 	}
 	got = stateOf(handed)
-	// Up to the end of the stream. What is cut short counts for nothing, and is not
-	// needed.
+	// The inventory is the rest of the stream. It is optional, so a truncated one is dropped.
 	if got.Inventory, err = io.ReadAll(io.LimitReader(conn, embedded.MaxInventory)); err != nil {
 		log.Warn("no inventory from the gateway that ran: the backend checks its directory instead", "error", err)
 		got.Inventory = nil
@@ -111,7 +109,7 @@ func NewSuccessor() *Successor { return &Successor{came: make(chan struct{})} }
 // Came is closed once a gateway has asked and was not refused.
 func (s *Successor) Came() <-chan struct{} { return s.came }
 
-// Wait returns when a gateway has asked and may has agreed, or when l is closed.
+// Wait returns when a gateway has asked to replace this one and the function may has returned nil, or when l is closed.
 func (s *Successor) Wait(l net.Listener, may func() error) error {
 	for {
 		conn, err := socket.Accept(l, nil)
@@ -146,7 +144,7 @@ func asksToReplace(conn net.Conn) bool {
 // Asked reports whether Came is closed.
 func (s *Successor) Asked() bool { return waits.IsClosed(s.came) }
 
-// Send is the last act: everything else of this gateway is closed.
+// Send sends State to the successor, if there is one. Call it last, when all other parts of this gateway are closed.
 func (s *Successor) Send(context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -159,6 +157,6 @@ func (s *Successor) Send(context.Context) error {
 	if err := device.Send(s.conn, s.State.list()); err != nil {
 		return fmt.Errorf("hand over to the gateway that replaces this one: %w", err)
 	}
-	_, _ = s.conn.Write(s.State.Inventory) // an older program takes none
+	_, _ = s.conn.Write(s.State.Inventory) // the inventory is optional, so the successor may not read it
 	return nil
 }

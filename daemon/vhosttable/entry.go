@@ -15,7 +15,7 @@ import (
 
 const (
 	format = 1
-	// maxEntry is far above an entry, in bytes.
+	// maxEntry bounds the size of a record, in bytes.
 	maxEntry = 16 << 10
 	// maxPath is the longest path of a unix socket.
 	maxPath = 107
@@ -27,7 +27,8 @@ const (
 type entry struct {
 	Format int    `json:"format"`
 	Volume string `json:"volume"`
-	// ID is that of the volume for which the socket was added. Records up to 0.5.0 lack it.
+	// ID is the id of the volume for which the socket was added. It is 0 in records that release 0.5.0 or earlier
+	// stored.
 	ID backend.VolumeID `json:"id,omitempty"`
 	// Path is "" for the default, which follows the control socket.
 	Path      string `json:"path,omitempty"`
@@ -40,7 +41,8 @@ type entry struct {
 
 func hashOf(name string) string { return fmt.Sprintf("%.16x", sha256.Sum256([]byte(name))) }
 
-// prefixOf begins the keys of a gateway's records. Names may be longer than a key, and may have spaces.
+// prefixOf returns the prefix of a gateway's records. It hashes the name, which may be too long for a key, or have
+// spaces.
 func prefixOf(gateway string) string { return "vhost/" + hashOf(gateway) + "/" }
 
 func decode(data []byte) (e entry, err error) {
@@ -68,7 +70,7 @@ func (e entry) disk() vhost.Disk {
 var unusual = regexp.MustCompile(`[^\w@.-]`)
 
 // pathIn returns the path of the socket. The default is the volume's name in dir. A name that is too long, or has
-// characters that a path or QEMU's options would take for more, is cut and gets a hash instead.
+// characters that are special in a path or in QEMU's options, is shortened and gets a hash appended.
 func (e entry) pathIn(dir string) string {
 	if e.Path != "" {
 		return e.Path

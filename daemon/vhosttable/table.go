@@ -37,9 +37,9 @@ const (
 	// loadTimeout bounds one attempt to read the records, and retryEvery is the time between two.
 	loadTimeout = 3 * time.Second
 	retryEvery  = time.Second
-	// recordEvery is how soon restored metadata learn of the sockets that they lack.
+	// recordEvery is how often the records are checked for sockets that restored metadata lack.
 	recordEvery = 5 * time.Second
-	// lookupTimeout bounds what a list asks the metadata, as it is of use without an MDS too.
+	// lookupTimeout bounds the lookups of a listing, which must also work without an MDS.
 	lookupTimeout = time.Second
 	// cutAfter is how long a removal lets the requests of clients finish.
 	cutAfter = 2 * time.Second
@@ -63,7 +63,7 @@ type Options struct {
 type Table struct {
 	controlpb.UnsafeVhostServer
 	opts Options
-	// changing lets one change at a time wait for the records. It guards loaded and handed.
+	// changing serializes changes, which may wait for the metadata. It guards loaded and handed.
 	changing waits.Mutex
 	loaded   bool
 	handed   []vhost.Handed
@@ -78,7 +78,7 @@ type row struct {
 	entry
 	socket  *vhost.Socket
 	failure error
-	since   time.Time // of the failure; it is on no onset.Board, as it must go with its row
+	since   time.Time // when the failure began; not on an onset.Board, since it must vanish with its row
 }
 
 // Open opens the sockets that the gateway has had, and resumes the connections that were handed over for them. Run
@@ -96,7 +96,7 @@ func Open(ctx context.Context, o Options, handed []vhost.Handed) *Table {
 func (t *Table) Run(ctx context.Context) {
 	for range waits.Ticks(ctx, retryEvery) {
 		if t.restore(ctx) == nil && !slices.ContainsFunc(t.all(), func(r row) bool { return r.failure != nil }) {
-			break // Add makes no row that has failed
+			break // AddVhostSocket never adds a failed row
 		}
 	}
 	for range waits.Ticks(ctx, recordEvery) {
@@ -187,7 +187,7 @@ func (t *Table) change(ctx context.Context, do func() error) error {
 	return do()
 }
 
-// bind gives an entry without an id that of the volume that has its name now.
+// bind fills in the missing id of an entry, from the volume that has its name now.
 func (t *Table) bind(ctx context.Context, e *entry) error {
 	if e.ID != 0 {
 		return nil

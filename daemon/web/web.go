@@ -52,7 +52,7 @@ func guard(next http.Handler, names []string) http.Handler {
 
 func (views Views) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	query := r.URL.Query()
-	query.Del("fresh") // viewers must not be able to load the metadata
+	query.Del("fresh") // viewers must not bypass the caches and put load on the MDS
 	answer, err := views(r.Context(), r.PathValue("view"), query)
 	w.Header().Set("Content-Type", "application/json")
 	if err != nil {

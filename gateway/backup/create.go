@@ -16,17 +16,18 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/task"
 )
 
-// undoTimeout bounds how long a cancelled backup cleans up a store: it may be cancelled because the store is away.
+// undoTimeout bounds the cleanup after a cancelled backup, which may have been cancelled because its backup place is
+// unreachable.
 const undoTimeout = 20 * time.Second
 
-// baseLayout follows the snapshotPrefix.
+// baseLayout is the format of the time that follows snapshotPrefix in a snapshot's name.
 const baseLayout = "20060102-150405.000"
 
 type backupArgs struct {
 	To       Target              `json:"to"`
 	Ref      repository.Ref      `json:"ref"`
 	Snapshot repository.Snapshot `json:"snapshot"`
-	// Own: the snapshot was made for this backup.
+	// Own means that the snapshot was made for this backup.
 	Own  bool           `json:"own,omitempty"`
 	Keep *schedule.Keep `json:"keep,omitempty"`
 }
@@ -36,8 +37,8 @@ func (t Target) snapshotPrefix() string {
 	return fmt.Sprintf("%s-%.4x-", pairing.KindBackup, sha256.Sum256([]byte(t.Endpoint+" "+t.URL)))
 }
 
-// Create starts a backup of VOLUME@SNAPSHOT. For VOLUME it makes a snapshot first, which stays until the
-// next backup. ErrBusy while the volume is being backed up to the same place.
+// Create starts a backup of VOLUME@SNAPSHOT. For VOLUME it makes a snapshot first, which stays until the next backup.
+// It returns ErrBusy while the volume is being backed up to the same backup place.
 func (s *Service) Create(ctx context.Context, name string, to Target) (task.Task, error) {
 	return s.create(ctx, name, backupArgs{To: to})
 }
@@ -68,7 +69,7 @@ func (s *Service) LastScheduled(ctx context.Context, volume backend.VolumeInfo, 
 	return last, err
 }
 
-// seriesOf takes a volume, or one of its snapshots.
+// seriesOf returns the backup series of v, which is a volume or one of its snapshots.
 func (s *Service) seriesOf(ctx context.Context, v backend.VolumeInfo) (_ string, err error) {
 	if of, _, is := backend.SplitSnapshot(v.Name); is {
 		if v, err = s.gw.Volume(ctx, of); err != nil {
@@ -138,7 +139,7 @@ func (s *Service) runBackup(ctx context.Context, run *task.Run) (any, error) {
 		return nil, err
 	}
 	defer repo.Close()
-	m, err := repo.Manifest(ctx, a.Ref) // the last gateway may have died after it
+	m, err := repo.Manifest(ctx, a.Ref) // the previous gateway may have died after storing it
 	var whyAllRead string
 	if errors.Is(err, backend.ErrNotFound) || errors.Is(err, backend.ErrChecksum) {
 		m, whyAllRead, err = s.write(ctx, repo, a, run, at)
@@ -149,7 +150,7 @@ func (s *Service) runBackup(ctx context.Context, run *task.Run) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	damage := s.reread(ctx, repo, a, m) // before the retention, which may remove the backup that it goes by
+	damage := s.reread(ctx, repo, a, m) // before retention, which may remove the previous backup, whose time reread needs
 	for _, err := range []error{s.removeOldBases(ctx, a), s.expire(ctx, repo, a, run.ID())} {
 		if errors.Is(err, backend.ErrBusy) {
 			s.log.Warn("a backup is done, but old snapshots or backups stay until the next one", "backup", m.Name(), "error", err)
@@ -165,7 +166,8 @@ func (s *Service) runBackup(ctx context.Context, run *task.Run) (any, error) {
 	return done, nil
 }
 
-// release gives up the data of a snapshot whose backup is complete. If it is gone, the next backup reads everything.
+// release frees the data of a snapshot whose backup is complete. If the snapshot is gone, the next backup reads the
+// whole volume.
 func (s *Service) release(ctx context.Context, name string) error {
 	err := whenClosed(ctx, func() (backend.VolumeInfo, error) { return backend.VolumeInfo{}, s.gw.ReleaseSnapshot(ctx, name) })
 	if errors.Is(err, backend.ErrStaleEpoch) {
@@ -177,7 +179,7 @@ func (s *Service) release(ctx context.Context, name string) error {
 	return err
 }
 
-// reread checks the share of a scheduled backup's data that is due since the last one.
+// reread verifies the share of a scheduled backup's packs that has become due since the previous one.
 func (s *Service) reread(ctx context.Context, repo *repository.Repository, a backupArgs, m *repository.Manifest) error {
 	if a.Keep == nil {
 		return nil
@@ -208,7 +210,7 @@ func (s *Service) write(ctx context.Context, repo *repository.Repository, a back
 	return m, from.whyAllRead, err
 }
 
-// removeOldBases removes the snapshots that earlier backups to the same place have made.
+// removeOldBases removes the snapshots that earlier backups to the same backup place have made.
 func (s *Service) removeOldBases(ctx context.Context, a backupArgs) error {
 	all, err := s.gw.History(ctx, a.Snapshot.Volume)
 	newest := slices.IndexFunc(all, func(v backend.VolumeInfo) bool { return v.ID == a.Snapshot.ID })
@@ -225,7 +227,8 @@ func (s *Service) removeSnapshot(ctx context.Context, name string) error {
 	return whenClosed(ctx, func() (backend.VolumeInfo, error) { return s.gw.RemoveSnapshot(ctx, name) })
 }
 
-// undoBackup leaves a manifest alone: its backup is complete, and may be the only one that has not expired.
+// undoBackup removes the snapshot and the packs of a failed or cancelled backup. It never removes a manifest: that
+// backup is complete, and may be the only one that has not expired.
 func (s *Service) undoBackup(ctx context.Context, run *task.Run) (err error) {
 	var a backupArgs
 	var at repository.WritePoint

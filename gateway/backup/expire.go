@@ -13,11 +13,13 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/schedule"
 )
 
-// namesPerBackup is how much of a listing of all manifests one scheduled backup pays for: a page of S3.
+// namesPerBackup limits the cost of cleanups: on average, one scheduled backup lists this many manifests, which is one
+// page of an S3 listing.
 const namesPerBackup = 1000
 
-// cleanups has the scheduled backups whose expired data is still to be deleted. That needs a listing of all
-// manifests, so in a large place several backups share one. What a restart forgets is done after the next backup.
+// cleanups has the scheduled backups whose expired data is still to be deleted. Deleting needs a listing of all
+// manifests, since only that shows backups under a volume's former names. In a large backup place, several backups
+// therefore share one listing. Entries that a restart loses are added again by the next backup.
 type cleanups struct {
 	mu     sync.Mutex          // guards places
 	places map[string]*cleanup // by Target.snapshotPrefix
@@ -35,7 +37,8 @@ type retention struct {
 	keep   schedule.Keep
 }
 
-// add notes a backup, and returns the series that its task must clean up. None waits for more than one turn.
+// add notes a backup, and returns the series that its task must clean up. No series waits for more than one turn of its
+// schedule.
 func (c *cleanups) add(place string, r retention) (due map[string]retention) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -92,9 +95,10 @@ func (s *Service) expire(ctx context.Context, repo *repository.Repository, a bac
 	return err
 }
 
-// removeExpired applies a retention to backups of one series. What expires among some of them expires among all.
+// removeExpired applies a retention to backups of one series. refs may be incomplete: a backup that has expired within
+// a subset has also expired within the whole series.
 func (s *Service) removeExpired(ctx context.Context, repo *repository.Repository, refs []repository.Ref, r retention) error {
-	// Those that sort after the new one must not displace it.
+	// Ignore backups that sort after the new one, so that they cannot make it expire.
 	refs = slices.DeleteFunc(refs[:slices.Index(refs, r.newest)+1], func(f repository.Ref) bool { return !f.Scheduled() })
 	for _, ref := range schedule.Expired(r.keep, refs, repository.Ref.Time) {
 		if err := s.remove(ctx, repo, ref); err != nil && !errors.Is(err, backend.ErrBusy) { // then the next turn does it

@@ -12,10 +12,12 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 )
 
-// warningLife outlasts the turn of a weekly schedule. It ends the warnings of volumes and places that are gone.
+// warningLife is when a warning expires, so that those of removed volumes and backup places go away. It is longer than
+// the interval of a weekly schedule.
 const warningLife = 8 * 24 * time.Hour
 
-// nearLimits remembers which limits this gateway's work has found near. A status must not wait for a backup place.
+// nearLimits remembers the limits that this gateway's tasks have found to be nearly reached, so that a status need not
+// ask a backup place.
 type nearLimits struct {
 	limit int // if not 0, it replaces all limits: the real ones take terabytes to reach
 

@@ -48,7 +48,8 @@ func (s *Service) List(ctx context.Context, in Target, name string) ([]api.Backu
 	return slices.DeleteFunc(list, func(b api.Backup) bool { return isSnapshot && b.Snapshot != snapshot }), err
 }
 
-// isDirectory goes by a final slash, and else by this store: to ask the backups would take all their manifests.
+// isDirectory reports whether name ends in a slash, or is a directory in the gateway's store. Asking the backups
+// instead would mean reading all their manifests.
 func (s *Service) isDirectory(ctx context.Context, name string) bool {
 	below, _ := s.gw.Volumes(ctx, name)
 	return len(below) > 0 || strings.HasSuffix(name, "/")
@@ -81,7 +82,7 @@ func (s *Service) listVolume(ctx context.Context, in Target, volume string) ([]a
 	return slices.DeleteFunc(list, func(b api.Backup) bool { return b.Name == "" }), err
 }
 
-// Remove removes a backup. Prune frees its space. ErrNotFound.
+// Remove removes a backup. Prune frees its space. It returns ErrNotFound if there is no such backup.
 func (s *Service) Remove(ctx context.Context, in Target, name string) (b api.Backup, err error) {
 	repo, err := s.reach(ctx, &in, false)
 	if err != nil {

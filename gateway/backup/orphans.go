@@ -10,11 +10,12 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// orphanAfter is how long the snapshot of a backup may be without a task. It is longer than the start of a backup takes.
+// orphanAfter is how long the snapshot of a backup may exist without a task. It is longer than a backup takes to start.
 const orphanAfter = 20 * time.Second
 
-// Serve removes the snapshots of backups whose task a crash has kept from starting, until ctx ends. It returns at once unless
-// the store has backend.Bookmarks, where such a snapshot keeps its volume from having another.
+// Serve removes orphaned snapshots until ctx ends: those of backups whose task never started because of a crash. It
+// returns at once unless the store has backend.Bookmarks, where such a snapshot would keep its volume from having
+// another.
 func (s *Service) Serve(ctx context.Context) {
 	if s.gw.Traits().Bookmarks == nil {
 		return

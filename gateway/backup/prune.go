@@ -21,8 +21,8 @@ type pruneArgs struct {
 	AllClusters bool   `json:"all_clusters,omitempty"`
 }
 
-// Prune starts to delete the data that no backup needs. It skips volumes that are being backed up. It cannot
-// know that of other clusters, so it skips their volumes too, unless allClusters is set.
+// Prune starts a task that deletes the data that no backup needs. It skips volumes that are being backed up. It cannot
+// see the tasks of other clusters, so it skips their volumes too, unless allClusters is set.
 func (s *Service) Prune(ctx context.Context, in Target, allClusters bool) (task.Task, error) {
 	repo, err := s.reach(ctx, &in, false)
 	if err != nil {
@@ -76,16 +76,19 @@ func (s *Service) runPrune(ctx context.Context, run *task.Run) (any, error) {
 	return pruned, nil
 }
 
-// A search for garbage ends within searchTime of its first look at the tasks: later, a backup could have come and
-// been forgotten. It begins with a catalog that is at most catalogLife old.
+// A search for garbage must end within searchTime of its first listing of the tasks. After a longer time, a backup
+// could have run and its record expired unnoticed. A search begins with a catalog that is at most catalogLife old.
 const (
 	searchTime  = task.KeepEnded * 6 / 10
 	catalogLife = task.KeepEnded / 10
 )
 
-// pruner deletes the garbage of one series after the other, with one listing of the manifests for many. It needs no
-// lock. It deletes only if no backup of the series, but the task self, has run since before that listing. A later
-// backup builds on a manifest that the search has seen.
+// pruner deletes the garbage of one series after the other, and shares one listing of the manifests among them.
+//
+// A running backup needs packs that no manifest names yet, and S3 has no lock that all servers support. So a pruner
+// lists the tasks before it lists the manifests, and again after its search. It deletes only if no backup of the
+// series, other than the task self, has run in between. A later backup is safe, because it builds on a manifest that
+// the search has seen.
 type pruner struct {
 	tasks *task.Runner
 	repo  *repository.Repository
@@ -94,12 +97,14 @@ type pruner struct {
 	only []string
 
 	catalog *repository.Catalog
-	// ended has the tasks that had ended before the catalog was listed. The look at them began at since.
+	// ended has the tasks that had ended before the catalog was listed. since is when the listing of the tasks began,
+	// and listed is when the catalog was complete.
 	ended         map[string]bool
 	since, listed time.Time
 }
 
-// prune returns what it has deleted. errBackingUp.
+// prune deletes the garbage of a series, and returns it. It returns errBackingUp if a backup of the series has run
+// meanwhile.
 func (p *pruner) prune(ctx context.Context, series string) (garbage repository.Garbage, err error) {
 	reused := p.catalog != nil && time.Since(p.listed) < catalogLife
 	if reused {
@@ -143,7 +148,7 @@ func (p *pruner) search(ctx context.Context, series string) (repository.Garbage,
 	ctx, cancel := context.WithDeadline(ctx, p.since.Add(searchTime))
 	defer cancel()
 	garbage, err := p.catalog.Garbage(ctx, series)
-	tasks, tasksErr := p.tasks.ListWorkingOn(ctx, series+" ") // their place does not count: it may have two names
+	tasks, tasksErr := p.tasks.ListWorkingOn(ctx, series+" ") // in any backup place, since one may have two names
 	if slices.ContainsFunc(tasks, func(t task.Task) bool { return t.Kind == kindBackup && t.ID != p.self && !p.ended[t.ID] }) {
 		return nil, errBackingUp
 	}

@@ -55,10 +55,10 @@ func (all *Readers) noteOutage(v backend.VolumeInfo, err error) {
 	}
 }
 
-// reader is a volume.Backup. It connects at its first use, so a volume opens while its backup is away.
+// reader is a volume.Backup. It connects at its first use, so a volume can be opened while its backup is unreachable.
 //
-// Only a place that answers, and lacks the data, fails a read. All else may be mended while clients wait: wrong
-// credentials, a disk that is not mounted.
+// A read fails only if the backup place answers and lacks the data. After any other error, such as wrong credentials or
+// an unmounted disk, clients wait for an operator to repair it.
 type reader struct {
 	*Readers
 	volume backend.VolumeInfo
@@ -124,7 +124,7 @@ func (r *reader) use(ctx context.Context, call func(*repository.Image) error) er
 	return err
 }
 
-// connect returns a connection to the place that the metadata name now, which has just answered.
+// connect returns a connection to the backup place that the metadata name now, after checking that it answers.
 func (r *reader) connect() (*connection, error) {
 	old := r.now.Load()
 	o, err := originOf(r.ctx, r.meta, r.volume.ID)
@@ -154,7 +154,8 @@ func (r *reader) connect() (*connection, error) {
 
 func away(err error) error { return fmt.Errorf("the backup is %w: %v", backend.ErrUnreachable, err) }
 
-// lostOrAway classifies the error of a place that is there.
+// lostOrAway classifies an error from a backup place that could be opened: ErrChecksum if the data is lost, and
+// otherwise ErrUnreachable.
 func lostOrAway(err error) error {
 	switch {
 	case err == nil:

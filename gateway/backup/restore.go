@@ -24,13 +24,14 @@ type restoreArgs struct {
 	Pool        string         `json:"pool,omitempty"`
 }
 
-// partialName is that of the volume until it is complete. It is in no directory, so that the rules that let
-// NBD clients use a directory do not cover it.
+// partialName returns the name that the volume has until the restore is complete. It is in no directory, so that the
+// rules that let NBD clients use a directory do not cover it.
 func partialName(run *task.Run) string { return "partial-restore-" + run.ID() }
 
 var errPartial = fmt.Errorf("%w: a restore is filling it: wait for that, or restore with --lazy", backend.ErrBusy)
 
-// Restore starts to copy a backup into a new volume. ErrNotFound, ErrExists.
+// Restore starts a task that copies a backup into a new volume. It returns ErrNotFound for an unknown backup, and
+// ErrExists if the name is taken.
 func (s *Service) Restore(ctx context.Context, from Target, backup, volume string, skipDamaged bool) (t task.Task, err error) {
 	return s.RestoreWith(ctx, from, backup, volume, RestoreOptions{SkipDamaged: skipDamaged})
 }
@@ -70,7 +71,7 @@ func (s *Service) RestoreWith(ctx context.Context, from Target, backup, volume s
 	})
 }
 
-// checkNameFree finds now what would stop the rename after hours of copying.
+// checkNameFree checks now for a collision that would make the rename fail after hours of copying.
 func (s *Service) checkNameFree(ctx context.Context, name string) error {
 	if _, _, is := backend.SplitSnapshot(name); is {
 		return fmt.Errorf("%w: %q names a snapshot: a backup is restored as a new volume", backend.ErrInvalid, name)
@@ -180,7 +181,8 @@ func (s *Service) createLike(ctx context.Context, spec backend.VolumeSpec) (back
 	return curvefit.Create(ctx, s.gw, spec)
 }
 
-// usedByOthers protects what somebody has written to the volume before it was complete.
+// usedByOthers reports whether somebody else may have written to the incomplete volume. It must then be neither
+// overwritten nor removed.
 func usedByOthers(v backend.VolumeInfo, at repository.RestorePoint) bool {
 	return v.Restored || at.Volume != 0 && at.Volume != v.ID || at.Epoch != 0 && at.Epoch != v.Epoch
 }
@@ -207,7 +209,7 @@ func (s *Service) undoRestore(ctx context.Context, run *task.Run) error {
 		return fmt.Errorf("volume %s stays, as somebody else may have written to it", v.Name)
 	}
 	at.Epoch = 0
-	_ = run.Save(ctx, at) // a full disk refuses it, and needs the rest all the more
+	_ = run.Save(ctx, at) // a full disk refuses this, and then the removal matters all the more
 	// This ends the lease that the gateway had before a crash.
 	if h, err := s.gw.Open(ctx, partialName(run)); err == nil {
 		h.Release()

@@ -44,12 +44,12 @@ type Service struct {
 	cleanups cleanups
 	near     nearLimits
 	watch    watch
-	// allRecorded: a listing has shown that every volume that reads from a backup has its record.
+	// allRecorded is set once a listing has shown that every volume that reads from a backup has its record.
 	allRecorded atomic.Bool
 	onExpiry    func(volume string, taken time.Time)
 }
 
-// OnExpiry sets a function that is told of each backup that retention removes. Call it before tasks run.
+// OnExpiry sets a function that is called for each backup that retention removes. Call it before tasks run.
 func (s *Service) OnExpiry(tell func(volume string, taken time.Time)) { s.onExpiry = tell }
 
 // New registers its kinds of work with tasks, which must not serve yet.
@@ -65,7 +65,7 @@ func New(gw *gateway.Gateway, meta backend.Meta, tasks *task.Runner, log *slog.L
 	return s
 }
 
-// queueOf gives each place a queue of its own, so that a place that hangs holds up no other.
+// queueOf gives each backup place a queue of its own, so that a hung one does not delay the others.
 func queueOf[Args any](place func(Args) Target) func(json.RawMessage) string {
 	return func(encoded json.RawMessage) string {
 		var a Args
@@ -83,7 +83,8 @@ func retried(do work) work {
 	}
 }
 
-// mayPass has a task wait for the lease of a dead gateway, and outlast a gateway that closes its volumes.
+// mayPass marks temporary errors for a retry. So a task waits for the lease of a dead gateway to expire, and survives a
+// gateway that closes its volumes.
 func mayPass(err error) error {
 	for _, passing := range []error{backend.ErrBusy, backend.ErrClosed, backend.ErrStaleEpoch, backend.ErrNotLeader, backend.ErrOutcomeUnknown} {
 		if errors.Is(err, passing) {
@@ -93,7 +94,8 @@ func mayPass(err error) error {
 	return err
 }
 
-// whenClosed makes a call that is refused while an interrupted request keeps the volume open.
+// whenClosed repeats a call for a few seconds while it returns ErrBusy, because an interrupted request may still hold
+// the volume open.
 func whenClosed(ctx context.Context, call func() (backend.VolumeInfo, error)) error {
 	backoff := timing.Backoff{First: time.Millisecond, Last: time.Minute}
 	for n := 0; ; n++ {

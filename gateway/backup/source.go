@@ -19,7 +19,7 @@ type source struct {
 	volume   string // its present name
 	snapshot *gateway.Handle
 	opened   []*gateway.Handle
-	// whyAllRead is "" once an earlier snapshot tells what has changed.
+	// whyAllRead explains why the whole volume is read. It is "" if an earlier snapshot shows what has changed.
 	whyAllRead string
 }
 

@@ -28,19 +28,19 @@ const (
 // directoryTimeout leaves a disk time to spin up.
 const directoryTimeout = 25 * time.Second
 
-// Target is a place for backups. One that has only a Name stands for what AddTarget has stored.
+// Target is a backup place. If it has only a Name, it refers to the one that AddTarget has stored under that name.
 type Target struct {
 	Name string `json:"name,omitempty"`
 	objects.Location
 	// Key is empty without encryption.
 	Key storekey.Bytes `json:"key,omitempty"`
-	// NoEncryption lets a new place on S3 be without a key.
+	// NoEncryption lets a new backup place on S3 be without a key.
 	NoEncryption bool `json:"-"`
 	// Retention is what AddTarget has found.
 	Retention objects.Retention `json:"retention,omitempty"`
 }
 
-// open opens the repository of a place. If ctx names a caller, the place is watched for it.
+// open opens the repository of a backup place. If ctx names a caller, its calls are watched for hangs.
 func (t Target) open(ctx context.Context, create bool) (*repository.Repository, error) {
 	if slices.ContainsFunc([]string{string(t.Key), t.AccessKey, t.SecretKey, t.SessionToken}, storekey.IsSealed) {
 		return nil, storekey.Missing("the secrets of "+t.URL, "give the credentials and the --key-file again, for a target with `backup target add`")
@@ -77,8 +77,8 @@ func (t Target) openIn(ctx context.Context, store objects.Store, create bool) (*
 	return repo, err
 }
 
-// reach completes a target that has only a name, and opens it. It creates no repository for those:
-// their disk may just not be mounted.
+// reach opens the repository of a target. If t has only a name, it is first filled in from the stored target. No
+// repository is created for a stored target, because its disk may just not be mounted.
 func (s *Service) reach(ctx context.Context, t *Target, create bool) (_ *repository.Repository, err error) {
 	if t.URL == "" {
 		if *t, _, err = namedTarget(ctx, s.meta, t.Name); err != nil {
@@ -86,7 +86,7 @@ func (s *Service) reach(ctx context.Context, t *Target, create bool) (_ *reposit
 		}
 		create = false
 	}
-	if create && len(t.Key) == 0 { // nor a plain one in the place of an encrypted target
+	if create && len(t.Key) == 0 { // never create a plain repository at the location of an encrypted target
 		known, err := s.Targets(ctx)
 		if err != nil {
 			return nil, err
@@ -128,8 +128,9 @@ func namedTarget(ctx context.Context, meta backend.Meta, name string) (t Target,
 	return t, r.Version, err
 }
 
-// AddTarget checks a target, makes its repository if there is none, and stores it for all gateways. For the
-// same name and URL it replaces the credentials, and keeps what t does not say. ErrExists.
+// AddTarget checks a target, makes its repository if there is none, and stores it for all gateways. For the same name
+// and URL it replaces the credentials, and keeps the settings that t leaves empty. It returns ErrExists if the name has
+// another URL, or the URL another name.
 func (s *Service) AddTarget(ctx context.Context, t Target) error {
 	old, version, err := namedTarget(ctx, s.meta, t.Name)
 	if err == nil && old.URL != t.URL {
@@ -211,7 +212,7 @@ func (t *Target) completeFrom(old Target) {
 	}
 }
 
-// RemoveTarget forgets a target with its secrets. The backups stay. ErrNotFound.
+// RemoveTarget forgets a target with its secrets. The backups stay. An unknown name is ErrNotFound.
 func (s *Service) RemoveTarget(ctx context.Context, name string) error {
 	_, version, err := namedTarget(ctx, s.meta, name)
 	if version == 0 {
@@ -220,7 +221,7 @@ func (s *Service) RemoveTarget(ctx context.Context, name string) error {
 	return s.meta.DeleteRecord(ctx, targetPrefix+name, version)
 }
 
-// Targets lists them by name.
+// Targets lists the stored targets by name.
 func (s *Service) Targets(ctx context.Context) ([]api.BackupTarget, error) {
 	records, err := s.meta.Records(ctx, targetPrefix)
 	list := []api.BackupTarget{}

@@ -19,11 +19,21 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// scheduleLinger is how long a schedule counts as waiting for a hung place after it has given up. It outlasts the
-// minute after which the schedule tries again.
+// scheduleLinger is how long a hung backup place is still reported after a schedule's call to it has ended. It is
+// longer than the minute after which the schedule tries again.
 const scheduleLinger = 90 * time.Second
 
-// watch knows which places hang, and which tasks wait for them or fail. Its zero value is ready for use.
+// watch tracks which backup places hang, and which tasks wait for them or keep failing. Its zero value is ready for
+// use.
+//
+// A gateway has few slots for tasks, and tasks that wait for one hung backup place must not take them all. What happens
+// depends on when the backup place falls silent:
+//
+//   - Before its first answer to an attempt, the task has no buffers yet. It frees its slot after half a second, and
+//     takes one again when the answer comes (task.Run.Idle).
+//   - During the work, the task frees its slot once the hang is detected. It keeps its buffers and its call, because
+//     the server may only be slow (task.Run.Stalled).
+//   - If too many tasks already wait in that way, the attempt ends, which frees its buffers, and is retried.
 type watch struct {
 	places objects.SilenceWatch
 	// failing has the attempts that have failed without progress between them.
@@ -43,7 +53,7 @@ type watchedTask struct {
 	volume string
 }
 
-// caller is who uses a place, as the value of a context. run is nil for a command or a schedule.
+// caller is the context value that identifies who calls a backup place. run is nil for a command or a schedule.
 type caller struct {
 	watch *watch
 	run   *task.Run
@@ -58,7 +68,7 @@ func (w *watch) forSchedule(ctx context.Context) context.Context {
 	return context.WithValue(ctx, callerKey{}, caller{watch: w, scheduled: true})
 }
 
-// open opens the repository in the store of a place, and watches all calls to it. A task does not keep its slot
+// open opens the repository in the store of a backup place, and watches all calls to it. A task does not keep its slot
 // while it waits for the first answer.
 func (c caller) open(ctx context.Context, t Target, store objects.Store, create bool) (repo *repository.Repository, err error) {
 	places := &c.watch.places
@@ -84,7 +94,8 @@ func (c caller) open(ctx context.Context, t Target, store objects.Store, create 
 
 func (t Target) id() objects.PlaceID { return objects.PlaceID{Endpoint: t.Endpoint, URL: t.URL} }
 
-// watched makes work give up its slot while its place hangs, and notes the failures of its attempts.
+// watched wraps work so that it frees its slot while its backup place hangs. It also notes the failures of its
+// attempts.
 func (w *watch) watched(do work) work {
 	return func(ctx context.Context, run *task.Run) (any, error) {
 		w.add(ctx, run)
@@ -140,7 +151,7 @@ func (w *watch) with(run *task.Run, use func(*watchedTask)) {
 	}
 }
 
-// uses notes the place of a task, so that a hang is remembered in the pauses between its attempts.
+// uses notes the backup place of a task, so that a hang is remembered in the pauses between its attempts.
 func (w *watch) uses(run *task.Run, place Target) {
 	w.with(run, func(t *watchedTask) {
 		defer t.release()
@@ -148,7 +159,7 @@ func (w *watch) uses(run *task.Run, place Target) {
 	})
 }
 
-// stall returns an ErrUnreachable if the place of a task hangs, and otherwise nil.
+// stall returns an ErrUnreachable if the backup place of a task hangs, and otherwise nil.
 func (w *watch) stall(run *task.Run) (reason error) {
 	w.with(run, func(t *watchedTask) {
 		if w.places.Hangs(t.place) {
@@ -172,8 +183,8 @@ func (w *watch) failed(run *task.Run, err error) {
 	})
 }
 
-// Troubles lists the places that hang while this gateway waits for them, and its backups that keep failing for other
-// reasons. It does no IO.
+// Troubles lists the backup places that hang while this gateway waits for them, and its backups that keep failing for
+// other reasons. It does no IO.
 func (s *Service) Troubles() (all []backend.Trouble) {
 	w := &s.watch
 	w.mu.Lock()
@@ -194,7 +205,7 @@ func (s *Service) Troubles() (all []backend.Trouble) {
 	return all
 }
 
-// hungTrouble describes a hung place, for which the tasks with these IDs wait.
+// hungTrouble describes a hung backup place, for which the tasks with these IDs wait.
 func hungTrouble(place objects.HungPlace, tasks []string) backend.Trouble {
 	name := cmp.Or(place.Target, place.URL) // objects.Open refuses a URL or an endpoint with credentials.
 	do := "check the server " + cmp.Or(place.Endpoint, "of Amazon S3") + " and the network to it"

@@ -20,8 +20,11 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Attended describes calls that run as a task, which lives only as long as its caller waits. Such a task has no
-// record, so it also runs on a full disk and at a read-only gateway.
+// Attended describes calls that run as a task without a record, which lives only as long as its caller waits.
+//
+// Commands such as du, diff, a purge and long listings must work on a full disk and at a read-only gateway, where no
+// record can be stored. Their call names a task in a header, and the gateway keeps its progress in memory. The command
+// polls that task, so its timeout bounds the time without progress, and not the whole work.
 type Attended struct {
 	// ID is chosen by the caller, for Tasks.WaitTask.
 	ID      string `json:"id"`

@@ -25,7 +25,8 @@ func (s *Server) AddBackups(backups *backup.Service, schedules *schedule.Schedul
 // Backups has the calls of backups.proto.
 func (c *Client) Backups() controlpb.BackupsClient { return controlpb.NewBackupsClient(c.conn) }
 
-// backupService ends calls to a store before the deadline, so that the error names the store and not the gateway.
+// backupService ends its calls to a backup place before the caller's deadline, so that the error names the backup place
+// and not the gateway.
 type backupService struct {
 	controlpb.UnsafeBackupsServer
 	backups   *backup.Service

@@ -15,7 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
-// ErrUnreachable: no gateway answers.
+// ErrUnreachable means that no gateway answers.
 var ErrUnreachable = errors.New("gateway unreachable")
 
 // withoutMDS are the calls that work while no MDS answers, and may take long for other reasons.
@@ -27,8 +27,8 @@ var withoutMDS = map[string]bool{
 	controlpb.Control_DisconnectClients_FullMethodName: true,
 }
 
-// toStatus makes gRPC's errors of a handler's. A handler that waits for an MDS that is away ends
-// soon: its caller would take the gateway for dead otherwise.
+// toStatus converts a handler's errors to gRPC statuses. It also cancels a handler early if no MDS answers, since the
+// caller would otherwise time out and blame the gateway.
 func toStatus(gw Gateway) grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (resp any, err error) {
 		do := func(ctx context.Context) error {
@@ -44,8 +44,8 @@ func toStatus(gw Gateway) grpc.UnaryServerInterceptor {
 	}
 }
 
-// fromStatus has each call to the gateway at addr return the error that its handler did,
-// or ErrUnreachable when it was not the gateway that answered.
+// fromStatus converts the status of each call to the gateway at addr back to the handler's error. If the gateway did
+// not answer, the error is ErrUnreachable.
 func fromStatus(addr string) grpc.UnaryClientInterceptor {
 	return func(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
 		err := call(ctx, method, req, reply, conn, opts...)

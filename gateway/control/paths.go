@@ -6,7 +6,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
-// AddPaths serves the calls of Client.Paths. drain only looks if on is nil. Call it before Serve.
+// AddPaths serves the calls of Client.Paths. If on is nil, drain only lists the remaining units. Call it before Serve.
 func (s *Server) AddPaths(drain func(ctx context.Context, gateway string, on *bool) ([]*controlpb.RemainingUnit, error), portals func(context.Context, *controlpb.PortalsRequest) (*controlpb.PortalList, error)) {
 	controlpb.RegisterPathsServer(s.grpc, &pathService{drain: drain, portals: portals})
 }

@@ -43,7 +43,7 @@ func (s *taskService) ListTasks(ctx context.Context, _ *controlpb.ListTasksReque
 
 func (s *taskService) WaitTask(ctx context.Context, req *controlpb.TaskRequest) (*controlpb.Task, error) {
 	timeout := taskTimeout
-	if end, ok := ctx.Deadline(); ok { // or the caller takes the gateway for dead
+	if end, ok := ctx.Deadline(); ok { // answer in time, or the caller presumes the gateway dead
 		timeout = min(timeout, time.Until(end)/4)
 	}
 	if t := s.attended.find(req.GetId()); t != nil {

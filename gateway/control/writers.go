@@ -21,7 +21,7 @@ func (s *writerService) AdmitClient(ctx context.Context, r *controlpb.AdmitClien
 	return &controlpb.ClientAdmitted{WasOutdated: was}, err
 }
 
-// Admit has an outdated NBD client or host count as a new client of a volume, and says whether it was outdated.
+// Admit lets an outdated NBD client or host use a volume again as a new client, and reports whether it was outdated.
 func (c *Client) Admit(ctx context.Context, volume, client string) (wasOutdated bool, _ error) {
 	reply, err := controlpb.NewWritersClient(c.conn).AdmitClient(ctx, &controlpb.AdmitClientRequest{Volume: []byte(volume), Client: []byte(client)})
 	return reply.GetWasOutdated(), err

@@ -12,16 +12,16 @@ import (
 	"github.com/opencurve/curve-nbd/internal/ordered"
 )
 
-// index is a gateway's copy of the schedules. It finds those that are due or fail without a look at the others.
-// A record in it is replaced, but never changed.
+// index is a gateway's copy of the schedule records. It finds those that are due or failing without scanning all of
+// them. A record in it may be replaced, but is never modified.
 type index struct {
 	hosts []string
 	now   func() time.Time
 
 	mu    sync.Mutex // guards all below
 	byKey map[string]*record
-	// byNext has the schedules whose turns this machine may take, the next one first. byLast has the same, first
-	// the one whose last turn was the latest.
+	// byNext has the schedules that this machine may run, sorted by their next turn. byLast has the same schedules,
+	// sorted by their last turn, the latest first.
 	byNext, byLast *ordered.Set[*record]
 	// elsewhere has the schedules of other machines, the next one first.
 	elsewhere *ordered.Set[*record]
@@ -41,7 +41,7 @@ func newIndex(now func() time.Time, hosts ...string) *index {
 
 func (r *record) lastTurn() time.Time { return r.Next.Add(-r.Every) }
 
-// apply is that of records.Follow.
+// apply is the callback for records.Follow. It brings the index up to date with changed records.
 func (x *index) apply(changed []backend.Record) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -76,8 +76,8 @@ func (x *index) add(key string, r *record) {
 	}
 }
 
-// overdue returns the schedules whose machine has missed their turn, and when the next one will have; zero for never.
-// Caller holds mu.
+// overdue returns the schedules of other machines that have missed their turn. next is when the next one would count as
+// missed, or zero if there is none. The caller holds mu.
 func (x *index) overdue(now time.Time) (missed []*record, next time.Time) {
 	all := x.elsewhere.All()
 	missed = ordered.While(all, func(r *record) bool { return now.Sub(r.Next) >= overdueAfter })

@@ -5,12 +5,13 @@ import (
 	"time"
 )
 
-// Retention counts what turns have made, so each extra turn would delete something one turn early. A jump of the
-// clock causes such a turn. The schedule notes it, and every rule keeps one more for as long as that turn is within the
-// rule's range. A gateway that starts cannot tell a clock that is ahead from a long time without power, so it takes a
-// very late turn for a jump too.
+// Retention keeps a number of snapshots or backups, so an extra turn, which a jump of the clock causes, would delete
+// one of them a turn early. The schedule therefore notes each turn that comes early by the monotonic clock, or more
+// than a day late. Every rule then keeps one more, for as long as that turn is within the rule's range.
+//
+// A starting gateway cannot distinguish a clock that is ahead from a long power cut, so both count as jumps.
 const (
-	// misdatedBy is more than a time zone or a night.
+	// misdatedBy is the error from which a turn's time counts as wrong. It exceeds any time zone offset, and a night.
 	misdatedBy = 24 * time.Hour
 	// maxJumps bounds what is kept beyond the rules. It leaves room below the limit of snapshots.
 	maxJumps = 8
@@ -35,7 +36,8 @@ func (r *record) countTurn() {
 	r.Jumps = jumps
 }
 
-// within has 1 for each rule whose range may still have a turn that so many turns have followed.
+// within returns a Keep with 1 for each rule whose range may still include a turn that lies the given number of turns
+// back, and 0 for the other rules.
 func (r *record) within(turns int) Keep {
 	covers := func(count int, period time.Duration) int {
 		turnsInPeriod := int((period + r.Every - 1) / r.Every)

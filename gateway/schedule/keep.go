@@ -10,8 +10,8 @@ import (
 
 const day = 24 * time.Hour
 
-// Keep says what stays. Whatever one of the rules keeps is kept. Days and weeks are those of UTC, and only
-// those count that have something: a schedule that has stood still for a month loses nothing by that.
+// Keep has the rules of retention. An item stays if any rule keeps it. Days and weeks are in UTC, and count only if
+// they have an item, so a schedule that was stopped for a month loses nothing.
 type Keep struct {
 	// Last keeps the newest ones.
 	Last int `json:"last,omitempty"`

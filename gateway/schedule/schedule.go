@@ -1,8 +1,8 @@
 // Package schedule makes snapshots and starts backups at intervals, and removes old ones.
 //
-// A schedule is a record in the metadata, and every gateway has a Scheduler. The one that changes the
-// record first takes the turn. If it fails or dies, the turn is due again a minute later. Of the turns
-// that pass while no gateway runs, one is made up. Only what a schedule has made is ever removed, and only
+// A schedule is a record in the metadata, and every gateway has a Scheduler. A turn is one run of a schedule. The
+// gateway that changes the record first takes the turn. If it fails or dies, the turn is due again a minute later. Of
+// the turns that pass while no gateway runs, one is made up. Only what a schedule has made is ever removed, and only
 // after a turn has succeeded.
 package schedule
 
@@ -20,7 +20,8 @@ const (
 	keyPrefix = "schedule/"
 	format    = 1
 	minEvery  = time.Minute
-	// keptSnapshots leaves room for the next one, and for some others.
+	// keptSnapshots bounds the snapshots that a schedule keeps. It leaves room for the next one, and for those of
+	// users.
 	keptSnapshots = backend.MaxSnapshots - 16
 	keptBackups   = 10_000
 )
@@ -80,7 +81,8 @@ func decode(stored backend.Record) *record {
 	return r
 }
 
-// Set adds a schedule, which is due at once, or replaces one. ErrInvalid, ErrNotFound.
+// Set adds a schedule, which is due at once, or replaces one. It returns ErrInvalid for wrong settings, and ErrNotFound
+// for an unknown volume or target.
 func (s *Scheduler) Set(ctx context.Context, want Schedule) error {
 	if err := want.check(); err != nil {
 		return err
@@ -121,7 +123,7 @@ func (s *Scheduler) Set(ctx context.Context, want Schedule) error {
 	return err
 }
 
-// Remove removes a schedule. What it has made stays. ErrNotFound.
+// Remove removes a schedule. What it has made stays. It returns ErrNotFound if there is no such schedule.
 func (s *Scheduler) Remove(ctx context.Context, volume, target string) error {
 	defer s.Wake()
 	r, err := s.find(ctx, volume, target)
@@ -157,7 +159,8 @@ func (s *Scheduler) List(ctx context.Context) (list []Schedule, err error) {
 	return list, err
 }
 
-// ListVolume is List for one volume, or for all if it is "". ErrNotFound, ErrInvalid.
+// ListVolume is List for one volume, or for all if it is "". An unknown volume is ErrNotFound, and a snapshot is
+// ErrInvalid.
 func (s *Scheduler) ListVolume(ctx context.Context, volume string) (list []Schedule, err error) {
 	if volume == "" {
 		return s.List(ctx)
@@ -174,7 +177,7 @@ func (s *Scheduler) ListVolume(ctx context.Context, volume string) (list []Sched
 	return list, err
 }
 
-// find returns a record with only its key.
+// find looks a volume up, and returns a new record for its schedule, without settings.
 func (s *Scheduler) find(ctx context.Context, volume, target string) (*record, error) {
 	if _, _, is := backend.SplitSnapshot(volume); is {
 		return nil, fmt.Errorf("%w: name a volume, not a snapshot", backend.ErrInvalid)

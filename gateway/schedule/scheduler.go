@@ -32,9 +32,9 @@ type Snapshots interface {
 	RemoveSnapshot(ctx context.Context, name string) (backend.VolumeInfo, error)
 }
 
-// Backups is what a Scheduler needs of whoever makes backups.
+// Backups is what a Scheduler needs of the backup service.
 type Backups interface {
-	// IsLocal says whether only this machine may reach a target. ErrNotFound.
+	// IsLocal says whether only this machine may reach a target. An unknown target is ErrNotFound.
 	IsLocal(ctx context.Context, target string) (bool, error)
 	// LastScheduled says when a schedule began the newest backup of a volume in a target, by the clock of its
 	// gateway. It is zero if there is none.
@@ -81,7 +81,7 @@ func New(o Options) *Scheduler {
 	return &Scheduler{opts: o, wake: make(chan struct{}, 1), index: x, follower: records.Follow(records.FeedOf(o.Meta), keyPrefix, x.apply)}
 }
 
-// Wake says that records may have changed. Without schedules, the scheduler does not look by itself.
+// Wake says that records may have changed. Without schedules, the scheduler does not poll.
 func (s *Scheduler) Wake() {
 	waits.Wake(s.wake)
 }
@@ -102,7 +102,7 @@ func (s *Scheduler) Serve(ctx context.Context) {
 	}
 }
 
-// scan begins the turns that are due, and returns when to look again; zero for never.
+// scan starts the turns that are due, and returns when to scan again, or zero for never.
 func (s *Scheduler) scan(ctx context.Context) time.Time {
 	if s.follower.Refresh(ctx) != nil {
 		return s.opts.Now().Add(retryAfter)
@@ -125,7 +125,8 @@ func (s *Scheduler) scan(ctx context.Context) time.Time {
 	return next
 }
 
-// takeTurns takes them one after the other. It pauses if the metadata fail, as the turns stay due.
+// takeTurns runs the due turns one after the other. It pauses if the metadata fail, since the turns stay due and would
+// be retried at once.
 func (s *Scheduler) takeTurns(ctx context.Context, due []*record) {
 	for _, r := range due {
 		if !s.index.isCurrent(r) {
@@ -196,10 +197,11 @@ func (s *Scheduler) turn(ctx context.Context, r *record, v backend.VolumeInfo) {
 	if err == nil || errors.Is(err, errRetention) {
 		r.countTurn()
 	}
-	_ = s.put(ctx, r) // it was changed or removed, or the turn is repeated
+	_ = s.put(ctx, r) // this fails if the schedule was changed or removed; after other errors the turn is repeated
 }
 
-// backUp refuses to run in an old copy of the data: its stale backup would displace the ones that are needed now.
+// backUp starts a scheduled backup. It refuses if the target has a newer one that this schedule does not know. The data
+// here is then an old copy, whose backups would make the needed ones expire.
 func (s *Scheduler) backUp(ctx context.Context, r *record, v backend.VolumeInfo) error {
 	last, err := s.opts.Backups.LastScheduled(ctx, v, r.Target)
 	if err != nil {
@@ -224,7 +226,8 @@ func (s *Scheduler) backUp(ctx context.Context, r *record, v backend.VolumeInfo)
 	return err
 }
 
-// errRetention does not make a turn due again: that would add a snapshot each minute.
+// errRetention means that only the retention has failed. The turn is not retried, since that would add a snapshot each
+// minute.
 var errRetention = errors.New("the snapshot is made, but its retention has failed")
 
 func (s *Scheduler) snapshot(ctx context.Context, v backend.VolumeInfo, keep Keep) error {

@@ -14,7 +14,8 @@ import (
 // sparedKey names the record that lists, with spaces between them, the snapshots that users have named like a schedule's.
 func sparedKey(id backend.VolumeID) string { return fmt.Sprint("spared-snapshots/", uint64(id)) }
 
-// Spare makes sure that no schedule takes a user's VOLUME@SNAPSHOT for its own. Call it before the snapshot is made.
+// Spare records that a user's VOLUME@SNAPSHOT is not a schedule's, even if it is named like one, so that retention
+// leaves it alone. Call it before the snapshot is made.
 func (s *Scheduler) Spare(ctx context.Context, name string) error {
 	if timeInName(backend.VolumeInfo{Name: name}).IsZero() {
 		return nil

@@ -12,8 +12,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/ordered"
 )
 
-// index is a gateway's copy of the tasks, without those that only a newer gateway understands. It answers each
-// question without a look at the other tasks. A record in it is replaced, but never changed.
+// index is a gateway's copy of the task records, without those that only a newer gateway understands. Its sorted sets
+// answer each query without scanning all tasks. A record in it may be replaced, but is never modified.
 type index struct {
 	// queues says whether a task only waits for a free slot of this gateway.
 	queues  func(*record) bool
@@ -21,9 +21,12 @@ type index struct {
 
 	mu    sync.Mutex // guards all below
 	byKey map[string]*record
-	// Each task is in one of these three. They are by queue and age, by age, and by the time of the end.
+	// Invariant: each task of byKey is in exactly one of these three sets. queued is sorted by queue and age, active by
+	// age, and ended by the time of the end.
 	queued, active, ended *ordered.Set[*record]
+	// byResource has the tasks with a Resource, and byNeeds those with Needs, each sorted by that field.
 	byResource, byNeeds   *ordered.Set[*record]
+	// troubled has the tasks with an Error or a Trouble.
 	troubled              *ordered.Set[*record]
 }
 
@@ -40,7 +43,7 @@ func newIndex(queues func(*record) bool, queueOf func(*record) string) *index {
 	}
 }
 
-// apply is that of records.Follow.
+// apply is the callback for records.Follow. It brings the index up to date with changed records.
 func (x *index) apply(changed []backend.Record) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -110,7 +113,8 @@ func (x *index) mayFail() []*record {
 	return slices.Concat(x.troubled.All(), x.active.All())
 }
 
-// unfinished returns the tasks that have not ended, oldest first, but only the first few of each queue.
+// unfinished returns the tasks that have not ended, oldest first. Of the waiting tasks of each queue, it returns only
+// the first ofQueue.
 func (x *index) unfinished(ofQueue int) []*record {
 	x.mu.Lock()
 	defer x.mu.Unlock()

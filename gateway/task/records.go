@@ -17,8 +17,8 @@ import (
 // waitPoll is how often Wait looks at a task, which another gateway may have.
 const waitPoll = 250 * time.Millisecond
 
-// Start records a task. It runs as soon as a gateway has room for it. ErrExists for an ID that is taken,
-// ErrBusy for a Resource that is.
+// Start records a task. It runs as soon as a gateway has room for it. It returns ErrExists if the ID is taken, and
+// ErrBusy if another task has the Resource.
 func (r *Runner) Start(ctx context.Context, spec Spec) (Task, error) {
 	if err := r.CheckFree(ctx, spec.Resource); err != nil {
 		return Task{}, err
@@ -42,7 +42,7 @@ func (r *Runner) Start(ctx context.Context, spec Spec) (Task, error) {
 	return rec.Task, err
 }
 
-// CheckFree returns why Start would refuse a task with that Resource, or nil.
+// CheckFree returns the error with which Start would refuse a task with that Resource, or nil.
 func (r *Runner) CheckFree(ctx context.Context, resource string) error {
 	if r.opts.ReadOnly {
 		return fmt.Errorf("this gateway is %w, and runs no tasks", backend.ErrReadOnly)
@@ -89,7 +89,7 @@ func (r *Runner) Errors(ctx context.Context) (map[string]string, error) {
 	return errorOf, err
 }
 
-// Wait returns a task when it has ended, or as it is after timeout. ErrNotFound.
+// Wait returns a task when it has ended, or as it is after timeout. An unknown id is ErrNotFound.
 func (r *Runner) Wait(ctx context.Context, id string, timeout time.Duration) (Task, error) {
 	for late := time.Now().Add(timeout); ; {
 		rec, err := r.get(ctx, id)
@@ -106,8 +106,8 @@ func (r *Runner) Wait(ctx context.Context, id string, timeout time.Duration) (Ta
 	}
 }
 
-// Cancel asks a task to stop, and to remove what it has made. One that is nearly done may still succeed.
-// ErrNotFound; ErrInvalid if it has ended otherwise.
+// Cancel asks a task to stop, and to remove what it has made. One that is nearly done may still succeed. It returns
+// ErrNotFound for an unknown id, and ErrInvalid if the task has already succeeded or failed.
 func (r *Runner) Cancel(ctx context.Context, id string) (Task, error) {
 	rec, err := r.edit(ctx, id, func(rec *record) error {
 		if rec.State.Ended() && rec.State != Cancelled {
@@ -123,7 +123,8 @@ func (r *Runner) Cancel(ctx context.Context, id string) (Task, error) {
 	return rec.Task, nil
 }
 
-// current adds the progress that is not stored yet. left is closed when this gateway next leaves a task.
+// current returns the task of a record, with the progress that is not stored yet. left is closed when the next run on
+// this gateway ends.
 func (r *Runner) current(rec *record) (t Task, left <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -20,12 +20,13 @@ const handBackTimeout = time.Second
 
 var errLost = errors.New("another gateway has taken the task over")
 
-// Run is a task in the gateway that has claimed it. Methods may be called concurrently.
+// Run is a task that this gateway has claimed. Methods may be called concurrently.
 type Run struct {
 	runner  *Runner
 	claimed *record // never changes
 	log     *slog.Logger
-	// cancel ends the work. lose ends the cleaning up too.
+	// cancel stops the work, after which Undo runs. lose also stops Undo; it is called when this gateway no longer owns
+	// the task.
 	cancel, lose context.CancelFunc
 	seat         seat // guarded by the runner's slots
 
@@ -65,8 +66,8 @@ func (r *Run) Save(ctx context.Context, checkpoint any) error {
 	return nil
 }
 
-// HandOver gives the task to the gateway of that name, and ends the context of this run. If that gateway does
-// not take it, any other does after the silence.
+// HandOver gives the task to the gateway of that name, and ends the context of this run. If that gateway does not take
+// it, any other does after OwnerTimeout.
 func (r *Run) HandOver(ctx context.Context, owner string) error {
 	err := r.update(ctx, func(rec *record) {
 		rec.Owner, rec.Claim, rec.Trouble = owner, "", fmt.Sprintf("waits for %q, which has the volume; if that one stays silent, another gateway takes over", owner)
@@ -77,7 +78,7 @@ func (r *Run) HandOver(ctx context.Context, owner string) error {
 	return err
 }
 
-// Progress tells people how many bytes are done. It does no IO.
+// Progress reports how many bytes are done, for display. It does no IO.
 func (r *Run) Progress(position, total int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -87,8 +88,8 @@ func (r *Run) Progress(position, total int64) {
 	}
 }
 
-// Working is Progress for work whose position may stand still for long although all is well. It also ends the trouble
-// of an earlier attempt.
+// Working is like Progress, for work whose position may stay the same for a long time without any fault. It always
+// clears the trouble of an earlier attempt.
 func (r *Run) Working(position, total int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -146,7 +147,8 @@ func (r *Run) renew(ctx context.Context) {
 	}
 }
 
-// execute takes the task to its end, unless owned ends first.
+// execute runs the task to its end, and stores the outcome. owned ends when this gateway loses the task or stops.
+// wanted also ends when the task is cancelled.
 func (r *Run) execute(owned, wanted context.Context) {
 	r.log.Info("task running", "position", r.claimed.Position)
 	end := r.outcome(owned, wanted)
@@ -174,7 +176,7 @@ func (r *Run) execute(owned, wanted context.Context) {
 	r.log.Info("task left to the next gateway")
 	ctx, cancel := timing.Within(context.WithoutCancel(owned), r.runner.meta, handBackTimeout)
 	defer cancel()
-	_ = r.update(ctx, func(rec *record) { rec.State, rec.Claim = Waiting, "" }) // else others wait for the silence
+	_ = r.update(ctx, func(rec *record) { rec.State, rec.Claim = Waiting, "" }) // if this fails, others wait for OwnerTimeout
 }
 
 // outcome does the work, or undoes it. What it returns counts only while owned has not ended.
@@ -203,7 +205,8 @@ func (r *Run) outcome(owned, wanted context.Context) Task {
 		return end
 	}
 	err := r.retry(owned, func() error {
-		// First the record, so that no gateway goes on with what is half undone. A full disk needs the Undo first.
+		// Store the error first, so that no gateway resumes work that is half undone. On a full disk, Undo runs even if
+		// that fails, because it frees space.
 		err := r.update(owned, func(rec *record) { rec.Error, rec.Cause = end.Error, end.Cause })
 		if err != nil && !errors.Is(err, backend.ErrNoSpace) {
 			return err
@@ -217,7 +220,7 @@ func (r *Run) outcome(owned, wanted context.Context) Task {
 	return end
 }
 
-// work holds a slot for one attempt only, so that a task in trouble does not hold up the others.
+// work makes one attempt. It holds a slot only during that attempt, so that a failing task does not block the others.
 func (r *Run) work(ctx context.Context, kind Kind) (json.RawMessage, error) {
 	if !kind.Urgent {
 		if err := r.runner.slots.await(ctx, &r.seat); err != nil {

@@ -20,7 +20,8 @@ const (
 	// KeepEnded is how long a task is listed after its end, at least. The newest keepCount stay longer.
 	KeepEnded = 10 * time.Minute
 	keepCount = 100
-	// queueDepth waiting tasks of each queue are tried in one scan, as other gateways may claim the first ones meanwhile.
+	// queueDepth is how many waiting tasks of each queue one scan tries, since other gateways may claim the first ones
+	// meanwhile.
 	queueDepth = 64
 )
 
@@ -53,7 +54,8 @@ type Runner struct {
 	// follower keeps index up to date.
 	follower *records.Follower
 	index    *index
-	// firstSeen says since when Serve knows a version of a record. No two records have the same.
+	// firstSeen has, by record version, when Serve first saw that version. Versions are unique across records. Only the
+	// goroutine of Serve uses it.
 	firstSeen map[uint64]time.Time
 	ended     func(context.Context, Task) // may be nil
 	runs      sync.WaitGroup
@@ -95,7 +97,7 @@ func (r *Runner) queueOf(rec *record) string {
 // Register adds a kind of work, before Serve. Tasks of unknown kinds are left to other gateways.
 func (r *Runner) Register(name string, kind Kind) { r.kinds[name] = kind }
 
-// Wake says that records may have changed. While all tasks have ended, the runner does not look by itself.
+// Wake says that records may have changed. While all tasks have ended, the runner does not poll.
 func (r *Runner) Wake() {
 	waits.Wake(r.wake)
 }
@@ -116,7 +118,8 @@ func (r *Runner) Serve(ctx context.Context) {
 	}
 }
 
-// scan looks at the tasks that may need this gateway, and says whether some may not have ended.
+// scan claims the tasks that this gateway can run, and deletes expired records. It reports whether any task may be
+// unfinished, in which case the caller scans again soon.
 func (r *Runner) scan(ctx context.Context) (unfinished bool) {
 	if r.follower.Refresh(ctx) != nil {
 		r.firstSeen = nil // the owners could not renew either
@@ -184,5 +187,5 @@ func (r *Runner) claim(ctx context.Context, rec *record) {
 	})
 }
 
-// OnEnd has ended called after each task that ends on this gateway. Call it before Serve.
+// OnEnd sets a function that is called after each task that ends on this gateway. Call it before Serve.
 func (r *Runner) OnEnd(ended func(context.Context, Task)) { r.ended = ended }

@@ -9,24 +9,27 @@ import (
 )
 
 const (
-	// perQueue tasks of one queue work at a time, and inAll in a gateway, which has clients to serve too.
+	// perQueue bounds the running tasks of one queue, and inAll those of a gateway. That bounds the memory that tasks
+	// take from a gateway that also serves clients.
 	perQueue = 2
 	inAll    = 8
-	// maxStalled tasks may keep their buffers without a slot, while what they depend on hangs.
+	// maxStalled bounds the tasks that keep their buffers without a slot, while what they depend on hangs.
 	maxStalled = 8
 	// idleAfter is how long Run.Idle keeps the slot of its task.
 	idleAfter = 500 * time.Millisecond
 )
 
-// slots counts the tasks that work.
+// slots limits how many tasks run at once.
 type slots struct {
 	mu               sync.Mutex // guards the fields below, and every seat
+	// taken counts the seats with queued set, by queue. Invariant: taken[queue] <= perQueue.
 	taken            map[string]int
+	// working and stalled count the seats with these flags. Invariant: working <= inAll, stalled <= maxStalled.
 	working, stalled int
 	freed            waits.Broadcast
 }
 
-// seat says where one task is counted. A task that may work is both queued and working.
+// seat records in which counters of slots one task is counted. A task may run only while it is both queued and working.
 type seat struct {
 	queue                    string
 	queued, working, stalled bool
@@ -34,7 +37,7 @@ type seat struct {
 
 func newSlots() *slots { return &slots{taken: map[string]int{}} }
 
-// take lets a task work, and does not wait.
+// take gives a task a slot if one is free, and reports whether it did.
 func (s *slots) take(t *seat) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -128,11 +131,11 @@ func (r *Run) Idle(ctx context.Context, step func() error) error {
 	return r.runner.slots.await(ctx, &r.seat)
 }
 
-// Stalled says, during Kind.Run, that the work stands still for a reason, which people see as the task's Trouble. Other
-// tasks get its slot. Stalled returns false if too many stalled tasks keep their buffers already. Then Kind.Run must
-// return, to be tried again.
+// Stalled reports, during Kind.Run, that the work is blocked. The reason is shown as the task's Trouble, and other
+// tasks get its slot. Stalled returns false if too many stalled tasks already keep their buffers. Kind.Run must then
+// return, and is retried later.
 //
-// A reason of nil says that the work goes on. The task then takes a slot again if one is free, so repeat that call.
+// A nil reason means that the work continues. The task takes a slot again only if one is free, so repeat that call.
 func (r *Run) Stalled(reason error) (mayWait bool) {
 	text := ""
 	if reason != nil {

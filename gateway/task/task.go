@@ -52,7 +52,7 @@ type Kind struct {
 
 // Spec describes a new task.
 type Spec struct {
-	// ID is for gateways that may start the same task, of which one succeeds. "" is a random one.
+	// ID may be set if several gateways might start the same task, so that only one succeeds. "" chooses a random ID.
 	ID   string
 	Kind string
 	// Subject tells people what it works on.
@@ -70,7 +70,7 @@ type Spec struct {
 	Local bool
 }
 
-// Task is what everybody may know of a task.
+// Task is the public part of a task's record, without its arguments and checkpoint.
 type Task struct {
 	ID       string `json:"id"`
 	Kind     string `json:"kind"`
@@ -89,14 +89,14 @@ type Task struct {
 	// Error is why it fails, and Cause the class of that: see ErrorOf.
 	Error string `json:"error,omitempty"`
 	Cause string `json:"cause,omitempty"`
-	// Cancel: somebody has asked to cancel it.
+	// Cancel means that somebody has asked to cancel it.
 	Cancel  bool            `json:"cancel,omitempty"`
 	Result  json.RawMessage `json:"result,omitempty"`
 	Created time.Time       `json:"created"`
 	Ended   time.Time       `json:"ended,omitzero"`
 }
 
-// Stopping says whether the task was cancelled or has failed, and only its Undo is left to do.
+// Stopping reports whether the task was cancelled or has failed, and only its Undo is left to do.
 func (t Task) Stopping() bool { return !t.State.Ended() && (t.Cancel || t.Error != "") }
 
 // record is a task as it is stored.
@@ -162,5 +162,5 @@ type failure struct {
 func (e *failure) Error() string { return e.text }
 func (e *failure) Unwrap() error { return e.cause }
 
-// Again marks an error that may pass by itself, so that the task is tried again.
+// Again marks an error as temporary, so that the task is retried.
 func Again(err error) error { return &failure{text: err.Error(), cause: backend.ErrUnreachable} }

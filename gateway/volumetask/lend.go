@@ -15,7 +15,7 @@ import (
 
 const (
 	kindLend = "temporary-snapshot"
-	// openWithin is how long a lent snapshot waits for its borrower to open it. A borrower that is slower finds it gone.
+	// openWithin is how long a temporary snapshot waits for its reader to open it. After that it is removed.
 	openWithin = 10 * time.Second
 	// lendRoom is the free space that a lent snapshot of a large volume needs, so that the volume's writers can go on.
 	lendRoom = 1 << 30
@@ -28,8 +28,9 @@ type lendArgs struct {
 	Snapshot string           `json:"snapshot"`
 }
 
-// LendSnapshot makes a snapshot of a volume for a reader that opens it at once, and removes it when it is done. A task
-// removes it otherwise. The task is recorded first, so no crash of the reader or of the gateway leaves the snapshot behind.
+// LendSnapshot makes a temporary snapshot of a volume. The reader should open it at once, and remove it when done. If
+// the reader does not, a task removes it. The task is recorded first, so that no crash of the reader or of the gateway
+// leaves the snapshot behind.
 func (s *Service) LendSnapshot(ctx context.Context, volume string) (backend.VolumeInfo, error) {
 	if err := s.gateway.CheckSnapshots("have snapshots that can be read"); err != nil {
 		return backend.VolumeInfo{}, err
@@ -59,7 +60,8 @@ func (s *Service) LendSnapshot(ctx context.Context, volume string) (backend.Volu
 	return snapshots[0], nil
 }
 
-// takeBack ends when the snapshot is gone. It removes one that nobody has open after openWithin.
+// takeBack is the task of LendSnapshot. It ends when the snapshot is gone, and after openWithin removes it as soon as
+// nobody has it open.
 func (s *Service) takeBack(ctx context.Context, run *task.Run) (any, error) {
 	var args lendArgs
 	if err := run.Load(&args, nil); err != nil {

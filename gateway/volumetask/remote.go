@@ -14,7 +14,8 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/task"
 )
 
-// These kinds differ from those of our own stores, so that a gateway without a snapshot server leaves them alone.
+// These kinds differ from those for curve-nbd's own stores, so that a gateway without a snapshot server does not claim
+// them.
 const (
 	kindRemoteSnapshot = "curve-snapshot"
 	kindRemoteClone    = "curve-clone"
@@ -80,8 +81,8 @@ func (w *remoteWork) register(kind string, rest func(context.Context, *task.Run,
 	}})
 }
 
-// undo removes the snapshot that a task has made. That of a rollback stays once it is finished, as the server may
-// replace the volume from then on, and it is the way back.
+// undo removes the snapshot that a task has made. A rollback's snapshot stays once it is complete: from then on the
+// server may replace the volume, and the snapshot is the only way back.
 func (w *remoteWork) undo(ctx context.Context, run *task.Run) error {
 	var args remoteArgs
 	var snapshotMade bool
@@ -94,7 +95,7 @@ func (w *remoteWork) undo(ctx context.Context, run *task.Run) error {
 	return nil
 }
 
-// start starts a task that makes or changes what has a name. ErrBusy while another one does.
+// start starts a task that creates or changes the named volume or snapshot. It returns ErrBusy while another task does.
 func (w *remoteWork) start(ctx context.Context, kind, name string, args remoteArgs) (task.Task, error) {
 	name = strings.TrimPrefix(name, "/")
 	resource := "content of " + name

@@ -13,8 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/text/textfile"
 )
 
-// runProcess runs a credential_process. The S3 library's version knows no quotes, no command without arguments and no
-// limits. What the program prints stays out of errors.
+// runProcess runs a credential_process. The S3 library's own implementation handles neither quotes nor a command
+// without arguments, and has no limits. The program's output is kept out of errors, since it may contain secrets.
 func runProcess(ctx context.Context, command string) (v credentials.Value, err error) {
 	var out boundedOutput
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", command)

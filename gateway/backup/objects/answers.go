@@ -16,7 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// The limits of all answers but objects. A page of a listing normally has 1000 entries.
+// These limits apply to all answers except the data of objects. A page of a listing normally has 1000 entries.
 const (
 	maxHeaderSize   = 1 << 20
 	maxErrorSize    = 64 << 10
@@ -26,13 +26,13 @@ const (
 	maxPages        = 100_000
 )
 
-// exchange is what the transport has seen of one attempt, and the library does not pass on.
+// exchange collects details of one attempt that the transport sees, but that the S3 library does not pass on.
 type exchange struct {
 	host       string
 	retryAfter time.Duration
-	// foreign: the last answer was a refusal, but not in S3's XML.
+	// foreign means that the last answer was an error, but not in S3's XML.
 	foreign bool
-	// deleteMarker: a delete has only hidden the object.
+	// deleteMarker means that a delete has only hidden the object.
 	deleteMarker bool
 	// pages has the hashes of the continuation tokens of a listing.
 	pages map[[sha256.Size]byte]bool
@@ -48,8 +48,8 @@ func exchangeOf(ctx context.Context) *exchange {
 	return &exchange{}
 }
 
-// strictTransport fails a request whose answer is not from S3, such as the error page of a proxy. The client
-// library would take it for an empty listing or a missing object, and prune would delete what backups need.
+// strictTransport fails a request whose answer is not from S3, such as the error page of a proxy. The client library
+// would mistake it for an empty listing or a missing object, and prune would delete what backups need.
 type strictTransport struct{ http.RoundTripper }
 
 func (t strictTransport) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -74,7 +74,7 @@ func (t strictTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	return answer, nil
 }
 
-// turnPage ends a listing that would go on for ever.
+// turnPage notes the continuation token of a listing, and fails a listing that would never end.
 func (e *exchange) turnPage(token string) error {
 	switch sum := sha256.Sum256([]byte(token)); {
 	case token == "":
@@ -90,7 +90,7 @@ func (e *exchange) turnPage(token string) error {
 	return nil
 }
 
-// read checks an answer that is no object, and returns its body.
+// read checks an answer that is not an object's data, and returns its body.
 func (e *exchange) read(r *http.Request, answer *http.Response) ([]byte, error) {
 	limit, refusal := int64(maxDocumentSize), answer.StatusCode >= 300
 	if refusal {

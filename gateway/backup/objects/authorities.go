@@ -54,7 +54,7 @@ func encodeCertificates(all []*x509.Certificate) string {
 	return text.String()
 }
 
-// trusting returns the system's authorities and some more.
+// trusting returns a pool with the system's authorities and the given ones, which are in PEM.
 func trusting(authorities string) *x509.CertPool {
 	pool, err := x509.SystemCertPool()
 	if err != nil {

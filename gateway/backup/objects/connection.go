@@ -9,9 +9,10 @@ import (
 )
 
 type timeouts struct {
-	// stall ends a connection on which no byte moves. A limit for whole requests would fail on slow links.
+	// stall ends a connection on which no byte has moved for so long. A limit for whole requests would fail on slow
+	// links.
 	stall time.Duration
-	// pause is before the second attempt, and doubles.
+	// pause is the wait before the second attempt. It doubles with each further one.
 	pause time.Duration
 }
 

@@ -49,7 +49,7 @@ func writeFile(path string, data []byte, call *WatchedCall) error {
 		err = os.Rename(f.Name(), path)
 	}
 	if err != nil {
-		_ = os.Remove(f.Name()) // err says more
+		_ = os.Remove(f.Name()) // err is the error to report
 		return err
 	}
 	return syncDir(dir)
@@ -126,7 +126,8 @@ func (d directory) List(ctx context.Context, dir string) (map[string]int64, erro
 	return sizes, fileError(err)
 }
 
-// checkLink refuses a dangling link. It is not empty: prune would delete what its backups need.
+// checkLink refuses a dangling symbolic link. If that passed for an empty directory, prune would delete data that its
+// backups need.
 func (d directory) checkLink(dir string) error {
 	if _, err := os.Readlink(d.path(dir)); err == nil {
 		if _, err := os.Stat(d.path(dir)); err != nil {

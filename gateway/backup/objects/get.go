@@ -21,8 +21,8 @@ func (b *bucket) Get(ctx context.Context, name string, off, length int64) (data 
 	return data, err
 }
 
-// get believes an answer that is plainly the range that it has asked for. Any other must agree with a listing,
-// because the caller takes wrong or missing bytes for damage.
+// get reads a range of an object. It trusts an answer only if that is clearly the requested range. Any other answer,
+// including 403, 404 and 416, must agree with a listing, because the caller treats wrong or missing bytes as damage.
 func (b *bucket) get(ctx context.Context, name string, off, length int64) ([]byte, error) {
 	var o minio.GetObjectOptions
 	if err := o.SetRange(off, off+length-1); err != nil {
@@ -97,8 +97,9 @@ func (b *bucket) partOf(ctx context.Context, name string, header http.Header, se
 	return p, nil
 }
 
-// checkRefusal returns errAbsent for a missing object, and nil for one that ends before off. With a policy for one
-// prefix, some servers deny access to a missing object. A cache may remember that an object was missing.
+// checkRefusal interprets a failed GET with the help of a listing. It returns errAbsent for a missing object, and nil
+// for one that ends before off. The status alone is unreliable: under a policy for one prefix, some servers answer 403
+// for a missing object, and a cache may repeat an old 404.
 func (b *bucket) checkRefusal(ctx context.Context, name string, off int64, refusal error) error {
 	answer := minio.ToErrorResponse(refusal)
 	beyondEnd := answer.StatusCode == http.StatusRequestedRangeNotSatisfiable

@@ -14,7 +14,8 @@ import (
 // abandonedTimeout is how long a call waits for an abandoned call to the same directory.
 const abandonedTimeout = 3 * time.Second
 
-// abandoned has the directories of the calls that nobody waits for, by the channel that closes at their end.
+// abandoned has the calls that are still running after their context has ended. It maps a channel, which is closed when
+// the call returns, to the call's directory.
 var abandoned sync.Map
 
 // interruptible is a directory whose calls end with their context, even if the file system hangs. No call starts while

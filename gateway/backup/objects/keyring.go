@@ -21,7 +21,7 @@ import (
 // renewalMargin is how long before their end credentials are renewed, at most.
 const renewalMargin = 5 * time.Minute
 
-// keys are never changed, so a pointer identifies them.
+// keys are immutable credentials, so they can be compared by pointer.
 type keys struct {
 	credentials.Value
 	renewAt time.Time // zero for never
@@ -89,7 +89,7 @@ func (k *keyring) fresh(ctx context.Context, refused *keys) (*keys, error) {
 	switch {
 	case err == nil:
 	case old != refused && time.Now().Before(old.Expiration):
-		v = old.Value // and another attempt later
+		v = old.Value // keep the old ones, and try again later
 	case errors.As(err, new(*exec.ExitError)): // the program has worked before, so tasks wait for it
 		return nil, fmt.Errorf("%w: the credentials of the profile %q cannot be renewed: %s", backend.ErrUnreachable, k.where.Profile, oneLine(err.Error()))
 	case k.where.InstanceRole:
@@ -102,7 +102,8 @@ func (k *keyring) fresh(ctx context.Context, refused *keys) (*keys, error) {
 	return k.now.Load(), nil
 }
 
-// fetch reads only this process's own files: whoever names a location must not choose the program that runs here.
+// fetch gets new credentials. It reads only this process's own AWS files, because a client that names a location must
+// not be able to choose a program that runs here.
 func (k *keyring) fetch(ctx context.Context) (credentials.Value, error) {
 	if k.where.InstanceRole {
 		return awsconfig.InstanceRole(ctx, k.network)
@@ -122,10 +123,10 @@ func noCredentials(what string, cause error) error {
 	return fmt.Errorf("%w: %s (%s)", class, what, oneLine(cause.Error()))
 }
 
-// redact is for servers that quote the request.
+// redact removes the secrets from the text of an error, since some servers quote the request.
 func (k *keys) redact(text string) string {
 	for _, secret := range []string{k.SecretAccessKey, k.SessionToken} {
-		if len(secret) >= 8 { // a shorter one would show by the gaps in other words
+		if len(secret) >= 8 { // replacing a shorter one inside other words would reveal it
 			text = strings.ReplaceAll(text, secret, "***")
 		}
 	}

@@ -15,7 +15,7 @@ import (
 var archives = []string{"GLACIER", "DEEP_ARCHIVE"}
 
 // CheckLifecycle returns backend.ErrInvalid if a rule of the bucket deletes or archives objects of the store by their
-// age, because the newest backup may need the oldest object. A bucket that does not tell its rules passes.
+// age, because the newest backup may need the oldest object. A bucket whose rules cannot be read passes.
 func CheckLifecycle(ctx context.Context, s Store) error {
 	b := bucketOf(s)
 	if b == nil {
@@ -35,7 +35,8 @@ func CheckLifecycle(ctx context.Context, s Store) error {
 	return nil
 }
 
-// takesAway says whether a rule makes current objects below a prefix unreadable. Ours have no tags.
+// takesAway says whether a rule makes current objects below a prefix unreadable. Rules for tags do not apply, since
+// backups have none.
 func takesAway(rule lifecycle.Rule, prefix string) bool {
 	filter := rule.RuleFilter
 	ruled := rule.Prefix + filter.Prefix + filter.And.Prefix // a rule has one of them

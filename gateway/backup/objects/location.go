@@ -14,7 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// Location says where a store is, and how to get in.
+// Location has the address of a store, and the credentials for it.
 type Location struct {
 	// URL is s3://BUCKET/PREFIX, or the absolute path of a directory. The other fields are for S3.
 	URL string `json:"url"`

@@ -18,12 +18,13 @@ type Lookup struct {
 	NoProfile bool
 	// CAFile is "" for $AWS_CA_BUNDLE, or that of the profile.
 	CAFile string
-	// Warn, if set, is told of settings that cannot be read, and that the caller has not asked for.
+	// Warn, if set, is called for settings that cannot be read, unless the caller has asked for them, which makes that
+	// an error.
 	Warn func(error)
 }
 
 // Complete fills the empty fields of an S3 location from the files of the AWS tools. For credentials, it may run the
-// profile's program or assume its role. ErrInvalid, ErrDenied, ErrUnreachable.
+// profile's program or assume its role. Errors wrap ErrInvalid, ErrDenied or ErrUnreachable.
 func (l *Location) Complete(ctx context.Context, from Lookup) error {
 	optional := func(err error, needed bool) error {
 		if err != nil && needed {

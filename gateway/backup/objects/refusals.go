@@ -83,7 +83,7 @@ func classify(err error, seen *exchange) error {
 	return errors.New("S3 refuses the request")
 }
 
-// causeOfCode returns nil for a code that does not tell the cause.
+// causeOfCode returns the cause for an S3 error code, or nil if the code does not identify one.
 func causeOfCode(code string) error {
 	switch code {
 	case minio.NoSuchKey:

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// attempts is how often a request is made before the caller learns of the trouble.
+	// attempts is how often a request is tried before its error is returned.
 	attempts = 5
 	// maxRetryAfter bounds the wait that a server may ask for, in units of the first pause.
 	maxRetryAfter = 50
@@ -42,7 +42,7 @@ func (b *bucket) setRoute(region string, lookup minio.BucketLookupType) error {
 	}
 	client, err := minio.NewCore(b.endpoint.Host, &minio.Options{
 		Creds: credentials.New(b.keyring), Secure: b.endpoint.Scheme == "https", Region: region, BucketLookup: lookup,
-		Transport: strictTransport{watchedTransport{b.transport}}, MaxRetries: 1, // do repeats, also when the body of an answer breaks off
+		Transport: strictTransport{watchedTransport{b.transport}}, MaxRetries: 1, // bucket.do retries instead, also when the body of an answer breaks off
 	})
 	if err != nil {
 		return fmt.Errorf("%w: %w", backend.ErrInvalid, err)
@@ -53,8 +53,9 @@ func (b *bucket) setRoute(region string, lookup minio.BucketLookupType) error {
 	return nil
 }
 
-// reroute follows a refusal that names the bucket's region, or demands virtual hosts. It says whether it has.
-// If a region is refused and no other is named, the library asks for it: that of a profile may be for another server.
+// reroute switches the client after a refusal that names the bucket's region or demands virtual hosts, and reports
+// whether it did. If the region is refused and no other is named, the region is cleared, so that the library looks it
+// up: a profile's region may be meant for another server.
 func (b *bucket) reroute(used *route, cause error, region string) bool {
 	switch {
 	case cause == errRegion && region != used.region && regexp.MustCompile(`^[\w-]{0,64}$`).MatchString(region):

@@ -34,7 +34,7 @@ type bucket struct {
 	transport    *http.Transport
 	keyring      *keyring
 	route        atomic.Pointer[route]
-	// hidesOnly: a delete has left the object as an old version.
+	// hidesOnly is set once a delete has left an object behind as an old version.
 	hidesOnly atomic.Bool
 }
 
@@ -54,6 +54,8 @@ func openS3(l Location, p timeouts) (Store, error) {
 
 func (b *bucket) key(name string) string { return path.Join(b.prefix, name) }
 
+// Put verifies each upload, because a server may acknowledge an object that it has not kept. It compares size and ETag,
+// which costs a second request, and reads the object back if they differ.
 func (b *bucket) Put(ctx context.Context, name string, data []byte) error {
 	sum := md5.Sum(data)
 	return b.do(ctx, "put", name, func(ctx context.Context) error {
@@ -66,7 +68,7 @@ func (b *bucket) Put(ctx context.Context, name string, data []byte) error {
 		if err == nil && info.Size == int64(len(data)) && strings.EqualFold(info.ETag, hex.EncodeToString(sum[:])) {
 			return nil
 		}
-		// Servers that encrypt have other ETags, so only the data can tell.
+		// With encryption such as SSE-KMS, the ETag is not the MD5, so read the object back.
 		stored, err := b.get(ctx, name, 0, int64(len(data))+1)
 		if errors.Is(err, errAbsent) || err == nil && !bytes.Equal(stored, data) {
 			return errNotStored
@@ -89,7 +91,8 @@ func (b *bucket) subdirs(ctx context.Context, dir string) ([]string, error) {
 	return firstElements(found), err
 }
 
-// list is List for the names with some beginning. Unless it is recursive, it has "NAME/" for a whole directory.
+// list is like List, for the names that start with beginning. Unless it is recursive, it returns "NAME/" for a whole
+// directory.
 func (b *bucket) list(ctx context.Context, dir, beginning string, recursive bool) (sizes map[string]int64, err error) {
 	err = b.do(ctx, "list", dir, func(ctx context.Context) error {
 		sizes, err = b.listOnce(ctx, b.key(dir)+"/", beginning, recursive)

@@ -1,9 +1,10 @@
 package objects
 
-// This file finds the backup places that do not answer.
+// This file detects backup places that do not answer.
 //
-// A place hangs when a call to it has made no progress for silenceTimeout. It stays hung between the attempts of whoever
-// waits for it, until it answers or nobody waits any more. All methods may be called concurrently, and do no IO.
+// A backup place is hung when a call to it has made no progress for silenceTimeout. It stays hung between the retries
+// of its users, until it answers or has no users left. The fsync of a directory shows no progress, so a slow one counts
+// as a hang while it lasts. All methods may be called concurrently, and do no IO.
 
 import (
 	"cmp"
@@ -15,13 +16,13 @@ import (
 	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
-// silenceTimeout is how long a call may make no progress before its place counts as hung.
+// silenceTimeout is how long a call may make no progress before its backup place counts as hung.
 var silenceTimeout = onset.WaitLimit(problem.BackupPlaceHung)
 
-// PlaceID identifies a place.
+// PlaceID identifies a backup place.
 type PlaceID struct{ Endpoint, URL string }
 
-// SilenceWatch has the places that somebody waits for. Its zero value is ready for use.
+// SilenceWatch tracks the backup places that are in use. Its zero value is ready for use.
 type SilenceWatch struct {
 	// silent has the calls under way, and since when calls have ended without an answer.
 	silent onset.Board[PlaceID, struct{}]
@@ -36,7 +37,7 @@ type watchedPlace struct {
 	users  int
 }
 
-// Hold keeps what is known of a place until release is called, once. target is its name, or "".
+// Hold keeps the state of a backup place until release is called, which must happen once. target is its name, or "".
 func (ps *SilenceWatch) Hold(id PlaceID, target string) (release func()) {
 	ps.addUsers(id, target, 1)
 	return func() { ps.addUsers(id, "", -1) }
@@ -55,13 +56,13 @@ func (ps *SilenceWatch) addUsers(id PlaceID, target string, n int) {
 	}
 }
 
-// Hangs reports whether a place is hung.
+// Hangs reports whether a backup place is hung.
 func (ps *SilenceWatch) Hangs(id PlaceID) bool {
 	_, hangs := ps.silent.Get(id)
 	return hangs
 }
 
-// HungPlace is a place that does not answer.
+// HungPlace is a backup place that does not answer.
 type HungPlace struct {
 	PlaceID
 	// Target is the name of the place, "" if it has none.
@@ -69,7 +70,7 @@ type HungPlace struct {
 	Since  time.Time
 }
 
-// Hung lists the places that are hung, in any order.
+// Hung lists the backup places that are hung, in any order.
 func (ps *SilenceWatch) Hung() (all []HungPlace) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -79,7 +80,7 @@ func (ps *SilenceWatch) Hung() (all []HungPlace) {
 	return all
 }
 
-// WatchedCall is one call to a place. The methods of a nil WatchedCall do nothing.
+// WatchedCall is one call to a backup place. The methods of a nil WatchedCall do nothing.
 type WatchedCall struct {
 	places *SilenceWatch
 	id     PlaceID
@@ -107,7 +108,7 @@ func WatchedCallOf(ctx context.Context) *WatchedCall {
 	return c
 }
 
-// Answered notes that the place has answered, be it with a refusal or with a part of its answer.
+// Answered notes that the backup place has answered. A refusal or a partial answer counts too.
 func (c *WatchedCall) Answered() {
 	if c != nil {
 		c.wait.Progress()
@@ -116,7 +117,7 @@ func (c *WatchedCall) Answered() {
 }
 
 // Sent notes that data has gone out. That is progress, but it does not end a hang, because the kernel takes the first
-// bytes of every new attempt even if the place reads none.
+// bytes of every new attempt even if the server reads none.
 func (c *WatchedCall) Sent() {
 	if c != nil && time.Since(c.wait.Since()) < silenceTimeout {
 		c.wait.Progress()
@@ -126,7 +127,7 @@ func (c *WatchedCall) Sent() {
 // unanswered notes that the call gives up before silenceTimeout is over, because an earlier call still hangs.
 func (c *WatchedCall) unanswered() {
 	if c != nil {
-		defer c.places.Hold(c.id, "")() // which forgets this again if nobody waits any more
+		defer c.places.Hold(c.id, "")() // the release drops the entry again if there are no other users
 		c.places.silent.FailSince(problem.BackupPlaceHung, c.id, struct{}{}, c.wait.Since())
 	}
 }

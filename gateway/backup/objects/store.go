@@ -1,8 +1,8 @@
-// Package objects keeps named objects in a directory or in an S3 bucket. It uses four plain verbs, which
-// every server that imitates S3 gets right.
+// Package objects keeps named objects in a directory or in an S3 bucket. It uses four plain verbs, which every server
+// that imitates S3 gets right.
 //
-// Errors wrap those of package backend. ErrUnreachable may pass by itself; all others need somebody to act.
-// No error has a secret in it.
+// Errors wrap those of package backend. ErrUnreachable may be temporary; all others need somebody to act. No error has
+// a secret in it.
 package objects
 
 import (
@@ -17,10 +17,10 @@ const MaxListing = 4 << 20
 
 // Store has objects, whose names are paths. Methods may be called concurrently.
 type Store interface {
-	// Put stores an object durably. Nobody sees a part of it under its name. A crash may leave an object whose
-	// name goes on with TemporaryMark.
+	// Put stores an object durably. Nobody sees a part of it under its name. A crash may leave an object whose name has
+	// TemporaryMark and a suffix appended.
 	Put(ctx context.Context, name string, data []byte) error
-	// Get returns length bytes from off on, or fewer if the object ends. ErrNotFound.
+	// Get returns length bytes from off on, or fewer if the object ends. A missing object is ErrNotFound.
 	Get(ctx context.Context, name string, off, length int64) ([]byte, error)
 	// List returns the sizes of all objects below dir, by their names within it.
 	List(ctx context.Context, dir string) (map[string]int64, error)
@@ -33,7 +33,7 @@ type Store interface {
 // TemporaryMark is in the names of objects that are being written.
 const TemporaryMark = "~"
 
-// Open checks a location, and does no IO. ErrInvalid.
+// Open checks a location and returns its store, or ErrInvalid. It does no IO.
 func Open(l Location) (Store, error) {
 	if l.IsDir() {
 		return interruptible{directory(l.URL)}, nil

@@ -10,15 +10,15 @@ type Retention string
 
 // A store that frees space at once has the Retention "".
 const (
-	// Versioned: a deleted object stays as an old version.
+	// Versioned means that a deleted object stays as an old version.
 	Versioned Retention = "versioned"
-	// Locked: and the bucket has object lock, so that versions may be impossible to delete for a time.
+	// Locked means that the bucket also has object lock, so that versions may be impossible to delete for a time.
 	Locked Retention = "locked"
 )
 
 const retentionTime = 5 * time.Second
 
-// RetentionOf asks a bucket for its settings. If it does not tell, only the answers to earlier deletes count.
+// RetentionOf asks a bucket for its settings. If they cannot be read, it goes by the answers to earlier deletes.
 func RetentionOf(ctx context.Context, s Store) Retention {
 	b := bucketOf(s)
 	if b == nil {

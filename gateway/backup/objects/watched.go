@@ -68,7 +68,8 @@ func (t watchedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		r.Body = watchedBody{r.Body, call.Sent}
 	}
 	answer, err := t.RoundTripper.RoundTrip(r)
-	// A failure that comes at once shows that the place does not hang. A late one is a timeout, here or in a proxy.
+	// A failure that comes at once shows that the backup place does not hang. A late one is a timeout, here or in a
+	// proxy.
 	failed := err != nil || answer.StatusCode >= http.StatusInternalServerError
 	if failed && (r.Context().Err() != nil || time.Since(began) >= silenceTimeout) {
 		return answer, err

@@ -13,7 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// An Image keeps 16 MiB of frames, and as much in the indexes of 16 GiB. It has fetchesAtOnce under way.
+// An Image caches 16 MiB of frames, and about as much again for the indexes of 16 GiB. Each cache runs up to
+// fetchesAtOnce fetches.
 const (
 	keptFrames    = 128
 	keptIndexes   = 64
@@ -55,7 +56,7 @@ func (i *Image) Read(ctx context.Context, data []byte, off int64) error {
 	return reads.Wait()
 }
 
-// frame counts from the beginning of the volume. It returns nil for one of zeros.
+// frame returns the frame with this number, counted from the start of the volume, or nil if it has only zeros.
 func (i *Image) frame(ctx context.Context, number int64) ([]byte, error) {
 	x, err := i.index(ctx, number/regionFrames)
 	e, has := x[int(number%regionFrames)]
@@ -110,7 +111,7 @@ func (i *Image) Empty(off, end int64) bool {
 	return true
 }
 
-// cache fetches a value once for all who want it, and keeps the latest.
+// cache keeps the most recently used values. Concurrent callers that want the same value share one fetch.
 type cache[V any] struct {
 	kept    *lru.Cache[int64, V]
 	flights singleflight.Group
@@ -136,7 +137,7 @@ func (c *cache[V]) get(ctx context.Context, key int64, fetch func() (V, error)) 
 				return fetched, nil
 			}
 		}
-		if ctx.Err() != nil { // the others have not given up
+		if ctx.Err() != nil { // other callers that share this fetch must retry
 			err = fmt.Errorf("%w: a fetch was interrupted: %v", backend.ErrUnreachable, err)
 		}
 		return nil, err

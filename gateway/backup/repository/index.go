@@ -28,7 +28,7 @@ type index map[int]entry
 
 func (x index) frames() []int { return slices.Sorted(maps.Keys(x)) }
 
-// encode leaves region.Index to the caller.
+// encode returns the encoded index and its region. The caller must set region.Index.
 func (x index) encode() (data []byte, g region) {
 	g = region{Frames: int64(len(x)), Uses: map[string]int64{}}
 	for _, e := range x {

@@ -19,7 +19,7 @@ const (
 	regionFrames = 2048
 	regionSize   = regionFrames * frameSize
 	packSize     = 16 << 20
-	// maxManifestSize is enough for 32 TiB of data that does not compress.
+	// maxManifestSize bounds a manifest. It is enough for 32 TiB of data that does not compress.
 	maxManifestSize = 512 << 20
 )
 
@@ -46,7 +46,7 @@ type Manifest struct {
 	Regions map[int64]region `json:"regions"`
 	Packs   map[string]pack  `json:"packs"`
 	// Stored has the ascending ranges, in whole chunks, outside of which the snapshot had only holes. It is nil if that
-	// is unknown. A restore only looks ranges up in it, so a wrong one leads nowhere.
+	// is unknown. A restore only looks offsets up in it, so it needs no validation.
 	Stored []Range `json:"stored,omitzero"`
 }
 
@@ -119,7 +119,8 @@ func (m *Manifest) has(p place) bool {
 	return p.Offset >= 0 && p.Length > 0 && p.Length <= m.Packs[p.Pack].Size-p.Offset
 }
 
-// decodeManifest returns nil for anything that would lead out of the volume, a pack or the repository.
+// decodeManifest returns nil for a manifest that is malformed, or refers to anything outside the volume, its packs or
+// the repository.
 func decodeManifest(data []byte) *Manifest {
 	m := &Manifest{}
 	ok := json.Unmarshal(data, m) == nil && m.Regions != nil && m.Packs != nil && patterns().series.MatchString(m.Series) &&
@@ -154,7 +155,8 @@ func (r *Repository) putManifest(ctx context.Context, object string, m *Manifest
 	return int64(len(data)), r.store.Put(ctx, object, append(data, sumOf(data)...))
 }
 
-// getBounded reads a manifest. Before it takes the memory for a large one, it checks that it ends within the limit.
+// getBounded reads a manifest. Before it allocates the memory for a large one, it checks that the object is within
+// maxManifestSize.
 func (r *Repository) getBounded(ctx context.Context, object string) ([]byte, error) {
 	data, err := r.store.Get(ctx, object, 0, packSize)
 	if err != nil || len(data) < packSize {

@@ -12,9 +12,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// Backups are ordered by era, then by ID, which begins with the time of the snapshot. The era is 0
-// and not written as long as the clock only goes forward. A backup begins the next era if it is
-// newer than one with a later time.
+// A backup's ID begins with the time of its snapshot. One date in the future would mislead "latest", retention and the
+// choice of the next base. Snapshot ids cannot replace the time, since they go back when metadata are restored.
+//
+// So backups are ordered by era, and then by ID, which needs only a listing. The era is 0, and not written, as long as
+// the clock only goes forward. A new backup that would sort before an older one begins the next era, with the suffix
+// -e1, -e2 and so on. A list of several volumes shows later eras last.
 const eraMark = "-e"
 
 // parts returns the time at which the backup began, in base 36, and its era.
@@ -31,7 +34,7 @@ func (f Ref) era() int {
 	return era
 }
 
-// inEra is for a Ref of era 0.
+// inEra returns f, which must be of era 0, in the given era.
 func (f Ref) inEra(era int) Ref {
 	if era > 0 {
 		id, _ := strings.CutSuffix(f.ID, scheduledMark)
@@ -62,7 +65,7 @@ func (r *Repository) NextRef(ctx context.Context, series string, s Snapshot, sch
 		if err != nil && !isLost(err) {
 			return ref, err
 		}
-		// Ids count up: those of volumes, and those of the snapshots of a volume.
+		// IDs of volumes, and of the snapshots of a volume, only increase, so they show which snapshot is newer.
 		fresh = err == nil && sameCluster(last.Series, series) && isNewer(s, m.Snapshot)
 	}
 	if fresh {
@@ -82,8 +85,8 @@ func isNewer(a, b Snapshot) bool {
 	return cmp.Or(cmp.Compare(volumeA, volumeB), cmp.Compare(versionA, versionB)) > 0
 }
 
-// checkNewest refuses the last of refs if it is dated in the future, and another one is of a later
-// snapshot. Programs that knew no eras have left such backups.
+// checkNewest refuses the last of refs if it is dated in the future, and another one is of a later snapshot. Such
+// backups can come from releases without eras.
 func (r *Repository) checkNewest(ctx context.Context, refs []Ref) error {
 	last, now := refs[len(refs)-1], time.Now()
 	if !last.Time().After(now) {

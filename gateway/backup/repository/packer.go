@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// uploadsAtOnce packs are on their way while the next one is filled.
+// uploadsAtOnce bounds the packs that are being uploaded while the next one is filled.
 const uploadsAtOnce = 3
 
 // packer fills packs and uploads them. One goroutine uses it, and calls wait in the end.
@@ -64,7 +64,7 @@ func (p *packer) upload(ctx context.Context) {
 	})
 }
 
-// flush makes all durable, and returns the packs since the last flush.
+// flush uploads the present pack and waits for all uploads. It returns the packs that were stored since the last flush.
 func (p *packer) flush(ctx context.Context) (map[string]pack, error) {
 	if len(p.data) > 0 {
 		p.upload(ctx)

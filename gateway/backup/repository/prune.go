@@ -21,7 +21,7 @@ func (r *Repository) Remove(ctx context.Context, ref Ref) error {
 	return r.store.Delete(ctx, ref.object())
 }
 
-// Series lists those that have packs.
+// Series lists the series that have packs.
 func (r *Repository) Series(ctx context.Context) ([]string, error) {
 	all, err := objects.Subdirs(ctx, r.store, packDir)
 	slices.Sort(all)
@@ -85,7 +85,8 @@ func (c *Catalog) Backups(series string) []Ref {
 	return slices.SortedFunc(slices.Values(c.backups[series]), compareRefs)
 }
 
-// Garbage is that of Repository, if no Write of the series was under way from before the Catalog was made.
+// Garbage is like Repository.Garbage. Its result is valid if no Write of the series was running at any time since just
+// before the Catalog was made.
 func (c *Catalog) Garbage(ctx context.Context, series string) (Garbage, error) {
 	packs, err := c.repo.store.List(ctx, packObject(series, ""))
 	if err != nil {
@@ -110,11 +111,11 @@ func (c *Catalog) garbageAmong(ctx context.Context, series string, packs map[str
 	return garbage, nil
 }
 
-// spare takes what a backup needs out of packs.
+// spare deletes from the map packs all entries that a backup needs.
 func (r *Repository) spare(ctx context.Context, ref Ref, packs map[string]int64) error {
 	m, err := r.Manifest(ctx, ref)
 	switch {
-	case errors.Is(err, backend.ErrNotFound): // removed just now, or a fault of the store: only a new listing tells
+	case errors.Is(err, backend.ErrNotFound): // just removed, or a fault of the store; only a new listing shows which
 		return fmt.Errorf("backup %s is listed, but %w", ref.ID, backend.ErrUnreachable)
 	case errors.Is(err, backend.ErrChecksum):
 		return fmt.Errorf("%w, so it is unknown what backup %s needs: remove it with `backup rm`", err, ref.ID)

@@ -84,7 +84,8 @@ func (x index) spans() (spans []*span) {
 	return spans
 }
 
-// open returns nil for a frame that is damaged. data is what the store has of the span.
+// open decodes one frame of the span, or returns nil if it is damaged. data is what the store has returned for the
+// span.
 func (s *span) open(with sealer, data []byte, e entry) []byte {
 	from := e.Offset - s.Offset
 	if from+e.Length > int64(len(data)) {

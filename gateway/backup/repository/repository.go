@@ -15,7 +15,7 @@ const (
 	format        = 1
 	configName    = "curve-backup.json"
 	maxConfigSize = 4096
-	// KeySize is that of a key, which has to be random: it is no password.
+	// KeySize is the length of a key, in bytes. A key must be random, since it is not stretched like a password.
 	KeySize = 32
 )
 
@@ -23,20 +23,20 @@ const (
 type Repository struct {
 	store objects.Store
 	key   []byte // empty without encryption
-	// checkpointBytes of work may be repeated after a crash, and the rest of a region.
+	// checkpointBytes is the amount of work between two checkpoints, which are made only at the ends of regions.
 	checkpointBytes int64
 	report          func(Use)
 }
 
-// config follows from the key alone, so gateways that create it at once write the same.
+// config depends only on the key, so gateways that create it at the same time write the same bytes.
 type config struct {
 	Format   int    `json:"format"`
 	Cipher   string `json:"cipher,omitempty"`
 	KeyCheck []byte `json:"key_check,omitempty"`
 }
 
-// Open checks that the store has a repository with this key. If it has none, create makes one.
-// ErrNotFound, ErrDenied.
+// Open checks that the store has a repository with this key. If it has none, Open makes one if create is set, and
+// otherwise returns ErrNotFound. A wrong key is ErrDenied.
 func Open(ctx context.Context, store objects.Store, key []byte, create bool) (*Repository, error) {
 	if len(key) != 0 && len(key) != KeySize {
 		return nil, fmt.Errorf("%w: a key of %d bytes: it needs %d", backend.ErrInvalid, len(key), KeySize)
@@ -85,7 +85,8 @@ func (r *Repository) checkConfig(data []byte) error {
 	return fmt.Errorf("%w; delete it, the backups do not need it", damaged(configName))
 }
 
-// withoutConfig lets the manifests check the key, so that one lost object does not lose all backups.
+// withoutConfig handles a store without a config object. It checks the key against the manifests instead, so that one
+// lost object does not lose all backups.
 func (r *Repository) withoutConfig(ctx context.Context, create bool) error {
 	refs, err := r.List(ctx)
 	if err != nil {
@@ -105,7 +106,7 @@ func (r *Repository) withoutConfig(ctx context.Context, create bool) error {
 	return nil
 }
 
-// ErrEmpty is the backend.ErrNotFound of a place that has no repository yet.
+// ErrEmpty is the backend.ErrNotFound of a backup place that has no repository yet.
 var ErrEmpty = fmt.Errorf("%w: there are no backups in this place: it has no %s", backend.ErrNotFound, configName)
 
 func damaged(object string) error {
@@ -117,7 +118,8 @@ func isLost(err error) bool {
 	return errors.Is(err, backend.ErrChecksum) || errors.Is(err, backend.ErrNotFound)
 }
 
-// twice repeats a read that finds something lost: that may have happened on the way, not in the store.
+// twice repeats a read that finds an object damaged or missing, because the fault may be in the network and not in the
+// store.
 func twice[T any](read func() (T, error)) (T, error) {
 	found, err := read()
 	if isLost(err) {

@@ -14,6 +14,9 @@ import (
 
 // A backup has no frames of zeros. But on some releases of CurveBS, zeros last only where they were written. So the
 // manifest says which chunks the snapshot had stored, and a restore there writes those as a whole.
+//
+// The list is an optional field that is never taken from the previous manifest, so a release that does not know it
+// cannot leave a wrong one. Without it, a restore writes all chunks.
 const (
 	chunkSize   = curvefit.Chunk
 	chunkFrames = chunkSize / frameSize
@@ -65,7 +68,7 @@ func (m *Manifest) storedBefore(end int64) (n int64) {
 	return n
 }
 
-// readChunks is readFrames for whole chunks, in which all else is zeros.
+// readChunks is like readFrames, but passes whole chunks to use, with zeros where the backup has no frame.
 func (r *Repository) readChunks(ctx context.Context, m *Manifest, n int64, x index, use copier.Use) (lost []Range, err error) {
 	var mu sync.Mutex // guards lost
 	chunks, ctx := errgroup.WithContext(ctx)

@@ -23,7 +23,7 @@ type Finding struct {
 	Objects []string
 	// Damage is empty if the manifest is damaged, or only bytes that the backup does not need.
 	Damage Damage
-	// Unmarked says why the damage could not be noted in the store. Then the next backup does not mend it.
+	// Unmarked says why the damage could not be marked in the store. In that case the next backup does not repair it.
 	Unmarked error
 }
 
@@ -38,7 +38,7 @@ func (f Finding) String() string {
 	return text
 }
 
-// verifier reads what several backups share only once.
+// verifier checks backups, and reads objects that several of them share only once.
 type verifier struct {
 	*Repository
 	data     bool
@@ -51,8 +51,8 @@ type verifier struct {
 	done, total int64
 }
 
-// Verify checks the manifests and indexes, and that all packs are there. With data it checks every byte.
-// It marks damaged packs, so that the next backup does without them.
+// Verify checks the manifests and indexes, and that all packs are there. With data it checks every byte. It marks
+// damaged packs, so that the next backup does not refer to them.
 func (r *Repository) Verify(ctx context.Context, refs []Ref, data bool, progress func(position, total int64)) (findings []Finding, err error) {
 	v := &verifier{Repository: r, data: data, progress: progress, sizes: map[string]map[string]int64{}, indexes: map[place]bool{}, bad: map[string]bool{}}
 	for _, ref := range refs {
@@ -83,8 +83,9 @@ func (r *Repository) Verify(ctx context.Context, refs []Ref, data bool, progress
 // rereadCycle is the time in which Reread reads each pack once.
 const rereadCycle = 30 * 24 * time.Hour
 
-// Reread reads the packs of a backup whose turn is after from, and not after to. The turn of a pack follows from its
-// name, so no record of the last one is needed. It marks damaged packs as Verify does, and then returns backend.ErrChecksum.
+// Reread checks those packs of a backup that are due in the interval (from, to]. A pack's time within rereadCycle
+// follows from the hash of its name, so the last check need not be recorded. It marks damaged packs as Verify does, and
+// then returns backend.ErrChecksum.
 func (r *Repository) Reread(ctx context.Context, m *Manifest, from, to time.Time) (found error) {
 	for name, p := range m.Packs {
 		shift := time.Duration(binary.BigEndian.Uint64(sumOf([]byte(name))) % uint64(rereadCycle))
@@ -127,7 +128,7 @@ func (v *verifier) backup(ctx context.Context, ref Ref) (Finding, error) {
 			continue
 		}
 		f.Objects = append(f.Objects, packObject(m.Series, name))
-		// A listing shows a pack that is missing or has another size.
+		// A pack that is missing or has the wrong size needs no mark, since a listing shows that.
 		if _, marked := v.sizes[m.Series][name+damagedMark]; !marked && f.Unmarked == nil && v.sizes[m.Series][name] == m.Packs[name].Size {
 			f.Unmarked = v.markDamaged(ctx, m.Series, name)
 		}

@@ -36,8 +36,8 @@ type WritePoint struct {
 	Base  *Snapshot `json:"base"`
 }
 
-// MayCommit says whether all data of a snapshot was sent. Then a put of the manifest may be under way, even after
-// Write has given up.
+// MayCommit reports whether all data of a snapshot was uploaded. The upload of the manifest may then be in flight, even
+// after Write has returned an error.
 func (p WritePoint) MayCommit(of Snapshot) bool { return p.Draft != "" && p.Next*regionSize >= of.Size }
 
 // writer turns the manifest of the last backup into that of the new one, region by region.
@@ -100,7 +100,8 @@ func (w *writer) beginAnew(ctx context.Context, of Snapshot) error {
 	return err
 }
 
-// choosePacks avoids those that are lost, large ones that are two thirds unused, and crowds of small ones.
+// choosePacks selects the packs whose live frames are uploaded again: lost packs, large ones that are two thirds
+// unused, and groups of small ones.
 func (w *writer) choosePacks(ctx context.Context) (err error) {
 	if w.avoid, err = w.lostPacks(ctx); err != nil {
 		return err
@@ -119,8 +120,8 @@ func (w *writer) choosePacks(ctx context.Context) (err error) {
 	return nil
 }
 
-// crowd small packs of a similar size are sent again as one. Otherwise every backup of a quiet volume would make all
-// later manifests longer.
+// crowd is the number of small packs of a similar size at which they are uploaded again as one. Otherwise every backup
+// of a quiet volume would make all later manifests longer.
 const crowd = 16
 
 func (w *writer) avoidCrowds() {
@@ -199,8 +200,8 @@ func (w *writer) chooseBlockSize(ctx context.Context) error {
 	return nil
 }
 
-// checkpoint comes before commit too. So a gateway that has lost the task can only commit what its
-// successor commits as well.
+// checkpoint uploads the pending packs and a draft manifest, and saves the position. It also runs right before commit,
+// and fails in a gateway that has lost the task. So a former owner can only commit the same manifest as its successor.
 func (w *writer) checkpoint(ctx context.Context) error {
 	stored, err := w.packer.flush(ctx)
 	if err != nil {
@@ -241,6 +242,6 @@ func (w *writer) commit(ctx context.Context) error {
 
 func (w *writer) dropDraft(ctx context.Context, name string) {
 	if name != "" {
-		_ = w.store.Delete(ctx, packObject(w.ref.Series, name)) // or Prune does
+		_ = w.store.Delete(ctx, packObject(w.ref.Series, name)) // otherwise Prune deletes it
 	}
 }

@@ -13,14 +13,15 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 )
 
-// batchFrames are read, hashed and compressed side by side.
+// batchFrames is how many frames are read, hashed and compressed in parallel.
 const batchFrames = 16
 
 var zeros [frameSize]byte
 
 func isZero(data []byte) bool { return bytes.Equal(data, zeros[:len(data)]) }
 
-// writeRegion updates region n of the manifest. found has changed or, without w.changes, is allocated.
+// writeRegion updates region n of the manifest. found has the frames that have changed or, if w.changes is nil, those
+// that are allocated.
 func (w *writer) writeRegion(ctx context.Context, n int64, found frameSet) error {
 	before := w.m.Regions[n]
 	mend := before.usesAny(w.avoid)
@@ -65,14 +66,15 @@ func (w *writer) writeRegion(ctx context.Context, n int64, found frameSet) error
 	return nil
 }
 
-// frame is one on its way into a pack. Its buffers are used again.
+// frame is a frame that is being prepared for a pack. Its buffers are reused.
 type frame struct {
 	plain, compressed []byte
 	sum               frameSum
 	zero, same        bool
 }
 
-// writeFrames sends those that differ from their entries in x, and updates x.
+// writeFrames reads the frames with these numbers, adds to the packs those that differ from their entries in x, and
+// updates x.
 func (w *writer) writeFrames(ctx context.Context, n int64, numbers []int, x index) error {
 	var reads errgroup.Group
 	for i, number := range numbers {
