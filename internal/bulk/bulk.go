@@ -1,9 +1,9 @@
 // Package bulk gives a large write one buffer and one checksum pass on each replica.
 //
 // Read receives the write, and computes the CRC-32C of each 4 KiB block while that block is in the processor's cache.
-// Blocks are counted from the end, because the payload is the last field of a client's frame and of a raft entry.
-// The checksum of each raft message follows from these sums. If the write ends on a block boundary of its chunk,
-// they are also the sums of its places and of the chunk's table.
+// Blocks are counted from the end, because the payload is the last field of a client's frame and of a raft entry. The
+// checksum of each raft message follows from these sums. If the write ends on a block boundary of its chunk, they are
+// also the sums that its places on disk and the chunk's checksum table need.
 //
 // Raft passes on only a []byte, so a buffer is recognised by the address of its last byte. The functions accept any
 // other slice too. The garbage collector frees a buffer. Only Prepend may change it.
@@ -36,7 +36,7 @@ type buffer struct {
 	size  int
 	// sums are the checksums of the last blocks.
 	sums []uint32
-	// taken: Prepend has put a header into the buffer.
+	// taken means that Prepend has put a header into the buffer.
 	taken bool
 }
 

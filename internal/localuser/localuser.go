@@ -1,5 +1,5 @@
 // Package localuser asks the kernel which user of this machine has the other end of a connection, and admits only root,
-// the user of this process and the members of given groups. Whoever cannot be identified is refused.
+// the user of this process and the members of given groups. A peer that cannot be identified is refused.
 package localuser
 
 import (

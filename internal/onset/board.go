@@ -1,4 +1,4 @@
-// Package onset knows since when things have been failing.
+// Package onset tracks how long things have been failing.
 //
 // Code that meets a failure notes it on a Board, and code that lists problems asks the Board. How long a failure must
 // last to be listed, and when it expires, depends only on the kind of problem: see the table in kinds.go.

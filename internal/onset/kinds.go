@@ -10,7 +10,8 @@ import (
 type rule struct {
 	// failing is how long failures must have gone on, and waiting how long a call must have made no progress.
 	failing, waiting time.Duration
-	// expiry, unless 0, ends the listing that long after the last failure. Whoever still fails has tried again by then.
+	// expiry, unless 0, ends the listing that long after the last failure. A caller that still fails will have tried
+	// again by then.
 	expiry time.Duration
 }
 

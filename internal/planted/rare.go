@@ -2,10 +2,9 @@ package planted
 
 // This file lets the cluster simulation see into the product, and does nothing without the build tag planted.
 //
-// A simulation that passes says nothing about code that it never ran. So a branch that only an unusual fault
-// reaches is marked as a RarePath, and a campaign fails if too few of its seeds reach it. Likewise, a checker that
-// never fails may be blind. So a mended fault stays in the code as a Bug, which a test plants to see that the
-// simulation finds it.
+// A simulation that passes says nothing about code that it never ran. So a branch that only an unusual fault reaches is
+// marked as a RarePath, and a campaign fails if too few of its seeds reach it. Likewise, a checker that never fails may
+// be blind. So a fixed fault stays in the code as a Bug, which a test plants to see that the simulation finds it.
 
 // RarePath is a marked branch. Declare it as a package variable beside the code, so that it is known even if it is
 // never reached.

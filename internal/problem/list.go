@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	// maxListed problems of one server are sent, and each of their texts up to maxText bytes.
+	// maxListed bounds the problems that a server sends, and maxText the bytes of each of their texts.
 	maxListed = 32
 	maxText   = 1024
 	// maxEncoded bounds an encoded list, in bytes.

@@ -148,7 +148,7 @@ func (p Problem) String() string {
 	return text
 }
 
-// Sentence joins what is wrong, what it means and what helps, for places that have room for only one text.
+// Sentence joins what is wrong, what it means and what helps, for outputs that have room for only one text.
 func (p Problem) Sentence() string {
 	text := p.What
 	if p.Means != "" {

@@ -1,10 +1,8 @@
-// Package process starts programs that outlive the one that starts them, and knows them
-// again later.
+// Package process starts programs that outlive their parent, and finds them again later.
 //
-// An ID names a process for ever. It can be stored in a file and used by another program:
-// a later process that was given the same pid is never taken for it, and never signalled.
-// A process has ended when its last thread is gone, and with it its files, locks and ports.
-// Whether somebody has waited for it makes no difference.
+// An ID identifies a process permanently. It can be stored in a file and used by another program: a later process with
+// the same pid is never mistaken for it, and never signalled. A process has ended when its last thread is gone, and
+// with it its files, locks and ports, whether or not it has been reaped.
 package process
 
 import (
@@ -23,8 +21,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// ID names a process for ever: the kernel gives a pid to others later, but not with the
-// same start time in the same boot. The zero value names none.
+// ID identifies a process permanently. The kernel reuses a pid, but not with the same start time in the same boot. The
+// zero value identifies no process.
 type ID struct {
 	PID int `json:"pid"`
 	// StartTicks is when it started, in the kernel's clock ticks since boot.
@@ -33,11 +31,10 @@ type ID struct {
 	BootID string `json:"boot_id"`
 }
 
-// ErrEnded: the process has ended, or its pid is another's now.
+// ErrEnded means that the process has ended, or that its pid now belongs to another.
 var ErrEnded = errors.New("the process has ended")
 
-// Identify returns the ID of the process that has pid now, which the caller knows to be
-// alive. ErrEnded.
+// Identify returns the ID of the process that has pid now, or ErrEnded if there is none.
 func Identify(pid int) (ID, error) {
 	fail := func(err error) (ID, error) {
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ESRCH) {
@@ -63,13 +60,13 @@ func Identify(pid int) (ID, error) {
 	return ID{PID: pid, StartTicks: stat.Starttime, BootID: strings.TrimSpace(string(boot))}, nil
 }
 
-// ended says whether nothing of the process is left but its entry. Its first thread, for
-// which the state is, may be a zombie while others still hold its files and ports.
+// ended reports whether a process is gone except for its entry in /proc. The state is that of its first thread, which
+// may be a zombie while other threads still hold its files and ports.
 func ended(s procfs.ProcStat) bool {
 	return s.State == "X" || s.State == "Z" && s.NumThreads <= 1
 }
 
-// Alive says whether the process still runs. It does if that cannot be found out.
+// Alive reports whether the process still runs. It returns true if that cannot be determined.
 func (p ID) Alive() bool {
 	if p.PID <= 0 {
 		return false
@@ -78,8 +75,8 @@ func (p ID) Alive() bool {
 	return now == p || err != nil && !errors.Is(err, ErrEnded)
 }
 
-// WorksIn says whether dir is the working directory of the process, under whatever name. It does if that
-// cannot be found out.
+// WorksIn reports whether dir is the working directory of the process, under any name. It returns true if that cannot
+// be determined.
 func (p ID) WorksIn(dir string) bool {
 	its, err := os.Stat(fmt.Sprintf("/proc/%d/cwd", p.PID))
 	if err != nil {
@@ -89,14 +86,13 @@ func (p ID) WorksIn(dir string) bool {
 	return err != nil || os.SameFile(its, this)
 }
 
-// Signal sends a signal to that process and to no other, however soon its pid is used
-// again. ErrEnded.
+// Signal sends a signal to this process, and never to another that has reused its pid. It returns ErrEnded if the
+// process is gone.
 func (p ID) Signal(sig syscall.Signal) error {
 	if p.PID <= 0 {
 		return ErrEnded
 	}
-	// The handle is the kernel's own: looked at after it was taken, it stays with the
-	// process that was looked at.
+	// A pidfd keeps referring to one process. So open it first, and then check that the pid is still that of p.
 	handle, err := unix.PidfdOpen(p.PID, 0)
 	if errors.Is(err, unix.ESRCH) {
 		return ErrEnded
@@ -125,7 +121,7 @@ func (p ID) AwaitExit(ctx context.Context) error {
 	return waits.PollFor(ctx, func() bool { return !p.Alive() })
 }
 
-// MaxLogBytes is when a log moves aside as its program starts again; one older log is kept.
+// MaxLogBytes is the size above which a log is rotated at the next start of its program. One older log is kept.
 const MaxLogBytes = 64 << 20
 
 // Child is a process that this one has started.
@@ -137,10 +133,9 @@ type Child struct {
 	ExitCode int
 }
 
-// Start starts a program that outlives this one: in a session of its own, so that neither
-// Ctrl-C nor the end of the terminal reaches it, with its output appended to logPath, and
-// without this program's settings. Variables in env are for the program unless this one's
-// environment has them already.
+// Start starts a program that outlives this one. It runs in a session of its own, so that neither Ctrl-C nor a hang-up
+// reaches it. Its output is appended to logPath. It inherits this program's environment without the CURVE_ settings,
+// and also gets those variables of env that it does not inherit.
 func Start(program string, args []string, dir, logPath string, env ...string) (*Child, error) {
 	log, err := OpenLog(logPath)
 	if err != nil {
@@ -149,14 +144,14 @@ func Start(program string, args []string, dir, logPath string, env ...string) (*
 	defer log.Close()
 	cmd := exec.Command(program, args...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, log, log
-	cmd.Env = append(env, withoutSettings(os.Environ())...) // the last of a name counts
+	cmd.Env = append(env, withoutSettings(os.Environ())...) // the last value of a variable wins
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
 	exited := make(chan struct{})
 	c := &Child{Exited: exited}
-	// Until somebody waits for it, its pid is its own, even if it has ended.
+	// The pid cannot be reused before the child is reaped, even if it has exited.
 	c.ID, err = Identify(cmd.Process.Pid)
 	if errors.Is(err, ErrEnded) {
 		c.ID, err = ID{PID: cmd.Process.Pid}, nil // without a boot id it names no running process
@@ -172,7 +167,7 @@ func Start(program string, args []string, dir, logPath string, env ...string) (*
 	return c, err
 }
 
-// OpenLog opens a log to append to, and begins another where it has become long.
+// OpenLog opens a log for appending, and first rotates it if it is larger than MaxLogBytes.
 func OpenLog(path string) (*os.File, error) {
 	if info, err := os.Stat(path); err == nil && info.Size() > MaxLogBytes {
 		if err := os.Rename(path, path+".old"); err != nil {

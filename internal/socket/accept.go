@@ -14,15 +14,16 @@ import (
 
 var pause = timing.Backoff{First: time.Millisecond, Last: 100 * time.Millisecond}
 
-// passing are the errors of accept(2) that concern one connection or a shortage, beside those that Go calls temporary.
+// passing are the temporary errors of accept(2) that Go does not call temporary. They concern one connection or a
+// shortage.
 var passing = []syscall.Errno{
 	syscall.ENOBUFS, syscall.ENOMEM, syscall.EPERM, syscall.EPROTO, syscall.ENOPROTOOPT, syscall.EOPNOTSUPP,
 	syscall.ENETDOWN, syscall.ENETUNREACH, syscall.EHOSTDOWN, syscall.EHOSTUNREACH, syscall.ENONET,
 }
 
-// Accept returns the next connection, or the error of a listener that is closed or broken. It waits out all other errors,
-// such as a lack of file descriptors: the clients that are served go on, and some will leave. waits, unless nil, gets
-// the first of these.
+// Accept returns the next connection, or the error of a listener that is closed or broken. It retries after all other
+// errors, such as a lack of file descriptors, since connected clients are still served and some will leave. The
+// function waits, unless nil, is called with the first such error.
 func Accept(l net.Listener, waits func(error)) (net.Conn, error) {
 	for n := 0; ; n++ {
 		conn, err := l.Accept()

@@ -1,10 +1,12 @@
-// Package socket reads and writes the connections between the processes of a cluster, with few system
-// calls and few wake-ups.
+// Package socket reads and writes the connections between the processes of a cluster, with few system calls and few
+// wake-ups.
 //
-// A Conn writes many buffers together, with or without TLS. It can also write without waiting for the
-// peer. So the goroutine that has a message sends it, and wakes a writer only if the socket is full.
+// A Conn writes many buffers together, with or without TLS. It can also write without waiting for the peer. So the
+// goroutine that has a message sends it, and wakes a writer only if the socket is full.
 //
 // Split lets two protocols share a port. Seal and Shutdown also serve the gateway's own listeners.
+//
+// Accept is the accept loop of all servers, and Peer identifies the client of a unix socket.
 package socket
 
 import "net"

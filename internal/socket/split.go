@@ -8,8 +8,8 @@ import (
 )
 
 const (
-	// firstWords is how long a connection may take to say what it is for, and maxSilent how many
-	// may be silent at the same time.
+	// firstWords is how long a connection may take to send its first bytes. maxSilent bounds the connections that have
+	// not sent them yet.
 	firstWords = 5 * time.Second
 	maxSilent  = 1024
 )
@@ -33,11 +33,12 @@ type splitter struct {
 	life context.Context
 	end  context.CancelCauseFunc
 
+	// mu guards open.
 	mu   sync.Mutex
 	open int // parts that are not closed
 }
 
-// part is the listener of one of both.
+// part is the listener for one of the two protocols.
 type part struct {
 	*splitter
 	conns  chan net.Conn

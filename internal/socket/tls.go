@@ -33,8 +33,8 @@ func NewTLS(c net.Conn, side func(net.Conn, *tls.Config) *tls.Conn, config *tls.
 	return &TLS{Conn: side(below, config), below: below}
 }
 
-// Close implements net.Conn. It sends no alert, which could wait for a peer that hangs: our protocols
-// notice themselves when a message is cut.
+// Close implements net.Conn. It sends no alert, which could block on a hung peer. Our protocols detect a truncated
+// message themselves.
 func (t *TLS) Close() error { return t.below.Close() }
 
 // Peek implements Conn.
@@ -127,7 +127,7 @@ func Seal(c *tls.Conn, v [][]byte, maxRecords int) (rest [][]byte, err error) {
 // records is the connection as crypto/tls sees it.
 type records struct {
 	Conn
-	// paused: Read does not go to the socket. Only the reader uses it.
+	// paused keeps Read from reading the socket. Only the reader uses it.
 	paused bool
 	// err is why crypto/tls cannot write any more. Only the writer uses it.
 	err error

@@ -4,13 +4,13 @@ import "time"
 
 // Awake detects that an observer has not been running. After its process or machine was paused or starved, every peer
 // looks silent and every disk slow. If it blamed them, servers that resume one after the other would depose each other
-// in turn. So an observer ticks regularly, and counts against others only the time that its ticks vouch for.
+// in turn. So an observer ticks regularly, and counts a wait only as far as its ticks show that it was running.
 //
 // The zero value is ready for use by one goroutine.
 type Awake struct{ resumed, last time.Time }
 
-// Tick notes that the observer runs, and returns for how long it has since the last tick. More than gap is a pause, of
-// which only gap counts. The first tick counts as the end of a pause.
+// Tick notes that the observer runs, and returns the time since the last tick, but at most gap. A longer interval is a
+// pause. The first tick counts as the end of a pause.
 func (a *Awake) Tick(now time.Time, gap time.Duration) time.Duration {
 	step := now.Sub(a.last)
 	a.last = now

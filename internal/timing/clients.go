@@ -24,7 +24,7 @@ func (s Scale) Volume() Volume {
 type Gateway struct {
 	// Hedge is how long a call may take before the other MDS are asked who leads, and Who bounds that question.
 	Hedge, Who time.Duration
-	// Glance bounds a question whose answer the caller can do without.
+	// Glance bounds a call whose answer is optional.
 	Glance time.Duration
 	// Call bounds one attempt at one MDS. A leader that gives no answer for so long is asked to give way.
 	Call time.Duration
@@ -33,7 +33,7 @@ type Gateway struct {
 	// A standby may replace the owner of a multipath volume whose connection was broken for Gone, or that was silent for
 	// Silent. Of the time between two questions of standbys, at most Gap counts towards these.
 	Gone, Silent, Gap time.Duration
-	// Hold is how long commands wait for the next owner of a unit, from the last word of the former one.
+	// Hold is how long commands wait for the next owner of a unit, from the last message of the former one.
 	Hold time.Duration
 }
 

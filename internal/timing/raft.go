@@ -14,8 +14,8 @@ type Raft struct {
 	// Stagger is the least time between two candidates, and StandAgain that between two candidacies of one.
 	Stagger, StandAgain time.Duration
 
-	// RoundTrip is the wait for news that are only nice to have. Ask bounds a question that needs no disk, and Step one
-	// that may: a step of a transfer, a handshake, or an election. Transfer bounds a whole transfer that is in no hurry.
+	// RoundTrip is the wait for optional information. Ask bounds a question that needs no disk, and Step one that may:
+	// a step of a transfer, a handshake, or an election. Transfer bounds a whole transfer that is in no hurry.
 	RoundTrip, Ask, Step, Transfer time.Duration
 
 	// Stall is how long a disk may take for a write, and a serving leader for a commit. Standstill is a wait for a commit

@@ -41,9 +41,9 @@ func Within(ctx context.Context, meta any, d time.Duration) (context.Context, co
 	return context.WithTimeout(ctx, Of(meta).Stretch(d))
 }
 
-// Outwait makes it safe for a server that has last run with this scale to start with another. A raft member forgets its
-// promises when it ends, so it holds back votes after a start, but only for a promise of its new scale. Store the new
-// scale after Outwait, and before the member starts.
+// Outwait makes it safe for a server that last ran with scale s to start with next. A raft member forgets its promises
+// when it exits, so it holds back votes after a start, but only for the Promise of its new scale. If that is shorter,
+// Outwait sleeps for the old one. Store the new scale after Outwait, and before the member starts.
 func (s Scale) Outwait(next Scale) {
 	if next.Valid() < s.Valid() {
 		time.Sleep(max(s.Copyset().Promise, s.MDS().Promise))

@@ -1,7 +1,7 @@
 package waits
 
-// This file makes the regular work of a process fall together. To wake an idle process costs far more
-// than most of this work does, and tickers that were started at different times wake it once each.
+// This file aligns the periodic work of a process. Waking an idle process costs far more than most of this work does,
+// and tickers that were started at different times each wake it separately.
 //
 // Periods should be multiples of one another.
 

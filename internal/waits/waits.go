@@ -1,5 +1,5 @@
-// Package waits has the ways in which a goroutine waits for others, so that no package needs a timer or an interval
-// of its own for that. Plain sleeps and ticks are in internal/waits.
+// Package waits has the ways in which a goroutine waits: sleeps, ticks, polls, wake-ups, locks, and calls that may
+// hang. With these, no other package needs a timer or an interval of its own for waiting.
 package waits
 
 import (
@@ -12,7 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
-// Forever is a Nap that only a wake-up ends.
+// Forever is the duration of a Nap that only a wake-up or its context ends.
 const Forever = time.Duration(math.MaxInt64)
 
 // Nap waits for d, or until it receives from wake. It returns false if ctx ends first.
@@ -84,8 +84,8 @@ func Call(ctx context.Context, late error, call func() error) error {
 	return Answer(ctx, late, func(done func(error)) { go func() { done(call()) }() })
 }
 
-// Linger returns the context for a step that should not be left half done. It keeps the deadline of ctx, but follows a
-// cancellation only after d.
+// Linger returns the context for a step that should not be left half done. It keeps the deadline of ctx, but is
+// cancelled only d after ctx is.
 func Linger(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	late, cancel := withDeadlineOf(ctx, context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {

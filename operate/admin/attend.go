@@ -20,8 +20,8 @@ const (
 	minTimeout = 10 * time.Second
 )
 
-// Attend is Ask for work that may take longer than Timeout. The calls of ask run as a task with a progress bar. They
-// fail if the gateway gives no sign of life for Timeout, or if its storage lets it make no progress for so long.
+// Attend is like Ask, for work that may take longer than Timeout. The calls of ask run as a task with a progress bar.
+// They fail if the gateway does not answer for Timeout, or makes no progress for that long.
 func (g Gateway) Attend(ctx context.Context, kind, subject string, ask func(context.Context, *control.Client) error) error {
 	return g.attend(ctx, control.Attended{Kind: kind, Subject: subject, Timeout: max(g.Timeout, minTimeout)}, ask)
 }
@@ -29,7 +29,7 @@ func (g Gateway) Attend(ctx context.Context, kind, subject string, ask func(cont
 func (g Gateway) attend(ctx context.Context, a control.Attended, ask func(context.Context, *control.Client) error) error {
 	a.ID = fmt.Sprintf("%08x", rand.Uint32())
 	return g.Ask(ctx, func(deadline context.Context, gw *control.Client) error {
-		if _, err := gw.Serving(deadline); err != nil { // a gateway that hangs gets no work
+		if _, err := gw.Serving(deadline); err != nil { // do not start work on a gateway that hangs
 			return err
 		}
 		work, end := context.WithCancelCause(ctx)
@@ -58,7 +58,7 @@ func (g Gateway) watch(ctx context.Context, gw *control.Client, a control.Attend
 		cancel()
 		if !errors.Is(err, control.ErrUnreachable) {
 			heard = time.Now()
-		} else if time.Since(heard) >= g.Timeout { // one that shuts down takes no new calls, but finishes the work
+		} else if time.Since(heard) >= g.Timeout { // a gateway that shuts down takes no new calls, but finishes the work
 			silent(err)
 		}
 		if err == nil && t.State == string(task.Running) {

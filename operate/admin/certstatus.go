@@ -14,8 +14,8 @@ import (
 	"github.com/opencurve/curve-nbd/pki"
 )
 
-// Inspect adds to a status what the MDS does not judge: where the servers are, their certificates, dead machines and
-// gateways, and the mutes. It returns the evidence too.
+// Inspect adds to a status what the MDS does not evaluate: the servers' sites and certificates, dead machines and
+// gateways, and the mutes. It also returns the evidence.
 func Inspect(ctx context.Context, store backend.RecordStore, links *pki.Links, status topology.Status) (topology.Status, health.Evidence) {
 	var unprotected, silent []string
 	var trying sync.WaitGroup
@@ -36,8 +36,8 @@ func Inspect(ctx context.Context, store backend.RecordStore, links *pki.Links, s
 	return found, e
 }
 
-// Unprotected tries each server as a stranger would, and returns the IDs of the servers that answer, and of those
-// that neither answer nor refuse.
+// Unprotected connects to each server without TLS. It returns the IDs of the servers that answer, and of those that
+// neither answer nor refuse.
 func Unprotected(ctx context.Context, status topology.Status) (open, silent []string) {
 	if status.Err != nil {
 		return nil, nil // the operator has waited long enough

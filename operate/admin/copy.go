@@ -63,7 +63,8 @@ func (g Gateway) hasLayers(ctx context.Context) bool {
 	return curveBS == nil
 }
 
-// takesSnapshots says whether a gateway can make snapshots with a given time. It asks for that of one that cannot exist.
+// takesSnapshots reports whether a gateway can make snapshots with a given time. It finds out by setting the time of a
+// snapshot that cannot exist.
 func (g Gateway) takesSnapshots(ctx context.Context) bool {
 	return !errors.Is(g.dateSnapshot(ctx, 0, time.Time{}), backend.ErrNotSupported)
 }
@@ -145,7 +146,7 @@ func (g Gateway) fillCopy(ctx context.Context, m *moment, earlier []stage, spec 
 	return made, err
 }
 
-// advance keeps the stage that the volume has reached as a snapshot, and copies what differs in the next.
+// advance takes a snapshot of the stage that the volume has reached, and then copies the changes up to the next stage.
 func (f *filling) advance(ctx context.Context, from Gateway, reached, next stage) error {
 	made, err := CreateSnapshots(ctx, f.Gateway, []string{f.now.Name + "@" + pairing.SnapshotOf(reached.VolumeInfo).Name}, false)
 	if err != nil {

@@ -25,7 +25,7 @@ func TransferLeader(ctx context.Context, meta *remote.Meta, links *pki.Links, id
 		ConnectTimeout: 8 * time.Second, // there is only one attempt, and a busy server is not a dead one
 	})
 	defer chunks.Close()
-	if to != 0 { // the leader would wait for a dead one, and get the blame
+	if to != 0 { // otherwise the leader would wait for a dead peer, and the error would name the leader
 		if _, err := chunks.ServerStatus(ctx, to); err != nil {
 			return fmt.Errorf("%s does not answer, so it cannot lead: start it, or leave --to out: %w", to.Name(), err)
 		}
@@ -33,8 +33,7 @@ func TransferLeader(ctx context.Context, meta *remote.Meta, links *pki.Links, id
 	return chunks.TransferLeader(ctx, id, to)
 }
 
-// checkPeer fails for a copyset that does not exist, and for a chunkserver, other than
-// none, that does not hold it. backend.ErrNotFound.
+// checkPeer returns backend.ErrNotFound if the copyset does not exist, or if to is neither 0 nor one of its peers.
 func checkPeer(ctx context.Context, meta *remote.Meta, id backend.CopysetID, to backend.ServerID) error {
 	copysets, err := meta.Copysets(ctx)
 	if err != nil {
@@ -105,8 +104,8 @@ func RecoverCopyset(ctx context.Context, meta *remote.Meta, id backend.CopysetID
 	}
 }
 
-// isLedWithout says whether a copyset has a leader that does not count on the lost replicas. Of a leader that is
-// no peer, the MDS only tells that it leads.
+// isLedWithout reports whether a copyset has a leader whose voters include none of the lost replicas. If the leader is
+// not a peer, the MDS does not know its voters, and it is enough that it leads.
 func isLedWithout(c backend.CopysetInfo, lost []backend.ServerID) bool {
 	isLost := func(id backend.ServerID) bool { return slices.Contains(lost, id) }
 	r, peer := c.Replicas[c.Leader]

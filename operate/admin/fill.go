@@ -18,20 +18,20 @@ import (
 )
 
 const (
-	// partialMark and a number follow the name of a volume until it is complete, so that
-	// nobody takes half a volume for a whole one, however the command ends.
+	// partialMark and a number are appended to the name of a volume until it is complete. So a half-filled volume never
+	// has the final name, however the command ends.
 	partialMark = ".partial-"
-	// partialAge is how old such a volume is, when nobody has it open, before it counts
-	// as left behind: a command opens its volume at once.
+	// partialAge is the age from which a partial volume that nobody has open counts as left behind. A running command
+	// opens its volume at once.
 	partialAge = time.Minute
 	// closePoll is how often a gateway is asked whether it has closed a volume, which it
 	// does a moment after the last client has left.
 	closePoll = 20 * time.Millisecond
-	// closeLimit bounds that for a volume that was filled and has much to flush, idleLimit
-	// for one of somebody else, which counts as in use after that.
+	// closeLimit bounds that wait for a volume that was just filled and has much to flush. idleLimit bounds it for a
+	// volume that another client had open, which then counts as in use.
 	closeLimit = time.Minute
 	idleLimit  = 2 * time.Second
-	// replaceLimit is how long no gateway may answer while one replaces another.
+	// replaceLimit is how long the control socket may be unreachable while one gateway replaces another.
 	replaceLimit = 10 * time.Second
 )
 
@@ -49,7 +49,7 @@ type filling struct {
 	name string // when it is complete
 	now  backend.VolumeInfo
 	data *image.Export
-	// roundsUp: the size is the next one that CurveBS allows.
+	// roundsUp means that the size is rounded up to one that CurveBS allows.
 	roundsUp bool
 }
 
@@ -87,7 +87,7 @@ func (g Gateway) makeVolume(ctx context.Context, spec backend.VolumeSpec, rounds
 	if err := f.fill(ctx, fill); err != nil {
 		return v, errors.Join(orCause(ctx, err), f.remove())
 	}
-	// It is complete: a signal comes too late.
+	// The volume is complete, so a signal must not interrupt the rename.
 	v, err = f.whenClosed(context.WithoutCancel(ctx), closeLimit, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		return gw.RenameVolume(deadline, f.now.Name, f.name)
 	})
@@ -128,7 +128,8 @@ func (f *filling) grow(ctx context.Context, size int64) error {
 	return err
 }
 
-// whenClosed makes a call that a gateway refuses while it still closes the volume.
+// whenClosed repeats a call for up to limit while it returns ErrBusy, as it does while the gateway is still closing the
+// volume.
 func (g Gateway) whenClosed(ctx context.Context, limit time.Duration, ask func(context.Context, *control.Client) (backend.VolumeInfo, error)) (v backend.VolumeInfo, err error) {
 	for late := time.Now().Add(limit); ; {
 		v, err = Call(ctx, g, ask)
@@ -179,8 +180,8 @@ func Discard(ctx context.Context, gw *control.Client, name string) (backend.Volu
 	return v, err
 }
 
-// clearName removes volumes that killed commands have left half full for this name.
-// ErrExists if the name is taken, ErrBusy while another command fills a volume for it.
+// clearName removes partial volumes that killed commands have left for this name. It returns ErrExists if the name is
+// taken, and ErrBusy while another command fills a volume for it.
 func (g Gateway) clearName(ctx context.Context, name string) error {
 	return g.Ask(ctx, func(deadline context.Context, gw *control.Client) error {
 		name := strings.TrimPrefix(name, "/")
@@ -214,8 +215,8 @@ func (g Gateway) clearName(ctx context.Context, name string) error {
 	})
 }
 
-// idle returns a volume that nobody uses. ErrBusy if somebody has it open for longer than
-// a gateway takes to close it.
+// idle returns a volume once nobody uses it. It returns ErrBusy if the volume stays open for longer than a gateway
+// takes to close it.
 func (g Gateway) idle(ctx context.Context, name string) (backend.VolumeInfo, error) {
 	return g.whenClosed(ctx, idleLimit, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		v, err := gw.Volume(deadline, name)

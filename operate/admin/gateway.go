@@ -3,7 +3,7 @@
 //
 // Nothing here reads flags or prints. Remarks for the user go to Notes, and progress to a Progress. When its context
 // ends, an operation removes what it has half made, and returns the context's cause. Errors wrap the sentinels of
-// package backend, control.ErrUnreachable or usage.Err, and name options by their flags.
+// package backend, control.ErrUnreachable or plain.ErrUsage, and name options by their flags.
 package admin
 
 import (
@@ -105,7 +105,7 @@ func isUnreachable(err error) bool {
 	return errors.Is(err, control.ErrUnreachable) || errors.Is(err, backend.ErrUnreachable)
 }
 
-// open opens a volume to read and write its data. ErrBusy if another gateway has it.
+// open opens a volume to read and write its data. It returns ErrBusy if another gateway has it.
 func (g Gateway) open(ctx context.Context, volume string) (*image.Export, error) {
 	path, err := control.SocketPath(g.Address)
 	if err != nil {

@@ -6,15 +6,15 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// VolumesToGiveUp returns the ids of the volumes that an operator has named, by name or id, among those that a restore
-// of the metadata keeps. Once it is accepted, these are the volumes that it holds in the recycle bin.
+// VolumesToGiveUp resolves the names or ids that an operator has given, among the volumes that a restore of the
+// metadata keeps. After the restore is accepted, these are the volumes that it holds in the recycle bin.
 func VolumesToGiveUp(r backend.Restore, names []string) (ids []backend.VolumeID, err error) {
 	listed := map[backend.VolumeID]string{}
 	for _, n := range r.Newer {
 		listed[n.Volume] = n.Name
 	}
 	kept := r.Kept
-	if r.At.IsZero() { // Giving up the newer data of a held volume must not cost the whole volume.
+	if r.At.IsZero() { // Giving up the newer data of a held volume must not remove the whole volume.
 		kept = r.Held
 	}
 	for _, k := range kept {

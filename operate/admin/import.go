@@ -56,7 +56,7 @@ func Import(ctx context.Context, g Gateway, o ImportOptions) (v backend.VolumeIn
 			return v, fmt.Errorf("%w; %s is unchanged", orCause(ctx, err), v.Name)
 		}
 	}
-	if img.Size() == 0 { // most likely what should have made it has failed
+	if img.Size() == 0 { // most likely the program that should have produced it has failed
 		return v, fmt.Errorf("%w: the image is empty", backend.ErrInvalid)
 	}
 	curveBS, err := Call(ctx, g, CurveBSOf)
@@ -167,7 +167,7 @@ func (in importing) overwrite(ctx context.Context, name string) (backend.VolumeI
 	if err != nil && (touched || wasPartial) {
 		return v, fmt.Errorf("%w: %s now has a part of the image and the rest of its old data, and is called %s: repeat the command", orCause(ctx, err), name, partial)
 	}
-	// It is whole, with the new data or the old: a signal comes too late.
+	// The volume is consistent, with the new data or the old, so a signal must not interrupt the rename.
 	v, renamed := in.RenameWhenClosed(context.WithoutCancel(ctx), partial, name)
 	if renamed != nil {
 		renamed = fmt.Errorf("the volume is whole, but still called %s: give it its name with `volume rename`: %w", partial, renamed)

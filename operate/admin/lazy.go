@@ -84,8 +84,9 @@ func CopyLazily(ctx context.Context, from, to Gateway, name, newName, pool strin
 	return t, err
 }
 
-// pin returns the name of what keeps a source as it is now, or that of the source if its store cannot do that. On CurveBS a
-// source must have a pin, since other clients do not ask the gateway.
+// pin freezes the contents of a source with a snapshot or a clone, and returns its name. If the store cannot do that
+// and needed is false, it returns the source itself. On CurveBS a pin is needed, since other clients can write without
+// asking the gateway.
 func (g Gateway) pin(ctx context.Context, source string, needed bool) (pin string, err error) {
 	pin = lazyimport.NewPin(source)
 	if strings.Contains(pin, "@") {

@@ -88,8 +88,8 @@ func Map(ctx context.Context, g Gateway, req *controlpb.MapVolumeRequest, o MapO
 	})
 }
 
-// mapVolume asks for the device of a name. It keeps off the numbers that the table gives to other volumes, since /etc/fstab
-// may name them.
+// mapVolume asks for the device of a name. It avoids the device numbers that the table gives to other volumes, since
+// /etc/fstab may name them.
 func (n names) mapVolume(deadline context.Context, g Gateway, gw *control.Client, name curvetab.Image, req *controlpb.MapVolumeRequest) (*controlpb.Device, error) {
 	n.noteOwn(g.Notes, name)
 	if err := n.direct(name, req); err != nil {

@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// mapAllPause is between attempts at what may work later by itself, and mendPause at what somebody must mend.
+	// mapAllPause is the pause before retrying a temporary failure, and mendPause before retrying one that an operator
+	// must fix.
 	mapAllPause, mendPause = time.Second, 20 * time.Second
 )
 
@@ -71,7 +72,7 @@ type failure struct {
 	at     time.Time
 }
 
-// round tries the entries that are due. It reports whether a failure may pass.
+// round tries the entries that are due. It reports whether any failure may be temporary.
 func (m *tableMapper) round(ctx context.Context, entries []curvetab.Entry) (passing bool, err error) {
 	var failures []boot.Failure
 	for _, e := range slices.DeleteFunc(entries, func(e curvetab.Entry) bool { return m.done[e] }) {
@@ -95,7 +96,7 @@ func (m *tableMapper) round(ctx context.Context, entries []curvetab.Entry) (pass
 		}
 	}
 	if path, bad := control.SocketPath(m.g.Address); bad == nil {
-		_ = boot.Report(path, m.o.Tab, failures) // a user who is not the gateway's may not write there, and gets the error
+		_ = boot.Report(path, m.o.Tab, failures) // a user other than the gateway's may not write there, but still gets the error
 	}
 	return passing, err
 }
@@ -117,7 +118,7 @@ func comesAndGoes(err error) bool {
 }
 
 // mapEntry maps an entry unless it is mapped, and mounts it if it has a mount point. path is its device, if it has one.
-// raced says that an earlier attempt has met another command.
+// raced means that an earlier attempt has collided with another command.
 func (m *tableMapper) mapEntry(ctx context.Context, e curvetab.Entry, raced bool) (path string, err error) {
 	name, err := curvetab.ParseImage(e.Image)
 	if err != nil {

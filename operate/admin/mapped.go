@@ -34,8 +34,8 @@ func (g Gateway) absent() error {
 	return fmt.Errorf("%w: no gateway answers at %s: start one with `curve-nbd serve`, or name its socket with --control or CURVE_CONTROL", control.ErrUnreachable, g.Address)
 }
 
-// checkOrphans is for a gateway that is absent. It returns an error if the kernel has a device that may be of a
-// gateway, and that target may mean. target is a device, a volume, or "" for all.
+// checkOrphans is called when no gateway runs. It returns an error if the kernel still has a device that a gateway may
+// have left, and that matches target. target is a device, a volume, or "" for all.
 func (g Gateway) checkOrphans(target string) error {
 	asked, notDevice := kernel.ParseDevice(target)
 	link := device.LinkName(strings.TrimPrefix(target, "/"))
@@ -76,8 +76,8 @@ func connected(which func(index int, backend string) bool) (found []int, err err
 // forceTimeout is enough for a gateway to disconnect a device. After that it only waits for the device's users.
 const forceTimeout = 4 * time.Second
 
-// Release sees devices through a shutdown of the machine: those of some paths, or else those of all gateways. At any
-// other time it does nothing.
+// Release saves and disconnects devices during a shutdown of the machine: those with the given paths, or else those of
+// all gateways. At any other time it does nothing.
 func Release(ctx context.Context, g Gateway, paths []string) error {
 	if underWay, err := shutdown.UnderWay(ctx); !underWay {
 		return err

@@ -22,10 +22,10 @@ import (
 	metastore "github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// livingTimeout is how long a restore waits for an MDS of the cluster to answer: there should be none.
+// livingTimeout is how long a restore waits for an answer when it checks that no MDS of the cluster is running.
 const livingTimeout = 2 * time.Second
 
-// silentFor is how long no MDS may have answered a chunkserver before another one takes its place.
+// silentFor is how long the chunkservers must have had no answer from any MDS before a restored MDS may replace them.
 // They ask every second.
 const silentFor = 5 * time.Second
 
@@ -80,7 +80,8 @@ func (o RestoreOptions) restoreDirectory(ctx context.Context, dir string) (at ti
 	})
 }
 
-// checkAbandoned is awaitSilence for a metadata file. It names no MDS, but its chunkservers do.
+// checkAbandoned calls awaitSilence for a metadata file. The file does not name the MDS, so their addresses come from
+// the chunkservers that it lists.
 func (o RestoreOptions) checkAbandoned(ctx context.Context, state *metastore.State) error {
 	var cluster string
 	var addresses []string
@@ -136,7 +137,8 @@ func (o RestoreOptions) checkNoneLives(ctx context.Context, cluster string, memb
 	return ctx.Err() // a cancelled probe proves nothing
 }
 
-// checkCanAsk refuses where a server listens that this machine has no certificate for: it may be an MDS.
+// checkCanAsk reports whether a server listens at address. It fails if this machine has no certificate to ask that
+// server, since it may be an MDS.
 func (o RestoreOptions) checkCanAsk(ctx context.Context, address string) (listens bool, err error) {
 	asking, cancel := context.WithTimeout(ctx, livingTimeout)
 	defer cancel()
@@ -159,8 +161,8 @@ func (o RestoreOptions) checkCanAsk(ctx context.Context, address string) (listen
 	return true, fmt.Errorf("%w: an MDS of this cluster may run at %s (%v): stop it; if it is something else, use --tls off", backend.ErrBusy, address, err)
 }
 
-// isOtherServer says whether the server at an address reacts to a greeting, given that it has not answered as an MDS. Any
-// reply or a hang-up shows a live process. Silence may be an MDS that stands still.
+// isOtherServer reports whether a server that has not answered as an MDS reacts to an HTTP/2 preface. Any reply or
+// hang-up shows a live process of another kind. Silence may be a hung MDS.
 func isOtherServer(ctx context.Context, address string) bool {
 	conn, err := (&net.Dialer{Timeout: livingTimeout}).DialContext(ctx, "tcp", address)
 	if err != nil {

@@ -30,7 +30,7 @@ type moment struct {
 	of backend.VolumeInfo
 	// lent says that the snapshot was made for this copy.
 	lent bool
-	// noSnapshot is why none was made, and mark is the volume's when the copy began.
+	// noSnapshot is why no snapshot was made. mark is the volume's change mark from when the copy began.
 	noSnapshot error
 	mark       *controlpb.ChangeMark
 }
@@ -52,7 +52,8 @@ func (g Gateway) openMoment(ctx context.Context, name string) (_ *moment, err er
 	if strings.HasSuffix(m.Name, backend.HalfOverwritten) {
 		return nil, backend.ErrHalfOverwritten
 	}
-	// The volume itself is opened first, so that a snapshot gets round no refusal, such as that of an unfinished restore.
+	// Open the volume itself first, so that reading through a snapshot cannot bypass a refusal, such as that of an
+	// unfinished restore.
 	if m.data, err = g.open(ctx, m.Name); err != nil {
 		return nil, err
 	}
@@ -65,7 +66,8 @@ func (g Gateway) openMoment(ctx context.Context, name string) (_ *moment, err er
 	return m, nil
 }
 
-// hold changes from the volume to a snapshot of it, or else takes its mark.
+// hold switches from the volume to a temporary snapshot of it. If none can be made, it records the volume's change
+// mark.
 func (m *moment) hold(ctx context.Context) error {
 	snapshot, err := callSnapshots(ctx, m.gateway, "curve-snapshot", m.Name, func(deadline context.Context, gw *control.Client) (*pb.Volume, error) {
 		return gw.Layers().LendSnapshot(deadline, &pb.GetVolumeRequest{Name: []byte(m.Name)})
@@ -175,7 +177,7 @@ func (m *moment) digest(ctx context.Context) (string, error) {
 func (m *moment) close(ctx context.Context, err error) error {
 	err = cmp.Or(err, closeSource(ctx, m.data, err))
 	if m.lent {
-		// If this fails, the gateway removes the snapshot a little later.
+		// If this fails, the gateway's task removes the snapshot a little later.
 		_, _ = m.gateway.whenClosed(context.WithoutCancel(ctx), idleLimit, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 			return gw.RemoveSnapshot(deadline, m.Name)
 		})

@@ -19,8 +19,8 @@ import (
 	"github.com/opencurve/curve-nbd/operate/store"
 )
 
-// names says what the names of volumes mean at one gateway. A plain name is of the gateway's own store. A name in
-// Curve's spelling may be of any user and cluster, so two names are of one volume only if their clusters are the same.
+// names resolves the names of volumes at one gateway. A plain name refers to the gateway's own store. A name in Curve's
+// spelling may refer to any user and cluster, so two names mean the same volume only if their clusters are the same.
 type names struct {
 	Host
 	// served is nil unless the gateway's own store is CurveBS.
@@ -75,8 +75,8 @@ func (n names) clusterOf(deadline context.Context, name curvetab.Image) (string,
 	return about.ClusterID, cluster.Close()
 }
 
-// means says whether a name is that of a device's volume. The name by which the device was mapped always is, whatever
-// has become of its client.conf.
+// means reports whether a name refers to a device's volume. The name by which the device was mapped always does, even
+// if its client.conf has changed since.
 func (n names) means(deadline context.Context, name curvetab.Image, d *controlpb.Device) (bool, error) {
 	if strings.TrimPrefix(name.Volume, "/") != d.Volume || d.Image == name.String() {
 		return d.Image != "" && d.Image == name.String(), nil
@@ -100,7 +100,8 @@ func (n names) devicesOf(deadline context.Context, name curvetab.Image) (found [
 	return nil, unknown
 }
 
-// linesOf returns the test for the lines of the table that are of a device's volume. In doubt, a line is another's.
+// linesOf returns a test for the lines of the table that belong to a device's volume. A line that cannot be resolved
+// does not.
 func (n names) linesOf(deadline context.Context, d *controlpb.Device) func(curvetab.Entry) bool {
 	return func(e curvetab.Entry) bool {
 		name, err := curvetab.ParseImage(e.Image)

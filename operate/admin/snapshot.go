@@ -43,7 +43,7 @@ func CreateSnapshots(ctx context.Context, g Gateway, names []string, freeze bool
 	if err == nil {
 		return made, nil
 	}
-	for _, s := range made { // they are not what was asked for
+	for _, s := range made { // the file systems may not have stayed frozen, so remove them
 		_, failed := Call(ctx, g, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 			return gw.RemoveSnapshot(deadline, s.Name)
 		})
@@ -58,7 +58,7 @@ func StartBackup(ctx context.Context, g Gateway, volume string, freeze bool, sta
 		return callSnapshots(ctx, g, "curve-snapshot", volume, start)
 	}
 	t, err := whileFrozen(ctx, g, []string{volume}, start)
-	if err != nil && t != nil { // it is not what was asked for
+	if err != nil && t != nil { // the file systems may not have stayed frozen, so cancel it
 		_, failed := Call(ctx, g, CancelTask(t.Id))
 		err = errors.Join(err, failed)
 	}

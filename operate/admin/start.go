@@ -157,8 +157,8 @@ func startUnit(ctx context.Context, g Gateway) error {
 	return nil
 }
 
-// curveArguments returns the flags of serve that a name in Curve's spelling stands for. They beat the settings.
-// It returns nil if nothing names a CurveBS cluster, so that the gateway has volumes of its own.
+// curveArguments returns the flags of serve that a name in Curve's spelling stands for. They override the settings. It
+// returns nil if nothing names a CurveBS cluster, so that the gateway has volumes of its own.
 func (h Host) curveArguments(name curvetab.Image, controlPath string) (args []string, err error) {
 	if !name.IsCurves() {
 		return nil, nil

@@ -53,7 +53,7 @@ func Stop(ctx context.Context, g Gateway, o StopOptions) error {
 	return nil
 }
 
-// gatewayStop is enough for a gateway that drains while its cluster is away.
+// gatewayStop is how long a gateway may take to stop. It is enough for a drain while the cluster is unreachable.
 const gatewayStop = 2 * gatewayStart
 
 func checkNoDevices(ctx context.Context, g Gateway) error {

@@ -15,7 +15,7 @@ import (
 // others' devices too.
 const udevTimeout = 10 * time.Second
 
-// deviceOf follows a link, such as udev makes, to the device. What is no link stays.
+// deviceOf resolves a link below /dev, such as one that udev makes. It returns any other text unchanged.
 func deviceOf(text string) string {
 	if !strings.HasPrefix(text, "/dev/") {
 		return text

@@ -50,7 +50,7 @@ func Unmap(ctx context.Context, g Gateway, target string, o UnmapOptions) error 
 	return err
 }
 
-// notMapped has the words that curveadm looks for.
+// notMapped returns the error for a volume without a device. curveadm matches on its text.
 func notMapped(name curvetab.Image) error {
 	return fmt.Errorf("%w: %s is not mapped here", backend.ErrNotFound, name.Volume)
 }
@@ -167,7 +167,7 @@ func (g Gateway) unmapIdle(ctx context.Context, gw *control.Client, d *controlpb
 		_, err = gw.UnmapDevice(ctx, req)
 	}
 	if err == nil {
-		_ = awaitUdev(ctx) // for the links to go
+		_ = awaitUdev(ctx) // wait until udev has removed the links
 		g.Notes.add("unmapped %s from %s", plain.Name(d.Volume), d.Path)
 	}
 	return err

@@ -46,7 +46,7 @@ type Route struct {
 	Volume   string
 	ReadOnly bool
 	// Serial and BlockSize are those of a vhost-user disk, so that the guest sees the same on each front end. They are
-	// zero at a gateway of release 3.
+	// zero if the gateway does not support vhost-user.
 	Serial    string
 	BlockSize int64
 	// Socket is the path of a unix socket. If it is "", Host and Port are set.

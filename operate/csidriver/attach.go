@@ -24,7 +24,8 @@ import (
 const (
 	// leaseTimeout is how long a node waits for another one's lease, which lasts 10 s by default.
 	leaseTimeout = 20 * time.Second
-	// restartTime is how long the volume must then stay free: a gateway that is replaced closes it for a moment.
+	// restartTime is how long the volume must then stay free, because a gateway that is being replaced may close it for
+	// a moment.
 	restartTime = 2 * time.Second
 	pollEvery   = 200 * time.Millisecond
 )
@@ -51,7 +52,7 @@ func (a attachment) top() string {
 	return a.GetPath()
 }
 
-// owns says whether a mount at one of the volume's paths is of its device, or of an earlier one that is gone.
+// owns reports whether a mount at one of the volume's paths is of its device, or of an earlier device that is gone.
 func (a attachment) owns(at *media.Mount) bool {
 	return at.IsOf(a.top()) || at.IsOnNBD() && !slices.ContainsFunc(a.all, func(d *controlpb.Device) bool { return at.IsOf(d.Path) })
 }
@@ -132,7 +133,8 @@ func (n *node) detach(ctx context.Context, volume, staging string) error {
 
 // unmount removes the mount at the staging path, also from other containers, unless the volume is still published.
 func unmount(a attachment, staging string) error {
-	// The kernel would not notice a bound device node, which would later lead to another volume.
+	// The kernel does not count a bind-mounted device node as a user. After an unmap, that node could lead to another
+	// volume.
 	if at, err := publications(a, staging); err != nil || len(at) > 0 {
 		return cmp.Or(err, status.Errorf(codes.FailedPrecondition, "the volume is still mounted at %s", strings.Join(at, ", ")))
 	}

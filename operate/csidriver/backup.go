@@ -24,7 +24,8 @@ import (
 
 // A VolumeSnapshot of a class with backupTarget is a backup. The driver makes a snapshot, has the gateway back it up,
 // and reports it as ready when the backup place lists it. The snapshot then stays only as the base of the next backup.
-// The ID names nothing but the target and what the place itself records, so any cluster with that target can restore it.
+// The ID names nothing but the target and what the backup place itself records, so any cluster with that target can
+// restore it.
 
 // backupID is TARGET://VOLUME@SNAPSHOT. No volume has such a name, on any backend.
 type backupID struct{ target, volume, snapshot string }
@@ -42,7 +43,7 @@ func (b backupID) String() string                { return b.target + "://" + b.l
 func (b backupID) local() string                 { return b.volume + "@" + b.snapshot }
 func (b backupID) place() *controlpb.BackupPlace { return &controlpb.BackupPlace{Name: b.target} }
 
-// isBackupBase tells the snapshots that the driver has made for backups.
+// isBackupBase reports whether the driver has made a snapshot for a backup.
 func isBackupBase(snapshot backend.VolumeInfo) bool { return backupBases.MatchString(snapshot.Name) }
 
 var backupBases = regexp.MustCompile(`@` + backupMark + `[0-9a-f]{16}$`)
@@ -99,7 +100,7 @@ func cancelTask(ctx context.Context, g admin.Gateway, gw *control.Client, t *con
 
 // createBackup takes the next step towards a backup. Kubernetes repeats the call until the result is ready to use.
 func (c *controller) createBackup(ctx context.Context, gw *control.Client, b backupID) (*csi.Snapshot, error) {
-	last, err := backupTask(ctx, gw, b.local()) // first, or it could end between the two looks and be started again
+	last, err := backupTask(ctx, gw, b.local()) // before the listing, or the task could end in between and be started again
 	if err != nil {
 		return nil, err
 	}
@@ -145,8 +146,9 @@ func (b backupID) removeOlderBases(ctx context.Context, gw *control.Client, comp
 	return err
 }
 
-// describe gives a complete backup a size only while its snapshot is here. The place does not tell whether a LUKS
-// header is a part of it, and Kubernetes would refuse a claim that is smaller than the size.
+// describe describes a complete backup. It reports a size only while the snapshot still exists: the backup place does
+// not record whether the size includes a LUKS header, and Kubernetes would refuse a claim that is smaller than the
+// size.
 func (b backupID) describe(ctx context.Context, gw *control.Client, complete api.Backup) (*csi.Snapshot, error) {
 	taken, _ := time.Parse(time.RFC3339, complete.TakenAt) // the gateway writes that format
 	described := &csi.Snapshot{SourceVolumeId: b.volume, CreationTime: timestamppb.New(taken), ReadyToUse: true}
@@ -177,7 +179,8 @@ func (b backupID) get(ctx context.Context, gw *control.Client) (*csi.Snapshot, e
 	return b.describe(ctx, gw, complete)
 }
 
-// deleteBackup removes the backup and the driver's snapshot of it, and has the gateway free the space in the place.
+// deleteBackup removes the backup and the driver's snapshot of it, and has the gateway free the space in the backup
+// place.
 func (c *controller) deleteBackup(ctx context.Context, gw *control.Client, b backupID) error {
 	last, err := backupTask(ctx, gw, b.local())
 	if err == nil {

@@ -18,8 +18,8 @@ import (
 // mostRanges bounds the ranges in one message.
 const mostRanges = 4096
 
-// changes is the SnapshotMetadata service, which tells backup programs what to copy. They read the device of a
-// restored claim, so all offsets are those within the encryption.
+// changes is the SnapshotMetadata service, which shows backup programs what to copy. They read the device of a restored
+// claim, so all offsets are those within the encryption.
 type changes struct {
 	csi.UnimplementedSnapshotMetadataServer
 	Options

@@ -19,7 +19,8 @@ import (
 	"github.com/opencurve/curve-nbd/operate/csidriver/media"
 )
 
-// mostKept is how many snapshots the clones of one claim may keep. The rest is left for VolumeSnapshots and schedules.
+// mostKept is how many snapshots the clones of one claim may keep. The rest of the limit is left for VolumeSnapshots
+// and schedules.
 const mostKept = backend.MaxSnapshots / 2
 
 func (c creation) beginClone(ctx context.Context, gw *control.Client, name string) (backend.VolumeInfo, error) {

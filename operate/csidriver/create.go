@@ -140,7 +140,8 @@ func (c creation) checkSame(ctx context.Context, gw *control.Client, v backend.V
 	return nil
 }
 
-// hasSource is true for any clone that was flattened, which no longer knows its source.
+// hasSource reports whether v was made from the request's source. It accepts any flattened clone, which no longer knows
+// its source.
 func (c creation) hasSource(v backend.VolumeInfo) bool {
 	if _, is := c.backup(); is {
 		return v.Cloned && (v.Source == 0 || v.Source == backend.FromBackup)

@@ -18,7 +18,7 @@ func (c *controller) DeleteVolume(ctx context.Context, req *csi.DeleteVolumeRequ
 	if err := require(req, "volume_id"); err != nil {
 		return nil, err
 	}
-	// A purge that has begun should end, even if the caller has no patience for it.
+	// A purge that has begun should finish, even if the caller's deadline passes.
 	return &csi.DeleteVolumeResponse{}, ignoreMissing(c.Gateway.Ask(context.WithoutCancel(ctx), func(ctx context.Context, gw *control.Client) error {
 		return c.remove(ctx, gw, req.VolumeId)
 	}))

@@ -30,7 +30,7 @@ func (*identity) GetPluginCapabilities(context.Context, *csi.GetPluginCapabiliti
 	}}, nil
 }
 
-// Probe answers "not ready" without a gateway. The sidecars wait for that, but would exit after an error.
+// Probe answers "not ready" without a gateway. The sidecars then wait, whereas an error would make them exit.
 func (i *identity) Probe(ctx context.Context, _ *csi.ProbeRequest) (*csi.ProbeResponse, error) {
 	ready, err := admin.Call(ctx, i.Gateway, func(ctx context.Context, gw *control.Client) (bool, error) { return gw.Serving(ctx) })
 	return &csi.ProbeResponse{Ready: wrapperspb.Bool(ready && err == nil)}, nil

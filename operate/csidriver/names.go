@@ -58,7 +58,7 @@ func volumeName(directory string, req *csi.CreateVolumeRequest) string {
 	return directory + "/" + label(text, maxVolumeLabel) + "-" + hashOf(req.Name)
 }
 
-// isProvisioned tells the results of volumeName from the volumes of static PersistentVolumes.
+// isProvisioned reports whether id is a result of volumeName, and not the volume of a static PersistentVolume.
 func isProvisioned(directory, id string) bool {
 	return len(id) <= 128 && regexp.MustCompile(`^`+regexp.QuoteMeta(directory)+`/[\w.-]+-[0-9a-f]{16}$`).MatchString(id)
 }
@@ -67,12 +67,12 @@ func snapshotName(req *csi.CreateSnapshotRequest) string {
 	return snapshotMark + label(cmp.Or(req.Parameters[reservedPrefix+"volumesnapshot/name"], req.Name), maxSnapshotLabel) + "-" + hashOf(req.Name)
 }
 
-// isOurs tells the driver's snapshots from those of schedules, backups and people.
+// isOurs reports whether a snapshot is the driver's, and not one of a schedule, a backup or a user.
 func isOurs(snapshot backend.VolumeInfo) bool {
 	return strings.Contains(snapshot.Name, "@"+snapshotMark) || strings.Contains(snapshot.Name, "@"+groupMark)
 }
 
-// find looks a volume or a snapshot up. An ID that can be no name is not found either.
+// find looks a volume or a snapshot up. An ID that is not a valid name is ErrNotFound too.
 func find(ctx context.Context, gw *control.Client, id string, snapshot bool) (backend.VolumeInfo, error) {
 	v, err := gw.Volume(ctx, id)
 	if snapshot && errors.Is(err, backend.ErrNotFound) {
@@ -104,7 +104,7 @@ func ignoreMissing(err error) error {
 	return err
 }
 
-// page returns a part of a list. A token has the last name of a page, so it stays valid when that name goes.
+// page returns a part of a list. A token has the last name of a page, so it stays valid when that volume is removed.
 func page(all []backend.VolumeInfo, token string, most int32) (part []backend.VolumeInfo, next string, err error) {
 	const mark = ">"
 	last, valid := strings.CutPrefix(token, mark)

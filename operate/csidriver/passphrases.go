@@ -18,7 +18,8 @@ const passphraseDir = "/run/curve-nbd/passphrases"
 
 // passphrases keeps the passphrase of each staged volume. A publish may have to repeat the stage, and kubelet sends it
 // no passphrase. They are also in files that only the driver's user can read, so that they outlast a restart of the
-// driver. Like the Secrets that kubelet gives to pods, those files are only ever written to a tmpfs.
+// driver. Like the Secrets that kubelet gives to pods, those files are only ever written to a tmpfs. The kernel's
+// keyring is no alternative, since it would show them to any pod that runs as root.
 type passphrases struct {
 	dir   string
 	known sync.Map // by the name of the dm-crypt device

@@ -1,7 +1,11 @@
 // Package csidriver is the driver for the Container Storage Interface, beside a gateway.
 //
-// It stores nothing on a disk. The ID of a volume or a snapshot is its name at the gateway, and each call looks at the gateway and
-// the kernel for what is left to do. Devices belong to the gateway, so the driver may be killed at any time.
+// It stores nothing on a disk. The ID of a volume or a snapshot is its name at the gateway, and each call looks at the
+// gateway and the kernel for what is left to do. Devices belong to the gateway, so the driver may be killed at any
+// time.
+//
+// Volumes are mapped as Movable. Unlike the device of a plain map, such a device also fails at its gateway's next start
+// if restored metadata have forgotten its open.
 package csidriver
 
 import (

@@ -14,8 +14,8 @@ import (
 	"github.com/opencurve/curve-nbd/operate/csidriver/media"
 )
 
-// A capacity is what a pod can use, and is all that Kubernetes hears of. The size of a volume is its capacity and,
-// if it is encrypted, its LUKS header.
+// A capacity is what a pod can use, and is the only figure that Kubernetes gets. The size of a volume is its capacity
+// plus, if it is encrypted, its LUKS header.
 
 const (
 	mib             = 1 << 20

@@ -17,8 +17,8 @@ import (
 	"github.com/opencurve/curve-nbd/operate/csidriver/media"
 )
 
-// headOf tells what a volume or a snapshot holds. known is false where that cannot be read: from a snapshot of CurveBS
-// whose volume is gone, and after a restore of the metadata, when a look could fence the volume's owner.
+// headOf reports what a volume or a snapshot holds. known is false if that cannot be read: for a snapshot of CurveBS
+// whose volume is gone, and after a restore of the metadata, when a read could fence the volume's owner.
 func headOf(ctx context.Context, gw *control.Client, v backend.VolumeInfo) (_ media.Head, known bool, err error) {
 	name := v.Name
 	if v.State == backend.VolumeSnapshot {
@@ -37,8 +37,8 @@ func headOf(ctx context.Context, gw *control.Client, v backend.VolumeInfo) (_ me
 	return media.ParseHead(head.Data), true, nil
 }
 
-// checkContent refuses a source that the pods of the new claim could not use. For a head of zeros, checkZeros has the
-// last word.
+// checkContent refuses a source that the pods of the new claim could not use. A source that begins with zeros is left
+// to checkZeros.
 func (c creation) checkContent(head media.Head) error {
 	mount := c.mount()
 	switch want := mount.GetFsType(); {

@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// slowSync is above an SSD with power-loss protection, and about a hard disk without a write cache.
+	// slowSync is slower than an SSD with power-loss protection, and about as slow as a hard disk without a write
+	// cache.
 	slowSync   = 10 * time.Millisecond
 	syncRounds = 21
 	syncBudget = 2 * time.Second
@@ -75,8 +76,8 @@ func syncLatency(dir string) Finding {
 	return f
 }
 
-// timeSyncs overwrites and syncs a block, as the raft log does. The file has no name, because a server refuses a
-// data directory with a strange file in it.
+// timeSyncs overwrites and syncs a block, as the raft log does. The file has no name, because a server refuses a data
+// directory with an unknown file in it.
 func timeSyncs(dir string) (median time.Duration, err error) {
 	file, err := os.OpenFile(dir, os.O_WRONLY|unix.O_TMPFILE|unix.O_DSYNC, 0o600)
 	if err != nil {

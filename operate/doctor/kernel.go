@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/procfs"
 )
 
-// fewFiles lets a server keep the chunks of 512 GiB open.
+// fewFiles is the limit of open files below which OpenFiles warns. It lets a server keep the chunks of 512 GiB open.
 const fewFiles = 65536
 
 // NBDModule checks that the kernel can map volumes.

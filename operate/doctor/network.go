@@ -21,7 +21,7 @@ const (
 	questionTimeout = 6 * time.Second
 	// largeProbe fills several packets of any MTU.
 	largeProbe = 128 << 10
-	// maxSkew is far above what NTP leaves.
+	// maxSkew is the difference between clocks that causes a warning. NTP keeps them far closer.
 	maxSkew = 2 * time.Second
 	// parallel is how many servers are asked at once.
 	parallel = 32
@@ -113,8 +113,8 @@ func (s Server) examine(ctx context.Context, links *pki.Links, own []string) (r 
 	return append(r, found("MTU", "servers that exchange full-size packets with this machine"))
 }
 
-// stillAnswers tells the loss of large packets from a server that has stopped. It needs a new connection, because a lost
-// packet holds up all that follows it.
+// stillAnswers distinguishes the loss of large packets from a server that has stopped. It needs a new connection,
+// because a lost packet blocks everything behind it.
 func (s Server) stillAnswers(ctx context.Context, links *pki.Links) bool {
 	conn, err := endpoint.Connect(links, s.Role, s.Addresses[0])
 	if err != nil {

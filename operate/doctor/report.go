@@ -59,7 +59,7 @@ func (r Report) Of(level Level) (lines []string) {
 	return lines
 }
 
-// found returns a finding that is OK until but changes it.
+// found returns a finding of level OK. The method Finding.but turns it into a warning or a failure.
 func found(check, format string, args ...any) Finding {
 	return Finding{Check: check, Level: OK, What: fmt.Sprintf(format, args...)}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/google/renameio/v2"
 )
 
-// maxCache is above seven addresses with host names of full length.
+// maxCache bounds the file, in bytes. It is enough for seven addresses with host names of full length.
 const maxCache = 4096
 
 // CachedMDS returns the addresses that CacheMDS has written, and none if the file is missing or damaged.

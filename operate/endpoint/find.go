@@ -21,16 +21,15 @@ import (
 	"github.com/opencurve/curve-nbd/pki"
 )
 
-// Where a gateway listens for commands, and where they look for it, when neither flag nor
-// variable nor configuration file says. Root's gateway, which is systemd's too, has a
-// directory of the system. Anybody else's has one of the user's session or, where there
-// is no session (su, cron, a container), one below the user's home. Commands look into
-// all that are the user's: a session may have begun since the gateway did.
+// The default control socket is used when no flag, variable or configuration file names one. Root, and thus systemd's
+// gateway, uses systemRuntimeDir. Other users use the first usable one of $XDG_RUNTIME_DIR/curve-nbd,
+// /run/user/UID/curve-nbd and ~/.cache/curve-nbd; the last is for su, cron and containers, which have no login session.
+// Commands search all of the user's directories, because a session may have begun after the gateway started.
 
 const (
 	systemRuntimeDir  = "/run/curve-nbd"
 	controlSocketName = "control.sock"
-	// lookTimeout bounds the question whether anybody listens on a socket.
+	// lookTimeout bounds the check whether anybody listens on a socket.
 	lookTimeout = time.Second
 )
 
@@ -42,12 +41,12 @@ func RuntimeDirs() []string {
 	}
 	cache, err := os.UserCacheDir()
 	if err != nil {
-		cache = filepath.Dir(systemRuntimeDir) // which serve may not use, and says so
+		cache = filepath.Dir(systemRuntimeDir) // serve will fail there, with an error that says so
 	}
 	return userRuntimeDirs(os.Getuid(), os.Getenv("XDG_RUNTIME_DIR"), cache)
 }
 
-// userRuntimeDirs leaves out what is not the user's: su keeps its caller's variables.
+// userRuntimeDirs skips directories that the user does not own, because su keeps its caller's variables.
 func userRuntimeDirs(uid int, session, cache string) (dirs []string) {
 	for _, dir := range []string{session, filepath.Join("/run/user", strconv.Itoa(uid))} {
 		if owner, err := ownerOf(dir); err == nil && owner == uid {
@@ -70,12 +69,13 @@ func controlIn(dir string) string { return "unix:" + filepath.Join(dir, controlS
 // DefaultControl is where a gateway listens unless told otherwise.
 func DefaultControl() string { return controlIn(RuntimeDirs()[0]) }
 
-// DefaultNBD is beside a control socket, so that gateways which differ in that do not meet.
+// DefaultNBD returns the default NBD socket. It is in the directory of the control socket, so that gateways with
+// different directories do not collide.
 func DefaultNBD(controlPath string) string {
 	return "unix:" + filepath.Join(filepath.Dir(controlPath), "nbd.sock")
 }
 
-// Listening is nil if somebody listens on a unix socket.
+// Listening returns nil if somebody listens on a unix socket.
 func Listening(address string) error {
 	conn, err := net.DialTimeout("unix", strings.TrimPrefix(address, "unix:"), lookTimeout)
 	if err != nil {
@@ -84,8 +84,8 @@ func Listening(address string) error {
 	return conn.Close()
 }
 
-// WithPlaces adds to a control.ErrUnreachable where else FindControl has looked, and whether another user has a
-// gateway. Commands never use another user's gateway by themselves, except through SharedControl.
+// WithPlaces extends a control.ErrUnreachable with the other sockets that FindControl has tried, and with a hint if
+// another user has a gateway. Commands never use another user's gateway by themselves, except through SharedControl.
 func WithPlaces(err error) error {
 	if !errors.Is(err, control.ErrUnreachable) {
 		return err
@@ -123,7 +123,7 @@ func othersRuntimeDirs() []string {
 // DefaultMDS is where an MDS listens unless told otherwise.
 const DefaultMDS = "127.0.0.1:6700"
 
-// CheckMDS refuses what can be no address.
+// CheckMDS returns a usage error unless addresses is a list of HOST:PORT of reasonable length.
 func CheckMDS(addresses []string) error {
 	const most = 64
 	if len(addresses) > most {
@@ -140,8 +140,8 @@ func CheckMDS(addresses []string) error {
 	return nil
 }
 
-// AnyMDSListens returns backend.ErrUnreachable if no address can be connected to. A busy MDS still can: its
-// kernel accepts.
+// AnyMDSListens returns backend.ErrUnreachable if no address accepts a connection. A busy MDS passes, because its
+// kernel accepts for it.
 func AnyMDSListens(ctx context.Context, addresses []string) error {
 	answers := make(chan error, len(addresses))
 	for _, address := range addresses {

@@ -1,7 +1,7 @@
-// Package endpoint knows the addresses of the servers: it parses them, listens on them, probes them, and says where
-// a user's gateway has its sockets by default.
+// Package endpoint knows the addresses of the servers: it parses them, listens on them, probes them, and says where a
+// user's gateway has its sockets by default.
 //
-// A malformed address is a backend.ErrInvalid or a usage.Err, and an address in use is a backend.ErrBusy.
+// A malformed address is a backend.ErrInvalid or a plain.ErrUsage, and an address in use is a backend.ErrBusy.
 package endpoint
 
 import (
@@ -149,8 +149,8 @@ func Listen(address string) (net.Listener, error) {
 	return nil, fmt.Errorf("%w: address %q: write it as unix:PATH or tcp:HOST:PORT", backend.ErrInvalid, address)
 }
 
-// ListenTCP listens on HOST:PORT. Of the hosts that stand for all addresses, 0.0.0.0 is
-// IPv4 alone; [::] and none are both, as everywhere on Linux.
+// ListenTCP listens on HOST:PORT. As elsewhere on Linux, 0.0.0.0 means all IPv4 addresses, while [::] and an empty host
+// mean both IPv4 and IPv6.
 func ListenTCP(address string) (net.Listener, error) {
 	host, port, err := net.SplitHostPort(address)
 	if err != nil {
@@ -180,8 +180,8 @@ func IsLoopback(addr net.Addr) bool {
 	return !ok || tcp.IP.IsLoopback()
 }
 
-// Advertised is where others find a listener: what the flag says, or else where it
-// listens. An address that means "everywhere here" is none that others can use.
+// Advertised returns the address at which others find a listener: the value of the flag, or else the address on which
+// it listens. It refuses a wildcard address, which others cannot use.
 func Advertised(flag, given string, on net.Addr) (string, error) {
 	if given != "" {
 		host, port, err := net.SplitHostPort(given)

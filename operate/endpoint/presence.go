@@ -18,7 +18,8 @@ import (
 // gateway" would start a second one, or report that nothing is mapped. So a gateway holds a lock beside its socket for
 // all of its life, and the kernel releases it however the gateway ends.
 
-// The bytes of the lock file: gateways share the first, and a command that starts one has the second.
+// These are the bytes of the lock file. Gateways hold a shared lock on the first, and a command that starts a gateway
+// locks the second.
 const gatewayByte, starterByte = 0, 1
 
 func lockPath(controlPath string) string { return controlPath + ".lock" }
@@ -59,7 +60,8 @@ const (
 	Listens
 )
 
-// PresenceAt asks only the kernel. It returns control.ErrUnreachable if this user may not.
+// PresenceAt finds out from the kernel alone whether a control socket has a gateway. It returns control.ErrUnreachable
+// if this user may not check the lock.
 func PresenceAt(controlPath string) (Presence, error) {
 	isMissing := func(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) }
 	if err := Listening(controlPath); !isMissing(err) && !errors.Is(err, unix.ECONNREFUSED) {

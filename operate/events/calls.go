@@ -22,7 +22,7 @@ type Call struct {
 	Action string
 	// Subject is the field of the request that names what it changes.
 	Subject protoreflect.Name
-	// Changes, if set, tells a request that changes something from one that only asks.
+	// Changes, if set, reports whether a request changes something, as opposed to only asking.
 	Changes func(req any) bool
 }
 
@@ -110,7 +110,7 @@ func details(m protoreflect.Message, skip protoreflect.Name) (all []string) {
 			name = "place"
 		}
 		switch kind := f.Kind(); {
-		case !m.Has(f) && f.Name() != "for_ns" || f.Name() == skip: // a maintenance for 0s ends
+		case !m.Has(f) && f.Name() != "for_ns" || f.Name() == skip: // for_ns is shown even if 0, which ends a maintenance
 		case kind == protoreflect.Int32Kind && !f.IsList() && m.Get(f).Int() < 0: // the server chooses
 		case kind == protoreflect.MessageKind:
 			if f.Cardinality() != protoreflect.Repeated {

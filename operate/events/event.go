@@ -46,8 +46,8 @@ type Event struct {
 	Action  string `json:"action"`
 	Subject string `json:"subject"`
 	Detail  string `json:"detail"`
-	// Problem is the kind of the problem that has begun or ended. The Detail begins with it too, because a server of
-	// release 3 drops this field when it stores further events.
+	// Problem is the kind of the problem that has begun or ended. The Detail begins with it too, because an older
+	// server drops this field when it stores further events.
 	Problem problem.Kind `json:"problem,omitempty"`
 	// VolumeID is set if a command has returned the volume that it has changed, and for a purge. A server of an earlier
 	// release drops it.

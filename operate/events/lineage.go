@@ -8,8 +8,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// Events call a volume by the name that it had then, and a name may pass from one volume to another. The log itself
-// tells which volume had which name when, so that events need no ID to be found after a rename.
+// Events name a volume as it was called at the time, and a name may pass from one volume to another. To find the events
+// of one volume, a reader replays the creations, renames, removals and recoveries in the log, which gives each name's
+// holder at each event. So events need no volume ID.
+//
+// A volume that another program creates under a used name has no event of its creation, and is mistaken for the last
+// holder of that name.
 
 // These are the Actions that take a name from a volume, or give it one.
 const (
@@ -24,13 +28,13 @@ var creations = []string{"volume create", "volume clone", "volume import", "back
 
 // lineage is one volume, with each name that it has had.
 type lineage struct {
-	// id is 0 if no event has told it.
+	// id is 0 if no event has it.
 	id      backend.VolumeID
 	tenures []*nameSpan
 }
 
-// nameSpan has the events, by their IDs, in which a name means a volume. It lasts until another volume takes the name, so it
-// includes what follows a removal, such as the end of a task. until is 0 for the last tenure of a name.
+// nameSpan is the range of event IDs in which a name means one volume. It lasts until another volume takes the name, so
+// it includes what follows a removal, such as the end of a task. until is 0 for the last span of a name.
 type nameSpan struct {
 	of          *lineage
 	name        string
@@ -39,10 +43,11 @@ type nameSpan struct {
 	vacated bool
 }
 
-// tenures has the last tenure of each name.
+// tenures has the last span of each name.
 type tenures map[string]*nameSpan
 
-// last gives a name that no event has given away to a volume that is older than the log.
+// last returns the last span of a name. If no event has assigned the name, it belongs to a volume that is older than
+// the log.
 func (all tenures) last(name string) *nameSpan {
 	if all[name] == nil {
 		all.give(name, new(lineage), 0)

@@ -47,7 +47,7 @@ func (p page) encode() ([]byte, error) {
 	return data.Bytes(), err
 }
 
-// appendEvents stores at most pageEvents events. A repetition adds nothing while they are still in the head.
+// appendEvents stores at most pageEvents events. A retry adds no duplicates while the events are still in the head.
 func appendEvents(ctx context.Context, store backend.RecordStore, batch []Event) error {
 	_, err := records.Update(ctx, store, headKey, func(old backend.Record) ([]byte, error) {
 		head, err := decode(old)
@@ -70,7 +70,8 @@ func appendEvents(ctx context.Context, store backend.RecordStore, batch []Event)
 	return err
 }
 
-// movePages moves full pages out of the head. They hold only stored events, so concurrent writers write the same.
+// movePages moves full pages out of the head. They hold only stored events, so concurrent writers store identical
+// pages.
 func (p *page) movePages(ctx context.Context, store backend.RecordStore) error {
 	bySource := map[Source][]Event{}
 	for _, e := range p.Events {
@@ -99,6 +100,7 @@ type Reader struct {
 	follower *records.Follower
 	pages    map[string][]Event // the follower serializes its use
 
+	// mu guards all.
 	mu  sync.Mutex
 	all Log
 }

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// maxWaiting events wait for metadata that do not answer.
+	// maxWaiting bounds the events that wait in memory for the metadata. Further ones go to the server's log.
 	maxWaiting = 4096
 	// storeTimeout is how long a change waits for its event to be stored, and the pause after a failure.
 	storeTimeout = 500 * time.Millisecond

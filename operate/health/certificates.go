@@ -10,7 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/pki"
 )
 
-// certified is a server with what the ledger has of it.
+// certified is a server with its stored record.
 type certified struct {
 	Server
 	subject problem.Subject
@@ -48,7 +48,7 @@ func (e Evidence) certificateProblems(now time.Time) (found []problem.Problem) {
 	return found
 }
 
-// withRefusals corrects the problems of servers that the MDS takes for down, but that run with a certificate which the
+// withRefusals corrects the problems of servers that the MDS considers down, but that run with a certificate which the
 // cluster refuses.
 func (e Evidence) withRefusals(all []problem.Problem) []problem.Problem {
 	all = slices.Clone(all)

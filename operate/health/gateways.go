@@ -12,7 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/operate/roster"
 )
 
-// StallAfter is far above what any healthy disk takes for one request.
+// StallAfter is how long a request may wait before its volume counts as stalled. A healthy disk takes far less.
 const StallAfter = 5 * time.Second
 
 // lostGateways reports the gateways that fell silent without saying that they stop.

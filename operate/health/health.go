@@ -1,9 +1,10 @@
 // Package health makes the one list of problems that every view of an installation shows.
 //
 // Problems are made where their cause is known: in chunkservers, MDS and gateways, and by package topology, which
-// judges the cluster from their reports. This package joins those lists. It adds what only the whole picture shows, such
-// as a dead machine, says where each subject is and which command helps there, and applies the mutes. The commands, the
-// gateways' views and the leading MDS all call Evidence.Problems, so they cannot disagree about the same facts.
+// evaluates the cluster from their reports. This package joins those lists. It adds what only the whole picture shows,
+// such as a dead machine, says where each subject is and which command helps there, and applies the mutes. The
+// commands, the gateways' views and the leading MDS all call Evidence.Problems, so they cannot disagree about the same
+// facts.
 package health
 
 import (
@@ -22,7 +23,7 @@ const FullShare = 0.95
 
 // Evidence is what one viewer knows. Each part may be missing.
 type Evidence struct {
-	// Cluster is the judgement of the servers, and Gateways the list of gateways.
+	// Cluster is the status of the servers, and Gateways the list of gateways.
 	Cluster  topology.Status
 	Gateways []roster.Gateway
 	// Own are the problems of the viewer, if it is a gateway, after Located. Reports are those of other gateways.
@@ -36,10 +37,10 @@ type Evidence struct {
 func (e Evidence) Problems(now time.Time) []problem.Problem {
 	all := e.machinesDown(slices.Concat(e.withRefusals(e.Cluster.Problems), e.lateServers(), e.lostGateways()), now)
 	all = slices.Concat(all, e.clockProblems(), e.certificateProblems(now.Add(-e.Cluster.ClockAhead)), e.fullPools())
-	// The viewer knows more of its own problems than the MDS has heard of them.
+	// The viewer's own problems take precedence over what the MDS has heard of them.
 	all = append(addNew(slices.Clone(e.Own), all)[len(e.Own):], e.Own...)
 	for _, r := range e.Reports {
-		// The last report of a gateway outlasts it by some seconds.
+		// The last report of a gateway is kept for some seconds after it has stopped.
 		if !slices.ContainsFunc(e.Gateways, func(g roster.Gateway) bool { return g.Owner == string(r.Owner) && g.State != roster.Online }) {
 			all = addNew(all, reported(r))
 		}
@@ -64,7 +65,7 @@ func addNew(all, more []problem.Problem) []problem.Problem {
 	return all
 }
 
-// Status returns the cluster with the place of each server, and with the Problems.
+// Status returns the cluster with the site of each server, and with the Problems.
 func (e Evidence) Status(now time.Time) topology.Status {
 	s := e.Cluster
 	s.MDS, s.Chunkservers = slices.Clone(s.MDS), slices.Clone(s.Chunkservers)

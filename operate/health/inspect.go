@@ -13,8 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/pki"
 )
 
-// Inspect gathers the evidence about a cluster's servers for a command. It looks at their certificates itself, since the
-// ledger's may be a minute old, and an MDS of release 3 stores none.
+// Inspect gathers the evidence about a cluster's servers for a command. It fetches their certificates itself, since the
+// stored ones may be a minute old.
 func Inspect(ctx context.Context, store backend.RecordStore, links *pki.Links, status topology.Status) Evidence {
 	e := Evidence{Cluster: status}
 	if status.Err != nil {
@@ -63,7 +63,7 @@ func Inspect(ctx context.Context, store backend.RecordStore, links *pki.Links, s
 
 const askAgain = "ask again; if it lasts, see the log of the MDS"
 
-// isSilence tells a missing answer from a refusal, such as that of an MDS which is too old for the question.
+// isSilence reports whether err means that no answer came, as opposed to a refusal.
 func isSilence(err error) bool {
 	return errors.Is(err, backend.ErrUnreachable) || errors.Is(err, backend.ErrOutcomeUnknown) || errors.Is(err, context.DeadlineExceeded)
 }

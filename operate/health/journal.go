@@ -22,9 +22,10 @@ const (
 	// endsAfter. So an election makes none, and a problem that flickers makes two.
 	beginsAfter = 3 * time.Second
 	endsAfter   = 5 * time.Second
-	// inheritedFor is how long a Journal gives its server to find the problems of its predecessor again.
+	// inheritedFor is how long a new Journal waits for its predecessor's problems to be found again, before it ends
+	// them.
 	inheritedFor = 15 * time.Second
-	// maxInherited problems are sure to fit into one record.
+	// maxInherited bounds the stored problems, so that they fit into one record.
 	maxInherited = 100
 )
 
@@ -60,7 +61,7 @@ func (j *Journal) key() string {
 	return fmt.Sprintf("monitor/problems/%.16x", sha256.Sum256([]byte(j.Owner)))
 }
 
-// Note is told of all problems about once a second.
+// Note takes the list of all present problems. Call it about once a second.
 func (j *Journal) Note(ctx context.Context, all []problem.Problem, now time.Time) {
 	if j.open == nil {
 		j.open = map[problem.Key]*entry{}

@@ -14,7 +14,8 @@ import (
 )
 
 // gatewayHeard is how recent an announcement must be to show that the gateway's machine is up. It is shorter than the
-// silence after which a gateway is down, so that a dead machine is not first reported as its separate servers for long.
+// silence after which a gateway counts as down, so that a dead machine is soon reported as one problem, and not as its
+// separate servers.
 const gatewayHeard = roster.Every + 2*time.Second
 
 // Machine is a machine with an MDS or a chunkserver.
@@ -33,8 +34,8 @@ type Machine struct {
 	disks []string
 }
 
-// Machines returns the machines that have a server whose site is known. A server of release 3 has none, and belongs to
-// the machine with its address.
+// Machines returns the machines that have a server whose site is known. A server without a known site belongs to the
+// machine with its address.
 func (e Evidence) Machines(now time.Time) (all []*Machine) {
 	type server struct {
 		id, host    string

@@ -16,17 +16,17 @@ import (
 )
 
 const (
-	// longestMute keeps a problem from being forgotten for good.
+	// longestMute bounds a mute, so that no problem is forgotten permanently.
 	longestMute = 30 * 24 * time.Hour
-	// maxMutes are sure to fit into one record.
+	// maxMutes bounds the mutes, so that they fit into one record.
 	maxMutes = 100
 )
 
 // Mutes silence problems that an operator knows of.
 //
-// A mute covers one problem as it was when it was muted, and not its kind. So another disk that dies is heard, and so is
-// the same problem once it is more severe, concerns more copysets or volumes, or its disk is fuller. A mute outlasts
-// its problem, because a problem that comes and goes is a common reason for one.
+// A mute covers one problem as it was when it was muted, and not its kind. So another disk that dies is reported, and
+// so is the same problem once it is more severe, concerns more copysets or volumes, or its disk is fuller. A mute
+// outlasts its problem, because a problem that comes and goes is a common reason for one.
 type Mutes []mute
 
 type mute struct {

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// recordsPrefix has the records of the Records. The MDS lets a viewer read these, so none may hold a secret.
+	// recordsPrefix begins the keys of all Records. The MDS lets a viewer read these, so none may hold a secret.
 	recordsPrefix = "health/"
 	serverPrefix  = recordsPrefix + "server/"
 	mutesKey      = recordsPrefix + "mutes"
@@ -54,7 +54,8 @@ func (s Server) Equal(other Server) bool {
 	return same && s == other
 }
 
-// server returns nothing for another address: restored metadata may give an ID to another server.
+// server returns the record of a server, or the zero value if that has another address: restored metadata may give an
+// ID to another server.
 func (l Records) server(id, address string) Server {
 	if s := l.Servers[id]; s.Address == address {
 		return s
@@ -62,7 +63,7 @@ func (l Records) server(id, address string) Server {
 	return Server{}
 }
 
-// With returns the ledger with newer knowledge of some servers.
+// With returns a copy of the records in which some servers are replaced by newer data.
 func (l Records) With(servers map[string]Server) Records {
 	all := make(map[string]Server, len(l.Servers))
 	maps.Copy(all, l.Servers)
@@ -143,7 +144,7 @@ func NewRecordsReader(store backend.RecordStore) *RecordsReader {
 	return r
 }
 
-// apply leaves out records that it cannot read. Their problems are then shown without a place, or unmuted.
+// apply leaves out records that it cannot read. Their problems are then shown without a site, or unmuted.
 func (r *RecordsReader) apply(changed []backend.Record) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -159,7 +160,7 @@ func (r *RecordsReader) apply(changed []backend.Record) {
 	}
 }
 
-// Read returns the ledger as it is now. With an error, it returns the last one that it has read.
+// Read returns the present records. With an error, it returns the last ones that it has read.
 func (r *RecordsReader) Read(ctx context.Context) (Records, error) {
 	err := r.follower.Refresh(ctx)
 	r.mu.Lock()

@@ -40,7 +40,7 @@ func (e Evidence) withRemedy(p problem.Problem) problem.Problem {
 	}
 	restored := slices.ContainsFunc(e.Cluster.Problems, func(p problem.Problem) bool { return p.Kind == problem.MetadataRestored })
 	switch badDisk := p.Kind == problem.DiskFailing || p.Kind == problem.DiskHung || p.Kind == problem.DiskSlow; {
-	case p.Kind == problem.MDSDown && !restored: // after a restore, the judge's advice protects the newer metadata
+	case p.Kind == problem.MDSDown && !restored: // after a restore, keep the original advice, which protects the newer metadata
 		p.Do = mdsRemedy(at, id)
 	case p.Kind == problem.ChunkserverDown && p.Facts.Copysets == 0 && is(backend.ServerOffline) && e.Cluster.Err == nil:
 		p.Do = "if its disk was replaced, run " + admin(at, "chunkserver forget "+id) + "; otherwise, " + chunkserverRemedy(at, id)
@@ -97,7 +97,8 @@ func mdsRemedy(at site.Site, id string) string {
 	return start(at, "mds", at.Machine) + lost
 }
 
-// mdsStarts continues a remedy with how each MDS is started that the ledger had when it was last read.
+// mdsStarts returns text to append to a remedy. It says how to start each MDS that the records had when they were last
+// read.
 func (e Evidence) mdsStarts() (text string) {
 	for _, id := range slices.Sorted(maps.Keys(e.Records.Servers)) {
 		switch s := e.Records.Servers[id]; {

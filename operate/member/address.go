@@ -21,7 +21,7 @@ const (
 	chunkserverPort = 6710
 	// The gateway serves its metrics and the page on pagePort, and each other server its metrics on a port after that.
 	pagePort = 9480
-	// portsTried ports are tried for each listener.
+	// portsTried is how many ports are tried for each listener.
 	portsTried = 290
 )
 
@@ -46,10 +46,12 @@ func CheckAddress(ctx context.Context, given string) (string, error) {
 	return host, nil
 }
 
-// chooseAddress returns the address that is most likely to last. source is the address from which this machine reaches
-// an MDS, and the choice is then among those of its network. For a new cluster, source is "". The choice is then among
-// the addresses on the default route, unless none of them lasts and exactly one other network card has one that does.
-// That is how virtual machines with one card for NAT, and one for their own network, are set up.
+// chooseAddress returns the address of this machine that is least likely to change.
+//
+// source is the address from which this machine reaches an MDS, and the choice is among the addresses of that network.
+// For a new cluster, source is "", and the choice is among the addresses on the default route. The exception is a
+// machine on which none of those is permanent, and exactly one network card has a permanent address. That is the usual
+// setup of virtual machines with one card for NAT, and one for a private network.
 func chooseAddress(all []ownAddress, source string) (string, error) {
 	where := func(is func(ownAddress) bool) []ownAddress {
 		return slices.DeleteFunc(slices.Clone(all), func(a ownAddress) bool { return !is(a) })

@@ -23,7 +23,7 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// signs reports whether the machine has the key of the certificate authority, and so makes its own certificates.
+// signs reports whether the machine has the key of the certificate authority, and so issues its own certificates.
 func (m Machine) signs() bool { return exists(m.path(tlsDir) + "/ca-key.pem") }
 
 // inspectCluster connects to the cluster of an invitation, and leaves no file behind.

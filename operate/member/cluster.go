@@ -23,7 +23,7 @@ const (
 	pollEvery     = 500 * time.Millisecond
 	// seatsRecord has a line with the time and the host of each machine that is about to start an MDS.
 	seatsRecord = "setup/mds"
-	// seatLife frees the seat of a command that was killed.
+	// seatLife is when the reservation of a killed command expires.
 	seatLife = 10 * time.Minute
 )
 
@@ -128,8 +128,9 @@ func (c *cluster) forget(ctx context.Context, address string) error {
 	})
 }
 
-// seat reserves one of the wantedMDS places for a host, or frees its reservation, and reports whether the host has
-// one. Without it, all machines that join at the same time would start an MDS.
+// seat reserves for a host the right to run one of the wantedMDS, or frees its reservation, and reports whether the
+// host has one. It uses compare-and-swap on a record. Otherwise all machines that join at the same time would start an
+// MDS.
 func (c *cluster) seat(ctx context.Context, host string, wanted bool) (seated bool, err error) {
 	_, err = records.Update(ctx, c.Meta, seatsRecord, func(old backend.Record) (kept []byte, err error) {
 		members, err := c.MDS(ctx)

@@ -76,7 +76,7 @@ func (p *planner) control() admin.Gateway {
 	return admin.Gateway{Address: cmp.Or(p.gateway.get("control"), "unix:"+p.path(controlPath)), Timeout: answerTimeout}
 }
 
-// checkLocalVolumes refuses to take volumes away from their users unasked.
+// checkLocalVolumes fails the plan if the gateway serves volumes of its own, which it would stop serving.
 func (p *planner) checkLocalVolumes(ctx context.Context, status *controlpb.Status) {
 	volumes, err := admin.Call(ctx, p.control(), func(ctx context.Context, gw *control.Client) ([]backend.VolumeInfo, error) {
 		return gw.Volumes(ctx, "")

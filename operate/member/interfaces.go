@@ -23,7 +23,7 @@ type ownAddress struct {
 	onCard, isDefault bool
 }
 
-// ownAddresses asks the kernel, since package net tells nothing of an address's lifetime.
+// ownAddresses asks the kernel, since package net does not report an address's lifetime.
 func ownAddresses() (all []ownAddress) {
 	dump, _ := syscall.NetlinkRIB(unix.RTM_GETADDR, unix.AF_UNSPEC)
 	messages, _ := syscall.ParseNetlinkMessage(dump)

@@ -94,7 +94,7 @@ func (m Machine) Join(ctx context.Context, invitation pki.Invitation, r Request)
 
 var errGatewayOnly = plain.UsageErrorf("a machine that joins as a gateway alone has no disks: for a chunkserver, it must join with a token of `curve-nbd cluster token`, without --gateway-only")
 
-// AddDisks plans a chunkserver for each disk, also for a new disk at the place of an old one.
+// AddDisks plans a chunkserver for each disk, also for a new disk at the mount point of an old one.
 func (m Machine) AddDisks(ctx context.Context, disks []string, pool string) (*Plan, error) {
 	return m.plan(func(p *planner) error {
 		if p.profile.GatewayOnly {

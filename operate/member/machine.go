@@ -38,7 +38,8 @@ const (
 	mdsUnit     = "curve-nbd-mds.service"
 )
 
-// wantedMDS machines run an MDS, and the first copysets wait for as many machines.
+// wantedMDS is the number of machines that run an MDS. The first copysets wait for as many machines, or else a first
+// machine with three disks would hold every replica.
 const wantedMDS = 3
 
 // Machine is this machine.

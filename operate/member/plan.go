@@ -49,7 +49,7 @@ func (p *Plan) Steps() (lines []string) {
 	return lines
 }
 
-// Check says the warnings, and returns a usage.Err if the plan cannot work.
+// Check prints the warnings, and returns a plain.ErrUsage if the plan cannot work.
 func (p *Plan) Check() error {
 	for _, line := range p.findings.Of(doctor.Warning) {
 		p.say("warning: " + line)
@@ -116,7 +116,7 @@ type planner struct {
 	cluster *cluster
 	// former is nil unless the machine that joins was reinstalled.
 	former *formerSelf
-	// unseat frees the place that the machine has reserved for an MDS. It is nil if there is none.
+	// unseat frees the machine's reservation for an MDS. It is nil if there is none.
 	unseat func()
 }
 

@@ -17,9 +17,9 @@ import (
 // readdressHelp follows a finding about a changed address.
 const readdressHelp = "run `sudo curve-nbd cluster readdress`; if the MDS have moved too, add --mds with their new addresses"
 
-// Readdress plans to follow a change of this machine's address, of those of the MDS, or of both. It needs no answer of
-// the cluster, which has no quorum until most machines have done this. address has passed CheckAddress, or is "".
-// mds has new hosts of MDS, with or without their ports.
+// Readdress plans the changes for a new address of this machine, of the MDS, or of both. It needs no answer from the
+// cluster, which has no quorum until most machines have done this. address has passed CheckAddress, or is "". mds has
+// new hosts of MDS, with or without their ports.
 func (m Machine) Readdress(ctx context.Context, address string, mds []string) (*Plan, error) {
 	return m.plan(func(p *planner) (err error) {
 		if !p.member {

@@ -83,8 +83,8 @@ func (p *planner) findFormerSelf(ctx context.Context, disks []string) (*formerSe
 	return former, nil
 }
 
-// planReinstallation adds the steps that end what the machine was before. They are not undone, since that is gone.
-// The machine keeps its former zone, unless another is given.
+// planReinstallation adds the steps that remove the machine's former MDS and revoke its former certificates. They have
+// no undo, since the former installation is gone. The machine keeps its former zone, unless another is given.
 func (p *planner) planReinstallation(invitation pki.Invitation, zone string) {
 	former := p.former
 	for _, c := range former.chunkservers {

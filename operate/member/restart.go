@@ -14,7 +14,7 @@ import (
 )
 
 // steadyFor is how long a cluster must stay healthy to count as recovered. The MDS needs some heartbeats to learn how
-// far a restarted server is.
+// far a restarted server has caught up.
 const steadyFor = 6 * time.Second
 
 // Restart plans to restart the MDS and the chunkservers of this machine, while the cluster can spare them.

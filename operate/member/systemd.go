@@ -37,7 +37,7 @@ type Services interface {
 // Systemd implements Services with systemctl.
 type Systemd struct{}
 
-// Usable returns a usage.Err unless this process may manage the units of the package.
+// Usable returns a plain.ErrUsage unless this process may manage the units of the package.
 func (Systemd) Usable(ctx context.Context) error {
 	switch {
 	case os.Geteuid() != 0:

@@ -29,8 +29,8 @@ const (
 type listings struct {
 	list   func(ctx context.Context, target, volume string) ([]api.Backup, error)
 	caches *lru.Cache[listingKey, *cache[[]api.Backup]]
-	// turns has a channel for each api.BackupTarget, which is full while that target is being listed. So a silent target
-	// has only one call waiting, however many volumes are viewed, and holds up no other.
+	// turns has a channel for each api.BackupTarget, which is full while that target is being listed. So a hung target
+	// has only one call in flight, however many volumes are viewed, and does not delay other targets.
 	turns sync.Map
 }
 

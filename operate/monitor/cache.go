@@ -10,10 +10,10 @@ import (
 )
 
 const (
-	// A value is used for minRest, or for restFactor times as long as it took to load.
+	// A value is used for restFactor times as long as it took to load, but at least for minRest.
 	minRest    = 500 * time.Millisecond
 	restFactor = 100
-	// A view waits shortTimeout for the successor of a recent value, and else longTimeout.
+	// A view waits shortTimeout for a reload if the old value expired within recentFor, and otherwise longTimeout.
 	shortTimeout = 20 * time.Millisecond
 	longTimeout  = 1500 * time.Millisecond
 	recentFor    = 5 * time.Second
@@ -27,11 +27,13 @@ type cache[T any] struct {
 	// longest bounds how long a value is used.
 	longest time.Duration
 
+	// mu guards the fields below.
 	mu   sync.Mutex
 	last loaded[T]
+	// due is when the next load may start, and took is how long the last successful load took.
 	due  time.Time
 	took time.Duration
-	// loading is closed when the present load ends, and nil without one. Views wait for it until awaited.
+	// loading is closed when the present load ends, and is nil without one. Views wait for it until the time awaited.
 	loading chan struct{}
 	awaited time.Time
 }

@@ -35,7 +35,7 @@ type NamedLoad struct {
 // IOStat is the view "iostat": the open volumes and the gateways, the longest queue first.
 type IOStat struct {
 	At string `json:"at"`
-	// Partial says that no MDS has told the load of the other gateways.
+	// Partial says that no MDS has reported the load of the other gateways.
 	Partial  bool        `json:"partial"`
 	Total    Load        `json:"total"`
 	Volumes  []NamedLoad `json:"volumes"`
@@ -60,7 +60,7 @@ type PoolSpace struct {
 	Fill `yaml:",inline"`
 }
 
-// Fill says how full the store or a pool is. The Capacity is zero if the backend does not tell it.
+// Fill says how full the store or a pool is. The Capacity is zero if the backend does not report it.
 type Fill struct {
 	topology.Capacity `yaml:",inline"`
 	// PromisedBytes is the sum of the sizes of all volumes.
@@ -110,7 +110,7 @@ type volumeView struct {
 	Stalled      bool   `json:"stalled"`
 	Snapshots    int    `json:"snapshots"`
 	LastBackupAt string `json:"last_backup_at"`
-	// LoadUnknown says that Load and clientsView are 0 only because other gateways cannot be heard.
+	// LoadUnknown means that Load and Clients are 0 only because the reports of other gateways are missing.
 	LoadUnknown bool `json:"load_unknown"`
 	// AllocatedAgeSeconds says how long ago AllocatedBytes was measured.
 	AllocatedAgeSeconds *int64 `json:"allocated_age_seconds,omitempty"`

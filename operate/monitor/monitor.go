@@ -261,7 +261,8 @@ func (m *Monitor) loadCluster(ctx context.Context) (topology.Status, error) {
 // unknown is the state of a server about which no MDS can be asked.
 const unknown = "unknown"
 
-// clusterStatus does not let the last status pass for the present one.
+// clusterStatus returns the status of the cluster. If that cannot be renewed, it shows the servers' states as unknown,
+// so that an old status is not mistaken for the present one.
 func (m *Monitor) clusterStatus(ctx context.Context, q query) (topology.Status, error) {
 	status, err := m.cluster.answer(ctx, q.fresh)
 	if last := m.cluster.peek(); last.err != nil {
@@ -281,7 +282,8 @@ func (m *Monitor) clusterStatus(ctx context.Context, q query) (topology.Status, 
 	return e.Status(time.Now()), err
 }
 
-// gatewayList does not let a gateway pass for online that only was so in the last list.
+// gatewayList returns the gateways. If the list cannot be renewed, other gateways that were online are shown as
+// unknown.
 func (m *Monitor) gatewayList(ctx context.Context, q query) ([]roster.Gateway, error) {
 	list, err := m.gateways.answer(ctx, q.fresh)
 	if m.gateways.peek().err == nil {

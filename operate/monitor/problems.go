@@ -62,7 +62,7 @@ func (m *Monitor) find(ctx context.Context, q query) (f findings) {
 		e.Cluster, e.Reports = f.cluster.value, f.load.others
 	case !noMDS && errors.Is(err, backend.ErrUnreachable) && err != errLoading:
 		e.Gateways, e.Own = nil, append(e.Own, topology.NoMDS(err).From(f.cluster.at))
-	default: // what was last known of the cluster may be over
+	default: // the last known status of the cluster may be out of date
 		e.Gateways = nil
 	}
 	for _, err := range []error{f.own.err, f.cluster.err, unlisted} {
@@ -77,7 +77,7 @@ func (m *Monitor) find(ctx context.Context, q query) (f findings) {
 
 func isNoMDS(p problem.Problem) bool { return p.Kind == problem.NoMDS }
 
-// staleProblem makes sure that figures which could not be renewed do not pass for healthy.
+// staleProblem returns the problem for figures that could not be renewed, so that they do not look healthy.
 func (m *Monitor) staleProblem(err error) problem.Problem {
 	p := problem.New(problem.ViewStale, problem.Subject{}, "the figures cannot be renewed: %v", err).
 		Explained("problems may be missing from this list", "ask again; if it lasts, see `curve-nbd cluster status` and the gateway's log")
@@ -150,14 +150,16 @@ func (m *Monitor) ownProblems() []problem.Problem {
 // OwnProblems returns the problems for this gateway's metrics.
 func (m *Monitor) OwnProblems() []problem.Problem { return m.review(m.ownProblems()) }
 
-// reportedProblems returns the problems that other gateways are to show. Whoever reads them has reached an MDS.
+// reportedProblems returns the problems that other gateways are to show. It omits NoMDS, since a gateway that reads the
+// report has reached an MDS.
 func (m *Monitor) reportedProblems() []problem.Problem {
 	return health.Located(slices.DeleteFunc(m.ownProblems(), isNoMDS), m.Site)
 }
 
 func statusOf(s gateway.Status) api.Status { return api.StatusOf(control.StatusOf(s), nil) }
 
-// journalProblems records when problems of this gateway begin and end. The leading MDS does that for the cluster.
+// journalProblems records events when problems of this gateway begin and end. The leading MDS does that for the
+// cluster.
 func (m *Monitor) journalProblems(ctx context.Context) {
 	journal := health.Journal{Store: m.Store.Meta, Who: "gateway", Owner: m.Rates.Owner, Add: m.Events.Add}
 	for range waits.Ticks(ctx, time.Second) {

@@ -16,12 +16,14 @@ const promiseLife = time.Minute
 
 // promise is a running sum of the sizes of all volumes, so that `volume create` need not list them each time.
 type promise struct {
+	// mu guards the fields below.
 	mu    sync.Mutex
 	bytes sizesByPool
+	// at is when the volumes were last listed. It is zero if they must be listed again.
 	at    time.Time
 }
 
-// Changed is told of each successful call on the control socket.
+// Changed updates the sum after a successful call on the control socket.
 func (m *Monitor) Changed(method string, reply any) {
 	v, _ := reply.(*pb.Volume)
 	p := &m.promise

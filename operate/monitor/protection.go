@@ -45,7 +45,7 @@ func (all schedulesByVolume) protects(v *backend.VolumeInfo) bool {
 	return len(all[v.ID]) > 0 || v.Mirror != ""
 }
 
-// scheduleList has the schedules whose last turn has failed first.
+// scheduleList lists the schedules, beginning with those whose last turn has failed.
 func (m *Monitor) scheduleList(ctx context.Context, q query) (listView[api.Schedule], error) {
 	all := m.schedules.latest(ctx, q.fresh)
 	var chosen []api.Schedule
@@ -60,7 +60,7 @@ func (m *Monitor) scheduleList(ctx context.Context, q query) (listView[api.Sched
 	return listOf(chosen, q, all)
 }
 
-// mirrors has those with an error first, and then those that are not ok.
+// mirrors lists the mirrors: first those with an error, then those that are not ok.
 func (m *Monitor) mirrors(ctx context.Context, q query) (listView[api.Mirror], error) {
 	c := m.catalog.latest(ctx, q.fresh)
 	var chosen []api.Mirror

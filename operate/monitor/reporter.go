@@ -35,7 +35,8 @@ type LoadReporter struct {
 	Meta  backend.Meta // knows the time scale
 
 	mu sync.Mutex
-	// conns are to the MDS whose last call has succeeded. The first has had reports for longest.
+	// conns are the connections to the MDS whose last call has succeeded. The first one has received reports for the
+	// longest time. mu guards conns.
 	conns []connection
 }
 
@@ -135,7 +136,8 @@ func (r *LoadReporter) drop(c connection) {
 	r.conns = slices.DeleteFunc(r.conns, func(other connection) bool { return other == c })
 }
 
-// ask reports whether an MDS has answered. A viewer that goes away must not cost the connection.
+// ask tries the MDS in turn, and reports whether one has answered. It ignores the cancellation of ctx, so that a viewer
+// that leaves does not cause a connection to be dropped.
 func (r *LoadReporter) ask(ctx context.Context, call func(context.Context, pb.RatesClient) error) bool {
 	return slices.ContainsFunc(r.connections(), func(c connection) bool { return r.try(context.WithoutCancel(ctx), c, call) })
 }

@@ -21,7 +21,8 @@ import (
 const (
 	// keptSeconds is the length of a history.
 	keptSeconds = 15 * 60
-	// maxHistories volumes have a history, of 25 KB each: the first to have IO, and any that a viewer asks for.
+	// maxHistories bounds the volumes that have a history, of 25 KB each. They are the first to have IO, and any that a
+	// viewer asks for.
 	maxHistories = 500
 	// maxReportBytes bounds the last reports of all gateways together.
 	maxReportBytes = 32 << 20
@@ -33,9 +34,10 @@ const (
 type Sampler struct {
 	pb.UnimplementedRatesServer
 
+	// mu guards the fields below.
 	mu        sync.Mutex
 	gateways  map[string]heard
-	bytes     int // of gateways
+	bytes     int // the sum over gateways. Invariant: bytes <= maxReportBytes
 	total     *history
 	histories map[string]*history
 	swept     int64
@@ -124,7 +126,7 @@ func (s *Sampler) GetLoadHistory(_ context.Context, req *pb.LoadHistoryRequest) 
 	return found, nil
 }
 
-// makeRoom drops the history that no viewer has asked for longest.
+// makeRoom drops the history that was viewed least recently, if there are maxHistories.
 func (s *Sampler) makeRoom() {
 	if len(s.histories) < maxHistories {
 		return

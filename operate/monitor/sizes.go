@@ -10,7 +10,8 @@ import (
 )
 
 const (
-	// A size is used for sizeLife. Measuring takes at most one part in sizeRest of the time.
+	// A size is used for at least sizeLife. After each measurement, measuring pauses for sizeRest times as long, up to
+	// sizeLife.
 	sizeLife = 30 * time.Second
 	sizeRest = 50
 	maxSizes = 100_000
@@ -23,10 +24,12 @@ const (
 	queueOfHidden = 50
 )
 
-// sizes measures the disk space of the volumes that viewers look at, in the background: that asks the chunkservers.
+// sizes measures the disk space of the volumes that viewers look at. It does so in the background, because that asks
+// the chunkservers. Sizes are kept by ID, since a name may pass to another volume.
 type sizes struct {
 	wanted chan *backend.VolumeInfo
 
+	// mu guards known.
 	mu    sync.Mutex
 	known map[backend.VolumeID]size
 }

@@ -25,7 +25,7 @@ const (
 	hour = 3600
 	day  = 24 * hour
 	week = 7 * day
-	// A forecast beyond maxDays is none.
+	// maxDays is the longest forecast that is shown.
 	maxDays = 3650
 )
 
@@ -123,7 +123,8 @@ func (m *Monitor) loadUsage(ctx context.Context) (histories, error) {
 	return all, err
 }
 
-// recordUsage stores a sample for each hour. The gateway that is first also tidies up. The next look repeats what fails.
+// recordUsage stores a sample of the used space for each hour. The gateway that stores it also deletes the backup times
+// of purged volumes. A failure is retried at the next tick.
 func (m *Monitor) recordUsage(ctx context.Context) {
 	for range waits.Ticks(ctx, usageEvery) {
 		cluster, err := m.askCluster(ctx, true)

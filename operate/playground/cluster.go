@@ -15,14 +15,13 @@ import (
 type Cluster struct {
 	// Dir holds all of it: see dir.go. Up makes it.
 	Dir string
-	// Program is the curve-nbd that servers run: a path, or a name in PATH. Who starts
-	// none needs none.
+	// Program is the curve-nbd that servers run: a path, or a name in PATH. It is only needed to start servers.
 	Program string
 	// Notes, if not nil, gets a line for people about each server that starts or stops.
 	Notes io.Writer
 }
 
-// Servers returns what is known of the servers without asking them. backend.ErrNotFound.
+// Servers returns what is known of the servers without asking them, or backend.ErrNotFound if there is no cluster.
 func (c *Cluster) Servers() (mds, chunkservers []topology.Server, err error) {
 	f, err := c.read()
 	if err != nil {
@@ -32,14 +31,15 @@ func (c *Cluster) Servers() (mds, chunkservers []topology.Server, err error) {
 	return mds, chunkservers, nil
 }
 
-// Start starts those of the named servers that do not run, and waits until they listen.
-// Without names it is all servers. backend.ErrNotFound, ErrNotReady, *ExitError.
+// Start starts those of the named servers that do not run, and waits until they listen. No names mean all servers.
+// Errors include backend.ErrNotFound, ErrNotReady and *ExitError.
 func (c *Cluster) Start(ctx context.Context, ids ...string) error {
 	return c.change(ctx, func(s *starter) error { return s.startAll(ctx, ids...) })
 }
 
-// Stop ends the named servers with a signal, and waits for their end. Without names it is
-// all servers, the chunkservers before the MDS, which they report to. backend.ErrNotFound.
+// Stop sends a signal to the named servers, and waits until they exit. No names mean all servers. Chunkservers stop
+// before the MDS, to which they report. Stop takes no lock, so that it can end servers for which a hung Up is waiting.
+// An unknown name is backend.ErrNotFound.
 func (c *Cluster) Stop(ctx context.Context, sig syscall.Signal, ids ...string) error {
 	f, err := c.read()
 	if err != nil {

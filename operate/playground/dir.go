@@ -22,8 +22,8 @@ import (
 
 // A cluster directory holds all of a cluster on this machine:
 //
-//	cluster.json   its servers: addresses for good, processes as of their last start
-//	lock           held by who changes cluster.json
+//	cluster.json   its servers: permanent addresses, processes as of their last start
+//	lock           held while cluster.json is changed
 //	logs/ID.log    what each server prints
 //	ID/            each server's data directory
 //	ID.removed/    that of an MDS before it was removed from the cluster, and joined again
@@ -36,19 +36,19 @@ const (
 	lockTimeout = 30 * time.Second
 )
 
-// Path is where something of the cluster is, as an absolute path: servers have a working
-// directory of their own.
+// Path returns the path of a file of the cluster. It is absolute, because servers have a working directory of their
+// own.
 func (c *Cluster) Path(names ...string) string {
 	path := filepath.Join(append([]string{c.Dir}, names...)...)
 	if absolute, err := filepath.Abs(path); err == nil {
 		return absolute
 	}
-	return path // there is no working directory: what is done with it will say so
+	return path // there is no working directory; using the path will report that
 }
 
 func (c *Cluster) logFile(m *member) string { return c.Path(logsName, m.ID+".log") }
 
-// read reads cluster.json without locking it. backend.ErrNotFound.
+// read reads cluster.json without locking it, or returns backend.ErrNotFound.
 func (c *Cluster) read() (*file, error) {
 	name := c.Path(clusterFileName)
 	r, err := os.Open(name)
@@ -76,7 +76,7 @@ func (c *Cluster) read() (*file, error) {
 	return f, nil
 }
 
-// save writes cluster.json: the old one or the new one is there at any time.
+// save replaces cluster.json atomically.
 func (c *Cluster) save(f *file) error {
 	b, err := json.MarshalIndent(f, "", "  ")
 	if err != nil {
@@ -88,8 +88,8 @@ func (c *Cluster) save(f *file) error {
 	return nil
 }
 
-// change runs do while nobody else changes the cluster. backend.ErrNotFound,
-// backend.ErrBusy.
+// change runs do under the cluster's lock. It returns backend.ErrNotFound without a cluster, and backend.ErrBusy if the
+// lock stays taken.
 func (c *Cluster) change(ctx context.Context, do func(*starter) error) error {
 	if _, err := c.read(); err != nil { // before a lock file is left where no cluster is
 		return err
@@ -123,8 +123,8 @@ func (c *Cluster) locked(ctx context.Context, do func() error) error {
 	return fmt.Errorf("%w: another command is at work on the cluster in %s: wait for it", backend.ErrBusy, c.Path())
 }
 
-// makeDir makes the directory for a new cluster, unless there is a cluster in it.
-// backend.ErrInvalid for one with something else in it.
+// makeDir makes the directory for a new cluster, unless there is a cluster in it. It returns backend.ErrInvalid if the
+// directory holds anything else.
 func (c *Cluster) makeDir() error {
 	entries, err := os.ReadDir(c.Path())
 	switch {
@@ -153,7 +153,7 @@ func (c *Cluster) remove(f *file) error {
 	for _, m := range f.Members {
 		names = append(names, m.ID, m.ID+removedSuffix)
 	}
-	// What tells a cluster from a foreign directory goes last.
+	// The files that mark the directory as a cluster's are removed last.
 	for _, name := range append(names, clusterFileName, lockName) {
 		if err := os.RemoveAll(c.Path(name)); err != nil {
 			return fmt.Errorf("remove the cluster: %w", err)

@@ -20,7 +20,7 @@ import (
 
 const (
 	fileFormat = 1
-	// maxFile is far above any cluster that one machine can run, in bytes.
+	// maxFile bounds cluster.json, in bytes.
 	maxFile = 1 << 20
 )
 
@@ -60,8 +60,8 @@ type member struct {
 // memberIDs is what a member may be called: it becomes a file name.
 var memberIDs = regexp.MustCompile(`^(mds|cs)[1-9][0-9]{0,5}$`)
 
-// decode is strict about what this program writes, after it has looked
-// whether a newer one wrote it.
+// decode parses cluster.json strictly. It checks the format number first, so that the file of a newer program gets a
+// clear error.
 func decode(b []byte) (*file, error) {
 	bad := func(format string, args ...any) (*file, error) {
 		return nil, fmt.Errorf("%w: "+format, append([]any{backend.ErrInvalid}, args...)...)
@@ -136,8 +136,7 @@ func (f *file) of(role memberRole) []*member {
 	return found
 }
 
-// selection returns the members with these ids, or all if there are none.
-// backend.ErrNotFound.
+// selection returns the members with these ids, or all if there are none. An unknown id is backend.ErrNotFound.
 func (f *file) selection(ids []string) ([]*member, error) {
 	all := each.Map(f.Members, func(m member) string { return m.ID })
 	if len(ids) == 0 {

@@ -45,7 +45,7 @@ func (f *file) members(ctx context.Context, ids []string) ([]*member, error) {
 	return nil, err
 }
 
-// namesTimeout bounds the question for the cluster's names.
+// namesTimeout bounds the call that asks the MDS for the servers' names.
 const namesTimeout = reportTime
 
 func addressesByName(ctx context.Context, meta *remote.Meta) map[string]string {

@@ -11,10 +11,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// Ports of a cluster's servers. They are below where Linux takes the ports of
-// outgoing connections from (32768 on): there, a client that dials a stopped
-// server again and again would one day be given the server's own port, and so
-// either connect to itself or keep the server from coming back.
+// The ports of a cluster's servers are below Linux's ephemeral range, which begins at 32768. In that range, a client
+// that keeps dialling a stopped server would eventually get the server's own port. It would then connect to itself, or
+// keep the server from starting again.
 const (
 	DefaultPort = 6700
 	MaxPort     = 32000

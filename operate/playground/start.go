@@ -23,8 +23,8 @@ const (
 	maxLogTail = 64 << 10
 )
 
-// ErrNotReady: the context's time was over before everything was ready. What was started
-// goes on.
+// ErrNotReady means that the context's deadline passed before everything was ready. Servers that were started keep
+// running.
 var ErrNotReady = errors.New("degraded: not in time")
 
 // ExitError is a server that ended before it was ready.
@@ -80,20 +80,20 @@ func (s *starter) start(m *member) (started, error) {
 	}
 	m.Process = one.child.ID
 	s.note("started %s, pid %d", m.ID, m.Process.PID)
-	// Before anything else: a process that cluster.json does not know is lost.
+	// Save at once, since no command could find a process that cluster.json does not list.
 	return one, s.save(s.file)
 }
 
-// share gives each chunkserver its part of the processors. Left to itself, each
-// of them would wake idle threads on all, in the way of the others: with three on
-// two processors 15 % of the 4k writes and 30 % of the 4k reads were lost to that.
+// share returns the GOMAXPROCS setting that gives each chunkserver its share of the processors. Otherwise each would
+// wake idle threads on all processors, and slow the others down. The cost is that a single busy server cannot use them
+// all.
 func (s *starter) share() string {
 	n := runtime.GOMAXPROCS(0) / max(1, len(s.file.of(roleChunkserver)))
 	return fmt.Sprintf("GOMAXPROCS=%d", max(1, n))
 }
 
-// serverArgs is the command line of a server. A configuration file is for this
-// program's user, not for every server of a playground at once.
+// serverArgs returns the command line of a server. It disables the user's configuration file, whose settings cannot
+// suit all servers at once.
 func (s *starter) serverArgs(m *member) []string {
 	args := []string{"--config", os.DevNull, "--data-dir", s.Path(m.ID), "--listen", m.Address}
 	if s.file.Metrics {
@@ -116,9 +116,8 @@ func (s *starter) serverArgs(m *member) []string {
 	return append(args, s.file.ChunkserverFlags...)
 }
 
-// startAll starts what does not run of the members with these ids, all if there
-// are none: the MDS first, since the others ask it; then the chunkservers. A server that does not
-// start holds up no other: they may do without it.
+// startAll starts those of the named members that do not run; no ids mean all. The MDS start first, since the
+// chunkservers need them. A server that fails to start does not stop the others, which may work without it.
 func (s *starter) startAll(ctx context.Context, ids ...string) error {
 	wanted, err := s.file.members(ctx, ids)
 	if err != nil {
@@ -210,7 +209,7 @@ func (s *starter) exited(m started) error {
 	return &ExitError{ID: m.ID, Code: m.child.ExitCode, Said: lastLine(log), LogFile: s.logFile(m.member)}
 }
 
-// notInTime is a wait that ended without what was waited for.
+// notInTime returns the error for a wait that ctx has ended.
 func notInTime(ctx context.Context, what string) error {
 	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return fmt.Errorf("%w: %s", ErrNotReady, what)

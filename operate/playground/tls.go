@@ -10,7 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/pki"
 )
 
-// TLS returns the --tls and --tls-dir of the servers. backend.ErrNotFound.
+// TLS returns the --tls and --tls-dir of the servers. It returns backend.ErrNotFound if there is no cluster.
 func (c *Cluster) TLS() (mode pki.Mode, dir string, err error) {
 	f, err := c.read()
 	if err != nil {

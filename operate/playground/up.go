@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// MaxMDS is how many have room for their ports before those of cs1.
+	// MaxMDS is the number of MDS whose ports fit below those of cs1.
 	MaxMDS = 5
 	// DefaultChunkservers is how many a new cluster has.
 	DefaultChunkservers = 3
@@ -31,10 +31,10 @@ const (
 	// ten: mds1 on 6700, mds2 on 6702.
 	portsPerMember = 10
 	portsPerMDS    = portsPerMember / MaxMDS
-	// reportTime is above the time between two reports of a chunkserver.
+	// reportTime is longer than the interval between two reports of a chunkserver.
 	reportTime = 2 * time.Second
-	// upTries is how often a new cluster looks for other ports when somebody took
-	// one between the look and the start, and exitBusy how its server says so.
+	// upTries is how often a new cluster tries other ports if another process takes one between the check and the
+	// start. exitBusy is the exit code of a server whose port is taken.
 	upTries  = 5
 	exitBusy = 4
 )
@@ -63,10 +63,12 @@ type Options struct {
 	Metrics bool
 }
 
-// Up makes the cluster what the options say, starts what does not run of it, and returns
-// when every copyset has a leader. backend.ErrInvalid for a directory that holds something
-// else, and for fewer chunkservers than there are; backend.ErrExists for options that an
-// existing cluster cannot have any more; ErrNotReady; *ExitError.
+// Up creates or grows the cluster according to the options, starts the servers that do not run, and returns when every
+// copyset has a leader.
+//
+// It returns backend.ErrInvalid for a directory that holds something else, and for fewer chunkservers than there are.
+// It returns backend.ErrExists for options that an existing cluster cannot take. Other errors include ErrNotReady and
+// *ExitError.
 func (c *Cluster) Up(ctx context.Context, o Options) (status topology.Status, err error) {
 	if err := c.makeDir(); err != nil {
 		return status, err
@@ -90,8 +92,8 @@ func (c *Cluster) Up(ctx context.Context, o Options) (status topology.Status, er
 	return status, err
 }
 
-// startNew makes a cluster. When another process takes a port between the look and the
-// start it tries others: nothing was stored yet that knows the ports.
+// startNew creates a cluster. If another process takes a port between the check and the start, it tries other ports,
+// which is safe because no server has stored them yet.
 func (s *starter) startNew(ctx context.Context, o Options) error {
 	for try := 1; ; try++ {
 		if err := s.design(o); err != nil {
@@ -129,7 +131,7 @@ func (s *starter) design(o Options) error {
 	return s.save(s.file)
 }
 
-// grow adds the servers that the options have more.
+// grow adds servers until the cluster has as many as the options ask for.
 func (s *starter) grow(ctx context.Context, o Options) error {
 	if err := s.file.setAccess(o); err != nil {
 		return err
@@ -205,13 +207,12 @@ func (f *file) add(ports []int) {
 	}
 }
 
-// startAndRegister starts what does not run. Chunkservers that the MDS does not know
-// come one after the other: it numbers them as they come, and cs2 shall be its
-// number 2.
+// startAndRegister starts the servers that do not run. New chunkservers start one after the other, because the MDS
+// numbers them in the order of their arrival, and cs2 must get number 2.
 func (s *starter) startAndRegister(ctx context.Context) error {
-	// One after the other: a new one joins those before it, which number them as they come.
+	// The MDS start one after the other, because a new one joins the earlier ones and gets the next number.
 	var mds []started
-	var failed []error // of servers that others can do without
+	var failed []error // of servers that the others do not need
 	for _, m := range s.file.of(roleMDS) {
 		old := s.begun(m)
 		one, err := s.start(m)
@@ -290,8 +291,7 @@ func (s *starter) awaitRegistered(ctx context.Context, meta *remote.Meta, m star
 	return notInTime(ctx, fmt.Sprintf("%s has not registered with the MDS; see %s", m.ID, s.logFile(m.member)))
 }
 
-// awaitLeaders waits until every copyset has a leader and then, for a moment, for
-// what else comes by itself: the first report of each chunkserver.
+// awaitLeaders waits until every copyset has a leader. It then waits briefly for the first report of each chunkserver.
 func (s *starter) awaitLeaders(ctx context.Context) (topology.Status, error) {
 	meta, err := s.file.dial()
 	if err != nil {

@@ -15,14 +15,14 @@ import (
 const (
 	// removedSuffix is for the directory of an MDS that was removed from the cluster.
 	removedSuffix = ".removed"
-	// exitNotFound is how an MDS ends that was removed.
+	// exitNotFound is the exit code of an MDS that was removed from the cluster.
 	exitNotFound = 3
-	// sayVotesAfter is when awaitVotes says what it waits for.
+	// sayVotesAfter is how long awaitVotes waits before it prints what it waits for.
 	sayVotesAfter = 2 * time.Second
 )
 
-// awaitVotes waits until every MDS has a vote: before, the cluster does not survive what it is
-// meant to. Those that were removed join again.
+// awaitVotes waits until every MDS is a voter, since only then does the cluster survive the loss of one. MDS that were
+// removed join again.
 func (s *starter) awaitVotes(ctx context.Context, meta *remote.Meta, mds []started) error {
 	if len(mds) <= 1 {
 		return nil
@@ -53,7 +53,7 @@ func (s *starter) awaitVotes(ctx context.Context, meta *remote.Meta, mds []start
 	return notInTime(ctx, fmt.Sprintf("%d of %d MDS have a vote; see the logs in %s", voters, len(mds), s.Path()))
 }
 
-// awaitLearned waits until all clients know of the MDS that have joined those that ran: these may be stopped
+// awaitLearned waits until all clients know of the MDS that have just joined, because the older ones may be stopped
 // next.
 func (s *starter) awaitLearned(ctx context.Context, mds []started) error {
 	ran := func(one started) bool { return one.child == nil }
@@ -67,8 +67,8 @@ func (s *starter) awaitLearned(ctx context.Context, mds []started) error {
 	return nil
 }
 
-// takeBack starts those again that have ended, since they were removed from the cluster: on an empty
-// directory, as they have no past there any more.
+// takeBack restarts the MDS that have exited because they were removed from the cluster. They join as new members, with
+// empty directories.
 func (s *starter) takeBack(ctx context.Context, mds []started) error {
 	for i, one := range mds {
 		err := s.exited(one)

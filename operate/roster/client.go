@@ -40,9 +40,9 @@ type Gateway struct {
 	OpenVolumes uint32 `json:"open_volumes"`
 	StartedAt   string `json:"started_at"`
 	SeenAt      string `json:"seen_at"`
-	// Age is the time since SeenAt, which no clock of the day affects.
+	// Age is the time since SeenAt, by the monotonic clock.
 	Age time.Duration `json:"-"`
-	// Site is zero for a gateway up to release 3.
+	// Site is zero if the gateway has not announced one.
 	Site site.Site `json:"-"`
 }
 
@@ -89,8 +89,8 @@ func List(ctx context.Context, links *pki.Links, mds []string) ([]Gateway, error
 	return merge(slices.Concat(answers...)), err
 }
 
-// Known is List for the service of this process. It adds those of the earlier gateways that were down, and that the
-// service has not heard of, for as long as it would have kept them.
+// Known is like List, for the service of this process. It adds those of the earlier gateways that were down and that
+// the service has not heard of, until keepFor has passed.
 func Known(ctx context.Context, service pb.RosterServer, earlier ...Gateway) []Gateway {
 	list, _ := service.ListGateways(ctx, &pb.ListGatewaysRequest{}) // it reads its memory
 	all := merge(list.GetGateways())

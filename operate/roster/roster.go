@@ -50,7 +50,7 @@ func (s *service) Announce(ctx context.Context, a *pb.Announcement) (*pb.Announc
 		return nil, fmt.Errorf("%w: an announcement has at most %d bytes", backend.ErrInvalid, maxAnnouncement)
 	}
 	at := time.Now()
-	if a.Stopped && a.AgeNs > 0 { // an operator speaks for a gateway that is down, and gives its last address and time
+	if a.Stopped && a.AgeNs > 0 { // an operator reports a dead gateway as stopped, with its last address and time
 		at = at.Add(-time.Duration(a.AgeNs))
 	} else if from, ok := peer.FromContext(ctx); ok {
 		a.Address = endpoint.Host(from.Addr.String())

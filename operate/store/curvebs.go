@@ -68,7 +68,8 @@ func attachmentsAt(group *remote.Meta, prefix string) attach.Registry {
 	return attach.Foreign{Home: group, Prefix: prefix}
 }
 
-// ConnectCurveBS returns a client once an MDS has accepted the user. backend.ErrUnreachable, soon.
+// ConnectCurveBS returns a client once an MDS has accepted the user. It returns backend.ErrUnreachable soon if none
+// answers.
 func ConnectCurveBS(ctx context.Context, o curvebs.Options) (cluster *curvebs.Cluster, about gateway.CurveBS, err error) {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()

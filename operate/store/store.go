@@ -24,17 +24,17 @@ import (
 )
 
 const (
-	// startTimeout is how long a gateway that starts waits for an MDS that is there, but does not answer
+	// startTimeout is how long a gateway that starts waits for an MDS that accepts connections, but does not answer
 	// yet: it may be busy, or about to lead.
 	startTimeout = 30 * time.Second
 	// joinTimeout is how long it waits for its first certificate.
 	joinTimeout = 5 * time.Second
-	// sayAfter is when it says that it waits.
+	// sayAfter is how long it waits before it logs that it is waiting.
 	sayAfter = time.Second
 )
 
-// Config selects a backend. Of CurveBS, MDS, Memory and DataDir, the first that is set has the volumes. CurveBS has
-// no place for records, such as iSCSI targets, so these are in MDS or DataDir.
+// Config selects a backend. Of CurveBS, MDS, Memory and DataDir, the first that is set has the volumes. CurveBS cannot
+// store records, such as iSCSI targets, so these are in MDS or DataDir.
 type Config struct {
 	CurveBS *curvebs.Options // Open sets its Owner, Log and Records
 	MDS     []string         // HOST:PORT
@@ -51,7 +51,7 @@ type Config struct {
 	MaxOpenChunks int
 	ScrubEvery    time.Duration
 	Recomputed    func(volume, blocks string)
-	// Expired, if set, is told of each volume that the recycle bin of a data directory has purged.
+	// Expired, if set, is called for each volume that the recycle bin of a data directory has purged.
 	Expired func(backend.VolumeInfo)
 }
 

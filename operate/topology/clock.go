@@ -8,7 +8,7 @@ import (
 )
 
 // ClockAhead returns by how much this machine's clock is ahead of the median of the MDS, which have just answered. It
-// is 0 if none of them tells its time.
+// is 0 if none of them reports its time.
 func ClockAhead(members []backend.MDSInfo) time.Duration {
 	var ahead []time.Duration
 	for _, m := range members {

@@ -1,10 +1,10 @@
-// Package topology is a cluster as its operators see it: its servers, its copysets, who
-// leads them, and what is wrong.
+// Package topology describes a cluster as its operators see it: its servers, its copysets, their leaders, and what is
+// wrong.
 //
-// Look takes the MDS's word for it. Where no MDS answers it asks the chunkservers that the
-// caller knows, and believes the newest term. What the caller knows of processes on its own
-// machine beats both: a server that was killed just now is down, whatever was last heard.
+// Look normally relies on the MDS. If no MDS answers, it asks the chunkservers that the caller knows, and believes the
+// replica with the newest term. The caller's knowledge of local processes overrides both: a server that was just killed
+// is down, whatever it last reported.
 //
-// A Status is data. Its JSON form is what `curve-nbd cluster status -o json` prints: a
-// contract with scripts.
+// A Status is plain data. Its JSON form is what `curve-nbd cluster status -o json` prints, and is a contract with
+// scripts.
 package topology

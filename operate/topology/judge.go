@@ -155,12 +155,12 @@ func (s *Status) judgeMember(m MDS) (found []Problem) {
 		add(problem.MDSNoVote, "", " has no vote yet", "it has a copy of the metadata, but cannot take over: only an odd number votes", "have another MDS join")
 	default:
 		for _, p := range m.reported.All() {
-			if p.Subject.Type == problem.Volume || p.Subject.Type == problem.Cluster { // The MDS only tells of it, and is well itself.
+			if p.Subject.Type == problem.Volume || p.Subject.Type == problem.Cluster { // The MDS only passes this problem on, and is healthy itself.
 				found = append(found, p)
 				continue
 			}
 			add(p.Kind, p.Since, ": "+p.What, "open volumes work; the metadata are as safe as the MDS that are well", cmp.Or(p.Do, memberRemedies[p.Kind], "see its log"))
-			found[len(found)-1].Severity = cmp.Or(p.Severity, p.Kind.Severity()) // only the sender knows that of a later release's kind
+			found[len(found)-1].Severity = cmp.Or(p.Severity, p.Kind.Severity()) // only the sender knows the severity of a later release's kind
 		}
 	}
 	return found

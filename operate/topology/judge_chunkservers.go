@@ -10,10 +10,10 @@ import (
 	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
-// makeSpace is what helps a chunkserver that is full.
+// makeSpace is the remedy for a chunkserver that is full.
 const makeSpace = "replicas move to chunkservers with space: add one in its zone and pool; or trim, or `curve-nbd volume rm --purge` (the recycle bin takes space too)"
 
-// noNewChunks is what it means that a chunkserver is full, or nearly.
+// noNewChunks describes the effect of a chunkserver that is full, or nearly full.
 const noNewChunks = "new chunks go to other copysets if there are any; where a second server is as full, the first write to a GiB of a volume fails"
 
 func (c Chunkserver) isFull() bool { return c.reported.Has(problem.DiskFull) }
@@ -25,8 +25,8 @@ func (c Chunkserver) problem(kind problem.Kind, format string, args ...any) Prob
 	return p
 }
 
-// endRetirements calls a silent chunkserver retired once all copysets have done without it. The MDS waits until it is
-// offline, in case that it still reports the removal of its replicas, but nothing is wrong in those minutes.
+// endRetirements shows a silent, retiring chunkserver as retired once no copyset needs it. The MDS waits until the
+// server is offline, in case it still reports the removal of its replicas, but nothing is wrong in those minutes.
 func (s *Status) endRetirements() {
 	for i, c := range s.Chunkservers {
 		mayNeedIt := func(g Copyset) bool {
@@ -50,10 +50,10 @@ func (s *Status) judgeChunkserver(c Chunkserver) []Problem {
 		if c.Silent {
 			p.What += ", and away"
 		} else {
-			p.Since = "" // that of some trouble
+			p.Since = "" // c.Since would be the start of another problem
 		}
 		p.Do = fmt.Sprintf("nothing; when it is back earlier, `curve-nbd chunkserver maintain %s --for 0`", c.ID)
-		if !c.Silent { // maintenance excuses a server, but not what clients suffer
+		if !c.Silent { // maintenance hides the server's problems, except for outages
 			outages = slices.DeleteFunc(s.judgeReported(c), func(p Problem) bool { return p.Severity != problem.Outage })
 		}
 	case c.State == stateDown:
@@ -103,7 +103,7 @@ func (s *Status) judgeReported(c Chunkserver) (found []Problem) {
 			continue
 		}
 		p := c.problem(own.Kind, "is %s: %s", c.State, own.What)
-		p.Severity = cmp.Or(own.Severity, p.Severity) // only the sender knows that of a later release's kind
+		p.Severity = cmp.Or(own.Severity, p.Severity) // only the sender knows the severity of a later release's kind
 		p.Since, p.Do = cmp.Or(own.Since, c.Since), cmp.Or(own.Do, s.remedyOf(c, own.Kind))
 		p.Means, p.Facts.Copysets = s.effectOnData(c)
 		switch own.Kind {

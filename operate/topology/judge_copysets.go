@@ -13,7 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
-// copysetProblem is the same problem of one copyset or more: a lost server concerns hundreds.
+// copysetProblem is one problem that any number of copysets share, since a lost server affects hundreds.
 type copysetProblem struct {
 	kind problem.Kind
 	// server is the chunkserver whose replicas have the problem, "" if it is one of whole copysets.
@@ -31,7 +31,7 @@ type copysetProblem struct {
 	means, do string
 }
 
-// judgeCopysets finds what is wrong with copysets: first what waits, then what is less safe.
+// judgeCopysets returns the problems of copysets: first those that block IO, then those that reduce redundancy.
 func (s *Status) judgeCopysets() (found []Problem) {
 	var waits, unsafe []copysetProblem
 	var moves []string
@@ -106,7 +106,8 @@ func (c Copyset) moveText(to []string) string {
 	return text
 }
 
-// arriving are the peers that get their replica from ones that stay until then: as many are good as should.
+// arriving returns the peers that are receiving a replica in a move. Each is matched by a leaving server that keeps its
+// good replica until then, so the copyset has its full redundancy.
 func (c Copyset) arriving() (ids []string) {
 	for _, r := range c.Replicas {
 		if r.State != string(backend.ReplicaOK) && r.State != string(backend.ReplicaDamaged) && r.State != stateDown && len(ids) < len(c.Leaving) {
@@ -116,7 +117,7 @@ func (c Copyset) arriving() (ids []string) {
 	return ids
 }
 
-// copying are the peers that get their replica: those that arrive, and those that make up for a loss.
+// copying returns the peers that are receiving a replica, either in a move or to replace a lost one.
 func (c Copyset) copying(arriving []string, servers serverIndex) (ids []string) {
 	for _, r := range c.Replicas {
 		fills := r.State == string(backend.ReplicaCatchingUp) && c.ReadySeconds > 0 || c.MoveReason != "" && !slices.Contains(c.voters, r.ID)
@@ -188,8 +189,8 @@ func (x serverIndex) lacksSpace(c Copyset) bool {
 	return full && 2*roomy <= len(c.Peers)
 }
 
-// blame is the advice for a copyset that makes no progress while some of these chunkservers report trouble of their
-// own. It is "" if none does: only then is the network a suspect.
+// blame returns the advice for a copyset that makes no progress while some of these chunkservers report trouble of
+// their own. It returns "" if none does; only then is the network suspected.
 func (x serverIndex) blame(ids ...string) string {
 	troubled := slices.DeleteFunc(slices.Sorted(slices.Values(ids)), func(id string) bool {
 		s := x.byID[id]
@@ -201,7 +202,7 @@ func (x serverIndex) blame(ids ...string) string {
 	return "mend the trouble of " + strings.Join(troubled, ", ") + " first"
 }
 
-// addProblem adds a problem of a copyset to the same one of others.
+// addProblem adds a copyset's problem to the list, and merges it with an equal problem of other copysets.
 func addProblem(all []copysetProblem, c Copyset, p copysetProblem) []copysetProblem {
 	p.pool = c.Pool
 	i := slices.IndexFunc(all, func(o copysetProblem) bool {
@@ -263,7 +264,7 @@ func ranges(ids []uint32) string {
 	return strings.Join(parts, ",")
 }
 
-// judgeService says whether a copyset serves.
+// judgeService returns the problem that keeps a copyset from serving, if there is one.
 func (s *Status) judgeService(c Copyset, servers serverIndex) (p copysetProblem, bad bool) {
 	if slices.ContainsFunc(c.logFull, func(id string) bool { return !servers.byID[id].Silent }) {
 		do := "enlarge the disks that are full"
@@ -346,9 +347,10 @@ func (s *Status) judgeStall(c Copyset, servers serverIndex) copysetProblem {
 
 // lostReplicas are those of a copyset that do not count for a majority.
 type lostReplicas struct {
-	// votes is how many have a say, and well how many of them count.
+	// votes is the number of voters, and healthy the number of those that count for a majority.
 	votes, healthy int
-	// off are the servers that do not run. On damaged, which do, the replica is damaged or set back.
+	// off are the servers that do not run. damaged are those that run, but whose replica is damaged or has gone back in
+	// time.
 	off, damaged []string
 }
 
@@ -371,7 +373,7 @@ func (s *Status) lost(c Copyset) lostReplicas {
 	return l
 }
 
-// voter returns the replica of a voter. Of one that is no peer, it is only known whether it is well.
+// voter returns the replica of a voter. For a voter that is not a peer, it is only known whether it is healthy.
 func (c Copyset) voter(id string) Replica {
 	if i := slices.Index(c.Peers, id); i >= 0 {
 		return c.Replicas[i]
@@ -382,7 +384,7 @@ func (c Copyset) voter(id string) Replica {
 	return Replica{ID: id, State: stateDown}
 }
 
-// most says that there is no majority without them.
+// most reports whether the healthy replicas are no majority.
 func (l lostReplicas) most() bool { return 2*l.healthy <= l.votes }
 
 func (l lostReplicas) help() string {
@@ -396,8 +398,7 @@ func (l lostReplicas) help() string {
 	return recover
 }
 
-// judgeReplica says whether a replica has what it should. That its server is down is a problem of the
-// server.
+// judgeReplica returns the problem of a replica that lacks data. A server that is down is reported separately.
 func judgeReplica(c Copyset, r Replica, servers serverIndex) (p copysetProblem, bad bool) {
 	switch {
 	case r.State == stateDown:

@@ -42,8 +42,8 @@ func At(addresses []string) []Server {
 	return mds
 }
 
-// Look asks meta, which is the client of mds. When that does not answer it asks the
-// chunkservers themselves, if the caller knows any. Status.Err says so. dial connects to them.
+// Look returns the status of a cluster. It asks meta, which is a client of the servers in mds. If that fails, it sets
+// Status.Err and asks the given chunkservers, to which dial connects.
 func Look(ctx context.Context, meta *remote.Meta, dial remote.DialFunc, mds, chunkservers []Server) Status {
 	f := facts{mds: mds, chunkservers: chunkservers}
 	f.err = backend.WhileMetaAnswers(ctx, meta.Check, func(ctx context.Context) error { return f.askMDS(ctx, meta) })
@@ -77,7 +77,7 @@ func (f *facts) askMDS(ctx context.Context, meta *remote.Meta) (err error) {
 	return err
 }
 
-// running are those of them that may answer.
+// running returns the chunkservers that are not known to have exited.
 func running(chunkservers []Server) addresses {
 	known := addresses{}
 	for _, s := range chunkservers {
@@ -112,7 +112,7 @@ func (a addresses) ask(ctx context.Context, dial remote.DialFunc) map[backend.Se
 	})
 }
 
-// addServerReports takes what chunkservers say of themselves for the facts.
+// addServerReports replaces the servers and copysets of f by what the chunkservers report of themselves.
 func (f *facts) addServerReports(known addresses, said map[backend.ServerID]*pb.ServerStatus) {
 	f.servers, f.copysets = nil, nil
 	copysets := map[backend.CopysetID]*backend.CopysetInfo{}

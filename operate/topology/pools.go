@@ -15,7 +15,7 @@ type Pool struct {
 	Capacity      `yaml:",inline"`
 }
 
-// In returns the chunkservers and copysets of a pool, for Capacity and Summary.
+// In returns a Status with only the chunkservers and copysets of a pool, for Capacity and Summary.
 func (s *Status) In(pool string) *Status {
 	pool = backend.PoolKey(pool)
 	return &Status{

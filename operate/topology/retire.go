@@ -7,7 +7,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// RetirementWaits says what an operator has to do before a chunkserver can retire, "" for nothing.
+// RetirementWaits returns what an operator must do before a chunkserver can retire, or "".
 func RetirementWaits(id backend.ServerID, servers []backend.ServerInfo, copysets []backend.CopysetInfo) string {
 	if slices.ContainsFunc(servers, func(s backend.ServerInfo) bool { return s.ID == id && s.Waits }) {
 		return "it fell silent together with many others: its replicas move only after `curve-nbd cluster repair --go`"

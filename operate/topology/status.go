@@ -26,7 +26,7 @@ type Status struct {
 	TimeScale int `json:"time_scale,omitempty"`
 	// Upgrade says what a rolling upgrade still waits for. It is empty if all servers run the same version.
 	Upgrade []string `json:"upgrade,omitempty"`
-	// Problems are the same with what they mean, and what helps.
+	// Problems has the Reasons as values, with their effects and remedies.
 	Problems     []Problem     `json:"problems"`
 	MDS          []MDS         `json:"mds"`
 	Chunkservers []Chunkserver `json:"chunkservers"`
@@ -51,7 +51,7 @@ type MDS struct {
 	// PID is 0 where it does not run, or not on this machine.
 	PID     int    `json:"pid"`
 	Address string `json:"address"`
-	// Leader: it is the one that serves.
+	// Leader means that this MDS is the one that serves.
 	Leader  bool   `json:"leader"`
 	State   string `json:"state"`
 	Trouble string `json:"trouble"`
@@ -74,8 +74,8 @@ type Chunkserver struct {
 	Zone        string `json:"zone"`
 	// Machine is the same for all chunkservers of one machine.
 	Machine string `json:"machine,omitempty"`
-	// State is the MDS's word for it, "down" when its process is known to be
-	// gone, "unknown" when no MDS answers.
+	// State is the state according to the MDS. It is "down" if the process is known to be gone, and "unknown" if no MDS
+	// answers.
 	State   string `json:"state"`
 	Trouble string `json:"trouble"`
 	// Since is when the silence or the trouble began, "" if there is none or that is unknown.
@@ -84,18 +84,18 @@ type Chunkserver struct {
 	Copysets  int    `json:"copysets"`
 	UsedBytes int64  `json:"used_bytes"`
 	FreeBytes int64  `json:"free_bytes"`
-	// Silent: it does not report any more, so that what is shown of it may be over.
+	// Silent means that it no longer reports, so its figures may be out of date.
 	Silent bool `json:"silent"`
 	// UnreachedBy is a gateway that has not reached it since UnreachedSince, though it works, "" for none.
 	UnreachedBy    string `json:"unreached_by"`
 	UnreachedSince string `json:"unreached_since"`
 	// MaintainedUntil is when its maintenance ends, "" if it is in none.
 	MaintainedUntil string `json:"maintained_until"`
-	// Waits: it is offline, but its replicas are not made again yet, because many fell silent at once.
+	// Waits means that it is offline, but its replicas are not rebuilt yet, because many servers fell silent at once.
 	Waits bool `json:"waits"`
 	// Version is what `curve-nbd version` prints there. It is "" if that is not known.
 	Version string `json:"version"`
-	// Late: it has missed heartbeats, but is not Silent yet.
+	// Late means that it has missed heartbeats, but is not Silent yet.
 	Late bool `json:"late,omitempty"`
 	// IOPS is how many operations its replicas serve in a second.
 	IOPS float64 `json:"iops,omitempty"`
@@ -110,11 +110,11 @@ type Chunkserver struct {
 	Medium backend.Medium `json:"medium,omitempty"`
 	// reported are the problems that it reports of itself.
 	reported problem.List
-	// usable is how much it can store, what it has included.
+	// usable is how many bytes it can store, including those that it already has.
 	usable int64
 	// filled is how much of its capacity it uses, 0 if it does not say.
 	filled float64
-	// onlyLostData: see backend.ServerInfo.
+	// onlyLostData is backend.ServerInfo.OnlyLostData.
 	onlyLostData bool
 }
 
@@ -157,7 +157,7 @@ type Copyset struct {
 	Pool string `json:"pool,omitempty"`
 	// lost has the lost ranges that each peer reports.
 	lost map[string][]backend.LostRange
-	// voters have the data and a say. While a replica is being made, they are not the peers.
+	// voters are the voting members of the raft group. They differ from Peers while a replica is being copied.
 	voters []string
 	// logFull are the peers that report backend.ReplicaStatus.LogFull.
 	logFull []string
@@ -174,7 +174,7 @@ type Replica struct {
 	BehindSince string `json:"behind_since"`
 }
 
-// States that no MDS knows of.
+// These states are added by this package; the MDS does not report them.
 const (
 	stateDown    = "down"
 	stateUnknown = "unknown"
@@ -188,7 +188,7 @@ type facts struct {
 	mds, chunkservers []Server
 	// members are the MDS as they see themselves; nil if they were not asked.
 	members []backend.MDSInfo
-	// err says why servers and copysets are not the MDS's.
+	// err is the error of the MDS. If it is set, servers and copysets come from the chunkservers.
 	err error
 	// away is since when no MDS answers the chunkservers, zero if that is unknown.
 	away     time.Time
@@ -236,7 +236,7 @@ func (s *Status) noteScales(members []backend.MDSInfo) {
 	}
 }
 
-// viewMDS is those that the caller knows, and those that the MDS name besides.
+// viewMDS lists the MDS that the caller knows, and then any others that the MDS name.
 func (f *facts) viewMDS() []MDS {
 	views := []MDS{}
 	for i, m := range f.mds {
@@ -282,7 +282,7 @@ func viewMember(one backend.MDSInfo, pid int) MDS {
 	return view
 }
 
-// viewChunkservers is those that the MDS knows, and the caller's besides, by id.
+// viewChunkservers lists the chunkservers that the MDS knows, and then any others that the caller knows.
 func (f *facts) viewChunkservers() []Chunkserver {
 	views := []Chunkserver{}
 	machines, load := machine.Names(f.servers), map[backend.ServerID]float64{}
@@ -352,7 +352,7 @@ func viewCopyset(c backend.CopysetInfo, down map[string]bool) Copyset {
 			v.Leaving = append(v.Leaving, id.Name())
 		}
 	}
-	// What the MDS heard last may be from before the leader's end.
+	// The last report to the MDS may be from before the leader died.
 	if down[v.Leader] {
 		v.Leader = ""
 	}
@@ -387,7 +387,8 @@ func viewCopyset(c backend.CopysetInfo, down map[string]bool) Copyset {
 	return v
 }
 
-// votersOf returns the voters as the leader knows them, or else the peer that is furthest; the peers if none does.
+// votersOf returns the voters according to the leader, or else according to the peer with the newest log. If no replica
+// has reported any, it returns the peers.
 func votersOf(c backend.CopysetInfo) []backend.ServerID {
 	newest := backend.ReplicaStatus{Voters: c.Peers}
 	for _, id := range c.Peers {

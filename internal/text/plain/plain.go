@@ -1,7 +1,9 @@
 // Package plain converts names, sizes, durations, paths and addresses to and from text for people.
 //
-// A name on CurveBS may have any character, and somebody else may have chosen it. What is not text is written
-// as \xNN, so that it can neither steer a terminal nor add a line to a table.
+// A name on CurveBS may have any character, and somebody else may have chosen it. What is not text is written as \xNN,
+// so that it can neither steer a terminal nor add a line to a table.
+//
+// The package also has ErrUsage, the error for wrong input.
 package plain
 
 import (

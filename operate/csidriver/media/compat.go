@@ -6,7 +6,8 @@ import (
 	"fmt"
 )
 
-// isOfRelease3 recognises the LUKS2 metadata of a driver of version 0.3.0, which set no subsystem, by its unusual cost of a key.
+// isOfRelease3 recognizes the LUKS2 metadata that the driver of version 0.3.0 has written. They have no subsystem, but
+// an unusual cost of key derivation.
 func isOfRelease3(area []byte) bool {
 	var metadata struct {
 		Segments map[string]struct{ Offset string }

@@ -1,7 +1,9 @@
 // Package media puts LUKS and file systems on block devices, and mounts them.
 //
-// It formats only a device that reads as zeros throughout. A format that is interrupted leaves other bytes, so a mark
-// near the end of the device says meanwhile that these are worth nothing.
+// blkid finds nothing on a damaged file system, or on a device that it cannot read. So this package formats only a
+// device that reads as zeros throughout. An interrupted format leaves other bytes, so a mark is first written near the
+// end of the device, and removed afterwards. A marked device may be formatted again. If the volume grows between the
+// interruption and the next attempt, the mark is not found, and the volume is refused.
 package media
 
 import (
@@ -54,7 +56,7 @@ func Size(device string) (int64, error) {
 	return f.Seek(0, io.SeekEnd)
 }
 
-// content is what a look at a Disk has found.
+// content is what Disk.look has found on a disk.
 type content struct {
 	// kind is what blkid calls it, "" if it finds nothing.
 	kind   string
@@ -163,7 +165,7 @@ func (d Disk) unmark(c content) error {
 	return d.write(c.markAt, make([]byte, len(markText)))
 }
 
-// run ends a program if the driver dies, so that it cannot race with the next driver.
+// run runs a program, which is killed if the driver dies, so that it cannot race with the next driver.
 func run(stdin string, command ...string) (string, error) {
 	runtime.LockOSThread() // the signal follows the thread
 	defer runtime.UnlockOSThread()

@@ -19,7 +19,8 @@ const (
 // ErrMount means that the kernel has refused a file system or its options.
 var ErrMount = errors.New("the file system cannot be mounted")
 
-// Neither discards, which would remove the mark. Both write whole blocks of the store.
+// mkfs has the command for each file system. Neither command discards, which would remove the mark. Both file systems
+// write whole blocks of the store.
 var mkfs = map[string][]string{
 	Ext4: {"mkfs.ext4", "-q", "-F", "-m0", "-b4096", "-Enodiscard"},
 	XFS:  {"mkfs.xfs", "-q", "-f", "-K", "-ssize=4096"},

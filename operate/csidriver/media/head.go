@@ -5,8 +5,9 @@ import (
 )
 
 // The controller has no device and no passphrase, but must know what a volume holds: how much of it a pod can use, and
-// whether a clone fits its class. The first blocks tell that, and they travel with snapshots, clones and backups. An
-// encrypted volume gets its LUKS header only on a node, so until then it begins with a reservation.
+// whether a clone fits its class. The first blocks show that, and unlike a record in the MDS they travel with
+// snapshots, clones and backups. An encrypted volume gets its LUKS header only on a node, so until then it begins with
+// a reservation.
 
 const (
 	reservationText = "curve-nbd csi: this volume gets its LUKS header at its first use.\n"

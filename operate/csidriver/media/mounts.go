@@ -93,7 +93,7 @@ func probe(path string) error {
 	return nil
 }
 
-// IsDevice tells a bound device node from a file system on the device.
+// IsDevice reports whether the mount is a bound device node, and not a file system on the device.
 func (m *Mount) IsDevice() bool { return m.FsType == "devtmpfs" || m.FsType == "tmpfs" }
 
 // IsReadOnly looks at this mount, and not at its file system.
@@ -156,7 +156,7 @@ func unmount(path string) error {
 		if at == nil {
 			return err
 		}
-		// The driver could not be killed while it waits for a device.
+		// Use a child process: a driver that blocked on the device itself could not be killed.
 		if _, err := run("", "umount", "--no-canonicalize", at.MountPoint); err != nil {
 			return err
 		}

@@ -16,7 +16,8 @@ import (
 // beside that socket, for the commands that find no gateway.
 
 const (
-	// failureLife is above the time that one start may take. An older failure is not of a gateway that is restarted.
+	// failureLife is how long a stored failure counts. It is longer than one start, so an older failure means that the
+	// gateway is no longer being restarted.
 	failureLife = 3 * time.Minute
 	maxFailure  = 2000
 )

@@ -21,8 +21,8 @@ type unit struct {
 	untried bool
 }
 
-// startWaiting starts the units that were left out for want of a device, and returns their names with the units that
-// are active. It does not wait for them.
+// startWaiting starts the units that the boot has skipped because a device was missing. It returns their names, and the
+// set of active units. It does not wait for them.
 func startWaiting(ctx context.Context) (names []string, active map[string]bool, err error) {
 	list, err := systemctl(ctx, "list-units", "--all", "--full", "--plain", "--no-legend", "--no-pager")
 	active, inactive := parseList(list)

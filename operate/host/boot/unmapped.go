@@ -1,5 +1,6 @@
-// Package boot has what follows when the volumes of the table cannot be mapped in time at boot. Until they are, they
-// are problems of the gateway. Once they are, the mounts and units that systemd has given up are started.
+// Package boot handles volumes of the curvetab that cannot be mapped in time at boot. Until they are mapped, the
+// gateway reports them as problems. Then the package starts the mounts and units that systemd has skipped. A unit that
+// an operator has stopped stays stopped.
 package boot
 
 import (
@@ -20,7 +21,7 @@ import (
 	"github.com/opencurve/curve-nbd/operate/host/curvetab"
 )
 
-// maxFile is above the failures of a thousand devices, in bytes.
+// maxFile bounds the file of failures, in bytes. It is enough for a thousand devices.
 const maxFile = 2 << 20
 
 // Failure is an entry of the table that `map --all` could not map or mount.
@@ -32,7 +33,7 @@ type Failure struct {
 	Since  time.Time `json:"since"`
 }
 
-// failures is the file beside the control socket, by which `map --all` tells the gateway.
+// failures is the file beside the control socket in which `map --all` reports to the gateway.
 type failures struct {
 	Table string    `json:"table"`
 	All   []Failure `json:"failures"`

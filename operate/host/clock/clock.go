@@ -1,8 +1,9 @@
-// Package clock has a time of day that a wrong system clock does not move at once.
+// Package clock provides a time of day that does not follow a wrong system clock at once.
 //
-// Schedules, tokens and certificates need the time of day, but a system clock can be years off: after a bad answer of
-// NTP, a slip of the hand, or a boot with a dead battery. So a Clock goes on by the monotonic clock, and follows a
-// jump only after that has lasted. In a cluster, the clocks of a majority of the MDS count instead of the system's.
+// Schedules, tokens and certificates need the time of day, but a system clock can be years off: after a bad NTP answer,
+// a typing error, or a boot with a dead battery. So a Clock advances by the monotonic clock, and follows a jump only
+// after that has lasted for 15 minutes. In a cluster, its source is the time on which a majority of the MDS agree, so
+// one wrong machine changes nothing, even if it leads.
 package clock
 
 import (
@@ -17,7 +18,7 @@ import (
 )
 
 const (
-	// Tolerance is by how much clocks may differ and still agree. It is far above what NTP leaves.
+	// Tolerance is by how much clocks may differ and still agree. NTP keeps them far closer.
 	Tolerance = 30 * time.Second
 	// settling is how long a jump must last before it is believed.
 	settling = 15 * time.Minute
@@ -28,7 +29,7 @@ const (
 	learnEvery = time.Second
 )
 
-// earliest is the least time that a clock shows which was ever set.
+// earliest is the least plausible time. A clock that shows less has never been set.
 var earliest = backend.EarliestTime()
 
 // reading is a time of day, with the moment of the monotonic clock at which it was right.
@@ -47,12 +48,13 @@ type Clock struct {
 	system func() time.Time
 
 	mu sync.Mutex // guards all below
-	// believed is what Now goes on from. doubted is since when the source has disagreed with it, zero while it agrees.
+	// believed is the reading from which Now advances. doubted is since when the source has disagreed with it, and zero
+	// while it agrees.
 	believed reading
 	doubted  time.Time
 	// majority is what most MDS have last agreed on, zero if they never have.
 	majority reading
-	// median is that of the MDS that have last told their time, also if they disagree.
+	// median is the median of the times that the MDS last reported, even if they disagree.
 	median reading
 }
 
@@ -77,8 +79,8 @@ func (c *Clock) Now() time.Time {
 	return source
 }
 
-// Lenient is Now for judging whether something has expired. It is never ahead of the median of the MDS, as what they
-// issue must not count as expired, also just after their clocks were set back.
+// Lenient is like Now, for checking whether something has expired. It is never far ahead of the median of the MDS, so
+// that what they issue does not count as expired just after their clocks were set back.
 func (c *Clock) Lenient() time.Time {
 	now := c.Now()
 	c.mu.Lock()
@@ -119,7 +121,7 @@ func (c *Clock) hear(mds []backend.MDSInfo) {
 		c.majority = read(agreed)
 		c.mu.Unlock()
 	}
-	c.Now() // a doubt must begin and end even while nobody asks for the time
+	c.Now() // updates doubted even while nobody asks for the time
 }
 
 // Majority returns the time on which more than half of the MDS agree.
@@ -152,7 +154,7 @@ func (c *Clock) Learn(ctx context.Context, ask func(context.Context) ([]backend.
 	}
 }
 
-// askOnce hears the MDS, and returns their answers. ask may be nil without a cluster.
+// askOnce asks the MDS for their times, passes them to hear, and returns them. ask may be nil without a cluster.
 func (c *Clock) askOnce(ctx context.Context, ask func(context.Context) ([]backend.MDSInfo, error)) []backend.MDSInfo {
 	var mds []backend.MDSInfo
 	if ask != nil {
@@ -164,8 +166,8 @@ func (c *Clock) askOnce(ctx context.Context, ask func(context.Context) ([]backen
 	return mds
 }
 
-// FollowInDoubt is Follow for servers of which a cluster has many. Once the MDS have agreed with the system's clock,
-// it asks no more until that clock jumps.
+// FollowInDoubt is like Follow, for servers of which a cluster has many. Once the MDS have agreed with the system's
+// clock, it stops asking until that clock jumps.
 func (c *Clock) FollowInDoubt(ctx context.Context, ask func(context.Context) ([]backend.MDSInfo, error)) {
 	for range waits.NowAndTicks(ctx, askEvery) {
 		c.mu.Lock()

@@ -146,11 +146,11 @@ func tabFields(line string) []string {
 	return fields
 }
 
-// AnyDevice stands in the place of a device in a line that needs no number.
+// AnyDevice is the device of a line that needs no particular number.
 const AnyDevice = "any"
 
-// Put adds an entry in the place of those that replaces selects, whose mount point it keeps. If another line has the
-// entry's device, or the replaced one had none, the entry gets none.
+// Put adds an entry. It replaces the entries that the function replaces selects, and keeps their position and mount
+// point. The entry gets AnyDevice if another line has its device, or if a replaced line had AnyDevice.
 func (t *Table) Put(entry Entry, replaces func(Entry) bool) {
 	var kept []Entry
 	at := -1

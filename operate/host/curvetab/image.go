@@ -13,7 +13,7 @@ const imagePrefix = "cbd:"
 // Image is a volume as map and unmap take it: NAME, or Curve's cbd:POOL//NAME_USER_[:CLIENT.CONF].
 type Image struct {
 	Volume string
-	// pool means nothing, in Curve too. User is "" for a plain name.
+	// pool is ignored, as it is by Curve. User is "" for a plain name.
 	pool, User, Conf string
 }
 

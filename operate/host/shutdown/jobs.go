@@ -13,7 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// unit runs Release for the package. A gateway that does so by itself must not wait for that job, which waits for it.
+// unit is the systemd unit that runs Release. A gateway that releases its devices itself must not wait for that unit's
+// job, because the job waits for the gateway.
 const unit = "curve-nbd-shutdown.service"
 
 // jobs sums up what systemd is doing.

@@ -13,7 +13,8 @@ import (
 // takeDownTime bounds the wait for users once no job is left that would stop them.
 const takeDownTime = 10 * time.Second
 
-// Release sees devices through a shutdown. unmap asks a device's gateway to unmap it by force, and may fail.
+// Release saves and disconnects devices during a shutdown. unmap asks a device's gateway to unmap it by force, and may
+// fail.
 func Release(ctx context.Context, devices []int, unmap func(path string) error, say func(line string)) {
 	release(ctx, linux{unmap: unmap}, devices, say)
 }

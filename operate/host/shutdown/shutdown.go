@@ -1,10 +1,10 @@
-// Package shutdown lets a machine with mapped volumes power off, with its data.
+// Package shutdown lets a machine with mapped volumes power off without losing data.
 //
-// A device waits a year for its gateway, so no device may be left when the gateway stops at a shutdown. Release runs
-// beside the stop jobs of systemd, while the gateway still serves. It leaves each device to its users for as long as any
-// other job runs. After that nobody else will end, so it takes down what is built on the device, syncs what cannot be
-// unmounted, and disconnects it. A device that has stopped answering is disconnected earlier: its users could not end
-// otherwise, not even by SIGKILL.
+// A device waits a year for its gateway, so no device may be left when the gateway stops at a shutdown. Release runs in
+// parallel with systemd's stop jobs, while the gateway still serves. It leaves each device to its users for as long as
+// any other job runs. After that no further user will exit, so it takes down what is built on the device, syncs what
+// cannot be unmounted, and disconnects it. A device that has stopped answering is disconnected earlier, since its users
+// could not exit otherwise, even on SIGKILL.
 package shutdown
 
 import (
@@ -26,7 +26,7 @@ const (
 	// saveTime is the part of a deadline that is kept for writing data back.
 	saveTime = 30 * time.Second
 	poll     = 500 * time.Millisecond
-	// quietPolls is how often no other job must be seen, as there is none for a moment between two jobs.
+	// quietPolls is how many polls in a row must find no other job, since there is a short gap between two jobs.
 	quietPolls = 3
 )
 

@@ -1,10 +1,10 @@
 package site
 
-// This file keeps a server from filling the empty directory on which its disk should be mounted, and off file
-// systems that lose synced data.
+// This file keeps a server from filling the empty directory on which its disk should be mounted, and off file systems
+// that lose synced data.
 //
-// Two things say that a disk belongs at a place: /etc/fstab, and a note of the mount point that the server wrote at
-// its last start. The notes are in the directory of the certificates, which is on the system disk and which every
+// Two things say that a disk belongs at a mount point: /etc/fstab, and a note of the mount point that the server wrote
+// at its last start. The notes are in the directory of the certificates, which is on the system disk and which every
 // server of a cluster can write.
 
 import (

@@ -1,6 +1,6 @@
 // Package site says where a server runs, as an operator knows it: on which machine and disk, and who starts it.
 //
-// A server finds out its site when it starts, because a disk that has died no longer tells its serial number.
+// A server finds out its site when it starts, because a disk that has died no longer reports its serial number.
 package site
 
 import (
@@ -27,7 +27,7 @@ const (
 	Playground Setup = "playground"
 )
 
-// Site is the place of one server. Its JSON form is stored, and sent between servers. It is zero if it is not known.
+// Site is the location of one server. Its JSON form is stored, and sent between servers. It is zero if it is not known.
 type Site struct {
 	Machine string `json:"machine,omitempty"`
 	Setup   Setup  `json:"setup,omitempty"`

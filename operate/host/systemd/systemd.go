@@ -18,10 +18,10 @@ import (
 )
 
 const (
-	// orphanLimit is far more than it takes a shell to end.
+	// orphanLimit bounds awaitOrphaned. The shell that has started this process exits far sooner.
 	orphanLimit = time.Second
-	// beatsPerTimeout is how often systemd hears from us in the time after which it
-	// would think us dead: a check may take as long as the wait for it.
+	// beatsPerTimeout is how many pings are sent within the watchdog's timeout. It leaves room for a check that takes a
+	// whole interval.
 	beatsPerTimeout = 4
 )
 
@@ -34,7 +34,8 @@ func (s *Service) Ready() { s.notify(daemon.SdNotifyReady) }
 // Manages reports whether systemd has started this process, and would start it again.
 func (s *Service) Manages() bool { return s != nil && os.Getenv("NOTIFY_SOCKET") != "" }
 
-// Waits ends the service's start although it does not serve yet, and shows what it waits for. "" ends the wait.
+// Waits reports the service as started although it does not serve yet, and shows in its status what it waits for. ""
+// clears the status.
 func (s *Service) Waits(what string) { s.notify(daemon.SdNotifyReady + "\nSTATUS=" + what) }
 
 // Stopping says that the service has begun to stop.
@@ -54,9 +55,9 @@ func (s *Service) notify(state string) {
 	}
 }
 
-// BecomeMain has systemd take this process for the service's, before the gateway that
-// is replaced ends: otherwise the service would end with it. It pings the watchdog until ctx ends, for at most limit.
-// giveBack undoes it, in case the old gateway keeps running.
+// BecomeMain makes this process the service's main process. That must happen before the old gateway exits, or the
+// service would end with it. It needs NotifyAccess=all in the unit. It pings the watchdog until ctx ends, for at most
+// limit. giveBack undoes it, in case the old gateway keeps running.
 func (s *Service) BecomeMain(ctx context.Context, limit time.Duration) (giveBack func()) {
 	if !s.Manages() {
 		return func() {}
@@ -76,17 +77,16 @@ func (s *Service) BecomeMain(ctx context.Context, limit time.Duration) (giveBack
 	}
 }
 
-// awaitOrphaned waits a moment until the process that has started this one is gone: see
-// package background. Where the first process is no service manager it makes no difference.
+// awaitOrphaned waits briefly until init has adopted this process: see package background. If init is not the service
+// manager, the wait just times out.
 func awaitOrphaned() {
 	for end := time.Now().Add(orphanLimit); os.Getppid() != 1 && time.Now().Before(end); {
 		time.Sleep(time.Millisecond)
 	}
 }
 
-// Beat tells systemd's watchdog that this process is well, for as long as check says
-// so, until ctx ends. When check fails or hangs for long, systemd ends the process with
-// SIGABRT, of which the stacks of all goroutines remain in the log, and starts another.
+// Beat pings systemd's watchdog whenever check succeeds, until ctx ends. If check fails or hangs for too long, systemd
+// kills the process with SIGABRT, which logs the stacks of all goroutines, and starts another.
 func (s *Service) Beat(ctx context.Context, check func(context.Context) error) {
 	if s == nil {
 		return
@@ -137,7 +137,7 @@ func ChildEnv(env []string) []string {
 	}
 	theirs, err := os.ReadFile(filepath.Join("/proc", main, "environ"))
 	if err != nil {
-		return kept // it is gone: there is no service to go on with
+		return kept // the main process is gone, so there is no service to take over
 	}
 	for _, v := range bytes.Split(theirs, []byte{0}) {
 		if bytes.HasPrefix(v, []byte(watchdogVariable)) {
