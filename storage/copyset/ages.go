@@ -10,10 +10,10 @@ import (
 	"github.com/opencurve/curve-nbd/storage/copyset/state"
 )
 
-// A raft snapshot also says which chunk files there were, and how old, so that a file that is
-// missing or an old copy is noticed (chunkstore.Expect). That is true of this replica only, so it is a section
-// of the snapshot's file (snaplocal.go). Its body is the number of chunks, then for each the difference to the id
-// before, and the age of its file; all are uvarints. Release 1 writes none.
+// A chunk file that is missing, or was replaced by an old copy, must be noticed at a start (chunkstore.Store.Expect).
+// So a raft snapshot also records which chunk files existed, and the age of each. That applies to this replica only, so
+// it is a local section of the snapshot's file (snaplocal.go). The section's body is the number of chunks, and then for
+// each the difference to the previous id and the age of its file, all as uvarints. Release 1 writes no such section.
 
 type chunkAge struct {
 	id  backend.ChunkID
@@ -71,21 +71,22 @@ func (s *snapshots) ages() (ages []chunkAge, err error) {
 type replay struct {
 	*core
 	storage *raftStorage
-	// last is the last one in the log at that time.
+	// last is the last entry in the log when the replica was opened.
 	last uint64
-	// deleted are the chunks that the entries delete, once somebody has asked. Such a chunk may have
-	// no file, or a new one that a power cut has emptied: until its deletion is applied again, that
-	// is no damage. Guarded by mu.
+	// deleted has the chunks that these entries delete. It is nil until deletedAgain first needs it. Such a chunk may
+	// have no file, or a newer file that a power cut has emptied. Until its deletion is replayed, that is not damage.
+	// mu guards the map.
 	deleted map[backend.ChunkID]struct{}
 	mu      waits.Mutex
 }
 
-// end returns the entry up to which the chunk files may be ahead of what is applied, because of the restart. A new
-// leader may have cut the log short since.
+// end returns the entry up to which the chunk files may be ahead of what is applied, because of the restart. That is
+// last, unless a new leader has truncated the log since.
 func (r *replay) end() uint64 { return min(r.last, r.node.LastIndex()) }
 
-// expectChunks tells the store which files there must be. That includes files that were deleted ahead of the log, by an
-// interrupted installation or on a full disk: only a peer can tell those from lost ones, and their repair asks one.
+// expectChunks tells the store which files must exist. That includes files that were deleted ahead of the log, by an
+// interrupted installation or on a full disk. Only a peer can distinguish those from lost files, and their repair asks
+// one.
 func (r *replay) expectChunks() error {
 	ages, err := r.storage.snaps.ages()
 	if err != nil {
@@ -126,8 +127,8 @@ func (r *replay) deletedAgain(id backend.ChunkID) bool {
 	return itself || withChunk
 }
 
-// noteDeletions notes the files that an entry removes. stepped has the volumes of the steps before it: from
-// its first step on, a trim removes no file of a volume.
+// noteDeletions records the files that an entry removes. stepped has the volumes for which an earlier entry was a
+// snapshot step or an adoption. From then on, a trim removes no file of that volume.
 func (r *replay) noteDeletions(entry *raft.Log, stepped map[backend.VolumeID]bool) {
 	if entry.Type != raft.LogCommand {
 		return

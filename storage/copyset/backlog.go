@@ -8,11 +8,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// maxBacklogPause bounds the pause after one request: a log may be much larger than the data that it makes.
+// maxBacklogPause bounds the pause after one request, because a log may be much larger than the data that results from
+// it.
 const maxBacklogPause = 250 * time.Millisecond
 
-// pacedNet is the net as raft sees it. While the log still has its first entry, a new replica gets no raft
-// snapshot, but all entries. That is a copy like any other, and follows the same pace.
+// pacedNet wraps the links for raft. While the log still has its first entry, a new replica gets all entries instead of
+// a raft snapshot. That loads the disks like any other copy, so pacedNet paces it in the same way.
 type pacedNet struct {
 	groupNet
 	members *membership
@@ -37,8 +38,8 @@ func (n pacedNet) AppendEntries(id raft.ServerID, to raft.ServerAddress, req *ra
 	return nil
 }
 
-// backlogBytes is the size of the entries from before a learner was added. Newer ones are never delayed, so that
-// it catches up however fast clients write.
+// backlogBytes returns the size of those entries for a learner that precede the last change of the configuration, and 0
+// for a voter. Newer entries are never delayed, so that the learner catches up however fast clients write.
 func (m *membership) backlogBytes(id raft.ServerID, entries []*raft.Log) (bytes int) {
 	conf := m.committedConf.Load()
 	if conf == nil || slices.ContainsFunc(conf.Servers, func(s raft.Server) bool { return s.ID == id && s.Suffrage == raft.Voter }) {

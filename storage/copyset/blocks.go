@@ -22,10 +22,11 @@ var (
 // Export sends the blocks of a chunk to another replica.
 func (r *Replica) Export(ctx context.Context, req ExportRequest, emit func(Block) error) (ExportInfo, error) {
 	if req.Count > 0 && len(req.Have) > 0 {
-		// The caller judges its blocks by these. Before the replay ends, they may be newer than the answer says.
+		// The caller verifies its own blocks against these. Until the replay ends, they may be newer than the answer
+		// says, so wait for that.
 		req.MinApplied = max(req.MinApplied, r.replay.end())
 	}
-	installing := r.installing.Load() // do not wait for that: it may wait for the one who asks
+	installing := r.installing.Load() // do not wait for an installation: it may be waiting for the caller
 	if !installing {
 		if err := r.awaitApplied(ctx, req.MinApplied); err != nil {
 			return ExportInfo{}, err
@@ -63,14 +64,15 @@ func (r *Replica) Export(ctx context.Context, req ExportRequest, emit func(Block
 	return info, asTaken(err)
 }
 
-// exportFile emits the chosen blocks among count of a chunk that exists according to the log.
+// exportFile emits the requested blocks among the count blocks from req.First. The chunk exists according to the log.
 func (r *Replica) exportFile(ctx context.Context, req ExportRequest, count int, emit func(Block) error) (info ExportInfo, err error) {
-	// Before the blocks are read: one that is mended in between must not pass for verified.
+	// List the unverified blocks before reading any: a block that is repaired in between must not count as verified.
 	ready := r.verifier.ready()
 	var unwritten []int
 	info.Unverified, unwritten, err = r.unverifiedAmong(ctx, req, count)
 	if err == nil && len(info.Unverified) > 0 && req.Count == 0 && ready {
-		// The replica that catches up may take the place of one that knows better.
+		// The caller is catching up, and may replace a replica that has verified copies. So try to verify the blocks
+		// first.
 		_, _ = r.verifier.confirm(ctx, chunkPart{req.Chunk, req.Volume, info.Unverified[0], info.Unverified[len(info.Unverified)-1] + 1 - info.Unverified[0]})
 		info.Unverified, unwritten, err = r.unverifiedAmong(ctx, req, count)
 	}
@@ -85,7 +87,8 @@ func (r *Replica) exportFile(ctx context.Context, req ExportRequest, count int, 
 		info.Exists, err = r.sendExcept(ctx, req, count, unwritten, emit)
 	case planted.CatchUpNeedsEveryFile.Planted():
 	case errors.Is(err, backend.ErrChecksum) && r.replay.deletedAgain(req.Chunk.ID):
-		// The files are ahead of the raft snapshot, and a leader cannot replay its log before a follower has caught up.
+		// The file is missing only because the files are ahead of the raft snapshot. Do not wait for the replay: a
+		// leader cannot replay its log before a follower has caught up.
 		exportOfDeleted.Reached()
 		return ExportInfo{}, nil
 	case repairable(err) && req.Lost:
@@ -95,8 +98,8 @@ func (r *Replica) exportFile(ctx context.Context, req ExportRequest, count int, 
 	return info, err
 }
 
-// unverifiedAmong returns which of the chosen blocks among count are unverified. It asks about no others, because after
-// a crash the store must read each block that it is asked about.
+// unverifiedAmong returns which of the requested blocks are unverified, and which of those no replayed write explains.
+// It asks the store about no other blocks, because after a crash the store must read each block that it is asked about.
 func (c *core) unverifiedAmong(ctx context.Context, req ExportRequest, count int) (unverified, unwritten []int, err error) {
 	if req.Only == nil {
 		return c.store.Unverified(ctx, req.Chunk, req.Volume, req.First, count)
@@ -111,7 +114,7 @@ func (c *core) unverifiedAmong(ctx context.Context, req ExportRequest, count int
 	return unverified, unwritten, nil
 }
 
-// sendExcept is sendBlocks, but emits chunkstore.LostBlock for some blocks, after all others.
+// sendExcept is sendBlocks, but emits chunkstore.LostBlock for the blocks in lost, after all others.
 func (c *core) sendExcept(ctx context.Context, req ExportRequest, count int, lost []int, emit func(Block) error) (exists bool, err error) {
 	exists, err = c.sendBlocks(ctx, req, count, func(b Block) error {
 		if isAmong(lost, b.Index) {
@@ -125,7 +128,7 @@ func (c *core) sendExcept(ctx context.Context, req ExportRequest, count int, los
 	return exists, err
 }
 
-// sendLost emits chunkstore.LostBlock for the chosen blocks among count.
+// sendLost emits chunkstore.LostBlock for each requested block among the count blocks from req.First.
 func sendLost(req ExportRequest, count int, emit func(Block) error) error {
 	for block := req.First; block < req.First+count; block++ {
 		if req.Only != nil && !req.Only.has(block) {
@@ -138,7 +141,8 @@ func sendLost(req ExportRequest, count int, emit func(Block) error) error {
 	return nil
 }
 
-// sendBlocks emits the chosen blocks among count, and reports whether the chunk has a file.
+// sendBlocks emits the requested blocks among the count blocks from req.First, and reports whether the chunk has a
+// file.
 func (c *core) sendBlocks(ctx context.Context, req ExportRequest, count int, emit func(Block) error) (exists bool, err error) {
 	send := func(first, count int) (bool, error) {
 		have := req.Have[min(first-req.First, len(req.Have)):]
@@ -201,7 +205,7 @@ func (w *blockWriter) flush() error {
 	return err
 }
 
-// distrust marks blocks as unverified. The marks are kept in the file, so a chunk that is all holes gets one.
+// distrust marks blocks as unverified. The marks are kept in the file, so a chunk without a file first gets one.
 func (w *blockWriter) distrust(blocks []int) error {
 	if _, exists := w.space.store.Age(w.ref.ID); !exists && len(blocks) > 0 {
 		if err := errors.Join(w.put(Block{Index: blocks[0], Data: make([]byte, BlockBytes)}), w.flush()); err != nil {

@@ -17,9 +17,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/copyset/state"
 )
 
-// maxMissedHeartbeats is how many heartbeats may be missing before an installation is cancelled.
-// Raft waits for the installation, and must be able to elect another leader. Blocks that were
-// pulled stay for the next try.
+// maxMissedHeartbeats is how many heartbeats may be missing before an installation is cancelled. Raft is blocked during
+// an installation, and must be free to elect another leader. Blocks that were already pulled are kept for the next try.
 const maxMissedHeartbeats = 4
 
 // pullTimeout is how long a peer may send nothing during a catch-up. It doubles with each
@@ -28,7 +27,7 @@ var pullTimeout = timing.Backoff{First: 10 * time.Second, Last: 5 * time.Minute}
 
 var installInterrupted = planted.MarkRare("catch-up: an installation is interrupted")
 
-// incoming is a raft snapshot whose chunks are pulled. It does not change.
+// incoming describes a raft snapshot whose chunks are being pulled. It is immutable.
 type incoming struct {
 	applied uint64
 	chunks  map[backend.ChunkID]state.ChunkInfo

@@ -12,14 +12,18 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Every replica keeps a journal of the changed blocks, so that any of them can tell a follower what it has missed,
-// whoever led meanwhile. A follower starts from its newest raft snapshot. So the journal must reach back to the
-// oldest raft snapshot among the members, and no further.
+// Every replica keeps a journal of the changed blocks, so that any of them can tell a follower what it has missed, no
+// matter which replica led meanwhile. A follower starts from its newest raft snapshot. So the journal must reach back
+// to the oldest raft snapshot among the members, and no further.
+//
+// While a member is away, the journal therefore grows, and is written with every raft snapshot. It is exact for up to
+// 65,536 writes, plus one for every 128 KiB of the copyset's chunks; that is 256 MiB of memory for each TiB. Beyond
+// that it may also name blocks that changed a little earlier.
 
 const (
 	// pruneEvery is the time between two rounds in which a replica asks the others for their raft snapshots.
 	pruneEvery = 10 * time.Second
-	// worthPruning is the number of blocks below which a journal costs less than these questions.
+	// worthPruning is the number of blocks below which keeping a journal is cheaper than asking the other replicas.
 	worthPruning = 1024
 )
 
@@ -32,8 +36,8 @@ type ChangeSource interface {
 // ChangesRequest asks which blocks have changed after an entry.
 type ChangesRequest struct {
 	Follower backend.ServerID
-	// Cursor is the index of that entry plus one, or the Cursor of an earlier answer, or 0 for none. Release 3 knows
-	// only the cursors that it has made up itself.
+	// Cursor is the index of that entry plus one, or the Cursor of an earlier answer, or 0 for none. A server of
+	// release 3 accepts only the cursors that it has returned itself.
 	Cursor uint64
 	// MinApplied is the entry whose changes the answer must include.
 	MinApplied uint64
@@ -74,7 +78,7 @@ func (r *Replica) ListChanges(ctx context.Context, req ChangesRequest) (Changes,
 	return c, nil
 }
 
-// pruneJournal is the goroutine that lets the journal forget what no member will ask for. A member that does not
+// pruneJournal is the goroutine that drops the part of the journal that no member will ask for. A member that does not
 // answer counts with its last answer, so the journal grows while it is away.
 func (s *raftStorage) pruneJournal() {
 	snapshots := make(map[backend.ServerID]uint64)

@@ -10,14 +10,15 @@ import (
 	"github.com/opencurve/curve-nbd/storage/raft/raftnode"
 )
 
-// raft never takes back what a majority has agreed upon, unless a majority was set back to older copies of
-// its directories. To raft, those are as good as what they were, and the replica that has everything would
-// drop what they lack. So a replica remembers how far the group had agreed, and does not give that up.
+// Raft never takes back a committed entry, unless the directories of a majority were restored from older copies. Raft
+// cannot detect that, and would make the replica that has everything drop the entries that the others lack. So a
+// replica stores how far the log was committed, and refuses to delete entries up to there.
 
-// committedKey has the last entry that was applied here when it was stored.
+// committedKey is the key of the stable value with the stored commit index, which is the last applied entry at the time
+// of storing.
 var committedKey = []byte("committed")
 
-// storeCommittedEvery is the time between two times that it is stored, while there are changes.
+// storeCommittedEvery is how often the commit index is stored, while it changes.
 const storeCommittedEvery = 5 * time.Second
 
 // storedNumber returns one of the replica's numbers, 0 if there is none.
@@ -29,7 +30,8 @@ func storedNumber(log interface{ GetUint64([]byte) (uint64, error) }, key []byte
 	return n
 }
 
-// loadCommitted also refuses to follow a leader that lacks what was agreed upon: see Options.Ahead.
+// loadCommitted loads the stored commit index. With Options.Ahead it also fails the replica, so that it does not follow
+// a leader that lacks committed entries.
 func (s *raftStorage) loadCommitted() {
 	s.committed.Store(max(storedNumber(s.log, committedKey), s.applied.Load()))
 	if s.opts.Ahead {
@@ -38,9 +40,9 @@ func (s *raftStorage) loadCommitted() {
 	}
 }
 
-// runCommitted stores how far the group has agreed, and once more at the end.
+// runCommitted stores the commit index regularly, and once more when the replica closes.
 func (s *raftStorage) runCommitted() {
-	stored := make(chan struct{}) // closed when the last number is; a disk may hang for long
+	stored := make(chan struct{}) // closed when the last write has ended; a disk may hang for long
 	close(stored)
 	for closing := false; !closing; {
 		select {
@@ -55,7 +57,7 @@ func (s *raftStorage) runCommitted() {
 		stored = make(chan struct{})
 		go func(stored chan<- struct{}) {
 			defer close(stored)
-			if s.log.SetUint64(committedKey, now) == nil { // else whoever writes to the log finds out
+			if s.log.SetUint64(committedKey, now) == nil { // after an error, the next write to the log fails too
 				s.committed.Store(now)
 			}
 		}(stored)
@@ -69,7 +71,7 @@ func (s *raftStorage) runCommitted() {
 // storeTimeout is how long a replica that closes waits for a disk that may hang.
 const storeTimeout = time.Second
 
-// committedLog is a log from which raft cannot delete what the group had agreed upon.
+// committedLog is a log from which raft cannot delete committed entries, unless a raft snapshot covers them.
 type committedLog struct {
 	groupLog
 	storage *raftStorage
@@ -83,8 +85,8 @@ func (l committedLog) DeleteRange(first, last uint64) error {
 	return l.groupLog.DeleteRange(first, last)
 }
 
-// checkTruncation returns an error if entries are to be deleted that the group had agreed upon, and that no
-// raft snapshot stands for.
+// checkTruncation fails the replica, and returns an error, if the range has committed entries that no raft snapshot
+// covers.
 func (s *raftStorage) checkTruncation(first, last uint64) error {
 	if m := s.snaps.newest(); m != nil {
 		first = max(first, m.Index+1)
@@ -98,16 +100,18 @@ func (s *raftStorage) checkTruncation(first, last uint64) error {
 	return err
 }
 
-// ErrGivenUp is the damage of a replica without which its copyset has gone on.
+// ErrGivenUp is the error of a replica whose copyset has gone on without it, after `copyset recover`. It counts as
+// damage.
 var ErrGivenUp = fmt.Errorf("%w: the replica was given up when its copyset was recovered", backend.ErrChecksum)
 
-// missedRecovery says whether this replica has heard of an era of which it has no entry.
+// missedRecovery says whether the copyset was recovered without this replica: its term is in a newer era
+// (raftnet.EraTerms) than its last entry.
 func (s *raftStorage) missedRecovery() bool {
 	h, err := s.history()
 	return err == nil && len(h.Terms) > 0 && storedNumber(s.log, []byte(raftnode.KeyTerm))/raftnet.EraTerms > h.era()
 }
 
-// setBack returns why the leader lacks changes that were agreed upon here.
+// setBack returns the error that explains why the leader lacks entries that are committed here.
 func (s *raftStorage) setBack(first, agreed uint64) error {
 	if s.missedRecovery() {
 		return ErrGivenUp

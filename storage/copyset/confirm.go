@@ -13,13 +13,15 @@ import (
 	"github.com/opencurve/curve-nbd/storage/chunkstore"
 )
 
-// After a crash, the store cannot tell a block that was being written from one that has rotten: it is
-// unverified. The replay of the log rewrites most such blocks. For the others, the replica asks the other voters for their
-// copies, before the block is read or copied, and in the background. That needs no entry in the log. A peer's copy may be
-// newer, and then taking it is right for the same reason as in any repair. poll.go has the rules.
+// After a crash, the store cannot distinguish a block that was being written from one that is corrupted, so it marks
+// the block as unverified. An unverified block is never served. The replay of the log rewrites most such blocks. For
+// the others, the replica asks the other voters for their copies: before the block is read or copied, and in the
+// background. That needs no entry in the log. A peer's copy may be newer, and taking it is then safe for the same
+// reason as in any repair. poll.go has the rules.
 
 const (
-	// confirmRest is the pause after each chunk, as a multiple of its time: clients come first.
+	// confirmRest is the pause after each chunk, as a multiple of the time that the chunk took. It leaves the disk to
+	// clients.
 	confirmRest = 2
 )
 
@@ -47,8 +49,8 @@ type verifier struct {
 	repairs *repairer
 }
 
-// ready says whether the replica has replayed its log. Before, a block may differ from the peers' only because the
-// power cut came while it was written, or because it is ahead of what is applied.
+// ready says whether the replica has replayed its log. Until then, a block may differ from the peers' copies merely
+// because the power cut came while it was written, or because it is ahead of what is applied.
 func (r *verifier) ready() bool {
 	applied := r.applied.Load()
 	return applied >= r.replay.last || applied >= r.replay.end()
@@ -57,7 +59,7 @@ func (r *verifier) ready() bool {
 // confirmEvery is the time between two rounds in the background. It grows while blocks stay unverified.
 var confirmEvery = timing.Backoff{First: 2 * time.Second, Last: time.Minute}
 
-// run compares unverified blocks while the other replicas are still there.
+// run compares unverified blocks in the background, so that this is done before a replica with good copies can be lost.
 func (r *verifier) run() {
 	for pause := confirmEvery.First; r.sleep(waits.UntilBeat(pause)) == nil; pause = confirmEvery.After(pause) {
 		if r.confirmAll() {
@@ -66,7 +68,8 @@ func (r *verifier) run() {
 	}
 }
 
-// confirmAll returns false if it is of no use to try again soon.
+// confirmAll compares the unverified blocks of all chunks. It returns false if some stay unverified or a comparison
+// fails, so that the caller backs off.
 func (r *verifier) confirmAll() (well bool) {
 	well = true
 	for _, id := range r.store.UnverifiedChunks() {
@@ -87,8 +90,8 @@ func (r *verifier) confirmAll() (well bool) {
 // errBeingWritten says that the copies of a block may differ only because they were read at different entries.
 var errBeingWritten = fmt.Errorf("%w: the blocks are being written", backend.ErrBusy)
 
-// confirm compares the unverified blocks of a range with those of the peers. It replaces the wrong ones, and marks those as
-// lost that no replica has. The open ones stay unverified.
+// confirm compares the unverified blocks of a range with those of the peers. It replaces the wrong ones, and marks
+// those as lost that no replica has. Undecided blocks (verdicts.open) stay unverified.
 func (r *verifier) confirm(ctx context.Context, in chunkPart) (verdicts, error) {
 	if !r.ready() {
 		return verdicts{}, fmt.Errorf("%w: %v has not replayed its log yet", backend.ErrBusy, r.opts.Self)
@@ -97,7 +100,7 @@ func (r *verifier) confirm(ctx context.Context, in chunkPart) (verdicts, error) 
 	if err != nil {
 		return verdicts{}, err
 	}
-	if len(blocks) == 0 { // they were written anew, which the store's list does not say yet
+	if len(blocks) == 0 { // they were overwritten, but the store still lists the chunk
 		return verdicts{}, r.store.Confirm(ctx, in.ref, in.vol, nil)
 	}
 	in.first, in.count = blocks[0], blocks[len(blocks)-1]+1-blocks[0]
@@ -128,7 +131,8 @@ func (r *verifier) confirm(ctx context.Context, in chunkPart) (verdicts, error) 
 	return v, r.replaceWrong(ctx, in, own, v)
 }
 
-// confirmForRead is confirm, but fails if blocks stay unverified. The client waits unless all voters have answered.
+// confirmForRead is confirm, but fails if blocks stay unverified. The error makes the client retry, unless all voters
+// have answered.
 func (r *verifier) confirmForRead(in chunkPart) error {
 	v, err := r.confirm(r.ctx, in)
 	if err == errBeingWritten {
@@ -144,7 +148,7 @@ func (r *verifier) confirmForRead(in chunkPart) error {
 	return r.noteOpen(in, v)
 }
 
-// noteOpen has the status name the blocks that stay unverified, and returns the error of a read of them.
+// noteOpen reports the blocks that stay unverified in the replica's status, and returns the error for a read of them.
 func (r *verifier) noteOpen(in chunkPart, v verdicts) *lostError {
 	open := &lostError{chunk: in.ref.ID, blocks: v.open, found: &copies{silent: v.silent}}
 	if !r.repairs.lost.has(in.ref.ID) {
@@ -153,7 +157,7 @@ func (r *verifier) noteOpen(in chunkPart, v verdicts) *lostError {
 	return open
 }
 
-// markLost writes chunkstore.LostBlock to those of some blocks that are still unverified.
+// markLost writes chunkstore.LostBlock to those of the given blocks that are still unverified.
 func (r *verifier) markLost(ctx context.Context, in chunkPart, blocks []int) error {
 	if len(blocks) == 0 {
 		return nil
@@ -169,7 +173,7 @@ func (r *verifier) markLost(ctx context.Context, in chunkPart, blocks []int) err
 	if err != nil || len(still) == 0 {
 		return err
 	}
-	defer r.repairs.request(in.ref, in.vol, func(error) {}) // it has the status name them
+	defer r.repairs.request(in.ref, in.vol, func(error) {}) // the repair reports them in the status
 	return r.repairs.giveUp(&repairJob{ref: in.ref, vol: in.vol}, &lostError{chunk: in.ref.ID, blocks: still, found: new(copies)})
 }
 
@@ -182,7 +186,7 @@ func (r *verifier) fingerprints(ctx context.Context, in chunkPart) ([]uint64, er
 	return all, err
 }
 
-// fingerprintsAt is fingerprints once an entry is applied.
+// fingerprintsAt waits until an entry is applied, and then calls fingerprints.
 func (r *verifier) fingerprintsAt(ctx context.Context, in chunkPart, index uint64) ([]uint64, error) {
 	waiting, cancel := context.WithTimeout(ctx, r.times.Peer)
 	defer cancel()
@@ -220,7 +224,8 @@ func (r *verifier) askVoters(ctx context.Context, in chunkPart, p poll) verdicts
 	return v
 }
 
-// askPeer returns nil if there is no answer. Only blocks that differ cross the network.
+// askPeer returns a peer's fingerprints of the blocks, or nil if it does not answer. Only blocks that differ cross the
+// network.
 func (r *verifier) askPeer(ctx context.Context, server backend.ServerID, req ExportRequest) *peerCopy {
 	c := &peerCopy{server: server, prints: slices.Clone(req.Have)}
 	var err error
@@ -241,8 +246,8 @@ func (r *verifier) askPeer(ctx context.Context, server backend.ServerID, req Exp
 	return c
 }
 
-// replaceWrong copies blocks from the peers that are right. Most differ only because a peer was further, so
-// it first lets the log write them.
+// replaceWrong copies the wrong blocks from the peers that have the right ones. Most differ only because a peer had
+// applied more entries, so it first waits until this replica has applied those too.
 func (r *verifier) replaceWrong(ctx context.Context, in chunkPart, before []uint64, v verdicts) error {
 	now, err := r.fingerprintsAt(ctx, in, v.upTo)
 	if err != nil {

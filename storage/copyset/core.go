@@ -18,7 +18,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/raft/raftnode"
 )
 
-// core is what all parts of a replica build on. It knows none of them.
+// core is the state that all parts of a replica share. It refers to none of the parts. The fields from opts to net are
+// set by Open, and not replaced afterwards.
 type core struct {
 	lifetime
 	health
@@ -33,7 +34,7 @@ type core struct {
 	net   groupNet
 	// lead is this replica's leadership while it is ready to serve, else nil.
 	lead atomic.Pointer[leadership]
-	// logFull: see LogFull, which wakes logFilled.
+	// logFull is set by Replica.LogFull, which then wakes logFilled.
 	logFull   atomic.Bool
 	logFilled waits.Broadcast
 	// journal serves the catch-up of other replicas, and resync the catch-up of this replica.
@@ -48,7 +49,7 @@ func (c *core) notLeader() error {
 		leader = 0 // this replica is not ready to serve yet, or no longer
 	}
 	if leader == 0 && c.logFull.Load() {
-		return c.errLogFull() // nobody will serve
+		return c.errLogFull() // no leader can be elected
 	}
 	return &backend.NotLeaderError{Copyset: c.opts.ID, Leader: leader, Term: term}
 }
@@ -58,7 +59,7 @@ func (c *core) errLogFull() error {
 		backend.ErrNoSpace, c.opts.ID)
 }
 
-// others are the servers to ask for blocks, the leader first.
+// others returns the servers to ask for blocks, the leader first.
 func (c *core) others() []backend.ServerID {
 	voters, learners := c.node.Members()
 	leader, _ := c.node.Leader()
@@ -124,7 +125,7 @@ func (c *core) chunkIDs() []backend.ChunkID {
 	return slices.Compact(ids)
 }
 
-// infoOf describes one of ChunkIDs. Caller holds applyMu.
+// infoOf describes a chunk that chunkIDs has listed. Caller holds applyMu.
 func (c *core) infoOf(id backend.ChunkID) state.ChunkInfo {
 	info, known := c.state.Chunks.Get(id)
 	if incoming := c.incoming.Load(); !known && incoming != nil {
@@ -162,20 +163,19 @@ func (c *core) awaitApplied(ctx context.Context, index uint64) error {
 
 // progress says which entries the chunks contain.
 type progress struct {
-	// applyMu is held by whatever changes chunks: the state machine, a repair, or an installation.
+	// applyMu is held by every part that changes chunks: the state machine, a repair, or an installation.
 	applyMu waits.Mutex
-	// applied is the last entry whose changes are all in the store, applying the last one of
-	// which some may be. ceiling is the last one of which changes may have been copied from other
-	// replicas.
+	// applied is the last entry whose changes are all in the store. applying is the last entry of which some changes
+	// may be in the store. ceiling is the last entry whose changes may have been copied from other replicas.
 	applied, applying, ceiling atomic.Uint64
 	appliedChanged             waits.Broadcast
 	// installing is true while the chunks of a raft snapshot are pulled.
 	installing atomic.Bool
-	// incoming is what the last installation was to bring, nil if it has.
+	// incoming is the raft snapshot of an installation that is running or was interrupted, and otherwise nil.
 	incoming atomic.Pointer[incoming]
 }
 
-// upTo is the newest entry that a block of the replica may be from.
+// upTo returns the newest entry that a block of the replica may be from.
 func (p *progress) upTo() uint64 { return max(p.applying.Load(), p.ceiling.Load()) }
 
 // raise sets a to v if that is more.
@@ -184,7 +184,7 @@ func raise(a *atomic.Uint64, v uint64) {
 	}
 }
 
-// health records why a replica does not apply entries: for good after a failure, or for now while it is in trouble.
+// health records why a replica does not apply entries: a failure, which is permanent, or trouble, which is temporary.
 type health struct {
 	copyset backend.CopysetID
 	logger  *slog.Logger
@@ -194,8 +194,8 @@ type health struct {
 	trouble   atomic.Pointer[problem.Problem]
 }
 
-// fail stops the replica for good: it applies and acknowledges nothing until it is opened again.
-// It still votes and stores entries, so that the group keeps its quorum.
+// fail stops the replica: it applies and acknowledges nothing until it is opened again. It still votes and stores
+// entries, so that the group keeps its quorum.
 func (h *health) fail(err error) {
 	if h.failed.CompareAndSwap(nil, &err) {
 		h.logger.Error("replica failed: nothing is applied until a restart", "err", err)

@@ -9,8 +9,9 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// delay keeps the changes of a volume out of the log between the two steps of a snapshot. It only makes
-// success likely: if a change gets through, as with a new leader, the log refuses the second step.
+// delay keeps the changes of a volume out of the log between the two steps of a snapshot, StepPrepare and StepCut. It
+// is only an optimisation: if a change gets through anyway, for example under a new leader, the state machine refuses
+// the second step.
 type delay struct {
 	version uint32
 	over    <-chan struct{}

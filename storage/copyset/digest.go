@@ -9,10 +9,10 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// keptDigests is how many digests a replica remembers. Whoever wants one asks soon.
+// keptDigests is how many digests a replica remembers. Few are enough, because the leader asks right after their entry.
 const keptDigests = 16
 
-// digest is what a chunk had after an entry of the log that asked for it.
+// digest has the checksums of a chunk's blocks as of the digest entry with that tag.
 type digest struct {
 	tag  uint64
 	sums []uint32
@@ -25,14 +25,15 @@ type digests struct {
 	next int
 }
 
-// zeroSum is the checksum of a block of zeros. Whether such a block has space is not the same on all replicas.
+// zeroSum is the checksum of a block of zeros. It counts like a hole, because replicas may differ in which zeros they
+// allocate.
 var zeroSum = crc32.Checksum(make([]byte, BlockBytes), castagnoli)
 
 // takeDigest notes the checksums that a chunk has now, when all entries before index are applied and none after
 // it. It reads no data.
 func (s *scrubber) takeDigest(index, tag uint64, chunk backend.ChunkID) {
 	if index <= s.replay.last {
-		return // nobody asks any more, and the chunk may be newer than the entry
+		return // a replayed entry: no leader waits for it, and the chunk may be newer than the entry
 	}
 	d := digest{tag: tag}
 	info, exists := s.state.Chunks.Get(chunk)

@@ -45,13 +45,14 @@ func (r *Replica) Usage(ctx context.Context, chunks []backend.ChunkRef) (int64, 
 	return r.store.Usage(ctx, r.state.WithLayers(chunks))
 }
 
-// Delete implements backend.Chunks. Only the leader serves it. It first fences all opens of the
-// volume for good: a late change would otherwise make a deleted chunk again.
+// Delete implements backend.Chunks. Only the leader serves it. It first fences all opens of the volume permanently,
+// because a late change would otherwise recreate a deleted chunk.
 func (r *Replica) Delete(ctx context.Context, vol backend.VolumeID, chunks []backend.ChunkRef) error {
 	return r.DeleteBefore(ctx, vol, state.DeletedEpoch, chunks)
 }
 
-// DeleteBefore is Delete for chunks that a volume has lost: only opens before that epoch are fenced.
+// DeleteBefore is Delete for chunks that no longer belong to a volume that still exists. It fences only the opens
+// before the given epoch.
 func (r *Replica) DeleteBefore(ctx context.Context, vol backend.VolumeID, epoch backend.Epoch, chunks []backend.ChunkRef) error {
 	for _, ref := range chunks {
 		if !backend.ValidChunkSize(ref.Size) || state.IsLayer(ref.ID) {
@@ -73,8 +74,8 @@ func (r *Replica) DeleteBefore(ctx context.Context, vol backend.VolumeID, epoch 
 	return nil
 }
 
-// FindDeleted returns those of some volumes and snapshots that were deleted. Ask only for snapshots in which
-// the copyset took part. Only the leader serves it.
+// FindDeleted returns which of the given volumes and snapshots were deleted. Ask only for snapshots in which the
+// copyset took part. Only the leader serves it.
 func (r *Replica) FindDeleted(ctx context.Context, ids []backend.VolumeID) (deleted []backend.VolumeID, err error) {
 	if err := r.prop.commit(ctx, state.KindBarrier, 0, state.NewCommand(0)); err != nil {
 		return nil, err
@@ -89,8 +90,8 @@ func (r *Replica) FindDeleted(ctx context.Context, ids []backend.VolumeID) (dele
 	return deleted, nil
 }
 
-// List lists n chunks with ids above after and up to upTo, by id, and says whether there are more.
-// Only the leader serves it.
+// List lists up to n chunks with ids above after and up to upTo, by id, and says whether there are more. Only the
+// leader serves it.
 func (r *Replica) List(after, upTo backend.ChunkID, n int) (chunks []backend.OwnedChunk, more bool, err error) {
 	if r.lead.Load() == nil {
 		return nil, false, r.notLeader()
@@ -131,7 +132,7 @@ func (r *Replica) Step(ctx context.Context, s backend.SnapshotStep) error {
 	}
 	done, err := r.prop.beginCommand(state.KindStep, len(s.Keep), state.EncodeStep(s))
 	if s.Kind != backend.StepPrepare {
-		r.prop.endDelay(s) // what comes now is behind the step in the log
+		r.prop.endDelay(s) // later changes follow the step in the log
 	}
 	if err == nil {
 		err = r.prop.awaitCommand(ctx, done)
@@ -144,7 +145,7 @@ func (r *Replica) Step(ctx context.Context, s backend.SnapshotStep) error {
 
 var reverted = planted.MarkRare("rollback: chunks are reverted")
 
-// Revert is that of backend.Reverter. Only the leader serves it.
+// Revert rolls chunks back to a snapshot, as backend.Reverter describes. Only the leader serves it.
 func (r *Replica) Revert(ctx context.Context, revert backend.Revert) error {
 	if err := revert.Check(); err != nil {
 		return err

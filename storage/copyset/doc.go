@@ -5,8 +5,8 @@
 //
 // # Parts
 //
-// Package internal/state decides what each entry does. A Replica consists of parts that each own their fields, lock
-// and goroutine. All build on core, and each names the others that it uses (newReplica):
+// Package state decides what each entry does. A Replica consists of parts that each own their fields, lock and
+// goroutine. All build on core, and each names the others that it uses (newReplica):
 //
 //	raftStorage   the log, raft snapshots and the commit index     storage.go, history.go, committed.go
 //	proposer      batches changes into entries                     propose.go
@@ -24,12 +24,11 @@
 //
 // # Changes
 //
-// Submit copies a change into the next raft entry (propose.go). The leader proposes an entry as
-// soon as few enough are in flight. So no timer delays a change, and entries grow with the load.
-// The state machine (fsm.go) finds the proposal of each entry by a number in it, and answers its
-// operations. When the leadership ends, all other operations fail with ErrOutcomeUnknown: their
-// entries may still be applied. A client sends such a change again; its session keeps it from
-// being applied twice.
+// Submit copies a change into the next raft entry (propose.go). The leader proposes an entry as soon as few enough are
+// in flight, so no timer delays a change, and entries grow with the load. The state machine (fsm.go) finds the proposal
+// of each entry by a number in it, and answers its operations. When the leadership ends, the operations still in flight
+// fail with ErrOutcomeUnknown, because their entries may yet be applied. A client sends such a change again, and its
+// session keeps it from being applied twice.
 //
 // # Fence and sessions
 //
@@ -40,9 +39,9 @@
 //   - It refuses a change of an older epoch. That is the fence.
 //   - It answers a change whose number was applied, but does not apply it again.
 //
-// The first operation of a new epoch raises the volume's epoch before it is served: a change does
-// so by being in the log, a read or a flush by a fence command before it. The chunk store below
-// gets a constant epoch, so its own fence refuses nothing.
+// The first operation of a new epoch raises the volume's epoch before it is served: a change does so with its own
+// entry, and for a read or a flush the leader first commits a fence command. The chunk store below gets a constant
+// epoch, so its own fence refuses nothing.
 //
 // Before the chunks of a volume are deleted, a fence command raises it to an epoch that no open
 // ever gets. One bit remains of a deleted volume.
@@ -54,16 +53,16 @@
 // replica applies and answers an entry only when its own copy is durable. Changes to chunk files
 // may still be in the page cache. If a crash loses them, the log has them.
 //
-// The outcome of a change never depends on the disk of one replica. If the disk is full, the
-// replica waits, and meanwhile deletes the chunks that the leader has deleted since (nospace.go).
-// If a block is damaged, it fetches the block from a peer. If the disk fails, the replica stops
-// (Options.Failed): it applies and acknowledges nothing until it is opened again,
-// but its log still counts for the majority.
+// The outcome of a change never depends on the disk of one replica. If the disk is full, the replica waits, and
+// meanwhile deletes the chunks that the leader has deleted since (nospace.go). If a block is damaged, it fetches the
+// block from a peer. If the disk fails, the replica stops (Options.Failed): it applies and acknowledges nothing until
+// it is opened again, but its log still counts for the majority.
 //
 // # Reads
 //
-// The leader reads from its own chunks while it has a lease (read.go). It begins to serve when a
-// barrier command of its own term is applied.
+// The leader reads from its own chunks while it has a lease. Unless the read has backend.FlagTrusted, a quorum must
+// also confirm that it still leads (read.go). A new leader begins to serve when a barrier command of its own term is
+// applied.
 //
 // # Raft snapshots
 //
@@ -77,8 +76,8 @@
 //     byte has the value of the last entry that changed it;
 //   - each change computes the checksum of the whole block, so it matches even where the bytes
 //     of a block are from different entries;
-//   - a chunk that the log makes anew (it is not in the list) is emptied first, so that nothing
-//     of an older file shows through.
+//   - a chunk that the log creates (it is not in the list) is emptied first, so that nothing of an older file shows
+//     through.
 //
 // Let F be the newest entry that any byte may be from. Once F is applied, the chunks are exactly
 // what the log says. F is committed, so only a replica whose log reaches F can be elected. It
@@ -86,16 +85,17 @@
 //
 // # Catching up
 //
-// When a follower lacks entries that the leader's log no longer has, the leader sends it the
-// small file (InstallSnapshot). The follower applies what its own log has, and asks a peer's journal which
-// blocks have changed since (changes.go). A block that no entry has changed is also as of S. It pulls the
-// others, from the leader or from any other replica that has applied S (pull.go). If nobody knows the changes,
-// it compares fingerprints instead. The source goes on applying meanwhile, so these blocks are fuzzy too: they
-// are as of S or later, up to the source's last entry F. What is said above holds for them. Chunks that are not
-// in the list are deleted. A block that no peer can send is marked as lost, and repaired later.
+// When a follower lacks entries that the leader's log no longer has, the leader sends it the small file of its raft
+// snapshot at S (InstallSnapshot). The follower applies what its own log has, and asks a peer's journal which blocks
+// have changed since (changes.go). Its other blocks are already as of S. It pulls the changed ones from the leader, or
+// from any other replica that has applied S (pull.go). If no peer knows the changes, it compares fingerprints of all
+// blocks instead (chunkstore.Fingerprint). The source goes on applying entries meanwhile, so the pulled blocks are
+// fuzzy too: they are as of S or later, up to the source's last entry F. The argument above holds for them. Chunks that
+// are not in the list are deleted. A block that no peer can send is marked as lost, and repaired later.
 //
-// The leader may truncate its log meanwhile, and then sends a newer small file. The follower pulls the blocks
-// that have changed since it last asked (resync.go).
+// The leader may truncate its log meanwhile, and then sends a newer small file. In each such round, the follower pulls
+// the blocks that have changed since it last asked, without pacing (resync.go). The rounds get shorter until the log
+// outlasts one. If they do not, the leader slows its writes down (converge.go).
 //
 // The small file counts only when all blocks are there and synced. A replica that stops before
 // that comes back with its older raft snapshot, its log up to some entry L, and some chunks that
@@ -106,12 +106,16 @@
 //
 // # Repair
 //
-// A replica fetches a block that does not match its checksum from a peer that has applied at
-// least as much (repair.go). It applies no entries during the copy, so that the block is not older than
-// what is applied. The peer may be ahead. So reads of the chunk wait until this replica has
-// applied as much as the peer had: they must not see a new value and then the old one. A chunk
-// file that is damaged as a whole is fetched as a whole. A mark in the directory says so until it
-// is complete, so that a crash does not leave what looks like an empty chunk.
+// A replica fetches a block that does not match its checksum from a peer that has applied at least as much (repair.go).
+// It applies no entries during the copy, so that the block is not older than what is applied. The peer may be ahead. So
+// reads of the chunk wait until this replica has applied as much as the peer had: they must not see a new value and
+// then the old one. A chunk file that is damaged as a whole is fetched as a whole. A mark in the directory
+// (repairmark.go) stays until the file is complete, so that a crash does not leave what looks like an empty chunk.
+//
+// A block of which no replica has a good copy is overwritten with chunkstore.LostBlock, so that a crash cannot turn it
+// into valid data. Reads and partial writes of it fail, and a write of the whole block heals it (lost.go). After a
+// crash, blocks with a wrong checksum may be torn rather than damaged (confirm.go). A wrong block with a matching
+// checksum is found only by comparing the replicas (scrub.go).
 //
 // # Snapshots of volumes
 //
@@ -121,8 +125,7 @@
 //
 // # Goroutines
 //
-// Raft applies entries on one goroutine. A Replica has more: those of its raft node, one for each
-// part with a run method, and short ones for layers. Close ends all
-// and waits for them. There are limits for pending operations and their bytes, pending reads,
-// entries in flight, and operations that are applied at once.
+// Raft applies entries on one goroutine. A Replica has further goroutines: those of its raft node, one for each part
+// with a run method, and short-lived ones for layers. Close ends all and waits for them. There are limits for pending
+// operations and their bytes, pending reads, entries in flight, and operations that are applied at once.
 package copyset

@@ -13,7 +13,7 @@ import (
 // fencesAtOnce bounds the raft entries of FenceChunks that are in flight.
 const fencesAtOnce = 64
 
-// FenceChunks makes some chunks refuse all IO for good, whether they exist or not. Only the leader serves it.
+// FenceChunks makes some chunks refuse all IO permanently, whether they exist or not. Only the leader serves it.
 func (r *Replica) FenceChunks(ctx context.Context, chunks []backend.ChunkID) error {
 	var entries errgroup.Group
 	entries.SetLimit(fencesAtOnce)
@@ -26,7 +26,7 @@ func (r *Replica) FenceChunks(ctx context.Context, chunks []backend.ChunkID) err
 	return entries.Wait()
 }
 
-// FindFenced returns those of some chunks that are fenced. Only the leader serves it.
+// FindFenced returns which of the given chunks are fenced. Only the leader serves it.
 func (r *Replica) FindFenced(ctx context.Context, chunks []backend.ChunkID) ([]backend.ChunkID, error) {
 	if err := r.prop.commit(ctx, state.KindBarrier, 0, state.NewCommand(0)); err != nil {
 		return nil, err

@@ -12,17 +12,17 @@ import (
 )
 
 const (
-	// replayLook is the time between two looks whether the log is replayed.
+	// replayLook is the time between two checks whether the log has been replayed.
 	replayLook = 100 * time.Millisecond
 )
 
-// healAgain is when a chunk for which a peer did not answer is tried again.
+// healAgain is the back-off for a chunk whose repair waits for a peer.
 var healAgain = timing.Backoff{First: time.Second, Last: 15 * time.Second}
 
 var fileIncomplete = planted.MarkRare("start: a file of a chunk is missing, cut short or old")
 
-// fileCheck finds out after a start whether the replica has all files of its chunks, and has those repaired that it
-// lacks. It reads only the chunks that are not whole. The replica serves meanwhile, but does not report that it is ok.
+// fileCheck checks after a start whether the replica has all files of its chunks, and has the missing or incomplete
+// ones repaired. It reads only those. The replica serves meanwhile, but reports that it is catching up.
 type fileCheck struct {
 	*core
 	repairs  *repairer
@@ -81,26 +81,27 @@ func (c *fileCheck) healAll(ids []backend.ChunkID) error {
 	return c.ctx.Err()
 }
 
-// remember marks chunks, so that a restart takes up their repair. It could not find them again by itself: once a write
-// has made a lost file of places anew, the chunks that had data in it look whole.
+// remember marks chunks on disk, so that a restart resumes their repair. A restart might not find them by itself: once
+// a write has recreated a lost file of places, the chunks that had data in that file look complete.
 func (c *fileCheck) remember(ids []backend.ChunkID) {
 	for _, id := range ids {
 		c.applyMu.Lock()
 		if info, exists := c.state.Chunks.Get(id); exists {
-			// Without its mark, as on a full disk, the chunk is repaired all the same.
+			// Without its mark, as on a full disk, the chunk is still repaired.
 			_ = c.repairs.expectLosses(&repairJob{ref: info.Ref(id, c.opts.ID), vol: info.Volume})
 		}
 		c.applyMu.Unlock()
 	}
 }
 
-// canHeal waits for the replay, which may delete a chunk or write what it lacks, and for a leader: then a peer is in reach.
+// canHeal says whether repairs can begin. They need the replay to be over, because it may delete a chunk or write what
+// the chunk lacks. They also need a leader, which shows that a peer is in reach.
 func (c *fileCheck) canHeal() bool {
 	leader, _ := c.node.Leader()
 	return leader != 0 && !c.installing.Load() && c.verifier.ready()
 }
 
-// heal reports whether nothing more can be done for a chunk.
+// heal repairs a chunk, and reports whether nothing more can be done for it.
 func (c *fileCheck) heal(id backend.ChunkID) bool {
 	info, exists := c.state.Chunks.Get(id)
 	if !exists {
@@ -111,13 +112,15 @@ func (c *fileCheck) heal(id backend.ChunkID) bool {
 	if lost, some := errors.AsType[*lostError](err); err != nil {
 		return some && lost.everywhere() // the status names the lost blocks
 	}
-	// In a chunk that was dirty, the store takes missing data for a trim. Only the peers know better.
+	// In a chunk that was dirty at a crash, the store cannot distinguish missing data from a trim. Only a comparison
+	// with the peers can.
 	v, err := c.verifier.confirm(c.ctx, wholeChunk(ref, info.Volume))
 	return err == nil && (len(v.open) == 0 || len(v.silent) == 0)
 }
 
-// assumedAges stands in for ages that cannot be read: every chunk of the raft snapshot has a file. If one had none, its
-// repair finds that out from the peers. Without peers it would count as lost, so then nothing is assumed.
+// assumedAges replaces ages that cannot be read, by assuming that every chunk of the raft snapshot has a file. If a
+// chunk had none, its repair learns that from the peers. Without peers the chunk would count as lost, so then nothing
+// is assumed.
 func (r *replay) assumedAges() (ages []chunkAge) {
 	if len(r.storage.snaps.newest().Configuration.Servers) < 2 {
 		return nil

@@ -17,8 +17,8 @@ import (
 
 var ownLogApplied = planted.MarkRare("catch-up: the replica first applies its own log")
 
-// fsm is raft's state machine. It lets the replicated state decide what each entry writes, makes these writes
-// in the store, and answers the proposals. Its methods run on one goroutine.
+// fsm is raft's state machine. It lets the replicated state decide what each entry writes, carries these writes out in
+// the chunk store, and answers the proposals. Its methods run on one goroutine.
 type fsm struct {
 	*core
 	storage  *raftStorage
@@ -29,7 +29,7 @@ type fsm struct {
 	space    *reclaimer
 	installs *installer
 	scrubs   *scrubber
-	// aheadOfRaft says that entries are applied which raft has not passed yet: see applyOwnLog.
+	// aheadOfRaft says that applyOwnLog has applied entries which raft has not delivered yet. ApplyBatch skips them.
 	aheadOfRaft bool
 }
 
@@ -52,7 +52,7 @@ func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
 		f.fail(fmt.Errorf("raft log: %w", err))
 		return responses
 	}
-	f.applyMu.Lock() // only now: the log may wait for the space that FreeAhead makes
+	f.applyMu.Lock() // not earlier: the log may be waiting for space, and FreeAhead needs applyMu to free it
 	defer f.applyMu.Unlock()
 	if f.aheadOfRaft {
 		applied := f.applied.Load()
@@ -79,10 +79,10 @@ func (f *fsm) apply(logs []*raft.Log) {
 	f.afterApply()
 }
 
-// applyOwnLog applies the entries up to upTo that this replica's log shares with the leader's history. After a
-// restart, raft would skip them and install the leader's raft snapshot at once. The replica would then pull all that
-// it had received since its own raft snapshot, and depend on its peers for blocks that it has itself. It stops at an
-// entry that it cannot read. Caller holds applyMu.
+// applyOwnLog applies the entries up to upTo that this replica's log shares with the leader's history. After a restart,
+// raft would skip them and install the leader's raft snapshot at once. The replica would then pull everything that it
+// had received since its own raft snapshot, and depend on its peers for blocks that its own log has. applyOwnLog stops
+// at an entry that it cannot read. Caller holds applyMu.
 func (f *fsm) applyOwnLog(ctx context.Context, leader History, upTo uint64) {
 	for index := f.applied.Load() + 1; index <= upTo && ctx.Err() == nil && f.failed.Load() == nil; index++ {
 		entry := new(raft.Log)
@@ -122,14 +122,14 @@ func (f *fsm) applyLogs(w *wave, logs []*raft.Log) error {
 	return f.finishWave(w)
 }
 
-// gather decodes an entry, lets the volume table decide, and adds the changes to the wave.
+// gather decodes an entry, lets the replicated state decide what it changes, and adds the changes to the wave.
 func (f *fsm) gather(w *wave, log *raft.Log) error {
 	c, err := state.DecodeCommand(log.Data)
 	if err != nil && len(log.Data) > 0 && log.Data[0] > state.CommandVersion {
-		return err // a newer program may know what it means
+		return err // an entry of a newer format stops the replica until its server is upgraded
 	}
 	if err != nil {
-		// Every replica has the same bytes, and refuses them too.
+		// The entry is malformed. Every replica has the same bytes, so all ignore it alike.
 		f.slog.Error("an entry of the log makes no sense and has no effect", "entry", log.Index, "err", err)
 		return nil
 	}
@@ -144,7 +144,8 @@ func (f *fsm) gather(w *wave, log *raft.Log) error {
 	return err
 }
 
-// gatherCommand returns the outcome for the proposer. After an err, the replica cannot go on.
+// gatherCommand adds a command of any kind to the wave. outcome is for the command's proposer. After an err, the
+// replica cannot go on.
 func (f *fsm) gatherCommand(w *wave, log *raft.Log, c *state.Command, p *proposal) (outcome, err error) {
 	switch c.Kind {
 	case state.KindBatch:
@@ -174,7 +175,7 @@ func (f *fsm) gatherCommand(w *wave, log *raft.Log, c *state.Command, p *proposa
 func (f *fsm) gatherBatch(w *wave, log *raft.Log, c *state.Command, p *proposal) (failure error) {
 	rest, payload := c.Body, f.holdPayload(w, log)
 	for i := range c.Count {
-		op := &w.Ops[w.N+1] // the slot before it is for emptying the chunk
+		op := &w.Ops[w.N+1] // slot w.N stays free, in case the chunk must be emptied first
 		rest, _ = state.DecodeOp(rest, op)
 		if failure == nil && f.state.EndsEpoch(&w.Writes, op.Volume, op.Epoch) {
 			decoded := *op
@@ -207,8 +208,7 @@ func (f *fsm) record(w *wave) {
 	w.journaled = w.N
 }
 
-// finishWave makes the changes of the wave, advances the applied index, and answers the
-// operations.
+// finishWave writes the changes of the wave, advances the applied index, and answers the operations.
 func (f *fsm) finishWave(w *wave) error {
 	if err := f.runWave(w); err != nil {
 		return err
@@ -220,9 +220,9 @@ func (f *fsm) finishWave(w *wave) error {
 	return nil
 }
 
-// runWave makes the changes of the wave, again and again until all succeed. It always repeats the
-// whole wave, in order, because a later change of the same blocks may have succeeded. Reads do
-// not see the states in between (see readGate).
+// runWave writes the changes of the wave to the store, and retries until all succeed. It always repeats the whole wave,
+// in order: repeating only a failed change could overwrite a later one of the same blocks. Reads do not see the states
+// in between (see readGate).
 func (f *fsm) runWave(w *wave) error {
 	f.record(w)
 	f.resync.replayed(f.applied.Load(), w.Ops[:w.N])
@@ -252,7 +252,8 @@ func (f *fsm) runWave(w *wave) error {
 	return nil
 }
 
-// noteReplayed tells the store of the changes of a wave, if they may have been under way at a crash.
+// noteReplayed reports the changes of a wave to the store if they are replayed after a restart. They may have been in
+// progress at a crash, which would explain a checksum mismatch in their blocks: see poll.
 func (f *fsm) noteReplayed(w *wave) error {
 	if f.applied.Load() >= f.replay.last {
 		return nil
@@ -265,8 +266,9 @@ func (f *fsm) noteReplayed(w *wave) error {
 	return nil
 }
 
-// handleFailures handles the failed changes of a wave: it waits for space, or repairs the chunk.
-// Any other failure is returned: then the chunks of this replica are not what the log says.
+// handleFailures handles the failed changes of a wave: it waits for space, or repairs the chunk. It refuses a change of
+// a chunk whose id is taken (taken.go). Any other failure is returned: the chunks of this replica then no longer match
+// the log.
 func (f *fsm) handleFailures(w *wave) (retry bool, err error) {
 	full := false
 	for i := range w.N {

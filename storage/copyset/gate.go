@@ -8,20 +8,22 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// readGate holds reads back while chunks may differ from what the applied entries say. The state machine and
-// repairs close it; the reader parks reads until recheck.
+// readGate holds reads back while chunks may differ from what the applied entries say. The state machine and repairs
+// close the gate. The reader then parks reads, and looks at them again after each recheck.
 type readGate struct {
-	// redo is odd while a wave is repeated. A read is repeated if redo was odd or has changed
-	// meanwhile.
+	// redo is a sequence counter that is odd while a wave is being repeated. A read is retried if redo was odd at its
+	// start, or has changed since.
 	redo atomic.Uint64
-	// rewrites counts the chunk files that repairs have begun to make anew.
+	// rewrites counts the chunk files that repairs have begun to recreate.
 	rewrites atomic.Uint64
+	// wake has a token when the parked reads should be checked again.
 	wake     chan struct{}
 
 	mu sync.Mutex
-	// floors are the chunks with blocks that may be newer than what is applied. Reads wait until
-	// applied has reached the floor.
+	// floors has, for each chunk with blocks that may be newer than what is applied, the entry that must be applied
+	// before the chunk is read. mu guards it.
 	floors    map[backend.ChunkID]uint64
+	// hasFloors spares reads the lock. Invariant under mu: hasFloors == (len(floors) > 0).
 	hasFloors atomic.Bool
 }
 
@@ -42,7 +44,7 @@ func (g *readGate) setFloor(id backend.ChunkID, floor uint64) {
 	g.mu.Unlock()
 }
 
-// below says whether a chunk's floor is above applied, and forgets one that is not.
+// below says whether a chunk's floor is above applied, and drops a floor that has been reached.
 func (g *readGate) below(id backend.ChunkID, applied uint64) bool {
 	if !g.hasFloors.Load() {
 		return false

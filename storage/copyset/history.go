@@ -17,50 +17,51 @@ import (
 	"github.com/opencurve/curve-nbd/storage/raft/raftnode"
 )
 
-// To raft, two entries with the same index and term are the same, as a term has one leader. That fails once
-// a majority is set back to older copies of its directories: it has forgotten the terms since, and uses them
-// again. So a replica that starts while nobody leads goes to a term that was never used before. From then on,
-// index and term tell again which of two pasts an entry belongs to.
+// Raft assumes that two entries with the same index and term are the same, because a term has one leader. That fails
+// once a majority is restored from older copies of its directories: it has forgotten the later terms, and would use
+// them again. So a replica that starts while no replica leads jumps to a random, unused term. From then on, index and
+// term again identify which of two diverged histories an entry belongs to.
 
-// unusedTerm returns a term above last that was never used, most likely not even in a past that this replica
-// has forgotten.
+// unusedTerm returns a term above last that was never used, most likely not even in a history that this replica has
+// forgotten.
 func unusedTerm(last uint64) uint64 {
-	if last%raftnet.EraTerms > raftnet.EraTerms/2 { // after a million starts: the era must not end
+	if last%raftnet.EraTerms > raftnet.EraTerms/2 { // after a million starts: stay within the era
 		return last + 1
 	}
 	return last + 1 + rand.Uint64N(1<<24)
 }
 
-// chosenTerm is an unused term of the past that an operator has chosen with `copyset recover`. It is above those
-// of all others, however often their servers have started since: gateways take the newest term for the right one.
+// chosenTerm returns an unused term in the next era, for the history that an operator has chosen with `copyset
+// recover`. It is above the terms of all other replicas, however often their servers have started since. That is needed
+// because gateways follow the newest term.
 func chosenTerm(last uint64) uint64 {
 	return unusedTerm((last/raftnet.EraTerms + 1) * raftnet.EraTerms)
 }
 
-// skipUsedTerms: see Options.Leaderless.
+// skipUsedTerms raises the stored term to an unused one, for Options.Leaderless.
 func (s *raftStorage) skipUsedTerms() error {
 	last, err := s.log.GetUint64([]byte(raftnode.KeyTerm))
 	if err != nil {
-		return nil // it has no past
+		return nil // the replica has never had a term
 	}
 	return s.log.SetUint64([]byte(raftnode.KeyTerm), unusedTerm(last))
 }
 
-// Entry names one of a group's log.
+// Entry identifies an entry of a group's log.
 type Entry struct{ Index, Term uint64 }
 
-// History says which entries a replica has or had in its log. It knows the past that the log no longer has.
+// History says which entries a replica has or had in its log. It also covers entries that were compacted.
 type History struct {
-	// Terms are the first entries of the terms, oldest first. Of what is before them nothing is known.
+	// Terms are the first entries of the terms, oldest first. Nothing is known of earlier entries.
 	Terms []Entry
 	// Last is the newest entry's index.
 	Last uint64
 	// Snapshot is the last entry of the newest raft snapshot, from which the replica would start. It is 0 if there is
-	// none, and from release 3.
+	// none, or if the server is of release 3.
 	Snapshot uint64
 }
 
-// Has says whether an entry is part of the history. It is if that is not known.
+// Has says whether an entry is part of the history. It returns true if the history does not reach back that far.
 func (h History) Has(e Entry) bool { return h.action(e) == lineage.Trust }
 
 // proves says whether an entry is known to be part of the history.
@@ -87,7 +88,7 @@ func (h History) action(e Entry) lineage.Action {
 	return lineage.Compare(l, lineage.Mark{Index: e.Index, Writer: e.Term, Era: e.Term / raftnet.EraTerms}).Action()
 }
 
-// era is that of the newest entry.
+// era returns the era of the newest entry: see raftnet.EraTerms.
 func (h History) era() uint64 {
 	if len(h.Terms) == 0 {
 		return 0
@@ -152,7 +153,7 @@ func (s *raftStorage) history() (History, error) {
 	return h, nil
 }
 
-// LeaderHistory is History of a leader that a majority follows: it has all that the group had agreed upon.
+// LeaderHistory is History of a leader that a majority follows: it has all committed entries.
 func (r *Replica) LeaderHistory(ctx context.Context) (History, error) {
 	if err := r.Confirm(ctx); err != nil {
 		return History{}, err
@@ -183,9 +184,9 @@ func (s *raftStorage) entry(index uint64) (Entry, error) {
 	return Entry{log.Index, log.Term}, err
 }
 
-// storeHistory notes the terms up to an entry, behind which the log may then be cut. It never shortens what it has
-// stored: a raft snapshot that is taken here may end after a newer one was installed, and the log no longer has the terms
-// between them.
+// storeHistory stores the terms up to an entry, so that the log may be compacted up to there. It never shortens the
+// stored history: a local raft snapshot may finish after a newer one was installed, and the log then no longer has the
+// terms between the two.
 func (s *raftStorage) storeHistory(h History, index uint64) error {
 	s.historyMu.Lock()
 	defer s.historyMu.Unlock()
@@ -225,7 +226,7 @@ func decodeHistory(value []byte) (h History, err error) {
 	return h, d.Err
 }
 
-// Past returns the newest entry of which a replica that is not open knows that the group had agreed upon it.
+// Past returns the newest entry that a replica knows to be committed. The replica must not be open.
 func Past(fsys disk.FS, dir string, log interface {
 	raft.LogStore
 	GetUint64([]byte) (uint64, error)
@@ -240,8 +241,8 @@ func Past(fsys disk.FS, dir string, log interface {
 	return agreed
 }
 
-// checkHistory returns an error if the leader, whose raft snapshot is to be installed, lacks what the group
-// had agreed upon.
+// checkHistory returns an error if the leader, whose raft snapshot is to be installed, lacks entries that are committed
+// here.
 func (s *raftStorage) checkHistory(leader History) error {
 	index := max(s.committed.Load(), s.applied.Load())
 	if index == 0 {
@@ -249,7 +250,7 @@ func (s *raftStorage) checkHistory(leader History) error {
 	}
 	mine, err := s.entry(index)
 	if errors.Is(err, raft.ErrLogNotFound) {
-		return nil // it lost its log, and is made again
+		return nil // this replica has lost its log, and is being rebuilt
 	}
 	if err != nil {
 		return err

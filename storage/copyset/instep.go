@@ -7,7 +7,7 @@ import (
 )
 
 // Raft opens a pipeline to a follower once that has caught up, and closes it when the link breaks or the follower
-// refuses an entry. So the open pipelines tell a leader at no cost whether all replicas get its entries.
+// refuses an entry. So by counting the open pipelines, a leader knows at no cost whether all replicas get its entries.
 
 // countedPipeline is a pipeline that counts in membership.pipelines until it is closed.
 type countedPipeline struct {

@@ -40,10 +40,11 @@ func (r *reader) eachPart(s state.Stack, op *backend.Op, do func(file backend.Ch
 	return r.unlessMoved(s, op, err)
 }
 
-// unlessMoved returns err, the outcome of a read from the layers of s, or errParked if these cannot be relied on any more.
+// unlessMoved validates a read from the layers of s. It returns errParked if one of these layers was removed or
+// repaired meanwhile, and otherwise err, the outcome of the read.
 func (r *reader) unlessMoved(s state.Stack, op *backend.Op, err error) error {
 	if r.belowFloor(op.Chunk.ID) {
-		return errParked // now, as the floor of a layer does not count once it is removed
+		return errParked // check this first: the floor of a removed layer is no longer seen
 	}
 	now := r.state.Layers.Shown(op.Chunk.ID)
 	if len(s) > 0 && len(now) == len(s) && &now[0] == &s[0] { // a stack is never changed, but replaced
@@ -57,8 +58,8 @@ func (r *reader) unlessMoved(s state.Stack, op *backend.Op, err error) error {
 	return err
 }
 
-// readLayers serves op from the layers of s, with q for each part. q has the outcome; after an error, it
-// is the read that failed.
+// readLayers serves op from the layers of s, and reuses q for the read of each part. q gets the outcome; after an
+// error, q describes the part that failed.
 func (r *reader) readLayers(s state.Stack, op, q *backend.Op, read func(*backend.Op) error) {
 	hole := true
 	q.Err = r.eachPart(s, op, func(file backend.ChunkRef, p state.Part) error {
@@ -118,11 +119,12 @@ func (r *reader) extents(ctx context.Context, op *backend.Op, dst []backend.Exte
 	return dst, err
 }
 
-// changes appends extents in whose holes the view of op has not changed since a version.
+// changes appends extents for the range of op. A hole among them is a range in which the view op.Volume has not changed
+// since the version since.
 func (r *reader) changes(op *backend.Op, since uint32, dst []backend.Extent) ([]backend.Extent, error) {
 	volume, _ := op.Volume.Split()
 	s := r.state.Layers.Shown(op.Chunk.ID)
-	// After the stack was taken: the layers above a snapshot are merged only once it is gone.
+	// Check this after taking the stack: the layers above a snapshot are merged only once the snapshot is gone.
 	if v, _ := r.state.Layers.VersionsOf(volume); since != 0 && !v.Has(since) {
 		return dst, fmt.Errorf("%w: the snapshot to compare with was removed: %v", backend.ErrInvalid, volume.At(since))
 	}
@@ -151,7 +153,7 @@ func (r *reader) fileExtents(ctx context.Context, vol backend.VolumeID, file bac
 	return dst, err
 }
 
-// leadersExtents calls find when the range of probe could be read.
+// leadersExtents calls find under the same checks as a read of probe, and retries while such a read would be parked.
 func (r *reader) leadersExtents(ctx context.Context, probe backend.Op, dst []backend.Extent,
 	find func(context.Context, *backend.Op, []backend.Extent) ([]backend.Extent, error),
 ) ([]backend.Extent, error) {
@@ -166,7 +168,7 @@ func (r *reader) leadersExtents(ctx context.Context, probe backend.Op, dst []bac
 		}
 		redo := r.gate.redo.Load()
 		probe.Epoch = r.state.Volumes.EpochOf(probe.Volume)
-		if probe.Epoch >= backend.PurgedEpoch { // Its deleted chunks would pass for holes.
+		if probe.Epoch >= backend.PurgedEpoch { // The volume's deleted chunks would look like holes.
 			return dst[:kept], r.state.StaleEpoch(probe.Volume, 0)
 		}
 		err := r.readable(&probe, l, redo)
@@ -188,8 +190,7 @@ func (r *reader) leadersExtents(ctx context.Context, probe backend.Op, dst []bac
 	}
 }
 
-// awaitReadable waits a little for the lease, or for whatever else keeps this replica from
-// reading.
+// awaitReadable waits a little for the lease, or for any other condition that keeps this replica from reading.
 func (r *reader) awaitReadable(ctx context.Context, l *leadership) error {
 	if time.Now().Before(r.net.LeaseUntil()) {
 		waits.Sleep(ctx, time.Millisecond)
@@ -207,8 +208,8 @@ func (r *reader) awaitReadable(ctx context.Context, l *leadership) error {
 	return nil
 }
 
-// readAsClient reads, and repairs what is damaged. It needs no confirmation, because the data only goes into this
-// leader's own entries.
+// readAsClient reads like a client, which includes the repair of damaged blocks. It needs no confirmation by a quorum,
+// because the data only goes into this leader's own entries.
 func (r *reader) readAsClient(op *backend.Op) error {
 	op.Flags |= backend.FlagTrusted
 	if r.try(op) {

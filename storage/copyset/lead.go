@@ -18,7 +18,7 @@ type role struct {
 	announcedTerm   uint64
 }
 
-// Elected implements raftnode.Role. The barrier is a command.
+// Elected implements raftnode.Role. Its barrier is a command of state.KindBarrier.
 func (r *role) Elected(l *leadership, applied func(error)) {
 	if err := r.failure(); err != nil {
 		applied(err)
@@ -35,8 +35,8 @@ func (r *role) Serve(l *leadership) {
 	r.announce(r.opts.Self, l.Term)
 }
 
-// Deposed implements raftnode.Role. It fails all proposals that were not applied, also entries that were
-// proposed after raft had stepped down.
+// Deposed implements raftnode.Role. It fails all proposals that were not applied, including those that were proposed
+// after raft had stepped down.
 func (r *role) Deposed(l *leadership) {
 	wasReady := r.lead.Swap(nil) != nil
 	unsent := r.prop.depose(backend.ErrOutcomeUnknown)
@@ -48,11 +48,11 @@ func (r *role) Deposed(l *leadership) {
 	answer := func() {
 		ctx, cancel := context.WithTimeout(r.ctx, r.times.RoundTrip)
 		defer cancel()
-		_, _ = r.node.AwaitLeader(ctx, l.Term) // without one, the error has no hint
+		_, _ = r.node.AwaitLeader(ctx, l.Term) // without a new leader, the error names none
 		r.prop.reject(unsent, r.notLeader())
 	}
 	if len(unsent) > 0 && !r.spawn(answer) {
-		answer() // closing: it does not wait
+		answer() // the replica is closing, so this returns at once
 	}
 }
 

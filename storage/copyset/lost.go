@@ -19,12 +19,13 @@ import (
 )
 
 const (
-	// lostCheck is the time between two looks whether lost blocks were written anew. lostAsk is how
-	// long the answer of the peers counts, and lostAskAgain when they are asked without a read.
+	// lostCheck is the time between two checks whether lost blocks were overwritten. For lostAsk after the peers were
+	// asked for a block, reads of it fail without asking again. After lostAskAgain, the peers are asked even without a
+	// read.
 	lostCheck    = 5 * time.Second
 	lostAsk      = 10 * time.Second
 	lostAskAgain = 5 * time.Minute
-	// awaitedAsk is how long it counts that a peer which may have a copy has not answered.
+	// awaitedAsk replaces lostAsk while a peer that may have a copy has not answered.
 	awaitedAsk = time.Second
 	// maxLostText bounds the chunks that a description names.
 	maxLostText = 3
@@ -83,7 +84,7 @@ func serverList(servers []backend.ServerID) string {
 	return strings.Join(names, ", ")
 }
 
-// giveUp writes LostBlock to blocks that nobody has.
+// giveUp writes chunkstore.LostBlock to the blocks that no peer could send.
 func (r *repairer) giveUp(job *repairJob, lost *lostError) error {
 	markedAsLost.Reached()
 	if lost.everywhere() {
@@ -104,8 +105,8 @@ func (r *repairer) giveUp(job *repairJob, lost *lostError) error {
 	return r.patch(job, lost.blocks, &found)
 }
 
-// cutLost takes from a change the blocks that are lost and that it covers only in part. It reports
-// whether there were any.
+// cutLost shortens a change so that it leaves out the lost blocks that it covers only in part. It reports whether there
+// were any.
 func cutLost(op *backend.Op, lost []int) (shortened bool) {
 	cut := func(off, n int64) {
 		if op.Data != nil {
@@ -126,7 +127,9 @@ func cutLost(op *backend.Op, lost []int) (shortened bool) {
 
 // lostChunks has the chunks with blocks that are lost, as far as this replica has noticed.
 type lostChunks struct {
+	// some spares readers the lock. Invariant under mu: some == (len(byID) > 0).
 	some atomic.Bool
+	// mu guards byID.
 	mu   sync.Mutex
 	byID map[backend.ChunkID]lostChunk
 }
@@ -176,8 +179,8 @@ func (l *lostChunks) list() []lostChunk {
 	return slices.SortedFunc(maps.Values(l.byID), func(a, b lostChunk) int { return int(int64(a.ref.ID) - int64(b.ref.ID)) })
 }
 
-// refusal returns an error if a read needs a block that was in vain asked for a moment ago, so that clients who try
-// again and again do not keep the peers busy.
+// refusal returns an error if a read needs a block that the peers could not supply a moment ago. That keeps clients
+// that retry from keeping the peers busy.
 func (l *lostChunks) refusal(op *backend.Op) error {
 	if !l.some.Load() {
 		return nil
@@ -203,7 +206,7 @@ func (l *lostChunks) split() (gone, awaited []lostChunk) {
 	return gone, awaited
 }
 
-// describe names the lost blocks, "" for none.
+// problem describes the lost blocks or, without any, those that wait for a peer. It returns the zero value for none.
 func (l *lostChunks) problem() problem.Problem {
 	switch gone, awaited := l.split(); {
 	case len(gone) > 0:
@@ -248,7 +251,7 @@ func (l *lostChunks) ranges() (all []backend.LostRange) {
 	return all
 }
 
-// checkLost forgets blocks that were written anew, and now and then asks the peers for the others.
+// checkLost forgets lost blocks that were overwritten, and now and then asks the peers again for the others.
 func (r *repairer) checkLost() {
 	defer r.askReturnedPeers()
 	for _, c := range r.lost.list() {

@@ -25,18 +25,18 @@ type membership struct {
 	prop    *proposer
 	// committedConf is the newest configuration that is applied, or the founding one: it is committed, and durable here.
 	committedConf atomic.Pointer[raft.Configuration]
-	// confIndex is its entry, if that was applied here.
+	// confIndex is the index of committedConf's entry, if that entry was applied here.
 	confIndex atomic.Uint64
 	// pipelines counts the followers that are in step with this leader.
 	pipelines atomic.Int32
-	// removal is the last one that this replica has begun as the leader.
+	// removal is the last removal of a member that this replica has begun as the leader.
 	removal atomic.Pointer[removal]
 	// mu is held during a change of the members.
 	mu waits.Mutex
 }
 
-// loadCommittedConf sets committedConf from the newest raft snapshot, or else from the first entry, which all founders
-// have alike. Without a leader no entry is applied, and the MDS must still learn whose votes the copyset needs.
+// loadCommittedConf sets committedConf from the newest raft snapshot, or else from the first entry, which is the same
+// on all founders. Without a leader no entry is applied, but the MDS must still learn whose votes the copyset needs.
 func (m *membership) loadCommittedConf() {
 	var first raft.Log
 	if meta := m.storage.snaps.newest(); meta != nil {
@@ -76,8 +76,8 @@ func (m *membership) transfer(ctx context.Context, to backend.ServerID) error {
 	return nil
 }
 
-// claim has the leader transfer the leadership to this follower, and returns when it leads. It is
-// for clients that reach this replica, but not the leader.
+// claim asks the leader to transfer the leadership to this follower, and returns when it leads. It is for clients that
+// reach this replica, but not the leader.
 func (m *membership) claim(ctx context.Context) error {
 	leader, term := m.node.Leader()
 	if leader == 0 || leader == m.opts.Self {
@@ -125,7 +125,7 @@ func (m *membership) reconcile(ctx context.Context, want, rebuild []backend.Serv
 			if m.hasApplied(ctx, l, id) && m.commitBarrier(ctx) == nil && m.hasApplied(ctx, l, id) {
 				return false, m.promote(ctx, l, id, voters, want)
 			}
-			behind = true // it may be dead: the others do not wait for it
+			behind = true // this learner may be dead, so go on with the other wanted members
 		default:
 			return false, m.node.AddLearner(l.Ctx, id, raftnet.PeerAddress(id))
 		}
@@ -145,9 +145,9 @@ func (m *membership) reconcile(ctx context.Context, want, rebuild []backend.Serv
 	return !slices.ContainsFunc(want, func(id backend.ServerID) bool { return !has(voters, id) }), nil
 }
 
-// promote makes a voter of a learner that has caught up. Before, it removes voters that
-// are not wanted and do not answer. They would count for the majority: if the new member were lost,
-// too, the copyset would stand still for good with two of four, although two of three are enough.
+// promote makes a voter of a learner that has caught up. It first removes the voters that are not wanted and do not
+// answer, because they would count towards the majority. If the new voter were then lost too, the copyset would be
+// stuck with two of four voters, although two of three are enough.
 func (m *membership) promote(ctx context.Context, l *leadership, id backend.ServerID, voters, want []backend.ServerID) error {
 	for _, gone := range voters {
 		if gone == m.opts.Self || slices.Contains(want, gone) || m.hasApplied(ctx, l, gone) {
@@ -168,8 +168,9 @@ func (m *membership) hasApplied(ctx context.Context, l *leadership, id backend.S
 	return err == nil && m.node.HasEntry(ctx, l, id, e.Index, e.Term)
 }
 
-// commitBarrier commits and applies an empty entry. A member that has it afterwards can write. Without a new entry,
-// a member whose disk hangs has all that is applied, whenever the copyset is idle or needs it for its quorum.
+// commitBarrier commits and applies an empty entry, so that hasApplied then proves that a member's disk works. Without
+// a new entry, even a member with a hung disk has all that is applied, if the copyset is idle or needs that member for
+// its quorum.
 func (m *membership) commitBarrier(ctx context.Context) error {
 	return waits.Answer(ctx, fmt.Errorf("%w: the voters do not commit an entry", backend.ErrBusy), m.prop.barrier)
 }

@@ -11,14 +11,16 @@ import (
 	"github.com/opencurve/curve-nbd/storage/copyset/state"
 )
 
-// When a snapshot is removed, two spans become one. The leader moves the blocks of its other layers to
-// its home, through the log, and deletes the layers that are empty then.
+// When a snapshot is removed, the spans of versions before and after it become one (see state/stack.go). The leader
+// then moves the blocks of that span's other layers into its oldest layer, the "home", through the log. It deletes the
+// layers that are empty afterwards.
 
 const (
-	// mergeLook is the time between two looks for work, and mergeRetry the pause after damage.
+	// mergeLook is the time between two checks for work, and mergeRetry the pause after damage.
 	mergeLook  = time.Second
 	mergeRetry = time.Minute
-	// mergeRest is the pause after each entry, as a multiple of its time: clients come first.
+	// mergeRest is the pause after each entry, as a multiple of the time that the entry took. It leaves the disk to
+	// clients.
 	mergeRest = 2
 )
 
@@ -29,7 +31,7 @@ type merger struct {
 	reads *reader
 }
 
-// run gives back the space of removed snapshots while this replica leads.
+// run frees the space of removed snapshots while this replica leads.
 func (g *merger) run() {
 	var last *leadership
 	var retry time.Time
@@ -47,7 +49,7 @@ func (g *merger) run() {
 }
 
 // mergeAll goes on with the other chunks if one fails, and returns the last error. A chunk that is refused for a
-// temporary reason waits for the next look, so that no chunk can keep the others from being merged.
+// temporary reason waits for the next round, so that no chunk can keep the others from being merged.
 func (g *merger) mergeAll(l *leadership) (failed error) {
 	for _, id := range g.state.Layers.ChunkIDs() {
 		for g.lead.Load() == l {
@@ -82,8 +84,8 @@ func (g *merger) merge(work state.MergeWork) error {
 	return g.prop.commit(g.ctx, state.KindDelete, 1, work.EncodeDelete())
 }
 
-// moveWithDamage moves chunkstore.LostBlock in the place of each block that no replica has, so that such a block does not
-// keep its layer for ever. It then reads the last of them, so that the status goes on naming the damage.
+// moveWithDamage is moveHome, but moves chunkstore.LostBlock for each block that no replica has. Otherwise such a block
+// would keep its layer for ever. It then reads the last such block, so that the status goes on reporting the damage.
 func (g *merger) moveWithDamage(work state.MergeWork) error {
 	var again *backend.Op
 	err := g.moveHome(work.View, work.Chunk, work.Blocks, func(op *backend.Op) error {
@@ -102,7 +104,7 @@ func (g *merger) moveWithDamage(work state.MergeWork) error {
 	return err
 }
 
-// moveHome moves as many of the blocks as fit into an entry.
+// moveHome moves as many of the blocks as fit into one entry to the home layer of the view's span.
 func (g *merger) moveHome(view backend.VolumeID, chunk backend.ChunkRef, blocks []int, read func(*backend.Op) error) error {
 	if len(blocks) == 0 {
 		return nil
@@ -114,7 +116,7 @@ func (g *merger) moveHome(view backend.VolumeID, chunk backend.ChunkRef, blocks 
 	switch {
 	case g.ctx.Err() != nil:
 		return errClosing
-	case errors.Is(err, backend.ErrStaleEpoch): // of the read, not of a client
+	case errors.Is(err, backend.ErrStaleEpoch): // the epoch of the move's own read, not that of a client
 		return state.ErrOvertaken
 	}
 	return err

@@ -12,10 +12,10 @@ import (
 const (
 	// waitForSpace is the time between two tries while the disk is full.
 	waitForSpace = 100 * time.Millisecond
-	// After freeAhead, the leader is left in peace for freeRest, and freeRestTimes as long as it took.
+	// After freeAhead, the leader is not asked again for freeRest, plus freeRestTimes as long as freeAhead took.
 	freeRest      = time.Second
 	freeRestTimes = 4
-	// reportedFor is how long it counts what FreeAhead was told.
+	// reportedFor is how long the leader that was passed to Replica.FreeAhead is used.
 	reportedFor = 2 * time.Second
 )
 
@@ -29,7 +29,7 @@ type reportedLeader struct {
 type reclaimer struct {
 	*core
 	storage *raftStorage
-	// reported: see FreeAhead.
+	// reported is the leader that was last passed to Replica.FreeAhead.
 	reported atomic.Pointer[reportedLeader]
 	// nextFree is when freeAhead may run again. Guarded by applyMu.
 	nextFree time.Time
@@ -66,9 +66,9 @@ func (r *reclaimer) freeIfDue() {
 	}
 }
 
-// freeAhead deletes the chunks that the leader no longer has. The entries that delete them are behind
-// the one that waits for space, so without this, removing volumes would never help. Such a chunk is
-// then as of a later entry, like one that was pulled: the package comment says why that is right.
+// freeAhead deletes the chunks that the leader no longer has. The entries that delete them come after the entry that
+// waits for space, so without this, deleting volumes would never free any. Such a chunk is then as of a later entry,
+// like one that was pulled: the package comment says why that is right.
 func (r *reclaimer) freeAhead() error {
 	known, _ := r.node.Leader()
 	leader := known
@@ -87,7 +87,7 @@ func (r *reclaimer) freeAhead() error {
 	if err := r.storage.checkHistory(history); err != nil {
 		return err
 	}
-	// A leader that is not as far may lack a chunk because it has not made it yet.
+	// A leader that has applied less than this replica may lack a chunk only because it has not created it yet.
 	least, incoming := r.upTo(), r.incoming.Load()
 	if incoming != nil {
 		least = max(least, incoming.applied)

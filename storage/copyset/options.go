@@ -24,16 +24,16 @@ type Options struct {
 	// Founders is the first configuration of a new group, the same for each of its replicas. It is
 	// empty for a replica that waits to be added to a group.
 	Founders []backend.ServerID
-	// Alone: all other replicas are lost for good, so this one begins a group of one with what it has.
+	// Alone says that all other replicas are permanently lost, so this one begins a group of one with the data that it
+	// has.
 	Alone bool
-	// Ahead: the leader lacks changes that are here, and that the group had agreed upon. The replica keeps
-	// what it has, and does not serve.
+	// Ahead says that the leader lacks entries that are committed here. The replica keeps its data, and does not serve.
 	Ahead bool
-	// Leaderless: nobody leads the group now, as far as its other servers know. The replica then begins in a
+	// Leaderless says that the group has no leader now, as far as its other servers know. The replica then begins in a
 	// term that was never used: see history.go.
 	Leaderless bool
-	// RemovedAt is where an earlier replica of this server left the group, and zero if none did. This replica
-	// has its raft id but not its promises, so it accepts no older term and votes for no shorter log.
+	// RemovedAt is where an earlier replica of this server left the group, and zero if none did. This replica has the
+	// same raft id but not the earlier one's votes and log, so it accepts no older term and votes for no shorter log.
 	RemovedAt backend.LogPosition
 	// Store holds the chunks, together with those of the server's other copysets.
 	Store *chunkstore.Store
@@ -56,19 +56,20 @@ type Options struct {
 	Failed func(id backend.CopysetID, err error)
 	// Mended is called for each chunk in which an unverified block was wrong: see confirm.go.
 	Mended func()
-	// Throttle limits the bytes per second that this replica pulls from others to
-	// catch up, and the old entries that it sends to a learner; shared by the replicas of a disk. Nil for no limit.
+	// Throttle, unless nil, limits the rate at which this replica pulls blocks to catch up, and at which it sends old
+	// entries to a learner. The replicas of a disk share the limit.
 	Throttle Throttle
-	// InFlight is how many entries a leader has in flight at once. Changes that come meanwhile
-	// share the next entry. Default 4. Of full entries and large writes there may be four times as many.
+	// InFlight is how many entries a leader has in flight at once. Changes that come meanwhile share the next entry.
+	// Default 4. Four times as many full entries and large writes may be in flight, up to 24.
 	InFlight int
 	// TrailingBytes returns how much of the log a raft snapshot keeps for followers that are a
 	// little behind. Default 16 MiB.
 	TrailingBytes func() int64
-	// TrailingWithin returns how far back they may lie in the log that all copysets share, in bytes. Default
-	// anywhere. With 0, only those stay that lie wholly in the segment that is being written, so none with a payload.
+	// TrailingWithin returns how far back, in bytes, these trailing entries may lie in the log that all copysets share.
+	// By default there is no limit. With 0, only entries that lie wholly in the segment being written are kept, and so
+	// none with a payload in places.
 	TrailingWithin func() int64
-	// TrailingLogs, unless 0, is how many entries it keeps instead.
+	// TrailingLogs, unless 0, is the number of trailing entries to keep, and overrides TrailingBytes.
 	TrailingLogs uint64
 	// ClusterVersion returns the version that all chunkservers have, 0 if that is not known. Default 0.
 	ClusterVersion func() uint32
@@ -83,8 +84,7 @@ type Throttle interface {
 	WaitN(ctx context.Context, bytes int) error
 }
 
-// Source reads chunks of other replicas. The chunkserver implements it over gRPC; the other side
-// calls the Replica.
+// Source reads chunks of other replicas. The chunkserver implements it over gRPC; the remote server calls its Replica.
 type Source interface {
 	// Export returns what Replica.Export returns on that server.
 	Export(ctx context.Context, server backend.ServerID, copyset backend.CopysetID, req ExportRequest, emit func(Block) error) (ExportInfo, error)
@@ -109,14 +109,14 @@ type ExportRequest struct {
 	// Have are the fingerprints (0 for a hole) of the caller's own blocks from First on.
 	// Blocks that match are not sent. If it is empty, all blocks but holes are sent.
 	Have []uint64
-	// Lost: send chunkstore.LostBlock in the place of a damaged block, instead of failing.
+	// Lost asks for chunkstore.LostBlock instead of an error for each damaged block.
 	Lost bool
 	// Only, unless nil, leaves out all other blocks. Such a request is not paced. Older servers ignore it.
 	Only BlockSet
 }
 
-// Block is one block of a chunk. Hole says that it has no space. Data is BlockBytes long, and
-// valid until the callee returns.
+// Block is one block of a chunk. Hole says that it is not allocated. Data is BlockBytes long, and valid until the
+// callee returns.
 type Block struct {
 	Index int
 	Hole  bool
@@ -127,9 +127,10 @@ type Block struct {
 type ExportInfo struct {
 	// Exists is false for a chunk that has no file.
 	Exists bool
-	// Applied is the newest entry that a block may be from. MinApplied is the oldest.
+	// Applied is the newest entry that a block may be from. The request's MinApplied is the oldest.
 	Applied uint64
-	// Unverified are the blocks, sent or not, that the replica cannot vouch for, in order: see confirm.go.
+	// Unverified lists, in order, the requested blocks that this replica has not verified since a crash, whether they
+	// were sent or not: see confirm.go.
 	Unverified []int
 }
 

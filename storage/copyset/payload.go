@@ -55,9 +55,10 @@ func (f *fsm) releasePayloads(w *wave) {
 	w.held = w.held[:0]
 }
 
-// lastSettled returns the newest entry with a payload if large writes have stopped, and otherwise 0. A follower that
-// is only a little behind has these entries by then. In the log, they would keep their places from being changed or
-// freed. It also returns that entry if no trailing entry may lie outside the log's newest segment, as payloads do.
+// lastSettled returns the newest entry with a payload in places if the log should drop the entries up to it, and
+// otherwise 0. That is so once large writes have stopped: a follower that is only a little behind has these entries by
+// then, and in the log they keep their places from being changed or freed. It is also so if Options.TrailingWithin is
+// 0, because payloads lie outside the log's newest segment.
 func (s *raftStorage) lastSettled() uint64 {
 	if s.opts.Log == nil {
 		return 0

@@ -7,17 +7,19 @@ import (
 	"github.com/opencurve/curve-nbd/storage/chunkstore"
 )
 
-// poll is what the replicas have where this one has unverified blocks. It decides each block by these rules:
+// poll collects the other replicas' copies of this replica's unverified blocks. It decides each block by these rules:
 //
 //   - A verified copy is right.
-//   - An unverified copy is a witness only if its replica has replayed a change of a part of the block. Nothing explains
-//     the mismatch of any other, and its replica sends it as lost.
-//   - Two witnesses that agree are right, because they have not rotted in the same way.
+//   - An unverified copy counts, as a "witness", only if its replica has replayed a write to a part of the block. That
+//     write explains why the checksum does not match. Any other unverified copy is presumably corrupted, and its
+//     replica sends it as lost.
+//   - Two witnesses that agree are right, because two disks do not corrupt a block in the same way.
 //   - When all voters have answered, a single witness is right, and without any the block is lost.
 type poll struct {
-	// unwritten are those of the blocks of which this replica is no witness.
+	// blocks are the unverified blocks, in order. unwritten are those of them that no replayed write has touched, so
+	// that this replica is no witness.
 	blocks, unwritten []int
-	// own are the fingerprints from block first on.
+	// own has this replica's fingerprints, from block first on.
 	first int
 	own   []uint64
 	// asked are the other voters, and copies has their answers so far.
@@ -32,11 +34,13 @@ type peerCopy struct {
 	prints []uint64
 }
 
-// verdicts sorts unverified blocks.
+// verdicts is the result of a poll.
 type verdicts struct {
-	// The open blocks wait for a silent voter. If there is none, their witnesses differ.
+	// right are the blocks whose local copy is correct, and lost those that no replica has. open are undecided: they
+	// wait for a silent voter or, if all have answered, their witnesses differ.
 	right, lost, open []int
-	// wrong are listed under a peer that has the right ones. upTo is the newest entry that a copy may be from.
+	// wrong has the blocks whose local copy is incorrect, each under a peer with the correct one. upTo is the newest
+	// entry that a copy may be from.
 	wrong map[backend.ServerID][]int
 	upTo  uint64
 	// silent are the voters that have not answered.
@@ -48,7 +52,8 @@ var (
 	lostPrint = chunkstore.Fingerprint(chunkstore.LostBlock)
 )
 
-// sameContent compares fingerprints. Whether zeros have space is not the same on all replicas.
+// sameContent compares fingerprints. A hole equals a block of zeros, because replicas may differ in which zeros they
+// allocate.
 func sameContent(a, b uint64) bool { return a == b || min(a, b) == 0 && max(a, b) == zeroPrint }
 
 func isAmong(sorted []int, block int) bool {

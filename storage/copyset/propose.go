@@ -17,26 +17,28 @@ const (
 	// answered. It refuses more with ErrOverload.
 	maxPendingOps   = 8192
 	maxPendingBytes = 64 << 20
-	// maxInFlight is less than the depth of raft's queue (raftnode.MaxBatch), so that proposing an
-	// entry never waits.
+	// maxInFlight is less than the depth of raft's queue (maxBatch in package raftnode), so that proposing an entry
+	// never waits.
 	maxInFlight = 24
 	// smallEntry is the size in bytes below which an entry costs raft more than its payload does.
 	smallEntry = 64 << 10
-	// announceAfter is how long a leader waits for another entry, after a large one, before it proposes a barrier.
-	// Raft alone tells the followers of the commit 200 to 400 ms later, and they would read the entry back from disk.
+	// announceAfter is how long a leader waits for another entry, after a large one, before it proposes a barrier. Raft
+	// alone tells the followers of the commit 200 to 400 ms later. By then the large entry may have left their cache,
+	// and they would have to read it back from disk.
 	announceAfter = 10 * time.Millisecond
 )
 
-// proposal is a raft entry that this replica builds, queues, has in flight, and at last applies.
+// proposal is a raft entry that this leader has created, from its construction until it is applied.
 type proposal struct {
+	// number identifies the entry when it is committed. proposeOne sets it.
 	number uint64
 	kind   state.Kind
 	data   []byte
 	// ops are the operations of a batch, in order.
 	ops []*backend.Op
-	// count is the number of chunks in a delete.
+	// count is the header's count for a command that is not a batch, such as the number of chunks in a delete.
 	count int
-	// done gets the outcome of any other command.
+	// done, unless nil, gets the outcome of a command that is not a batch.
 	done func(error)
 }
 
@@ -58,38 +60,44 @@ func (p *proposal) finish(err error) {
 	p.free()
 }
 
-// proposer batches operations into raft entries. There is no timer: it proposes an entry as soon
-// as fewer than Options.InFlight are in flight, a small one as soon as none is. Operations that come meanwhile
-// share the next one.
+// proposer batches operations into raft entries.
+//
+// A raft round costs about the same for one write as for twenty, but a batching timer would delay a lone write. So the
+// proposer limits the entries in flight instead, and operations that arrive meanwhile share the next entry. An entry
+// below smallEntry is proposed when nothing is in flight, and a larger one when fewer than Options.InFlight are.
+// Complete entries have a higher limit: see inFlightLimit.
 type proposer struct {
 	*core
-	// origin tags this process's commands.
+	// origin is a random tag in this proposer's commands, by which it recognises them when they are committed. It is
+	// constant.
 	origin uint64
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// leading: raft was elected. opened: operations are accepted. paused: they are accepted, but
-	// not proposed.
+	// leading says that raft has elected this replica. opened says that operations are accepted. paused says that they
+	// are accepted but not proposed, as during a leadership transfer. Invariant: opened implies leading.
 	leading, opened, paused bool
+	// number is that of the last entry that was proposed.
 	number                  uint64
-	// queue has the complete entries that wait; building is the next one.
+	// queue has the complete entries that wait to be proposed, oldest first.
 	queue    []*proposal
+	// building is the batch that still takes operations, or nil. It follows the entries in queue.
 	building *proposal
+	// inflight has the entries that are proposed and not yet committed, in no order.
 	inflight []*proposal
-	// lastProgress is when a change was last committed or answered, or when the first one came after all
-	// were answered.
+	// lastProgress is when a change was last committed or answered, or when the proposer last stopped being idle.
 	lastProgress time.Time
-	// ops and bytes count the operations that are accepted and not answered.
+	// ops and bytes count the operations that are accepted and not yet answered. Invariant: ops <= maxPendingOps.
 	ops   int
 	bytes int64
 	// lastSize is the size of the last batch, as a guess for the next one.
 	lastSize int
-	// announce is the timer for announceAfter, and announced the last proposal when it was set.
+	// announce is the timer for announceAfter. announced is the value of number when the timer was set.
 	announce  *time.Timer
 	announced uint64
 	// idle is closed when nothing is in flight. It is nil if nobody waits for that.
 	idle chan struct{}
-	// delays has the volumes of which a snapshot is being made.
+	// delays has the volumes whose changes must wait because a snapshot of them is being made.
 	delays map[backend.VolumeID]delay
 	// brake limits the rate of entries. braking says that a timer waits for the end of its pause.
 	brake   brake.Brake
@@ -154,7 +162,7 @@ func (p *proposer) endBatch() {
 
 func payload(op *backend.Op) int64 { return int64(len(op.Data)) }
 
-// command accepts a command that is not a batch. done gets its outcome.
+// command queues a command that is not a batch, behind all changes accepted so far. done gets its outcome.
 func (p *proposer) command(kind state.Kind, count int, data []byte, done func(error)) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -198,7 +206,7 @@ func (p *proposer) barrier(done func(error)) {
 	p.proposeBarrier(done)
 }
 
-// open accepts operations from now on.
+// open makes the proposer accept operations, unless the leadership has ended already.
 func (p *proposer) open() {
 	p.mu.Lock()
 	p.opened = p.leading
@@ -227,8 +235,8 @@ func (p *proposer) proposeQueued() {
 	}
 }
 
-// inFlightLimit is higher if the next entry is complete: it gains nothing by waiting, and a sequential writer keeps
-// only one copyset busy. Caller holds mu.
+// inFlightLimit returns how many entries may be in flight. The limit is higher if the next entry is complete: that
+// entry gains nothing by waiting, and a sequential writer keeps only one copyset busy. Caller holds mu.
 func (p *proposer) inFlightLimit() int {
 	if len(p.queue) > 0 {
 		return min(4*p.opts.InFlight, maxInFlight)
@@ -250,7 +258,7 @@ func (p *proposer) proposeOne(b *proposal) {
 	}
 	p.inflight = append(p.inflight, b)
 	p.brake.Wrote(len(b.data))
-	// The future is not awaited: the state machine answers the entries that are applied, and depose all others.
+	// The future is not awaited: the state machine answers the entries that are applied, and depose fails all others.
 	p.node.Propose(b.data)
 }
 
@@ -270,7 +278,7 @@ func (p *proposer) committed(c *state.Command) *proposal {
 		p.inflight[i], p.inflight[last] = p.inflight[last], nil
 		p.inflight = p.inflight[:last]
 		large := len(b.data) >= smallEntry
-		b.data = nil // raft's now
+		b.data = nil // raft owns the buffer now
 		p.lastProgress = time.Now()
 		p.proposeQueued()
 		if large && len(p.inflight) == 0 {
@@ -282,7 +290,8 @@ func (p *proposer) committed(c *state.Command) *proposal {
 	return nil
 }
 
-// announceSoon has the followers learn the commit index, unless another entry tells them first. Caller holds mu.
+// announceSoon proposes a barrier after announceAfter, so that the followers learn the commit index, unless another
+// entry is proposed first. Caller holds mu.
 func (p *proposer) announceSoon() {
 	p.announced = p.number
 	if p.announce != nil {
@@ -372,7 +381,7 @@ func (p *proposer) reject(list []*proposal, err error) {
 	}
 }
 
-// close fails all proposals: those in flight with unknown, the others with undone.
+// close fails all proposals: those in flight with the error unknown, and those never proposed with the error undone.
 func (p *proposer) close(unknown, undone error) { p.reject(p.depose(unknown), undone) }
 
 // stuck implements Replica.Stuck.

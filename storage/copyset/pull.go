@@ -17,9 +17,9 @@ var (
 	pulledWithLosses   = planted.MarkRare("catch-up: no replica can send all blocks of a chunk")
 )
 
-// pullChunk brings the blocks req.Only of a chunk up to date, or all if that is nil. It copies them from the first
-// peer that has all of them. If none has, it takes what there is and leaves the rest to a repair, so that what a
-// source lacks does not keep a replica from catching up. It fails only if no peer answers.
+// pullChunk brings the blocks req.Only of a chunk up to date, or all blocks if that is nil. It copies them from the
+// first peer that has all of them. If no peer has, it copies what there is, marks the rest as lost and leaves it to a
+// repair. A damaged source thus cannot keep a replica from catching up. pullChunk fails only if no peer answers.
 func (n *installer) pullChunk(ctx context.Context, req ExportRequest) error {
 	var errs []error
 	var damaged []backend.ServerID
@@ -79,9 +79,9 @@ func (n *installer) sources(ctx context.Context, req ExportRequest) iter.Seq[bac
 	}
 }
 
-// pullFrom copies from one peer. A few blocks are copied as they are. Many are compared first, so that only those
-// that differ cross the network. So are those of a peer with damaged blocks, of which this replica may have the last
-// good copies.
+// pullFrom copies from one peer. If at most half of the chunk is requested, the blocks are simply copied. Otherwise
+// they are compared first, so that only those that differ cross the network. They are also compared if the peer has
+// damaged blocks, because this replica may have the last good copies.
 func (n *installer) pullFrom(ctx context.Context, server backend.ServerID, req ExportRequest) error {
 	ref, vol := req.Chunk, req.Volume
 	compare := req.Only == nil || req.Lost || int64(req.Only.count())*BlockBytes > ref.Size/2
@@ -119,13 +119,14 @@ func (n *installer) pullFrom(ctx context.Context, server backend.ServerID, req E
 			}
 		}
 	}
-	// Data that this replica had already is a second witness. A hole is none: lost data looks like that too.
+	// A block that was not sent because this replica had the same data has two witnesses (see poll), and counts as
+	// verified. A matching hole does not, because lost data also looks like a hole.
 	return w.distrust(slices.DeleteFunc(info.Unverified, func(block int) bool {
 		return req.Only != nil && !req.Only.has(block) || !sent.has(block) && block < len(req.Have) && req.Have[block] != 0
 	}))
 }
 
-// checkFile returns an error if the file of a chunk is missing or damaged as a whole. It reads no data to speak of.
+// checkFile returns an error if the file of a chunk is missing or damaged as a whole. It reads at most one block.
 func (n *installer) checkFile(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID) error {
 	_, _, err := n.store.Unverified(ctx, ref, vol, 0, 1)
 	return err
@@ -154,7 +155,7 @@ func (n *installer) copyFrom(ctx context.Context, server backend.ServerID, req E
 	if err == nil {
 		err = w.flush()
 	}
-	if err != nil { // the peer has not said which blocks it vouches for
+	if err != nil { // the peer has not said which of the blocks are unverified
 		_ = n.store.Distrust(n.ctx, req.Chunk, req.Volume, sent.list()) // the next try copies them again
 		return nil, info, err
 	}

@@ -61,9 +61,10 @@ func (r *Replica) startRaft() error {
 	return r.node.Start()
 }
 
-// inheritPromises keeps members that missed the removal of an earlier replica from counting on this one. With
-// their old configuration, they could form a quorum with it, and overwrite entries that were committed since.
-// The raft node does the same for its votes: see raftnode.Options.Required.
+// inheritPromises raises the stored term to the one in which an earlier replica of this server was removed. Members
+// that missed that removal could otherwise form a quorum with this replica under their old configuration, and overwrite
+// entries that were committed since. The raft node restricts its votes for the same reason: see
+// raftnode.Options.Required.
 func (s *raftStorage) inheritPromises() error {
 	at, key := s.opts.RemovedAt, []byte(raftnode.KeyTerm)
 	if storedNumber(s.log, key) >= at.Term {
@@ -89,8 +90,8 @@ func (s *raftStorage) bootstrap() error {
 	return s.log.WaitDurable(1)
 }
 
-// goOnAlone appends a configuration with this replica as the only member. Raft goes by the newest one in
-// its log, so the replica elects itself, and commits all that it has.
+// goOnAlone appends a configuration with this replica as the only member. Raft uses the newest configuration in its
+// log, so the replica elects itself, and commits all that it has.
 func (s *raftStorage) goOnAlone() error {
 	last, err := s.log.LastIndex()
 	if err != nil {

@@ -12,12 +12,12 @@ import (
 	"github.com/opencurve/curve-nbd/internal/planted"
 )
 
-// A peer that hangs, or whose packets are dropped, gives no error. A replica applies no entries while it copies
-// blocks, so it must not wait for such a peer. It therefore asks all peers at once whether they can send, copies
-// only from those that answer, and gives up on a copy that stands still.
+// A peer that hangs, or whose packets are dropped, gives no error. A replica applies no entries while it copies blocks,
+// so it must not wait for such a peer. It therefore asks all peers at once whether they can send, copies only from
+// those that answer, and cancels a copy that makes no progress.
 
 const (
-	// skipPeerFactor times as long as it was waited for in vain, a peer is not asked again.
+	// After a peer has let a timeout pass, it is not asked again for skipPeerFactor times that timeout.
 	skipPeerFactor = 2
 )
 
@@ -53,8 +53,8 @@ func (c *core) export(ctx context.Context, server backend.ServerID, req ExportRe
 	return info, err
 }
 
-// answering yields those of the servers that have applied minApplied and can say what they have of a chunk, each as
-// soon as it has answered. It waits for the others no longer than the timeout for peers.
+// answering yields those of the servers that have applied minApplied and answer a request for a chunk, each as soon as
+// its answer arrives. It waits for the others no longer than the timeout for peers.
 func (c *core) answering(ctx context.Context, servers []backend.ServerID, ref backend.ChunkRef, vol backend.VolumeID, minApplied uint64) iter.Seq[backend.ServerID] {
 	req := ExportRequest{Chunk: ref, Volume: vol, MinApplied: minApplied, Count: 1, Lost: true}
 	return func(yield func(backend.ServerID) bool) {

@@ -14,14 +14,19 @@ import (
 	"github.com/opencurve/curve-nbd/storage/copyset/state"
 )
 
-// The leader reads from its own chunks. Before and after it does, it checks that it still has the
-// lease and the same leadership, that no repair has put blocks into the chunk that are newer than
-// what is applied, that no changes are being repeated (see readGate), and that it knows no newer
-// epoch of the volume. If one of these fails, the read is parked. The reader starts it again when
-// the reason is gone, and refuses it when the leadership has ended.
+// The leader reads from its own chunks. Before and after each read, it checks that
 //
-// The lease may be wrong. So the answer to a read without backend.FlagTrusted also waits for a quorum to confirm the
-// leadership, which is asked for while the disk reads, unless the client asks a backend.Voter itself.
+//   - it still has the lease and the same leadership;
+//   - no repair has put blocks into the chunk that are newer than what is applied;
+//   - no changes are being repeated (see readGate);
+//   - the read's epoch is the volume's newest.
+//
+// If a check fails for a temporary reason, the read is parked. The reader restarts it when the reason is gone, and
+// refuses it when the leadership has ended.
+//
+// A lease relies on clocks, and may be wrong. So the answer to a read without backend.FlagTrusted also waits until a
+// quorum has confirmed the leadership. The leader asks for that in parallel with the disk read, unless the client asks
+// a backend.Voter itself.
 
 const (
 	// maxReads bounds the reads that wait or are under way.
@@ -38,18 +43,20 @@ var (
 	readQueries = sync.Pool{New: func() any { return new(readQuery) }}
 )
 
-// readQuery is a read under way: the operation of a client, and the one on the store that serves
-// it.
+// readQuery is a read in progress. op is the client's operation, and q the operation on the store that serves it.
 type readQuery struct {
 	q       backend.Op
 	r       *reader
 	op      *backend.Op
+	// lead and redo are the leadership and readGate.redo at the start of the present try.
 	lead    *leadership
 	redo    uint64
+	// repairs counts the repairs that this read has asked for. Invariant: repairs <= maxRepairs.
 	repairs int
+	// next links the parked reads.
 	next    *readQuery
-	// unfinished counts which of the read itself and its confirmation have no outcome yet. err is that of the read,
-	// and deposed says that the confirmation has failed.
+	// unfinished counts the parts that have no outcome yet: the read itself, and its confirmation if it needs one. err
+	// is the outcome of the read, and deposed says that the confirmation has failed.
 	unfinished atomic.Int32
 	err        error
 	deposed    bool
@@ -67,13 +74,14 @@ type reader struct {
 	repairs  *repairer
 	verifier *verifier
 
-	// open counts the reads that are not answered. While draining, answered wakes close for each that is.
+	// open counts the unanswered reads. Once close has set draining, answered wakes it when open reaches 0.
 	open     atomic.Int32
 	draining atomic.Bool
 	answered waits.Broadcast
 
 	// mu guards the fields below.
 	mu     sync.Mutex
+	// parked is the head of the list of reads that wait for a recheck.
 	parked *readQuery
 	closed bool
 	// fences has the epoch of the fence command that is under way for a volume.
@@ -195,7 +203,7 @@ func (r *reader) start(n *readQuery) {
 	}
 }
 
-// read has the store read, and ends with OpDone.
+// read submits the read to the store, or to a goroutine if the chunk has layers. It ends in OpDone.
 func (n *readQuery) read() {
 	r := n.r
 	n.prepare(n.op)
@@ -307,8 +315,7 @@ func (r *reader) run() {
 	}
 }
 
-// restart starts the reads of a list that wait for nothing but the lease. It parks the others
-// again, without a recheck.
+// restart starts the reads of a list that wait for nothing but the lease. It parks the others again, without a recheck.
 func (r *reader) restart(list *readQuery, l *leadership) {
 	for list != nil {
 		n := list
@@ -325,8 +332,8 @@ func (r *reader) restart(list *readQuery, l *leadership) {
 	// its token.
 }
 
-// waits says whether a read waits for something that ends with a recheck. If that is a fence
-// command, waits proposes it.
+// waits says whether a read must stay parked until the next recheck. If the read needs a fence command for its epoch,
+// waits proposes one.
 func (r *reader) waits(n *readQuery) bool {
 	switch {
 	case r.gate.redo.Load()%2 == 1:
@@ -397,7 +404,7 @@ func (r *reader) close() {
 	}
 }
 
-// confirm starts a read again when its unverified blocks can be read.
+// confirm compares the read's unverified blocks with the other voters, and then restarts the read or fails it.
 func (n *readQuery) confirm() {
 	first, last := int(n.q.Off/BlockBytes), int((n.q.Off+n.q.Len-1)/BlockBytes)
 	r := n.r

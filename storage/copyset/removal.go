@@ -9,9 +9,10 @@ import (
 	"github.com/opencurve/curve-nbd/storage/raft/raftnet"
 )
 
-// A member gets the entry that removes it only when that entry is committed. If it were the only one to have the entry
-// when the leader fails, it would refuse the others its vote, because its log is longer. And it would not campaign
-// itself, because it is no member by its own log. The others may need it for their quorum.
+// A member gets the entry that removes it only when that entry is committed. Otherwise it might be the only survivor
+// with the entry when the leader fails. It would then refuse the others its vote, because its log is longer, and would
+// not campaign itself, because its own log says that it is no member. If the others need it for their quorum, no leader
+// could be elected.
 
 // removal is the removal of a member, until it is committed.
 type removal struct {

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// repairTimeout bounds one repair. No entries are applied meanwhile.
+	// repairTimeout bounds one try of a repair, during which no entries are applied.
 	repairTimeout = 20 * time.Second
 	// repairRetry is the time between two tries to repair a chunk.
 	repairRetry = time.Second
@@ -38,6 +38,7 @@ func repairable(err error) bool {
 
 // repairQueue has the chunks to repair, one at a time.
 type repairQueue struct {
+	// mu guards jobs, queue and closed. Invariant until close: jobs and queue hold the same jobs.
 	mu     sync.Mutex
 	jobs   map[backend.ChunkID]*repairJob
 	queue  []*repairJob
@@ -45,8 +46,8 @@ type repairQueue struct {
 	closed bool
 }
 
-// repairJob is a chunk to repair, and who waits for it. whole says that all its content is lost. differ are
-// blocks that match their checksum, but are not what the replicas in from have: see Compare.
+// repairJob is a chunk to repair, with the callbacks that wait for it. whole says that its file is unusable as a whole.
+// differ are blocks that match their checksums, but differ from those of the replicas in from: see Replica.Compare.
 type repairJob struct {
 	ref    backend.ChunkRef
 	vol    backend.VolumeID
@@ -88,8 +89,8 @@ func (q *repairQueue) add(job *repairJob, done func(error)) {
 	waits.Wake(q.wake)
 }
 
-// next removes the next job. A request from now on makes a new one: its damage may be newer than
-// what this repair finds.
+// next removes and returns the next job, or nil. A later request for the same chunk creates a new job, because its
+// damage may be newer than what this repair finds.
 func (q *repairQueue) next() *repairJob {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -143,7 +144,7 @@ func (r *repairer) run() {
 				r.slog.Error("cannot repair a chunk", "chunk", job.ref.ID, "err", err)
 			}
 			if err != nil && job.whole && r.sleep(repairRetry) == nil {
-				r.add(job, func(error) {}) // nothing of it may be read until then
+				r.add(job, func(error) {}) // the chunk cannot be read until a repair succeeds
 				continue
 			}
 			job.finish(err)
@@ -169,7 +170,7 @@ func (r *repairer) repair(job *repairJob) error {
 	return r.repairOrGiveUp(job)
 }
 
-// heldLock stands for applyMu where the caller holds it.
+// heldLock is a no-op lock that replaces applyMu where the caller already holds it.
 type heldLock struct{}
 
 func (heldLock) Lock()   {}
@@ -186,10 +187,13 @@ func (r *repairer) repairOrGiveUp(job *repairJob) error {
 	return err
 }
 
-// repairForApply repairs a chunk that op, of an entry, needs. This replica cannot apply anything before, so it marks
-// the blocks that no peer can send now as lost; a later repair fetches them from a peer that returns. op leaves such a
-// block alone if it covers only a part of it, because nothing true can be written there without the rest. Only then
-// does the replica wait for absent peers, up to repairWaitLimit, and the refusal is the outcome for the client.
+// repairForApply repairs a chunk that op, a change of a committed entry, has found damaged. No later entry can be
+// applied meanwhile, so it does not wait for absent peers: it marks the blocks that no peer can send now as lost, and a
+// later repair fetches them.
+//
+// The exception is a block that op covers only in part, which cannot be written without its old content. For such a
+// block the replica waits up to repairWaitLimit for absent peers. If none supplies it, op is shortened to leave the
+// block out, and refusal is the error for the client.
 func (r *repairer) repairForApply(op *backend.Op) (refusal, err error) {
 	cause := op.Err
 	if !r.replay.deletedAgain(op.Chunk.ID) {
@@ -205,7 +209,7 @@ func (r *repairer) repairForApply(op *backend.Op) (refusal, err error) {
 			return nil, nil
 		case !some:
 		case lost.whole && len(r.others()) == 0:
-			op.Len, op.Data = 0, nil // the only file there is: somebody may still save its content
+			op.Len, op.Data = 0, nil // keep the only copy: an operator may still salvage its content
 			return cause, nil
 		case !cutLost(&trial, lost.blocks):
 			return nil, r.giveUp(job, lost)
@@ -228,7 +232,7 @@ func (r *repairer) reportLoss(id backend.ChunkID, cause error) {
 	}
 }
 
-// repairFromPeers looks for damage, and tries to repair it again with each further peer that answers. It holds
+// repairFromPeers looks for damage, and tries to repair it each time that another peer has answered. It holds the lock
 // applying only during a try, not while it waits for answers. If blocks are left, it returns a *lostError.
 func (r *repairer) repairFromPeers(job *repairJob, applying sync.Locker) error {
 	try := func(from []backend.ServerID) (*lostError, error) {
@@ -304,14 +308,14 @@ func (r *repairer) repairChunk(job *repairJob, from []backend.ServerID) error {
 	case err != nil:
 		return err
 	case len(found.left) > 0:
-		lost.whole = false // a new file has marks in their places
+		lost.whole = false // the new file has chunkstore.LostBlock for the missing blocks
 		return lost
 	}
 	return r.healed(job)
 }
 
-// replaceFile makes the file of a chunk anew from what was found. If that fails, nobody may read the
-// chunk until a later repair succeeds.
+// replaceFile recreates the file of a chunk from the copies that were found. If that fails, the chunk cannot be read
+// until a later repair succeeds.
 func (r *repairer) replaceFile(ctx context.Context, job *repairJob, found *copies) error {
 	r.gate.setFloor(job.ref.ID, noFloor)
 	r.gate.rewrites.Add(1) // for exports that have not seen the floor
@@ -355,9 +359,9 @@ type copies struct {
 	data map[int][]byte
 	// upTo is the newest entry that one of them may be from.
 	upTo uint64
-	// unverified are those that their peer does not vouch for.
+	// unverified are the blocks that were unverified on the peer that sent them.
 	unverified []int
-	// left are the blocks that no peer had. errs says why, and silent are the peers that have not said.
+	// left are the blocks that no peer had. errs says why, and silent are the peers that have not answered.
 	left   []int
 	errs   []error
 	silent []backend.ServerID
@@ -432,8 +436,8 @@ func (r *repairer) patch(job *repairJob, bad []int, found *copies) error {
 	return w.distrust(found.unverified)
 }
 
-// rewrite makes the file of a chunk anew. Until that is durable, a mark says that the file is not
-// complete. Blocks that nobody has are lost.
+// rewrite recreates the file of a chunk. Until the file is durable, a mark says that it is incomplete. Blocks that no
+// peer had are marked as lost.
 func (r *repairer) rewrite(ctx context.Context, job *repairJob, found *copies) error {
 	if len(found.left) > 0 {
 		if err := r.expectLosses(job); err != nil {

@@ -9,12 +9,12 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// A mark is an empty file that makes a restart take up the repair of a chunk. Its name is a prefix, and then
+// A mark is an empty file that makes a restart resume the repair of a chunk. Its name is a prefix, and then
 // CHUNK-VOLUME-SIZE in hex.
 const (
-	// repairPrefix says that the file of the chunk is being made anew, and is incomplete.
+	// repairPrefix says that the file of the chunk is being recreated, and is incomplete.
 	repairPrefix = "mend-"
-	// lostPrefix says that the file may have chunkstore.LostBlock in the place of some blocks, or lack some.
+	// lostPrefix says that the file may have chunkstore.LostBlock instead of some blocks, or may lack some.
 	lostPrefix = "lost-"
 )
 
@@ -54,8 +54,8 @@ func (r *repairer) expectLosses(job *repairJob) error {
 	return err
 }
 
-// healed notes that a chunk has no damaged block. Its mark goes only once the new blocks are durable. Caller holds
-// applyMu.
+// healed notes that a chunk has no damaged block. Its mark is removed only once the new blocks are durable. Caller
+// holds applyMu.
 func (r *repairer) healed(job *repairJob) error {
 	r.lost.forget(job.ref.ID)
 	if !r.withLosses[job.ref.ID] {

@@ -160,10 +160,9 @@ func (r *Replica) restoreLocal() error {
 	return r.replay.expectChunks()
 }
 
-// Submit serves op if this replica leads. op completes at op.Done with its outcome, or with
-// ErrNotLeader (a *backend.NotLeaderError, which may name the leader), ErrOutcomeUnknown,
-// ErrOverload or ErrNoSpace. Submit never blocks. It copies the Data of a change before it
-// returns.
+// Submit serves op if this replica leads. op completes at op.Done with its outcome, or with ErrNotLeader (a
+// *backend.NotLeaderError, which may name the leader), ErrOutcomeUnknown, ErrOverload or ErrNoSpace. Submit never
+// blocks. Before it returns, it copies the Data of a change, or takes over its buffer of package bulk.
 func (r *Replica) Submit(op *backend.Op) {
 	l := r.lead.Load()
 	if l == nil {
@@ -201,16 +200,16 @@ func (r *Replica) Applied() uint64 { return r.applied.Load() }
 // Pulled counts the blocks that were copied from other replicas to catch up.
 func (r *Replica) Pulled() int64 { return r.installs.pulled.Load() }
 
-// Full sets whether this disk, or too many of the others, are too full for changes. If so, a leader
-// refuses them with ErrNoSpace, except those that free space.
+// Full sets whether this disk, or the disks of too many other replicas, are too full for changes. If so, a leader
+// refuses changes with ErrNoSpace, except those that free space.
 func (r *Replica) Full(full bool) { r.writes.full.Store(full) }
 
-// Stuck returns for how long a leader has not got any change through although some are under way. 0
-// on a follower.
+// Stuck returns how long a leader's pending changes have waited without any of them being committed. It is 0 on a
+// follower.
 func (r *Replica) Stuck() time.Duration { return r.prop.stuck() }
 
-// Digest returns the checksums of the blocks of a chunk, 0 for zeros, as they were after the entry with that tag.
-// It waits until the replica has applied minApplied. ErrNotFound if the replica does not remember.
+// Digest returns the checksums of the blocks of a chunk, 0 for zeros, as they were after the entry with that tag. It
+// waits until the replica has applied minApplied. It returns ErrNotFound if the replica does not have that digest.
 func (r *Replica) Digest(ctx context.Context, tag, minApplied uint64) ([]uint32, error) {
 	return r.scrubs.digest(ctx, tag, minApplied)
 }
@@ -218,7 +217,7 @@ func (r *Replica) Digest(ctx context.Context, tag, minApplied uint64) ([]uint32,
 // Mend replaces blocks by those of other replicas.
 func (r *Replica) Mend(ctx context.Context, req MendRequest) error { return r.repairs.mend(ctx, req) }
 
-// History returns the replica's own.
+// History returns this replica's own history, whether it leads or not.
 func (r *Replica) History() (History, error) {
 	h, err := r.storage.history()
 	h.Snapshot = r.storage.snaps.newestIndex()
@@ -231,19 +230,19 @@ func (r *Replica) TransferLeadership(ctx context.Context, to backend.ServerID) e
 	return r.members.transfer(ctx, to)
 }
 
-// Reconcile takes the raft configuration one step towards want. It first removes the members in
-// rebuild. Then it adds missing members as learners, and promotes them when they have caught up.
-// Then it removes members that are not wanted, itself last, after a transfer; those that do not answer
-// go before a learner is promoted. done says that nothing is left to do. Only the leader does anything.
+// Reconcile takes the raft configuration one step towards want. It first removes the members in rebuild. Then it adds
+// missing members as learners, and promotes them when they have caught up. Then it removes members that are not wanted,
+// itself last, after a transfer; unwanted voters that do not answer are removed before a learner is promoted. done says
+// that nothing is left to do. Only the leader does anything.
 func (r *Replica) Reconcile(ctx context.Context, want, rebuild []backend.ServerID) (done bool, err error) {
 	return r.members.reconcile(ctx, want, rebuild)
 }
 
-// FreeAhead has a follower delete the chunks that its leader no longer has. Call it regularly while the
-// log has no space for the entries that say so. It does not block.
+// FreeAhead makes a follower delete the chunks that its leader no longer has. Call it regularly while the log has no
+// space for the entries that say so. It does not block.
 //
-// A log that stands still cannot store a new term, so raft does not learn of a new leader. Then name the
-// server that says that it leads, otherwise 0.
+// A stalled log cannot store a new term, so raft does not learn of a new leader. In that case, pass the server that
+// says that it leads. Otherwise pass 0.
 func (r *Replica) FreeAhead(leader backend.ServerID) { r.space.freeSoon(leader) }
 
 // ChunkIDs lists the chunks and layers of the copyset, with those that an unfinished installation has pulled.
@@ -263,16 +262,18 @@ func (r *Replica) Scrub(ctx context.Context, pace func(bytes int64) error) (Scru
 	return r.scrubs.scrub(ctx, pace)
 }
 
-// Compare finds blocks that match their checksums, but are not the same on all replicas. A write that the disk has
-// dropped looks like that, and rot that release 1 took for a write. Through the log, every replica notes the
-// checksums of a chunk at the same moment; the majority is right, and the others copy its blocks. Only the
-// leader can do this, and only when all replicas know such entries. pace is as for Scrub.
+// Compare finds blocks that match their checksums, but differ between replicas. That results from a write that a disk
+// has dropped, or from corruption that release 1 mistook for a write. For each chunk, an entry makes all replicas
+// record its checksums at the same index. The majority wins for each block, and the others copy it. If all replicas
+// differ, Compare reports damage and changes nothing. It skips chunks with unverified blocks.
+//
+// Only the leader can compare, and only when all replicas support such entries. pace is as for Scrub.
 func (r *Replica) Compare(ctx context.Context, pace func(bytes int64) error) (ScrubResult, error) {
 	return r.scrubs.compare(ctx, pace)
 }
 
-// Snapshot takes a raft snapshot: it syncs the chunks and drops the older entries of the log.
-// ErrBusy while the replica pulls the chunks of its leader's, which may take hours, or waits for space or a repair.
+// Snapshot takes a raft snapshot: it syncs the chunks and drops the older entries of the log. It returns ErrBusy while
+// the replica installs its leader's raft snapshot, which may take hours, or waits for space or a repair.
 func (r *Replica) Snapshot() error {
 	if err := r.failure(); err != nil {
 		return err
@@ -283,8 +284,9 @@ func (r *Replica) Snapshot() error {
 	return r.storage.snapshot()
 }
 
-// LogFull sets whether the group cannot agree on anything, because the disks that it needs for a majority have
-// no space for the log. Then all that needs an entry gets ErrNoSpace, instead of waiting.
+// LogFull sets whether the group cannot commit anything, because a disk that it needs for a majority has no space for
+// the log. Every request that needs an entry then fails with ErrNoSpace instead of waiting. That includes reads after a
+// failover or a new open, which could be stale without an entry.
 func (r *Replica) LogFull(full bool) {
 	if r.logFull.Swap(full) != full && full {
 		r.gate.recheck()

@@ -25,7 +25,7 @@ var (
 // that the follower compares each chunk at most once and then pulls only the blocks that have changed. applyMu
 // guards it.
 type resync struct {
-	// cursor asks for the changes after the entry upTo. They were last asked for at the time asked.
+	// cursor asks for the changes after the entry upTo. asked is the time of the last request for changes.
 	cursor, upTo uint64
 	asked        time.Time
 	// stale has the chunks that need no comparison, each with the blocks that may be older than upTo.
@@ -34,7 +34,8 @@ type resync struct {
 	complete bool
 }
 
-// replayed records writes from the follower's own log. Before upTo, they set blocks back.
+// replayed records writes from the follower's own log. An entry before upTo may overwrite a newer, pulled block with
+// older data, so its blocks become stale again.
 func (s *resync) replayed(applied uint64, ops []backend.Op) {
 	for i := 0; i < len(ops) && applied < s.upTo; i++ {
 		if blocks, compared := s.stale[ops[i].Chunk.ID]; compared {
@@ -43,7 +44,7 @@ func (s *resync) replayed(applied uint64, ops []backend.Op) {
 	}
 }
 
-// forget has the next installation compare a chunk in full.
+// forget makes the next installation compare a chunk in full.
 func (s *resync) forget(id backend.ChunkID) { delete(s.stale, id) }
 
 // learnChanges finds out which blocks are stale, at least up to the entry min. It goes on from the last answer if
@@ -88,15 +89,17 @@ func (n *installer) learnChanges(ctx context.Context, min uint64) (err error) {
 }
 
 // trustOwnFiles notes that the files of this replica have all that it has applied. That includes the chunks that are
-// empty and have no file: if they were compared, a peer that takes such a file for lost would pass its loss on.
+// empty and have no file: if they were compared, a peer that wrongly considers such a file lost would pass that loss
+// on.
 func (n *installer) trustOwnFiles() {
 	for _, id := range n.state.Chunks.Ids() {
 		n.resync.stale[id] = nil
 	}
 }
 
-// askForChanges returns the first answer that knows the changes, or else that of the leader, which has a cursor for
-// the next question. It fails if the leader cannot be reached, which is no reason to compare all data.
+// askForChanges asks the peers, the leader first, and returns the first answer that lists the changes. Without one it
+// returns the leader's answer, which has a cursor for the next request. If the leader cannot be reached, it fails,
+// because a retry is cheaper than comparing all data.
 func (n *installer) askForChanges(ctx context.Context, cursor, min uint64) (leaders Changes, failed error) {
 	peers, ok := n.opts.Peers.(ChangeSource)
 	if !ok {

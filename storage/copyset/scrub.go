@@ -15,8 +15,8 @@ import (
 // ScrubResult counts the chunks that a scrub looked at, found damaged, and repaired.
 type ScrubResult struct{ Chunks, Damaged, Repaired int }
 
-// compareShare: for the pace, to compare a chunk counts like reading this part of it. It reads little, but
-// clients wait for its entry, and for the answers to be made.
+// compareShare sets the cost of a comparison for the pace: it counts like reading 1/compareShare of the chunk. It reads
+// little, but clients wait while its entry is committed and the checksums are collected.
 const compareShare = 16
 
 // scrubber verifies chunks against their checksums, and against the other replicas.
@@ -141,7 +141,8 @@ func (s *scrubber) digestsOf(ctx context.Context, chunk backend.ChunkID) (map[ba
 	return all, nil
 }
 
-// oddBlocks are those in which a replica differs from the majority. undecided counts the blocks without one.
+// oddBlocks has, for each replica, the blocks in which it differs from the majority. undecided counts the blocks
+// without a majority.
 type oddBlocks struct {
 	blocks    map[backend.ServerID][]int
 	undecided int
@@ -192,8 +193,8 @@ func compareSums(sums map[backend.ServerID][]uint32) oddBlocks {
 	return odd
 }
 
-// mendOdd has the replicas in the minority copy the blocks of the others, this one first. It reports whether
-// all are the same then.
+// mendOdd makes the replicas in the minority copy the majority's blocks, this replica first. It reports whether all
+// replicas agree afterwards.
 func (s *scrubber) mendOdd(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, odd oddBlocks) bool {
 	if odd.undecided > 0 {
 		s.slog.Error("blocks of a chunk differ on all replicas: nobody knows which ones are right", "chunk", ref.ID, "volume", vol, "blocks", odd.undecided)

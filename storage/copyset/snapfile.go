@@ -28,9 +28,9 @@ import (
 //	..  state, see stateVersion
 //	..  sum                  u32  crc32c of all before
 //
-// The chunks are not in it: their files are synced before it is written. A file named snapshot-N
-// is a complete raft snapshot. A file named installing-N came from a leader: the chunks in its
-// list are still being pulled. When all are there, snapshot-N+1 replaces it.
+// The chunks are not in it: their files are synced before it is written. A file named snapshot-N is a complete raft
+// snapshot. A file named installing-N came from a leader, and the chunks in its list are still being pulled. When all
+// are there, snapshot-N+1 replaces it.
 const (
 	snapshotMagic      = "CurveRSn"
 	snapshotVersion    = 1

@@ -8,9 +8,9 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// What is true of one replica only follows the sum of its raft snapshot file, and is not sent to others: first the
-// ages of the chunk files, then the journal of changed blocks. A program ignores the sections that it does not know,
-// and a replica works without them. Each has this form; integers are little endian:
+// Data that applies to one replica only is stored in sections after the checksum of its raft snapshot file, and is not
+// sent to other replicas: first the ages of the chunk files, then the journal of changed blocks. A program ignores the
+// sections that it does not know, and a replica works without them. Each has this form; integers are little endian:
 //
 //	 0  magic    8 bytes
 //	 8  version  u32  1
@@ -22,7 +22,7 @@ const (
 	sectionHeaderSize = 16
 )
 
-// section is one kind of them.
+// section describes one kind of section.
 type section struct {
 	magic    string
 	what     string

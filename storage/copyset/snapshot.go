@@ -30,15 +30,17 @@ type snapshots struct {
 	meta *raft.SnapshotMeta
 	// installing describes a snapshot from a leader whose chunks are not all here yet.
 	installing *raft.SnapshotMeta
-	// leftover: a restart has interrupted an installation, of entry leftIndex if that is known.
+	// leftover says that a restart has interrupted an installation. leftIndex is that raft snapshot's last entry, or 0
+	// if it is not known.
 	leftover  bool
 	leftIndex uint64
 	// unreadable is the error of a snapshot file that could not be read, nil if there is none.
 	unreadable error
+	// number is the highest one that was used in a file name.
 	number     uint64
 
-	// awaited is the answer of pending, nil for no. It is not under mu: the status of a replica is needed most
-	// while its disk hangs.
+	// awaited is the index that pending returns, or nil. It is read without mu, because mu is held during disk writes,
+	// and a replica's status is needed most while its disk hangs.
 	awaited atomic.Pointer[uint64]
 }
 
@@ -135,7 +137,7 @@ func (s *snapshots) pending() (index uint64, yes bool) {
 	return 0, false
 }
 
-// notePending follows each change of installing and leftover.
+// notePending updates awaited. Call it after each change of installing or leftover.
 func (s *snapshots) notePending() {
 	switch index := s.leftIndex; {
 	case s.installing != nil:

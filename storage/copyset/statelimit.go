@@ -12,7 +12,10 @@ func (c *core) stateFill() float64 {
 	return c.state.Chunks.Fill(state.MaxMapBytes)
 }
 
-// checkStateRoom refuses a snapshot of a volume whose layers might not fit into a raft snapshot.
+// checkStateRoom returns an error if the copyset is so large that one more layer for each chunk might not fit into a
+// raft snapshot: see state.Chunks.Fill. Snapshots of volumes and grafts are then refused. The maps of the layers are in
+// memory, and a replica applies no entries while it encodes them, so many layers cost memory and pauses well before
+// this limit.
 func (c *core) checkStateRoom() error {
 	if c.stateFill() <= 1 {
 		return nil

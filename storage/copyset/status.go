@@ -7,8 +7,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/raft/raftnode"
 )
 
-// LogEnd returns the index behind the last entry of a replica that is not open, 0 if that is not
-// known. A raft snapshot stands for its entries.
+// LogEnd returns the index behind the last entry of a replica that is not open, 0 if that is not known. Entries that a
+// raft snapshot covers count too.
 func LogEnd(fsys disk.FS, dir string, log interface{ LastIndex() (uint64, error) }) uint64 {
 	last, err := log.LastIndex()
 	if err != nil {
@@ -31,8 +31,8 @@ func (r *Replica) Status() backend.ReplicaStatus {
 	if r.installing.Load() || r.installs.unfinished() || r.failed.Load() != nil || r.files.pending.Load() {
 		s.State = backend.ReplicaCatchingUp
 	}
-	// Not raft's own configuration, whose entry may not be committed and may be lost: the MDS has
-	// the replica of a removed member wiped, with all that it promised.
+	// Report the committed configuration, not raft's newest, whose entry may still be lost. The MDS wipes the replica
+	// of a removed member, with its log and its votes.
 	if conf := r.members.committedConf.Load(); conf != nil {
 		s.Voters, s.Learners = raftnode.MembersOf(*conf)
 	}

@@ -26,7 +26,7 @@ type groupLog interface {
 	LastOld(bytes int64) uint64
 }
 
-// snapLog is the log as raft sees it: see raftgroup.Log.
+// snapLog is the log as raft sees it: see raftnode.SnapshotLog.
 type snapLog struct {
 	groupLog
 	snaps *snapshots
@@ -45,16 +45,16 @@ type raftStorage struct {
 	snaps *snapshots
 	// committed is the last entry that is durably recorded as committed.
 	committed atomic.Uint64
-	// abandoned says that a raft snapshot is under way for which nobody waits any more.
+	// abandoned says that a raft snapshot is still running although its caller has stopped waiting.
 	abandoned atomic.Bool
 	// historyMu is held while the history is stored. It guards historyUpTo, the last entry for which that was done.
 	historyMu   waits.Mutex
 	historyUpTo uint64
 }
 
-// checkUnreadable refuses to open the replica if an unreadable raft snapshot had data that is
-// nowhere else. That is not so if a power cut interrupted the writing: then the snapshot before is
-// there, or the log begins with the first entry, or the leader sends the snapshot again.
+// checkUnreadable refuses to open the replica if an unreadable raft snapshot had data that exists nowhere else. A file
+// that a power cut has torn is harmless: then the previous snapshot still exists, or the log begins with the first
+// entry, or the leader sends the snapshot again.
 func (s *raftStorage) checkUnreadable(first uint64) error {
 	from := uint64(0)
 	if m := s.snaps.newest(); m != nil {
@@ -73,12 +73,12 @@ func (s *raftStorage) checkUnreadable(first uint64) error {
 	return nil
 }
 
-// stalledLook is the time between two looks whether a raft snapshot waits for a state machine that stands still.
+// stalledLook is the time between two checks whether a raft snapshot waits for a stalled state machine.
 const stalledLook = time.Second
 
 // snapshot takes a raft snapshot and drops the entries that it replaces. The state machine serves the request between
-// two entries. If it waits for space or for a peer meanwhile, snapshot returns ErrBusy, because its caller has the
-// raft snapshots of other copysets to take.
+// two entries. If the state machine is waiting for space or for a peer, snapshot returns ErrBusy, so that its caller
+// can go on with other copysets.
 func (s *raftStorage) snapshot() error {
 	errStalled := fmt.Errorf("%w: %v applies no entries at present", backend.ErrBusy, s.opts.ID)
 	if s.abandoned.Load() {
@@ -139,9 +139,9 @@ func (s *raftStorage) setTrailing() error {
 // empty log would not notice that it has lost its raft snapshot.
 var cutKey = []byte("LogCutAt")
 
-// dropOld drops the trailing entries that lie too far back. One of them keeps all later segments in use, whatever
-// other copysets have put there. Raft cannot be asked for that: after a start it waits for a new entry.
-// It also drops the entries up to settled.
+// dropOld drops the trailing entries that lie too far back in the shared log, and those up to settled. A single old
+// entry keeps all later segments in use, including the data of other copysets. Raft's own compaction cannot do this,
+// because after a start it waits for a new entry.
 func (s *raftStorage) dropOld(settled uint64) error {
 	newest := s.snaps.newest()
 	if newest == nil {

@@ -8,14 +8,14 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// The id of a chunk is taken if a server has a file of another volume under it. That can only be if the
-// MDS has given out the id twice, after it went back in time. The file stays as it is, so reads and
-// changes of the new chunk are refused.
+// The id of a chunk is "taken" if the server has a file of another volume under that id. That happens only if the MDS
+// has assigned the id twice, after its metadata went back in time. The file is kept, so reads and changes of the new
+// chunk are refused.
 
-// nobody owns the file that keeps an id taken where the other volume has none.
+// nobody is the volume of a placeholder file, which keeps an id taken on a replica that lacks the other volume's file.
 const nobody = ^backend.VolumeID(0)
 
-// refuseForeign takes the effect from a change of a chunk whose id is taken.
+// refuseForeign turns a change of a chunk whose id is taken into a no-op.
 func (r *reclaimer) refuseForeign(op *backend.Op, err error) {
 	if _, known := r.foreign[op.Chunk.ID]; !known {
 		r.foreign[op.Chunk.ID] = struct{}{}
@@ -24,7 +24,7 @@ func (r *reclaimer) refuseForeign(op *backend.Op, err error) {
 	op.Len, op.Data = 0, nil
 }
 
-// takeID makes a new replica refuse a chunk as all others do: else it would have changes that they lack.
+// takeID makes a new replica refuse a chunk as all others do. Otherwise it would apply changes that they lack.
 func (n *installer) takeID(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID) error {
 	n.slog.Error("a chunk is refused, as on the other replicas: its id is taken", "chunk", ref.ID, "volume", vol)
 	if err := n.store.Delete(ctx, vol, []backend.ChunkRef{ref}); err != nil {
@@ -34,7 +34,7 @@ func (n *installer) takeID(ctx context.Context, ref backend.ChunkRef, vol backen
 	return errors.Join(w.put(Block{Data: make([]byte, BlockBytes)}), w.flush())
 }
 
-// asTaken tells another replica that the id of a chunk is taken here.
+// asTaken converts the store's error for a taken id into backend.ErrExists, which another replica recognises.
 func asTaken(err error) error {
 	if errors.Is(err, backend.ErrInvalid) {
 		return fmt.Errorf("%w: %v", backend.ErrExists, err)

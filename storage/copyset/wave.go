@@ -10,37 +10,41 @@ import (
 	"github.com/opencurve/curve-nbd/storage/places"
 )
 
-// inlineBytes is the largest change that the applying goroutine makes itself, if it need not
-// wait. For a small change, handing it to another goroutine costs more.
+// inlineBytes is the largest change that the applying goroutine writes itself, if that needs no waiting. For a small
+// change, the hand-off to another goroutine costs more than the write.
 const inlineBytes = 32 << 10
 
-// wave is a group of changes that are made together. The store makes those of one chunk in order,
-// and those of different chunks at the same time.
+// wave is a group of changes, from one or more entries, that are submitted to the store together. The store writes
+// those of one chunk in order, and those of different chunks in parallel. Only the state machine's goroutine uses a
+// wave, except that the store calls OpDone.
 type wave struct {
 	state.Writes
-	// high is how many of ops may refer to payloads.
+	// high is how many slots of Ops may refer to payloads, so that reset must clear them.
 	high int
-	// entry is the one that is being gathered, and journaled how many of ops the journal has.
+	// entry is the index of the entry that is being gathered. journaled is how many of Ops the journal has.
 	entry     uint64
 	journaled int
 	// last is the last entry of the wave.
 	last     uint64
+	// outcomes and answers are the results that this replica's own proposals wait for.
 	outcomes []outcome
 	answers  []answer
 	// placed are the writes that have an extent in places, in order. held are the places of the wave's entries.
 	placed []placedSlot
 	held   []places.Run
 
+	// left counts the unfinished writes, plus one while write is submitting. done gets a token if the store ends the
+	// last.
 	left atomic.Int32
 	done chan struct{}
 }
 
-// outcome is the result of an operation that was submitted here, answer that of a proposal.
+// outcome is the result of an operation that was submitted to this replica, and answer is the result of a proposal.
 type (
 	outcome struct {
 		op  *backend.Op
 		err error
-		// slot is the place in ops of the change that it is about, -1 for none.
+		// slot is the index in Ops of the operation's change, or -1 for none.
 		slot int
 	}
 	answer struct {
@@ -65,7 +69,7 @@ func (w *wave) OpDone(*backend.Op) {
 	}
 }
 
-// write makes all changes and waits for them.
+// write submits all changes to the store and waits for them.
 func (w *wave) write(store *chunkstore.Store) {
 	w.left.Store(1)
 	w.high = min(max(w.high, w.N+1), len(w.Ops)) // the next slot may have been decoded into too
@@ -89,7 +93,7 @@ func (w *wave) write(store *chunkstore.Store) {
 	}
 }
 
-// refuse records why the change in a slot is not made, or only in part.
+// refuse records the error for the client whose change in a slot is not written, or only in part.
 func (w *wave) refuse(slot int, err error) {
 	chunk, _ := state.SplitLayerID(w.Ops[slot].Chunk.ID)
 	for i := range w.answers {
@@ -104,7 +108,7 @@ func (w *wave) refuse(slot int, err error) {
 	}
 }
 
-// made empties the slots, whose changes are all made.
+// made empties the slots once all their changes are written.
 func (w *wave) made() {
 	for i := range w.outcomes {
 		w.outcomes[i].slot = -1

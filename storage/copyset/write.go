@@ -24,9 +24,10 @@ type writer struct {
 	prop    *proposer
 	reads   *reader
 	merges  *merger
-	// full: see Replica.Full.
+	// full is set by Replica.Full.
 	full atomic.Bool
-	// laterBytes weighs the changes that wait in submitLater.
+	// laterBytes is the size of the changes that wait in submitLater. Each counts with a minimum size, which bounds
+	// their number too.
 	laterBytes atomic.Int64
 }
 
@@ -57,7 +58,8 @@ func (w *writer) admit(op *backend.Op, restRead bool) {
 			finish(op, state.ErrOvertaken)
 			return
 		}
-		// Only a flattened clone has a chunk outside its layers, so the change need not hide a source.
+		// Only a flattened clone has a chunk outside its layers. It no longer reads from its source, so the change can
+		// be treated as that of an ordinary volume.
 		changeBelowBase.Reached()
 		op.Flags &^= backend.FlagClone
 	}
@@ -81,9 +83,11 @@ func (w *writer) admit(op *backend.Op, restRead bool) {
 	}
 }
 
-// readRest reads the blocks that a change covers only in part, while a replica is away or behind. A replica needs the rest of such a block to apply
-// the entry. If the block is damaged and its only good copy is away, the change must therefore wait outside the log,
-// where it delays no other. It is let through if there is no good copy at all: its other blocks can still be changed.
+// readRest keeps a damaged block from stalling the log. To apply a change of part of a block, a replica needs the rest
+// of that block. If the block is damaged and its only good copy is on an absent replica, the entry would hold up all
+// later ones. So while a replica is away or behind, readRest first reads the blocks that a change covers only in part,
+// and the change waits outside the log. If no good copy exists at all, the change is let through, because its other
+// blocks can still be written.
 func (w *writer) readRest(op *backend.Op, read func(*backend.Op) error) error {
 	done := int64(-1)
 	for _, border := range [2]int64{op.Off, op.Off + op.Len} {
@@ -112,7 +116,8 @@ func (w *writer) tryRead(op *backend.Op) error {
 	return nil
 }
 
-// submitLater submits a change when its delay is over, and the blocks that it covers in part are at home and readable.
+// submitLater submits a change in the background. It first waits for a snapshot that is being made (delay.go), and
+// moves the blocks that the change covers only in part to the layer that the change goes to.
 func (w *writer) submitLater(op *backend.Op) {
 	weight := max(payload(op), maxPendingBytes/maxPendingOps)
 	if w.laterBytes.Add(weight) > maxPendingBytes {
@@ -139,8 +144,8 @@ func (w *writer) submitLater(op *backend.Op) {
 	}
 }
 
-// submitBarrier completes operations that have nothing to do once their epoch is admitted:
-// flushes, because everything acknowledged is durable, and changes of length 0.
+// submitBarrier handles flushes and changes of length 0. They only need their epoch admitted, because every
+// acknowledged write is already durable.
 func (w *writer) submitBarrier(op *backend.Op) {
 	switch epoch := w.state.Volumes.EpochOf(op.Volume); {
 	case w.opts.Unfenced || op.Epoch == epoch || state.IsSnapshot(op.Volume):

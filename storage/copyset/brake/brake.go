@@ -1,18 +1,19 @@
 // Package brake slows the writes of a copyset down while a follower cannot catch up with them.
 //
-// A follower that is far behind catches up in rounds, each of which installs a raft snapshot and copies the blocks
-// that changed during the round before. If clients write as fast as the follower copies, the rounds never get shorter,
-// and the copyset lacks a replica for as long as the load lasts. So after a round that has gained too little, the
-// leader halves the rate of writes, as QEMU's auto-converge does in a live migration.
+// A follower that is far behind catches up in rounds, each of which installs a raft snapshot and copies the blocks that
+// changed during the round before. If clients write as fast as the follower copies, the rounds never get shorter, and
+// the copyset lacks a replica for as long as the load lasts. So if a round leaves more than three quarters of its work
+// for the next one, the leader halves the rate of writes, as QEMU's auto-converge does in a live migration.
 //
-// A follower with a failing disk must not hold clients back for good. So the rate is halved three times at most, and
+// A follower with a failing disk must not slow clients down permanently. So the rate is halved three times at most, and
 // after each period with a limit comes a longer one without.
 package brake
 
 import "time"
 
 const (
-	// enoughGain is how much clients may write during a round without a lower limit, as a share of the round before.
+	// enoughGain is the most that clients may write during a round, as a share of what they wrote during the round
+	// before. If they write more, the limit is lowered.
 	enoughGain = 0.75
 	// maxHalvings leaves clients an eighth of their rate.
 	maxHalvings = 3
@@ -20,11 +21,11 @@ const (
 	minRate = 256 << 10
 	// sameCatchUp is the longest time between two rounds of one catch-up, in which the follower replays the log.
 	sameCatchUp = time.Minute
-	// restFactor is how many times as long as a limit has lasted there is none afterwards.
+	// restFactor sets the time without a limit after one has ended, as a multiple of how long it lasted.
 	restFactor = 4
 	// maxPause bounds the pause after one entry, so that a leader never looks stuck.
 	maxPause = 250 * time.Millisecond
-	// slack is how late an entry may be without costing the later ones their time. It makes up for coarse timers.
+	// slack is how much unused time the following entries may make up for. It compensates for coarse timers.
 	slack = 10 * time.Millisecond
 )
 
@@ -33,9 +34,10 @@ type Brake struct {
 	// written counts the bytes of all entries.
 	written   int64
 	followers map[string]*catchUp
-	// rate is the limit in bytes a second, 0 for none. It is there for the follower cause.
+	// rate is the limit in bytes a second, or 0 for none. cause is the follower for which it was set.
 	rate     float64
 	cause    string
+	// halvings counts how often the present limit has halved the rate. Invariant: 0 <= halvings <= maxHalvings.
 	halvings int
 	// The limit lasts from since to until. No new one begins before restUntil.
 	since, until, restUntil time.Time

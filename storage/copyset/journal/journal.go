@@ -2,12 +2,12 @@
 // these entries. A follower that was away asks for the changes since its last entry, and copies only those blocks.
 //
 // The journal knows the entry that last changed each block, so its answers are exact. That matters beyond their cost: a
-// follower gives up its copy of a block that the journal names, even if the source has lost its own.
+// follower discards its copy of a block that the journal names, even if the source has lost its own.
 //
 // Memory limits this. So changes are grouped into spans of consecutive entries. New spans are small, and older ones are
 // merged while they stay small compared to all that has changed since. When memory is short, a span keeps only the
 // newest entry for each 64 blocks. An answer may then name blocks that changed a little earlier than asked for, but
-// their number is in proportion to the right ones, and no block is ever left out.
+// only in proportion to the blocks that really changed, and no block is ever left out.
 package journal
 
 import (
@@ -102,7 +102,8 @@ func (j *Journal) Record(last uint64, ops []backend.Op) {
 	if j.open.weight >= sealAt {
 		j.sealLocked()
 	}
-	// A merge drops the chunks that do not exist, so it must wait while the journal has learned of later entries.
+	// A merge drops the chunks that do not exist here. So it must wait while the journal has changes from Learn that
+	// are newer than this entry, and may be of chunks that are not created yet.
 	if j.mergeDue && last == j.open.last {
 		j.mergeDue = false
 		j.mergeLocked()
@@ -127,7 +128,7 @@ func (j *Journal) Learn(last uint64, blocks map[backend.ChunkID][]uint64) {
 	j.sealLocked()
 }
 
-// Forget drops what is known of the entries up to an index: because nobody will ask for them, or because the
+// Forget drops what is known of the entries up to an index: because no replica will ask for them, or because the
 // replica has skipped some of them.
 func (j *Journal) Forget(upTo uint64) {
 	j.mu.Lock()
@@ -243,8 +244,9 @@ func distinct(words []word, how precision) []word {
 	return kept
 }
 
-// mergeLocked merges the spans that are light for their age. If memory is short, it then makes spans coarse, and at
-// last merges the oldest ones. The oldest span is made coarse last, because it has the entry at which a follower left.
+// mergeLocked merges the spans whose weight is small compared to that of all newer spans. If memory is short, it then
+// makes spans coarse, and finally merges the oldest ones. The oldest span is made coarse last, because it has the entry
+// at which a follower left.
 func (j *Journal) mergeLocked() {
 	newer := uint64(0)
 	for i := len(j.ended) - 1; i > 0; i-- {
@@ -258,7 +260,7 @@ func (j *Journal) mergeLocked() {
 	if j.wordsLocked() <= limit {
 		return
 	}
-	short := func() bool { return j.wordsLocked() > limit/4*3 } // more is freed than needed, so that it is seldom needed
+	short := func() bool { return j.wordsLocked() > limit/4*3 } // free more than necessary, so that this seldom runs
 	for i := len(j.ended) - 1; i >= 0 && short(); i-- {
 		j.ended[i].words = distinct(j.ended[i].words, coarse)
 	}

@@ -13,9 +13,9 @@ import (
 type ChunkInfo struct {
 	Volume backend.VolumeID
 	size   int64
-	// gone: an entry has deleted it, but the store may not have freed it yet.
+	// gone says that an entry has deleted the chunk, but the store may not have freed it yet.
 	gone bool
-	// hidden: an entry has made it, but the store may not have done so yet. Reads do not see it.
+	// hidden says that an entry has created the chunk, but the store may not have done so yet. Reads do not see it.
 	hidden bool
 }
 
@@ -23,9 +23,10 @@ func (i ChunkInfo) Ref(id backend.ChunkID, copyset backend.CopysetID) backend.Ch
 	return backend.ChunkRef{ID: id, Copyset: copyset, Size: i.size}
 }
 
-// Chunks has the chunks that exist according to the log. The store does not know: it has the
-// chunks of other copysets too, and may have files that a crash or a removed replica left.
+// Chunks has the chunks that exist according to the log. The store cannot tell: it has the chunks of other copysets
+// too, and may have files that a crash or a removed replica left.
 type Chunks struct {
+	// mu guards the fields below. Only the state machine changes them.
 	mu   sync.RWMutex
 	byID map[backend.ChunkID]ChunkInfo
 	// newest is the highest id that was ever in byID, apart from layers.
@@ -191,8 +192,8 @@ func decodeChunkSet(d *decoder) (*Chunks, error) {
 	return s, d.Err
 }
 
-// Fill returns how much of its limits the set uses if each chunk gets one more layer: of maxMapBytes for the maps of
-// the layers, or of MaxChunks for the files, of which there may then be twice as many.
+// Fill returns the share of its limits that the set would use if each chunk got one more layer. One limit is
+// maxMapBytes, for the maps of the layers. The other is MaxChunks, for the files, whose number may double.
 func (s *Chunks) Fill(maxMapBytes int64) float64 {
 	s.mu.RLock()
 	defer s.mu.RUnlock()

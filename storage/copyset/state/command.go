@@ -33,12 +33,11 @@ import (
 //	60  length    u32
 //	64  payload, length bytes; only of a write
 //
-// A fence's body is volume u64, epoch u64; with the epoch 2^64-1, deletedEpoch, the
-// volume's chunks are about to be deleted. A delete's body is volume u64 and count times
-// chunk id u64, chunk size u64. A barrier has no body: a new leader's first command,
-// behind which all of its predecessors' is applied. A digest's body is tag u64, chunk id u64: every replica
-// notes the checksums that the chunk has after this entry. Programs that do not know it ignore it. Steps,
-// moves and reverts are in layerformat.go, and the last two kinds in graft.go.
+// A fence's body is volume u64, epoch u64; with the epoch 2^64-1, DeletedEpoch, the volume's chunks are about to be
+// deleted. A delete's body is volume u64 and count times chunk id u64, chunk size u64. A barrier has no body and no
+// effect. It is a new leader's first command: once it is applied, so are all entries of earlier leaders. A digest's
+// body is tag u64, chunk id u64: every replica notes the checksums that the chunk has after this entry. Programs that
+// do not know it ignore it. Steps, moves and reverts are in layerformat.go, and the last two kinds in graft.go.
 //
 // The replica that proposed a command finds the waiting operations by origin and number. They
 // have no other use.
@@ -50,8 +49,7 @@ const (
 	deleteRefSize     = 16
 	digestBodySize    = 16
 
-	// MaxBatchOps and maxBatchBytes bound a batch. An operation larger than maxBatchBytes gets an
-	// entry of its own.
+	// MaxBatchOps and MaxBatchBytes bound a batch. An operation larger than MaxBatchBytes gets an entry of its own.
 	MaxBatchOps   = 64
 	MaxBatchBytes = 512 << 10
 	// maxPayload bounds one write.
@@ -78,7 +76,7 @@ const (
 	KindGraft
 )
 
-// version is the oldest that has the kind.
+// version returns the oldest command version that has the kind.
 func (k Kind) version() byte {
 	switch {
 	case k >= KindAdopt:
@@ -121,7 +119,7 @@ func SealCommand(data []byte, kind Kind, count int, origin, number uint64) []byt
 	return data
 }
 
-// EncodedOp is how many bytes op takes in a batch.
+// EncodedOp returns how many bytes op takes in a batch.
 func EncodedOp(op *backend.Op) int {
 	if op.Kind == backend.OpWrite {
 		return opHeaderSize + len(op.Data)
@@ -129,7 +127,7 @@ func EncodedOp(op *backend.Op) int {
 	return opHeaderSize
 }
 
-// AppendOp appends an operation that has passed checkChange.
+// AppendOp appends an operation that has passed CheckChange.
 func AppendOp(dst []byte, op *backend.Op) []byte {
 	dst = AppendOpHeader(dst, op)
 	if op.Kind == backend.OpWrite {

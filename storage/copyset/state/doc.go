@@ -2,7 +2,7 @@
 // clock, so replicas that apply the same commands have the same state.
 //
 // A Command is one raft entry (command.go, layerformat.go). A Machine applies it to three tables, and adds the
-// operations on chunk files that follow from it to Writes, for its caller to make:
+// operations on chunk files that follow from it to Writes, for its caller to carry out:
 //
 //   - Volumes has each volume's epoch, which fences former owners, and its sessions, which make retries idempotent.
 //   - Chunks has the chunks that exist.

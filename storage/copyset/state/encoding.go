@@ -76,8 +76,8 @@ func (p *Encoder) WriteTo(w io.Writer) (n int64, err error) {
 // Bytes returns a copy in one piece.
 func (p *Encoder) Bytes() []byte { return slices.Concat(append(slices.Clip(p.full), p.last)...) }
 
-// decoder reads numbers one after the other. At the first that is missing or invalid it sets err;
-// that one and all later ones are 0.
+// decoder reads numbers one after the other. At the first that is missing or invalid it sets Err; that one and all
+// later ones are 0.
 type decoder struct {
 	from *bufio.Reader
 	Err  error
@@ -129,7 +129,7 @@ func (d *decoder) uint64(what string) (v uint64) {
 	return v
 }
 
-// Count reads the number of items that follow, at most most.
+// Count reads the number of items that follow, and fails if it exceeds most.
 func (d *decoder) Count(what string, most int) int {
 	v := d.Uvarint("number of " + what)
 	if v > uint64(most) {

@@ -7,8 +7,8 @@ import (
 )
 
 // When a segment has moved to another pool, its old chunks are fenced before they are deleted. Otherwise a reader with
-// an outdated list of segments would get old data, and later zeros. A fenced chunk is a member of the set of deleted
-// volumes, under an id with the highest bit, which no volume and no snapshot has.
+// an outdated list of segments would get old data, and later zeros. Fenced chunks are stored in the set of deleted
+// volumes, under ids with the highest bit set, which no volume and no snapshot has.
 
 func fenceID(chunk backend.ChunkID) backend.VolumeID { return 1<<63 | backend.VolumeID(chunk) }
 
@@ -25,8 +25,8 @@ func (m *Machine) IsFenced(chunk backend.ChunkID) bool {
 // CheckFence returns the error of an operation on a fenced chunk, and nil for any other.
 //
 // A read gets ErrStaleEpoch, after which a gateway in standby fetches the segments again. A change gets an error that
-// leaves the volume open, as it may be meant for a copy that the MDS has given up. An operation without a length only
-// tests its epoch.
+// leaves the volume open, because it may be meant for a copy that the MDS has abandoned. An operation without a length
+// only tests its epoch.
 func (m *Machine) CheckFence(op *backend.Op) error {
 	if op.Len == 0 || !m.IsFenced(op.Chunk.ID) {
 		return nil

@@ -10,8 +10,9 @@ import (
 // A volume that moves here from another pool brings snapshots in which this copyset took no part. An adoption adds such a
 // snapshot to the versions of the volume, and grafts then write its blocks into the layer that it shows.
 //
-// Once a snapshot is removed, that layer may get newer data, so a late graft must not find the snapshot again. An adoption
-// therefore names the serial of the versions from before the MDS has seen that the snapshot still exists.
+// Once a snapshot is removed, that layer may get newer data, so a late graft must not find the snapshot again. An
+// adoption therefore names the Versions.Serial that was read before the MDS confirmed that the snapshot still exists,
+// and has no effect if the serial has changed since.
 //
 // The body of an adoption is snapshot u64, serial u64. That of a graft:
 //

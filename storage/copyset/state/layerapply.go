@@ -7,13 +7,14 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// The state machine's part in snapshots. Nothing here reads a file: what is written, and where, follows
-// from the log alone. So a replay over newer files is as right as without snapshots.
+// This file has the state machine's part in snapshots of volumes. Nothing here reads a file: what is written, and
+// where, follows from the log alone. So a replay over newer files is as safe as without snapshots.
 
 // ErrOvertaken makes a client send its change again.
 var ErrOvertaken = fmt.Errorf("%w: a snapshot was made or removed meanwhile", backend.ErrOverload)
 
-// applyStep returns the outcome of a step. All earlier writes are made: reads see all changes before it.
+// applyStep applies a step and returns its outcome. The caller has carried out all earlier writes, so reads of a new
+// snapshot see every change before the step.
 func (m *Machine) applyStep(s backend.SnapshotStep) error {
 	if m.Volumes.EpochOf(s.Volume) == DeletedEpoch {
 		return m.StaleEpoch(s.Volume, 0)
@@ -66,7 +67,7 @@ func (m *Machine) addLayered(w *Writes, v Versions, op backend.Op) {
 	m.addAtHome(w, m.Layers.get(op.Chunk.ID).spanOf(v, Present), op)
 }
 
-// addAtHome adds a change of the home of a span to w.
+// addAtHome adds to w a change that goes to the home layer of a span: see Stack.home.
 func (m *Machine) addAtHome(w *Writes, in span, op backend.Op) {
 	s := m.Layers.get(op.Chunk.ID)
 	if !s.atHome(in, BlocksOf(&op)) {
@@ -80,8 +81,8 @@ func (m *Machine) addAtHome(w *Writes, in span, op backend.Op) {
 func (m *Machine) addToLayer(w *Writes, op backend.Op) {
 	m.ensureChunk(w, op.Volume, op.Chunk)
 	if FreesSpace(&op) && op.Len == op.Chunk.Size {
-		// In halves, so that the file stays. The entry does not name the layer, so a replay could not
-		// tell a file that it has removed from one that is lost: see deletedAgain in package copyset.
+		// Trim in two halves, so that the file stays. The entry does not name the layer, so a replay could not
+		// distinguish a file that the entry has removed from a lost one: see deletedAgain in package copyset.
 		op.Len /= 2
 		w.add(op)
 		op.Off = op.Len
@@ -89,8 +90,9 @@ func (m *Machine) addToLayer(w *Writes, op backend.Op) {
 	w.add(op)
 }
 
-// applyMove writes those blocks of a move that are not at home yet. While the snapshots of the volume
-// stay the same, every change brings its blocks home for good. So the others are as they were read.
+// applyMove writes those blocks of a move that are not in the span's home layer yet. While the snapshots of the volume
+// stay the same, every change puts its blocks into the home layer, where they stay. So the other blocks have not
+// changed since the leader read them.
 func (m *Machine) applyMove(w *Writes, mv Move) (outcome, err error) {
 	volume, upTo := SplitView(mv.View)
 	v, some := m.Layers.VersionsOf(volume)
@@ -128,8 +130,8 @@ func firstChange(blocks []Block) backend.Op {
 	return op
 }
 
-// unstack returns the files that go when id is deleted: a chunk with all its layers, or one layer if it
-// shows nothing. Reads stop using them first.
+// unstack returns the files to remove when id is deleted: a chunk with all its layers, or one layer if it shows
+// nothing. Reads stop using them first.
 func (m *Machine) unstack(w *Writes, volume backend.VolumeID, id backend.ChunkID) (files []backend.ChunkID, err error) {
 	chunk, version := SplitLayerID(id)
 	s := m.Layers.get(chunk)
@@ -157,8 +159,8 @@ func (m *Machine) unstack(w *Writes, volume backend.VolumeID, id backend.ChunkID
 	return files, w.run()
 }
 
-// Lacking returns the blocks that have to be moved before a change can be made. It judges by the same versions as
-// Admit, so a change that lacks nothing is refused only if the state changes meanwhile.
+// Lacking returns the blocks that have to be moved before a change can be made. It uses the same versions as Admit, so
+// a change that lacks nothing is refused only if the state changes meanwhile.
 func (m *Machine) Lacking(op *backend.Op) []int {
 	v, layered, _ := m.versionsFor(op)
 	if !layered || op.Chunk.ID > backend.MaxLayeredChunk || !m.IsChunkOf(op) {

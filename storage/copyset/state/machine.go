@@ -45,8 +45,8 @@ func (m *Machine) At(applied, ceiling uint64) *State {
 	return &State{Volumes: m.Volumes, Chunks: m.Chunks, Layers: m.Layers, Applied: applied, Ceiling: ceiling}
 }
 
-// Apply applies a command that is neither a batch nor a digest, and returns the outcome for its proposer. It calls
-// run whenever the operations in w must be made before it can go on; run ends with publish. After an err, the
+// Apply applies a command that is neither a batch nor a digest, and returns the outcome for its proposer. It calls run
+// whenever the operations in w must be carried out before it can go on; run must end with Publish. After an err, the
 // replica cannot go on.
 func (m *Machine) Apply(w *Writes, index uint64, c *Command, run func() error) (outcome, err error) {
 	w.run = run
@@ -93,8 +93,9 @@ func (m *Machine) Apply(w *Writes, index uint64, c *Command, run func() error) (
 	return outcome, err
 }
 
-// EndsEpoch says whether a command with this epoch must wait until the operations in w are made. A new owner reads as
-// soon as its epoch is admitted, and what it reads must stay, so no change of the old owner may be left to make then.
+// EndsEpoch says whether a command with this epoch must wait until the operations in w are carried out. A new owner may
+// read as soon as its epoch is admitted, and the data must not change under it. So all changes of the old owner must be
+// written first.
 func (m *Machine) EndsEpoch(w *Writes, volume backend.VolumeID, epoch backend.Epoch) bool {
 	return w.N > 0 && epoch > m.Volumes.EpochOf(volume) &&
 		slices.ContainsFunc(w.Ops[:w.N], func(op backend.Op) bool { return op.Volume == volume })
@@ -109,8 +110,7 @@ func (m *Machine) Publish(w *Writes) {
 	m.Layers.publish()
 }
 
-// Admit decides whether op is applied, and if so adds it to w. op is in w's next
-// slot but one.
+// Admit decides whether op is applied, and if so adds it to w. op must be in w.Ops[w.N+1].
 func (m *Machine) Admit(w *Writes, op *backend.Op) error {
 	if err := m.CheckFence(op); err != nil {
 		return err
@@ -158,8 +158,8 @@ func (m *Machine) Admit(w *Writes, op *backend.Op) error {
 	return nil
 }
 
-// ensureChunk makes a chunk or a layer that the log has not made yet. A file that exists already is from
-// before a restart, or from a replica that was removed: it is emptied.
+// ensureChunk creates a chunk or a layer that does not exist according to the log. If the store already has such a
+// file, it is from before a restart or from a removed replica, and is emptied.
 func (m *Machine) ensureChunk(w *Writes, volume backend.VolumeID, ref backend.ChunkRef) {
 	if _, exists := m.Chunks.Get(ref.ID); !exists {
 		m.Chunks.create(ref.ID, ChunkInfo{Volume: volume, size: ref.Size})

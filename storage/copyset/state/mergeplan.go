@@ -2,7 +2,8 @@ package state
 
 import "github.com/opencurve/curve-nbd/backend"
 
-// MergeWork is a layer that is not the home of its span, or that nothing reaches. View shows that span.
+// MergeWork is a layer to merge or delete: one that is not the home of its span, or that no snapshot and not the volume
+// reaches. View is the volume or snapshot that shows that span, and Blocks are the blocks still to move.
 type MergeWork struct {
 	View    backend.VolumeID
 	Chunk   backend.ChunkRef
@@ -17,14 +18,14 @@ func (m *Machine) NextMerge(id backend.ChunkID) (work MergeWork, some bool) {
 		return work, false
 	}
 	info, _ := m.Chunks.Get(id)
-	s := m.Layers.Shown(id) // first: versions that are older than a layer would not know its span
+	s := m.Layers.Shown(id) // read the stack first: older versions would give a newer layer the wrong span
 	v, some := m.Layers.VersionsOf(info.Volume)
 	if unreached := s.unreached(v); some && len(unreached) > 0 {
 		return MergeWork{View: info.Volume, Chunk: info.Ref(id, m.id), version: unreached[0]}, true
 	}
 	for _, l := range s {
 		in := s.spanOf(v, l.Version)
-		readable := in.upTo == Present || v.Has(in.upTo) // not if only a link ends there
+		readable := in.upTo == Present || v.Has(in.upTo) // no view shows a span that ends only at a link
 		if !some || !readable || s.home(in) == l.Version {
 			continue
 		}

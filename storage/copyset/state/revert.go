@@ -50,8 +50,8 @@ func (m *Machine) applyRevert(w *Writes, revert backend.Revert) (outcome, err er
 	return nil, nil
 }
 
-// publishLinks shows stacks whose spans have changed, and voids the moves that were read before. In this
-// order: a move with the new serial must not have been read from the old stacks.
+// publishLinks publishes the stacks whose spans have changed, and then raises the serial, which invalidates the moves
+// that were read before. The order matters: a move with the new serial must not have been read from the old stacks.
 func (m *Machine) publishLinks(w *Writes, volume backend.VolumeID, v Versions) error {
 	if err := w.run(); err != nil {
 		return err
@@ -76,7 +76,7 @@ func (s Stack) reverted(home, to uint32) Stack {
 	return s
 }
 
-// dropIdleLinks drops the links that skip no layer, in a stack that nobody else has yet.
+// dropIdleLinks drops the links that skip no layer, in a stack that is not published yet.
 func (s Stack) dropIdleLinks() {
 	for i := range s {
 		if i == 0 || s[i-1].Version <= s[i].Link {
@@ -107,8 +107,8 @@ func (s Stack) spanOf(v Versions, version uint32) span {
 	return in
 }
 
-// unreached returns the layers that the volume and all its snapshots skip. That is for good: a new snapshot, or
-// a revert, reaches only what one of these does.
+// unreached returns the layers that the volume and all its snapshots skip. They stay unreachable, because a new
+// snapshot or a revert reaches only layers that the volume or a snapshot already reaches.
 func (s Stack) unreached(v Versions) (layers []uint32) {
 	if !s.hasLinks() {
 		return nil

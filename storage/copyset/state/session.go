@@ -25,8 +25,8 @@ func checkNumbers(op *backend.Op) error {
 	return nil
 }
 
-// session has the numbers of a session that were applied: all below low, and those whose bit is
-// set in the ring. Number seq has bit seq%size.
+// session records which sequence numbers of a session were applied: all below low, and those whose bit is set in ring.
+// Number seq has bit seq%size(). Invariant: low >= 1, and len(ring) is a power of two.
 type session struct {
 	id   backend.SessionID
 	low  uint64
@@ -90,7 +90,7 @@ func (s *session) above(words *[windowWords]uint64) (n int) {
 	return n
 }
 
-// note fills an empty ring with words from above.
+// note fills an empty ring from words in the form that the method above returns.
 func (s *session) note(words []uint64) {
 	for w, word := range words {
 		for ; word != 0; word &= word - 1 {

@@ -9,10 +9,10 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// A chunk that was changed after a snapshot has layers above its own file, which is the layer of
-// version 0. A snapshot shows of each block the newest layer that has it and is not newer than the
-// snapshot. To the store, to raft snapshots, catching up, repair and scrub, a layer is a chunk like any
-// other. Which blocks it has is not in its file: that is replicated state.
+// A chunk that was changed after a snapshot has layers above its own file, which is the layer of version 0. For each
+// block, a snapshot shows the newest layer that has the block and is not newer than the snapshot. To the store, to raft
+// snapshots, catching up, repair and scrub, a layer is a chunk like any other. The map of the blocks that a layer has
+// is replicated state, and not in its file.
 
 // The id of a layer has layerBit, the version, and the id of the chunk.
 const (
@@ -84,8 +84,8 @@ func (l Layer) below() uint32 { return cmp.Or(l.Link, l.Version-1) }
 // Stack has the layers of a chunk above version 0, oldest first. It is never changed, but replaced.
 type Stack []Layer
 
-// span is the versions from after one snapshot up to the next one, or up to the volume as it is now.
-// Nobody tells its layers apart.
+// span is the range of versions from after one snapshot up to the next one, or up to Present. No view distinguishes the
+// layers within a span, so they can be merged.
 type span struct{ from, upTo uint32 }
 
 // Present is above all versions: the volume as it is now shows all layers.
@@ -110,7 +110,7 @@ func (s Stack) Source(block int, upTo uint32) uint32 {
 	return 0
 }
 
-// home returns the layer that gets all that is written in a span: its oldest, which may be yet to make.
+// home returns the layer that gets all writes in a span. It is the span's oldest layer, which may not exist yet.
 func (s Stack) home(in span) uint32 {
 	if i, _ := s.Find(in.from); in.from != 0 && i < len(s) && s[i].Version <= in.upTo {
 		return s[i].Version
@@ -143,7 +143,7 @@ func (s Stack) written(in span, op *backend.Op) Stack {
 	return s
 }
 
-// lacking returns the blocks that op covers in part, and whose rest is not in the home of the span.
+// lacking returns the blocks that op covers only in part, and whose old content is not in the home of the span.
 func (s Stack) lacking(in span, op *backend.Op) (blocks []int) {
 	for _, border := range [2]int64{op.Off, op.Off + op.Len} {
 		if block := int(border / BlockBytes); border%BlockBytes != 0 && !s.atHome(in, BlockRange{block, block}) {

@@ -14,8 +14,8 @@ type State struct {
 	Layers  *Layers
 	// Applied is the last entry in it.
 	Applied uint64
-	// Ceiling is the newest entry that a block may be from, if it is newer than applied: the
-	// block was copied from a replica that was ahead.
+	// Ceiling is the newest entry that a block may be from, if that is newer than Applied: the block was copied from a
+	// replica that was ahead.
 	Ceiling uint64
 }
 
@@ -34,8 +34,8 @@ const (
 const (
 	// MaxBytes bounds an encoded state. A raft snapshot file has its size in 32 bits.
 	MaxBytes int64 = 1<<32 - 1
-	// maxTableBytes is the room for all but the maps of layers: MaxChunks of up to 8 bytes, and maxVolumes of up
-	// to 32, which is a session with few changes in flight.
+	// maxTableBytes is the room for all but the maps of layers: MaxChunks of up to 8 bytes, and maxVolumes of up to 32
+	// bytes, which is enough for one session with few changes in flight.
 	maxTableBytes = MaxChunks*8 + maxVolumes*32
 
 	// MaxMapBytes is the limit for Chunks.Fill: the maps of 80 TiB of chunk files.
@@ -43,7 +43,7 @@ const (
 	MaxMapBytes = 2560 << 20
 )
 
-// version is the oldest that can hold the state.
+// version returns the oldest format version that can hold the state.
 func (s *State) version() byte {
 	switch {
 	case !s.Layers.empty() && s.Layers.hasLinks():

@@ -14,10 +14,13 @@ import (
 type Versions struct {
 	// Newest is the highest version that a step has named. No snapshot gets it, or a lower one, again.
 	Newest uint32
-	// Prepared: newest is announced, and the volume has not changed since.
+	// Prepared says that a snapshot of version Newest is announced, and that the volume has not changed since.
 	Prepared bool
-	// snapshots are in ascending order, and replaced as a whole. serial counts how often, and changes of links.
+	// snapshots has the versions of the existing snapshots, in ascending order. The slice is never changed, only
+	// replaced.
 	snapshots []uint32
+	// Serial grows whenever snapshots or the links of a stack change. A move that was read under an older serial is
+	// refused.
 	Serial    uint64
 }
 
@@ -48,7 +51,8 @@ func (v Versions) spanOf(version uint32) span {
 	return in
 }
 
-// maxLiving leaves room for snapshots that are removed, which the copyset has not heard yet.
+// maxLiving bounds a volume's snapshots here. It leaves room for removed snapshots of which the copyset has not heard
+// yet.
 const maxLiving = 4 * backend.MaxSnapshots
 
 // after returns the versions after a step.
@@ -79,13 +83,14 @@ func (v Versions) after(s backend.SnapshotStep) (Versions, error) {
 // Layers has the versions of the volumes that have, or had, snapshots, and the layers of their
 // chunks. It depends on nothing but the log. Only the state machine changes it.
 type Layers struct {
-	// used spares copysets without snapshots the lock.
+	// used says that the table may have entries. It spares copysets without snapshots the lock.
 	used atomic.Bool
 	// mu guards volumes and stacks.
 	mu      sync.RWMutex
 	volumes map[backend.VolumeID]Versions
 	stacks  map[backend.ChunkID]Stack
-	// pending has the stacks that the present wave changes. Reads see them when the store has the data.
+	// pending has the stacks that the present wave changes. Only the state machine uses it. Reads see them once the
+	// store has the data.
 	pending map[backend.ChunkID]Stack
 }
 
@@ -168,10 +173,10 @@ func (t *Layers) ChunkIDs() []backend.ChunkID {
 	return slices.Sorted(maps.Keys(t.stacks))
 }
 
-// empty is for the state machine.
+// empty takes no lock, so only the state machine may call it.
 func (t *Layers) empty() bool { return t == nil || len(t.volumes)+len(t.stacks) == 0 }
 
-// hasLinks is for the state machine.
+// hasLinks takes no lock, so only the state machine may call it.
 func (t *Layers) hasLinks() bool {
 	for _, s := range t.stacks {
 		if s.hasLinks() {

@@ -25,8 +25,8 @@ const (
 const (
 	// maxVolumes bounds the volumes in an encoded state.
 	maxVolumes = 1 << 22
-	// maxListed is up to how many deleted volumes a raft snapshot lists them as volumes of the
-	// last epoch. Older servers can read that; they do not know the set of deleted volumes.
+	// maxListed is the largest number of deleted volumes that a raft snapshot lists as ordinary volumes at
+	// DeletedEpoch. Older servers can read that; they do not know the set of deleted volumes.
 	maxListed = 1 << 16
 
 	// DeletedEpoch is the epoch of a deleted volume. No open ever gets it. A fence command raises
@@ -35,13 +35,13 @@ const (
 	DeletedEpoch = ^backend.Epoch(0)
 )
 
-// Volumes ensures that each change is applied once, and only if it comes from the volume's
-// owner. It depends on nothing but the log. One goroutine changes it; any may call epochOf.
+// Volumes ensures that each change is applied once, and only if it comes from the volume's owner. It depends on nothing
+// but the log. One goroutine changes it; any may call EpochOf.
 type Volumes struct {
 	// mu guards byID and deleted. The epochs of volumes are read without it.
 	mu   sync.RWMutex
 	byID map[backend.VolumeID]*volumeEntry
-	// deleted has the volumes at deletedEpoch. Nothing else is kept of them.
+	// deleted has the volumes at DeletedEpoch. Nothing else is kept of them.
 	deleted volumeSet
 	// clock counts the changes. It orders the sessions by last use.
 	clock uint64
@@ -76,7 +76,7 @@ func (t *Volumes) EpochOf(id backend.VolumeID) backend.Epoch {
 	return backend.Epoch(v.epoch.Load())
 }
 
-// Delete fences all opens of a volume for good, and forgets everything else about it.
+// Delete fences all opens of a volume permanently, and forgets everything else about it.
 func (t *Volumes) Delete(id backend.VolumeID) {
 	t.mu.Lock()
 	delete(t.byID, id)
@@ -107,8 +107,7 @@ func (t *Volumes) raise(id backend.VolumeID, epoch backend.Epoch) *volumeEntry {
 	return v
 }
 
-// Decide says what to do with a change that has passed checkChange. It notes a change that is to
-// be applied.
+// Decide says what to do with a change that has passed CheckChange. It notes a change that is to be applied.
 func (t *Volumes) Decide(op *backend.Op) Verdict {
 	v := t.raise(op.Volume, op.Epoch)
 	if v == nil {

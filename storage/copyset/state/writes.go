@@ -16,11 +16,12 @@ const (
 
 // Writes are the operations on chunk files that a Machine has decided on, in order.
 type Writes struct {
+	// Ops[:N] are the operations.
 	Ops [maxWrites]backend.Op
 	N   int
 	// touched has the chunks that the operations make or free.
 	touched []backend.ChunkID
-	// run makes the operations while a command is applied: see Machine.Apply.
+	// run carries the operations out while a command is applied: see Machine.Apply.
 	run func() error
 }
 
@@ -29,7 +30,7 @@ func (w *Writes) add(op backend.Op) {
 	w.N++
 }
 
-// empty removes the file of a chunk that is made or deleted.
+// empty adds the operation that removes the file of a chunk that is being created or deleted.
 func (w *Writes) empty(volume backend.VolumeID, ref backend.ChunkRef) {
 	w.touched = append(w.touched, ref.ID)
 	w.add(backend.Op{Kind: backend.OpTrim, Volume: volume, Epoch: StoreEpoch, Chunk: ref, Len: ref.Size})
@@ -38,7 +39,7 @@ func (w *Writes) empty(volume backend.VolumeID, ref backend.ChunkRef) {
 // Full says that the next batch may not fit.
 func (w *Writes) Full() bool { return w.N+batchSlots > len(w.Ops) }
 
-// makeRoom makes the operations if the next ones may not fit.
+// makeRoom carries the operations out if the next ones may not fit.
 func (w *Writes) makeRoom() error {
 	if w.Full() {
 		return w.run()
