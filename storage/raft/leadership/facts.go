@@ -1,4 +1,4 @@
-// Package leadership decides when a member of a raft group gives up its leadership, for copysets and for the MDS.
+// Package leadership decides when a member of a raft group hands over its leadership, for copysets and for the MDS.
 //
 // Raft's heartbeats show that a leader is alive, but not that it makes progress. So servers report facts, and a Machine
 // answers with the next step. It does no IO and reads no clock: package raftnode carries the steps out.

@@ -9,10 +9,9 @@
 // return when their records are durable. The records of all groups become durable in the order in which they were
 // queued.
 //
-// While the disk is full, the log waits for space; Group.Room lets followers stop before that.
-// When a write or a sync fails for another reason,
-// the log has failed for good: it calls Options.Failed, calls that
-// wait return backend.ErrIO, and the functions given to AfterDurable are never called.
+// While the disk is full, the log waits for space; Group.Room lets followers stop before that. When a write or a sync
+// fails for another reason, the log has failed permanently: it calls Options.Failed, calls that wait return
+// backend.ErrIO, and the functions given to AfterDurable are never called.
 //
 // # Files
 //

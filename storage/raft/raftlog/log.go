@@ -53,7 +53,7 @@ type Log struct {
 
 	// reconsider says that it may now be worth emptying the oldest segment: see chooseMoves.
 	reconsider bool
-	// err is the failure that has stopped the log for good, or nil.
+	// err is the failure that has stopped the log, or nil.
 	err        error
 	closing    bool
 	// lost is set if records were destroyed and their groups are not known.
@@ -277,7 +277,7 @@ func (l *Log) Close() error {
 	return nil
 }
 
-// fail stops the log for good. Only the writer calls it, once.
+// fail stops the log permanently. Only the writer calls it, once.
 func (l *Log) fail(err error) {
 	if !errors.Is(err, backend.ErrIO) {
 		err = fmt.Errorf("%w: %w", backend.ErrIO, err)

@@ -2,8 +2,8 @@ package raftnet
 
 import "github.com/opencurve/curve-nbd/backend"
 
-// Stand makes raft here stand for election at once. It is for a replica that is the only voter of
-// its group, and has nobody to wait for.
+// Stand makes raft here stand for election at once. It is for a replica that is the only voter of its group, and need
+// not wait for others.
 func (g *Group) Stand() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -29,6 +29,6 @@ func (n *Net) Linked(id backend.ServerID) bool {
 	return p != nil && p.control.Load() != nil
 }
 
-// FirstWords are how each connection to a Net's listener begins: a listener that is shared can tell
-// it by them.
+// FirstWords are the first bytes of each connection to a Net's listener. A shared listener recognises raft links by
+// them.
 const FirstWords = helloMagic

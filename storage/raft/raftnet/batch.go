@@ -23,8 +23,7 @@ type batch struct {
 	vec   [][]byte
 }
 
-// span is the part of the arena from the last span up to end, and then foreign, which was not
-// copied.
+// span is the part of the arena from the previous span's end up to end, followed by foreign, which was not copied.
 type span struct {
 	end     int
 	foreign []byte

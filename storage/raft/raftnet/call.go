@@ -81,7 +81,7 @@ func (g *Group) roundTrip(l *link, kind uint8, c *call, timeout time.Duration, p
 		err = fmt.Errorf("%w: %v did not answer for %v within %v", backend.ErrUnreachable, l.peer, g.id, timeout)
 	}
 	if !l.cancel(c) {
-		return <-c.done // too late: raft's response is being filled
+		return <-c.done // too late to cancel: the answer is being written to raft's response
 	}
 	return err
 }

@@ -15,13 +15,15 @@ import (
 // campaign is a group's search for a new leader.
 type campaign struct {
 	on bool
-	// leaderLost: the leader is dead or silent. Otherwise raft began because of its own timers, and
-	// there may be a leader that it does not hear. Then only raft's own pre-votes get turns.
+	// leaderLost says that the leader is dead or silent. Otherwise raft began the campaign because of its own timers,
+	// and there may be a leader that it does not hear. Then this package starts no election, and only paces raft's own
+	// pre-votes.
 	leaderLost bool
 	// term is that of the last leader. A leader in a newer term ends the campaign.
 	term uint64
+	// due is when this replica's next turn comes.
 	due  instant
-	// step is the pace of the first try.
+	// step is the time between two candidates in the first try: see pace.
 	step time.Duration
 	// tries is how often this replica stood and did not win. A campaign that begins soon after
 	// another one takes over all but one of its tries.
@@ -61,7 +63,7 @@ func (g *Group) step() time.Duration {
 	return min(max(g.net.times.Stagger, campaignSyncs*g.gate.SyncTime()), stepMax)
 }
 
-// afterVoteLocked is how long a voter leaves the election to the candidate it has voted for.
+// afterVoteLocked returns how long a voter does not stand itself after it has voted for another candidate.
 func (g *Group) afterVoteLocked() time.Duration {
 	return max(3*g.net.times.Stagger, g.campaignState.pace())
 }
@@ -97,7 +99,7 @@ func (g *Group) leaderDied(id backend.ServerID, incarnation uint64) {
 // leaderLostLocked begins a campaign because the last leader is lost.
 func (g *Group) leaderLostLocked() {
 	if g.campaignState.on && g.campaignState.leaderLost || g.leading.term > g.follows.term {
-		return // this replica was the last leader, so the others campaign
+		return // already campaigning, or this replica was the last leader and the others campaign
 	}
 	g.beginLocked(true)
 }
@@ -117,8 +119,8 @@ func (g *Group) beginLocked(lost bool) {
 	g.net.clock.at(next.nextLook(now), g)
 }
 
-// rankLocked returns the place of this replica in the sequence in which the voters stand. It
-// differs from group to group, so that the groups of a dead server get different leaders.
+// rankLocked returns the position of this replica in the order in which the voters stand. It differs from group to
+// group, so that the groups of a dead server get different leaders.
 func (g *Group) rankLocked() int {
 	weigh := func(id backend.ServerID) uint64 {
 		var b [12]byte

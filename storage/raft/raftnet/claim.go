@@ -18,8 +18,8 @@ func (g *Group) Claim(leader backend.ServerID) error {
 	return err
 }
 
-// claimed answers a TimeoutNow if it is a claim. A leader that has just given up its term drops a claim,
-// because raft would stand for election and take the leadership back.
+// claimed answers a TimeoutNow if it is a claim. A leader that has just abdicated drops a claim, because raft would
+// stand for election and take the leadership back.
 func (g *Group) claimed(in *inbound) bool {
 	fn := g.onClaim.Load()
 	g.mu.Lock()
@@ -40,8 +40,8 @@ func (g *Group) claimed(in *inbound) bool {
 var errDeposed = errors.New("no election is started: the group has another leader")
 
 // hasOtherLeader says whether the present term has a leader, and it is not the sender of a TimeoutNow. That message has
-// no term, so raft would obey a deposed leader too. One whose disk hangs cannot store the new term and goes on handing
-// over, which would depose each of its successors.
+// no term, so raft would obey a deposed leader too. A deposed leader whose disk hangs cannot store the new term, and
+// keeps sending TimeoutNow, which would depose each of its successors.
 func (g *Group) hasOtherLeader(sender backend.ServerID) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

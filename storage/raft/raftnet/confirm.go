@@ -10,8 +10,9 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// A lease cannot show that a replica still leads: its clock may have stopped, or its peers may have taken it for dead. A
-// confirmation can. It is the answer of a quorum to pings that were sent after it was asked for. See the package comment.
+// A lease cannot prove that a replica still leads: its clock may have stopped, or its peers may wrongly consider it
+// dead. A confirmation can. It consists of a quorum's answers to pings that were sent after the confirmation was
+// requested. The package comment has the proof.
 
 // Confirmer gets the outcome of AfterConfirmation. Confirmed must not block.
 type Confirmer interface{ Confirmed(error) }
@@ -22,7 +23,7 @@ type confirmations struct {
 	waiting []confirmation
 	// pinged is the number of the newest ping that has asked a voter for a promise.
 	pinged uint64
-	// asking says that a voter is about to get a ping for those who wait.
+	// asking says that a voter is about to get a ping for the waiting confirmations.
 	asking bool
 }
 
@@ -91,7 +92,7 @@ func (g *Group) followersNeededLocked() int {
 	return len(g.voters)/2 + 1
 }
 
-// confirmedLocked returns the number of the newest ping from which on a quorum has answered one, or 0.
+// confirmedLocked returns the highest number n such that a quorum has answered pings numbered n or later, or 0.
 func (g *Group) confirmedLocked() uint64 {
 	if g.votes.unanswered > 0 {
 		return 0 // raft may be voting for another candidate
@@ -113,8 +114,8 @@ func (g *Group) confirmedLocked() uint64 {
 	return answered[len(answered)-need]
 }
 
-// askQuorumLocked has the voters of a quorum pinged. If one of them has fallen silent, the regular
-// pings of the others take its place.
+// askQuorumLocked requests pings to enough voters for a quorum. If one of them has fallen silent, the regular pings to
+// the others complete the quorum.
 func (g *Group) askQuorumLocked() {
 	if g.leading.released {
 		return // Pings ask for no promises until the leadership ends or Lead is called again.

@@ -4,26 +4,24 @@
 //
 // # Links
 //
-// Each chunkserver dials every other one twice. The control link carries pings, votes, pre-votes,
-// TimeoutNow and their answers: small messages that never wait for bulk data, for a disk, or for
-// raft's main goroutine. The data link carries AppendEntries and raft snapshots of all copysets.
-// All messages that wait for a link leave in one writev. A large raft snapshot gets a link of its
-// own (snapshot.go). A connection begins with a hello in each direction. It has the cluster, the
-// sender, the receiver, and the sender's incarnation: a random number that each start of a process
-// draws. While a process is alive, a second one with its id is refused, so that a copy of a
-// chunkserver disturbs nobody. The formats are in wire.go, wire_append.go and wire_control.go.
+// Each chunkserver dials every other one twice. The control link carries pings, votes, pre-votes, TimeoutNow and their
+// answers: small messages that never wait for bulk data, for a disk, or for raft's main goroutine. The data link
+// carries AppendEntries and raft snapshots of all copysets. All messages that wait for a link leave in one writev. A
+// large raft snapshot gets a link of its own (snapshot.go). A connection begins with a hello in each direction. It has
+// the cluster, the sender, the receiver, and the sender's incarnation: a random number that each start of a process
+// draws. While a process is alive, a second one with its id is refused, so that a chunkserver on a copied directory
+// cannot disturb the original. The formats are in wire.go, wire_append.go and wire_control.go.
 //
 // A request is answered with an error if its copyset is not here, or if raft does not take its
 // messages. If it were dropped, the sender would wait for its timeout.
 //
 // # Pings
 //
-// Every Options.Ping, a chunkserver sends each peer one ping, which lists the groups that it
-// leads. The peer answers from what it knows of its raft: whom raft has accepted as the leader, in
-// which term. So a busy raft or disk does not delay the answer. Only a leader that raft has not
-// accepted yet has to wait for raft. Raft itself hears from its leader every 100 ms. The leader's
-// raft sends heartbeats too; they are answered here, from what votes and pings have shown
-// (answerHeartbeat). Without IO, pings are fewer (rest.go), and the leader's raft pauses (pause.go).
+// Every Options.Ping, a chunkserver sends each peer one ping, which lists the groups that it leads. The peer answers
+// from what it has recorded about its raft: which leader raft has accepted, and in which term. So a busy raft or disk
+// does not delay the answer. Only a leader that raft has not accepted yet has to wait for raft. Raft itself hears from
+// its leader every 100 ms. The leader's raft sends heartbeats too; they are answered here, from what votes and pings
+// have shown (answerHeartbeat). Without IO, pings are fewer (rest.go), and the leader's raft pauses (pause.go).
 //
 // # Confirmations
 //
@@ -34,12 +32,13 @@
 // seen no term above T. The leader counts itself under the same conditions. So a quorum had not voted in a later term when
 // it answered, which was after the call. Every election needs the vote of one of these.
 //
-// A client can ask the leader and a follower itself, both after its read has begun. Accepts has the same conditions.
+// A client can also ask the leader and one follower itself, both after its read has begun. That saves the leader's
+// round trip to the follower. Group.Accepts checks the same conditions on each of the two.
 //
 // # Leases
 //
-// A lease stops a leader that is cut off from serving even the reads that need no confirmation. Leaders of release 0.5.0
-// rely on it for all reads.
+// With a lease, a leader that is cut off stops serving even the reads that need no confirmation. Leaders of release
+// 0.5.0 rely on it for all reads.
 //
 // Claim: while a leader's LeaseUntil is in the future, no other replica of the group has been
 // elected. The proof does not rely on raft's timeouts, nor on raft's rule not to vote while there
@@ -93,10 +92,10 @@
 //     connections. Net.Close ends the leases before it closes the listener. A live process behind a firewall that
 //     resets its links and refuses new ones keeps its lease until it notices a broken link.
 //
-// Silence ends no promise. A promise to a silent leader runs out before anybody suspects the
-// leader, because Suspect is longer than Promise. (A peer that was silent and came back within the
-// last minute is suspected later still: see suspect.go.) This package starts an election by giving
-// the local raft a TimeoutNow, so all that is said of votes holds for these elections too.
+// Silence ends no promise. A promise to a silent leader runs out before any follower suspects the leader, because
+// Suspect is longer than Promise. (A peer that was silent and came back within the last minute is suspected later
+// still: see suspect.go.) This package starts an election by giving the local raft a TimeoutNow, so all that is said of
+// votes holds for these elections too.
 //
 // Restarts. A replica that restarts has forgotten its promises. So every new Group holds back all
 // votes for Options.Promise. A leader that restarts has forgotten its lease too.
@@ -124,10 +123,9 @@
 // repeats until there is a leader. A candidate that loses an election without learning of a winner
 // begins a campaign too, as after a failed leadership transfer.
 //
-// The voters stand 40 ms apart. On a slow disk, as the Gate reports it, they leave as much time as
-// a vote takes: otherwise all vote for themselves before they hear of each other. The distance
-// doubles with each election that nobody wins, and is remembered for some seconds. Silence counts
-// only while this process itself runs.
+// The voters stand 40 ms apart. On a slow disk, as the Gate reports it, the gap is as long as a vote takes. Otherwise
+// all vote for themselves before they hear of each other. The distance doubles with each election that nobody wins, and
+// is remembered for some seconds. Silence counts only while this process itself runs.
 //
 // Raft's own timeouts begin a campaign where there was no leader to lose. A raft that stands
 // because of them ignores TimeoutNow, so its pre-votes wait for its turn. Raft's timeout would

@@ -10,7 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// following is the state of a group as a follower.
+// following is the state of a group as a follower. Group.mu guards it.
 type following struct {
 	// leader is the one that raft here has accepted in term; incarnation is that of its process.
 	leader      backend.ServerID
@@ -18,10 +18,10 @@ type following struct {
 	term        uint64
 	// heard is when the last ping or request of that leader arrived.
 	heard instant
-	// promise is the newest one.
+	// promise is this replica's newest promise to hold back votes.
 	promise promise
-	// lastHeartbeat is when raft last got a heartbeat. heartbeatPending: raft is about to get one,
-	// or has not answered it.
+	// lastHeartbeat is when raft last got a heartbeat. heartbeatPending says that raft is about to get one, or has not
+	// answered it.
 	lastHeartbeat    instant
 	heartbeatPending bool
 	// pendingPing is the newest ping whose sender raft has not accepted yet.
@@ -217,7 +217,7 @@ func (g *Group) heartbeatAnswered(in *inbound, resp *raft.AppendEntriesResponse)
 	}
 	e := g.pinged(asked.link, asked.seq, asked.entry)
 	if e.code == statusPending {
-		return // raft follows somebody else by now; the next ping shows it
+		return // raft follows another leader by now; the next ping shows it
 	}
 	b := endEntries(appendEntry(beginEntries(nil), e))
 	asked.link.send(g.net.pongHead(asked.seq), b)

@@ -36,11 +36,11 @@ type Group struct {
 	closeOnce sync.Once
 	done      chan struct{}
 	onClaim   atomic.Pointer[func(backend.ServerID)]
-	// onInstalled: see OnInstalled.
+	// onInstalled is the function from OnInstalled.
 	onInstalled atomic.Pointer[func(resume func())]
 	// retired is closed when the present raft has installed a raft snapshot, which ends the waits of its calls.
 	retired atomic.Pointer[chan struct{}]
-	// required: see RequireLog.
+	// required is the position from RequireLog.
 	required atomic.Pointer[backend.LogPosition]
 	// lease is when the lease ends, 0 for none.
 	lease atomic.Int64
@@ -61,8 +61,8 @@ type Group struct {
 	follows       following
 	votes         votes
 	campaignState campaign
-	// turn counts the turns of this replica, and the ends of campaigns, from 1. turned wakes at
-	// the next one.
+	// turn starts at 1, and grows with each turn of this replica in a campaign and with the end of each campaign.
+	// turned wakes when it grows.
 	turn   uint64
 	turned waits.Broadcast
 	// onElectionTimeout gets electionTimeout when it changes: see OnElectionTimeout.
@@ -77,19 +77,17 @@ var (
 	_ raft.WithClose   = (*Group)(nil)
 )
 
-// member is what one group knows of a peer.
+// member is what one group knows of a peer. Group.mu guards it.
 type member struct {
 	id backend.ServerID
 	// acked is until when the peer's newest promise to the present leadership covers a lease, or 0.
 	acked instant
 	// promisedAt is the number of the newest ping that the peer has answered with a promise to the present leadership.
 	promisedAt uint64
-	// askedAt is when the last ping asked for a promise. urgent: the next ping must contain this
-	// group.
+	// askedAt is when the last ping asked for a promise. urgent says that the next ping must contain this group.
 	askedAt instant
 	urgent  bool
-	// released is the number of the first ping that ended the promise. freed: the peer has answered
-	// it.
+	// released is the number of the first ping that ended the promise. freed says that the peer has answered it.
 	released uint64
 	freed    bool
 	// supports is the last term in which the peer has voted for this replica or followed it. It is
@@ -99,7 +97,8 @@ type member struct {
 	waiters []*pendingHeartbeat
 	// preVote is the last pre-vote that the local raft has asked of the peer.
 	preVote *preVote
-	// repeats counts raft's requests that said nothing new. pause is nil while there is none.
+	// repeats counts raft's consecutive requests that had nothing new. pause is set while the replication to the peer
+	// is paused.
 	repeats int
 	pause   *pause
 }

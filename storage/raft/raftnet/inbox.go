@@ -19,14 +19,14 @@ type inbox struct {
 	// pending has the requests in toRaft, and the one that raft is working on, in order.
 	pending chan *inbound
 	bytes   atomic.Int64
-	// mu keeps both channels in the same order. closed: nobody answers requests any more.
+	// mu keeps both channels in the same order. closed says that respond has ended, so that requests are refused.
 	mu     sync.Mutex
 	closed bool
-	// installing: raft has an InstallSnapshot. Later requests wait in deferred until resume is called.
+	// installing says that raft has an InstallSnapshot. Later requests wait in deferred until resume is called.
 	installing bool
 	deferred   []*inbound
 
-	// answersMu guards answers: those that wait for the disk, in order.
+	// answersMu guards answers, which wait for the disk, in order.
 	answersMu sync.Mutex
 	answers   []*inbound
 }
@@ -50,7 +50,7 @@ type inbound struct {
 	resp chan raft.RPCResponse
 	// since is when a RequestVote arrived.
 	since instant
-	// ready: the answer may be sent. Guarded by inbox.answersMu. The gate calls onDurable.
+	// ready says that the answer may be sent. Guarded by inbox.answersMu. The gate calls onDurable.
 	ready     bool
 	answer    [32]byte
 	length    int
@@ -204,10 +204,12 @@ func (in *inboundLink) request(h head, body []byte) error {
 	return nil
 }
 
-// smallAppend is less than any write takes, and enough to begin a term, to change the members or to trim.
+// smallAppend is the size up to which a full log still accepts a request. It is less than any write takes, and enough
+// to begin a term, to change the members or to trim.
 const smallAppend = 512
 
-// hasRoom says whether the log can store so many bytes, after all that waits for any group.
+// hasRoom says whether the log can store so many bytes, in addition to the requests that wait in the inboxes of all
+// groups.
 func (g *Group) hasRoom(bytes int64) bool {
 	log, ok := g.gate.(interface{ Room() (int64, bool) })
 	if !ok || bytes <= smallAppend {

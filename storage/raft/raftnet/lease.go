@@ -9,15 +9,15 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// leading is the state of a group as the leader.
+// leading is the state of a group as the leader. Group.mu guards it.
 type leading struct {
 	on   bool
 	term uint64
 	// since is when Lead was called. Answers to earlier pings do not count.
 	since instant
-	// released: the lease was given up, and pings end the followers' promises.
+	// released says that Release has ended the lease, so that pings now end the followers' promises.
 	released bool
-	// alone: this replica is the only voter, so its lease needs no promises.
+	// alone says that this replica is the only voter, so its lease needs no promises.
 	alone bool
 	// reported is the latest end of a lease that LeaseUntil may have returned. Until then this
 	// replica holds back votes too, because it counts itself among those that promised.
@@ -199,9 +199,8 @@ func (g *Group) AwaitLease(ctx context.Context) error {
 	}
 }
 
-// Release gives up the lease and ends the followers' promises, before a leadership transfer. It
-// waits a moment for their answers. Lead starts the lease again. TimeoutNow calls Release if nobody
-// has done so.
+// Release ends the lease and the followers' promises, before a leadership transfer. It waits a moment for their
+// answers. Lead starts the lease again. TimeoutNow calls Release if nobody has done so.
 func (g *Group) Release(ctx context.Context) {
 	g.mu.Lock()
 	if d := &g.leading; !d.on || d.released {

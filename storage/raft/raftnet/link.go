@@ -17,9 +17,9 @@ import (
 	"github.com/opencurve/curve-nbd/internal/socket"
 )
 
-// link is a connection after its handshake. Requests go one way, answers the other. It has two
-// goroutines: one calls read, the other runs write. Waking that one costs more than a small write, so
-// whoever finds the link idle sends its message itself.
+// link is a connection after its handshake. Requests go one way, answers the other. It has two goroutines: one calls
+// read, the other runs write. Waking the writing goroutine costs more than a small write, so a sender that finds the
+// link idle writes its message itself.
 type link struct {
 	conn        socket.Conn
 	kind        uint8
@@ -27,21 +27,25 @@ type link struct {
 	incarnation uint64
 	// serial numbers the inbound links in the order in which their connections were accepted.
 	serial uint64
-	// entries continue the body of a large AppendEntries while read has it handled.
+	// entries has the rest of the body of a large AppendEntries while it is being handled. Only the reading goroutine
+	// uses it.
 	entries [][]byte
 	// unanswered counts the AppendEntries that were read, until their answers are queued.
 	unanswered atomic.Int32
 
+	// mu guards the fields below.
 	mu sync.Mutex
-	// work wakes the writing goroutine, space those who wait for a shorter queue.
+	// work wakes the writing goroutine, and space wakes the senders that wait for a shorter queue.
 	work, space sync.Cond
 	// fill takes new messages. spare is nil while a batch is being written.
 	fill, spare *batch
-	// begun: the connection has the rest of a batch, for the writing goroutine.
+	// begun says that a non-blocking write has left the rest of a batch in the connection, for the writing goroutine to
+	// send.
 	begun bool
 	// queued is the size of fill and of the batch that is being written.
 	queued int
 	closed error
+	// calls has the requests that wait for an answer, by id. It is nil once the link is closed.
 	calls  map[uint64]*call
 	nextID uint64
 	// pipes fail when the link breaks, even without calls on it.
@@ -129,7 +133,7 @@ func (l *link) write() {
 	}
 }
 
-// pendingLocked says whether there is something to write, and nobody does.
+// pendingLocked says whether there is something to write, and no goroutine is writing.
 func (l *link) pendingLocked() bool { return l.spare != nil && (l.begun || !l.fill.empty()) }
 
 // writeLocked writes the queue. It unlocks mu meanwhile. Without wait, it cannot fail.
@@ -154,8 +158,8 @@ func (l *link) writeLocked(wait bool) (err error) {
 // inlineBytes is the largest message that is sent without the writing goroutine.
 const inlineBytes = 64 << 10
 
-// sentLocked sends a message that was added to the queue, which had before bytes, or has it sent. It
-// returns false if the queue is too long.
+// sentLocked follows the addition of a message to the queue, whose size was before. It writes the message at once if
+// the link is idle, and otherwise wakes the writing goroutine. It returns false if the queue is too long.
 func (l *link) sentLocked(before int) bool {
 	l.queued += l.fill.bytes - before
 	if before == 0 && l.spare != nil && !l.begun && l.queued <= inlineBytes && !l.busyLocked() {
@@ -240,7 +244,7 @@ func (l *link) cancel(c *call) (inTime bool) {
 	return true
 }
 
-// removeCall removes the call with that id and returns it, nil if nobody waits for it.
+// removeCall removes the call with that id and returns it, or nil if its caller no longer waits.
 func (l *link) removeCall(id uint64) *call {
 	l.mu.Lock()
 	c := l.calls[id]

@@ -27,7 +27,7 @@ type Stats struct {
 	Campaigns int64
 	// Deaths counts peers found dead, Suspicions those found silent.
 	Deaths, Suspicions int64
-	// Paused is how many followers have all there is, of all groups that are led here and idle.
+	// Paused is the number of followers whose replication is paused, summed over the groups that are led here.
 	Paused int64
 	// Gaps has the longest time between two pings from each peer.
 	Gaps map[backend.ServerID]time.Duration

@@ -18,8 +18,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
-// instant is a time in nanoseconds since the Net started, by the monotonic
-// clock; 0 is never in the past.
+// instant is a time in nanoseconds since the Net started, by the monotonic clock; 0 is long ago, and stands for "not
+// yet".
 type instant int64
 
 // never is later than every other instant.
@@ -32,7 +32,7 @@ type Net struct {
 	opts Options
 	// pings numbers the pings to all peers. A ping gets its number before it is sent.
 	pings atomic.Uint64
-	// times has those that Options do not.
+	// times has the timeouts that Options does not set.
 	times       timing.Raft
 	incarnation uint64
 	cluster     uint64
@@ -84,8 +84,8 @@ func Start(o Options) (*Net, error) {
 	return n, nil
 }
 
-// InstrumentClock, unless nil, returns a function that says for how long the clock of the process with this log has stood
-// still. Only the simulation sets it.
+// InstrumentClock, unless nil, returns a function that says for how long the clock of the process with this log has
+// stood still. Only the simulation sets it.
 var InstrumentClock func(*slog.Logger) func() time.Duration
 
 func (n *Net) stopped() time.Duration {

@@ -13,9 +13,9 @@ var newcomerHeard = planted.MarkRare("raft: a candidate has become a voter in en
 
 // admitNewcomer lets raft consider the request of a candidate that is no voter here, but has a newer log.
 //
-// The library refuses such a candidate. But a replica that was away does not know the voters that were added
-// meanwhile, and can learn of them only from a leader, for which they may need its vote. A candidate that was removed
-// is still refused, since it lacks entries instead.
+// The library refuses such a candidate. But a replica that was away does not know the voters that were added meanwhile,
+// and can learn of them only from a leader, and the new voters may need its vote to elect one. A candidate that was
+// removed is still refused, since it lacks entries instead.
 //
 // The library uses the id in the header only for that check, and takes the address for the candidate. So the request
 // gets the id of a known voter.

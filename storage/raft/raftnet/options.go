@@ -25,14 +25,14 @@ type Options struct {
 	// Dial connects to the listener of a peer. Default TCP. If the connection is refused, the error
 	// must wrap syscall.ECONNREFUSED, which proves that the process is gone.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
-	// UUID returns what a peer has to prove, for backend.CheckChunkserver. Default none.
+	// UUID returns the identity that a peer must prove, for backend.CheckChunkserver. By default it need prove none.
 	UUID func(peer backend.ServerID) string
 	// TimeScale stretches the default times, and 0 stands for 1. Peers may differ in it, if their times are in proportion.
 	TimeScale int
 	// Ping is the time between two pings to a peer. Default 30 ms.
 	Ping time.Duration
-	// Rest, unless 0, takes the place of Ping while no group that is led here is read or changed. Leases
-	// run out then. It must be well below Suspect. It also lets groups pause: see Group.Resume.
+	// Rest, unless 0, replaces Ping while no group that is led here is read or changed. Leases expire then. It must be
+	// well below Suspect. It also lets groups pause: see Group.Resume.
 	Rest time.Duration
 	// Lease is how long the answer to a ping lets a leader read locally, from when the ping was
 	// sent. Default 150 ms. Promise is how long the follower then holds back votes, from when the
@@ -132,9 +132,9 @@ const (
 
 // Times that need no tuning.
 const (
-	// twinSilence is how long after its last message a peer with links counts as alive when another
-	// process comes under its id. A busy machine is silent for a second; one that has lost its power
-	// needs longer to start again.
+	// twinSilence is how long after its last message a connected peer still counts as alive when another process
+	// connects under its id. A busy machine may be silent for a second, and one that has lost power needs longer than
+	// this to start again.
 	twinSilence = 3 * time.Second
 	// voteTimeout bounds the round trip of a vote, which waits for the voter's disk, and of a
 	// pre-vote, which may wait behind a vote. If the voter is silent, its link breaks earlier.
@@ -145,8 +145,9 @@ const (
 	appendTimeout = 10 * time.Second
 	// snapshotTimeout bounds InstallSnapshot, during which the receiver also pulls the chunks.
 	snapshotTimeout = 30 * time.Minute
-	// wrongServerPause is long: a cluster may have lost many servers whose addresses others have now. A
-	// new address, or a link from the peer, ends it.
+	// wrongServerPause is the time between two dials when another server answers at a peer's address. It is long,
+	// because a cluster may have lost many servers whose addresses were reused. A new address, or a link from the peer,
+	// ends the pause.
 	wrongServerPause = 5 * time.Second
 	writeTimeout     = 10 * time.Second
 	// idleTimeout closes an inbound control link on which no pings arrive.

@@ -7,19 +7,21 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// For each follower, a leader's raft has two goroutines on short random timers: one sends heartbeats, the other
-// repeats its last request. They never rest, but both call the transport. So while a follower has all there is,
-// these calls do not return. Raft steps down unless it hears from its followers: maintainPauses sees to that.
+// The library cannot pause an idle group. For each follower, a leader's raft has two goroutines on short random timers:
+// one sends heartbeats, the other repeats its last request. Both call the transport, so the transport pauses them by
+// not returning while the follower is up to date. Raft would step down if it did not hear from its followers, so
+// maintainPauses keeps giving it answers. The replication to a learner or to an absent server does not pause.
 
-// pauseAfter requests in a row that say nothing new, the replication to a follower pauses. They are counted, and
-// not timed, so that raft has seen what Resume was called for, even if the process stood still in between.
+// pauseAfter is the number of consecutive requests with nothing new after which the replication to a follower pauses.
+// Requests are counted rather than timed, so that raft has seen the entries for which Resume was called even if the
+// process was stopped in between.
 const pauseAfter = 8
 
-// pause is the replication to one follower while it has nothing to do.
+// pause is the state of the paused replication to one follower.
 type pause struct {
-	// answer is the last one that raft got. It gets it again and again.
+	// answer is the last answer that raft got. maintainPauses delivers it repeatedly.
 	answer *future
-	// over is closed at the end.
+	// over is closed when the pause ends.
 	over chan struct{}
 }
 
@@ -67,7 +69,7 @@ func (p *pipeline) pauseAt(f *future) {
 	}
 }
 
-// beginPause returns nil if it is not the time for one.
+// beginPause counts a request with nothing new, and begins a pause if one is due. Otherwise it returns nil.
 func (g *Group) beginPause(to backend.ServerID, f *future) (over <-chan struct{}) {
 	if g.net.opts.Rest == 0 || f.commit < f.args.PrevLogEntry {
 		return nil // the follower has yet to hear of a commit
@@ -103,8 +105,8 @@ func (n *Net) maintainPauses() {
 	}
 }
 
-// maintainPauses lets raft hear from a follower on the same terms as its heartbeats would be answered. Otherwise the
-// pause ends, and raft finds out by itself.
+// maintainPauses gives raft an answer from each paused follower that still supports this leader, as answerHeartbeat
+// would. For any other follower it ends the pause, so that raft notices the problem itself.
 func (g *Group) maintainPauses() {
 	g.mu.Lock()
 	defer g.mu.Unlock()

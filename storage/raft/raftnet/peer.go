@@ -24,12 +24,12 @@ import (
 type peer struct {
 	net *Net
 	id  backend.ServerID
-	// header is the one of its requests to the local raft.
+	// header is the RPCHeader for the peer's requests to the local raft.
 	header raft.RPCHeader
 	// heard is when the last message from it arrived.
 	heard     atomic.Int64
 	suspected atomic.Bool
-	// pingsFast: it pings at the full rate.
+	// pingsFast says that the peer pings at the full rate.
 	pingsFast atomic.Bool
 	// lastHeard is heard as of the last ping, silence how long it has not changed. Only the pinging
 	// goroutine uses them.
@@ -38,7 +38,7 @@ type peer struct {
 	// slow, if longer than Suspect, is the silence after which the peer is suspected until
 	// slowUntil. Only the pinging goroutine uses them.
 	slow, slowUntil instant
-	// unasked: the last full ping, and all since, had no entry of a group.
+	// unasked says that no group had an entry in the last full ping to the peer, or in any ping since.
 	unasked atomic.Bool
 	// pinging is held while a ping is built in scratch and queued, so that pings leave in the order of their numbers.
 	pinging sync.Mutex
@@ -47,7 +47,8 @@ type peer struct {
 	roundTrip atomic.Int64
 	// seq numbers the pings to it.
 	seq atomic.Uint64
-	// unanswered: no pong has come since the last ping. pingWanted: a confirmation waits for the next ping.
+	// unanswered says that no pong has come since the last ping. pingWanted says that a confirmation waits for the next
+	// ping.
 	unanswered, pingWanted atomic.Bool
 	// control and data are the links to it, nil while they are down.
 	control, data atomic.Pointer[link]
@@ -57,16 +58,17 @@ type peer struct {
 	pingNow chan struct{}
 	redial  [2]chan struct{}
 
+	// mu guards the fields below.
 	mu      sync.Mutex
 	address string
-	// incarnation is the newest one that is known. dead: it is not alive any more.
+	// incarnation is the newest one that is known. dead says that its process is known to have ended.
 	incarnation uint64
 	dead        bool
 	// watched is the incarnation whose silence the pinging goroutine measures.
 	watched uint64
 	// previous is the incarnation before. Its late connections are refused.
 	previous uint64
-	// refused: the last connection attempt was refused, and none has succeeded since.
+	// refused says that the last connection attempt was refused, and none has succeeded since.
 	refused bool
 	inbound map[*link]struct{}
 	// up is closed while the data link is up.
@@ -150,8 +152,8 @@ func (p *peer) keepConnected(kind uint8, slot *atomic.Pointer[link], redial chan
 
 var redialPause = timing.Backoff{First: 10 * time.Millisecond, Last: 200 * time.Millisecond}
 
-// redialAfter is how long to wait after a dial has failed, and last was the pause before it. Where another
-// chunkserver answers, the peer is most likely lost, and its address was given away.
+// redialAfter returns how long to wait after a failed dial. last is the previous pause. Where another chunkserver
+// answers, the peer is most likely lost, and its address was reused.
 func redialAfter(err error, last time.Duration) time.Duration {
 	if errors.Is(err, errWrongServer) {
 		return wrongServerPause
@@ -245,8 +247,9 @@ func (p *peer) run(l *link, slot *atomic.Pointer[link]) {
 	n.opts.Logger.Debug("raft links: broken", "peer", p.id, "kind", l.kind, "err", err)
 }
 
-// hasTwin says whether another incarnation of the peer is alive. The links of one that has ended break
-// at once, or, if its machine has lost its power, are silent for longer before the next one starts.
+// hasTwin says whether another incarnation of the peer is still alive. A restart is not mistaken for that: the links of
+// a process that has ended break at once or, after a power cut, have been silent for more than twinSilence when the
+// next process starts.
 func (p *peer) hasTwin(incarnation uint64) bool {
 	if p.net.now()-instant(p.heard.Load()) > instant(twinSilence) {
 		return false
@@ -352,7 +355,7 @@ func (p *peer) attachInbound(l *link) bool {
 		}
 	}
 	p.inbound[l] = struct{}{}
-	if p.control.Load() == nil { // it is there, whoever was at its address before
+	if p.control.Load() == nil { // the peer is up: dial now, even if another server had its address
 		waits.Wake(p.redial[0])
 		waits.Wake(p.redial[1])
 	}

@@ -188,7 +188,7 @@ func (p *pipeline) fail(err error) {
 	p.err = err
 	close(p.closed)
 	if len(p.flight) == 0 {
-		// So raft notices now, and not when it has something to send.
+		// Give raft a failed future, so that it notices now and not only when it has something to send.
 		f := &future{pipeline: p, start: time.Now(), args: &raft.AppendEntriesRequest{}}
 		f.call.append = &raft.AppendEntriesResponse{}
 		f.wait.Add(1)

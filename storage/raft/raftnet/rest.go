@@ -5,7 +5,9 @@ import (
 	"time"
 )
 
-// restAfter times Options.Rest without a read or a change, a Net rests.
+// A Net "rests" after restAfter times Options.Rest without a read or a change. It then pings only every Options.Rest
+// and lets its leases expire. So the next read may wait for a round trip, and a hung peer is noticed up to Options.Rest
+// later.
 const restAfter = 15
 
 // activity knows whether the groups that are led here are in use.
@@ -14,14 +16,14 @@ type activity struct {
 	at   atomic.Int64
 }
 
-// note is cheap enough for every read.
+// note records a read or a change. It is cheap enough for every read.
 func (a *activity) note() {
 	if !a.seen.Load() {
 		a.seen.Store(true)
 	}
 }
 
-// rests says that nobody needs the leases of this Net.
+// rests says whether the Net is idle, so that no group needs its lease.
 func (n *Net) rests(now instant) bool {
 	if n.activity.seen.Swap(false) {
 		n.activity.at.Store(int64(now))
@@ -32,16 +34,16 @@ func (n *Net) rests(now instant) bool {
 // manyPeers is the size of a cluster above which most peers share no group with this server.
 const manyPeers = 16
 
-// isBystander says that no lease of this server depends on the peer, and that pings to all such peers would cost
-// much. It is pinged as if this server rested.
+// isBystander says that no lease of this server depends on the peer, and that the cluster is so large that pinging all
+// such peers at the full rate would be expensive. Such a peer is pinged as if this server rested.
 func (p *peer) isBystander() bool {
 	return p.unasked.Load() && p.net.opts.Rest > 0 && len(*p.net.peers.Load()) > manyPeers
 }
 
 // pace says whether a ping is due, and when to look again. The last one was sent at pinged.
 //
-// Peers need not agree on resting, because answers end a silence as well as pings do. A peer that pings
-// often has clients, so it is watched as closely as ever. One that is late is asked at the full rate.
+// Peers need not agree on resting, because answers end a silence just as pings do. A peer that pings at the full rate
+// has clients, so its silence is still checked at that rate. A peer whose answer is late is pinged at the full rate.
 func (p *peer) pace(now, pinged instant) (due bool, next time.Duration) {
 	o := &p.net.opts
 	switch {

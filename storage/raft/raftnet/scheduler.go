@@ -11,6 +11,7 @@ import (
 // scheduler calls groups at certain times: to deliver held votes, or to stand for election. It has
 // one goroutine for all groups.
 type scheduler struct {
+	// mu guards heap.
 	mu   sync.Mutex
 	heap alarms
 	wake chan struct{}
@@ -38,7 +39,7 @@ func (s *scheduler) at(t instant, g *Group) {
 	}
 }
 
-// run handles the alarms until stop.
+// run handles the alarms until the Net closes.
 func (s *scheduler) run(n *Net) {
 	for {
 		s.mu.Lock()

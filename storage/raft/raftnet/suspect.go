@@ -9,8 +9,8 @@ func (p *peer) isDead(incarnation uint64) bool {
 	return p.incarnation != incarnation || p.dead
 }
 
-// Silence counts only while this process runs: if a tick comes late, at most tickMost pings are
-// counted, because nothing was read meanwhile either.
+// Silence counts only while this process runs: if a tick comes late, at most tickMost ping intervals are counted,
+// because nothing was read meanwhile either.
 const tickMost = 2
 
 // After breakFactor times Suspect of silence, the links are closed and opened again.

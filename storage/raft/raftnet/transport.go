@@ -39,10 +39,10 @@ func (g *Group) AppendEntries(id raft.ServerID, _ raft.ServerAddress, args *raft
 	return err
 }
 
-// adoptTermLocked makes raft go to a newer term that a follower has answered with. Raft ignores the term in
-// the answer to a heartbeat. For other answers it steps down, but learns terms from voters alone, so a learner
-// in a much higher term would depose one leader after the other. The message is a request for a vote with an
-// empty log, which raft never grants.
+// adoptTermLocked makes raft move to a newer term, such as one that a follower has answered with. Raft ignores the term
+// in the answer to a heartbeat. After other answers it steps down, but it learns terms only from voters, so a learner
+// in a much higher term would depose one leader after the other. adoptTermLocked therefore gives raft a request for a
+// vote in that term, with an empty log, which raft never grants.
 func (g *Group) adoptTermLocked(term uint64) {
 	if term <= max(g.term, g.votes.adopted) {
 		return

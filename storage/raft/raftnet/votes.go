@@ -10,13 +10,14 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// votes is the state of a group in elections.
+// votes is the state of a group in elections. Group.mu guards it.
 type votes struct {
 	// startup is until when all votes are held back, because this replica may have made a promise
 	// before it was started again.
 	startup instant
 	// unanswered is the number of RequestVotes that raft has got and not answered.
 	unanswered int
+	// held has the RequestVotes that a promise holds back. Invariant: len(held) <= maxHeldVotes.
 	held       []*inbound
 	// granted is when raft last voted for another replica, in grantedTerm.
 	granted     instant
@@ -26,7 +27,8 @@ type votes struct {
 	term   uint64
 	denied []backend.ServerID
 	lost   bool
-	// stranded: raft has lost that election and is still its candidate, because a newer term would have deposed the winner.
+	// stranded says that raft has lost that election but is still a candidate. It was not given a newer term, because
+	// that would have deposed the winner.
 	stranded bool
 	// adopted is the last term that adoptTermLocked has given raft.
 	adopted uint64
@@ -76,8 +78,8 @@ func (g *Group) vote(in *inbound) {
 	g.net.clock.at(free, g)
 }
 
-// deliverHeldVotes gives raft the held votes if the promises have run out. It refuses votes that
-// nobody waits for any more.
+// deliverHeldVotes gives raft the held votes if the promises have run out. It refuses the requests whose link is
+// closed, or that have waited too long.
 func (g *Group) deliverHeldVotes() {
 	g.mu.Lock()
 	now := g.net.now()
@@ -302,12 +304,12 @@ func (g *Group) RequestPreVote(id raft.ServerID, _ raft.ServerAddress, args *raf
 type preVote struct {
 	member *member
 	term   uint64
-	// turn is the last turn that it knows of, 0 if there can be no campaign. waiting: it waits for
-	// the next turn.
+	// turn is the last Group.turn that the pre-vote has seen, or 0 if there can be no campaign. waiting says that it
+	// waits for the next turn.
 	turn    uint64
 	waiting bool
-	// replaced is closed when raft asks the member again. Without a quorum it does so after each election timeout, while
-	// no turn comes, so the older requests must not wait for one.
+	// replaced is closed when raft asks the member again. Without a quorum no turn comes, but raft asks again after
+	// each election timeout. The older requests must then end, or they would pile up.
 	replaced chan struct{}
 }
 

@@ -74,8 +74,8 @@ func putAppend(m *message, a *raft.AppendEntriesRequest, commit uint64) {
 	}
 }
 
-// readEntries reads the last n bytes of an AppendEntries, each entry into memory of its own. So a large write ends
-// its buffer, as package bulk wants it. decodeAppend refuses the pieces if a length was wrong.
+// readEntries reads the last n bytes of an AppendEntries, each entry into memory of its own. So a large write ends its
+// buffer, as package bulk requires. decodeAppend refuses the pieces if a length was wrong.
 func readEntries(in *bufio.Reader, n int) (entries [][]byte, err error) {
 	for n > 0 {
 		size := n

@@ -10,7 +10,7 @@ import (
 //
 // After a TimeoutNow, raft stays a candidate even if it gets entries from the winner of its term, but it notes that
 // leader. Only a follower ever forgets a leader. So if the winner fails before the election timeout, the candidate
-// refuses all pre-votes for good, and if its own log is too short to win, the remaining quorum elects nobody.
+// refuses all pre-votes from then on, and if its own log is too short to win, the remaining quorum elects nobody.
 type candidacy struct {
 	Transport
 	leaderIsSilent func() bool
