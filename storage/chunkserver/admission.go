@@ -10,7 +10,7 @@ type admission struct {
 	refused          atomic.Int64
 }
 
-// admit counts an operation, or refuses it if there are too many. It never refuses the only one
+// admit counts an operation, or refuses it if a limit is reached. The limit of bytes never refuses the only operation
 // with a payload.
 func (a *admission) admit(bytes int64) bool {
 	ops, total := a.ops.Add(1), a.bytes.Add(bytes)

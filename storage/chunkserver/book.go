@@ -10,9 +10,10 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// book has the addresses of all chunkservers, as the MDS last said. It is stored, so that a restart
-// does not need the MDS.
+// book is the address book: the addresses of all chunkservers, as the MDS last reported them. It is stored, so that a
+// restart does not need the MDS.
 type book struct {
+	// mu guards servers. The map is replaced, never changed.
 	mu      sync.RWMutex
 	servers map[backend.ServerID]bookEntry
 }
@@ -20,7 +21,7 @@ type book struct {
 type bookEntry struct {
 	Address string `json:"address"`
 	Peer    string `json:"peer"`
-	// UUID is "" unless the server can prove it.
+	// UUID is "" unless the server has a key with which it can prove it.
 	UUID string `json:"uuid,omitempty"`
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/storage/raft/leadership"
 )
 
-// Troubles with which a server may still lead better than others: steering compares them.
+// The kinds of trouble that do not by themselves make a server unfit to lead, because the others may have them too.
 const (
 	troubleSpace    = "space"
 	troubleSlow     = "slow"
@@ -22,19 +22,20 @@ const (
 	// of them in a row must find this one much slower. Servers that share a busy disk differ for moments.
 	compareEvery = time.Second
 	slowLooks    = 5
-	// slowSyncSamples is how many of the last 64 comparisons must have found it so before operators are told. Handing
-	// over costs little, but a report degrades the cluster and suggests a new disk.
+	// slowSyncSamples is how many of the last 64 comparisons must have found the disk much slower before that is
+	// reported as a problem. Handing leaderships over costs little, but a report degrades the cluster and suggests a
+	// new disk.
 	slowSyncSamples = 30
 	// slowSync is the sync time below which a disk is never too slow to lead, and slowDiskSync that below
 	// which it is never reported: some disks are just slower than others.
 	slowSync     = 5 * time.Millisecond
 	slowDiskSync = 20 * time.Millisecond
-	// logIdle is how long the raft log tells how quick the disk is after it was last written.
+	// logIdle is how long after its last sync the raft log's sync time still counts as the disk's speed.
 	logIdle = 5 * time.Second
 )
 
-// syncTime returns how long a sync takes at present. While the log is not used, the probe shows that:
-// a disk that was mended must not look slow until somebody writes.
+// syncTime returns how long a sync takes at present. While the log is idle, it uses the probe's time, so that a disk
+// that has recovered does not look slow until the next write.
 func (w *watchdog) syncTime() time.Duration {
 	usual := max(time.Duration(w.probed.Load()), w.raftLog.Stalled())
 	if w.raftLog.Idle() < logIdle {
@@ -46,8 +47,8 @@ func (w *watchdog) syncTime() time.Duration {
 	return usual
 }
 
-// runComparison finds out whether the disk is much slower than those of the others. Then others should
-// lead. If it lasts, operators are told: clients hardly notice it any more, and would after the next fault.
+// runComparison finds out whether the disk is much slower than those of the others. If so, other servers should lead.
+// If it lasts, it is reported as a problem: clients hardly notice a slow follower, but they would after the next fault.
 func (w *watchdog) runComparison() {
 	var history uint64 // a bit for each comparison, the newest lowest, which is set if the disk was much slower
 	for waits.Sleep(w.life, waits.UntilBeat(compareEvery)) {

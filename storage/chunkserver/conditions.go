@@ -10,7 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// askConditions asks the other voters of some copysets how they are.
+// askConditions asks the other voters of some copysets for their condition.
 func (c *core) askConditions(copysets []backend.CopysetID) map[backend.ServerID]condition {
 	ctx, cancel := context.WithTimeout(c.life, c.times.Ask)
 	defer cancel()
@@ -28,7 +28,7 @@ func (c *core) othersOf(ids []backend.ServerID) []backend.ServerID {
 	return slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(ids))), func(id backend.ServerID) bool { return id == c.id() })
 }
 
-// condition is how well a server could lead.
+// condition is a server's health, as far as it matters for leading and for storing entries.
 type condition struct {
 	known bool // it has answered
 	// sync is how long its syncs take, 0 if it does not say.
@@ -38,7 +38,7 @@ type condition struct {
 	free int64
 }
 
-// condition asks a chunkserver how it is.
+// condition asks a chunkserver for its health.
 func (p *peers) condition(ctx context.Context, server backend.ServerID) condition {
 	st := p.status(ctx, server, true)
 	if st == nil {

@@ -29,7 +29,7 @@ type control struct {
 	status func(brief bool) *pb.ServerStatus
 	// isDamaged says whether the server has lost its replica of a copyset.
 	isDamaged func(backend.CopysetID) bool
-	// mayClaim returns why this server shall not ask for a leadership; nil if it may.
+	// mayClaim returns an error if this server should not ask for a leadership.
 	mayClaim func(to backend.ServerID) error
 	// pace waits until so many bytes of a copyset may be copied.
 	pace func(ctx context.Context, id backend.CopysetID, bytes int) error
@@ -112,7 +112,7 @@ const deletionBytes = 256 << 20
 // deletionStep returns how many of the chunks the next raft entry deletes.
 func deletionStep(ctx context.Context, r replica, chunks []backend.ChunkRef) (n int) {
 	for total := int64(0); n < len(chunks) && total < deletionBytes; n++ {
-		if used, _ := r.Usage(ctx, chunks[n:n+1]); used > 0 { // the deletion reports what is wrong
+		if used, _ := r.Usage(ctx, chunks[n:n+1]); used > 0 { // on an error, the deletion itself reports it
 			total += max(used, deletionBytes/64)
 		}
 	}

@@ -19,8 +19,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/raft/raftnet"
 )
 
-// core is what all parts of a server build on: its disk, its connections, its replicas and its goroutines. It
-// knows none of the parts.
+// core is the state that all parts of a server share: its disk, its connections, its replicas and its goroutines. It
+// refers to none of the parts.
 type core struct {
 	opts Options
 	// scale and its times do not change once the server serves.
@@ -64,7 +64,7 @@ func (c *core) id() backend.ServerID { return c.dir.identity.Server }
 // reportSoon starts the next report now. It does not block.
 func (c *core) reportSoon() { waits.Wake(c.report) }
 
-// logFailed is raftlog.Options.Failed. Nobody may rely on this server any more.
+// logFailed is raftlog.Options.Failed. The server cannot acknowledge anything from then on, so it fails.
 func (c *core) logFailed(err error) {
 	c.fail(fmt.Errorf("the raft log cannot be written: %w", err))
 }

@@ -19,8 +19,8 @@ const (
 	identityName = "identity" // a record
 	identityCopy = "identity-copy"
 	bookName     = "servers"    // a record: the address book
-	metadataName = "metadata"   // a record: how far those of the cluster had come
-	scrubName    = "scrubbed"   // a record: when each copyset was
+	metadataName = "metadata"   // a record: the newest known position of the cluster's metadata
+	scrubName    = "scrubbed"   // a record: when each copyset was last scrubbed
 	scaleName    = "time-scale" // a record, unless the scale has always been 1
 	lockName     = "lock"
 	probeName    = "probe"
@@ -84,7 +84,8 @@ type dataDir struct {
 	path     string
 	identity identity
 	life     lifeRecord
-	// settled: the life on disk has the place of its file.
+	// settled says that the stored lifeRecord has the true Place of its file, so that the next start need not wait for
+	// the MDS.
 	settled bool
 	// older says why the directory may lack what it had acknowledged. It is "" if it does not, or if
 	// all replicas are marked as outdated.
@@ -143,8 +144,7 @@ func (d *dataDir) open(cluster string) error {
 	return nil
 }
 
-// readIdentity reads the identity, or its copy if a disk or somebody has damaged it. whole says that both
-// are there.
+// readIdentity reads the identity, or its copy if the original is damaged. whole says that both are intact.
 func (d *dataDir) readIdentity() (found, whole bool, err error) {
 	whole = true
 	for _, name := range []string{identityCopy, identityName} {
@@ -190,7 +190,8 @@ func (d *dataDir) initialise(names []string, cluster string) error {
 	return d.setIdentity(newIdentity(cluster))
 }
 
-// checkUnused refuses the content of a directory without an identity, unless a first start may have left it.
+// checkUnused refuses the content of a directory without an identity, unless an interrupted first start may have left
+// it.
 func checkUnused(names []string) error {
 	ours := []string{lockName, logName, chunksName, copysetsName, lostAndFound}
 	for _, n := range names {

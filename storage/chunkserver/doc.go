@@ -4,11 +4,11 @@
 //
 // # Data directory
 //
-//	identity.N   who this is: UUID, its key, and the id that the MDS gave it; identity-copy.N is the same
+//	identity.N   the server's UUID, its key, and the id that the MDS gave it; identity-copy.N is the same
 //	life.N       its last starts, so that the MDS knows a directory that went back in time;
 //	             life-copy.N is the same
 //	servers.N    address book of the cluster, so that a restart needs no MDS
-//	metadata.N   how far the metadata of the cluster had come, so that an MDS notices an old copy
+//	metadata.N   the newest known position of the cluster's metadata, so that an MDS notices an old copy
 //	metadata.db  a copy of those metadata, for the loss of all MDS (package keeper)
 //	lock         held while a process uses the directory
 //	probe        what the watchdog writes
@@ -22,11 +22,10 @@
 //
 // # Life
 //
-// Open opens the directory and the listeners, Start serves. A new chunkserver first gets its id
-// from the MDS; later it starts without the MDS, with the address book that it has stored. It
-// reports to the MDS once a second and whenever a leadership changes, and carries out the
-// instructions in the answers (instructions.go). Drain transfers all leaderships and closes;
-// Close only closes.
+// Open opens the directory and the listeners, Start serves. A new chunkserver first gets its id from the MDS; later it
+// starts without the MDS, with the address book that it has stored. It reports to the MDS once a second and whenever a
+// leadership changes, and carries out the instructions in the answers (instructions.go). Drain transfers all
+// leaderships and closes; Close only closes.
 //
 // # Parts
 //
@@ -39,10 +38,10 @@
 //	replicaManager  opens, creates and removes replicas                manager.go, removal.go, pasts.go
 //	spaceGuard      refuses changes while disks are full               full.go, majority.go
 //	watchdog        notices a hung or slow disk                        watchdog.go, comparison.go
-//	steering        tells leaders how their server is                  steering.go, drain.go
+//	steering        reports server health to leaders                   steering.go, drain.go
 //	snapshotter     takes raft snapshots                               snapshots.go
 //	scrubber        schedules scrubs                                   scrub.go
-//	clusterVersion  says which features may be used                    version.go, compat.go
+//	clusterVersion  says which features may be used                    version.go
 //
 // # Block IO
 //
@@ -56,10 +55,9 @@
 //
 //   - The log or the disk hangs, or writes fail: the server transfers its leaderships, and leads
 //     again when the disk has been healthy for a while (watchdog.go, steering.go).
-//   - The raft log or a replica has failed for good: Options.Fatal is called, and the process
-//     should end.
-//   - The disk is nearly full: changes fail with backend.ErrNoSpace until there is space
-//     (full.go). So they do if no majority of their copyset has space (majority.go).
+//   - The raft log or a replica has failed permanently: Options.Fatal is called, and the process should end.
+//   - The disk is nearly full: changes fail with backend.ErrNoSpace until there is space (full.go). They also fail if
+//     no majority of their copyset has space (majority.go).
 //   - The log grows: copysets take raft snapshots (snapshots.go).
 //   - A replica is damaged, or older than what it had acknowledged (life.go): it neither votes nor
 //     serves. The MDS has it rebuilt from the others.

@@ -42,9 +42,9 @@ func (s *Server) Drain(ctx context.Context) error {
 	return errors.Join(err, s.Close())
 }
 
-// transferAll transfers leaderships until this server leads nothing: it may get one while it
-// transfers another. It gives up on a copyset that comes back too often. Otherwise servers that
-// stop together would pass it round for ever.
+// transferAll transfers leaderships until this server leads nothing: it may get one while it transfers another. It
+// skips a copyset whose leadership comes back too often. Otherwise servers that stop together would pass its leadership
+// around for ever.
 func (s *steering) transferAll(ctx context.Context) error {
 	var last error
 	attempts := make(map[backend.CopysetID]int)

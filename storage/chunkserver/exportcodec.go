@@ -10,8 +10,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
-// exportCodec is gRPC's protobuf codec for one call of ExportChunk. The usual one allocates each block anew, and a rebuild
-// then keeps the garbage collector running. Here the blocks point into one buffer, and are valid until the next message.
+// exportCodec is gRPC's protobuf codec for one call of ExportChunk. The usual one allocates memory for each block, and
+// a rebuild then keeps the garbage collector running. Here the blocks point into one buffer, and are valid until the
+// next message.
 type exportCodec struct {
 	buf    []byte
 	blocks [exportBlocks]pb.ExportChunkReply_Block

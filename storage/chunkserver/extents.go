@@ -9,7 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
-// An answer describes no further chunk after surveyTime, or when fragmented chunks have added surveyRuns runs.
+// A reply to GetExtents takes no further chunks after surveyTime, or once fragmented chunks have added surveyRuns runs.
 const (
 	surveyTime = 200 * time.Millisecond
 	surveyRuns = 16 << 10

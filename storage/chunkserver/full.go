@@ -25,12 +25,13 @@ const (
 	// A full disk stays a trouble for fullLingers, which is longer than gateways and the MDS remember that requests
 	// have waited. Otherwise the status would show the wait without its cause.
 	fullLingers = 6 * time.Second
-	// retryGap bounds the time between two tries of a replica that waits for space: it asks its leader meanwhile.
+	// retryGap bounds the time between two tries of a replica that waits for space. It is long, because the replica
+	// asks its leader in between.
 	retryGap = 30 * time.Second
 
 	// minReserve is the least free space for the log, which every change needs.
 	minReserve = 1 << 30
-	// reservePart of the disk is reserved.
+	// reservePart is the share of the disk that is reserved by default.
 	reservePart = 1 - backend.NoChanges
 )
 
@@ -88,7 +89,8 @@ func (g *spaceGuard) reserve(total int64) int64 {
 // runSpaceGuard checks the free space regularly.
 func (g *spaceGuard) runSpaceGuard() { g.repeat(spaceEvery, g.checkSpace) }
 
-// runUsage adds up the used space regularly. That takes long on a large disk, which may fill meanwhile.
+// runUsage adds up the used space regularly. It has its own goroutine, because it takes long on a large disk, and
+// checkSpace must keep running meanwhile.
 func (g *spaceGuard) runUsage() {
 	g.checkSpace() // used space without any free would be reported as a full disk
 	g.repeat(usageEvery, g.sumUsage)
@@ -161,7 +163,8 @@ func (g *spaceGuard) someReplicaWaits() bool {
 	return false
 }
 
-// freeAhead has the replicas delete what their leaders have deleted, if the log has no space to learn of it.
+// freeAhead makes the replicas delete what their leaders have deleted, if the log has no space for the entries that say
+// so.
 func (g *spaceGuard) freeAhead() {
 	var leaders map[backend.CopysetID]backend.ServerID
 	if g.full.Load() && g.raftLog.Stalled() > g.opts.StallLimit {

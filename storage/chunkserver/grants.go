@@ -12,8 +12,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
-// grants are those that a client has shown on its stream. Every operation raises the fence of its volume to
-// its epoch, so none may reach a replica without a grant. Only the stream's receiver uses them.
+// grants has the grants that a client has presented on its stream. Every operation raises the fence of its volume to
+// its epoch, so no operation may reach a replica without a grant. Only the stream's receiver uses them.
 type grants struct {
 	verify pb.VerifyFunc // nil if none are needed
 	holder backend.Peer

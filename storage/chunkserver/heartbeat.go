@@ -36,7 +36,8 @@ type reporter struct {
 	// incarnation, process and reports are the numbers in statuses and reports.
 	incarnation, process uint64
 	reports              atomic.Uint64
-	// mdsAway is since when no MDS takes reports, in Unix nanoseconds, 0 if one does.
+	// mdsAway is the time since which no MDS has accepted a report, in Unix nanoseconds, or 0 if the last report
+	// succeeded.
 	mdsAway atomic.Int64
 	// bookMark is backend.Instructions.Book of the last answer. Only the goroutine that reports uses it.
 	bookMark uint64
@@ -95,8 +96,8 @@ func (s *reporter) reportOnce() error {
 	return nil
 }
 
-// compareLogs reports to the MDS where the logs end, before any replica may vote: a machine that was
-// set back as a whole has no other sign of it. Without an MDS the server starts all the same.
+// compareLogs reports to the MDS where the logs end, before any replica may vote. That is the only way to detect a
+// machine that was rolled back as a whole. If no MDS answers, the server starts anyway.
 func (s *reporter) compareLogs(ctx context.Context) error {
 	ids, err := s.copysetsHere()
 	if err != nil {

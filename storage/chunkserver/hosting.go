@@ -13,12 +13,13 @@ import (
 
 // hosting knows all replicas of the server, damaged ones included.
 type hosting struct {
+	// mu guards the fields below.
 	mu sync.Mutex
-	// all has the reason why a replica does not serve, nil for one that does.
+	// all has every replica, with the reason why it does not serve, or nil if it does.
 	all map[backend.CopysetID]error
 	// links are the raft links of those that serve.
 	links map[backend.CopysetID]*raftnet.Group
-	// left are the chunks of those that were closed: their files do not say whose they are.
+	// left has the chunks of the replicas that were closed for removal, because a chunk file does not name its copyset.
 	left map[backend.CopysetID][]backend.ChunkID
 	// busy are the copysets that a task is working on.
 	busy map[backend.CopysetID]bool

@@ -28,9 +28,9 @@ type executor struct {
 	next int
 }
 
-// startTasks carries the instructions of the MDS out in the background, one task at a time for
-// each copyset. What does not fit now comes first at the next heartbeat, which brings all
-// instructions again. sent is when the heartbeat was sent that they answer.
+// startTasks carries the instructions of the MDS out in the background, one task at a time for each copyset. Every
+// answer to a heartbeat repeats all instructions, and those that find no free slot now come first next time. sent is
+// when the heartbeat was sent.
 func (e *executor) startTasks(in backend.Instructions, sent time.Time) {
 	var wipeUntil time.Time
 	if in.WipeWithin > 0 {

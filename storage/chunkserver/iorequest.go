@@ -13,16 +13,17 @@ import (
 
 // request is one operation of a client, from its frame to its reply.
 type request struct {
+	// op and id come from the OP frame.
 	op backend.Op
 	st *ioStream
 	id uint64
-	// reply ends with the frame for the reply to a read: room for the header, then op.Data.
+	// reply is the buffer for the reply to a read. It ends with the frame: room for the header, then op.Data.
 	reply *[]byte
-	// huge: reply is from package hugepage, not from pb.Pool.
+	// huge says that reply is from package hugepage, not from pb.Pool.
 	huge bool
 	// head is the frame for all other replies.
 	head [pb.ReplySize]byte
-	// began is when it came, zero if it is not timed.
+	// began is when the request arrived, or zero if it is not timed.
 	began time.Time
 	// admitted is the payload that was counted by admission, -1 if the operation was not admitted.
 	admitted int64
@@ -77,12 +78,12 @@ func (st *ioStream) startOp(frame []byte) error {
 	} else if r.op.Kind != backend.OpRead || !r.try(target) {
 		target.Submit(&r.op)
 	}
-	// r may be in use for another request now. The replica has copied the payload of a change, or keeps its
-	// buffer of package bulk.
+	// r must not be used from here on: it may already be recycled for another request. The frame may be reused too,
+	// because the replica has copied the payload of a change, or keeps its buffer of package bulk.
 	return nil
 }
 
-// hugeFrom is the size from which the store may read directly, which is faster into huge pages.
+// hugeFrom is the size from which the store may read with direct IO, which is faster into huge pages.
 const hugeFrom = 256 << 10
 
 func (r *request) makeReply(size int64) {
@@ -121,7 +122,8 @@ func (r *request) fail(err *error) {
 	r.OpDone(&r.op)
 }
 
-// try serves a read if that needs no waiting. The receiver sends the reply later, with others.
+// try serves a read if that needs no waiting. The stream's receiving goroutine sends the reply later, together with
+// others.
 func (r *request) try(target replica) bool {
 	if !target.Try(&r.op) {
 		return false
@@ -199,7 +201,7 @@ func (r *request) frame() []byte {
 	text := ""
 	switch reply.Status {
 	case pb.StatusOK:
-		if r.op.Kind == backend.OpRead { // cancelled: nobody wants the data
+		if r.op.Kind == backend.OpRead { // cancelled: the client no longer wants the data
 			reply.Status = pb.StatusOutcomeUnknown
 		}
 	case pb.StatusNotLeader:

@@ -28,11 +28,11 @@ type ioService struct {
 	verify      pb.VerifyFunc
 	log         *slog.Logger
 
-	// greeting counts the streams that have sent no HELLO yet, and the other two those that have.
+	// greeting counts the streams that have sent no HELLO yet. streams and sideStreams count those that have.
 	greeting, streams, sideStreams atomic.Int64
 	// running are the goroutines of the streams, except gRPC's.
 	running sync.WaitGroup
-	// requests are those that are not complete.
+	// requests counts the requests that are not complete.
 	requests sync.WaitGroup
 }
 

@@ -20,7 +20,8 @@ const (
 	// nothing is read from it: a client that does not read its replies delays only itself.
 	unsentReplies = 4096
 	unsentBytes   = 16 << 20
-	// inlineBytes of replies are sent without the sender. The receiver collects half as many.
+	// inlineBytes is the most bytes of replies that are sent without waking the sender. The receiver flushes the
+	// replies that it has collected at half that size.
 	inlineBytes = 256 << 10
 	// maxUpdates bounds the updates that wait on a stream.
 	maxUpdates = pb.MaxRoutes
@@ -32,9 +33,9 @@ const (
 //
 //	receive → replica → OpDone (any goroutine) → out → send
 //
-// Waking the sender costs more than a small write. So the receiver sends the replies to reads that it
-// has served itself, and OpDone the reply to the only request. Only the receiver waits for the client, and
-// only with a large reply.
+// Each stream has two goroutines, the receiver and the sender. Waking the sender costs more than a small write. So the
+// receiver itself sends the replies to the reads that it has served, and OpDone sends the reply if no other request is
+// active. OpDone never blocks on the client, and the receiver only for a large reply.
 type ioStream struct {
 	*ioService
 	stream pb.Stream
@@ -50,8 +51,10 @@ type ioStream struct {
 	active request
 	// updates are the copysets whose new leader the client does not know yet.
 	updates map[backend.CopysetID]struct{}
-	// sending: a goroutine is in sendLocked. begun: it has left something for the sender.
+	// sending says that a goroutine is in sendLocked. begun says that a non-blocking send has left a remainder for the
+	// sender.
 	sending, begun bool
+	// ended says that serve has returned, so that replies are dropped.
 	ended          bool
 
 	// replies and frames belong to the goroutine that is sending.
@@ -62,15 +65,15 @@ type ioStream struct {
 	wake, room chan struct{}
 }
 
-// serve returns when the client is gone, or with the reason for which it is refused. The caller must
-// then end the stream, for which the sender may wait.
+// serve returns when the client is gone, or with the reason for which it is refused. The caller must then close the
+// connection, because the sender may be blocked on it.
 func (st *ioStream) serve(ctx context.Context) error {
 	hello, err := st.receiveHello()
 	if err != nil {
 		return err
 	}
 	open, limit := &st.streams, st.maxStreams
-	if hello.Side { // With a limit of their own, they never keep a client out.
+	if hello.Side { // Side streams have their own limit, so they never keep a client out.
 		open, limit = &st.sideStreams, limit/4
 	}
 	if err := countWithin(open, limit); err != nil {
@@ -116,7 +119,8 @@ func (st *ioStream) shakeHands(hello pb.Hello) error {
 	return nil
 }
 
-// receiveHello has a time limit. After that, its goroutine goes on until the stream ends.
+// receiveHello waits up to helloTimeout for the HELLO frame. After a timeout, its goroutine stays blocked until the
+// stream ends.
 func (st *ioStream) receiveHello() (pb.Hello, error) {
 	if err := countWithin(&st.greeting, st.maxStreams); err != nil {
 		return pb.Hello{}, err
@@ -210,17 +214,17 @@ func (st *ioStream) queueUpdate(id backend.CopysetID) {
 
 func (st *ioStream) wakeLocked() {
 	if st.sending {
-		return // whoever is sending checks again afterwards
+		return // the goroutine that is sending checks again afterwards
 	}
 	waits.Wake(st.wake)
 }
 
-// pendingLocked says whether there is something to send, and nobody does.
+// pendingLocked says whether there is something to send, and no goroutine is sending.
 func (st *ioStream) pendingLocked() bool {
 	return !st.sending && !st.ended && (len(st.out) > 0 || len(st.updates) > 0 || st.begun)
 }
 
-// flushLocked sends the replies without waiting, or has the sender do it.
+// flushLocked sends the replies without waiting, or wakes the sender if that is not possible.
 func (st *ioStream) flushLocked() {
 	if st.pendingLocked() && !st.begun && len(st.updates) == 0 && st.unsent <= inlineBytes {
 		st.sendLocked(false)
@@ -253,7 +257,7 @@ func (st *ioStream) sendLocked(wait bool) {
 	}
 	st.mu.Unlock()
 
-	// Updates first: they make the client resend what is refused here.
+	// Send updates first, so that the client knows the new leader when it resends the operations that are refused here.
 	st.frames = st.frames[:0]
 	if changed != nil {
 		st.frames = append(st.frames, pb.AppendRoute(nil, st.leaders.routes(changed, nil)))
@@ -279,7 +283,7 @@ func (st *ioStream) sendLocked(wait bool) {
 	waits.Wake(st.room)
 }
 
-// idle says that nobody is sending. Once serve has returned, that stays so.
+// idle says that no goroutine is sending. Once serve has returned, that stays so.
 func (st *ioStream) idle() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// latencySample: one of so many operations is timed.
+// latencySample is the sampling interval: one in so many operations is timed.
 const latencySample = 4
 
 const latencyClasses = 160
@@ -31,14 +31,14 @@ func (l *latencies) end(began time.Time) {
 	}
 }
 
-// latencyClass: four classes double the latency.
+// latencyClass returns the histogram bucket of a latency. There are four buckets for each doubling.
 func latencyClass(d time.Duration) int {
 	n := uint64(max(d, 4))
 	octave := bits.Len64(n) - 3
 	return min(4*octave+int(n>>octave&3), latencyClasses-1)
 }
 
-// latencyOf is where a class ends.
+// latencyOf returns the upper bound of a bucket.
 func latencyOf(class int) time.Duration {
 	return time.Duration(5+class%4) << (class / 4)
 }
@@ -51,10 +51,10 @@ func (l *latencies) take() (h histogram) {
 	return h
 }
 
-// histogram has counts that lose their weight over time.
+// histogram has a count for each latency class. The counts can decay: see add.
 type histogram [latencyClasses]float64
 
-// add adds the counts of another one, after its own have kept a part of their weight.
+// add multiplies the counts by keep, and then adds those of more.
 func (h *histogram) add(more *histogram, keep float64) {
 	for i := range h {
 		h[i] = keep*h[i] + more[i]

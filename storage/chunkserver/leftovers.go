@@ -8,13 +8,13 @@ import (
 
 // leftovers deletes, once after each start, the chunk files that belong to no replica.
 //
-// A file does not say whose it is. A replica knows its files from its raft snapshot and from the entries that it
+// A file does not name its copyset. A replica knows its files from its raft snapshot and from the entries that it
 // applies again. It never learns of the others if it installs a raft snapshot first, if an installation was
 // interrupted, or if it is removed before it has applied its log. Only the goroutine that reports uses this type.
 type leftovers struct {
 	*core
 	space *spaceGuard
-	// started: the sweep is running or done.
+	// started says that the sweep is running or done.
 	started bool
 	// replayed has the entry that each replica must have applied.
 	replayed map[backend.CopysetID]uint64
@@ -57,8 +57,8 @@ func (l *leftovers) hasReplayed(id backend.CopysetID, st backend.ReplicaStatus, 
 	return st.State == backend.ReplicaOK && st.Leader != 0 && st.Applied >= last && slices.Contains(st.Voters, self)
 }
 
-// sweep deletes the files that none of the replicas has. A replica uses a file before it relies on it, and the
-// store keeps each file that was used. So the replicas need not stand still.
+// sweep deletes the files that none of the replicas has. A replica uses a file before it relies on it, and the store
+// keeps each file that was used since the start. So the replicas need not pause.
 func (l *leftovers) sweep(replicas []replica) {
 	claimed := map[backend.ChunkID]bool{}
 	for _, r := range replicas {

@@ -16,10 +16,10 @@ const (
 	// keptStarts is how many starts the record has. An MDS that knows none of them is older than
 	// the directory.
 	keptStarts = 64
-	// busyLimit is how long another chunkserver may be alive under this one's identity. One that was
-	// killed counts as alive for some seconds.
+	// busyLimit is how long the server waits while the MDS says that another process is alive under its identity. A
+	// process that was killed counts as alive for some seconds.
 	busyLimit = 15 * time.Second
-	// oldName is an empty file in the directory of a replica that has less than it had acknowledged.
+	// oldName is an empty file that marks a replica as outdated: it may lack entries that it had acknowledged.
 	oldName = "outdated"
 )
 
@@ -33,12 +33,14 @@ type lifeRecord struct {
 	Cluster string   `json:"cluster,omitempty"`
 	Number  uint64   `json:"number"`
 	Starts  []uint64 `json:"starts"`
-	// Place is that of this very file. If it has another one, somebody has copied it.
+	// Place identifies the record's own file on the disk (disk.Placer). If the file's identity differs at a start, the
+	// directory was copied or restored.
 	Place string `json:"place,omitempty"`
-	// Ended: the chunkserver has ended in good order, and nothing has changed since. A copy without it
-	// was made while the chunkserver ran, so it may be of any age.
+	// Ended says that the chunkserver has shut down cleanly, and nothing has changed since. A copy without it was made
+	// while the chunkserver ran, so it may be of any age.
 	Ended bool `json:"ended,omitempty"`
-	// AsIs: the replicas of an older directory are marked, so the MDS may take it.
+	// AsIs tells the MDS to accept this directory although it is older. Its replicas are marked as outdated, or the
+	// operator has set Options.AcceptOlder.
 	AsIs bool `json:"as_is,omitempty"`
 }
 
@@ -49,8 +51,8 @@ func place(fsys disk.FS, path string) (string, error) {
 	return "", nil
 }
 
-// loadLife reads the record. moved says that the directory is not where its last start was, so only
-// the MDS can tell whether it may serve.
+// loadLife reads the record of starts. moved says that the directory was copied or restored since its last start, so
+// only the MDS can tell whether it may serve.
 func (d *dataDir) loadLife() (moved bool, err error) {
 	names, err := d.fs.ReadDir(d.path)
 	if err != nil {
@@ -103,9 +105,9 @@ func (d *dataDir) saveLife(settled bool) error {
 	return nil
 }
 
-// beginLife records this start, and registers before anything is served: the MDS gives a new
-// chunkserver its id, and says whether the directory has lost a part of its past. Only a directory
-// that is where it was may serve without an answer.
+// beginLife records this start, and registers before anything is served: the MDS gives a new chunkserver its id, and
+// says whether the directory has gone back in time. Only a directory that was not copied or restored may serve without
+// an answer.
 func (r *registrar) beginLife(ctx context.Context) (registered bool, err error) {
 	moved, err := r.dir.loadLife()
 	if err != nil {
@@ -131,7 +133,7 @@ func (r *registrar) beginLife(ctx context.Context) (registered bool, err error) 
 	l.Ended = l.Ended && moved
 	if err := r.dir.saveLife(!moved); errors.Is(err, backend.ErrNoSpace) {
 		r.log.Warn("this start is not recorded, as the disk is full", "err", err)
-		*l = before // to the MDS, it is the one before
+		*l = before // the MDS sees this start as the previous one
 	} else if err != nil {
 		return false, err
 	}
@@ -155,7 +157,7 @@ func (r *registrar) settle() error {
 	return err
 }
 
-// endLife notes that the chunkserver has ended in good order.
+// endLife notes that the chunkserver has shut down cleanly.
 func (r *registrar) endLife() error {
 	if r.dir == nil || !r.dir.settled {
 		return nil
@@ -167,7 +169,7 @@ func (r *registrar) endLife() error {
 	return nil
 }
 
-// acceptOlder takes back what setOutdated has done.
+// acceptOlder removes the marks that setOutdated has made.
 func (r *registrar) acceptOlder() error {
 	ids, err := r.copysetsHere()
 	if err != nil {

@@ -11,7 +11,8 @@ import (
 // loadMemory is the time over which the load of a copyset is averaged.
 const loadMemory = time.Minute
 
-// loads are how many operations of clients each copyset has in a second. The MDS spreads the leaderships by it.
+// loads has a moving average of the client operations per second of each copyset. The MDS uses it to balance the
+// leaderships.
 type loads struct {
 	mu        sync.Mutex // guards the fields below
 	at        time.Time
@@ -19,7 +20,7 @@ type loads struct {
 	perSecond map[backend.CopysetID]float64
 }
 
-// update takes how many operations there were since the start.
+// update takes each copyset's total number of operations so far.
 func (l *loads) update(now time.Time, operations map[backend.CopysetID]int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

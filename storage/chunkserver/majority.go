@@ -9,12 +9,12 @@ import (
 	"github.com/opencurve/curve-nbd/storage/copyset"
 )
 
-// majorityEvery is the time between two questions to the followers whether they have space.
+// majorityEvery is the time between two checks whether the followers have space.
 const majorityEvery = 500 * time.Millisecond
 
-// runMajorityGuard finds the copysets that are led here and depend on a full follower. They refuse
-// changes as if this disk were full. A follower stores what it is sent: once its reserve is used up, no
-// majority could agree on anything, not even on freeing space or on moving a replica.
+// runMajorityGuard finds the copysets that are led here and depend on a full follower. They refuse changes as if this
+// disk were full. Otherwise the follower would go on storing entries until its reserve is used up. The copyset could
+// then commit nothing, not even an entry that frees space or moves a replica.
 func (g *spaceGuard) runMajorityGuard() {
 	refuses := false
 	var stalled map[backend.CopysetID]int
@@ -42,7 +42,8 @@ func (g *spaceGuard) findWithoutSpace() map[backend.CopysetID]bool {
 	return cramped
 }
 
-// lacksSpace says whether no majority has space. Silence alone neither begins nor ends that.
+// lacksSpace says whether no majority has space. was is the previous result. A voter that does not answer changes the
+// result in neither direction.
 func lacksSpace(voters []backend.ServerID, known map[backend.ServerID]condition, was bool) bool {
 	roomy, full := 0, was
 	for _, id := range voters {
@@ -56,14 +57,16 @@ func lacksSpace(voters []backend.ServerID, known map[backend.ServerID]condition,
 }
 
 const (
-	// stalledLooks is how often in a row a copyset must stand still before full disks are blamed.
+	// stalledLooks is in how many consecutive checks a copyset must be stalled before the voters are asked for their
+	// free space.
 	stalledLooks = 3
 	// leastForLog is the free space without which the log cannot make a segment.
 	leastForLog = 64 << 20
 )
 
-// checkLogs finds the copysets that stand still because a full server has used up its reserve while it was not
-// needed, and now is. It takes and returns for how many looks each one has stood still.
+// checkLogs finds the copysets that cannot commit for lack of log space, and calls their LogFull. That happens when a
+// server has filled its disk while two other replicas formed the quorum, and one of those then fails. before and the
+// result have the number of consecutive checks in which each copyset was stalled.
 func (g *spaceGuard) checkLogs(before map[backend.CopysetID]int) map[backend.CopysetID]int {
 	stalled := map[backend.CopysetID]int{}
 	suspects := map[backend.CopysetID]*copyset.Replica{}
@@ -93,8 +96,8 @@ func (g *spaceGuard) checkLogs(before map[backend.CopysetID]int) map[backend.Cop
 	return stalled
 }
 
-// lacksLogSpace says whether a majority is there, but not without a server that has no space left.
-// Silence alone does not end that: a change that is let through would hang.
+// lacksLogSpace says whether a majority answers, but only by counting a server that has no space left. was is the
+// previous result. Voters that fall silent do not end the condition, because a change that is let through would hang.
 func lacksLogSpace(voters []backend.ServerID, known map[backend.ServerID]condition, was bool) bool {
 	there, able := 0, 0
 	for _, id := range voters {

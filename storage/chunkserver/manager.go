@@ -21,9 +21,9 @@ type hostedRecord struct {
 	Copyset backend.CopysetID `json:"copyset"`
 	// Founders is the group's first configuration, until the replica's log has it.
 	Founders []backend.ServerID `json:"found,omitempty"`
-	// Removing: the replica is being removed, which a crash has interrupted.
+	// Removing says that the removal of the replica has begun. A start that finds it finishes the removal.
 	Removing bool `json:"removing,omitempty"`
-	// Chunks go with it. Their files do not say whose they are.
+	// Chunks are the chunks to delete with it, because a chunk file does not name its copyset.
 	Chunks []backend.ChunkID `json:"chunks,omitempty"`
 }
 
@@ -171,7 +171,7 @@ func (m *replicaManager) goOnAlone(id backend.CopysetID) error {
 		m.markDamaged(id, err)
 		return err
 	}
-	m.trouble.End("replica " + id.String()) // that the others had less
+	m.trouble.End("replica " + id.String()) // the problem was that the others lacked its entries
 	return nil
 }
 
@@ -209,9 +209,9 @@ func (m *replicaManager) create(id backend.CopysetID, found []backend.ServerID) 
 		return err
 	}
 	m.log.Info("new replica", "copyset", uint32(id), "founding", found)
-	err := m.host(rec, past{led: true}) // or will be
+	err := m.host(rec, past{led: true}) // the group has a leader, or will get one
 	if errors.Is(err, backend.ErrChecksum) {
-		// The log is left of a replica that has lost its directory. Another try would find the same.
+		// The log is left over from a replica that has lost its directory. Another try would find the same.
 		m.markDamaged(id, err)
 		return nil
 	}
@@ -245,9 +245,9 @@ func (m *replicaManager) leaderChanged(id backend.CopysetID, leader backend.Serv
 	}
 }
 
-// replicaFailed is copyset.Options.Failed. If the disk has failed, the process ends, because another
-// start may help. Anything else concerns this replica only. If its log is damaged, it is made again from
-// the others; a replica that cannot apply an entry still votes.
+// replicaFailed is copyset.Options.Failed. If the disk has failed, the process ends, because another start may help.
+// Anything else concerns this replica only. If its log is damaged, it is rebuilt from the others; a replica that cannot
+// apply an entry still votes.
 func (m *replicaManager) replicaFailed(id backend.CopysetID, err error) {
 	m.trouble.Report("replica "+id.String(), ownProblem(problem.ReplicaFailed, "%v has failed: %v", id, err))
 	switch {

@@ -9,13 +9,15 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// metadataSeen remembers how far the metadata of the cluster had come. An MDS that starts with less
-// finds out by it that somebody gave it an old copy. It is stored, as both may have been down.
+// metadataSeen remembers the newest position of the cluster's metadata that an MDS has reported. An MDS that starts
+// with an older position learns from this that it was restored from an old copy. The position is stored, because the
+// MDS and this server may have been down at the same time.
 type metadataSeen struct {
 	*core
+	// mu guards far and at.
 	mu  sync.Mutex
 	far backend.Progress
-	// at is when an MDS said so last.
+	// at is when an MDS last reported far.
 	at time.Time
 	// changed has a token while far may be newer than what is stored.
 	changed chan struct{}
@@ -46,7 +48,8 @@ func (m *metadataSeen) load() error {
 	return nil
 }
 
-// see notes what an MDS has said, unless it is behind. It says whether another history has begun.
+// see records the position that an MDS has reported, unless it is older than the known one. It says whether another
+// history has begun.
 func (m *metadataSeen) see(p backend.Progress) (anew bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -74,7 +77,7 @@ func (m *metadataSeen) newest() backend.Progress {
 	return m.far
 }
 
-// run stores what see notes. Reports do not wait for it: the disk may hang.
+// run stores the position whenever it changes. Reports do not wait for it: the disk may hang.
 func (m *metadataSeen) run() {
 	for {
 		select {

@@ -31,8 +31,8 @@ const (
 type Options struct {
 	// Topology is the MDS.
 	Topology backend.Topology
-	// Metadata is the MDS again, of whose metadata the server keeps a copy. Nil for no copy, as for
-	// file systems in memory.
+	// Metadata is the MDS as the source of the copy of its metadata that the server keeps. If it is nil, as for file
+	// systems in memory, no copy is kept.
 	Metadata keeper.MDS
 	// Cluster is the name of the cluster, or "". It is written into a new data directory. An
 	// existing data directory, and every client that gives a name, must have the same.
@@ -89,7 +89,8 @@ type Options struct {
 
 	// Verify checks the grants of gateways. If it is nil, they need none.
 	Verify pb.VerifyFunc
-	// Prove gets the key of the data directory from Open, for the links to show. nil without TLS.
+	// Prove is called by Open with the key of the data directory, which the server's connections then use to prove its
+	// identity. It is nil without TLS.
 	Prove func(ed25519.PrivateKey)
 
 	// NoLock does not lock the directory. Tests use it for file systems in memory.

@@ -13,41 +13,47 @@ import (
 )
 
 const (
-	// repairRate is kept for lost replicas, whatever clients do: until they are made again, the next fault may
-	// lose data.
+	// repairRate, in bytes a second, is the least rate for rebuilding lost replicas, whatever clients do. Until they
+	// are rebuilt, the next fault may lose data.
 	repairRate = 20 << 20
-	// firstRepairRate is what a repair begins with.
+	// firstRepairRate is the rate at which a rebuild begins.
 	firstRepairRate = 100 << 20
-	// minRebalanceRate is what is left for copies that nobody needs. They begin with it.
+	// minRebalanceRate is the first and the least rate of copies that only rebalance the cluster.
 	minRebalanceRate = 1 << 20
 	// startFactor is how much faster copies become in each of their first seconds.
 	startFactor = 1.5
 	// paceBurst is the largest piece that is copied at once. A client's request may wait for one.
 	paceBurst = exportBlocks * copyset.BlockBytes
-	// paceEvery is the time between two looks at the clients.
+	// paceEvery is the time between two adjustments of the rates.
 	paceEvery = time.Second
-	// enoughSamples of latencies tell something about one in a hundred.
+	// enoughSamples is the number of latencies from which a 99th percentile is meaningful.
 	enoughSamples = 100
-	// slowerBy is how many times as long clients may wait as they did without copies.
+	// slowerBy is the factor by which copies may raise the clients' 99th percentile.
 	slowerBy = 1.3
-	// noticeable is the latency below which nobody minds.
+	// noticeable is the 99th percentile below which copies never count as slowing clients down.
 	noticeable = 2 * time.Millisecond
 	// rebuildLatencyTarget is how long one request in a hundred may take while lost replicas are rebuilt.
 	rebuildLatencyTarget = 50 * time.Millisecond
 )
 
-// pace decides how fast replicas are copied from and to this server. It watches how long clients wait. While they
-// do not wait longer than they did without copies, copies become faster; else slower at once. A server that sends and
-// one that receives each have their own pace, and the slower one counts. Lost replicas may delay clients more: up to a
-// p99 of bearable.
+// pace decides how fast replicas are copied from and to this server.
+//
+// A copy at full speed hurts clients, and a slow one prolongs the time with too few replicas. So pace watches the
+// clients' 99th percentile latency. The rate grows while that stays near its value without copies, and is halved
+// otherwise (governor). The rebuild of lost replicas is more urgent, and may raise it up to rebuildLatencyTarget
+// (nextRepairRate). The sender and the receiver each have their own pace, and the slower one decides. `cluster speed`
+// can hold the rates down, or lift the limits.
 type pace struct {
 	clients latencies
-	// repair is for replicas that are missing, patient for those that only make the cluster better.
+	// repair limits the rebuild of lost replicas, and rebalancing all other copies.
 	repair, rebalancing *rate.Limiter
-	// unneeded are the copysets that have all their replicas elsewhere.
+	// unneeded has the copysets whose copies only rebalance, because they have all their replicas elsewhere.
 	unneeded atomic.Pointer[map[backend.CopysetID]bool]
+	// speed is the setting of `cluster speed`, from the MDS.
 	speed    atomic.Pointer[backend.Speed]
+	// copied counts the bytes since the last adjustment.
 	copied   atomic.Int64
+	// governor is used only by run.
 	governor governor
 }
 
@@ -56,7 +62,7 @@ func (p *pace) init() {
 	p.governor.rate = minRebalanceRate
 }
 
-// instruct takes what the MDS says.
+// instruct takes the speed, and which copies only rebalance, from the MDS's instructions.
 func (p *pace) instruct(in *backend.Instructions) {
 	unneeded := map[backend.CopysetID]bool{}
 	for i := range in.Replicas {
@@ -96,7 +102,7 @@ type copyPace struct {
 // WaitN implements copyset.Throttle.
 func (p copyPace) WaitN(ctx context.Context, bytes int) error { return p.wait(ctx, p.id, bytes) }
 
-// run looks at the clients regularly.
+// run adjusts the rates regularly.
 func (p *pace) run(ctx context.Context) {
 	for waits.Sleep(ctx, waits.UntilBeat(paceEvery)) {
 		seen := p.clients.take()
@@ -110,8 +116,8 @@ func (p *pace) run(ctx context.Context) {
 	}
 }
 
-// nextRepairRate returns the rate for lost replicas, after a second in which so many bytes were copied. Redundancy is worth
-// a delay that clients notice, so it doubles for as long as their latency is bearable.
+// nextRepairRate returns the rate for lost replicas, after a second in which so many bytes were copied. Redundancy is
+// worth a delay that clients notice, so the rate doubles while their 99th percentile stays within rebuildLatencyTarget.
 func nextRepairRate(was float64, seen *histogram, copied int64) float64 {
 	switch {
 	case seen.p99() > rebuildLatencyTarget:
@@ -131,18 +137,19 @@ type governor struct {
 	quiet, recent histogram
 	// idle counts the seconds without copies.
 	idle int
-	// noticed: clients have felt the present copies. Until then, the rate grows quickly.
+	// noticed says that the present copies have slowed clients down. Until then, the rate grows quickly.
 	noticed bool
 }
 
-// look returns how many bytes a second may be copied from now on. copied were in the last one.
+// look returns how many bytes a second may be copied from now on. seen and copied are the latencies and the copied
+// bytes of the last second.
 func (g *governor) look(seen *histogram, copied int64) float64 {
 	if copied == 0 {
 		g.idle++
 		if g.idle > 10 {
 			g.rate, g.recent, g.noticed = minRebalanceRate, histogram{}, false
 		}
-		if g.idle > 2 { // what the last copies have slowed down is over
+		if g.idle > 2 { // the last copies no longer affect the latencies
 			g.quiet.add(seen, 59.0/60)
 		}
 		return g.rate
@@ -150,10 +157,10 @@ func (g *governor) look(seen *histogram, copied int64) float64 {
 	g.idle = 0
 	g.recent.add(seen, 1)
 	switch {
-	case seen.count() == 0: // nobody is there who could notice
+	case seen.count() == 0: // there are no clients to slow down
 		g.rate = max(2*g.rate, repairRate)
 	case g.recent.count() < enoughSamples:
-		if !g.noticed { // a few clients must not keep it from ever beginning
+		if !g.noticed { // a light load must not hold the rate at its minimum
 			g.rate = max(g.rate, min(startFactor*g.rate, repairRate))
 		}
 		return g.rate
@@ -165,7 +172,8 @@ func (g *governor) look(seen *histogram, copied int64) float64 {
 		g.rate *= 1.1
 	}
 	g.recent = histogram{}
-	// What is far above the speed of the disks could not be taken back soon.
+	// Cap the rate at twice what was really copied. A rate far above the speed of the disks would need many halvings to
+	// have an effect.
 	g.rate = max(min(g.rate, max(2*float64(copied), repairRate)), minRebalanceRate)
 	return g.rate
 }

@@ -13,17 +13,17 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// past is what a starting server finds out about a replica's past.
+// past is the result of comparing a replica's history with that of its leader, at the start of the server.
 type past struct {
 	// alone is copyset.Options.Alone.
 	alone bool
-	// led: the copyset has a leader.
+	// led says that the copyset has a leader.
 	led bool
-	// ahead: that leader lacks changes that are here, though the group had agreed upon them. A majority was set
-	// back to older copies. The replica must not follow the leader: it may be the last one with what was
-	// acknowledged.
+	// ahead says that the leader lacks entries that are committed here, because a majority was restored from older
+	// copies. The replica must not follow that leader: it may have the last copy of acknowledged writes.
 	ahead bool
-	// givenUp: it lacks them because of `copyset recover`. A restored MDS may not know of that.
+	// givenUp says that the leader lacks these entries because of `copyset recover`. A restored MDS may not know of
+	// that.
 	givenUp bool
 }
 
@@ -59,15 +59,14 @@ func (m *replicaManager) comparePasts(ctx context.Context) (map[backend.CopysetI
 const (
 	// recheckEvery is how often a replica that was ahead of its leader is compared again.
 	recheckEvery = 5 * time.Second
-	// leaderlessChecks is how often in a row nobody must lead until it may stand for election itself. Whoever is
-	// left of the others is in no election then: the MDS has given them up.
+	// leaderlessChecks is how many consecutive checks must find no leader before such a replica may stand for election
+	// itself. By then the other replicas are not merely in an election: the MDS has given them up.
 	leaderlessChecks = 3
 )
 
-// recheckAhead opens replicas again that did not follow a leader which lacked their changes, once that one does
-// not lead any more.
+// recheckAhead reopens the replicas that were ahead of their leader, once that leader is gone.
 func (m *replicaManager) recheckAhead(pasts map[backend.CopysetID]past) {
-	waiting := map[backend.CopysetID]int{} // how often in a row nobody led
+	waiting := map[backend.CopysetID]int{} // consecutive checks that found no leader
 	for id, p := range pasts {
 		if p.ahead {
 			waiting[id] = 0
@@ -82,7 +81,7 @@ func (m *replicaManager) recheckAhead(pasts map[backend.CopysetID]past) {
 			r := m.replicas.get(id)
 			switch p := now[id]; {
 			case r == nil || r.Alone():
-				delete(waiting, id) // somebody has chosen
+				delete(waiting, id) // an operator has decided which history goes on
 			case p.ahead:
 				waiting[id] = 0
 			case !p.led && waiting[id]+1 < leaderlessChecks:

@@ -23,7 +23,7 @@ import (
 // peerIdle is how long an unused connection to another chunkserver is kept.
 const peerIdle = time.Minute
 
-// exportWindow is how much of a chunk may be on its way.
+// exportWindow is the flow-control window of an export, in bytes.
 const exportWindow = 2 << 20
 
 // peerRedial finds a peer again within a second of its return, or five if packets were dropped. Calls fail at once
@@ -38,7 +38,7 @@ type peers struct {
 	scale timing.Scale
 	// address returns a chunkserver's address from the address book, "" if it is unknown.
 	address func(backend.ServerID) string
-	// uuid returns what it has to prove.
+	// uuid returns the identity that a chunkserver must prove.
 	uuid func(backend.ServerID) string
 	// dial makes the connections; nil for gRPC's own.
 	dial func(ctx context.Context, address string) (net.Conn, error)

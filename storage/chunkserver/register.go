@@ -22,9 +22,10 @@ type registrar struct {
 	// twinSince is when the MDS first said that another server is alive under this identity. Only the
 	// goroutine that reports uses it.
 	twinSince time.Time
-	// refused: a peer has said so, and the MDS was not asked since.
+	// refused says that a peer has reported another process under this identity, and that the server has not registered
+	// since.
 	refused atomic.Bool
-	// registered: the MDS knows this start. Only the goroutine that reports uses it, once it runs.
+	// registered says that the MDS knows this start. Only the goroutine that reports uses it, once it runs.
 	registered bool
 }
 
@@ -101,9 +102,9 @@ func (r *registrar) register(ctx context.Context) error {
 	return r.dir.setIdentity(id)
 }
 
-// registerFirst registers before the server serves. If it must, it repeats that until the MDS answers;
-// else it waits for one attempt. An address that is new here may count as that of another process for
-// some seconds after a crash.
+// registerFirst registers before the server serves. With must, it retries until the MDS answers; otherwise it makes one
+// attempt. If the server has a new address after a crash, the MDS may take its former process for a second one for some
+// seconds. Without must, that refusal is retried for busyLimit.
 func (r *registrar) registerFirst(ctx context.Context, must bool) (registered bool, err error) {
 	begin, said := time.Now(), ""
 	for range waits.NowAndTicks(ctx, registerRetry) {
@@ -140,7 +141,7 @@ func (r *registrar) refusedByPeer(peer backend.ServerID) {
 	}
 }
 
-// checkRefusal ends the server if it was forgotten, or if another one stays alive under its identity.
+// checkRefusal ends the server if the MDS no longer knows it, or if another process stays alive under its identity.
 func (r *registrar) checkRefusal(err error) {
 	switch {
 	case errors.Is(err, backend.ErrNotFound):

@@ -16,9 +16,11 @@ import (
 // removingName is an empty file that stands for hostedRecord.Removing where there is no space for that.
 const removingName = "removing"
 
-// remove removes a replica with its log and votes, and its chunks if chunks is set. It leaves a tombstone at at.
-// It does so only before until, unless that is zero: later, another MDS may want the replica, which
-// must not have forgotten its votes then. Once its links are closed, it cannot vote any more meanwhile.
+// remove removes a replica with its log and votes, and with its chunks if chunks is set. It leaves a tombstone with the
+// position at.
+//
+// Unless until is zero, it refuses once that time has passed: by then another MDS may want the replica, which must not
+// have forgotten its votes. The deadline is checked after the links are closed, so the replica cannot vote in between.
 func (m *replicaManager) remove(ctx context.Context, id backend.CopysetID, at backend.LogPosition, chunks bool, until time.Time) error {
 	awaitClosed := m.beginClose(id)
 	defer awaitClosed()
@@ -42,7 +44,7 @@ func (m *replicaManager) remove(ctx context.Context, id backend.CopysetID, at ba
 		return err
 	}
 	if chunks {
-		for range 2 { // it may make chunks until it is closed
+		for range 2 { // twice, because the replica may create chunks until it is closed
 			if err := m.store.Delete(ctx, 0, chunkRefs(id, m.hosts.chunksLeft(id))); err != nil {
 				return err
 			}

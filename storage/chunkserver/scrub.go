@@ -13,7 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/storage/copyset"
 )
 
-// scrubLook is the time between two looks at which replica is due.
+// scrubLook is the time between two checks whether a replica is due for a scrub.
 const scrubLook = time.Minute
 
 // scrubRecord says when each copyset was last scrubbed, in Unix seconds.
@@ -30,8 +30,8 @@ type scrubber struct {
 	chunks, damaged, repaired atomic.Int64
 }
 
-// run reads and verifies all that is stored here, one replica at a time: bits rot where nobody reads,
-// and are found when the other replicas are gone.
+// run reads and verifies all that is stored here, one replica at a time. Otherwise corruption of data that no client
+// reads might be found only when the other replicas are gone.
 func (s *scrubber) run() {
 	if s.opts.ScrubEvery < 0 {
 		return
@@ -73,7 +73,7 @@ func (r *scrubRecord) due(here []backend.CopysetID, now time.Time, every time.Du
 	return oldest
 }
 
-// scrub has a replica read and verify its chunks. It returns false if it was interrupted.
+// scrub makes a replica read and verify its chunks. It returns false if it was interrupted.
 func (s *scrubber) scrub(id backend.CopysetID, owed map[backend.CopysetID]bool) bool {
 	r := s.replicas.get(id)
 	if r == nil {
@@ -86,8 +86,8 @@ func (s *scrubber) scrub(id backend.CopysetID, owed map[backend.CopysetID]bool) 
 	return s.life.Err() == nil
 }
 
-// compareOwed has those that lead compare their chunks with those of the others: that finds what each one alone
-// takes for right.
+// compareOwed makes the owed replicas that lead compare their chunks with those of their followers. That finds wrong
+// blocks that match their checksums.
 func (s *scrubber) compareOwed(owed map[backend.CopysetID]bool) {
 	for id := range owed {
 		switch r := s.replicas.get(id); {
@@ -118,7 +118,7 @@ func (s *scrubber) paced(id backend.CopysetID, pass scrubPass) (copyset.ScrubRes
 	return result, err
 }
 
-// verify is a scrub on request: both passes at once, the second one only if the replica leads.
+// verify is a scrub on request: both passes right away, the second one only if the replica leads.
 func (s *scrubber) verify(ctx context.Context, r replica, pace func(bytes int64) error) (copyset.ScrubResult, error) {
 	result, err := r.Scrub(ctx, pace)
 	if err != nil || r.Status().Leader != s.id() {

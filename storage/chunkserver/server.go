@@ -175,9 +175,9 @@ func (s *Server) Trouble() string {
 	return describe(problems)
 }
 
-// Start serves, and returns when the server is ready. A new chunkserver waits for its id from the
-// MDS, until ctx is done, and one whose directory was copied or restored for its consent; others wait
-// a second at most. Do not call Close before Start has returned.
+// Start serves, and returns when the server is ready. A new chunkserver waits for its id from the MDS, until ctx is
+// done, and one whose directory was copied or restored waits for the MDS's consent. Others wait a second at most. Do
+// not call Close before Start has returned.
 func (s *Server) Start(ctx context.Context) error {
 	s.mu.Lock()
 	if s.started || s.closed {
@@ -266,7 +266,7 @@ func (s *Server) startService() {
 	})
 }
 
-// startKeeper has a copy of the metadata kept in the data directory, and served.
+// startKeeper starts to keep a copy of the cluster's metadata in the data directory, and to serve it.
 func (s *Server) startKeeper() {
 	if s.opts.Metadata == nil {
 		return

@@ -22,13 +22,16 @@ const (
 	ineffectiveSnapshotPause = 10 * time.Second
 	// compactTimeout bounds the raft snapshots before a stop.
 	compactTimeout = 5 * time.Second
-	// manyCopied is how many bytes of places chunks may copy home between two checks, before raft snapshots are cheaper.
+	// manyCopied is how many bytes chunks may copy out of places between two checks. They must copy a place to change
+	// it while the log still refers to it. Above this rate, it is cheaper to release the places with raft snapshots.
 	manyCopied = 2 << 20
 )
 
-// snapshotter takes raft snapshots: regularly of each copyset, at different times so that they do
-// not all sync at once; when the log is too large, of the copyset that needs its oldest part; and of the copysets
-// whose log should let go of its places (findNaming).
+// snapshotter takes raft snapshots, for three reasons:
+//
+//   - Regularly for each copyset, staggered so that they do not all sync at once.
+//   - When the log is too large, for the copyset that needs its oldest part.
+//   - When the log should release its places, for the copysets whose entries refer to them (findNaming).
 type snapshotter struct {
 	*core
 	space *spaceGuard
@@ -37,19 +40,20 @@ type snapshotter struct {
 	// the last one. Only run uses them.
 	due     map[backend.CopysetID]time.Time
 	applied map[backend.CopysetID]uint64
-	// copied is places.Pool.CopiedBytes at the last check, and naming are the copysets that are due for that reason.
+	// copied is places.Pool.CopiedBytes at the last check, and naming is the result of findNaming. Only run uses them.
 	copied int64
 	naming []backend.CopysetID
 
 	// stopping is set by compactAll.
 	stopping atomic.Bool
 
-	// mu guards running and futile. One raft snapshot is taken at a time.
+	// mu guards running and ineffective. One raft snapshot is taken at a time.
 	mu      sync.Mutex
 	running bool
-	// ineffective has when a raft snapshot was of no use: without a majority, the last entries are not applied.
+	// ineffective has, for each copyset, when its last raft snapshot freed nothing. That happens without a majority,
+	// because the last entries are then not applied.
 	ineffective map[backend.CopysetID]time.Time
-	// done gets a token when a raft snapshot has made way for the next one.
+	// done gets a token when a raft snapshot has ended and the next one may be taken at once.
 	done chan struct{}
 }
 
@@ -87,7 +91,8 @@ func (s *snapshotter) run() {
 	}
 }
 
-// takeSnapshot reports whether it has made way for that of another copyset.
+// takeSnapshot takes a raft snapshot. It reports whether the next one should follow at once, because this one has freed
+// something or has shown that this copyset cannot.
 func (s *snapshotter) takeSnapshot(id backend.CopysetID, r replica) bool {
 	begin, pinning, wasOld, applied := time.Now(), s.pinning(), s.hasOldEntries(id), r.Status().Applied
 	placed := s.raftLog.Group(id).PlacedBytes()
@@ -128,8 +133,8 @@ func (s *snapshotter) compactAll(ctx context.Context) {
 	waits.Nap(ctx, compactTimeout, done)
 }
 
-// findNaming lists the copysets whose log should let go of its places: all of them when large writes have stopped, and
-// the copysets that name many if chunks have had to copy places since the last call.
+// findNaming lists the copysets whose entries should release their places: all of them when large writes have stopped,
+// and those that hold many if chunks have had to copy places since the last call.
 func (s *snapshotter) findNaming() {
 	pool, least := s.store.Places(), int64(0)
 	switch {
@@ -170,7 +175,7 @@ func (s *snapshotter) begin() bool {
 	return true
 }
 
-// end allows the next raft snapshot, and asks for it at once if this one has made way.
+// end allows the next raft snapshot, and asks for it at once if helped is set.
 func (s *snapshotter) end(helped bool) {
 	s.mu.Lock()
 	s.running = false
@@ -220,7 +225,8 @@ func (s *snapshotter) nextSnapshot(now time.Time) (backend.CopysetID, bool) {
 		if id := s.pinning(); s.worthTrying(id, now) {
 			return id, true
 		}
-		// That one is stuck. The log moves its entries once most of the rest is not needed.
+		// The copyset that pins the oldest segment is stuck. The log moves its entries once most of the other entries
+		// are dropped.
 		for _, id := range ids {
 			if s.worthTrying(id, now) && s.hasOldEntries(id) {
 				return id, true

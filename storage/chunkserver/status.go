@@ -18,8 +18,7 @@ import (
 // briefTrouble, in bytes, is where a brief status cuts the description of trouble.
 const briefTrouble = 200
 
-// statusMessage returns the status of the server for GetServerStatus, without the replicas if it
-// shall be brief.
+// statusMessage returns the status of the server for GetServerStatus, without the replicas if brief is set.
 func (s *reporter) statusMessage(brief bool) *pb.ServerStatus {
 	used, free := s.space.usage()
 	problems, _ := s.problems()
@@ -45,7 +44,7 @@ func (s *reporter) statusMessage(brief bool) *pb.ServerStatus {
 }
 
 func (s *reporter) makeReport() backend.Report {
-	number := s.reports.Add(1) // first: nothing in the report is older than its number
+	number := s.reports.Add(1) // first, so that nothing in the report is older than its number
 	used, free := s.space.usage()
 	r := backend.Report{
 		Server: s.id(), UUID: s.dir.identity.UUID, Process: s.process, Number: number, UsedBytes: used, FreeBytes: free,
@@ -75,7 +74,8 @@ func (s *reporter) replicaStatus(id backend.CopysetID) backend.ReplicaStatus {
 	return backend.ReplicaStatus{Copyset: id, State: backend.ReplicaDamaged}
 }
 
-// ownProblem returns a problem of this server. The judge of the cluster adds its name, what it means, and what helps.
+// ownProblem returns a problem of this server. The code that judges the cluster's health adds its name, what it means,
+// and what helps.
 func ownProblem(kind problem.Kind, format string, args ...any) problem.Problem {
 	return problem.New(kind, problem.Subject{}, format, args...)
 }

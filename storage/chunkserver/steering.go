@@ -20,7 +20,7 @@ import (
 // steerEvery is the time between two reports of the server's health to the replicas that lead.
 const steerEvery = 100 * time.Millisecond
 
-// steering tells the replicas what only their server knows. Package leadership decides what follows from that.
+// steering reports the server's health to the replicas that lead. Package leadership decides what follows from it.
 type steering struct {
 	*core
 	space *spaceGuard
@@ -31,8 +31,8 @@ type steering struct {
 
 func (s *steering) steerNow() { waits.Wake(s.wake) }
 
-// mayClaim returns an error if this server should not lead. Only claims of its own need that: to is
-// whom a client wants to lead.
+// mayClaim returns an error if a client asks for this server to lead (to is its id), but it is full, unhealthy or
+// draining.
 func (s *steering) mayClaim(to backend.ServerID) error {
 	switch {
 	case to != s.id():
@@ -89,7 +89,7 @@ func (s *steering) tellLeaders(awake *timing.Awake, health leadership.Health) {
 	s.trouble.Report(troubleProgress, ownProblem(problem.WritesStuck, "%s", what))
 }
 
-// askOnce returns a function that asks a server how it is, only once for all copysets of a round.
+// askOnce returns a function that asks a server for its health, only once for all copysets of a round.
 func (s *steering) askOnce() func(backend.ServerID) leadership.Follower {
 	type question struct {
 		answered chan struct{}

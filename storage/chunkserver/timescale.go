@@ -8,7 +8,7 @@ import (
 )
 
 // scaleKeeper gives the server the time scale of its cluster. The MDS names it in every answer, but raft's times are
-// fixed while it runs, so a new one takes effect at the next start. It is stored, because the MDS may be away then.
+// fixed while raft runs, so a new scale takes effect at the next start. It is stored, because the MDS may be away then.
 type scaleKeeper struct {
 	*core
 	stored scaleRecord

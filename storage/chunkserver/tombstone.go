@@ -39,8 +39,8 @@ func (d *dataDir) putTombstone(id backend.CopysetID, p backend.LogPosition) erro
 	return d.putEmptyFile(d.copysetDir(id), tombstoneName(p))
 }
 
-// dropTombstone is for a copyset that is founded anew, as after a restore of old metadata: no log would ever
-// reach the position.
+// dropTombstone removes the tombstone of a copyset that is founded again, as after a restore of old metadata. The new
+// group's log might never reach its position.
 func (d *dataDir) dropTombstone(id backend.CopysetID) error {
 	p, err := d.readTombstone(id)
 	if err != nil || p == (backend.LogPosition{}) {

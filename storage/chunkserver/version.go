@@ -13,12 +13,12 @@ type clusterVersion struct {
 	*core
 	// known is the cluster version in the last answer of the MDS, 0 for none.
 	known atomic.Uint32
-	// placing: the directory has placesFormat, or is getting it.
+	// placing says that the directory has placesFormat, or is getting it.
 	placing atomic.Bool
 }
 
 // see takes the cluster version from an answer of the MDS. Once all chunkservers are upgraded, the directory gets the
-// format for places, which the earlier releases refuse. That is for good, and concerns no other server.
+// format for places, which the earlier releases refuse. That is permanent, and concerns no other server.
 func (v *clusterVersion) see(known uint32) {
 	v.known.Store(known)
 	if known < version.Oldest || v.placing.Swap(true) {

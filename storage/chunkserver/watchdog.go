@@ -19,7 +19,7 @@ const (
 	probeBytes = 512
 )
 
-// watchdog knows whether the disk is fit to lead. The steering loop has it check.
+// watchdog knows whether the disk is fit to lead. The steering loop calls checkDisk regularly.
 //
 //	healthy → unhealthy   a write or sync of the log, or of the probe, takes longer than
 //	                      Options.StallLimit, or the probe fails
@@ -34,7 +34,7 @@ type watchdog struct {
 	probed atomic.Int64
 	// unhealthy is set while the server should not lead.
 	unhealthy atomic.Bool
-	// slow: the disk is much slower than those of others.
+	// slow says that the disk is much slower than those of others.
 	slow atomic.Bool
 	// lastTrouble is when a check last found the disk bad. Only checkDisk uses it.
 	lastTrouble time.Time
@@ -79,7 +79,8 @@ func (d *dataDir) probe(n byte) error {
 	return disk.Error("write "+path, errors.Join(err, f.Close()))
 }
 
-// diskTrouble returns what is wrong with the disk now, the zero value for nothing, and says how long a write takes.
+// diskTrouble returns what is wrong with the disk now, the zero value for nothing, and how long the present write has
+// hung.
 func (w *watchdog) diskTrouble(d *timing.Awake) (problem.Problem, time.Duration) {
 	if t := d.Hung(w.raftLog.Stalled(), w.opts.StallLimit); t > 0 {
 		return ownProblem(problem.DiskHung, "a write to the raft log hangs for %v", t.Round(100*time.Millisecond)), t
