@@ -12,11 +12,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend/pairing"
 )
 
-// attemptTimeout bounds one attempt to attach if another may follow, so that the front end hears why it waits.
+// attemptTimeout bounds one attempt of an Attach that retries, so that Request.Again learns why it is waiting.
 const attemptTimeout = 10 * time.Second
 
-// Attach makes an attachment, and returns a handle of it. Every success needs one Release. It is for the front ends of
-// this module; other programs use Open and its variants. ErrNotFound, ErrBusy, ErrStaleEpoch, ErrClosed.
+// Attach makes an attachment and returns a handle for it, which the caller must Release. It is for the front ends of
+// this module; other programs use Open and its variants. It fails with ErrNotFound, ErrBusy, ErrStaleEpoch or
+// ErrClosed.
 func (g *Gateway) Attach(ctx context.Context, r attach.Request) (h *Handle, err error) {
 	if r.Again == nil {
 		return g.attachOnce(ctx, r)
@@ -32,7 +33,7 @@ func (g *Gateway) Attach(ctx context.Context, r attach.Request) (h *Handle, err 
 
 func (g *Gateway) attachOnce(ctx context.Context, r attach.Request) (*Handle, error) {
 	h, err := g.attachUnlessOutdated(ctx, r)
-	if r.KeepIfOutdated && errors.Is(err, attach.ErrOutdated) { // as a reader, it disturbs nobody
+	if r.KeepIfOutdated && errors.Is(err, attach.ErrOutdated) { // attach it as a reader, which disturbs no owner
 		if h, err = g.attachUnlessOutdated(ctx, attach.Request{Volume: r.Volume, Granted: r.Granted, Policy: attach.Reader, Kind: r.Kind, Client: r.Client}); err == nil {
 			_ = h.attachment.outdate(ctx)
 		}
@@ -100,7 +101,7 @@ func (g *Gateway) attachUnlessOutdated(ctx context.Context, r attach.Request) (*
 	return newHandle(a), nil
 }
 
-// adapt returns the policy of a request as this gateway and its backend can carry it out.
+// adapt returns the request's policy, adjusted to what this gateway and its backend support.
 func (g *Gateway) adapt(r attach.Request) attach.Policy {
 	p, snapshot := r.Policy, g.isSnapshot(r.Volume)
 	switch {
@@ -118,8 +119,8 @@ func (g *Gateway) adapt(r attach.Request) attach.Policy {
 	return p
 }
 
-// find looks up the volume of a request. An open export can do without an answer of the MDS, so that more clients can
-// connect to it while that is away. Only the name and the id are known then.
+// find looks up the volume of a request. If the volume is open here already, find does not need an answer from the MDS,
+// so that more clients can connect while the MDS is away. It then returns only the name and the id.
 func (g *Gateway) find(ctx context.Context, r attach.Request) (backend.VolumeInfo, error) {
 	if e := g.lookup(strings.TrimPrefix(r.Volume, "/")); e != nil && e.refusal == nil && !r.Rollback && (r.Claim == attach.AtOnce || r.Claim == attach.ByWriting) {
 		e.proveOwner(ctx)
@@ -130,7 +131,8 @@ func (g *Gateway) find(ctx context.Context, r attach.Request) (backend.VolumeInf
 	return g.meta.Volume(ctx, r.Volume)
 }
 
-// checkIdentity refuses a volume that has only got the name of the client's own, before an open fences its clients.
+// checkIdentity returns ErrReplaced if the name now leads to another volume than the client's. It runs before the open,
+// which would fence that other volume's clients.
 func (g *Gateway) checkIdentity(ctx context.Context, want attach.Identity, v backend.VolumeInfo) error {
 	if want.Volume != 0 && want.Volume != v.ID {
 		return replacedError(v.Name)
@@ -167,7 +169,8 @@ func (g *Gateway) acquire(ctx context.Context, v backend.VolumeInfo, r attach.Re
 			return fresh, fresh.open(ctx, r)
 		case !e.opened || e.closing:
 		case r.Rollback && pairing.CheckWhole(v.State) != nil && e.refusal == nil:
-			// These clients were cut off from the MDS when the rollback began. They wait for its end, so it cannot wait for theirs.
+			// The export's clients were cut off from the MDS when the rollback began, and now wait for it to end.
+			// Waiting for them to leave would deadlock, so the rollback gets a separate export.
 			fresh.aside = true
 			g.mu.Unlock()
 			continue
@@ -192,13 +195,14 @@ func (g *Gateway) acquire(ctx context.Context, v backend.VolumeInfo, r attach.Re
 	}
 }
 
-// admit makes an attachment of an open export, and brings it to the state in which its client begins.
+// admit adds an attachment to an open export, and brings it to its initial state.
 func (e *export) admit(ctx context.Context, r attach.Request) (*attachment, error) {
 	before := e.state()
 	a := e.join(r)
 	err := e.settle(ctx, a, r.Claim)
 	if err == nil && a.State() == attach.Standby {
-		// No lease shows this client. Once the MDS has heard of it, a volume that is still there stays.
+		// A client in standby has no lease to protect its volume. So report it to the MDS first, and then check that
+		// the volume still exists: from then on it cannot be removed.
 		e.gateway.roll.flush(ctx, e.id)
 		err = e.refresh(ctx)
 	}
@@ -215,7 +219,7 @@ func (e *export) admit(ctx context.Context, r attach.Request) (*attachment, erro
 func (e *export) settle(ctx context.Context, a *attachment, claim attach.Claim) error {
 	var err error
 	switch state := a.State(); {
-	case state == attach.Returning && claim != attach.AtOnce: // a further connection, whose requests can wait
+	case state == attach.Returning && claim != attach.AtOnce: // a further connection of a returning client; its requests will wait
 	case state == attach.Returning, state == attach.Standby && claim == attach.AtOnce, state == attach.Holding && a.Caches:
 		err = e.provide(ctx, need{attachment: a, claim: true, change: a.Caches})
 	}

@@ -17,26 +17,27 @@ type attachment struct {
 	attach.Request
 	export *export
 	entry  *reportedAttachment
-	// writes is the open for the client's requests while its state is Writing, else nil. A writer never follows the
-	// export to another open by itself, so no race can take its write past the check whether it is outdated.
+	// writes is the open that serves the client while its state is Writing, and nil otherwise. It is not updated when
+	// the export gets a new open, so no write can reach that open before the client has been checked for being
+	// outdated.
 	writes atomic.Pointer[volume.Volume]
-	// unwritten says that the client reads from whichever open the export has.
+	// unwritten mirrors state.Unwritten for the request path. Such a client reads from whichever open the export has.
 	unwritten atomic.Bool
 	// missed says that a request has failed since the state became final.
 	missed atomic.Bool
-	// goodbye says that its Writer leaves for good when it is released.
+	// goodbye says that the release takes the attachment's Writer off the list of writers.
 	goodbye atomic.Bool
-	// left is closed when it no longer keeps the export open.
+	// left is closed when the attachment no longer keeps the export open.
 	left chan struct{}
 
 	// The export's mu guards all below.
 	state   attach.State
 	stamp   attach.Stamp
 	handles int
-	// fenced says that it is Returning because the storage has refused its open.
+	// fenced says that the state is Returning because the storage has refused the client's open.
 	fenced bool
-	// last is the export's open at the moment when the attachment stopped using it, and failure is the error of its
-	// requests in a final state.
+	// last is the open that the attachment used most recently. failure is the error for its requests once its state is
+	// final.
 	last    *volume.Volume
 	failure error
 }
@@ -91,13 +92,14 @@ func (a *attachment) applyLocked(event attach.Event) {
 }
 
 func (a *attachment) describeLocked() attach.Client {
-	// A writer, and a client that ends with the lease, are guarded by that lease.
+	// A writer, and a client whose policy has Ends, are protected by the gateway's lease, so they need not guard the
+	// volume.
 	guards := a.state == attach.Standby && !attach.OverlookStandby.Planted() || a.state == attach.Returning || a.state == attach.Holding && !a.Ends
 	return attach.Client{Kind: a.Kind, Name: a.Client, State: a.state, Guards: guards}
 }
 
-// endLocked makes the state final, with the event Displaced or Dropped. The attachment lets go of the export in the
-// background, since that may close the volume.
+// endLocked makes the state final, with the event Displaced or Dropped. The export is released in the background,
+// because that may close the volume.
 func (a *attachment) endLocked(event attach.Event, failure error) {
 	e, g := a.export, a.export.gateway
 	if !a.unlistLocked() {
@@ -120,7 +122,7 @@ func (a *attachment) unlistLocked() bool {
 	e := a.export
 	i := slices.Index(e.attached, a)
 	if i >= 0 {
-		e.attached = slices.Delete(slices.Clone(e.attached), i, i+1) // a loop over the list may be under way
+		e.attached = slices.Delete(slices.Clone(e.attached), i, i+1) // copy, because others may be iterating over the list
 	}
 	return i >= 0
 }
@@ -136,7 +138,8 @@ func (a *attachment) outdate(ctx context.Context) error {
 	return attach.ErrOutdated
 }
 
-// remind gives a client that has a stamp a later one. A failure does little harm, as the ledger can judge the old one too.
+// remind stores a newer stamp for a client that keeps one. A failure is only logged, because the WriterHistory can
+// judge the old stamp too.
 func (a *attachment) remind(ctx context.Context, s attach.Stamp) {
 	if a.Remember == nil {
 		return
@@ -146,7 +149,7 @@ func (a *attachment) remind(ctx context.Context, s attach.Stamp) {
 	}
 }
 
-// release gives one handle back. After the last one, it returns when the volume is free of this client.
+// release releases one handle. For the last one, it waits until the attachment no longer keeps the volume open.
 func (a *attachment) release() {
 	e, g := a.export, a.export.gateway
 	e.mu.Lock()
@@ -188,7 +191,7 @@ func (a *attachment) route(change bool) *volume.Volume {
 	return a.export.volume()
 }
 
-// open returns the open that the client uses, or has used last. The error is not nil in the second case.
+// open returns the open that the client uses. If it has none now, open returns the last one and an error.
 func (a *attachment) open() (*volume.Volume, error) {
 	a.export.mu.Lock()
 	defer a.export.mu.Unlock()
@@ -235,7 +238,7 @@ func (a *attachment) showLocked(s attach.Stamp) {
 	}
 }
 
-// judgeSoon has a Returning client cleared or outdated without waiting for its next request.
+// judgeSoon decides in the background whether a Returning client is outdated, without waiting for its next request.
 func (a *attachment) judgeSoon() {
 	released := func() bool {
 		a.export.mu.Lock()

@@ -7,8 +7,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// ChangeMark returns two numbers that stay the same while nobody changes a volume. The caller must keep the volume open
-// here between its calls. ErrBusy while a writer is attached, or another gateway has the volume.
+// ChangeMark returns an epoch and a count of changes, which both stay the same as long as nobody changes the volume.
+// The caller must keep the volume open here between its calls. It returns ErrBusy while a writer is attached, or
+// another gateway owns the volume.
 func (g *Gateway) ChangeMark(ctx context.Context, name string) (_ backend.Epoch, changes uint64, _ error) {
 	v, err := g.Volume(ctx, name)
 	if err != nil {
@@ -21,7 +22,7 @@ func (g *Gateway) ChangeMark(ctx context.Context, name string) (_ backend.Epoch,
 	e.mu.Lock()
 	writers := len(e.writersLocked())
 	e.mu.Unlock()
-	// A front end counts its requests in batches, so only the count of a writer that has left is complete.
+	// Front ends publish their counts in batches, so the count is complete only once all writers have left.
 	if writers > 0 || g.isOther(v.Owner) {
 		return 0, 0, fmt.Errorf("%w: a client that may write has volume %q: see `volume clients`", backend.ErrBusy, v.Name)
 	}

@@ -37,14 +37,15 @@ func (g *Gateway) EarlierSnapshots(ctx context.Context, export string) (names []
 	return names, err
 }
 
-// Changes is that of volume.Volume.
+// Changes calls volume.Volume.Changes on the handle's open.
 func (h *Handle) Changes(ctx context.Context, since *volume.Baseline, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
 	return h.attachment.extents(ctx, func(v *volume.Volume) ([]backend.Extent, error) {
 		return v.Changes(ctx, since, off, length, maxExtents, dst)
 	})
 }
 
-// Changes is Handle.Changes for names, from off to the end of the export. There are no extents at its end.
+// Changes is Handle.Changes for an export and a snapshot given by name, from off to the end of the export. It returns
+// no extents if off is the end.
 func (g *Gateway) Changes(ctx context.Context, snapshot, export string, off int64, maxExtents int) ([]backend.Extent, error) {
 	since, err := g.Baseline(ctx, snapshot)
 	if err != nil {
@@ -55,14 +56,16 @@ func (g *Gateway) Changes(ctx context.Context, snapshot, export string, off int6
 	})
 }
 
-// Allocation is Handle.Extents for a name, from off to the end of the export. There are no extents at its end.
+// Allocation is Handle.Extents for an export given by name, from off to the end of the export. It returns no extents if
+// off is the end.
 func (g *Gateway) Allocation(ctx context.Context, export string, off int64, maxExtents int) ([]backend.Extent, error) {
 	return g.survey(ctx, export, off, maxExtents, func(h *Handle, off, length int64, most int) ([]backend.Extent, error) {
 		return h.Extents(ctx, off, length, most, nil)
 	})
 }
 
-// survey collects the extents of an export from off on, in steps whose progress it reports. It disturbs no owner.
+// survey collects the extents of an export from off on, and reports its progress after each step. It does not take the
+// volume from its owner.
 func (g *Gateway) survey(ctx context.Context, export string, off int64, maxExtents int, ask func(h *Handle, off, length int64, most int) ([]backend.Extent, error)) ([]backend.Extent, error) {
 	h, err := g.openToInspect(ctx, export)
 	if err != nil {
@@ -72,7 +75,7 @@ func (g *Gateway) survey(ctx context.Context, export string, off int64, maxExten
 	size := h.Info().Size
 	var found []backend.Extent
 	for step := max(size/progressSteps/minProgressStep, 1) * minProgressStep; ; off += step {
-		// One extent more than is wanted shows that the last one has ended.
+		// Ask for one extent more than is wanted, to find out where the last one ends.
 		more, err := ask(h, off, min(step, size-off), min(maxExtents, math.MaxInt-1)+1)
 		if err != nil {
 			return nil, err

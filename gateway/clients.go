@@ -16,40 +16,39 @@ import (
 	"github.com/opencurve/curve-nbd/backend/attach"
 )
 
-// goneTimeout is how long the requests of a client that has hung up may make no progress
-// before they are given up.
+// goneTimeout is how long the requests of a client that has hung up may make no progress before they fail.
 const goneTimeout = 3 * time.Second
 
 // Link is the connection of a client.
 type Link interface {
 	Peer() Peer
-	// HungUp says that nobody is at the other end any more.
+	// HungUp reports whether the peer has closed the connection.
 	HungUp() bool
 	// Cut ends the connection.
 	Cut(reason string)
 }
 
-// Peer is who is at the other end of a connection.
+// Peer describes the other end of a connection.
 type Peer struct {
 	// Address is HOST:PORT, or "pid:N" at a unix socket.
 	Address string
 	// PID and UID are those of a process at a unix socket, else 0 and -1.
 	PID, UID int
-	// Kernel: it is a block device of this machine.
+	// Kernel says that the peer is a block device of this machine.
 	Kernel bool
-	// Vhost: it is a virtual machine at a vhost-user socket.
+	// Vhost says that the peer is a virtual machine at a vhost-user socket.
 	Vhost bool
 }
 
 // Client is a connection that has an export open.
 type Client struct {
 	Peer
-	// ID is its own for as long as the gateway lives.
+	// ID is unique within this run of the gateway.
 	ID    uint64
 	Since time.Time
-	// Active is when a request of it was last completed, to the second.
+	// Active is when a request of the client last completed, to the second.
 	Active time.Time
-	// InFlight are requests under way.
+	// InFlight is the number of requests in flight.
 	InFlight              int64
 	Reads, Writes         uint64
 	ReadBytes, WriteBytes uint64
@@ -67,7 +66,7 @@ type client struct {
 	Client // with the counts up to the last gather
 	handle *Handle
 	link   Link
-	// counts are those since the last gather.
+	// counts has the requests since the last gather.
 	counts opCounters
 	// wanted ends when nobody waits for the answers any more.
 	wanted  context.Context
@@ -78,20 +77,20 @@ type client struct {
 	goneSince time.Time
 }
 
-// cut ends the connection, and gives up the requests that wait.
+// cut ends the connection, and abandons its waiting requests.
 func (c *client) cut(reason string) {
 	c.link.Cut(reason)
 	c.abandon()
 }
 
-// clients are all that are connected.
+// clients is the table of a gateway's connected clients.
 type clients struct {
 	mu   sync.Mutex // guards all below, and the Client of each
 	last uint64
 	all  map[uint64]*client
 }
 
-// Introduce says which connection the handle is for, before its first request.
+// Introduce registers the connection that the handle serves. Call it before the first request.
 func (h *Handle) Introduce(link Link) {
 	now := time.Now()
 	c := &client{Client: Client{Peer: link.Peer(), Since: now, Active: now}, handle: h, link: link, left: make(chan struct{})}
@@ -152,7 +151,7 @@ func (all *clients) of(e *export) []*client {
 	return all.which(func(c *client) bool { return c.handle.export == e })
 }
 
-// ofVolume lists those of a volume, through whichever export.
+// ofVolume lists the clients of a volume, through whichever export.
 func (all *clients) ofVolume(name string) []*client {
 	return all.which(func(c *client) bool { return c.handle.export.name == name })
 }
@@ -165,7 +164,7 @@ func (all *clients) which(is func(*client) bool) []*client {
 	return found
 }
 
-// view is what status shows of them.
+// view returns copies of the clients' public fields, for status.
 func (all *clients) view(found []*client) []Client {
 	all.mu.Lock()
 	defer all.mu.Unlock()
@@ -176,9 +175,9 @@ func (all *clients) view(found []*client) []Client {
 	return views
 }
 
-// LookAfterClients cuts off clients that have hung up and whose requests make no progress:
-// these may wait for ever, and would keep the volume open. Front ends call it about once a
-// second.
+// LookAfterClients cuts off clients that have hung up and whose requests make no progress. On a full disk such a
+// request may wait for ever and keep the volume open, and an open volume cannot be removed to make space. A client that
+// half-closes its socket and waits for replies may therefore get none. Front ends call this about once a second.
 func (g *Gateway) LookAfterClients() {
 	g.clients.gather()
 	for _, c := range g.clients.present() {
@@ -204,9 +203,9 @@ func (all *clients) stuck(c *client, now time.Time) bool {
 	return now.Sub(c.goneSince) >= goneTimeout
 }
 
-// Disconnect cuts off the clients of a volume, all or the one with that address or id. It
-// returns them once they have released the volume. Block devices are not touched. ErrNotFound.
-// ErrUnreachable while no MDS answers: the clients are cut off, but the volume stays open.
+// Disconnect cuts off the clients of a volume: all of them if who is "", else the one with that address or id. Block
+// devices are left alone. It returns the clients once they have released the volume. It fails with ErrNotFound, or with
+// ErrUnreachable while no MDS answers; the clients are then cut off, but the volume stays open.
 func (g *Gateway) Disconnect(ctx context.Context, volume, who string) ([]Client, error) {
 	name := strings.TrimPrefix(volume, "/")
 	cut := slices.DeleteFunc(g.clients.ofVolume(name), func(c *client) bool { return c.Kernel || !c.is(who) })
@@ -232,7 +231,8 @@ func (g *Gateway) Disconnect(ctx context.Context, volume, who string) ([]Client,
 	return g.clients.view(cut), nil
 }
 
-// Free ends the open of a gateway that has died, where that keeps Curve's own client out. It says whether there was one.
+// Free closes the open that a dead gateway has left on a CurveBS volume, because that open keeps Curve's own client
+// out. It reports whether there was one.
 func (g *Gateway) Free(ctx context.Context, volume string) (bool, error) {
 	if g.traits.Unlocker == nil || g.traits.NoEpochs || g.opts.ReadOnly || g.isSnapshot(volume) {
 		return false, nil
@@ -254,12 +254,12 @@ func (all *clients) awaitLeft(ctx context.Context, cut []*client) error {
 	return nil
 }
 
-// is says whether who, "" for anybody, means c.
+// is reports whether who is the address or the id of c. The empty string matches every client.
 func (c *client) is(who string) bool {
 	return who == "" || who == c.Address || who == strconv.FormatUint(c.ID, 10)
 }
 
-// openHere adds the clients of a volume at this gateway to the error that it is busy.
+// openHere returns an ErrBusy that names the volume's clients at this gateway, or err if there are none.
 func (g *Gateway) openHere(name string, err error) error {
 	found := g.clients.view(slices.DeleteFunc(g.clients.ofVolume(name), func(c *client) bool { return c.handle.IsLost() }))
 	if e := g.lookup(name); e != nil && len(found) == 0 { // units and programs have no connection to show

@@ -9,8 +9,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// CloneVolume makes a volume that begins as the snapshot VOLUME@SNAPSHOT, or as a volume is now. It copies
-// nothing, and the clone can be opened at once.
+// CloneVolume makes a volume with the contents of source, which is a snapshot (VOLUME@SNAPSHOT) or a volume in its
+// present state. It copies nothing, and the clone can be opened at once.
 func (g *Gateway) CloneVolume(ctx context.Context, source, name string) (backend.VolumeInfo, error) {
 	return g.CloneIntoPool(ctx, source, name, "")
 }
@@ -35,7 +35,7 @@ func (g *Gateway) CloneIntoPool(ctx context.Context, source, name, pool string) 
 	return g.cloneSnapshot(ctx, of, name, pool, false)
 }
 
-// cloneSnapshot clones a snapshot. kept says that it was removed, and is kept for its clones.
+// cloneSnapshot clones a snapshot. kept says that the snapshot was removed, and only exists for its clones.
 func (g *Gateway) cloneSnapshot(ctx context.Context, of backend.VolumeInfo, name, pool string, kept bool) (v backend.VolumeInfo, err error) {
 	switch elsewhere := pool != "" && backend.PoolKey(pool) != of.Pool; {
 	case elsewhere && g.traits.Pools == nil:
@@ -57,7 +57,7 @@ func (g *Gateway) cloneSnapshot(ctx context.Context, of backend.VolumeInfo, name
 // volume cannot be cloned.
 func (g *Gateway) CloneDepth(ctx context.Context, name string) (depth int, err error) {
 	v, err := g.meta.Volume(ctx, name)
-	if g.traits.SnapshotServer != nil && v.SourceName != "" { // such a server makes no snapshot of a lazy clone
+	if g.traits.SnapshotServer != nil && v.SourceName != "" { // Curve's snapshot server cannot make a snapshot of a lazy clone
 		return backend.MaxSourceDepth, err
 	}
 	for ; err == nil && g.traits.Clones != nil && v.Source != 0 && v.Source != backend.FromBackup; depth++ {
@@ -66,7 +66,7 @@ func (g *Gateway) CloneDepth(ctx context.Context, name string) (depth int, err e
 	return depth, err
 }
 
-// CloneBackup is that of backend.Clones.
+// CloneBackup checks the pool, and then calls backend.Clones.CloneBackup.
 func (g *Gateway) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup string, access []byte) (backend.VolumeInfo, error) {
 	if g.traits.Clones == nil || g.traits.Layers == nil {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: the volumes of this gateway cannot read from a backup: leave --lazy out", backend.ErrNotSupported)
@@ -96,8 +96,8 @@ func (g *Gateway) clonePresent(ctx context.Context, source, name, pool string) (
 	return v, err
 }
 
-// AbandonBackup detaches a volume from the backup that it reads from. What it has not got is zeros from now on.
-// ErrBusy while it is open.
+// AbandonBackup detaches a volume from the backup that it reads from. Blocks that were not restored yet read as zeros
+// from then on. It returns ErrBusy while the volume is open.
 func (g *Gateway) AbandonBackup(ctx context.Context, v backend.VolumeInfo) error {
 	if g.opts.ReadOnly {
 		return fmt.Errorf("this gateway is %w", backend.ErrReadOnly)

@@ -9,12 +9,13 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// An export is multipath while all its clients can also reach the volume through other gateways. Its owner then sends
-// heartbeats, and a standby may take the volume soon after they stop. Any other client, such as a block device, needs
-// this very gateway to come back, so the export then keeps its whole lease.
+// An export is multipath while all its clients can also reach the volume through other gateways. Its owner then sends a
+// heartbeat every backend.MultipathHeartbeat, and a standby may take the volume soon after they stop. Any other client,
+// such as a block device, needs this very gateway to come back, so with such a client the export keeps its full lease
+// time.
 
-// FailOver moves the lease of a volume here if its owner has failed; see backend.Presence. An open must follow, which
-// fences the former owner. ErrBusy.
+// FailOver moves the lease of a volume here if its owner has failed (see backend.Presence), and otherwise returns
+// ErrBusy. The caller must then open the volume, which fences the former owner.
 func (g *Gateway) FailOver(ctx context.Context, name string) error {
 	v, err := g.meta.Volume(ctx, name)
 	if err == nil {
@@ -41,7 +42,7 @@ func (e *export) isMultipath() bool {
 	return e.hasMultipath() && !e.anyAttached(func(a *attachment) bool { return !a.Multipath }) && !e.kept.Load()
 }
 
-// sendHeartbeats renews the exports that have multipath clients, and asks for the followers, until ctx ends.
+// sendHeartbeats renews the exports that have multipath clients, and gets updates for the followers, until ctx ends.
 func (g *Gateway) sendHeartbeats(ctx context.Context) {
 	for range waits.NowAndTicks(ctx, backend.MultipathHeartbeat) {
 		some := g.heartbeat.following()
@@ -54,8 +55,8 @@ func (g *Gateway) sendHeartbeats(ctx context.Context) {
 	}
 }
 
-// Updated returns a channel that is closed at the next news of the volume from the metadata, such as its growth or
-// its takeover.
+// Updated returns a channel that is closed at the next update of the volume from the metadata, such as a resize or a
+// takeover.
 func (h *Handle) Updated() <-chan struct{} {
 	for next := &h.export.updated; ; next.CompareAndSwap(nil, new(make(chan struct{}))) {
 		if c := next.Load(); c != nil {

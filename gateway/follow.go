@@ -11,18 +11,18 @@ import (
 // follower is a front end that waits for a volume.
 type follower struct {
 	volume backend.VolumeID
-	owner  string        // the gateway, as others know it
+	owner  string        // the name of this gateway
 	mark   atomic.Uint64 // of the last update
-	// watched is the epoch of the owner if the last update had its presence, else 0.
+	// watched is the owner's epoch if the last update said that the MDS watches the owner, else 0. Sending it back
+	// makes a new MDS watch that owner too, which may have died together with the former MDS.
 	watched atomic.Uint64
 	updates chan backend.VolumeUpdate
 	size    atomic.Int64 // of the last update
 }
 
-// Follow is for a front end that waits for a volume which another gateway has. The channel has
-// the newest update of the volume, the first one after a second or so. Free says that no live
-// gateway has the volume, so it can be opened here. Every call needs one stop, and until then
-// the front end counts as attached in standby.
+// Follow is for a front end that waits for a volume which another gateway owns. The channel holds the newest update of
+// the volume; the first arrives within about a second. An update with Free set means that no other live gateway has the
+// volume, so it can be opened here. The caller must call stop, and counts as attached in standby until then.
 func (g *Gateway) Follow(id backend.VolumeID) (updates <-chan backend.VolumeUpdate, stop func()) {
 	f := &follower{volume: id, owner: g.opts.Owner, updates: make(chan backend.VolumeUpdate, 1)}
 	r := &g.renewal
@@ -48,7 +48,7 @@ func (f *follower) state() backend.Open {
 	return backend.Open{Volume: f.volume, Epoch: backend.Epoch(f.watched.Load()), Follows: true, Multipath: true, Mark: f.mark.Load()}
 }
 
-// update replaces an update that was not received.
+// update puts u into the channel, in place of an update that has not been received yet.
 func (f *follower) update(_ backend.Open, u backend.VolumeUpdate) {
 	f.mark.Store(u.Mark)
 	f.size.Store(u.Volume.Size)

@@ -15,14 +15,14 @@ import (
 
 var errChanged = fmt.Errorf("%w: no kept snapshot shows the volume as it is now", backend.ErrConflict)
 
-// KeptSources lists the removed snapshots of a volume that are kept for its clones, oldest first. There are none for
-// the name of a snapshot, or if the backend does not tell.
+// KeptSources lists the removed snapshots of a volume that are kept for its clones, oldest first. The list is empty if
+// name is a snapshot, or if the backend cannot list them.
 func (g *Gateway) KeptSources(ctx context.Context, name string) ([]backend.VolumeInfo, error) {
 	if g.traits.Kept == nil || g.isSnapshot(name) {
 		return nil, nil
 	}
 	v, err := g.meta.Volume(ctx, name)
-	if err != nil || v.Restored || v.State == backend.VolumeSecondary { // to look at a restored volume would fence an owner that the metadata have forgotten
+	if err != nil || v.Restored || v.State == backend.VolumeSecondary { // opening a restored volume to compare it would fence an owner that the metadata have forgotten
 		return nil, err
 	}
 	kept, err := g.traits.Kept.KeptSources(ctx, v.ID)
@@ -49,8 +49,9 @@ func (g *Gateway) CloneUnchanged(ctx context.Context, source, name, pool string)
 	return v, err
 }
 
-// isUnchanged says whether a snapshot has every change that was acknowledged before the call. A block that has changed
-// stays so, and therefore the survey need not be of one moment. After an error, a new snapshot is the safe choice.
+// isUnchanged reports whether a snapshot has every change that was acknowledged before the call. The comparison need
+// not be atomic, because a block that is listed as changed stays listed. After an error it returns false, since a new
+// snapshot is the safe choice.
 func (g *Gateway) isUnchanged(ctx context.Context, name string, snapshot backend.VolumeInfo) bool {
 	since, err := volume.BaselineOf(ctx, g.meta, snapshot)
 	if err != nil {

@@ -26,7 +26,8 @@ var descLatency = desc("curve_volume_request_seconds", "Latency of requests with
 type latencies struct {
 	buckets [latencyBuckets]atomic.Uint64
 	sum     atomic.Int64 // of microseconds
-	// held is the microseconds that requests have waited for the volume's QoS limits. They are not in buckets or sum.
+	// held is the total time in microseconds that requests have waited for the volume's QoS limits. That time is not in
+	// buckets or sum.
 	held atomic.Int64
 	// earlier has sum at the starts of the last two rank periods. stats.mu guards it.
 	earlier [2]int64

@@ -12,14 +12,15 @@ const (
 	maxLimitWarnings = 20
 )
 
-// WatchLimits adds a source of Status.LimitWarnings. It must do no IO.
+// WatchLimits adds a source of Status.LimitWarnings. The function must do no IO.
 func (g *Gateway) WatchLimits(warnings func() []string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.limitSources = append(g.limitSources, warnings)
 }
 
-// limitWarnings describes the limits that are near. It leaves out those of metadata that do not answer.
+// limitWarnings describes the limits that are nearly reached. It omits the limits of the metadata while the MDS does
+// not answer.
 func (g *Gateway) limitWarnings() (all []string) {
 	if meta, ok := g.meta.(backend.LimitWatcher); ok && g.metaWatch.silentFor() == 0 {
 		ctx, cancel := context.WithTimeout(context.Background(), g.times().Glance)

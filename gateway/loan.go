@@ -13,7 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// ElsewhereError is the ErrBusy of work that only the gateway can do which has the volume open.
+// ElsewhereError is the ErrBusy for work that must be done by the gateway which has the volume open.
 type ElsewhereError struct{ Owner string }
 
 func (e *ElsewhereError) Error() string { return fmt.Sprintf("%q has the volume open", e.Owner) }
@@ -21,23 +21,25 @@ func (e *ElsewhereError) Error() string { return fmt.Sprintf("%q has the volume 
 // Unwrap makes errors.Is(err, backend.ErrBusy) hold.
 func (e *ElsewhereError) Unwrap() error { return backend.ErrBusy }
 
-// Borrow does long work on a volume, and never keeps a client from it. work may outlast Borrow if ctx ends.
-// *ElsewhereError; after ErrBusy, look the volume up again.
+// Borrow runs long work on a volume, such as a flatten or a move, without ever keeping a client from the volume. If ctx
+// ends, work may still be running when Borrow returns. The error is an *ElsewhereError if another gateway has the
+// volume. After any other ErrBusy, the caller should look the volume up again.
 func (g *Gateway) Borrow(ctx context.Context, v backend.VolumeInfo, work func(*Loan) error) (err error) {
 	if g.opts.ReadOnly || g.readOnly() {
 		return fmt.Errorf("this gateway is %w", backend.ErrReadOnly)
 	}
 	l := &Loan{gateway: g, name: v.Name, id: v.ID}
-	// The work is listed, but guards nothing: it ends when its volume is removed.
+	// The work is reported as an attachment, but does not guard the volume: it ends if the volume is removed.
 	defer g.roll.add(v.ID, attach.Client{Kind: attach.Task, State: attach.Holding}, nil).remove(false)
 	g.borrowed.Store(v.ID, l)
 	defer g.borrowed.CompareAndDelete(v.ID, l)
 	defer func() { err = cmp.Or(err, l.end(ctx)) }()
-	// Changes that wait for a leader end only when the volume is closed.
+	// work runs on another goroutine, because changes that wait for a leader end only when the volume is closed.
 	return waits.Call(ctx, nil, func() error { return work(l) })
 }
 
-// Loan leads to whichever open of a volume is the present one. Do may be called concurrently.
+// Loan gives long work access to the volume's current open, which changes as clients come and go. Do may be called
+// concurrently.
 type Loan struct {
 	gateway *Gateway
 	name    string
@@ -45,12 +47,12 @@ type Loan struct {
 
 	mu      sync.Mutex // guards the fields below, also while the volume is opened or closed
 	current *volume.Volume
-	opened  bool // current is no export's
+	opened  bool // the Loan has opened current itself, and must close it
 	ended   bool
 }
 
-// Do takes a step. If a client opens or closes the volume meanwhile, it repeats the step with the next open. So
-// clients that come and go do not set the work back. ctx has to end with that of Borrow.
+// Do runs one step of the work. If a client opens or closes the volume meanwhile, Do repeats the step on the next open,
+// so only that step is lost. ctx must end when the context of Borrow does.
 func (l *Loan) Do(ctx context.Context, step func(*volume.Volume) error) error {
 	interrupted := false
 	return attach.Retry(ctx, nil, func() error {
@@ -89,7 +91,7 @@ func (l *Loan) drop(ctx context.Context, v *volume.Volume) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.current == v {
-		_ = l.closeLocked(ctx) // it has lost the volume
+		_ = l.closeLocked(ctx) // the open is lost or closed already
 	}
 }
 
@@ -108,8 +110,9 @@ func (l *Loan) closeLocked(ctx context.Context) (err error) {
 	return err
 }
 
-// borrow returns the open of an export, which may be closed at any time. If no export has the volume, it
-// opens it in the background. No client here opens it meanwhile: Meta could take that one for dead.
+// borrow returns the open of an export, which may be closed at any time. If no export owns the volume, borrow opens it
+// for background work, and sets opened. Local clients wait meanwhile: Meta could mistake a concurrent open by this
+// gateway for that of a dead process.
 func (l *Loan) borrow(ctx context.Context) (v *volume.Volume, opened bool, err error) {
 	g := l.gateway
 	e, err := g.stableExport(ctx, l.name)
@@ -142,8 +145,8 @@ func (l *Loan) borrow(ctx context.Context) (v *volume.Volume, opened bool, err e
 	return v, err == nil, err
 }
 
-// reserve has clients of a name wait until release, as for an export that is being opened. It fails if there
-// is one.
+// reserve makes clients of a name wait until release is called, as they do while an export is being opened. It fails if
+// the name has an export.
 func (g *Gateway) reserve(name string) (release func(), ok bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

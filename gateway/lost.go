@@ -10,7 +10,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend/attach"
 )
 
-// IsLost says that all requests of the handle fail, because its volume has gone to another gateway or is gone.
+// IsLost reports whether all requests of the handle fail, because another gateway has taken its volume or the volume is
+// gone.
 func (h *Handle) IsLost() bool { return h.attachment.State().Final() }
 
 func (g *Gateway) endedAttachments() []*attachment {
@@ -19,8 +20,8 @@ func (g *Gateway) endedAttachments() []*attachment {
 	return slices.Collect(maps.Keys(g.ended))
 }
 
-// lostExports describes the clients that are still connected although their state is final. Those of one export have a
-// row of their own, since new clients of the volume work.
+// lostExports describes the clients that are still connected although their state is final. They get a row of their own
+// for each export, because new clients of the same volume work normally.
 func (g *Gateway) lostExports() (all []ExportStatus) {
 	byExport := map[*export][]*attachment{}
 	for _, a := range g.endedAttachments() {

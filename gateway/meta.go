@@ -11,10 +11,10 @@ import (
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
-// metaWatch knows since when Meta gives no answer.
+// metaWatch records since when Meta has not answered.
 type metaWatch struct{ onset.Board[struct{}, error] }
 
-// note records the outcome of a call. Any answer ends the silence, also an error.
+// note records the outcome of a call. Any answer ends the silence, even an error.
 func (w *metaWatch) note(began time.Time, err error) {
 	switch {
 	case errors.Is(err, context.Canceled):
@@ -25,8 +25,8 @@ func (w *metaWatch) note(began time.Time, err error) {
 	}
 }
 
-// CheckMeta asks Meta for something small. It returns backend.ErrUnreachable if no MDS answers, and has not for
-// longer than a failover of the backend's MDS takes.
+// CheckMeta makes a cheap call to Meta. It returns backend.ErrUnreachable if no MDS has answered for longer than a
+// failover of the backend's MDS takes.
 func (g *Gateway) CheckMeta(ctx context.Context) error {
 	began := time.Now()
 	_, err := g.meta.ClusterID(ctx)
@@ -44,7 +44,7 @@ func (w *metaWatch) silentFor() time.Duration {
 	return 0
 }
 
-// checkMetaNow is CheckMeta for those who look at the gateway. It takes a moment if no MDS answers.
+// checkMetaNow updates metaWatch before a status report. If no MDS answers, it blocks for backend.CheckTimeout.
 func (g *Gateway) checkMetaNow() {
 	ctx, cancel := timing.Within(context.Background(), g.meta, backend.CheckTimeout)
 	defer cancel()

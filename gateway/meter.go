@@ -35,9 +35,9 @@ type Meter struct {
 
 // reading has the counters of a volume.
 type reading struct {
-	counts    [4]uint64 // in the order of Load
+	counts    [4]uint64 // reads, writes, bytes read, bytes written
 	buckets   [latencyBuckets]uint64
-	micros    int64 // that requests were in flight, held or not
+	micros    int64 // total time of requests in flight, including waits for QoS limits
 	throttled time.Duration
 }
 
@@ -95,7 +95,7 @@ func (r *reading) advance(s *exportStats, sum *reading) (change reading) {
 	return change
 }
 
-// describe adds to the load of completed requests what still waits.
+// describe returns a volume's load: that of its completed requests, plus the requests that still wait.
 func (r *reading) describe(exports []*export, load Load, span time.Duration) VolumeLoad {
 	v := VolumeLoad{Name: exports[0].name, Load: load, Clients: exports[0].stats.connections.Load()}
 	var throttled time.Duration

@@ -8,15 +8,15 @@ import (
 	"github.com/opencurve/curve-nbd/backend/attach"
 )
 
-// These are the ways in which other programs open a volume. Each is an attachment with another policy.
+// The functions of this file are how other programs open a volume. Each makes an attachment with a different policy.
 
 func (g *Gateway) openAs(ctx context.Context, name string, p attach.Policy) (*Handle, error) {
 	return g.Attach(ctx, attach.Request{Volume: name, Policy: p, Kind: attach.Library})
 }
 
-// Open returns a handle of the export, and opens the volume for the first one. It is for
-// disks: a write through another gateway does not take the volume over. Every success needs
-// one Release. ErrNotFound, ErrBusy, ErrClosed.
+// Open returns a handle for the export, and opens the volume if it is the first. It is meant for disks: a write through
+// another gateway does not take the volume over. The caller must Release the handle. Open fails with ErrNotFound,
+// ErrBusy or ErrClosed.
 func (g *Gateway) Open(ctx context.Context, name string) (*Handle, error) {
 	return g.openAs(ctx, name, attach.Disk)
 }
@@ -33,7 +33,8 @@ func (g *Gateway) OpenAlone(ctx context.Context, name string, refusal error) (*H
 	return g.Attach(ctx, attach.Request{Volume: name, Policy: attach.Work, Kind: attach.Task, Refusal: refusal})
 }
 
-// CheckMigratable returns backend.ErrNotSupported if a volume cannot follow the writes of its disks.
+// CheckMigratable returns backend.ErrNotSupported if a write through another gateway cannot take a volume over, which
+// live migration needs.
 func (g *Gateway) CheckMigratable() error {
 	if g.traits.OtherWriters {
 		return fmt.Errorf("%w: a volume on CurveBS cannot be taken over from a gateway that has it open", backend.ErrNotSupported)

@@ -12,12 +12,11 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// ownersAtOnce bounds the size of one question to the MDS.
+// ownersAtOnce bounds the volumes that one call asks the MDS about.
 const ownersAtOnce = 1024
 
-// dropExpiredOwners clears the owners whose leases exclude nobody any more. The metadata keep the
-// name of a gateway that has died until the volume is opened again. An owner stays if the MDS does
-// not answer.
+// dropExpiredOwners clears Owner in the volumes whose lease has expired. That is needed because the metadata keep the
+// name of a dead gateway until the volume is opened again. If the MDS does not answer, the owners stay.
 func (g *Gateway) dropExpiredOwners(ctx context.Context, volumes []backend.VolumeInfo) {
 	var owned []*backend.VolumeInfo
 	for i := range volumes {
@@ -42,7 +41,7 @@ func (g *Gateway) dropExpiredOwners(ctx context.Context, volumes []backend.Volum
 	}
 }
 
-// holds says whether the lease is that of an export here, or of work in the background here.
+// holds reports whether the volume's lease belongs to an export or to background work of this gateway.
 func (g *Gateway) holds(v backend.VolumeInfo) bool {
 	_, borrowed := g.borrowed.Load(v.ID)
 	return v.Owner == g.opts.Owner && (borrowed || g.owns(v.Name))
@@ -71,7 +70,7 @@ func (g *Gateway) Attachments(ctx context.Context, id backend.VolumeID) (all []a
 			unnamed = append(unnamed, r.Volume)
 		}
 	}
-	if id == 0 && len(unnamed) > 0 && g.traits.OtherWriters { // CurveBS finds by its id only a volume that it has seen
+	if id == 0 && len(unnamed) > 0 && g.traits.OtherWriters { // CurveBS can look a volume up by id only after it has been seen by name
 		if _, err := g.List(ctx); err != nil {
 			return nil, everywhere, err
 		}
@@ -122,8 +121,8 @@ func (g *Gateway) checkUnguardedElsewhere(ctx context.Context, v backend.VolumeI
 	return nil
 }
 
-// awaitGrowth returns when all gateways with clients of a volume know its size, which they learn by their next renewal.
-// One that is cut off from the MDS learns it later.
+// awaitGrowth waits, for a few seconds at most, until all gateways with clients of a volume report its new size. They
+// learn it at their next renewal; one that is cut off from the MDS learns it later.
 func (g *Gateway) awaitGrowth(ctx context.Context, v backend.VolumeInfo) {
 	ctx, cancel := context.WithTimeout(ctx, renewEvery+g.times().Renew)
 	defer cancel()

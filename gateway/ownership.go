@@ -11,15 +11,17 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// An export either owns its volume, or follows it: then it reads under the epoch of the last open, wherever that was.
-// This file takes an export from one to the other, and its attachments through their states. The steps that call the
-// MDS run under the export's turn, one at a time. The open is replaced while requests are in flight. Those that the old
-// one refuses go to the new one, so clients only see that they take longer.
+// An export either owns its volume or follows it. A follower reads under the epoch of the last open, whichever gateway
+// made that. This file switches an export between the two, and moves its attachments through their states.
+//
+// Steps that call the MDS run one at a time, under the lock export.turn. The open is replaced while requests are in
+// flight. Requests that the old open refuses are sent to the new one, so clients only see a delay.
 
-// need is what an attachment lacks for a request, or to begin.
+// need describes what an attachment is waiting for, before it can start or before a request can be served.
 type need struct {
 	*attachment
-	// change says that the client is about to write, and claim that it needs the volume unless another gateway has it.
+	// change says that the client is about to write. claim says that this gateway must open the volume, and fail if
+	// another gateway owns it.
 	change, claim bool
 	// refused is the open that has refused the request, or nil.
 	refused *volume.Volume
@@ -64,31 +66,32 @@ func (e *export) provide(ctx context.Context, n need) error {
 	return err
 }
 
-// checkLoss finds out whether the volume was taken since the last renewal, which a copyset can tell without the MDS. A
-// client whose first write went to a lost open would be outdated by a writer that came before it.
+// checkLoss finds out whether the volume was taken since the last renewal, which a copyset can answer without the MDS.
+// Without this check, a client could become a writer under an open that is lost already, and then be outdated by a
+// writer that came before it.
 func (e *export) checkLoss(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, e.gateway.times().Renew)
 	defer cancel()
-	if err := e.volume().ProveOwner(ctx); !errors.Is(err, backend.ErrStaleEpoch) { // the open keeps that one
+	if err := e.volume().ProveOwner(ctx); !errors.Is(err, backend.ErrStaleEpoch) { // the open remembers ErrStaleEpoch, for noteLoss
 		return err
 	}
 	return nil
 }
 
-// errNoOtherOpen says that a request keeps the error with which it was refused.
+// errNoOtherOpen means that a retry on another open would not help, so the request fails with its original error.
 var errNoOtherOpen = errors.New("no other open would serve it")
 
 func (g *Gateway) writerHistory() *attach.WriterHistory {
 	return &attach.WriterHistory{Records: g.meta, Traits: g.traits, Gateway: g.opts.Owner, OpenTimeout: g.times().Call, Log: g.log}
 }
 
-// lease gets the lease of a volume. Every open of this gateway goes through it, so the ledger sees them all.
+// lease gets the lease of a volume. Every open of this gateway goes through it, so the WriterHistory sees them all.
 func (g *Gateway) lease(ctx context.Context, v backend.VolumeInfo, mode backend.OpenMode, p attach.Purpose) (backend.Lease, *attach.OpenRecord, error) {
 	return g.writerHistory().Open(ctx, v, p, func(ctx context.Context) (backend.Lease, error) {
 		lease, err := g.meta.OpenVolume(ctx, v.Name, g.opts.Owner, mode)
 		if err != nil || lease.Volume.ID == v.ID {
 			return lease, err
-		} else if !lease.Taken { // otherwise the next open must still fence the former owner
+		} else if !lease.Taken { // a lease taken from another gateway is left to expire, so that the next open fences that gateway
 			err = g.meta.CloseVolume(ctx, lease.Volume.ID, lease.Epoch)
 		}
 		return backend.Lease{}, errors.Join(replacedError(v.Name), err)
@@ -136,12 +139,13 @@ func (e *export) ownFound(ctx context.Context, info backend.VolumeInfo, mode bac
 	ctx, cancel := context.WithTimeout(ctx, g.times().Renew)
 	defer cancel()
 	for _, name := range listsOf(e.name, e.id, "") {
-		_, _ = e.refreshList(ctx, name) // without a copy, the first write needs the MDS
+		_, _ = e.refreshList(ctx, name) // best effort: without a cached list, the first write needs the MDS
 	}
 	return nil
 }
 
-// takeOver gets the volume for a client's first write, unless it is a disk at another gateway.
+// takeOver opens the volume for a client's first write. It returns ErrReadOnly if the volume is a disk at another
+// gateway (see attach.Policy.Pins).
 func (e *export) takeOver(ctx context.Context) error {
 	switch g, err := e.gateway, e.own(ctx, backend.OpenMove, attach.Purpose{}); {
 	case errors.Is(err, backend.ErrRollingBack):
@@ -156,9 +160,9 @@ func (e *export) takeOver(ctx context.Context) error {
 	}
 }
 
-// needsNewEpoch says whether a client that does not share the volume has written under the present open, and left. If
-// the next writer used the same epoch, that client's stamp would still be good. Clients that depend on the
-// present open keep it.
+// needsNewEpoch reports whether the volume must be opened again before a new client writes. That is so if a writer with
+// Policy.Sole has left the present open: under the same epoch its stamp would stay valid, although another client has
+// written. The open is kept if a writer or an attachment with Policy.Ends depends on it.
 func (e *export) needsNewEpoch() bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -169,8 +173,8 @@ func (e *export) writersLocked() []*attachment {
 	return slices.DeleteFunc(slices.Clone(e.attached), func(a *attachment) bool { return a.state != attach.Writing })
 }
 
-// letWrite makes a writer of a client that has not written. Those whom that outdates, and the client's own next gateway,
-// can tell so before the first write is served.
+// letWrite turns a client that has not written into a writer. Before the first write is served, it outdates the earlier
+// writers, and stores the client's stamp for its next gateway.
 func (e *export) letWrite(ctx context.Context, a *attachment) (err error) {
 	e.mu.Lock()
 	t, writers := e.tenure, e.writersLocked()
@@ -178,7 +182,7 @@ func (e *export) letWrite(ctx context.Context, a *attachment) (err error) {
 	if t == nil {
 		return nil
 	}
-	if a.Kind != attach.Unit { // each of its hosts enters by itself
+	if a.Kind != attach.Unit { // the hosts of a unit are listed one by one, in Enter
 		err = e.enlist(ctx, t, attach.Applicant{Writer: a.Writer})
 	}
 	if err != nil {
@@ -208,7 +212,7 @@ func (e *export) letWrite(ctx context.Context, a *attachment) (err error) {
 	return nil
 }
 
-// grant lets a client write under the open of a tenure, unless that was lost meanwhile.
+// grant lets a client write under the open of t, unless that open was lost meanwhile.
 func (e *export) grant(a *attachment, t *attach.OpenRecord, event attach.Event) {
 	stamp := t.Stamp()
 	e.mu.Lock()
@@ -219,11 +223,11 @@ func (e *export) grant(a *attachment, t *attach.OpenRecord, event attach.Event) 
 	}
 }
 
-// returnMode is how a writer gets its volume back. The ledger has shown by then that the present owner has not written,
-// so that one only goes back to standby.
+// returnMode is the mode in which a returning writer opens its volume. The WriterHistory has shown by then that the
+// present owner has no new writer, so that owner's clients only go back to standby.
 const returnMode = backend.OpenMove
 
-// readmit clears or outdates a client that is Returning.
+// readmit decides about a client that is Returning: it either lets the client write again or outdates it.
 func (e *export) readmit(ctx context.Context, a *attachment) (err error) {
 	e.mu.Lock()
 	p := attach.Purpose{Stamp: a.stamp, FenceAfterRestore: a.FenceAfterRestore, Fenced: a.fenced}
@@ -246,7 +250,8 @@ func (e *export) readmit(ctx context.Context, a *attachment) (err error) {
 	return err
 }
 
-// noteLoss tells the attachments if the storage or the MDS has refused the open by which the export owns its volume.
+// noteLoss checks whether the storage or the MDS has refused the export's open. If so, the export stops being the
+// owner, and its attachments change their states.
 func (e *export) noteLoss() {
 	if e.volume().Lost() == nil {
 		return
@@ -314,6 +319,6 @@ func (g *Gateway) epochRaised(id backend.VolumeID, opened, now backend.Epoch) {
 		for _, a := range writers {
 			a.remind(ctx, attach.Stamp(now))
 		}
-		_ = t.Raise(ctx, now) // the stamps are enough for the clients that are here
+		_ = t.Raise(ctx, now) // best effort: the attached clients have their new stamps
 	}
 }

@@ -8,13 +8,13 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// Read reads len(data) bytes of the volume. It is for the gateway itself, as clients have
-// buffers. When ctx ends first, data may still be written to.
+// Read reads len(data) bytes of the volume. It is for the gateway's own IO; clients use Buffers. If ctx ends first,
+// data may still be written to after Read has returned.
 func (h *Handle) Read(ctx context.Context, data []byte, off int64) error {
 	return h.await(ctx, &volume.Request{Op: backend.OpRead, Off: off, Len: int64(len(data)), Data: data})
 }
 
-// Head returns up to n bytes from the start of a volume or a snapshot. It disturbs no gateway that has the volume.
+// Head returns up to n bytes from the start of a volume or a snapshot. It does not take the volume from its owner.
 func (g *Gateway) Head(ctx context.Context, name string, n int64) ([]byte, error) {
 	h, err := g.openToInspect(ctx, name)
 	if err != nil {

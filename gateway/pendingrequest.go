@@ -9,8 +9,9 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// pendingRequest is a submitted request on its way to an open that serves it. It is the request's Relay, so that the
-// front end sees nothing of an open that has refused the request and was replaced.
+// pendingRequest tracks a submitted request until an open has served it. It is the request's Relay, and so sees the
+// completion before the front end does. If an open refuses the request and is replaced, the request is resubmitted
+// without the front end noticing.
 type pendingRequest struct {
 	attachment *attachment
 	request    *volume.Request
@@ -43,11 +44,11 @@ func (a *attachment) submit(r *volume.Request) {
 	q.send()
 }
 
-// isSoleWriter says that the client has written through the open v, and would be outdated by any writer at another
-// gateway. The hosts of a multipath unit are not: they go on with each other's data.
+// isSoleWriter reports whether the client writes through the open v, and any writer at another gateway would outdate
+// it. That does not hold for a multipath unit, whose hosts must see what was written through other gateways.
 func (a *attachment) isSoleWriter(v *volume.Volume) bool { return !a.Multipath && v == a.writes.Load() }
 
-// isRefusal says whether an error is about the open, so that another one may serve the request.
+// isRefusal reports whether a request has failed because of the open v, so that another open may serve it.
 func (a *attachment) isRefusal(v *volume.Volume, err error) bool {
 	return errors.Is(err, backend.ErrStaleEpoch) || v != a.route(false)
 }
@@ -57,8 +58,8 @@ func mayHaveGrown(v *volume.Volume, err error) bool {
 	return v.Replicated() && errors.Is(err, volume.ErrOutOfRange)
 }
 
-// finalOr returns the error of an attachment whose state is final, and otherwise err. The export of such an attachment
-// may be closed, and a front end would take that for the end of the gateway.
+// finalOr returns the attachment's own error if its state is final, and otherwise err. The export of such an attachment
+// may be closed, and a front end would mistake ErrClosed for the shutdown of the gateway.
 func (a *attachment) finalOr(err error) error {
 	if a.State().Final() {
 		_, err = a.open()
@@ -74,7 +75,7 @@ func (q *pendingRequest) send() {
 		q.sentTo.Submit(r)
 	} else {
 		r.Err = a.export.volume().Check(r)
-		if r.Err != nil { // what is refused anyway must take nothing over
+		if r.Err != nil { // an invalid request must not cause a takeover
 			r.Err = a.finalOr(r.Err)
 			q.RequestDone(r)
 		} else {
@@ -127,7 +128,7 @@ func (q *pendingRequest) finish() {
 	r.Done.RequestDone(r)
 }
 
-// extents asks one open after the other until one has the answer.
+// extents calls ask on the attachment's open, and again on the next open if that one refuses.
 func (a *attachment) extents(ctx context.Context, ask func(*volume.Volume) ([]backend.Extent, error)) (found []backend.Extent, err error) {
 	for {
 		v := a.route(false)

@@ -10,7 +10,8 @@ import (
 
 var errNoPools = fmt.Errorf("%w: only a curve-nbd cluster has pools, and this gateway's volumes are not on one", backend.ErrNotSupported)
 
-// CheckPool returns why no volume can be made in a pool: see backend.Pools. Every backend has the default pool.
+// CheckPool returns an error if no volume can be created in a pool; see backend.Pools. Every backend has the default
+// pool.
 func (g *Gateway) CheckPool(ctx context.Context, pool string) error {
 	if backend.PoolKey(pool) == "" {
 		return nil

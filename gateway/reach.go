@@ -9,13 +9,13 @@ import (
 	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
-// reach knows the chunkservers that work, but are not reached from here. Others lead their copysets, so
-// that clients do not notice, until one of those fails too.
+// reach remembers the chunkservers that are up, but that this gateway cannot reach. Other servers lead their copysets,
+// so clients notice nothing until one of those fails too.
 type reach struct {
 	unreached atomic.Pointer[[]backend.Stall]
 }
 
-// check asks the chunks of a cluster; others have no chunkservers.
+// check updates the list. cluster is nil for a backend without chunkservers.
 func (r *reach) check(ctx context.Context, cluster backend.Reach) {
 	if cluster == nil {
 		return

@@ -9,13 +9,13 @@ import (
 )
 
 const (
-	// renewEvery is well below the time after which an open that is not renewed excludes nobody any
-	// more. Updates of a volume come with the answers, so it also bounds how late they are.
+	// renewEvery is the interval of lease renewals, well below the lease time. Updates of a volume come with the
+	// answers, so it also bounds their delay.
 	renewEvery = time.Second
 )
 
-// renewal is a goroutine that renews opens at Meta while it has users. The answers have updates for exports and
-// followers: another size, other limits, another owner. IO never depends on it.
+// renewal runs a goroutine that renews opens at Meta, for as long as it has users. The answers carry updates for
+// exports and followers: a new size, new limits or a new owner. IO never depends on it.
 type renewal struct {
 	gateway *Gateway
 	run     func(context.Context)
@@ -30,12 +30,12 @@ type renewal struct {
 // renewed is an export or a follower.
 type renewed interface {
 	state() backend.Open
-	// update applies an update for what state has returned.
+	// update applies Meta's answer u to the Open that state had returned.
 	update(of backend.Open, u backend.VolumeUpdate)
 }
 
-// begin and end count users; the caller has gateway.mu. wait returns when a call under way has
-// ended; it must be called without the lock.
+// begin counts a user, and starts the goroutine for the first. end undoes that. The caller of both holds gateway.mu.
+// The function that end returns waits for the goroutine to stop, and must be called without the lock.
 func (r *renewal) begin() {
 	r.users++
 	if r.users > 1 {
@@ -103,7 +103,7 @@ func (r *renewal) following() (all []renewed) {
 	return all
 }
 
-// renew renews some of them, once.
+// renew renews some exports and followers in one call, and applies the updates.
 func (g *Gateway) renew(ctx context.Context, some []renewed) error {
 	ctx, cancel := context.WithTimeout(ctx, g.times().Renew)
 	defer cancel()
@@ -148,7 +148,7 @@ func (e *export) update(of backend.Open, u backend.VolumeUpdate) {
 	}
 	if u.Volume.Size > v.Size() {
 		e.gateway.log.Info("volume was resized elsewhere", "volume", e.name, "size", u.Volume.Size)
-		v.SetInfo(u.Volume) // also if the open is lost, as it is replaced only for a request
+		v.SetInfo(u.Volume) // even if the open is lost, because only a request causes its replacement
 		e.gateway.roll.changed(e.id)
 	}
 	if of.Follows || u.Lost && !u.Resume {

@@ -18,8 +18,9 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// attachmentReporter lists the attachments of a gateway by volume, and keeps the registry of the MDS informed. Its goroutine sends a
-// change at once and everything once a second, until the last withdrawal has arrived. IO never depends on it.
+// attachmentReporter lists the attachments of a gateway by volume, and reports them to the attach.Registry of the MDS.
+// Its goroutine sends each change at once and everything once a second, and ends when the last withdrawal has arrived.
+// IO never depends on it.
 type attachmentReporter struct {
 	times   func() timing.Gateway
 	gateway string
@@ -35,20 +36,21 @@ type attachmentReporter struct {
 
 	mu      sync.Mutex // guards all below, and the entries
 	entries map[backend.VolumeID][]*reportedAttachment
-	// unsent has the sequence number of each volume's last change, until the MDS has it.
+	// unsent has the sequence number of each volume's last change, until the MDS has received it.
 	unsent   map[backend.VolumeID]uint64
 	sequence uint64
 	sending  bool
 }
 
-// reportedAttachment is one attachment in the roll.
+// reportedAttachment is one attachment in an attachmentReporter.
 type reportedAttachment struct {
 	reporter *attachmentReporter
 	volume   backend.VolumeID
 	client   attach.Client
-	// size returns the size that the attachment goes by, and is nil if it needs none.
+	// size returns the size of the volume as the attachment knows it. It is nil if the attachment needs no size.
 	size func() int64
-	// expires is zero until the client is left to the gateway's successor.
+	// expires is when the entry of a client that was left to the gateway's successor is dropped, and zero for other
+	// clients.
 	expires time.Time
 }
 
@@ -85,8 +87,9 @@ func (en *reportedAttachment) set(c attach.Client) {
 	en.reporter.changedLocked(en.volume)
 }
 
-// remove returns when the MDS knows that the volume's last client here has left, so that a command which follows at
-// another gateway finds the volume free. A client that is kept for this gateway's successor still counts for a while.
+// remove drops the attachment from the reports. For the volume's last client here, it waits briefly until the MDS
+// knows, so that a following command at another gateway finds the volume free. With kept, the client is left to this
+// gateway's successor, and is reported for keptFor longer.
 func (en *reportedAttachment) remove(kept bool) {
 	l := en.reporter
 	l.mu.Lock()
@@ -111,7 +114,7 @@ func (l *attachmentReporter) dropLocked(id backend.VolumeID, which func(*reporte
 	l.changedLocked(id)
 }
 
-// changed has a volume reported soon.
+// changed schedules a report of a volume.
 func (l *attachmentReporter) changed(id backend.VolumeID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -153,7 +156,8 @@ func (l *attachmentReporter) run() {
 	}
 }
 
-// due returns the volumes to report now. If it says that there will never be any, the goroutine must end.
+// due returns the volumes to report now. idle means that nothing is left to report, and the goroutine must end; the
+// next change starts a new one.
 func (l *attachmentReporter) due(everything bool) (ids []backend.VolumeID, idle bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -166,7 +170,7 @@ func (l *attachmentReporter) due(everything bool) (ids []backend.VolumeID, idle 
 	return slices.Sorted(maps.Keys(l.unsent)), !l.sending
 }
 
-// flush waits a moment for the MDS to have the last change of a volume.
+// flush sends a volume's last change to the MDS now, unless the MDS has it already or is known to be away.
 func (l *attachmentReporter) flush(ctx context.Context, id backend.VolumeID) {
 	l.mu.Lock()
 	_, unsent := l.unsent[id]
@@ -180,7 +184,7 @@ func (l *attachmentReporter) send(ctx context.Context, ids []backend.VolumeID) {
 	ctx, cancel := context.WithTimeout(ctx, l.times().Renew)
 	defer cancel()
 	reports := l.reports(ids)
-	if attach.Unanswered(l.registry.ReportAttachments(ctx, reports)) { // an MDS that refuses them would do so again
+	if attach.Unanswered(l.registry.ReportAttachments(ctx, reports)) { // only these are retried: a refusal would be repeated
 		return
 	}
 	l.mu.Lock()
@@ -195,7 +199,8 @@ func (l *attachmentReporter) send(ctx context.Context, ids []backend.VolumeID) {
 	}
 }
 
-// reports describes some volumes, or for nil all. Where clients must be left out, those that guard the volume stay.
+// reports describes some volumes, or all if ids is nil. A report has at most attach.MaxClients clients, and prefers
+// those that guard the volume.
 func (l *attachmentReporter) reports(ids []backend.VolumeID) (all []attach.Report) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -224,7 +229,7 @@ func (l *attachmentReporter) reports(ids []backend.VolumeID) (all []attach.Repor
 	return all
 }
 
-// printable makes a name that the MDS accepts of one that a client has chosen.
+// printable shortens and cleans a name that a client has chosen, so that the MDS accepts it.
 func printable(name string) string {
 	name = plain.ValidPrefix(name, attach.MaxClientBytes)
 	return strings.Join(strings.FieldsFunc(name, unicode.IsControl), " ")

@@ -15,8 +15,9 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// BeginRollback prepares a volume to become what its snapshot VOLUME@SNAPSHOT shows. Unless discard is set, a
-// new snapshot keeps what it is now; kept is its name. ErrBusy while the volume is open, ErrNoSpace.
+// BeginRollback prepares the rollback of a volume to its snapshot VOLUME@SNAPSHOT. Unless discard is set, it saves the
+// present contents in a new snapshot, whose name it returns. It fails with ErrBusy while the volume is open, or with
+// ErrNoSpace.
 //
 // From then on, the volume cannot be opened until FinishRollback has succeeded, with any snapshot.
 func (g *Gateway) BeginRollback(ctx context.Context, name string, discard bool) (kept string, err error) {
@@ -24,7 +25,7 @@ func (g *Gateway) BeginRollback(ctx context.Context, name string, discard bool) 
 		if err := g.checkRoom(ctx, r, discard); err != nil {
 			return err
 		}
-		if !discard { // also in the middle of a rollback: restored metadata may not know that it has ended
+		if !discard { // even if a rollback seems under way: restored metadata may not know that it has ended
 			kept = r.volume.Name() + "@before-rollback-" + time.Now().UTC().Format("20060102-150405.000")
 			if _, err := r.meta.CreateSnapshots(ctx, []string{kept}); err != nil {
 				return fmt.Errorf("keep what %q holds now (--discard does without): %w", r.volume.Name(), err)
@@ -49,7 +50,7 @@ func (g *Gateway) Room() int64 {
 	return math.MaxInt64
 }
 
-// checkRoom refuses a rollback that would stop half way on this machine's disk.
+// checkRoom refuses a rollback that would run out of space on this machine's disk.
 func (g *Gateway) checkRoom(ctx context.Context, r rollback, discard bool) error {
 	if g.Room()/2 > r.volume.Size() {
 		return nil
@@ -64,7 +65,7 @@ func (g *Gateway) checkRoom(ctx context.Context, r rollback, discard bool) error
 	}
 	ctx, cancel := timing.Within(ctx, g.meta, estimateTimeout)
 	defer cancel()
-	needed, _ := r.volume.RollbackSpace(ctx, r.snapshot, newest) // a part may be too much already
+	needed, _ := r.volume.RollbackSpace(ctx, r.snapshot, newest) // after an error this is a lower bound, which may already be too much
 	if room := g.Room(); needed > room {
 		return fmt.Errorf("%w: the rollback needs %s, and the disk has %s. Nothing was changed: %s",
 			backend.ErrNoSpace, units.BytesSize(float64(needed)), units.BytesSize(float64(room)), help)
@@ -72,8 +73,8 @@ func (g *Gateway) checkRoom(ctx context.Context, r rollback, discard bool) error
 	return nil
 }
 
-// FinishRollback takes back what has changed since the snapshot. All snapshots stay. It may be repeated:
-// after a success it does nothing, since clients may have written the volume again.
+// FinishRollback undoes what has changed since the snapshot. All snapshots stay. It may be repeated: after a success it
+// does nothing, since clients may have written to the volume again.
 func (g *Gateway) FinishRollback(ctx context.Context, name string, progress volume.Progress) error {
 	of, _, _ := backend.SplitSnapshot(name)
 	if info, err := g.meta.Volume(ctx, of); err != nil || info.State != backend.VolumeRollingBack {
@@ -91,7 +92,7 @@ func (g *Gateway) FinishRollback(ctx context.Context, name string, progress volu
 	})
 }
 
-// rollback is a volume that nobody else can change, and one of its snapshots.
+// rollback holds a volume, opened exclusively, and the snapshot to which it is rolled back.
 type rollback struct {
 	meta             backend.Snapshots
 	volume, snapshot *volume.Volume
@@ -99,7 +100,8 @@ type rollback struct {
 	attachment       *attachment
 }
 
-// begin makes the rollback the volume's writer, which outdates the clients that are away. One that is refused must not.
+// begin makes the rollback the volume's writer, which outdates the clients that are away. Call it only after all checks
+// have passed, so that a refused rollback outdates nobody.
 func (r rollback) begin(ctx context.Context) error {
 	return r.attachment.export.provide(ctx, need{attachment: r.attachment, claim: true, change: true})
 }

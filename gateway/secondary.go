@@ -11,10 +11,11 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// The secondary of a mirror holds half a round for much of the time. So its name leads clients to the snapshot of the last
-// complete round, and each stays with that snapshot: a mounted file system must not change under its reader.
+// While a round of a mirror is being received, the secondary volume is inconsistent. So its name leads clients to the
+// snapshot of the last complete round. Each client stays with the snapshot that it got, because a mounted file system
+// must not change under its reader.
 
-// shown returns the volume itself or, for a secondary, the snapshot that stands for it.
+// shown returns the volume itself or, for a secondary, the snapshot of its last complete round.
 func (g *Gateway) shown(ctx context.Context, name string) (backend.VolumeInfo, error) {
 	for last := ""; ; {
 		v, err := g.meta.Volume(ctx, name)
@@ -31,9 +32,10 @@ func (g *Gateway) shown(ctx context.Context, name string) (backend.VolumeInfo, e
 	}
 }
 
-// standIn returns the name of the snapshot that a request for a volume gets, or "" if it gets the volume.
+// standIn returns the name of the snapshot that an attach request gets in place of the volume, or "" if it gets the
+// volume itself.
 func (g *Gateway) standIn(ctx context.Context, r attach.Request, v backend.VolumeInfo) (string, error) {
-	if of, version := r.Identity.Volume.Split(); of == v.ID && version != 0 && g.traits.Clones != nil { // a client that returns
+	if of, version := r.Identity.Volume.Split(); of == v.ID && version != 0 && g.traits.Clones != nil { // a client returns to the snapshot that it had
 		s, err := g.traits.Clones.Source(ctx, r.Identity.Volume)
 		return s.Name, err
 	}
@@ -61,8 +63,8 @@ func (g *Gateway) attachStandIn(ctx context.Context, r attach.Request, snapshot 
 	return h, err
 }
 
-// Rewind is volume.Volume.RollBack or, without a snapshot, DropLayers. It is for the mirrors of this module, which have the
-// volume for themselves.
+// Rewind calls volume.Volume.RollBack or, if snapshot is nil, DropLayers. It is for the mirrors of this module, which
+// have exclusive use of the volume.
 func (h *Handle) Rewind(ctx context.Context, snapshot *Handle, progress volume.Progress) error {
 	if err := (rollback{attachment: h.attachment}).begin(ctx); err != nil {
 		return err

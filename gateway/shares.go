@@ -10,7 +10,7 @@ import (
 // shares wakes clients that wait for their share of the buffers to grow.
 type shares struct{ changed waits.Broadcast }
 
-// wait returns when grown returns true. It asks again whenever a buffer was released.
+// wait blocks until grown returns true. It calls grown again whenever a buffer is released.
 func (s *shares) wait(ctx context.Context, grown func() bool) error {
 	if grown() || s.changed.Until(ctx, grown) == nil {
 		return nil
@@ -27,13 +27,14 @@ type Memory struct {
 	limits  *volume.Limits
 }
 
-// RelayMemory returns that for a volume whose commands go to another gateway. All such volumes together get half of the
-// gateway's memory, so that two gateways which forward to each other both have some left to execute commands.
+// RelayMemory returns the Memory for a volume whose commands are forwarded to another gateway. All such volumes
+// together get half of the gateway's memory, so that two gateways which forward to each other both have some left to
+// execute commands.
 func (g *Gateway) RelayMemory() *Memory {
 	return &Memory{g, volume.NewLimits(g.relayed, max(1, g.opts.MaxRequests/4), g.opts.MaxBytes*7/16)}
 }
 
-// BufferFor is that of Handle.
+// BufferFor is like Handle.BufferFor.
 func (m *Memory) BufferFor(ctx context.Context, client *volume.Limits, n int64) (*Buffer, error) {
 	if err := m.gateway.shares.wait(ctx, func() bool { return m.hasShare(client, n) }); err != nil {
 		return nil, err
@@ -41,7 +42,7 @@ func (m *Memory) BufferFor(ctx context.Context, client *volume.Limits, n int64) 
 	return m.gateway.buffers.get(ctx, client, m.limits, n)
 }
 
-// TryBufferFor is that of Handle.
+// TryBufferFor is like Handle.TryBufferFor.
 func (m *Memory) TryBufferFor(client *volume.Limits, n int64) *Buffer {
 	if !m.hasShare(client, n) {
 		return nil
@@ -49,9 +50,9 @@ func (m *Memory) TryBufferFor(client *volume.Limits, n int64) *Buffer {
 	return m.gateway.buffers.tryGet(client, m.limits, n)
 }
 
-// hasShare keeps clients that do not return their buffers from using up the memory of the
-// export: each may have a quarter of what is left. So the next client gets some, however many
-// hang. A client without buffers may always have one.
+// hasShare reports whether a client may take a buffer of n bytes. Hung clients do not return their buffers, and must
+// not use up the export's memory. So each client may hold only a quarter of what is left, and a new client gets some
+// however many hang. A client without buffers may always take one.
 func (m *Memory) hasShare(client *volume.Limits, n int64) bool {
 	requests, bytes := client.InFlight()
 	freeRequests, freeBytes := m.limits.Free()

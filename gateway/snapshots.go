@@ -12,7 +12,8 @@ import (
 
 // Snapshots are exports too, under the name VOLUME@SNAPSHOT, and read-only.
 
-// isSnapshot says whether a name is that of a snapshot. On CurveBS and without snapshots, a volume may have an '@' too.
+// isSnapshot reports whether a name is that of a snapshot. An '@' does not prove that: on CurveBS, and on a backend
+// without snapshots, a volume's name may have one too.
 func (g *Gateway) isSnapshot(name string) bool {
 	if g.traits.Bookmarks != nil {
 		return g.traits.Bookmarks.IsSnapshot(name)
@@ -21,7 +22,7 @@ func (g *Gateway) isSnapshot(name string) bool {
 	return is && g.traits.Snapshots != nil
 }
 
-// snapshots returns what keeps the snapshots. backend.ErrNotSupported.
+// snapshots returns the backend's snapshot interface, or backend.ErrNotSupported.
 func (g *Gateway) snapshots() (backend.Snapshots, error) {
 	return g.traits.Snapshots, g.CheckSnapshots("have snapshots")
 }
@@ -63,7 +64,7 @@ func (g *Gateway) CreateSnapshots(ctx context.Context, names []string) ([]backen
 		switch v, err := g.meta.Volume(ctx, of); {
 		case errors.Is(err, backend.ErrUnreachable):
 			return nil, err
-		case v.State == backend.VolumeRollingBack: // it is a mixture, and a schedule would drop good snapshots for it
+		case v.State == backend.VolumeRollingBack: // its contents are inconsistent, and a schedule would drop good snapshots to keep this one
 			return nil, fmt.Errorf("volume %q: %w", of, backend.ErrRollingBack)
 		}
 	}
@@ -91,7 +92,8 @@ func (g *Gateway) History(ctx context.Context, volume string) ([]backend.VolumeI
 	return meta.ListSnapshots(ctx, volume)
 }
 
-// ReleaseSnapshot says that a transfer has read a snapshot, and needs it only to find later changes.
+// ReleaseSnapshot notes that a transfer has read a snapshot, and from now on needs it only to find later changes. On
+// CurveBS, that turns the snapshot into a bookmark.
 func (g *Gateway) ReleaseSnapshot(ctx context.Context, name string) error {
 	if g.traits.Bookmarks == nil {
 		return nil

@@ -12,15 +12,16 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// An export in standby follows its volume without a lease. This file keeps it up with what happens elsewhere.
+// An export in standby follows its volume without a lease. This file keeps such an export up to date with what other
+// gateways do to the volume.
 
 const (
 	// standbyRetry is the pause before an open is replaced by one with the same epoch, which may be refused again.
 	standbyRetry = 200 * time.Millisecond
 )
 
-// errUnopened is why readers wait after a restore: only an open tells what the volume has, and it would fence
-// an owner that the metadata have forgotten.
+// errUnopened is why readers wait after a restore of the metadata. Only an open can find out what the volume holds, and
+// that would fence an owner which the metadata have forgotten.
 var errUnopened = fmt.Errorf("%w: the metadata were restored, and no client that may write has opened the volume since: `nbdinfo --map` as such a client is enough", backend.ErrUnreachable)
 
 // standBy gives an export that is being opened an open that follows the volume.
@@ -50,11 +51,13 @@ func (e *export) follow(ctx context.Context) (*volume.Volume, backend.VolumeInfo
 	return v, info, err
 }
 
-// followAnew replaces an open that is refused, because the volume was opened again elsewhere or has another layout.
+// followAnew replaces a follower's open that the storage refuses, because the volume was opened again elsewhere or its
+// layout has changed.
 //
-// Restored metadata may not know of that. A gateway that still has the volume tells the MDS within a
-// second or so. If none does, the volume is free once leases from before the restore have ended. Then
-// the export opens it, under an epoch that fences all that there may have been. That of readers waits.
+// Restored metadata may not know of the newer open. A gateway that still has the volume reports it to the MDS within
+// about a second. If none does, the volume is free once the leases from before the restore have expired. The export
+// then opens it, under an epoch that fences every open that the metadata may have lost. An export for readers waits
+// instead.
 func (e *export) followAnew(ctx context.Context) error {
 	g, v := e.gateway, e.volume()
 	next, info, err := e.follow(ctx)
@@ -83,14 +86,15 @@ func (e *export) followAnew(ctx context.Context) error {
 	return nil
 }
 
-// lookUp asks the MDS for the export's volume. ErrNotFound also if another one has got its name.
+// lookUp asks the MDS for the export's volume. It returns ErrNotFound also if the name now leads to another volume.
 func (e *export) lookUp(ctx context.Context) (backend.VolumeInfo, error) {
 	info, err := e.gateway.meta.Volume(ctx, e.name)
 	return info, e.noteFound(info, err)
 }
 
-// noteFound takes in what the MDS has answered for the export's name. If that leads to another volume now, the export
-// makes way for a new one, and its attachments end. An owner goes on whatever the answer: the metadata may be restored ones.
+// noteFound applies the MDS's answer for the export's name. If the name leads to another volume now, the export is
+// removed from the table and its attachments end. An export that owns its volume goes on whatever the answer, because
+// the metadata may have been restored from an older state.
 func (e *export) noteFound(info backend.VolumeInfo, err error) error {
 	g := e.gateway
 	e.mu.Lock()
@@ -139,13 +143,14 @@ func (e *export) refresh(ctx context.Context) error {
 	return nil
 }
 
-// proveOwner finds out whether another gateway has taken the volume over, before a new client joins: no request may have
-// failed since. The writers here are judged at once then, so that a new connection does not share the fate of an old one.
+// proveOwner checks, before a new client joins, whether another gateway has taken the volume over. The export may not
+// have noticed, if no request has failed since. The present writers are then judged at once, so that a new connection
+// does not join an attachment which is about to be outdated.
 func (e *export) proveOwner(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, e.gateway.times().Glance)
 	defer cancel()
 	if e.presentTenure() != nil {
-		_ = e.volume().ProveOwner(ctx) // the open keeps the result
+		_ = e.volume().ProveOwner(ctx) // the open remembers a loss
 	}
 	e.mu.Lock()
 	attached := e.attached

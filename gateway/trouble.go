@@ -21,19 +21,19 @@ type Disk interface {
 	ReadOnly() bool
 	// Troubles describes what is wrong, for operators.
 	Troubles() []backend.Trouble
-	// CheckDisk updates both. It does not take long.
+	// CheckDisk updates the results of ReadOnly and Troubles. It does not take long.
 	CheckDisk()
 }
 
 // Trouble is a failure that no client has caused.
 type Trouble struct {
-	// Volume whose requests fail, "" for what concerns all.
+	// Volume is the volume whose requests fail, or "" if the trouble concerns all volumes.
 	Volume string
 	What   string
-	// Requests have failed since Since; 0 if the trouble was found without a request.
+	// Requests counts the requests that have failed since Since. It is 0 if the trouble was found without a request.
 	Requests uint64
 	Since    time.Time
-	// Problem is the same as a value. Its subject is empty if that is the gateway itself.
+	// Problem is the same trouble in structured form. Its subject is empty if that is the gateway itself.
 	Problem problem.Problem
 }
 
@@ -45,7 +45,7 @@ func troubleOf(t backend.Trouble) Trouble {
 type cause uint8
 
 const (
-	// causeClient: the request is invalid, or nobody waits for it any more.
+	// causeClient means that the request is invalid, or that nobody waits for it any more.
 	causeClient cause = iota
 	causeSpace
 	causeReadOnly
@@ -74,7 +74,7 @@ func causeOf(err error) cause {
 	switch {
 	case errors.Is(err, backend.ErrNoSpace):
 		return causeSpace
-	case errors.Is(err, ErrReadOnly): // the client was told
+	case errors.Is(err, ErrReadOnly): // the export is read-only, which is no fault of the storage
 		return causeClient
 	case errors.Is(err, backend.ErrReadOnly):
 		return causeReadOnly
@@ -89,14 +89,14 @@ func causeOf(err error) cause {
 	return causeClient
 }
 
-// failures are those of a Tally.
+// failures counts the failed requests of a Tally, by operation and by cause.
 type failures struct {
 	errors [opCount]uint64
 	count  [causeCount]uint64
 	last   [causeCount]error
 }
 
-// fail is apart from Add so that the compiler inlines that.
+// fail is separate from Add so that the compiler can inline Add.
 func (t *Tally) fail(op backend.OpKind, err error) {
 	if t.failures == nil {
 		t.failures = new(failures)
@@ -110,18 +110,18 @@ func (t *Tally) fail(op backend.OpKind, err error) {
 // failingTick is how often failing requests are looked at, while there are any.
 const failingTick = time.Second
 
-// reminders is when the log repeats that requests go on failing.
+// reminders has the growing intervals at which the log repeats that requests still fail.
 var reminders = timing.Backoff{First: 10 * time.Second, Last: time.Hour, Factor: 3}
 
 // failing has the volumes whose requests fail, by cause.
 type failing struct {
 	log *slog.Logger
-	// curveBS: the volumes are on a CurveBS cluster, where our commands for disks and servers do not apply.
+	// curveBS says that the volumes are on CurveBS, where advice about our disks and servers does not apply.
 	curveBS bool
 
 	mu    sync.Mutex // guards all below
 	board onset.Board[failingKey, *failingState]
-	timer *time.Timer // nil while there are none
+	timer *time.Timer // nil while board is empty
 }
 
 type failingKey struct {
@@ -165,7 +165,7 @@ func (s *failingState) attributes(key failingKey) []any {
 	return []any{"volume", key.volume, "cause", causes[key.cause].what, "requests", s.requests, "error", s.err}
 }
 
-// tick logs what goes on, and what is over.
+// tick logs reminders for the failures that persist. Reading the board also expires the others; see ended.
 func (f *failing) tick() {
 	now := time.Now()
 	f.mu.Lock()
@@ -189,7 +189,7 @@ func (f *failing) ended(key failingKey, last onset.Failure[*failingState]) {
 	f.log.Info("requests fail no more", "volume", key.volume, "cause", causes[key.cause].what, "failed", last.Cause.requests, "since", last.Since)
 }
 
-// close ends the watch.
+// close forgets all failures and stops the timer.
 func (f *failing) close() {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -20,12 +20,12 @@ func (g *Gateway) Self() attach.Self {
 	return attach.Self{Name: g.opts.Owner, ReadOnly: g.opts.ReadOnly, Meta: g.meta}
 }
 
-// WritesBlocksWhole says that no power cut tears an aligned write of backend.ChecksumBlock bytes. The raft log of our
-// cluster ensures that. Elsewhere it holds only for a sector.
+// WritesBlocksWhole reports whether an aligned write of backend.ChecksumBlock bytes is atomic across a power cut. The
+// raft log of our cluster ensures that. On other backends it holds only for a sector.
 func (g *Gateway) WritesBlocksWhole() bool { return g.traits.Replicas != nil && !g.traits.OtherWriters }
 
-// AwaitUnitsGone returns when no gateway has a volume for a unit, or when ctx ends. Gateways learn within a second
-// or so that the last unit was removed.
+// AwaitUnitsGone waits until no gateway has the volume attached for a unit, or ctx ends. Gateways learn within about a
+// second that the last unit was removed.
 func (g *Gateway) AwaitUnitsGone(ctx context.Context, name string) {
 	for range waits.NowAndTicks(ctx, renewEvery/20) {
 		v, err := g.Volume(ctx, name)
@@ -34,7 +34,7 @@ func (g *Gateway) AwaitUnitsGone(ctx context.Context, name string) {
 		}
 		all, everywhere, err := g.reports(ctx, v.ID)
 		hasUnit := attach.Names(all, func(c attach.Client) bool { return c.Kind == attach.Unit }) != ""
-		// An owner withdraws its report before it closes the volume.
+		// An owner withdraws its report before it closes the volume, so an owner without a report is still closing.
 		closes := v.Owner != "" && (everywhere || !g.isOther(v.Owner)) && !slices.ContainsFunc(all, func(r attach.Report) bool { return r.Gateway == v.Owner })
 		if err != nil || !hasUnit && !closes {
 			return
@@ -42,8 +42,8 @@ func (g *Gateway) AwaitUnitsGone(ctx context.Context, name string) {
 	}
 }
 
-// Reaches returns nil if this gateway gets answers for a volume from the MDS, and from the leaders of some copysets. It
-// does not disturb the volume's owner. Without copysets, it asks that of the volume's first chunk.
+// Reaches returns nil if the MDS and the leaders of the given copysets answer this gateway for a volume. If copysets is
+// empty, it asks the copyset of the volume's first chunk. It does not disturb the volume's owner.
 func (g *Gateway) Reaches(ctx context.Context, name string, copysets []backend.CopysetID) error {
 	if g.traits.Replicas == nil {
 		_, err := g.meta.Volume(ctx, name)
@@ -58,7 +58,8 @@ func (g *Gateway) Reaches(ctx context.Context, name string, copysets []backend.C
 	return cmp.Or(v.Probe(ctx, copysets), v.Close(ctx))
 }
 
-// takeFrom gets the lease for a request that names the open to replace. The open that follows fences that one.
+// takeFrom takes the lease from another gateway if that still has the epoch r.From. The open that follows fences that
+// gateway.
 func (g *Gateway) takeFrom(ctx context.Context, r attach.Request) error {
 	if r.From == 0 {
 		return nil

@@ -13,14 +13,15 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// waiting has the requests of an export that no open can serve yet. One goroutine tries to meet their needs, for as
-// long as there are any.
+// waiting holds the requests of an export that no open can serve yet. While there are any, one goroutine tries to meet
+// their needs.
 type waiting struct {
 	export *export
 	wake   chan struct{}
 
 	mu sync.Mutex // guards all below
-	// all is in the order of arrival. The goroutine runs while it is not empty, and alone removes from it.
+	// all is in the order of arrival. Only the goroutine removes from it. Invariant: the goroutine runs while all is
+	// not empty.
 	all    []pending
 	closed bool
 }
@@ -29,13 +30,13 @@ type waiting struct {
 type pending struct {
 	need
 	since time.Time
-	// abandoned says that nobody waits for it any more.
+	// abandoned reports whether the client has stopped waiting for the request.
 	abandoned func() bool
 	// next is called when the request can be routed again, or with an error.
 	next func(error)
 }
 
-// add has p.next called, usually on another goroutine.
+// add queues a request. p.next is called later, usually on another goroutine.
 func (w *waiting) add(p pending) {
 	p.since = time.Now()
 	w.mu.Lock()
@@ -109,13 +110,13 @@ func (w *waiting) attempt(p pending) error {
 	return w.export.provide(ctx, p.need)
 }
 
-// mayPass says whether a request waits after an attempt has failed: for the MDS, for the end of a rollback, or for a
-// gateway that has not written to let go of the volume.
+// mayPass reports whether the error of an attempt is temporary, so that the request keeps waiting: for the MDS, for the
+// end of a rollback, or for a gateway that has not written to release the volume.
 func mayPass(err error) bool {
 	return attach.Unanswered(err) || errors.Is(err, backend.ErrBusy) && !errors.Is(err, ErrReadOnly)
 }
 
-// backlog returns how many wait, and for how long the first has.
+// backlog returns how many requests wait, and for how long the oldest has.
 func (w *waiting) backlog() (requests int, longest time.Duration) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

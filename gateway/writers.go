@@ -11,15 +11,21 @@ import (
 	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
-// An NBD client or a host brings no stamp when it connects anew. So it is listed before its first write, until it says
-// goodbye. Every new writer first marks the listed ones as outdated, except for those with which it shares the volume.
-// The owner of a volume keeps a copy of its lists, so that clients can connect and write while the MDS is away.
+// An NBD client or an iSCSI or NVMe host has no stamp to show when it reconnects, so the metadata must remember that it
+// has written. It is added to the volume's lists of writers before its first write, and stays there until it
+// disconnects or logs out in an orderly way. Every new writer first marks the listed ones as outdated, except those
+// with which it shares the volume: the clients of the same export and, for a host, the other hosts.
+//
+// A mark must be saved before the write that it is about. A new entry need not be: the owner caches the lists and saves
+// the entry later, so that clients can connect and write while the MDS is away.
 
-// listOf names the list that stays with a volume through renames. No volume has such a name.
+// listOf returns the name of a volume's own list, which is keyed by id and so survives renames. It cannot collide with
+// the name of a volume.
 func listOf(id backend.VolumeID) string { return fmt.Sprintf("\x00volume %d", uint64(id)) }
 
-// listsOf names the lists that have a writer of a volume. The volume's own list says who is outdated. Those of its name and
-// of the writer's unit keep the writer from the next volume in that place.
+// listsOf names the lists on which a writer of a volume is entered. The volume's own list comes first, and records who
+// is outdated. The lists of the volume's name and of the writer's unit keep the writer from using another volume that
+// later gets this name or unit number.
 func listsOf(volume string, id backend.VolumeID, unit string) []string {
 	if unit == "" {
 		return []string{listOf(id), volume}
@@ -27,7 +33,7 @@ func listsOf(volume string, id backend.VolumeID, unit string) []string {
 	return []string{listOf(id), volume, unit}
 }
 
-// judge returns an *attach.Refusal if a list keeps a writer from a volume, and has health report that.
+// judge returns an *attach.Refusal if a list bars a writer from a volume, and records the refusal as a problem.
 func (g *Gateway) judge(list attach.Writers, w attach.Writer, volume string, id backend.VolumeID) error {
 	entry, listed := list.Find(w)
 	if !listed || !entry.Refuses(id) {
@@ -45,7 +51,7 @@ type refusedKey struct {
 	attach.Writer
 }
 
-// refusals describes the writers that were refused lately, and may still try.
+// refusals describes the writers that were refused recently, except for local processes that have exited.
 func (g *Gateway) refusals() (all []Trouble) {
 	for key, failure := range g.refused.All() {
 		if key.Process.PID != 0 && !key.Process.Alive() {
@@ -60,8 +66,8 @@ func (g *Gateway) refusals() (all []Trouble) {
 	return all
 }
 
-// screen refuses an outdated writer before anything is opened for it. If the MDS is away, it may let one join an open
-// export: its first write is judged again.
+// screen refuses an outdated writer before anything is opened for it. If the MDS is away and the volume is open here,
+// it goes by the cached lists, and may let such a writer join. The writer is checked again at its first write.
 func (g *Gateway) screen(ctx context.Context, w attach.Writer, volume string, id backend.VolumeID) error {
 	if w == (attach.Writer{}) {
 		return nil
@@ -82,7 +88,8 @@ func (g *Gateway) screen(ctx context.Context, w attach.Writer, volume string, id
 	return nil
 }
 
-// readList returns the list of a name. With hasCopy, it returns known unless the MDS answers soon.
+// readList reads the named list. If hasCopy is set and the MDS does not answer quickly, it returns the cached copy
+// known.
 func (g *Gateway) readList(ctx context.Context, name string, known attach.Writers, hasCopy bool) (attach.Writers, error) {
 	if !hasCopy {
 		return g.book.Read(ctx, name)
@@ -106,7 +113,7 @@ func (e *export) knownList(name string) (list attach.Writers, known bool) {
 	return list, known
 }
 
-// refreshList reads a list, and keeps the copy. The caller has the export's turn.
+// refreshList reads a list and caches it. The caller holds e.turn.
 func (e *export) refreshList(ctx context.Context, name string) (attach.Writers, error) {
 	known, hasCopy := e.knownList(name)
 	list, err := e.gateway.readList(ctx, name, known, hasCopy)
@@ -119,8 +126,8 @@ func (e *export) refreshList(ctx context.Context, name string) (attach.Writers, 
 	return list, nil
 }
 
-// amend changes some lists of a volume's writers, and their copies. It waits only briefly for the MDS, which gets the
-// change whenever it answers.
+// amend changes some lists of a volume's writers, and their cached copies. It waits only briefly for the MDS; the Book
+// saves the change whenever the MDS answers.
 func (g *Gateway) amend(ctx context.Context, volume string, names []string, apply func(attach.Writers) attach.Writers) {
 	var outcomes []<-chan error
 	for _, name := range names {
@@ -168,7 +175,8 @@ func (g *Gateway) amendCopy(volume, name string, apply func(attach.Writers) atta
 	}
 }
 
-// outdateListed marks some writers of the volume's own list, and returns the result. It needs the MDS only if there are any.
+// outdateListed marks the writers that match which as outdated, saves the marks, and returns the volume's new list. It
+// needs the MDS only if there is a new mark.
 func (e *export) outdateListed(ctx context.Context, list attach.Writers, which func(attach.Listed) bool) (attach.Writers, error) {
 	next := list.Outdate(e.id, which)
 	if slices.Equal(next, list) {
@@ -178,7 +186,8 @@ func (e *export) outdateListed(ctx context.Context, list attach.Writers, which f
 		entry, _ := next.Find(l.Writer)
 		return entry.Outdated
 	}
-	// The volume's own list comes last, because a later call that finds the marks there does nothing.
+	// The volume's own list is saved last: a retry that finds the marks there does nothing, so the other list must have
+	// them by then.
 	for _, name := range slices.Backward(listsOf(e.name, e.id, "")) {
 		err := e.gateway.amendDurably(ctx, e.name, name, func(l attach.Writers) attach.Writers { return l.Outdate(e.id, isMarked) })
 		if err != nil {
@@ -203,7 +212,8 @@ func (e *export) judgeStamps(ctx context.Context, t *attach.OpenRecord, list att
 	return e.outdateListed(ctx, list, func(l attach.Listed) bool { return l.Stamp != 0 && outdated(l.Stamp) })
 }
 
-// judgeApplicant returns the volume's list, or an *attach.Refusal. t is nil unless the export owns the volume. The caller has the turn.
+// judgeApplicant checks a writer against all its lists. It returns the volume's own list, and an *attach.Refusal if the
+// writer is barred. t is nil unless the export owns the volume. The caller holds e.turn.
 func (e *export) judgeApplicant(ctx context.Context, t *attach.OpenRecord, r attach.Applicant) (attach.Writers, error) {
 	list, err := e.refreshList(ctx, listOf(e.id))
 	if err == nil && e.awaitsListed() {
@@ -223,8 +233,9 @@ func (e *export) judgeApplicant(ctx context.Context, t *attach.OpenRecord, r att
 	return list, err
 }
 
-// enlist must succeed before the first write of a client under an open. r is zero for a client that keeps a stamp. The
-// caller has the turn.
+// enlist must succeed before a client's first write under an open. It refuses an outdated client, marks the other
+// writers as outdated, and adds the client to the lists. r is zero for a client that keeps a stamp, and such a client
+// is not added. The caller holds e.turn.
 func (e *export) enlist(ctx context.Context, t *attach.OpenRecord, r attach.Applicant) error {
 	g := e.gateway
 	if r.Name != "" {
@@ -237,7 +248,7 @@ func (e *export) enlist(ctx context.Context, t *attach.OpenRecord, r attach.Appl
 		return err
 	}
 	_, listed := list.Find(r.Writer)
-	if !listed { // otherwise it has shared the volume with all who are not outdated
+	if !listed { // a writer that is listed already has been sharing the volume with all unmarked ones
 		_, err = e.outdateListed(ctx, list, func(l attach.Listed) bool { return !(l.Host && r.Host) && !e.isHere(l.Writer) })
 	}
 	entry := attach.Listed{Writer: r.Writer, Volume: e.id}
@@ -273,7 +284,7 @@ func (e *export) isHere(w attach.Writer) bool {
 	return slices.ContainsFunc(attached, func(a *attachment) bool { return a.Writer == w || w.Host && a.HasHost != nil && a.HasHost(w.Name) })
 }
 
-// awaitsListed says whether a listed writer that the ledger judges may return.
+// awaitsListed reports whether the cached list has a writer that has a stamp and may still return.
 func (e *export) awaitsListed() bool {
 	list, _ := e.knownList(listOf(e.id))
 	return slices.ContainsFunc(list, func(l attach.Listed) bool { return l.Stamp != 0 && !l.Refuses(e.id) })
@@ -312,7 +323,9 @@ func (a *attachment) Enter(ctx context.Context, r attach.Applicant, writes bool)
 // Goodbye implements attach.Attachment.
 func (a *attachment) Goodbye(said bool) { a.goodbye.Store(said) }
 
-// unlistWriter takes a client off the list if it has said goodbye. Another client with its name may have written since.
+// unlistWriter takes a client off the lists if it has disconnected in an orderly way. It spares an entry that may
+// belong to another client of the same name: one at another gateway or, if this attachment's state is final, one that
+// is not outdated.
 func (a *attachment) unlistWriter(final bool) {
 	if !a.goodbye.Load() {
 		return
@@ -325,8 +338,9 @@ func (a *attachment) unlistWriter(final bool) {
 	})
 }
 
-// Unlist takes a host off the lists of a volume and its unit when it has logged out. If it is outdated, that needs
-// proven: the session is one from before. It is for the front ends of this module.
+// Unlist takes a host that has logged out off the lists of a volume and its unit. An outdated host is removed only if
+// proven is set, which means that the session dates from before the host was outdated. Unlist is for the front ends of
+// this module.
 func (g *Gateway) Unlist(ctx context.Context, volume string, id backend.VolumeID, r attach.Applicant, proven bool) {
 	g.amend(ctx, volume, listsOf(volume, id, r.Unit), func(l attach.Writers) attach.Writers {
 		entry, _ := l.Find(r.Writer)
@@ -340,8 +354,9 @@ func (g *Gateway) Unlist(ctx context.Context, volume string, id backend.VolumeID
 	}
 }
 
-// Admit has the outdated clients with a name count as new ones, and says whether there were any. units are the
-// attach.Entrant.Unit of the volume's units. ErrNotFound.
+// Admit removes the entries that refuse the named client, so that it counts as a new one, and reports whether there
+// were any. units has the attach.Applicant.Unit of each of the volume's units. It returns ErrNotFound for an unknown
+// volume.
 func (g *Gateway) Admit(ctx context.Context, volume, client string, units []string) (wasRefused bool, _ error) {
 	v, err := g.meta.Volume(ctx, volume)
 	if err != nil {

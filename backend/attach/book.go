@@ -15,8 +15,9 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Book is a gateway's access to the lists of Writers. Each volume has one, and so has each name and each number in a target.
-// A list is a record that exists only while it has a writer. Its methods may be called concurrently.
+// Book reads and changes the lists of Writers for one gateway. There is a list for each volume, each volume name and
+// each unit number of a target. A list is stored as a record, which exists only while the list is not empty. Changes
+// are saved in the background, so that clients can go on while the MDS is away. The methods may be called concurrently.
 type Book struct {
 	records backend.RecordStore
 	gateway string
@@ -26,7 +27,8 @@ type Book struct {
 	saving  waits.Group
 
 	mu sync.Mutex // guards unsaved
-	// unsaved has the changes of each name in their order. A goroutine saves them, and deletes the name when it ends.
+	// unsaved has the changes of each list that are not saved yet, oldest first. Invariant: a list has an entry exactly
+	// while a saveAll goroutine runs for it.
 	unsaved map[string][]change
 }
 
@@ -43,13 +45,13 @@ func NewBook(store backend.RecordStore, gateway string, log *slog.Logger) *Book 
 	return b
 }
 
-// Close gives up the changes that are not saved.
+// Close stops saving, and drops the changes that are not saved yet.
 func (b *Book) Close() {
 	b.saving.End(b.stop)
 	b.saving.Wait()
 }
 
-// writersKey has a hash, because a name may be too long for a key.
+// writersKey returns the record key of a list. It hashes the name, which may be too long for a key.
 func writersKey(name string) string { return fmt.Sprintf("writers/%x", sha256.Sum256([]byte(name))) }
 
 // Read returns the list of a name, with the changes that are not saved yet.
@@ -68,7 +70,8 @@ func (b *Book) unsavedOf(name string) []change {
 	return slices.Clone(b.unsaved[name])
 }
 
-// changed applies changes to a stored list. It leaves out the processes of this machine that have ended.
+// changed returns a stored list with the changes applied. It drops the writers that were local processes of this
+// gateway and have exited.
 func (b *Book) changed(stored backend.Record, changes []change) Writers {
 	list := decodeWriters(stored.Data)
 	for _, c := range changes {
@@ -79,8 +82,9 @@ func (b *Book) changed(stored backend.Record, changes []change) Writers {
 	return list.Without(func(e Listed) bool { return e.Gateway == b.gateway && e.Process.PID != 0 && !e.Process.Alive() })
 }
 
-// Change changes the list of a name in the background, after the earlier changes. It tries until the MDS answers, or
-// wanted ends. apply may be called several times, also on its own result. The channel gets the outcome.
+// Change applies a change to the named list in the background, after all earlier changes. It retries until the MDS
+// answers, and skips the change once the context wanted has ended. apply must be idempotent: it may be called several
+// times, also on its own result. The returned channel receives the outcome.
 func (b *Book) Change(wanted context.Context, name string, apply func(Writers) Writers) <-chan error {
 	c := change{wanted, apply, make(chan error, 1)}
 	b.mu.Lock()
@@ -123,7 +127,7 @@ func (b *Book) save(name string, changes []change) error {
 	ctx, cancel := context.WithTimeout(b.life, saveTimeout)
 	defer cancel()
 	err := editRecord(ctx, b.records, writersKey(name), func(old backend.Record) []byte { return b.changed(old, changes).encode() })
-	if errors.Is(err, backend.ErrNotSupported) { // a program on CurveBS may have no place for records
+	if errors.Is(err, backend.ErrNotSupported) { // a program on CurveBS may have no record store
 		return nil
 	}
 	return err

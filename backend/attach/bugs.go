@@ -6,24 +6,24 @@ import (
 	"github.com/opencurve/curve-nbd/internal/planted"
 )
 
-// Bug is a mended fault that the model test of attachments puts back, to see that it finds it. Without the build tag
-// planted, none is ever in effect.
+// Bug is a fault that the model test of attachments can plant, to check that it detects the fault. Without the build
+// tag planted, no Bug is ever in effect.
 type Bug int32
 
 const (
-	// NoBug is the product as it is.
+	// NoBug plants nothing.
 	NoBug Bug = iota
-	// TrustOnCurveBS lets every client write that returns to a volume of CurveBS.
+	// TrustOnCurveBS lets every client that returns to a CurveBS volume write, without checking its stamp.
 	TrustOnCurveBS
 	// FenceUnwritten fences a client that has not written when its gateway loses the volume.
 	FenceUnwritten
 	// OverlookStandby lets a volume be removed or rolled back under a client in standby.
 	OverlookStandby
-	// TrustLateWrites executes a write although its host may have given its path up.
+	// TrustLateWrites executes a write although its host may have abandoned the path that it came on.
 	TrustLateWrites
 )
 
 var present atomic.Int32
 
-// Planted reports whether a test has put the bug back.
+// Planted reports whether a test has planted the bug.
 func (b Bug) Planted() bool { return planted.On && Bug(present.Load()) == b }

@@ -13,15 +13,21 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// WriterHistory decides whether a client that returns to a volume is outdated.
+// WriterHistory decides whether a client that returns to a volume is outdated, that is, whether another writer may have
+// changed what the client has cached.
 //
 // Nobody writes without opening the volume, and each open raises its epoch. So a client is safe if the volume still has
-// the epoch of its stamp, and every later open counts as another writer. That needs nothing but epochs, and so holds on
-// every backend and against gateways of every release.
+// the epoch of its stamp, and every later open counts as another writer. That rule needs nothing but epochs, so it
+// holds on every backend and against gateways of every release.
 //
 // But many opens bring no other writer: that of the client's own gateway after a crash, that of a flatten or a move,
-// and that of a client which only looks. Such an open vouches for itself in the volume's entry, and takes that back
-// before it lets a new client write. An entry that is missing or damaged can only fence a client without need.
+// and that of a client which only reads. Such an open records itself as harmless in the volume's entry. It announces
+// itself there before it takes the lease and adds its epoch afterwards, so that a crash in between loses nothing.
+// Before it lets a new client write, it updates the entry again (OpenRecord.Begin).
+//
+// An entry that is missing or damaged can only fence a client needlessly, never admit an outdated one. That happens
+// after an open by a gateway of release 4, by one with --take-over, or by one on CurveBS that does not share its
+// records. On CurveBS it also happens if a gateway crashes just as it raises the epoch.
 type WriterHistory struct {
 	Records backend.RecordStore
 	Traits  backend.Traits
@@ -41,7 +47,8 @@ const (
 	maxOpening    = 8
 )
 
-// entry says that no open after the epoch Since, up to Through, has let a new client write. The zero value is none.
+// entry records that no open with an epoch in (Since, Through] has let a new client write. The zero value means that
+// the volume has no entry. Invariant: Since <= Through.
 type entry struct {
 	Version int           `json:"v"`
 	Since   backend.Epoch `json:"since"`
@@ -82,7 +89,8 @@ func (l *WriterHistory) edit(ctx context.Context, id backend.VolumeID, change fu
 	})
 }
 
-// ignoreLastingError drops a lasting failure to vouch, since a volume must open on a full or read-only disk too.
+// ignoreLastingError logs and drops an error from saving an entry, because a volume must open on a full or read-only
+// disk too. It returns the error only if the call got no answer, since a retry may then succeed.
 func (l *WriterHistory) ignoreLastingError(id backend.VolumeID, err error) error {
 	if err == nil || Unanswered(err) {
 		return err
@@ -93,10 +101,10 @@ func (l *WriterHistory) ignoreLastingError(id backend.VolumeID, err error) error
 
 // Purpose says what an open is for.
 type Purpose struct {
-	// Stamp is that of the client that returns, or 0. Wary is that of its Request.
+	// Stamp is the stamp of the returning client, or 0. FenceAfterRestore is copied from the client's Request.
 	Stamp             Stamp
 	FenceAfterRestore bool
-	// Fenced says that the storage has refused the open of that stamp.
+	// Fenced says that the storage has refused the open under which the client got its stamp.
 	Fenced bool
 	// Harmless says that the open will not change what the volume holds.
 	Harmless bool
@@ -104,16 +112,17 @@ type Purpose struct {
 	Forced bool
 }
 
-// outdates says whether a returning client is outdated, where since is the last open that may have brought a writer.
+// outdates reports whether a returning client is outdated. since is the epoch of the last open that may have brought a
+// new writer.
 func (l *WriterHistory) outdates(p Purpose, v backend.VolumeInfo, since backend.Epoch) bool {
 	switch stamp := backend.Epoch(p.Stamp); {
 	case p.Stamp == 0:
 		return false
 	case p.Stamp == OutdatedStamp:
 		return true
-	case p.Fenced && (v.Restored || v.Epoch <= stamp): // the metadata do not know who has fenced it
+	case p.Fenced && (v.Restored || v.Epoch <= stamp): // the metadata do not know the open that fenced the client
 		return true
-	case l.Traits.OtherWriters && v.Owner != "" && v.Owner != l.Gateway: // such a client may write without an open
+	case l.Traits.OtherWriters && v.Owner != "" && v.Owner != l.Gateway: // the owner may be Curve's own client, which can write without an open
 		return true
 	case l.Traits.NoEpochs:
 		return false
@@ -124,7 +133,8 @@ func (l *WriterHistory) outdates(p Purpose, v backend.VolumeInfo, since backend.
 	}
 }
 
-// Judge returns the test whether a stamp is outdated, for a volume that was just looked up. It opens nothing.
+// Judge returns a function that reports whether a stamp is outdated. v must have just been looked up. Judge does not
+// open the volume.
 func (l *WriterHistory) Judge(ctx context.Context, v backend.VolumeInfo) (outdated func(Stamp) bool, _ error) {
 	stored, err := l.Records.Record(ctx, EntryKey(v.ID))
 	if Unanswered(err) {
@@ -137,12 +147,14 @@ func (l *WriterHistory) Judge(ctx context.Context, v backend.VolumeInfo) (outdat
 	return func(s Stamp) bool { return l.outdates(Purpose{Stamp: s}, v, found.Since) }, nil
 }
 
-// Open calls open for a volume that was just looked up, and vouches for it if a writer may return. For an outdated
-// client it returns ErrOutdated, and disturbs nobody. The caller must still ask OpenRecord.Admits afterwards, as another
-// writer may have come in between. If an error follows the open, the lease stays until it expires.
+// Open calls open for a volume that was just looked up. If an earlier writer may return, it records the open as
+// harmless. For an outdated client it returns ErrOutdated without calling open, so the present owner is not disturbed.
+// The caller must still ask OpenRecord.Admits afterwards, because another writer may have come in between. If Open
+// fails after open has succeeded, the lease stays until it expires.
 //
-// The MDS may grant a lease although its caller has given up, and nobody could close a lease whose answer was dropped. So
-// a cancellation does not interrupt an open that has begun: the caller gets the lease, and can give it back.
+// The MDS may grant a lease although the caller has stopped waiting, and nobody could close a lease whose answer was
+// dropped. So an open that has begun goes on for OpenTimeout after ctx is cancelled: the caller gets the lease, and can
+// close it.
 func (l *WriterHistory) Open(ctx context.Context, v backend.VolumeInfo, p Purpose, open func(context.Context) (backend.Lease, error)) (backend.Lease, *OpenRecord, error) {
 	t := &OpenRecord{history: l, volume: v.ID, off: l.Traits.NoEpochs || v.State == backend.VolumeSnapshot}
 	if TrustOnCurveBS.Planted() && l.Traits.OtherWriters && !p.Fenced {
@@ -163,7 +175,10 @@ func (l *WriterHistory) Open(ctx context.Context, v backend.VolumeInfo, p Purpos
 	if l.outdates(p, v, found.Since) {
 		return backend.Lease{}, nil, ErrOutdated
 	}
-	// An owner that the MDS does not hear may still have writers. Restored metadata may lack opens.
+	// The open is recorded as harmless if a writer may return: the entry still covers the volume, this very client is
+	// returning, or harmless work takes the volume from another gateway, which may have writers although the MDS does
+	// not hear it. The open is never recorded without real epochs, after a restore (the metadata may lack opens), or
+	// when an operator forces a takeover in order to fence the owner's clients.
 	vouch := !t.off && !v.Restored && !(p.Forced && elsewhere) && (awaited || p.Stamp != 0 || p.Harmless && elsewhere)
 	if vouch {
 		err = l.edit(ctx, v.ID, func(e entry) entry { return l.announced(e, v) })
@@ -199,7 +214,7 @@ func (l *WriterHistory) Open(ctx context.Context, v backend.VolumeInfo, p Purpos
 	return lease, t, l.ignoreLastingError(v.ID, err)
 }
 
-// announced returns the entry that says that this gateway is about to open a volume.
+// announced returns e with the announcement that this gateway is about to open the volume.
 func (l *WriterHistory) announced(e entry, v backend.VolumeInfo) entry {
 	if !l.covers(e, v) {
 		e = entryAt(v.Epoch)

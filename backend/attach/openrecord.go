@@ -8,28 +8,31 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// OpenRecord is the ledger's view of one open, from its start to its close. Its methods may be called concurrently.
+// OpenRecord is the WriterHistory's state for one open, from its start to its close. Its methods may be called
+// concurrently.
 type OpenRecord struct {
 	// Previous is the epoch of the open before this one, or 0.
 	Previous backend.Epoch
 	history  *WriterHistory
 	volume   backend.VolumeID
-	// off says that the open has no real epoch, so nothing is recorded.
+	// off says that the open has no real epoch, so nothing is recorded. It is constant, like the other fields above mu.
 	off bool
-	// opened is the epoch of the lease, and since that of the last earlier open that may have brought a writer.
+	// opened is the epoch of the lease. since is the epoch of the last earlier open that may have brought a new writer.
 	opened, since backend.Epoch
 
-	// mu is the lock on all below. It is held during calls to the MDS.
+	// mu guards the fields below. It is held during calls to the MDS.
 	mu waits.Mutex
-	// epoch is above opened if the backend has raised it.
+	// epoch is the open's present epoch, which the backend may raise (see Raiser). Invariant: epoch >= opened.
 	epoch backend.Epoch
-	// recorded says that the volume's entry includes this open, and vouched that it says that no new client writes.
+	// recorded says that the volume's entry includes this open. noNewWriter says that the entry lists the open as
+	// harmless, so Begin must update it before a new client writes.
 	recorded, noNewWriter bool
-	// begun and continued say that a new writer, or one that has returned, has been let in.
+	// begun says that Begin has let a new writer in, and continued that Admits has accepted a stamp.
 	begun, continued bool
 }
 
-// Raiser is a backend.Meta that may raise the epoch of a volume while it is open. It tells the function of each such step.
+// Raiser is a backend.Meta that may raise the epoch of a volume while it is open. It calls the function given to
+// OnRaise each time it does.
 type Raiser interface {
 	OnRaise(func(id backend.VolumeID, opened, now backend.Epoch))
 }
@@ -45,8 +48,8 @@ func (t *OpenRecord) Stamp() Stamp {
 	return Stamp(t.epoch)
 }
 
-// Admits says whether a client may go on writing under this open. The clients of one open share the volume, so a new
-// writer here outdates only a client whose Policy has Sole.
+// Admits reports whether a returning client with stamp s may go on writing under this open. The clients of one open
+// share the volume, so a new writer of this open outdates the client only if sole is set (see Policy.Sole).
 func (t *OpenRecord) Admits(s Stamp, sole bool) bool {
 	defer t.lock()()
 	since := t.since
@@ -58,8 +61,8 @@ func (t *OpenRecord) Admits(s Stamp, sole bool) bool {
 	return admits
 }
 
-// Begin must succeed before a new client writes. It outdates the writers of earlier opens, and needs the MDS only if
-// this open has vouched for itself. It returns backend.ErrStaleEpoch if a later open has relied on that.
+// Begin must succeed before a new client writes. It outdates the writers of earlier opens. It needs the MDS only if
+// this open is recorded as harmless, and returns backend.ErrStaleEpoch if a later open has already relied on that.
 func (t *OpenRecord) Begin(ctx context.Context) error {
 	defer t.lock()()
 	if t.noNewWriter {
@@ -81,7 +84,8 @@ func (t *OpenRecord) Begin(ctx context.Context) error {
 	return nil
 }
 
-// Keep says that a writer of this open may return after its end, so that later opens vouch for themselves.
+// Keep stores this open's epoch in the volume's entry, because a writer may return after the open has ended. Every open
+// raises the epoch, so without the entry a restart or a flatten would look like another writer, and fence that client.
 func (t *OpenRecord) Keep(ctx context.Context) error {
 	defer t.lock()()
 	if t.recorded || t.off {
@@ -112,7 +116,8 @@ func (t *OpenRecord) Raise(ctx context.Context, epoch backend.Epoch) error {
 	return t.recordLocked(ctx)
 }
 
-// End says that the clients of this open have left for good. The entry stays if it is there for those of an earlier one.
+// End deletes the volume's entry, because the clients of this open have left for good. The entry stays if a writer of
+// an earlier open may still return, or if a later open has extended it.
 func (t *OpenRecord) End(ctx context.Context) error {
 	defer t.lock()()
 	if !t.recorded || t.noNewWriter && !t.continued {

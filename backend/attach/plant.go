@@ -2,5 +2,5 @@
 
 package attach
 
-// Plant puts the bug back for the whole process, in place of any other.
+// Plant puts the bug into effect for the whole process, in place of any other.
 func (b Bug) Plant() { present.Store(int32(b)) }

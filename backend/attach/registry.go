@@ -13,7 +13,7 @@ import (
 // Registry is a backend.Meta that knows the attachments of all gateways. It refuses to remove, rename or roll back a
 // volume while one of them guards it. An MDS of release 4 returns backend.ErrNotSupported.
 type Registry interface {
-	// ReportAttachments replaces what the gateways have last said of the volumes. A report lasts as long as a lease.
+	// ReportAttachments replaces each gateway's earlier report on the same volume. A report expires like a lease.
 	ReportAttachments(ctx context.Context, reports []Report) error
 	// ListAttachments returns the reports about a volume, or for 0 about all volumes.
 	ListAttachments(ctx context.Context, volume backend.VolumeID) ([]Report, error)
@@ -26,15 +26,17 @@ const (
 	MaxClientBytes = 128
 )
 
-// Report has the attachments of one volume at one gateway. One without clients withdraws the earlier ones.
+// Report lists the attachments of one volume at one gateway. A report without clients withdraws the earlier ones.
 type Report struct {
 	Volume backend.VolumeID
 	// Name is that of the volume. It is filled in for users, and not sent.
 	Name    string
 	Gateway string
-	// Process is a random number of the gateway's process, and Sequence orders its reports, which may arrive late.
+	// Process is a random number that identifies the gateway's process. Sequence orders that process's reports, which
+	// may arrive out of order.
 	Process, Sequence uint64
-	// Size is the smallest size of the volume that one of the attachments goes by, or 0 if none needs it.
+	// Size is the smallest size of the volume that one of the attachments knows, or 0 if none needs the size. A resize
+	// waits until every report has the new size.
 	Size    int64
 	Clients []Client
 }
@@ -44,7 +46,8 @@ type Client struct {
 	Kind  Kind
 	Name  string
 	State State
-	// Guards says that the client needs the volume to stay, whoever has its lease.
+	// Guards says that the volume must not be removed, renamed or rolled back under this client, whichever gateway has
+	// the lease.
 	Guards bool
 }
 
@@ -60,7 +63,8 @@ func (r Report) Unleased() bool {
 	return slices.ContainsFunc(r.Clients, func(c Client) bool { return c.Guards && c.State != Holding })
 }
 
-// Names lists the first few of some clients with their gateways, for an error. It returns "" if there are none.
+// Names describes the first few clients that match which, with their gateways, for an error message. It returns "" if
+// none matches.
 func Names(reports []Report, which func(Client) bool) string {
 	const most = 3
 	var names []string
@@ -85,18 +89,22 @@ func CheckUnguarded(reports ...Report) error {
 	return nil
 }
 
-// Foreign is the Registry of a CurveBS cluster, kept by an MDS group of our own. That group knows nothing of the volumes,
-// so it refuses nothing: a gateway must list the reports before it removes one.
+// Foreign is the Registry of a CurveBS cluster, kept by an MDS group of our own. CurveBS's own list of clients would
+// not do: it cannot tell a reader from a writer, so an entry there would keep writers out.
+//
+// The group knows nothing of the volumes, so it refuses nothing. A gateway must list the reports before it removes a
+// volume, and misses a client that attaches between the two calls.
 type Foreign struct {
 	Home Registry
-	// Prefix is put before the names of gateways, and tells the clusters apart.
+	// Prefix is put before the names of gateways, to keep the reports of several CurveBS clusters apart.
 	Prefix string
 }
 
 const (
-	// foreignMark is set in the ids of such volumes. No volume or snapshot of the group's own has it.
+	// foreignMark is set in the ids of CurveBS volumes in reports. No id of the group's own volumes or snapshots has
+	// this bit.
 	foreignMark = backend.VolumeID(1) << 63
-	// homeTimeout lets a command name the group as the cause before its own deadline.
+	// homeTimeout is shorter than a command's deadline, so that the command can name the MDS group as the cause.
 	homeTimeout = 5 * time.Second
 )
 

@@ -32,30 +32,33 @@ type Claim uint8
 const (
 	// AtOnce fails with backend.ErrBusy while another gateway owns the volume.
 	AtOnce Claim = iota
-	// AtOnceOrUnseen is AtOnce, but waits for the first write on a backend where an open may fence a client that no
-	// gateway can see.
+	// AtOnceOrUnseen is AtOnce, except on a backend with clients that no gateway can see (CurveBS). An open could fence
+	// such a client, so there the volume is opened only at the first write.
 	AtOnceOrUnseen
 	// ByWriting opens a volume that is known to be free. Otherwise the first write takes the volume over.
 	ByWriting
-	// IfRestored is for a reader that must get an answer from restored metadata too, which needs an open.
+	// IfRestored is for a reader that must work after a restore of the metadata too. It opens the volume only in that
+	// case, because only an open finds out what a restored volume holds.
 	IfRestored
-	// Never is for a reader.
+	// Never is for a reader, which follows the volume without a lease.
 	Never
 )
 
-// Policy is all in which attachments differ.
+// Policy has all the settings in which kinds of attachments differ.
 type Policy struct {
 	Claim Claim
 	// Pins keeps a write through another gateway from taking the volume over.
 	Pins bool
-	// Migrates undoes the Pins of the other attachments at the same gateway, and makes a takeover no problem until a
-	// request fails.
+	// Migrates is for a disk that may move to another gateway. It cancels the Pins of attachments that join its export
+	// later, and a takeover is not reported as a problem until a request fails.
 	Migrates bool
-	// Caches makes the client a writer from the start if its gateway owns the volume, as a kernel with its page cache is.
+	// Caches makes the client a writer from the start if its gateway owns the volume. It is for a client such as the
+	// kernel, whose page cache is outdated by another writer even if the client has only read.
 	Caches bool
 	// Sole is for a client that does not share the volume with another such client, even at the same gateway.
 	Sole bool
-	// Ends makes the attachment end when the volume is opened elsewhere. Its user has its own way to go on.
+	// Ends makes the attachment end when the volume is opened elsewhere. The front end recovers by itself; a unit, for
+	// example, forwards its commands or waits, and then attaches again.
 	Ends bool
 	// Multipath lets another gateway take the volume as soon as this one fails.
 	Multipath bool
@@ -69,7 +72,8 @@ var (
 	Roaming = Policy{Claim: ByWriting}
 	// Reader is for a client that neither fences a writer nor keeps one out.
 	Reader = Policy{Claim: Never}
-	// SharedUnit and LocalUnit are for a unit of a target that other gateways serve too, or do not.
+	// SharedUnit is for a unit of a target that other gateways serve too, and LocalUnit for one that only this gateway
+	// serves.
 	SharedUnit = Policy{Pins: true, Ends: true, Multipath: true}
 	LocalUnit  = Policy{Claim: AtOnceOrUnseen, Pins: true, Ends: true}
 	// Work is for a task that changes what the volume holds.
@@ -80,9 +84,11 @@ var (
 type Request struct {
 	// Volume is the name of a volume or a snapshot.
 	Volume string
-	// Identity, if known, refuses another volume that has got the name, with ErrReplaced.
+	// Identity, if known, is the volume that the client expects. If the name leads to another, Attach fails with
+	// ErrReplaced.
 	Identity Identity
-	// Granted, if set, refuses all but the volume with this id and its snapshots, with ErrReplaced.
+	// Granted, if set, limits the request to the volume with this id and its snapshots. For any other, Attach fails
+	// with ErrReplaced.
 	Granted backend.VolumeID
 	Policy
 	Kind Kind
@@ -90,16 +96,17 @@ type Request struct {
 	Client string
 	// Key, if set, is the same for all connections of one client. They have one cache, so they share one attachment.
 	Key string
-	// Writer is set for a client that brings no stamp when it connects anew. If it is outdated, Attach fails with a *Refusal.
+	// Writer identifies a client that cannot show a stamp when it reconnects. If it is outdated, Attach fails with a
+	// *Refusal.
 	Writer Writer
 	// HasHost says whether a host has a session with a unit.
 	HasHost func(name string) bool
-	// Stamp is that of the client's earlier attachment. If it is outdated, Attach fails with ErrOutdated.
+	// Stamp is the stamp from the client's earlier attachment, or 0. If it is outdated, Attach fails with ErrOutdated.
 	Stamp Stamp
-	// KeepIfOutdated makes Attach return an attachment in the state Outdated instead. A client that was disconnected would come
-	// back without its stamp.
+	// KeepIfOutdated makes Attach return an attachment in the state Outdated, instead of ErrOutdated. It is for a
+	// client that would otherwise be disconnected, and come back without its stamp.
 	KeepIfOutdated bool
-	// FenceAfterRestore makes that stamp outdated if restored metadata have forgotten the open under which it was given.
+	// FenceAfterRestore makes Stamp outdated if the metadata were restored from before the open that gave it.
 	FenceAfterRestore bool
 	// Remember, if set, stores a stamp where the client's next gateway finds it, unless a higher one is there. If it
 	// fails before the client's first write, so does that write. It may be called concurrently.
@@ -110,33 +117,35 @@ type Request struct {
 	Rollback bool
 	// From, if set, takes the volume from another gateway that has it open under this epoch.
 	From backend.Epoch
-	// Again, if set, is told of each attempt that has failed, and says whether to make another.
+	// Again, if set, is called with the error of each failed attempt, and returns whether to try again.
 	Again func(error) bool
 }
 
-// Attachment is what a front end can learn of an attachment and tell it, apart from requests. Only Size and Enter wait.
+// Attachment is a front end's interface to an attachment, apart from block requests. Only Size and Enter may block.
 type Attachment interface {
 	State() State
-	// Stamp returns what the client's next gateway must be shown.
+	// Stamp returns the stamp that the client must show to its next gateway.
 	Stamp() Stamp
-	// Return shows a stamp after the attachment was made. No request may be served before it.
+	// Return shows the client's earlier stamp if that was not known at Attach. Call it before serving any request.
 	Return(Stamp)
-	// Expect says that the client will come back after it has been released.
+	// Expect notes that the client will come back after the attachment has been released.
 	Expect()
-	// Goodbye says whether its Writer leaves for good when it is released.
+	// Goodbye sets whether the attachment's Writer has left for good, so that the release takes it off the list of
+	// writers.
 	Goodbye(said bool)
-	// Enter must succeed before a host reads from a unit, and with writes before it writes. It returns a *Refusal for a
-	// host that is outdated.
+	// Enter must succeed before a host reads from a unit, and again, with writes set, before it writes. It returns a
+	// *Refusal if the host is outdated.
 	Enter(ctx context.Context, host Applicant, writes bool) error
 	// Movable says that no client of the volume needs this very gateway to own it.
 	Movable() bool
-	// Stalled says whether requests have got no answer for some time, and from which copysets unless it is the MDS.
+	// Stalled reports whether requests have had no answer for the given time. It returns the copysets that they wait
+	// for, or none if they wait for the MDS.
 	Stalled(time.Duration) ([]backend.CopysetID, bool)
 	// CutOff says whether a copyset has given no answer for some time, and the MDS gives none either.
 	CutOff(time.Duration) bool
-	// Succeeds says that no open lies between the one with an epoch and that of the client.
+	// Succeeds reports whether the client's open has the given epoch, or directly follows the open that had it.
 	Succeeds(backend.Epoch) bool
-	// Lose fails the requests of the client's open, because a newer one is known.
+	// Lose fails the requests of the client's open, because the caller knows of a newer open.
 	Lose()
 	// Size asks the MDS briefly whether the volume has grown, and returns its size.
 	Size(context.Context) int64
@@ -144,14 +153,14 @@ type Attachment interface {
 
 // Self describes a gateway to its front ends.
 type Self struct {
-	// Name is that under which it owns volumes.
+	// Name is the name under which the gateway owns volumes.
 	Name     string
 	ReadOnly bool
 	Meta     backend.Meta
 }
 
-// Stamp is what a client keeps of having been a volume's writer: the epoch of the last open under which it was. It
-// is 0 for a client that has not written. The stamps of one client only grow.
+// Stamp is the epoch of the last open under which a client was the volume's writer, or 0 if it has not written. The
+// client keeps it across reconnects. A client's stamp never decreases.
 type Stamp uint64
 
 // OutdatedStamp is the stamp of a client in the state Outdated.
@@ -164,7 +173,7 @@ var (
 	ErrReplaced = fmt.Errorf("%w: the client's volume was removed or renamed, and another has its name", backend.ErrNotFound)
 )
 
-// Identity tells a volume from every other one, whatever their names. A field that is zero is not known.
+// Identity identifies a volume regardless of its name. A field that is zero is not known.
 type Identity struct {
 	Cluster string
 	Volume  backend.VolumeID

@@ -41,7 +41,7 @@ const (
 	Dropped Event = "dropped"
 )
 
-// States and Events list all values, in the order of the design page.
+// States and Events list all values.
 var (
 	States = []State{Standby, Holding, Writing, Returning, Outdated, Ended}
 	Events = []Event{Opened, Wrote, Taken, Returned, Cleared, Displaced, Dropped}
@@ -62,7 +62,7 @@ func (s State) After(e Event) State {
 	return s
 }
 
-// Final says that the attachment will never serve a request again. It then holds nothing.
+// Final reports whether the attachment will never serve a request again. It then no longer keeps its volume open.
 func (s State) Final() bool { return s == Outdated || s == Ended }
 
 // Unwritten says that the client works, and has not written.

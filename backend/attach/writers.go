@@ -11,38 +11,39 @@ import (
 	"github.com/opencurve/curve-nbd/internal/process"
 )
 
-// Writer is a client that cannot show a stamp when it connects, so that the gateways must remember it: an NBD client, or a
-// host of a unit. The zero value stands for any other client.
+// Writer is a client that cannot show a stamp when it connects, so the gateways must remember it in a list: an NBD
+// client, or a host of a unit. The zero value stands for any other client.
 type Writer struct {
-	// Name is the same on all its connections and at all gateways.
+	// Name is the same on all the client's connections and at all gateways. A host's name is its IQN or NQN.
 	Name string `json:"name"`
-	// Process is set if it is known to be a process of the gateway's machine.
+	// Process is set if the client is known to be a process on the gateway's machine.
 	Process process.ID `json:"process,omitzero"`
-	// Host says that it is a host of a unit.
+	// Host says that the client is an iSCSI or NVMe host of a unit.
 	Host bool `json:"host,omitzero"`
 }
 
 // Applicant is a Writer that asks for a volume.
 type Applicant struct {
 	Writer
-	// Unit names the target and the number under which a host has the volume. It differs from all names of volumes.
+	// Unit names the target and the number under which a host sees the volume. It never equals the name of a volume.
 	Unit string
 	// Multipath says that other gateways serve that unit too.
 	Multipath bool
 }
 
-// Listed is a writer that has not said goodbye.
+// Listed is the entry of a writer that has not disconnected or logged out in an orderly way.
 type Listed struct {
 	Writer
 	Volume backend.VolumeID `json:"volume"`
-	// Gateway is the one through which it has written last. It is "" for a host, which may use several at once.
+	// Gateway is the gateway through which the writer last wrote. It is "" for a host, which may use several at once.
 	Gateway  string `json:"gateway,omitzero"`
 	Outdated bool   `json:"outdated,omitzero"`
-	// Stamp is 0 unless a gateway that cannot see this list may write to the volume. The WriterHistory then judges the writer too.
+	// Stamp is set only if a gateway that cannot see this list may write to the volume, as on CurveBS. The
+	// WriterHistory then checks the stamp as well.
 	Stamp Stamp `json:"stamp,omitzero"`
 }
 
-// Writers lists those of one volume, name or unit, the oldest first. No method changes its receiver.
+// Writers is the list of writers of one volume, volume name or unit, oldest first. No method changes its receiver.
 type Writers []Listed
 
 // Find returns the entry of a writer.
@@ -54,10 +55,11 @@ func (l Writers) Find(w Writer) (entry Listed, found bool) {
 	return l[i], true
 }
 
-// Refuses says whether the writer must not use the volume that the list's name leads to now.
+// Refuses reports whether the writer must not use the volume with this id: it is marked as outdated, or it wrote to
+// another volume that had the same name or unit number.
 func (e Listed) Refuses(id backend.VolumeID) bool { return e.Outdated || e.Volume != id }
 
-// With adds a writer, or brings its entry up to date. One that is refused stays so.
+// With adds a writer, or updates its entry. An entry that refuses the writer is left as it is.
 func (l Writers) With(entry Listed) Writers {
 	old, found := l.Find(entry.Writer)
 	if found && (old == entry || old.Refuses(entry.Volume)) {
@@ -80,7 +82,7 @@ func (l Writers) Outdate(id backend.VolumeID, which func(Listed) bool) Writers {
 	return next
 }
 
-// Restamp gives the writers of a volume that have a stamp the one of a later open.
+// Restamp raises the stamps of a volume's writers to s. It skips writers that have no stamp or are refused.
 func (l Writers) Restamp(id backend.VolumeID, s Stamp) Writers {
 	next := slices.Clone(l)
 	for i, e := range next {
@@ -122,11 +124,11 @@ func (l Writers) encode() []byte {
 	return nil
 }
 
-// Refusal is the error for a listed writer that connects anew and is outdated. It wraps ErrOutdated.
+// Refusal is the error for a listed writer that reconnects and is outdated. It wraps ErrOutdated.
 type Refusal struct {
 	Writer
 	Volume string
-	// Replaced says that the writer has had another volume under the name that it asks for.
+	// Replaced says that the name which the writer asks for now leads to another volume than the one it wrote to.
 	Replaced bool
 }
 

@@ -11,8 +11,7 @@ import (
 
 // Conn is a connection with its input and output.
 type Conn struct {
-	// Socket has the addresses and the deadline of writes. Read and write through In and Out,
-	// which StartTLS replaces.
+	// Socket is for addresses and the write deadline only. Read and write through In and Out, which StartTLS replaces.
 	Socket net.Conn
 	In     *Input
 	Out    *Output
@@ -23,7 +22,7 @@ type Conn struct {
 	cancel context.CancelCauseFunc
 	ended  chan struct{}
 
-	listener *listener // nil when attached
+	listener *listener // nil for a connection from Server.Attach
 	newcomer *newcomer
 	admitted bool
 }
@@ -34,7 +33,7 @@ func newConn(s *Server, nc net.Conn) *Conn {
 	return c
 }
 
-// end closes the connection and gives its places and memory back.
+// end closes the connection, and frees its slot and its buffers.
 func (c *Conn) end() {
 	if below := c.In.below; below != nil {
 		if c.ctx.Err() == nil {
@@ -70,7 +69,7 @@ func (c *Conn) Raw() syscall.RawConn {
 	return c.In.raw
 }
 
-// Listener has accepted the connection; nil if it was attached.
+// Listener returns the listener that accepted the connection, or nil for one from Server.Attach.
 func (c *Conn) Listener() net.Listener {
 	if c.listener == nil {
 		return nil
@@ -86,17 +85,17 @@ func (c *Conn) Remote() string {
 	return c.Socket.LocalAddr().Network()
 }
 
-// ErrCrowded ends a connection that was silent in its handshake while others needed its place.
+// ErrCrowded ends a connection that was silent in its handshake while others needed its slot.
 var ErrCrowded = errors.New("quiet in the handshake while others came")
 
-// ErrFull: the listener has MaxConnections clients.
+// ErrFull means that the listener has MaxConnections clients.
 var ErrFull = errors.New("no place is free")
 
-// Heard notes progress in the handshake: connections without any lose their place first.
+// Heard notes progress in the handshake. Connections without any progress lose their handshake slots first.
 func (c *Conn) Heard() { c.newcomer.noteHeard() }
 
-// Admit ends the handshake: if begin succeeds, the connection is a client's and keeps its place.
-// Without a free place Admit returns ErrFull, and does not call begin.
+// Admit ends the handshake. If begin succeeds, the connection trades its handshake slot for one of the listener's
+// MaxConnections, and can no longer be displaced. If none is free, Admit returns ErrFull and does not call begin.
 func (c *Conn) Admit(begin func() error) error {
 	l, limit := c.listener, c.server.opts.MaxConnections
 	if l.clients.Add(1) > int64(limit) {
@@ -110,11 +109,11 @@ func (c *Conn) Admit(begin func() error) error {
 	}
 	c.admitted = true
 	c.newcomer.release()
-	growSendBuffer(c.Socket) // not before: thousands may be in the handshake
+	growSendBuffer(c.Socket) // only now, because thousands of connections may be in the handshake
 	return nil
 }
 
-// CutOff is the cause of Context when the gateway has ended the connection: the reason.
+// CutOff is the cause of Conn.Context when the gateway has ended the connection. Its value is the reason.
 type CutOff string
 
 func (c CutOff) Error() string { return string(c) }
@@ -137,8 +136,8 @@ func (c *Conn) Drain() {
 // Draining says that Drain was called.
 func (c *Conn) Draining() bool { return c.In.draining.Load() }
 
-// Check implements Client: it cuts a peer off that for StallTimeout has sent nothing of a
-// request that it began, or has read nothing of an answer.
+// Check implements Client. It cuts off a peer that for StallTimeout has sent nothing more of a request that it began,
+// or has read nothing of an answer.
 func (c *Conn) Check(clock int64) {
 	before := clock - int64(c.server.opts.StallTimeout)
 	if c.In.stalled(before) {

@@ -13,25 +13,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// bufferSize is the read buffer: room for hundreds of headers or a dozen small
-// writes per system call. A larger one gained nothing.
+// bufferSize is the size of the read buffer. It has room for hundreds of headers or a dozen small writes per system
+// call, and a larger buffer is no faster.
 const bufferSize = 64 << 10
 
-// headersOnly is how much is read at once while a client sends large writes: the payload
-// behind the headers would have to be copied out of the buffer.
+// headersOnly limits one read while a client sends large writes. Payload that is read along with the headers has to be
+// copied out of the buffer, while the rest can be read directly into its destination.
 const headersOnly = 2 << 10
 
 // Errors of reads, besides those of the connection.
 var (
-	// ErrNothingYet: More found nothing to read.
+	// ErrNothingYet means that More found nothing to read.
 	ErrNothingYet error = nothingYet{}
-	// ErrDraining: Conn.Drain was called.
+	// ErrDraining means that Conn.Drain was called.
 	ErrDraining = errors.New("the server ends the connection")
-	// ErrInterrupted: Interrupt was called, and the reader is between two requests.
+	// ErrInterrupted means that Interrupt was called, and the reader is between two requests.
 	ErrInterrupted = errors.New("the reader is to stop")
 )
 
-// nothingYet is a net.Error, after which crypto/tls can be read on.
+// nothingYet is a temporary net.Error, so that a tls.Conn stays usable after it.
 type nothingYet struct{}
 
 func (nothingYet) Error() string   { return "nothing to read yet" }
@@ -40,27 +40,27 @@ func (nothingYet) Temporary() bool { return true }
 
 var buffers = sync.Pool{New: func() any { return new([bufferSize]byte) }}
 
-// Input reads a connection into a buffer, as much as there is at a time. It is for one
-// goroutine, the reader.
+// Input reads a connection into a buffer, taking all that has arrived with each system call. It belongs to one
+// goroutine, the reader. Other goroutines may only call Interrupt, and use the atomic fields.
 type Input struct {
 	nc  net.Conn
 	raw syscall.RawConn // nil without a descriptor
 	// below is the encrypted side of a TLS connection, nil for others.
 	below *sealed
 	buf   *[bufferSize]byte
-	// buf[r:w] was read and is not used yet.
+	// buf[r:w] has been read but not consumed. Invariant: 0 <= r <= w <= bufferSize, and both are 0 while buf is nil.
 	r, w int
 
-	// Bulk: the last request was a large write, so more of them are likely.
+	// Bulk says that the last request was a large write, so more of them are likely.
 	Bulk bool
-	// lone: requests come one at a time, so the client waits for each reply;
-	// singles counts the batches in a row that were one request.
+	// lone says that requests come one at a time, because the client waits for each reply. singles counts the
+	// consecutive batches that had only one request.
 	lone    bool
 	singles int
 	poll    busyPoll
 
-	// Arguments and results of readReady, which is made once so that reading
-	// does not allocate.
+	// readReady is the callback for raw.Read, and the fields after it are its arguments and results. It is created
+	// once, so that reading does not allocate.
 	readReady func(fd uintptr) bool
 	target    []byte // nil: the buffer
 	noWait    bool
@@ -122,7 +122,7 @@ func (in *Input) stalled(before int64) bool {
 // SetDeadline sets the deadline of all reads that follow; the zero time is none.
 func (in *Input) SetDeadline(t time.Time) {
 	_ = in.nc.SetReadDeadline(t)
-	if in.draining.Load() { // that has just replaced the deadline of Drain
+	if in.draining.Load() { // restore the deadline of Drain, which was just overwritten
 		_ = in.nc.SetReadDeadline(time.Now())
 	}
 }
@@ -134,7 +134,7 @@ func (in *Input) Interrupt() {
 	_ = in.nc.SetReadDeadline(time.Now())
 }
 
-// space is the room for the next read.
+// space returns the part of the buffer that the next read fills, and gets a buffer if there is none.
 func (in *Input) space() []byte {
 	if in.buf == nil {
 		in.buf = buffers.Get().(*[bufferSize]byte)
@@ -187,7 +187,7 @@ func (in *Input) read(target []byte) (int, error) {
 		case !in.interrupted.Load():
 			return n, err
 		case midway:
-			in.SetDeadline(time.Time{}) // the past one was only to wake the reader
+			in.SetDeadline(time.Time{}) // the expired deadline only served to wake the reader
 		}
 	}
 }
@@ -242,10 +242,10 @@ func (in *Input) Fill(midway bool) error {
 	return err
 }
 
-// NoteBatch notes how many requests were served together. busy says that others are under way,
-// so that a client at depth 1 sends nothing before their answers.
+// NoteBatch notes how many requests were served together, to find out whether polling may pay. busy says that requests
+// are still in flight: a client at depth 1 sends nothing until they are answered, so the reader does not poll.
 func (in *Input) NoteBatch(served int, busy bool) {
-	if in.below != nil { // which does the waiting
+	if in.below != nil { // under TLS, the socket's Input does the waiting
 		in = in.below.in
 	}
 	switch {

@@ -8,31 +8,32 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// grace is how long a newcomer may be silent before another gets its place: time for a distant
-// or a busy client to answer a greeting.
+// grace is how long a connection in its handshake may be silent before it can lose its slot. It leaves a distant or
+// busy client time to answer a greeting.
 const grace = time.Second
 
-// newcomers are the connections of one listener that are in their handshake or login. When all
-// places are taken, the next connection gets the place of the one that has been silent for
-// longest. Those that never sent anything lose theirs before the others.
+// newcomers has the handshake slots of one listener, so that silent connections cannot lock clients out. When all slots
+// are taken, a new connection gets the slot of the one that has been silent for longest. Connections that never sent
+// anything lose their slots before the others.
 type newcomers struct {
 	limit   int
-	changed chan struct{} // somebody left, or was heard
+	changed chan struct{} // signalled when a connection leaves or makes progress
 
 	mu sync.Mutex // guards all below
-	// The one that has been silent for longest comes first.
+	// silent has the connections that have sent nothing yet, and heard the others. In each list, the one that has been
+	// silent for longest comes first. Invariant: together they have at most limit elements.
 	silent, heard list.List
 }
 
-// newcomer is the place of one connection among them.
+// newcomer is the handshake slot of one connection.
 type newcomer struct {
 	of  *newcomers
 	cut func()
 
 	// Guarded by of.mu:
-	among *list.List // nil when it has left
+	among *list.List // of.silent or of.heard; nil once the slot is released or lost
 	at    *list.Element
-	quiet time.Time // since when
+	quiet time.Time // when it was accepted or last heard
 }
 
 // newNewcomers has room for limit connections.
@@ -40,9 +41,9 @@ func newNewcomers(limit int) *newcomers {
 	return &newcomers{limit: limit, changed: make(chan struct{}, 1)}
 }
 
-// admit returns a place, whose release must follow. cut ends the connection when another gets
-// the place. While all others are within their grace, admit waits, and further connections wait
-// in the listener's backlog. It is for one goroutine.
+// admit returns a slot, which the caller must release. cut is called to end the connection if another one takes the
+// slot. While all slots are within their grace period, admit blocks, and further connections wait in the listener's
+// backlog. Only one goroutine may call it.
 func (n *newcomers) admit(cut func()) *newcomer {
 	c := &newcomer{of: n, cut: cut}
 	for {
@@ -57,7 +58,7 @@ func (n *newcomers) admit(cut func()) *newcomer {
 	}
 }
 
-// tryAdmit returns how long it takes until there is a place, if there is none.
+// tryAdmit gives c a slot and returns 0, or returns how long it will take until a slot can be taken.
 func (n *newcomers) tryAdmit(c *newcomer) (wait time.Duration) {
 	n.mu.Lock()
 	var quietest *newcomer
@@ -85,12 +86,12 @@ func (n *newcomers) tryAdmit(c *newcomer) (wait time.Duration) {
 // noteHeard notes that the client has sent something.
 func (c *newcomer) noteHeard() { c.move(&c.of.heard) }
 
-// release gives the place back.
+// release frees the slot.
 func (c *newcomer) release() { c.move(nil) }
 
 func (c *newcomer) move(to *list.List) {
 	c.of.mu.Lock()
-	if c.among != nil { // else it has lost its place
+	if c.among != nil { // otherwise it has lost its slot
 		c.moveLocked(to)
 	}
 	c.of.mu.Unlock()

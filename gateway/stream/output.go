@@ -27,7 +27,7 @@ type Output struct {
 	// writeReady is made once so that writing does not allocate.
 	writeReady func(fd uintptr) bool
 	noWait     bool // writeReady returns when the socket is full
-	begun      bool // WriteNow has left a rest below
+	begun      bool // under TLS: WriteNow has left encrypted data for WriteRest
 
 	// waiting is the server's clock when the write last made progress, 0 while
 	// none is under way.
@@ -71,8 +71,8 @@ func (out *Output) TryLock() bool { return out.mu.TryLock() }
 // Unlock ends Lock.
 func (out *Output) Unlock() { out.mu.Unlock() }
 
-// stalled says that a write is under way of which the peer has read nothing since that time.
-// Only the watchdog calls it.
+// stalled reports whether a write is in progress of which the peer has read nothing since the clock value before. Only
+// the watchdog calls it.
 func (out *Output) stalled(before int64) bool {
 	if out.below != nil {
 		out = out.below.out
@@ -99,8 +99,8 @@ func (out *Output) WriteLocked(vecs [][]byte) error {
 	return out.WriteRest()
 }
 
-// WriteNow writes, with Lock held, as much of vecs as fits the socket without waiting. If that
-// is not all, the caller must not unlock or change vecs before it has called WriteRest.
+// WriteNow writes as much of vecs as the socket takes without blocking. The caller holds Lock. If not all was written,
+// the caller must call WriteRest before it unlocks or changes vecs.
 func (out *Output) WriteNow(vecs [][]byte) (all bool, err error) {
 	if out.err != nil {
 		return false, out.err
@@ -196,8 +196,8 @@ func (out *Output) advance(n int) {
 // system call, without waiting for the client in between.
 const sendBuffer = 1 << 20
 
-// growSendBuffer sets it on unix sockets, whose default is a fifth of that; TCP grows by itself.
-// Without privileges the system's limit bounds it.
+// growSendBuffer sets the send buffer of a unix socket to sendBuffer, five times the default. TCP buffers grow by
+// themselves. Without privileges, the system's limit applies.
 func growSendBuffer(nc net.Conn) {
 	unixConn, ok := nc.(*net.UnixConn)
 	if !ok {

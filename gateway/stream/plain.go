@@ -1,8 +1,7 @@
 package stream
 
-// A connection without a descriptor is read and written in batches too. Only the innermost read
-// and write differ. The price is a copy of each answer into one buffer, and a reader that never
-// waits awake.
+// A connection without a file descriptor is read and written in batches too. Only the innermost read and write differ.
+// The cost is a copy of each answer into one buffer, and that the reader never polls.
 
 // readPlain reads from any net.Conn.
 func (in *Input) readPlain(target []byte) (n int, err error) {
@@ -13,7 +12,7 @@ func (in *Input) readPlain(target []byte) (n int, err error) {
 		return in.nc.Read(target)
 	case in.waiting.Load() != 0: // for the rest of a request
 		return in.nc.Read(in.space())
-	default: // the wait may be long, and takes no buffer
+	default: // the wait may be long, so hold no buffer during it
 		in.free()
 		n, err = in.nc.Read(in.first[:])
 		if n > 0 {
@@ -23,7 +22,8 @@ func (in *Input) readPlain(target []byte) (n int, err error) {
 	}
 }
 
-// writePlain writes to any net.Conn, through a buffer: it may take each small write by itself.
+// writePlain writes to any net.Conn. It gathers the pieces in a buffer first, because the connection may send each
+// small write separately.
 func (out *Output) writePlain() {
 	buf := buffers.Get().(*[bufferSize]byte)
 	defer buffers.Put(buf)

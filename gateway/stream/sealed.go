@@ -13,8 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/socket"
 )
 
-// TLS makes a record of each message and wants a system call for each record. So the sockets of
-// encrypted connections are read and written in batches below crypto/tls too:
+// crypto/tls makes a record of each message, and a system call for each record. To avoid that, the socket below
+// crypto/tls is read and written in batches too, at the cost of one more copy:
 //
 //	In ◄── tls.Conn ◄── sealed ◄── Input of the socket: one read brings many records
 //	Out ──► tls.Conn ──► sealed ──► Output of the socket: one write takes many records
@@ -22,8 +22,8 @@ import (
 const (
 	// recordSize is the payload of a full record.
 	recordSize = 16 << 10
-	// batchedRecords go out with one write. Each client that does not take its answers holds
-	// as many.
+	// batchedRecords is how many full records go out with one write. A client that does not read its answers ties up
+	// that much memory.
 	batchedRecords = 4
 	// recordMargin is more than what encryption adds to a record.
 	recordMargin = 64
@@ -32,12 +32,12 @@ const (
 
 var sealedBatches = sync.Pool{New: func() any { return new([sealedBatch]byte) }}
 
-// errPlainAhead ends a connection whose peer sent more before encryption had begun: somebody on
-// the way may have added it.
+// errPlainAhead ends a connection on which more plain text arrived before the TLS handshake. An attacker on the network
+// may have injected it.
 var errPlainAhead = errors.New("sent more before encryption had begun")
 
-// StartTLS does the server's part of a TLS handshake. Afterwards In and Out carry what is inside.
-// The deadlines that are set stay. Config should have DynamicRecordSizingDisabled.
+// StartTLS does the server's part of a TLS handshake. Afterwards In and Out carry the plain text. Deadlines stay in
+// effect. config should have DynamicRecordSizingDisabled.
 func (c *Conn) StartTLS(config *tls.Config) (tls.ConnectionState, error) {
 	if len(c.In.Bytes()) > 0 {
 		return tls.ConnectionState{}, errPlainAhead
@@ -62,8 +62,8 @@ func (c *Conn) StartTLS(config *tls.Config) (tls.ConnectionState, error) {
 // lingering is how long a peer gets to read why it was refused.
 const lingering = time.Second
 
-// linger waits until the peer has closed the connection. If the server closed it while something
-// of the peer's is unread, the system would drop the alert that says what is wrong.
+// linger waits briefly for the peer to close the connection. If the server closed it with unread input, the kernel
+// would reset it, and the peer would miss the TLS alert that says what is wrong.
 func (c *Conn) linger() {
 	half, ok := c.Socket.(interface{ CloseWrite() error })
 	if !ok || half.CloseWrite() != nil || c.Socket.SetReadDeadline(time.Now().Add(lingering)) != nil {
@@ -72,21 +72,21 @@ func (c *Conn) linger() {
 	_, _ = io.CopyN(io.Discard, c.Socket, bufferSize)
 }
 
-// sealed is the socket as crypto/tls sees it. The connection's reader calls Read, and whoever
-// writes an answer or an alert Write.
+// sealed is the socket as crypto/tls sees it. The connection's reader calls Read. Any goroutine that sends an answer or
+// an alert calls Write.
 type sealed struct {
 	net.Conn
 	tls *tls.Conn
 
 	in    *Input
 	above *Input // nil during the handshake
-	// received: Read returns only what the socket has brought before.
+	// received makes Read return only data that is buffered already, without a system call.
 	received bool
 
 	out  *Output
 	mu   sync.Mutex // guards out and all below
 	held bool       // Write adds to batch
-	last bool       // Write does not wait any more
+	last bool       // the connection is closing, so Write must not block
 	// batch[:n] is encrypted and not written yet.
 	batch *[sealedBatch]byte
 	n     int
@@ -112,14 +112,14 @@ func (s *sealed) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// readSealed reads what the next records contain, as many as have arrived.
+// readSealed decrypts as many records as have arrived and fit the buffer.
 func (in *Input) readSealed(target []byte) (n int, err error) {
 	switch {
 	case target != nil:
 		return in.nc.Read(target)
 	case in.noWait || in.waiting.Load() != 0:
 		n, err = in.nc.Read(in.space())
-	default: // the wait may be long, and takes no buffer
+	default: // the wait may be long, so hold no buffer during it
 		in.free()
 		n, err = in.nc.Read(in.first[:])
 		if n > 0 {
@@ -134,7 +134,7 @@ func (in *Input) readSealed(target []byte) (n int, err error) {
 		more, err := in.nc.Read(space[n:])
 		n += more
 		if err != nil {
-			break // one that lasts comes again with the next read
+			break // a permanent error is returned again by the next read
 		}
 	}
 	in.below.received = false
@@ -242,8 +242,8 @@ func (out *Output) writeSealedRest() {
 	out.below.mu.Unlock()
 }
 
-// sayGoodbye ends the encrypted stream in order, if the peer has room for it. Without that, it
-// could not tell the end from a connection that somebody cut.
+// sayGoodbye sends the TLS close_notify alert, if the socket has room for it. Without the alert, the peer could not
+// distinguish an orderly end from a truncation.
 func (s *sealed) sayGoodbye() {
 	s.mu.Lock()
 	s.last = true

@@ -20,8 +20,8 @@ import (
 type Options struct {
 	// NewClient returns the protocol's side of a connection that was accepted.
 	NewClient func(*Conn) Client
-	// MaxConnections bounds the admitted clients of each listener. As many connections again
-	// may be in their handshake.
+	// MaxConnections bounds the admitted clients of each listener. The same number of further connections may be in
+	// their handshake.
 	MaxConnections int
 	// StallTimeout is how long a peer may make no progress in the middle of a request or of
 	// an answer.
@@ -34,8 +34,8 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// Client is the protocol's side of a connection. It embeds the Conn, which has all methods but
-// Serve, and may replace the others.
+// Client is the protocol's side of a connection. An implementation embeds the Conn, which provides all methods but
+// Serve, and may override them.
 type Client interface {
 	// Serve speaks the protocol until the connection ends. Then the server closes it.
 	Serve()
@@ -55,8 +55,8 @@ type Server struct {
 	mu        sync.Mutex // guards all below
 	listeners []*listener
 	conns     map[*Conn]struct{}
-	draining  bool // accepts no more
-	closed    bool // attaches no more
+	draining  bool // no more connections are accepted
+	closed    bool // Attach fails
 
 	serving  sync.WaitGroup // connections
 	watchdog sync.WaitGroup
@@ -69,7 +69,7 @@ type listener struct {
 	net.Listener
 	newcomers *newcomers
 	clients   atomic.Int64   // admitted
-	crowded   rate.Sometimes // guards the log
+	crowded   rate.Sometimes // limits the rate of warnings
 }
 
 // NewServer returns a server without listeners. Shutdown ends it.
@@ -86,9 +86,8 @@ func NewServer(o Options) *Server {
 	return s
 }
 
-// Serve accepts connections until Drain or Shutdown, then returns nil, or until the
-// listener fails. Without free file descriptors it waits: the clients that are served go on,
-// and some will leave.
+// Serve accepts connections until the listener fails, or until Drain or Shutdown, after which it returns nil. If the
+// process runs out of file descriptors, Serve waits for some to be freed.
 func (s *Server) Serve(nl net.Listener) error {
 	l := &listener{Listener: nl, newcomers: newNewcomers(s.opts.MaxConnections), crowded: rate.Sometimes{Interval: time.Second}}
 	s.mu.Lock()
@@ -122,7 +121,7 @@ func (s *Server) isDraining() bool {
 	return s.draining
 }
 
-// accept serves a new connection, once there is a place among the newcomers.
+// accept serves a new connection, once it has got a handshake slot.
 func (s *Server) accept(l *listener, nc net.Conn) {
 	c := newConn(s, nc)
 	c.listener = l
@@ -186,9 +185,9 @@ func (s *Server) watch(ctx context.Context) {
 	}
 }
 
-// Drain stops accepting, answers the requests that were read, and closes the connections. When
-// ctx ends first, it cuts them off and does not wait for requests under way: Shutdown does.
-// Attached connections are served on, and more can be attached.
+// Drain stops accepting, answers the requests that were read, and closes the connections. If ctx ends first, it cuts
+// them off without waiting for requests in flight; Shutdown waits for those. Connections from Attach are still served,
+// and more can be attached.
 func (s *Server) Drain(ctx context.Context) error {
 	return s.drain(ctx, func(c *Conn) bool { return c.listener != nil })
 }

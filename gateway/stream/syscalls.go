@@ -6,9 +6,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// These system calls never block, since the sockets are nonblocking. So they bypass the Go
-// scheduler, which would prepare for blocking each time. Where system calls are slow, its monitor
-// would even move the other goroutines to another thread during each.
+// These system calls never block, since the sockets are nonblocking. So they bypass the Go scheduler, which would
+// prepare for blocking each time. Where system calls are slow, the runtime would even hand the other goroutines to
+// another thread during each call.
 
 func readNow(fd int, p []byte) (int, error) {
 	if len(p) == 0 {

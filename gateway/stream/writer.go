@@ -7,8 +7,8 @@ type Answers[A any] interface {
 	// Send writes answers together and releases them, even if the write fails, which ends
 	// the connection.
 	Send([]A)
-	// SendNow sends one answer on the goroutine that finished it, if it does not have to
-	// wait. If only a part fits the socket it returns Begun, and SendRest must follow.
+	// SendNow sends one answer on the goroutine that finished it, if that is possible without blocking. If only a part
+	// fits the socket it returns Begun, and SendRest must follow.
 	SendNow(A) Sending
 	// SendRest sends the rest after Begun.
 	SendRest(A)
@@ -18,21 +18,19 @@ type Answers[A any] interface {
 type Sending uint8
 
 const (
-	// Declined: nothing is written.
+	// Declined means that nothing was written.
 	Declined Sending = iota
-	// Begun: a part is written, and nobody else can write before SendRest.
+	// Begun means that a part was written, and nobody else can write before SendRest.
 	Begun
-	// Sent: all is written, or the write failed; the answer is released.
+	// Sent means that all was written, or the write failed. The answer is released.
 	Sent
 )
 
-// Writer sends the answers that other goroutines than the connection's reader finish. It has a
-// goroutine of its own, which starts with the first of them, so that a peer that does not read
-// its answers stalls only itself.
+// Writer sends the answers that are finished by goroutines other than the connection's reader. It has its own
+// goroutine, which the first Begin starts, so that a peer that does not read its answers stalls only itself.
 //
-// Waking that goroutine costs as much as the write, and at depth 1 the peer waits for it. So an
-// answer that is the only one under way is sent by the goroutine that finished it, if the socket
-// has room. That saves a quarter of the CPU of synced 4k writes.
+// Waking that goroutine costs as much as the write, and at depth 1 the peer waits for it. So if only one request is in
+// flight, the goroutine that finished it sends the answer, provided that the socket has room.
 type Writer[A any] struct {
 	answers Answers[A]
 	done    sync.WaitGroup
@@ -51,7 +49,7 @@ type Writer[A any] struct {
 // Init must be called first.
 func (w *Writer[A]) Init(answers Answers[A]) { w.answers = answers }
 
-// Begin counts a request whose Finish, or Drop, must follow.
+// Begin counts a request in flight. Finish or Drop must follow.
 func (w *Writer[A]) Begin() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -96,7 +94,7 @@ func (w *Writer[A]) finishLocked(list *[]A, a A) {
 	w.wake.Signal()
 }
 
-// Drop ends a request that needs no answer any more, or got it from the reader.
+// Drop ends a request that no longer needs an answer, or that the reader has answered.
 func (w *Writer[A]) Drop() {
 	w.mu.Lock()
 	w.inFlight--
