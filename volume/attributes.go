@@ -38,9 +38,8 @@ func (a *attributes) setInfo(info backend.VolumeInfo) {
 // moveHasEnded says whether segments have moved since the volume was opened, and no more will.
 func (a *attributes) moveHasEnded() bool { return a.moved.Load() && a.opened.Load().MovingFrom == "" }
 
-// A volume may have any size, but a disk made of it (a kernel device, an iSCSI unit) ends with
-// a whole block. A write to the rest of that block makes the volume longer, so that copies of
-// the volume have these bytes too.
+// A volume may have any size, but a disk made of it (a kernel device, an iSCSI unit) ends with a whole block. A write
+// to the rest of that block extends the volume, so that copies of the volume have these bytes too.
 
 // checkRange checks that a request ends within the volume's last checksum block.
 func (a *attributes) checkRange(off, length int64) error {

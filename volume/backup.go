@@ -17,11 +17,11 @@ import (
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
-// Backup is what a volume has to become that is used while it is restored. It has zeros beyond its end. Methods
-// may be called concurrently. After backend.ErrUnreachable they are called again.
+// Backup is the source of a volume that is in use while it is being restored. It reads as zeros beyond its end. Methods
+// may be called concurrently, and are retried after backend.ErrUnreachable.
 type Backup interface {
 	Read(ctx context.Context, data []byte, off int64) error
-	// Extents is like that of Volume.
+	// Extents is like Volume.Extents.
 	Extents(ctx context.Context, off, length int64, maxExtents int) ([]backend.Extent, error)
 	// Empty says whether a range is known to have only zeros. It does no IO.
 	Empty(off, end int64) bool
@@ -33,8 +33,8 @@ type Backup interface {
 // then reads its own chunks. Fill stores no zeros, so without this answer they would need the backup until the end.
 var ErrFilled = errors.New("the volume has this range already")
 
-// What clients read from a backup is kept in the volume, in multiples of keepUnit, which costs a backup no more
-// than one block. Beyond keepLimit bytes under way, that is left to the restore.
+// Data that clients read from a backup is also stored in the volume, in multiples of keepUnit; a backup reads that much
+// as cheaply as one block. While keepLimit bytes are being stored, further data is left to the restore.
 const (
 	keepUnit  = 128 << 10
 	keepLimit = 16 << 20
@@ -105,8 +105,9 @@ func (b *backupSource) Submit(r *Request) {
 	})
 }
 
-// keptRange returns what the volume stores after a read. An export has no frames, so it would have to send every
-// further block.
+// keptRange returns the range that the volume stores after a read. A backup has to decode a whole frame anyway, so the
+// range is rounded to keepUnit. An NBD export would have to send every extra block, so there it is rounded only to
+// blocks.
 func (b *backupSource) keptRange(off, end int64) (from, to int64) {
 	unit := int64(keepUnit)
 	if b.isExport {
@@ -115,8 +116,8 @@ func (b *backupSource) keptRange(off, end int64) (from, to int64) {
 	return off / unit * unit, min((end+unit-1)/unit*unit, b.size)
 }
 
-// keep stores a range of the backup, which it reads first if data is nil. That only saves time, so it ignores
-// errors: the restore meets them too.
+// keep stores a range of the backup, which it reads first if data is nil. That is only an optimization, so it ignores
+// errors; the restore will meet and report them.
 func (b *backupSource) keep(data []byte, off, end int64) {
 	if data == nil {
 		data = make([]byte, end-off)
@@ -141,7 +142,7 @@ func (b *backupSource) Extents(ctx context.Context, off, length int64, maxExtent
 	return dst, err
 }
 
-// ask waits for a backup that is away as requests wait for a leader.
+// ask calls the backup, and retries while it is unreachable, until the volume's deadline.
 func (b *backupSource) ask(wanted context.Context, arrived time.Time, call func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(wanted)
 	defer cancel()
@@ -151,7 +152,7 @@ func (b *backupSource) ask(wanted context.Context, arrived time.Time, call func(
 	}
 	for n := 0; ; n++ {
 		err := call(ctx)
-		if err == nil && b.isExport { // Anybody may write to an export once its import is done.
+		if err == nil && b.isExport { // Once the import is done, the export may change, so a follower checks that it is not.
 			return b.checkNeeded(ctx)
 		}
 		if err == nil {
@@ -166,7 +167,8 @@ func (b *backupSource) ask(wanted context.Context, arrived time.Time, call func(
 	}
 }
 
-// checkNeeded has a volume followed anew if its owner has finished the restore: then the backup may be gone.
+// checkNeeded returns ErrStaleEpoch to a follower if the owner has finished the restore. The backup may be gone by
+// then, so the volume must be followed anew.
 func (b *backupSource) checkNeeded(ctx context.Context) error {
 	if !b.follows {
 		return nil
@@ -177,9 +179,9 @@ func (b *backupSource) checkNeeded(ctx context.Context) error {
 	return nil
 }
 
-// Fill is one step of a restore: it stores those blocks of the backup's data that the volume has not changed. off
-// is at the border of a block, and so is the end, unless it is that of the backup. The caller has fetched the data,
-// so no request waits for that. A volume without a source takes nothing.
+// Fill is one step of a restore: it stores those blocks of data that the volume has not changed itself. off must be a
+// multiple of the block size, and so must the end, unless it is the end of the backup. The caller fetches the data
+// first, so that no request waits for the backup. On a volume without a source, Fill does nothing.
 func (v *Volume) Fill(ctx context.Context, data []byte, off int64) error {
 	if err := v.lease.enter(ctx); err != nil {
 		return err
@@ -226,8 +228,8 @@ func (v *Volume) NeedsSource(ctx context.Context, off, length int64) (bool, erro
 // Flush makes durable what was written, also through earlier opens.
 func (v *Volume) Flush(ctx context.Context) error { return v.await(ctx, &Request{Op: backend.OpFlush}) }
 
-// DetachBackup ends a restore. What Fill has not got is zeros from now on; if there is any, nobody may use the
-// volume meanwhile.
+// DetachBackup ends a restore. Blocks that were not passed to Fill read as zeros from now on. If there are any, nobody
+// may use the volume during the call.
 func (v *Volume) DetachBackup(ctx context.Context) error {
 	err := v.detach(ctx)
 	if err == nil && v.clone != nil {

@@ -19,15 +19,16 @@ const (
 	zeroWrites, zeroBytes = 8, curvefit.ChunksAtOnce * curvefit.Chunk
 )
 
-// zeros is the payload of those writes. It covers a chunk, since a smaller first write to a chunk may cost a whole one too.
+// zeros is the payload of those writes. It has the size of a chunk, since a smaller first write to a chunk may cost as
+// much as a whole one.
 var zeros [curvefit.Chunk]byte
 
-// blockWriter makes up for what a backend lacks (backend.Lacks): it writes a part of a block by reading
-// the block first, and zeroes by writing zeros.
+// blockWriter emulates what a backend lacks (backend.Lacks): it writes a part of a block by read-modify-write, and
+// zeroes a range by writing zeros.
 //
-// Every change locks its blocks, also a change of whole blocks. Otherwise a partial write could put back
-// the bytes that it has read before. The lock also keeps a write that is sent again from undoing a later
-// one, on a backend that does not number changes.
+// Every change locks its blocks, even a change of whole blocks. Otherwise a concurrent partial write could put back the
+// old bytes that it has read. On a backend that does not number changes, the lock also keeps a resent write from
+// undoing a later one.
 type blockWriter struct {
 	*common
 	segments   *segmentMap
@@ -49,8 +50,8 @@ func newBlockWriter(v *common, segments *segmentMap, submitPart func(*Request)) 
 func (b *blockWriter) down(off int64) int64 { return off &^ (b.size - 1) }
 func (b *blockWriter) up(off int64) int64   { return b.down(off + b.size - 1) }
 
-// divert locks the blocks of a change until it is complete. It returns false if the change can take the
-// usual way at once, and otherwise serves it.
+// divert locks the blocks of a change until it is complete. It returns false if the change can take the normal path at
+// once. Otherwise it serves the change in the background.
 func (b *blockWriter) divert(r *Request) bool {
 	if r.own || r.lock != nil || !r.Op.Changes() {
 		return false
@@ -123,8 +124,8 @@ func (b *blockWriter) changeBlocks(r *Request, off, end int64) error {
 	return all.wait()
 }
 
-// skipsHoles says whether a change may leave out the chunks that do not exist. Only zeroing may, and only on a
-// backend where such a chunk still has its zeros after a write has created it.
+// skipsHoles reports whether a change may skip the chunks that do not exist. Only zeroing may, and only on a backend
+// where the rest of a chunk still reads as zeros after a write has created it.
 func (b *blockWriter) skipsHoles(r *Request) bool { return !r.needsSpace() && !b.traits.DirtyHoles }
 
 // writeZeros zeroes whole blocks.

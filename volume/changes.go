@@ -40,9 +40,9 @@ func BaselineOf(ctx context.Context, meta backend.Meta, info backend.VolumeInfo)
 	return b, nil
 }
 
-// Changes is like Extents, but its holes are what has not changed since an older snapshot of the same volume.
-// The rest was written or freed, in blocks of 4 KiB, perhaps with what was there before. It reads no data.
-// ErrInvalid if the snapshot was removed.
+// Changes is like Extents, but its holes are the ranges that have not changed since an older snapshot of the same
+// volume. The other ranges were written or freed, in blocks of 4 KiB, possibly with the same data as before. Changes
+// reads no data. It returns ErrInvalid if the snapshot was removed.
 func (v *Volume) Changes(ctx context.Context, since *Baseline, off, length int64, maxExtents int, dst []backend.Extent) ([]backend.Extent, error) {
 	if !since.info.ID.Precedes(v.id) {
 		return dst, fmt.Errorf("%w: %q is no earlier snapshot of %q", backend.ErrInvalid, since.info.Name, v.name)
@@ -58,8 +58,9 @@ func (v *Volume) changes(ctx context.Context, since *Baseline, off, length int64
 	changed := w.lookAhead(backend.Survey{Changes: true, Since: version}, off, length, maxExtents, isOld)
 	layered := w.lookAhead(backend.Survey{Changes: true}, off, length, maxExtents, isNew)
 	allocated := w.lookAhead(backend.Survey{}, off, length, maxExtents, isNew)
-	// No copyset knows the snapshot of an unwritten clone, so restored metadata may have it although it was removed. The
-	// clone may then have been flattened and moved, which leaves no trace of the blocks that it has zeroed.
+	// No copyset knows the snapshot of an unwritten clone, so restored metadata may list it although it was removed.
+	// The clone may since have been flattened and moved, which leaves no trace of the blocks that it has zeroed. In
+	// that case every chunk counts as changed.
 	untraced := w.replicated() && since.info.Source != 0 && since.segments.next(0) == nil && (v.clone == nil || v.clone.flat.Load())
 	describe := w.byWholeChunks(off+length, func(p place, chunk backend.ChunkRef) ([]backend.Extent, error) {
 		if isOld(p.Segment) {
@@ -68,7 +69,8 @@ func (v *Volume) changes(ctx context.Context, since *Baseline, off, length int64
 		if untraced {
 			return []backend.Extent{{Length: chunk.Size}}, nil
 		}
-		// The copyset of a newer segment may not know the snapshot. All that the chunk has is new.
+		// The segment is newer than the snapshot, so its copyset may not know the snapshot. Everything in the chunk
+		// counts as changed.
 		inLayers, err := w.wholeChanges(ctx, layered, p, chunk, 0)
 		if err != nil {
 			return nil, err
@@ -79,8 +81,8 @@ func (v *Volume) changes(ctx context.Context, since *Baseline, off, length int64
 	return w.walk(ctx, off, length, maxExtents, dst, w.skimming(off+length, version, describe))
 }
 
-// skimming passes in one step over each segment that has not changed since a version, so that a large volume with few
-// changes is compared quickly. The walk ends at end.
+// skimming wraps describe so that the walk skips, in one step, each segment that has not changed since a version. A
+// large volume with few changes is thus compared quickly. The walk ends at end.
 func (w *walker) skimming(end int64, since uint32, describe describer) describer {
 	if w.traits.Skimmer == nil {
 		return describe
@@ -97,7 +99,7 @@ func (w *walker) skimming(end int64, since uint32, describe describer) describer
 	}
 }
 
-// wholeChanges is chunkChanges during a walk.
+// wholeChanges is chunkChanges, but uses the walk's lookahead if that has the answer.
 func (w *walker) wholeChanges(ctx context.Context, ahead *lookahead, p place, chunk backend.ChunkRef, since uint32) ([]backend.Extent, error) {
 	if whole := ahead.get(ctx, p, chunk); whole != nil {
 		return whole, nil
@@ -105,7 +107,7 @@ func (w *walker) wholeChanges(ctx context.Context, ahead *lookahead, p place, ch
 	return w.chunkChanges(ctx, chunk, since)
 }
 
-// chunkChanges is backend.Layers.Changes. On replicas it repeats that while there is no leader.
+// chunkChanges calls backend.Layers.Changes. On replicas it retries while there is no leader.
 func (w *walker) chunkChanges(ctx context.Context, chunk backend.ChunkRef, since uint32) (changes []backend.Extent, err error) {
 	layers := w.traits.Layers
 	if layers == nil {

@@ -30,14 +30,14 @@ type clone struct {
 	owned  *ownedBlocks
 	locks  rangeLocks
 
-	// flat: the clone has all data of the source, and no new request looks at that.
+	// flat says that the clone has all data of the source, so no new request reads the source.
 	flat atomic.Bool
-	// users counts the requests that may look at the source. unused gets a token when the last one leaves a flat clone.
+	// users counts the requests that may read the source. unused gets a token when the last one leaves a flat clone.
 	users  atomic.Int64
 	unused chan struct{}
 }
 
-// source is what a clone reads from: a snapshot, which is a Volume, or a backup. The methods are those of Volume.
+// source is what a clone reads from: a snapshot, which is a Volume, or a backup. The methods are like those of Volume.
 type source interface {
 	Size() int64
 	Try(r *Request) bool
@@ -51,7 +51,7 @@ type source interface {
 
 const blockSize = backend.ChecksumBlock
 
-// openSource opens the source of v, and so the source of that.
+// openSource opens the source of v, and recursively the source of that source.
 func (v *Volume) openSource(ctx context.Context, info backend.VolumeInfo, o Options) (source, error) {
 	meta := v.traits.Clones
 	if meta == nil || info.Source == backend.FromBackup && o.Backup == nil {
@@ -63,7 +63,7 @@ func (v *Volume) openSource(ctx context.Context, info backend.VolumeInfo, o Opti
 	var snapshot *Volume
 	of, err := meta.Source(ctx, info.Source)
 	if err == nil {
-		of.QoS = backend.QoS{} // the limits of the clone count
+		of.QoS = backend.QoS{} // only the clone's limits apply
 		snapshot, err = newVolume(ctx, v.meta, v.chunks, backend.Lease{Volume: of, Epoch: of.Epoch, Session: 1}, o)
 	}
 	if err != nil {
@@ -79,7 +79,8 @@ func (v *Volume) startAsSource() {
 	v.start()
 }
 
-// enter says whether the source is still in use. If so, it stays so until exit. c may be nil.
+// enter reports whether the clone still uses its source. If so, the source stays available until the caller calls exit.
+// c may be nil.
 func (c *clone) enter() bool {
 	if c == nil || c.flat.Load() {
 		return false
@@ -104,7 +105,7 @@ func (c *clone) leaveSource() {
 	for c.users.Load() > 0 {
 		<-c.unused
 	}
-	waits.Wake(c.unused) // for another caller
+	waits.Wake(c.unused) // pass the token on to another caller that waits
 }
 
 // concerns says whether r may touch a block of the source.
@@ -112,7 +113,7 @@ func (c *clone) concerns(r *Request) bool {
 	return !r.own && r.Op != backend.OpFlush && !c.flat.Load() && !c.owned.all(r.Off, r.Off+r.Len)
 }
 
-// try is Volume.Try for a request at one place, without replicas. segment may be nil.
+// try is Volume.Try for a request within one chunk, on a backend without replicas. segment may be nil.
 func (c *clone) try(r *Request, segment *backend.Segment, p place) bool {
 	if !c.enter() {
 		return false
@@ -218,8 +219,8 @@ func (c *clone) change(r *Request) error {
 	return nil
 }
 
-// allocatedRun says whether a source, or one below it, has the segment at off, and up to where that holds
-// at least.
+// allocatedRun reports whether this volume or one of its sources has the segment at off. The answer holds at least up
+// to the offset to.
 func (v *Volume) allocatedRun(off, end int64) (to int64, allocated bool) {
 	index := backend.SegmentIndex(off / v.geometry.SegmentSize)
 	switch {
@@ -251,7 +252,8 @@ func (c *clone) fill(r *Request, off, end int64) error {
 	return nil
 }
 
-// put is the second half of fill: it writes what the source has in blocks that are not the clone's own.
+// put writes data from the source into the clone, unless it is all zeros. The caller has locked the range, and has
+// checked that the clone owns none of its blocks.
 func (c *clone) put(r *Request, data []byte, off int64) error {
 	if isZero(data) {
 		return nil
@@ -290,9 +292,10 @@ func (c *clone) sourceExtents(ctx context.Context, off, length int64, maxExtents
 // extents returns all extents of a range: the clone's where it owns the blocks, else the source's.
 func (c *clone) extents(ctx context.Context, off, length int64) ([]backend.Extent, error) {
 	ahead := c.walker.lookAhead(backend.Survey{Changes: true}, off, length, math.MaxInt, nil)
-	// In this order, a block that is written meanwhile is not taken for a hole.
+	// Ownership is listed before the extents, so that a block which is written meanwhile is not mistaken for a hole.
 	runs, err := c.walker.walk(ctx, off, length, math.MaxInt, nil, c.walker.byWholeChunks(off+length, func(p place, chunk backend.ChunkRef) ([]backend.Extent, error) {
-		// A long walk would only displace the cached maps. A follower needs the check of its epoch in load.
+		// A long walk bypasses the cached maps, which it would only evict. A follower may not, because it needs the
+		// epoch check in ownedBlocks.load.
 		if length > groupSize(c.geometry) && !c.follows {
 			return c.walker.wholeChanges(ctx, ahead, p, chunk, 0)
 		}

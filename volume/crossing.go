@@ -17,37 +17,42 @@ import (
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
-// A segment can switch to its copy only while it equals the newest snapshot there. So the owner makes a snapshot and copies
-// it, round after round, and slows the segment's writes if the rounds do not get shorter. Once a round has been short, it holds
-// the writes during the next one, and then all requests during the switch. A round that takes too long lets them go again.
+// During a move, clients keep writing to a segment, but it can switch to its copy in the new pool only while it equals
+// the newest snapshot that was copied. So the owner works in rounds: it makes a snapshot, copies it, and checks for
+// newer changes. If that takes several rounds, it delays the segment's writes more and more. Once a round has been
+// short, it blocks the writes during the next round, and then all requests during the switch. If that round takes too
+// long, the writes are released again.
 
 var (
-	// brake delays each change of the segment, from the round brakeFrom on.
+	// brake is the growing delay of each change of the segment, from round brakeFrom on.
 	brake = timing.Backoff{First: 2 * time.Millisecond, Last: 128 * time.Millisecond}
-	// holdTime is how long a round may hold the changes. It grows from the round longerHoldFrom on, so that slow disks get there too.
+	// holdTime is how long a round may block the changes. It grows from round longerHoldFrom on, so that the move also
+	// finishes on slow disks.
 	holdTime = timing.Backoff{First: 500 * time.Millisecond, Last: time.Minute}
 )
 
 const brakeFrom, longerHoldFrom = 2, 16
 
-// mover has the segment that is about to switch.
+// mover is an open's state for moves. current is the segment that is about to switch, or nil.
 type mover struct {
 	current atomic.Pointer[crossing]
 	// used says that this open has taken part in a move.
 	used atomic.Bool
 }
 
-// crossing is the place at which the requests for the segment [off, end) can be slowed and held.
+// crossing delays or blocks the requests for the segment [off, end) while that segment switches to its copy.
 type crossing struct {
 	v        *Volume
 	off, end int64
 	delay    atomic.Int64
-	// Changes lock their bytes. Each read locks a negative offset of its own.
+	// locks has a lock for each request in flight. A change locks its bytes. A read locks a negative offset of its own,
+	// counted down by lastRead, so that reads and changes can be blocked separately.
 	locks    rangeLocks
 	lastRead atomic.Int64
 }
 
-// divert takes a request that touches the segment. It keeps its lock until it is complete. x may be nil.
+// divert takes over a request that touches the segment, and reports whether it did. The request holds its lock until it
+// is complete. x may be nil.
 func (x *crossing) divert(r *Request) bool {
 	if x == nil || r.Op == backend.OpFlush || r.Off >= x.end || r.Off+r.Len <= x.off {
 		return false
@@ -69,7 +74,7 @@ func (x *crossing) divert(r *Request) bool {
 	return true
 }
 
-// awaitEarlier returns when the requests have ended that came before the crossing, and so have no lock.
+// awaitEarlier waits for the requests that were submitted before the crossing was installed, and so hold no lock.
 func (x *crossing) awaitEarlier(ctx context.Context) error {
 	queued := &x.v.pipeline.queued
 	last := queued.lastNumber()
@@ -87,7 +92,7 @@ func (x *crossing) hasChanged(ctx context.Context, step backend.MoveStep) (bool,
 	return len(found) != 1 || !found[0].Hole, err
 }
 
-// approach is the rounds of one segment. It outlasts an open.
+// approach is the state of the rounds that copy one segment. It is kept when the volume is opened again.
 type approach struct {
 	*carrier
 	index backend.SegmentIndex
@@ -96,7 +101,7 @@ type approach struct {
 	last time.Duration
 }
 
-// cross takes rounds until the segment has switched.
+// cross runs rounds until the segment has switched to its copy.
 func (a *approach) cross(ctx context.Context, v *Volume) error {
 	step, err := a.advance(ctx, backend.MoveAdvance{Index: a.index}, nil)
 	if err != nil {
@@ -121,7 +126,8 @@ func (a *approach) cross(ctx context.Context, v *Volume) error {
 	return a.explain(ctx, backend.MoveAdvance{Volume: v.id, Index: a.index}, step, err)
 }
 
-// takeRound copies what has changed since a step. If it could hold the changes meanwhile, it switches the segment.
+// takeRound copies what has changed since step. If it was able to block the changes for the whole round, it also
+// switches the segment.
 func (a *approach) takeRound(ctx context.Context, x *crossing, step backend.MoveStep) (_ backend.MoveStep, switched bool, _ error) {
 	budget := timing.Of(a.of.meta).Stretch(holdTime.At(max(0, a.round-longerHoldFrom)))
 	changed, err := x.hasChanged(ctx, step)
@@ -136,7 +142,7 @@ func (a *approach) takeRound(ctx context.Context, x *crossing, step backend.Move
 	if err == nil && changed {
 		err = a.planner.CutTransient(ctx, a.of.id)
 	}
-	if err == nil { // it also shows that the MDS and the new pool answer, for which clients would wait during the switch
+	if err == nil { // this also checks that the MDS and the new pool answer, before clients have to wait for them
 		step, err = a.advance(ctx, backend.MoveAdvance{Index: a.index}, nil)
 	}
 	a.last = time.Since(began)
@@ -152,13 +158,14 @@ func (a *approach) takeRound(ctx context.Context, x *crossing, step backend.Move
 	return step, true, err
 }
 
-// hold keeps back the changes of a segment, and keeps the volume open, until its time is up.
+// hold blocks the changes of a segment, and keeps the volume open, until its timer fires or end is called.
 type hold struct {
 	timer   *time.Timer
 	release []func()
 }
 
-// begin waits for the changes in flight. On a full pool that takes until they fail, and later ones would fare no better.
+// begin blocks new changes, and waits for those in flight. On a full pool they end only by failing, but new changes
+// would fail too, so the wait costs clients nothing.
 func (h *hold) begin(ctx context.Context, x *crossing, budget time.Duration) error {
 	if !x.v.gate.enter() {
 		return backend.ErrClosed
@@ -177,7 +184,8 @@ func (h *hold) begin(ctx context.Context, x *crossing, budget time.Duration) err
 	return nil
 }
 
-// keep holds the reads too, and lets the hold last until end. It returns false if its time was up.
+// keep blocks the reads too, and stops the timer, so that the hold lasts until end is called. It returns false if the
+// timer has fired already.
 func (h *hold) keep(ctx context.Context, x *crossing, budget time.Duration) bool {
 	if h.timer == nil {
 		return false
@@ -198,12 +206,12 @@ func (h *hold) end() {
 	}
 }
 
-// claimChunks has the copysets of a copy refuse earlier opens.
+// claimChunks makes the copysets of a segment's copy refuse earlier opens.
 func (v *Volume) claimChunks(ctx context.Context, step backend.MoveStep) error {
 	if err := v.AwaitClaim(ctx); err != nil {
 		return err
 	}
-	// The answer to its allocation may have been lost.
+	// This open may not know the segment, if the answer to its allocation was lost.
 	if _, err := v.segments.lookUp(ctx, question{topicSpace, step.From.Index}); err != nil {
 		return err
 	}
@@ -222,7 +230,7 @@ func (v *Volume) claimChunks(ctx context.Context, step backend.MoveStep) error {
 
 // switchTo repeats the switch until its outcome is known. If the volume is lost or closed first, all its requests fail.
 func (v *Volume) switchTo(planner backend.MovePlanner, step backend.MoveStep) error {
-	// After the switch, a new owner would not fence this open on the old chunks, so they prove nothing any more.
+	// After the switch, a new owner would not raise the epoch on the old chunks, so they can no longer prove ownership.
 	v.segments.dismissWitnesses(step.From.Index)
 	v.pipeline.mover.used.Store(true)
 	for n := 0; v.Lost() == nil; n++ {

@@ -42,8 +42,8 @@ func (d *dispatcher) stop() {
 	d.senders.Wait()
 }
 
-// outbox has the pieces that a split worker has made, by dispatch worker. They are handed over
-// together, so that a burst takes one reading of the clock, and one lock and wake-up for each worker.
+// outbox collects the pieces that a split worker has made, by dispatch worker. They are handed over together, so that a
+// burst needs only one reading of the clock, and one lock and wake-up for each worker.
 type outbox struct {
 	pieces [dispatchWorkers][]*piece
 	count  int
@@ -95,8 +95,8 @@ func (d *dispatcher) dispatchRun(q *queue[*piece]) {
 	}
 }
 
-// resendRun is a dispatch worker for operations that have waited in the router. They have workers of
-// their own, since that of new pieces may be waiting for the very server that has lost the leadership.
+// resendRun is a dispatch worker for operations that the router retries. They have separate workers, because the worker
+// for new pieces may be blocked on the very server that has lost the leadership.
 func resendRun(q *queue[*route.Operation]) {
 	var batch []*route.Operation
 	for {

@@ -6,7 +6,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// rangesOf yields where the holes begin and end, or the others, of extents that follow each other from off.
+// rangesOf yields the start and end of each hole or, if holes is false, of each other extent. The first extent begins
+// at off.
 func rangesOf(extents []backend.Extent, off int64, holes bool) iter.Seq2[int64, int64] {
 	return func(yield func(off, end int64) bool) {
 		at := off
@@ -26,7 +27,7 @@ func lengthOf(extents []backend.Extent) (n int64) {
 	return n
 }
 
-// extentsWithin returns a part of extents that begin at 0.
+// extentsWithin returns the part [off, end) of a list of extents that begins at offset 0.
 func extentsWithin(extents []backend.Extent, off, end int64) (part []backend.Extent) {
 	at := int64(0)
 	for _, e := range extents {
@@ -36,13 +37,15 @@ func extentsWithin(extents []backend.Extent, off, end int64) (part []backend.Ext
 	return part
 }
 
-// combine makes one list of two that cover the same range, and uses them up. data says where it has no holes.
+// combine merges two lists that cover the same range. A part of the result is data if the function data returns true
+// for it; inA and inB say whether each list has data there. combine overwrites both lists.
 func combine(a, b []backend.Extent, data func(inA, inB bool) bool) (both []backend.Extent) {
 	overlay(a, b, func(n int64, inA, inB bool) { both = backend.AppendExtent(both, n, !data(inA, inB)) })
 	return both
 }
 
-// overlay says for each part of a range which of two lists have no hole there, and uses them up.
+// overlay walks two lists that cover the same range. It calls each for every part, with whether a and b have data
+// there. It overwrites both lists.
 func overlay(a, b []backend.Extent, each func(length int64, inA, inB bool)) {
 	for len(a) > 0 && len(b) > 0 {
 		n := min(a[0].Length, b[0].Length)

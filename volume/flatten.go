@@ -8,8 +8,9 @@ import (
 	"github.com/opencurve/curve-nbd/volume/copier"
 )
 
-// Flatten copies to a clone what it still reads from its source, and detaches it from that. The volume may be
-// in use. After an error, another call copies only what is left. Other volumes need nothing.
+// Flatten copies into a clone the data that it still reads from its source, and then detaches it from the source. The
+// volume may be in use. After an error, another call copies only what is left. For a volume that is no clone, Flatten
+// does nothing.
 func (v *Volume) Flatten(ctx context.Context, progress Progress) error {
 	return Opens(v.only).Flatten(ctx, progress)
 }
@@ -54,7 +55,7 @@ func (do Opens) Flush(ctx context.Context) error {
 	return do(ctx, func(v *Volume) error { return v.Flush(ctx) })
 }
 
-// withSource takes a step that may read the source of a clone, unless the volume has none.
+// withSource runs a step that may read the source of a clone. It skips the step if the volume has no source.
 func (do Opens) withSource(ctx context.Context, step func(*clone) error) error {
 	return do(ctx, func(v *Volume) error {
 		if err := v.checkOwned(); err != nil {

@@ -9,7 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/pairing"
 )
 
-// errFollows: a change was submitted to a volume that only follows.
+// errFollows refuses a change of a volume that is only followed.
 var errFollows = fmt.Errorf("%w: another gateway has the volume open, this one only reads it", backend.ErrReadOnly)
 
 // Follow opens a volume for reading while another gateway has it open. The backend must have
@@ -29,7 +29,7 @@ func Follow(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name 
 	if err := pairing.CheckWhole(info.State); err != nil {
 		return nil, info, fmt.Errorf("follow volume %q: %w", name, err)
 	}
-	// Sessions number changes. As there are none, any session will do.
+	// A session only numbers changes, and a follower makes none, so any session will do.
 	lease := backend.Lease{Volume: info, Epoch: info.Epoch, Session: 1}
 	o.follows = true
 	v, err = newVolume(ctx, meta, chunks, lease, o)
@@ -53,15 +53,17 @@ func Follow(ctx context.Context, meta backend.Meta, chunks backend.Chunks, name 
 	return v, info, nil
 }
 
-// A follower combines what it has learned at different times: that the volume is a clone, and where its segments are.
-// Chunks that it knows refuse it once they have moved or were opened anew. But what Meta tells it later may belong to
-// another layout: after a flatten and a move by release 4, the new chunks no longer say which blocks hide the source, and after a
-// purge, Meta finds no segments though they are no holes. So a follower uses no answer of Meta about a segment until it
-// has seen that the volume is still what it has opened.
+// errLayout makes a follower follow its volume anew.
+//
+// A follower combines facts that it has learned at different times: whether the volume is a clone, and where its
+// segments are. The chunks that it knows refuse it once they have moved or have seen a newer epoch. But a later answer
+// of Meta may belong to another layout. After a flatten and a move by release 4, the new chunks no longer record which
+// blocks hide the source; after a purge, Meta finds no segments although they are not holes. So a follower uses an
+// answer about a segment only after checkLayout has confirmed that the volume is still the one that it opened.
 
 var errLayout = fmt.Errorf("%w: it was flattened, rolled back or removed", backend.ErrStaleEpoch)
 
-// hasLayout says whether a follower can still read a volume that Meta describes so.
+// hasLayout reports whether a follower can still read its volume, given Meta's present description of it.
 func (v *common) hasLayout(now backend.VolumeInfo) bool {
 	sameSource := (now.Source != 0) == v.hasSource
 	return now.Size > 0 && now.State != backend.VolumeRecycled && pairing.CheckWhole(now.State) == nil && sameSource

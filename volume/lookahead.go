@@ -15,13 +15,14 @@ const (
 	maxAhead    = 16 << 10
 )
 
-// lookahead asks a backend.Surveyor one question for the chunks that a walk is about to visit. It lives for one
-// walk, so its answers are never older than the call that returns them. It is nil if it would save nothing.
+// lookahead speeds up a walk over extents. Most chunks of a thin volume do not exist, and asking about each would cost
+// a round trip. So a lookahead asks a backend.Surveyor about many of the coming chunks at once. It lives for one walk
+// only, so its answers are never older than the call that returns them. It is nil if it would save nothing.
 type lookahead struct {
 	walker   *walker
 	question backend.Survey
 	end      int64
-	// only, if set, says for which segments the walk has this question.
+	// only, if set, limits the question to the segments for which it returns true.
 	only func(backend.SegmentIndex) bool
 
 	known map[backend.ChunkID][]backend.Extent
@@ -37,7 +38,7 @@ func (w *walker) lookAhead(q backend.Survey, off, length int64, maxExtents int, 
 	return &lookahead{walker: w, question: q, end: off + length, only: only, next: min(maxExtents, firstAhead)}
 }
 
-// get returns the extents of the whole chunk at a place, or nil if the caller must ask for them.
+// get returns the extents of the whole chunk at p, or nil if the caller must ask for them itself.
 func (a *lookahead) get(ctx context.Context, p place, chunk backend.ChunkRef) []backend.Extent {
 	if a == nil || a.walker.router.Fatal() != nil {
 		return nil
@@ -53,7 +54,7 @@ func (a *lookahead) get(ctx context.Context, p place, chunk backend.ChunkRef) []
 	return a.known[chunk.ID]
 }
 
-// chunksFrom returns the chunks to ask for, from that of a place on.
+// chunksFrom returns the next chunks to ask about, beginning with the chunk at p.
 func (a *lookahead) chunksFrom(p place) (chunks []backend.ChunkRef) {
 	g, segments := a.walker.geometry, a.walker.segments
 	for s, first := segments.get(p.Segment), p.Chunk; s != nil; s, first = segments.next(s.Index+1), 0 {

@@ -12,8 +12,9 @@ import (
 // maxOwnedMaps bounds the maps of an open clone: 5 MiB for 128 GiB, with chunks of 16 MiB.
 const maxOwnedMaps = 8192
 
-// ownedBlocks knows which blocks a clone has changed or filled. It is only a cache: the layers of the chunks
-// have the truth, so there is nothing to save, and a crash loses nothing. Only a rollback takes a block from the clone.
+// ownedBlocks knows which blocks a clone owns: those that it has changed or filled from its source. It is only a cache
+// of what the layers of the chunks record, so it needs no saving, and a crash loses nothing. A block stays owned until
+// a rollback.
 type ownedBlocks struct {
 	*common
 	segments  *segmentMap
@@ -27,9 +28,11 @@ type ownedBlocks struct {
 // ownedMap has a bit for each block of a chunk that is known to be owned.
 type ownedMap struct {
 	bits []uint64
-	// complete: the other blocks are not owned. Only who makes all changes can know that.
+	// complete says that the blocks without a bit are not owned. It is never set for a follower, which does not see the
+	// owner's changes.
 	complete atomic.Bool
-	// loading has a token while the backend is asked. A wait for a sync.Mutex would stop the virtual time of tests.
+	// loading is a lock that is held while the backend is asked. It is a channel, because waiting for a sync.Mutex
+	// would stop the virtual time of tests.
 	loading chan struct{}
 }
 
@@ -49,13 +52,13 @@ func (m *ownedMap) run(off, end int64) (to int64, owned bool) {
 	return min(to, end), owned
 }
 
-// is says whether all bits of a place are as wanted.
+// is reports whether the bits of all blocks in p equal want.
 func (m *ownedMap) is(p place, want bool) bool {
 	to, owned := m.run(p.ChunkOff, p.ChunkOff+p.Len)
 	return owned == want && to == p.ChunkOff+p.Len
 }
 
-// mapLocked returns the map of a chunk. It may drop another one to make it.
+// mapLocked returns the map of a chunk. To make a new one, it may evict another.
 func (o *ownedBlocks) mapLocked(chunk backend.ChunkRef) *ownedMap {
 	if m := o.maps[chunk.ID]; m != nil {
 		return m
@@ -101,7 +104,7 @@ func (o *ownedBlocks) all(off, end int64) bool {
 	return true
 }
 
-// none says whether it is known that no block of a place is owned.
+// none reports whether it is known that no block in p is owned.
 func (o *ownedBlocks) none(chunk backend.ChunkRef, p place) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -109,7 +112,7 @@ func (o *ownedBlocks) none(chunk backend.ChunkRef, p place) bool {
 	return m != nil && m.complete.Load() && m.is(p, false)
 }
 
-// add notes a change that was made, before it is acknowledged.
+// add marks the blocks of a completed change as owned. It must be called before the change is acknowledged.
 func (o *ownedBlocks) add(off, end int64) {
 	for places := make([]place, 0, 1); off < end; {
 		places, off = locateSpan(o.geometry, off, end, places[:0])
@@ -126,7 +129,7 @@ func (o *ownedBlocks) add(off, end int64) {
 	}
 }
 
-// runs returns extents of a range whose holes are not owned, on behalf of r.
+// runs returns the extents of a range, in which a hole stands for blocks that are not owned. It waits as long as r may.
 func (o *ownedBlocks) runs(r *Request, off, end int64) (runs []backend.Extent, err error) {
 	wanted := func() bool { return o.waitsTooLong(r, question{topic: topicSegment}) == nil }
 	for off < end && err == nil {
@@ -148,7 +151,7 @@ func (o *ownedBlocks) runs(r *Request, off, end int64) (runs []backend.Extent, e
 	return runs, err
 }
 
-// chunkRuns appends the runs of one place.
+// chunkRuns is runs for the range p of one chunk, and appends to dst.
 func (o *ownedBlocks) chunkRuns(ctx context.Context, chunk backend.ChunkRef, p place, dst []backend.Extent) ([]backend.Extent, error) {
 	o.mu.Lock()
 	m := o.mapLocked(chunk)
@@ -165,7 +168,8 @@ func (o *ownedBlocks) chunkRuns(ctx context.Context, chunk backend.ChunkRef, p p
 	return dst, nil
 }
 
-// load adds what the backend knows. A change that this misses ends later, and so finds m.
+// load adds to m the blocks that the backend lists as changed. A change that the list misses completes later, and then
+// sets its own bits in m.
 func (o *ownedBlocks) load(ctx context.Context, chunk backend.ChunkRef, m *ownedMap) error {
 	if !o.follows {
 		m.loading <- struct{}{}
@@ -179,7 +183,7 @@ func (o *ownedBlocks) load(ctx context.Context, chunk backend.ChunkRef, m *owned
 	defer context.AfterFunc(o.ctx, cancel)()
 	changes, err := o.walker.chunkChanges(ctx, chunk, 0)
 	if err == nil && o.follows {
-		// Under a later epoch the clone may be flat, and its changes no longer in layers.
+		// Check the epoch: under a later one the clone may be flat, and its changes no longer in layers.
 		answer := make(completions, 1)
 		o.submitOwn(ctx, backend.OpRead, chunk, answer)
 		err = (<-answer).Err

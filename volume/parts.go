@@ -8,12 +8,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// parts are requests that the volume makes to serve another one, which has passed its checks and limits.
+// parts tracks the sub-requests that the volume makes to serve the request of, which has passed its checks and limits.
 type parts struct {
 	of      *Request
 	pending sync.WaitGroup
 	failed  atomic.Pointer[error]
-	data    atomic.Bool // one was not a hole
+	data    atomic.Bool // at least one part was not a hole
 }
 
 // add returns a request, which the caller must submit.
@@ -42,7 +42,7 @@ func (p *parts) wait() error {
 	return nil
 }
 
-// submitPart starts r on the volume's own chunks, also while it is closing. The caller has entered it.
+// submitPart starts r on the volume's own chunks, even while the volume is closing. The caller has entered the gate.
 func (pl *pipeline) submitPart(r *Request) {
 	r.pipeline, r.cursor, r.hole, r.own, r.paid = pl, r.Off, noHole, true, true
 	pl.resolvers.Add(1) // until it is complete
@@ -52,8 +52,8 @@ func (pl *pipeline) submitPart(r *Request) {
 // ownSubmitter is pipeline.submitOwn.
 type ownSubmitter func(ctx context.Context, kind backend.OpKind, chunk backend.ChunkRef, answers completions)
 
-// submitOwn submits an operation of the volume itself, which succeeds only under the newest epoch.
-// It moves no data. When ctx ends, it is given up.
+// submitOwn submits an operation that moves no data, and succeeds only under the newest epoch. The volume uses it for
+// proofs and claims. It is abandoned when ctx ends.
 func (pl *pipeline) submitOwn(ctx context.Context, kind backend.OpKind, chunk backend.ChunkRef, answers completions) {
 	pl.submitOwnOp(ctx, backend.Op{Kind: kind, Chunk: chunk}, answers)
 }

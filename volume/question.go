@@ -13,9 +13,10 @@ import (
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
-// parking holds requests that need an answer of the cluster, each under its question. However many requests wait
-// for the same answer, the question is asked once at a time, and again until there is an answer. A request waits
-// no longer than Options.Deadline, and only while its client wants the outcome.
+// parking holds the requests that need an answer from the cluster, so that no stage of the pipeline has to block. They
+// are grouped by question. However many requests wait for the same answer, only one call is in flight for it, and is
+// repeated until there is an answer. A request waits no longer than Options.Deadline, and only while its client wants
+// the outcome.
 type parking struct {
 	*common
 	segments *segmentMap
@@ -41,14 +42,14 @@ const (
 	topicClaim topic = iota
 	// topicOwner: does this open still own the volume?
 	topicOwner
-	// topicSegment: has the owner of a followed volume allocated the segment? Or, before a restore, that of
-	// a partial one?
+	// topicSegment: has the segment been allocated? A follower must ask that, and so must the owner of a volume whose
+	// table is partial.
 	topicSegment
 	// topicSpace: which chunks does the segment get?
 	topicSpace
 )
 
-// topicNames says who has the answer.
+// topicNames says, for error messages, what a request with each topic waits for.
 var topicNames = [...]string{"all copysets to refuse the gateway that had the volume", "a copyset or the MDS", "the MDS", "the MDS"}
 
 // waiters are the requests that wait for one answer.
@@ -78,11 +79,11 @@ func (pk *parking) questionFor(r *Request, index backend.SegmentIndex) (question
 	case !pk.knowsHoles():
 		return question{topicSegment, index}, true
 	}
-	// A read gets its proof beside its IO, from its submission on.
+	// A read need not park here: its proof was requested at its submission, and runs in parallel with its IO.
 	return question{topic: topicOwner}, r.Op.Changes() && pk.canLose()
 }
 
-// waitsBeside says that r is not held up by q, but only its completion.
+// waitsBeside reports whether r does its IO while q is being asked, so that only its completion waits for the answer.
 func (q question) waitsBeside(r *Request) bool {
 	return q.topic == topicOwner && r.Op == backend.OpRead
 }
@@ -92,7 +93,7 @@ func (q question) abandon(r *Request) {
 	if q.waitsBeside(r) {
 		r.complete()
 	} else {
-		r.windowDone() // split's count
+		r.windowDone() // drop the count that split has taken
 	}
 }
 
@@ -114,8 +115,8 @@ func (pk *parking) park(q question, r *Request) {
 	})
 }
 
-// answer gets the answer, and lets the requests proceed that waited for it. It returns whether to
-// ask again, for later ones.
+// answer asks q once, and releases the requests that waited for it. It returns true if later requests need another
+// call.
 func (pk *parking) answer(q question) (again bool) {
 	segment, err := pk.find(q)
 	pk.mu.Lock()
@@ -150,7 +151,7 @@ func (pk *parking) answer(q question) (again bool) {
 	return again
 }
 
-// find gets the answer, while requests wait for it.
+// find gets the answer to q. It retries for as long as requests wait for it.
 func (pk *parking) find(q question) (segment *backend.Segment, err error) {
 	switch q.topic {
 	case topicClaim:

@@ -8,8 +8,8 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// rangeLocks locks ranges of bytes, in the order of the calls. There is one for each request in flight at
-// most, so a list will do.
+// rangeLocks locks ranges of bytes, and grants overlapping locks in the order of the calls. There is at most one lock
+// for each request in flight, so a list is fast enough.
 type rangeLocks struct {
 	mu    sync.Mutex // guards queue
 	queue []*rangeLock
@@ -20,7 +20,8 @@ type rangeLock struct {
 	released sync.WaitGroup
 }
 
-// enqueue returns a lock that is held once the earlier ones are released. It needs unlock in any case.
+// enqueue queues a lock without waiting. The lock is held once all of earlier are released. The caller must call unlock
+// in any case.
 func (l *rangeLocks) enqueue(off, end int64) (lock *rangeLock, earlier []*rangeLock) {
 	lock = &rangeLock{off: off, end: end}
 	lock.released.Add(1)
@@ -50,7 +51,7 @@ func (l *rangeLocks) unlock(lock *rangeLock) {
 	lock.released.Done()
 }
 
-// lockWithin is lock with an end to the wait. unlock must follow in any case.
+// lockWithin is lock, but stops waiting when ctx ends. The caller must call unlock even after an error.
 func (l *rangeLocks) lockWithin(ctx context.Context, off, end int64) (unlock func(), _ error) {
 	lock, earlier := l.enqueue(off, end)
 	return func() { l.unlock(lock) }, waits.Call(ctx, nil, func() error {

@@ -11,9 +11,10 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Nobody tells the readers of a snapshot that its volume has moved, and an open clone is such a reader. They notice it when
-// the old chunks refuse them, or when these do not answer because their pool was removed. The MDS then says where the chunks
-// are, and the operation is repeated there. The owner of the volume does the same for a listing that its own switch overtakes.
+// The readers of a snapshot, including open clones, are not told when its volume moves to another pool. They notice
+// when the old chunks refuse them, or do not answer because their pool was removed. They then ask the MDS where the
+// chunks are, and repeat the operation there. The owner of the volume does the same if it switches a segment while one
+// of its listings is in progress.
 
 const (
 	// strandedAfter is how long an operation waits before the MDS is asked, and reloadEvery how often that is repeated.
@@ -21,7 +22,8 @@ const (
 	reloadEvery   = 5 * time.Second
 )
 
-// placeOf returns the segment in which this open has found a chunk, and its index there, or nil.
+// placeOf returns the present or former segment that has a chunk, and the chunk's index in it. The segment is nil if
+// this open does not know the chunk.
 func (m *segmentMap) placeOf(chunk backend.ChunkRef) (_ *backend.Segment, i int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -50,7 +52,7 @@ func (m *segmentMap) replacements() int {
 	return len(m.former)
 }
 
-// successor returns the chunk that has replaced another one, as far as this open knows, or else that one.
+// successor returns the chunk that has replaced chunk in a move, or chunk itself if this open knows of no replacement.
 func (m *segmentMap) successor(chunk backend.ChunkRef) backend.ChunkRef {
 	if m.replacements() == 0 {
 		return chunk
@@ -60,7 +62,8 @@ func (m *segmentMap) successor(chunk backend.ChunkRef) backend.ChunkRef {
 	return chunk
 }
 
-// findSuccessor is successor for a chunk that has refused an operation, and waits for the MDS while that is wanted.
+// findSuccessor is successor for a chunk that has refused an operation. It asks the MDS, and retries while wanted
+// returns true.
 func (m *segmentMap) findSuccessor(ctx context.Context, chunk backend.ChunkRef, wanted func() bool) (backend.ChunkRef, error) {
 	old, i := m.placeOf(chunk)
 	if next := m.successor(chunk); next != chunk || old == nil {
@@ -82,7 +85,7 @@ func (m *segmentMap) findSuccessor(ctx context.Context, chunk backend.ChunkRef, 
 	return now.Chunks[i], nil
 }
 
-// reload lists the segments of a snapshot again. After an error, a later call has another try.
+// reload lists the segments of a snapshot again. It ignores errors, because it is called repeatedly.
 func (m *segmentMap) reload(ctx context.Context) {
 	segments, _ := m.meta.Segments(ctx, m.id)
 	for i := range segments {
@@ -100,7 +103,8 @@ func (p *piece) isStranded() bool {
 	return m.successor(p.op.Chunk) != p.op.Chunk
 }
 
-// relocate takes a piece that has failed if its chunk may have moved, and sends it to the new one.
+// relocate takes over a failed piece if its chunk may have moved, and reports whether it did. In the background, it
+// sends the piece to the new chunk, or else fails it.
 func (p *piece) relocate() bool {
 	r, pl := p.req, p.req.pipeline
 	if !pl.relocates || pl.router.Fatal() != nil || !errors.Is(p.op.Err, backend.ErrStaleEpoch) && pl.segments.successor(p.op.Chunk) == p.op.Chunk {
@@ -123,7 +127,8 @@ func (p *piece) relocate() bool {
 	return true
 }
 
-// untilMoved returns the context for a call to the chunks of a snapshot. It ends if the call waits and some of them have moved.
+// untilMoved returns a context for a call to the chunks of a snapshot. If the call is slow, the segments are reloaded,
+// and the context ends once some of them have moved.
 func (m *segmentMap) untilMoved(ctx context.Context) (_ context.Context, stop func()) {
 	if !m.relocates {
 		return ctx, func() {}

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// resumeTimeout bounds a try to resume. Meta asks for the next one with the next renewal.
+	// resumeTimeout bounds one attempt to resume. After a failure, Meta asks again in its answer to the next renewal.
 	resumeTimeout = 10 * time.Second
 	// resumedAtOnce is how many segments go to Meta in one call.
 	resumedAtOnce = 256
@@ -31,8 +31,8 @@ type resumer struct {
 	resuming atomic.Bool // resume runs
 }
 
-// resumeSoon tells Meta of this open in the background: it was restored from a backup, and does not
-// know what has happened since.
+// resumeSoon reports this open to Meta in the background. It is called when the metadata were restored from a backup,
+// and so may not know the open or its segments.
 func (rs *resumer) resumeSoon() {
 	meta := rs.traits.Resumer
 	if meta == nil || !rs.replicated() || !rs.gate.enter() {
@@ -58,9 +58,10 @@ func (rs *resumer) resumeSoon() {
 	})
 }
 
-// resume has Meta take this open and its segments back.
+// resume sends Meta this open, and the segments that the restored metadata lack.
 func (rs *resumer) resume(ctx context.Context, meta backend.Resumer) error {
-	// The copysets know whether there was a later open. Without segments, nothing can be lost.
+	// First make sure that there was no later open, which only the copysets know. A volume without segments has nothing
+	// to lose.
 	if len(rs.segments.witnessesFrom(0, 1)) > 0 {
 		if err := rs.lease.prove(ctx); err != nil {
 			return err

@@ -13,7 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// segmentMap has the segments that an open knows, and the copysets that they are on. It loses no segment.
+// segmentMap has the segments that an open knows, and the copysets that they are on. A segment may be replaced, but is
+// never removed.
 type segmentMap struct {
 	*common
 	segmentTable
@@ -24,16 +25,16 @@ type segmentMap struct {
 	mu sync.Mutex // guards all below
 	// former has the segments that moves have replaced.
 	former []*backend.Segment
-	// witnesses has one chunk of each copyset of the volume. The first is on the copyset that
-	// gave the last proof.
+	// witnesses has one chunk of each copyset of the volume, to which proofs and claims are addressed. The first is on
+	// the copyset that gave the last proof.
 	witnesses []backend.ChunkRef
 	copysets  map[backend.CopysetID]struct{}
 }
 
-// addSegment adds an allocated segment. Its new chunks after a move have higher ids, and a late answer of Meta must not
-// bring the old ones back.
+// addSegment adds or replaces an allocated segment. A move gives a segment chunks with higher ids, so addSegment
+// ignores one with lower ids than it knows: that is a late answer of Meta.
 func (m *segmentMap) addSegment(s *backend.Segment) {
-	m.router.DistrustLeaders() // a move has filled the chunks without this open's operations
+	m.router.DistrustLeaders() // a move may have filled the chunks without the router seeing it
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if known := m.get(s.Index); known != nil && m.traits.Pools != nil && known.Chunks[0].ID > s.Chunks[0].ID {
@@ -45,7 +46,7 @@ func (m *segmentMap) addSegment(s *backend.Segment) {
 	m.addWitnesses(s)
 }
 
-// dismissWitnesses chooses the witnesses anew, among all segments but one.
+// dismissWitnesses chooses the witnesses anew, from all segments except the one with the index of.
 func (m *segmentMap) dismissWitnesses(of backend.SegmentIndex) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -139,7 +140,7 @@ func newSegmentNode(height int) *segmentNode {
 	return &segmentNode{height: height, below: make([]atomic.Pointer[segmentNode], branches)}
 }
 
-// covers says whether a tree with this root has a place for index.
+// covers reports whether a tree with this root is high enough for index.
 func (n *segmentNode) covers(index backend.SegmentIndex) bool {
 	return uint64(index)>>(branchBits*(n.height+1)) == 0
 }

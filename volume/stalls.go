@@ -48,7 +48,7 @@ func (pl *pipeline) stalls() (stalls []Stall) {
 // longStall is longer than any change of leaders takes.
 const longStall = 3 * time.Second
 
-// longStalls is for the MDS, which tells operators.
+// longStalls lists the stalls that are reported to the MDS, which shows them to operators.
 func (pl *pipeline) longStalls() (long []backend.Stall) {
 	if pl.clone == nil && pl.router.Idle() {
 		return nil // there are no operations
@@ -62,8 +62,8 @@ func (pl *pipeline) longStalls() (long []backend.Stall) {
 	return long
 }
 
-// Probe returns nil if the leaders of some copysets answer a read. Without copysets, it asks that of the first chunk, if
-// the volume has one.
+// Probe returns nil if the leaders of the given copysets answer a read. If copysets is empty, it asks the copyset of
+// the volume's first chunk, if that is allocated.
 func (v *Volume) Probe(ctx context.Context, copysets []backend.CopysetID) error {
 	if !v.Replicated() {
 		return nil

@@ -9,11 +9,11 @@ const (
 	bulkPage  = 16 << 10
 )
 
-// Progress hears how many bytes of long work are done, one call after the other. It must not block.
+// Progress receives how many bytes of long work are done. Calls do not overlap. It must not block.
 type Progress func(done, total int64)
 
-// Opens runs a step of long work on whichever open of a volume is the present one, and repeats the step if that open
-// ends meanwhile. Work that takes small steps is so not set back by clients that come and go.
+// Opens runs a step of long work on the volume's current open, and repeats the step if that open ends meanwhile.
+// Clients that come and go therefore cost the work only the steps in flight.
 type Opens func(ctx context.Context, step func(*Volume) error) error
 
 // only is the Opens of work that ends with this open.

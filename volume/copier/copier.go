@@ -39,7 +39,7 @@ const Unknown = math.MaxInt64
 
 // Job is one copy. Read, Write and Zero are called concurrently, and the other functions are not.
 type Job struct {
-	// From is where the copy begins or goes on, and End is the offset at which it ends.
+	// From is where the copy begins or resumes, and End is the offset at which it ends.
 	From Checkpoint
 	End  int64
 	// List describes the beginning of a range, in at least one extent. If End is Unknown, it ends the copy with io.EOF.
@@ -48,29 +48,31 @@ type Job struct {
 	Write func(ctx context.Context, data []byte, off int64) error
 	// Zero is nil for a sink that reads as zeros already.
 	Zero func(ctx context.Context, off, length int64) error
-	// Thick has zeros that were read written like data, so that they keep their space.
+	// Thick makes the copier write zeros that it has read like other data, so that they stay allocated.
 	Thick bool
-	// Depth pieces are under way at a time. They are started in order, and cross no multiple of Piece.
+	// Piece is the largest size of a piece of data, and no such piece crosses a multiple of it. Up to Depth pieces are
+	// in flight at a time, and they are started in order.
 	Piece int64
 	Depth int
 	// Rate limits the bytes that are written in a second, unless it is 0.
 	Rate int64
-	// Commit must make the sink durable, and then store the checkpoint. It may be nil. It is called at the end, and before
-	// that after each Interval, or each IntervalBytes that were read, unless these are 0.
+	// Commit must make the sink durable, and then store the checkpoint. It may be nil. It is called at the end, and
+	// also whenever Interval has passed or IntervalBytes have been read, unless these are 0.
 	Commit        func(context.Context, Checkpoint) error
 	Interval      time.Duration
 	IntervalBytes int64
-	// Done may be nil. It hears how many more bytes of Data or Zeros are done, and must not block.
+	// Done, if not nil, receives how many more bytes of Data or Zeros are done. It must not block.
 	Done func(bytes int64)
 }
 
-// Checkpoint says that all before Next has been copied, except for Lost.
+// Checkpoint says that everything before Next has been copied, except for Lost.
 type Checkpoint struct {
 	Next int64
 	Lost Damage
 }
 
-// Run copies, and returns when no piece is under way any more. What cannot be read is no error, but is in the result.
+// Run copies, and returns when no piece is in flight any more. Unreadable data is not an error; the result lists it in
+// Lost.
 func (j Job) Run(ctx context.Context) (Checkpoint, error) {
 	r := &run{Job: j.limited(), next: j.From.Next}
 	for r.next < r.End {
@@ -106,7 +108,8 @@ func (j Job) limited() Job {
 	return j
 }
 
-// RunCounted is Run with a total for its progress. It lists twice, since the list may be too long to keep.
+// RunCounted is Run with progress reports that include the total. It lists the source twice, first to count, because
+// the list may be too long to keep.
 func (j Job) RunCounted(ctx context.Context, progress func(done, total int64)) error {
 	var done, total int64
 	for r := (&run{Job: j, next: j.From.Next}); r.next < r.End; {
@@ -128,7 +131,7 @@ func (j Job) RunCounted(ctx context.Context, progress func(done, total int64)) e
 
 type run struct {
 	Job
-	// next is where the next piece begins, and ahead describes what follows, as far as the source has told.
+	// next is where the next piece begins, and ahead has the extents from there on that List has returned so far.
 	next  int64
 	ahead []Extent
 	// read counts the bytes of this round.
@@ -215,7 +218,7 @@ func (r *run) count(bytes int64, err error) error {
 	return err
 }
 
-// put gives the sink runs of data and runs of zeros separately.
+// put writes data to the sink. Unless Thick is set, runs of zero blocks go to Zero instead.
 func (r *run) put(ctx context.Context, data []byte, off int64) (err error) {
 	if r.Thick {
 		return r.Write(ctx, data, off)
@@ -241,7 +244,8 @@ func (r *run) zero(ctx context.Context, off, length int64) error {
 
 var zeroBlock [BlockSize]byte
 
-// firstRun returns how many bytes at the start of data are blocks of zeros, or how many are other blocks.
+// firstRun returns the length of the first run of blocks in data that are all zero or all not, and which of the two it
+// is.
 func firstRun(data []byte) (n int, zeros bool) {
 	for block := range slices.Chunk(data, BlockSize) {
 		is := bytes.Equal(block, zeroBlock[:len(block)])

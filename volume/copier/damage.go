@@ -9,11 +9,12 @@ const maxRanges = 100
 // Damage is what a source cannot read.
 type Damage struct {
 	Bytes int64
-	// Ranges ascend. If there are too many, the last one covers the rest and what lies between.
+	// Ranges are in ascending order. If there are more than maxRanges, the last one covers the rest, including the
+	// gaps.
 	Ranges []Range
 }
 
-// Add adds ascending ranges that lie behind the others.
+// Add appends ranges. They must be in ascending order, and come after those that d has.
 func (d *Damage) Add(lost ...Range) {
 	for _, r := range lost {
 		d.Bytes += r.Length

@@ -39,14 +39,15 @@ func WithoutHoles(found []backend.Extent, err error) ([]Extent, error) {
 	return all, err
 }
 
-// Reader gives the data of a range to use, in any parts and in any order, also concurrently. It may leave out what the
-// sink has already. It returns the parts that cannot be read, or ErrUnreadable if it does not know which these are.
+// Reader passes the data of a range to the function use, in any parts and in any order, possibly concurrently. It may
+// leave out what the sink has already. It returns the parts that cannot be read, or ErrUnreadable if it does not know
+// which these are.
 type Reader func(ctx context.Context, off, length int64, use Use) (lost []Range, _ error)
 
-// Use takes data. After an error, the sink may still be reading it.
+// Use consumes data from a Reader. After an error, the sink may still be reading the data.
 type Use = func(data []byte, off int64) error
 
-// ErrUnreadable has the copier look for the blocks that a source cannot read, and go on without them.
+// ErrUnreadable makes the copier search the range for the blocks that the source cannot read, and skip only those.
 var ErrUnreadable = errors.New("the source cannot read a part of the range")
 
 // Buffered returns the Reader of a source that fills buffers.
@@ -59,7 +60,7 @@ func Buffered(read func(ctx context.Context, data []byte, off int64) error) Read
 		if err == nil {
 			err = use(*b, off)
 		}
-		if err == nil { // a request that was given up may keep its buffer
+		if err == nil { // after an error, an abandoned request may still use the buffer
 			buffers.Put(b)
 		}
 		return nil, err

@@ -1,7 +1,7 @@
 // Package gpt finds the block size for which a disk was partitioned.
 //
-// A GUID partition table counts in blocks and has its signature in the second one. A client that gets other blocks sees
-// no partitions, so every front end takes its default from here.
+// A GUID partition table counts in blocks, and has its signature in the second block. A client that is given another
+// block size sees no partitions, so every front end takes its default block size from here.
 package gpt
 
 import (
@@ -35,7 +35,7 @@ type Volumes interface {
 	Head(ctx context.Context, name string, n int64) ([]byte, error)
 }
 
-// BlockSizeOf is BlockSize for a volume. One that cannot be read is an error, and not one without a table.
+// BlockSizeOf is BlockSize for a volume. If the volume cannot be read it returns an error, rather than 0.
 func BlockSizeOf(ctx context.Context, volumes Volumes, name string) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()

@@ -8,13 +8,15 @@ import (
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
-// A leader that serves its followers, and perhaps other gateways, need not be in reach of this one.
-// If it has not answered anything for timing.Volume.Claim, followers are asked to take over from it, one after
-// the other, and ever less often. Where answers usually take long, the cluster is busy, and such a
-// silence is usual too. Then it takes claimTimes the usual wait, up to five times as long.
+// In a partial partition, a leader may serve its followers but be unreachable from this gateway, and raft sees nothing
+// wrong. So if the leader has answered nothing for timing.Volume.Claim, the router asks the followers in turn to take
+// over, with back-off.
+//
+// On a busy cluster such a silence is normal, and must not unseat the leader. The timeout is therefore claimTimes the
+// mean time of an answer, but at least Claim and at most five times Claim.
 const (
 	claimTimes = 8
-	// claimConfirm leaves time to read the answers that came while this process stood still.
+	// claimConfirm delays the first claim, so that answers which arrived while this process was paused are read first.
 	claimConfirm  = 100 * time.Millisecond
 	claimAgainMax = 30 * time.Second
 )
@@ -25,11 +27,11 @@ type usualWait struct {
 	claimAfter time.Duration
 }
 
-// note adds the time of one answer. It may lose one that another goroutine adds.
+// note adds the time of one answer. Concurrent calls may lose a sample, which does no harm to a mean.
 func (w *usualWait) note(took time.Duration) {
 	short := w.claimAfter / claimTimes / 4
 	mean := time.Duration(w.mean.Load())
-	if took > short || mean > short { // else it makes no difference, and processors need not share a write
+	if took > short || mean > short { // otherwise the timeout is not affected, so avoid a contended write
 		w.mean.Store(int64(mean + (min(took, w.claimAfter)-mean)/32))
 	}
 }
@@ -39,15 +41,15 @@ func (w *usualWait) timeout() time.Duration {
 	return min(max(claimTimes*time.Duration(w.mean.Load()), w.claimAfter), 5*w.claimAfter)
 }
 
-// claims is whom to ask to lead, and when. Guarded by copyset.mu.
+// claims is the state of a copyset's leadership claims: which follower to ask next, and when. Guarded by copyset.mu.
 type claims struct {
 	term  uint64    // of the leader that does not answer
 	heard time.Time // when it last refused an operation, or was elected
-	count int       // since it is silent
+	count int       // claims since the leader fell silent
 	next  time.Time
 }
 
-// claimLeadership asks a follower to lead, if the leader does not answer here. overdue: an operation
+// claimLeadership asks a follower to lead, if the leader does not answer this gateway. overdue says that an operation
 // has timed out.
 func (c *copyset) claimLeadership(clock *sweepClock, out *actions, overdue bool) {
 	s := &c.claims
@@ -69,7 +71,7 @@ func (c *copyset) claimLeadership(clock *sweepClock, out *actions, overdue bool)
 		s.next = clock.now.Add(claimConfirm)
 	}
 	if !clock.due(s.next) || c.route.open() && !overdue {
-		return // it was sent again, or it waits for a server that is too busy
+		return // not due, or the operation was just resent, or it waits for a busy server
 	}
 	var followers []backend.ServerID
 	for _, p := range c.search.peers {
@@ -85,8 +87,8 @@ func (c *copyset) claimLeadership(clock *sweepClock, out *actions, overdue bool)
 	s.count++
 }
 
-// heardError notes that the present leader has answered, if only with an error, or that the back-off
-// after that is over. ErrOverload may come from the queue to a leader that does not answer.
+// heardError counts an error from the present leader as a sign of life. It is called again when the back-off after the
+// error ends. ErrOverload does not count, because it may come from our own queue to a silent leader.
 func (c *copyset) heardError(o *Operation, row *retryRow, now time.Time) {
 	if o.version == c.route.version && row.action != retrySearch && row.err != backend.ErrOverload {
 		c.claims.heard = now

@@ -33,7 +33,7 @@ type retryRow struct {
 	err    error
 	reason string // in metrics
 	action retryAction
-	// unreachable: the leader could not be reached.
+	// unreachable says that the error means that the leader could not be reached.
 	unreachable bool
 	// pause is the back-off of retryLater.
 	pause timing.Backoff
@@ -41,12 +41,14 @@ type retryRow struct {
 
 var (
 	overloadPause = timing.Backoff{First: 2 * time.Millisecond, Last: 500 * time.Millisecond}
-	// TroublePause lies between attempts at something that has failed, and may take a while to be mended.
+	// TroublePause is the back-off for failures that may take a while to be repaired.
 	TroublePause = timing.Backoff{First: 100 * time.Millisecond, Last: 2 * time.Second}
 )
 
-// retryTable says what a volume does about each error of Replicas. The first row that matches
-// counts. A change that is sent again is not applied twice: replicas know it by its number.
+// retryTable says what a volume does about each error of Replicas. The first row that matches applies. An operation is
+// retried only if the answer may change: with another leader, more space, a peer that returns, or room in a queue. A
+// resent change is not applied twice, because the replicas recognize its sequence number. The scripts in
+// volume/testdata/failover test the rows.
 var retryTable = []retryRow{
 	{err: backend.ErrStaleEpoch, reason: "stale-epoch", action: retryLost},
 	{err: backend.ErrNotLeader, reason: "not-leader", action: retryRedirect},
@@ -56,7 +58,7 @@ var retryTable = []retryRow{
 	{err: backend.ErrOverload, reason: "overload", action: retryLater, pause: overloadPause},
 	{err: backend.ErrNoSpace, reason: "no-space", action: retryLater, pause: TroublePause},
 	{err: backend.ErrIO, reason: "io", action: retryLater, pause: TroublePause},
-	// It passes when the gateway is replaced, or when a chunkserver has --tls accept again.
+	// This error ends when the gateway is replaced, or when the chunkserver runs with --tls accept again.
 	{err: backend.ErrDenied, reason: "denied", action: retryLater, pause: TroublePause},
 	// No replica has a good copy. The leader has asked them all.
 	{err: backend.ErrChecksum, reason: "checksum", action: retryNever},
@@ -64,7 +66,7 @@ var retryTable = []retryRow{
 	{err: backend.ErrNotSupported, reason: "not-supported", action: retryNever},
 	{err: backend.ErrReadOnly, reason: "read-only", action: retryNever},
 	{err: backend.ErrClosed, reason: "closed", action: retryNever},
-	// An unknown error may pass too.
+	// An unknown error may be temporary too.
 	{err: nil, reason: "other", action: retryLater, pause: TroublePause},
 }
 
@@ -92,8 +94,8 @@ func hint(err error) (leader backend.ServerID, term uint64) {
 	return 0, 0
 }
 
-// backOff returns the wait before the n-th retry, counted from 0. spread, in [0, 1), takes up
-// to half of it away, so that operations that failed together do not return together.
+// backOff returns the wait before the n-th retry, counted from 0. spread, in [0, 1), shortens it by up to half, so that
+// operations that failed together are not retried together.
 func (row *retryRow) backOff(n int, spread float64) time.Duration {
 	d := row.pause.At(n)
 	return (d - time.Duration(spread*float64(d)/2)).Truncate(100 * time.Microsecond)
@@ -102,8 +104,8 @@ func (row *retryRow) backOff(n int, spread float64) time.Duration {
 // Pause is the wait before the n-th repetition of a call, counted from 0.
 func Pause(n int) time.Duration { return overloadPause.At(n) }
 
-// Retry repeats a call of the backend, one that is no operation, while its errors may pass:
-// until ctx ends, the deadline has passed, or the volume is lost or closed.
+// Retry repeats a backend call other than a backend.Op while its errors are temporary. It stops when ctx ends, the
+// deadline has passed, or the volume is lost or closed.
 func (r *Router) Retry(ctx context.Context, call func() error) error {
 	if r == nil {
 		return call()

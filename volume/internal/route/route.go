@@ -53,9 +53,8 @@ var routeMoves = [routeStates][routeStates]bool{
 }
 
 const (
-	// handOverGrace is how long the old leader may still answer what it has, once a new one
-	// is known. Then the operations are cancelled and go to the new one. An old leader that
-	// is alive needs less.
+	// handOverGrace is how long the old leader may still answer its operations in flight, once a new leader is known.
+	// Then they are cancelled and sent to the new one. An old leader that is alive answers sooner.
 	handOverGrace = 20 * time.Millisecond
 	// A leader that failed is tried again in the same term: at once, then after a pause that
 	// doubles from firstPause to lastPause, or to lastPauseUnreachable.
@@ -77,8 +76,8 @@ type route struct {
 	version uint64
 	// cancelOld is when to cancel operations that were sent under older versions.
 	cancelOld time.Time
-	// failures are those of the leader in this term since its last answer. Until resume,
-	// next is not tried.
+	// failures counts the leader's failures in this term since its last answer. next is a leader that was reported
+	// during the pause after a failure, and resume is when that pause ends.
 	failures int
 	resume   time.Time
 	next     backend.ServerID
@@ -130,8 +129,8 @@ func (r *route) leaderIs(leader backend.ServerID, term uint64, now time.Time) bo
 	return r.setLeader(leader, term, now)
 }
 
-// steppedDown: the term has no leader any more, or a newer term has none yet. In the second
-// case the present leader may win the election.
+// steppedDown handles a report without a leader: either the present term has no leader any more, or a newer term has
+// none yet. In the second case the present leader may still win the election.
 func (r *route) steppedDown(term uint64) {
 	switch {
 	case r.state == routeIdle || r.state == routeSearching:
@@ -161,7 +160,7 @@ func (r *route) setLeader(leader backend.ServerID, term uint64, now time.Time) b
 	return changed
 }
 
-// tick tries next when the pause is over.
+// tick makes next the leader once the pause is over.
 func (r *route) tick(now time.Time) bool {
 	if r.state != routeSearching || r.next == 0 || now.Before(r.resume) {
 		return false
@@ -169,10 +168,10 @@ func (r *route) tick(now time.Time) bool {
 	return r.setLeader(r.next, r.term, now)
 }
 
-// refused: the leader answers that it does not lead.
+// refused notes that the leader has answered that it does not lead.
 func (r *route) refused(now time.Time) { r.leaderFailed(now, lastPause) }
 
-// unreachable: the leader cannot be reached.
+// unreachable notes that the leader cannot be reached.
 func (r *route) unreachable(now time.Time) { r.leaderFailed(now, lastPauseUnreachable) }
 
 func (r *route) leaderFailed(now time.Time, longest time.Duration) {
@@ -187,7 +186,7 @@ func (r *route) leaderFailed(now time.Time, longest time.Duration) {
 	r.move(routeSearching)
 }
 
-// answered: the leader served an operation that was sent under this version.
+// answered notes that the leader has served an operation that was sent under this version.
 func (r *route) answered() {
 	r.failures = 0
 	if r.state == routeProbing || r.state == routeSuspect {
@@ -195,8 +194,8 @@ func (r *route) answered() {
 	}
 }
 
-// silent: the leader has not answered for a try timeout. One that is probed has not refused
-// again, so it gets all operations.
+// silent notes that the leader has not answered for a try timeout. A leader that is being probed then gets all
+// operations, because it has at least not refused again.
 func (r *route) silent() {
 	if r.state == routeKnown || r.state == routeProbing {
 		r.move(routeSuspect)

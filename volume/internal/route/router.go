@@ -43,9 +43,9 @@ type Router struct {
 	meta       backend.Meta
 	session    backend.SessionID
 	grant      backend.Grant
-	follows    bool // see Options
-	yields     bool // likewise
-	relocates  bool // likewise
+	follows    bool // Options.Follows
+	yields     bool // Options.Yields
+	relocates  bool // Options.Relocates
 	tryTimeout time.Duration
 	deadline   time.Duration
 	now        func() time.Time
@@ -57,22 +57,23 @@ type Router struct {
 
 	// copysets is replaced, never changed: readers take no lock.
 	copysets atomic.Pointer[copysets]
-	mu       sync.Mutex // guards replacing copysets, and below
-	// reports are of copysets that the volume has not used yet.
+	mu       sync.Mutex // guards reports, and serializes the replacement of copysets
+	// reports has the leaders reported for copysets that the volume has not used yet.
 	reports map[backend.CopysetID]leaderReport
 
-	// wait is how long answers take, of all copysets: a stream of writes visits each one seldom.
+	// wait is the mean time of an answer. It is shared by all copysets, because a sequential writer uses each too
+	// rarely for a mean of its own.
 	wait usualWait
 
 	// fatalErr is what every operation fails with; see FailAll.
 	fatalErr atomic.Pointer[error]
 
 	wakeup chan struct{}
-	// awake: the next sweep is scheduled, so Submit need not wake the router.
+	// awake says that the next sweep is scheduled, so Submit need not wake the router.
 	awake    atomic.Bool
-	random   *rand.Rand // of the router's goroutine
-	actions  actions    // of the router's goroutine
-	unlogged int        // stalls since the last line of the log, likewise
+	random   *rand.Rand // owned by the router's goroutine
+	actions  actions    // owned by the router's goroutine
+	unlogged int        // stalls not logged since the last line; owned by the router's goroutine
 	ctx      context.Context
 	cancel   context.CancelFunc
 	runs     sync.WaitGroup
@@ -104,9 +105,10 @@ type Options struct {
 	TryTimeout time.Duration
 	// Deadline is how long an operation is tried before it fails; 0 for ever.
 	Deadline time.Duration
-	// AppliesRepeats: the servers cannot recognize a change that is sent again, so a slow leader gets it as late as possible.
+	// AppliesRepeats says that the servers cannot recognize a resent change, so an operation is resent to a slow leader
+	// as late as possible.
 	AppliesRepeats bool
-	// Follows: the lease is another gateway's, so its end is not worth a line in the log.
+	// Follows says that the lease belongs to another gateway, so its end is not logged.
 	Follows bool
 	// Yields says that the open is for background work. Any client takes the volume from it, also one of the same
 	// gateway, so that is not logged as a takeover.
@@ -117,7 +119,7 @@ type Options struct {
 	Now     func() time.Time
 	Metrics *Metrics
 	Log     *slog.Logger
-	// JitterSeed is that of back-offs; 0 for a random one.
+	// JitterSeed seeds the jitter of back-offs. 0 chooses a random seed.
 	JitterSeed uint64
 }
 
@@ -178,13 +180,13 @@ func (r *Router) Stop() {
 	}
 	r.replicas.Unwatch(r)
 	r.cancel()
-	r.runs.Wait() // before the fetchers, which it starts
+	r.runs.Wait() // first, because the router's goroutine starts fetchers
 	r.fetchers.Wait()
 	r.metrics.unwatch(r)
 }
 
-// Submit sends a new operation to its leader, now or as soon as there is one. It sets op.Done.
-// now is a time that has just passed. A read keeps backend.FlagTrusted only for a leader that has earned it.
+// Submit sends a new operation to its leader, now or as soon as there is one. It sets op.Done. now is a recent reading
+// of the clock. A read keeps backend.FlagTrusted only if the leader is trusted (trust.go).
 func (r *Router) Submit(op *backend.Op, caller Caller, now time.Time) {
 	o := operations.Get().(*Operation)
 	c := r.copyset(op.Chunk.Copyset)
@@ -257,7 +259,8 @@ func (r *Router) LeaderIs(id backend.CopysetID, leader backend.ServerID, term ui
 	r.Wake()
 }
 
-// ServerLost implements backend.RouteWatcher. Every open volume hears of every failed dial, so this must cost little.
+// ServerLost implements backend.RouteWatcher. It is called for every open volume at every failed dial, so it must be
+// cheap.
 func (r *Router) ServerLost(server backend.ServerID) {
 	for _, c := range r.copysets.Load().inOrder {
 		if c.serverLost(server) {
@@ -302,7 +305,7 @@ func (r *Router) sweep(now time.Time) time.Time {
 	r.awake.Store(true)
 	clock := sweepClock{now: now}
 	if busy := r.sweepAll(&clock); busy {
-		// What is submitted from now on does not wake the router. It may time out then.
+		// Submit does not wake the router from now on, so schedule the sweep at which a new operation would time out.
 		clock.due(now.Add(r.tryTimeout))
 		return clock.next
 	}

@@ -24,7 +24,7 @@ const (
 	fetchAgain   = 20 * time.Millisecond
 )
 
-// search is whom to ask for a copyset's leader, and when. Guarded by copyset.mu.
+// search is the state of the search for a copyset's leader: which peers to ask, and when. Guarded by copyset.mu.
 type search struct {
 	since   time.Time // zero while nobody is asked
 	nextAsk time.Time
@@ -36,8 +36,7 @@ type search struct {
 	fetchFail int       // failures in a row
 }
 
-// askPeers asks the peers who leads, if that is unknown or in doubt. overdue: an operation has
-// timed out.
+// askPeers asks the peers who leads, if that is unknown or in doubt. overdue says that an operation has timed out.
 func (c *copyset) askPeers(clock *sweepClock, out *actions, overdue bool) {
 	s := &c.search
 	searching := c.route.state == routeSearching

@@ -14,7 +14,7 @@ type Stall struct {
 	Copyset backend.CopysetID
 	// Since is when the wait began.
 	Since time.Time
-	// Waiting operations.
+	// Waiting counts the operations that wait.
 	Waiting int
 	// For describes what they wait for.
 	For string
@@ -27,7 +27,7 @@ type Stall struct {
 
 // stallWatch is the present stall of a copyset. Guarded by copyset.mu.
 type stallWatch struct {
-	noted  bool // there is one
+	noted  bool // the copyset is stalled
 	logged bool
 	since  time.Time
 	leader backend.ServerID
@@ -44,7 +44,7 @@ type stallNote struct {
 	waitsFor string
 }
 
-// quietSince is since when the copyset, which has operations, has given no answer.
+// quietSince returns since when the copyset has given no answer. The copyset must have operations.
 func (c *copyset) quietSince() time.Time {
 	if c.lastAnswer.After(c.oldest.entered) {
 		return c.lastAnswer
@@ -80,7 +80,7 @@ func (c *copyset) watchStall(clock *sweepClock, out *actions) {
 	}
 }
 
-// mayLog keeps the log short where many copysets stall at once.
+// mayLog limits the rate of log lines, for when many copysets stall at once.
 func (r *Router) mayLog(now time.Time) bool {
 	if r.logLimit.AllowN(now, 1) {
 		return true
@@ -127,7 +127,7 @@ func (c *copyset) waitsFor(o *Operation) string {
 // refusedAfter is how long one operation may be refused before that counts as a stall, although others are served.
 const refusedAfter = 3 * time.Second
 
-// refused returns the oldest operation whose last answer was a refusal that may pass, and counts them.
+// refused returns the oldest operation whose last answer was a temporary refusal, and the number of such operations.
 func (c *copyset) refused() (oldest *Operation, count int) {
 	for o := c.oldest; o != nil && c.route.open(); o = o.newer {
 		if o.lastErr != nil && o.version == c.route.version && !o.timedOut && retryFor(o.lastErr).action == retryLater {

@@ -26,24 +26,24 @@ func (s *sweepClock) due(t time.Time) bool {
 	return false
 }
 
-// A server that still leads, but has not answered an operation for unansweredTries try
-// timeouts, gets it anew. Each time it has twice as long, up to unansweredLast.
+// If a server still leads, but has not answered an operation for unansweredTries try timeouts, the operation is sent to
+// it again. The wait doubles each time, up to unansweredLast.
 const (
 	unansweredTries = 10
 	unansweredLast  = 30 * time.Second
 )
 
-// pinnedAgain is when to try again to cancel an operation that Submit still works with.
+// pinnedAgain is the pause before another attempt to cancel an operation that Submit has still pinned.
 const pinnedAgain = 5 * time.Millisecond
 
 // actions are what a sweep has decided. They are carried out without the copyset's lock.
 type actions struct {
-	ask    []backend.ServerID // who leads
-	claim  backend.ServerID   // shall lead, 0 for nobody
-	cancel []*Operation       // pinned
+	ask    []backend.ServerID // servers to ask who leads
+	claim  backend.ServerID   // server to ask to take over, 0 for none
+	cancel []*Operation       // operations to cancel, which are pinned
 	send   []*Operation
-	fail   []*Operation // with finalErr
-	fetch  bool         // the peers
+	fail   []*Operation // operations to complete with their finalErr
+	fetch  bool         // ask Meta for the peers
 	notes  []stallNote
 }
 
@@ -145,8 +145,8 @@ func (c *copyset) handleError(o *Operation, now time.Time) {
 		c.giveUp(o)
 		return
 	case retryLater:
-		// A server that is too busy still leads. It does not clear a suspect, though: the
-		// error may come from our own queue, which a server that hangs has filled.
+		// A server that is too busy still leads, which ends a probe. It does not end routeSuspect, though: the error
+		// may come from our own queue, which fills up when the server hangs.
 		if current && c.route.state == routeProbing {
 			c.route.answered()
 		}
@@ -167,7 +167,7 @@ func (c *copyset) handleError(o *Operation, now time.Time) {
 	c.router.metrics.Retries[row.reason].Inc()
 }
 
-// redirect follows a hint. It reports whether the route has changed.
+// redirect applies the leader that a NotLeaderError names. It reports whether the route has changed.
 func (c *copyset) redirect(leader backend.ServerID, term uint64, current bool, now time.Time) bool {
 	if current && term == c.route.term {
 		c.route.refused(now) // otherwise the route ignores another leader of the same term
@@ -240,8 +240,8 @@ func (c *copyset) expired(o *Operation, clock *sweepClock) error {
 	return nil
 }
 
-// On a full disk, a change waits for another replica with space to lead. If none does for SpaceTimeout, changes
-// fail after SpaceTry: whoever waits for ever cannot free anything.
+// On a full disk, a change waits for another replica with space to take over. If none does within SpaceTimeout, each
+// change fails after SpaceTry, because a client that waited for ever could never free any space.
 const (
 	SpaceTimeout = 10 * time.Second
 	SpaceTry     = 2 * time.Second
@@ -265,10 +265,12 @@ func (c *copyset) expiredError(o *Operation, why string) error {
 	return err
 }
 
-// failInTurn completes an operation that was given up, a change only after all earlier
-// changes. The reason: a change without an answer may still reach the replicas. They refuse
-// it once they have seen a Low above its number. The client may write anew as soon as this
-// change has failed, so the next change must carry such a Low.
+// failInTurn completes an operation that was given up. A change fails only after all earlier changes have their
+// outcome.
+//
+// The reason is that a change without an answer may still reach the replicas, and the client may write the same blocks
+// again as soon as it sees the failure. The replicas refuse the late change once they have seen an Op.Low above its
+// number, so the next change must carry such a Low. Low can pass the number only when all earlier changes are done.
 func (c *copyset) failInTurn(o *Operation, out *actions) {
 	if o.changes() && o.op.Seq != 0 && o.op.Seq != c.window.low() && c.router.Fatal() == nil {
 		return

@@ -2,11 +2,11 @@ package route
 
 import "github.com/opencurve/curve-nbd/backend"
 
-// trust says whether a server has every change that this open has made or seen in a copyset. Then a read needs no
-// confirmation by that server's followers, even if it has lost the leadership unnoticed: see backend.FlagTrusted.
+// trust records whether a server has every change that this open has made or seen in a copyset. A read at such a server
+// needs no confirmation by its followers, even if it has lost the leadership unnoticed: see backend.FlagTrusted.
 //
-// A server earns that with one change or confirmed read, which shows that it led after the operation was sent. It loses
-// it when any other server gets or answers an operation.
+// A server earns trust by serving one change or one confirmed read, which shows that it led after the operation was
+// sent. It loses the trust when any other server gets or answers an operation.
 type trust struct {
 	server backend.ServerID
 	earned bool
@@ -51,8 +51,8 @@ func (t *trust) served(o *Operation) {
 	}
 }
 
-// DistrustLeaders has the next read in each copyset confirmed. Call it after chunks have been changed by other means than
-// this router's operations, and before they are read.
+// DistrustLeaders makes the next read in each copyset a confirmed one. Call it after chunks have been changed by other
+// means than this router's operations, and before they are read.
 func (r *Router) DistrustLeaders() {
 	if r == nil {
 		return

@@ -5,7 +5,8 @@ import "github.com/opencurve/curve-nbd/backend"
 // sendWindow numbers the changes of a volume on one copyset, and knows which of them are not
 // acknowledged yet; see backend.Op.Seq.
 type sendWindow struct {
-	// last is the last number used. All numbers up to acked are acknowledged.
+	// last is the last number used. All numbers up to acked are acknowledged. Invariant: acked <= last <=
+	// acked+backend.SessionWindow.
 	last, acked uint64
 	// ackedAbove has a bit, at seq modulo its size, for every acknowledged number above
 	// acked. The first change allocates it.
@@ -14,7 +15,8 @@ type sendWindow struct {
 
 const windowWords = backend.SessionWindow / 64
 
-// full says whether the next change must wait: replicas remember SessionWindow numbers.
+// full reports whether the next change must wait, because replicas remember only backend.SessionWindow numbers. One
+// change without an outcome thus blocks the copyset's changes once that many have followed it.
 func (w *sendWindow) full() bool { return w.last-w.acked >= backend.SessionWindow }
 
 // number returns the next number.
