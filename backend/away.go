@@ -16,8 +16,8 @@ const (
 	// CheckTimeout bounds that check. Together they let a command say within 2 s that the MDS is
 	// away, and leave time for another MDS to take over.
 	CheckTimeout = 700 * time.Millisecond
-	// checkTries bounds the checks in a row that fail while this process gets little CPU time, and pulseEvery is
-	// how often the process tests whether it runs.
+	// checkTries bounds how often a failed check is repeated because this process got little CPU time. pulseEvery is
+	// how often isStarved samples whether the process runs.
 	checkTries = 8
 	pulseEvery = 20 * time.Millisecond
 )
@@ -54,9 +54,9 @@ func WhileMetaAnswers(ctx context.Context, check, do func(context.Context) error
 	return err
 }
 
-// checkMeta returns an error only if no MDS answers. Any answer will do. A check that times out says little about the
-// MDS if this process was starved meanwhile, as on an overloaded machine, or if the cluster is slower than the
-// check has assumed. It is then repeated.
+// checkMeta returns an error only if no MDS answers; even an error counts as an answer. A check that times out is
+// repeated if this process was starved of CPU meanwhile, or if the cluster has a slower time scale than the check
+// assumed, because the timeout then says little about the MDS.
 func checkMeta(ctx context.Context, check func(context.Context) error, starved func(context.Context, time.Time) bool) (err error) {
 	scale := timing.Scale(1)
 	for range checkTries {
@@ -76,7 +76,8 @@ func checkMeta(ctx context.Context, check func(context.Context) error, starved f
 	return err
 }
 
-// isStarved waits until ctx ends, and says whether this process has not run for more than a quarter of the time since began.
+// isStarved waits until ctx ends, and reports whether this process was kept from running for more than a quarter of the
+// time since began.
 func isStarved(ctx context.Context, began time.Time) bool {
 	var awake timing.Awake
 	ran := awake.Tick(began, pulseEvery)

@@ -10,8 +10,8 @@ import (
 // atOnce bounds the size of one question to the MDS.
 const atOnce = 1024
 
-// LookUpVolumes returns those of some volumes that exist, also in the recycle bin. It asks as a gateway that follows
-// them, which changes nothing, and which the MDS of every release answers.
+// LookUpVolumes returns those of the given volumes that exist, including volumes in the recycle bin. It uses Renew as a
+// follower would, which changes nothing and works with the MDS of every release.
 func LookUpVolumes(ctx context.Context, meta Leases, ids ...VolumeID) (map[VolumeID]VolumeInfo, error) {
 	found := make(map[VolumeID]VolumeInfo, len(ids))
 	for some := range slices.Chunk(ids, atOnce) {

@@ -93,9 +93,9 @@ type RecordStore interface {
 	// Records lists the records whose keys begin with prefix ("" for all), by key. It is no
 	// snapshot: records that change meanwhile may be listed as before or after.
 	Records(ctx context.Context, prefix string) ([]Record, error)
-	// RecordChanges lists the records that were put since an earlier call returned mark, or all for
-	// mark 0. It returns the mark for the next call, which is the same until any record is put or
-	// deleted. Deleted records are not listed. An MDS of an older version always returns mark 0.
+	// RecordChanges lists the records that were put since an earlier call returned mark, or all for mark 0. It returns
+	// the mark for the next call, which changes only when some record is put or deleted. Deleted records are not
+	// listed. An MDS of an older version always returns mark 0.
 	RecordChanges(ctx context.Context, prefix string, mark uint64) ([]Record, uint64, error)
 	// PutRecord stores data under key and returns its version. It replaces the record of
 	// the given version, 0 for a record that does not exist yet. ErrConflict if the record

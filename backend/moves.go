@@ -19,9 +19,9 @@ type MovePlanner interface {
 	AdvanceCopy(ctx context.Context, a MoveAdvance) (MoveStep, error)
 	// CutTransient makes a snapshot that users do not see, and that lasts while the move needs it.
 	CutTransient(ctx context.Context, id VolumeID) error
-	// SwitchCopy replaces a segment by its copy, for an owner that holds its changes and has seen none since last.Since.
-	// When it returns nil, the old chunks refuse all IO. ErrConflict means that they stay. After any other error
-	// the outcome is unknown, and the owner must use neither.
+	// SwitchCopy replaces a segment by its copy. The caller owns the volume, is blocking the segment's changes, and has
+	// seen none since last.Since. After a success, the old chunks refuse all IO. After ErrConflict, they stay in use.
+	// After any other error the outcome is unknown, and the owner must use neither the old nor the new chunks.
 	SwitchCopy(ctx context.Context, id VolumeID, epoch Epoch, last MoveStep) error
 }
 
@@ -44,14 +44,14 @@ type MoveStep struct {
 	Ticket uint64
 }
 
-// Grafter is the copysets' part for a gateway.
+// Grafter is the copysets' part, which the gateway calls to write a copy.
 type Grafter interface {
 	// Graft is durable when it returns. It returns ErrConflict if the copy was given up.
 	Graft(ctx context.Context, g Graft) error
 }
 
-// Graft writes whole blocks of a chunk as a snapshot shows them. These never change, so it needs no epoch, and is right
-// however late or often it is applied.
+// Graft writes whole blocks of a chunk as a snapshot shows them. A snapshot never changes, so a Graft needs no epoch,
+// and is correct however late or often it is applied.
 type Graft struct {
 	Snapshot VolumeID
 	Chunk    ChunkRef
@@ -63,7 +63,7 @@ type Graft struct {
 // MaxGraftData bounds the data of a Graft.
 const MaxGraftData = 256 << 10
 
-// Check reports, as ErrInvalid, why a graft has no meaning.
+// Check returns ErrInvalid for a malformed graft.
 func (g Graft) Check() error {
 	whole := g.Len > 0 && (g.Off|g.Len)%ChecksumBlock == 0 && (len(g.Data) == 0 || int64(len(g.Data)) == g.Len)
 	if !whole || len(g.Data) > MaxGraftData || g.Chunk.ID > MaxLayeredChunk || !ValidChunkSize(g.Chunk.Size) {

@@ -9,7 +9,8 @@ const MultipathHeartbeat = 200 * time.Millisecond
 type Presence uint8
 
 const (
-	// PresenceUnwatched is that of an owner who keeps its whole lease, and all that an older MDS reports.
+	// PresenceUnwatched means that the owner sends no heartbeats, and keeps its full lease time. An older MDS reports
+	// nothing else.
 	PresenceUnwatched Presence = iota
 	// PresenceHeard says that the heartbeats of the owner arrive.
 	PresenceHeard

@@ -1,6 +1,6 @@
 package backend
 
-// This file lets long work of a gateway tell the command that waits for it how far it is.
+// This file lets long work of a gateway report its progress to the command that waits for it.
 
 import "context"
 

@@ -21,7 +21,7 @@ type Record struct {
 	Version uint64
 }
 
-// RecordFeed is a RecordStore that can tell what has changed without a look at the other records.
+// RecordFeed is a RecordStore that can list the changed records without reading the others.
 type RecordFeed interface {
 	// RecordsSince returns the changes below a prefix after a cursor. For the zero cursor, and for one that the
 	// store does not remember, it returns all records.
@@ -32,7 +32,7 @@ type RecordFeed interface {
 type RecordCursor struct {
 	// Journal identifies the process that remembers the history; 0 for none.
 	Journal uint64
-	// Mark is that of RecordStore.RecordChanges.
+	// Mark is the mark of RecordStore.RecordChanges.
 	Mark uint64
 }
 
@@ -40,13 +40,13 @@ type RecordCursor struct {
 type RecordDelta struct {
 	// Records were put or, with version 0, deleted. Of two with the same key, the later one counts.
 	Records []Record
-	// Whole: all other records below the prefix were deleted.
+	// Whole says that Records is a complete listing: all other records below the prefix were deleted.
 	Whole bool
 	Next  RecordCursor
 }
 
-// TaskRecords begins the keys of records that order work. Metadata that are restored lose them: the work may
-// have been done since, and a rollback that is done again would overwrite newer data.
+// TaskRecords is the key prefix of the records of tasks. A restore of the metadata drops them: the work may have been
+// done since, and a repeated rollback would overwrite newer data.
 const TaskRecords = "task/"
 
 // Bounds of records. MaxRecords and MaxRecordBytes are for all records of a cluster, so that a list

@@ -18,15 +18,15 @@ const MaxStoredSnapshots = MaxSnapshots + 16
 // VOLUME@SNAPSHOT, and its ID one of VolumeID.At.
 const VolumeSnapshot VolumeState = "snapshot"
 
-// VolumeRollingBack is the state of an active volume that is partly what it was, and partly what a snapshot
-// shows.
+// VolumeRollingBack is the state of an active volume during a rollback, when its contents are partly the old ones and
+// partly those of a snapshot.
 const VolumeRollingBack VolumeState = "rolling-back"
 
 // VolumeSecondary is the state of an active volume that receives the changes of a volume in another store.
 const VolumeSecondary VolumeState = "secondary"
 
-// HalfOverwritten ends the name of a volume while an import writes over it, and after that was interrupted. Such a volume
-// gets no snapshots, so no schedule, mirror or clone takes it for whole.
+// HalfOverwritten is the suffix of a volume's name while an import overwrites it, and after such an import was
+// interrupted. The volume gets no snapshots, so that no schedule, mirror or clone mistakes it for complete.
 const HalfOverwritten = ".partial-overwrite"
 
 // ErrHalfOverwritten refuses a snapshot or a copy of such a volume.
@@ -49,8 +49,7 @@ type Snapshots interface {
 	ListSnapshots(ctx context.Context, volume string) ([]VolumeInfo, error)
 	// RemoveSnapshot removes a snapshot. Its space is given back later. ErrBusy while it is open.
 	RemoveSnapshot(ctx context.Context, name string) (VolumeInfo, error)
-	// MarkRollback begins or ends the state VolumeRollingBack, for whoever has the volume open.
-	// ErrStaleEpoch.
+	// MarkRollback begins or ends the state VolumeRollingBack. Only the volume's owner may call it. ErrStaleEpoch.
 	MarkRollback(ctx context.Context, id VolumeID, epoch Epoch, underWay bool) error
 }
 
@@ -58,7 +57,7 @@ type Snapshots interface {
 // A transfer that has read a snapshot makes it a bookmark, which Layers.Changes still takes as its older side.
 type Bookmarks interface {
 	Snapshots
-	// MakeBookmark gives up the data of a snapshot. It may be repeated. ErrBusy while the snapshot is open.
+	// MakeBookmark frees the data of a snapshot. It may be repeated. ErrBusy while the snapshot is open.
 	MakeBookmark(ctx context.Context, name string) error
 	// IsSnapshot says whether a name was that of a snapshot at the last call, as the name of a volume may have an '@' too.
 	IsSnapshot(name string) bool
@@ -69,9 +68,9 @@ var ErrBookmark = fmt.Errorf("%w: it has no data, and only tells the next backup
 
 // Layers is Chunks that knows what has changed since a snapshot.
 type Layers interface {
-	// Changes returns extents that cover a chunk. In the holes, view shows what the snapshot of the version
-	// since shows. view is a volume or a newer snapshot. With since 0, the holes are what no layer has.
-	// ErrInvalid if the snapshot of since was removed.
+	// Changes returns extents that cover a chunk. A hole is a range in which view, a volume or a newer snapshot, equals
+	// the snapshot with the version since. If since is 0, a hole is a range that is in no layer. It returns ErrInvalid
+	// if the snapshot since was removed.
 	Changes(ctx context.Context, view VolumeID, since uint32, chunk ChunkRef) ([]Extent, error)
 }
 
@@ -116,7 +115,7 @@ const (
 // SnapshotPause is the longest that a change waits for a snapshot that is being made.
 const SnapshotPause = time.Second
 
-// Check reports, as ErrInvalid, why a step has no meaning.
+// Check returns ErrInvalid for a malformed step.
 func (s SnapshotStep) Check() error {
 	_, ofSnapshot := s.Volume.Split()
 	ok := s.Kind >= StepPrepare && s.Kind <= StepKeep && ofSnapshot == 0 && s.Version >= 1 && s.Version < MaxVersion &&
@@ -133,13 +132,14 @@ func (s SnapshotStep) Check() error {
 
 // Linker is a Meta that rolls a whole volume back in one step, which needs no space and reads no data.
 type Linker interface {
-	// LinkVolume durably has a volume show what its snapshot to shows, or nothing if to is the id of the volume. All
-	// snapshots stay as they are. Only the owner may call it, with no change under way. ErrStaleEpoch.
+	// LinkVolume durably makes a volume show the contents of its snapshot to, or makes it empty if to is the id of the
+	// volume itself. All snapshots stay as they are. Only the owner may call it, with no change in flight.
+	// ErrStaleEpoch.
 	LinkVolume(ctx context.Context, to VolumeID, epoch Epoch) error
 }
 
-// Link is what a rollback leaves in a volume of a Linker. Below the layers of the versions from From on come those up to
-// the version To, or none if To is 0.
+// Link is what a rollback by a Linker leaves in a volume. A read looks through the layers of the versions from From on,
+// and then continues with those up to the version To, skipping the ones between. If To is 0, it finds no more layers.
 type Link struct {
 	From uint32 `json:"from"`
 	To   uint32 `json:"to"`
@@ -152,7 +152,7 @@ type Reverter interface {
 	Revert(ctx context.Context, copyset CopysetID, r Revert) error
 }
 
-// Revert has chunks of a volume show what one of its snapshots shows. All snapshots stay as they are.
+// Revert makes chunks of a volume show the contents of one of its snapshots. All snapshots stay as they are.
 type Revert struct {
 	Snapshot VolumeID
 	// Epoch is that of the volume's owner.
@@ -163,7 +163,7 @@ type Revert struct {
 // MaxRevertChunks bounds the chunks of a Revert, because other changes wait until it is made.
 const MaxRevertChunks = 256
 
-// Check reports, as ErrInvalid, why a revert has no meaning.
+// Check returns ErrInvalid for a malformed revert.
 func (r Revert) Check() error {
 	_, version := r.Snapshot.Split()
 	if version == 0 || len(r.Chunks) == 0 || len(r.Chunks) > MaxRevertChunks || slices.Max(r.Chunks) > MaxLayeredChunk {

@@ -6,8 +6,8 @@ import "context"
 // snapshots are copies in other storage: they take long to make, outlive their volume, and can be read only through a
 // clone. They are named VOLUME@SNAPSHOT.
 //
-// A method that changes something may be repeated after any failure, and then goes on with the same work. The server
-// also goes on when a context ends. progress gets bytes.
+// A method that changes something may be repeated after any failure, and then continues the same work. The server also
+// continues when a context ends. progress is reported in bytes.
 type SnapshotServer interface {
 	// Snapshots lists the finished snapshots that were made of a name, oldest first; "" for all.
 	Snapshots(ctx context.Context, volume string) ([]VolumeInfo, error)

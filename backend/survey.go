@@ -4,8 +4,8 @@ import "context"
 
 // Surveyor is Chunks that describes many chunks in a few round trips.
 type Surveyor interface {
-	// Survey answers a question for whole chunks of one size. It leaves out the later ones if they are too much
-	// work for one call. It has nil for a chunk that must be asked for alone, which also tells the error.
+	// Survey answers a question for whole chunks of one size. It leaves out the later chunks if they are too much work
+	// for one call. A chunk's entry is nil if the caller must ask about it separately, which also yields the error.
 	Survey(ctx context.Context, q Survey, chunks []ChunkRef) map[ChunkID][]Extent
 }
 

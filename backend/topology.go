@@ -45,9 +45,9 @@ type ServerInfo struct {
 	Life *Life
 	// Metadata is only for Register: the newest Progress that an MDS has told the server.
 	Metadata Progress
-	// Older is only in the answer to Register: the data directory lacks starts that the MDS has
-	// seen, so it was restored from a backup, or is a copy. Nothing was changed. Its replicas must
-	// neither vote nor serve. When that is certain, register again with Life.AsIs.
+	// Older is only in the answer to Register. It says that the data directory lacks starts that the MDS has seen, so
+	// it was restored from a backup, or is a copy. The registration has changed nothing. The server must make sure that
+	// its replicas neither vote nor serve, and then register again with Life.AsIs.
 	Older bool
 
 	// The rest is as of the last heartbeat.
@@ -55,50 +55,53 @@ type ServerInfo struct {
 	UsedBytes, FreeBytes int64
 	// Trouble describes what is wrong with the server, "" for nothing.
 	Trouble string
-	// Problems are the same as values, with empty subjects. They are only in the answer of Servers, and servers up to
-	// release 3 report none.
+	// Problems is Trouble in structured form, with empty subjects. It is only in the answer of Servers, and servers up
+	// to release 3 report none.
 	Problems problem.List
-	// OnlyLostData: blocks that are damaged on all replicas are all its trouble. It is as good as any other.
+	// OnlyLostData says that the server's only trouble is blocks that are damaged on all replicas. It counts as
+	// healthy.
 	OnlyLostData bool
-	// Silent: it does not report any more, so that the rest may be over.
+	// Silent says that the server no longer reports, so the other fields may be out of date.
 	Silent bool
-	// Late: it has missed heartbeats, but is not Silent yet.
+	// Late says that the server has missed heartbeats, but is not Silent yet.
 	Late bool
 	// Since is when the silence or the trouble began; zero if there is none, or if that is unknown.
 	Since time.Time
-	// UnreachedBy is a gateway that has not reached it since UnreachedSince though the MDS hears it, ""
-	// for none.
+	// UnreachedBy names a gateway that has not reached the server since UnreachedSince, although the MDS hears it. It
+	// is "" if there is none.
 	UnreachedBy    string
 	UnreachedSince time.Time
 	Copysets       int
 	Leaders        int
-	// ReserveBytes is the free space with which the server begins to refuse changes, 0 if it does not say.
+	// ReserveBytes is the free space at which the server begins to refuse changes, or 0 if it reports none.
 	ReserveBytes int64
-	// MaintainedUntil is when an operator wants the server back, zero if it is not in maintenance. Until
-	// then others lead, and its replicas are not made again.
+	// MaintainedUntil is the end of the server's maintenance, or zero. Until then other servers lead its copysets, and
+	// its replicas are not rebuilt elsewhere.
 	MaintainedUntil time.Time
-	// Waits: it is offline, but so many others fell silent with it that its replicas are not made again yet.
+	// Waits says that the server is offline, but its replicas are not being rebuilt yet, because too many other servers
+	// fell silent with it.
 	Waits bool
 	// Program is the version that `curve-nbd version` prints, for Register and in the answer of Servers. It is ""
 	// up to release 2, and if the server has not reported to this MDS.
 	Program string
 	// Version numbers the features of that program. It is 0 if it is not known.
 	Version uint32
-	// Pool is zero for the default pool. It has more than its name only in the answer to Register, and in later calls of that.
+	// Pool is zero for the default pool. Its fields other than Name are set only in the answer to Register, and in
+	// later calls of Register.
 	Pool Pool
 	// Medium is only in the answer of Servers.
 	Medium Medium
 }
 
-// NoChanges is how full a chunkserver is when it begins to refuse changes, as a part of its capacity.
+// NoChanges is the fraction of its capacity at which a chunkserver begins to refuse changes.
 const NoChanges = 0.97
 
-// NoChunks is how full a chunkserver may be to get more chunks.
+// NoChunks is the fraction of its capacity above which a chunkserver gets no new chunks.
 const NoChunks = 0.90
 
-// Capacity is how much the chunkserver can store, in bytes, what it has included. It is 0 if that is not known.
-// The reserve counts as the last part, whatever its size: so a server is NoChanges full when it begins to refuse
-// changes. What others have on the disk does not count.
+// Capacity is how many bytes the chunkserver can store, including those that it has, or 0 if that is not known. Space
+// that other programs use on the disk does not count. The result is scaled so that the server is exactly NoChanges full
+// when it reaches its reserve, whatever the size of the reserve.
 func (s *ServerInfo) Capacity() int64 {
 	if s.UsedBytes == 0 && s.FreeBytes == 0 {
 		return 0
@@ -122,13 +125,14 @@ func (s *ServerInfo) Filled() float64 {
 	}
 }
 
-// Life is what a data directory knows of its starts. Each start gets a random number.
+// Life is a data directory's record of its starts, by which the MDS recognizes an old copy. Each start gets a random
+// number.
 type Life struct {
 	// Number counts the starts, with the present one.
 	Number uint64
-	// Starts has the last ones, the present one at the end.
+	// Starts has the random numbers of the latest starts, with the present one last.
 	Starts []uint64
-	// AsIs: take the directory although it is older.
+	// AsIs makes the MDS accept the directory although it is ServerInfo.Older.
 	AsIs bool
 }
 
@@ -149,7 +153,7 @@ const (
 type ReplicaStatus struct {
 	Copyset CopysetID
 	State   ReplicaState
-	// Leader that the replica knows, 0 for none, and its term.
+	// Leader is the leader that the replica knows, or 0, and Term is its term.
 	Leader ServerID
 	Term   uint64
 	// Voters and Learners are the raft configuration as this replica knows it.
@@ -165,14 +169,15 @@ type ReplicaStatus struct {
 	Load  float64
 	// StateFill is how much of its limit on chunk files the copyset uses. Above 1 it refuses snapshots of volumes.
 	StateFill float64
-	// LogFull: the copyset cannot agree on anything, because no majority has space for the log.
+	// LogFull says that the copyset cannot commit anything, because no majority has space for the log.
 	LogFull bool
-	// AwaitsVoter: the replica has lost the last write to its log, and votes for nobody until a silent voter answers.
+	// AwaitsVoter says that the replica has lost the last write to its log, and votes for nobody until a silent voter
+	// answers.
 	AwaitsVoter bool
 	// Lost are the first ranges of which no replica has a good copy.
 	Lost []LostRange
-	// BehindSince is only in the answers of the MDS: since when the replica lacks changes that others
-	// have applied, zero if it does not or has not done so for long.
+	// BehindSince is only in the answers of the MDS. It is since when the replica has lacked changes that others have
+	// applied, or zero if it lacks none, or has lacked them only briefly.
 	BehindSince time.Time
 }
 
@@ -180,18 +185,18 @@ type ReplicaStatus struct {
 type Report struct {
 	Server ServerID
 	UUID   string
-	// Process is a random number of the process, and Number counts its reports: one that comes late
-	// must not replace a newer one. Both are 0 in reports of older programs.
+	// Process is a random number that identifies the process, and Number counts its reports, so that a late report does
+	// not replace a newer one. Both are 0 in reports of older programs.
 	Process, Number      uint64
 	UsedBytes, FreeBytes int64
 	// ReserveBytes: see ServerInfo.
 	ReserveBytes int64
 	Trouble      string
-	// Problems are the Trouble as values, with empty subjects.
+	// Problems is Trouble in structured form, with empty subjects.
 	Problems problem.List
 	// OnlyLostData: see ServerInfo.
 	OnlyLostData bool
-	// Draining: the server is stopping and transfers its leaderships.
+	// Draining says that the server is stopping, and is transferring its leaderships.
 	Draining bool
 	Replicas []ReplicaStatus
 	// Metadata is the newest Progress that an MDS has told the server.
@@ -204,30 +209,31 @@ type Report struct {
 	Book uint64
 	// Program: see ServerInfo.
 	Program string
-	// Follows: that MDS has answered within FollowsFor. Only who asks the server hears this: a heartbeat leaves it out.
+	// Follows says that the server's MDS has answered within FollowsFor. It is set only in the answer to a direct
+	// status call, not in heartbeats.
 	Follows bool
 	Medium  Medium
 	// TimeScale is the factor by which the server stretches its timeouts. 0 stands for 1.
 	TimeScale int
 }
 
-// FollowsFor is how long after its last answer a chunkserver says that its MDS lives: two heartbeats.
+// FollowsFor is for how long after the last answer of its MDS a chunkserver reports Follows: two heartbeats.
 const FollowsFor = 2 * time.Second
 
-// Progress says how far the metadata of a cluster have come. Those of a single machine have none: "".
+// Progress is a position in the history of a cluster's metadata. It is zero for the metadata of a single machine.
 type Progress struct {
-	// History begins when an older copy takes the place of the metadata. It has a random id, and
-	// Restores counts how often that has happened before.
+	// History is a random id, which changes whenever an older copy replaces the metadata. Restores counts how often
+	// that has happened.
 	History  string
 	Restores uint64
-	// Index is that of the last change, and Writer a random number of the MDS that has made it, in one of
-	// its terms. 0 if an older program has said so.
+	// Index is the index of the last change. Writer is a random number that identifies the MDS and the term in which
+	// the change was made; older programs report 0.
 	Index, Writer uint64
 }
 
-// Behind says whether metadata are an older copy than those that somebody has seen. Of two copies
-// that were restored independently, each is behind the other. An old copy that has made as many changes
-// since is not found: see store.Lacks.
+// Behind reports whether metadata at p are an older copy than those that a server has seen. Of two copies that were
+// restored independently, each is behind the other. Behind does not detect an old copy that has since made as many
+// changes as it lacked: see store.Lacks.
 func (p Progress) Behind(seen Progress) bool {
 	switch {
 	case p.History == "" || seen.History == "":
@@ -246,28 +252,28 @@ type Instruction struct {
 	// The leader adds and removes members, one at a time, until the raft configuration is
 	// Peers.
 	Peers []ServerID
-	// Founding: the copyset is new, and its replicas start with Peers as their first
-	// configuration. Otherwise a new replica starts empty and waits until the leader adds it.
+	// Founding says that the copyset is new, and its replicas start with Peers as their first configuration. Otherwise
+	// a new replica starts empty and waits until the leader adds it.
 	Founding bool
 	// Rebuild are damaged replicas, which the leader removes from the configuration first.
 	Rebuild []ServerID
-	// Wipe: the server's own replica is out of the configuration. The server deletes it, and
-	// starts an empty one if it is among Peers.
+	// Wipe says that the server's own replica has left the configuration. The server deletes it, and starts an empty
+	// one if it is among Peers.
 	Wipe bool
 	// RemovedAt comes with Wipe. Every log that reaches this position has the removal of the replica.
 	RemovedAt LogPosition
-	// Outdated: the server's replica has less than it had applied before, so it must neither vote nor
-	// serve. The server treats it as damaged.
+	// Outdated says that the server's replica has lost entries that it had applied, so it must neither vote nor serve.
+	// The server treats it as damaged.
 	Outdated bool
-	// Alone: all other replicas are lost. The server's replica goes on with what it has.
+	// Alone says that all other replicas are lost. The server's replica goes on with what it has.
 	Alone bool
-	// Leader shall lead in the place of the server, 0 for no wish.
+	// Leader is the server to which this one shall transfer the leadership, or 0.
 	Leader ServerID
-	// Patient: all replicas that there should be are good, so copies may wait for clients.
+	// Patient says that the copyset has all the good replicas that it should have, so copying may yield to client IO.
 	Patient bool
 }
 
-// LogPosition is a place in the raft log of a copyset.
+// LogPosition is a position in the raft log of a copyset.
 type LogPosition struct{ Term, Index uint64 }
 
 // Before says whether a log that ends at p is less up to date than one that ends at q, as raft compares them.
@@ -285,32 +291,32 @@ func (p LogPosition) Later(q LogPosition) LogPosition {
 
 // Instructions answer a Report.
 type Instructions struct {
-	// Servers are all chunkservers of the cluster, with their addresses. Book changes when these do, and Servers is
-	// empty if the report has the same Book.
+	// Servers lists all chunkservers of the cluster, with their addresses. Book identifies the contents of that list,
+	// and Servers is left empty if the report had the same Book.
 	Servers []ServerInfo
 	Book    uint64
 	// Replicas has an instruction for each copyset that concerns the server.
 	Replicas []Instruction
-	// WipeWithin is for how long after the report was sent a Wipe may begin, 0 for ever: then
-	// another MDS may lead, and may want the replica.
+	// WipeWithin is for how long after the report was sent a Wipe may begin, or 0 for no limit. After that time another
+	// MDS may lead, and may need the replica.
 	WipeWithin time.Duration
-	// Metadata is how far the metadata have come.
+	// Metadata is the present Progress of the metadata.
 	Metadata Progress
 	Speed    Speed
 	// Version is the cluster version: the lowest Report.Version of all chunkservers. It is 0 if that is not known.
 	Version uint32
 }
 
-// Speed is how much of the disks copies may take that replicas are made from.
+// Speed is how much disk bandwidth the copying of replicas may use.
 type Speed string
 
 // The speeds. "" stands for SpeedNormal.
 const (
-	// SpeedQuiet: as little as lost replicas allow.
+	// SpeedQuiet uses as little as the repair of lost replicas allows.
 	SpeedQuiet Speed = "quiet"
-	// SpeedNormal: what clients do not notice, and for lost replicas what they can bear.
+	// SpeedNormal uses what clients do not notice and, to repair lost replicas, what they can tolerate.
 	SpeedNormal Speed = "normal"
-	// SpeedFast: all there is.
+	// SpeedFast uses all that is available.
 	SpeedFast Speed = "fast"
 )
 
@@ -322,12 +328,12 @@ type CopysetInfo struct {
 	Applied uint64
 	// LeaderlessSince is when a copyset without a leader last had one, if that is known.
 	LeaderlessSince time.Time
-	// StalledGateway gets no answer from the copyset since StalledSince, "" for none.
+	// StalledGateway names a gateway that has had no answer from the copyset since StalledSince, or is "".
 	StalledGateway string
 	StalledSince   time.Time
 	// StalledRefusal is the Refusal of that Stall.
 	StalledRefusal string
-	// Leaving still have a good replica until other servers have got it.
+	// Leaving lists the servers that keep a good replica only until other servers have copied it.
 	Leaving []ServerID
 	// Replicas has the last report of each peer. A peer that has not reported yet has
 	// only itself in Voters.
@@ -335,7 +341,7 @@ type CopysetInfo struct {
 	Chunks   int64
 	// ReadyIn is how long it will take until all peers have their data, 0 if that is not known.
 	ReadyIn time.Duration
-	// LeftBytes is what they still have to copy. MoveReason is why, "" if that is not known.
+	// LeftBytes is what the peers still have to copy. MoveReason is why they copy, or "" if that is not known.
 	LeftBytes  int64
 	MoveReason string
 	// Pool is "" for the default pool.
@@ -352,13 +358,13 @@ type ClusterNotes struct {
 	Pools []PoolInfo
 }
 
-// Explanation says what is planned for a copyset, and for each chunkserver what speaks against it.
+// Explanation has the plan for a copyset, and the reasons for or against each chunkserver as its holder.
 type Explanation struct {
 	Plan    string
 	Servers []Verdict
 }
 
-// Verdict is what there is to say about one chunkserver.
+// Verdict is the part of an Explanation about one chunkserver.
 type Verdict struct {
 	Server ServerID
 	Text   string
@@ -368,16 +374,17 @@ type Verdict struct {
 type MDSInfo struct {
 	ID      ServerID
 	Address string
-	// Leads: it serves, since Term.
+	// Leads says that this MDS is the leader, in Term.
 	Leads bool
 	Term  uint64
-	// Voter: it counts for the majority. Others have just joined.
+	// Voter says that this MDS counts towards the majority. One that has just joined does not.
 	Voter bool
-	// Alive: it answers. Applied is the last change that it has, Trouble what is wrong with it.
+	// Alive says that this MDS answers. Applied is the last change that it has, and Trouble describes what is wrong
+	// with it.
 	Alive   bool
 	Applied uint64
 	Trouble string
-	// Problems are the Trouble as values, with empty subjects. An MDS up to release 3 reports none.
+	// Problems is Trouble in structured form, with empty subjects. An MDS up to release 3 reports none.
 	Problems problem.List
 	// Since is when it was lost, or else joined without a vote, or else got into trouble; zero if unknown.
 	Since time.Time
@@ -396,7 +403,7 @@ type MDSInfo struct {
 type Restore struct {
 	// BackupAt is when the copy was made, zero if that is not known.
 	BackupAt, At time.Time
-	// Newer is what the chunkservers have that was allocated since, by volume. It is kept.
+	// Newer lists, by volume, the chunks that were allocated after the copy was made. They are kept.
 	Newer []NewerChunks
 	// Obsolete are the volumes and snapshots that cannot be read as the copy has them, oldest volume first.
 	Obsolete []ObsoleteRecord
@@ -431,9 +438,9 @@ type ObsoleteRecord struct {
 type Fate string
 
 const (
-	// FateDeleted: it was purged, or removed. Accepting the restore takes it off the lists.
+	// FateDeleted means that it was purged or removed. Accepting the restore takes it off the lists.
 	FateDeleted Fate = "deleted"
-	// FateFlattened: it is a clone whose source was deleted. Accepting the restore detaches it.
+	// FateFlattened means that it is a clone whose source was deleted. Accepting the restore detaches it.
 	FateFlattened Fate = "flattened"
 	// FateMoved means that its data has moved to chunks that the copy does not know.
 	FateMoved Fate = "moved"
@@ -450,11 +457,11 @@ type NewerChunks struct {
 
 // Recovery is how a copyset that has lost its majority for good may go on.
 type Recovery struct {
-	// Survivor has the replica that goes on. Those on Lost do not count any more.
+	// Survivor is the server whose replica goes on. The replicas on the servers in Lost are dropped.
 	Survivor ServerID
 	Lost     []ServerID
-	// Has is the last entry that the survivor has. Known is the last one that any replica is known to
-	// have applied since the MDS started: changes between them are lost. There may be more.
+	// Has is the last entry that the survivor has. Known is the last one that any replica is known to have applied
+	// since the MDS started. The changes between the two are lost, and possibly later ones too.
 	Has, Known uint64
 }
 

@@ -27,12 +27,13 @@ type Traits struct {
 	Recoverer Recoverer
 	Searcher  Searcher
 	Pools     Pools
-	// SnapshotServer comes from a method of Meta with the same name. It takes the place of Clones, and makes the snapshots that users keep.
+	// SnapshotServer comes from a method of Meta with the same name. It is used instead of Clones, and makes the
+	// snapshots that users keep.
 	SnapshotServer SnapshotServer
 }
 
-// Lacks lists the promises that a backend cannot keep. Packages volume and gateway make up for them, or
-// refuse the request.
+// Lacks lists the promises that a backend cannot keep. Packages volume and gateway emulate what is missing, or refuse
+// the request.
 type Lacks struct {
 	// WholeBlocks: a write must cover whole blocks of Geometry.BlockSize. Reads may have any range.
 	WholeBlocks bool
@@ -43,8 +44,8 @@ type Lacks struct {
 	// Meta.Segment can tell that a segment is a hole, also to the owner. Opening a volume may fence such a
 	// program, so a gateway opens none for clients that only look or read.
 	OtherWriters bool
-	// DirtyHoles: a chunk that does not exist reads as zeros, but if one of the OtherWriters creates it, its other
-	// blocks may have any contents. So zeros last with every writer only where they were written.
+	// DirtyHoles: a chunk that does not exist reads as zeros, but if one of the OtherWriters creates it, its unwritten
+	// blocks may have any contents. So a range stays zero only if zeros were really written to it.
 	DirtyHoles bool
 	// AppliesRepeats: a change that is sent again is applied again, so each repetition adds to the load of a slow
 	// server. Operations therefore stay with a leader for much longer before they are repeated, and the backend itself
@@ -56,7 +57,7 @@ type Lacks struct {
 	NoEpochs bool
 	// WritesNeedMDS: all writes wait once no MDS has answered for some seconds.
 	WritesNeedMDS bool
-	// MDSFailover is how long no MDS may answer after one has failed, if that is longer than a moment.
+	// MDSFailover is how long a failover of the MDS may take, or 0 if it takes only a moment.
 	MDSFailover time.Duration
 }
 

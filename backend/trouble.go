@@ -16,7 +16,7 @@ type Trouble struct {
 	// What is the whole description, in one text.
 	What  string
 	Since time.Time
-	// Problem is the same as a value. It is zero in a Trouble that was made without TroubleOf.
+	// Problem is the same trouble in structured form. It is zero in a Trouble that was made without TroubleOf.
 	Problem problem.Problem
 }
 
@@ -37,7 +37,7 @@ func (t Trouble) AsProblem() problem.Problem {
 type Troubles struct {
 	// Log gets a line when a trouble begins and when it is over.
 	Log *slog.Logger
-	// Changed is called then too, unless it is nil.
+	// Changed, if not nil, is called whenever a trouble begins or ends.
 	Changed func()
 
 	board onset.Board[string, problem.Problem]
@@ -83,7 +83,7 @@ func (t *Troubles) Problems() (all []problem.Problem) {
 	return all
 }
 
-// Except says whether there is trouble of any other name.
+// Except reports whether there is a trouble whose name is not among names.
 func (t *Troubles) Except(names ...string) bool {
 	for name := range t.board.All() {
 		if !slices.Contains(names, name) {

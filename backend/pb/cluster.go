@@ -10,7 +10,7 @@ import (
 
 const clusterHeader = "curve-cluster"
 
-// ForCluster has calls say for which cluster they are meant, "" for any.
+// ForCluster returns a context whose calls name the cluster that they are meant for. With "", any cluster will do.
 func ForCluster(ctx context.Context, cluster string) context.Context {
 	if cluster == "" {
 		return ctx
@@ -18,8 +18,8 @@ func ForCluster(ctx context.Context, cluster string) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, clusterHeader, cluster)
 }
 
-// CheckCluster refuses a call that is meant for another cluster than that of this MDS. To the caller that is
-// no answer, so it asks the next MDS.
+// CheckCluster refuses a call that is meant for another cluster than that of this MDS. The caller treats the error like
+// a missing answer, and asks the next MDS.
 func CheckCluster(header metadata.MD, own string) error {
 	meant := header.Get(clusterHeader)
 	if own == "" || len(meant) == 0 || meant[0] == own {

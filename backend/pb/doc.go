@@ -1,9 +1,8 @@
-// Package pb is what the processes of a cluster say to each other.
+// Package pb has the protocols between the processes of a cluster.
 //
-// Control goes by unary gRPC: chunk.proto is what chunkservers answer, mds.proto
-// what the MDS does, with the generated code beside them. Data goes by frames on
-// a Stream: frame.go draws them, and dataconn.go carries them on a connection of their own,
-// to the same port.
+// Control calls use unary gRPC: chunk.proto is the service of the chunkservers and mds.proto that of the MDS, with the
+// generated code beside them. Block IO travels as frames on a Stream: frame.go has their layouts, and dataconn.go
+// carries them on a separate connection to the same port.
 //
 // # The stream of a client and a chunkserver
 //
@@ -17,10 +16,9 @@
 //
 // # Trust
 //
-// Every decoder checks the exact length, the limits before it allocates, and that
-// reserved bytes are zero; a frame that breaks a rule ends the stream. Whether an
-// operation's values make sense is backend.Op.Check's to say, at the boundary of the
-// store.
+// Every decoder checks the exact length, the limits before it allocates, and that reserved bytes are zero. A frame that
+// breaks a rule ends the stream. Whether an operation's values make sense is checked later, by backend.Op.Check at the
+// boundary of the store.
 //
 // # Conversion
 //

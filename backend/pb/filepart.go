@@ -16,8 +16,7 @@ import (
 )
 
 const (
-	// partTimeout is how long the next part of a file may take: the sender may wait for an entry
-	// first.
+	// partTimeout is how long the next part of a file may take. The sender may first have to wait for a raft entry.
 	partTimeout = 10 * time.Second
 	// partBytes is the size of a FilePart.
 	partBytes = 256 << 10
@@ -25,14 +24,14 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// CopyFile asks an MDS for its metadata, with the entry at index at least, and writes them to w.
-// They count only if it returns nil.
+// CopyFile fetches the metadata from an MDS, once they include the entry at index, and writes them to w. The output is
+// valid only if CopyFile returns nil.
 func CopyFile(ctx context.Context, from MembersClient, index uint64, w io.Writer) (size int64, err error) {
 	return ReceiveFile(ctx, from.GetFile, &GetFileRequest{Index: index}, w)
 }
 
-// ReceiveFile makes a call that answers with a file, and writes that to w. It counts only if
-// ReceiveFile returns nil.
+// ReceiveFile makes a call that answers with a file, and writes that to w. The output is valid only if ReceiveFile
+// returns nil.
 func ReceiveFile[Req any](ctx context.Context, get func(context.Context, Req, ...grpc.CallOption) (grpc.ServerStreamingClient[FilePart], error), req Req, w io.Writer) (size int64, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -67,7 +66,7 @@ func ReceiveFile[Req any](ctx context.Context, get func(context.Context, Req, ..
 	}
 }
 
-// SendFile sends what write writes in parts.
+// SendFile sends the output of write in parts, and then its checksum.
 func SendFile(send func(*FilePart) error, write func(io.Writer) error) error {
 	w := &partWriter{sum: crc32.New(castagnoli), send: send}
 	if err := write(w); err != nil {

@@ -81,11 +81,11 @@ const helloHead = 8
 // Hello is a client's first frame.
 type Hello struct {
 	Version uint16
-	// Cluster that the client means, "" for whichever the server belongs to.
+	// Cluster is the cluster that the client expects, or "" for any.
 	Cluster string
-	// Client is who it is, in words for the server's log.
+	// Client names the client in the server's log.
 	Client string
-	// Side marks a further stream, which the client can do without. Chunkservers up to release 4 refuse it.
+	// Side marks an optional further stream for reads. Chunkservers up to release 4 refuse it.
 	Side bool
 }
 
@@ -109,8 +109,7 @@ func cutName(s string) string {
 	return s
 }
 
-// ReadHello reads a HELLO frame. Of one with another version only the version is
-// looked at.
+// ReadHello reads a HELLO frame. If it has another version, only the version is decoded.
 func ReadHello(b []byte) (Hello, error) {
 	if err := checkHead(b, TypeHello, helloHead); err != nil {
 		return Hello{}, err
@@ -169,8 +168,7 @@ func AppendWelcome(b []byte, w Welcome) []byte {
 	return appendRoutes(b, w.Routes)
 }
 
-// ReadWelcome reads a WELCOME frame. Of one with another version only the version is
-// looked at.
+// ReadWelcome reads a WELCOME frame. If it has another version, only the version is decoded.
 func ReadWelcome(b []byte) (Welcome, error) {
 	if err := checkHead(b, TypeWelcome, welcomeHead); err != nil {
 		return Welcome{}, err

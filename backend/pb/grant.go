@@ -36,7 +36,7 @@ const (
 	RightDelete
 )
 
-// Grant is what a backend.Grant says.
+// Grant is the decoded form of a backend.Grant.
 type Grant struct {
 	Right   Right
 	Volume  backend.VolumeID

@@ -127,7 +127,8 @@ func (m *Lease) ToBackend() (backend.Lease, error) {
 // maxRefusalBytes bounds the reason of a stall.
 const maxRefusalBytes = 300
 
-// shortRefusal makes one line of valid text of it, because protobuf would refuse the whole renewal otherwise.
+// shortRefusal turns the reason of a stall into one line of valid UTF-8. Otherwise protobuf would refuse the whole
+// renewal.
 func shortRefusal(text string) string {
 	return strings.Join(strings.Fields(plain.ValidPrefix(text, maxRefusalBytes)), " ")
 }

@@ -18,7 +18,7 @@ func (m *Record) ToBackend() (backend.Record, error) {
 		return backend.Record{}, fmt.Errorf("%w: the MDS answered with record %.80q of %d bytes and version %d", backend.ErrIO, r.Key, len(r.Data), r.Version)
 	}
 	if r.Data == nil {
-		r.Data = []byte{} // as every other Meta has it
+		r.Data = []byte{} // as every other Meta returns it
 	}
 	return r, nil
 }

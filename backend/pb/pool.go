@@ -7,9 +7,8 @@ import (
 	"google.golang.org/grpc/mem"
 )
 
-// Pool gives out the buffers of frames. Unlike gRPC's default pool it does not zero
-// what it gives, because every frame is written whole, and it has a size for a power
-// of two with a header in front, so that a 4 KiB payload does not take 16 KiB.
+// Pool provides the buffers of frames. Unlike gRPC's default pool it does not zero them, because every frame is written
+// whole. Its sizes are powers of two plus room for a header, so that a 4 KiB payload does not take 16 KiB.
 var Pool mem.BufferPool = &framePool{}
 
 const (
@@ -54,7 +53,7 @@ func (p *framePool) Put(b *[]byte) {
 	}
 }
 
-// poolIndex is the smallest size that n bytes fit in, len(sizes) or more for none.
+// poolIndex returns the index of the smallest size that holds n bytes, or len(sizes) or more if none does.
 func poolIndex(n int) int {
 	if n <= 1<<minShift+headRoom {
 		return 0

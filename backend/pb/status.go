@@ -51,12 +51,10 @@ const (
 	keyAddress = "address"
 )
 
-// errorTable maps the errors of package backend to frames and to gRPC, and back.
-// The gRPC code is for clients that know gRPC and not us; the reason, carried as an
-// ErrorInfo detail, is what ours read, because gRPC itself uses several of the codes
-// for its own failures. The first row that matches an error wins: what decides about
-// a retry comes before what is only its cause. Statuses and reasons are part of the
-// protocol.
+// errorTable maps the errors of package backend to frames and to gRPC, and back. The gRPC code is for generic gRPC
+// clients. Our own clients read the reason, which travels as an ErrorInfo detail, because gRPC uses several of the
+// codes for its own failures. The first row that matches an error applies, so errors that decide about a retry come
+// before those that are only its cause. Statuses and reasons are part of the protocol.
 var errorTable = []struct {
 	err    error
 	status Status
@@ -112,8 +110,7 @@ func (s Status) String() string {
 	return fmt.Sprintf("status %d", uint8(s))
 }
 
-// farError is an error that happened in another process: its words, and the
-// sentinel that they wrapped there.
+// farError is an error from another process: its text, and the sentinel that it wrapped there.
 type farError struct {
 	text     string
 	sentinel error
@@ -122,8 +119,8 @@ type farError struct {
 func (e *farError) Error() string { return e.text }
 func (e *farError) Unwrap() error { return e.sentinel }
 
-// Err is the error that a status and its words stand for; nil for StatusOK. The
-// words of an error that says nothing beyond its sentinel may be left out.
+// Err returns the error that a status and its text stand for, or nil for StatusOK. If text is "", it returns the bare
+// sentinel.
 func (s Status) Err(text string) error {
 	if s == StatusOK {
 		return nil
@@ -190,9 +187,8 @@ func ServiceError(err error) error {
 	return nil
 }
 
-// FromStatus turns what a call to peer returned into the error that was meant there.
-// What gRPC itself failed with becomes backend.ErrUnreachable where the call cannot
-// have been served, and backend.ErrOutcomeUnknown where it may have been.
+// FromStatus converts the error of a gRPC call to peer back into the error that the handler returned. Of gRPC's own
+// failures, a broken connection or a timeout becomes backend.ErrUnreachable, although the call may have been served.
 func FromStatus(peer string, err error) error {
 	if err == nil {
 		return nil
@@ -219,7 +215,7 @@ func FromStatus(peer string, err error) error {
 	return fmt.Errorf("%s: %s: %s", peer, st.Code(), st.Message())
 }
 
-// hinted is the sentinel of an error, with the hint that may come with ErrNotLeader.
+// hinted returns the sentinel of an error or, if the details name a leader, a NotLeaderError or an OtherMDSError.
 func hinted(sentinel error, info *errdetails.ErrorInfo) error {
 	if address, ofMDS := info.Metadata[keyAddress]; ofMDS && sentinel == backend.ErrClosed {
 		term, err := strconv.ParseUint(info.Metadata[keyTerm], 10, 64)

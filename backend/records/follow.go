@@ -53,14 +53,14 @@ type Follower struct {
 	apply  func(backend.RecordDelta)
 	health func(error) // may be nil
 
-	// turn is the lock on refreshing, so that an older listing never replaces a newer one. It guards all below.
+	// turn serializes refreshes, so that an older listing never replaces a newer one. It guards the fields below.
 	turn    waits.Mutex
 	cursor  backend.RecordCursor
 	failing bool // the last listing failed
 }
 
-// Follow returns a Follower that reads nothing before Refresh. apply gets the records that have changed, and the
-// deleted ones with version 0. It is called one at a time.
+// Follow returns a Follower, which reads nothing until Refresh is called. apply gets the records that have changed, and
+// the deleted ones with version 0. Calls of apply do not overlap.
 func Follow(feed backend.RecordFeed, prefix string, apply func(changed []backend.Record)) *Follower {
 	var known fingerprints
 	return newFollower(feed, prefix, func(d backend.RecordDelta) { apply(known.changes(d)) })
@@ -91,8 +91,8 @@ func (f *Follower) Refresh(ctx context.Context) error {
 	return nil
 }
 
-// fingerprints identifies the records that were applied, by key. The version alone is not enough: an old copy
-// of the metadata may give it out again.
+// fingerprints identifies the records that were applied, by key. The version alone is not enough, because metadata that
+// were restored from an old copy may reuse it.
 type fingerprints map[string]fingerprint
 
 type fingerprint struct{ version, data uint64 }

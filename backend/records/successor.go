@@ -1,7 +1,7 @@
 package records
 
-// This file records which volume has taken the place of another in a rollback. CurveBS gives a volume a new id
-// then, and what was granted for the old id goes on with the new one.
+// A rollback on CurveBS replaces a volume by one with a new id. This file records which volume has replaced which, so
+// that access that was granted for the old id also holds for the new one.
 
 import (
 	"context"
@@ -12,11 +12,11 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// SuccessorPrefix begins the key of each record, and the old id ends it. The data is the new id. Both are decimal.
-// The records are beside the rules for NBD clients, so that one poll reads both.
+// SuccessorPrefix is the key prefix of these records. The old id follows it, and the data is the new id, both in
+// decimal. The records are stored beside the rules for NBD clients, so that one poll reads both.
 const SuccessorPrefix = "nbd/successor/"
 
-// NoteSuccessor records that the volume now has replaced the volume old. It may be repeated.
+// NoteSuccessor records that the volume with the id now has replaced the one with the id old. It may be repeated.
 func NoteSuccessor(ctx context.Context, store backend.RecordStore, old, now backend.VolumeID) error {
 	_, err := Update(ctx, store, fmt.Sprint(SuccessorPrefix, uint64(old)), func(backend.Record) ([]byte, error) {
 		return fmt.Append(nil, uint64(now)), nil
@@ -37,7 +37,7 @@ func LoadSuccessors(ctx context.Context, store backend.RecordStore) (Successors,
 	return m, err
 }
 
-// Apply takes over a record that has changed. One that is deleted or damaged names no successor.
+// Apply updates the map with a record that has changed. A deleted or damaged record names no successor.
 func (m Successors) Apply(record backend.Record) {
 	const maxDigits = 20
 	old, err := strconv.ParseUint(strings.TrimPrefix(record.Key, SuccessorPrefix), 10, 64)
@@ -53,7 +53,7 @@ func (m Successors) Apply(record backend.Record) {
 
 // Latest returns the id that a volume has after all its rollbacks.
 func (m Successors) Latest(id backend.VolumeID) backend.VolumeID {
-	for range len(m) { // damaged records may form a circle
+	for range len(m) { // bounded, because damaged records may form a cycle
 		next, replaced := m[id]
 		if !replaced {
 			break

@@ -49,8 +49,8 @@ const maxConflicts = 32
 
 var errUnchanged = errors.New("record is unchanged")
 
-// Edit is Update for a change that a user waits for. It does not write equal data, and reports whether it has
-// changed the record. After 32 conflicts it returns busy.
+// Edit is Update for a change that a user waits for. It does not write equal data, and reports whether it has changed
+// the record. After maxConflicts conflicts it returns the error busy.
 func Edit(ctx context.Context, s store, key string, busy error, change func(old backend.Record) ([]byte, error)) (changed bool, err error) {
 	tries := 0
 	_, err = Update(ctx, s, key, func(old backend.Record) ([]byte, error) {

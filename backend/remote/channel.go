@@ -11,10 +11,10 @@ import (
 )
 
 const (
-	// inlineBytes is the largest frame that a submitter sends itself.
+	// inlineBytes is the largest frame that a submitter sends itself. Waking the sender goroutine adds latency, so at
+	// depth 1 the submitter writes what the socket takes without blocking, and leaves only the rest to the sender.
 	inlineBytes = 64 << 10
-	// maxControls bounds the ASK and CANCEL frames that wait; both only save time,
-	// so that what comes beyond is dropped.
+	// maxControls bounds the queued ASK and CANCEL frames. Both are only optimizations, so further ones are dropped.
 	maxControls = 4096
 	// batchBytes is how much the sender takes at once. What is still queued can be cancelled.
 	batchBytes = 256 << 10
@@ -37,35 +37,37 @@ const (
 // channel is one stream to a chunkserver, with its queue and the operations in flight. It outlives its
 // connections.
 //
-// An operation is in a slot from submit until its reply, or the end of the stream.
-// Whoever takes it out of the slot, under mu, completes it.
+// An operation is in a slot from submit until its reply, or the end of the stream. The goroutine that takes it out of
+// the slot, under mu, must complete it.
 type channel struct {
 	s *server
 
 	// mu guards everything below.
 	mu    sync.Mutex
 	state channelState
-	// why the state is channelDown.
+	// why is the error for operations while the state is channelDown.
 	why    error
 	stream pb.Stream
-	// shown has the grants that the stream has seen. It is nil without TLS.
+	// shown has the grants that were sent on this stream. It is nil without TLS.
 	shown map[backend.Grant]bool
 	slots slots
-	// queue are the slots that wait to be sent, in order.
+	// queue has the numbers of the requests that wait to be sent, in order. It may still list cancelled ones.
 	queue    fifo
-	queued   int64 // bytes of them
+	queued   int64 // bytes of the frames that wait, without cancelled ones
 	controls [][]byte
-	// sending: a goroutine is in sendLocked. begun: it has left something for the sender.
+	// sending says that a goroutine is in sendLocked. begun says that a non-blocking send has left a rest for the
+	// sender.
 	sending, begun bool
 	// singles counts the operations in a row that found no other one in flight.
 	singles uint
-	// refusing is set by Close; idle is closed when it is and no operation is left.
+	// refusing is set by Close. idle is closed once refusing is set and no operation is left.
 	refusing bool
 	idle     chan struct{}
 
 	// wake has a token when the sender should look.
 	wake chan struct{}
-	// batch has the frames that are being sent, and buffers those of them that are from pb.Pool.
+	// batch has the frames that are being sent, and buffers those of them that are from pb.Pool. While sending is set,
+	// both belong to the sending goroutine, which uses them without mu.
 	batch   [][]byte
 	buffers []*[]byte
 }
@@ -74,7 +76,7 @@ func newChannel(s *server) *channel {
 	return &channel{s: s, why: errUnreachable, idle: make(chan struct{}), wake: make(chan struct{}, 1), slots: slots{limit: s.c.opts.MaxOps}, state: channelQueueing}
 }
 
-// accepts is a look ahead whether submit would refuse, before a payload is copied.
+// accepts returns the error with which submit would refuse op now, so that the payload is not copied needlessly.
 func (l *channel) accepts(op *backend.Op) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -106,11 +108,11 @@ func (l *channel) submit(op *backend.Op, frame *[]byte) error {
 	slot.frame = frame
 	l.queued += size
 	if l.queue.len() >= 2*l.slots.limit {
-		// Most are cancelled, and the stream does not move.
+		// The stream is stuck, and most of the queue is cancelled requests. Drop those.
 		l.queue.keep(func(request uint64) bool { return l.slots.get(request) != nil })
 	}
 	l.queue.push(id)
-	// At depth 1, waking the sender only takes time. At more, it lets frames share a system call.
+	// At depth 1, waking the sender only adds latency. At greater depths, it lets frames share a system call.
 	l.singles++
 	if l.slots.used > 1 {
 		l.singles = 0
@@ -136,7 +138,7 @@ func (l *channel) flush() {
 	}
 }
 
-// pendingLocked says whether there is something to send, and nobody does.
+// pendingLocked reports whether there is something to send, and no goroutine is sending.
 func (l *channel) pendingLocked() bool {
 	return l.state == channelUp && !l.sending && (l.queue.len() > 0 || len(l.controls) > 0 || l.begun)
 }
@@ -203,7 +205,7 @@ func (l *channel) showLocked(grant backend.Grant) {
 	l.batch = append(l.batch, []byte(grant))
 }
 
-// ask asks who leads, and reports false when the stream is not there.
+// ask asks the server who leads a copyset. It returns false if the stream is not up.
 func (l *channel) ask(copyset backend.CopysetID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -222,8 +224,7 @@ func (l *channel) controlLocked(frame []byte) {
 	waits.Wake(l.wake)
 }
 
-// cancel takes op out of its slot; the caller completes it. False when it is not
-// there.
+// cancel takes op out of its slot, and the caller must then complete it. It returns false if op is not in this channel.
 func (l *channel) cancel(op *backend.Op) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -294,8 +295,8 @@ func (l *channel) up(stream pb.Stream, encrypted bool) {
 	waits.Wake(l.wake)
 }
 
-// down takes the stream away; everything in flight completes. The stream must have
-// ended, so that nobody stays in Send.
+// down removes the stream, and fails all operations. The stream must have ended, so that no goroutine stays blocked in
+// Send.
 func (l *channel) down(why error) {
 	l.mu.Lock()
 	l.state, l.why, l.stream = channelDown, why, nil
@@ -316,8 +317,8 @@ func (l *channel) down(why error) {
 	}
 }
 
-// refuse makes submit fail with ErrClosed; the channel is closed when no operation is
-// in flight any more.
+// refuse makes submit fail with ErrClosed from now on. The returned Go channel is closed when no operation is in flight
+// any more.
 func (l *channel) refuse() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -12,11 +12,11 @@ import (
 )
 
 // Raft sees nothing wrong with a leader that serves its followers, but answers this client late or never. So the client
-// asks a follower to claim the leadership. It does so when its calls have failed at a leader for a while, and when a
-// caller's deadline passes at a slow leader. The second rule is for callers with little patience, such as the MDS while
-// it makes a snapshot: each of their calls may be the first to fail, and the next try would fail in the same way.
+// asks a follower to claim the leadership, in two cases: when its calls have failed at a leader for a while, and when a
+// caller's deadline passes at a slow leader. The second case is for callers with short deadlines, such as the MDS while
+// it makes a snapshot. Their calls end before the first case applies, and every retry would fail in the same way.
 
-// claims is what a client remembers in order to replace leaders.
+// claims is what a client remembers in order to replace leaders. mu guards the maps.
 type claims struct {
 	mu sync.Mutex
 	// running has the copysets with a claim under way, and begun counts the claims of each copyset.
@@ -31,7 +31,7 @@ func (c *claims) init() {
 	c.lastCall = make(map[backend.ServerID]time.Duration)
 }
 
-// begin notes a claim, and returns how many the copyset had before. It refuses while one is under way.
+// begin starts a claim, and returns how many the copyset had before. ok is false while another is in progress.
 func (c *claims) begin(copyset backend.CopysetID) (earlier int, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -49,8 +49,8 @@ func (c *claims) end(copyset backend.CopysetID) {
 	delete(c.running, copyset)
 }
 
-// isSlow notes how long a call to a server took, and says whether that call or the one before it was slow. The one before
-// counts because it may have used up nearly all of the caller's time.
+// isSlow records how long a call to a server took, and reports whether that call or the one before it took limit or
+// longer. The one before counts because it may have left this call almost none of the caller's time.
 func (c *claims) isSlow(id backend.ServerID, took, limit time.Duration) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

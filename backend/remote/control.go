@@ -17,8 +17,7 @@ import (
 )
 
 const (
-	// askEvery is how often a copyset's servers are asked who leads it while nobody
-	// is known to.
+	// askEvery is how often a copyset's servers are asked who leads while no leader is known.
 	askEvery = 50 * time.Millisecond
 	// chunksPerCall bounds the chunks named in one call.
 	chunksPerCall = 4096
@@ -72,8 +71,8 @@ func (c *Chunks) ended(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// onLeader makes a call that only the copyset's leader serves, looking for it and
-// trying again until ctx ends. The call may be made more than once.
+// onLeader makes a call that only the copyset's leader serves. It searches for the leader and retries until ctx ends,
+// so the call may be made more than once.
 func (c *Chunks) onLeader(ctx context.Context, copyset backend.CopysetID, do func(context.Context, pb.ChunkClient) error) error {
 	var last error // why the last attempt failed
 	var suspect route
@@ -199,7 +198,7 @@ func (c *Chunks) askExtents(ctx context.Context, ref backend.ChunkRef, req *pb.G
 	return reply, err
 }
 
-// appendExtents checks that the runs cover the range exactly.
+// appendExtents appends the extents of a reply to dst. It fails unless they cover exactly length bytes.
 func appendExtents(dst []backend.Extent, reply *pb.GetExtentsReply, length int64) ([]backend.Extent, error) {
 	hole, left := reply.GetFirstHole(), length
 	out := dst
@@ -241,7 +240,7 @@ func (c *Chunks) byCopyset(ctx context.Context, chunks []backend.ChunkRef, do fu
 	return work.Wait()
 }
 
-// Usage implements backend.Chunks: what the chunks take on their leaders' disks.
+// Usage implements backend.Chunks. It returns the space that the chunks take on their leaders' disks.
 func (c *Chunks) Usage(ctx context.Context, chunks []backend.ChunkRef) (int64, error) {
 	var total atomic.Int64
 	err := c.byCopyset(ctx, chunks, func(ctx context.Context, copyset backend.CopysetID, refs []*pb.ChunkRef) error {
@@ -268,8 +267,8 @@ func (c *Chunks) Delete(ctx context.Context, vol backend.VolumeID, chunks []back
 	return c.delete(ctx, vol, 0, reply.GetGrant(), chunks)
 }
 
-// DeleteBefore deletes chunks that a volume has lost. Its opens before that epoch lose the volume;
-// all of them if epoch is 0.
+// DeleteBefore deletes chunks that no longer belong to a volume. It also fences the volume's opens before that epoch,
+// or all of them if epoch is 0.
 func (c *Chunks) DeleteBefore(ctx context.Context, vol backend.VolumeID, epoch backend.Epoch, chunks []backend.ChunkRef) error {
 	return c.delete(ctx, vol, epoch, nil, chunks)
 }
@@ -301,7 +300,7 @@ func (c *Chunks) List(ctx context.Context, copyset backend.CopysetID, after, upT
 	return chunks, nil
 }
 
-// FindDeleted returns those of some volumes and snapshots that a copyset has deleted.
+// FindDeleted returns which of the given volumes and snapshots a copyset has deleted.
 func (c *Chunks) FindDeleted(ctx context.Context, copyset backend.CopysetID, ids []backend.VolumeID) (deleted []backend.VolumeID, err error) {
 	for page := range slices.Chunk(ids, chunksPerCall) {
 		req := &pb.FindDeletedRequest{Copyset: uint32(copyset), Volumes: each.ID[uint64](page)}

@@ -22,7 +22,7 @@ func (m *Meta) MetadataChanges(ctx context.Context, r *pb.GetChangesRequest) (*p
 	return askMembers(ctx, m, pb.MembersClient.GetChanges, r)
 }
 
-// CopyMetadata writes the metadata file, which counts only if CopyMetadata returns nil.
+// CopyMetadata writes the metadata file to w. The output is valid only if CopyMetadata returns nil.
 func (m *Meta) CopyMetadata(ctx context.Context, w io.Writer) error {
 	from, err := m.MetadataSource(ctx)
 	if err != nil {
@@ -31,10 +31,10 @@ func (m *Meta) CopyMetadata(ctx context.Context, w io.Writer) error {
 	return from.Copy(ctx, w)
 }
 
-// MDSAddresses are those of the MDS that are known.
+// MDSAddresses returns the addresses of all MDS that the client knows.
 func (m *Meta) MDSAddresses() []string { return m.mds.addresses() }
 
-// copiesTimeout bounds the question for copies of the metadata.
+// copiesTimeout bounds asking chunkservers for their copies of the metadata.
 const copiesTimeout = 3 * time.Second
 
 // MetadataCopy is a copy of the metadata that a chunkserver keeps.
@@ -42,11 +42,11 @@ type MetadataCopy struct {
 	Server  backend.ServerID
 	Address string
 	Cluster string
-	// At is when an MDS had nothing newer.
+	// At is when the copy was last known to be up to date.
 	At       time.Time
 	Progress backend.Progress
 	Volumes  int64
-	// Replaced: it is from before a restore that nobody has accepted yet.
+	// Replaced says that the copy is from before a restore that nobody has accepted yet.
 	Replaced bool
 
 	dial Dialer
@@ -61,15 +61,15 @@ type Copies struct {
 	Found []MetadataCopy
 	// Silent are the addresses of chunkservers that did not answer, with the reason.
 	Silent map[string]error
-	// MDS are the addresses of all MDS that the chunkservers know. Heard is how long ago one of
-	// those answered chunkserver HeardBy, if it is not 0.
+	// MDS has the addresses of all MDS that the chunkservers know. Heard is the shortest time since a chunkserver had
+	// an answer from one of them, or 0 if none has, and HeardBy is that chunkserver.
 	MDS     []string
 	Heard   time.Duration
 	HeardBy backend.ServerID
 }
 
-// FindCopies asks chunkservers for copies of the metadata, and all others that they know.
-// dial makes the connections; nil for the default.
+// FindCopies asks the chunkservers at addresses for copies of the metadata, and then all further chunkservers that
+// these know. dial makes the connections, and may be nil.
 func FindCopies(ctx context.Context, addresses []string, dial Dialer) Copies {
 	found := Copies{Silent: map[string]error{}}
 	asked := map[string]bool{}
@@ -124,7 +124,7 @@ func (c MetadataCopy) compare(with MetadataCopy) int {
 	return with.At.Compare(c.At)
 }
 
-// askCopies asks chunkservers at the same time, and notes who is silent.
+// askCopies asks chunkservers concurrently, and adds those that do not answer to silent.
 func askCopies(ctx context.Context, addresses []string, dial Dialer, silent map[string]error) map[string]*pb.CopyList {
 	ctx, cancel := context.WithTimeout(ctx, copiesTimeout)
 	defer cancel()
@@ -151,7 +151,7 @@ func askCopies(ctx context.Context, addresses []string, dial Dialer, silent map[
 	return answers
 }
 
-// Fetch writes the copy, which counts only if Fetch returns nil.
+// Fetch writes the copy to w. The output is valid only if Fetch returns nil.
 func (c *MetadataCopy) Fetch(ctx context.Context, w io.Writer) error {
 	return askHolder(c.Address, c.dial, func(client pb.MetadataCopiesClient) error {
 		_, err := pb.ReceiveFile(ctx, client.GetCopy, &pb.GetCopyRequest{Replaced: c.Replaced}, w)

@@ -23,15 +23,16 @@ import (
 )
 
 const (
-	// hedgeEvery is the time between two questions who leads, while a call is slow: a leader that hangs answers nothing.
+	// hedgeEvery is how often the other MDS are asked who leads while a call is slow. A leader that hangs would never
+	// redirect the call itself.
 	hedgeEvery = 50 * time.Millisecond
-	// maxAddresses bounds those that MDS name beyond the caller's own.
+	// maxAddresses bounds the list of MDS, to which the client adds the addresses that an MDS names.
 	maxAddresses = 16
 	// learnEvery is how often the client asks who the MDS are: others may have joined since it
 	// was told of them.
 	learnEvery = time.Minute
-	// LearnsWithin is how soon a client that knows only one MDS learns of another one: without the first, it
-	// would be lost.
+	// LearnsWithin is how often a client that knows only one MDS asks for others. If that one failed, the client could
+	// not find the rest.
 	LearnsWithin = time.Second
 )
 
@@ -52,12 +53,12 @@ type mdsConns struct {
 	all     []*mdsConn
 	current *mdsConn // which is asked next
 	closed  bool
-	// cluster is the first one with copysets that has answered. Calls are for that one only.
+	// cluster is the id of the first cluster with copysets that has answered. All later calls are addressed to it.
 	cluster string
 	// slow are the calls that take longer than timing.Gateway.Hedge.
 	slow    map[*slowCall]struct{}
 	seeking bool
-	// learning: see learn, which was last done at learned.
+	// learning says that the goroutine of learn runs, and learned is when it last ended.
 	learning bool
 	learned  time.Time
 }
@@ -91,12 +92,12 @@ func (c *mdsConns) next() (at *mdsConn, of int) {
 	defer c.mu.Unlock()
 	at = c.current
 	if at.conn.GetState() == connectivity.TransientFailure {
-		at.conn.ResetConnectBackoff() // the caller has waited for as long as it wants to
+		at.conn.ResetConnectBackoff() // the caller has done its own back-off
 	}
 	return at, len(c.all)
 }
 
-// skip has the MDS after at asked next, unless that has changed already.
+// skip moves on to the MDS after at, unless another call has moved on already.
 func (c *mdsConns) skip(at *mdsConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -105,7 +106,7 @@ func (c *mdsConns) skip(at *mdsConn) {
 	}
 }
 
-// lead has the MDS at address asked next. False if it cannot be.
+// lead makes the MDS at address the next one to ask, and adds it if it is new. It returns false if it cannot be added.
 func (c *mdsConns) lead(address string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -152,8 +153,8 @@ func (c *mdsConns) down() (n, of int) {
 	return n, len(c.all)
 }
 
-// stayWith has the client stay with the cluster of an MDS, unless it has one. A cluster without copysets may
-// be an MDS that has lost its metadata, and will get them back.
+// stayWith binds the client to the cluster of an MDS, unless it is bound already. It ignores a cluster without
+// copysets, which may be an MDS that has lost its metadata and will get them back.
 func (c *mdsConns) stayWith(who *pb.MemberList) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -184,11 +185,11 @@ func (m *Meta) attempt(ctx context.Context, at *mdsConn, do func(context.Context
 	return err
 }
 
-// hedge notes a slow call, and has one goroutine look for the leader for all of them.
+// hedge registers a slow call, and starts the goroutine that looks for the leader on behalf of all slow calls.
 func (m *Meta) hedge(ctx context.Context, call *slowCall) {
 	c := &m.mds
 	if len(c.addresses()) == 1 {
-		m.learn(call.at) // it may wait for others that are down, which the caller should hear
+		m.learn(call.at) // it may be waiting for members that are down, which the caller's error should name
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -202,9 +203,8 @@ func (m *Meta) hedge(ctx context.Context, call *slowCall) {
 	}
 }
 
-// learn asks, in the background and now and then, who the MDS are: the one that has just answered
-// may be the only one that the client knows. While it is, or the cluster has no copysets, learn goes
-// on asking.
+// learn asks in the background which MDS there are, at most once every learnEvery: at may be the only one that the
+// client knows. It keeps asking while only one is known, or the cluster has no copysets.
 func (m *Meta) learn(at *mdsConn) {
 	c := &m.mds
 	c.mu.Lock()
@@ -257,8 +257,8 @@ func (m *Meta) seek() {
 	}
 }
 
-// askWhoLeads returns the highest term that any MDS knows, and the address of its leader, "" for
-// none. It does not wait for those that are slow already.
+// askWhoLeads returns the highest term that any MDS knows, and the address of its leader, or "" if there is none. It
+// skips each MDS at which a call is slow already.
 func (m *Meta) askWhoLeads(ctx context.Context) (leader string, term uint64) {
 	c := &m.mds
 	c.mu.Lock()
@@ -297,8 +297,8 @@ func askMembers[Req, Resp any](ctx context.Context, m *Meta, method func(pb.Memb
 	return askService(ctx, m, pb.NewMembersClient, method, req)
 }
 
-// MDS lists the MDS of the cluster, by id. One that does not answer is not alive; a cluster whose
-// MDS is of an older version has none.
+// MDS lists the MDS of the cluster, by id. One that does not answer has Alive unset. The list is empty if the MDS is of
+// an older version.
 func (m *Meta) MDS(ctx context.Context) (list []backend.MDSInfo, err error) {
 	known, err := askMembers(ctx, m, pb.MembersClient.Who, &pb.WhoRequest{})
 	if err != nil {
@@ -352,7 +352,7 @@ func troubledSince(info backend.MDSInfo, own, leader *pb.MemberList) time.Time {
 	return pb.TimeOf(own.GetTroubleSinceNs())
 }
 
-// know adds an address that is not asked first.
+// know adds the address of an MDS, without changing which one is asked next.
 func (c *mdsConns) know(address string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -361,14 +361,14 @@ func (c *mdsConns) know(address string) {
 	c.current = current
 }
 
-// HandOverMDS has another MDS lead, 0 for any, and returns which one does.
+// HandOverMDS transfers the leadership to another MDS, or to any if to is 0, and returns the new leader.
 func (m *Meta) HandOverMDS(ctx context.Context, to backend.ServerID) (backend.ServerID, error) {
 	reply, err := askMembers(ctx, m, pb.MembersClient.HandOver, &pb.HandOverRequest{To: uint32(to)})
 	return backend.ServerID(reply.GetLeader()), err
 }
 
-// RemoveMDS takes an MDS out of the cluster, for good. backend.ErrNotFound; backend.ErrBusy where
-// no majority would be left.
+// RemoveMDS takes an MDS out of the cluster for good. It fails with backend.ErrNotFound, or with backend.ErrBusy if no
+// majority would be left.
 func (m *Meta) RemoveMDS(ctx context.Context, id backend.ServerID) error {
 	_, err := askMembers(ctx, m, pb.MembersClient.RemoveMember, &pb.RemoveMemberRequest{Id: uint32(id)})
 	return err

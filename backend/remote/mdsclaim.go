@@ -12,12 +12,13 @@ import (
 
 // mdsClaims notices a partial partition, in which the leading MDS serves its followers, but not this client.
 type mdsClaims struct {
-	// allowed is set once the client opens volumes. Others shall not take the leader from those that do.
+	// allowed is set once the client opens a volume. Other clients must not move the leadership away from those that
+	// serve volumes.
 	allowed atomic.Bool
 
 	mu sync.Mutex // guards the fields below
-	// term is that of the leader which followers have named from since on, without any call being answered. It is 0
-	// after an answer.
+	// term is the term of the leader that followers keep naming although it answers no call, and since is when that
+	// began. term is 0 after an answer.
 	term  uint64
 	since time.Time
 }
@@ -39,9 +40,10 @@ func (c *mdsClaims) due(term uint64, after time.Duration) bool {
 	return due && c.allowed.Load()
 }
 
-// leaderNamed hears that a follower has named the leader, in answer to a call or to the question who leads. When that has
-// been of no use for long, and the leader does not even say who it is, leaderNamed asks in the background for a takeover.
-// It asks all followers, because the partition may also keep some of them from the leader.
+// leaderNamed notes that a follower has named the leader, in answer to a call or to Who. If followers have named it for
+// a long time without any call being answered, and the leader does not answer Who either, leaderNamed asks for a
+// takeover in the background. It asks all followers, because the partition may also cut some of them off from the
+// leader.
 func (m *Meta) leaderNamed(address string, term uint64) {
 	m.mds.mu.Lock()
 	defer m.mds.mu.Unlock()

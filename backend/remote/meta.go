@@ -23,29 +23,28 @@ const (
 	// maxMetaAnswer bounds what the MDS may make a client allocate: its largest
 	// pages stay below half of it.
 	maxMetaAnswer = 16 << 20
-	// metaRetryFor bounds how long a call is repeated, even if its caller waits longer: the
-	// MDS keeps request ids for 15 minutes.
+	// metaRetryFor bounds how long a call is repeated, even if its caller waits longer. The MDS remembers request ids
+	// for only 15 minutes, and would execute a later repetition again.
 	metaRetryFor = 10 * time.Minute
-	// maxHops is how often a call follows an MDS that names another one before it pauses.
+	// maxHops is how many redirections to another MDS a call follows before it pauses.
 	maxHops = 4
-	// staleWait is how long a caller waits for a new answer before it gets an old one: IO
-	// must go on while the MDS is away.
+	// staleWait is how long a caller waits for a fresh answer before it gets the cached one, so that IO goes on while
+	// the MDS is away.
 	staleWait = time.Second
 )
 
-// metaBackoff is between two rounds of all addresses. It is short at first: a new leader takes some 30 ms.
+// metaBackoff is the pause after all addresses have been tried. It is short at first, because an election takes only
+// about 30 ms.
 var metaBackoff = timing.Backoff{First: 5 * time.Millisecond, Last: time.Second}
 
-// MetaOptions of a Meta. The zero value is good.
+// MetaOptions configures a Meta. The zero value has the defaults.
 type MetaOptions struct {
-	// CallTimeout is how long a call is tried whose context has no deadline.
-	// Default 10 s.
+	// CallTimeout is how long a call is retried if its context has no deadline. Default 10 s.
 	CallTimeout time.Duration
 	// AttemptTimeout is how long one MDS may take to answer before the next one is
 	// asked. Default 3 s.
 	AttemptTimeout time.Duration
-	// Fresh is how old an answer of Copyset and Server may be that is given from
-	// memory. Default 1 s.
+	// Fresh is how long the answers of Copyset and Server are served from the cache. Default 1 s.
 	Fresh time.Duration
 	// Dialer makes connections, net.Dialer's by default.
 	Dialer DialFunc
@@ -53,9 +52,9 @@ type MetaOptions struct {
 
 // Meta is a client of the MDS. It implements backend.Meta and backend.Topology.
 //
-// Of several MDS, one leads and serves: the others say which one. It repeats calls until the MDS
-// answers. That is safe: a call that must not happen twice carries a
-// request id. A call without an answer fails with backend.ErrUnreachable, and may have happened.
+// Of several MDS, only the leader serves, and the others redirect to it. Meta repeats a call until an MDS answers. That
+// is safe, because a call that must not happen twice carries a request id. A call without an answer fails with
+// backend.ErrUnreachable, and may have taken effect.
 type Meta struct {
 	opts   MetaOptions
 	mds    mdsConns
@@ -63,7 +62,7 @@ type Meta struct {
 
 	life context.Context // done once Close begins
 	end  context.CancelFunc
-	// background is the goroutine that looks for the leader.
+	// background counts the goroutines that look for the leader and for further MDS.
 	background sync.WaitGroup
 
 	copysets *answers[backend.CopysetID, backend.Copyset]
@@ -153,7 +152,7 @@ func (m *Meta) call(ctx context.Context, do func(context.Context, *grpc.ClientCo
 	defer context.AfterFunc(m.life, cancel)()
 
 	var pause time.Duration
-	var last error // what gRPC could not do, if it was not too slow only
+	var last error // the last failure other than a timeout
 	for tries, hops := 1, 0; ; tries++ {
 		if ctx.Err() != nil {
 			return timing.Late{Err: m.unanswered(ctx, last), Scale: m.mds.likelyScale()}
@@ -187,7 +186,7 @@ func (m *Meta) call(ctx context.Context, do func(context.Context, *grpc.ClientCo
 	}
 }
 
-// leaderElsewhere returns what an MDS that does not lead has answered, nil for anything else.
+// leaderElsewhere returns the redirection in the error of an MDS that does not lead, or nil for any other error.
 func leaderElsewhere(err error) *backend.OtherMDSError {
 	other, _ := errors.AsType[*backend.OtherMDSError](pb.ServiceError(err))
 	return other

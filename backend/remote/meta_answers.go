@@ -18,16 +18,16 @@ func newRequestID() []byte {
 	return id
 }
 
-// answers caches answers of the MDS. An answer that is too old is requested again, by one call for
-// all callers, and still serves while the MDS cannot be reached.
+// answers caches answers of the MDS. An answer that is too old is requested again, with one call for all callers. While
+// the MDS cannot be reached, the old answer is still served.
 type answers[K comparable, V any] struct {
 	life context.Context
 	ask  func(context.Context, K) (V, error)
 
 	asking sync.WaitGroup
 	mu     sync.Mutex
-	ended  bool               // guarded by mu: no new asking
-	known  map[K]answer[V]    // guarded by mu; only what the MDS knows, so bounded
+	ended  bool               // guarded by mu; no new calls are started
+	known  map[K]answer[V]    // guarded by mu; bounded, because only successful answers are cached
 	flying map[K]*question[V] // guarded by mu
 }
 
@@ -47,7 +47,7 @@ func newAnswers[K comparable, V any](life context.Context, ask func(context.Cont
 	return &answers[K, V]{life: life, ask: ask, known: map[K]answer[V]{}, flying: map[K]*question[V]{}}
 }
 
-// wait ends with the last call under way; life is done.
+// wait waits for the calls in progress. life must have ended.
 func (a *answers[K, V]) wait() {
 	a.mu.Lock()
 	a.ended = true
@@ -55,8 +55,7 @@ func (a *answers[K, V]) wait() {
 	a.asking.Wait()
 }
 
-// get returns an answer that is not older than maxAge, or, where the MDS is not to
-// be reached, the last one.
+// get returns an answer that is not older than maxAge or, if the MDS cannot be reached, the last one.
 func (a *answers[K, V]) get(ctx context.Context, key K, maxAge time.Duration) (V, error) {
 	a.mu.Lock()
 	old, have := a.known[key]
@@ -101,7 +100,7 @@ func (a *answers[K, V]) get(ctx context.Context, key K, maxAge time.Duration) (V
 	}
 }
 
-// fly asks and remembers.
+// fly makes the call for q, and caches its answer.
 func (a *answers[K, V]) fly(key K, q *question[V]) {
 	q.value, q.err = a.ask(a.life, key)
 	a.mu.Lock()

@@ -2,7 +2,7 @@ package remote
 
 import "context"
 
-// Check asks the MDS for something small. backend.ErrUnreachable if none answers; see
+// Check makes a cheap call to the MDS, and returns backend.ErrUnreachable if none answers. See
 // backend.WhileMetaAnswers.
 func (m *Meta) Check(ctx context.Context) error {
 	_, err := m.ClusterID(ctx)

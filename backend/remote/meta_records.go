@@ -31,7 +31,8 @@ func (m *Meta) RecordChanges(ctx context.Context, prefix string, mark uint64) (r
 	return d.Records, d.Next.Mark, err
 }
 
-// RecordsSince implements backend.RecordFeed. An MDS without a journal tells only whether anything has changed.
+// RecordsSince implements backend.RecordFeed. An MDS without a journal only reports whether anything has changed, and
+// all records are then listed.
 func (m *Meta) RecordsSince(ctx context.Context, prefix string, cursor backend.RecordCursor) (backend.RecordDelta, error) {
 	d, err := m.listRecords(ctx, prefix, cursor)
 	switch {
@@ -46,8 +47,8 @@ func (m *Meta) RecordsSince(ctx context.Context, prefix string, cursor backend.R
 
 var errJournalLost = errors.New("the pages of a listing are not of one journal")
 
-// listRecords joins the pages of a listing. The cursor is that of the first: what changes while the others are
-// asked for is listed the next time as well.
+// listRecords joins the pages of a listing. It returns the cursor of the first page, so that changes made while the
+// other pages are fetched are listed again next time.
 func (m *Meta) listRecords(ctx context.Context, prefix string, since backend.RecordCursor) (none backend.RecordDelta, _ error) {
 	var d backend.RecordDelta
 	req := &pb.ListRecordsRequest{Prefix: []byte(prefix), Mark: since.Mark, Journal: since.Journal}
@@ -79,7 +80,7 @@ func (m *Meta) listRecords(ctx context.Context, prefix string, since backend.Rec
 		switch {
 		case !page.GetMore() || len(page.GetRecords()) == 0:
 			return d, nil
-		case size > backend.MaxRecordBytes/4*5 || len(d.Records) > backend.MaxRecords/4*5: // some may have come meanwhile
+		case size > backend.MaxRecordBytes/4*5 || len(d.Records) > backend.MaxRecords/4*5: // the margin is for records added during the listing
 			return none, fmt.Errorf("%w: the MDS answered with %d records of %d bytes and has more", backend.ErrIO, len(d.Records), size)
 		}
 		req.After = []byte(last)
@@ -88,7 +89,7 @@ func (m *Meta) listRecords(ctx context.Context, prefix string, since backend.Rec
 
 // PutRecord implements backend.Meta.
 func (m *Meta) PutRecord(ctx context.Context, key string, data []byte, version uint64) (uint64, error) {
-	// Here too: what is far too large would only be cut off on its way.
+	// The MDS checks this too, but a far too large message would fail in gRPC with an unclear error.
 	if len(data) > backend.MaxRecordData {
 		return 0, fmt.Errorf("%w: record %.80q of %d bytes: at most %d", backend.ErrInvalid, key, len(data), backend.MaxRecordData)
 	}

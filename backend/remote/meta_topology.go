@@ -65,42 +65,43 @@ func (m *Meta) Retire(ctx context.Context, id backend.ServerID) error {
 	return err
 }
 
-// Recover says how a copyset without a majority can go on from the replica that is left, and, if that is
-// confirmed, has it done. To repeat it is no error. ErrNotFound; ErrInvalid if it needs no recovery, or no
-// replica is left.
+// Recover returns how a copyset without a majority can go on from its remaining replica, and starts that if confirmed
+// is set. It may be repeated. It fails with ErrNotFound, or with ErrInvalid if the copyset needs no recovery or has no
+// replica left.
 func (m *Meta) Recover(ctx context.Context, id backend.CopysetID, confirmed bool) (backend.Recovery, error) {
 	resp, err := askTopology(ctx, m, pb.TopologyClient.RecoverCopyset, &pb.RecoverCopysetRequest{Copyset: uint32(id), Confirmed: confirmed})
 	return resp.ToBackend(), err
 }
 
-// Forget takes a chunkserver off the list that is gone for good. To repeat it is no error. ErrNotFound;
-// ErrBusy if it is alive, or if replicas still have to move away from it.
+// Forget removes a chunkserver that is gone for good from the list. It may be repeated. It fails with ErrNotFound, or
+// with ErrBusy if the server is alive or replicas still have to move away from it.
 func (m *Meta) Forget(ctx context.Context, id backend.ServerID) error {
 	_, err := askTopology(ctx, m, pb.TopologyClient.ForgetServer, &pb.ForgetServerRequest{Server: uint32(id)})
 	return err
 }
 
-// Maintain says that a chunkserver will be away for some time, or with 0 that it is back. To repeat it is no
-// error. ErrNotFound; ErrBusy if a copyset would have no majority without it.
+// Maintain announces that a chunkserver will be away for the time d or, if d is 0, that it is back. It may be repeated.
+// It fails with ErrNotFound, or with ErrBusy if a copyset would have no majority without the server.
 func (m *Meta) Maintain(ctx context.Context, id backend.ServerID, d time.Duration) error {
 	_, err := askTopology(ctx, m, pb.TopologyClient.MaintainServer, &pb.MaintainServerRequest{Server: uint32(id), ForNs: int64(d)})
 	return err
 }
 
-// Explain says what is planned for a copyset, and for each chunkserver what speaks for or against it. ErrNotFound.
+// Explain returns the plan for a copyset, and the reasons for or against each chunkserver as its holder. ErrNotFound.
 func (m *Meta) Explain(ctx context.Context, id backend.CopysetID) (backend.Explanation, error) {
 	resp, err := askTopology(ctx, m, pb.TopologyClient.ExplainCopyset, &pb.ExplainCopysetRequest{Copyset: uint32(id)})
 	return resp.ToBackend(), err
 }
 
-// Speed sets how much of the disks copies may take, unless it is "", and returns it.
+// Speed sets how much disk bandwidth the copying of replicas may use, and returns the setting. With "" it changes
+// nothing.
 func (m *Meta) Speed(ctx context.Context, speed backend.Speed) (backend.Speed, error) {
 	resp, err := askTopology(ctx, m, pb.TopologyClient.SetSpeed, &pb.SetSpeedRequest{Speed: string(speed)})
 	return backend.Speed(resp.GetSpeed()), err
 }
 
-// RepairLost returns the chunkservers whose replicas are not made again because too many fell silent at once. If
-// that is confirmed, they are given up.
+// RepairLost returns the chunkservers whose replicas are not being rebuilt, because too many servers fell silent at
+// once. If confirmed is set, the MDS gives these servers up.
 func (m *Meta) RepairLost(ctx context.Context, confirmed bool) ([]backend.ServerID, error) {
 	resp, err := askTopology(ctx, m, pb.TopologyClient.RepairLost, &pb.RepairLostRequest{Confirmed: confirmed})
 	return resp.ToBackend(), err

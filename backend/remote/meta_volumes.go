@@ -12,7 +12,7 @@ import (
 
 var errMetaClosed = fmt.Errorf("connection to the MDS: %w", backend.ErrClosed)
 
-// metaCall is one unary method of the generated client, not yet bound to one.
+// metaCall is a method expression of the generated client, such as pb.MetaClient.GetVolume.
 type metaCall[Req, Resp any] func(pb.MetaClient, context.Context, Req, ...grpc.CallOption) (Resp, error)
 
 // askService calls a method of any service of the leading MDS.
@@ -50,8 +50,8 @@ func (m *Meta) Volume(ctx context.Context, name string) (backend.VolumeInfo, err
 	return converted(ask(ctx, m, pb.MetaClient.GetVolume, &pb.GetVolumeRequest{Name: []byte(name), KnowsClones: true, KnowsMirrors: true}))
 }
 
-// askPages is askVolume for calls that answer with pages of volumes. next changes req so that it
-// asks for the volumes after the last one. Volumes that come or go meanwhile may be left out.
+// askPages is ask for calls that answer with pages of volumes. next changes req so that it asks for the volumes after
+// the last one. Volumes that are created or removed meanwhile may be left out.
 func askPages[Req any](ctx context.Context, m *Meta, method metaCall[Req, *pb.VolumePage], req Req, next func(last *pb.Volume)) (infos []backend.VolumeInfo, err error) {
 	for {
 		page, err := ask(ctx, m, method, req)
@@ -184,7 +184,7 @@ func (m *Meta) AllocateSegment(ctx context.Context, id backend.VolumeID, epoch b
 	return checkedSegment(index)(ask(ctx, m, pb.MetaClient.AllocateSegment, &pb.AllocateSegmentRequest{Volume: uint64(id), Epoch: uint64(epoch), Index: uint32(index)}))
 }
 
-// checkedSegment takes an answer for a segment that was asked for by its index.
+// checkedSegment returns a function that converts the reply for a segment, and checks that it has the index want.
 func checkedSegment(want backend.SegmentIndex) func(*pb.Segment, error) (backend.Segment, error) {
 	return func(resp *pb.Segment, err error) (backend.Segment, error) {
 		s, err := converted(resp, err)

@@ -26,7 +26,7 @@ type MetadataSource struct {
 // MetadataSource returns the MDS that has the newest metadata of those that answer. It needs neither
 // a leader nor a majority. backend.ErrUnreachable.
 func (m *Meta) MetadataSource(ctx context.Context) (*MetadataSource, error) {
-	// This finds the others, too.
+	// This call also makes the client learn the addresses of the other MDS.
 	if _, err := m.MDS(ctx); err != nil {
 		return nil, err
 	}
@@ -49,7 +49,7 @@ func (m *Meta) MetadataSource(ctx context.Context) (*MetadataSource, error) {
 	return newest, nil
 }
 
-// Copy writes the metadata file, which counts only if Copy returns nil.
+// Copy writes the metadata file to w. The output is valid only if Copy returns nil.
 func (s *MetadataSource) Copy(ctx context.Context, w io.Writer) error {
 	_, err := pb.CopyFile(ctx, pb.NewMembersClient(s.conn.conn), s.applied, w)
 	return pb.FromStatus("MDS at "+s.Address, err)

@@ -14,7 +14,7 @@ import (
 type route struct {
 	leader backend.ServerID // 0 for nobody
 	term   uint64
-	// resigned led in this term and has said that it stopped.
+	// resigned is a server that led in this term and has reported that it stepped down, or 0.
 	resigned backend.ServerID
 }
 
@@ -50,7 +50,7 @@ type routes struct {
 	mu       sync.Mutex
 	known    map[backend.CopysetID]route
 	watchers []backend.RouteWatcher
-	// older are copysets whose leader was in a newer term before.
+	// older has the copysets for which noteOlder has logged its error.
 	older map[backend.CopysetID]bool
 	log   *slog.Logger
 	// changed wakes whenever known changes.
@@ -79,16 +79,16 @@ func (r *routes) unwatch(w backend.RouteWatcher) {
 	}
 }
 
-// update notes what a server has said, and passes it on to the watchers, unless it is outdated. They
-// get a leader even if that changes nothing: it may be the answer to a question. They hear only once that there is none, as
-// each of many waiting volumes would otherwise wake all others with each question.
+// update records what a server has reported, and passes it on to the watchers unless it is out of date. They get a
+// known leader even if nothing has changed, because the report may answer their Ask. They get the absence of a leader
+// only once: otherwise every Ask of one waiting volume would wake all others.
 func (r *routes) update(from backend.ServerID, said []pb.Route) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	anyChanged := false
 	for _, n := range said {
 		if n.Term == 0 {
-			continue // it knows nothing
+			continue // the server knows nothing of this copyset
 		}
 		r.noteOlder(from, n)
 		now, fresh := r.known[n.Copyset].update(from, n.Leader, n.Term)
@@ -107,8 +107,9 @@ func (r *routes) update(from backend.ServerID, said []pb.Route) {
 	}
 }
 
-// noteOlder says that a copyset was set back to an older copy of its data. Open volumes wait: what their
-// users have read and written does not go with it. Caller holds mu.
+// noteOlder logs an error, once, if the known leader reports an older term than before. The copyset was then set back
+// to an older copy of its data. Open volumes keep waiting, because that copy does not match what their clients have
+// read and written. The caller holds mu.
 func (r *routes) noteOlder(from backend.ServerID, said pb.Route) {
 	known := r.known[said.Copyset]
 	if said.Leader != from || from != known.leader || said.Term >= known.term || r.older[said.Copyset] {
@@ -127,8 +128,7 @@ func (r *routes) lost(id backend.ServerID) {
 	}
 }
 
-// leader returns what is known of a copyset, and a channel that is closed at the next
-// change of any.
+// leader returns the known route of a copyset, and a channel that is closed when any route changes.
 func (r *routes) leader(id backend.CopysetID) (route, <-chan struct{}) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -10,16 +10,18 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// One goroutine at each end of a stream copies and encrypts all of its data, so a stream carries no more than one core can,
-// which is less than a fast disk reads. A client that has the cores therefore spreads deep reads over side channels: further
-// streams to the same chunkserver, which are opened under such a load and closed when they fall silent. They only add
-// speed. A chunkserver may refuse them, and the end of one costs only the reads that it had in flight. Changes stay on the
-// copyset's own channel, which keeps their order.
+// One goroutine at each end of a stream copies and encrypts all of its data, so a stream is limited to the speed of one
+// core, which is less than a fast disk reads. A client with enough cores therefore spreads deep reads over side
+// channels: further streams to the same chunkserver, which are opened under such a load and closed when they fall
+// silent.
+//
+// Side channels are only an optimization. A chunkserver limits them separately and may refuse them, and the loss of one
+// fails only its reads in flight. Changes stay on the copyset's own channel, which keeps their order.
 
 const (
 	maxSideChannels = 7
-	// A channel is busy with busyOps operations in flight, or with so many that they would be busyBytes at the size of the next
-	// one. With fewer, sharing system calls saves more than another core adds.
+	// A channel counts as busy with busyOps operations in flight, or with busyBytes, estimated from the size of the
+	// next read. Below that, sharing system calls saves more than another core adds.
 	busyOps   = 16
 	busyBytes = 1 << 20
 )
@@ -29,7 +31,7 @@ func sideChannelsFor(cores int) int { return min(max(cores/2-1, 0), maxSideChann
 
 type sideChannel struct {
 	*channel
-	// wanted has a token when a read has come from a busy channel.
+	// wanted has a token when a read has found another channel busy, so that this one should connect.
 	wanted chan struct{}
 }
 
@@ -99,7 +101,7 @@ func (k *link) serveSide(l sideChannel) error {
 	running.Go(func() { l.send(life) })
 	running.Go(func() {
 		defer end()
-		_ = k.receive(l.channel, st) // If the server is lost, its own channels report that.
+		_ = k.receive(l.channel, st) // If the server is lost, its main channels report that.
 	})
 	for range waits.Ticks(life, watchEvery) {
 		if st.silent.Add(1) == giveUpAfter {
@@ -108,7 +110,7 @@ func (k *link) serveSide(l sideChannel) error {
 	}
 	running.Wait()
 	select {
-	case <-l.wanted: // It is from before the stream was open.
+	case <-l.wanted: // Drop a token from before the stream was open.
 	default:
 	}
 	l.down(errLostUnsent)

@@ -13,7 +13,8 @@ type slot struct {
 	op    *backend.Op // nil when it was cancelled
 	frame *[]byte     // until it is sent
 	size  int64       // of the frame, in bytes
-	// turn tells the slot's users apart: the upper half of a request's number.
+	// turn counts the uses of the slot, and is the upper half of a request's number. So the number of an earlier
+	// request does not match.
 	turn uint32
 	used bool
 	sent bool
@@ -25,8 +26,8 @@ type slot struct {
 type slots struct {
 	limit int
 	all   []slot
-	// vacant is the first free slot plus 1, 0 for none; used counts those taken, ops
-	// those of them with an operation.
+	// vacant is the index of the first free slot plus 1, or 0 if there is none. used counts the slots in use, and ops
+	// those whose operation is not cancelled. Invariant: ops <= used <= limit.
 	vacant    int32
 	used, ops int
 }
@@ -69,7 +70,8 @@ func (s *slots) free(request uint64) {
 	s.used--
 }
 
-// find looks an operation up: rare enough for a walk.
+// find returns the request number and the slot of an operation. Only cancellations need that, so a linear search will
+// do.
 func (s *slots) find(op *backend.Op) (uint64, *slot) {
 	for i := range s.all {
 		if e := &s.all[i]; e.used && e.op == op {

@@ -15,8 +15,8 @@ import (
 var _ backend.Snapshots = (*Meta)(nil)
 
 const (
-	// snapshotTimeout is how long snapshots are tried again, and snapshotBackoff the first pause. It
-	// doubles, because each try may make writes wait.
+	// snapshotTimeout is for how long CreateSnapshots retries, and snapshotBackoff is its first pause. The pause
+	// doubles, because each attempt may make writes wait.
 	snapshotTimeout = 30 * time.Second
 	snapshotBackoff = 50 * time.Millisecond
 )
@@ -35,7 +35,7 @@ func (m *Meta) CreateSnapshots(ctx context.Context, names []string) ([]backend.V
 		if err == nil {
 			return pb.VolumeInfos(page.GetVolumes())
 		}
-		// A try that the deadline cuts short would not say why.
+		// Do not begin an attempt that the deadline may cut short: its error would hide the real cause.
 		if !errors.Is(err, backend.ErrUnreachable) || time.Until(deadline) < pause+m.opts.AttemptTimeout {
 			return nil, err
 		}
@@ -68,8 +68,8 @@ func (m *Meta) MarkRollback(ctx context.Context, id backend.VolumeID, epoch back
 	return err
 }
 
-// Versions returns the highest versions that a copyset has heard of, of some volumes or of all.
-// ErrNotSupported if one of its chunkservers does not know snapshots.
+// Versions returns the highest snapshot version that a copyset knows for each of the given volumes, or for all. It
+// returns ErrNotSupported if one of the copyset's chunkservers does not support snapshots.
 func (c *Chunks) Versions(ctx context.Context, copyset backend.CopysetID, volumes []backend.VolumeID) (map[backend.VolumeID]uint32, error) {
 	req := &pb.GetVersionsRequest{Copyset: uint32(copyset), Volumes: each.ID[uint64](volumes)}
 	newest := map[backend.VolumeID]uint32{}

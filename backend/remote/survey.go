@@ -13,7 +13,8 @@ import (
 )
 
 const (
-	// surveyTimeout bounds a survey. Its caller looks ahead, and may never need a copyset that has no leader.
+	// surveyTimeout bounds a survey. It is short, because the caller only looks ahead, and may never need the copyset
+	// that has no leader.
 	surveyTimeout = time.Second
 	// surveysAtOnce bounds the chunkservers that are asked at a time.
 	surveysAtOnce = 32
@@ -44,7 +45,8 @@ func (c *Chunks) Survey(ctx context.Context, q backend.Survey, chunks []backend.
 	return found
 }
 
-// byLeader groups chunks by the server that leads their copysets. A copyset without a known leader is a group.
+// byLeader groups chunks by the server that leads their copysets. Each copyset without a known leader gets a group of
+// its own.
 func (c *Chunks) byLeader(chunks []backend.ChunkRef) (groups [][]backend.ChunkRef) {
 	ofCopyset, ofServer := map[backend.CopysetID]int{}, map[backend.ServerID]int{}
 	for _, ref := range chunks {
@@ -62,7 +64,8 @@ func (c *Chunks) byLeader(chunks []backend.ChunkRef) (groups [][]backend.ChunkRe
 	return groups
 }
 
-// surveyLeader returns what the leader of the first chunk says of the first few chunks, or of all.
+// surveyLeader asks the leader of the first chunk for the extents of the chunks. The result may cover only the first
+// few, and has nil for a chunk without an answer.
 func (c *Chunks) surveyLeader(ctx context.Context, q backend.Survey, chunks []backend.ChunkRef) [][]backend.Extent {
 	first := chunks[0]
 	req := &pb.GetExtentsRequest{Volume: uint64(q.View), Length: first.Size}

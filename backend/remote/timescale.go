@@ -24,7 +24,8 @@ func (m *Meta) TimeScale() int { return int(m.mds.scale.Load()) }
 func (m *Meta) learnScale(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, options ...grpc.CallOption) error {
 	var trailer metadata.MD
 	err := call(ctx, method, req, reply, conn, append(slices.Clip(options), grpc.Trailer(&trailer))...)
-	// Every MDS from version 0.5.0 on names its scale. These two calls precede all work of a chunkserver or with a volume.
+	// Every MDS from version 0.5.0 on names its scale, so one that does not is too old. It is enough to check these two
+	// calls, with which a chunkserver and all work on a volume begin.
 	isFirst := method == pb.Topology_Register_FullMethodName || method == pb.Meta_GetVolume_FullMethodName
 	if err == nil && isFirst && len(trailer.Get(pb.TimeScaleKey)) == 0 {
 		return pb.ToStatus(version.TooOld(backend.ErrNotSupported, "the leading MDS"))
@@ -37,8 +38,8 @@ func (m *Meta) learnScale(ctx context.Context, method string, req, reply any, co
 	return err
 }
 
-// dialAndGuess times a connection, which takes two round trips with TLS, because a command needs more patience for its
-// first answer than the scale of a fast network gives it.
+// dialAndGuess dials an MDS, and guesses the cluster's time scale from how long that takes (two round trips with TLS).
+// On a slow network, a command would otherwise time out before the first answer could name the scale.
 func (m *Meta) dialAndGuess(ctx context.Context, address string) (net.Conn, error) {
 	began := time.Now()
 	conn, err := m.opts.Dialer(ctx, address)

@@ -17,9 +17,9 @@ const (
 	unreachedLooks = 3
 )
 
-// Unreached lists the chunkservers that the MDS hears, but that have given no connection here for some
-// time. It is meant to be called every second. It has them tried again: as others lead their copysets,
-// nobody else may do so.
+// Unreached lists the chunkservers that the MDS hears, but to which this client has had no connection for some time. It
+// should be called every second. It also makes the client redial them: other servers lead their copysets, so nothing
+// else would.
 func (c *Chunks) Unreached(ctx context.Context) (unreached []backend.Stall) {
 	for id, s := range *c.servers.Load() {
 		if since := s.unreachedSince(ctx); !since.IsZero() {
@@ -30,8 +30,8 @@ func (c *Chunks) Unreached(ctx context.Context) (unreached []backend.Stall) {
 	return unreached
 }
 
-// unreachedSince is zero for a server that is reached, that is gone for everybody, or that has not been
-// looked at often enough.
+// unreachedSince returns since when only this client cannot reach the server. It returns zero if the server is
+// connected, is down for the MDS too, or has not been missed unreachedLooks times in a row.
 func (s *server) unreachedSince(ctx context.Context) time.Time {
 	s.mu.Lock()
 	since := s.lostAt

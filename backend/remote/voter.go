@@ -10,9 +10,10 @@ import (
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
-// If the leader confirms a read with its followers, the read takes two round trips in a row. So the leader names a voter
-// in its reply, and the client asks that follower itself, at the same time as it sends its next reads: see backend.Voter.
-// A read whose voter refuses or is late fails, and the leader confirms its repetition.
+// If the leader confirms a read with its followers, the read takes two round trips in a row. So the leader names a
+// voter in its reply, and for its next reads the client asks that follower itself, in parallel with the leader: see
+// backend.Voter. If the voter refuses or is late, the read fails with a temporary error, and the leader confirms the
+// retry itself.
 
 // voterPause is how long a follower is not asked after it has failed as a voter.
 const voterPause = 10 * time.Second
@@ -39,7 +40,7 @@ type confirmedRead struct {
 	sent backend.Voter
 	// unfinished counts which of op and ask are not complete.
 	unfinished atomic.Int32
-	// timeout cancels ask. It is set by the completion of op, before that counts unfinished down.
+	// timeout cancels ask. The completion of op sets it, before it decrements unfinished.
 	timeout *time.Timer
 }
 
@@ -54,7 +55,7 @@ func (c *Chunks) submitConfirmed(op *backend.Op, leader *server) {
 	leader.submit(op)
 }
 
-// askVoter does nothing if the voter is unlikely to answer at once.
+// askVoter sends the confirmation request to the voter, unless that server is paused or not connected.
 func (r *confirmedRead) askVoter(named backend.Voter) {
 	s := r.c.server(named.Server)
 	if s == nil || time.Now().UnixNano() < s.voters.pausedUntil.Load() {
@@ -77,7 +78,7 @@ func (r *confirmedRead) OpDone(op *backend.Op) {
 	if op == r.op && r.unfinished.Load() > 1 {
 		if r.needsVoter() {
 			r.voter.channel(op.Chunk.Copyset).flush()
-			// The question may have left only with this flush, so one round trip is no sign of trouble.
+			// The request may have been sent only by this flush, so allow two round trips.
 			r.timeout = time.AfterFunc(2*timing.Of(r.c.where).RoundTrip(), func() { r.c.Cancel(&r.ask) })
 		} else {
 			r.c.Cancel(&r.ask)
