@@ -19,7 +19,7 @@ func (m *MDS) grant(ctx context.Context, g pb.Grant) []byte {
 	return nil
 }
 
-// checkCaller returns backend.ErrDenied for a chunkserver that speaks in the name of another one.
+// checkCaller returns backend.ErrDenied if the calling chunkserver claims the UUID of another one.
 func checkCaller(ctx context.Context, uuid string) error {
 	if err := backend.CheckChunkserver(pb.Caller(ctx), uuid); err != nil {
 		return fmt.Errorf("%w: %w", backend.ErrDenied, err)
@@ -27,8 +27,8 @@ func checkCaller(ctx context.Context, uuid string) error {
 	return nil
 }
 
-// SpendToken notes that a token was used for the key with this hash. The same key may come again, as an
-// answer may get lost. backend.ErrDenied for another one.
+// SpendToken records that a token was used for the key with this hash. The same key may use the token again, because
+// the answer may have been lost. Any other key gets backend.ErrDenied.
 func (m *MDS) SpendToken(ctx context.Context, id string, key [sha256.Size]byte) error {
 	return m.db.Update(ctx, func(tx store.Txn) error {
 		before, err := store.GetTokenUse(tx, id)

@@ -8,8 +8,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// account is one volume's part of an inventory: what restored metadata say of it, how the copysets differ from that,
-// and what follows from the differences.
+// account is one volume's part of an inventory: what the restored metadata say about the volume, how the copysets
+// differ from that, and what follows from the differences.
 type account struct {
 	id backend.VolumeID
 	// volume is nil if the metadata do not know the volume.
@@ -17,23 +17,25 @@ type account struct {
 	standing  store.Standing
 	snapshots []store.Snapshot
 	spare     store.Spare
-	// oldest has, for each of its copysets, the birth of the oldest segment there.
+	// oldest has, for each copyset of the volume, the store.Birth of its oldest segment there.
 	oldest map[backend.CopysetID]backend.ChunkID
 	// firstChunks has the first chunk of each segment.
 	firstChunks map[backend.SegmentIndex]backend.ChunkRef
 	// births has the store.Birth of each segment.
 	births map[backend.SegmentIndex]backend.ChunkID
 
-	// unplaced chunks exist, but are in no segment. They are sorted by id. A chunk does not know its offset, so any
-	// unallocated segment may be theirs. Chunks go from here to garbage only with a proof that nobody can need them.
+	// unplaced chunks exist on a copyset, but are in no segment. They are sorted by id. A chunk does not know its
+	// offset, so they may belong to any unallocated segment. garbage has the chunks that provably nobody needs: they
+	// are fenced, their volume was deleted, or they are an unfinished copy of a move.
 	unplaced, garbage []backend.ChunkRef
-	// newerSnapshots has the versions that a copyset keeps as snapshots, while the metadata have none that is ready.
+	// newerSnapshots has the versions that a copyset keeps as snapshots, but that are no ready snapshot in the
+	// metadata.
 	newerSnapshots map[uint32]bool
 	// newestVersion is the highest version that a copyset has heard of.
 	newestVersion uint32
 	// fenced lists the segments whose chunks refuse all IO.
 	fenced []backend.SegmentIndex
-	// purged says that a copyset has deleted the volume, and orphaned that the source of this clone is gone.
+	// purged says that a copyset has deleted the volume. orphaned says that the source of this clone was deleted.
 	purged, orphaned bool
 	// shrunk says that the volume was purged, and that only the snapshots of its clones are left.
 	shrunk bool
@@ -60,8 +62,8 @@ func (a *account) name() string {
 	return a.volume.Name
 }
 
-// knownOn returns the ids whose deletion a copyset can tell: the snapshots in which it took part, and the volume, which
-// may have spread there after the backup.
+// knownOn returns the ids whose deletion this copyset can report: the snapshots in which it took part, and the volume
+// itself, which may have got chunks there after the backup.
 func (a *account) knownOn(copyset backend.CopysetID) []backend.VolumeID {
 	ids := []backend.VolumeID{a.id}
 	for _, s := range a.snapshots {
@@ -72,8 +74,9 @@ func (a *account) knownOn(copyset backend.CopysetID) []backend.VolumeID {
 	return ids
 }
 
-// unknownSnapshots returns the ids, up to a version, of the snapshots that may have been finished after the backup. It adds
-// those that were given up under their clones: only their deletion on the copysets shows that the clones were flattened.
+// unknownSnapshots returns the ids, up to a version, of the snapshots that may have been finished after the backup. It
+// adds removed snapshots that still count clones, because only their deletion on the copysets shows that the clones
+// were flattened.
 func (a *account) unknownSnapshots(upTo uint32) (ids []backend.VolumeID) {
 	if a.volume == nil {
 		return nil
@@ -89,8 +92,9 @@ func (a *account) unknownSnapshots(upTo uint32) (ids []backend.VolumeID) {
 	return ids
 }
 
-// conclude applies the set of deleted volumes and snapshots to the account, and adds to that set the snapshots that
-// went with them. It adds to moved those that cannot be read. It must be called for a source before its clones.
+// conclude derives the state of the account from deleted, the set of deleted volumes and snapshots. It adds to deleted
+// the snapshots that went with a deleted volume or source, and to moved the snapshots that cannot be read. It must be
+// called for a source before its clones.
 func (a *account) conclude(deleted, moved map[backend.VolumeID]bool) {
 	a.purged = deleted[a.id]
 	if a.purged {
@@ -117,22 +121,23 @@ func (a *account) conclude(deleted, moved map[backend.VolumeID]bool) {
 	}
 }
 
-// exists says whether the metadata know the volume, and nobody has begun to purge it.
+// exists reports whether the metadata know the volume, and nobody has begun to purge it.
 func (a *account) exists() bool {
 	return a.volume != nil && !a.purged && !a.shrunk && a.volume.State != store.VolumePurging
 }
 
-// isLost says whether data that the volume had at the backup is gone from where the metadata have it, and they cannot
-// tell where it is now.
+// isLost reports whether data that the volume had at the backup is no longer where the metadata have it.
 //
-// A source is deleted only after its clones were flattened or purged. So an orphaned clone is whole if all its chunks
-// are in its segments. Without any segment, nothing shows which of the two has happened.
+// A source is deleted only after its clones were flattened or purged. So an orphaned clone is complete if all its
+// chunks are in its segments. If it has no segment, nothing shows whether it was flattened or purged, and it counts as
+// lost.
 func (a *account) isLost() bool {
 	return a.exists() && (a.standing.Lost || a.stranded || len(a.fenced) > 0 || a.orphaned && (len(a.unplaced) > 0 || len(a.firstChunks) == 0))
 }
 
-// isPartial says whether a segment that the metadata lack may hold data. An owner that has resumed knows all segments,
-// unless it has none: then no copyset has confirmed that it was the last owner.
+// isPartial reports whether a segment that the metadata lack may hold data. An owner that has resumed its open has
+// handed back all segments. That proves nothing if there are no segments, because then no copyset has confirmed that it
+// was the last owner.
 func (a *account) isPartial() bool {
 	if a.standing.Resumed && len(a.firstChunks) > 0 {
 		return false
@@ -140,10 +145,10 @@ func (a *account) isPartial() bool {
 	return a.isLost() || a.exists() && len(a.unplaced) > 0
 }
 
-// isIncomplete says whether some reads of the volume fail.
+// isIncomplete reports whether some reads of the volume fail.
 func (a *account) isIncomplete() bool { return a.isPartial() || a.isLost() || a.exists() && a.orphaned }
 
-// needsOperator says whether accepting the restore would cost this volume something that somebody may need.
+// needsOperator reports whether accepting the restore would destroy or give up data that somebody may need.
 func (a *account) needsOperator() bool {
 	return len(a.unplaced) > 0 || len(a.newerSnapshots) > 0 || a.isLost() && !a.standing.GivenUp
 }

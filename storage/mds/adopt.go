@@ -9,9 +9,11 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// An open that resumes knows its volume better than restored metadata do. They adopt what it says.
+// Volumes may have been created, renamed, flattened or moved since the backup of the metadata. A gateway that resumes
+// its open describes the volume as it is now, and the restored metadata adopt that description. An unknown volume is
+// adopted only if the restore has skipped its id, and only until the restore is accepted.
 
-// isNewerVolume says whether a volume that restored metadata do not know may have been created after their copy.
+// isNewerVolume reports whether a volume that restored metadata do not know may have been created after their backup.
 func isNewerVolume(tx store.Txn, id backend.VolumeID) (bool, error) {
 	r, err := store.GetRestored(tx)
 	return err == nil && r != nil && id > r.VolumesAfter && id <= r.VolumesUpTo, err
@@ -30,7 +32,7 @@ func getOpenVolume(tx store.Txn, id backend.VolumeID, ifNewer error) (*store.Vol
 	return nil, fmt.Errorf("%w: %v is newer than the restored metadata, and no gateway has told them of it yet", ifNewer, id)
 }
 
-// adoptVolume stores a volume that is newer than the copy, as if the copy had it without segments.
+// adoptVolume stores a volume that was created after the backup, without segments.
 func adoptVolume(tx store.Txn, r backend.Resumption) (*store.Volume, error) {
 	if newer, err := isNewerVolume(tx, r.Volume); !newer || r.Opened.ID != r.Volume {
 		return nil, cmp.Or(err, fmt.Errorf("%w: the metadata do not know the volume", backend.ErrStaleEpoch))
@@ -60,7 +62,7 @@ func adoptVolume(tx store.Txn, r backend.Resumption) (*store.Volume, error) {
 	return v, store.PutVolume(tx, v)
 }
 
-// adoptOrigin makes a new record that of a clone, if it was made as one.
+// adoptOrigin sets the origin of an adopted volume, if that was created as a clone.
 func adoptOrigin(tx store.Txn, v *store.Volume, r backend.Resumption) error {
 	if r.Opened.Source == 0 && !r.Opened.Cloned {
 		return nil
@@ -90,7 +92,7 @@ func adoptOrigin(tx store.Txn, v *store.Volume, r backend.Resumption) error {
 	return errors.Join(store.PutVolume(tx, of), store.PutSnapshot(tx, source))
 }
 
-// adoptChanges repeats a flatten, a move and a rename that the copy lacks. The caller stores v.
+// adoptChanges repeats a flatten, a move and a rename that happened after the backup. The caller stores v.
 func adoptChanges(tx store.Txn, v *store.Volume, r backend.Resumption) error {
 	if r.Opened.ID != v.ID {
 		return nil
@@ -116,7 +118,8 @@ func adoptChanges(tx store.Txn, v *store.Volume, r backend.Resumption) error {
 	return linkFirstFree(tx, v, name, v.Name)
 }
 
-// vacate takes a name from the volume that has it only in the copy: that one was renamed or removed since.
+// vacate frees a name by renaming the volume that has it only in the backup. That volume must have been renamed or
+// removed since.
 func vacate(tx store.Txn, name string) error {
 	v, err := findVolume(tx, name)
 	if errors.Is(err, backend.ErrNotFound) {

@@ -16,11 +16,12 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// registry knows who uses the volumes, so that none is removed or rolled back under a client that has no lease.
+// registry tracks the clients of each volume, so that no volume is removed or rolled back under a client that has no
+// lease.
 //
-// Gateways repeat their reports like renewals, and these are kept in memory. A new MDS has heard none of them, and must
-// not take that for "nobody is there". So a gateway that has clients of a volume without owning it also has a record,
-// which stands in for its report during the first lease time of an MDS.
+// Gateways repeat their reports like lease renewals, and the registry keeps them in memory. A new MDS has heard none of
+// them, and must not conclude that there are no clients. So a gateway that has clients of a volume without owning it
+// also has a stored record, which replaces its report during the first lease time of an MDS.
 type registry struct {
 	db    store.Store
 	ttl   time.Duration // 0 for reports that last for ever
@@ -114,7 +115,8 @@ func (g *registry) hear(reports []attach.Report) (swept bool) {
 	return true
 }
 
-// record creates or deletes the records for the volumes and gateways of some reports, as the newest reports demand.
+// record creates or deletes the stored records for the volumes and gateways that reports name, to match the newest
+// report of each.
 func (g *registry) record(ctx context.Context, reports []attach.Report) error {
 	errDiffers := errors.New("a record must change")
 	compare := func(change func(tx store.Txn, key string, next *backend.Record) error) func(store.Txn) error {
@@ -163,7 +165,7 @@ func storedReports(tx store.Txn, volume backend.VolumeID) (all []attach.Report, 
 	return all, err
 }
 
-// list returns the reports that count now.
+// list returns the current reports about a volume, or for 0 about all volumes.
 func (g *registry) list(tx store.Txn, volume backend.VolumeID) (all []attach.Report, err error) {
 	if g.ttl > 0 && !g.expired(g.began) {
 		all, err = storedReports(tx, volume)

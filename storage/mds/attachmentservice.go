@@ -20,7 +20,7 @@ func (s *attachmentService) ReportAttachments(ctx context.Context, r *pb.Attachm
 	return &pb.ReportAttachmentsReply{}, s.mds.ReportAttachments(ctx, each.Map(r.GetReports(), pb.DecodeAttachmentReport))
 }
 
-// ListAttachments answers with a page that ends with the last report of a volume.
+// ListAttachments returns one page. The reports about a volume are never split over two pages.
 func (s *attachmentService) ListAttachments(ctx context.Context, r *pb.ListAttachmentsRequest) (*pb.AttachmentPage, error) {
 	all, err := s.mds.ListAttachments(ctx, backend.VolumeID(r.GetVolume()))
 	all = slices.DeleteFunc(all, func(one attach.Report) bool { return uint64(one.Volume) <= r.GetAfter() })

@@ -10,8 +10,9 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// A snapshot counts its clones. While it has some, removing it only takes its name, and its volume stays in
-// the recycle bin (see shrink.go). A clone stops counting when it is purged, or when it is flat and so are all its snapshots.
+// A snapshot counts its clones. While it has any, removing it only hides it, and its volume stays in the recycle bin
+// (see shrink.go). A clone stops counting when it is purged, or when it is flattened and none of its snapshots needs
+// the source.
 
 // CloneVolume implements backend.Clones.
 func (m *MDS) CloneVolume(ctx context.Context, snapshot backend.VolumeID, name string) (backend.VolumeInfo, error) {
@@ -42,7 +43,7 @@ func (m *MDS) KeptSources(ctx context.Context, volume backend.VolumeID) (kept []
 	return kept, err
 }
 
-// cloneSnapshot clones a snapshot, unless usable refuses its state. Without a pool, the clone is in that of its source.
+// cloneSnapshot clones a snapshot, if usable accepts it. With pool "", the clone is in the pool of its source.
 func (m *MDS) cloneSnapshot(ctx context.Context, snapshot backend.VolumeID, name, pool string, usable func(*store.Snapshot) bool) (backend.VolumeInfo, error) {
 	return m.createClone(ctx, name, func(tx store.Txn, v *store.Volume) error {
 		source, err := retainSource(tx, snapshot, usable)
@@ -80,11 +81,11 @@ func (m *MDS) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup s
 	})
 }
 
-// createClone has describe give a new volume its size, geometry and origin.
+// createClone creates a clone. describe sets its size, geometry and origin.
 func (m *MDS) createClone(ctx context.Context, name string, describe func(store.Txn, *store.Volume) error) (backend.VolumeInfo, error) {
 	name, err := store.CleanName(name)
 	if err == nil {
-		err = m.AwaitWitnesses(ctx) // it may find that ids have to be skipped
+		err = m.AwaitWitnesses(ctx) // the witnesses may show that ids must be skipped
 	}
 	if err != nil {
 		return backend.VolumeInfo{}, err
@@ -100,7 +101,7 @@ func replaceBackupRecord(tx store.Txn, clone backend.VolumeID, next *backend.Rec
 	return setRecord(tx, backend.BackupRecord(clone), next)
 }
 
-// setRecord stores the data of next under a key, whatever is there; nil deletes the record.
+// setRecord stores the data of next under a key, regardless of the present version. nil deletes the record.
 func setRecord(tx store.Txn, key string, next *backend.Record) error {
 	old, err := store.GetRecord(tx, key)
 	if err != nil || old.Version == 0 && next == nil { // restored metadata may lack it
@@ -185,7 +186,7 @@ func (m *MDS) DetachSource(ctx context.Context, id backend.VolumeID, epoch backe
 	return nil
 }
 
-// detach notes that v has all its data, if it is a clone.
+// detach records that v no longer needs its source, if it is a clone.
 func detach(tx store.Txn, v *store.Volume) error {
 	if v.Origin == nil || v.Origin.FlatFrom != 0 {
 		return nil
@@ -230,7 +231,7 @@ func releaseSource(tx store.Txn, clone *store.Volume) error {
 	return errors.Join(store.PutVolume(tx, v), store.PutSnapshot(tx, s))
 }
 
-// sourceReleased has what may have waited for a clone deleted.
+// sourceReleased wakes the reaper and the purger, which may now be able to delete what a clone has needed.
 func (m *MDS) sourceReleased() {
 	m.wakeReaper()
 	m.WakePurger()

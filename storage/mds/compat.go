@@ -9,7 +9,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// date stores an uptime for those of the volumes that are in the recycle bin without one, as version 0.3.0 leaves them.
+// date stores now as the uptime of removal for those of the volumes that have none, because version 0.3.0 has removed
+// them.
 func (m *MDS) date(ctx context.Context, ids []backend.VolumeID, now time.Duration) error {
 	return m.db.Update(ctx, func(tx store.Txn) error {
 		for _, id := range ids {

@@ -11,10 +11,16 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// The copy of a segment gets one snapshot after the other. Its record says which one it has and which one it is getting, and
-// keeps both from being removed. That is the whole checkpoint of a move, so any gateway can go on with it.
+// A move fills a copy of each segment from snapshots, oldest first. The MDS first makes a transient snapshot, which
+// users do not see. For each snapshot, the copysets of the copy adopt its version, and a gateway then writes the
+// changed blocks into that layer. Snapshots cannot change, so such a write is correct however late it arrives, and
+// needs no epoch.
+//
+// The record of a copy names the snapshot that it has and the one that it is getting, and keeps both from being
+// removed. That is the whole checkpoint of a move: any gateway can continue it, and a crash costs one snapshot of one
+// segment.
 
-// advance implements moves.Planner.
+// advance serves AdvanceCopy of backend.MovePlanner.
 func (m *mover) advance(ctx context.Context, a backend.MoveAdvance) (step backend.MoveStep, err error) {
 	if err := m.clearSpare(ctx, a.Volume); err != nil {
 		return step, err
@@ -50,7 +56,7 @@ func (m *mover) advance(ctx context.Context, a backend.MoveAdvance) (step backen
 	return step, err
 }
 
-// plan stores the next step of a copy. rests says that it has all that Advance.Bulk asks for.
+// plan stores the next step of a copy. rests says that the copy already has all that a.Bulk asks for.
 func (m *mover) plan(tx store.Txn, v *store.Volume, a backend.MoveAdvance) (step backend.MoveStep, rests bool, err error) {
 	from, c, err := m.copyOf(tx, v, store.SegmentID{Volume: v.ID, Index: a.Index})
 	if err != nil {
@@ -100,8 +106,9 @@ func (m *mover) copyOf(tx store.Txn, v *store.Volume, at store.SegmentID) (from 
 	return from, c, err
 }
 
-// adopt tells the copysets of a copy of a snapshot. Each takes it only if it has heard of no removal since the MDS has last
-// seen the snapshot of the step, so a late call brings no removed snapshot back.
+// adopt announces a snapshot to the copysets of a copy. A late call must not bring a removed snapshot back. So adopt
+// fetches each copyset's serial number, checks that the step's snapshot still exists, and sends the number back. The
+// copyset accepts only if it has heard of no removal in between.
 func (m *mover) adopt(ctx context.Context, snapshot backend.VolumeID, step backend.MoveStep) error {
 	volume, _ := snapshot.Split()
 	return eachCopyset(step.To.Chunks, func(copyset backend.CopysetID, _ []backend.ChunkID) error {
@@ -121,7 +128,8 @@ func (m *mover) adopt(ctx context.Context, snapshot backend.VolumeID, step backe
 	})
 }
 
-// tellRemovals tells the copysets of some chunks which snapshots of a volume are left. The reaper tells only those of its segments.
+// tellRemovals tells the copysets of some chunks which snapshots of a volume are left. The reaper does not reach them,
+// because it tells only the copysets of the volume's segments.
 func (m *mover) tellRemovals(ctx context.Context, id backend.VolumeID, chunks []backend.ChunkRef) error {
 	step, err := store.Read(ctx, m.db, func(tx store.Txn) (step backend.SnapshotStep, _ error) {
 		v, err := store.GetVolume(tx, id)
@@ -149,8 +157,8 @@ func (m *mover) tellRemovals(ctx context.Context, id backend.VolumeID, chunks []
 	return eachCopyset(chunks, func(copyset backend.CopysetID, _ []backend.ChunkID) error { return m.fences.Step(ctx, copyset, step) })
 }
 
-// useCopy says whether a copy may become its segment. A refusal spends the ticket, since a repetition of the call may come
-// after the owner has gone on with the old chunks.
+// useCopy reports whether a segment may switch to its copy. A refusal invalidates the ticket, because a repetition of
+// the call may arrive after the owner has continued to write to the old chunks.
 func (m *mover) useCopy(tx store.Txn, v *store.Volume, to backend.Segment, ticket uint64) (bool, error) {
 	c, err := store.GetCopy(tx, store.SegmentID{Volume: v.ID, Index: to.Index})
 	if err != nil || c.Ticket != ticket || !slices.Equal(c.Chunks, to.Chunks) {
@@ -164,7 +172,7 @@ func (m *mover) useCopy(tx store.Txn, v *store.Volume, to backend.Segment, ticke
 	return false, store.PutCopy(tx, &c)
 }
 
-// discardCopies gives up the copies of a volume, unless allowed returns an error. It needs no chunkserver.
+// discardCopies turns the copies of a volume into waste, unless allowed returns an error. It needs no chunkserver.
 func (m *mover) discardCopies(ctx context.Context, id backend.VolumeID, allowed func(*store.Volume) error) error {
 	defer waits.Wake(m.wasted)
 	next := func(tx store.Txn) ([]store.Copy, error) { return store.CopiesOf(tx, id, deleteBatch) }
@@ -189,7 +197,7 @@ func (m *mover) discardCopies(ctx context.Context, id backend.VolumeID, allowed 
 	}
 }
 
-// dropTransients removes the snapshots that a move has made, and no copy has begun with.
+// dropTransients removes the snapshots that a move has made. Those that a copy pins stay hidden.
 func dropTransients(tx store.Txn, id backend.VolumeID) error {
 	all, err := store.SnapshotsOf(tx, id)
 	for _, s := range all {

@@ -17,9 +17,9 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// On a cluster, snapshots are made in two rounds over the copysets of their volumes. A copyset takes the
-// second step only if the volume has not changed there since the first. So all of them keep what they had
-// between the rounds, which is one moment.
+// A snapshot on a cluster must show one moment, although its volume is spread over many copysets. So it is made in two
+// rounds over these copysets, which together are a cut. A copyset takes the second step only if the volume has not
+// changed there since the first. All of them thus keep what they had between the rounds.
 
 // SnapshotKeeper is what snapshots need of the chunkservers: see remote.Chunks.
 type SnapshotKeeper interface {
@@ -34,10 +34,10 @@ const (
 	maxGroup = 256
 )
 
-// cut is one try to make snapshots.
+// cut is one attempt to make snapshots of several volumes at one moment.
 type cut struct {
 	names []string
-	// request is the same for all tries, "" if there is only one.
+	// request is the request id in hex, which all attempts share. It is "" if the call is not repeated.
 	request string
 	// transient says that a move makes the snapshots for itself.
 	transient bool
@@ -53,7 +53,7 @@ func (m *MDS) CutSnapshots(ctx context.Context, names []string) ([]backend.Volum
 	return m.tryCut(ctx, &cut{names: names})
 }
 
-// cutTransient implements moves.Planner.
+// cutTransient serves CutTransient of backend.MovePlanner.
 func (m *MDS) cutTransient(ctx context.Context, id backend.VolumeID) error {
 	v, err := store.Read(ctx, m.db, func(tx store.Txn) (*store.Volume, error) { return store.GetVolume(tx, id) })
 	if err == nil {
@@ -79,7 +79,8 @@ func (m *MDS) tryCut(ctx context.Context, c *cut) ([]backend.VolumeInfo, error) 
 		return c.snapshots, nil
 	}
 	err := m.runCut(ctx, c)
-	if errors.Is(err, backend.ErrClosed) { // it may also name a copyset's error, which would hide that the next MDS can help
+	if errors.Is(err, backend.ErrClosed) {
+		// Keep only ErrClosed: a copyset's error would hide that the next MDS can help.
 		err = fmt.Errorf("%w: no snapshot was made: %v", backend.ErrClosed, err)
 	} else if errors.Is(err, backend.ErrConflict) || errors.Is(err, context.DeadlineExceeded) {
 		err = fmt.Errorf("%w: no snapshot was made: try again, and see `cluster status`: %v", backend.ErrUnreachable, err)
@@ -122,8 +123,8 @@ func (c *cut) lookUp(tx store.Txn) error {
 	return nil
 }
 
-// takeTurn reserves a volume for a cut. A move and a user wait for each other. Two tries of users do not, since they may be
-// for the same request.
+// takeTurn reserves a volume for a cut. The cuts of a move and of a user wait for each other. A user's cut does not
+// wait for another user's, because both may be attempts for the same request; takeTurn then returns false.
 func (m *MDS) takeTurn(ctx context.Context, id backend.VolumeID, c *cut) (taken bool) {
 	_ = waits.PollFor(ctx, func() bool {
 		other, busy := m.cutting.LoadOrStore(id, c)
@@ -158,7 +159,8 @@ func (m *MDS) runCut(ctx context.Context, c *cut) (err error) {
 			return err
 		}
 		if c.transient && kind == backend.StepPrepare && len(c.copysets[c.volumes[0]]) > 0 {
-			// The version is spent on the copysets, so no user's snapshot can get it after a restore.
+			// The copysets have now used up the version, so after a restore no user's snapshot can get it and be
+			// mistaken for a transient one.
 			if err := m.mover.fence(rounds, []backend.ChunkRef{transientMark(c.snapshots[0].ID, c.copysets[c.volumes[0]][0])}); err != nil {
 				return err
 			}
@@ -188,8 +190,8 @@ func (m *MDS) copysetsOf(ctx context.Context, volumes []backend.VolumeID) (map[b
 	return of, nil
 }
 
-// usedVersions returns the highest versions that copysets have heard of, of some volumes or of all. They are
-// above those of the metadata if these were restored.
+// usedVersions returns the highest version that the copysets know of each of some volumes, or of all. After a restore,
+// these may be above the versions in the metadata.
 func (m *MDS) usedVersions(ctx context.Context, copysets []backend.CopysetID, volumes []backend.VolumeID) (map[backend.VolumeID]uint32, error) {
 	var mu sync.Mutex
 	used := make(map[backend.VolumeID]uint32)
@@ -250,7 +252,8 @@ func (c *cut) steps(kind backend.StepKind) (steps []backend.SnapshotStep) {
 	return steps
 }
 
-// sendSteps sends each step to the copysets of its volume, also if some fail: writes may wait for it.
+// sendSteps sends each step to all copysets of its volume. It continues if some fail, because the others may be holding
+// writes until they get the step.
 func (m *MDS) sendSteps(ctx context.Context, steps []backend.SnapshotStep, to map[backend.VolumeID][]backend.CopysetID) error {
 	var calls errgroup.Group
 	calls.SetLimit(stepsAtOnce)
@@ -262,8 +265,8 @@ func (m *MDS) sendSteps(ctx context.Context, steps []backend.SnapshotStep, to ma
 	return calls.Wait()
 }
 
-// finishCut makes the snapshots visible. They have the segments that there are now, unless one of them is on
-// a copyset that has not taken part.
+// finishCut makes the snapshots visible. They include all segments that exist now. It fails if one of these is on a
+// copyset that has not taken part in the cut.
 func (m *MDS) finishCut(ctx context.Context, c *cut) error {
 	last, err := m.LastChunkID(ctx)
 	if err != nil {

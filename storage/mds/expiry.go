@@ -11,15 +11,15 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// The recycle bin does not go by the time of day, because a clock that is ahead for a second would empty it. It goes
-// by the uptime: the time for which any MDS has served these metadata, by the monotonic clock. An MDS goes on from
-// the stored uptime. What its predecessor had not stored yet is lost, so a volume may be kept longer, but never less.
+// The recycle bin does not use the time of day, because a clock that is ahead for a second would empty it. It uses the
+// uptime: the time for which any MDS has served these metadata, by the monotonic clock. An MDS continues from the
+// stored uptime. What its predecessor had not stored yet is lost, so a volume may be kept longer, but never less.
 
 const (
 	// The uptime is stored after firstNote, and then at growing intervals of at most lastNote. So it advances even if
 	// the MDS restarts often, and it is stored only while the recycle bin has volumes.
 	firstNote, lastNote = time.Minute, 10 * time.Minute
-	// datedAtOnce volumes of an older release get their uptime in one transaction.
+	// datedAtOnce is how many volumes that an older release has removed get their uptime in one transaction.
 	datedAtOnce = 1000
 )
 
@@ -53,7 +53,8 @@ type removal struct {
 	at time.Duration
 }
 
-// removals lists those that are not held, the oldest first. The time of a volume that an older release has removed begins now.
+// removals lists the recoverable volumes that are not held, the oldest first. A volume that an older release has
+// removed counts as removed now.
 func (m *MDS) removals(ctx context.Context) (all []removal, err error) {
 	var undated []backend.VolumeID
 	now := m.uptime.now()
@@ -88,8 +89,8 @@ func (m *MDS) removals(ctx context.Context) (all []removal, err error) {
 	return all, nil
 }
 
-// expiredBy lets volumes be purged that were removed at or before an uptime. backend.ErrBusy
-// for others: a volume may have been recovered and removed again since it was listed.
+// expiredBy returns a check for markPurging that accepts the volumes removed at or before an uptime. It returns
+// backend.ErrBusy for others, because a volume may have been recovered and removed again since it was listed.
 func expiredBy(cutoff time.Duration) func(store.Txn, *store.Volume) error {
 	return func(tx store.Txn, v *store.Volume) error {
 		if s, err := store.GetStanding(tx, v.ID); err != nil || s.Held && v.State != store.VolumePurging {
@@ -106,7 +107,7 @@ func expiredBy(cutoff time.Duration) func(store.Txn, *store.Volume) error {
 // interrupted returns the volumes whose purge has begun, and can go on.
 func (p *Purger) interrupted(ctx context.Context) (ids []backend.VolumeID, err error) {
 	err = p.mds.db.purging.review(ctx, p.mds.db, func(_ store.Txn, v *store.Volume) (bool, error) {
-		// The end of a clone lists a volume again.
+		// A volume with clones is due again when their number has changed.
 		due := v.State == store.VolumePurging && (v.Clones == 0 || v.Clones != p.shrunk[v.ID].clones)
 		if due {
 			ids = append(ids, v.ID)

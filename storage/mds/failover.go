@@ -15,19 +15,19 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// This file is the failure detector for the owners of multipath volumes, so that a standby gateway need not wait out
-// the lease. It may be wrong without harm to the data, because a takeover fences the former owner.
+// This file is the failure detector for the owners of multipath volumes, so that a standby gateway need not wait for
+// the lease to expire. A wrong verdict does not harm the data, because a takeover fences the former owner.
 //
 // A pause of the MDS or of the whole network must not look like the failure of one gateway. So only time in which the
-// MDS has been hearing from a standby counts against the owner, and a broken connection counts only if that of the
-// standby has lasted.
+// MDS has been hearing from a standby counts against the owner, and the owner's broken connection counts only if the
+// standby's connection has survived.
 
 const (
 	// forgetOwnerAfter bounds the memory for opens that have ended.
 	forgetOwnerAfter = time.Minute
 )
 
-// ownerWatch knows how the owners of multipath volumes were last heard.
+// ownerWatch records when and on which connection the owners of multipath volumes last renewed their leases.
 type ownerWatch struct {
 	times timing.Gateway
 
@@ -40,7 +40,8 @@ type heardOwner struct {
 	// on is nil if the owner was not heard on a connection.
 	on *connection
 	at time.Time
-	// silent and broken are the times without a heartbeat and without the connection, counted while standbys ask.
+	// silent is the time without a renewal, and broken the time since the connection has ended. Both count only the
+	// time during which standbys ask, which asked measures.
 	silent, broken time.Duration
 	asked          timing.Awake
 }
@@ -77,7 +78,7 @@ func (w *ownerWatch) beginLocked(key openKey, on *connection) {
 	w.opens[key].asked.Tick(now, 0)
 }
 
-// judge answers a standby, which asks on a connection.
+// judge returns the presence of an open's owner, for a standby that asks on the connection asker.
 func (w *ownerWatch) judge(key openKey, asker *connection) backend.Presence {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -116,7 +117,7 @@ func (m *MDS) checkFailover(ctx context.Context, v *store.Volume, owner string) 
 	return nil
 }
 
-// connection is that of a client of the MDS.
+// connection records when a client's connection to the MDS began and ended.
 type connection struct {
 	began time.Time
 	ended atomic.Pointer[time.Time]

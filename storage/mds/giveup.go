@@ -10,7 +10,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// What restored metadata cannot account for is destroyed only here, for the volumes that an operator has named.
+// Data that restored metadata cannot account for is destroyed only in this file, and only for volumes that an operator
+// has given up.
 
 // givenUp returns the accounts with kept data that an operator has given up: by naming the volume, or by removing a
 // volume that has lost data. A removal from before the backup does not count, since it may have been undone.
@@ -21,8 +22,9 @@ func (inv *inventory) givenUp(r *store.Restored, named []backend.VolumeID) []*ac
 	})
 }
 
-// endResumption fences whoever had a volume open before the restore and has not resumed: that gateway may have written
-// the chunks that are going to be freed. It also fences a present owner that has segments which are gone.
+// endResumption fences a gateway that had the volume open before the restore and has not resumed, because it may have
+// written the chunks that are about to be freed. It also fences a present owner if some of the volume's segments are
+// gone.
 func (m *MDS) endResumption(ctx context.Context, a *account) error {
 	if len(a.unplaced) == 0 && !a.isLost() {
 		return nil
@@ -63,7 +65,7 @@ func (m *MDS) giveUp(ctx context.Context, a *account) error {
 }
 
 // freeNewer deletes chunks that are in no segment of their volume. It fences them first, so that they do not read as
-// zeros if newer metadata are restored after all. It also fences the volume's opens before an epoch; with epoch 0, the
+// zeros if newer metadata are restored after all. It also fences the volume's opens below epoch. With epoch 0, the
 // whole volume counts as deleted.
 func (m *MDS) freeNewer(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, chunks []backend.ChunkRef) error {
 	if len(chunks) == 0 {

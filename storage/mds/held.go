@@ -39,7 +39,7 @@ func leaveBin(tx store.Txn, v *store.Volume) error {
 	return store.ChangeStanding(tx, v.ID, func(s *store.Standing) { s.Held = false })
 }
 
-// ReleaseHeld lets those of some volumes expire that are held, after their whole time in the recycle bin.
+// ReleaseHeld ends the hold on some volumes. Their time in the recycle bin starts again.
 func (m *MDS) ReleaseHeld(ctx context.Context, ids []backend.VolumeID) error {
 	defer m.WakePurger()
 	for _, id := range ids {

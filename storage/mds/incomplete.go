@@ -16,15 +16,20 @@ import (
 // wrong, so a volume is compared with the copysets before its first open. If they differ, the volume is marked as
 // partial: its gateway then asks the MDS about each unallocated segment, and gets an error. The same comparison runs in
 // the background, so that volumes which nobody opens are reported as problems too.
+//
+// If an operator gives up the newer segments, they become holes again, as they were at the backup. A volume that has
+// lost data stays partial for good, because it never had zeros there. It gets no snapshots and no rollbacks, and so no
+// clones or backups.
 
 const (
 	// watchRestoreEvery is the shortest pause between two inventories in the background, and inventoryTimeout bounds one.
 	watchRestoreEvery = 3 * time.Second
 	inventoryTimeout  = 5 * time.Minute
-	// inventoryRest times as long as an inventory took must pass before the next, so a large cluster is not kept busy.
+	// inventoryRest keeps inventories from occupying a large cluster: one is reused for this many times as long as it
+	// took.
 	inventoryRest = 10
-	// registerWithin is the time that chunkservers which are newer than the backup get to report to a new MDS, before
-	// it judges volumes without them.
+	// registerWithin is how long a new MDS waits for chunkservers that are newer than the backup, before it takes an
+	// inventory without them.
 	registerWithin = 3 * time.Second
 )
 
@@ -60,7 +65,8 @@ func (m *MDS) sharedInventory(ctx context.Context, r *store.Restored) (*inventor
 	return inv, err
 }
 
-// inTurn runs work that takes an inventory and acts on it, so that no older findings are stored after newer ones.
+// inTurn runs work under inventoryTurn. work takes an inventory and acts on it, so older findings are never stored
+// after newer ones.
 func (m *MDS) inTurn(ctx context.Context, work func() error) error {
 	if !m.inventoryTurn.Acquire(ctx) {
 		return ctx.Err()
@@ -84,7 +90,8 @@ func (m *MDS) watchRestore() {
 	}
 }
 
-// markIncomplete stores which volumes cannot answer all reads. An owner that resumes later takes the marks away.
+// markIncomplete stores which volumes cannot answer all reads. If an owner resumes later, its volume's marks are
+// cleared.
 func (m *MDS) markIncomplete(ctx context.Context, inv *inventory) error {
 	for _, a := range inv.inOrder() {
 		if a.volume == nil || a.isIncomplete() != a.standing.IncompleteSince.IsZero() && (a.volume.Partial || !a.isPartial()) {
@@ -160,7 +167,9 @@ func (m *MDS) admitRestored(tx store.Txn, v *store.Volume, inv *inventory) error
 		return fmt.Errorf("%w: it was purged after the backup of the metadata: `curve-nbd mds accept-restore --yes` takes it off the list", backend.ErrNotFound)
 	case !a.isPartial():
 		return nil
-	case r.BackupAt == 0: // Who restores a backup has chosen to go on with what it knows. Nobody has chosen an old copy.
+	case r.BackupAt == 0:
+		// An operator who restores a backup has chosen to continue with it. Here the MDS has found itself on an old
+		// copy that nobody has chosen, so the open is refused.
 		return errPartial
 	case a.stranded: // The owner of its source may still hand the segments back.
 		return errPartial
@@ -171,8 +180,8 @@ func (m *MDS) admitRestored(tx store.Txn, v *store.Volume, inv *inventory) error
 	return m.noteIncomplete(tx, v.ID, true)
 }
 
-// markLost takes from a volume the segments and the source that are gone, and makes it partial for good. Reads of those
-// parts then fail with one clear error, and the rest can be copied out. The caller stores v.
+// markLost removes from a volume the segments and the source that are gone, and makes it partial for good. Reads of
+// those parts then fail with one clear error, and the rest can be copied out. The caller stores v.
 func (m *MDS) markLost(tx store.Txn, v *store.Volume, a *account) error {
 	for _, index := range a.fenced {
 		at := store.SegmentID{Volume: v.ID, Index: index}

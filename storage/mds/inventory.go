@@ -20,8 +20,11 @@ import (
 // fence a chunk before it deletes it.
 //
 // An inventory needs an answer from every copyset: a missing answer must not pass for a missing chunk.
+//
+// It misses a copyset that is newer than the backup while all of its chunkservers are down, or while it has a learner.
+// Nothing is freed there, but the segments on it count as holes.
 type inventory struct {
-	// accounts has one for each volume that the metadata or the copysets know.
+	// accounts has an entry for each volume that the metadata or the copysets know.
 	accounts map[backend.VolumeID]*account
 	// deleted has the volumes and snapshots that a copyset has deleted.
 	deleted map[backend.VolumeID]bool
@@ -140,7 +143,8 @@ func (m *MDS) readAccounts(ctx context.Context, inv *inventory, unknown map[back
 	return err
 }
 
-// askForDeletions finds the volumes and snapshots that the copysets have deleted, and the snapshots that only they have.
+// askForDeletions finds the volumes and snapshots that the copysets have deleted, and the snapshots that the copysets
+// have but the metadata lack.
 func (m *MDS) askForDeletions(ctx context.Context, inv *inventory, copysets []backend.CopysetInfo) error {
 	var mu sync.Mutex // guards inv.deleted, and newestVersion and newerSnapshots of all accounts
 	return askCopysets(copysets, func(copyset backend.CopysetID) (err error) {

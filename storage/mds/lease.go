@@ -35,7 +35,7 @@ func (m *MDS) acquire(v *store.Volume, owner string, mode backend.OpenMode) (tak
 		return false, pairing.ErrSecondary
 	}
 	held := v.Lease != nil && !v.Lease.Background
-	// An owner that is not heard from may still serve its clients, so work that can wait gives it longer.
+	// A silent owner may still serve its clients, so background work waits longer for it.
 	if held && background && (m.renewals.alive(v) || v.Lease.Owner() != owner && m.renewals.heardLately(v)) {
 		return false, openBy(v, backend.ErrBusy)
 	}
@@ -56,12 +56,13 @@ func (m *MDS) acquire(v *store.Volume, owner string, mode backend.OpenMode) (tak
 	return taken, nil
 }
 
-// openBy adds to err who has the volume open.
+// openBy adds the name of the volume's owner to err.
 func openBy(v *store.Volume, err error) error {
 	return fmt.Errorf("%w: open by %q: close it there first", err, v.Lease.Owner())
 }
 
-// endLease takes the lease from an opener that is not alive. ErrBusy if the volume or one of its snapshots is in use.
+// endLease ends the lease of an owner that is not alive. It returns ErrBusy if the volume or one of its snapshots is in
+// use.
 func (m *MDS) endLease(tx store.Txn, v *store.Volume) error {
 	if err := cmp.Or(checkUncopied(tx, v), m.checkUnread(v.ID), m.checkUnused(tx, v, "")); err != nil {
 		return err
@@ -81,8 +82,8 @@ func checkUncopied(tx store.Txn, v *store.Volume) error {
 	return err
 }
 
-// checkUnused returns ErrBusy, and names the clients, while any gateway but the caller has the lease of a volume, or a
-// client without a lease guards it.
+// checkUnused returns ErrBusy, with the names of the clients, while a gateway other than caller has a live lease of the
+// volume, or while a client without a lease guards it.
 func (m *MDS) checkUnused(tx store.Txn, v *store.Volume, caller string) error {
 	reports, err := m.attached.list(tx, v.ID)
 	if err != nil || v.Lease == nil || v.Lease.Owner() == caller || !m.renewals.alive(v) {
@@ -94,7 +95,7 @@ func (m *MDS) checkUnused(tx store.Txn, v *store.Volume, caller string) error {
 	return openBy(v, backend.ErrBusy)
 }
 
-// checkEpoch reports, as ErrStaleEpoch, that v is not open under epoch.
+// checkEpoch returns an error unless v is open under epoch. It is ErrStaleEpoch if that open has ended.
 func checkEpoch(v *store.Volume, epoch backend.Epoch) error {
 	switch {
 	case v.Resumable(epoch):
@@ -124,7 +125,7 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 	if err := store.CheckOwner(owner); err != nil {
 		return backend.Lease{}, fmt.Errorf("open volume %q: %w", name, err)
 	}
-	if err := m.AwaitWitnesses(ctx); err != nil { // it may find that epochs and sessions have to be skipped
+	if err := m.AwaitWitnesses(ctx); err != nil { // the witnesses may show that epochs and sessions must be skipped
 		return backend.Lease{}, err
 	}
 	inv, err := m.inventoryForOpen(ctx, name)
@@ -133,7 +134,7 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 	}
 	var lease backend.Lease
 	var before backend.Epoch
-	var former *store.Lease // It stays nil in the repetition of a request, so a takeover is told once.
+	var former *store.Lease // stays nil when a request is repeated, so a takeover is reported once
 	err = m.updateOnce(ctx, store.OpenRequest, func(tx store.Txn) (store.Request, error) {
 		v, err := findVolume(tx, name)
 		if err != nil {
@@ -166,7 +167,8 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 		if err != nil {
 			return store.Request{}, err
 		}
-		m.renewals.renew(backend.Open{Volume: v.ID, Epoch: v.Epoch}) // or the next transaction would find the lease expired
+		// Renew at once, or the next transaction would find the lease expired.
+		m.renewals.renew(backend.Open{Volume: v.ID, Epoch: v.Epoch})
 		lease = backend.Lease{Volume: v.Info(), Epoch: v.Epoch, Mode: mode, Session: backend.SessionID(session), Taken: taken, Previous: before}
 		return store.Request{Volume: v.ID, Epoch: lease.Epoch, Session: lease.Session}, store.PutVolume(tx, v)
 	}, func(tx store.Txn, done store.Request) error {
@@ -187,19 +189,20 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 	}
 	m.renewals.end(lease.Volume.ID, before)
 	m.renewals.renew(backend.Open{Volume: lease.Volume.ID, Epoch: lease.Epoch})
-	// Background work only borrows a volume, so to open that volume is an ordinary open.
+	// Background work only borrows a volume, so taking the volume from it is no takeover.
 	if m.takenOver != nil && former != nil && !former.Background && former.Owner() != owner {
 		m.takenOver(lease.Volume.Name, former.Owner(), owner)
 	}
-	// The last owner may have died in the middle of a move. Its readers must lose the old chunks before this one writes.
+	// The last owner may have died in the middle of a move. The old chunks must be fenced against readers before this
+	// owner writes to the new ones.
 	if err := m.mover.fenceReplaced(ctx, lease.Volume.ID); err != nil {
 		return backend.Lease{}, fmt.Errorf("open volume %q: %w", name, err)
 	}
 	return lease, nil
 }
 
-// CloseVolume implements backend.Meta. To close a volume again that was not opened since is
-// no error: the first answer may have been lost.
+// CloseVolume implements backend.Meta. Closing a volume again is no error unless it was opened since, because the first
+// answer may have been lost.
 func (m *MDS) CloseVolume(ctx context.Context, id backend.VolumeID, epoch backend.Epoch) error {
 	if m.servesSnapshot(id) {
 		m.renewals.closed.see(openKey{id, epoch})
@@ -305,10 +308,11 @@ func (m *MDS) Renew(ctx context.Context, opens []backend.Open) (updates []backen
 	return updates, err
 }
 
-// updateFor says what has become of an open. Its mark is a hash of the stored volume: while that
-// stays the same, nothing has changed for an opener, and the volume need not be decoded.
-// Whether an opener is alive is not stored, so for opens that follow, the lowest bit says
-// whether the volume is free, and two others vary with the presence of its owner. The mark of a deleted volume is 1.
+// updateFor returns the state of an open, with a mark that changes whenever that state does. The mark is a hash of the
+// stored volume, so an unchanged volume need not be decoded. The mark of a deleted volume is 1.
+//
+// Whether the owner is alive is not stored. So for an open that follows the volume, the lowest bit of the mark says
+// whether the volume is free, and two other bits vary with the presence of the owner.
 func (m *MDS) updateFor(ctx context.Context, tx store.Txn, o backend.Open) (backend.VolumeUpdate, error) {
 	if m.servesSnapshot(o.Volume) {
 		return updateForSnapshot(tx, o)
@@ -323,7 +327,7 @@ func (m *MDS) updateFor(ctx context.Context, tx store.Txn, o backend.Open) (back
 	}
 	n.Mark = hash&^1 | 2
 	if n.Mark == o.Mark && !o.Follows {
-		n.Lost = false // or its opener knows
+		n.Lost = false // if it is lost, an earlier answer has said so
 		return n, nil
 	}
 	v, err := store.GetVolume(tx, o.Volume)

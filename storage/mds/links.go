@@ -11,7 +11,7 @@ import (
 
 // On one machine, a rollback is a link in the record of its volume. The chunk store gets the links with the Versions.
 
-// AddLink is the part of backend.Linker that the metadata have.
+// AddLink does the metadata's part of backend.Linker.
 func (m *MDS) AddLink(ctx context.Context, to backend.VolumeID, epoch backend.Epoch) error {
 	id, version := to.Split()
 	defer m.wakeReaper()
@@ -28,7 +28,7 @@ func (m *MDS) AddLink(ctx context.Context, to backend.VolumeID, epoch backend.Ep
 	})
 }
 
-// addLink gives a volume a new version that lies on an older one, or on nothing for 0. The caller stores v.
+// addLink gives a volume a new version that is based on the version to, or is empty for 0. The caller stores v.
 func addLink(tx store.Txn, v *store.Volume, to uint32) error {
 	if v.Version >= backend.MaxVersion {
 		return fmt.Errorf("%w: a volume gets at most %d snapshots and rollbacks in its life: go on with a `volume copy`", backend.ErrInvalid, backend.MaxVersion-1)
@@ -47,7 +47,7 @@ func (m *MDS) ForgetLinks(ctx context.Context, id backend.VolumeID, idle []backe
 }
 
 func (m *MDS) changeLinks(ctx context.Context, id backend.VolumeID, change func(store.Txn, *store.Volume) error) error {
-	defer m.db.reversioned.add(id) // also after an error, since the change may count all the same
+	defer m.db.reversioned.add(id) // also after an error, because the change may have been committed
 	return m.db.Update(ctx, func(tx store.Txn) error {
 		v, err := store.GetVolume(tx, id)
 		if err == nil {

@@ -7,14 +7,16 @@ import (
 )
 
 // Restored metadata must learn two things about a move from the copysets: which copy has replaced a segment, and which
-// snapshots were only the move's own. Each such fact is stored as the fence of a chunk whose id is never given out.
+// snapshots were transient. Each such fact is stored as a mark, which is the fence of a chunk id that is never
+// allocated.
 
-// switchMark says, in the old pool, that a copy has become the segment and was not given up.
+// switchMark returns the mark, in the old pool, which says that a segment has switched to this copy.
 func switchMark(old, replacement backend.ChunkRef) backend.ChunkRef {
 	return backend.ChunkRef{ID: 1<<60 | replacement.ID, Copyset: old.Copyset}
 }
 
-// transientMark says that no user has asked for a snapshot. An id that is too high gets a mark that says nothing.
+// transientMark returns the mark which says that a move has made a snapshot. A snapshot id that does not fit gets a
+// mark that matches no snapshot.
 func transientMark(snapshot backend.VolumeID, on backend.CopysetID) backend.ChunkRef {
 	if snapshot >= transientBit {
 		snapshot = 0
@@ -24,7 +26,8 @@ func transientMark(snapshot backend.VolumeID, on backend.CopysetID) backend.Chun
 
 const transientBit = 1 << 62
 
-// forgetTransients takes the snapshots of moves out of those that an inventory keeps for the operator.
+// forgetTransients removes the snapshots that moves have made from the newer snapshots of an inventory, so that no
+// operator has to decide about them.
 func (m *mover) forgetTransients(ctx context.Context, inv *inventory, copysets []backend.CopysetInfo) error {
 	var asked []backend.ChunkRef
 	for _, a := range inv.accounts {

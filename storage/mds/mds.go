@@ -29,8 +29,8 @@ type Options struct {
 	// Cluster is for the metadata of a cluster of chunkservers; nil for one machine,
 	// which has a single copyset.
 	Cluster *cluster.Options
-	// Survey asks a chunkserver how it is. With it, an MDS that takes over knows its cluster
-	// before the chunkservers report: see cluster.Cluster.Survey.
+	// Survey asks a chunkserver for its report. With it, an MDS that takes over knows its cluster before the first
+	// heartbeats: see cluster.Cluster.Survey.
 	Survey func(context.Context, backend.ServerID) (backend.Report, error)
 	// Replaced is called if the chunkservers follow another MDS, and this process should end.
 	Replaced func(error)
@@ -45,9 +45,9 @@ type Options struct {
 	Snapshots SnapshotKeeper
 	// Secrets seals the secrets in records.
 	Secrets SecretOptions
-	// StoreID is stored in a new store, and must be that of an old one, so that nobody serves
-	// the metadata of another cluster by mistake. It becomes the id of the cluster, too. If it
-	// is "", any store will do, and a new cluster gets a random id.
+	// StoreID is written into a new store, and must match the id of an existing one, so that nobody serves another
+	// cluster's metadata by mistake. It also becomes the id of the cluster. If it is "", any store is accepted, and a
+	// new cluster gets a random id.
 	StoreID string
 	// Now is time.Now by default.
 	Now func() time.Time
@@ -55,7 +55,9 @@ type Options struct {
 	Log *slog.Logger
 }
 
-// MDS serves the metadata of one cluster. It implements backend.Meta and backend.Topology.
+// MDS serves the metadata of one cluster. It implements backend.Meta and backend.Topology, and is safe for concurrent
+// use. With several MDS, each term of the leader has its own (see Terms). Its fields are constant after New or
+// synchronize themselves, except for recent.
 type MDS struct {
 	*cluster.Cluster // nil on one machine
 
@@ -70,11 +72,11 @@ type MDS struct {
 	sign      pb.SignFunc
 	owners    ownerWatch
 	scale     timing.Scale
-	takenOver func(volume, from, to string) // nil if nobody is told
-	// firstEpoch is below those of this term, and above all that an earlier MDS may have given out after
-	// the last change that this one knows.
+	takenOver func(volume, from, to string) // nil for no callback
+	// firstEpoch is below all epochs of this term. It is above those that an earlier MDS may have issued after the last
+	// change that this one knows.
 	firstEpoch backend.Epoch
-	// resumeBy: see ResumeWithin.
+	// resumeBy is when gateways have had ResumeWithin to resume their opens.
 	resumeBy time.Time
 	// inventoryTurn is held while somebody takes an inventory and acts on it. It guards recent.
 	inventoryTurn waits.Mutex
@@ -84,18 +86,18 @@ type MDS struct {
 	secretWarnings atomic.Pointer[[]string]
 
 	snapshots SnapshotKeeper
-	// cutting has the ids of the volumes of which snapshots are being made.
+	// cutting maps the id of each volume of which a snapshot is being made to its *cut.
 	cutting      sync.Map
-	reaperWanted chan struct{} // holds a token when the reaper shall look for removed snapshots
+	reaperWanted chan struct{} // holds a token when the reaper should look for removed snapshots
 
 	// Close cancels background and waits for running.
 	background context.Context
 	stop       context.CancelFunc
 	running    sync.WaitGroup
-	// began is when this MDS started, by now. uptime is the clock of the recycle bin.
+	// began is when this MDS started, according to the function now. uptime is the clock of the recycle bin.
 	began      time.Time
 	uptime     uptime
-	wakePurger chan struct{} // holds a token when the purger shall look at the recycle bin
+	wakePurger chan struct{} // holds a token when the purger should look at the recycle bin
 	// purgedByCaller has the time of the last PurgeVolume for each volume, until PurgeDone.
 	purgedByCaller sync.Map
 }
@@ -105,8 +107,7 @@ var (
 	_ backend.Topology = (*MDS)(nil)
 )
 
-// New serves what db holds; an empty store becomes an empty cluster. Unless New fails, the
-// MDS owns db from then on.
+// New serves the metadata in db; an empty store becomes an empty cluster. If New succeeds, the MDS owns db.
 func New(db store.Store, opts Options) (*MDS, error) {
 	if opts.Now == nil {
 		opts.Now = time.Now
@@ -132,7 +133,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	}
 	err := db.Update(context.Background(), claim)
 	if errors.Is(err, backend.ErrReadOnly) {
-		err = db.View(context.Background(), claim) // whoever made the store has prepared it
+		err = db.View(context.Background(), claim) // a read-only store was prepared when it was created
 	}
 	if err == nil {
 		m.uptime.stored, err = store.Read(context.Background(), db, store.Uptime)
@@ -169,7 +170,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 		m.running.Go(func() {
 			m.Survey(m.background)
 			err := m.WatchRivals(m.background)
-			// A leader that was deposed unnoticed takes its own successor for a rival.
+			// A leader that was deposed without noticing would mistake its own successor for a rival.
 			if err != nil && opts.Replaced != nil && (m.leased == nil || m.leased.Confirm(m.background) == nil) {
 				opts.Replaced(err)
 			}

@@ -31,7 +31,7 @@ func (s *metaService) CreateVolume(ctx context.Context, r *pb.CreateVolumeReques
 	}))
 }
 
-// reply returns a function that makes a message of what a method of the MDS returned.
+// reply returns a function that converts the result of an MDS method into a message.
 func reply[V, M any](message func(V) *M) func(V, error) (*M, error) {
 	return func(v V, err error) (*M, error) {
 		if err != nil {
@@ -52,7 +52,7 @@ func (s *metaService) GetVolume(ctx context.Context, r *pb.GetVolumeRequest) (*p
 	return s.readable(ctx, v), nil
 }
 
-// readable is a volume with the grant to read it.
+// readable returns the message for a volume, with a grant to read it.
 func (s *metaService) readable(ctx context.Context, v backend.VolumeInfo) *pb.Volume {
 	m := pb.VolumeOf(v)
 	m.Grant = s.mds.grant(ctx, pb.Grant{Right: pb.RightRead, Volume: v.ID, Epoch: v.Epoch})
@@ -64,7 +64,7 @@ func (s *metaService) ListVolumes(ctx context.Context, r *pb.ListVolumesRequest)
 	if len(r.GetPrefixes()) > 0 {
 		infos, err = s.mds.SearchVolumes(ctx, string(r.GetDir()), each.Map(r.GetPrefixes(), func(p []byte) string { return string(p) }))
 	} else {
-		// A page, the last volume of the page before, and one that shows whether more follow.
+		// Fetch a page, plus the last volume of the previous page, plus one that shows whether more follow.
 		infos, err = s.mds.volumesFrom(ctx, string(r.GetDir()), string(r.GetAfter()), volumePage+2)
 	}
 	if err != nil {
@@ -73,7 +73,7 @@ func (s *metaService) ListVolumes(ctx context.Context, r *pb.ListVolumesRequest)
 	return pageAfter(infos, func(v backend.VolumeInfo) bool { return v.Name > string(r.GetAfter()) }), nil
 }
 
-// pageAfter returns a page that begins with the first volume that is behind the last page.
+// pageAfter returns the page that begins with the first volume for which behind is true.
 func pageAfter(infos []backend.VolumeInfo, behind func(backend.VolumeInfo) bool) *pb.VolumePage {
 	first := slices.IndexFunc(infos, behind)
 	if first < 0 {

@@ -15,8 +15,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// The record of a mirror says what its volumes are: see package pairing. Each volume repeats the part that concerns its
-// clients, and putMirror is the one place that writes both.
+// The record of a mirror lists its volumes and their role: see package pairing. Each volume's record repeats the part
+// that concerns its clients. putMirror writes both, which keeps them consistent.
 
 var _ pairing.Store = (*MDS)(nil)
 
@@ -201,7 +201,7 @@ func removeMirror(tx store.Txn, r pairing.Record) error {
 	return setRecord(tx, pairing.Prefix+r.ID, nil)
 }
 
-// mirrorOf returns the zero record for a volume without a mirror.
+// mirrorOf returns the record of a volume's mirror, or the zero record if it has none.
 func mirrorOf(tx store.Txn, v *store.Volume) (pairing.Record, error) {
 	if v.Mirror.ID == "" {
 		return pairing.Record{}, nil
@@ -213,7 +213,8 @@ func mirrorOf(tx store.Txn, v *store.Volume) (pairing.Record, error) {
 	return pairing.Decode(stored)
 }
 
-// editMirror changes the mirror of a volume that is stored, if it has one. Its worker then has to begin again.
+// editMirror changes the mirror of a volume, if it has one. The volume must be stored already. The mirror's worker then
+// has to start again.
 func editMirror(tx store.Txn, v *store.Volume, change func(*pairing.Record) error) error {
 	r, err := mirrorOf(tx, v)
 	if err != nil || r.ID == "" {
@@ -226,8 +227,9 @@ func editMirror(tx store.Txn, v *store.Volume, change func(*pairing.Record) erro
 	return cmp.Or(err, putMirror(tx, r))
 }
 
-// endFormerWorker ends the lease of a secondary if the opener is the gateway that now works on its mirror. A gateway that was
-// replaced may be cut off from the chunkservers, and then renews its lease for as long as its requests wait. The caller stores v.
+// endFormerWorker ends the lease of a secondary if the opener is the gateway that now works on its mirror. The former
+// worker may be cut off from the chunkservers, and would then renew its lease for as long as its requests wait. The
+// caller stores v.
 func endFormerWorker(tx store.Txn, v *store.Volume, opener string) error {
 	if !v.Mirror.Secondary || v.Lease == nil || v.Lease.Owner() == opener {
 		return nil

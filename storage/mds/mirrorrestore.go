@@ -17,12 +17,12 @@ import (
 
 const demotionBit = 1 << 59
 
-// demotionMark says that a primary has ended the term that its volume names.
+// demotionMark returns the mark which says that a primary was demoted in the term that v has: see marks.go.
 func demotionMark(v *store.Volume, on backend.CopysetID) backend.ChunkRef {
 	return backend.ChunkRef{ID: backend.ChunkID(demotionBit | v.Mirror.Term), Copyset: on}
 }
 
-// markDemotion precedes an update that makes a secondary of a primary.
+// markDemotion sets the demotion marks. It is called before an update that turns a primary into a secondary.
 func (m *MDS) markDemotion(ctx context.Context, u pairing.Update) error {
 	if m.mover.fences == nil || u.Record.State == pairing.Primary {
 		return nil
@@ -44,7 +44,7 @@ func (m *MDS) markDemotion(ctx context.Context, u pairing.Update) error {
 	return nil
 }
 
-// doubtDemoted takes the role from the restored primaries that were demoted after the backup.
+// doubtDemoted sets the state pairing.Doubtful on the restored primaries that were demoted after the backup.
 func (m *MDS) doubtDemoted(ctx context.Context, inv *inventory, copysets []backend.CopysetInfo) error {
 	for _, a := range inv.inOrder() {
 		if a.volume == nil || a.volume.Mirror.Term == 0 || !a.volume.Restored {
@@ -61,7 +61,8 @@ func (m *MDS) doubtDemoted(ctx context.Context, inv *inventory, copysets []backe
 	return nil
 }
 
-// reviewMirror puts the mirror of a volume in doubt if it is a secondary, or a primary in a term that has ended.
+// reviewMirror sets the state pairing.Doubtful on the mirror of a volume that is a secondary, or a primary in the term
+// ended.
 func (m *MDS) reviewMirror(ctx context.Context, id backend.VolumeID, ended uint64) error {
 	return m.db.Update(ctx, func(tx store.Txn) error {
 		v, err := store.GetVolume(tx, id)
@@ -81,7 +82,8 @@ func (m *MDS) reviewMirror(ctx context.Context, id backend.VolumeID, ended uint6
 	})
 }
 
-// forgetLostRound takes from a restored record what it says of the contents of its volumes, unless a snapshot still has that.
+// forgetLostRound clears what a restored record says about the contents of its volumes. It keeps the last round only if
+// the snapshots of all members still exist.
 func forgetLostRound(tx store.Txn, r *pairing.Record) error {
 	lost := false
 	for _, member := range r.Members {
@@ -100,7 +102,7 @@ func forgetLostRound(tx store.Txn, r *pairing.Record) error {
 	return nil
 }
 
-// resumeAsPrimary follows the resumption of a client's open, which only a primary has.
+// resumeAsPrimary makes the volume's mirror a primary. A client has resumed its open, which only a primary allows.
 func resumeAsPrimary(tx store.Txn, v *store.Volume) error {
 	return editMirror(tx, v, func(r *pairing.Record) error {
 		r.State = pairing.Primary

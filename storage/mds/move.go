@@ -16,14 +16,14 @@ import (
 )
 
 // mover keeps the metadata of volumes that move to another pool, while a gateway copies their data. backend.Pools and
-// moves.Planner describe the gateway's calls.
+// backend.MovePlanner describe the gateway's calls.
 type mover struct {
 	db       store.Store
 	cluster  *cluster.Cluster
 	segments segmentTable
 	chunks   ChunkKeeper
 	fences   chunkFences // nil if volumes cannot move
-	// timeout bounds the wait for copysets, so that the caller hears which one is missing before its own timeout.
+	// timeout bounds the wait for copysets, so that the caller learns which one is missing before its own timeout.
 	timeout time.Duration
 	// wasted wakes the sweeper.
 	wasted chan struct{}
@@ -101,7 +101,7 @@ func (m *mover) beginMove(ctx context.Context, id backend.VolumeID, pool string,
 	return info, err
 }
 
-// maxTransient is how many snapshots a move has of its own at a time, at most.
+// maxTransient is the most transient snapshots that a move has at a time.
 const maxTransient = 4
 
 func (m *mover) checkMovable(tx store.Txn, v *store.Volume) error {
@@ -124,7 +124,7 @@ var (
 	errNoMoveNeeded = fmt.Errorf("%w: the data is in the pool of its volume", backend.ErrExists)
 )
 
-// switchSegment switches to the copy with a ticket, or to the spare.
+// switchSegment switches a segment to its copy, if the copy still has this ticket. It then fences the old chunks.
 func (m *mover) switchSegment(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, to backend.Segment, ticket uint64) error {
 	if m.fences == nil {
 		return errNoMoves
@@ -210,7 +210,8 @@ func (m *mover) endMove(ctx context.Context, id backend.VolumeID) error {
 		v.MovingFrom = ""
 		return cmp.Or(arrived(v), checkNoSpare(tx, id), dropTransients(tx, id), store.PutVolume(tx, v))
 	})
-	// A healthy pool has the space of a small volume back when the move ends. No other is waited for.
+	// Wait briefly, so that a small volume's space in a healthy pool is free when the move ends. The sweeper does the
+	// rest.
 	brief, cancel := context.WithTimeout(ctx, m.timeout/2)
 	defer cancel()
 	if err != nil || m.sweep(brief, id) != nil {

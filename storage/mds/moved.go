@@ -14,7 +14,7 @@ import (
 // Restored metadata may list segments that have moved to another pool since. The copysets remember which, because the old
 // chunks stay fenced. The new chunks come from a gateway that still has the volume open, or from the recorded copy.
 
-// findFenced returns those of some chunks that a move has replaced.
+// findFenced returns the set of those chunks that are fenced.
 func (m *mover) findFenced(ctx context.Context, chunks []backend.ChunkRef) (map[backend.ChunkID]bool, error) {
 	if m.fences == nil {
 		return nil, nil
@@ -32,7 +32,7 @@ func (m *mover) findFenced(ctx context.Context, chunks []backend.ChunkRef) (map[
 	})
 }
 
-// wasSwitchedBeforeRestore says whether restored metadata lack the switch of a segment.
+// wasSwitchedBeforeRestore reports whether restored metadata lack the switch of a segment.
 func (m *mover) wasSwitchedBeforeRestore(ctx context.Context, at store.SegmentID) (bool, error) {
 	chunks, err := store.Read(ctx, m.db, func(tx store.Txn) ([]backend.ChunkRef, error) {
 		if restored, err := store.GetRestored(tx); restored == nil {
@@ -47,8 +47,8 @@ func (m *mover) wasSwitchedBeforeRestore(ctx context.Context, at store.SegmentID
 	return len(fenced) > 0, err
 }
 
-// keepMovedSegment stores a segment that the volume's owner knows, in place of an older one. Chunk ids only grow, so they
-// tell which is older.
+// keepMovedSegment stores a segment that the volume's owner reports, unless the stored one is newer. Chunk ids only
+// grow, so they show which is newer.
 func keepMovedSegment(tx store.Txn, v *store.Volume, s backend.Segment) error {
 	at := store.SegmentID{Volume: v.ID, Index: s.Index}
 	old, err := store.GetSegment(tx, at)
@@ -69,8 +69,8 @@ func keepMovedSegment(tx store.Txn, v *store.Volume, s backend.Segment) error {
 	return keepSegment(tx, v, s)
 }
 
-// askForFences adds the fenced segments to an inventory, and finds the unplaced chunks that nobody can read any more.
-// It repeats a switch that the backup has just missed.
+// askForFences adds the fenced segments to an inventory, and moves the unplaced chunks that nobody can need to the
+// garbage. If a segment switched to its recorded copy just after the backup, it repeats that switch.
 func (m *mover) askForFences(ctx context.Context, inv *inventory) error {
 	var asked []backend.ChunkRef
 	for _, a := range inv.accounts {
@@ -125,7 +125,7 @@ func (m *mover) repeatSwitch(ctx context.Context, v *store.Volume, index backend
 	return err == nil, err
 }
 
-// isUnfinishedCopy says whether the unplaced chunks of a volume are copies that a move was filling.
+// isUnfinishedCopy reports whether the unplaced chunks of a volume are copies that a move was filling.
 // The owner proves it: it has handed back all segments, all of them can be read, and it says that the volume moves to
 // the pool of those chunks.
 func (m *mover) isUnfinishedCopy(a *account) bool {

@@ -16,8 +16,8 @@ type step struct {
 	element   string
 }
 
-// walk follows a clean name. It returns its steps and the entry of the last one.
-// ErrNotFound if an element is missing. The errors of this file leave out the name, which the operation puts in front.
+// walk follows a clean name, and returns its steps and the entry of the last one. It returns ErrNotFound if an element
+// is missing. The errors of this file leave out the name, which the operation puts in front.
 func walk(tx store.Txn, name string) ([]step, store.Entry, error) {
 	elements := strings.Split(name, "/")
 	steps := make([]step, 0, len(elements))

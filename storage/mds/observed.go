@@ -8,21 +8,22 @@ import (
 	"github.com/opencurve/curve-nbd/storage/storekey"
 )
 
-// observedStore is the store of an MDS. It remembers what transactions have changed, so that nobody needs to read
-// all volumes or records to find that. It keeps this in memory only: a new MDS reads everything once.
+// observedStore is the store of an MDS. It remembers what transactions have changed, so that nobody needs to read all
+// volumes or records to find that. Stored indexes would go stale whenever an older release leads. So it keeps this in
+// memory only, and a new MDS reads everything once.
 type observedStore struct {
 	store.Store
 	records *recordJournal
 	keys    *storekey.Ring
-	// These have the volumes that may have a snapshot that is not ready, may be half purged, may be near the
-	// limit of snapshots, and may have other Versions.
+	// These lists have the volumes that may need attention. In order: those with a snapshot that is not ready, those
+	// that are half purged, those near the limit of snapshots, and those whose Versions have changed.
 	unready, purging, crowded, reversioned worklist
 
 	bin binIndex
 }
 
-// Update implements store.Store. Worklists hear of a change only when it can be read. They also hear of one that
-// has failed, since it may count all the same.
+// Update implements store.Store. It adds changed volumes to the worklists only after the transaction, when the change
+// can be read. It also does so after an error, because the change may have been committed.
 func (s *observedStore) Update(ctx context.Context, fn func(store.Txn) error) error {
 	observed := &observedTxn{of: s}
 	err := s.Store.Update(ctx, func(tx store.Txn) error {

@@ -9,8 +9,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// settleProven frees the garbage of an account, and repeats in restored metadata the deletions and the flatten that the
-// copysets prove. It leaves the record of a volume that has lost data to the operator.
+// settleProven frees the garbage of an account. It repeats in the restored metadata the deletions and the flatten that
+// the copysets prove. The record of a volume that has lost data is left to the operator.
 func (m *MDS) settleProven(ctx context.Context, a *account) error {
 	if err := m.freeNewer(ctx, a.id, 1, a.garbage); err != nil { // No open has an epoch below 1, so none is fenced.
 		return err

@@ -21,8 +21,8 @@ const (
 	// PurgeAtOnce, as PurgeOptions.Keep, deletes removed volumes right away.
 	PurgeAtOnce = time.Duration(-1)
 
-	// purgeRetry is the pause after a failed purge, and how long a caller of PurgeVolume has to finish
-	// before the purger does it.
+	// purgeRetry is the pause after a failed purge. It is also how long a caller of PurgeVolume has to finish before
+	// the purger takes over.
 	purgeRetry = time.Minute
 	// purgeForever is the pause while the recycle bin is empty: WakePurger ends it.
 	purgeForever = time.Duration(math.MaxInt64)
@@ -51,25 +51,25 @@ type PurgeOptions struct {
 	Expired func(backend.VolumeInfo)
 }
 
-// Purger deletes, in the background, the volumes that were in the recycle bin for long
-// enough. After an interruption it continues with the volumes that it had begun with.
+// Purger deletes, in the background, the volumes that were in the recycle bin for long enough. It also finishes
+// interrupted purges. waiting, noteAt and shrunk belong to its goroutine; the other fields are constant.
 type Purger struct {
 	mds     *MDS
 	keep    time.Duration
 	delete  func(context.Context, backend.VolumeID, []backend.ChunkRef) error
-	expired func(backend.VolumeInfo) // nil if nobody is told
+	expired func(backend.VolumeInfo) // nil for no callback
 	pace    *rate.Limiter
 	cancel  context.CancelFunc
 	done    chan struct{} // closed when the purger has stopped
-	// waiting has the volumes that were not due at the last look, the oldest first. Those that were removed since
-	// the bin was listed are younger than all of them. noteAt is the uptime at which it is to be stored next.
+	// waiting has the volumes that were not due at the last check, the oldest first. Volumes that were removed since
+	// the bin was listed are younger than all of them. noteAt is the uptime at which the uptime is stored next.
 	waiting []removal
 	noteAt  time.Duration
-	// shrunk has the purged volumes with clones that this purger has dealt with.
+	// shrunk has the purged volumes with clones that this purger has shrunk: see shrink.go.
 	shrunk map[backend.VolumeID]shrinkage
 }
 
-// StartPurger starts a Purger. Close stops it.
+// StartPurger starts a Purger. MDS.Close stops it.
 func (m *MDS) StartPurger(opts PurgeOptions) *Purger {
 	ctx, cancel := context.WithCancel(m.background)
 	p := &Purger{
@@ -88,7 +88,7 @@ func (p *Purger) Stop() {
 	p.cancel()
 	<-p.done
 	if len(p.waiting) > 0 {
-		_ = p.mds.noteUptime(p.mds.background) // or the volumes are kept a little longer
+		_ = p.mds.noteUptime(p.mds.background) // if this fails, the volumes are kept a little longer
 	}
 }
 
@@ -158,7 +158,7 @@ func (p *Purger) noteUptime(ctx context.Context) time.Duration {
 	now := p.mds.uptime.now()
 	if now >= p.noteAt {
 		if p.noteAt != 0 {
-			_ = p.mds.noteUptime(ctx) // the next one makes up for it
+			_ = p.mds.noteUptime(ctx) // if this fails, the next call makes up for it
 		}
 		p.noteAt = now + p.mds.uptime.nextNote()
 	}
@@ -193,7 +193,8 @@ func (p *Purger) purge(ctx context.Context, id backend.VolumeID, cutoff time.Dur
 	segments := 0
 	err = p.mds.eachPage(ctx, id, func(page []backend.Segment) error {
 		for batch := range backend.ChunkBatches(page) {
-			// Only the time tells how many of the chunks exist. An equal pause keeps volumes in use fast.
+			// Chunks are sparse, so only the duration shows how much work a batch was. Pausing for as long keeps the
+			// volumes in use fast.
 			began := time.Now()
 			deleting, cancel := context.WithTimeout(ctx, purgeTimeout)
 			err := p.delete(deleting, id, p.mds.Remaining(batch))

@@ -8,7 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// NameRanges gives ranges of chunks the name of their volume and their offset in it.
+// NameRanges fills in the name of the volume, and the offset in it, for ranges of chunks.
 func (m *MDS) NameRanges(ctx context.Context, ranges []backend.LostRange) error {
 	return m.db.View(ctx, func(tx store.Txn) error { return cluster.NameRanges(tx, ranges) })
 }

@@ -17,16 +17,17 @@ import (
 // all copysets of the volume.
 
 const (
-	// reapRetry is the pause while some of them have not heard it, and reapTimeout how long the reaper
-	// waits for those of one volume.
+	// reapRetry is the pause after a copyset could not be told. reapTimeout is how long the reaper waits for the
+	// copysets of one volume.
 	reapRetry   = 2 * time.Second
 	reapTimeout = 10 * time.Second
 	// reapWarnEvery is how many failures in a row make one line of the log.
 	reapWarnEvery = 30
 )
 
-// DropSnapshot removes a snapshot, or only its name while it has clones. It may be repeated. On a cluster,
-// ErrBusy while it is open. ErrRollingBack for the last one of a volume in that state.
+// DropSnapshot removes a snapshot, or only hides it while it has clones. It may be repeated. On a cluster, it returns
+// ErrBusy while the snapshot is open. It returns ErrRollingBack for the last snapshot of a volume that is being rolled
+// back.
 func (m *MDS) DropSnapshot(ctx context.Context, id backend.VolumeID) error {
 	if _, version := id.Split(); version == 0 {
 		return fmt.Errorf("%w: write VOLUME@SNAPSHOT", backend.ErrInvalid)
@@ -43,7 +44,7 @@ func (m *MDS) DropSnapshot(ctx context.Context, id backend.VolumeID) error {
 			return fmt.Errorf("remove snapshot %q: %w: a gateway has it open", s.Info(v).Name, backend.ErrBusy)
 		}
 		if v.RollingBack && s.Named() {
-			if all, err := infosOfSnapshots(tx, v); err != nil || len(all) == 1 { // a rollback needs one to end
+			if all, err := infosOfSnapshots(tx, v); err != nil || len(all) == 1 { // an interrupted rollback needs a snapshot to finish
 				return fmt.Errorf("remove the last snapshot of %q: %w", v.Name, cmp.Or(err, backend.ErrRollingBack))
 			}
 		}
@@ -151,12 +152,12 @@ func (m *MDS) reap(ctx context.Context, id backend.VolumeID) error {
 	return m.ForgetSnapshots(ctx, removed)
 }
 
-// keepStep returns the step that takes the removed ones of a volume's snapshots away. It stays right for ever,
-// as later snapshots have higher versions.
+// keepStep returns the step that deletes a volume's removed snapshots on a copyset, and their ids. The step is correct
+// however late it arrives, because later snapshots have higher versions.
 func keepStep(all []store.Snapshot) (step backend.SnapshotStep, removed []backend.VolumeID) {
 	var keep []uint32
 	for _, s := range all {
-		if !s.Removed || s.Clones > 0 { // After a restore, clones may still count on the record of a removed one.
+		if !s.Removed || s.Clones > 0 { // after a restore, a removed snapshot may still count clones
 			keep = append(keep, s.Version)
 			continue
 		}
@@ -166,8 +167,8 @@ func keepStep(all []store.Snapshot) (step backend.SnapshotStep, removed []backen
 	return step, removed
 }
 
-// abandonUnfinished sees to it that the unfinished snapshots of a volume are never finished. It returns all
-// its snapshots.
+// abandonUnfinished marks the unfinished snapshots of a volume as removed, so that they are never finished. It returns
+// all snapshots of the volume.
 func abandonUnfinished(tx store.Txn, id backend.VolumeID) ([]store.Snapshot, error) {
 	all, err := store.SnapshotsOf(tx, id)
 	for i := 0; i < len(all) && err == nil; i++ {
@@ -179,8 +180,8 @@ func abandonUnfinished(tx store.Txn, id backend.VolumeID) ([]store.Snapshot, err
 	return all, err
 }
 
-// abandonUpTo has the reaper remove the snapshots up to a version that are newer than restored metadata. The caller
-// stores v.
+// abandonUpTo makes the reaper remove the snapshots, up to a version, that are newer than the restored metadata. The
+// caller stores v.
 func abandonUpTo(tx store.Txn, v *store.Volume, version uint32) error {
 	if version < max(v.Version, 1) {
 		return nil

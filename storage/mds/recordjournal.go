@@ -7,13 +7,14 @@ import (
 	"sync"
 )
 
-// journalLength is how many changes of records are remembered. Whoever is further behind lists all records.
+// journalLength is how many changes of records are remembered. A client that is further behind lists all records.
 const journalLength = 1 << 16
 
-// recordJournal says which record each of the newest versions was given to. Every put and every deletion takes a
-// version. A transaction that fails leaves entries above the stored counter, which the next one overwrites.
+// recordJournal lets gateways fetch only the records that have changed. Every put and every deletion takes a version
+// from one counter, and the journal maps the newest versions to their keys. A failed transaction leaves entries above
+// the stored counter, which the next one overwrites.
 type recordJournal struct {
-	// id tells this history from that of another MDS, whose metadata may have been older or newer.
+	// id distinguishes this journal from that of another MDS, whose metadata may have been older or newer.
 	id uint64
 
 	mu   sync.Mutex // guards keys

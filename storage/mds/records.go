@@ -51,12 +51,13 @@ type recordPage struct {
 	records []backend.Record
 	more    bool   // other records follow
 	journal uint64 // see backend.RecordCursor
-	mark    uint64 // no record has this version yet, or a higher one
+	mark    uint64 // above the version of every record
 	delta   bool   // records are the changes since the cursor, with the deleted ones
 }
 
-// listRecords lists the records behind a key, until they have at least so many bytes. For a cursor without a
-// journal, these are the records of version since.Mark and later. Otherwise they are a delta, or all records.
+// listRecords lists the records after a key, and stops when they have at least the given number of bytes. For a cursor
+// without a journal, it lists the records of version since.Mark and later. Otherwise it lists the changes since the
+// cursor if the journal has them, and else all records.
 func (m *MDS) listRecords(ctx context.Context, prefix, after string, since backend.RecordCursor, bytes int) (p recordPage, err error) {
 	for _, text := range []string{prefix, after} {
 		if err := backend.CheckRecordPrefix(text); err != nil {
@@ -69,7 +70,7 @@ func (m *MDS) listRecords(ctx context.Context, prefix, after string, since backe
 			return err
 		}
 		keys, known := m.db.records.changed(prefix, since.Mark, last+1)
-		journal := m.db.records.id + 2*uint64(m.db.keys.Len()) // a new key changes what records say
+		journal := m.db.records.id + 2*uint64(m.db.keys.Len()) // a new store key changes the unsealed data
 		p = recordPage{mark: last + 1, journal: journal, delta: known && since.Journal == journal}
 		size := 0
 		add := func(r backend.Record) bool {
@@ -127,8 +128,8 @@ func (m *MDS) PutRecord(ctx context.Context, key string, data []byte, version ui
 	return next.Version, nil
 }
 
-// expectRecord returns a record if it has that version, 0 for one that does not exist.
-// ErrConflict.
+// expectRecord returns a record if it has the given version, and ErrConflict otherwise. Version 0 expects that it does
+// not exist.
 func expectRecord(tx store.Txn, key string, version uint64) (backend.Record, error) {
 	found, err := store.GetRecord(tx, key)
 	switch {

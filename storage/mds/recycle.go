@@ -98,7 +98,7 @@ func (m *MDS) RecoverVolume(ctx context.Context, id backend.VolumeID, newName st
 	return info, nil
 }
 
-// getRecycled returns a volume of the recycle bin, one that is being purged too.
+// getRecycled returns a volume that is in the recycle bin or being purged.
 func getRecycled(tx store.Txn, id backend.VolumeID) (*store.Volume, error) {
 	v, err := store.GetVolume(tx, id)
 	if err == nil && v.State == backend.VolumeActive {
@@ -122,8 +122,8 @@ func (m *MDS) PurgeVolume(ctx context.Context, id backend.VolumeID) ([]backend.S
 // anyTime lets every recycled volume be purged.
 func anyTime(store.Txn, *store.Volume) error { return nil }
 
-// markPurging ends the time in which a volume can be recovered. If its chunks must stay for clones, it
-// returns ErrBusy after that, and the purger goes on later.
+// markPurging makes a volume unrecoverable, if allowed accepts it. If its chunks must stay for clones, it returns
+// ErrBusy after marking the volume, and the purger continues later.
 func (m *MDS) markPurging(ctx context.Context, id backend.VolumeID, allowed func(store.Txn, *store.Volume) error) error {
 	var needed error
 	err := m.db.Update(ctx, func(tx store.Txn) error {
@@ -169,8 +169,8 @@ func (m *MDS) PurgeDone(ctx context.Context, id backend.VolumeID) error {
 	return nil
 }
 
-// deletePart deletes some segments of a volume, and with the last of them the volume: after a
-// crash in between, the volume can be purged again.
+// deletePart deletes a batch of a volume's segments. The volume's record goes with the last batch, so after a crash the
+// volume can be purged again.
 func deletePart(tx store.Txn, id backend.VolumeID) (done bool, err error) {
 	hash, err := store.HashVolume(tx, id)
 	if err != nil {

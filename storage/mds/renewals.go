@@ -62,15 +62,15 @@ func (r *renewals) end(volume backend.VolumeID, epoch backend.Epoch) {
 	r.drained.forget(openKey{volume, epoch})
 }
 
-// alive says whether the lease of v still excludes others.
+// alive reports whether the lease of v still excludes others.
 func (r *renewals) alive(v *store.Volume) bool {
 	if v.Lease != nil && v.Lease.Background {
-		return false // it is in the way of nobody
+		return false // a background open excludes nobody
 	}
 	return r.opens.grace() || r.opens.recent(openKey{v.ID, v.Epoch})
 }
 
-// heardLately says whether the open of v may have been renewed within twice the lease time.
+// heardLately reports whether the open of v may have been renewed within twice the lease time.
 func (r *renewals) heardLately(v *store.Volume) bool {
 	return r.lately.grace() || r.lately.recent(openKey{v.ID, v.Epoch})
 }
@@ -80,8 +80,7 @@ var (
 	errUnknown = fmt.Errorf("%w: the MDS has just started and does not know yet whether it is a disk there", backend.ErrUnreachable)
 )
 
-// checkMove says why OpenMove must not take v from its opener: ErrBusy, or ErrUnreachable if
-// that is not known yet.
+// checkMove returns ErrBusy if OpenMove must not take v from its owner, and ErrUnreachable if that is not known yet.
 func (r *renewals) checkMove(v *store.Volume) error {
 	key := openKey{v.ID, v.Epoch}
 	switch {
@@ -134,7 +133,7 @@ func (l *lastSeen[K]) recent(key K) bool {
 	return seen && (l.ttl == 0 || l.now().Sub(at) < l.ttl)
 }
 
-// anyRecent says whether a recent key matches.
+// anyRecent reports whether a recent key matches.
 func (l *lastSeen[K]) anyRecent(matches func(K) bool) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -146,5 +145,5 @@ func (l *lastSeen[K]) anyRecent(matches func(K) bool) bool {
 	return false
 }
 
-// grace says that it is too early to conclude anything from a missing key.
+// grace reports whether it is too early to conclude anything from a missing key.
 func (l *lastSeen[K]) grace() bool { return l.ttl == 0 || l.now().Sub(l.start) < l.ttl }

@@ -13,9 +13,8 @@ const (
 	// requestKeep is how long the outcome of a request is kept. Clients do not repeat
 	// older requests.
 	requestKeep = 15 * time.Minute
-	// requestPrune is how many kept outcomes are checked for their age with each new one.
-	// Ids are random, so those that follow a new id are a fair sample, and old ones go
-	// faster than new ones come.
+	// requestPrune is how many stored outcomes are checked for expiry whenever a new one is stored. Ids are random, so
+	// those that follow the new id are a fair sample, and old outcomes are deleted faster than new ones arrive.
 	requestPrune = 8
 )
 
@@ -55,8 +54,9 @@ func (m *MDS) updateOnce(ctx context.Context, kind store.RequestKind,
 		if done, err = change(tx); err != nil {
 			return err
 		}
-		// A clock that is set forward must not end the time of requests that clients still repeat. So their time goes
-		// by the monotonic clock, and those of an earlier MDS, whose clock may differ, get their whole time from this one.
+		// A clock that jumps ahead must not expire requests that clients still repeat. So their age is measured by the
+		// monotonic clock. The clock of an earlier MDS may have differed, so nothing is pruned until this one has
+		// served for requestKeep.
 		served := m.now().Sub(m.began)
 		now := m.began.Add(served)
 		done.Kind, done.At = kind, now.UnixNano()
@@ -69,5 +69,5 @@ func (m *MDS) updateOnce(ctx context.Context, kind store.RequestKind,
 	})
 }
 
-// doNothing repeats a request without an answer.
+// doNothing is the repeat function of updateOnce for a request without a result.
 func doNothing(store.Txn, store.Request) error { return nil }

@@ -22,8 +22,8 @@ type ChunkKeeper interface {
 	DeleteBefore(ctx context.Context, volume backend.VolumeID, epoch backend.Epoch, chunks []backend.ChunkRef) error
 }
 
-// Restore says whether the metadata are those of an older copy, and how the chunkservers differ from them. If there is
-// nothing to accept, only Held may be set.
+// Restore reports whether the metadata were restored, and how the chunkservers differ from them. If there is no restore
+// to accept, only Held may be set.
 func (m *MDS) Restore(ctx context.Context) (answer backend.Restore, err error) {
 	r, err := store.Read(ctx, m.db, store.GetRestored)
 	if err == nil {
@@ -57,7 +57,7 @@ func (m *MDS) Restore(ctx context.Context) (answer backend.Restore, err error) {
 	return answer, nil
 }
 
-// ResumeWithin is how long after an MDS has begun AcceptRestore waits for gateways to resume their opens.
+// ResumeWithin is how long after the start of an MDS AcceptRestore waits for gateways to resume their opens.
 const ResumeWithin = 15 * time.Second
 
 // AcceptRestore frees what provably nobody needs, and corrects the records of what was deleted after the backup. It
@@ -84,7 +84,8 @@ func (m *MDS) AcceptRestoreGivingUp(ctx context.Context, volumes []backend.Volum
 	})
 }
 
-// accept takes a new inventory after each step that may have changed what the last one shows.
+// accept does the work of AcceptRestoreGivingUp. It takes a new inventory after each step that may have outdated the
+// last one.
 func (m *MDS) accept(ctx context.Context, r *store.Restored, named []backend.VolumeID) error {
 	var freed []*account
 	inv, err := m.takeInventory(ctx, r)
@@ -109,7 +110,7 @@ func (m *MDS) accept(ctx context.Context, r *store.Restored, named []backend.Vol
 			return err
 		}
 	}
-	// Clones come before their sources, which then still show what is left to do after an interruption.
+	// Clones go before their sources, so that after an interruption the sources still show what is left to do.
 	for _, a := range slices.Backward(inv.inOrder()) {
 		if err := m.settleProven(ctx, a); err != nil {
 			return err
@@ -147,7 +148,7 @@ func namesOf(accounts []*account) string {
 func (m *MDS) endRestore(ctx context.Context, inv *inventory) error {
 	for _, a := range inv.inOrder() {
 		v := a.volume
-		if v != nil && v.MovingFrom != "" { // Its copies may have got more, or been deleted, after the backup.
+		if v != nil && v.MovingFrom != "" { // its copies may have been filled further, or deleted, after the backup
 			if err := m.mover.discardCopies(ctx, a.id, anyVolume); err != nil {
 				return err
 			}
@@ -179,7 +180,7 @@ func (m *MDS) endRestore(ctx context.Context, inv *inventory) error {
 	return nil
 }
 
-// clearMarks makes holes of a volume's unallocated segments again, unless it has lost data. The caller stores v.
+// clearMarks turns a volume's unallocated segments into holes again, unless it has lost data. The caller stores v.
 func (m *MDS) clearMarks(tx store.Txn, v *store.Volume) error {
 	return errors.Join(m.noteIncomplete(tx, v.ID, false), store.ChangeStanding(tx, v.ID, func(s *store.Standing) {
 		v.Partial, s.Resumed = s.Lost, false

@@ -80,7 +80,7 @@ func noteResumed(tx store.Txn, v *store.Volume, partial bool) error {
 	})
 }
 
-// reactivate takes a volume out of the recycle bin that was recovered after the backup, as its open shows.
+// reactivate takes a volume out of the recycle bin. Its resumed open shows that it was recovered after the backup.
 func reactivate(tx store.Txn, v *store.Volume) error {
 	switch v.State {
 	case backend.VolumeActive:

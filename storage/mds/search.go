@@ -72,7 +72,7 @@ func (m *MDS) SearchRecycled(ctx context.Context, idOrName string) ([]backend.Vo
 	return each.Map(volumes, (*store.Volume).Info), nil
 }
 
-// recycledAmong returns those of some volumes that are in the recycle bin, or all of these for nil.
+// recycledAmong returns those of the volumes that are in the recycle bin. For nil, it returns the whole bin.
 func recycledAmong(tx store.Txn, ids volumeSet) ([]*store.Volume, error) {
 	if ids == nil {
 		return store.Recycled(tx)
@@ -85,7 +85,8 @@ func recycledAmong(tx store.Txn, ids volumeSet) ([]*store.Volume, error) {
 type binIndex struct {
 	changed worklist // the volumes about which the maps may be wrong
 
-	mu    sync.Mutex // guards the maps. It is held while they catch up, so that nobody sees them behind
+	// mu guards the maps. It is held while they are brought up to date, so that nobody reads them stale.
+	mu    sync.Mutex
 	names map[backend.VolumeID]string
 	ids   map[string]volumeSet
 }

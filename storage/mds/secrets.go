@@ -24,7 +24,7 @@ import (
 const (
 	// reviewSecretsEvery is how often the key's file is read, and sealing is tried while it waits.
 	reviewSecretsEvery = 2 * time.Second
-	// sealBytes is where one transaction of sealed records ends.
+	// sealBytes is about how many bytes of records one transaction seals.
 	sealBytes = 512 << 10
 	// maxLostNamed bounds the records that a problem names.
 	maxLostNamed = 8
@@ -33,19 +33,25 @@ const (
 // SecretOptions say how an MDS seals the secrets in records. The zero value seals none, and opens none.
 type SecretOptions struct {
 	Keys *storekey.Ring
-	// Share gives all other MDS the keys, and returns why one may lack them. It is nil on one machine.
+	// Share sends the keys to all other MDS. It returns an error if one of them may lack a key. It is nil on one
+	// machine.
 	Share func(context.Context) error
-	// Lost is told the problem of a missing key after each review, or the zero Problem.
+	// Lost is called after each review with the problem of a missing key, or with the zero Problem.
 	Lost func(problem.Problem)
 	// ReadOnly leaves readable secrets as they are.
 	ReadOnly bool
 }
 
-// secretKeeper seals the readable secrets that 0.5.0 has stored, also after a downgrade, and finds those that no key opens. Only run uses the fields.
+// secretKeeper seals the readable secrets that 0.5.0 has stored, also after a downgrade, and finds those that no key
+// opens. Only the goroutine of run uses the fields.
+//
+// Sealing begins when every MDS has stored the key and all chunkservers are upgraded. The transaction that ends it asks
+// each holder of the metadata to overwrite the old values (store.Sealing.Wipe). A secret that no key opens reaches the
+// gateway sealed. It survives changes of its record, and works again when the key is back.
 type secretKeeper struct {
 	SecretOptions
 	m *MDS
-	// found is the result of the last scan, which was made with so many keys.
+	// found is the result of the last scan, and keys the number of keys at that time.
 	found secretScan
 	keys  int
 	// unusable says what was wrong with the file of the keys in the last review.
@@ -53,12 +59,12 @@ type secretKeeper struct {
 }
 
 type secretScan struct {
-	// readable says that a secret is not sealed. lost names what has a secret that no key opens.
+	// readable says that some secret is not sealed. lost names the records with a secret that no key opens.
 	readable bool
 	lost     []string
 }
 
-// sealFromStart begins to seal in metadata that have no past, and no other server.
+// sealFromStart turns sealing on at once if the metadata have never had a record, and know no other server.
 func sealFromStart(tx store.Txn) error {
 	sealing, err := store.GetSealing(tx)
 	if err != nil || sealing.Begun {
@@ -88,7 +94,8 @@ func (k *secretKeeper) run(ctx context.Context) {
 	}
 }
 
-// review returns what keeps the secrets from being safe.
+// review shares the keys and seals readable secrets. It returns the reason why the secrets are not safe yet, if there
+// is one.
 func (k *secretKeeper) review(ctx context.Context) error {
 	sealing, err := store.Read(ctx, k.m.db, store.GetSealing)
 	if err != nil {
@@ -109,7 +116,7 @@ func (k *secretKeeper) review(ctx context.Context) error {
 	case k.ReadOnly:
 		return nil
 	case !sealing.Begun || k.found.readable:
-	case k.Share == nil && k.Keys.Len() == 0, errors.Is(unshared, backend.ErrUnreachable): // an MDS that is down is a problem already
+	case k.Share == nil && k.Keys.Len() == 0, errors.Is(unshared, backend.ErrUnreachable): // an MDS that is down is reported as a problem already
 		return nil
 	default:
 		return unshared
@@ -129,7 +136,8 @@ func (k *secretKeeper) review(ctx context.Context) error {
 	return nil
 }
 
-// shareKeys reads the file with read, and returns why a key may not be stored where it should be.
+// shareKeys reads the key file by calling read, and shares the keys. It returns an error if a key may be missing here
+// or at another MDS.
 func (k *secretKeeper) shareKeys(ctx context.Context, read func() error) error {
 	k.unusable = read()
 	if k.Share == nil {
@@ -153,7 +161,7 @@ func (k *secretKeeper) scan(ctx context.Context) error {
 		})
 	})
 	if err == nil && len(found.lost) < len(k.found.lost) {
-		// Gateways that follow the mark of the records list them again, and get the secrets that a new key opens.
+		// Take a version, so that gateways list the records again and get the secrets that a new key opens.
 		err = k.m.db.Update(ctx, func(tx store.Txn) error {
 			_, err := store.RecordVersions.Take(tx, 1)
 			return err
@@ -191,7 +199,8 @@ func (k *secretKeeper) sealAll(ctx context.Context) (err error) {
 	return err
 }
 
-// sealSome seals as many records as one transaction can take. If none is left, all later ones will be sealed.
+// sealSome seals as many records as fit into one transaction. When none is left, it turns sealing on for all later
+// records.
 func (k *secretKeeper) sealSome(tx store.Txn) (begun bool, _ error) {
 	var batch []backend.Record
 	size := 0

@@ -99,8 +99,9 @@ func allocatable(tx store.Txn, id backend.VolumeID, epoch backend.Epoch, index b
 // onlyCopyset is the copyset of one machine.
 const onlyCopyset = 1
 
-// allocate makes the first chunks of a segment. In a volume that moves, they follow those of their neighbour, so that
-// clients need nothing of the new pool while it is filled. They go ahead if the old pool is full.
+// allocate creates the chunks of a new segment. In a volume that moves, they go to the old pool if the neighbouring
+// segment is still there, so that clients do not depend on the new pool while it is filled. If the old pool is full,
+// they go to the new one.
 func (m *MDS) allocate(tx store.Txn, v *store.Volume, index backend.SegmentIndex) ([]backend.ChunkRef, error) {
 	var near [1]backend.CopysetID
 	if from := backend.PoolKey(v.MovingFrom); v.MovingFrom != "" && copysetsNear(tx, v.ID, index, near[:]) == nil && m.IsIn(from, []backend.ChunkRef{{Copyset: near[0]}}) {
@@ -237,13 +238,12 @@ func (m *MDS) EachChunk(ctx context.Context, fn func(backend.ChunkRef)) error {
 	return nil
 }
 
-// LastChunkID returns the highest chunk id that was given out.
+// LastChunkID returns the highest chunk id that was issued.
 func (m *MDS) LastChunkID(ctx context.Context) (backend.ChunkID, error) {
 	return m.lastChunkID(ctx, store.ChunkIDs)
 }
 
-// SkippedChunkIDs returns the id up to which there may be chunks that these metadata do not
-// know, 0 if they know all.
+// SkippedChunkIDs returns the id up to which chunks may exist that these metadata do not know, or 0 if they know all.
 func (m *MDS) SkippedChunkIDs(ctx context.Context) (backend.ChunkID, error) {
 	return m.lastChunkID(ctx, store.SkippedChunkIDs)
 }
@@ -253,8 +253,8 @@ func (m *MDS) lastChunkID(ctx context.Context, counter store.Counter) (last back
 	return backend.ChunkID(n), err
 }
 
-// SkipChunkIDs makes sure that no id up to last is given out, for callers who found chunks
-// with such ids. SkippedChunkIDs returns last from then on.
+// SkipChunkIDs ensures that no id up to last is issued, for callers that have found chunks with such ids.
+// SkippedChunkIDs returns last from then on.
 func (m *MDS) SkipChunkIDs(ctx context.Context, last backend.ChunkID) error {
 	err := m.db.Update(ctx, func(tx store.Txn) error {
 		known, err := store.ChunkIDs.Last(tx)

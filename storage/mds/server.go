@@ -45,8 +45,8 @@ type Server struct {
 	added grpc.UnaryServerInterceptor
 }
 
-// NewServer returns a server that asks for each call which MDS shall serve it: see Terms. It refuses
-// calls that are meant for another cluster than this, unless that is "".
+// NewServer returns a server that calls current for each call, to find the MDS that serves it: see Terms. It refuses
+// calls that are meant for another cluster, unless cluster is "".
 func NewServer(cluster string, current func(context.Context) (*MDS, error)) *Server {
 	s := new(Server)
 	*s = Server{
@@ -95,8 +95,8 @@ func (s *Server) interceptAdded(ctx context.Context, req any, info *grpc.UnarySe
 	return s.added(ctx, req, info, handler)
 }
 
-// served returns a service whose methods are those of the service that of returns for the current
-// MDS.
+// served returns a copy of desc whose handlers first find the current MDS, and then call the implementation that the
+// function of returns for it.
 func served(desc grpc.ServiceDesc, current func(context.Context) (*MDS, error), of func(*MDS) any) *grpc.ServiceDesc {
 	desc.Methods = slices.Clone(desc.Methods)
 	for i := range desc.Methods {
@@ -135,7 +135,7 @@ func (m *MDS) confirmed(ctx context.Context, serve func() (any, error)) (any, er
 	return reply, err
 }
 
-// intercept names the request after its id, if it has one, and makes errors those of gRPC.
+// intercept puts the request id of a call into its context, and converts errors into gRPC statuses.
 func intercept(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (resp any, err error) {
 	if r, ok := req.(interface{ GetRequestId() []byte }); ok {
 		ctx, err = nameRequest(ctx, r.GetRequestId())

@@ -11,12 +11,12 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// A purged volume cannot be deleted while it has clones, but its owner has given all of it up. So the purger shrinks it to
-// what the clones read: it rolls the volume back to the newest snapshot that has a clone, and removes the snapshots that
-// have none. It does that again when the newest one loses its last clone.
+// A purged volume cannot be deleted while it has clones, although its user wants none of its data. So the purger
+// shrinks it to what the clones read: it rolls the volume back to the newest snapshot that has a clone, and removes the
+// snapshots that have none. It does that again when the newest one loses its last clone.
 
-// shrinkMark says that a volume was purged, although its chunks still serve clones. Restored metadata learn from it that the
-// volume has lost its contents.
+// shrinkMark returns the mark which says that a volume was purged, although its chunks still serve clones. Restored
+// metadata learn from it that the volume has lost its contents: see marks.go.
 func shrinkMark(id backend.VolumeID, on backend.CopysetID) backend.ChunkRef {
 	return backend.ChunkRef{ID: backend.ChunkID(shrinkBit | id), Copyset: on}
 }
@@ -29,7 +29,8 @@ type shrinkage struct {
 	clones  int
 }
 
-// shrink may be repeated. It does nothing for a volume without clones.
+// shrink frees the data of a purged volume that no clone reads. It may be repeated, and does nothing for a volume
+// without clones.
 func (p *Purger) shrink(ctx context.Context, id backend.VolumeID) error {
 	m := p.mds
 	var v *store.Volume

@@ -21,14 +21,14 @@ type Versions struct {
 	Head uint32
 	// Snapshots are the versions that snapshots show, in ascending order.
 	Snapshots []uint32
-	// Clone: one of the versions has a source.
+	// Clone says that one of the versions has a source.
 	Clone bool
 	// Links are those of rollbacks, in ascending order of From.
 	Links []backend.Link
 }
 
-// BeginSnapshots notes that snapshots are being made, and gives their volumes new versions. The
-// caller has the volumes written under them, and then calls FinishSnapshots or ForgetSnapshots.
+// BeginSnapshots records unfinished snapshots, and gives their volumes new versions. The caller directs writes to the
+// new versions, and then calls FinishSnapshots or ForgetSnapshots.
 func (m *MDS) BeginSnapshots(ctx context.Context, names []string) (begun []backend.VolumeInfo, err error) {
 	err = m.db.Update(ctx, func(tx store.Txn) error {
 		begun = nil
@@ -94,8 +94,9 @@ func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32, transient bo
 	return s.Info(v), store.PutSnapshot(tx, s)
 }
 
-// isAtLimit says whether a volume with some snapshots can get no further one of a name. Those that its mirror makes have a
-// reserve of their own, so that users cannot stop it. Chunkservers of 0.5.0 refuse a step that lists so many.
+// isAtLimit reports whether a volume that has the snapshots others must be refused one more with this name. The
+// snapshots of its mirror have their own reserve, so that users cannot stop the mirror. There is no reserve while a
+// chunkserver runs 0.5.0, which refuses a step that lists so many snapshots.
 func (m *MDS) isAtLimit(v *store.Volume, name string, others []store.Snapshot) bool {
 	if v.Mirror.ID == "" || m.snapshots != nil && m.ClusterVersion() < version.Release6 {
 		return len(others) >= backend.MaxSnapshots
@@ -186,7 +187,7 @@ func (m *MDS) eachSnapshot(ctx context.Context, ids []backend.VolumeID, change f
 	})
 }
 
-// Snapshot looks a snapshot up by its name. ErrNotFound.
+// Snapshot looks a snapshot up by its name. It returns ErrNotFound if there is none.
 func (m *MDS) Snapshot(ctx context.Context, name string) (info backend.VolumeInfo, err error) {
 	err = m.db.View(ctx, func(tx store.Txn) error {
 		v, snapshot, err := volumeOfSnapshot(tx, name)
@@ -226,7 +227,8 @@ func (m *MDS) ListSnapshots(ctx context.Context, volume string) (infos []backend
 	return m.snapshotsFrom(ctx, volume, "", math.MaxInt)
 }
 
-// snapshotsFrom is ListSnapshots for the volumes from a name on. It stops when it has enough.
+// snapshotsFrom is ListSnapshots for the volumes from a name on. It stops after the volume with which it has enough
+// snapshots.
 func (m *MDS) snapshotsFrom(ctx context.Context, volume, from string, enough int) (infos []backend.VolumeInfo, err error) {
 	err = m.db.View(ctx, func(tx store.Txn) error {
 		add := func(v *store.Volume) (bool, error) {
@@ -302,8 +304,8 @@ func (m *MDS) versionsIn(ctx context.Context, list *worklist) (map[backend.Volum
 	return of, nil
 }
 
-// ForgetUnfinished deletes the snapshots of one machine that were removed, or whose creator has died.
-// None may be being made.
+// ForgetUnfinished deletes, on one machine, the snapshots that were removed or whose creator has died. The caller must
+// ensure that no snapshot is being made.
 func (m *MDS) ForgetUnfinished(ctx context.Context) error {
 	for { // one of them may have been the last to need a source that was removed
 		ids, err := m.unreadySnapshots(ctx)
@@ -316,7 +318,7 @@ func (m *MDS) ForgetUnfinished(ctx context.Context) error {
 	}
 }
 
-// MarkRollback is that of backend.Snapshots.
+// MarkRollback records that a rollback has begun or ended, as backend.Snapshots describes it.
 func (m *MDS) MarkRollback(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, underWay bool) error {
 	return m.db.Update(ctx, func(tx store.Txn) error {
 		v, err := store.GetVolume(tx, id)

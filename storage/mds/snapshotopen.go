@@ -13,11 +13,11 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// On a cluster, any number of gateways open a snapshot. Nothing is stored about that: the epoch of such an
-// open only tells it from the others while it is renewed. If a snapshot is removed before a new MDS has heard
-// of a reader, the copysets refuse its reads.
+// On a cluster, any number of gateways can open a snapshot. Such an open is not stored, and its epoch is a random
+// number that only identifies it in renewals. If a snapshot is removed before a new MDS has heard of a reader, the
+// copysets refuse the reads.
 
-// servesSnapshot says whether id is that of a snapshot on a cluster.
+// servesSnapshot reports whether id is that of a snapshot on a cluster.
 func (m *MDS) servesSnapshot(id backend.VolumeID) bool {
 	_, version := id.Split()
 	return m.snapshots != nil && version != 0
@@ -29,7 +29,7 @@ func (m *MDS) namesSnapshot(name string) bool {
 	return m.snapshots != nil && is
 }
 
-// readySnapshot returns a snapshot that can be read. ErrNotFound.
+// readySnapshot returns a snapshot that can be read, or ErrNotFound.
 func readySnapshot(tx store.Txn, id backend.VolumeID) (*store.Volume, *store.Snapshot, error) {
 	v, s, err := store.GetSnapshot(tx, id)
 	if err == nil && !s.Ready() {
@@ -48,7 +48,7 @@ func (m *MDS) openSnapshot(ctx context.Context, name string, mode backend.OpenMo
 	return backend.Lease{Volume: info, Epoch: info.Epoch, Mode: mode, Session: 1}, nil
 }
 
-// updateForSnapshot is updateFor. All that can happen to a snapshot is its removal, and new limits of its volume.
+// updateForSnapshot is updateFor for a snapshot, which can only be removed or get new QoS limits from its volume.
 func updateForSnapshot(tx store.Txn, o backend.Open) (backend.VolumeUpdate, error) {
 	v, s, err := readySnapshot(tx, o.Volume)
 	if errors.Is(err, backend.ErrNotFound) {
@@ -70,8 +70,8 @@ func (m *MDS) checkUnread(id backend.VolumeID) error {
 	return nil
 }
 
-// snapshotSegments is SegmentsFrom for a snapshot. It leaves out those that are newer: their copysets may
-// never have heard of it.
+// snapshotSegments is SegmentsFrom for a snapshot. It leaves out newer segments, because their copysets may not know
+// the snapshot.
 func (m *MDS) snapshotSegments(ctx context.Context, id backend.VolumeID, from backend.SegmentIndex) (segments []backend.Segment, more bool, err error) {
 	var s *store.Snapshot
 	err = m.db.View(ctx, func(tx store.Txn) (err error) {
@@ -95,7 +95,7 @@ func (m *MDS) snapshotSegments(ctx context.Context, id backend.VolumeID, from ba
 	return segments, more, err
 }
 
-// snapshotSegment returns the chunks of a segment of a snapshot. ErrNotFound only for a hole.
+// snapshotSegment returns the chunks of a segment of a snapshot. It returns ErrNotFound only for a hole.
 func snapshotSegment(tx store.Txn, id backend.VolumeID, index backend.SegmentIndex) ([]backend.ChunkRef, error) {
 	_, s, err := readySnapshot(tx, id)
 	if errors.Is(err, backend.ErrNotFound) {
@@ -113,7 +113,7 @@ func snapshotSegment(tx store.Txn, id backend.VolumeID, index backend.SegmentInd
 	return chunks, nil
 }
 
-// hasSegment says whether a segment of its volume was allocated before a snapshot.
+// hasSegment reports whether a segment of its volume was allocated before a snapshot.
 func hasSegment(tx store.Txn, s *store.Snapshot, seg backend.Segment) (bool, error) {
 	if seg.Chunks == nil || seg.Chunks[0].ID <= s.LastChunk {
 		return seg.Chunks != nil, nil

@@ -19,7 +19,7 @@ func (s *metaService) CutSnapshots(ctx context.Context, r *pb.CutSnapshotsReques
 
 func (s *metaService) ListSnapshots(ctx context.Context, r *pb.ListSnapshotsRequest) (*pb.VolumePage, error) {
 	after, _, _ := backend.SplitSnapshot(string(r.GetAfterName()))
-	// A page, what the page before had of its last volume, and one that shows whether more follow.
+	// Fetch a page, plus the snapshots of the previous page's last volume, plus one that shows whether more follow.
 	infos, err := s.mds.snapshotsFrom(ctx, string(r.GetVolume()), after, volumePage+backend.MaxStoredSnapshots+1)
 	if err != nil {
 		return nil, err

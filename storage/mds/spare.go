@@ -13,9 +13,10 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// After the switch of a segment, its old chunks are the volume's spare until they are fenced. That happens before anybody
-// may change the new ones, so a gateway that only reads, and knows nothing of the move, gets no stale data. Metadata of
-// version 0.4.0 may also have an unfinished copy of the segment there.
+// A gateway that only reads knows nothing of a move, and must not get stale data from the old chunks of a segment. So
+// these are fenced before anybody may change the new ones. From the switch until then, they are stored as the volume's
+// spare, so that the next open can complete the fence if the owner dies. In metadata of version 0.4.0, the spare may
+// also be an unfinished copy of the segment.
 
 // chunkFences is what moves need of Options.Chunks. remote.Chunks has it.
 type chunkFences interface {
@@ -132,7 +133,7 @@ func (m *mover) fenceReplaced(ctx context.Context, id backend.VolumeID) error {
 	return m.fence(ctx, spare.Chunks)
 }
 
-// clearSpare leaves a volume without a spare.
+// clearSpare fences the spare chunks of a volume, if it has any, and frees them or turns them into waste.
 func (m *mover) clearSpare(ctx context.Context, id backend.VolumeID) error {
 	spare, err := m.spareOf(ctx, id)
 	if err != nil || spare.State != store.SpareReplaced {

@@ -7,19 +7,19 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// Terms is where one of several MDS serves from while it leads: each term of office has an MDS of
-// its own.
+// Terms gives each term in which this process leads an MDS object of its own, so that no state in memory outlives a
+// leadership.
 type Terms struct {
 	// Open returns the MDS of a new term.
 	Open func(db store.Store) (*MDS, error)
-	// Await returns nil in a term of office, and else, maybe after a while, an error that says
-	// whom to ask: a *backend.OtherMDSError.
+	// Await returns nil while this process leads. Otherwise it returns, possibly after a wait, a *backend.OtherMDSError
+	// that says which MDS to ask.
 	Await func(ctx context.Context) error
 
 	current atomic.Pointer[MDS]
 }
 
-// Begin begins a term. end closes its MDS; Await must not return nil any more then.
+// Begin opens the MDS of a new term. end closes it, and must be called only when Await has stopped returning nil.
 func (t *Terms) Begin(db store.Store) (end func() error, err error) {
 	m, err := t.Open(db)
 	if err != nil {

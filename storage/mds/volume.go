@@ -24,7 +24,7 @@ func (m *MDS) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backen
 			return backend.VolumeInfo{}, fmt.Errorf("create volume %q: %w", name, err)
 		}
 	}
-	if err := m.AwaitWitnesses(ctx); err != nil { // it may find that ids have to be skipped
+	if err := m.AwaitWitnesses(ctx); err != nil { // the witnesses may show that ids must be skipped
 		return backend.VolumeInfo{}, err
 	}
 	return m.create(ctx, "volume", name, func(_ store.Txn, v *store.Volume) error {
@@ -62,7 +62,7 @@ func (m *MDS) addVolume(tx store.Txn, name string, describe func(store.Txn, *sto
 	return v, store.PutVolume(tx, v)
 }
 
-// updateVolumeOnce is updateOnce for a change of one volume, which it describes.
+// updateVolumeOnce is updateOnce for a change of one volume. It returns the description of that volume.
 func (m *MDS) updateVolumeOnce(ctx context.Context, kind store.RequestKind, change func(store.Txn) (*store.Volume, error)) (backend.VolumeInfo, error) {
 	var v *store.Volume
 	err := m.updateOnce(ctx, kind, func(tx store.Txn) (done store.Request, err error) {
@@ -96,13 +96,12 @@ func (m *MDS) Volume(ctx context.Context, name string) (backend.VolumeInfo, erro
 	return v.Info(), nil
 }
 
-// Volumes implements backend.Meta. ErrNotFound if the directory does not exist; the
-// root always does.
+// Volumes implements backend.Meta. It returns ErrNotFound if the directory does not exist; the root always does.
 func (m *MDS) Volumes(ctx context.Context, dir string) ([]backend.VolumeInfo, error) {
 	return m.volumesFrom(ctx, dir, "", math.MaxInt)
 }
 
-// volumesFrom is Volumes from a name on. It stops when it has enough.
+// volumesFrom is Volumes from a name on. It returns at most enough volumes.
 func (m *MDS) volumesFrom(ctx context.Context, dir, from string, enough int) ([]backend.VolumeInfo, error) {
 	dir, err := store.CleanDir(dir)
 	if err != nil {

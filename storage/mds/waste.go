@@ -14,8 +14,9 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// The old chunks of a move, and the copies of one that was cancelled, are deleted in the background once it has ended. So no
-// command waits for a pool that the volume does not need. Their records stay until then, so no crash leaks space.
+// Waste is the old chunks of a move, and the copies of a cancelled one. It is deleted in the background after the move
+// has ended, so that no command waits for a pool that the volume does not need. Its records stay until then, so a crash
+// leaks no space.
 
 var sweepPause = timing.Backoff{First: 2 * time.Second, Last: time.Minute}
 
@@ -29,7 +30,8 @@ func (m *mover) runSweeper(ctx context.Context) {
 	}
 }
 
-// sweep deletes the waste of a volume, or for 0 of all. It leaves out what shares a copyset with waste that it could not delete.
+// sweep deletes the waste of a volume, or for 0 of all volumes. After a failure, it skips waste that begins on one of
+// the same copysets.
 func (m *mover) sweep(ctx context.Context, id backend.VolumeID) error {
 	all, err := store.Read(ctx, m.db, store.AllWaste)
 	if err != nil || len(all) == 0 {
@@ -49,7 +51,8 @@ func (m *mover) sweep(ctx context.Context, id backend.VolumeID) error {
 	return err
 }
 
-// delete also has the copysets forget the snapshots that were removed since the volume has left them.
+// delete frees waste, unless its volume is still moving. It also tells the copysets which snapshots were removed since
+// the volume left them.
 func (m *mover) delete(ctx context.Context, w store.Waste) error {
 	ctx, cancel := context.WithTimeout(ctx, purgeTimeout)
 	defer cancel()

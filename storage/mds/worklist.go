@@ -72,7 +72,7 @@ func (w *worklist) review(ctx context.Context, db store.Store, visit func(store.
 	return err
 }
 
-// volumesAmong returns those of some volumes that exist, or all for nil, with those in the recycle bin.
+// volumesAmong returns those of the volumes that exist, including recycled ones. For nil, it returns all volumes.
 func volumesAmong(tx store.Txn, ids map[backend.VolumeID]struct{}) (volumes []*store.Volume, err error) {
 	if ids == nil {
 		active, err := volumesUnder(tx, store.RootDirectory)

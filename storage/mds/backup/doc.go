@@ -1,9 +1,9 @@
-// Package backup keeps copies of the metadata of a cluster in files, and makes a new MDS from one.
+// Package backup writes backups of a cluster's metadata to files, and makes the directory of a new MDS from one.
 //
-// A backup is a metadata file as one MDS had it, with a head that says of what, and a checksum at
-// the end. It gets its name when it is complete and durable.
+// A backup is the metadata file of one MDS, with a description before it and a checksum after it. It gets its file name
+// only when it is complete and durable.
 //
-// What a cluster did after its last backup, the metadata that are restored from it do not know. So
-// they give out no id that may have been given out before, have the next open of each volume fence
-// the earlier ones, and purge nothing before somebody accepts the loss: see store.Restored.
+// Restored metadata do not know what the cluster did after the backup. So they skip all ids that may have been issued,
+// make the next open of each volume fence the earlier ones, and purge nothing until an operator accepts the loss: see
+// store.Restored.
 package backup

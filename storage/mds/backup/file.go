@@ -45,16 +45,16 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Description says what a backup is of.
 type Description struct {
-	// Cluster is its id.
+	// Cluster is the id of the cluster.
 	Cluster string `json:"cluster"`
-	// At is when the copy was begun: it has all that was acknowledged before.
+	// At is when the backup was begun. It has every change that was acknowledged before.
 	At time.Time `json:"at"`
 	// Members are the addresses of its MDS.
 	Members []string `json:"members"`
 }
 
-// Write makes a backup at path, where fill writes the metadata file. backend.ErrExists if there is
-// a file, unless overwrite is set. If it fails, it leaves nothing behind.
+// Write makes a backup at path. fill writes the metadata file. Write returns backend.ErrExists if path exists, unless
+// overwrite is set. If it fails, it leaves nothing behind.
 func Write(path string, overwrite bool, d Description, fill func(io.Writer) error) (size int64, err error) {
 	if _, err := os.Lstat(path); err == nil && !overwrite {
 		return 0, fmt.Errorf("%w: %s", backend.ErrExists, path)
@@ -103,7 +103,7 @@ func write(to io.Writer, d Description, fill func(io.Writer) error) (int64, erro
 	return w.size + tailSize, err
 }
 
-// summed counts and sums up what is written.
+// summed computes the size and the checksum of what is written.
 type summed struct {
 	to   io.Writer
 	sum  hash.Hash32
@@ -124,8 +124,8 @@ type Backup struct {
 	metadata *io.SectionReader
 }
 
-// Open opens a backup and checks all of it. backend.ErrInvalid for any other file,
-// backend.ErrChecksum for one that was cut short or altered.
+// Open opens a backup and verifies all of it. It returns backend.ErrInvalid for a file that is no backup, and
+// backend.ErrChecksum for one that is truncated or altered.
 func Open(path string) (*Backup, error) {
 	f, err := os.Open(path)
 	if err != nil {

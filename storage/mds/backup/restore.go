@@ -17,9 +17,8 @@ import (
 // unfinished is added to the name of a metadata file that is not complete.
 const unfinished = ".new"
 
-// Restore makes the metadata file path, in a new or empty directory, from which an MDS can start as
-// the first of a new group. backend.ErrExists if the directory holds something. If it fails, it
-// changes nothing.
+// Restore creates the metadata file path, in a new or empty directory, from which an MDS can start as the first of a
+// new group. It returns backend.ErrExists if the directory is not empty. If it fails, it changes nothing.
 func Restore(b *Backup, path string, now time.Time) error {
 	return RestoreCopy(b.At, path, now, func(w io.Writer) error {
 		_, err := io.Copy(w, b.metadata)
@@ -27,7 +26,7 @@ func Restore(b *Backup, path string, now time.Time) error {
 	})
 }
 
-// RestoreCopy is Restore for a copy of the metadata file, of that time, which fill writes.
+// RestoreCopy is Restore for a plain copy of the metadata file, which was made at the time at. fill writes the copy.
 func RestoreCopy(at time.Time, path string, now time.Time, fill func(io.Writer) error) (err error) {
 	dir := filepath.Dir(path)
 	made, err := claim(dir, path)

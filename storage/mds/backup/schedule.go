@@ -16,7 +16,7 @@ import (
 
 const (
 	filePrefix, fileSuffix = "mds-", ".backup"
-	// fileTime sorts by time, and has no characters that a shell or file system minds.
+	// fileTime sorts by time, and has no characters that are special to a shell or a file system.
 	fileTime = "20060102T150405Z"
 	// retryAfter is the time after which a backup that failed is tried again, if the next one is
 	// not due before.
@@ -27,16 +27,17 @@ const (
 type Schedule struct {
 	Dir   string
 	Every time.Duration
-	// Keep is how many are left.
+	// Keep is how many backups are kept.
 	Keep int
 	// Make makes a backup at path.
 	Make func(path string) error
-	// Trouble is told why there is no backup, "" once there is one.
+	// Trouble is called with the reason why a backup has failed, and with "" once one has succeeded.
 	Trouble func(string)
 	Log     *slog.Logger
 }
 
-// Run works until ctx ends. After a start, the next backup is due when it would have been without.
+// Run makes backups until ctx ends. It continues the schedule from the newest backup in Dir, so a restart does not
+// shift it.
 func (s *Schedule) Run(ctx context.Context) {
 	for wait := time.Duration(0); ; {
 		due, err := s.next()
@@ -60,7 +61,7 @@ func (s *Schedule) Run(ctx context.Context) {
 // next returns when the next backup is due.
 func (s *Schedule) next() (time.Time, error) {
 	made, err := s.backups()
-	// Those after now are from before the clock was set back.
+	// Ignore backups with a time in the future: the clock was set back since.
 	made = slices.DeleteFunc(made, func(name string) bool { return timeOf(name).After(time.Now()) })
 	if err != nil || len(made) == 0 {
 		return time.Time{}, err
@@ -77,7 +78,7 @@ func timeOf(name string) time.Time {
 	return at
 }
 
-// backups are the names of those that there are, oldest first.
+// backups returns the names of the existing backups, oldest first.
 func (s *Schedule) backups() (names []string, err error) {
 	entries, err := os.ReadDir(s.Dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -101,7 +102,7 @@ func (s *Schedule) once() error {
 		return err
 	}
 	made, err := s.backups()
-	// Those after now were named by another clock, and are older than the new one.
+	// Backups with a later name were made by a clock that was ahead. They count as the oldest.
 	i := slices.Index(made, name) + 1
 	for made = slices.Concat(made[i:], made[:i]); err == nil && len(made) > s.Keep; made = made[1:] {
 		err = os.Remove(filepath.Join(s.Dir, made[0]))

@@ -9,14 +9,14 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// compare says how far the metadata have come, zero for a store that has no group, and whether they lack a
-// change that a chunkserver has seen.
+// compare returns the progress of the metadata, and whether they lack a change that a chunkserver has seen. The
+// progress is zero for a store without a raft group.
 func (c *Cluster) compare(ctx context.Context, seen backend.Progress) (now backend.Progress, lacks bool, err error) {
 	db, ok := c.db.(store.Leased)
 	if !ok {
 		return now, false, nil
 	}
-	index := db.Applied() // first: it may only be too low
+	index := db.Applied() // read first, so that it can be too low but never too high
 	err = c.db.View(ctx, func(tx store.Txn) (err error) {
 		if now, err = store.ProgressAt(tx, index); err == nil {
 			lacks, err = store.Lacks(tx, index, seen)
@@ -30,7 +30,7 @@ func (c *Cluster) compare(ctx context.Context, seen backend.Progress) (now backe
 type evidence struct {
 	backend.Progress
 	chunk backend.ChunkID
-	// follows: see backend.Report.
+	// follows is backend.Report.Follows.
 	follows bool
 }
 
@@ -42,8 +42,8 @@ func evidenceIn(r *backend.Report) evidence {
 	return e
 }
 
-// isOld says whether the metadata are older than what a chunkserver knows. It hears of changes with its
-// next heartbeat only, but a client may have written to a new chunk before that.
+// isOld reports whether the metadata are older than what a chunkserver knows. It also compares the newest chunk id,
+// because a client may write to a new chunk before a heartbeat has told the chunkserver of that change.
 func (c *Cluster) isOld(ctx context.Context, seen evidence) (old bool, now backend.Progress, err error) {
 	now, lacks, err := c.compare(ctx, seen.Progress)
 	if err != nil || now.History == "" {
@@ -56,16 +56,17 @@ func (c *Cluster) isOld(ctx context.Context, seen evidence) (old bool, now backe
 	return lacks || backend.ChunkID(last) < seen.chunk, now, err
 }
 
-// checkAge compares the metadata with what a chunkserver knows of them. If it knows later changes,
-// somebody has put an old copy in their place: then this MDS behaves as after a restore, unless the
-// MDS that has made those changes lives.
+// checkAge compares the metadata with what a chunkserver knows of them, and counts it as a witness if they agree. If it
+// knows later changes, this MDS was started on an old copy. The MDS then behaves as after a restore, unless the MDS
+// that made those changes is still running.
 func (c *Cluster) checkAge(ctx context.Context, server backend.ServerID, seen evidence) error {
 	var own backend.Progress
 	err := c.skipLost(ctx, seen)
 	if err == nil {
 		own, _, err = c.compare(ctx, backend.Progress{})
 	}
-	// Of two histories after as many restores a chunkserver follows the first only, so only one gets a majority.
+	// Two histories may have the same count of restores. A chunkserver follows only the first that it sees, so only one
+	// of them gets a majority.
 	if err == nil && (seen.History == "" || seen.History == own.History) {
 		c.witnesses.heard(server, seen.chunk != 0, c.now())
 	} else {
@@ -89,7 +90,7 @@ func (c *Cluster) skipLost(ctx context.Context, seen evidence) error {
 	defer unlock()
 	old, now, err = c.isOld(ctx, seen)
 	if err != nil || !old {
-		return err // another chunkserver has said so
+		return err // another chunkserver's report has begun the new history meanwhile
 	}
 	c.log.Error("these metadata are an old copy: what was created since is lost, nothing is purged before `curve-nbd mds accept-restore`",
 		"restores", now.Restores, "changes", now.Index, "chunkservers_know_restores", seen.Restores, "chunkservers_know_changes", seen.Index, "and_chunk", uint64(seen.chunk))
@@ -99,7 +100,8 @@ func (c *Cluster) skipLost(ctx context.Context, seen evidence) error {
 	return nil
 }
 
-// beginAnew begins the history that comes after so many restores. Chunks up to newest exist.
+// beginAnew begins a new history with the given count of restores. newest is the highest chunk id that is known to
+// exist.
 func (c *Cluster) beginAnew(ctx context.Context, restores uint64, newest backend.ChunkID) error {
 	for from := backend.VolumeID(1); from != 0; {
 		var next backend.VolumeID
@@ -131,8 +133,8 @@ func (c *Cluster) beginAnew(ctx context.Context, restores uint64, newest backend
 	return err
 }
 
-// adopt takes in copysets that were made after the copy from which the metadata were restored: the
-// leader of one says who has it.
+// adopt stores the copysets that were created after the backup of the metadata. The voters that a copyset's leader
+// reports become its peers.
 func (c *Cluster) adopt(ctx context.Context, r *backend.Report) error {
 	c.noteStrays(r)
 	if len(c.stored.Load().unknown(r)) == 0 {

@@ -26,9 +26,9 @@ const (
 	fitFull
 )
 
-// PlaceChunksIn chooses a copyset for each chunk of a new segment, and counts the chunks. They go to the emptiest of the
-// pool's fittest copysets. placed may come with copysets that the volume has already, which a large cluster prefers.
-// backend.ErrUnreachable, backend.ErrNoSpace.
+// PlaceChunksIn fills placed with a copyset for each chunk of a new segment, and updates the chunk counts. Chunks go to
+// the emptiest of the pool's fittest copysets. On entry, placed may hold copysets that the volume uses already, which a
+// large cluster prefers. It returns backend.ErrUnreachable or backend.ErrNoSpace if there is no copyset for them.
 func (c *Cluster) PlaceChunksIn(tx store.Txn, pool string, volume backend.VolumeID, placed []backend.CopysetID) error {
 	if closed := c.dissolving.Load(); closed != nil && *closed == pool {
 		return fmt.Errorf("%w: lost copysets of pool %s are being dissolved", backend.ErrUnreachable, backend.PoolName(pool))

@@ -28,19 +28,20 @@ type Cluster struct {
 	log   *slog.Logger
 	start time.Time
 
-	// stored is what the store holds. Whoever changes it holds change until that is durable.
+	// stored mirrors the topology in the store, and can be read without a lock. A writer holds change until its change
+	// is durable. "The lock" in this package is change, which is taken before mu.
 	stored atomic.Pointer[topology]
 	change waits.Mutex
 	// surveyed is closed when a Survey has ended.
 	surveyed  chan struct{}
 	witnesses witnesses
-	// replaced: see checkNotReplaced.
+	// replaced says that this MDS must end, because the chunkservers follow a later restore: see checkNotReplaced.
 	replaced atomic.Bool
 	// dissolving names a pool that takes no new chunks, because some of its copysets are about to end.
 	dissolving atomic.Pointer[string]
-	// waking is held by checkAfterSilence, so that one heartbeat asks for all.
+	// waking is held by checkAfterSilence, so that only one of several heartbeats polls the chunkservers.
 	waking waits.Mutex
-	// strays has a stray for the id of each copyset that was reported with data while it was not stored.
+	// strays maps the id of each copyset that was reported with data, but is not stored, to a stray.
 	strays sync.Map
 
 	mu         sync.Mutex // guards the fields below
@@ -48,7 +49,7 @@ type Cluster struct {
 	servers    map[backend.ServerID]*server
 	reported   map[backend.CopysetID]replicas
 	led        map[backend.CopysetID]time.Time // when a leader last reported
-	// leads says who leads each copyset and since when, wishes who shall.
+	// leads says who leads each copyset and since when. leaderTransfers says who should lead it instead.
 	leads           map[backend.CopysetID]lead
 	leaderTransfers map[backend.CopysetID]lead
 	// moves has the last move of each copyset that this MDS has decided.
@@ -58,7 +59,7 @@ type Cluster struct {
 	scheduled time.Time // when the scheduler last ran
 	balanced  time.Time // when it last looked for improvements
 	nothing   time.Time // when it last found nothing to do
-	// planned is what was stored at the last plan. A change of it, such as a retirement, ends the scheduler's rest.
+	// planned is the topology at the last plan. A change, such as a retirement, makes the scheduler run again at once.
 	planned *topology
 	spread  time.Time // when a replica last moved to make servers more equal
 	grown   time.Time // when it last looked for missing copysets, or a new server joined
@@ -129,7 +130,7 @@ func Open(db store.Store, opts Options, now func() time.Time, log *slog.Logger) 
 type topology struct {
 	servers  []store.Server
 	copysets []store.Copyset
-	// last is the highest id of a copyset that was given out.
+	// last is the highest copyset id that was issued.
 	last   backend.CopysetID
 	orders store.Orders
 	// version is the cluster version, 0 while a chunkserver reports none.
@@ -138,11 +139,11 @@ type topology struct {
 	// pools are the named pools, by name. dissolved are the copysets that have ended with their pool.
 	pools     []backend.Pool
 	dissolved []backend.CopysetID
-	// goals has the new replica count of each pool in which that changes.
+	// goals has the new replica count of each pool whose count is changing.
 	goals map[string]int
 }
 
-// setDissolvedAside takes the dissolved copysets off the list of a topology that is not shared yet.
+// setDissolvedAside moves the dissolved copysets from t.copysets to t.dissolved. t must not be shared yet.
 func (t *topology) setDissolvedAside() {
 	t.copysets = slices.DeleteFunc(t.copysets, func(c store.Copyset) bool {
 		if c.Dissolved {
@@ -194,7 +195,7 @@ func (t *topology) with(servers []store.Server, copysets []store.Copyset) *topol
 	return next
 }
 
-// lock waits for the right to change the stored topology.
+// lock takes c.change, which permits changes to the stored topology.
 func (c *Cluster) lock(ctx context.Context) (unlock func(), err error) {
 	if !c.change.Acquire(ctx) {
 		return nil, ctx.Err()
@@ -204,8 +205,7 @@ func (c *Cluster) lock(ctx context.Context) (unlock func(), err error) {
 
 // save stores servers and copysets. Call it with the lock held.
 func (c *Cluster) save(ctx context.Context, servers []store.Server, copysets []store.Copyset) error {
-	// An Update that is cancelled may have happened, and c.stored must not differ from the
-	// store.
+	// A cancelled Update may still commit, and c.stored must not differ from the store.
 	err := c.db.Update(context.WithoutCancel(ctx), func(tx store.Txn) error {
 		for _, s := range servers {
 			if err := store.PutServer(tx, s); err != nil {
@@ -226,8 +226,7 @@ func (c *Cluster) save(ctx context.Context, servers []store.Server, copysets []s
 	return nil
 }
 
-// usable fails if there are no chunkservers, or the store is closed: the answers from memory
-// would be outdated.
+// usable fails for a nil Cluster, and when the store is closed, because answers from memory would then be outdated.
 func (c *Cluster) usable(ctx context.Context) error {
 	if c == nil {
 		return fmt.Errorf("%w: this metadata is of one machine, without chunkservers", backend.ErrNotSupported)
@@ -320,8 +319,8 @@ func (c *Cluster) register(ctx context.Context, info backend.ServerInfo) (backen
 	return registered, nil
 }
 
-// checkCluster returns the id of this cluster. It refuses a chunkserver of another one: its replicas would
-// be taken for those of copysets with the same ids.
+// checkCluster returns the id of this cluster. It refuses a chunkserver of another cluster, whose replicas would be
+// mistaken for those of the copysets with the same ids.
 func (c *Cluster) checkCluster(ctx context.Context, info backend.ServerInfo) (id string, err error) {
 	id, err = store.Read(ctx, c.db, store.ClusterID)
 	if err == nil && info.Cluster != "" && info.Cluster != id {
@@ -331,8 +330,8 @@ func (c *Cluster) checkCluster(ctx context.Context, info backend.ServerInfo) (id
 	return id, err
 }
 
-// idFor returns the id of a server that is not known: the next one, or the one that it had before
-// these metadata were restored. Call it with the lock held.
+// idFor returns the id for an unknown server: the next free one, or the one that it had before the metadata were
+// restored. Call it with the lock held.
 func (c *Cluster) idFor(ctx context.Context, had backend.ServerID) (id backend.ServerID, err error) {
 	err = c.db.View(ctx, func(tx store.Txn) error {
 		last, err := store.ServerIDs.Last(tx)
@@ -349,8 +348,8 @@ func (c *Cluster) idFor(ctx context.Context, had backend.ServerID) (id backend.S
 	return id, err
 }
 
-// Retire moves the replicas of a chunkserver to others; it may be stopped once it holds none.
-// To repeat it is no error. ErrNotFound.
+// Retire moves the replicas of a chunkserver to others. The chunkserver may be stopped once it holds none. Retire may
+// be repeated, and returns ErrNotFound for an unknown server.
 func (c *Cluster) Retire(ctx context.Context, id backend.ServerID) error {
 	if err := c.usable(ctx); err != nil {
 		return fmt.Errorf("retire %s: %w", id, err)
@@ -401,7 +400,7 @@ func (c *Cluster) Servers(ctx context.Context) ([]backend.ServerInfo, error) {
 	return v.servers, nil
 }
 
-// isCancelled says whether err only means that somebody stopped waiting.
+// isCancelled reports whether err only means that somebody stopped waiting.
 func isCancelled(err error) bool {
 	return errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)
 }

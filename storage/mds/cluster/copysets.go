@@ -11,8 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// scheduleEvery is the least time between two runs of the scheduler. To move a replica takes
-// far longer.
+// scheduleEvery is the least time between two runs of the scheduler. Moving a replica takes far longer.
 const scheduleEvery = 500 * time.Millisecond
 
 // Copyset returns the peers of a copyset, ok false if there is no such copyset.
@@ -62,7 +61,7 @@ func (c *Cluster) describeCopysets(infos []backend.CopysetInfo, known []store.Co
 	}
 }
 
-// leaving returns the voters that are no peers any more, and are well.
+// leaving returns the voters that are no longer peers, and whose replicas are healthy.
 func (rs replicas) leaving(peers []backend.ServerID, heard func(backend.ServerID) bool) (ids []backend.ServerID) {
 	for _, id := range without(rs.voters(peers, heard), peers) {
 		if r := rs[id]; heard(id) && r != nil && r.status.State == backend.ReplicaOK {
@@ -88,8 +87,8 @@ func (rs replicas) describe(info *backend.CopysetInfo, record store.Copyset) {
 	}
 }
 
-// schedule creates copysets, and has replicas and leaderships moved. It runs with heartbeats, and logs its
-// errors: the next run tries again.
+// schedule creates copysets, and moves replicas and leaderships. Heartbeats call it. It only logs its errors, because
+// the next run tries again.
 func (c *Cluster) schedule(ctx context.Context) {
 	c.mu.Lock()
 	now := c.now()

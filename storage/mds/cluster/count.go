@@ -13,12 +13,13 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// The replica count of a pool is that of its copysets. A change is stored as a goal, towards which the scheduler takes one
-// copyset after the other, and the goal ends when all have reached it. So nothing but a recent command removes replicas:
-// no setting does, and no backup of the metadata.
+// The replica count of a pool is that of its copysets. A change is stored as a goal. The scheduler adds or drops one
+// peer of a copyset at a time, and the goal is deleted when all copysets have reached it. So only a recent command can
+// remove replicas, and neither an old setting nor a backup of the metadata can.
 
-// SetReplicas changes the replica count of a pool in the background. It lowers the count only with mayLower.
-// backend.ErrNotFound, backend.ErrInvalid, backend.ErrBusy, backend.ErrNoSpace.
+// SetReplicas changes the replica count of a pool in the background. It lowers the count only with mayLower. It returns
+// backend.ErrNotFound for an unknown pool, backend.ErrInvalid for a count that the pool cannot have, backend.ErrNoSpace
+// if its disks lack the room, and backend.ErrBusy while a restore is not accepted.
 func (c *Cluster) SetReplicas(ctx context.Context, name string, replicas int, mayLower bool) error {
 	if err := c.usable(ctx); err != nil {
 		return err
@@ -74,7 +75,7 @@ func (c *Cluster) checkCount(key string, replicas int, mayLower bool) error {
 	return nil
 }
 
-// differing counts the copysets of a pool whose raft groups do not have so many voters yet.
+// differing counts the copysets of a pool that do not have the given number of voters yet.
 func (v *view) differing(replicas int) (n int) {
 	for _, one := range v.copysets {
 		if len(one.Peers) != replicas || !v.reported[one.ID].haveConfiguration(one.Peers) {
@@ -84,8 +85,8 @@ func (v *view) differing(replicas int) (n int) {
 	return n
 }
 
-// reviewGoals ends the goals that are reached, and those of restored metadata, which a later command may have replaced.
-// Call it with the lock held.
+// reviewGoals deletes the goals that are reached. It also deletes those of restored metadata, because a later command
+// may have replaced them. Call it with the lock held.
 func (c *Cluster) reviewGoals(ctx context.Context) error {
 	for pool, replicas := range c.stored.Load().goals {
 		c.mu.Lock()
@@ -103,8 +104,8 @@ func (c *Cluster) reviewGoals(ctx context.Context) error {
 	return nil
 }
 
-// keepReplicas gives restored metadata the peers of the copysets that have got more replicas since the backup. Otherwise
-// their leader would be told to remove those.
+// keepReplicas updates restored metadata with the peers of copysets that have gained replicas since the backup.
+// Otherwise their leaders would be told to remove those replicas.
 func (c *Cluster) keepReplicas(ctx context.Context, r *backend.Report) error {
 	if len(c.widened(r)) == 0 {
 		return nil
@@ -120,8 +121,8 @@ func (c *Cluster) keepReplicas(ctx context.Context, r *backend.Report) error {
 	return c.save(ctx, nil, c.widened(r))
 }
 
-// widened returns the copysets that a server leads with more voters than peers, and makes the voters their peers.
-// A fourth voter is taken for a replica that is moving.
+// widened returns the copysets that a server leads with more voters than peers, with the voters as their new peers. One
+// voter more than three peers is assumed to be a replica that is moving.
 func (c *Cluster) widened(r *backend.Report) (found []store.Copyset) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -50,7 +50,7 @@ func (c *Cluster) create(ctx context.Context, created []store.Copyset) error {
 	if pool := created[0].Pool; len(c.view().in(pool).copysets) == 0 {
 		c.first[pool] = created[len(created)-1].ID
 	} else {
-		c.spread = c.now() // old replicas follow
+		c.spread = c.now() // old replicas will now move to the new servers
 		for _, record := range created {
 			c.leads[record.ID] = lead{} // see noteLeader
 		}
@@ -63,7 +63,7 @@ func (c *Cluster) create(ctx context.Context, created []store.Copyset) error {
 	return nil
 }
 
-// newCopysets returns the copysets that are missing to n. Call it with mu held.
+// newCopysets returns the copysets that the pool needs in order to have n. Call it with mu held.
 func (c *Cluster) newCopysets(v *view, n, replicas int) ([]store.Copyset, error) {
 	missing := n - len(v.copysets)
 	if missing <= 0 {
@@ -109,7 +109,7 @@ func (c *Cluster) firstCopysets(v *view) ([]store.Copyset, error) {
 	return c.newCopysets(v, c.wanted(v, v.usable(), replicas), replicas)
 }
 
-// isAutomatic says whether a pool gets its copysets without being asked.
+// isAutomatic reports whether a pool gets its copysets without a command.
 func (c *Cluster) isAutomatic(v *view) bool { return v.pool != "" || c.opts.Auto.MinServers > 0 }
 
 // awaited says what the first copysets wait for, "" for nothing. Call it with mu held.
@@ -135,17 +135,17 @@ func (c *Cluster) awaited(v *view) string {
 	return ""
 }
 
-// wanted returns how many copysets a pool with these servers shall have.
+// wanted returns how many copysets a pool with these servers should have.
 func (c *Cluster) wanted(v *view, servers []backend.ServerInfo, replicas int) int {
 	inOtherPools := len(c.stored.Load().copysets) - len(v.copysets)
 	return min(cmp.Or(c.opts.Auto.Count, copysetsFor(servers, replicas)), maxCopysets-inOtherPools)
 }
 
 const (
-	// bytesPerReplica is how much of a disk is for one replica. Chunks never leave their copyset, so the number
-	// of copysets decides in how many pieces a disk is filled, moved and made again.
+	// bytesPerReplica is the disk space for which a disk gets one replica. Chunks never leave their copyset, so the
+	// number of copysets decides in how many pieces a disk is filled, moved and rebuilt.
 	bytesPerReplica = 256 << 30
-	// Each replica costs raft rounds and memory of its own.
+	// leastReplicas and mostReplicas bound the replicas that one disk counts for. Each costs raft rounds and memory.
 	leastReplicas, mostReplicas = 6, 60
 )
 
@@ -163,7 +163,7 @@ func copysetsFor(servers []backend.ServerInfo, replicas int) int {
 	return int(sum) / replicas
 }
 
-// growEvery is the time between two looks for missing copysets. It begins anew when a server joins, so that the disks of
+// growEvery is the time between two checks for missing copysets. It restarts when a server joins, so that the disks of
 // one machine get their copysets together.
 const growEvery = 10 * time.Second
 
@@ -205,7 +205,7 @@ func (c *Cluster) growPool(ctx context.Context, pool string) error {
 	return c.create(ctx, created)
 }
 
-// missingCopysets returns those that a pool can get now. Call it with mu held.
+// missingCopysets returns the copysets that can be added to a pool now. Call it with mu held.
 func (c *Cluster) missingCopysets(v *view) ([]store.Copyset, error) {
 	if len(v.copysets) == 0 {
 		return c.firstCopysets(v)
@@ -227,7 +227,7 @@ func (v *view) replicasOfEach() (n int) {
 	return n
 }
 
-// staying are the servers whose disks count for the number of copysets.
+// staying returns the servers whose disks count for the number of copysets: those that report and do not retire.
 func (v *view) staying() []backend.ServerInfo {
 	return slices.DeleteFunc(slices.Clone(v.servers), func(s backend.ServerInfo) bool {
 		return s.Silent || s.Capacity() == 0 || s.State == backend.ServerRetiring || s.State == backend.ServerRetired

@@ -9,18 +9,18 @@ import (
 )
 
 const (
-	// cutOffAfter is how long leaders may call a server in vain before its replicas are made elsewhere.
+	// cutOffAfter is how long leaders may fail to reach a server before its new replicas are made elsewhere.
 	cutOffAfter = time.Minute
-	// cutOffFor is how long it gets no others then, unless it is started again.
+	// cutOffFor is how long such a server then gets no replicas, unless it restarts.
 	cutOffFor = 15 * time.Minute
 )
 
 var cutOffProblem = problem.New(problem.ChunkserverUnreachable, problem.Subject{}, "other chunkservers do not reach it").
 	Explained("", "check its --advertise-peer and the firewall, and start it again")
 
-// reach finds a server that reports to the MDS, and that no leader gets through to.
+// reach detects a server that reports to the MDS, but that no leader of a copyset can reach.
 type reach struct {
-	// called is since when leaders try in vain, and until when it counts as cut off.
+	// called is since when leaders have failed to reach the server. until is when it stops counting as cut off.
 	called, until time.Time
 }
 

@@ -16,7 +16,7 @@ import (
 // remaining disks than replicas takes no more volumes, and once it is empty, its copysets are dissolved. Their records
 // stay, since only a record can justify wiping a replica.
 
-// isWindingUp says whether so many disks of a pool retire that its copysets cannot stay.
+// isWindingUp reports whether fewer disks of a pool remain than its copysets have replicas.
 func (c *Cluster) isWindingUp(v *view) bool {
 	left := 0
 	for _, s := range c.stored.Load().servers {
@@ -52,9 +52,9 @@ func (c *Cluster) dissolve(ctx context.Context, copysets []store.Copyset) error 
 	}))
 }
 
-// dissolveLost dissolves those copysets of a chunkserver that have no replica left, so that their pool can go on. It
-// refuses while a volume needs them, so it destroys nothing even if the chunkserver was only stopped. Without pools, the
-// layout of the metadata has no dissolved copysets. Call it with the lock held.
+// dissolveLost dissolves those copysets of a chunkserver that have no replica left, so that their pool can continue. It
+// refuses while a volume needs them, so it destroys nothing even if the chunkserver was only stopped. It does nothing
+// in a cluster without named pools, whose metadata layout cannot store dissolved copysets. Call it with the lock held.
 func (c *Cluster) dissolveLost(ctx context.Context, server store.Server) error {
 	known := c.stored.Load()
 	if why, _, _ := c.doubt(); why != "" || len(known.pools) == 0 || c.now().Sub(c.start) < c.opts.UnstableAfter {
@@ -94,7 +94,7 @@ func (c *Cluster) dissolveLost(ctx context.Context, server store.Server) error {
 	return c.dissolve(ctx, lost)
 }
 
-// Remaining returns the chunks that have not ended with a dissolved copyset. c may be nil.
+// Remaining returns those of the chunks that are not on a dissolved copyset. c may be nil.
 func (c *Cluster) Remaining(chunks []backend.ChunkRef) []backend.ChunkRef {
 	if c == nil {
 		return chunks

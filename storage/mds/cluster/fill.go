@@ -7,9 +7,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// A snapshot, an open and a purge cost a raft round in each copyset of the volume. So in a cluster with more than
-// manyCopysets, a volume stays on its copysets until they are ahead of the emptiest by a part of the mean number of
-// chunks, and by leastLead at least.
+// A snapshot, an open and a purge cost a raft round in each copyset of the volume. So in a pool with more than
+// manyCopysets, a volume stays on its copysets until they have more chunks than the emptiest by 1/leadPart of the mean,
+// and by at least leastLead.
 const (
 	manyCopysets = 128
 	leadPart     = 8
@@ -19,7 +19,8 @@ const (
 // bin is a copyset that can take chunks of a segment.
 type bin struct {
 	id backend.CopysetID
-	// It had so many chunks, has taken so many more, and counts as emptier by bonus.
+	// chunks is how many chunks the copyset had, and taken how many it gets of this segment. bonus is subtracted from
+	// their sum to prefer the copyset.
 	chunks, taken, bonus int64
 }
 
@@ -28,10 +29,11 @@ func (b *bin) isEmptier(than *bin) bool {
 	return own < other || own == other && b.taken < than.taken
 }
 
-// fill is the choice of PlaceChunksIn among bins, which are in order of id. It returns those that have taken chunks.
+// fill distributes the chunks of a segment among bins, which are sorted by id, and writes the choice to placed. It
+// returns the bins that have taken chunks.
 //
-// A bin takes at most twice its even share of a segment, so that a few new copysets do not get all writes.
-// Among equals, each volume begins with another bin, and consecutive chunks go to different ones.
+// A bin takes at most twice its even share of a segment, so that a few new copysets do not get all writes. Among equal
+// bins, each volume begins with another one, and consecutive chunks go to different ones.
 func fill(bins []bin, volume backend.VolumeID, placed []backend.CopysetID) []bin {
 	n := len(bins)
 	if n > manyCopysets {

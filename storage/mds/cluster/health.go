@@ -10,7 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// heard says whether a server's last report is so new that it still holds. Call it with mu held.
+// heard reports whether a server's last report is recent enough to be trusted. Call it with mu held.
 func (c *Cluster) heard(id backend.ServerID, now time.Time) bool {
 	s := c.servers[id]
 	return s != nil && now.Sub(s.at) < c.opts.UnstableAfter
@@ -27,9 +27,9 @@ func (c *Cluster) describeLeader(info *backend.CopysetInfo, reported replicas, n
 	}
 }
 
-// leaderNow returns who leads a copyset, as far as the reports of servers that are heard tell. What
-// others last heard of a leader may be long over, so one that has reported since counts only if it
-// says itself that it leads.
+// leaderNow returns the leader of a copyset according to the servers with recent reports. A follower's knowledge of its
+// leader may be outdated. So if the named leader has itself reported in that term, it counts only if it says that it
+// leads.
 func (rs replicas) leaderNow(heard func(backend.ServerID) bool) (leader backend.ServerID, term uint64) {
 	for id, r := range rs {
 		if heard(id) {
@@ -48,20 +48,20 @@ func (rs replicas) leaderNow(heard func(backend.ServerID) bool) (leader backend.
 	return leader, term
 }
 
-// holdsNothing says whether no replica shall be on a server, and none is. One that is offline cannot
-// say any more that its replicas are removed: the others tell. Call it with mu held.
+// holdsNothing reports whether a server is no peer of any copyset, and has no replica. An offline server cannot report
+// that its replicas were removed, so the voters that the others report decide. Call it with mu held.
 func (c *Cluster) holdsNothing(id backend.ServerID, offline bool) bool {
 	s := c.servers[id]
 	votes := func(copyset backend.CopysetID) bool { return c.votesIn(copyset, id) }
 	return len(c.stored.Load().on(id)) == 0 && (s == nil || len(s.copysets) == 0 || offline && !slices.ContainsFunc(s.copysets, votes))
 }
 
-// votesIn says whether a server is known to have a vote in a copyset. Call it with mu held.
+// votesIn reports whether a server is known to have a vote in a copyset. Call it with mu held.
 func (c *Cluster) votesIn(copyset backend.CopysetID, id backend.ServerID) bool {
 	return slices.Contains(c.reported[copyset].voters(nil, c.heardAt(c.now())), id) && !slices.Contains(c.stored.Load().dissolved, copyset)
 }
 
-// countingOn is how many copysets shall be on a server, or have not replaced it yet.
+// countingOn returns the number of copysets in which a server is a peer or still a voter.
 func (c *Cluster) countingOn(id backend.ServerID) (n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -73,7 +73,7 @@ func (c *Cluster) countingOn(id backend.ServerID) (n int) {
 	return n
 }
 
-// on lists the copysets that a server shall hold.
+// on lists the copysets of which a server is a peer.
 func (t *topology) on(id backend.ServerID) (held []backend.CopysetID) {
 	for _, c := range t.copysets {
 		if slices.Contains(c.Peers, id) {
@@ -92,9 +92,9 @@ func (t *topology) find(id backend.ServerID) (store.Server, bool) {
 	return t.servers[i], true
 }
 
-// Forget takes a chunkserver off the list that is gone for good. Its record stays, so that it is
-// refused if it comes back with what it knows. To repeat it is no error. ErrNotFound; ErrBusy if the
-// server is alive, or if replicas still have to move away from it.
+// Forget hides a chunkserver that is gone for good. Its record stays, so that it is refused if it returns with its old
+// data. Forget may be repeated. It returns ErrNotFound for an unknown server, and ErrBusy if the server is alive or
+// replicas still have to move away from it.
 func (c *Cluster) Forget(ctx context.Context, id backend.ServerID) error {
 	if err := c.usable(ctx); err != nil {
 		return fmt.Errorf("forget %s: %w", id, err)

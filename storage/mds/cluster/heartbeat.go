@@ -17,15 +17,15 @@ import (
 )
 
 const (
-	// maxTroubleSize, in bytes, is where descriptions of trouble are cut: a server with long
-	// ones must still be able to report.
+	// maxTroubleSize is the length, in bytes, to which descriptions of trouble are truncated. Refusing a longer one
+	// would keep the server from reporting.
 	maxTroubleSize = 1024
 	// maxMembers bounds the voters, and the learners, in a report. While a configuration
 	// changes, it has a few more members than there are peers.
 	maxMembers = 2 * store.MaxReplicas
 )
 
-// server is what a chunkserver last reported.
+// server is what a chunkserver last reported. Cluster.mu guards it.
 type server struct {
 	at         time.Time // of the last heartbeat or registration
 	heartbeat  uint64    // number of the last heartbeat, 0 before the first
@@ -59,7 +59,7 @@ func (c *Cluster) seen(id backend.ServerID) *server {
 	return s
 }
 
-// alive says whether a server is at work.
+// alive reports whether a server has reported recently and is not draining.
 func (c *Cluster) alive(id backend.ServerID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -67,8 +67,8 @@ func (c *Cluster) alive(id backend.ServerID) bool {
 	return s != nil && !s.draining && c.now().Sub(s.at) < c.opts.UnstableAfter
 }
 
-// view returns what is known now. Call it with mu held; the view is valid until mu is
-// released, its servers for ever.
+// view returns what is known now. Call it with mu held. The view is valid only until mu is released, except for its
+// list of servers.
 func (c *Cluster) view() *view {
 	stored, now := c.stored.Load(), c.now()
 	v := &view{servers: make([]backend.ServerInfo, 0, len(stored.servers)), copysets: stored.copysets, last: stored.last, first: c.first, reported: c.reported, pools: stored.pools}
@@ -123,8 +123,8 @@ func (c *Cluster) info(s store.Server, now time.Time) backend.ServerInfo {
 	return i
 }
 
-// isReplaced says whether a newer chunkserver has the address of a silent one. Then that one has lost its
-// data directory, and nobody has to wait for it.
+// isReplaced reports whether a newer chunkserver has the address of s. If s is silent, it has then lost its data
+// directory, and its repair need not wait.
 func (c *Cluster) isReplaced(s store.Server) bool {
 	return slices.ContainsFunc(c.stored.Load().servers, func(o store.Server) bool { return o.ID > s.ID && o.Address == s.Address })
 }
@@ -177,7 +177,8 @@ func (c *Cluster) heartbeat(ctx context.Context, r backend.Report) (backend.Inst
 	return answer, nil
 }
 
-// limitWipes has replicas wiped only while no other MDS can lead: it might want them again.
+// limitWipes limits wipes to the rest of this MDS's lease. A late order could otherwise hit a replica that the next MDS
+// has just added again. The chunkserver counts the time from when it sent its heartbeat.
 func (c *Cluster) limitWipes(answer *backend.Instructions) {
 	db, ok := c.db.(store.Leased)
 	if !ok {
@@ -228,10 +229,11 @@ func (c *Cluster) forgetReports(id backend.ServerID, s *server) {
 	s.copysets = nil
 }
 
-// keepReport replaces what the server reported before. It returns false if that is newer.
+// keepReport replaces the server's previous report. It returns false, and changes nothing, if a newer report has
+// arrived already.
 func (c *Cluster) keepReport(known *topology, r *backend.Report) bool { return c.keep(known, r, true) }
 
-// keep is keepReport for a heartbeat, and for what is none: see learn.
+// keep stores the report of a heartbeat, or else the answer to a survey: see learn.
 func (c *Cluster) keep(known *topology, r *backend.Report, heartbeat bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -319,8 +321,8 @@ func (c *Cluster) saveChanges(ctx context.Context, r *backend.Report) error {
 	return nil
 }
 
-// changesIn returns the copysets that a report changes: they have a leader for the first time, or are over
-// a step of a recovery.
+// changesIn returns the copysets whose records a report changes: they have their first leader, or have completed a step
+// of a recovery.
 func (t *topology) changesIn(r *backend.Report) []store.Copyset {
 	var changed []store.Copyset
 	for _, status := range r.Replicas {

@@ -14,14 +14,14 @@ var voteNeeded = planted.MarkRare("MDS: an election needs a founder that has no 
 // servers, from 1.
 type replica struct {
 	status backend.ReplicaStatus
-	// heartbeat brought this report; previous is the one before it of the same server, 0
-	// for none.
+	// heartbeat is the number of the heartbeat that brought this report. previous is the number of the same server's
+	// heartbeat before it, or 0.
 	heartbeat, previous uint64
-	// unwanted is the heartbeat since which the replica is known to be damaged, or on a
-	// server that is no peer, under the peers of this generation. 0 for a wanted replica.
+	// unwanted is the number of the heartbeat since which the replica is known to be damaged, or to be on a server that
+	// is no peer. It is 0 for a wanted replica. generation is the store.Copyset.Generation for which that holds.
 	unwanted, generation uint64
-	// reached is the last entry that the replica is known to have applied, and past the one that it
-	// had before its server registered. outdated: its log ends before that.
+	// reached is the last entry that the replica is known to have applied. past is the value of reached when its server
+	// last registered. outdated says that its log lacks the entry past, so it has gone back in time.
 	reached, past uint64
 	outdated      bool
 	aim           aim
@@ -73,9 +73,9 @@ func (c *Cluster) instructions(known *topology, server backend.ServerID) []backe
 	return list
 }
 
-// needVote says whether a copyset has no leader, and all its replicas count on the vote of a server that has no
-// replica. That is a founder that was away from the founding until after the MDS began to replace it. An empty
-// replica lets it vote, and is removed like any other that is not wanted.
+// needVote reports whether a copyset has no leader, and all its replicas list as a voter a server that has no replica.
+// That is a founding member that was down from the creation of the copyset until after the MDS began to replace it. An
+// empty replica lets it vote, and is later removed like any unwanted replica.
 func (rs replicas) needVote(server backend.ServerID, heard func(backend.ServerID) bool) (needed bool) {
 	if rs[server] != nil {
 		return false
@@ -121,14 +121,13 @@ func instructionFor(c store.Copyset, reported replicas, server backend.ServerID)
 	return i, true
 }
 
-// isRemoved says whether an unwanted replica is out of its group's configuration for certain.
-// Only then may it forget its log and its votes, on which the others may rely.
+// isRemoved reports whether an unwanted replica is certainly out of its group's configuration. Only then may it forget
+// its log and its votes, on which the others may rely.
 //
-// The leader's word is not enough: it may have been deposed, or the change may not be
-// committed. The change is committed if a majority of the leader's voters follows it in its
-// term with the same configuration. All of them must have reported this after the leader was
-// told that the replica is unwanted: else it may just be adding the replica, as an earlier
-// instruction said.
+// The leader's report is not enough, because the leader may have been deposed, or the change may not be committed. The
+// change is committed if a majority of the leader's voters follow it in its term, and none of these lists the replica.
+// They must have reported this after they were told that the replica is unwanted. Otherwise the leader may just be
+// adding the replica, as an earlier instruction said.
 func (rs replicas) isRemoved(server backend.ServerID) bool {
 	since := rs[server].unwanted
 	leader := rs.leader()
@@ -165,7 +164,7 @@ func (rs replicas) leader() *replica {
 	return leader
 }
 
-// haveConfiguration says whether the group's voters are exactly the peers, and nobody is
+// haveConfiguration reports whether the group's voters are exactly the peers, and nobody is
 // learning.
 func (rs replicas) haveConfiguration(peers []backend.ServerID) bool {
 	leader := rs.leader()

@@ -18,8 +18,9 @@ func checkLife(l *backend.Life) error {
 	return nil
 }
 
-// isOlder says whether a data directory lacks the start of it that the MDS knows. If the directory
-// has forgotten a start so long ago, the MDS is the one that is old: it was restored from a backup.
+// isOlder reports whether a data directory lacks the last start that the MDS has recorded for it, and so has gone back
+// in time. If that start is older than all that the directory remembers, the directory is trusted: then the MDS was
+// restored from a backup.
 func isOlder(known store.Server, l *backend.Life) bool {
 	if l == nil || l.AsIs || known.StartNumber == 0 {
 		return false
@@ -31,7 +32,7 @@ func isOlder(known store.Server, l *backend.Life) bool {
 	return lineage.Compare(h, lineage.Mark{Index: known.StartNumber, Writer: known.Start}).Action() != lineage.Trust
 }
 
-// noteStart records the present start of a server. An older program does not tell it.
+// noteStart records the present start of a server. Older releases do not report it.
 func noteStart(record *store.Server, known store.Server, l *backend.Life) {
 	record.StartNumber, record.Start = known.StartNumber, known.Start
 	if l != nil {
@@ -39,12 +40,12 @@ func noteStart(record *store.Server, known store.Server, l *backend.Life) {
 	}
 }
 
-// compare looks whether a replica has less than it had before its server was started; before is its last
-// report, nil for none. What it has applied is in its log for good: neither a restart nor another leader
-// takes that away. A replica that the MDS had wiped begins anew.
+// compare sets outdated if a replica has less than it had before its server restarted. before is its previous report,
+// or nil. An applied entry stays in the log whatever restarts or elections follow, so its absence means that the disk
+// was reverted. A replica that the MDS has had wiped starts afresh.
 //
-// While a server runs, a report with less is only an older one: it has waited for an MDS that hung, or
-// that was being elected, and a later one or a survey was faster.
+// Only the state before a restart counts. While a server runs, a report with fewer entries is merely a delayed one,
+// which a later report or a survey has overtaken.
 func (r *replica) compare(before *replica) {
 	r.reached = r.status.Applied
 	if before == nil || before.unwanted != 0 {
@@ -54,12 +55,12 @@ func (r *replica) compare(before *replica) {
 	if r.status.State == backend.ReplicaDamaged {
 		return
 	}
-	// Until the server says that it counts as damaged, the answer stays the same.
+	// The replica stays outdated until its server reports it as damaged.
 	r.outdated = before.outdated || r.status.LogEnd != 0 && r.status.LogEnd <= r.past
 }
 
-// noteRestart has the next reports of a server compared with those so far. Call it with mu held, when the
-// server registers: it does so before its first report.
+// noteRestart makes compare check the next reports of a server against what it has reached so far. Call it with mu held
+// when the server registers, which it does before its first report.
 func (c *Cluster) noteRestart(id backend.ServerID, s *server) {
 	for _, copyset := range s.copysets {
 		if r := c.reported[copyset][id]; r != nil {

@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// nearLimit is the part of a limit from which operators are warned.
+	// nearLimit is the fraction of a limit from which operators are warned.
 	nearLimit = 0.8
 	// maxHeld is how many replicas fit into the raft log of a chunkserver.
 	maxHeld = 4096

@@ -10,7 +10,7 @@ import (
 // lostByChunk are the lost ranges of one volume.
 type lostByChunk map[backend.ChunkID][]*backend.LostRange
 
-// nameLost says where in which volume the lost ranges are, so that somebody can write them anew.
+// nameLost fills in the volume and offset of each lost range, so that a user can rewrite it.
 func nameLost(tx store.Txn, infos []backend.CopysetInfo) error {
 	var lists [][]backend.LostRange
 	for i := range infos {
@@ -21,7 +21,7 @@ func nameLost(tx store.Txn, infos []backend.CopysetInfo) error {
 	return NameRanges(tx, lists...)
 }
 
-// NameRanges gives ranges of chunks the name of their volume and their offset in it.
+// NameRanges fills in the name of the volume, and the offset in it, for ranges of chunks.
 func NameRanges(tx store.Txn, lists ...[]backend.LostRange) error {
 	volumes := map[backend.VolumeID]lostByChunk{}
 	for _, list := range lists {
@@ -40,7 +40,8 @@ func NameRanges(tx store.Txn, lists ...[]backend.LostRange) error {
 	return nil
 }
 
-// name cuts a range at the end of its stripe unit. The rest shows when that part was written anew.
+// name fills in the ranges of one volume. It truncates each at the end of its stripe unit; the rest is shown once that
+// part has been rewritten.
 func (lost lostByChunk) name(tx store.Txn, id backend.VolumeID) error {
 	v, err := store.GetVolume(tx, id)
 	if err != nil || v == nil {

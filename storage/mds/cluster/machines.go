@@ -7,10 +7,11 @@ import (
 	"github.com/opencurve/curve-nbd/backend/machine"
 )
 
-// machinesOf returns the name of each server's machine. Call it with mu held.
+// machinesOf returns the name of each server's machine. Servers share a machine if they report the same machine
+// identity or advertise the same host. Call it with mu held.
 //
-// The identities come with every heartbeat and are not stored, because older releases refuse a server record
-// with an unknown field. Until a server has reported to this MDS, its addresses decide.
+// The identities come with every heartbeat and are not stored, because older releases refuse a server record with an
+// unknown field. Until a server has reported to this MDS, its addresses decide.
 func (c *Cluster) machinesOf(servers []backend.ServerInfo) []string {
 	servers = slices.Clone(servers)
 	for i := range servers {

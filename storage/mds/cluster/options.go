@@ -16,7 +16,7 @@ const (
 	maxCopysets = 16384
 )
 
-// Options of a Cluster. The zero value is good.
+// Options configures a Cluster. The zero value selects the defaults.
 type Options struct {
 	// UnstableAfter and OfflineAfter are how long a chunkserver may be silent before it is
 	// in that state. The replicas of an offline server move to others. Defaults 5 s and
@@ -24,28 +24,27 @@ type Options struct {
 	UnstableAfter, OfflineAfter time.Duration
 	// TimeScale is that of the MDS, which sets it.
 	TimeScale int
-	// MaxMoves bounds the copies that a server sends or receives at the same time so that copysets
-	// have all their replicas again. Default 2.
+	// MaxMoves bounds the copies for repairs that a server sends or receives at the same time. Default 2.
 	MaxMoves int
-	// BalanceEvery is the time between two looks at whether replicas should move to make the cluster
-	// better. Default 5 s, negative for never.
+	// BalanceEvery is the time between two checks for moves that only improve the placement. Default 5 s, negative for
+	// never.
 	BalanceEvery time.Duration
-	// Auto makes copysets without being asked.
+	// Auto says which copysets are created automatically.
 	Auto AutoCopysets
-	// Survey asks a chunkserver how it is. If it is set, somebody will call Cluster.Survey, once, and chunks are
-	// not placed before that ends.
+	// Survey asks a chunkserver for its report. If it is set, the caller must call Cluster.Survey once, and no chunks
+	// are placed until that has ended.
 	Survey func(context.Context, backend.ServerID) (backend.Report, error)
 }
 
-// scatterWidth is with how many others a chunkserver may share copysets. It is as many as its replicas allow, so that many
-// servers copy at the same time when one is lost.
+// scatterWidth is the number of other servers with which a chunkserver may share copysets. It is as many as its
+// replicas allow, so that many servers copy at the same time when one is lost.
 const scatterWidth = (store.MaxReplicas - 1) * mostReplicas
 
 // AutoCopysets says which copysets to create: the first ones, and more as the cluster grows.
 type AutoCopysets struct {
 	// MinServers must be online before copysets are created; 0 for never.
 	MinServers int
-	// MinMachines is on how many machines these servers must be before the first copysets are created.
+	// MinMachines is the number of machines that these servers must span before the first copysets are created.
 	MinMachines int
 	// Replicas of each of the first copysets. Default 3. Later ones have as many as these.
 	Replicas int

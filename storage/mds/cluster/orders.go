@@ -13,10 +13,10 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// maxMaintenance bounds how long a chunkserver may be away without its replicas being made again.
+// maxMaintenance bounds how long a chunkserver may be away without its replicas being rebuilt.
 const maxMaintenance = 7 * 24 * time.Hour
 
-// order changes the orders of the operators. change returns an error if they shall stay as they are.
+// order changes and stores the operators' orders. If change returns an error, they stay as they are.
 func (c *Cluster) order(ctx context.Context, change func(*store.Orders) error) error {
 	if err := c.usable(ctx); err != nil {
 		return err
@@ -42,8 +42,9 @@ func (c *Cluster) order(ctx context.Context, change func(*store.Orders) error) e
 	return err
 }
 
-// Maintain says that a chunkserver will be away for some time: others lead, and its replicas are not made again
-// before. 0 ends the maintenance. ErrNotFound; ErrBusy if a copyset would have no majority without it.
+// Maintain announces that a chunkserver will be away for the time d. Its leaderships move to others, and its replicas
+// are not rebuilt during that time. 0 ends the maintenance. Maintain returns ErrNotFound for an unknown server, and
+// ErrBusy if a copyset would have no majority without it.
 func (c *Cluster) Maintain(ctx context.Context, id backend.ServerID, d time.Duration) error {
 	if d < 0 || d > maxMaintenance {
 		return fmt.Errorf("%w: maintenance for %v: at most %v", backend.ErrInvalid, d, maxMaintenance)
@@ -97,14 +98,14 @@ func (c *Cluster) canSpare(id backend.ServerID) error {
 	return nil
 }
 
-// maintained says whether a server is in maintenance.
+// maintained reports whether a server is in maintenance.
 func (c *Cluster) maintained(id backend.ServerID, now time.Time) bool {
 	return c.maintainedUntil(id, now).After(now)
 }
 
-// maintainedUntil returns when the last maintenance of a server ends, or has ended, and zero if it had none. One that
-// would last too long was ordered by a clock that was ahead, or is read by one that is behind. It must not keep the
-// replicas of a dead server from being rebuilt for years, so it does not count.
+// maintainedUntil returns when the last maintenance of a server ends or has ended, and zero if it had none. An end
+// beyond maxMaintenance comes from a wrong clock, and is ignored. It could otherwise keep a dead server's replicas from
+// being rebuilt for years.
 func (c *Cluster) maintainedUntil(id backend.ServerID, now time.Time) time.Time {
 	ns, ordered := c.stored.Load().orders.Maintained[id]
 	if until := time.Unix(0, ns); ordered && until.Sub(now) <= maxMaintenance+time.Hour {
@@ -113,7 +114,7 @@ func (c *Cluster) maintainedUntil(id backend.ServerID, now time.Time) time.Time 
 	return time.Time{}
 }
 
-// Speed sets how much of the disks copies may take, unless it is "", and returns it.
+// Speed sets how much disk bandwidth the copying of replicas may take, and returns the setting. "" only reads it.
 func (c *Cluster) Speed(ctx context.Context, speed backend.Speed) (backend.Speed, error) {
 	switch speed {
 	case "":
@@ -136,8 +137,8 @@ func (t *topology) speed() backend.Speed {
 	return cmp.Or(t.orders.Speed, backend.SpeedNormal)
 }
 
-// RepairLost returns the chunkservers whose replicas are not made again because too many fell silent at once. If
-// that is confirmed, they are given up.
+// RepairLost returns the chunkservers whose replicas are not rebuilt because too many fell silent at once. With
+// confirmed, they are declared lost, and their repair begins.
 func (c *Cluster) RepairLost(ctx context.Context, confirmed bool) (waiting []backend.ServerID, err error) {
 	if err := c.usable(ctx); err != nil {
 		return nil, err

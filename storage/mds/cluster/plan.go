@@ -12,25 +12,25 @@ import (
 )
 
 const (
-	// improvements is how many copies a server sends or receives at a time that only make the cluster better.
+	// improvements is how many copies a server sends or receives at a time for needs other than repair.
 	improvements = 1
-	// leaderRest is how long a leadership stays where it is. After a restart, or a leader that was chosen by
-	// hand, nobody is in a hurry.
+	// leaderRest is how long a leadership stays before it may move for balance. That also applies after a restart, and
+	// to a leader that an operator has chosen.
 	leaderRest = 5 * time.Minute
-	// leaderTransferLife is how long a server is told who shall lead: it hears so several times.
+	// leaderTransferLife is how long a leadership transfer is repeated in the answers to heartbeats.
 	leaderTransferLife = 5 * time.Second
-	// afterNothing is how long the scheduler rests when there was nothing to do: copies take their time.
+	// afterNothing is how long the scheduler pauses after a plan without steps.
 	afterNothing = 2 * time.Second
 )
 
-// lead is who leads a copyset since when; or who shall.
+// lead names the present or the intended leader of a copyset, and since when it is that.
 type lead struct {
 	server backend.ServerID
 	since  time.Time
 }
 
-// noteLeader keeps since when a server leads. The first leader of an added copyset has no clients yet, so it need not
-// rest before the leaderships are balanced. Call it with mu held.
+// noteLeader records since when a server leads. The first leader of an added copyset has no clients yet, so leaderRest
+// does not apply to it. Call it with mu held.
 func (c *Cluster) noteLeader(id backend.CopysetID, now lead) {
 	before, noted := c.leads[id]
 	if before.server == now.server {
@@ -42,7 +42,8 @@ func (c *Cluster) noteLeader(id backend.CopysetID, now lead) {
 	c.leads[id] = now
 }
 
-// situation is the cluster as the scheduler sees it. Call it with mu held; what it returns stays valid.
+// situation converts a view into the scheduler's form. Call it with mu held. The result stays valid after mu is
+// released.
 func (c *Cluster) situation(v *view) schedule.View {
 	s := schedule.View{Now: c.now(), Servers: make([]schedule.Server, len(v.servers)), Copysets: make([]schedule.Copyset, len(v.copysets))}
 	early := earlySuccessors(v.servers)
@@ -112,7 +113,7 @@ func copysetFor(record store.Copyset, reported replicas, heard func(backend.Serv
 		return c
 	}
 	c.Leader, c.Load = leader.status.Leader, leader.status.Load
-	for _, r := range reported { // one that has just started does not know yet
+	for _, r := range reported { // a replica that has just started does not know its size yet
 		c.Bytes = max(c.Bytes, r.status.Bytes)
 	}
 	c.Changing, c.Leaving = !reported.haveConfiguration(record.Peers), reported.leaving(record.Peers, heard)
@@ -127,11 +128,12 @@ func copysetFor(record store.Copyset, reported replicas, heard func(backend.Serv
 	return c
 }
 
-// policy has the limits that hold now. Call it with mu held.
+// policy returns the scheduler's present limits. Call it with mu held.
 func (c *Cluster) policy() schedule.Policy {
 	orders := c.stored.Load().orders
 	p := schedule.Policy{Repairs: c.opts.MaxMoves, Improvements: improvements, Scatter: scatterWidth, LeaderRest: leaderRest}
-	// An order from the future, by a clock that was ahead, would give up every chunkserver that falls silent until then.
+	// Ignore a time in the future, from a clock that was ahead. It would confirm the loss of every chunkserver that
+	// falls silent until then.
 	if lostAt := time.Unix(0, orders.LostAt); orders.LostAt != 0 && lostAt.Sub(c.now()) < time.Minute {
 		p.Confirmed = lostAt
 	}
@@ -144,8 +146,7 @@ func (c *Cluster) policy() schedule.Policy {
 	return p
 }
 
-// plan returns the next steps, nil if it is too early for those that only make the cluster better, and there
-// are no others.
+// plan returns the next steps. It returns nil if nothing is urgent and no check for improvements is due.
 func (c *Cluster) plan() []schedule.Step {
 	c.mu.Lock()
 	v, now := c.view(), c.now()
@@ -171,12 +172,12 @@ func (c *Cluster) plan() []schedule.Step {
 	return steps
 }
 
-// isUrgent says whether replicas or leaderships on a server shall go to others at once.
+// isUrgent reports whether a server's replicas or leaderships must move to others at once.
 func isUrgent(s backend.ServerInfo) bool {
 	return s.State == backend.ServerOffline || s.State == backend.ServerRetiring || !s.MaintainedUntil.IsZero() && s.Leaders > 0
 }
 
-// carryOut has the steps taken. Call it with the lock held.
+// carryOut stores the new peers and records the leadership transfers of a plan. Call it with the lock held.
 func (c *Cluster) carryOut(ctx context.Context, steps []schedule.Step) error {
 	var changed []store.Copyset
 	c.mu.Lock()
@@ -200,7 +201,7 @@ func (c *Cluster) carryOut(ctx context.Context, steps []schedule.Step) error {
 	return c.save(ctx, nil, changed)
 }
 
-// addLeaderTransfers tells a server who shall lead in its place. Call it with mu held.
+// addLeaderTransfers adds the pending leadership transfers to an answer. Call it with mu held.
 func (c *Cluster) addLeaderTransfers(answer *backend.Instructions) {
 	if len(c.leaderTransfers) == 0 {
 		return
@@ -215,7 +216,7 @@ func (c *Cluster) addLeaderTransfers(answer *backend.Instructions) {
 	}
 }
 
-// addPace says how much copies may take of the disks. Call it with mu held.
+// addPace adds to an answer how fast replicas may be copied. Call it with mu held.
 func (c *Cluster) addPace(answer *backend.Instructions) {
 	answer.Speed = c.stored.Load().speed()
 	heard := c.heardAt(c.now())
@@ -225,8 +226,8 @@ func (c *Cluster) addPace(answer *backend.Instructions) {
 	}
 }
 
-// Explain says what is planned for a copyset, and for each chunkserver what speaks for or against it.
-// ErrNotFound.
+// Explain returns the plan for a copyset, and for each chunkserver why it does or does not get a replica. It returns
+// ErrNotFound for an unknown copyset.
 func (c *Cluster) Explain(ctx context.Context, id backend.CopysetID) (e backend.Explanation, err error) {
 	if err := c.usable(ctx); err != nil {
 		return e, err

@@ -13,7 +13,7 @@ import (
 // maxPools bounds the pools beside the default one. Each plan goes over all copysets once for each pool.
 const maxPools = 32
 
-// pool returns the definition of a named pool. backend.ErrNotFound.
+// pool returns the definition of a named pool, or backend.ErrNotFound.
 func (t *topology) pool(name string) (backend.Pool, error) {
 	if i := slices.IndexFunc(t.pools, func(p backend.Pool) bool { return p.Name == name }); i >= 0 {
 		return t.pools[i], nil
@@ -21,7 +21,8 @@ func (t *topology) pool(name string) (backend.Pool, error) {
 	return backend.Pool{}, fmt.Errorf("%w: there is no pool %.40q: `curve-nbd pool list` shows the pools, and `curve-nbd pool create` makes one", backend.ErrNotFound, name)
 }
 
-// CreatePool adds a pool. It accepts a pool that exists with the same definition. backend.ErrExists, backend.ErrInvalid.
+// CreatePool adds a pool, and accepts one that exists with the same definition. It returns backend.ErrExists if the
+// definition differs, and backend.ErrInvalid for a bad definition or too many pools.
 func (c *Cluster) CreatePool(ctx context.Context, pool backend.Pool) error {
 	if err := cmp.Or(c.usable(ctx), store.CheckPool(pool)); err != nil {
 		return err
@@ -44,7 +45,8 @@ func (c *Cluster) CreatePool(ctx context.Context, pool backend.Pool) error {
 	return c.changePools(ctx, func(tx store.Txn) error { return store.PutPool(tx, pool) })
 }
 
-// RemovePool removes a pool. backend.ErrNotFound; backend.ErrBusy while it has disks or volumes.
+// RemovePool removes a pool. It returns backend.ErrNotFound for an unknown pool, and backend.ErrBusy while the pool has
+// disks or volumes.
 func (c *Cluster) RemovePool(ctx context.Context, name string) error {
 	if err := c.usable(ctx); err != nil {
 		return err

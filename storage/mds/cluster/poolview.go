@@ -38,7 +38,8 @@ func (v *view) title() string {
 	return "pool " + backend.PoolName(v.pool)
 }
 
-// definition returns that of a view's pool. Once it has copysets, they tell its replica count, unless that is changing.
+// definition returns the definition of a view's pool. Its replica count is the goal while that is changing, and
+// otherwise that of its copysets, if it has any.
 func (c *Cluster) definition(v *view) backend.Pool {
 	known := c.stored.Load()
 	pool, err := known.pool(v.pool)
@@ -127,8 +128,8 @@ func roomForChunks(s backend.ServerInfo) float64 {
 	return max(0, schedule.NoChunks*float64(s.Capacity())-float64(s.UsedBytes))
 }
 
-// fits says whether a pool has room for all replicas of some data. A failure domain takes at most one copy, unless the
-// pool has fewer of them than replicas. Call it with mu held.
+// fits reports whether a pool has room for all replicas of some data. A failure domain takes at most one replica. If
+// the pool has fewer domains than replicas, each disk counts as one. Call it with mu held.
 func (c *Cluster) fits(v *view, pool backend.Pool, bytes int64, roomOn func(backend.ServerInfo) float64) bool {
 	servers := v.staying()
 	domains := c.domainsOf(servers, pool.Domain)
@@ -145,7 +146,7 @@ func (c *Cluster) fits(v *view, pool backend.Pool, bytes int64, roomOn func(back
 	return copies >= float64(pool.Replicas)
 }
 
-// IsIn says whether the chunks of a segment are in a pool.
+// IsIn reports whether the chunks of a segment are in a pool.
 func (c *Cluster) IsIn(pool string, chunks []backend.ChunkRef) bool {
 	record, ok := c.stored.Load().copyset(chunks[0].Copyset)
 	return ok && record.Pool == pool

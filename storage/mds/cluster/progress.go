@@ -8,14 +8,14 @@ import (
 )
 
 const (
-	// behindAfter is how long a replica may lack what others had applied before it is worth a word. To
-	// catch up after a restart takes less.
+	// behindAfter is how long a replica may lag behind the others before that is reported. Catching up after a restart
+	// takes less.
 	behindAfter = 15 * time.Second
-	// stallHolds is how long the word of a gateway for a stall counts. It repeats it every second.
+	// stallHolds is how long a gateway's report of a stall counts. The gateway repeats it every second.
 	stallHolds = 3 * time.Second
 )
 
-// aim is what a replica has to apply to be as far as the others were at some time.
+// aim is the index that the furthest replica had applied at some time. A replica lags while it has not reached its aim.
 type aim struct {
 	applied uint64
 	at      time.Time
@@ -31,7 +31,7 @@ func (r *replica) setAim(before *replica, furthest uint64, now time.Time) {
 	r.aim = aim{furthest, now}
 }
 
-// growth is what a replica had at some time while it was getting its data.
+// growth is the size of a replica when it began to grow, from which readyIn estimates its rate.
 type growth struct {
 	bytes int64
 	at    time.Time
@@ -46,7 +46,7 @@ func (r *replica) setGrowth(before *replica, now time.Time) {
 	r.growth = growth{r.status.Bytes, now}
 }
 
-// readyIn says how long it takes until a replica has so many bytes, 0 if that is not known.
+// readyIn estimates how long a replica needs to reach the given size. It returns 0 if that is not known.
 func (r *replica) readyIn(bytes int64, now time.Time) time.Duration {
 	grown, took := r.status.Bytes-r.growth.bytes, now.Sub(r.growth.at)
 	if grown <= 0 || took <= 0 || bytes <= r.status.Bytes {
@@ -63,12 +63,12 @@ func (rs replicas) furthest() (applied uint64) {
 	return applied
 }
 
-// stall is the word of a gateway that something gives it no answer.
+// stall is a gateway's report that a copyset or a chunkserver does not answer it.
 type stall struct {
 	gateway string
 	refusal string
 	since   time.Time
-	at      time.Time // when it was last said
+	at      time.Time // when it was last reported
 }
 
 // noteStall keeps, of several gateways, the one that has waited longest.
@@ -78,7 +78,7 @@ func noteStall[ID comparable](noted map[ID]stall, id ID, s stall) {
 	}
 }
 
-// Stalled notes what gives a gateway no answer.
+// Stalled records the copysets and chunkservers that do not answer a gateway.
 func (c *Cluster) Stalled(gateway string, stalls []backend.Stall) {
 	if c == nil || len(stalls) == 0 {
 		return
@@ -97,7 +97,8 @@ func (c *Cluster) Stalled(gateway string, stalls []backend.Stall) {
 	}
 }
 
-// describeProgress says who does not get on although a leader is there. Call it with mu held.
+// describeProgress fills info with the stalled gateway, the running copies and the lagging replicas of a copyset. Call
+// it with mu held.
 func (c *Cluster) describeProgress(info *backend.CopysetInfo, reported replicas, now time.Time) {
 	if s, ok := c.stalls[info.ID]; ok && now.Sub(s.at) < stallHolds {
 		info.StalledGateway, info.StalledSince, info.StalledRefusal = s.gateway, s.since, s.refusal
@@ -116,8 +117,8 @@ func (c *Cluster) describeProgress(info *backend.CopysetInfo, reported replicas,
 	}
 }
 
-// describeCopy says why a server gets so many bytes, and how far that is. r is nil before its first report.
-// Call it with mu held.
+// describeCopy fills info with the reason and the progress of a copy of the given size. r is nil before the new
+// replica's first report. Call it with mu held.
 func (c *Cluster) describeCopy(info *backend.CopysetInfo, to backend.ServerID, r *replica, bytes int64, now time.Time) {
 	if step := c.moves[info.ID]; step.In == to {
 		info.MoveReason = step.Need.String()

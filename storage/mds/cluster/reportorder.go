@@ -6,18 +6,18 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// keptProcesses is of how many earlier processes of a server late reports are recognised.
+// keptProcesses is how many earlier processes of a server are remembered, to recognise their late reports.
 const keptProcesses = 8
 
-// reportOrder recognises reports that come after a newer one: the chunkserver gives up waiting and
-// sends the next one while the first is still on its way, or waits for this MDS to lead. After a
-// restart, a late report of the process before would make replicas look as if they had gone back.
+// reportOrder recognises reports that arrive after a newer one. That happens when a chunkserver times out and sends the
+// next report while the first is still in transit, or is waiting for this MDS to lead. After a restart, a late report
+// of the previous process would make replicas look as if they had gone back in time.
 type reportOrder struct {
 	process, number uint64
 	earlier         []uint64
 }
 
-// isNew says whether no newer report has come, and notes this one.
+// isNew reports whether no newer report has come, and notes this one.
 func (o *reportOrder) isNew(r *backend.Report) bool {
 	switch {
 	case r.Process == 0: // an older program

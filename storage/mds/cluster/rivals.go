@@ -10,8 +10,9 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// A rival is an MDS of this cluster that leads another group: metadata were restored twice, or beside an MDS that
-// was only cut off. The two know nothing of each other, but both know the chunkservers.
+// A rival is an MDS of this cluster that leads another raft group. That happens when metadata are restored twice, or
+// while the old MDS is only partitioned. The two know nothing of each other, but both know the chunkservers. So an MDS
+// that misses half of the chunkservers asks them which MDS they follow, and the one with fewer followers ends.
 const (
 	// watchEvery is how often an MDS that misses half of its chunkservers asks them.
 	watchEvery = 500 * time.Millisecond
@@ -46,8 +47,8 @@ func (c *Cluster) WatchRivals(ctx context.Context) error {
 	return nil
 }
 
-// checkAfterSilence asks the chunkservers before the first heartbeat after a silence counts. It may have waited in
-// a socket while this process was paused, and was replaced.
+// checkAfterSilence polls the chunkservers before it lets the first heartbeat after a silence count. That heartbeat may
+// have waited in a socket while this process was paused and another MDS replaced it.
 func (c *Cluster) checkAfterSilence(ctx context.Context) error {
 	c.waking.Lock()
 	defer c.waking.Unlock()
@@ -57,7 +58,7 @@ func (c *Cluster) checkAfterSilence(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// missesHalf says whether a rival could have as many chunkservers as this MDS.
+// missesHalf reports whether a rival could have as many chunkservers as this MDS.
 func (c *Cluster) missesHalf() bool {
 	all := 0
 	for _, s := range c.stored.Load().servers {
@@ -68,8 +69,8 @@ func (c *Cluster) missesHalf() bool {
 	return all > 0 && 2*c.witnesses.heardSince(c.now().Add(-backend.FollowsFor)) <= all
 }
 
-// isOutvoted asks the chunkservers whether more of them follow one rival than this MDS. Of two with as many,
-// each comes to the same answer.
+// isOutvoted asks the chunkservers whether more of them follow one rival than this MDS. The random writer ids break a
+// tie, so both MDS reach the same result.
 func (c *Cluster) isOutvoted(ctx context.Context) bool {
 	answers := c.askServers(ctx)
 	own, _, err := c.compare(ctx, backend.Progress{})
@@ -86,8 +87,8 @@ func (c *Cluster) isOutvoted(ctx context.Context) bool {
 	return false
 }
 
-// checkNoRival returns errRival if old metadata must not go on: a chunkserver follows another MDS than own, or
-// somebody has replaced this one.
+// checkNoRival returns errRival if old metadata must not begin a new history, because a chunkserver follows another
+// running MDS, or because a later restore has replaced them.
 func (c *Cluster) checkNoRival(ctx context.Context, own backend.Progress, seen evidence) error {
 	if c.opts.Survey == nil {
 		return nil
@@ -107,8 +108,9 @@ func (c *Cluster) checkNoRival(ctx context.Context, own backend.Progress, seen e
 	return c.checkNotReplaced(ctx, own, answers)
 }
 
-// checkNotReplaced is for metadata from before a restore, whose MDS may only be restarting. They go on if an
-// operator has just chosen them, or if half of the chunkservers have stayed with them.
+// checkNotReplaced decides about metadata that predate a restore, although the restored MDS may only be restarting.
+// They may continue if an operator has just restored them, or if half of the answering chunkservers still follow their
+// history.
 func (c *Cluster) checkNotReplaced(ctx context.Context, own backend.Progress, answers map[backend.ServerID]backend.Report) error {
 	restored, err := store.Read(ctx, c.db, store.GetRestored)
 	if err != nil || restored != nil && restored.BackupAt != 0 {
@@ -129,7 +131,7 @@ func (c *Cluster) checkNotReplaced(ctx context.Context, own backend.Progress, an
 	return errRival
 }
 
-// followersIn counts the chunkservers of each MDS that lives, by its backend.Progress.Writer.
+// followersIn counts the followers of each running MDS, by its backend.Progress.Writer.
 func followersIn(answers map[backend.ServerID]backend.Report) map[uint64]int {
 	followers := map[uint64]int{}
 	for _, r := range answers {

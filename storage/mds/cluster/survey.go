@@ -9,9 +9,9 @@ import (
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
-// Survey asks all chunkservers how they are, so that this MDS does not have to wait for their
-// heartbeats, and how far the metadata had come. It returns when all have answered, or after a
-// moment.
+// Survey asks all chunkservers for their reports. A new leader does not know which servers are down or full, and a
+// badly placed chunk stays where it is. The answers also show whether the metadata are current. Survey returns when all
+// servers have answered, or after a short timeout.
 func (c *Cluster) Survey(ctx context.Context) {
 	defer close(c.surveyed)
 	answers := c.askServers(ctx)
@@ -33,7 +33,7 @@ func (c *Cluster) checkAnswers(ctx context.Context, answers map[backend.ServerID
 	}
 }
 
-// askServers returns the answers of those that give one soon.
+// askServers asks all chunkservers at once, and returns the answers that arrive in time.
 func (c *Cluster) askServers(ctx context.Context) map[backend.ServerID]backend.Report {
 	if c.opts.Survey == nil {
 		return nil
@@ -70,8 +70,9 @@ func (c *Cluster) AwaitSurvey(ctx context.Context) error {
 	}
 }
 
-// learn keeps what a server has said when it was asked, unless it has reported meanwhile. It is no
-// heartbeat: the server was told nothing, and damage counts only when it reports it itself.
+// learn stores a server's answer to a survey, unless the server has sent a heartbeat meanwhile. The answer does not
+// count as a heartbeat, because the server gets no instructions. Damage in it is ignored, so a survey never causes a
+// wipe.
 func (c *Cluster) learn(known *topology, r *backend.Report) {
 	for i := range r.Replicas {
 		if s := &r.Replicas[i]; s.State == backend.ReplicaDamaged {

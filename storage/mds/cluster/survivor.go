@@ -9,10 +9,10 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// Recover says how a copyset without a majority can go on from the replica that is left, and, if that is
-// confirmed, has it done. The replicas that are lost do not count any more, even if they come back: two
-// of them could lead the copyset on a past of their own. To repeat it is no error.
-// backend.ErrNotFound; backend.ErrInvalid if it needs no recovery, or no replica is left.
+// Recover reports how a copyset without a majority can continue from its best remaining replica. With confirmed, it
+// orders that. The lost replicas then no longer count even if they return, because two of them could elect a leader on
+// their old data. Recover may be repeated. It returns backend.ErrNotFound for an unknown copyset, and
+// backend.ErrInvalid if no recovery is needed or no replica is left.
 func (c *Cluster) Recover(ctx context.Context, id backend.CopysetID, confirmed bool) (backend.Recovery, error) {
 	if err := c.usable(ctx); err != nil {
 		return backend.Recovery{}, fmt.Errorf("recover %s: %w", id, err)
@@ -42,10 +42,10 @@ func (c *Cluster) Recover(ctx context.Context, id backend.CopysetID, confirmed b
 	return found, nil
 }
 
-// recovery finds the replica that a copyset can go on from: the one with the longest log, on a server that
-// is alive. That may be one that was to leave.
+// recovery finds the replica from which a copyset can continue: the one with the longest log on a live server. That may
+// be a replica that was about to leave.
 func (rs replicas) recovery(record store.Copyset, alive func(backend.ServerID) bool) (r backend.Recovery, err error) {
-	// One that was to replace a lost replica, and has got nothing yet, has neither a vote nor a past.
+	// A replacement for a lost replica that has received nothing yet has neither a vote nor data.
 	empty := func(id backend.ServerID) bool { return alive(id) && rs[id] != nil && rs[id].status.LogEnd == 1 }
 	voters := rs.voters(record.Peers, alive)
 	members := slices.Concat(record.Peers, without(voters, record.Peers))
@@ -59,7 +59,7 @@ func (rs replicas) recovery(record store.Copyset, alive func(backend.ServerID) b
 		if !alive(peer) || empty(peer) || mine.status.State == backend.ReplicaDamaged || mine.outdated || slices.Contains(record.Lost, peer) {
 			continue
 		}
-		votes = max(votes, len(mine.status.Voters)) // one that was to leave may have been lost before
+		votes = max(votes, len(mine.status.Voters)) // a voter that was leaving may have been lost earlier
 		if slices.Contains(voters, peer) && !mine.status.AwaitsVoter {
 			left++
 		}

@@ -15,7 +15,8 @@ func (c *Cluster) ClusterVersion() uint32 {
 	return c.stored.Load().version
 }
 
-// oldestServer returns the version that all chunkservers have. A server that has not reported to this MDS has the stored version.
+// oldestServer returns the lowest version of all chunkservers. A server that has not reported to this MDS is assumed to
+// have the stored version.
 func (c *Cluster) oldestServer() uint32 {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -13,7 +13,7 @@ import (
 type view struct {
 	servers  []backend.ServerInfo         // by id
 	copysets []store.Copyset              // by id
-	last     backend.CopysetID            // that was given out
+	last     backend.CopysetID            // the highest id that was issued
 	first    map[string]backend.CopysetID // see Cluster.first
 	reported map[backend.CopysetID]replicas
 	// pools are the named pools of the cluster. pool is the one to which the view is narrowed, if it is.
@@ -24,7 +24,8 @@ type view struct {
 // replicas are the replicas of one copyset, as their chunkservers last reported them.
 type replicas map[backend.ServerID]*replica
 
-// server is called for every replica of the cluster when a segment is placed, so it copies nothing.
+// server returns a server, or a zero value for an unknown id. It copies nothing, because placing a segment calls it for
+// every replica of the cluster.
 func (v *view) server(id backend.ServerID) *backend.ServerInfo {
 	i, ok := sort.Find(len(v.servers), func(i int) int { return cmp.Compare(id, v.servers[i].ID) })
 	if !ok {

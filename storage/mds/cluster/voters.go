@@ -8,8 +8,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// voters returns who has the data of a copyset and a say in it. The peers are only who shall: for as long as a
-// copy takes, one of them has nothing, and another server has its vote. They stand in if nobody has reported.
+// voters returns the servers that have the data of a copyset and vote in it. These differ from the peers while a copy
+// runs: the new peer has nothing yet, and the old one still votes. If no replica has reported, it returns the peers.
 func (rs replicas) voters(peers []backend.ServerID, heard func(backend.ServerID) bool) []backend.ServerID {
 	if id, _ := rs.leaderNow(heard); rs[id] != nil && len(rs[id].status.Voters) > 0 {
 		return rs[id].status.Voters

@@ -12,30 +12,31 @@ import (
 )
 
 const (
-	// witnessTimeout is how long a request waits for witnesses: less than clients wait for an answer.
+	// witnessTimeout is how long a request waits for witnesses. It is shorter than the timeout of clients.
 	witnessTimeout = 1500 * time.Millisecond
 	// doubtTimeout is how long requests wait for chunkservers that are expected soon. Clients repeat them meanwhile.
 	doubtTimeout = 6 * time.Second
-	// minorityAfter is when fewer than half of the chunkservers are enough: those that are gone may be
-	// gone for good.
+	// minorityAfter is the time after which a single witness is enough, because the missing chunkservers may be gone
+	// for good.
 	minorityAfter = 10 * time.Second
 )
 
 // witnesses are the chunkservers that follow the history of this MDS, and know no change that it lacks. Without
 // them, it cannot know whether its metadata are an old copy, or whether another MDS has taken its place.
 type witnesses struct {
-	// of are the chunkservers that count: at the start, those with replicas, or all if there were none yet.
+	// of has the chunkservers that count towards a majority: those that were peers when this MDS started, or all if
+	// there were no copysets. It is constant after init.
 	of map[backend.ServerID]bool
 
 	mu sync.Mutex // guards the fields below
 	// since is when the history began for this MDS, and last when any witness was heard.
 	since, last time.Time
 	heardAt     map[backend.ServerID]time.Time
-	// counted is how many of those that count were heard.
+	// counted is how many of the servers in of were heard. Invariant: counted <= len(of).
 	counted int
-	// replacement: one that is not among them has answered, and has data. It may have replaced them.
+	// replacement says that a server with data has answered that is not in of. It may have replaced those that are.
 	replacement bool
-	// outvoted: more chunkservers follow another MDS.
+	// outvoted says that more chunkservers follow another MDS.
 	outvoted bool
 	// expected is until when requests wait for witnesses, zero if none are expected.
 	expected time.Time
@@ -57,7 +58,7 @@ func (w *witnesses) init(t *topology, now time.Time) {
 	w.begin(now)
 }
 
-// begin forgets who was heard: another history begins.
+// begin forgets all witnesses, because a new history begins.
 func (w *witnesses) begin(now time.Time) {
 	w.change(func() {
 		w.since, w.last, w.expected = now, time.Time{}, time.Time{}
@@ -72,7 +73,7 @@ func (w *witnesses) change(do func()) {
 	w.changed.Wake()
 }
 
-// need is a majority.
+// need returns the size of a majority of w.of.
 func (w *witnesses) need() int {
 	if len(w.of) == 0 {
 		return 0
@@ -90,7 +91,7 @@ func (w *witnesses) heard(id backend.ServerID, hasData bool, now time.Time) {
 	})
 }
 
-// expect has requests wait longer, once. Call it with mu held.
+// expect extends the wait of requests by doubtTimeout, unless it is extended already. Call it with mu held.
 func (w *witnesses) expect() {
 	if w.expected.IsZero() {
 		w.expected = time.Now().Add(doubtTimeout)
@@ -116,8 +117,8 @@ func (w *witnesses) heardSince(t time.Time) (n int) {
 	return n
 }
 
-// doubt says why the metadata may not be the newest, "" if they are. If so, it also says when to ask again, and
-// until when that is worth while.
+// doubt returns why the metadata may not be the newest, or "" if they are. With a reason, it also returns a channel
+// that is closed when the answer may have changed, and the time until which waiting is worthwhile.
 func (c *Cluster) doubt() (why string, changed <-chan struct{}, until time.Time) {
 	w, now := &c.witnesses, c.now()
 	w.mu.Lock()
@@ -139,9 +140,9 @@ func (c *Cluster) doubt() (why string, changed <-chan struct{}, until time.Time)
 	return why, w.changed.Wait(), w.expected
 }
 
-// AwaitWitnesses waits until chunkservers have said that these metadata are the newest, if Options.Survey
-// announces that they are asked. Call it before ids are given out, data is deleted, or a segment is said not to
-// exist. backend.ErrUnreachable if they do not.
+// AwaitWitnesses waits until enough chunkservers have confirmed that these metadata are the newest, and returns
+// backend.ErrUnreachable if they do not. Call it before issuing ids, deleting data, or answering that a segment does
+// not exist. Without Options.Survey it returns at once.
 func (c *Cluster) AwaitWitnesses(ctx context.Context) error {
 	if err := c.AwaitSurvey(ctx); err != nil || c == nil || c.opts.Survey == nil {
 		return err

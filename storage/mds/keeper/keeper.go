@@ -28,9 +28,9 @@ const (
 )
 
 const (
-	// defaultEvery is the time between two questions for changes: what the copy may lack.
+	// defaultEvery is the time between two requests for changes, and so about how far the copy lags.
 	defaultEvery = time.Second
-	// unwantedEvery is that of a chunkserver that keeps no copy, or whose MDS is too old for it.
+	// unwantedEvery is that time for a chunkserver that keeps no copy, or whose MDS is too old to send one.
 	unwantedEvery = 5 * time.Minute
 	askTimeout    = 5 * time.Second
 )
@@ -44,8 +44,9 @@ type MDS interface {
 
 // Options of a Keeper.
 type Options struct {
-	// Follows, unless it is nil, returns the history that the chunkserver reports. A copy goes over to no other one:
-	// of two histories after as many restores, each would keep the first that it saw, and the copy stay old for ever.
+	// Follows, unless it is nil, returns the history that the chunkserver follows. The copy switches only to that
+	// history. If two histories have the same count of restores, the keeper and the chunkserver could otherwise each
+	// keep a different one, and the copy would stay old for ever.
 	Follows func() string
 	// Dir is the chunkserver's directory, Server its id.
 	Dir    string
@@ -53,7 +54,7 @@ type Options struct {
 	MDS    MDS
 	// Chunkservers returns the addresses of all chunkservers.
 	Chunkservers func() []string
-	// Every is the time between two questions for changes. Default 1 s.
+	// Every is the time between two requests for changes. Default 1 s.
 	Every time.Duration
 	Log   *slog.Logger
 }
@@ -61,13 +62,13 @@ type Options struct {
 // Keeper keeps a copy.
 type Keeper struct {
 	opts Options
-	// opened is closed when the copy of the last run was looked at.
+	// opened is closed when Run has tried to open the existing copy.
 	opened chan struct{}
 
-	// mu is held by those who use the fields below, and by whoever replaces them.
+	// mu guards the fields below. Only the goroutine of Run changes them, so it may read state without mu.
 	mu    sync.RWMutex
 	state *store.State // nil for none
-	// at is when the MDS had nothing newer, heard when it answered last.
+	// at is when the copy was last known to be up to date. heard is when the MDS last answered.
 	at, heard time.Time
 }
 
@@ -109,7 +110,7 @@ func (k *Keeper) Run(ctx context.Context) {
 	}
 }
 
-// open opens the copy of the last run. A damaged one stays where it is until there is another.
+// open opens the copy on disk. A damaged one is left in place until a new one replaces it.
 func (k *Keeper) open() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -137,7 +138,7 @@ func survive(fn func() error) (err error) {
 	return fn()
 }
 
-// abandon gives up a copy that cannot be closed any more. It is fetched again.
+// abandon releases a copy that cannot be closed after a panic. It is fetched again.
 func (k *Keeper) abandon() {
 	k.release((*store.State).Abandon, "close a damaged copy of the metadata")
 }
@@ -298,8 +299,7 @@ func (k *Keeper) download(ctx context.Context, path string) (*store.State, error
 	return store.OpenState(path)
 }
 
-// replace puts a fresh copy in the place of the present one, unless that knows more or is of another
-// cluster.
+// replace replaces the present copy with a fresh one, unless the present one is newer or of another cluster.
 func (k *Keeper) replace(ctx context.Context, fresh *store.State) error {
 	now, err := describe(ctx, fresh)
 	if err != nil {
@@ -335,8 +335,8 @@ func (k *Keeper) replace(ctx context.Context, fresh *store.State) error {
 	return nil
 }
 
-// setAside keeps the copy from before a restore. Of several restores that nobody has accepted, the
-// first one lost the most.
+// setAside keeps the copy from before a restore. If there is such a copy already, that one stays, because the first of
+// several unaccepted restores has lost the most.
 func (k *Keeper) setAside() error {
 	err := os.Link(k.path(FileName), k.path(replacedName))
 	if errors.Is(err, fs.ErrExist) {
@@ -356,7 +356,7 @@ func (k *Keeper) dropAccepted() error {
 
 // drop deletes the copy, which others keep.
 func (k *Keeper) drop() error {
-	defer k.close() // which overwrites a deleted file that may have readable secrets
+	defer k.close() // closing overwrites the deleted file if it may have readable secrets
 	return errors.Join(disk.RemoveIfThere(k.path(FileName)), disk.RemoveIfThere(k.path(replacedName)))
 }
 
@@ -366,8 +366,8 @@ type description struct {
 	progress backend.Progress
 }
 
-// mayReplace refuses metadata that know less than those of a copy. An MDS that has an old directory
-// finds out by itself, and begins a new history.
+// mayReplace returns an error if the metadata d are older than the copy had, or of another cluster. An MDS on an old
+// directory notices that by itself, and then begins a new history.
 func (d description) mayReplace(had description) error {
 	switch {
 	case had.cluster != "" && had.cluster != d.cluster:
@@ -382,7 +382,8 @@ var errUnheard = fmt.Errorf("%w: the metadata were restored, and no heartbeat ha
 
 var errOlder = fmt.Errorf("%w: the MDS has older metadata than this copy", backend.ErrInvalid)
 
-// checkLater finds an old copy that has made more changes than it lacks.
+// checkLater returns errOlder if fresh lacks the last change of the present copy. Comparing indexes is not enough,
+// because an MDS on an old directory may have made more changes since than it lacks.
 func checkLater(ctx context.Context, fresh *store.State, had backend.Progress) error {
 	return fresh.View(ctx, func(tx store.Txn) error {
 		lacks, err := store.Lacks(tx, fresh.Mark().Index, had)

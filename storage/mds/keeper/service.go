@@ -14,13 +14,13 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// service gives copies away.
+// service lists and sends the copies.
 type service struct {
 	pb.UnimplementedMetadataCopiesServer
 	*Keeper
 }
 
-// Service returns what the chunkserver answers to those who have lost the metadata.
+// Service returns the gRPC service from which a rebuild fetches the copies.
 func (k *Keeper) Service() pb.MetadataCopiesServer { return &service{Keeper: k} }
 
 // ListCopies implements pb.MetadataCopiesServer.
@@ -62,7 +62,8 @@ func (s *service) GetCopy(r *pb.GetCopyRequest, out pb.MetadataCopies_GetCopySer
 	}))
 }
 
-// use calls fn with a copy, and when it was up to date. backend.ErrNotFound.
+// use calls fn with a copy and the time at which it was up to date. It returns backend.ErrNotFound if there is no such
+// copy.
 func (k *Keeper) use(ctx context.Context, replaced bool, fn func(*store.State, time.Time) error) error {
 	select {
 	case <-k.opened:

@@ -12,8 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// changesBytes is where one answer to GetChanges ends. The last entry may exceed it by
-// store.MaxChanges.
+// changesBytes is the size at which an answer to GetChanges ends. Its last entry may exceed that.
 const changesBytes = 1 << 20
 
 // GetChanges implements pb.MembersServer. Only the leader answers: a follower may lag behind.
@@ -49,7 +48,7 @@ func (s *service) GetChanges(ctx context.Context, r *pb.GetChangesRequest) (*pb.
 	return reply, err
 }
 
-// entriesAfter adds the changes of the log, up to the last one that was applied.
+// entriesAfter adds to reply the changes of the log entries in (after, last].
 func (m *Member) entriesAfter(after, last uint64, reply *pb.GetChangesReply) error {
 	size := 0
 	for index := after + 1; index <= last; index++ {

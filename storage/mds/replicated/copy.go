@@ -32,14 +32,14 @@ func (m *Member) CopyTo(w io.Writer) error {
 	})
 }
 
-// restoreTrouble says, in office, that what the metadata do not know is still there.
+// restoreTrouble reports a restore that is not accepted yet. Only the leader does so.
 func (m *Member) restoreTrouble() (what []backend.Trouble) {
 	if m.servedTerm.Load() == nil {
 		return nil
 	}
 	r, err := read(m.life, m, store.GetRestored)
 	if r != nil {
-		// Only who was not asked for an old copy wants newer metadata back.
+		// Suggest a rebuild only if no operator has chosen this restore.
 		of, more := "an older copy", ". To get newer metadata back, stop all MDS and use `curve-nbd mds rebuild --before-restore`"
 		if r.BackupAt != 0 {
 			of, more = "a copy of "+time.Unix(0, r.BackupAt).UTC().Format(time.RFC3339), ""

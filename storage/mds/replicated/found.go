@@ -11,8 +11,8 @@ import (
 )
 
 // Found makes an empty directory the first member of a new cluster, without starting it. So an installation can found
-// its cluster once, and start every member with Options.Join, which never founds another. backend.ErrExists if the
-// directory has metadata.
+// its cluster once, and start every member with Options.Join, which never founds another. It returns backend.ErrExists
+// if the directory has metadata.
 func Found(dir string) (err error) {
 	state, err := store.OpenState(filepath.Join(dir, FileName))
 	if err != nil {

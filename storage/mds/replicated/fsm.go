@@ -16,7 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// applyRetry is the time between two tries to apply what could not be.
+// applyRetry is the pause before entries that could not be applied are tried again.
 const applyRetry = 100 * time.Millisecond
 
 var fileCopied = planted.MarkRare("MDS: a member installs a raft snapshot, and copies the metadata")
@@ -47,8 +47,8 @@ func (f fsm) applyLogs(logs []*raft.Log) error {
 		return err
 	}
 	last := logs[len(logs)-1].Index
-	// An entry may be committed by the others before it is durable here. The file must never be
-	// ahead of the log, nor an acknowledgement.
+	// The others may commit an entry before it is durable here. Neither the file nor an acknowledgement may get ahead
+	// of the local log.
 	if err := f.entries.WaitDurable(last); err != nil {
 		err = fmt.Errorf("raft log: %w", err)
 		f.fail(err)
@@ -67,7 +67,7 @@ func (f fsm) applyLogs(logs []*raft.Log) error {
 	return nil
 }
 
-// applyEntries tries until the entries are applied: the group has agreed upon them.
+// applyEntries retries until the entries are applied, because they are committed and cannot be skipped.
 func (f fsm) applyEntries(entries []store.LogEntry, last uint64) error {
 	f.applying.Begin()
 	defer f.applying.End()
@@ -95,7 +95,8 @@ func (f fsm) applyEntries(entries []store.LogEntry, last uint64) error {
 	}
 }
 
-// applyOnce skips entries that the file has. store.ErrDiverged if it has others in their place.
+// applyOnce applies the entries that the file lacks. It returns store.ErrDiverged if the file has other changes at
+// their indexes.
 func (f fsm) applyOnce(entries []store.LogEntry, last uint64) error {
 	mark, err := f.mark()
 	if err == nil && last <= mark.Index {
@@ -110,8 +111,8 @@ func (f fsm) applyOnce(entries []store.LogEntry, last uint64) error {
 	return f.view(func(s *store.State) error { return s.Apply(entries) })
 }
 
-// A raft snapshot says only which entry the metadata file must have: whoever lacks it pulls the
-// file.
+// cut is a raft snapshot. Raft snapshots are held in memory, where large metadata would not fit. So it has only the
+// index that the metadata file must have reached, and a member that is behind copies the file from another.
 type cut struct{ index uint64 }
 
 // Snapshot implements raft.FSM.

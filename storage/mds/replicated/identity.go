@@ -17,16 +17,16 @@ import (
 	"github.com/opencurve/curve-nbd/storage/raft/raftnode"
 )
 
-// identity says which member a directory is. It is in the log, so that nobody has one without the
-// other: without its log, a member would forget its votes.
+// identity says which member a directory is. It is stored in the raft log, so that a directory that has lost its log,
+// and with it its votes, cannot act as that member.
 type identity struct {
 	ID      backend.ServerID `json:"id"`
 	UUID    string           `json:"uuid"`
 	Cluster string           `json:"cluster"`
 	// Address is where it ran last.
 	Address string `json:"address"`
-	// Peers are the addresses of the members when it joined: it has no configuration yet when it
-	// starts for the first time.
+	// Peers are the addresses of the members when this one joined. It needs them at its first start, when it has no
+	// raft configuration yet.
 	Peers map[backend.ServerID]string `json:"peers,omitempty"`
 }
 
@@ -36,7 +36,7 @@ var (
 	uuidKey = []byte("uuid")
 )
 
-// identify finds out which member this is, or makes it one.
+// identify loads the member's identity. A directory without one joins or founds a group.
 func (m *Member) identify(ctx context.Context) error {
 	if err := m.raftLog.Damaged()[groupID]; err != nil {
 		return fmt.Errorf("the log of this MDS is damaged, it must not vote any more: %w", err)
@@ -64,8 +64,9 @@ func (m *Member) identify(ctx context.Context) error {
 	return m.found()
 }
 
-// checkOthersStopped lets restored metadata start with the settings of the lost MDS, which name its former group. It
-// cannot wait for silent members, since their machines may be lost. One that still runs ends when it meets this MDS.
+// checkOthersStopped lets restored metadata start with the settings of the lost MDS, whose Options.Join names the
+// former group. It fails if one of those members answers. It cannot wait for silent ones, because their machines may be
+// lost. A silent member that still runs ends when it meets this MDS.
 func (m *Member) checkOthersStopped(ctx context.Context) error {
 	for _, address := range m.opts.Join {
 		asking, cancel := context.WithTimeout(ctx, m.times.Step)
@@ -81,8 +82,8 @@ func (m *Member) checkOthersStopped(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// found makes this the only member of a new group. A crash at any point leaves what it goes on
-// from: the file first, then the log.
+// found makes this the only member of a new group. It writes the file first and then the log, so that it can be
+// repeated after a crash at any point.
 func (m *Member) found() error {
 	founder, err := m.state.Found(rand.Text())
 	if err != nil {
@@ -120,9 +121,10 @@ func (m *Member) setIdentity() error {
 	return m.entries.Set(identityKey, b)
 }
 
-// checkNeighbours refuses to start where this member runs already, at another address. Among those that it was told
-// to join, an MDS of another cluster stops it only if that cluster has data and this one has none: the other may be a
-// member that has lost its directory, and this one may have the only metadata. That they do not answer is no reason.
+// checkNeighbours refuses to start if this member already runs at its former address. It also refuses if this cluster
+// has no data, and Options.Join names an MDS of another cluster that has. In all other cases a foreign MDS is ignored:
+// it may be a member that has lost its directory, while this one has the only metadata. Addresses that do not answer
+// are ignored too.
 func (m *Member) checkNeighbours(ctx context.Context) error {
 	asking, cancel := context.WithTimeout(ctx, m.times.Step)
 	defer cancel()
@@ -153,8 +155,8 @@ func (m *Member) checkNeighbours(ctx context.Context) error {
 	return m.setIdentity()
 }
 
-// joinNew makes this directory a new member of a group: it gets an id, pulls the file, and is
-// known to itself from then on. The rest is runJoin's.
+// joinNew makes this directory a new member of a group: it gets an id, copies the file, and stores its identity.
+// runJoin then obtains its vote.
 func (m *Member) joinNew(ctx context.Context) error {
 	if empty, err := m.state.Empty(); err != nil {
 		return err

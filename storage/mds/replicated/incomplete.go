@@ -11,7 +11,8 @@ import (
 // maxIncomplete bounds the volumes that are reported as problems at a time.
 const maxIncomplete = 20
 
-// volumeProblems returns, in office, the problems that a restore has left to volumes. They are no trouble of this member.
+// volumeProblems returns the problems of volumes that a restore has left incomplete. Only the leader reports them, and
+// they do not count as its own trouble.
 func (m *Member) volumeProblems() []problem.Problem {
 	if m.servedTerm.Load() == nil {
 		return nil

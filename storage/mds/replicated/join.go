@@ -23,7 +23,7 @@ import (
 const (
 	// joinEvery is how often a member without a vote asks for one.
 	joinEvery = 500 * time.Millisecond
-	// orphanAfter without a leader a member asks whether it was removed.
+	// orphanAfter is the time without a leader after which a member asks whether it was removed.
 	orphanAfter = 5 * time.Second
 	// learnerLag is how many entries a learner may lack when it gets its vote.
 	learnerLag = 256
@@ -31,7 +31,8 @@ const (
 	maxMembers = 7
 )
 
-// askToJoin asks the leader, whom any member knows, to take this one in.
+// askToJoin asks the leader to add this member. It tries the addresses in at, and follows their redirections to the
+// leader.
 func (m *Member) askToJoin(ctx context.Context, at []string, uuid string, started bool) (reply *pb.JoinReply, err error) {
 	req := &pb.JoinRequest{Uuid: uuid, Address: m.opts.Address, Started: started, Applied: m.applied.Load(), Version: version.Current}
 	at = slices.DeleteFunc(slices.Clone(at), func(address string) bool { return address == m.opts.Address })
@@ -54,7 +55,7 @@ func (m *Member) askToJoin(ctx context.Context, at []string, uuid string, starte
 	return nil, err
 }
 
-// final says whether the answer to a member that wants to join will stay the same.
+// final reports whether the answer to a member that wants to join will stay the same.
 func final(err error) bool {
 	for _, why := range []error{backend.ErrInvalid, backend.ErrExists, backend.ErrNotFound, backend.ErrNotSupported} {
 		if errors.Is(err, why) {
@@ -64,8 +65,8 @@ func final(err error) bool {
 	return false
 }
 
-// runJoin sees to it that this member has a vote, and that the others know its address; and finds
-// out whether it was removed, which the others do not tell who is gone.
+// runJoin asks the leader until this member is a voter at its present address. It also finds out whether the member was
+// removed, because the others do not tell a removed member.
 func (m *Member) runJoin() {
 	led := time.Now()
 	said := ""
@@ -88,8 +89,8 @@ func (m *Member) runJoin() {
 	}
 }
 
-// awaitListed waits a while until the group has this member. A caller that undoes a start must find the member to
-// remove it, and not be overtaken by its request to join.
+// awaitListed waits a while until this member is in the raft configuration. A caller that undoes a start must be able
+// to remove the member, without a late request to join adding it again.
 func (m *Member) awaitListed(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, orphanAfter)
 	defer cancel()
@@ -100,7 +101,7 @@ func (m *Member) awaitListed(ctx context.Context) {
 	}
 }
 
-// settled says whether the group knows this member as a voter at its address.
+// settled reports whether the group knows this member as a voter at its address.
 func (m *Member) settled() bool {
 	id := raftnet.PeerID(m.self.ID)
 	return slices.ContainsFunc(m.node.Configuration().Servers, func(s raft.Server) bool {
@@ -131,13 +132,13 @@ func (m *Member) askAgain() error {
 	return err
 }
 
-// wantsVote says whether a learner has asked for a vote lately.
+// wantsVote reports whether a learner has asked for a vote lately.
 func (m *Member) wantsVote(id backend.ServerID) bool {
 	at, asked := m.learned.Load(id)
 	return asked && time.Since(at.(time.Time)) < m.times.Transfer
 }
 
-// join takes a member in, on the leader. It may be repeated.
+// join serves a request to join, on the leader. It may be repeated.
 func (m *Member) join(ctx context.Context, r *pb.JoinRequest) (*pb.JoinReply, error) {
 	t := m.servedTerm.Load()
 	if t == nil {
@@ -201,14 +202,15 @@ func (m *Member) recordMember(ctx context.Context, t *term, r *pb.JoinRequest) (
 	return one, err
 }
 
-// unspecified says whether an address tells others nothing.
+// unspecified reports whether an address has no host at which others could connect.
 func unspecified(address string) bool {
 	host, _, err := net.SplitHostPort(address)
 	ip := net.ParseIP(host)
 	return err != nil || host == "" || ip != nil && ip.IsUnspecified()
 }
 
-// takeIn makes a member that has started a learner, and then a voter. Caller holds members.
+// takeIn adds a started member as a learner, promotes it once it has caught up, and updates its address. The caller
+// holds m.members.
 func (m *Member) takeIn(id backend.ServerID, r *pb.JoinRequest) error {
 	if err := m.vacate(r.GetAddress(), id); err != nil {
 		return err
@@ -237,8 +239,8 @@ func (m *Member) takeIn(id backend.ServerID, r *pb.JoinRequest) error {
 	return m.promote()
 }
 
-// promote gives learners a vote, as many as make the number of voters odd: an even number survives
-// no more losses than one less, and is more often without a majority.
+// promote turns as many learners into voters as keeps the number of voters odd. An even number tolerates no more
+// failures than one voter less, and loses its majority more often.
 func (m *Member) promote() error {
 	var ready []raft.Server
 	voters := 0
@@ -267,8 +269,8 @@ func (m *Member) promote() error {
 	return nil
 }
 
-// hasLog says whether a learner answers, and knows the newest configuration: its vote would count from now
-// on, and might be the one that the others need.
+// hasLog reports whether a learner answers and knows the newest configuration. After its promotion, the others may need
+// its vote at once.
 func (m *Member) hasLog(learner raft.Server) bool {
 	newest := m.node.Configuration().Servers
 	ctx, cancel := context.WithTimeout(m.life, timing.Scale(m.opts.TimeScale).Gateway().Glance)
@@ -291,7 +293,7 @@ func sameMember(has *pb.Member, want raft.Server) bool {
 	return backend.ServerID(has.GetId()) == raftnet.ParsePeer(want.ID) && has.GetVoter() == (want.Suffrage == raft.Voter)
 }
 
-// membersError makes a client repeat a change of the members that has failed, with the next leader.
+// membersError wraps a failed membership change in ErrClosed, so that the client repeats it with the next leader.
 func membersError(err error) error {
 	if err != nil {
 		return fmt.Errorf("%w: change the members: %w", backend.ErrClosed, err)

@@ -21,7 +21,7 @@ import (
 	"github.com/opencurve/curve-nbd/storage/raft/raftnode"
 )
 
-// What is in a member's directory. FileName alone is one of a program that knew no groups.
+// The files in a member's directory. A directory with only FileName is from a release without raft groups.
 const (
 	FileName = "meta.db"
 	LogName  = "log"
@@ -29,7 +29,7 @@ const (
 	PulledName = FileName + ".new"
 )
 
-// groupID is what log and links call the group.
+// groupID identifies the group to the raft log and the links.
 const groupID backend.CopysetID = 1
 
 // Member is one MDS of the group.
@@ -51,10 +51,10 @@ type Member struct {
 	// when this member fails.
 	servedTerm atomic.Pointer[term]
 	changed    waits.Broadcast
-	// proposing is held while an entry is in flight, and during a transfer.
+	// proposing is held while an entry is in flight, and during a leadership transfer.
 	proposing waits.Mutex
 
-	// stateMu is held by those who use state, and by whoever replaces it.
+	// stateMu guards state. Users hold it for reading, and pullFrom and release hold it to replace state.
 	stateMu sync.RWMutex
 	state   *store.State
 	// applied is the last entry that the state has. applying times the write of the next ones.
@@ -68,22 +68,22 @@ type Member struct {
 	pulls atomic.Int64
 	// pulledTo is the last change of a file that was pulled: it may be ahead of the log.
 	pulledTo atomic.Uint64
-	// used: see unused.
+	// used caches that the cluster has had a copyset: see unused.
 	used    atomic.Bool
 	trouble backend.Troubles
-	// lostSecrets is a problem of the cluster, and no trouble of this member.
+	// lostSecrets has the problem of a missing store key. It concerns the cluster, so it is not part of trouble.
 	lostSecrets backend.Troubles
-	// See noteOnsets.
+	// lostSince and joiningSince record since when each member is unreachable, or has no vote.
 	lostSince, joiningSince onsets
 
-	// members is held by whoever changes the members of the group.
+	// members serializes changes of the group's membership.
 	members waits.Mutex
 	// learned has the time at which each learner last asked for a vote, by its id.
 	learned sync.Map
 
 	failOnce sync.Once
 	failed   atomic.Pointer[error]
-	// life ends with the member; tasks are its goroutines.
+	// life is cancelled when the member closes. tasks counts its goroutines.
 	life  context.Context
 	stop  context.CancelFunc
 	tasks sync.WaitGroup
@@ -91,12 +91,11 @@ type Member struct {
 	ended error
 }
 
-// Open starts the member in dir. An empty directory becomes the only member of a new group, or
-// joins that of Options.Join; the metadata of a program that knew no groups become a group of one.
+// Open starts the member in dir. An empty directory joins the group of Options.Join, or else founds a new one. Metadata
+// of a release without raft groups become a group of one.
 //
-// backend.ErrInvalid for a directory of something else, backend.ErrBusy if another process has it,
-// backend.ErrExists if another directory has joined with this address, and the errors of
-// store.OpenBolt.
+// Open returns backend.ErrInvalid for a directory that holds something else, backend.ErrBusy if another process has it
+// open, backend.ErrExists if another directory has joined with this address, and the errors of store.OpenBolt.
 func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 	if o, err = o.withDefaults(); err != nil {
 		return nil, err
@@ -126,7 +125,7 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 		return nil, err
 	}
 	if o.Keys != nil && o.Keys.Len() == 0 {
-		_ = m.ShareKeys(ctx) // before it can lead; the leader shares them again and again
+		_ = m.ShareKeys(ctx) // before this member can lead; the leader repeats the exchange
 	}
 	if err := m.startRaft(); err != nil {
 		return nil, fmt.Errorf("start the raft group of the metadata: %w", err)
@@ -145,11 +144,11 @@ func Open(ctx context.Context, dir string, o Options) (_ *Member, err error) {
 
 func (m *Member) path(name string) string { return filepath.Join(m.dir, name) }
 
-// toReplace is what helps when a directory is of no use any more.
+// toReplace is the advice for a directory that cannot be used any more.
 const toReplace = "If other MDS serve, take this one out with `curve-nbd mds remove`, keep this directory, and let a new one --join them; " +
 	"if not, `curve-nbd mds rebuild` has newer metadata than a backup"
 
-// advise adds that to errors that mean damage.
+// advise appends toReplace to errors that mean damage.
 func advise(err error) error {
 	if errors.Is(err, backend.ErrNoSpace) {
 		return err // the directory is sound
@@ -160,7 +159,7 @@ func advise(err error) error {
 	return err
 }
 
-// fail says, once, that the process should end.
+// fail records the first fatal error, and reports it to Options.Failed.
 func (m *Member) fail(err error) {
 	m.failOnce.Do(func() {
 		err = advise(err)
@@ -178,7 +177,7 @@ func (m *Member) failure() error {
 	return nil
 }
 
-// view runs fn with the state, which stays the same meanwhile.
+// view runs fn with the state, which is not replaced or closed meanwhile.
 func (m *Member) view(fn func(*store.State) error) error {
 	m.stateMu.RLock()
 	defer m.stateMu.RUnlock()
@@ -216,7 +215,7 @@ func (m *Member) Close() error {
 	return m.ended
 }
 
-// release gives back what Open took.
+// release closes what Open has opened.
 func (m *Member) release() error {
 	var errs []error
 	if m.net != nil {

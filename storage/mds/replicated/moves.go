@@ -18,9 +18,10 @@ import (
 )
 
 // The addresses of the members are in the raft configuration, which only a leader can change. If a majority has moved,
-// there is no leader until they find each other. So a member without a leader says who and where it is at every address
-// that it knows, such as those of Options.Join, and hears the same of whoever answers. What they learn overrides the
-// configuration, in memory, until a leader has stored it. It is enough that the addresses connect all members somehow.
+// there is no leader until they find each other. So a member without a leader announces its id and address at every
+// address that it knows, such as those of Options.Join, and learns the same from each answer. What the members learn
+// overrides the configuration, in memory, until a leader has stored it. Votes and logs stay as they are, so a move
+// needs no restore. It is enough that the known addresses connect all members indirectly.
 
 // seekEvery is how often a member without a leader looks for the others.
 const seekEvery = time.Second
@@ -35,7 +36,7 @@ type addressBook struct {
 	publish func(map[backend.ServerID]string)
 }
 
-// parked stands in the configuration for the address of a member that has moved, once another member has its old one.
+// parked returns a placeholder address for a member that has moved, and whose old address another member now has.
 func parked(id backend.ServerID) string { return fmt.Sprintf("mds%d.invalid:0", id) }
 
 func (b *addressBook) configure(addresses map[backend.ServerID]string) {
@@ -80,7 +81,8 @@ func (b *addressBook) overrideLocked(addresses map[backend.ServerID]string) map[
 	return addresses
 }
 
-// heardAt notes where a member says that it is. While there is a link to that member, the other is a copy of its directory.
+// heardAt records the address that a member announces. It ignores the announcement while a link to that member is open,
+// because the sender must then run on a copy of its directory.
 func (m *Member) heardAt(cluster string, id backend.ServerID, address string) {
 	if cluster == m.self.Cluster && id != m.self.ID && !unspecified(address) && !m.net.Linked(id) && m.addresses.move(id, address) {
 		m.log.Info("an MDS has another address", "mds", uint32(id), "address", address)
@@ -116,8 +118,9 @@ func (m *Member) greet(addresses []string) (known []string) {
 	return slices.Concat(slices.Collect(maps.Values(lists))...)
 }
 
-// vacate takes an address from the member that has it in the configuration, but has moved. Raft refuses two members
-// with one address, so two that have swapped theirs would otherwise wait for each other. Caller holds members.
+// vacate replaces an address in the configuration by a placeholder, because its member has moved and newcomer now has
+// it. Raft refuses two members with one address, so two that have swapped theirs would otherwise wait for each other.
+// The caller holds m.members.
 func (m *Member) vacate(address string, newcomer backend.ServerID) error {
 	for _, s := range m.node.Configuration().Servers {
 		id := raftnet.ParsePeer(s.ID)

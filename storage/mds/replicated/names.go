@@ -9,8 +9,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// memberLogger has the messages of links and raft speak of MDS: those packages call their peers
-// chunkservers, which is what they mostly are.
+// memberLogger rewrites the log messages of the raft packages, which call every peer a chunkserver, to name MDS
+// instead.
 func memberLogger(log *slog.Logger) *slog.Logger { return slog.New(memberNames{log.Handler()}) }
 
 type memberNames struct{ slog.Handler }

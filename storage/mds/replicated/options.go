@@ -26,11 +26,10 @@ type Options struct {
 	Links net.Listener
 	// Dial makes connections to other members; net.Dialer by default.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
-	// Join are addresses of members of the group that a new directory shall join. It founds a
-	// group if there are none.
+	// Join has addresses of members of the group that a new directory joins. Without any, it founds a group.
 	Join []string
-	// Begin begins a term of office: from now on db holds the metadata. end ends it; db is closed
-	// by then or refuses everything. An error is fatal, unless the term is over.
+	// Begin is called when this member starts to lead, with the store for that term. end is called when the term is
+	// over, and db then refuses all calls. An error is fatal, unless the term has ended already.
 	Begin func(db store.Store) (end func() error, err error)
 	// Failed is called once if the member cannot go on and its process should end. It must not
 	// block.
@@ -73,7 +72,7 @@ func (m *Member) logOptions() raftlog.Options {
 		SegmentBytes: planted.SimulatedSize(8<<20, 64<<10), CacheBytes: 4 << 20, QueueBytes: 16 << 20, Reserve: 1,
 		Failed: func(err error) { m.fail(fmt.Errorf("the raft log cannot be written: %w", err)) },
 		Logger: m.log,
-		NoAIO:  true, // an MDS writes little, and its failover counts for more
+		NoAIO:  true, // an MDS writes little, and a fast failover matters more
 	}
 }
 

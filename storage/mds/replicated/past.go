@@ -17,9 +17,10 @@ import (
 	"github.com/opencurve/curve-nbd/storage/raft/raftnode"
 )
 
-// checkPast refuses to take part with metadata that do not go with the log, or that the others lack. To
-// raft, old copies of a majority are as good as what they were: with this member, they might go on from
-// its changes and drop those that they have made since.
+// checkPast refuses to start if the metadata file does not match the log, or has changes that the leader lacks. The
+// latter happens when a majority was restored from old copies, which raft cannot detect. This member could then win an
+// election with its longer log, and erase the changes that the others have made since. If no leader answers in time,
+// the member starts, and the longer log wins.
 func (m *Member) checkPast() error {
 	if m.state.Mark().Index < m.snaps.needs() {
 		return fmt.Errorf("%w: %s was lost, or is older than its log. %s", backend.ErrInvalid, FileName, toReplace)
@@ -56,7 +57,7 @@ func (m *Member) checkPast() error {
 	return cmp.Or(slices.Collect(maps.Values(refusals))...)
 }
 
-// checkOlder returns an error if who answers leads, and lacks changes of this member.
+// checkOlder returns an error if the answer is from a leader that lacks changes of this member.
 func (m *Member) checkOlder(address string, who *pb.MemberList) error {
 	if who.GetCluster() != m.self.Cluster || !who.GetOlder() {
 		return nil
@@ -72,8 +73,8 @@ func (m *Member) progress() (p backend.Progress, err error) {
 	return read(m.life, m, func(tx store.Txn) (backend.Progress, error) { return store.ProgressAt(tx, m.state.Mark().Index) })
 }
 
-// lacks says, in office, whether the group lacks changes that somebody has seen. What it has agreed upon
-// counts, even if this file has yet to get it.
+// lacks reports, on the leader, whether the group lacks the change seen. Committed changes count even if this file has
+// not applied them yet.
 func (m *Member) lacks(ctx context.Context, seen backend.Progress) (lacks bool, err error) {
 	return read(ctx, m, func(tx store.Txn) (bool, error) {
 		if lacks, err := store.Lacks(tx, m.node.CommitIndex(), seen); err != nil || lacks {
@@ -83,9 +84,9 @@ func (m *Member) lacks(ctx context.Context, seen backend.Progress) (lacks bool, 
 	})
 }
 
-// strayed says whether the file has changes that the log lacks, though it was not pulled: the others have
-// agreed upon different ones since. That is so when a majority was set back to old copies of its
-// directories. raft takes entries back then that were applied here, and does not say so.
+// strayed reports whether the file has applied changes that are no longer in the log. That happens when a majority was
+// restored from old copies: raft then silently replaces entries that were applied here. A file that was just pulled may
+// be ahead of the log, and does not count.
 func (m *Member) strayed() (bool, error) {
 	mark, err := m.mark()
 	if err != nil {
@@ -106,7 +107,7 @@ func (m *Member) strayed() (bool, error) {
 	}
 	var entry raft.Log
 	if err := m.entries.GetLog(mark.Index, &entry); errors.Is(err, raft.ErrLogNotFound) {
-		return false, nil // it was cut
+		return false, nil // the log was compacted
 	} else if err != nil {
 		return false, err
 	}

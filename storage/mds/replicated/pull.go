@@ -46,8 +46,7 @@ func (m *Member) askWho(ctx context.Context, address string, r *pb.WhoRequest) (
 	return who, err
 }
 
-// pull replaces the file with that of another member, which has the entry at index at least. The
-// leader is asked first.
+// pull replaces the file with that of another member, which must have applied at least index. It asks the leader first.
 func (m *Member) pull(ctx context.Context, index uint64) error {
 	book := m.book()
 	var leader backend.ServerID

@@ -69,7 +69,7 @@ func (m *Member) logEndOf(ctx context.Context, id backend.ServerID) (backend.Log
 	return backend.LogPosition{Term: who.GetLastTerm(), Index: who.GetLastIndex()}, err
 }
 
-// scaleKey has the time scale of the last run in the log, unless that has always been 1.
+// scaleKey is the key in the log for the time scale of the last run. It is missing if the scale has always been 1.
 var scaleKey = []byte("time-scale")
 
 func (m *Member) adoptScale() error {
@@ -82,7 +82,7 @@ func (m *Member) adoptScale() error {
 	return m.entries.SetUint64(scaleKey, uint64(next))
 }
 
-// logFailed ignores the errors of a log that Close has left.
+// logFailed fails the member, unless Close has caused the error.
 func (m *Member) logFailed(err error) {
 	if m.life.Err() == nil {
 		m.fail(err)
@@ -105,7 +105,8 @@ func addressesOf(c raft.Configuration) map[backend.ServerID]string {
 	return book
 }
 
-// book says where each member of the newest configuration is now, or what is known before there is a configuration.
+// book returns the present address of each member. Before there is a configuration, it returns the addresses from the
+// time of joining.
 func (m *Member) book() map[backend.ServerID]string {
 	if m.node != nil {
 		if conf := m.node.Configuration(); len(conf.Servers) > 0 {

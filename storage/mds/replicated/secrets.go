@@ -38,7 +38,8 @@ func (s *service) ShareKeys(_ context.Context, r *pb.StoreKeys) (*pb.StoreKeys, 
 	return reply, nil
 }
 
-// ShareKeys exchanges store keys with all other members. It returns why one of them may not have stored all.
+// ShareKeys exchanges store keys with all other members. It returns an error if one of them may not have stored all
+// keys.
 func (m *Member) ShareKeys(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, shareTimeout)
 	defer cancel()
@@ -85,7 +86,7 @@ func (m *Member) SetLostSecrets(p problem.Problem) {
 	m.lostSecrets.Report("secrets", p)
 }
 
-// runWipe overwrites what file and log have left of readable secrets, once the metadata have only sealed ones.
+// runWipe overwrites the remains of readable secrets in the file and the log, once all secrets are sealed.
 func (m *Member) runWipe() {
 	said := ""
 	for range waits.Ticks(m.life, wipeEvery) {
@@ -97,7 +98,7 @@ func (m *Member) runWipe() {
 	}
 }
 
-// wipeLog drops all entries, and has the segments overwritten that they were in.
+// wipeLog drops all entries from the log, and overwrites the log segments that held them.
 func (m *Member) wipeLog() error {
 	sealing, err := read(m.life, m, store.GetSealing)
 	wiped, _ := m.entries.Get(logWipedKey) // it fails only if there is none

@@ -25,15 +25,16 @@ type service struct {
 	*Member
 }
 
-// Service returns what the member answers the others and operators.
+// Service returns the gRPC service for other members and for operators.
 func (m *Member) Service() pb.MembersServer { return &service{Member: m} }
 
 func memberOf(s raft.Server) *pb.Member {
 	return &pb.Member{Id: uint32(raftnet.ParsePeer(s.ID)), Address: string(s.Address), Voter: s.Suffrage == raft.Voter}
 }
 
-// Who implements pb.MembersServer. It waits only to confirm its leadership before it calls the group's metadata
-// older than the caller's: a deposed leader lacks the changes of its successor, which proves nothing about the group.
+// Who implements pb.MembersServer. Before it answers that the group's metadata are older than the caller's, it confirms
+// its leadership, because a deposed leader merely lacks the changes of its successor. In all other cases it answers
+// without waiting.
 func (s *service) Who(ctx context.Context, r *pb.WhoRequest) (*pb.MemberList, error) {
 	s.giveWay(r)
 	if role := pb.Caller(ctx).Role; role == "mds" || role == "" {
@@ -81,8 +82,8 @@ func (s *service) HandOver(ctx context.Context, r *pb.HandOverRequest) (*pb.Hand
 	return &pb.HandOverReply{Leader: uint32(leader)}, err
 }
 
-// HandOver has another voter lead, 0 for whichever is most up to date, and returns when that one
-// leads. backend.ErrInvalid; backend.ErrBusy where there is no other, or none that is ready.
+// HandOver transfers the leadership to another voter, or for 0 to the most up-to-date one, and returns when that one
+// leads. It returns backend.ErrInvalid if to is no voter, and backend.ErrBusy if no other voter takes over.
 func (m *Member) HandOver(ctx context.Context, to backend.ServerID) (backend.ServerID, error) {
 	voters := m.node.Voters()
 	switch {
@@ -106,8 +107,8 @@ func names(ids []backend.ServerID) string {
 	return strings.Join(each.Map(ids, func(id backend.ServerID) string { return fmt.Sprintf("mds%d", id) }), ", ")
 }
 
-// RemoveMember implements pb.MembersServer. The record goes first: a member without one is not
-// taken in again.
+// RemoveMember implements pb.MembersServer. It deletes the member's record first, because a member without a record
+// cannot join again.
 func (s *service) RemoveMember(ctx context.Context, r *pb.RemoveMemberRequest) (*pb.RemoveMemberReply, error) {
 	if err := s.Await(ctx); err != nil {
 		return nil, err
@@ -137,8 +138,8 @@ func (s *service) RemoveMember(ctx context.Context, r *pb.RemoveMemberRequest) (
 	return &pb.RemoveMemberReply{}, membersError(s.node.Remove(t.life, id))
 }
 
-// checkRemoval refuses to remove what is not there, the last one, and one without which the others
-// that answer are no majority.
+// checkRemoval refuses to remove an unknown member, the last voter, or a voter without which the reachable ones would
+// be no majority.
 func (s *service) checkRemoval(ctx context.Context, conf raft.Configuration, id backend.ServerID) error {
 	book := addressesOf(conf)
 	voters, _ := raftnode.MembersOf(conf)

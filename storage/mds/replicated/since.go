@@ -26,7 +26,7 @@ func (o *onsets) note(kind problem.Kind, id backend.ServerID, is bool) {
 	}
 }
 
-// noteOnsets looks which members are lost, and which have no vote.
+// noteOnsets records which members are unreachable, and which have no vote.
 func (m *Member) noteOnsets() {
 	for _, s := range m.node.Configuration().Servers {
 		id := raftnet.ParsePeer(s.ID)
@@ -35,7 +35,8 @@ func (m *Member) noteOnsets() {
 	}
 }
 
-// ownProblem returns a problem of this MDS. The judge of the cluster adds its name, what it means, and what helps.
+// ownProblem returns a problem of this MDS. The code that judges the cluster's health adds the subject, the consequence
+// and the advice.
 func ownProblem(kind problem.Kind, format string, args ...any) problem.Problem {
 	return problem.New(kind, problem.Subject{}, format, args...)
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/opencurve/curve-nbd/storage/raft/raftlog"
 )
 
-// snapshots is the raft.SnapshotStore. There is one at a time, so small that it is a value in the
+// snapshots implements raft.SnapshotStore. It keeps one snapshot, which is small enough to be stored as a value in the
 // log.
 type snapshots struct {
 	log *raftlog.Group
@@ -24,7 +24,7 @@ type snapshots struct {
 
 	mu     sync.Mutex // guards the fields below
 	latest *snapshot
-	// installing is what came from a leader: it counts once the file has been pulled.
+	// installing is a snapshot from a leader. It becomes latest once the file has been pulled.
 	installing *snapshot
 }
 
@@ -36,7 +36,7 @@ type snapshot struct {
 var snapshotKey = []byte("snapshot")
 
 const (
-	// maxSnapshot is above an index, in bytes.
+	// maxSnapshot bounds the data of a snapshot, which is only an index, in bytes.
 	maxSnapshot = 64
 	localID     = "latest"
 	installID   = "installing"
@@ -48,7 +48,7 @@ func (s *snapshots) open(log *raftlog.Group) error {
 	s.log = log
 	b, err := log.Get(snapshotKey)
 	if err != nil {
-		return nil // there is none: the log has said whether it is damaged
+		return nil // there is no snapshot; damage of the log was detected earlier
 	}
 	s.latest = new(snapshot)
 	if err := json.Unmarshal(b, s.latest); err != nil {
@@ -67,7 +67,7 @@ func (s *snapshots) newest() *raft.SnapshotMeta {
 	return &meta
 }
 
-// needs is the change that the file must have, as the log does not have it any more.
+// needs returns the index that the file must have reached, because the log no longer has the entries up to it.
 func (s *snapshots) needs() uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -116,7 +116,7 @@ func (s *snapshots) pending() uint64 {
 	return s.installing.Meta.Index
 }
 
-// installed makes the installation the newest snapshot: the file has what it stands for.
+// installed publishes the snapshot that is being installed. Call it when the file has reached its index.
 func (s *snapshots) installed() error {
 	s.mu.Lock()
 	one := s.installing

@@ -8,8 +8,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/raft/raftnet"
 )
 
-// Split shares one address between the raft links of other members and everybody else, who speaks
-// gRPC. Closing either part leaves the other one open.
+// Split divides the connections of one listener into the raft links of other members and all others, which speak gRPC.
+// Closing either listener leaves the other one open.
 func Split(on net.Listener) (links, rest net.Listener) { return socket.Split(on, isLink) }
 
 // isLink looks at the first bytes. Only an MDS gets to raft.

@@ -14,21 +14,22 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// An MDS of another group may answer at the address of a member. Clients know that address and the others, so
-// one of the two groups has to end:
+// An MDS of another raft group may answer at the address of a member. Clients would then reach both groups, so one of
+// them has to end:
 //
-//	who answers                                      ends
-//	a cluster without copysets: a directory is lost  that one
-//	this cluster, with restored metadata             this one
+//	who answers at that address                    who ends
+//	a new cluster without copysets (a lost disk)   the new cluster
+//	this cluster, with restored metadata           this group
 
-// missEvery is how often the address of a member without a link is asked who is there.
+// missEvery is how often this member asks who is at the address of a member to which it has no link.
 const missEvery = 500 * time.Millisecond
 
-// strangerFor is how long a group with a leader bears a restored MDS. If the chunkservers stay with this group,
-// that one ends sooner.
+// strangerFor is how long a group with a leader tolerates a restored MDS before it ends. If the chunkservers stay with
+// this group, the restored MDS ends first.
 const strangerFor = 10 * time.Second
 
-// runMissing looks for strangers at the addresses of members that are missing.
+// runMissing checks whether a later group of this cluster answers at the address of a missing member, and then ends
+// this member.
 func (m *Member) runMissing() {
 	var strangers onsets
 	for range waits.Ticks(m.life, missEvery) {
@@ -53,8 +54,8 @@ func (m *Member) runMissing() {
 	}
 }
 
-// checkReplaced returns an error if who answers is of a later group of this cluster. Ids only grow, so all of
-// its members are newer than this one, and than those in book.
+// checkReplaced returns an error if the answer is from a later group of this cluster. Member ids only grow, so all ids
+// of such a group are above this member's and those in book.
 func (m *Member) checkReplaced(book map[backend.ServerID]string, address string, who *pb.MemberList) error {
 	newest := m.self.ID
 	for id := range book {
@@ -68,7 +69,8 @@ func (m *Member) checkReplaced(book map[backend.ServerID]string, address string,
 		"Keep this directory, and start it on a new one, with --join %s", backend.ErrInvalid, address)
 }
 
-// giveWay ends a new cluster of one MDS where another cluster expects a member.
+// giveWay ends this member if it is a new, unused cluster of one MDS at an address where another cluster expects a
+// member.
 func (m *Member) giveWay(r *pb.WhoRequest) {
 	if r.GetExpected() == 0 || r.GetCluster() == m.self.Cluster || len(m.book()) > 1 || !m.unused() {
 		return
@@ -94,8 +96,8 @@ func (m *Member) unused() bool {
 // replacedKey is set in a directory whose cluster has gone on with another group.
 var replacedKey = []byte("replaced")
 
-// GiveUp ends this member for good, since another group leads its cluster. Otherwise it would be restarted
-// until the other is away for a moment, and take its place.
+// GiveUp ends this member for good, because another group leads its cluster. It records that in the directory.
+// Otherwise the member would be restarted until the other group is away for a moment, and would then replace it.
 func (m *Member) GiveUp(why error) {
 	m.fail(errors.Join(m.adviseReplaced(why), m.entries.Set(replacedKey, []byte{1})))
 }

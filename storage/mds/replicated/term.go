@@ -23,7 +23,8 @@ type term struct {
 	life   context.Context
 	cancel context.CancelFunc
 
-	// running counts the transactions, for which Close waits. mu orders their beginning with the end of life.
+	// running counts the transactions, for which Close waits. mu ensures that none begins after Close has cancelled
+	// life.
 	mu      sync.Mutex
 	running sync.WaitGroup
 }
@@ -40,8 +41,8 @@ func newTerm(m *Member, l *raftnode.Leadership) *term {
 	return t
 }
 
-// over is the error of transactions of which nobody knows whether they count. ErrClosed has the
-// client ask again, and find the next leader; the reason is for people only.
+// over returns the error for a transaction with an unknown outcome. ErrClosed makes the client repeat it with the next
+// leader. why is only included as text.
 func (t *term) over(why error) error {
 	return fmt.Errorf("%w: this MDS does not lead any more: %v", backend.ErrClosed, why)
 }
@@ -78,7 +79,7 @@ func (t *term) View(ctx context.Context, fn func(store.Txn) error) error {
 func (t *term) Confirm(ctx context.Context) error {
 	defer t.m.leasing.Begin()()
 	err := t.m.links.Confirm(ctx)
-	// In this order: the confirmation may be one of a later term, but this one is over then.
+	// Check life last: the confirmation may belong to a later term, but then this one has ended.
 	err = cmp.Or(err, t.life.Err())
 	if err == nil || ctx.Err() != nil && t.life.Err() == nil {
 		return err
@@ -100,14 +101,14 @@ func (t *term) awaitLease(ctx context.Context) error {
 			return t.over(err)
 		}
 	}
-	// In this order: a later lease may be one of a later term, but this one is over then.
+	// Check life last: the lease may belong to a later term, but then this one has ended.
 	if t.life.Err() != nil {
 		return t.over(t.life.Err())
 	}
 	return nil
 }
 
-// aloneLease is the lease of an MDS that has none beside it: it ends only if others join first.
+// aloneLease is the lease of the only voter. No other MDS can lead unless it joins first.
 const aloneLease = 10 * time.Second
 
 // Lease implements store.Leased.
@@ -138,8 +139,8 @@ func (t *term) Update(ctx context.Context, fn func(store.Txn) error) error {
 	return t.queue.Update(ctx, fn)
 }
 
-// commit runs a group of Updates and has their changes agreed upon. One entry is under way at a
-// time, so that each group sees what the one before it has changed.
+// commit runs a group of Updates and commits their changes through raft. One entry is in flight at a time, so that each
+// group sees the changes of the previous one.
 func (t *term) commit(group []*store.Pending) error {
 	for len(group) > 0 {
 		var changes store.Changes

@@ -49,7 +49,8 @@ func (m *Member) begin(t *term) {
 	m.log.Info("leads the MDS", "term", t.number, "loaded_in", time.Since(begun))
 }
 
-// confirmed says whether a term that had an error goes on: then the error is not that it is over.
+// confirmed reports whether this member still leads in the term t. If so, an error was not caused by the end of the
+// term.
 func (m *Member) confirmed(t *term) bool {
 	ctx, cancel := context.WithTimeout(t.life, m.times.Heartbeat)
 	defer cancel()
@@ -70,8 +71,8 @@ func (m *Member) endTerm(t *term) {
 	}
 }
 
-// Await returns nil while this member is in office. If another one leads it says so at once, with a
-// *backend.OtherMDSError; while there is no leader it waits a moment for the next.
+// Await returns nil while this member serves as the leader. If another one leads, it returns a *backend.OtherMDSError
+// at once. While there is no leader, it waits briefly for the election.
 func (m *Member) Await(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, m.times.Step)
 	defer cancel()
@@ -97,8 +98,8 @@ func (m *Member) Await(ctx context.Context) error {
 	}
 }
 
-// Ready waits until a member that is alone is in office, and a new one is in the group. Others it does not wait for: they may need
-// members that are not running yet.
+// Ready waits until a sole member leads, or a new member is in the configuration. It does not wait for a leader of
+// several members, because that may need members that are not running yet.
 func (m *Member) Ready(ctx context.Context) error {
 	m.awaitListed(ctx)
 	err := m.changed.Until(ctx, func() bool { return m.failure() != nil || !m.node.Alone() || m.servedTerm.Load() != nil })

@@ -44,7 +44,7 @@ func (l timedLog) GetLog(index uint64, entry *raft.Log) error {
 	return l.Group.GetLog(index, entry)
 }
 
-// runWatch has the log cut when it is long, and tells the node what keeps it from serving although raft is content. Raft's
+// runWatch compacts the log when it is long, and reports to the node the faults that raft does not notice. Raft's
 // heartbeats need no disk, and they tolerate a link so slow that each lease has expired when it is granted.
 func (m *Member) runWatch() {
 	var detector timing.Awake
@@ -67,7 +67,7 @@ func (m *Member) runWatch() {
 	}
 }
 
-// cutLog drops old entries if there are too many: the file has what they did.
+// cutLog compacts the log if it exceeds its limit. The file has the changes of the dropped entries.
 func (m *Member) cutLog() {
 	if m.entries.Bytes() < m.opts.LogLimit {
 		return
@@ -77,8 +77,8 @@ func (m *Member) cutLog() {
 	}
 }
 
-// runSpace tells of a full disk while the space that was reserved still lasts. runWatch cannot: it must not
-// wait for the disk.
+// runSpace reports a full disk before the reserved space is used up. It is separate from runWatch, which must not block
+// on the disk.
 func (m *Member) runSpace() {
 	for range waits.Ticks(m.life, spaceEvery) {
 		what := ""

@@ -20,8 +20,8 @@ func (p *planner) limit(n Need) int {
 	return p.Improvements
 }
 
-// replace moves a replica to the best server that fits, nil for any. It returns false if there is none, or
-// if the leader, who sends it, is busy.
+// replace moves the replica on out to the best server that fits accepts; nil accepts all. It returns false if there is
+// none, or if the leader, which sends the copy, is busy.
 func (p *planner) replace(c *copyset, out *server, n Need, fits func(*server) bool) bool {
 	if c.leader.sends >= p.limit(n) {
 		return false
@@ -34,7 +34,7 @@ func (p *planner) replace(c *copyset, out *server, n Need, fits func(*server) bo
 	return true
 }
 
-// take notes that in gets the replica of out.
+// take adds the step that moves a replica from out to in, and updates the planner's figures.
 func (p *planner) take(c *copyset, out, in *server, n Need) {
 	p.steps = append(p.steps, Step{Copyset: c.ID, Need: n, Out: out.ID, In: in.ID})
 	c.moved = true
@@ -47,7 +47,7 @@ func (p *planner) take(c *copyset, out, in *server, n Need) {
 	c.leader.sends++
 }
 
-// refusal is why a server cannot take a replica, "" if it can. Failure domains are another matter.
+// refusal returns why a server cannot take a replica, or "" if it can. It does not consider failure domains.
 func (s *server) refusal(c *copyset, limit int) string {
 	switch {
 	case slices.Contains(c.peers, s):
@@ -70,22 +70,27 @@ var stateTexts = [...]string{
 
 func (s *server) hasRoom(c *copyset) bool { return s.filledWith(s.coming+c.Bytes) <= NoReplicas }
 
-// canTake is refusal without the words, which take long.
+// canTake is the test of refusal, without the cost of formatting a reason.
 func (s *server) canTake(c *copyset, limit int) bool {
 	return s.State == Ready && s.gets < limit && s.hasRoom(c) && !slices.Contains(c.peers, s)
 }
 
-// rank is what speaks against a server for the place of a replica, the most important first: how many others share
-// its machine and its zone, how full it would be, in replicas, whether too many servers would share copysets, and how many
-// of the peers do so already. The more servers share copysets, the more copy to replace a lost one; but the more
-// combinations of lost servers lose data, too. The last number is a different one for each copyset, so that the
-// replicas of a server's copysets are on many others.
+// rank orders the candidates for a replica. Lower is better, and earlier elements count first. For choose they are:
+//
+//	0  its crowding: how many other replicas share its machine and its zone
+//	1  how full it would be, in replicas
+//	2  how many servers would exceed Policy.Scatter
+//	3  with how many of the peers it shares copysets already
+//	4  a pseudo-random number, which spreads a server's copysets over many others
+//
+// The more servers share copysets, the more of them copy when one is lost. But more combinations of lost servers then
+// lose data.
 type rank [5]int
 
 func (r rank) less(than rank) bool { return slices.Compare(r[:], than[:]) < 0 }
 
-// choose returns the best server for the place of out, of those that fit, nil if there is none. A replica
-// waits for a busy server rather than share a machine.
+// choose returns the best replacement for out among the servers that fits accepts, or nil. It returns nil rather than
+// share a machine if a busy server would avoid that.
 func (p *planner) choose(c *copyset, out *server, limit int, fits func(*server) bool) *server {
 	crowd := c.mayShare(out)
 	var best *server
@@ -110,13 +115,14 @@ func (p *planner) choose(c *copyset, out *server, limit int, fits func(*server) 
 	return best
 }
 
-// lot is a number that looks random, and is always the same.
+// lot returns a deterministic pseudo-random number that breaks ties.
 func lot(c backend.CopysetID, s backend.ServerID) int {
 	n := (uint64(c)<<32 | uint64(s)) * 0x9e3779b97f4a7c15
 	return int((n ^ n>>32) & math.MaxUint32)
 }
 
-// inReplicas rounds, so that servers which differ by a part of a replica are equal.
+// inReplicas converts a fullness into a whole number of ordinary replicas, so that servers which differ by less compare
+// as equal.
 func (p *planner) inReplicas(fill float64) int {
 	if p.replica == 0 {
 		return 0
@@ -137,7 +143,7 @@ func (set serverSet) size() (n int) {
 	return n
 }
 
-// introduce notes that servers share a copyset.
+// introduce records that servers share a copyset, which makes them partners.
 func (p *planner) introduce(peers []*server) {
 	for _, s := range peers {
 		if s.partners == nil {
@@ -151,8 +157,8 @@ func (p *planner) introduce(peers []*server) {
 	}
 }
 
-// scatterCost says how many servers would have too many partners if s joined the peers but for out, and how
-// many of these are its partners already.
+// scatterCost returns how many servers would have more than Policy.Scatter partners if s replaced out among the peers,
+// and how many of the remaining peers are its partners already.
 func (p *planner) scatterCost(s *server, peers []*server, out *server) (tooMany, known int) {
 	if !p.introduced {
 		for _, c := range p.copysets {

@@ -32,8 +32,8 @@ func (p *planner) shrink() {
 	}
 }
 
-// keepLeaving takes the drop of a replica back if one that was to stay has failed, and drops that one instead. The leader
-// removes no voter that its quorum needs, so the change would never end.
+// keepLeaving cancels the drop of a replica if one that was to stay has failed, and drops the failed one instead. The
+// leader removes no voter that its quorum needs, so the change would otherwise never end.
 func (p *planner) keepLeaving() {
 	for _, c := range p.copysets {
 		failed := slices.IndexFunc(c.peers, func(s *server) bool { return s.State == Gone || s.State == Silent })
@@ -43,7 +43,7 @@ func (p *planner) keepLeaving() {
 	}
 }
 
-// removalRank is highest for the replica that the copyset can best do without.
+// removalRank is highest for the replica that the copyset needs least.
 func (c *copyset) removalRank(s *server) int {
 	switch {
 	case s.State == Gone || s.State == Silent:

@@ -26,8 +26,8 @@ func (c *copyset) sharing(s, out *server) (n crowding) {
 	return n
 }
 
-// mayShare is the most crowding that the replacement of out may have: no more than out has, unless out
-// has to go.
+// mayShare returns the most crowding that a replacement for out may have. That is the crowding of out, unless out is
+// lost or retiring.
 func (c *copyset) mayShare(out *server) crowding {
 	if out.isGoing() {
 		return crowding(len(c.peers)) * oneMachine
@@ -35,8 +35,8 @@ func (c *copyset) mayShare(out *server) crowding {
 	return c.sharing(out, out)
 }
 
-// apartFrom selects the servers that, in the place of out, would share their machine with fewer replicas,
-// or with as many while they are alone in their zone.
+// apartFrom returns a filter for the replacements of out that improve the failure domains: they share a machine with
+// fewer replicas, or with as many while they are alone in their zone.
 func (c *copyset) apartFrom(out *server) func(*server) bool {
 	now := c.sharing(out, out)
 	return func(s *server) bool {

@@ -8,9 +8,9 @@ import (
 // exchangeRatio is how much more data a server must hold than another, for its size, to exchange replicas with it.
 const exchangeRatio = 1.3
 
-// exchange ends a spread in a cluster that is nearly empty. Small replicas all weigh the same, so the order in which
-// servers have joined can leave equal numbers of them, but the data on a few servers. The server with most data then
-// swaps a replica for one that is nearly empty. That changes no weight, and makes the data more equal.
+// exchange finishes the balancing of a nearly empty cluster. Small replicas all weigh the same, so servers can end with
+// equal numbers of them, but with the data on a few. The server with the most data then swaps a replica for a nearly
+// empty one. That changes no weight, and evens out the data.
 func (p *planner) exchange() {
 	if !p.spreading || len(p.steps) > 0 || len(p.servers) == 0 || slices.ContainsFunc(p.copysets, func(c *copyset) bool { return !c.canChange() }) {
 		return

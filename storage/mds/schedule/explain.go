@@ -7,8 +7,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// Explain says what Plan decides about a copyset, and for each server of its pool why it does or does not get a replica.
-// backend.ErrNotFound.
+// Explain returns what Plan decides about a copyset, and for each server of its pool why it does or does not get a
+// replica. It returns backend.ErrNotFound for an unknown copyset.
 func Explain(v View, o Policy, id backend.CopysetID) (e backend.Explanation, err error) {
 	for _, pool := range v.pools(o) {
 		if i := slices.IndexFunc(pool.Copysets, func(c Copyset) bool { return c.ID == id }); i >= 0 {
@@ -78,7 +78,7 @@ func (p *planner) describe(c *copyset, out *server, need Need) string {
 	}
 }
 
-// verdict is what there is to say about a server before anything is decided.
+// verdict explains why a server can or cannot take the replica on out. Call it before any step is planned.
 func (p *planner) verdict(c *copyset, s, out *server, need Need) string {
 	switch {
 	case s == out:

@@ -11,10 +11,11 @@ import (
 const mostHeld = 120
 
 // Grow returns the peers of up to n more copysets for a cluster that has some. It returns fewer, rather than put
-// replicas on one machine because the other machines are full or away.
+// replicas on one machine because the other machines are full or down.
 //
-// New chunks go to these copysets. So they are dealt to all servers, old and new, in proportion to their capacity,
-// and Plan then moves old replicas to the new servers. Each server ends with its share of both old and new data.
+// New chunks go to these copysets. If only the new servers had them, those would take all new writes and serve none of
+// the old data. So they are distributed over all servers in proportion to their capacity, and Plan then moves old
+// replicas to the new servers.
 func Grow(v View, o Policy, n, replicas int) (placed [][]backend.ServerID) {
 	p := newPlanner(v, o, n*replicas)
 	apart := min(replicas, countMachines(p.servers))

@@ -6,16 +6,17 @@ import (
 )
 
 const (
-	// idleLoad is what a copyset counts at least, as a part of an ordinary one: so leaderships are spread before
-	// clients come.
+	// idleLoad is added to the load of each copyset, as a fraction of the mean load. So leaderships are spread even
+	// without clients.
 	idleLoad = 0.1
-	// leadMargin keeps a leadership where it is if the two servers differ by little more than it.
+	// leadMargin keeps a leadership from moving unless the servers' loads differ by this fraction more than its own
+	// load.
 	leadMargin = 0.2
 )
 
-// lead has others lead, so that all servers lead as many operations. A server gives away one leadership at a
-// time, to one that then leads fewer than it did before: so nothing goes back and forth. One in maintenance gives
-// away all.
+// lead moves leaderships so that all servers lead about the same load. A server hands over one leadership at a time,
+// and only to a server that then leads less than the first did before, so leaderships do not oscillate. A server in
+// maintenance hands over all.
 func (p *planner) lead() {
 	p.countLed()
 	busy := slices.Clone(p.servers)
@@ -41,7 +42,7 @@ func (p *planner) evacuate(s *server) {
 	}
 }
 
-// share gives away the leadership that makes the two servers most equal, if any is worth it.
+// share hands over the leadership of s that best evens out the load, if any is worth moving.
 func (p *planner) share(s *server) {
 	var best *copyset
 	var to *server
@@ -67,8 +68,8 @@ func (p *planner) handOver(c *copyset, to *server) {
 	c.leader.handsOver, to.handsOver = true, true
 }
 
-// leaderInstead returns the peer that leads the least of those that could lead, and by how much less than the
-// leader. nil if there is none.
+// leaderInstead returns the least loaded peer that could lead, or nil, and how much less it leads than the leader. With
+// atRest, it skips peers that already take part in a handover.
 func (c *copyset) leaderInstead(atRest bool) (best *server, difference float64) {
 	if c.Changing || c.moved {
 		return nil, 0
@@ -84,7 +85,7 @@ func (c *copyset) leaderInstead(atRest bool) (best *server, difference float64) 
 	return best, c.leader.led - best.led
 }
 
-// canLead says whether a peer could serve the copyset.
+// canLead reports whether a peer could serve the copyset.
 func (c *copyset) canLead(s *server) bool {
 	return s.State == Ready && s.Filled <= NoChunks && !slices.Contains(c.Copying, s.ID) && !slices.Contains(c.Behind, s.ID)
 }

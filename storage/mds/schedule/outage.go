@@ -10,15 +10,15 @@ import (
 )
 
 const (
-	// atOnce is the time in which servers fall silent that have the same cause.
+	// atOnce is the window within which servers that fall silent are assumed to have a common cause.
 	atOnce = time.Minute
-	// outagePart: one in so many servers at once is an outage, which will end, and no loss of disks. To
-	// copy all that they have would take hours, and fill the others.
+	// outagePart says that it is an outage, and no loss of disks, if one server in so many falls silent at once.
+	// Copying all their data would take hours, and fill the others.
 	outagePart = 3
 )
 
-// Waiting returns the servers that are gone, and whose replicas are not made again yet, because too many fell
-// silent at once.
+// Waiting returns the servers that are gone, but whose replicas are not rebuilt yet, because too many fell silent at
+// once.
 func Waiting(v View, o Policy) []backend.ServerID {
 	all := map[backend.ServerID]bool{}
 	for _, pool := range v.pools(o) {

@@ -2,15 +2,14 @@ package schedule
 
 import "github.com/opencurve/curve-nbd/backend"
 
-// Place returns the peers of n new copysets, nil if fewer servers than replicas can take any. The same cluster
-// always gets the same answer. A replica goes to the server that is best by the first of these rules that
-// makes a difference:
+// Place returns the peers of n new copysets, or nil if fewer servers than replicas can take any. The result is
+// deterministic. A replica goes to the server that is best by the first of these rules that makes a difference:
 //
 //  1. Its machine, and then its zone, has the fewest replicas of the copyset.
-//  2. No server gets more than Policy.Scatter partners: then few combinations of lost servers lose data.
+//  2. No server gets more than Policy.Scatter partners, so that few combinations of lost servers lose data.
 //  3. It is the emptiest.
-//  4. It gets the most new partners: then many servers rebuild a lost one.
-//  5. The lot falls on it.
+//  4. It gets the most new partners, so that many servers rebuild a lost one.
+//  5. It has the lowest pseudo-random number.
 func Place(v View, o Policy, n, replicas int) [][]backend.ServerID {
 	p := newPlanner(v, o, n*replicas)
 	able := 0

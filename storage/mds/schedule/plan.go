@@ -31,8 +31,8 @@ func (p *planner) plan() {
 	p.lead()
 }
 
-// replaceUnfinished replaces at once a peer that has to go, is cut off or full, before it has its data: it would never
-// get them.
+// replaceUnfinished replaces a new peer that would never finish its copy, because it is lost, retiring, cut off or
+// full.
 func (p *planner) replaceUnfinished() {
 	for _, c := range p.copysets {
 		if !c.Changing || len(c.Copying) == 0 || c.leader == nil || c.leader.State == Gone {
@@ -48,7 +48,7 @@ func (p *planner) replaceUnfinished() {
 	}
 }
 
-// anyCopies is the limit for a copy that takes the place of another.
+// anyCopies stands for no limit on the copies of a server.
 const anyCopies = 1 << 30
 
 // relieve moves replicas away from servers that are nearly full, large ones first.
@@ -67,20 +67,20 @@ func (p *planner) relieve() {
 	}
 }
 
-// isGoing says whether the replicas of a server have to go to others.
+// isGoing reports whether the replicas of a server have to go to others.
 func (s *server) isGoing() bool { return s.State == Gone || s.State == Retiring }
 
-// keeps says whether a server works and shall have what it has.
+// keeps reports whether a server is running and keeps its replicas.
 func (s *server) keeps() bool {
 	return s.State == Ready || s.State == Unhealthy || s.State == Maintained
 }
 
-// needsRelief says whether a server will be nearly full though some replicas are leaving it.
+// needsRelief reports whether a server stays nearly full even after the replicas that are leaving it have gone.
 func (s *server) needsRelief() bool {
 	return s.keeps() && s.filledWith(-s.going) > NoChunks
 }
 
-// separate brings copysets onto as many machines, and into as many zones, as there are.
+// separate spreads each copyset over as many machines and zones as possible.
 func (p *planner) separate() {
 	for _, c := range p.copysets {
 		if s, need := p.crowded(c); s != nil && c.canSpare(s) {
@@ -89,7 +89,7 @@ func (p *planner) separate() {
 	}
 }
 
-// retire empties the servers that shall go.
+// retire moves the replicas off retiring servers.
 func (p *planner) retire() {
 	for _, s := range p.servers {
 		if s.State != Retiring {
@@ -110,39 +110,41 @@ type planner struct {
 	servers  []*server // by id
 	copysets []*copyset
 	machines int // how many machines the servers are on
-	// ordinary is the weight of an ordinary replica, and replica the part that it takes of an ordinary server.
+	// ordinary is the mean weight of a replica. replica is the fraction of a server of mean capacity that this weight
+	// takes.
 	ordinary, replica float64
-	// waits are servers that are not given up yet: see waiting.
+	// waits has the lost servers whose repair waits because of a mass outage: see waiting.
 	waits map[backend.ServerID]bool
-	// introduced: the partners of all servers are known. They are needed only for a choice.
+	// introduced says that the partners of all servers have been computed. That is done only when a choice needs them.
 	introduced bool
-	// spreading: replicas are moving to make servers more equal.
+	// spreading says that balancing is under way, which lowers the threshold for further moves.
 	spreading bool
 	steps     []Step
 }
 
-// server is a server with what is on its way.
+// server is a Server with the effects of the running copies and of the steps so far.
 type server struct {
 	Server
-	at, zone int // its place among all, -1 for one that is not known, and the number of its zone
+	at, zone int // its index in planner.servers (-1 for an unknown server), and the number of its zone
 	machine  int // the number of its machine
-	// capacity is never 0, and weight is that of all copysets that it shall hold.
+	// capacity is never 0. weight is the sum of the weights of the copysets of which it is a peer.
 	capacity, weight float64
 	copysets         []*copyset
-	// After the steps so far, it holds so many replicas with so many bytes.
+	// held and bytes are the number and the size of its replicas after the steps so far.
 	held  int
 	bytes int64
-	// coming and going are the bytes of the replicas that it gets and that leave it. It gets and sends so many
-	// copies now, and so many replicas are leaving it.
+	// coming and going are the bytes of the replicas that it is receiving, and of those that are leaving it. gets and
+	// sends count its running copies, and leaving the replicas that are leaving it.
 	coming, going        int64
 	gets, sends, leaving int
 	partners             serverSet
-	// led is the load of what it leads. handsOver: a leadership goes from it or to it.
+	// led is the load of the copysets that it leads. handsOver says that this plan moves a leadership from or to it.
 	led       float64
 	handsOver bool
 }
 
-// fillWith is how full the server is with so much more, if every copyset takes its weight.
+// fillWith returns how full the server would be with this additional weight, if each copyset took as much space as it
+// weighs.
 func (s *server) fillWith(weight float64) float64 { return (s.weight + weight) / s.capacity }
 
 type copyset struct {
@@ -151,11 +153,12 @@ type copyset struct {
 	leader *server   // nil for none
 	weight float64
 	load   float64
-	// copying: a peer that stays gets its data.
+	// copying says that a peer that stays is receiving its data. moved says that this plan has a step for the copyset
+	// already.
 	copying, moved bool
 }
 
-// canChange says whether a peer may be replaced.
+// canChange reports whether a peer may be replaced.
 func (c *copyset) canChange() bool {
 	return !c.moved && !c.Changing && !c.copying && c.leader != nil && c.leader.State != Gone
 }
@@ -170,7 +173,7 @@ func (c *copyset) heard() (n int) {
 	return n
 }
 
-// canSpare says that all other replicas are well, so that it takes no risk to replace that of out for the better.
+// canSpare reports whether the replica on out can move without risk, because all others are healthy.
 func (c *copyset) canSpare(out *server) bool { return c.canChange() && c.othersAreHealthy(out) }
 
 func (c *copyset) othersAreHealthy(out *server) bool {

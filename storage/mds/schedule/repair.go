@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// repair replaces the replicas that are lost, those of the copysets with the fewest others first.
+// repair replaces lost replicas, first in the copysets with the fewest remaining ones.
 func (p *planner) repair() {
 	isLost := func(s *server) bool { return s.State == Gone && !p.waits[s.ID] || s.GivenUp }
 	var lost []*copyset
@@ -31,15 +31,15 @@ func (p *planner) repair() {
 	}
 }
 
-// senders says who sends the replicas that are made again. That is always the leader, so another one may have to
-// lead: then all is copied at the same time, though some servers lead many of the copysets that have lost a replica.
+// senders assigns a sender to each repair. The leader always sends the copy, so a server that leads many affected
+// copysets would be a bottleneck. Such copysets first get another leader, so that the repairs run in parallel.
 type senders struct {
 	limit int
 	sends map[*server][]*copyset
 }
 
-// assign finds a sender for a copyset. If all of its servers have enough to do, it looks whether another copyset can
-// be sent by somebody else. asked are the servers that cannot help.
+// assign finds a sender for a copyset. If all its servers are at their limit, it tries to reassign one of their other
+// copysets, as in bipartite matching. asked has the servers that were tried already.
 func (s *senders) assign(c *copyset, asked map[*server]bool) bool {
 	for _, one := range append([]*server{c.leader}, c.peers...) {
 		if asked[one] || one != c.leader && !c.canLead(one) {

@@ -14,7 +14,7 @@ func (p *planner) spread() {
 	slices.SortStableFunc(full, func(a, b *server) int { return cmp.Compare(b.fillWith(0), a.fillWith(0)) })
 	free := slices.DeleteFunc(slices.Clone(full), func(s *server) bool { return s.State != Ready || s.Filled > NoReplicas })
 	slices.Reverse(free)
-	busy := math.Inf(1) // how full the emptiest of those is that get a copy already
+	busy := math.Inf(1) // the fullness of the emptiest server that is busy receiving
 	for _, from := range full {
 		free = slices.DeleteFunc(free, func(s *server) bool {
 			if s.gets < p.Improvements {
@@ -24,7 +24,7 @@ func (p *planner) spread() {
 			return true
 		})
 		if len(free) == 0 || !p.isWorthAMove(from, free[0]) {
-			return // nor is it for those that are less full
+			return // the remaining servers are less full, so no move is worthwhile for them either
 		}
 		if from.leaving < p.Improvements && from.keeps() {
 			p.giveAway(from, free, busy+endSpread*p.replica)
@@ -32,9 +32,8 @@ func (p *planner) spread() {
 	}
 }
 
-// beginSpread and endSpread are by how many ordinary replicas two servers differ at least for a move to begin, and
-// while moves go on: until none was worth it for spreadRest. So what clients write moves nothing unless it changes a
-// lot.
+// beginSpread is by how many ordinary replicas two servers must differ for balancing to begin. It then continues down
+// to endSpread, until no move was made for spreadRest. This hysteresis keeps ordinary writes from causing moves.
 const (
 	beginSpread = 2
 	endSpread   = 1.5
@@ -50,8 +49,8 @@ func (p *planner) isWorthAMove(from, to *server) bool {
 	return from.fillWith(0)-to.fillWith(0) >= least*p.replica
 }
 
-// giveAway moves one replica to the emptiest server that can take any. Those that are as full as limit wait for a
-// better place, which will be free soon.
+// giveAway moves one replica to the emptiest server in free that can take one. It skips servers that are as full as
+// limit, because an emptier server is only busy for now.
 func (p *planner) giveAway(from *server, free []*server, limit float64) {
 	for _, to := range free {
 		if !p.isWorthAMove(from, to) || to.fillWith(0) >= limit {
@@ -70,11 +69,11 @@ func (p *planner) giveAway(from *server, free []*server, limit float64) {
 // the same capacity. With any value below a half, each move makes the servers more equal.
 const overshoot = 0.1
 
-// bestReplicaToMove returns the replica that makes two servers most equal, and rather one that others lead: to hand over costs
-// their clients a moment. It is nil if none can move now.
+// bestReplicaToMove returns the replica whose move best evens out two servers, or nil if none can move now. It prefers
+// one that from does not lead, because a handover briefly pauses clients.
 //
-// Empty copysets have a weight too, but to move them spreads no data. So a replica is passed over if another one evens
-// out the data twice as well, even if that one is busy. And one that evens out no data must even out the numbers of
+// Empty copysets have a weight too, but moving them spreads no data. So a replica is skipped if another one evens out
+// the data twice as well, even if that one is busy. A replica that evens out no data must even out the numbers of
 // replicas.
 func (p *planner) bestReplicaToMove(from, to *server) (best *copyset) {
 	fits := func(c *copyset) bool {
@@ -82,7 +81,7 @@ func (p *planner) bestReplicaToMove(from, to *server) (best *copyset) {
 		return c.leader != nil && c.othersAreHealthy(from) && to.fillWith(weight) <= from.fillWith(-weight) &&
 			to.canTake(c, p.Improvements) && c.sharing(to, from) <= c.sharing(from, from)
 	}
-	// To move this much weight, or data, would make the two equal.
+	// Moving this much weight, or data, would make the two servers equal.
 	both := 1/from.capacity + 1/to.capacity
 	equal := (from.fillWith(0) - to.fillWith(0)) / both
 	equalData := (float64(from.bytes)/from.capacity - float64(to.bytes)/to.capacity) / both

@@ -8,9 +8,9 @@ import (
 
 // How full servers may be, as parts of their capacity.
 const (
-	// NoReplicas is where a server gets no more replicas.
+	// NoReplicas is the fullness above which a server gets no more replicas.
 	NoReplicas = 0.85
-	// NoChunks is where it gets no more chunks, and its replicas begin to leave.
+	// NoChunks is the fullness above which new chunks avoid a server, and its replicas begin to leave.
 	NoChunks = backend.NoChunks
 )
 
@@ -21,9 +21,9 @@ type View struct {
 	Copysets []Copyset // by id
 	// Spread is when a replica last moved for the need Space.
 	Spread time.Time
-	// Replicas has the new replica count of each pool in which that changes.
+	// Replicas has the new replica count of each pool whose count is changing.
 	Replicas map[string]int
-	// outage has, in the view of one pool, the servers that an outage of the whole cluster has taken.
+	// outage has, in the view of one pool, the servers that are part of a mass outage of the whole cluster.
 	outage map[backend.ServerID]bool
 }
 
@@ -31,17 +31,17 @@ type View struct {
 type State uint8
 
 const (
-	// Ready: it gets replicas and leaderships.
+	// Ready servers get replicas and leaderships.
 	Ready State = iota
-	// Unhealthy: it keeps what it has.
+	// Unhealthy servers keep their replicas, but get no more.
 	Unhealthy
-	// Maintained: it keeps its replicas, and others lead.
+	// Maintained servers keep their replicas, but hand over their leaderships.
 	Maintained
-	// Silent: it does not report, and may come back.
+	// Silent servers do not report, but may come back.
 	Silent
-	// Gone: its replicas are lost.
+	// Gone servers have lost their replicas.
 	Gone
-	// Retiring: its replicas shall go to others.
+	// Retiring servers are being emptied.
 	Retiring
 )
 
@@ -52,16 +52,16 @@ type Server struct {
 	State State
 	// Machine is the failure domain below the zone. A server without one counts as a machine of its own.
 	Machine string
-	// Capacity is in bytes, 0 for a server that has not said it. Filled is how much of it is used, from 0 to 1.
+	// Capacity is in bytes, and 0 if the server has not reported it. Filled is the used fraction, from 0 to 1.
 	Capacity int64
 	Filled   float64
-	// SilentSince is for those that are Silent or Gone.
+	// SilentSince is when a Silent or Gone server last reported.
 	SilentSince time.Time
-	// Excused: it fell silent during its maintenance, which is no sign of an outage.
+	// Excused says that it fell silent during its maintenance, which is no sign of an outage.
 	Excused bool
-	// CutOff: it reports, but no copy gets through to it.
+	// CutOff says that it reports, but that no copy reaches it.
 	CutOff bool
-	// GivenUp: it retires and is silent, as when a dead disk is replaced. Its replicas count as lost.
+	// GivenUp says that it is retiring and silent, as when a dead disk is replaced. Its replicas count as lost.
 	GivenUp bool
 	// Pool is "" for the default pool. Place and Grow take a view with only one pool.
 	Pool string
@@ -79,13 +79,13 @@ func (s *Server) filledWith(bytes int64) float64 {
 type Copyset struct {
 	ID    backend.CopysetID
 	Peers []backend.ServerID
-	// Copying are the peers that do not have all data yet, or had damage and get theirs again.
+	// Copying are the peers that do not have all data yet, or are being rebuilt after damage.
 	Copying []backend.ServerID
 	// Behind are the peers that have their data, but lack the last changes.
 	Behind []backend.ServerID
 	// Leaving are servers that are no peers any more, and still have a replica until others have theirs.
 	Leaving []backend.ServerID
-	// Changing: the members of the group are not exactly the peers, so no other change may begin.
+	// Changing says that the members of the raft group differ from the peers, so no other change may begin.
 	Changing bool
 	// Bytes is what a replica takes on its disk.
 	Bytes int64
@@ -99,15 +99,16 @@ type Copyset struct {
 
 // Policy has the limits.
 type Policy struct {
-	// Repairs and Improvements are how many copies a server may send or receive at a time: so that copysets
-	// have all their replicas again, and for all other needs. Without Improvements, only what is lost, retires
-	// or is in maintenance is replaced.
+	// Repairs and Improvements are how many copies a server may send or receive at a time, for repairs and for all
+	// other needs. If Improvements is 0, the planner only handles lost and retiring servers, maintenance and replica
+	// counts.
 	Repairs, Improvements int
-	// Scatter is with how many others a server shares copysets; more only where there is no choice.
+	// Scatter is the number of other servers with which a server should share copysets at most. It is exceeded only if
+	// there is no choice.
 	Scatter int
-	// LeaderRest is how long a leadership stays where it is. 0 is for ever.
+	// LeaderRest is how long a leadership stays before it may move for balance. With 0, leaderships are not balanced.
 	LeaderRest time.Duration
-	// Confirmed is when an operator has said that the servers that were silent then are lost.
+	// Confirmed is when an operator last confirmed that the servers which were silent then are lost.
 	Confirmed time.Time
 }
 
@@ -137,6 +138,6 @@ type Step struct {
 	Need    Need
 	// In takes the place of Out among the peers. For the need Count, one of them is 0.
 	Out, In backend.ServerID
-	// Leader shall lead. Such a step has no Out and In.
+	// Leader is the server that should take over the leadership. Such a step has no Out and In.
 	Leader backend.ServerID
 }

@@ -7,11 +7,11 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// leastShare is the part of what a replica could take if the cluster were full that each counts for at least.
-// So copysets without data are spread too, and small ones are not worth a move.
+// leastShare sets the least weight of a replica, as a fraction of its mean size in a full cluster. A replica weighs its
+// bytes, but at least this much. So empty copysets are spread too, and small differences cause no moves.
 const leastShare = 0.1
 
-// newPlanner begins a plan for a cluster that gets so many more replicas, without data yet.
+// newPlanner prepares a plan. more is the number of empty replicas that the caller is about to add.
 func newPlanner(v View, o Policy, more int) *planner {
 	p := &planner{Policy: o, now: v, servers: make([]*server, len(v.Servers)), copysets: make([]*copyset, len(v.Copysets))}
 	zones, machines := map[string]int{}, map[string]int{}
@@ -57,7 +57,7 @@ func (p *planner) peer(id backend.ServerID) *server {
 	return &server{Server: Server{ID: id, State: Gone}, at: -1, zone: -1, machine: -int(id), capacity: 1}
 }
 
-// measure sets the capacities. Servers that have not said theirs count as ordinary ones.
+// measure sets the capacities. A server that has not reported one gets the mean.
 func (p *planner) measure() {
 	known, sum := 0, 0.0
 	for _, s := range p.servers {
@@ -78,7 +78,7 @@ func (p *planner) measure() {
 	}
 }
 
-// weigh finds out how much of the servers the copysets take.
+// weigh sets the weights of the copysets and the servers.
 func (p *planner) weigh(replicas int) {
 	capacity, usable := 0.0, 0
 	for _, s := range p.servers {
@@ -105,7 +105,7 @@ func (p *planner) weigh(replicas int) {
 	p.replica = p.ordinary / (capacity / float64(usable))
 }
 
-// count finds out which copies are under way.
+// count records the copies that are running already.
 func (p *planner) count() {
 	for _, c := range p.copysets {
 		for _, id := range c.Copying {

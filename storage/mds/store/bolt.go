@@ -48,11 +48,11 @@ type boltFile struct {
 	file *os.File // db's
 	path string
 
-	preallocated atomic.Int64 // see Preallocate
+	preallocated atomic.Int64 // bytes of the file that Preallocate has reserved
 
 	// views counts the read-only transactions, from before they begin until they have ended.
 	views atomic.Int64
-	// wiped is the page before which Wipe has overwritten all free ones.
+	// wiped is the page before which Wipe has overwritten all free ones. Only Wipe uses it.
 	wiped int
 
 	queue *Queue
@@ -60,13 +60,13 @@ type boltFile struct {
 	unconfirmed atomic.Pointer[unconfirmed]
 
 	mu     sync.Mutex
-	failed error // set by the first commit whose outcome is unknown
-	broken bool  // after a fault, bbolt's own locks are held: do not call it
+	failed error // guarded by mu; set by the first commit whose outcome is unknown
+	broken bool  // guarded by mu; a memory fault has left bbolt's own locks held, so it must not be called
 }
 
-// OpenBolt opens the bbolt file at path, making it if it does not exist, and checks all of it.
-// backend.ErrBusy if another process has it open, backend.ErrChecksum if it is damaged,
-// backend.ErrReadOnly, backend.ErrNoSpace.
+// OpenBolt opens or creates the bbolt file at path, and verifies all of it. It returns backend.ErrBusy if another
+// process has it open, backend.ErrChecksum if it is damaged, and backend.ErrReadOnly or backend.ErrNoSpace if it cannot
+// be written.
 func OpenBolt(path string) (Store, error) {
 	_, statErr := os.Stat(path)
 	db, file, err := openChecked(path, false)
@@ -150,7 +150,7 @@ func openChecked(path string, readOnly bool) (db *bolt.DB, file *os.File, err er
 	return db, file, nil
 }
 
-// errHasBucket keeps opening an existing file from writing to it.
+// errHasBucket rolls the transaction back, so that opening an existing file does not write to it.
 var errHasBucket = errors.New("bucket exists")
 
 // checkPages verifies the tree of pages and the checksum of every value. bbolt panics on some kinds of
@@ -296,8 +296,8 @@ func (s *boltFile) usable(writable bool) error {
 	return nil
 }
 
-// wroteNothing says whether a commit failed for lack of space, before it could change the
-// current state. After any other failure, above all of a flush, nobody knows what is on the disk.
+// wroteNothing reports whether a commit failed for lack of space, before it could change the current state. After any
+// other failure, especially of a flush, the contents of the disk are unknown.
 func wroteNothing(err error) bool {
 	var path *fs.PathError
 	return errors.As(err, &path) && (errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT))

@@ -50,7 +50,7 @@ func (c Changes) add(key, stored []byte) Changes {
 	return c
 }
 
-// base is the hash of the state that the changes were made in.
+// base returns the hash of the state that the changes apply to.
 func (c Changes) base() (uint64, error) {
 	if len(c) < changesHead {
 		return 0, fmt.Errorf("%w: entry of %d bytes", errDamaged, len(c))
@@ -61,7 +61,7 @@ func (c Changes) base() (uint64, error) {
 	return binary.BigEndian.Uint64(c[1:]), nil
 }
 
-// each calls fn for every change, in order, after base has succeeded.
+// each calls fn for every change, in order. Call base first, which checks the header.
 func (c Changes) each(fn func(key, stored []byte) error) error {
 	rest := c[changesHead:]
 	for range binary.BigEndian.Uint32(c[9:]) {

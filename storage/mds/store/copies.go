@@ -13,7 +13,8 @@ const (
 	copyHeaderSize = 29 // version:1 volume:8 index:4 since:4 next:4 ticket:8; the chunks follow as in a segment
 )
 
-// Copy is the second set of chunks of a segment that moves. It pins the snapshots Since and Next: see moves.Step.
+// Copy is the second set of chunks of a segment that moves. It has the data of the snapshot Since, and is getting that
+// of Next. It pins both: see backend.MoveStep.
 type Copy struct {
 	Volume backend.VolumeID
 	backend.Segment
@@ -51,7 +52,7 @@ func GetCopy(tx Txn, at SegmentID) (Copy, error) {
 	return decodeCopy(b)
 }
 
-// CopiesOf returns the first copies of a volume.
+// CopiesOf returns the copies of a volume's segments, by index, up to the number most.
 func CopiesOf(tx Txn, id backend.VolumeID, most int) (all []Copy, err error) {
 	err = tx.Scan(binary.BigEndian.AppendUint64([]byte{keyCopy}, uint64(id)), nil, func(_, value []byte) (bool, error) {
 		c, err := decodeCopy(value)
@@ -65,7 +66,7 @@ func CopiesOf(tx Txn, id backend.VolumeID, most int) (all []Copy, err error) {
 func PutCopy(tx Txn, c *Copy) error {
 	old, err := GetCopy(tx, c.At())
 	if err == nil {
-		c.Ticket, err = SessionIDs.Take(tx, 1) // a restore skips those that may have been given out
+		c.Ticket, err = SessionIDs.Take(tx, 1) // session ids are unique even across restores
 	}
 	return cmp.Or(err, ClaimForMoves(tx), pin(tx, *c, 1), pin(tx, old, -1), tx.Put(c.At().keyOf(keyCopy), c.encode()))
 }
@@ -100,16 +101,18 @@ func pin(tx Txn, c Copy, step int) error {
 	return nil
 }
 
-// ClaimForMoves raises the layout, so that releases whose snapshots cannot move refuse the metadata.
+// ClaimForMoves raises the layout version, so that releases which cannot move snapshots refuse the metadata.
 func ClaimForMoves(tx Txn) error { return raiseLayout(tx, layoutMoves) }
 
-// Birth returns the id that the first chunk of a segment has had before any move. It tells which snapshots have the segment.
+// Birth returns the id that the first chunk of a segment had before any move. Chunk ids only grow, so it shows which
+// snapshots include the segment.
 func Birth(tx Txn, at SegmentID, chunks []backend.ChunkRef) (backend.ChunkID, error) {
 	id, err := getNumber(tx, at.keyOf(keyBirth))
 	return cmp.Or(backend.ChunkID(id), chunks[0].ID), err
 }
 
-// KeepBirth must precede the replacement of a segment's chunks.
+// KeepBirth stores the Birth of a segment, if its volume has snapshots. Call it before the segment's chunks are
+// replaced.
 func KeepBirth(tx Txn, at SegmentID, chunks []backend.ChunkRef) error {
 	if has, err := HasSnapshots(tx, at.Volume); !has {
 		return err
@@ -118,7 +121,7 @@ func KeepBirth(tx Txn, at SegmentID, chunks []backend.ChunkRef) error {
 	return cmp.Or(err, ClaimForMoves(tx), putNumber(tx, at.keyOf(keyBirth), uint64(id)))
 }
 
-// Waste is the chunks of a segment that a move has left, and that nobody will use again. It may outlast its volume.
+// Waste is the chunks of a segment that a move has left behind, and that wait for deletion. It may outlast its volume.
 type Waste struct {
 	Volume backend.VolumeID
 	Chunks []backend.ChunkRef

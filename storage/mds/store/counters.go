@@ -8,8 +8,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// Counter gives out ids, from 1, and never the same one twice. Its value is the key under
-// which the last id is stored.
+// Counter issues ids, starting at 1, and never the same one twice. Its value is the key under which the last id is
+// stored.
 type Counter string
 
 // The counters that there are.
@@ -27,10 +27,10 @@ const (
 	SkippedChunkIDs Counter = "cskipped"
 )
 
-// Last returns the last id that was given out, 0 before the first.
+// Last returns the last id that was issued, or 0 before the first.
 func (c Counter) Last(tx Txn) (uint64, error) { return getNumber(tx, []byte(c)) }
 
-// Take gives out n ids and returns the first.
+// Take issues n ids and returns the first.
 func (c Counter) Take(tx Txn, n uint64) (first uint64, err error) {
 	last, err := c.Last(tx)
 	if err != nil {
@@ -42,7 +42,7 @@ func (c Counter) Take(tx Txn, n uint64) (first uint64, err error) {
 	return last + 1, putNumber(tx, []byte(c), last+n)
 }
 
-// Skip makes sure that no id up to last is given out from now on.
+// Skip ensures that no id up to last is issued from now on.
 func (c Counter) Skip(tx Txn, last uint64) error {
 	now, err := c.Last(tx)
 	if err != nil || now >= last {

@@ -8,8 +8,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// ReleaseCopysets prepares the end of some copysets. It returns the names of the volumes that still need their data, which
-// are all but those being purged. It abandons the copies that moves have begun there. It reads every segment.
+// ReleaseCopysets prepares some copysets for being dissolved. It returns the names of the volumes that still need their
+// data, except those that are being purged. It abandons the copies that moves have begun there. It reads every segment.
 func ReleaseCopysets(tx Txn, copysets map[backend.CopysetID]bool) (neededBy []string, err error) {
 	isThere := func(c backend.ChunkRef) bool { return copysets[c.Copyset] }
 	needs := map[backend.VolumeID]bool{}

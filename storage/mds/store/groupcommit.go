@@ -27,9 +27,9 @@ func NewPending(fn func(Txn) error) *Pending {
 	return &Pending{fn: fn, done: make(chan struct{})}
 }
 
-// Queue puts the Updates that arrive during a commit into the next one.
+// Queue puts the Updates that arrive during a commit into the next one. mu guards waiting.
 type Queue struct {
-	// commit runs a group in one transaction. An error that it returns is for the whole group.
+	// commit runs a group in one transaction. An error that it returns applies to the whole group.
 	commit func([]*Pending) error
 	turn   chan struct{} // holds a token while some Update commits
 
@@ -37,12 +37,12 @@ type Queue struct {
 	waiting []*Pending
 }
 
-// NewQueue returns a Queue whose groups commit commits, one after the other.
+// NewQueue returns a Queue that calls commit for one group at a time.
 func NewQueue(commit func([]*Pending) error) *Queue {
 	return &Queue{commit: commit, turn: make(chan struct{}, 1)}
 }
 
-// Update queues fn. One of the waiting callers commits all that wait in one transaction.
+// Update queues fn and waits for its commit. One of the waiting callers commits on behalf of all.
 func (q *Queue) Update(ctx context.Context, fn func(Txn) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -69,7 +69,7 @@ func (q *Queue) Update(ctx context.Context, fn func(Txn) error) error {
 	return u.err
 }
 
-// commitUntil commits groups, oldest first, until u is done, and returns the turn.
+// commitUntil commits groups, oldest first, until u is done. It then releases q.turn.
 func (q *Queue) commitUntil(u *Pending) {
 	defer func() { <-q.turn }()
 	for !waits.IsClosed(u.done) {

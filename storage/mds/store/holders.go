@@ -5,12 +5,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend/machine"
 )
 
-// copyHolders is how many chunkservers keep a copy of the metadata. The loss of so many disks beside
-// those of all MDS loses volumes anyway.
+// copyHolders is how many chunkservers keep a copy of the metadata. Losing that many disks, in addition to those of all
+// MDS, loses volumes anyway.
 const copyHolders = 5
 
-// CopyHolders returns the chunkservers that shall keep a copy of the metadata, in as many zones and on as
-// many machines as possible. The stored records tell machines apart by their addresses.
+// CopyHolders returns the chunkservers that should keep a copy of the metadata, in as many zones and on as many
+// machines as possible. It distinguishes machines by their addresses, because their identities are not stored.
 func CopyHolders(servers []Server) []backend.ServerID {
 	var holders, otherMachine, more []backend.ServerID
 	zones, hosts := map[string]bool{}, map[string]bool{}

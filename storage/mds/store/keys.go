@@ -73,7 +73,7 @@ const (
 	keySealing   = "msealing"
 )
 
-// errDamaged: the checksum of a record is right, but its content makes no sense.
+// errDamaged means that the checksum of a record is right, but its content is invalid.
 var errDamaged = fmt.Errorf("%w: damaged metadata record", backend.ErrIO)
 
 func nameKey(directory uint64, element string) []byte {

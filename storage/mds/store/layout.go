@@ -9,12 +9,18 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// Versions of the layout. layoutCluster, from the first chunkserver on, keeps programs out
-// that would allocate chunks without looking at the copysets; layoutGroup keeps those out that
-// would change the file without the raft group that it belongs to. layoutSnapshots, of one machine,
-// keeps those out that would overwrite what snapshots show. layoutPools follows layoutGroup, and keeps those out
-// that would mix the disks of several pools. layoutMoves follows it, and keeps those out that would show holes in
-// the snapshots of a moved volume. layoutSealed follows it, and keeps those out that would serve sealed secrets as they are.
+// Versions of the layout. A program refuses a layout that it does not know, so the layout is raised when older programs
+// would do harm:
+//
+//	layout           raised by                   older programs would
+//	layoutCluster    the first chunkserver       allocate chunks without looking at the copysets
+//	layoutGroup      founding the raft group     change the file without the group
+//	layoutSnapshots  a snapshot on one machine   overwrite what snapshots show
+//	layoutPools      the first named pool        mix the disks of several pools
+//	layoutMoves      the first move              show holes in the snapshots of a moved volume
+//	layoutSealed     the first sealed secret     serve sealed secrets as they are
+//
+// layoutSnapshots is for one machine only. On a cluster, each layout includes the earlier ones.
 const (
 	layoutMachine   = 1
 	layoutCluster   = 2
@@ -25,8 +31,8 @@ const (
 	layoutSealed    = 7
 )
 
-// Claim prepares an empty store, and checks that any other is the store of that id ("" for
-// any) in a layout that this program knows. ofCluster says whether it has had chunkservers.
+// Claim initializes an empty store. For any other, it checks that this program knows the layout, and that the store has
+// the given id, unless that is "". ofCluster says whether the store belongs to a cluster.
 func Claim(tx Txn, storeID string) (ofCluster bool, err error) {
 	layout, err := tx.Get([]byte(keyFormat))
 	if err != nil {
@@ -61,8 +67,8 @@ func isOfCluster(layout byte) bool {
 	return layout == layoutCluster || layout == layoutGroup || layout >= layoutPools
 }
 
-// ClaimForCluster notes that the store is that of a cluster of chunkservers. ErrInvalid if
-// chunks were allocated before it had any.
+// ClaimForCluster records that the store belongs to a cluster of chunkservers. It returns ErrInvalid if one machine has
+// allocated chunks in it.
 func ClaimForCluster(tx Txn) error {
 	layout, err := tx.Get([]byte(keyFormat))
 	if err != nil || len(layout) == 1 && isOfCluster(layout[0]) {
@@ -133,7 +139,7 @@ func ClusterID(tx Txn) (string, error) {
 	return id, err
 }
 
-// hasLayout says whether the store has at least a layout.
+// hasLayout reports whether the store's layout version is at least the given one.
 func hasLayout(tx Txn, least byte) (bool, error) {
 	layout, err := tx.Get([]byte(keyFormat))
 	return len(layout) == 1 && layout[0] >= least, err

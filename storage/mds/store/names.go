@@ -11,7 +11,7 @@ import (
 // maxNameSize bounds a volume's name, directories included, in bytes.
 const maxNameSize = 255
 
-// CleanName removes one leading '/' and checks the name by the rules of backend.Meta. ErrInvalid.
+// CleanName removes one leading '/', and returns ErrInvalid if the name breaks the rules of backend.Meta.
 func CleanName(name string) (string, error) {
 	clean := strings.TrimPrefix(name, "/")
 	if clean == "" {

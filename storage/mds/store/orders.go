@@ -4,12 +4,12 @@ import "github.com/opencurve/curve-nbd/backend"
 
 const ordersVersion = 1
 
-// Orders are what operators want of the chunkservers as a whole. Times are nanoseconds since 1970.
+// Orders are the operators' settings for the chunkservers as a whole. Times are nanoseconds since 1970.
 type Orders struct {
 	Speed backend.Speed `json:"speed,omitempty"`
-	// LostAt is when somebody said that the chunkservers which were silent then will not return.
+	// LostAt is when an operator confirmed that the chunkservers which were silent then will not return.
 	LostAt int64 `json:"lost_at,omitempty"`
-	// Maintained are the chunkservers in maintenance, with when that ends.
+	// Maintained has the end of each chunkserver's maintenance.
 	Maintained map[backend.ServerID]int64 `json:"maintained,omitempty"`
 }
 
@@ -18,7 +18,7 @@ func GetOrders(tx Txn) (o Orders, err error) {
 	return getJSON[Orders](tx, keyOrders, ordersVersion, "orders")
 }
 
-// PutOrders stores the orders. ErrInvalid if they are too many.
+// PutOrders stores the orders. It returns ErrInvalid if they are too large.
 func PutOrders(tx Txn, o Orders) error {
 	return putJSON(tx, []byte(keyOrders), ordersVersion, o)
 }

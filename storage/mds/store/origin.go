@@ -24,7 +24,7 @@ func (o *Origin) sourceOf(version uint32) (source backend.VolumeID, name string)
 	return o.Source, o.Name
 }
 
-// check rules out circles: a source is older than its clone.
+// check rules out cycles: a source must be older than its clone.
 func (o *Origin) check(clone backend.VolumeID) error {
 	if o == nil || o.Source == 0 && o.FlatFrom != 0 || o.Source == backend.FromBackup {
 		return nil

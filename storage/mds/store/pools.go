@@ -42,7 +42,7 @@ func DeletePool(tx Txn, name string) error {
 	return errors.Join(tx.Delete(poolKey(name)), PutReplicaGoal(tx, name, 0))
 }
 
-// hasHadPools says whether a pool was ever stored.
+// hasHadPools reports whether a pool was ever stored.
 func hasHadPools(tx Txn) (bool, error) {
 	return hasLayout(tx, layoutPools)
 }
@@ -76,7 +76,7 @@ func CountVolumesByPool(tx Txn) (map[string]int, error) {
 	})
 }
 
-// ReplicaGoals returns the new replica count of each pool in which that changes.
+// ReplicaGoals returns the new replica count of each pool whose count is changing.
 func ReplicaGoals(tx Txn) (map[string]int, error) {
 	goals, err := getJSON[map[string]int](tx, keyReplicas, poolVersion, "replica counts")
 	for _, n := range goals {

@@ -66,8 +66,8 @@ func ScanRecords(tx Txn, prefix, after string, since uint64, fn func(backend.Rec
 	})
 }
 
-// storedVersion is the version of an encoded record, without decoding it. What is too short
-// gets the highest version, so that decodeRecord reports it.
+// storedVersion returns the version of an encoded record without decoding it. A value that is too short gets the
+// highest version, so that it is not skipped and decodeRecord reports it.
 func storedVersion(b []byte) uint64 {
 	if len(b) < recordHeaderSize {
 		return math.MaxUint64
@@ -112,9 +112,9 @@ func (u recordUse) subtract(r backend.Record) (recordUse, error) {
 	return recordUse{u.records - 1, u.bytes - size}, nil
 }
 
-// ReplaceRecord stores next in the place of old. old has version 0 if the record does not
-// exist yet; next is nil to delete it. It seals the secrets of next, once the metadata have only sealed ones.
-// ErrInvalid if there were too many records then.
+// ReplaceRecord replaces old by next. old has version 0 if the record does not exist yet, and next is nil to delete it.
+// Once sealing has begun, it seals the secrets of next. It returns ErrInvalid if the limits on records would be
+// exceeded.
 func ReplaceRecord(tx Txn, old backend.Record, next *backend.Record) (err error) {
 	if next != nil {
 		next = new(*next)

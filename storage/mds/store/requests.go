@@ -35,8 +35,8 @@ func (k RequestKind) String() string {
 	return "unknown"
 }
 
-// Request is the outcome of a request. It names the volume instead of describing it: a
-// repetition is answered with what is true by then.
+// Request is the outcome of a request. It stores only the volume's id, so a repetition is answered with the volume's
+// state at that time.
 type Request struct {
 	Kind   RequestKind
 	At     int64 // unix time in nanoseconds
@@ -92,7 +92,7 @@ func GetRequest(tx Txn, id RequestID) (r Request, ok bool, err error) {
 // PutRequest stores the outcome of a request.
 func PutRequest(tx Txn, id RequestID, r Request) error { return tx.Put(requestKey(id), r.encode()) }
 
-// PruneRequests looks at the next n requests from id on, and deletes those of before oldest.
+// PruneRequests examines the next n requests from id on, and deletes those from before the time oldest.
 func PruneRequests(tx Txn, id RequestID, n int, oldest int64) error {
 	var old [][]byte
 	err := tx.Scan([]byte{keyRequest}, requestKey(id), func(key, value []byte) (bool, error) {

@@ -17,16 +17,18 @@ const (
 	historyVersion  = 1
 )
 
-// Restored says that the metadata are those of a backup, and that nobody has accepted what was lost
-// since: nothing is purged meanwhile.
+// Restored says that the metadata come from a backup, and that no operator has accepted the loss of what is newer.
+// Nothing is purged meanwhile.
 type Restored struct {
-	// BackupAt is when the backup was made, and At when it was restored, in Unix nanoseconds.
+	// BackupAt is when the backup was made, and At when it was restored, in Unix nanoseconds. BackupAt is 0 if the MDS
+	// has found out by itself that it runs on an old copy.
 	BackupAt int64 `json:"backup_at"`
 	At       int64 `json:"at"`
 	// Chunks with ids above After and up to UpTo that are in no segment are newer than the backup.
 	After backend.ChunkID `json:"after"`
 	UpTo  backend.ChunkID `json:"up_to"`
-	// So are unknown volumes with ids above VolumesAfter and up to VolumesUpTo. Their opens may resume.
+	// Unknown volumes with ids above VolumesAfter and up to VolumesUpTo are newer than the backup too. Their opens may
+	// resume.
 	VolumesAfter backend.VolumeID `json:"volumes_after,omitempty"`
 	VolumesUpTo  backend.VolumeID `json:"volumes_up_to,omitempty"`
 }
@@ -44,9 +46,9 @@ func PutRestored(tx Txn, r *Restored) error {
 	return putJSON(tx, []byte(keyRestored), restoredVersion, r)
 }
 
-// How many ids a restore skips, for each history that it leaves behind. Nobody knows how many were
-// given out after the backup, so these are far more than a cluster uses in a day. Servers and
-// copysets are few, and people read their ids, but a cluster that grows may create all its copysets in a day.
+// How many ids a restore skips for each history that it abandons. It is unknown how many were issued after the backup,
+// so these are far more than a cluster uses in a day. Fewer ids of servers and copysets are skipped, because people
+// read them, but a growing cluster may create all its copysets in one day.
 const (
 	skippedIDs      = 1 << 20
 	skippedOpens    = 1 << 32
@@ -61,8 +63,8 @@ var skippedByRestore = map[Counter]uint64{
 	ServerIDs: skippedServers, CopysetIDs: skippedCopysets, MemberIDs: skippedServers,
 }
 
-// Renew makes a copy of a group's metadata the first state of a new group, for Found. backupAt is when
-// the copy was made, and now is now, in Unix nanoseconds.
+// Renew turns a copy of a group's metadata into restored metadata, from which Found can start a new group. backupAt is
+// when the copy was made, and now the present time, in Unix nanoseconds.
 func (s *State) Renew(backupAt, now int64) error {
 	err := s.file.run(true, func(tx *bolt.Tx) error {
 		all := &boltTxn{bucket: tx.Bucket(bucketName), writable: true}
@@ -88,7 +90,7 @@ func (s *State) Renew(backupAt, now int64) error {
 				return err
 			}
 		}
-		if err := all.Delete([]byte(keyWriters)); err != nil { // the new group counts its changes anew
+		if err := all.Delete([]byte(keyWriters)); err != nil { // the new group numbers its changes from the start
 			return err
 		}
 		if err := tx.DeleteBucket(raftBucket); err != nil && !errors.Is(err, berrors.ErrBucketNotFound) {
@@ -103,12 +105,11 @@ func (s *State) Renew(backupAt, now int64) error {
 	return nil
 }
 
-// SkipIDs skips all ids that may have been given out since a copy was made that takes the place of
-// newer metadata, and begins the history that comes after so many restores, without tasks.
-// FenceVolumes comes before it.
+// SkipIDs begins a new history with the given count of restores. It skips all ids that may have been issued since the
+// backup, drops the tasks, and stores Restored. Call FenceVolumes first.
 func SkipIDs(tx Txn, restores uint64, backupAt, now int64) error {
 	r := &Restored{BackupAt: backupAt, At: now}
-	before, err := GetRestored(tx) // a copy of restored metadata
+	before, err := GetRestored(tx) // not nil if the backup was made before an earlier restore was accepted
 	if err != nil {
 		return err
 	}
@@ -164,14 +165,15 @@ func dropTasks(tx Txn) error {
 // fencedAtOnce is how many volumes FenceVolumes changes: few enough for one entry of the log.
 const fencedAtOnce = 500
 
-// FenceVolumes has the next open of some volumes, from the given one on, fence all opens that there
-// may have been. Until then, the last of those may resume. It returns where to go on, 0 for the end.
+// FenceVolumes raises the Floor of a batch of volumes, starting at from, so that their next opens fence all opens that
+// the metadata lack. Until then, the last of those opens may resume. It returns the start of the next batch, or 0 at
+// the end.
 func FenceVolumes(tx Txn, from backend.VolumeID, restores uint64) (next backend.VolumeID, err error) {
 	left, err := leftBehind(tx, restores)
 	if err != nil {
 		return 0, err
 	}
-	sessions, err := SessionIDs.Last(tx) // see mds: an epoch is never below those of a term
+	sessions, err := SessionIDs.Last(tx) // each term's epochs begin above its first session id
 	if err != nil {
 		return 0, err
 	}
@@ -208,7 +210,7 @@ func FenceVolumes(tx Txn, from backend.VolumeID, restores uint64) (next backend.
 	return next, nil
 }
 
-// history is what the metadata of a group have in common with later ones: see backend.Progress.
+// history identifies a sequence of changes without a restore in it: see backend.Progress.
 type history struct {
 	ID       string `json:"id"`
 	Restores uint64 `json:"restores,omitempty"`
@@ -230,11 +232,11 @@ func beginHistory(tx Txn, restores uint64) error {
 	return putJSON(tx, []byte(keyHistory), historyVersion, history{ID: rand.Text(), Restores: restores})
 }
 
-// maxLeftBehind keeps a wrong number from using up the ids.
+// maxLeftBehind keeps a wrong count of restores from using up the ids.
 const maxLeftBehind = 1000
 
-// leftBehind is how many histories may have given out ids that these metadata do not know, when the
-// next one begins after so many restores.
+// leftBehind returns how many histories may have issued ids that these metadata do not know, if the next history has
+// the given count of restores.
 func leftBehind(tx Txn, restores uint64) (uint64, error) {
 	h, err := getHistory(tx)
 	if err == nil && (restores <= h.Restores || restores-h.Restores > maxLeftBehind) {

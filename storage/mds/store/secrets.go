@@ -9,10 +9,10 @@ const sealingFormat = 1
 
 // Sealing says whether the metadata have only sealed secrets. Those of 0.5.0 do not.
 type Sealing struct {
-	// Begun: all secrets are sealed, and so is every new one.
+	// Begun says that all secrets are sealed, and that new ones will be.
 	Begun bool `json:"begun"`
-	// Wipe is a random text if the metadata may have had readable secrets. Each holder of a copy then overwrites what it
-	// has left of them, and notes this text.
+	// Wipe is a random text if the metadata may have had readable secrets. Each holder of the metadata then overwrites
+	// their remains, and records this text locally. So a holder that was down does it when it returns.
 	Wipe string `json:"wipe,omitempty"`
 }
 
@@ -67,5 +67,5 @@ func claimForSecrets(tx Txn) error {
 	return raiseLayout(tx, layoutSealed)
 }
 
-// HasSealedSecrets says whether the metadata of a group have ever had a sealed secret.
+// HasSealedSecrets reports whether the metadata of a group have ever had a sealed secret.
 func HasSealedSecrets(tx Txn) (bool, error) { return hasLayout(tx, layoutSealed) }

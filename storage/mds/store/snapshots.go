@@ -19,23 +19,24 @@ const (
 // Snapshot is what is stored about a snapshot of a volume.
 type Snapshot struct {
 	Volume backend.VolumeID `json:"volume"`
-	// Version is that of the volume which it shows.
+	// Version is the version of the volume that the snapshot shows.
 	Version uint32 `json:"version"`
 	Name    string `json:"name"`
 	// Size is that of the volume at the time, in bytes.
 	Size int64 `json:"size"`
-	// Creating: it is not complete. If its creator dies, it has never been.
+	// Creating says that the snapshot is not complete. If its creator dies, it is discarded.
 	Creating  bool  `json:"creating,omitempty"`
 	CreatedAt int64 `json:"created_at"` // Unix time in nanoseconds
-	// Clones counts the volumes whose Origin it is. Hidden: it was removed, and stays only for them.
+	// Clones counts the volumes whose Origin it is. Hidden says that users do not see it, for example because it was
+	// removed and stays only for its clones.
 	Clones int  `json:"clones,omitempty"`
 	Hidden bool `json:"hidden,omitempty"`
-	// Removed: it is gone, but those who keep its chunks may not know that yet.
+	// Removed says that the snapshot is gone, but that the holders of its chunks may not know that yet.
 	Removed bool `json:"removed,omitempty"`
 
 	// The rest is for a cluster.
 
-	// LastChunk: segments with a higher Birth are newer than the snapshot.
+	// LastChunk is the last chunk id that was issued before the snapshot. Segments with a higher Birth are newer.
 	LastChunk backend.ChunkID `json:"last_chunk,omitempty"`
 	// Request is the id of the request that made it, in hex.
 	Request string `json:"request,omitempty"`
@@ -44,16 +45,16 @@ type Snapshot struct {
 	Transient bool `json:"transient,omitempty"`
 }
 
-// Drop takes the snapshot from its users. It is removed unless a clone or a move needs it.
+// Drop hides the snapshot if a clone or a move needs it, and otherwise marks it as removed.
 func (s *Snapshot) Drop() {
 	s.Hidden = s.Clones > 0 || s.Pins > 0
 	s.Removed = s.Removed || !s.Hidden
 }
 
-// Named says whether users see the snapshot.
+// Named reports whether users see the snapshot.
 func (s *Snapshot) Named() bool { return s.Ready() && !s.Hidden }
 
-// Ready says whether the snapshot can be read.
+// Ready reports whether the snapshot can be read.
 func (s *Snapshot) Ready() bool { return !s.Creating && !s.Removed }
 
 // CheckSnapshotName reports, as ErrInvalid, why a snapshot cannot have a name.
@@ -121,7 +122,7 @@ func SnapshotsOf(tx Txn, id backend.VolumeID) (snapshots []Snapshot, err error) 
 	return scanAll(tx, snapshotsKey(id), decodeSnapshot)
 }
 
-// HasSnapshots says whether SnapshotsOf would return any.
+// HasSnapshots reports whether SnapshotsOf would return any.
 func HasSnapshots(tx Txn, id backend.VolumeID) (has bool, err error) {
 	err = tx.Scan(snapshotsKey(id), nil, func(_, _ []byte) (bool, error) {
 		has = true
@@ -130,7 +131,7 @@ func HasSnapshots(tx Txn, id backend.VolumeID) (has bool, err error) {
 	return has, err
 }
 
-// GetSnapshot returns the snapshot of an id, and its volume. backend.ErrNotFound.
+// GetSnapshot returns the snapshot of an id and its volume, or backend.ErrNotFound.
 func GetSnapshot(tx Txn, id backend.VolumeID) (*Volume, *Snapshot, error) {
 	b, err := tx.Get(snapshotKey(id.Split()))
 	if err != nil {
@@ -172,8 +173,8 @@ func CountSnapshots(tx Txn, id backend.VolumeID) (n int, err error) {
 	return n, err
 }
 
-// ClaimForSnapshots keeps programs out that would not see snapshots. ErrNotSupported on a cluster,
-// where the copysets guard them.
+// ClaimForSnapshots raises the layout version, so that programs without snapshots refuse the metadata. It returns
+// ErrNotSupported on a cluster, where the copysets guard snapshots.
 func ClaimForSnapshots(tx Txn) error {
 	layout, err := tx.Get([]byte(keyFormat))
 	switch {

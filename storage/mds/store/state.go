@@ -23,12 +23,11 @@ const (
 	maxChanges = 3 << 20
 	// groupBytes is where a group ends, in bytes: what it changes goes into one entry.
 	groupBytes = 512 << 10
-	// spareBytes is reserved on the disk before anything is proposed: what the group has
-	// agreed upon must find room.
+	// spareBytes is reserved on the disk before anything is proposed, because committed changes must find room.
 	spareBytes = 16 << 20
 )
 
-// ErrDiverged: the state is not the one that an entry was made for.
+// ErrDiverged means that the state is not the one that an entry applies to.
 var ErrDiverged = errors.New("the metadata differ from those that the group has agreed upon")
 
 // State is the metadata file of one member of a raft group: the state after some entry of the
@@ -43,7 +42,7 @@ type Mark struct {
 	// Index and Term are those of the last entry with changes. Index 0 is a file that does not
 	// belong to a group yet.
 	Index, Term uint64
-	// Hash is the xor of the hashes of all pairs: equal states have the same.
+	// Hash is the XOR of the hashes of all key-value pairs, so it can be updated with each change.
 	Hash uint64
 }
 
@@ -102,7 +101,7 @@ func putMark(tx *bolt.Tx, m Mark) error {
 // Mark returns how far the state has come.
 func (s *State) Mark() Mark { return *s.mark.Load() }
 
-// Empty says whether the file holds no metadata at all.
+// Empty reports whether the file holds no metadata at all.
 func (s *State) Empty() (empty bool, err error) {
 	err = s.file.run(false, func(tx *bolt.Tx) error {
 		key, _ := tx.Bucket(bucketName).Cursor().First()
@@ -112,15 +111,14 @@ func (s *State) Empty() (empty bool, err error) {
 	return empty, err
 }
 
-// Found makes the file, empty or of a program that knew no groups, the state after the first
-// entry of a new group, with the member of that uuid. backend.ErrInvalid for the metadata of one
-// machine with chunks.
+// Found makes the file the state after the first entry of a new group, whose only member has this uuid. The file must
+// not belong to a group yet. Found returns backend.ErrInvalid for the metadata of one machine with chunks.
 func (s *State) Found(uuid string) (founder Member, err error) {
 	mark := Mark{Index: 1, Term: 1}
 	err = s.file.run(true, func(tx *bolt.Tx) error {
 		b := tx.Bucket(bucketName)
 		all := &boltTxn{bucket: b, writable: true}
-		if s.Mark().Index != 0 { // a crash came before the founder knew of it
+		if s.Mark().Index != 0 { // an earlier call succeeded, but the founder crashed before storing its identity
 			members, err := Members(all)
 			if err != nil || s.Mark().Index != mark.Index || len(members) != 1 {
 				return errors.Join(err, fmt.Errorf("%w: the metadata are those of a group already", backend.ErrInvalid))
@@ -155,12 +153,12 @@ func (s *State) Found(uuid string) (founder Member, err error) {
 // View is Store.View.
 func (s *State) View(ctx context.Context, fn func(Txn) error) error { return s.file.View(ctx, fn) }
 
-// Try runs functions of a group, in order, and takes all changes back. It returns what the
-// first n of them would change, nil for nothing: more than those do not fit into one entry.
+// Try runs the first n Updates of a group, as many as fit into one entry, and rolls them back. It returns their
+// changes, or nil if there are none.
 func (s *State) Try(group []*Pending) (changes Changes, n int, err error) {
-	// A file system that cannot reserve space has to be trusted.
+	// Errors other than ErrNoSpace are ignored: some file systems cannot reserve space.
 	if err = s.file.Preallocate(spareBytes); errors.Is(err, backend.ErrNoSpace) {
-		err = s.file.Preallocate(spareBytes / 2) // so much may be left from before a start
+		err = s.file.Preallocate(spareBytes / 2) // this much may still be reserved from before a restart
 	}
 	if errors.Is(err, backend.ErrNoSpace) {
 		return nil, 0, err
@@ -227,8 +225,8 @@ type LogEntry struct {
 	Changes     Changes
 }
 
-// Apply makes the changes of entries durable, all or none. It skips those that the state has
-// already. ErrDiverged; backend.ErrNoSpace, if nothing was changed.
+// Apply applies entries durably, all or none, and skips those that the state has already. It returns ErrDiverged if an
+// entry is for another state. After backend.ErrNoSpace, nothing was changed.
 func (s *State) Apply(entries []LogEntry) error {
 	mark := s.Mark()
 	entries = slices.DeleteFunc(slices.Clone(entries), func(e LogEntry) bool { return e.Index <= mark.Index })
@@ -251,8 +249,8 @@ func (s *State) Apply(entries []LogEntry) error {
 	return err
 }
 
-// WriteTo writes a consistent copy of the file. backend.ErrChecksum if it is damaged: such a copy must
-// not take the place of good ones.
+// WriteTo writes a consistent copy of the file. It returns backend.ErrChecksum if the file is damaged, so that a
+// damaged copy never replaces a good one.
 func (s *State) WriteTo(w io.Writer) (n int64, err error) {
 	err = s.file.run(false, func(tx *bolt.Tx) error {
 		if err := checkPages(tx); err != nil {

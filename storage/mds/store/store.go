@@ -1,9 +1,10 @@
-// Package store is the database of the MDS: an ordered key-value store with transactions, in
-// one bbolt file (OpenBolt) or in memory (NewMemory), and the records in it.
+// Package store is the database of the MDS: an ordered key-value store with transactions, in one bbolt file (OpenBolt)
+// or in memory (NewMemory), and the records in it. One machine and a cluster use the same interface, and so share every
+// rule. There are no queries: whatever must be found needs its own key.
 //
-// Functions such as GetVolume and PutVolume read and write typed records in a transaction.
-// keys.go lists all keys. Every record starts with its version and is decoded strictly: a
-// damaged one is an error (backend.ErrIO), never a guess.
+// Only this package knows keys and encodings. Functions such as GetVolume and PutVolume read and write typed records in
+// a transaction, and keys.go lists all keys. Every record starts with its version and is decoded strictly, so a damaged
+// one is an error (backend.ErrIO). The golden bytes in format_test.go catch a change of format.
 package store
 
 import (
@@ -70,8 +71,7 @@ type Txn interface {
 
 // Leased is a Store that belongs to one of several MDS, for as long as that one leads.
 type Leased interface {
-	// Lease returns the term, and for how long from now on no other MDS leads. 0 if that is
-	// not known.
+	// Lease returns the term, and the time from now during which no other MDS can lead. left is 0 if that is not known.
 	Lease() (term uint64, left time.Duration)
 	// Confirm returns nil when a quorum has confirmed that this MDS leads. Then each transaction that began after the
 	// call has seen every change that was acknowledged before it. ErrClosed if the term ends first.

@@ -41,7 +41,7 @@ type Server struct {
 	// one: see backend.Life.
 	StartNumber uint64 `json:"start_number,omitempty"`
 	Start       uint64 `json:"start,omitempty"`
-	// Forgotten: it is off the list, and refused if it comes back.
+	// Forgotten says that the server is not listed any more, and is refused if it comes back.
 	Forgotten bool `json:"forgotten,omitempty"`
 	// Pool is "" for the default pool.
 	Pool string `json:"pool,omitempty"`
@@ -88,15 +88,15 @@ func printable(s string) bool {
 // Copyset is what is stored about a copyset.
 type Copyset struct {
 	ID backend.CopysetID `json:"id"`
-	// Peers are the chunkservers that shall hold it. They change one at a time.
+	// Peers are the chunkservers that should hold it. They change one at a time.
 	Peers []backend.ServerID `json:"peers"`
 	// Generation counts the changes of Peers, from 1.
 	Generation uint64 `json:"generation"`
-	// Started: the copyset has had a leader. From then on a new replica starts empty and
-	// copies its data from the others.
+	// Started says that the copyset has had a leader. From then on, a new replica starts empty and copies its data from
+	// the others.
 	Started bool `json:"started,omitempty"`
-	// Survivor is to go on alone, because the majority is lost. Lost are the servers whose replicas
-	// must not vote any more if they come back, until they have said that they do not.
+	// Survivor is the server that is to continue alone, because the majority is lost. Lost has the servers whose
+	// replicas must not vote if they return. A server stays in Lost until it reports its replica as damaged or gone.
 	Survivor backend.ServerID   `json:"survivor,omitempty"`
 	Lost     []backend.ServerID `json:"lost,omitempty"`
 	// Pool is "" for the default pool. Dissolved says that the copyset has ended, so its replicas are wiped.

@@ -15,7 +15,8 @@ import (
 )
 
 const (
-	// A record with links has linkedVersion, which keeps programs out that would show the layers that they skip.
+	// A record with links has linkedVersion, so that older programs refuse it. They would show the layers that the
+	// links skip.
 	volumeVersion, linkedVersion = 1, 2
 
 	maxVolumeRecord = 64 << 10 // bytes
@@ -38,7 +39,7 @@ type Volume struct {
 	Version uint32 `json:"version,omitempty"`
 	// Links are what rollbacks on one machine have left, in ascending order of From.
 	Links []backend.Link `json:"links,omitempty"`
-	// RollingBack: see backend.VolumeRollingBack.
+	// RollingBack says that a rollback has begun and not ended: see backend.VolumeRollingBack.
 	RollingBack bool `json:"rolling_back,omitempty"`
 	// Origin is nil unless the volume began as a clone.
 	Origin *Origin `json:"origin,omitempty"`
@@ -48,14 +49,14 @@ type Volume struct {
 	Epoch backend.Epoch `json:"epoch,omitempty"`
 	// Lease is nil while nobody has the volume open.
 	Lease *Lease `json:"lease,omitempty"`
-	// Unclosed: the last opener lost its lease without closing the volume.
+	// Unclosed says that the last owner lost its lease without closing the volume.
 	Unclosed bool `json:"unclosed,omitempty"`
-	// Floor is set by a restore, until the volume is opened again: epochs up to it may have been
-	// given out. Restored: whoever had the volume open has not resumed it.
+	// Floor is set by a restore, until the volume is opened again: epochs up to it may have been issued. Restored says
+	// that the owner from before the restore has not resumed its open.
 	Floor    backend.Epoch `json:"floor,omitempty"`
 	Restored bool          `json:"restored,omitempty"`
-	// Partial: the chunkservers had chunks of it that the restored metadata do not know. It counts until
-	// somebody accepts the restore, and for good with Standing.Lost.
+	// Partial says that unallocated segments may hold data, because the chunkservers have chunks of the volume that the
+	// restored metadata do not know. It applies until the restore is accepted, and for good with Standing.Lost.
 	Partial bool `json:"partial,omitempty"`
 	// Unix time in nanoseconds.
 	CreatedAt  int64 `json:"created_at"`
@@ -77,8 +78,8 @@ type Membership struct {
 	Term uint64 `json:"term,omitempty"`
 }
 
-// Lease says who has a volume open under its current epoch. Its format is older than the
-// rule that a volume has one opener.
+// Lease says who has a volume open under its current epoch. The stored format allows several owners, but a lease always
+// has one.
 type Lease struct {
 	Mode   string   `json:"mode"`   // leaseExclusive
 	Owners []string `json:"owners"` // one
@@ -89,10 +90,11 @@ type Lease struct {
 
 const leaseExclusive = "exclusive"
 
-// unknownOwner has the volumes of which restored metadata do not know who has them open.
+// unknownOwner is the owner of each volume that restored metadata list as closed, because it may have been opened
+// since.
 const unknownOwner = "unknown since the restore"
 
-// Resumable says whether the open under that epoch may be the last one before a restore.
+// Resumable reports whether the open under that epoch may be the last one before a restore.
 func (v *Volume) Resumable(epoch backend.Epoch) bool {
 	return epoch <= v.Floor && (epoch > v.Epoch || v.Restored && epoch == v.Epoch)
 }
@@ -112,7 +114,7 @@ func (l *Lease) check() error {
 	return CheckOwner(l.Owner())
 }
 
-// CheckOwner reports, as ErrInvalid, why nobody can open a volume under this name.
+// CheckOwner returns ErrInvalid if owner is no valid name for the owner of a volume.
 func CheckOwner(owner string) error {
 	switch {
 	case owner == "":
@@ -252,7 +254,7 @@ func decodeVolume(b []byte) (*Volume, error) {
 	return v, nil
 }
 
-// GetVolume returns the volume of an id. backend.ErrNotFound.
+// GetVolume returns the volume of an id, or backend.ErrNotFound.
 func GetVolume(tx Txn, id backend.VolumeID) (*Volume, error) {
 	b, err := tx.Get(volumeKey(id))
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 // wipedKey is in the raft bucket, which is no part of the replicated state. It has the last Sealing.Wipe that was done.
 var wipedKey = []byte("wiped")
 
-// wipePages is how many pages are looked at while Updates wait.
+// wipePages is how many pages one transaction of Wipe examines. Updates wait meanwhile.
 const wipePages = 1024
 
 // Wiper is a Store in a file.
@@ -57,7 +57,7 @@ func (s *boltFile) Wipe() error {
 	})
 }
 
-// wipeState says whether the file is known to have no readable secret.
+// wipeState reports whether the file is known to have no readable secret.
 func (s *boltFile) wipeState() (sealing Sealing, done bool, err error) {
 	err = s.run(false, func(tx *bolt.Tx) (err error) {
 		var wiped []byte

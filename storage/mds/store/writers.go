@@ -10,17 +10,16 @@ import (
 
 const (
 	writersVersion = 1
-	// maxWriters is how many are kept. Who knows the changes of an earlier one has not been there for as
-	// many terms.
+	// maxWriters is how many writers are kept. Only a server that was away for that many terms knows an older one.
 	maxWriters = 100
 )
 
 // writer is an MDS in one of its terms.
 type writer struct {
-	// ID is random. A raft term is none: an old copy of the metadata counts on from its own, and gives
-	// the terms again that it lacks.
+	// ID is random. The raft term cannot serve as the id, because an old copy of the metadata reuses the terms that it
+	// lacks.
 	ID uint64 `json:"id"`
-	// After is the last change before its first.
+	// After is the index of the last change before this writer's first.
 	After uint64 `json:"after"`
 }
 
@@ -28,12 +27,13 @@ func writers(tx Txn) (all []writer, err error) {
 	return getJSON[[]writer](tx, keyWriters, writersVersion, "writers")
 }
 
-// skippedByTerm bounds the random number of sessions that each term skips. Chunkservers do not know yet of
-// what an MDS has given out in the last second, so an old copy that lacks no more is not found out.
+// skippedByTerm bounds the random number of sessions that each term skips. Chunkservers learn of a change only with
+// their next heartbeat, so an old copy that lacks only the last second goes unnoticed. The skip keeps it from reusing
+// ids.
 const skippedByTerm = 1 << 20
 
-// BeginTerm notes that another MDS makes the changes after the given one, and skips the sessions that an
-// MDS may have given out after the last change that these metadata have.
+// BeginTerm records a new writer for the changes after the given index. It also skips the sessions that an earlier MDS
+// may have issued after that change.
 func BeginTerm(tx Txn, after uint64) error {
 	last, err := SessionIDs.Last(tx)
 	if err == nil {
@@ -65,8 +65,8 @@ func ProgressAt(tx Txn, index uint64) (p backend.Progress, err error) {
 	return p, err
 }
 
-// Lacks says whether the metadata, whose last change is at index, lack a change that somebody has seen.
-// To compare the numbers of changes is not enough: an old copy may have made others since.
+// Lacks reports whether the metadata, whose last change is at index, lack the change seen. Comparing indexes is not
+// enough, because an old copy may have made other changes since.
 func Lacks(tx Txn, index uint64, seen backend.Progress) (bool, error) {
 	now, err := ProgressAt(tx, index)
 	if err != nil || now.Behind(seen) || now.History != seen.History || seen.Writer == 0 {
@@ -75,8 +75,8 @@ func Lacks(tx Txn, index uint64, seen backend.Progress) (bool, error) {
 	return Dropped(tx, seen)
 }
 
-// Dropped says whether the group has gone on without a change that one of its members has. Unlike Lacks, it
-// still says so when the group has found out that it is old, and has begun another history.
+// Dropped reports whether the group has continued without a change that one of its members has. Unlike Lacks, it still
+// does so after the group has noticed that it is old, and has begun another history.
 func Dropped(tx Txn, seen backend.Progress) (bool, error) {
 	all, err := writers(tx)
 	if err != nil || len(all) == 0 || seen.Writer == 0 {
