@@ -22,19 +22,19 @@ import (
 
 const (
 	day = 24 * time.Hour
-	// serverLife is that of a server's certificate, which its Source renews when a third is left.
+	// serverLife is the lifetime of a server's certificate. Its Source renews it when a third is left.
 	serverLife = 90 * day
-	// authorityLife is that of an authority, and ClientLife of what it gives to clients: nobody
-	// renews those by himself, and a virtual machine must not lose its disk on some day. Who is to
-	// come no more is revoked.
+	// authorityLife is the lifetime of an authority, and ClientLife that of a client's certificate. Nothing renews the
+	// latter, QEMU reads it only at its start, and an expiry would take a virtual machine's disk away. Access is ended
+	// by revocation instead.
 	authorityLife = 20 * 365 * day
 	ClientLife    = 10 * 365 * day
-	// clockSlack is how far others' clocks may be behind.
+	// clockSlack is how far the clocks of other machines may be behind.
 	clockSlack = day
 	// maxHosts bounds the names and addresses in a gateway's certificate.
 	maxHosts = 128
-	// grantScheme is that of the URI in an authority's certificate which has the public key for grants.
-	// Each authority takes it over from the one before, as grants do not expire.
+	// grantScheme is the scheme of the URI that holds the public key for grants in an authority's certificate. Each
+	// authority inherits that key from its predecessor, because grants do not expire.
 	grantScheme = "curve-grants"
 )
 
@@ -48,7 +48,7 @@ type authority struct {
 
 func newKey() (*ecdsa.PrivateKey, error) { return ecdsa.GenerateKey(elliptic.P256(), rand.Reader) }
 
-// newCluster returns the name of a new one.
+// newCluster returns a random name for a new cluster.
 func newCluster() string {
 	var id [8]byte
 	_, _ = rand.Read(id[:]) // never fails
@@ -57,7 +57,7 @@ func newCluster() string {
 
 func clusterName(id [8]byte) string { return "c" + hex.EncodeToString(id[:]) }
 
-// grantKeyIn returns nil if the authority names none.
+// grantKeyIn returns the public key for grants in an authority's certificate, or nil.
 func grantKeyIn(authority *x509.Certificate) ed25519.PublicKey {
 	for _, u := range authority.URIs {
 		if key, _ := hex.DecodeString(u.Opaque); u.Scheme == grantScheme && len(key) == ed25519.PublicKeySize {
@@ -67,13 +67,14 @@ func grantKeyIn(authority *x509.Certificate) ed25519.PublicKey {
 	return nil
 }
 
-// birthOf returns when an authority was made. That is its name.
+// birthOf returns when an authority was created, which its name encodes.
 func birthOf(authority *x509.Certificate) time.Time {
 	ns, _ := strconv.ParseInt(nameIn(authority).Name, 36, 64)
 	return time.Unix(0, ns)
 }
 
-// newAuthority makes one for a cluster. Its dates hold even if the clock is wrong now. lockout has the lists of a lockout.
+// newAuthority creates an authority for a cluster. Its dates are valid even if the clock is wrong now. lockout has the
+// URIs with the lists of a lockout, if there is one.
 func newAuthority(cluster string, grants ed25519.PublicKey, now time.Time, lockout ...*url.URL) (*authority, error) {
 	key, err := newKey()
 	if err != nil {
@@ -81,7 +82,7 @@ func newAuthority(cluster string, grants ed25519.PublicKey, now time.Time, locko
 	}
 	name := Name{Cluster: cluster, Role: authorityRole, Name: strconv.FormatInt(now.UnixNano(), 36)}
 	template := &x509.Certificate{
-		// Two authorities of a cluster need different names, by which others find them.
+		// Issuers are looked up by subject, so two authorities of a cluster need different ones.
 		Subject:               pkix.Name{CommonName: "curve-nbd " + name.Cluster + " " + name.Name},
 		URIs:                  append([]*url.URL{name.url(), {Scheme: grantScheme, Opaque: hex.EncodeToString(grants)}}, lockout...),
 		NotBefore:             earlier(now, earliest).Add(-clockSlack),
@@ -94,15 +95,15 @@ func newAuthority(cluster string, grants ed25519.PublicKey, now time.Time, locko
 	return &authority{certificate: certificate, key: key, cluster: name.Cluster}, err
 }
 
-// vouch returns the bridge to the authority that follows this one.
+// vouch returns the bridge to the next authority: its certificate, signed by this one.
 func (a *authority) vouch(next *authority) (*x509.Certificate, error) {
 	template := *next.certificate
 	template.SerialNumber, template.AuthorityKeyId = nil, nil
-	template.URIs = slices.DeleteFunc(slices.Clone(template.URIs), isOfLockout) // every handshake has the bridges
+	template.URIs = slices.DeleteFunc(slices.Clone(template.URIs), isOfLockout) // bridges are sent in every handshake, and must stay small
 	return sign(&template, a.certificate, next.key.Public(), a.key)
 }
 
-// request is what a certificate is to say.
+// request describes a certificate to be issued.
 type request struct {
 	role   Role
 	name   string
@@ -115,8 +116,8 @@ type request struct {
 	replaces *x509.Certificate
 }
 
-// firstSerial is the serial number under which a certificate is revoked. One that was renewed names that of
-// its owner's first, so that nobody escapes by renewing.
+// firstSerial returns the serial number under which a certificate is revoked. A renewed certificate carries the serial
+// number of its holder's first one, so that renewing does not escape a revocation.
 func firstSerial(c *x509.Certificate) string {
 	if c.Subject.SerialNumber != "" && nameIn(c) != (Name{}) {
 		return c.Subject.SerialNumber
@@ -151,7 +152,7 @@ func (a *authority) issueInto(dir string, r request, now time.Time) (*x509.Certi
 	return c, writePair(dir, r.role, a.chain(c), key)
 }
 
-// chain is what the owner of c shows, in PEM.
+// chain returns the chain that the holder of c presents, in PEM.
 func (a *authority) chain(c *x509.Certificate) []byte {
 	if nameIn(c).Role == Client { // QEMU takes only one
 		return encodeCertificates(c)
@@ -174,7 +175,7 @@ func (a *authority) issue(r request, now time.Time) (*x509.Certificate, error) {
 	if r.role != Client {
 		template.ExtKeyUsage = append(template.ExtKeyUsage, x509.ExtKeyUsageServerAuth)
 	}
-	if r.role != Gateway { // or NBD clients would take it for one
+	if r.role != Gateway { // otherwise NBD clients would accept this server as a gateway
 		r.hosts = nil
 	}
 	for _, host := range r.hosts {
@@ -195,7 +196,7 @@ func sign(template, parent *x509.Certificate, public crypto.PublicKey, key crypt
 	return x509.ParseCertificate(der)
 }
 
-// revoke returns a list of these serial numbers.
+// revoke returns a signed revocation list of these serial numbers, in DER.
 func (a *authority) revoke(serials []string, now time.Time) ([]byte, error) {
 	template := &x509.RevocationList{Number: big.NewInt(int64(len(serials))), ThisUpdate: earlier(now, earliest).Add(-clockSlack), NextUpdate: a.certificate.NotAfter}
 	for _, text := range serials {

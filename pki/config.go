@@ -106,7 +106,7 @@ func (c Config) foundOrJoin(ctx context.Context, mds []string, o Options) error 
 	return nil
 }
 
-// ModeWarning says what a value of --tls means, "" if it lets no stranger in.
+// ModeWarning returns the warning for a value of --tls that admits unauthenticated peers, and "" for any other.
 func ModeWarning(mode string) string {
 	if mode == "" || mode == string(ModeRequire) {
 		return ""
@@ -114,10 +114,11 @@ func ModeWarning(mode string) string {
 	return fmt.Sprintf("--tls %s: whoever reaches a server of the cluster can read and change every volume", mode)
 }
 
-// maxTokenFile is far above a token, in bytes.
+// maxTokenFile bounds the size of a token's file, in bytes.
 const maxTokenFile = 4096
 
-// ReadToken returns "" if there is none. Its errors do not repeat the flag, which may be most of a secret.
+// ReadToken returns the configured token, or "" if there is none. Its errors do not repeat the value, which may be most
+// of a secret.
 func (c Config) ReadToken() (string, error) {
 	given := strings.TrimSpace(c.Token)
 	if token := textfile.Value(given); given == "" || strings.HasPrefix(token, TokenPrefix) {

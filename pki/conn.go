@@ -14,9 +14,9 @@ type conn struct {
 	links *Links
 	peer  *x509.Certificate
 	uuid  string // see backend.Peer
-	// judged is the trust that has last let the peer stay. Only the goroutine that follows the files uses it.
+	// judged is the trust against which the peer was last checked. Only the goroutine of Links.Follow uses it.
 	judged *trust
-	// refused is told if the server refuses this client's certificate. It is nil on the server's side.
+	// refused is called if the server refuses this client's certificate. It is nil on the server's side.
 	refused func(error)
 }
 

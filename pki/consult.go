@@ -9,9 +9,9 @@ import (
 	"sync"
 )
 
-// Consult brings into the directory of an MDS what the other MDS have revoked in the last seconds. Without
-// that, a new certificate could be of a generation that is revoked, and a revocation could miss the newest
-// one. The error names the MDS that did not answer. In other directories it does nothing.
+// Consult fetches the latest revocations of the other MDS into the directory of an MDS. Without that, a new certificate
+// could belong to a revoked generation, and a revocation could miss the newest one. The error names the MDS that did
+// not answer. In other directories it does nothing.
 func Consult(ctx context.Context, dir string) error {
 	answers, err := askOthers(ctx, dir, question{TrustOnly: true})
 	for _, a := range answers {
@@ -30,7 +30,8 @@ func tellOthers(ctx context.Context, dir string) {
 	}
 }
 
-// askOthers asks the MDS with other directories at once. It returns the answers that it has got, also with an error.
+// askOthers asks all MDS that have other directories, concurrently. It returns the answers that it got, even with an
+// error.
 func askOthers(ctx context.Context, dir string, q question) ([]answer, error) {
 	others := othersIn(dir)
 	if len(others) == 0 {
@@ -54,7 +55,7 @@ func othersIn(dir string) []string {
 	return strings.Fields(string(text))
 }
 
-// noteOthers writes down for Consult which of the MDS have directories of their own.
+// noteOthers stores, for Consult, which of the MDS have other directories.
 func (s *Source) noteOthers(addresses []string) error {
 	noted := othersIn(s.dir)
 	others := slices.DeleteFunc(slices.Sorted(slices.Values(addresses)), func(address string) bool {

@@ -21,7 +21,7 @@ import (
 // QEMU, browsers and servers of release 3 do check all dates, so a renewal also covers the time of the certificate
 // that it replaces. Whichever of the two clocks was wrong, the new certificate is then valid.
 
-// earliest is the least time that a clock shows which was ever set.
+// earliest is a time before which a clock counts as never set.
 var earliest = backend.EarliestTime()
 
 func earlier(a, b time.Time) time.Time { return slices.MinFunc([]time.Time{a, b}, time.Time.Compare) }
@@ -59,8 +59,9 @@ func checkExpiry(c *x509.Certificate, now time.Time) error {
 		now.UTC().Format(time.RFC3339), c.NotAfter.UTC().Format(time.RFC3339))}
 }
 
-// timeForClients returns the time by which the certificates of NBD clients and browsers are judged. If the clock was
-// never set, that is the latest time at which this server can have run without renewing its own certificate.
+// timeForClients returns the time against which the certificates of NBD clients and browsers are checked. If the clock
+// was never set, that is the time at which this server's own certificate is due for renewal, the latest at which it can
+// have run.
 func (m *material) timeForClients() time.Time {
 	if now := m.now(); !now.Before(earliest) || !now.Before(m.authorities[0].NotBefore) {
 		return now
@@ -68,15 +69,15 @@ func (m *material) timeForClients() time.Time {
 	return earlier(m.own.Leaf.NotAfter.Add(-serverLife/3), m.authorities[0].NotAfter)
 }
 
-// undated returns a copy that package x509 takes for valid at any time. The signed bytes stay as they are.
+// undated returns a copy that package x509 considers valid at any time. The signed bytes stay as they are.
 func undated(c *x509.Certificate) *x509.Certificate {
 	always := *c
 	always.NotBefore, always.NotAfter = time.Time{}, time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)
 	return &always
 }
 
-// verify checks the signatures of what a peer shows: its certificate, then bridges. It ignores all dates, and returns
-// the shortest chain from the certificate to one of the authorities.
+// verify checks the signatures of what a peer presents: its certificate, followed by bridges. It ignores all dates, and
+// returns the shortest chain from the certificate to one of the authorities.
 func verify(shown, authorities []*x509.Certificate, usage x509.ExtKeyUsage) ([]*x509.Certificate, error) {
 	chains, err := undated(shown[0]).Verify(x509.VerifyOptions{
 		Roots: poolOf(each.Map(authorities, undated)), Intermediates: poolOf(each.Map(shown[1:], undated)), KeyUsages: []x509.ExtKeyUsage{usage},

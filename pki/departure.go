@@ -17,20 +17,21 @@ import (
 // into the time that the asker waits.
 const departureTimeout = 1500 * time.Millisecond
 
-// departure asks an MDS to revoke what one machine has.
+// departure asks an MDS to revoke all certificates of a machine that leaves the cluster.
 type departure struct {
-	// Held has certificates of the machine, in PEM. Everything that is listed under their names goes too.
+	// Held has certificates of the machine, in PEM. All others that are listed under their names are revoked too.
 	Held []byte `json:"held"`
 	// KeyErased says that the machine's copy of the authority's key is gone, so the authority stays open.
 	KeyErased bool `json:"key_erased,omitempty"`
-	// KeepTokens lets the unused tokens outlive a lockout: those that the other MDS have made, and Tokens.
+	// KeepTokens keeps unused tokens valid after a lockout: those that the remaining MDS have made, and those in
+	// Tokens.
 	KeepTokens bool   `json:"keep_tokens,omitempty"`
 	Tokens     []mark `json:"tokens,omitempty"`
 }
 
-// LockOut has one of the MDS revoke all certificates of the machine whose servers have shown these. If that machine
-// has the authority's key, the authority is replaced too, and all unused tokens become invalid. With an invitation, they
-// stay valid. The links must be those of an admin.
+// LockOut makes one of the MDS revoke all certificates of the machine whose servers have presented those in held. If
+// that machine has the authority's key, the authority is replaced too. All unused tokens then become invalid, unless
+// the invitation inUse is given. The links must be those of an admin.
 func (k *Links) LockOut(ctx context.Context, mds []string, held []*x509.Certificate, inUse *Invitation) error {
 	d := departure{Held: encodeCertificates(held...)}
 	if inUse != nil {
@@ -39,9 +40,9 @@ func (k *Links) LockOut(ctx context.Context, mds []string, held []*x509.Certific
 	return d.send(ctx, k.source.current.Load(), mds)
 }
 
-// Resign has one of the MDS revoke the certificates in a directory, whose machine leaves the cluster. If the directory
-// has the authority's key, the authority is replaced, unless the caller has just got that key and now erases it.
-// Tokens stay valid. ErrNoCertificate.
+// Resign makes one of the MDS revoke the certificates in a directory, whose machine leaves the cluster. If the
+// directory has the authority's key, the authority is replaced, unless erasesKey says that the caller has just received
+// that key and now erases it. Tokens stay valid. Resign returns ErrNoCertificate if the directory has none.
 func Resign(ctx context.Context, dir string, mds []string, erasesKey bool) error {
 	d := departure{Held: encodeCertificates(heldIn(dir)...), KeyErased: erasesKey, KeepTokens: true, Tokens: tokensIn(dir)}
 	var err error
@@ -73,7 +74,7 @@ func heldIn(dir string) (held []*x509.Certificate) {
 	return held
 }
 
-// send asks one MDS after the other. Two that both did it would each make an authority.
+// send asks the MDS one at a time until one succeeds. If two carried out the departure, each would create an authority.
 func (d departure) send(ctx context.Context, m *material, mds []string) (err error) {
 	for _, address := range mds {
 		a, failure := ask(ctx, address, m.dials(MDS), question{Departure: &d, TrustOnly: true})
@@ -85,7 +86,7 @@ func (d departure) send(ctx context.Context, m *material, mds []string) (err err
 	return fmt.Errorf("%w: no MDS has revoked the certificates: %w", backend.ErrUnreachable, cmp.Or(err, errors.New("no other MDS is known")))
 }
 
-// depart serves a departure. An MDS or an admin may speak for any machine, and others only for their own name.
+// depart serves a departure. An MDS or an admin may ask for any machine, and others only for themselves.
 func (s *issuer) depart(ctx context.Context, d departure, asker *x509.Certificate) error {
 	held, err := parseCertificates(d.Held)
 	if err != nil {
@@ -99,7 +100,7 @@ func (s *issuer) depart(ctx context.Context, d departure, asker *x509.Certificat
 	return d.carryOut(ctx, s.dir, held, asker)
 }
 
-// errOwnDirectory is no final refusal, as another MDS may have another directory.
+// errOwnDirectory is not a final refusal, because another MDS may have another directory.
 var errOwnDirectory = errors.New("these are the certificates of this MDS's own --tls-dir: do this on the machine of another MDS")
 
 // carryOut revokes certificates in the directory of an MDS, and tells the other MDS at once. An MDS that has not
@@ -121,7 +122,7 @@ func (d departure) carryOut(ctx context.Context, dir string, held []*x509.Certif
 		if err := a.store(dir, MDS, nil); err != nil {
 			return err
 		}
-		theirs, _ := parseCertificates(a.Own) // an MDS of release 3 sends none, and its servers renew theirs
+		theirs, _ := parseCertificates(a.Own) // an MDS of release 3 sends none, and its servers sign new ones themselves
 		kept, tokens = append(kept, theirs...), append(tokens, a.Tokens...)
 	}
 	if !d.KeepTokens {
@@ -134,7 +135,7 @@ func (d departure) carryOut(ctx context.Context, dir string, held []*x509.Certif
 	return nil
 }
 
-// revoke changes the files. The caller has locked the directory.
+// revoke writes the revocations, and a lockout if one is needed. The caller has locked the directory.
 func (d departure) revoke(dir string, t *trust, a *authority, held, kept []*x509.Certificate, tokens []mark) error {
 	listed, err := issuedIn(dir)
 	if err != nil {
@@ -147,7 +148,8 @@ func (d departure) revoke(dir string, t *trust, a *authority, held, kept []*x509
 		if who.Cluster != t.cluster() || who.Role == authorityRole {
 			return fmt.Errorf("%w: %q is no certificate of a machine of this cluster", backend.ErrInvalid, c.Subject.CommonName)
 		}
-		// Only a machine with the key has certificates that no MDS lists. One that is refused was dealt with before.
+		// Only a machine with the authority's key has certificates that no MDS lists. If the certificate is refused
+		// already, an earlier call has locked the machine out.
 		signs = signs || (who.Role == MDS || !isListed) && !t.refuses(c)
 		t.revoked[firstSerial(c)] = true
 		if isListed {

@@ -1,28 +1,32 @@
-// Package pki has the certificates by which programs know each other.
+// Package pki manages the certificates with which the servers, commands and clients of a cluster authenticate each
+// other.
 //
-// A directory has an authority, which signs, and certificates for the servers of its machine. The names of its
-// files are those that QEMU, libnbd and nbdkit use, so that their directories work here too:
+// Each machine has a directory with the trusted authorities and the certificates of its servers. The file names are
+// those of QEMU, libnbd and nbdkit, so that the same directory works for those programs and for this one:
 //
-//	ca-cert.pem        the authorities that are trusted, one or more
-//	ca-key.pem         their keys, and the key for grants: only where certificates are made
-//	ca-bridge.pem      new authorities, signed by the ones before
-//	ca-crl.pem         which certificates are revoked
-//	server-cert.pem    the gateway's certificate, and server-key.pem
-//	ROLE-cert.pem      that of another server of a cluster, and ROLE-key.pem
-//	clients/NAME.pem   the certificates that NAME got, to list and to revoke them
+//	ca-cert.pem        the trusted authorities, one or more
+//	ca-key.pem         their keys, and the key for grants: only where certificates are signed
+//	ca-bridge.pem      newer authorities, signed by their predecessors
+//	ca-crl.pem         the revoked certificates
+//	server-cert.pem    the gateway's certificate, with server-key.pem
+//	ROLE-cert.pem      the certificate of another server of a cluster, with ROLE-key.pem
+//	clients/NAME.pem   the certificates issued to NAME, for listing and revoking them
 //	tokens.txt         hashes of the last tokens that were made here
+//	other-mds.txt      the addresses of the MDS that have other directories
 //
 // # Contract
 //
-//   - Found makes an authority. Open makes the server's certificate, if the directory has ca-key.pem.
-//   - Other machines join with a token. From then on they fetch new certificates, authorities and
-//     revocations from any MDS. Only MDS get ca-key.pem.
-//   - A machine that leaves can Resign, and LockOut does that for a lost one. If it had ca-key.pem, the authority
-//     is replaced, and the certificates of all others stay valid.
+//   - Found creates an authority. Open creates the server's certificate, if the directory has ca-key.pem.
+//   - Other machines join with a token. From then on they fetch new certificates, authorities and revocations from any
+//     MDS. Only an MDS gets ca-key.pem.
+//   - A machine that leaves calls Resign, and LockOut does the same for a lost one. If it had ca-key.pem, the
+//     authority is replaced, and the certificates of all others stay valid.
 //   - Servers do not refuse each other because of the dates in their certificates.
-//   - A Source reads the files again every few seconds. Connections that begin then use the new
-//     ones. If they are bad, the old ones stay in force.
-//   - Links encrypt between the servers of a cluster. Each port lets in only some roles.
-//   - Who somebody is stands in the certificate's URI, curve://CLUSTER/ROLE/NAME. Certificates of
-//     one's own authority do not need any.
+//   - A Source rereads the files every few seconds, and new connections use the new ones. If the files are invalid,
+//     the old certificates stay in force together with every readable revocation, and the next start fails.
+//   - Links encrypt the connections between the servers of a cluster. Each port admits only some roles. The layers
+//     above see a plain connection whose RemoteAddr carries the peer's role. gRPC does not know that it is encrypted,
+//     and would refuse to send credentials of its own.
+//   - A certificate names its holder in the URI curve://CLUSTER/ROLE/NAME. Certificates of an authority that other
+//     tools have made need no such URI.
 package pki

@@ -35,7 +35,7 @@ const (
 	clientsDir       = "clients"
 )
 
-// maxFile is above any of these files, and keeps a wrong one from being read to its end.
+// maxFile bounds the size of these files, so that a wrong file is not read in full.
 const maxFile = 4 << 20
 
 // DefaultDir is this user's directory. It outlives data directories: clients keep their certificates.
@@ -50,14 +50,14 @@ func DefaultDir() string {
 	return filepath.Join(dir, "curve-nbd", "tls")
 }
 
-// certificateFiles are the names under which those of a role have their certificate and key.
+// certificateFiles returns the file names of a role's certificate and key.
 func certificateFiles(role Role) (certificate, key string) {
 	switch role {
 	case Client:
 		return clientFile, clientKeyFile
-	case Gateway: // whose tools know only these names
+	case Gateway: // NBD tools know only these names
 		return serverFile, serverKeyFile
-	case Viewer: // who runs the same commands
+	case Viewer: // a viewer runs the same commands as an admin
 		role = Admin
 	}
 	return string(role) + "-cert.pem", string(role) + "-key.pem"
@@ -102,7 +102,8 @@ func writeFile(path string, text []byte) error {
 	return nil
 }
 
-// replaceFile keeps the owner where root does it: a server of another user must still read its key after sudo.
+// replaceFile replaces a file atomically. Run by root, it keeps the file's owner, so that a server of another user can
+// still read its key after sudo.
 func replaceFile(path string, text []byte) error {
 	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(filepath.Dir(path)), renameio.WithStaticPermissions(modeOf(path)))
 	if err != nil {
@@ -118,7 +119,8 @@ func replaceFile(path string, text []byte) error {
 	return f.CloseAtomicallyReplace()
 }
 
-// passOn gives what root has created to the first owner of these paths who is not root.
+// passOn gives a file that root has created to the owner of the first of these paths that root does not own. For other
+// users it does nothing.
 func passOn(chown func(uid, gid int) error, paths ...string) error {
 	for _, path := range paths {
 		var old unix.Stat_t
@@ -133,7 +135,7 @@ func passOn(chown func(uid, gid int) error, paths ...string) error {
 func readFile(path string) ([]byte, error) {
 	info, err := os.Stat(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		if to, err := os.Readlink(path); err == nil { // the file may have revocations
+		if to, err := os.Readlink(path); err == nil { // the missing file may have had revocations
 			return nil, fmt.Errorf("%w: %s is a link to %s, which is missing: put that back, or remove the link", backend.ErrInvalid, path, to)
 		}
 		return nil, nil
@@ -145,7 +147,7 @@ func readFile(path string) ([]byte, error) {
 		return nil, disk.Error("look for "+path, err)
 	}
 	text, err := os.ReadFile(path)
-	if decoded := textfile.Decode(text); utf8.ValidString(decoded) { // DER is not
+	if decoded := textfile.Decode(text); utf8.ValidString(decoded) { // DER is not valid UTF-8, and stays unchanged
 		text = []byte(decoded)
 	}
 	return text, disk.Error("read "+path, err)
@@ -222,7 +224,7 @@ func parseCertificates(text []byte) (all []*x509.Certificate, err error) {
 	return all, nil
 }
 
-// readPair reads the certificate and the keys of a role. ErrNoCertificate.
+// readPair reads the certificate and the keys of a role. It returns ErrNoCertificate if either file is missing.
 func readPair(dir string, role Role) (chain, keys []byte, err error) {
 	read := func(name string) (text []byte) {
 		if err == nil {
@@ -238,8 +240,8 @@ func readPair(dir string, role Role) (chain, keys []byte, err error) {
 	return chain, keys, err
 }
 
-// writePair writes the certificate and the key of a role. The old key stays until the new certificate is
-// there: a server that lost both in a crash could not ask for others.
+// writePair writes the certificate and the key of a role. Two files cannot be replaced atomically, and a server with a
+// mismatched pair could not ask for another. So the key file holds both keys until the new certificate is written.
 func writePair(dir string, role Role, chain []byte, key crypto.Signer) error {
 	text, err := encodeKeys(key)
 	if err != nil {

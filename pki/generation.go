@@ -7,12 +7,12 @@ import (
 	"math/rand/v2"
 )
 
-// An MDS may not know all certificates of a name: it was down, or its directory is from a backup. To revoke
-// them all the same, their serial numbers differ only in the last 64 bits. With zeros there, a number stands
-// for that whole generation. When it is revoked, the name begins its next one.
+// An MDS may not know all certificates of a name, because it was down or its directory is from a backup. It must be
+// able to revoke them anyway. So the serial numbers of a name differ only in their last ownBits bits, and the number
+// with zeros there stands for all of them: a generation. When that is revoked, the name's next generation begins.
 const ownBits = 64
 
-// generation returns the first one of a name that is not revoked.
+// generation returns the first generation of a name that is not revoked.
 func (t *trust) generation(name string) *big.Int {
 	for n := 0; ; n++ {
 		hash := sha256.Sum256(fmt.Appendf(nil, "%s/%d", name, n))

@@ -27,7 +27,7 @@ func (c Config) ForGateway(addresses []net.Addr, cluster *Links, log *slog.Logge
 	})
 }
 
-// certificateName makes a name for certificates of a host's.
+// certificateName returns the host's name if it is valid in a certificate, and otherwise "server".
 func certificateName(host string) string {
 	if CheckName(host) != nil {
 		return "server"
@@ -38,7 +38,7 @@ func certificateName(host string) string {
 // maxOwnHosts bounds a certificate: a machine with containers has hundreds of addresses.
 const maxOwnHosts = 64
 
-// hostsOf are the names and addresses by which clients reach listeners: what the user says first.
+// hostsOf returns the names and addresses by which clients reach the listeners. The configured names come first.
 func hostsOf(listeners []net.Addr, names []string) []string {
 	hosts := append(slices.Clone(names), "localhost", "127.0.0.1", "::1")
 	if host, err := os.Hostname(); err == nil && CheckName(host) == nil {

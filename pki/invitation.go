@@ -19,9 +19,9 @@ const (
 	machineRole = 255
 	// gatewayMachineRole is that of an Invitation for machines that get only the roles Gateway and Viewer.
 	gatewayMachineRole = 254
-	// maxInvitation is above the text of an invitation with seven host names of full length.
+	// maxInvitation bounds the length of an invitation. It has room for seven host names of full length.
 	maxInvitation = 4096
-	// briefLife is how long the certificate of Invitation.Visit lasts.
+	// briefLife is the lifetime of the certificate of Invitation.StoreTemporaryCertificate.
 	briefLife = time.Hour
 )
 
@@ -95,7 +95,8 @@ func (i Invitation) StoreTemporaryCertificate(ctx context.Context, dir, name str
 	return i.token.redeem(ctx, dir, i.MDS, Options{Role: role, Name: name, Logger: slog.New(slog.DiscardHandler), brief: true})
 }
 
-// Redeem stores a new certificate for a role. It tries until an MDS answers or ctx ends. backend.ErrDenied.
+// Redeem obtains and stores a certificate for a role. It tries until an MDS answers or ctx ends, and returns
+// backend.ErrDenied if the MDS refuses.
 func (i Invitation) Redeem(ctx context.Context, dir string, o Options) error {
 	if err := i.Check(dir); err != nil {
 		return err
@@ -103,8 +104,8 @@ func (i Invitation) Redeem(ctx context.Context, dir string, o Options) error {
 	return i.token.redeem(ctx, dir, i.MDS, o)
 }
 
-// invited returns what a machine with an invitation asks for. With a full one it may choose its name, since it could
-// also become an MDS and sign any name.
+// invited returns the request of a machine with an invitation. A full invitation lets the machine choose its name,
+// because it could also become an MDS and sign any name.
 func (q question) invited(t token) (request, error) {
 	r := request{role: q.Role, name: shortName(q.Name), hosts: q.Hosts, life: serverLife}
 	if t.Role == gatewayMachineRole {

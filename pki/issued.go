@@ -18,7 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// Issued is a certificate that a client got, or a server that cannot make its own.
+// Issued describes a certificate that was issued to a client, or to a server that cannot sign its own.
 type Issued struct {
 	Name    string
 	Role    Role
@@ -27,8 +27,8 @@ type Issued struct {
 	Revoked bool
 }
 
-// IssueClient makes a certificate for a client, and writes it into the directory out, with the
-// files that libnbd and QEMU look for. backend.ErrExists if there is one.
+// IssueClient makes a certificate for a client, and writes it into the directory out, with the files that libnbd and
+// QEMU look for. It returns backend.ErrExists if out has one already.
 func IssueClient(dir, name, out string, life time.Duration) (issued Issued, err error) {
 	if err := CheckName(name); err != nil {
 		return issued, err
@@ -39,8 +39,9 @@ func IssueClient(dir, name, out string, life time.Duration) (issued Issued, err 
 	return issue(dir, out, request{role: Client, name: name, life: life})
 }
 
-// IssueMember makes a directory for Open on another machine. hosts are by which NBD clients reach a
-// gateway. backend.ErrInvalid, ErrExists.
+// IssueMember writes into out a directory that Open can use on another machine. hosts are the names by which NBD
+// clients reach a gateway. It returns backend.ErrInvalid for a bad role or name, and backend.ErrExists if out has such
+// a certificate.
 func IssueMember(dir string, role Role, name string, hosts []string, out string) (issued Issued, err error) {
 	if role == MDS || !slices.Contains(Members, role) {
 		return issued, fmt.Errorf("%w: role %q: use %s, %s, %s or %s; an MDS joins with a token", backend.ErrInvalid, role, Admin, Viewer, Chunkserver, Gateway)
@@ -81,7 +82,7 @@ func (t *trust) describe(c *x509.Certificate) Issued {
 	return Issued{Name: who.Name, Role: who.Role, Serial: fmt.Sprintf("%x", c.SerialNumber), Expires: c.NotAfter, Revoked: t.refuses(c) || !t.knows(c)}
 }
 
-// remember lists certificates. One that was renewed takes the place of the one before it.
+// remember adds certificates to the directory's list of issued ones. A renewed certificate replaces its predecessor.
 func remember(dir string, t *trust, certificates ...*x509.Certificate) error {
 	list := filepath.Join(dir, clientsDir)
 	if err := cmp.Or(os.MkdirAll(list, 0o700), passOn(func(uid, gid int) error { return os.Lchown(list, uid, gid) }, dir)); err != nil {
@@ -107,8 +108,8 @@ func remember(dir string, t *trust, certificates ...*x509.Certificate) error {
 	return nil
 }
 
-// supersedes says whether c is newer than another certificate of its owner. Only the end of a renewed certificate
-// tells when it was signed, and a first certificate is older than any renewed one.
+// supersedes reports whether c is newer than old, another certificate of the same holder. A first certificate is older
+// than any renewed one. Renewed ones are compared by their end, because their start may be backdated.
 func (t *trust) supersedes(c, old *x509.Certificate) bool {
 	isRenewed := func(c *x509.Certificate) bool { return c.Subject.SerialNumber != "" }
 	return t.isCurrent(c) && (!t.isCurrent(old) || isRenewed(c) && (!isRenewed(old) || c.NotAfter.After(old.NotAfter)))
@@ -165,7 +166,7 @@ func issuedIn(dir string) (all []*x509.Certificate, err error) {
 	return all, err
 }
 
-// List returns what the authority has given out, by name.
+// List returns the certificates that the authority has issued, by name.
 func List(dir string) (all []Issued, err error) {
 	certificates, err := issuedIn(dir)
 	if len(certificates) == 0 {
@@ -178,14 +179,15 @@ func List(dir string) (all []Issued, err error) {
 	return each.Map(certificates, t.describe), nil
 }
 
-// Revoke makes all certificates worthless that somebody has got so far, also from other MDS. For the name of another
-// MDS, it also replaces the authority, whose key that machine has: all other certificates stay valid, but no token.
-// backend.ErrNotFound if none is listed here, unless forced. backend.ErrInvalid.
+// Revoke revokes all certificates that were issued to a name so far, also by other MDS. For the name of another MDS, it
+// also replaces the authority, whose key that machine has. All other certificates then stay valid, but no token does.
+// Without force, it returns backend.ErrNotFound if no certificate of the name is listed here. It returns
+// backend.ErrInvalid for the directory's own MDS.
 func Revoke(dir, name string, force bool) error {
 	var ofMDS []*x509.Certificate
 	err := signing(dir, func(t *trust, _ *authority) error {
 		listed, err := issuedTo(dir, name)
-		if name == localAdmin { // which is not listed, as Forget need not wait for it
+		if name == localAdmin { // that certificate is not listed, so that Forget does not wait for it
 			listed, force = append(listed, localAdminIn(dir)...), true
 		}
 		if err != nil || len(listed) == 0 && !force {

@@ -30,7 +30,7 @@ const (
 )
 
 type question struct {
-	// Token and Name are those of a machine that joins. All others show their certificates.
+	// Token and Name are set by a machine that joins. All others present their certificates.
 	Token string `json:"token,omitempty"`
 	Name  string `json:"name,omitempty"`
 	// Role and Brief count only with the token of an Invitation.
@@ -39,27 +39,29 @@ type question struct {
 	// Key asks for a certificate of this public key (PKIX), with the Hosts of a gateway.
 	Key   []byte   `json:"key,omitempty"`
 	Hosts []string `json:"hosts,omitempty"`
-	// Revoked is the server's own list. An MDS whose directory is from a backup learns from it.
+	// Revoked is the server's own revocation list. An MDS whose directory is from a backup learns from it.
 	Revoked []byte `json:"revoked,omitempty"`
 	// Known is the Sum of the last answer.
 	Known string `json:"known,omitempty"`
-	// TrustOnly: an MDS does not want to know what was issued.
+	// TrustOnly says that the asking MDS does not want the list of issued certificates.
 	TrustOnly bool `json:"trust_only,omitempty"`
-	// Only an MDS may send these. Own asks for the answer's Own and Tokens, and Trust is news for the other MDS.
+	// Only an MDS may set these. Own asks for the answer's Own and Tokens. Trust has the sender's files, for the
+	// receiver to merge.
 	Own   bool        `json:"own,omitempty"`
 	Trust *trustFiles `json:"trust,omitempty"`
-	// Departure is all that an admin may ask for.
+	// Departure is the only question that an admin may ask.
 	Departure *departure `json:"departure,omitempty"`
 }
 
 type answer struct {
 	Error string `json:"error,omitempty"`
-	// Again: the error may pass. Leader is the MDS to ask then, if it is known.
+	// Again says that the error may be temporary. Leader is the MDS to ask next, if it is known.
 	Again  bool   `json:"again,omitempty"`
 	Leader string `json:"leader,omitempty"`
 	// Certificate is in PEM, with the bridges.
 	Certificate []byte `json:"certificate,omitempty"`
-	// Trust and Issued are left out if their part of Sum is known. Only an MDS gets its keys, and what was Issued.
+	// Trust and Issued are left out if the question's Known shows that the asker has them. Only an MDS gets the keys in
+	// Trust, and Issued.
 	Trust  *trustFiles `json:"trust,omitempty"`
 	Issued []byte      `json:"issued,omitempty"`
 	Sum    string      `json:"sum,omitempty"`
@@ -78,7 +80,7 @@ type answer struct {
 // backend.ErrDenied if the token was used for another key.
 type SpendFunc func(ctx context.Context, id string, key [sha256.Size]byte) error
 
-// issuer is the side of the MDS.
+// issuer is the MDS's side of issuerProtocol.
 type issuer struct {
 	*Source
 	spend  SpendFunc
@@ -135,7 +137,7 @@ func (s *issuer) answer(ctx context.Context, from io.Reader, peer []*x509.Certif
 	}
 	files, err := readTrustFiles(s.dir)
 	if err == nil && r.role == MDS && peer != nil {
-		err = checkStillIn(s.dir, peer) // after the keys were read, so they are not those of a lockout of this peer
+		err = checkStillIn(s.dir, peer) // check after reading the keys, which may come from a lockout of this very peer
 	}
 	if err != nil {
 		return a, err
@@ -163,7 +165,8 @@ func (s *issuer) answer(ctx context.Context, from io.Reader, peer []*x509.Certif
 
 var errLeft = fmt.Errorf("%w: the certificate is revoked", backend.ErrDenied)
 
-// checkStillIn refuses a peer by the files, which may be some seconds newer than what the handshake has gone by.
+// checkStillIn checks a peer against the files on disk, which may be some seconds newer than the state that the
+// handshake has used.
 func checkStillIn(dir string, peer []*x509.Certificate) error {
 	t, err := loadTrust(dir)
 	if err == nil && t.refuses(peer...) {
@@ -172,7 +175,7 @@ func checkStillIn(dir string, peer []*x509.Certificate) error {
 	return err
 }
 
-// hear takes in what a server tells with its question.
+// hear stores what a server's question reveals: its certificate, its revocations and, from an MDS, its trust files.
 func (s *issuer) hear(q question, peer []*x509.Certificate) error {
 	role := nameIn(peer[0]).Role
 	if !slices.Contains(tokenRoles, role) {
@@ -191,14 +194,14 @@ func (s *issuer) hear(q question, peer []*x509.Certificate) error {
 	return s.learn(q.Revoked, peer[1:])
 }
 
-// noteShown lists the certificate that a server uses. One that it was only sent does not count: the server may
-// have failed to store it, and Forget would lock it out.
+// noteShown lists the certificate that a server presents. A renewed certificate is not listed when it is sent, because
+// the server may fail to store it, and Forget would then lock the server out.
 func (s *issuer) noteShown(c *x509.Certificate) {
 	listed, _ := issuedTo(s.dir, nameIn(c).Name)
 	if i := placeOf(listed, c); i >= 0 && !s.current.Load().supersedes(c, listed[i]) {
 		return
 	}
-	// The server must get its answer even if this fails, and it comes again.
+	// The server must get its answer even if this fails. Its next question tries again.
 	if err := signing(s.dir, func(t *trust, _ *authority) error { return remember(s.dir, t, c) }); err != nil {
 		s.sayUnstored.Do(func() {
 			s.opts.Logger.Error("cannot list the certificate of a server", "name", nameIn(c).Name, "error", err)
@@ -206,8 +209,8 @@ func (s *issuer) noteShown(c *x509.Certificate) {
 	}
 }
 
-// learn adds what a list revokes, if a trusted authority has signed that, or one that it has vouched
-// for: the directory may be from before Renew.
+// learn adds the entries of a server's revocation list. The list must be signed by a trusted authority, or by one in
+// the server's verified chain, because this directory may predate a Renew.
 func (s *issuer) learn(der []byte, vouched []*x509.Certificate) error {
 	now := s.current.Load()
 	if len(now.lists) > 0 && bytes.Equal(der, now.lists[0].Raw) {
@@ -224,7 +227,8 @@ func (s *issuer) learn(der []byte, vouched []*x509.Certificate) error {
 	})
 }
 
-// admit uses up the token of a machine that joins.
+// admit checks the token of a joining machine, and returns the request for its certificate. It records the use of a
+// single server's token, but not that of an invitation.
 func (s *issuer) admit(ctx context.Context, q question) (r request, err error) {
 	t, err := parseToken(q.Token)
 	if err != nil {
@@ -253,7 +257,7 @@ func (s *issuer) admit(ctx context.Context, q question) (r request, err error) {
 	return r, s.spend(ctx, t.id(), sha256.Sum256(q.Key))
 }
 
-// certify signs for a peer, which is nil if it has joined with a token.
+// certify signs a certificate for a key. peer is the asker's chain, or nil if it joins with a token.
 func (s *issuer) certify(r request, key []byte, peer []*x509.Certificate) (chain []byte, err error) {
 	r.key, err = x509.ParsePKIXPublicKey(key)
 	if _, ok := r.key.(*ecdsa.PublicKey); err != nil || !ok {
@@ -269,7 +273,7 @@ func (s *issuer) certify(r request, key []byte, peer []*x509.Certificate) (chain
 		}
 		s.opts.Logger.Info("a server gets a certificate", "role", r.role, "name", r.name, "renewed", r.first != "")
 		chain = a.chain(c)
-		if r.first != "" || r.life == briefLife { // see noteShown and Invitation.Visit
+		if r.first != "" || r.life == briefLife { // not listed: see noteShown and Invitation.StoreTemporaryCertificate
 			return nil
 		}
 		return remember(s.dir, t, c)

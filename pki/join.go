@@ -33,9 +33,9 @@ const (
 	rejoinTimeout = 30 * time.Second
 )
 
-// join gets a certificate from the MDS at one of the addresses, with a token. It tries until one answers.
-// It keeps a certificate that the directory has, unless the MDS refuses that: the token may stay in a unit file.
-// backend.ErrInvalid, backend.ErrDenied.
+// join uses a token to get a certificate from the MDS at one of the addresses, and tries until one answers. The token
+// may stay in a unit file, so join keeps an existing certificate unless the MDS refuses it. It returns
+// backend.ErrInvalid for an unsuitable token, and backend.ErrDenied if the MDS refuses the token.
 func join(ctx context.Context, dir, text string, addresses []string, o Options) error {
 	if _, err := ParseInvitation(text); err == nil {
 		return fmt.Errorf("%w: that token is for `curve-nbd cluster join`: a single server needs one of `curve-nbd token create --role %s`", backend.ErrInvalid, o.Role)
@@ -77,8 +77,8 @@ func (t token) checkDir(dir string) error {
 	return nil
 }
 
-// replaces says whether the token is a new one, and the MDS that answers first refuses the certificate of m.
-// Only an MDS can tell: a server that is locked out hears no news.
+// replaces reports whether the token should replace the certificate of m: the token is a new one, and the first MDS to
+// answer refuses the certificate. It must ask, because a server that is locked out receives no revocations.
 func (t token) replaces(ctx context.Context, m *material, addresses []string) bool {
 	if strings.HasSuffix(m.name.Name, t.suffix()) || time.Since(time.Unix(t.Expires, 0)) > clockSlack {
 		return false
@@ -101,7 +101,8 @@ func (t token) replaces(ctx context.Context, m *material, addresses []string) bo
 	return refused.Load()
 }
 
-// suffix ends the name of who joins with the token. It keeps a machine from taking the name of another one.
+// suffix is appended to the name of the machine that joins with the token, so that it cannot take another machine's
+// name.
 func (t token) suffix() string { return fmt.Sprintf("-%.8s", t.id()) }
 
 // redeem gets a certificate for the token, and stores it.
@@ -157,7 +158,7 @@ func (t token) checkMDS(state tls.ConnectionState) error {
 	return err
 }
 
-// newKey makes the question one for a certificate.
+// newKey generates a key, and makes the question ask for its certificate.
 func (q *question) newKey() (crypto.Signer, error) {
 	key, err := newKey()
 	if err == nil {
@@ -166,7 +167,7 @@ func (q *question) newKey() (crypto.Signer, error) {
 	return key, err
 }
 
-// refusal is an MDS's final no, in its words.
+// refusal is a final refusal by an MDS, with its message.
 type refusal string
 
 func (r refusal) Error() string { return string(r) }
@@ -198,7 +199,8 @@ func ask(ctx context.Context, address string, config *tls.Config, q question) (a
 	return a, fmt.Errorf("the MDS at %s: %w", address, err)
 }
 
-// store adds what an MDS has answered to a directory. key is that of the question, if it had one.
+// store merges the answer of an MDS into a directory. key is the private key for which the question asked a
+// certificate, or nil.
 func (a answer) store(dir string, role Role, key crypto.Signer) error {
 	if a.Trust == nil {
 		return nil

@@ -24,15 +24,15 @@ import (
 // Mode says whether the servers of a cluster encrypt what they say to each other.
 type Mode string
 
-// Modes. With ModeAccept a server takes both, and uses the encrypted one where the other side can:
-// that is for the time in which a cluster changes from one to the other.
+// The modes. With ModeAccept, a server accepts both kinds of connection, and dials in clear text only if the peer has
+// no TLS. It is for the time during which a cluster switches to or from TLS.
 const (
 	ModeOff     Mode = "off"
 	ModeAccept  Mode = "accept"
 	ModeRequire Mode = "require"
 )
 
-// Check returns backend.ErrInvalid for what is no mode.
+// Check returns backend.ErrInvalid for an unknown mode.
 func (m Mode) Check() error {
 	if m != ModeOff && m != ModeAccept && m != ModeRequire {
 		return fmt.Errorf("%w: --tls %q: use %s, %s or %s", backend.ErrInvalid, m, ModeOff, ModeAccept, ModeRequire)
@@ -47,9 +47,9 @@ type Links struct {
 	refused rate.Sometimes
 	// dialled has the failures of the connections that these links have made.
 	dialled refusals
-	// open has each *conn until it is closed.
+	// open has each established *conn as a key, until it is closed.
 	open sync.Map
-	// directoryKey is that of Prove, and proven what was last made of it.
+	// directoryKey is the key that was passed to Prove. proven caches the material with its proof.
 	directoryKey atomic.Pointer[ed25519.PrivateKey]
 	proven       atomic.Pointer[proven]
 }
@@ -74,7 +74,8 @@ func OpenLinks(dir string, mode Mode, o Options) (*Links, error) {
 // localAdmin is the name under which commands sign their own certificate, where an MDS runs.
 const localAdmin = "local"
 
-// CommandLinks returns the links of an operator's command. With ModeAccept it does without a certificate.
+// CommandLinks returns the links of an operator's command. With ModeAccept, a missing certificate is no error, and the
+// links are nil.
 func CommandLinks(dir string, mode Mode) (*Links, error) {
 	links, err := OpenLinks(dir, mode, Options{Role: Admin, Name: localAdmin, Logger: slog.New(slog.DiscardHandler)})
 	if mode == ModeAccept && errors.Is(err, ErrNoCertificate) {
@@ -145,7 +146,8 @@ func (k *Links) established(secure *socket.TLS) *conn {
 	return c
 }
 
-// Dial returns what connects to servers of a role by TCP. It is nil for nil Links, for the default.
+// Dial returns a function that connects to servers of a role over TCP. For nil Links it returns nil, which selects the
+// caller's default dialer.
 func (k *Links) Dial(to Role) func(ctx context.Context, address string) (net.Conn, error) {
 	if k == nil {
 		return nil
@@ -187,19 +189,19 @@ func (k *Links) Dial(to Role) func(ctx context.Context, address string) (net.Con
 	}
 }
 
-// isPlain says whether a handshake failed as it does with a server that does not know TLS.
+// isPlain reports whether a handshake failed as it does with a server that does not know TLS.
 func isPlain(err error) bool {
 	var noRecord tls.RecordHeaderError
 	return errors.As(err, &noRecord) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.ECONNRESET)
 }
 
-// isAlert says whether the other side has ended a handshake.
+// isAlert reports whether err is a TLS alert from the other side.
 func isAlert(err error) bool {
 	alert, ok := errors.AsType[*net.OpError](err)
 	return ok && alert.Op == "remote error"
 }
 
-// explain adds what to do to an alert of the other side.
+// explain adds advice to an error that is a TLS alert from the other side.
 func explain(err error) error {
 	if isAlert(err) {
 		return fmt.Errorf("%w: the other side refuses this machine's certificate, and its log says why; if that is revoked or too old, get a new one (a server: start it with a new token)", err)
@@ -226,7 +228,7 @@ func (k *Links) Verifier() func(message, signature []byte) bool {
 	return func(message, signature []byte) bool { return key != nil && ed25519.Verify(key, message, signature) }
 }
 
-// grantKey is nil where no MDS runs.
+// grantKey returns the private key for grants, or nil if the directory is not that of an MDS.
 func (t *trust) grantKey() ed25519.PrivateKey {
 	key, _ := keyOf(t.keys, grantKeyIn(t.authorities[0])).(ed25519.PrivateKey)
 	return key

@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// handshakeTimeout bounds a handshake with whoever connects.
+	// handshakeTimeout bounds a handshake, and the exchange of issuerProtocol.
 	handshakeTimeout = 5 * time.Second
 	// handshakeRecord is the first byte that a client of TLS sends (RFC 8446, 5.1).
 	handshakeRecord = 22
@@ -27,9 +27,9 @@ const (
 	probeSize = 16
 )
 
-// maxUnauthenticated bounds the connections of a port that have not shown a certificate yet. The oldest
-// makes room: a true peer needs milliseconds, so those who stay silent cannot keep it out. They must
-// not take the files that the process needs.
+// maxUnauthenticated bounds the connections of a port that have not presented a certificate yet, so that they cannot
+// use up the file descriptors. At the limit, the oldest is closed. A real peer needs only milliseconds, so silent
+// connections cannot keep it out.
 func maxUnauthenticated() int {
 	limit := unix.Rlimit{Cur: 1024}
 	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &limit)
@@ -38,8 +38,8 @@ func maxUnauthenticated() int {
 
 var errPlain = errors.New("it does not encrypt: it has --tls off, or is an older program; while a cluster changes to TLS, use --tls accept")
 
-// Listen returns a listener of those who have shown a certificate with one of the roles. The RemoteAddr of
-// their connections is a backend.Peer. nil Links return l itself.
+// Listen returns a listener that accepts only peers with a certificate of one of the roles. The RemoteAddr of their
+// connections is a backend.Peer. With ModeAccept it also accepts connections without TLS. nil Links return l itself.
 func (k *Links) Listen(l net.Listener, from ...Role) net.Listener {
 	if k == nil {
 		return l
@@ -66,14 +66,14 @@ type listener struct {
 	net.Listener
 	links    *Links
 	from     []Role
-	issuer   *issuer // nil but for an MDS
+	issuer   *issuer // nil except on an MDS
 	admitted chan net.Conn
 	// Close ends life, and waits for running.
 	life    context.Context
 	end     context.CancelFunc
 	running sync.WaitGroup
 
-	mu sync.Mutex // guards strangers
+	mu sync.Mutex // guards unauthenticated
 	// unauthenticated has the context.CancelFunc of each connection that Accept has not returned, oldest first.
 	unauthenticated list.List
 }
@@ -97,7 +97,7 @@ func (l *listener) Close() error {
 
 func (l *listener) run() {
 	defer l.end()
-	// Those who had to make room are closed a moment later. A flood must not outrun that.
+	// An evicted connection is closed asynchronously. open keeps a flood from outrunning that.
 	open := make(chan struct{}, 2*maxUnauthenticated())
 	_ = socket.AcceptEach(l.Listener, nil, func(raw net.Conn) { // Accept then reports a closed listener
 		ctx, leave := l.enter()
@@ -110,7 +110,8 @@ func (l *listener) run() {
 	})
 }
 
-// enter gives a stranger a place, until ctx ends or it leaves.
+// enter registers an unauthenticated connection, and evicts the oldest one at the limit. ctx ends on eviction or after
+// handshakeTimeout. leave unregisters the connection.
 func (l *listener) enter() (ctx context.Context, leave func()) {
 	ctx, cancel := context.WithTimeout(l.life, handshakeTimeout)
 	l.mu.Lock()
@@ -131,7 +132,7 @@ func (l *listener) enter() (ctx context.Context, leave func()) {
 func (l *listener) admit(ctx context.Context, raw net.Conn) {
 	keep := context.AfterFunc(ctx, func() { raw.Close() })
 	conn, err := l.shakeHands(ctx, raw)
-	if err != nil && ctx.Err() == nil && !errors.Is(err, io.EOF) { // who gives up is not refused
+	if err != nil && ctx.Err() == nil && !errors.Is(err, io.EOF) { // a peer that hangs up was not refused
 		l.links.refused.Do(func() {
 			l.links.source.opts.Logger.Warn("a connection was refused", "remote", raw.RemoteAddr().String(), "to", raw.LocalAddr().String(), "error", err)
 		})
@@ -148,7 +149,8 @@ func (l *listener) admit(ctx context.Context, raw net.Conn) {
 	}
 }
 
-// shakeHands returns no connection if there is nothing more to say on it.
+// shakeHands authenticates a connection. It returns neither a connection nor an error after a probe, or after it has
+// served issuerProtocol.
 func (l *listener) shakeHands(ctx context.Context, raw net.Conn) (net.Conn, error) {
 	below := socket.Of(raw)
 	switch first, err := below.Peek(1); {
@@ -157,7 +159,7 @@ func (l *listener) shakeHands(ctx context.Context, raw net.Conn) (net.Conn, erro
 	case first[0] != handshakeRecord && l.links.mode == ModeAccept:
 		return below, nil
 	case first[0] == 0:
-		return nil, nil // AnswersWithoutTLS
+		return nil, nil // the probe of AnswersWithoutTLS
 	case first[0] != handshakeRecord:
 		return nil, errPlain
 	}
@@ -172,7 +174,7 @@ func (l *listener) shakeHands(ctx context.Context, raw net.Conn) (net.Conn, erro
 		if wantsIssuer {
 			config = m.issues()
 		}
-		config.CurvePreferences = smallKeys // a stranger would choose the most costly
+		config.CurvePreferences = smallKeys // an attacker would choose the most costly curve
 		return config, nil
 	}})
 	if err := secure.Handshake(); err != nil {
@@ -184,8 +186,8 @@ func (l *listener) shakeHands(ctx context.Context, raw net.Conn) (net.Conn, erro
 	return l.links.established(secure), nil
 }
 
-// linger waits until the peer has closed the connection, or a second. If the server closed it while
-// something of the peer's is unread, the system would drop the alert that says what is wrong.
+// linger waits up to a second for the peer to close the connection. Closing it with unread data would reset it, and the
+// peer would lose the alert that says what is wrong.
 func linger(raw net.Conn) {
 	half, ok := raw.(interface{ CloseWrite() error })
 	if ok && half.CloseWrite() == nil && raw.SetReadDeadline(time.Now().Add(time.Second)) == nil {
@@ -193,7 +195,7 @@ func linger(raw net.Conn) {
 	}
 }
 
-// AnswersWithoutTLS says whether the MDS or chunkserver at an address speaks to a client without TLS.
+// AnswersWithoutTLS reports whether the MDS or chunkserver at an address speaks to a client without TLS.
 func AnswersWithoutTLS(ctx context.Context, address string) bool {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {

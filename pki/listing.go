@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// timeGrain is above the step of any file system's clock. Two changes within it may leave the same time.
+// timeGrain exceeds the timestamp resolution of any file system. Two changes within it may leave the same modification
+// time.
 const timeGrain = 3 * time.Second
 
 // listing is all that a directory has issued, in PEM.
@@ -32,12 +33,12 @@ func readListing(dir string) (l listing, err error) {
 	return l, err
 }
 
-// listingCache spares an idle MDS from reading thousands of files whenever another one asks. The files are
-// replaced by renaming, so the time of their directory tells of every change.
+// listingCache saves an idle MDS from reading thousands of files whenever another one asks. The files are replaced by
+// renaming, so every change shows in the modification time of their directory.
 type listingCache struct {
 	mu   sync.Mutex // guards all below
 	last listing
-	// modified is the time of the directory that last is good for, zero for none.
+	// modified is the directory's modification time for which last is valid, or zero.
 	modified time.Time
 }
 

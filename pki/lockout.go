@@ -12,12 +12,17 @@ import (
 	"github.com/opencurve/curve-nbd/internal/each"
 )
 
-// A machine that ran an MDS has the keys of the authorities, so revoking its certificates does not keep it out: it
-// can sign new ones. To forget these authorities would lock out everybody else too, such as virtual machines that
-// never load a new certificate. A lockout is the way between. It makes a new authority, whose own certificate names
-// the authorities that are closed from now on, and the exact certificates of theirs that still count. Everything else
-// that a closed authority has signed, or will sign, is refused. The other servers prove who they are with their kept
-// certificates, and so get certificates of the new authority, and the MDS its key.
+// A machine that ran an MDS has the keys of the authorities, so revoking its certificates does not keep it out: it can
+// sign new ones. Revoking these authorities would lock out everybody else too, such as virtual machines that never load
+// a new certificate.
+//
+// So a lockout creates a new authority, whose own certificate lists the authorities that are closed from now on, and
+// exactly those of their certificates that still count. Everything else that a closed authority has signed, or will
+// sign, is refused. The other servers authenticate with their kept certificates, and so get certificates of the new
+// authority; the other MDS also get its key.
+//
+// The new authority's certificate grows by markSize bytes for each kept certificate. The key for grants is not
+// replaced, but a grant is useless without a certificate.
 
 // The schemes of the URIs in which an authority has the three lists of its lockout. Each list is a row of marks.
 const (
@@ -77,7 +82,8 @@ func isOfLockout(u *url.URL) bool {
 
 // lockout is what one authority has closed.
 type lockout struct {
-	// open has the trusted authorities that it has not closed, and kept the certificates that count without these.
+	// open has the trusted authorities that the lockout has not closed. kept has the certificates of closed authorities
+	// that still count.
 	open []*x509.Certificate
 	kept map[mark]bool
 }

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// material is what one state of the files says. It never changes once it is in force.
+// material is the parsed contents of a directory at one moment. It is immutable once it is in force.
 type material struct {
 	*trust
 	sum   string // of the files
@@ -44,7 +44,7 @@ func (m *material) setOwn(chain, keys []byte) error {
 	if m.name == (Name{}) && m.cluster() == "" { // the authority of the clients need not be the server's
 		_, err = shown[0].Verify(x509.VerifyOptions{Roots: poolOf(shown[:1]), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
 	} else if _, err = verify(shown, m.authorities, x509.ExtKeyUsageServerAuth); err == nil && shown[0].NotAfter.Sub(shown[0].NotBefore) > clockSlack+briefLife {
-		err = checkExpiry(shown[0], m.now()) // a joining machine may have a wrong clock, so only the MDS judge a brief one
+		err = checkExpiry(shown[0], m.now()) // only the MDS checks a brief certificate, because a joining machine's clock may be wrong
 	}
 	if err != nil {
 		return fmt.Errorf("%w: check this machine's clock, or get a new certificate (a server of a cluster: with a new token)", err)
@@ -99,12 +99,12 @@ func (m *material) checkPeer(state tls.ConnectionState, usage x509.ExtKeyUsage, 
 	return m.check(state.PeerCertificates[0], allowed...)
 }
 
-// smallKeys make a handshake of small packets, which get through where large ones vanish (a wrong MTU).
-// Keys against quantum computers take more than one.
+// smallKeys keeps the packets of a handshake small, so that they get through a network with a wrong MTU. Post-quantum
+// key shares need more than one packet.
 var smallKeys = []tls.CurveID{tls.X25519}
 
-// clientConfig leaves it to check who the server is: its name is in the certificate, and is not that of a
-// host.
+// clientConfig leaves the verification of the server to check, because servers are identified by their URI, not by a
+// host name.
 func clientConfig(check func(tls.ConnectionState) error) *tls.Config {
 	return &tls.Config{
 		CurvePreferences: smallKeys, MinVersion: tls.VersionTLS13, DynamicRecordSizingDisabled: true,
@@ -112,7 +112,7 @@ func clientConfig(check func(tls.ConnectionState) error) *tls.Config {
 	}
 }
 
-// dials is for a client of servers of a role.
+// dials returns the configuration for connecting to servers of a role.
 func (m *material) dials(to Role) *tls.Config {
 	config := clientConfig(func(state tls.ConnectionState) error {
 		if err := m.check(state.PeerCertificates[0], to); err != nil {
@@ -121,30 +121,31 @@ func (m *material) dials(to Role) *tls.Config {
 		_, err := m.verifyPeer(state.PeerCertificates, x509.ExtKeyUsageServerAuth)
 		return err
 	})
-	// Also to a server that will not take it, so that its log says why.
+	// Send the certificate even to a server that will refuse it, so that its log says why.
 	config.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return &m.own, nil }
 	return config
 }
 
-// accepts is for a server of those who have one of the roles.
+// accepts returns the configuration of a server that admits peers with one of the roles.
 func (m *material) accepts(version uint16, from []Role) *tls.Config {
 	return &tls.Config{
 		Certificates:     []tls.Certificate{m.own},
 		ClientCAs:        m.roots,
-		ClientAuth:       tls.RequireAnyClientCert, // crypto/tls would go by the dates
+		ClientAuth:       tls.RequireAnyClientCert, // crypto/tls would check the dates
 		MinVersion:       version,
 		VerifyConnection: func(state tls.ConnectionState) error { return m.checkPeer(state, x509.ExtKeyUsageClientAuth, from...) },
-		// Who resumes a session is not asked for a certificate again, which may be revoked.
+		// A resumed session would skip the certificate, which may have been revoked since.
 		SessionTicketsDisabled: true,
-		// Our records are long from the start.
+		// Use full-size TLS records from the start.
 		DynamicRecordSizingDisabled: true,
 	}
 }
 
-// maxShown is below what crypto/tls takes for a chain, in bytes. The authority of a lockout can be large.
+// maxShown keeps a chain below the size that crypto/tls accepts, in bytes. The authority of a lockout can be large.
 const maxShown = 200 << 10
 
-// issues is for an MDS that speaks issuerProtocol. It shows the authorities too, as a token only has a hash.
+// issues returns the configuration of an MDS for issuerProtocol. Its chain includes the authorities, because a token
+// has only the hash of one.
 func (m *material) issues() *tls.Config {
 	config := m.accepts(tls.VersionTLS13, append([]Role{Admin}, tokenRoles...))
 	config.NextProtos, config.ClientAuth = []string{issuerProtocol}, tls.RequestClientCert
@@ -166,7 +167,8 @@ func (m *material) issues() *tls.Config {
 	return config
 }
 
-// check decides by what a peer's certificate says. It does not verify the signature.
+// check refuses a certificate that is revoked, of another cluster, or without one of the roles. It does not verify the
+// signature.
 func (m *material) check(peer *x509.Certificate, allowed ...Role) error {
 	if m.isRevoked(peer) {
 		return fmt.Errorf("the certificate of %q is revoked", peer.Subject.CommonName)
@@ -189,7 +191,7 @@ func (m *material) check(peer *x509.Certificate, allowed ...Role) error {
 	return nil
 }
 
-// checkConnected says whether a client or a viewer whose handshake is over may stay.
+// checkConnected returns an error if a connected client or viewer must be disconnected.
 func (m *material) checkConnected(peer *x509.Certificate, allowed ...Role) error {
 	if err := m.check(peer, allowed...); err != nil || !m.isLockedOut(peer) {
 		return err
@@ -197,7 +199,7 @@ func (m *material) checkConnected(peer *x509.Certificate, allowed ...Role) error
 	return errLockedOut
 }
 
-// checkChains wants one verified chain without a revoked intermediate authority.
+// checkChains requires at least one verified chain without a revoked intermediate authority.
 func (m *material) checkChains(chains [][]*x509.Certificate) error {
 	revoked := func(c *x509.Certificate) bool { return !bytes.Equal(c.RawIssuer, c.RawSubject) && m.revokedByIssuer(c) }
 	for _, chain := range chains {

@@ -11,7 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// Role is what somebody may act as.
+// Role says what the holder of a certificate may do.
 type Role string
 
 // Roles.
@@ -21,13 +21,13 @@ const (
 	Chunkserver Role = "chunkserver"
 	// Gateway serves volumes.
 	Gateway Role = "gateway"
-	// Admin asks and changes a cluster with commands.
+	// Admin inspects and changes a cluster with commands.
 	Admin Role = "admin"
-	// Viewer only asks.
+	// Viewer only inspects a cluster.
 	Viewer Role = "viewer"
 	// Client opens volumes over NBD.
 	Client Role = "client"
-	// authorityRole is that of who signs.
+	// authorityRole is the role in an authority's own certificate.
 	authorityRole Role = "ca"
 )
 
@@ -36,7 +36,7 @@ var Members = []Role{MDS, Chunkserver, Gateway, Admin, Viewer}
 
 var roles = append([]Role{Client, authorityRole}, Members...)
 
-// Name says who somebody is. As a text it is curve://CLUSTER/ROLE/NAME.
+// Name identifies the holder of a certificate. As a text it is curve://CLUSTER/ROLE/NAME.
 type Name struct {
 	// Cluster is a random text that all certificates of one authority share, and those of the
 	// authority that follows it.
@@ -47,7 +47,7 @@ type Name struct {
 
 const scheme = "curve"
 
-// namePattern is a subset of what file names, URLs and logs take as it is.
+// namePattern admits only names that need no escaping in file names, URLs and logs.
 var namePattern = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
 func (n Name) String() string { return n.url().String() }
@@ -92,7 +92,7 @@ func nameIn(c *x509.Certificate) Name {
 	return name
 }
 
-// CheckName says whether somebody can be called that.
+// CheckName returns backend.ErrInvalid if name is not valid in a certificate.
 func CheckName(name string) error {
 	if !namePattern.MatchString(name) {
 		return fmt.Errorf("%w: name %q: use up to 63 letters, digits, dots, dashes and underscores, a letter or digit first", backend.ErrInvalid, name)
@@ -100,5 +100,5 @@ func CheckName(name string) error {
 	return nil
 }
 
-// shortName cuts the name of a host, which a certificate has twice: see smallKeys.
+// shortName truncates a host name, which appears twice in a certificate, to keep handshakes small: see smallKeys.
 func shortName(host string) string { return fmt.Sprintf("%.32s", host) }

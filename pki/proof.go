@@ -10,18 +10,21 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// A certificate is that of a machine. Which chunkserver shows it is told by a proof at the end of the chain: a
-// certificate that the key of the data directory has signed for itself. Its serial number is a hash of the key
-// that does the handshake, so it is of no use to others. Peers that do not know proofs ignore it.
+// With the role alone, any chunkserver could vote and answer reads as another one. Its id cannot be in the certificate,
+// which is issued earlier and shared by the servers of a machine, and disks move between machines. So each data
+// directory has a key, from which its UUID is derived, and the chunkserver appends a proof to its chain: a certificate
+// that this key has signed for itself. Its serial number is a hash of the key that does the handshake, so nobody else
+// can use it. Peers that do not know proofs ignore it. A directory that was created without a key has no such
+// protection.
 
-// Prove has later connections show that this is the chunkserver whose data directory has the key.
+// Prove makes later connections prove that this is the chunkserver whose data directory has the key.
 func (k *Links) Prove(key ed25519.PrivateKey) {
 	if k != nil {
 		k.directoryKey.Store(&key)
 	}
 }
 
-// proven is material, and a copy of it that shows the proof.
+// proven is a material (of), and its copy with the proof appended to the chain (with).
 type proven struct{ of, with *material }
 
 // material returns what is in force, with the proof if there is a key.

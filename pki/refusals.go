@@ -7,18 +7,19 @@ import (
 	"github.com/opencurve/curve-nbd/internal/timing"
 )
 
-// A connection that fails at a certificate has cost both sides a handshake, and with TLS 1.3 the client even takes it
-// for a success at first. So the layers above redial at once, and a machine that is locked out would keep the others
-// busy. Links therefore remember such failures, and repeat them without dialling for a growing time.
+// A connection that fails because of a certificate costs both sides a handshake, and with TLS 1.3 it even looks like a
+// success to the client at first. The layers above would redial at once, so a machine that is locked out would keep the
+// others busy. Links therefore remember such a failure, and return it without dialling for a growing time.
 
 const (
-	// freeRefusals may follow each other without a pause, as news of a certificate takes a moment to spread.
+	// freeRefusals is the number of failures in a row from which there is a pause. A new certificate takes a moment to
+	// become known everywhere.
 	freeRefusals = 3
 )
 
 var refusalPause = timing.Backoff{First: 250 * time.Millisecond, Last: 8 * time.Second}
 
-// destination is whom a link dials.
+// destination is the role and address that a link dials.
 type destination struct {
 	role    Role
 	address string
@@ -39,7 +40,7 @@ func (r streak) pause() time.Duration {
 	return refusalPause.At(r.count - freeRefusals)
 }
 
-// refusals is safe for concurrent use. The zero value has none.
+// refusals has the last streak of each destination. It is safe for concurrent use, and its zero value is empty.
 type refusals struct {
 	mu   sync.Mutex
 	last map[destination]streak

@@ -26,7 +26,7 @@ func Found(dir string) (made bool, err error) {
 		if _, err := loadTrust(dir); !errors.Is(err, ErrNoCertificate) {
 			return err
 		}
-		// Without certificates, a key is what an interrupted Found has left, and nobody relies on it.
+		// If there are no certificates, any key was left by an interrupted Found, and can be overwritten.
 		if issued, _ := fs.Glob(os.DirFS(dir), "*-cert.pem"); len(issued) > 0 {
 			return fmt.Errorf("%w: %s has %s, but no %s, and a new authority would lock out every client: "+
 				"put that file back, of which clients have a copy, or begin with an empty directory", backend.ErrInvalid, dir, issued[0], authorityFile)
@@ -62,8 +62,8 @@ func signing(dir string, do func(*trust, *authority) error) error {
 	})
 }
 
-// Renew makes a new authority. Servers get certificates of it by themselves. The old authority is trusted
-// until Forget. backend.ErrInvalid if the directory cannot sign.
+// Renew creates a new authority. Servers get its certificates automatically. The old authority is trusted until Forget.
+// Renew returns backend.ErrInvalid if the directory cannot sign.
 func Renew(dir string) error {
 	return signing(dir, func(t *trust, old *authority) error {
 		if err := t.renew(old, nil); err != nil {
@@ -75,7 +75,7 @@ func Renew(dir string) error {
 
 // renew adds the authority that follows old.
 func (t *trust) renew(old *authority, lockout []*url.URL) error {
-	birth := later(time.Now(), birthOf(old.certificate).Add(1)) // that may be by the clock of another MDS
+	birth := later(time.Now(), birthOf(old.certificate).Add(1)) // the old birth may come from a clock that was ahead
 	a, err := newAuthority(old.cluster, grantKeyIn(old.certificate), birth, lockout...)
 	if err != nil {
 		return err

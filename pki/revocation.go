@@ -49,7 +49,7 @@ func splitRevocations(text []byte) (encoded [][]byte, err error) {
 		line = bytes.TrimSpace(line)
 		cutOff = cutOff || len(line) > 0 && line[0] != '#'
 	}
-	// pem.Decode skips a damaged block without a word.
+	// pem.Decode silently skips a damaged block, so count the markers.
 	isBinary := func(b byte) bool { return b < ' ' && b != '\t' && b != '\r' && b != '\n' }
 	if len(encoded) == 0 || cutOff || bytes.Count(text, []byte("-BEGIN")) != blocks || bytes.Count(text, []byte("-END")) != blocks || slices.ContainsFunc(text, isBinary) {
 		err = fmt.Errorf("%w: it is empty, cut short, or has something that is no revocation list: write it again", backend.ErrInvalid)
@@ -78,8 +78,8 @@ func parseRevoked(der []byte, authorities []*x509.Certificate) (*x509.Revocation
 // certificateIssuer marks the entries of an indirect list, which revokes for other authorities (RFC 5280, 5.3.3).
 var certificateIssuer = asn1.ObjectIdentifier{2, 5, 29, 29}
 
-// revokedByIssuer says whether a list of c's own issuer names it. Authorities of other tools each count
-// their serial numbers from 1, so the number alone does not tell.
+// revokedByIssuer reports whether a list of c's own issuer names it. Authorities of other tools each count their serial
+// numbers from 1, so the number alone is ambiguous.
 func (t *trust) revokedByIssuer(c *x509.Certificate) bool {
 	if !t.revoked[c.SerialNumber.String()] {
 		return false
@@ -113,7 +113,7 @@ func (t *trust) outdatedList(now time.Time) *x509.RevocationList {
 // maxIntermediates bounds the search for a path: authorities may have signed each other.
 const maxIntermediates = 8
 
-// hasRevokedIssuer says whether every path from c through the known authorities meets a revoked one.
+// hasRevokedIssuer reports whether every path from c through the known authorities meets a revoked one.
 func (t *trust) hasRevokedIssuer(c *x509.Certificate, known []*x509.Certificate, depth int) bool {
 	found := false
 	for _, issuer := range known {
@@ -156,8 +156,8 @@ func (s *Source) checkIssuers(m *material, peer *x509.Certificate) error {
 
 var errIssuerRevoked = errors.New("the authority that has signed the certificate is revoked")
 
-// addRevocations is for files that are refused as a whole: the old certificates stay in force, but
-// every readable revocation counts at once.
+// addRevocations is called when the files are invalid. The old certificates stay in force, but every readable
+// revocation counts at once.
 func (s *Source) addRevocations() {
 	now := s.current.Load()
 	text, _ := readFile(filepath.Join(s.dir, revokedFile)) // the caller reports what is wrong

@@ -28,7 +28,7 @@ const refreshEvery = 5 * time.Second
 // renewalPause is the least time between two renewals that a server asks for because of the dates.
 const renewalPause = 10 * time.Minute
 
-// ErrNoCertificate: the directory has none for the role, and cannot make one.
+// ErrNoCertificate means that the directory has no certificate for the role, and cannot sign one.
 var ErrNoCertificate = errors.New("no certificate")
 
 // Options of Open. All but Hosts, Cluster and Now must be set.
@@ -44,7 +44,7 @@ type Options struct {
 	Cluster *Links
 	// Now is the time of day by which certificates are signed and tokens expire; time.Now if it is nil.
 	Now func() time.Time
-	// brief asks for the certificate of Invitation.Visit.
+	// brief asks for the certificate of Invitation.StoreTemporaryCertificate.
 	brief bool
 }
 
@@ -69,7 +69,7 @@ type Source struct {
 	// current is never nil.
 	current atomic.Pointer[material]
 
-	// member: the server belongs to a cluster, and cannot do with certificates of other tools.
+	// member says that the server belongs to a cluster, and so cannot use certificates of other tools.
 	member bool
 	// refused says why the files are not in force, nil if they are.
 	refused atomic.Pointer[backend.Trouble]
@@ -78,13 +78,13 @@ type Source struct {
 	// intermediates has the authorities of the chains that NBD clients have shown, by their DER.
 	intermediates sync.Map
 
-	// The goroutine that follows the files has the rest.
+	// The fields below belong to the goroutine that follows the files, except for sayUnstored.
 
-	// trouble is what was last logged to be wrong with them.
+	// trouble is the last error of the files that was logged.
 	trouble string
 	// fetched has the sum of the last answer of each MDS.
 	fetched map[string]string
-	// apart has the addresses of MDS that were seen to have another directory.
+	// apart says, for the address of each MDS that has answered, whether it has another directory.
 	apart map[string]bool
 	// unstored has revoked serial numbers, and unstoredLockouts has lockouts, that the files may lack.
 	unstored         map[string]bool
@@ -94,8 +94,8 @@ type Source struct {
 	sayUnstored rate.Sometimes
 }
 
-// Open reads the certificates in a directory. If that has the key of the authority, it makes those that
-// are missing or due. ErrNoCertificate, backend.ErrInvalid.
+// Open reads the certificates in a directory. If the directory has the authority's key, Open first signs a certificate
+// that is missing or due. It returns ErrNoCertificate if there is none, and backend.ErrInvalid for invalid files.
 func Open(dir string, o Options) (*Source, error) {
 	s := &Source{dir: dir, opts: o, news: make(chan struct{}, 1), fetched: map[string]string{}, apart: map[string]bool{}, unstored: map[string]bool{}, sayUnstored: rate.Sometimes{Interval: 10 * time.Minute}}
 	if err := s.update(); s.current.Load() == nil {
@@ -105,12 +105,14 @@ func Open(dir string, o Options) (*Source, error) {
 	return s, nil
 }
 
-// ForClients is for a server of NBD clients. Each connection gets what is in force when it begins.
+// ForClients returns the TLS configuration of a server for NBD clients. Each connection uses the certificates that are
+// in force when it begins.
 func (s *Source) ForClients() *tls.Config {
 	return &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		// nbd-client 3.24 speaks nothing newer.
 		config := s.current.Load().accepts(tls.VersionTLS12, []Role{Client})
-		config.ClientAuth, config.Time = tls.RequireAndVerifyClientCert, s.current.Load().timeForClients // whose alert says "expired"
+		// Let crypto/tls verify too, because its alert tells the client that a certificate has expired.
+		config.ClientAuth, config.Time = tls.RequireAndVerifyClientCert, s.current.Load().timeForClients
 		// If the request names authorities, GnuTLS 3.7 sends no RSA certificate to Go in TLS 1.3, and no Ed25519 one
 		// in TLS 1.2. So it names none of the user's own, and VerifyConnection verifies the chain.
 		if s.current.Load().cluster() == "" {
@@ -135,7 +137,7 @@ func (s *Source) ForClients() *tls.Config {
 	}}
 }
 
-// CheckClient says whether an NBD client that is connected may stay.
+// CheckClient returns an error if a connected NBD client must be disconnected.
 func (s *Source) CheckClient(peer *x509.Certificate) error {
 	if k := s.opts.Cluster; k != nil {
 		if err := k.source.CheckClient(peer); err != nil {
@@ -146,8 +148,8 @@ func (s *Source) CheckClient(peer *x509.Certificate) error {
 	return cmp.Or(m.checkConnected(peer, Client), s.checkIssuers(m, peer))
 }
 
-// Follow looks at the files again and again until ctx ends, and renews the server's certificate
-// in time if the directory can sign.
+// Follow rereads the files regularly until ctx ends. If the directory can sign, it renews the server's certificate in
+// time.
 func (s *Source) Follow(ctx context.Context) {
 	for range waits.NowAndTicks(ctx, refreshEvery) {
 		s.refresh()
@@ -165,7 +167,7 @@ func (s *Source) refresh() {
 	}
 	if !errors.Is(err, backend.ErrInvalid) {
 		s.refused.Store(nil)
-	} else if err.Error() == s.trouble { // not at once: somebody may be replacing them
+	} else if err.Error() == s.trouble { // report only the second time, because somebody may be replacing the files
 		s.refused.Store(new(unusable(err)))
 	}
 	s.trouble = fmt.Sprint(err)
@@ -175,7 +177,8 @@ func (s *Source) refresh() {
 	}
 }
 
-// update puts the files in force. It locks them only to write, so a process that hangs holds up no other.
+// update puts the files in force, and signs a certificate if one is due. It locks the directory only to write, so a
+// process that hangs does not block readers.
 func (s *Source) update() error {
 	err := s.load()
 	if err == nil && !s.due(s.current.Load()) {
@@ -224,17 +227,17 @@ func (s *Source) signOwn(t *trust, a *authority) error {
 	return remember(s.dir, t, c) // so that other MDS know whether this machine has renewed
 }
 
-// isRevokedAdmin says whether c is to be replaced where the directory can sign. Its revocation is meant for
-// copies: who has the authority's key cannot be locked out.
+// isRevokedAdmin reports whether c is a revoked admin certificate, which a directory that can sign replaces. The
+// revocation is meant for copies of it, because the holder of the authority's key cannot be locked out this way.
 func (t *trust) isRevokedAdmin(c *x509.Certificate) bool {
 	return nameIn(c).Role == Admin && t.isRevoked(c)
 }
 
-// due says that the server needs a new certificate: it gets old, is not of the newest authority, or does
-// not say where the server is.
+// due reports whether the server needs a new certificate: it is old, is not from the newest authority, is a revoked
+// admin's, or lacks one of the server's hosts.
 func (s *Source) due(m *material) bool {
 	own := m.own.Leaf
-	// If this machine's clock is wrong, no certificate of an MDS will look better.
+	// If this machine's clock is wrong, every new certificate looks outdated too, so renewals are spaced out.
 	outdated := isOutdated(own, s.opts.now()) && (s.renewed.IsZero() || time.Since(s.renewed) > renewalPause)
 	return outdated || !m.isCurrent(own) || m.isRevokedAdmin(own) || slices.ContainsFunc(s.opts.hosts(), func(host string) bool {
 		return own.VerifyHostname(host) != nil && !slices.Contains(own.DNSNames, host)

@@ -21,20 +21,22 @@ const TokenPrefix = "curve1."
 // tokenRoles are those that can join. Their order is part of the format.
 var tokenRoles = []Role{MDS, Chunkserver, Gateway}
 
-// token lets one machine get a certificate. As a text it is TokenPrefix and these fields, big-endian, in
-// base64. Nothing is stored until it is used.
+// token lets a machine get a certificate, and authenticates both sides: the machine checks the MDS by Authority, and
+// any MDS can check Secret. As a text it is TokenPrefix and these fields, big-endian, in base64. The metadata know
+// nothing of a token until it is used.
 type token struct {
 	Role    uint8 // in tokenRoles, or machineRole or gatewayMachineRole
 	ID      [8]byte
 	Cluster [8]byte
 	Expires int64 // Unix seconds
-	// Authority is the hash of its certificate, by which the machine knows a true MDS.
+	// Authority is the hash of the authority's certificate.
 	Authority [sha256.Size]byte
 	// Secret is a MAC of the rest, under the authority's key.
 	Secret [16]byte
 }
 
-// NewToken returns a token for one server of a role. backend.ErrInvalid.
+// NewToken returns a token for one server of a role. It returns backend.ErrInvalid if the role cannot join, or the
+// directory cannot sign.
 func NewToken(dir string, role Role, life time.Duration) (text string, err error) {
 	i := slices.Index(tokenRoles, role)
 	if i < 0 {
@@ -72,7 +74,7 @@ func (t token) role() Role {
 
 func (t token) cluster() string { return clusterName(t.Cluster) }
 
-// id is no secret.
+// id identifies the token, and is no secret.
 func (t token) id() string { return hex.EncodeToString(t.ID[:]) }
 
 func (t token) text() string {
@@ -105,7 +107,7 @@ func (a *authority) secretOf(t token) ([16]byte, error) {
 	return [16]byte(mac.Sum(nil)), err
 }
 
-// checkToken does not know whether the token was used.
+// checkToken checks a token's MAC and expiry. It does not check whether the token was used.
 func (a *authority) checkToken(t token, now time.Time) error {
 	secret, err := a.secretOf(t)
 	switch {

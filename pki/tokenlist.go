@@ -13,12 +13,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// A token is signed with the key of an authority, so the machine that is locked out could forge one. The tokens that
-// are to outlive a lockout must therefore be named. For that, a directory notes the tokens that it has made. Each
-// line has the marks of a token and of its authority.
+// A token is signed with the key of an authority, so a machine that is locked out could forge one. A lockout must
+// therefore list the tokens that stay valid. For that, each directory records the tokens that it has made in
+// tokensFile. Each line has the marks of a token and of its authority.
 const (
 	tokensFile = "tokens.txt"
-	// notedTokens is far more than are unused at a time.
+	// notedTokens is how many tokens the file keeps, which is far more than are unused at a time.
 	notedTokens = 64
 )
 
@@ -69,7 +69,8 @@ func (t *trust) judgeOf(given token) *authority {
 	return t.signer()
 }
 
-// CancelToken makes a token or an invitation invalid. Machines that have joined with it stay. backend.ErrInvalid.
+// CancelToken makes a token or an invitation invalid. Machines that have joined with it keep their certificates. It
+// returns backend.ErrInvalid for a text that is no token of this cluster.
 func CancelToken(dir, text string) error {
 	given, err := parseToken(text)
 	if strings.Count(text, ".") > 1 {

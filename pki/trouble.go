@@ -12,7 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
-// overdue is what is left of a certificate whose renewal has failed for a day.
+// overdue is the remaining lifetime of a certificate whose renewal has failed for a day.
 const overdue = serverLife/3 - day
 
 // RenewalHelp says what to do about an Expiry.
@@ -80,8 +80,8 @@ func (s *Source) Troubles(now time.Time) (all []backend.Trouble) {
 // Troubles are those of the Source of the links, which must not be nil.
 func (k *Links) Troubles(now time.Time) []backend.Trouble { return k.source.Troubles(now) }
 
-// Shown returns the certificate of a server of this cluster, or nil. It is for reports only, since it may be
-// one that does not count.
+// Shown returns the certificate that a server of this cluster presents, or nil. Use it only for reports, because it is
+// returned even if it is invalid.
 func (k *Links) Shown(ctx context.Context, role Role, address string) (shown *x509.Certificate) {
 	if k == nil {
 		return nil

@@ -34,7 +34,7 @@ func (f *trustFiles) inOrder() []namedText {
 	return []namedText{{authorityKeyFile, &f.Keys}, {bridgeFile, &f.Bridges}, {authorityFile, &f.Authorities}, {revokedFile, &f.Revoked}}
 }
 
-// readTrustFiles needs no lock, as it reads against the order of writing.
+// readTrustFiles needs no lock, because it reads the files in the reverse order of writing.
 func readTrustFiles(dir string) (f trustFiles, err error) {
 	for _, file := range slices.Backward(f.inOrder()) {
 		if *file.text, err = readFile(filepath.Join(dir, file.name)); err != nil {
@@ -59,13 +59,13 @@ func (f trustFiles) write(dir string) error {
 	return nil
 }
 
-// trust says whose certificates count. It only grows, since an authority is forgotten by revoking it. So
-// two states can be merged in any order, and an old one takes nothing back.
+// trust says whose certificates count. It only grows, because an authority is removed by revoking it. So two states can
+// be merged in any order, and an old state undoes nothing.
 type trust struct {
 	// authorities has the newest first.
 	authorities []*x509.Certificate
-	// bridges are authorities as the ones before them have signed them. With a bridge, a peer that only
-	// knows the old authority accepts certificates of the new one.
+	// bridges are the certificates of authorities, signed by their predecessors. With a bridge, a peer that knows only
+	// the old authority accepts certificates of the new one.
 	bridges []*x509.Certificate
 	// revoked has serial numbers, and lists has the signed lists that they are from.
 	revoked map[string]bool
@@ -84,7 +84,7 @@ func loadTrust(dir string) (*trust, error) {
 	return f.parse(dir)
 }
 
-// parse names the files in its errors as those of dir.
+// parse parses the files. dir is used only in error messages.
 func (f trustFiles) parse(dir string) (t *trust, err error) {
 	if f.Authorities == nil {
 		return nil, fmt.Errorf("%w: %s has no %s", ErrNoCertificate, dir, authorityFile)
@@ -130,7 +130,7 @@ func (t *trust) signer() *authority {
 	return &authority{certificate: t.authorities[0], key: key, cluster: t.cluster(), bridges: t.bridges}
 }
 
-// knows says whether a trusted authority has signed c, and isCurrent whether the newest has.
+// knows reports whether a trusted authority has signed c, and isCurrent whether the newest has.
 func (t *trust) knows(c *x509.Certificate) bool {
 	return slices.ContainsFunc(t.authorities, func(a *x509.Certificate) bool { return bytes.Equal(c.RawIssuer, a.RawSubject) })
 }
@@ -160,10 +160,10 @@ func (t *trust) merge(other *trust) error {
 	return nil
 }
 
-// errUnsigned: two MDS have each revoked something, and neither has heard of the other's yet.
+// errUnsigned means that two MDS have each revoked something, and neither has heard of the other's revocation yet.
 var errUnsigned = errors.New("no MDS has signed the whole list of revoked certificates yet")
 
-// save drops what is there twice or revoked, and writes the rest. The caller has locked the directory.
+// save drops duplicates and revoked authorities, and writes the files. The caller has locked the directory.
 func (t *trust) save(dir string) (err error) {
 	t.authorities = newestFirst(slices.DeleteFunc(t.authorities, t.isRevoked))
 	if len(t.authorities) == 0 {
@@ -181,7 +181,7 @@ func (t *trust) save(dir string) (err error) {
 	return f.write(dir)
 }
 
-// revocationList returns one that is complete, and signed by the newest authority.
+// revocationList returns a list of all revoked serial numbers, signed by the newest authority.
 func (t *trust) revocationList() ([]byte, error) {
 	if len(t.revoked) == 0 {
 		return nil, nil

@@ -6,15 +6,15 @@ import (
 	"fmt"
 )
 
-// ForViewers is for the web page of a gateway. A client without a certificate gets a connection too, so that it can
-// be told what it needs: call CheckViewer for each request.
+// ForViewers returns the TLS configuration for the web page of a gateway. A client without a certificate gets a
+// connection too, so that it can be told what it needs. Call CheckViewer for each request.
 func (s *Source) ForViewers() *tls.Config {
 	config := s.current.Load().accepts(tls.VersionTLS12, nil)
 	config.ClientAuth, config.VerifyConnection, config.Time = tls.VerifyClientCertIfGiven, nil, s.current.Load().timeForClients
 	return config
 }
 
-// CheckViewer says whether a client that ForViewers has verified may see the page under a host name.
+// CheckViewer returns an error unless a client that ForViewers has verified may see the page under a host name.
 func (s *Source) CheckViewer(peer *x509.Certificate, host string) error {
 	m := s.current.Load()
 	if m.own.Leaf.VerifyHostname(host) != nil {
