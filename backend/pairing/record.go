@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	// Prefix, followed by the id of a mirror, is the key of its record.
+	// Prefix is the start of the key of a record. The id of the mirror follows it.
 	Prefix = "mirror/"
 	// Format is the version of a Record.
 	Format = 1

@@ -56,8 +56,9 @@ func (p *Path) reroute() {
 	waits.Wake(p.rerouteDue)
 }
 
-// hold parks a call until the next reroute. stirs is the value of Path.stirs from before the call found that it must
-// wait. If the counter has moved since, the awaited event may already have happened, so hold wakes steer itself.
+// hold parks a call until the next reroute. The second argument is the path's count of reroutes from before the call
+// found that it must wait. If the count has moved since, the awaited event may already have happened, so hold wakes
+// steer itself.
 func (p *Path) hold(c *Call, stirs uint64) {
 	p.mu.Lock()
 	if p.ended {

@@ -24,7 +24,7 @@ func parseTarget(name string) (string, error) {
 	return parsed, nil
 }
 
-// Create makes a target without units that lets nobody in. ErrExists.
+// Create creates a target without units that admits no initiator. It returns ErrExists if the name is taken.
 func (r *Registry) Create(ctx context.Context, name, alias string) (*Target, error) {
 	name, err := parseTarget(name)
 	if err != nil {
@@ -135,14 +135,14 @@ func (r *Registry) AddUnit(ctx context.Context, target string, unit Unit) (Unit,
 	}
 	info, err := r.meta.Volume(ctx, volume)
 	if err != nil {
-		return Unit{}, err // which names it
+		return Unit{}, err // the error names the volume
 	}
 	unit.Volume, unit.ID, unit.PhysicalBlock = info.Name, info.ID, cmp.Or(unit.PhysicalBlock, DefaultPhysicalBlock)
 	unit.ReadOnly = unit.ReadOnly || info.State == backend.VolumeSnapshot
 	if block := cmp.Or(unit.LogicalBlock, info.Geometry.BlockSize); unit.PhysicalBlock < block {
 		return Unit{}, fmt.Errorf("%w: physical blocks of %d bytes: volume %q has blocks of %d", backend.ErrInvalid, unit.PhysicalBlock, volume, block)
 	}
-	_ = r.Refresh(ctx) // it has said so itself; what is known is good enough for this
+	_ = r.Refresh(ctx) // after a failure, the cached targets are good enough for these checks
 	if err := cmp.Or(r.CheckProtocol(target, unit.ID), r.agrees(unit)); err != nil {
 		return Unit{}, err
 	}
@@ -170,8 +170,8 @@ func (r *Registry) AddUnit(ctx context.Context, target string, unit Unit) (Unit,
 	return unit, err
 }
 
-// agrees refuses a unit that is not Alike to another of its volume. Of two that are added at
-// the same moment both may pass. Then they are served as the one that is opened first.
+// agrees returns an error if a unit is not Alike to another unit of its volume. Two units that are added at the same
+// moment may both pass. Both are then served with the settings of the one that is opened first.
 func (r *Registry) agrees(unit Unit) error {
 	for _, t := range r.picture.withVolume(unit.ID) {
 		for _, u := range t.Units {
@@ -210,9 +210,9 @@ func (t *Target) FindUnit(ref string) (Unit, bool) {
 	return Unit{}, false
 }
 
-// RemoveUnit removes a unit from a target and from its access list: initiators that saw it
-// shall not see another volume that gets its number later. ref is as in FindUnit. ErrNotFound;
-// ErrBusy while initiators that see it are logged in at this gateway, unless forced.
+// RemoveUnit removes a unit from a target. It also removes the number from the access list, so that the unit's
+// initiators do not see the next volume with that number. ref is as in FindUnit. RemoveUnit returns ErrNotFound, or,
+// unless forced, ErrBusy while initiators that see the unit are logged in at this gateway.
 func (r *Registry) RemoveUnit(ctx context.Context, target, ref string, force bool) (Unit, error) {
 	var gone Unit
 	_, err := r.edit(ctx, target, func(t *Target) error {
@@ -234,7 +234,7 @@ func (r *Registry) RemoveUnit(ctx context.Context, target, ref string, force boo
 			t.retired = append(t.retired, retiredUnit{gone.Number, gone.ID})
 		}
 		for i := range t.Access {
-			// An empty list, as nil means all units.
+			// The list may become empty, but must not become nil, which means all units.
 			t.Access[i].Units = slices.DeleteFunc(t.Access[i].Units, func(n int) bool { return n == gone.Number })
 		}
 		return nil
@@ -243,9 +243,8 @@ func (r *Registry) RemoveUnit(ctx context.Context, target, ref string, force boo
 	return gone, err
 }
 
-// Allow lets an initiator, or AnyInitiator, log in and see these units; nil for all, also
-// later ones. It replaces an earlier Allow for the initiator. ErrNotFound for a unit that does
-// not exist.
+// Allow lets an initiator, or AnyInitiator, log in and see the given units. nil stands for all units, including later
+// ones. It replaces an earlier Allow for the initiator, and returns ErrNotFound for a unit that does not exist.
 func (r *Registry) Allow(ctx context.Context, target, initiator string, units []int) (*Target, error) {
 	initiator, err := parseInitiator(target, initiator)
 	if err != nil {

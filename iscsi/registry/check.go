@@ -13,12 +13,12 @@ import (
 	"github.com/opencurve/curve-nbd/iscsi"
 )
 
-// Bounds of one target. Its record has one too, backend.MaxRecordData.
+// Bounds of one target. The size of its record is also bounded, by backend.MaxRecordData.
 const (
 	MaxUnits  = 1024
 	maxAccess = 1024
 	maxUsers  = 256
-	// maxAlias and maxUser are the longest text values that RFC 7143 has, 6.1.
+	// maxAlias and maxUser are the longest text values that RFC 7143 allows (6.1).
 	maxAlias = 255
 	maxUser  = 255
 	// maxSecret is the longest that initiators accept; Windows accepts 12 to 16 bytes. The shortest
@@ -179,7 +179,7 @@ func (c Credential) check(target string) error {
 	return nil
 }
 
-// checkText refuses what cannot be shown, or sent in a login.
+// checkText refuses text that cannot be printed or sent in a login.
 func checkText(what, s string, most int) error {
 	switch {
 	case s == "":

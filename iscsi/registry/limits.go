@@ -6,7 +6,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// LimitWarnings describes the targets that are near one of their limits, or list a name without a secret of its own. It does no IO.
+// LimitWarnings describes the targets that are near one of their limits, or that list an initiator without a secret of
+// its own. It does no IO.
 func (r *Registry) LimitWarnings() (all []string) {
 	for _, near := range r.warnings.Range {
 		all = append(all, near.([]string)...)

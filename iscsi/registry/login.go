@@ -94,8 +94,8 @@ func (r *Registry) RemoveUser(ctx context.Context, of, user string) (Login, erro
 	return login, err
 }
 
-// SetMutual sets the credential by which a target, or Discovery, proves itself to initiators
-// that ask. Its secret must differ from those of all users.
+// SetMutual sets the credential with which a target, or Discovery, authenticates itself to initiators that ask for that.
+// Its secret must differ from those of all users.
 func (r *Registry) SetMutual(ctx context.Context, of string, c Credential) (Login, error) {
 	if err := c.check(of); err != nil {
 		return Login{}, err

@@ -9,7 +9,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// picture is the copy of all targets in memory. A Target in it is replaced, but never changed.
+// picture is the copy of all targets in memory. A Target in it is never modified, only replaced.
 type picture struct {
 	mu      sync.RWMutex       // guards all below
 	targets map[string]*Target // by name; nil before the first update

@@ -9,8 +9,9 @@ import (
 
 // Any client can claim any name. So an entry of the access list protects its units only together with a secret.
 
-// unproven returns the initiators whose units others can get by claiming their names. Without CHAP users, anybody can do
-// that. With a user that is bound to no initiator, each listed host can, which matters if it has fewer units itself.
+// unproven returns the initiators whose units another client can get by claiming their names. Without CHAP users,
+// anybody can do that. If a user is bound to no initiator, every listed host can, which matters if that host has fewer
+// units itself.
 func (t *Target) unproven() (names []string) {
 	isShared := slices.ContainsFunc(t.Users, func(u Credential) bool { return u.Initiator == "" })
 	if len(t.Users) > 0 && !isShared {
@@ -35,7 +36,7 @@ func (t *Target) unproven() (names []string) {
 	return names
 }
 
-// explainUnproven says who can claim a name that is unproven, and what ends that.
+// explainUnproven says who can claim an unproven name, and how to prevent that.
 func (t *Target) explainUnproven(initiator string) string {
 	set := fmt.Sprintf("curve-nbd chap set %s --user NAME --secret-file FILE --initiator", t.Name)
 	if len(t.Users) == 0 {
@@ -44,8 +45,8 @@ func (t *Target) explainUnproven(initiator string) string {
 	return fmt.Sprintf("%s shares a secret with hosts that have fewer units, so these can claim its name: bind each user to one host with `%s HOST`", initiator, set)
 }
 
-// checkProven refuses a change after which a name is unproven that was not so before. Targets of earlier releases thus
-// keep their entries, and can be mended step by step.
+// checkProven refuses a change that makes a further name unproven. Names that were unproven before are allowed, so an
+// existing target can be fixed step by step.
 func (t *Target) checkProven(before []string) error {
 	for _, name := range t.unproven() {
 		if !slices.Contains(before, name) {

@@ -28,7 +28,7 @@ type Meta interface {
 	DeleteRecord(ctx context.Context, key string, version uint64) error
 }
 
-// Options of a Registry. The zero value is good.
+// Options configures a Registry. The zero value is valid.
 type Options struct {
 	// Poll is defaultPoll by default.
 	Poll time.Duration
@@ -42,11 +42,11 @@ type Options struct {
 type Login struct {
 	// Users may discover. Without any, no CHAP is required.
 	Users []Credential
-	// Mutual is what the target proves itself with; nil if it cannot.
+	// Mutual is the credential with which the target authenticates itself, or nil.
 	Mutual *Credential
 }
 
-// Registry is the targets of a cluster.
+// Registry has the targets of a cluster.
 type Registry struct {
 	meta Meta
 	log  *slog.Logger
@@ -115,7 +115,7 @@ func (r *Registry) Refresh(ctx context.Context) error {
 	return nil
 }
 
-// apply brings changed records into the picture, and notifies the watchers.
+// apply updates the copy in memory with the changed records, and notifies the watchers.
 func (r *Registry) apply(changed []backend.Record) {
 	targets := map[string]*Target{}
 	var login *Login
@@ -184,7 +184,7 @@ func (r *Registry) notify(names []string) {
 // lookAgain bounds the refresh after a change.
 const lookAgain = 2 * time.Second
 
-// changed refreshes the picture after a change. If that fails the next poll does it.
+// changed refreshes the copy in memory after a change. If that fails, the next poll catches up.
 func (r *Registry) changed(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), lookAgain)
 	defer cancel()

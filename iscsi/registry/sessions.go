@@ -30,7 +30,7 @@ type Sessions interface {
 	Sessions(target string) []SessionInfo
 }
 
-// SetSessions sets the function that Remove and RemoveUnit ask who is logged in. Without it
+// SetSessions sets the source from which Remove and RemoveUnit learn who is logged in. Without one, they assume that
 // nobody is.
 func (r *Registry) SetSessions(s Sessions) { r.sessions.Store(&s) }
 

@@ -24,11 +24,12 @@ const (
 	keyPrefix       = "iscsi/"
 )
 
-// storedFormat is the version of the format. Records of later versions are refused: what this
-// program does not know of a target may be a restriction.
+// storedFormat is the newest version of the format. Records of later versions are refused, because an unknown field may
+// be a restriction.
 const storedFormat = 3
 
-// formatOf is the oldest format that has all of these. Format 2 has the initiators of users, and 3 SingleID.
+// formatOf returns the oldest format that can represent these users and units. Format 2 adds the initiators of users,
+// and format 3 adds SingleID.
 func formatOf(users []Credential, units ...Unit) int {
 	if slices.ContainsFunc(units, func(u Unit) bool { return u.SingleID }) {
 		return 3
@@ -66,7 +67,7 @@ type storedUnit struct {
 	SingleID     bool  `json:"single_id,omitempty"`
 }
 
-// storedAccess tells null, all units, from [], none.
+// storedAccess is an Access in a record. Units is null for all units, and [] for none.
 type storedAccess struct {
 	Initiator string `json:"initiator"`
 	Units     []int  `json:"units"`
@@ -213,7 +214,7 @@ func decodeStored(key string, data []byte, into any) error {
 		return damaged(key, fmt.Errorf("format %d", newer.Format))
 	}
 	if err := strictjson.Decode(data, into); err != nil {
-		return damaged(key, errNotJSON) // its words could hold a secret
+		return damaged(key, errNotJSON) // the decoder's error could quote a secret
 	}
 	return nil
 }

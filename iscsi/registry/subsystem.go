@@ -36,8 +36,8 @@ func parseNameFor(target, name string) (string, error) {
 	return iscsi.ParseName(name)
 }
 
-// retiredUnit is a namespace that was removed. Its id goes to no other volume while there are unused ones, because Linux
-// sends its queued writes after a reconnect before it notices that an id means another disk.
+// retiredUnit is a namespace that was removed. Its id is not given to another volume while unused ids remain, because
+// after a reconnect Linux sends its queued writes before it notices that an id now means another disk.
 type retiredUnit struct {
 	Number int              `json:"number"`
 	ID     backend.VolumeID `json:"volume_id"`
@@ -66,7 +66,8 @@ func (t *Target) freeNamespace(volume backend.VolumeID) int {
 	return n
 }
 
-// reuse takes the number of a new unit out of the retired ones, if it may have it.
+// reuse removes the number of a new unit from the retired ones. It fails if the number belonged to another volume and a
+// better one is free.
 func (t *Target) reuse(u Unit) error {
 	i := slices.IndexFunc(t.retired, func(r retiredUnit) bool { return r.Number == u.Number })
 	if i < 0 {
@@ -105,8 +106,8 @@ func (r *Registry) CheckProtocol(target string, volume backend.VolumeID) error {
 	return nil
 }
 
-// UsersFor returns the users whose secrets an NVMe host may prove. DH-HMAC-CHAP sends no user name, so that is only a
-// label.
+// UsersFor returns the users with whose secrets an NVMe host may authenticate. DH-HMAC-CHAP sends no user name, so the
+// name is only a label.
 func (t *Target) UsersFor(host string) (users []Credential) {
 	for _, u := range t.Users {
 		if u.Initiator == host || u.Initiator == "" {

@@ -19,7 +19,7 @@ type Target struct {
 	Access []Access
 	// Users are the CHAP users. Without any, no CHAP is required.
 	Users []Credential
-	// Mutual is what the target proves itself with; nil if it cannot.
+	// Mutual is the credential with which the target authenticates itself, or nil.
 	Mutual    *Credential
 	CreatedAt time.Time
 	// retired has the namespaces that were removed from a subsystem, the oldest first.
@@ -53,7 +53,7 @@ func (u Unit) Alike(v Unit) bool {
 	return u.Removable == v.Removable && u.PhysicalBlock == v.PhysicalBlock && u.LogicalBlock == v.LogicalBlock && u.SingleID == v.SingleID
 }
 
-// nature has the settings that must be the same.
+// nature describes the settings that Alike compares.
 func (u Unit) nature() string {
 	kind := "fixed"
 	if u.Removable {
@@ -83,8 +83,8 @@ type Access struct {
 type Credential struct {
 	Name   string
 	Secret iscsi.Secret
-	// Initiator, if not "", is the only one that may log in with it. Without that, any initiator
-	// on the access list that has a secret can say that it is another.
+	// Initiator, if not "", is the only initiator that may log in with this credential. Otherwise any listed initiator
+	// that knows the secret can claim the name of another.
 	Initiator string
 }
 

@@ -14,7 +14,7 @@ func NewAbsent() *Unit {
 
 func notSupported() *Sense { return sense(IllegalRequest, UnitNotSupported) }
 
-// planAbsent is plan for a unit that does not exist, and so has no state.
+// planAbsent plans a command for a unit that does not exist, and so has no state.
 func (u *Unit) planAbsent(c *Command) *Sense {
 	op, _ := u.find(c.CDB)
 	if op == nil || !op.quiet {

@@ -5,8 +5,7 @@ package scsi
 type accessClass uint32
 
 const (
-	// accessRead commands read the medium, or what the unit is set to: denied under
-	// the exclusive access types.
+	// accessRead commands read the medium or the unit's settings. The exclusive access types deny them.
 	accessRead accessClass = 1 << iota
 	// accessWrite commands change the medium: denied under all types.
 	accessWrite
@@ -23,7 +22,7 @@ const (
 	accessRelease
 )
 
-// denied is what a nexus may not do under the persistent reservation.
+// denied returns the classes of commands that the persistent reservations deny to a nexus.
 func (r *reservations) denied(initiator string, port uint16) (d accessClass) {
 	if len(r.Registrations) > 0 {
 		d |= accessReserve | accessRelease
@@ -74,8 +73,7 @@ func executeReserve(u *Unit, c *Command) verdict {
 	return done
 }
 
-// executeRelease ends a RESERVE of the same nexus; for others there is nothing
-// to do.
+// executeRelease ends a RESERVE of the same nexus. From any other nexus it succeeds without effect.
 func executeRelease(u *Unit, c *Command) verdict {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -40,13 +40,12 @@ type Command struct {
 	CDB       []byte
 	Nexus     *Nexus
 	Attribute Attribute
-	// ExpectedOut and ExpectedIn are the bytes that the initiator means to send
-	// and to receive.
+	// ExpectedOut and ExpectedIn are the numbers of bytes that the initiator expects to send and to receive.
 	ExpectedOut, ExpectedIn int64
 	// Done is called if the command is not complete when Execute returns. It must not block.
 	Done Completer
 
-	// Direction and Transfer say which way how many bytes are to go. Plan sets them.
+	// Direction and Transfer say in which direction the data moves, and how many bytes. Plan sets them.
 	Direction Direction
 	Transfer  int64
 	// Asked is the length in the CDB. Transfer is less if the initiator sends less, and for a
@@ -64,7 +63,7 @@ type Command struct {
 	// InLen may be more than ExpectedIn.
 	Status Status
 	InLen  int64
-	// Aborted: task management has ended the command, or its path is detached (Unanswered).
+	// Aborted says that task management has ended the command, or that its nexus was detached; see Unanswered.
 	Aborted bool
 
 	sense      [maxSense]byte
@@ -74,16 +73,16 @@ type Command struct {
 	op   *operation
 	cut  cut
 	cdb  [16]byte // what the operation's mask lets through
-	// access is what reservations look at, when it is planned and when it is executed.
+	// access is the class that is checked against reservations, both in Plan and in Execute.
 	access accessClass
 	lba    uint64
 	count  uint64 // blocks
 	flags  backend.Flags
-	exact  bool // the initiator must mean to send Transfer bytes, no more
+	exact  bool // ExpectedOut must equal Transfer
 
 	abort     atomic.Bool
 	epoch     uint64 // of the nexus, when planned
-	attention Code   // that the answer reports
+	attention Code   // the unit attention that the answer reports
 
 	// The rest belongs to the execution.
 	next    step
@@ -91,17 +90,17 @@ type Command struct {
 	final   bool // next does no IO
 	scratch []byte
 	cursor  int64
-	tail    []byte // a block of which the initiator takes a part
+	tail    []byte // a last block of which the initiator reads only a part
 	request volume.Request
 	parts   []volume.Request // instead of request, when multi is set
 	multi   bool
-	tried   volume.Request // of a Try; in vain, where inVain is set
+	tried   volume.Request // the request of Try; inVain says that it would have had to wait
 	inVain  bool
 	pending atomic.Int32
 	medium  *medium // that it uses
 	copying *copying
-	room    *scratchRoom // that scratch is from
-	// unlocked: it needs no lock, though others of its operation do.
+	room    *scratchRoom // the pool that scratch is from
+	// unlocked says that this command needs no range lock, although others with its operation code do.
 	unlocked bool
 	blocks   blockLock
 	tally    gateway.Tally
@@ -135,8 +134,8 @@ func (c *Command) clear() {
 	c.blocks, c.copying, c.unlocked, c.inVain = blockLock{}, nil, false, false
 }
 
-// Unanswered says that the command gets no answer, because its own initiator has aborted it. If
-// somebody else has, Status says so.
+// Unanswered reports whether the command gets no answer, because its own initiator has aborted it. If another initiator
+// has, Status reports that.
 func (c *Command) Unanswered() bool { return c.Aborted && c.Status == Good }
 
 // LastRequest returns the request that a complete command has sent to its medium last, for measuring its latency.

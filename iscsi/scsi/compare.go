@@ -26,10 +26,10 @@ func decodeCompareAndWrite(u *Unit, c *Command, blocks uint64) *Sense {
 	if c.count > u.maxCompare() {
 		return badCDB(13, noBit)
 	}
-	// The payload is what must be there and what takes its place.
+	// The payload is the expected data, followed by the new data.
 	c.Direction, c.Transfer, c.exact = DataOut, 2*int64(c.count)*u.blockSize, true
 	if c.count == 0 && c.ExpectedOut > 0 {
-		// The count is one byte: an initiator that means 256 blocks says 0.
+		// The count is one byte, so an initiator that intends 256 blocks sends 0.
 		return badCDB(13, noBit)
 	}
 	c.flags = u.writeFlags(c.cdb[1]&fua != 0)

@@ -10,9 +10,9 @@ import (
 // copying is an EXTENDED COPY under way.
 type copying struct {
 	copyList
-	own  *medium // of the unit that got the command
-	done uint64  // segments
-	at   int64   // bytes of the next that are copied
+	own  *medium // the medium of the unit that received the command
+	done uint64  // the segments that are complete
+	at   int64   // the bytes of the next segment that are copied
 	n    int64   // bytes of the piece
 	sum  int64   // bytes copied in all
 }
@@ -78,8 +78,8 @@ func (j *copying) acquire(n *Nexus) *Sense {
 	return nil
 }
 
-// acquire makes the copy one of the commands of the initiator's path to the unit. An abort of those
-// aborts the copy, too, and waits for it.
+// acquire counts the copy as a command of the initiator's nexus at this end's unit. Aborting that nexus's commands then
+// aborts the copy too, and waits for it.
 func (e *end) acquire(n *Nexus) bool {
 	m, path := e.unit.medium.Load(), e.unit.pathOf(n)
 	if m == nil || path == nil || !m.acquire() {
@@ -89,8 +89,8 @@ func (e *end) acquire(n *Nexus) bool {
 	return true
 }
 
-// pathOf is the path to this unit of an initiator with a path to one of the target's
-// units; nil for none.
+// pathOf returns this unit's nexus with the same initiator and port as n, which may belong to another unit of the
+// target. It returns nil if there is none.
 func (u *Unit) pathOf(n *Nexus) *Nexus {
 	if n.unit == u {
 		return n
@@ -104,7 +104,7 @@ func (u *Unit) pathOf(n *Nexus) *Nexus {
 	return u.nexuses[i]
 }
 
-// early says that one of the paths still waits for an earlier one.
+// early reports whether one of the copy's nexuses still waits for the commands of its predecessor.
 func (j *copying) early() bool {
 	return slices.ContainsFunc(j.ends, func(e end) bool { return e.path.gate.closed() })
 }
@@ -133,9 +133,8 @@ func (j *copying) release(c *Command) {
 	c.medium = j.own
 }
 
-// copyNext copies the next piece. It locks the blocks that it reads and then those that it
-// writes, so that COMPARE AND WRITE and the like are atomic for a copy, too, and wait for one
-// piece at most.
+// copyNext copies the next piece. It locks the source blocks while it reads them, and then the target blocks while it
+// writes them. COMPARE AND WRITE and similar commands thus stay atomic against a copy, and wait for one piece at most.
 func copyNext(u *Unit, c *Command) verdict {
 	j := c.copying
 	for int(j.done) < len(j.segments) && j.at == j.bytes() {
@@ -194,7 +193,7 @@ func copyHasRead(u *Unit, c *Command) verdict {
 	return copyWrite(u, c)
 }
 
-// copyWrite makes a hole of a hole.
+// copyWrite writes the piece, or zeroes its range if the source is a hole, so that holes are preserved.
 func copyWrite(_ *Unit, c *Command) verdict {
 	j := c.copying
 	s := &j.segments[j.done]
@@ -217,8 +216,8 @@ func copyHasWritten(u *Unit, c *Command) verdict {
 	return copyNext(u, c)
 }
 
-// copied turns the sense data of a request into that of the copy. NOT READY stays, as another path
-// may succeed.
+// copied converts the sense data of a failed request into that of the copy. NOT READY is kept, because another path may
+// succeed.
 func (s *Sense) copied() *Sense {
 	if s.Key == NotReady {
 		return s

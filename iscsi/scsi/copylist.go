@@ -35,7 +35,7 @@ type segment struct {
 type end struct {
 	unit   *Unit
 	medium *medium
-	path   *Nexus // of the initiator to it
+	path   *Nexus // the initiator's nexus at that unit
 	epoch  uint64 // of the path
 }
 

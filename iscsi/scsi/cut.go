@@ -1,9 +1,9 @@
 package scsi
 
-// A READ of 32 MiB, as the EFI of ESXi's guests sends it, is more than one client may have of the
-// gateway's memory. A transport executes such a command in pieces. The command is planned once, and
-// each piece is executed like a command: between two pieces it has no lock and no memory, and an
-// abort or a change of the reservations ends it before the next one.
+// Some initiators, such as the EFI of ESXi's virtual machines, send a READ of 32 MiB, which is more than one client may
+// have of the gateway's memory. A transport executes such a command in pieces. The command is planned once, and each
+// piece is executed like a command of its own. Between two pieces it holds no lock and no memory, and an abort or a
+// change of the reservations ends it there.
 
 // cut is what a piece knows of the whole command.
 type cut struct {
@@ -12,10 +12,10 @@ type cut struct {
 	more  bool   // another piece follows
 }
 
-// Cut limits the next Execute to n bytes of the data, from off on. All before them is done; more
-// says that others follow. Out or In are for these bytes. It is for planned commands that move more
-// than 1 MiB, which all move blocks. n is a multiple of the block size, unless the initiator
-// reads only a part of the last block.
+// Cut limits the next Execute to the n bytes of the data that start at off. All earlier bytes must be done, and more
+// says that further pieces follow. Out or In hold only these n bytes. Cut is for planned commands that move more than 1
+// MiB, all of which move blocks. n is a multiple of the block size, unless the initiator reads only a part of the last
+// block.
 func (c *Command) Cut(off, n int64, more bool) {
 	if !c.cut.isCut {
 		c.cut.isCut, c.cut.first = true, c.lba

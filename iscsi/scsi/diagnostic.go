@@ -2,8 +2,8 @@ package scsi
 
 import "github.com/opencurve/curve-nbd/backend"
 
-// Bits of SEND DIAGNOSTIC (SPC-4, 6.42). That it may take the unit offline meanwhile
-// (DEVOFFL, UNITOFFL) is of no use here.
+// Bits of SEND DIAGNOSTIC (SPC-4, 6.42). DEVOFFL and UNITOFFL, which allow the unit to go offline for a test, are not
+// needed here.
 const (
 	diagnosticDefault = 0x04 // SELFTEST
 	diagnosticCode    = 0xe0 // SELF-TEST CODE
@@ -11,8 +11,8 @@ const (
 	longForeground    = 6 << 5
 )
 
-// decodeDiagnostic refuses tests in the background, whose results nobody could ask for,
-// and diagnostic pages, of which there are none.
+// decodeDiagnostic refuses background tests, because their results could not be retrieved, and diagnostic pages, because
+// the unit has none.
 func decodeDiagnostic(_ *Unit, c *Command, _ uint64) *Sense {
 	code := c.cdb[1] & diagnosticCode
 	switch {
@@ -34,7 +34,7 @@ func executeDiagnostic(u *Unit, c *Command) verdict {
 }
 
 func diagnosed(_ *Unit, c *Command) verdict {
-	if s := c.outcome(); s != nil && s.Key != NotReady { // the volume went elsewhere: nothing is broken
+	if s := c.outcome(); s != nil && s.Key != NotReady { // NotReady means that the volume has moved, which is no fault
 		return c.fail(sense(HardwareError, SelfTestFailed))
 	}
 	return done

@@ -8,7 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// This file has what a transport needs to have commands executed by the same unit at another gateway.
+// This file lets a transport forward commands to the same unit at another gateway.
 
 // Need says what a command needs of the gateway that answers it.
 type Need uint8
@@ -16,7 +16,7 @@ type Need uint8
 const (
 	// NeedsSession is for commands that describe the path itself, and report no unit attention.
 	NeedsSession Need = iota
-	// NeedsState is for those that a unit in standby can answer, though the active one knows better.
+	// NeedsState is for commands that a unit in standby can answer, although the active unit has newer state.
 	NeedsState
 	// NeedsSize is NeedsState, but a standby must know the present size.
 	NeedsSize
@@ -37,8 +37,8 @@ func (u *Unit) NeedOf(cdb []byte) Need {
 	return NeedsState
 }
 
-// Changes returns the bytes that a planned command, or its present piece, may change. Those are all bytes if its
-// parameters name them.
+// Changes returns the range of bytes that a planned command, or its present piece, may change. If the ranges are in the
+// command's parameter list, it returns the whole unit.
 func (c *Command) Changes() (off, end int64) {
 	switch {
 	case c.op.kind == backend.OpWrite:

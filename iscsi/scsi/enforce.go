@@ -9,11 +9,10 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// A PERSISTENT RESERVE OUT has three steps: the new state is stored, this unit enforces it,
-// and the gateway that has the volume enforces it (Options.Enforced). When the last step
-// takes too long the command ends with BUSY, though the change stays and will be enforced.
-// The initiator then repeats the command, which must not fail because it was carried out
-// already: see reservations.includes.
+// A PERSISTENT RESERVE OUT has three steps: the new state is stored, this unit enforces it, and the gateway that owns
+// the volume enforces it (Options.Enforced). If the last step takes too long, the command ends with BUSY, although the
+// change stays stored and will be enforced. The initiator then retries the command, and the retry must not fail just
+// because the change was already made; see reservations.includes.
 
 const (
 	// reserveTimeout bounds a PERSISTENT RESERVE OUT. mpathpersist waits for 2 s, others
@@ -87,7 +86,7 @@ func (u *Unit) awaitEnforced(ctx context.Context, c *Command, version uint64) bo
 	return false
 }
 
-// confirmed notes that an initiator learns that its service action has succeeded.
+// confirmed records that the initiator is being told of the success of its service action, so no retry is expected.
 func (u *Unit) confirmed(a *serviceAction, by *Nexus) {
 	u.changing.Lock()
 	defer u.changing.Unlock()
@@ -96,8 +95,8 @@ func (u *Unit) confirmed(a *serviceAction, by *Nexus) {
 	}
 }
 
-// includes says whether the state is as a service action leaves it. It is for those that
-// would fail if they were applied twice, which RESERVE and RELEASE do not.
+// includes reports whether the state already shows the result of a service action. It covers the actions that would fail
+// if they were applied twice; RESERVE and RELEASE would not.
 func (r *reservations) includes(a *serviceAction) bool {
 	at := r.find(a.initiator, a.port)
 	switch a.code {
@@ -118,7 +117,7 @@ func (r *reservations) includes(a *serviceAction) bool {
 	return false
 }
 
-// keyAt is the key of a registration that find has found, 0 for none.
+// keyAt returns the key of the registration with index i, or 0 if i is negative.
 func (r *reservations) keyAt(i int) uint64 {
 	if i < 0 {
 		return 0

@@ -5,8 +5,7 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// step does a part of a command and says what comes next. Afterwards the command
-// continues with c.next.
+// step executes one part of a command, and returns how the command continues. Its next step is c.next.
 type step func(*Unit, *Command) verdict
 
 // verdict is how a command goes on after a step.
@@ -15,7 +14,7 @@ type verdict uint8
 const (
 	done verdict = iota // the command is complete
 	io                  // run c.request, or c.parts, then c.next
-	wait                // somebody resumes the command, and owns it until then
+	wait                // another goroutine now owns the command, and will resume it
 )
 
 // Plan decodes a command and checks it against the state of the unit. It returns true if the
@@ -31,7 +30,7 @@ func (u *Unit) Plan(c *Command) bool {
 }
 
 func (u *Unit) plan(c *Command) *Sense {
-	if c.Nexus.gone.Load() { // Detach sets it before it ends the epoch that the command has
+	if c.Nexus.gone.Load() { // Detach sets gone before it ends the command's epoch
 		return notSupported()
 	}
 	if u.absent {
@@ -51,7 +50,7 @@ func (u *Unit) plan(c *Command) *Sense {
 			return sense(UnitAttention, code)
 		}
 	}
-	// The path comes first: in standby the reservations that are known may be old.
+	// Check the access state first, because a unit in standby may have stale reservations.
 	if op.ready {
 		state := AccessState(n.state.Load())
 		waits := !u.Active() && !op.probe
@@ -99,9 +98,9 @@ func (u *Unit) plan(c *Command) *Sense {
 	return nil
 }
 
-// mismatch decides about a command that asks for more bytes than the initiator means to send.
-// A write writes the blocks that come, as other targets do, and the transport reports the
-// residual (RFC 7143 11.4.5.1). For all others either number may be wrong, so they fail.
+// mismatch handles a command whose CDB asks for more bytes than the initiator expects to send. A write stores the blocks
+// that arrive, as in other targets, and the transport reports the residual (RFC 7143 11.4.5.1). Any other command fails,
+// because either number may be the wrong one.
 func (u *Unit) mismatch(c *Command) *Sense {
 	if !c.op.partial || c.ExpectedOut%u.blockSize != 0 || c.ExpectedIn > 0 {
 		return sense(IllegalRequest, InvalidFieldInIU)
@@ -111,8 +110,8 @@ func (u *Unit) mismatch(c *Command) *Sense {
 	return nil
 }
 
-// Execute does a planned command. It returns true if the command is complete;
-// else it calls Done, possibly before Execute returns.
+// Execute runs a planned command, and returns true if it is complete. Otherwise c.Done is called at its completion,
+// possibly before Execute returns.
 func (u *Unit) Execute(c *Command) bool {
 	if !c.Nexus.enter(c) {
 		c.cutShort()
@@ -148,18 +147,17 @@ func begin(u *Unit, c *Command) verdict {
 	return c.next(u, c)
 }
 
-// lock locks a range of blocks; false if the command has to wait for it.
+// lock locks a range of blocks. It returns false if the command has to wait for the lock.
 func (u *Unit) lock(c *Command, from, to uint64, exclusive bool) bool {
 	c.blocks = blockLock{from: from, to: to, exclusive: exclusive}
 	return u.ranges.acquire(c)
 }
 
-// maxTurn bounds the requests that a command makes in one go, so that a long one
-// keeps neither the transport nor other commands from going on.
+// maxTurn bounds the requests that a command makes before it yields, so that a long command blocks neither the transport
+// nor other commands.
 const maxTurn = 32
 
-// run takes steps until the command is complete, then true, or waits for
-// something.
+// run executes the steps of a command. It returns true when the command is complete, and false when it has to wait.
 func (u *Unit) run(c *Command) bool {
 	for requests := 0; ; requests++ {
 		if requests == maxTurn {
@@ -189,7 +187,7 @@ func (u *Unit) run(c *Command) bool {
 	}
 }
 
-// stopped says why a command must not touch the medium now, nil if it may.
+// stopped returns why a command must not touch the medium now, or nil if it may.
 func (c *Command) stopped() *Sense {
 	if c.copying != nil {
 		if s := c.copying.stopped(); s != nil {
@@ -207,7 +205,7 @@ func (c *Command) stopped() *Sense {
 	return c.medium.unit.noMedium()
 }
 
-// resumed carries on with a command away from Execute.
+// resumed continues a command after Execute has left it, and calls its Done if it completes.
 func (u *Unit) resumed(c *Command) {
 	completer := c.Done
 	if u.run(c) {
@@ -215,7 +213,7 @@ func (u *Unit) resumed(c *Command) {
 	}
 }
 
-// resume has the command's next step taken, on the worker of its unit.
+// resume queues the command's next step for the worker of its unit.
 func (c *Command) resume() { c.unit.worker.push(c) }
 
 // issue sends the command's requests to the medium. It returns true if they are complete; else
@@ -264,7 +262,7 @@ func (c *Command) RequestDone(*volume.Request) {
 	c.resume()
 }
 
-// outcome maps the errors of the requests just run.
+// outcome returns the sense data for the first error among the requests that have just run, or nil.
 func (c *Command) outcome() *Sense {
 	if !c.multi {
 		return c.outcomeOf(&c.request)
@@ -324,7 +322,7 @@ func (u *Unit) finish(c *Command) {
 		c.medium.release()
 		c.medium = nil
 	}
-	// In this sequence: an abort that no longer waits for the command still marks it.
+	// The order matters: a command for which an abort no longer waits must still be marked as aborted.
 	c.Nexus.exit(c.epoch)
 	if c.aborted() {
 		u.Unreported(c)
@@ -332,7 +330,7 @@ func (u *Unit) finish(c *Command) {
 	}
 }
 
-// count counts a command with its last piece.
+// count adds a command to the medium's statistics, when it has failed or its last piece is done.
 func (u *Unit) count(c *Command) {
 	var err error
 	switch {
@@ -379,7 +377,7 @@ func apart(work step) step {
 	}
 }
 
-// complete ends a command away from Execute.
+// complete ends a command after Execute has left it, and calls its Done.
 func (u *Unit) complete(c *Command) {
 	completer := c.Done
 	u.finish(c)

@@ -6,12 +6,11 @@ import (
 	"sync/atomic"
 )
 
-// gate delays the commands of a path while an earlier path of the same initiator port to
-// the same target port has commands in execution: an initiator that has lost its session and
-// logs in again may rely on nothing of the old one happening later (RFC 7143, 6.3.5).
-// Commands that only look at the unit are not delayed.
+// gate delays the commands of a nexus while an earlier nexus between the same two ports still has commands executing. An
+// initiator that logs in again after losing its session may assume that no command of the old session takes effect later
+// (RFC 7143, 6.3.5). Commands that only query the unit are not delayed.
 type gate struct {
-	predecessors atomic.Int32 // paths with commands in execution; counts down only
+	predecessors atomic.Int32 // earlier nexuses with executing commands; only falls after Attach
 
 	mu      sync.Mutex // guards all below
 	delayed []*Command
@@ -35,15 +34,14 @@ func (g *gate) delay(c *Command) bool {
 	return true
 }
 
-// sequential says whether the command must come after everything that its initiator sent
-// before, in earlier sessions too: it uses the medium or the reservations, or changes
-// settings.
+// sequential reports whether the command must follow everything that its initiator sent in earlier sessions. That holds
+// if it uses the medium or the reservations, or changes settings.
 func (c *Command) sequential() bool {
 	const looks = accessRead | accessOther // unless the medium is used
 	return c.access&^looks != 0 || c.access == accessRead && c.op.ready
 }
 
-// predecessorOver counts one predecessor less.
+// predecessorOver notes that one predecessor has no more commands, and opens the gate after the last.
 func (g *gate) predecessorOver() {
 	if g.predecessors.Add(-1) == 0 {
 		g.resume(func(*Command) bool { return true })
@@ -64,8 +62,8 @@ func (g *gate) resume(which func(*Command) bool) {
 	})
 }
 
-// detaching notes that a path was detached. over is to be called when none of its commands
-// is in execution. With u.mu held.
+// detaching records that a nexus was detached. The caller holds u.mu, and must call over once none of the nexus's
+// commands is executing.
 func (u *Unit) detaching(n *Nexus) (over func()) {
 	u.detached = append(u.detached, n)
 	return func() {
@@ -79,8 +77,8 @@ func (u *Unit) detaching(n *Nexus) (over func()) {
 	}
 }
 
-// awaitPredecessors closes the gate of a new path while detached ones between the same ports
-// have commands in execution. With u.mu held.
+// awaitPredecessors closes the gate of a new nexus while detached ones between the same ports have commands executing.
+// The caller holds u.mu.
 func (u *Unit) awaitPredecessors(n *Nexus) {
 	for _, old := range u.detached {
 		if old.initiator == n.initiator && old.port == n.port {
@@ -90,6 +88,5 @@ func (u *Unit) awaitPredecessors(n *Nexus) {
 	}
 }
 
-// inExecution returns the paths that may have commands in execution, detached ones too. With
-// u.mu held.
+// inExecution returns the nexuses that may have commands executing, including detached ones. The caller holds u.mu.
 func (u *Unit) inExecution() []*Nexus { return slices.Concat(u.nexuses, u.detached) }

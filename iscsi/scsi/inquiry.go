@@ -107,8 +107,8 @@ func (u *Unit) vitalPage(n *Nexus, page byte) ([]byte, bool) {
 	return nil, false
 }
 
-// limitsPage is the block limits page, without its first 4 bytes. Its granularities
-// are what is best, whatever physical block the unit speaks of.
+// limitsPage returns the block limits page, without its first 4 bytes. It gives the most efficient granularities,
+// regardless of the physical block size that the unit reports.
 func (u *Unit) limitsPage() []byte {
 	b := make([]byte, 60)
 	put := func(at int, v uint32) { binary.BigEndian.PutUint32(b[at-4:], v) }
@@ -124,8 +124,8 @@ func (u *Unit) limitsPage() []byte {
 	}
 	put(20, 0xffffffff) // blocks of an UNMAP: any number
 	put(24, maxUnmaps)
-	// A grain of one block goes unsaid: QEMU 7.2 would keep a map of them, and abort as
-	// it asks for the status of 2^31-512 bytes, which is no multiple of such a block.
+	// Omit a granularity of one block. QEMU 7.2 would keep a map of such blocks, and abort when it asks for the status
+	// of 2^31-512 bytes, which is not a multiple of the block size.
 	if grain > 1 {
 		put(28, grain)
 	}

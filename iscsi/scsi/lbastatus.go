@@ -6,8 +6,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// Bounds of one GET LBA STATUS: its descriptors, and the bytes it looks at,
-// since each segment may have to be asked for. Initiators go on where it ends.
+// Bounds of one GET LBA STATUS: the descriptors that it returns, and the bytes that it examines, because each segment
+// may need a query. Initiators continue where the answer ends.
 const (
 	maxStatuses    = 256
 	maxStatusBytes = 64 << 30

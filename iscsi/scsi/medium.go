@@ -21,16 +21,16 @@ type Medium interface {
 	Count(*gateway.Tally)
 }
 
-// medium is the Medium of a unit, with the one count of who uses it.
+// medium is the Medium of a unit, with its reference count.
 type medium struct {
 	Medium
 	unit *Unit
-	// gone: the unit has lost the medium. Commands on it end.
+	// gone says that the unit has lost the medium, which ends the commands on it.
 	gone atomic.Bool
-	// users are the commands on it, and the unit itself.
+	// users counts the commands on the medium, plus one while the unit has it.
 	users  atomic.Int64
-	unused func()      // called once when there are none; set before the unit gives it up
-	called atomic.Bool // unused
+	unused func()      // called once when users reaches 0; set before the unit releases its reference
+	called atomic.Bool // unused has been called
 	lost   atomic.Bool // the unit was told that another gateway has the volume
 }
 
@@ -40,8 +40,7 @@ func newMedium(u *Unit, m Medium) *medium {
 	return used
 }
 
-// acquire counts one more user; false if the unit has lost the medium. Every success needs
-// one release.
+// acquire adds a reference, and returns false if the unit has lost the medium. Each success needs one release.
 func (m *medium) acquire() bool {
 	m.users.Add(1)
 	if m.gone.Load() {
@@ -66,12 +65,12 @@ func (u *Unit) acquireMedium(c *Command) bool {
 	return false
 }
 
-// standby ends commands that need a medium where there is none. An initiator with another
-// path uses that instead.
+// standby is the sense data for a command that needs the medium while the unit has none. An initiator then uses another
+// path if it has one.
 func standby() *Sense { return sense(NotReady, NotReadyStandby) }
 
-// failure maps the error of a request. When the medium is lost, its requests fail though
-// nothing is wrong with it.
+// failure converts the error of a request to sense data. If the unit has lost the medium, the error is no fault of the
+// volume, so the result is standby.
 func (c *Command) failure(op backend.OpKind, err error) *Sense {
 	c.medium.failed(err)
 	c.failed = err
@@ -124,7 +123,7 @@ func (u *Unit) Deactivate(done func()) {
 	m.release()
 }
 
-// Offer has a unit in standby report the state active/non-optimized, or no longer. It then passes TEST UNIT READY, so
+// Offer sets whether a unit in standby reports the state active/non-optimized. Such a unit passes TEST UNIT READY, so
 // that multipath software uses the path if it has no better one, and answers reads and writes with BUSY until Activate.
 func (u *Unit) Offer(usable bool) {
 	if u.offered.Swap(usable) != usable && !u.Active() {
@@ -132,7 +131,7 @@ func (u *Unit) Offer(usable bool) {
 	}
 }
 
-// changeState tells initiators the state of their paths after the medium came or went.
+// changeState updates the access states and notifies the initiators, after the unit has gained or lost its medium.
 func (u *Unit) changeState() {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -41,7 +41,7 @@ var modePages = []pageID{
 	{pageRecovery, 0}, {pageDisconnect, 0}, {pageCaching, 0}, {pageControl, 0}, {pageControl, subpageExtension}, {pageExceptions, 0},
 }
 
-// modePage is one page as pc asks for it.
+// modePage returns a mode page with the values that the page control pc selects.
 func (u *Unit) modePage(id pageID, pc byte) []byte {
 	on := func(current, initially bool) bool {
 		return pc == pcChangeable || pc == pcCurrent && current || pc == pcDefault && initially
@@ -86,8 +86,8 @@ func (u *Unit) modePage(id pageID, pc byte) []byte {
 	return b
 }
 
-// subpageFormat is the bit SPF, which the header of a subpage has: code, subpage, length
-// (2), instead of code, length.
+// subpageFormat is the SPF bit. It marks the header of a subpage, which has code, subpage and a length of 2 bytes
+// instead of code and length.
 const subpageFormat = 0x40
 
 // head writes the header of a page.
@@ -214,7 +214,7 @@ func decodeModeSelect(_ *Unit, c *Command, _ uint64) *Sense {
 	return nil
 }
 
-// executeModeSelect changes nothing unless all of the list is right.
+// executeModeSelect changes nothing unless the whole list is valid.
 func executeModeSelect(u *Unit, c *Command) verdict {
 	if c.Transfer == 0 {
 		return done
@@ -233,13 +233,13 @@ func executeModeSelect(u *Unit, c *Command) verdict {
 	}
 	u.notify(c.Nexus, ModeParametersChanged)
 	if u.writeThrough.Load() && u.noMedium() == nil && u.acquireMedium(c) {
-		return executeFlush(u, c) // what the cache that is now off still holds
+		return executeFlush(u, c) // the cache is now off, so flush what it still holds
 	}
 	return done
 }
 
-// skipBlockDescriptors returns where the pages begin. A block descriptor may only
-// say what is so already.
+// skipBlockDescriptors returns the offset at which the pages begin. A block descriptor may only repeat the present
+// values.
 func (u *Unit) skipBlockDescriptors(b []byte, header int) (int, *Sense) {
 	if len(b) < header {
 		return 0, sense(IllegalRequest, ParameterListLength)
@@ -273,8 +273,8 @@ func (u *Unit) skipBlockDescriptors(b []byte, header int) (int, *Sense) {
 	return header + n, nil
 }
 
-// selectPage reads the page at b[at:], which may differ from the current one in
-// what is changeable only, and returns where the next begins.
+// selectPage reads the page at b[at:], and returns the offset of the next one. The page may differ from the current one
+// only in changeable bits.
 func (u *Unit) selectPage(b []byte, at int, wanted map[pageID][]byte) (int, *Sense) {
 	id, header := pageID{code: b[at] & 0x3f}, 2
 	if b[at]&subpageFormat != 0 {
@@ -308,7 +308,7 @@ func (u *Unit) selectPage(b []byte, at int, wanted map[pageID][]byte) (int, *Sen
 	return at + len(now), nil
 }
 
-// applyPages says whether anything is different now.
+// applyPages applies the selected pages, and reports whether any setting has changed.
 func (u *Unit) applyPages(wanted map[pageID][]byte) (changed bool) {
 	if p := wanted[pageID{pageCaching, 0}]; p != nil {
 		through := p[2]&cacheWCE == 0

@@ -7,16 +7,16 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// operation is one command of the set. The table (table.go) has them all, for Plan, Execute and
-// REPORT SUPPORTED OPERATION CODES.
+// operation describes one command of the set. Plan, Execute and REPORT SUPPORTED OPERATION CODES all use the same table
+// of them (table.go), so the unit's behaviour cannot disagree with what it reports.
 type operation struct {
 	name string
 	code byte
 	// action is the service action, or noAction.
 	action int
 	size   int
-	// mask selects the bits of the CDB that decoders see. refuse selects those that must be 0,
-	// since they would change the meaning of the command.
+	// mask selects the bits of the CDB that decoders see. refuse selects those that must be 0, because they would change
+	// the meaning of the command. Other reserved bits are ignored, because old initiators set some.
 	mask, refuse [16]byte
 
 	kind backend.OpKind // how it is counted, 0 for not at all
@@ -24,8 +24,8 @@ type operation struct {
 	// the CDB.
 	access   accessClass
 	accessOf func(*Command) accessClass
-	plain    bool // only moves blocks: Try may do it
-	partial  bool // writes what comes, if that is less than the CDB says
+	plain    bool // only moves blocks, so Try may execute it
+	partial  bool // may get less data than the CDB says, and writes that
 	quiet    bool // does not report unit attentions
 	ready    bool // needs an active path, and the medium
 	probe    bool // only checks the path, so a standby that is offered passes it
@@ -33,7 +33,7 @@ type operation struct {
 	empty    bool // works though the medium is ejected
 	calm     bool // works during a SANITIZE, as quiet ones do
 	lock     lockMode
-	seconds  uint32 // to allow for it
+	seconds  uint32 // the timeout that is recommended to initiators
 
 	// decode sets Direction, Transfer and what execute needs.
 	decode  func(u *Unit, c *Command, blocks uint64) *Sense
@@ -100,8 +100,8 @@ func (u *Unit) find(cdb []byte) (*operation, *Sense) {
 	return nil, badCDB(1, 4)
 }
 
-// load copies the part of the CDB that the operation looks at. refused is for later: the state
-// of the unit is reported first.
+// load copies the bits of the CDB that the operation uses. It returns sense data for refused bits, which the caller
+// reports only after it has checked the state of the unit.
 func (op *operation) load(c *Command) (refused *Sense) {
 	c.cdb = [16]byte{}
 	if len(c.CDB) < op.size {
@@ -126,8 +126,7 @@ func (op *operation) usage() []byte {
 	return b
 }
 
-// span is where the CDBs of all sizes have the first block and the number of
-// blocks. In that of 6 bytes, 0 blocks are 256.
+// span returns the first block and the number of blocks from a CDB of any size. In a 6-byte CDB, a count of 0 means 256.
 func (c *Command) span() (lba, count uint64) {
 	b := &c.cdb
 	switch c.op.size {
@@ -163,7 +162,7 @@ func (c *Command) setSpan(blocks, limit uint64) *Sense {
 	return nil
 }
 
-// bits lays a mask out: pairs of a byte's index and its bits.
+// bitsAt builds a mask from pairs of a byte's index and its bits.
 func bitsAt(pairs ...byte) (m [16]byte) {
 	for i := 0; i < len(pairs); i += 2 {
 		m[pairs[i]] = pairs[i+1]

@@ -218,7 +218,7 @@ func parseTransportID(b []byte) (initiator string, length int) {
 	name := b[transportHeader:][:n]
 	end := 0
 	for end < len(name) && name[end] != 0 {
-		if name[end] < 0x20 || name[end] > 0x7e { // what may stand in an iSCSI name, and more
+		if name[end] < 0x20 || name[end] > 0x7e { // printable ASCII, a superset of what iSCSI names allow
 			return "", 0
 		}
 		end++

@@ -2,13 +2,13 @@ package scsi
 
 import "sync"
 
-// rangeLock makes commands atomic: they lock their blocks exclusively. Plain reads and writes
-// share a lock and never wait for each other, as SCSI does not define their sequence. It is first
-// come, first served, so that a stream of small writes cannot keep a COMPARE AND WRITE out.
+// rangeLock makes commands such as COMPARE AND WRITE atomic, by locking their blocks exclusively. Plain reads and writes
+// take shared locks and never wait for each other, because SCSI does not define their order. Locks are granted in the
+// order of arrival, so a stream of small writes cannot starve a COMPARE AND WRITE.
 type rangeLock struct {
 	mu            sync.Mutex // guards all below
 	held, waiting lockList
-	exclusive     int // locks in either list
+	exclusive     int // the number of exclusive locks in both lists
 }
 
 // blockLock is a command's lock on the blocks [from, to). It is part of the command, so that

@@ -7,11 +7,11 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// maxTransferBytes bounds the payload of one command. Firmware that boots ESXi's guests
-// reads 32 MiB at once, whatever the block limits page says.
+// maxTransferBytes bounds the payload of one command. The firmware of ESXi's virtual machines reads 32 MiB at once,
+// whatever the block limits page says.
 const maxTransferBytes = 32 << 20
 
-// errFailed stands for any failure where only that counts.
+// errFailed is the error for the statistics when a command has failed without an error of the medium.
 var errFailed = errors.New("command failed")
 
 func (u *Unit) maxTransfer() uint64 { return uint64(maxTransferBytes / u.blockSize) }
@@ -19,7 +19,7 @@ func (u *Unit) maxTransfer() uint64 { return uint64(maxTransferBytes / u.blockSi
 // fua is bit 3 of byte 1 in the CDBs that have it.
 const fua = 0x08
 
-// writable refuses changes where the medium takes none.
+// writable returns sense data if the unit is write-protected, and otherwise nil.
 func (u *Unit) writable() *Sense {
 	switch {
 	case u.softProtect.Load():
@@ -110,8 +110,8 @@ func changeDone(_ *Unit, c *Command) verdict {
 	return done
 }
 
-// spread makes one request per slice, which are in flight together. A read that
-// ends inside a block gets it through tail.
+// spread makes one request for each slice, all of which run concurrently. If a read ends inside a block, that block is
+// read into tail.
 func (u *Unit) spread(c *Command, op backend.OpKind, off, n int64) verdict {
 	slices := c.Out
 	if op == backend.OpRead {

@@ -61,7 +61,7 @@ func executePrevent(u *Unit, c *Command) verdict {
 	return done
 }
 
-// prevented says why the medium must not be ejected or loaded, nil if it may. With u.mu held.
+// prevented returns why the medium must not be ejected or loaded, or nil if it may. The caller holds u.mu.
 func (u *Unit) prevented() *Sense {
 	for _, n := range u.nexuses {
 		if n.prevents {
@@ -103,7 +103,7 @@ func (u *Unit) eject(c *Command) verdict {
 		return c.fail(s)
 	}
 	u.ejected.Store(true)
-	if s := u.sanitize.sense(); s != nil { // of one that has begun since the command was planned
+	if s := u.sanitize.sense(); s != nil { // a SANITIZE has begun since the command was planned
 		u.ejected.Store(false)
 		return c.fail(s)
 	}

@@ -74,8 +74,7 @@ func (u *Unit) oneOperation(op *operation, timeouts bool) []byte {
 	return b
 }
 
-// appendTimeouts appends the command timeouts descriptor: nominal, which nobody
-// can say, and recommended.
+// appendTimeouts appends the command timeouts descriptor, with no nominal timeout and with the recommended one.
 func (op *operation) appendTimeouts(b []byte) []byte {
 	b = append(b, 0, timeoutDescriptor-2, 0, 0, 0, 0, 0, 0)
 	return binary.BigEndian.AppendUint32(b, op.seconds)

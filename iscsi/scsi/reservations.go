@@ -44,8 +44,8 @@ type registration struct {
 	Key       uint64 `json:"key"`
 }
 
-// reservations is the state of persistent reservations. Methods return a new value and change
-// none that they were given, so a value can be read without a lock.
+// reservations is the state of the persistent reservations. Changes produce a new value and leave the old one intact, so
+// a copy can be read without a lock.
 type reservations struct {
 	// Generation is PRgeneration.
 	Generation    uint32         `json:"generation"`
@@ -57,12 +57,11 @@ type reservations struct {
 	Port      uint16 `json:"port,omitempty"`
 	// Persist is APTPL: the state outlives a loss of power.
 	Persist bool `json:"persist,omitempty"`
-	// Aborts counts the PREEMPT AND ABORTs: a gateway that loads the state sees by it whether to
-	// abort the commands of those that were preempted.
+	// Aborts counts the PREEMPT AND ABORT commands. A gateway that loads the state sees from it whether it must abort
+	// the commands of the preempted nexuses.
 	Aborts uint32 `json:"aborts,omitempty"`
-	// Sanitize is not 0 while a SANITIZE has begun and not succeeded: 2 if EXIT FAILURE MODE makes
-	// the unit usable all the same, else 1. It is here because it must outlive the same failures
-	// as the reservations.
+	// Sanitize is not 0 from the start of a SANITIZE until its success. It is 2 if EXIT FAILURE MODE may make the unit
+	// usable again, and otherwise 1. It is stored here because it must survive the same failures as the reservations.
 	Sanitize byte `json:"sanitize,omitempty"`
 }
 
@@ -82,8 +81,7 @@ func (r reservations) Encode() []byte {
 	return b
 }
 
-// decodeReservations is the inverse of Encode, and checks the state. No bytes are the state of a
-// new unit.
+// decodeReservations is the inverse of Encode, and validates the state. Empty input is the state of a new unit.
 func decodeReservations(b []byte) (reservations, error) {
 	var r reservations
 	if len(b) == 0 {
@@ -92,7 +90,7 @@ func decodeReservations(b []byte) (reservations, error) {
 	if len(b) > maxEncoded {
 		return r, fmt.Errorf("reservations of %d bytes: at most %d", len(b), maxEncoded)
 	}
-	if err := strictjson.Decode(b, &r); err != nil { // an unknown field may keep an initiator out
+	if err := strictjson.Decode(b, &r); err != nil { // an unknown field might be a restriction
 		return reservations{}, fmt.Errorf("reservations: %w", err)
 	}
 	if err := r.validate(); err != nil {
@@ -193,9 +191,9 @@ type notice struct {
 	aborted bool
 }
 
-// notices returns the unit attentions for the registrants of r when the state becomes next. The
-// nexus that has asked for the change, if it is known, gets none. They follow from the two states
-// alone, so a gateway can notify its initiators of a change made through another one.
+// notices returns the unit attentions for the registrants of r when the state becomes next. The nexus that has requested
+// the change, if it is known, gets none. The result depends only on the two states, so a gateway can notify its
+// initiators of a change that was made through another one.
 func (r *reservations) notices(next *reservations, initiator string, port uint16) (all []notice) {
 	freed := next.Type == noReservation && r.Type.forRegistrants()
 	changed := next.Type != noReservation && r.Type != noReservation && next.Type != r.Type

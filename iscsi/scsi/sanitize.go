@@ -28,7 +28,7 @@ type sanitizer struct {
 
 func (s *sanitizer) is() sanitizeState { return sanitizeState(s.state.Load()) }
 
-// sense is what most commands end with, nil for none.
+// sense returns the sense data with which most commands fail during a SANITIZE or after a failed one, and otherwise nil.
 func (s *sanitizer) sense() *Sense {
 	switch s.is() {
 	case sanitizeRunning:
@@ -71,7 +71,7 @@ func decodeOverwrite(u *Unit, c *Command, _ uint64) *Sense {
 	return nil
 }
 
-// decodeErase is for those that have no parameters.
+// decodeErase decodes the service actions of SANITIZE that have no parameters.
 func decodeErase(u *Unit, c *Command, _ uint64) *Sense {
 	if s := u.writable(); s != nil {
 		return s
@@ -85,11 +85,12 @@ func decodeErase(u *Unit, c *Command, _ uint64) *Sense {
 // sanitation is one SANITIZE.
 type sanitation struct {
 	immediate bool
-	mark      sanitizeState // of the unit, should it fail
-	// pattern is a block of OVERWRITE; nil to erase. passes is how often, invert
-	// whether every other pass writes the complement.
+	mark      sanitizeState // the state of the unit if the SANITIZE fails
+	// pattern is one block for OVERWRITE, or nil for BLOCK ERASE.
 	pattern []byte
+	// passes is how often the medium is overwritten.
 	passes  int64
+	// invert says that every second pass writes the complement of pattern.
 	invert  bool
 }
 
@@ -155,8 +156,8 @@ func executeExitFailure(u *Unit, c *Command) verdict {
 	return done
 }
 
-// markSanitize stores that a SANITIZE has begun or, with sanitizeNone, succeeded. After a
-// crash or a takeover the unit so knows that one has failed.
+// markSanitize stores that a SANITIZE has begun or, with sanitizeNone, that it has succeeded. After a crash or a
+// takeover, the mark tells the unit that a SANITIZE has failed.
 func (u *Unit) markSanitize(mark sanitizeState) error {
 	u.changing.Lock()
 	defer u.changing.Unlock()
@@ -181,8 +182,8 @@ func (u *Unit) recallSanitize() {
 	}
 }
 
-// storedSanitize is the state as it is stored. A unit in standby refuses commands anyway, and has
-// none. With u.mu held.
+// storedSanitize returns the stored state, or sanitizeNone in standby, where the unit refuses commands anyway. The
+// caller holds u.mu.
 func (u *Unit) storedSanitize() sanitizeState {
 	if u.medium.Load() == nil {
 		return sanitizeNone

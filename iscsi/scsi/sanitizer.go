@@ -18,7 +18,7 @@ const (
 	defaultSanitizeRate = 128 << 20
 )
 
-// errCutShort: the unit was closed, or has lost its medium.
+// errCutShort ends a SANITIZE whose unit was closed or has lost its medium.
 var errCutShort = errors.New("sanitize was cut short")
 
 // sanitizing is a SANITIZE under way.
@@ -26,11 +26,11 @@ type sanitizing struct {
 	sanitation
 	unit    *Unit
 	medium  *medium
-	command *Command // that waits for the end; nil for none
+	command *Command // the command that waits for the end, or nil
 	request volume.Request
 	ended   chan struct{} // a token for each request that is complete
 	began   time.Time
-	written int64 // since then
+	written int64 // bytes written since began
 	timer   *time.Timer
 }
 
@@ -175,7 +175,7 @@ func (s *sanitizing) pace() {
 	}
 }
 
-// paceStep is how often pace looks whether the SANITIZE, or its command, is to end.
+// paceStep is how often pace checks whether the SANITIZE must stop or its command was aborted.
 const paceStep = 50 * time.Millisecond
 
 // completeAborted completes the command if it is aborted.

@@ -17,13 +17,13 @@ type Sense struct {
 	// offset of a byte that differs.
 	Info      uint64
 	InfoValid bool
-	// A field pointer leads to the field at fault: its byte, its highest bit, or
-	// noBit, and whether it is in the CDB or in the parameter list.
+	// pointer says that a field pointer identifies the invalid field. field is its byte, bit its highest bit or noBit,
+	// and inData says that it is in the parameter list instead of the CDB.
 	pointer bool
 	inData  bool
 	field   uint16
 	bit     int8
-	// progress is how far a long operation is, of 65536.
+	// inProgress says that progress is valid, which is how far a long operation has come, in parts of 65536.
 	inProgress bool
 	progress   uint16
 }
@@ -121,8 +121,8 @@ func senseOf(op backend.OpKind, err error) *Sense {
 	case errors.Is(err, backend.ErrNoSpace):
 		return sense(DataProtect, SpaceAllocationFailed)
 	case errors.Is(err, backend.ErrStaleEpoch):
-		// Another gateway has the volume, and an initiator with a path to it must use that. With
-		// 04h/0Ch it would give this path up for good.
+		// Another gateway has the volume, so the initiator must use its path to that one. With 04h/0Ch (unavailable)
+		// instead of standby, it would abandon this path permanently.
 		return standby()
 	case errors.Is(err, backend.ErrClosed), errors.Is(err, context.Canceled):
 		return sense(NotReady, NotReadyTransition)

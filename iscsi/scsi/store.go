@@ -13,7 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// ErrReservationsChanged: somebody else has changed the state since it was loaded.
+// ErrReservationsChanged means that another writer has changed the state since it was loaded.
 var ErrReservationsChanged = errors.New("reservations were changed meanwhile")
 
 // ReservationStore keeps the persistent reservations of one unit, for every
@@ -21,8 +21,8 @@ var ErrReservationsChanged = errors.New("reservations were changed meanwhile")
 type ReservationStore interface {
 	// Load returns the state and its version; nil and 0 if there is none.
 	Load(ctx context.Context) (state []byte, version uint64, err error)
-	// Swap replaces the state if it still has that version, and returns the new one,
-	// which is larger. ErrReservationsChanged.
+	// Swap replaces the state if it still has that version, and returns the new, larger version. Otherwise it returns
+	// ErrReservationsChanged.
 	Swap(ctx context.Context, version uint64, state []byte) (uint64, error)
 	// Durable says that the state outlives a loss of power.
 	Durable() bool
@@ -110,10 +110,9 @@ const abortTimeout = 200 * time.Millisecond
 
 var errAborting = errors.New("commands that a preemption ends are still in execution")
 
-// Refresh loads the stored reservations and enforces them. The transport calls it when
-// another gateway may have changed them. The version that it returns is enforced, and the
-// commands that a PREEMPT AND ABORT has ended are over. While some are not it fails after
-// abortTimeout: call it again.
+// Refresh loads the stored reservations and enforces them. The transport calls it when another gateway may have changed
+// them. On success, the returned version is enforced, and the commands that a PREEMPT AND ABORT has aborted have ended.
+// If some are still executing after abortTimeout, Refresh fails and must be called again.
 func (u *Unit) Refresh(ctx context.Context) (version uint64, err error) {
 	version, err = u.reload(ctx)
 	patient, cancel := context.WithTimeout(ctx, abortTimeout)
@@ -124,8 +123,7 @@ func (u *Unit) Refresh(ctx context.Context) (version uint64, err error) {
 	return version, err
 }
 
-// reload enforces what is stored. Service actions wait for it, so it takes no longer than
-// they may.
+// reload loads and enforces the stored state. Service actions wait for it, so it has their timeout.
 func (u *Unit) reload(ctx context.Context) (version uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, reserveTimeout)
 	defer cancel()
@@ -138,9 +136,9 @@ func (u *Unit) reload(ctx context.Context) (version uint64, err error) {
 	return version, err
 }
 
-// enforce makes next the state that commands are checked against. Nexuses that lose rights
-// get a unit attention, except by, which has asked for the change. The commands that it
-// aborts are over when u.aborting is 0. With u.changing held.
+// enforce makes next the state that commands are checked against. Nexuses that lose rights get a unit attention, except
+// the nexus by, which has requested the change. The commands that enforce aborts have ended when u.aborting is 0. The
+// caller holds u.changing.
 func (u *Unit) enforce(next reservations, by *Nexus) {
 	initiator, port := "", uint16(0)
 	if by != nil {
@@ -160,7 +158,7 @@ func (u *Unit) enforce(next reservations, by *Nexus) {
 			}
 			if notice.aborted {
 				aborted = append(aborted, ended{n, notice.code})
-				n.prevents = false // it may be gone for good
+				n.prevents = false // the initiator may never return to allow removal
 				continue
 			}
 			n.attentions.add(notice.code)

@@ -8,8 +8,8 @@ const (
 	dpo     = 0x10
 )
 
-// Seconds that a command may take: IO waits for a copyset to elect a leader,
-// the rest is at hand.
+// Recommended timeouts, in seconds. IO may have to wait until a copyset has elected a leader; the quick commands need no
+// storage.
 const (
 	quick  = 10
 	waitIO = 60
@@ -159,7 +159,7 @@ var table = []operation{
 	receives("RECEIVE COPY STATUS(LID1)", saCopyStatus, executeCopyStatus),
 	receives("RECEIVE COPY OPERATING PARAMETERS", saCopyParameters, executeCopyParameters),
 
-	// The size is known in standby too, and initiators do without the path otherwise.
+	// READ CAPACITY works in standby too, because initiators would otherwise drop the path.
 	simple("READ CAPACITY(10)", opReadCapacity10, noAction, 10, bitsAt(), operation{full: true,
 		decode: decodeReadCapacity10, execute: executeReadCapacity10}),
 	simple("READ CAPACITY(16)", opServiceActionIn16, saReadCapacity16, 16, bitsAt(10, 0xff, 11, 0xff, 12, 0xff, 13, 0xff),

@@ -4,10 +4,10 @@ import (
 	"sync/atomic"
 )
 
-// Task management. Each function calls done, on any goroutine, once none of the commands that
-// it aborts is in execution. These complete with Aborted set. They get no answer if their own
-// initiator has asked for it, else TASK ABORTED. The transport drops commands that are planned
-// and not executed, or gives them to Execute, which refuses them.
+// Task management. Each function calls done, on any goroutine, once none of the commands that it aborts is executing.
+// Those commands complete with Aborted set. They get no answer if their own initiator has requested the abort, and TASK
+// ABORTED otherwise. The transport either drops the commands that are planned but not yet executed, or passes them to
+// Execute, which refuses them.
 
 // Abort is ABORT TASK. It is complete when the command is.
 func (u *Unit) Abort(c *Command) {

@@ -4,9 +4,9 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// Try executes a planned READ or WRITE whose data is one slice, if it can do so without waiting.
-// Else it returns false and has done nothing: Execute is next. A transport can so use memory that
-// it needs back at once.
+// Try executes a planned READ or WRITE whose data is one slice, if that is possible without waiting. Otherwise it
+// returns false and has no effect, and the caller continues with Execute. A transport can thus use memory that it needs
+// back at once.
 func (u *Unit) Try(c *Command) bool {
 	if !c.op.plain || c.Transfer == 0 {
 		return false
@@ -27,8 +27,8 @@ func (u *Unit) Try(c *Command) bool {
 		return false
 	}
 	c.blocks = blockLock{from: c.lba, to: c.lba + c.count}
-	// In this sequence: an EJECT or SANITIZE begins and then waits for the locks on blocks, so
-	// whoever gets a lock later must see that it has begun.
+	// Lock first, and then check. An eject or a SANITIZE sets its state and then waits for the range locks, so a command
+	// that gets its lock later sees that state.
 	if !u.ranges.tryAcquire(c) || c.stopped() != nil {
 		c.back()
 		return false

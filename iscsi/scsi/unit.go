@@ -18,7 +18,7 @@ type Options struct {
 	Medium Medium
 	// Size and BlockSize are those of the volume, for a unit without Medium.
 	Size, BlockSize int64
-	// NoTrim is that of the volume's gateway.Info, for a unit without Medium. Such a unit is fully
+	// NoTrim is the NoTrim of the volume's gateway.Info, for a unit without Medium. With NoTrim, the unit is fully
 	// provisioned: it has no UNMAP, no WRITE SAME with UNMAP, and no SANITIZE with BLOCK ERASE.
 	NoTrim bool
 	// LogicalBlock is the size of the unit's blocks, 0 for BlockSize. A medium serves any range of bytes.
@@ -34,8 +34,8 @@ type Options struct {
 	// backend.ChecksumBlock, which is the default. Some initiators refuse a unit whose
 	// physical blocks are larger than its logical ones.
 	PhysicalBlock int64
-	// Identity is what the names of the unit are made of, for example the ids of cluster and
-	// volume. All paths to one volume have the same, and no other volume ever has it.
+	// Identity is the string from which the unit's identifiers are derived, for example the ids of cluster and volume.
+	// It must be the same on all paths to a volume, and never be used for another volume.
 	Identity string
 	// Groups are the target port groups. A unit without groups reports no access states.
 	// While the unit has no medium it reports standby for active groups.
@@ -45,10 +45,9 @@ type Options struct {
 	// PortsElsewhere says that the target has ports which are not in Groups. A REGISTER for
 	// all ports is refused then.
 	PortsElsewhere bool
-	// Enforced says whether the gateway that has the volume enforces this version of the
-	// reservations, or a newer one; nil for always. A PERSISTENT RESERVE OUT asks until it
-	// does, and only then succeeds: an initiator that fences another off relies on it.
-	// Enforced may wait for metadata, until ctx ends.
+	// Enforced reports whether the gateway that owns the volume enforces this version of the reservations, or a newer
+	// one. nil means that it always does. A PERSISTENT RESERVE OUT polls it and succeeds only after a yes, because an
+	// initiator that fences another relies on that. Enforced may wait for the metadata until ctx ends.
 	Enforced func(ctx context.Context, version uint64) bool
 	// SanitizeRate bounds what SANITIZE overwrites in a second, in bytes; 0 for
 	// 128 MiB.
@@ -58,8 +57,8 @@ type Options struct {
 	Lost func()
 	// Wanted is called when a read or a write arrives in standby. It must not block, and may be nil.
 	Wanted func()
-	// Busy is called when a SANITIZE begins, and the function that it returns when the
-	// SANITIZE is over. It goes on without any nexus until the unit is closed. May be nil.
+	// Busy is called when a SANITIZE begins, and the function that it returns is called at the end. A SANITIZE continues
+	// without any nexus until the unit is closed. Busy may be nil.
 	Busy func() (over func())
 	// Reservations keeps the persistent reservations; nil for a store of the
 	// unit's own, in memory.
@@ -80,7 +79,7 @@ type Unit struct {
 	elsewhere   bool // Options.PortsElsewhere
 	removable   bool
 	singleID    bool
-	ejected     atomic.Bool // the medium; changed with mu held
+	ejected     atomic.Bool // the medium is ejected; changed with mu held
 	physical    int64
 	absent      bool // NewAbsent
 	blockSize   int64
@@ -90,8 +89,8 @@ type Unit struct {
 
 	worker   *worker
 	sanitize sanitizer
-	// scratch is for commands that others may wait for, bulk for long ones. Commands with
-	// either never wait for a lock on blocks. A copy does, so it has its own.
+	// Three pools of scratch memory: scratch is for short commands that others may wait for, and bulk for long ones. A
+	// command that holds memory from either never waits for a range lock. A copy does, so it uses copyRoom.
 	scratch, bulk, copyRoom scratchRoom
 	ranges                  rangeLock
 
@@ -109,14 +108,15 @@ type Unit struct {
 
 	mu      sync.Mutex // guards all below
 	nexuses []*Nexus
-	// detached nexuses that have commands in execution.
+	// detached has the detached nexuses that still have commands executing.
 	detached []*Nexus
 	groups   []PortGroup
 	// reserved is the nexus that holds a RESERVE(6 or 10).
 	reserved *Nexus
 	persist  reservations
-	// ejecting: an EJECT waits for commands, and movers for it.
+	// ejecting says that an eject is waiting for earlier commands.
 	ejecting bool
+	// movers has the load and eject commands that wait for that eject.
 	movers   []*Command
 }
 
@@ -184,8 +184,7 @@ func New(ctx context.Context, o Options) (*Unit, error) {
 // Quit cuts a SANITIZE short, before Close.
 func (u *Unit) Quit() { u.cancel() }
 
-// Close ends the unit, after its last command. It waits for what other units do
-// on its medium.
+// Close ends the unit after its last command. It also waits for the copies of other units that use its medium.
 func (u *Unit) Close() {
 	u.cancel()
 	left := make(chan struct{})
@@ -207,7 +206,7 @@ type Target interface {
 // unit attention. If an earlier path between the same ports still has commands in execution,
 // those of the new one wait for them (gate).
 func (u *Unit) Attach(initiator string, port Port, target Target) *Nexus {
-	u.blocks() // a capacity that is new to the others is none to this one
+	u.blocks() // report a new capacity to the existing nexuses now, and not to the new one
 	n := &Nexus{unit: u, initiator: initiator, port: port, target: target}
 	n.attentions.add(PowerOnReset)
 	u.mu.Lock()

@@ -16,7 +16,7 @@ func (c *Command) byteCheck() byte { return c.cdb[1] >> 1 & 3 }
 func decodeVerify(u *Unit, c *Command, blocks uint64) *Sense {
 	switch c.byteCheck() {
 	case checkMedium:
-		// Nothing is compared, so it needs no lock, whatever its length.
+		// Nothing is compared, so the command needs no lock, however long it is.
 		c.unlocked = true
 		return c.setSpan(blocks, 0)
 	case checkPayload:
@@ -96,14 +96,14 @@ func verifyRead(u *Unit, c *Command) verdict {
 	}
 	c.cursor += int64(len(piece))
 	c.next = verifyNext
-	if c.unlocked && u.bulk.yield(c) { // it may be a whole disk, and others that have locked blocks wait
+	if c.unlocked && u.bulk.yield(c) { // this may verify a whole disk, while commands that hold range locks wait
 		return wait
 	}
 	return verifyNext(u, c)
 }
 
-// compareOut returns where in the payload the first byte is that differs from
-// data, which belongs at off of it, or -1.
+// compareOut compares data with the payload from off on. It returns the offset in the payload of the first byte that
+// differs, or -1.
 func (c *Command) compareOut(off int64, data []byte) int64 {
 	differs := int64(-1)
 	c.outAt(off, int64(len(data)), func(at int64, b []byte) bool {

@@ -2,8 +2,8 @@ package scsi
 
 import "sync"
 
-// worker resumes commands of several steps. The goroutine that completes a request must not run
-// the next step: it may be the one that has to make room for the next request.
+// worker runs the later steps of commands that have several. The goroutine that completes a request must not run the
+// next step itself, because that step may wait for capacity that only this goroutine can free.
 type worker struct {
 	mu     sync.Mutex
 	ready  sync.Cond

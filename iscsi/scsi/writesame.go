@@ -7,13 +7,12 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// maxSameBytes bounds one WRITE SAME: with a pattern it is all written, within
-// the time that initiators give it.
+// maxSameBytes bounds one WRITE SAME. A non-zero pattern must be written in full within the initiator's timeout.
 const maxSameBytes = 256 << 20
 
 func (u *Unit) maxSame() uint64 { return min(maxSameBlocks, uint64(maxSameBytes/u.blockSize)) }
 
-// maxSameBlocks is what WRITE SAME(10) can say.
+// maxSameBlocks is the largest count that WRITE SAME(10) can express.
 const maxSameBlocks = 1<<16 - 1
 
 const (
@@ -108,8 +107,7 @@ func decodeUnmap(u *Unit, c *Command, _ uint64) *Sense {
 	return nil
 }
 
-// executeUnmap holds all descriptors against the medium before it frees
-// anything.
+// executeUnmap checks all descriptors against the size of the medium before it frees anything.
 func executeUnmap(u *Unit, c *Command) verdict {
 	if c.Transfer == 0 {
 		return done
@@ -157,7 +155,7 @@ func unmapped(u *Unit, c *Command) verdict {
 	return unmapNext(u, c)
 }
 
-// unmapList returns the descriptors of a parameter list, whole ones.
+// unmapList returns the complete descriptors of a parameter list.
 func unmapList(b []byte) ([]byte, *Sense) {
 	if len(b) < unmapHeader {
 		return nil, sense(IllegalRequest, ParameterListLength)

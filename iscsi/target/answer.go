@@ -7,8 +7,8 @@ import (
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
 )
 
-// appendTo implements reply: the answer of a command (11.4, 11.7). Data and status share a PDU if
-// they can.
+// appendTo implements reply. It appends the answer of a command (11.4, 11.7), with data and status in one PDU if
+// possible.
 func (t *task) appendTo(o *sender) {
 	c := &t.command
 	if t.more() {
@@ -38,7 +38,7 @@ func (t *task) appendTo(o *sender) {
 	}
 }
 
-// expectedIn is how much the initiator means to read. No command moves data both ways.
+// expectedIn is how many bytes the initiator expects to read. No command moves data both ways.
 func (t *task) expectedIn() uint32 {
 	if t.read && !t.write {
 		return t.expected
@@ -64,13 +64,13 @@ func (t *task) residual() iscsi.Residual {
 	case t.write:
 		return iscsi.ResidualOf(t.expected, uint64(c.Before))
 	}
-	if c.Direction == scsi.DataOut { // it sends nothing of what it should
+	if c.Direction == scsi.DataOut { // the command needs data, but the PDU announces none
 		return iscsi.ResidualOf(t.expectedIn(), uint64(c.Asked))
 	}
 	return iscsi.ResidualOf(t.expectedIn(), uint64(max(c.InLen, c.Before)))
 }
 
-// appendFrame answers a small read, whose data lies in its frame already.
+// appendFrame answers a small read whose data is already in its frame.
 func (t *task) appendFrame(o *sender, n int64) {
 	d := o.session.digests
 	bhs := (*iscsi.BHS)(t.frame[:iscsi.BHSSize])
@@ -98,8 +98,8 @@ func (t *task) lastData(o *sender, off, n, sn uint32) iscsi.DataIn {
 	}
 }
 
-// appendData sends n bytes in as many PDUs as it takes: none longer than the
-// initiator receives, sequences no longer than MaxBurstLength.
+// appendData sends n bytes in as many PDUs as necessary. No PDU is longer than the initiator accepts, and no sequence is
+// longer than MaxBurstLength.
 func (t *task) appendData(o *sender, n int64) {
 	burst, from := int64(o.session.params.MaxBurstLength), int64(t.from)
 	for off, end := from, from+n; off < end; t.dataSN++ {
@@ -122,7 +122,7 @@ func (t *task) appendData(o *sender, n int64) {
 	}
 }
 
-// appendResponse sends a response without data, but for sense data.
+// appendResponse sends a SCSI Response, whose only data is the sense data.
 func (t *task) appendResponse(o *sender, dataSN uint32) {
 	c := &t.command
 	sense := c.Sense()

@@ -8,14 +8,14 @@ import (
 )
 
 const (
-	// arenaSize holds the answers of small reads of one batch.
+	// arenaSize is the size of the buffer for the answers of one batch's small reads.
 	arenaSize = 256 << 10
 	// arenaRead is the largest read that is served straight into the arena.
 	arenaRead = 64 << 10
-	// batchBytes is the size at which a batch is sent though more commands are in the buffer, so
-	// that the initiator does not wait too long for its first answer.
+	// batchBytes is the size at which a batch is sent even if more commands are buffered, so that the initiator does not
+	// wait too long for its first answer.
 	batchBytes = 256 << 10
-	// timedBatches: one batch in so many is timed.
+	// timedBatches is the sampling rate for latency: one batch in so many is timed.
 	timedBatches = 8
 )
 
@@ -28,7 +28,8 @@ type batch struct {
 	timed   time.Time // when its first command came, zero for a batch that is not timed
 }
 
-// frame returns memory for the answer of a read, or nil. It can be used again until commit.
+// frame returns memory in the arena for the answer of a read, or nil. It returns the same memory again until commit is
+// called.
 func (b *batch) frame(l *lun, size int) []byte {
 	if b.arena == nil {
 		if l.lane == nil {
@@ -62,7 +63,7 @@ func (s *session) answer(r reply, n int) error {
 	return nil
 }
 
-// flush sends the batch and gives its memory back.
+// flush sends the batch and releases its memory.
 func (s *session) flush() error {
 	var err error
 	if len(s.batch.replies) > 0 {
@@ -72,7 +73,7 @@ func (s *session) flush() error {
 	return err
 }
 
-// release gives back all memory, also that of the tasks.
+// release frees the batch's memory and its replies.
 func (b *batch) release() {
 	if b.arena != nil {
 		b.arena.Release()
@@ -85,7 +86,8 @@ func (b *batch) release() {
 	b.replies, b.bytes, b.used, b.timed = b.replies[:0], 0, 0, time.Time{}
 }
 
-// arrived is when the commands of the batch came; zero for most, as reading the clock takes time.
+// arrived returns when the commands of the batch arrived. It is zero for most batches, because reading the clock is
+// slow.
 func (s *session) arrived() time.Time {
 	if len(s.batch.replies) == 0 {
 		s.answered++

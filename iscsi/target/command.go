@@ -99,7 +99,7 @@ func (s *session) startRead(t *task) error {
 	return s.execute(t)
 }
 
-// execute gives a task to its unit. All its data or memory is there.
+// execute passes a task that has all its data or memory to its unit.
 func (s *session) execute(t *task) error {
 	if t.began.IsZero() {
 		t.began = volume.Now()
@@ -109,7 +109,7 @@ func (s *session) execute(t *task) error {
 	if !t.run() {
 		return nil
 	}
-	if t.more() { // which the writer sees to
+	if t.more() { // the writer continues with the next piece
 		s.writer.Finish(t)
 		return nil
 	}

@@ -13,24 +13,24 @@ import (
 	"github.com/opencurve/curve-nbd/iscsi"
 )
 
-// conn is one connection: a login, then its session. Its reader goroutine (Serve)
-// owns every field that has no other comment.
+// conn is one connection, which carries a login and then a session. Its reader goroutine (Serve) owns every field whose
+// comment does not say otherwise.
 type conn struct {
 	*stream.Conn
 	server *Server
-	// ctx ends with the connection, and before it when the session has ended.
+	// ctx ends when the session or the connection ends.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 
-	// initiator and target are what the login has said of itself; asked are its
-	// requests so far.
+	// initiator and target are the names that the login has given.
 	initiator, target string
+	// asked counts the login requests so far.
 	asked             int
-	probed            bool // only a Probe has come
+	probed            bool // the only request was that of a Probe
 
-	// session is there after the login; the watchdog reads it.
+	// session is set after the login. Check reads it on another goroutine.
 	session atomic.Pointer[session]
-	// heard is the clock when something last came.
+	// heard is the connection's clock when data last arrived.
 	heard atomic.Int64
 }
 
@@ -60,14 +60,13 @@ func (c *conn) Serve() {
 	c.sayEnd(s != nil, err)
 }
 
-// log is for what is said of the connection: where it comes from, and who it is as far
-// as that is known.
+// log returns a logger with the connection's remote address and, as far as they are known, its initiator and target.
 func (c *conn) log() *slog.Logger {
 	log := c.server.log.With("remote", c.Remote())
 	if c.initiator != "" {
 		log = log.With("initiator", c.initiator)
 	}
-	if c.initiator != "" || c.target != "" { // "" is discovery then
+	if c.initiator != "" || c.target != "" { // an empty target then means discovery
 		log = log.With("target", c.target)
 	}
 	return log
@@ -95,7 +94,7 @@ func (c *conn) sayEnd(loggedIn bool, err error) {
 	case !loggedIn && errors.Is(err, os.ErrDeadlineExceeded):
 		log.Log(c.ctx, warn, "initiator cut off", "reason", "login took too long", "limit", c.server.opts.LoginTimeout)
 	case !loggedIn && c.asked == 0 && (errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || c.Draining()):
-		log.Debug("connection ended before a login") // somebody looks whether the port is open
+		log.Debug("connection ended before a login") // probably a port check
 	case !loggedIn && !c.Draining():
 		log.Log(c.ctx, warn, "initiator broke its login off", "error", err)
 	case errors.Is(err, io.EOF), c.Draining():
@@ -108,8 +107,8 @@ func (c *conn) sayEnd(loggedIn bool, err error) {
 // abort is Cut.
 func (c *conn) abort(reason string) { c.Cut(reason) }
 
-// Check implements stream.Client: it asks a silent initiator whether it is there. One that
-// is slow to send or to take something is; a ping would wait for its turn.
+// Check implements stream.Client. It pings a silent initiator, unless the connection is waiting in the middle of a
+// transfer, behind which a ping would queue.
 func (c *conn) Check(clock int64) {
 	c.Conn.Check(clock)
 	if s := c.session.Load(); s != nil && !c.Waiting() {
@@ -117,11 +116,11 @@ func (c *conn) Check(clock int64) {
 	}
 }
 
-// logoutGrace is how long initiators that are asked to log out may take, so that
-// their next login finds the gateway that comes after this one.
+// logoutGrace is how long an initiator has to log out after it is asked to. Its next login then reaches this gateway's
+// successor.
 const logoutGrace = 500 * time.Millisecond
 
-// Drain implements stream.Client: it has the initiator log out first.
+// Drain implements stream.Client. It first asks the initiator to log out.
 func (c *conn) Drain() {
 	if s := c.session.Load(); s != nil {
 		s.askLogout()

@@ -48,14 +48,14 @@ func (s *session) nopOut(p *pdu) error {
 	return s.answer(s.answering(n.Immediate, answer), iscsi.BHSSize+len(data))
 }
 
-// answerTimes times KeepAlive is how long an initiator may take to answer a ping: the session of a
-// machine that stands still for a minute, as it is moved or debugged, survives.
+// answerTimes is how many KeepAlive periods an initiator may take to answer a ping. The session of a machine that is
+// paused for a minute, for migration or debugging, thus survives.
 const answerTimes = 4
 
-// keepAlive pings an initiator that was silent for long, and cuts it off if it does not
-// answer. Some, such as iPXE, never answer pings, and may wait in a boot menu for an hour: an
-// initiator that has ignored a ping and gone on reading and writing is not asked again. TCP's
-// keep-alive ends its connection when its machine is gone.
+// keepAlive pings an initiator that has been silent for long, and disconnects it if it does not answer. Some initiators,
+// such as iPXE, never answer pings, and may wait in a boot menu for an hour. So an initiator that has ignored a ping but
+// kept sending commands is not pinged again. TCP keep-alive ends its connection when its machine is gone; if it hangs on
+// a live machine, its session lasts until it logs in again.
 func (s *session) keepAlive(clock int64) {
 	limit := int64(s.server.opts.KeepAlive)
 	heard := s.conn.heard.Load()
@@ -80,14 +80,15 @@ func (s *session) keepAlive(clock int64) {
 		s.conn.Cut("does not send the data of a write")
 	case pinged != 0 && clock-pinged > answerTimes*limit:
 		s.conn.Cut("does not answer")
-	case ask && s.discovery: // which has no pings (4.3)
+	case ask && s.discovery: // discovery sessions have no pings (4.3)
 		s.conn.Cut("discovery session is idle")
 	case ask:
 		s.post(s.ping(new(uint32)))
 	}
 }
 
-// ping is a NOP-In that wants an answer with a new tag, which it stores. It takes no StatSN (11.19.3).
+// ping returns a NOP-In that asks for an answer. It stores the PDU's new transfer tag in tag. The PDU takes no StatSN
+// (11.19.3).
 func (s *session) ping(tag *uint32) *notice {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -103,8 +104,8 @@ func (s *session) askLogout() {
 	s.post(newNotice(&a, &a.Window, nil))
 }
 
-// lunsEvent reports that the list of units has changed (11.9.1, event 0), to initiators
-// that listen; the others see the unit attention.
+// lunsEvent returns an asynchronous message that the list of units has changed (11.9.1, event 0). Initiators that ignore
+// it get the unit attention.
 func (s *session) lunsEvent() *notice {
 	code := scsi.LUNsChanged
 	sense := []byte{0, 18, 0x70, 0, byte(scsi.UnitAttention), 0, 0, 0, 0, 10, 0, 0, 0, 0, byte(code >> 8), byte(code), 0, 0, 0, 0}
@@ -153,7 +154,7 @@ func (s *session) answerLogout() {
 type exchange struct {
 	in  *iscsi.TextBuffer
 	out []byte // what was not sent yet
-	tag uint32 // by which the initiator goes on, 0 for none
+	tag uint32 // the transfer tag with which the initiator continues, or 0
 }
 
 var errText = errors.New("text exchange out of order")
@@ -164,7 +165,7 @@ func (s *session) textRequest(p *pdu) error {
 	if err := r.Decode(p.bhs); err != nil {
 		return s.refuse(p, err)
 	}
-	if !p.buffered() { // 16 KiB are more than any text we take
+	if !p.buffered() { // no valid text is longer than bufferedData
 		return s.reject(p, iscsi.RejectOutOfResources)
 	}
 	if due, err := s.inOrder(r.CmdSN, r.Immediate); !due {
@@ -225,7 +226,7 @@ func (s *session) renegotiated() {
 	}
 }
 
-// textAnswer is the next piece of the answer, and says how to go on.
+// textAnswer returns the next part of the answer, with the tag for continuing if it is not the last.
 func (s *session) textAnswer(r *iscsi.TextRequest) *notice {
 	x := &s.exchange
 	data, rest := iscsi.CutText(x.out, int(s.sender.maxData))
@@ -243,8 +244,8 @@ func (s *session) textAnswer(r *iscsi.TextRequest) *notice {
 	return newNotice(&answer, &answer.Window, data)
 }
 
-// sendTargets lists all targets that the initiator may use, in a discovery session, else its own
-// (appendix C).
+// sendTargets answers SendTargets (appendix C). A discovery session gets all targets that the initiator may use, and a
+// normal session only its own.
 func (s *session) sendTargets(which string) []iscsi.DiscoveredTarget {
 	var portals []iscsi.Portal
 	for _, p := range s.server.node.Portals.List(s.conn.ctx, s.conn.Socket.LocalAddr()) {

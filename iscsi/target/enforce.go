@@ -13,12 +13,16 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// An initiator may change the reservations through any gateway. The change counts once the
-// gateway that has the volume enforces it. That gateway writes a second record, beside the
-// reservations: the version that it enforces, and the epoch of its open, under which nobody
-// else can write. The gateway that stored the change then looks the volume up, and waits for
-// a record with the epoch of the volume and a version that has the change. A gateway that
-// opens the volume later also loads the reservations later.
+// An initiator may change the persistent reservations through any gateway, but the change fences other hosts only once
+// the volume's owner enforces it. A gateway that cannot forward the command to the owner therefore takes these steps:
+//
+//   - It changes the record of the reservations by compare-and-swap.
+//   - The owner, which polls every watchEvery, loads and enforces the change. It makes sure that no earlier open can
+//     still write, and stores its epoch and the enforced version in a second record.
+//   - The first gateway looks the volume up, and waits until the second record has the volume's present epoch and a
+//     version that includes the change.
+//
+// A gateway that opens the volume later also loads the reservations later, and so has the change.
 
 // watchEvery is how often a gateway looks for reservations that others have changed.
 const watchEvery = 200 * time.Millisecond
@@ -51,7 +55,7 @@ func (u *unit) isEnforced(ctx context.Context, version uint64) bool {
 	return is
 }
 
-// sharesReservations says whether other gateways have the unit's reservations, too.
+// sharesReservations reports whether other gateways use the same reservations as this unit.
 func (u *unit) sharesReservations() bool {
 	return u.server.opts.Shared && u.server.keepsReservations(u.key)
 }
@@ -73,21 +77,20 @@ func (u *unit) askEnforced(ctx context.Context, version uint64) (bool, error) {
 		e, err := u.server.enforcementOf(ctx, u.key.volume)
 		return err == nil && e.Epoch == v.Epoch && e.Version >= version, err
 	}
-	// The volume is open here, and this unit enforced the change before it asked.
+	// This gateway is the owner, and its unit has already enforced the change.
 	err = h.AwaitClaim(ctx)
 	return err == nil, err
 }
 
-// lostBy puts the unit in standby if h is its handle still, whose volume another gateway
-// has taken.
+// lostBy tells the path that another gateway has taken the volume, unless h is no longer the unit's handle.
 func (u *unit) lostBy(h *gateway.Handle) {
 	if h != nil && h == u.path.Owned() {
 		u.path.Lost()
 	}
 }
 
-// followReservations enforces the changes that other gateways have stored, and records it
-// if this gateway has the volume.
+// followReservations enforces the changes that other gateways have stored. If this gateway owns the volume, it also
+// writes the enforcement record.
 func (u *unit) followReservations(ctx context.Context) {
 	var recorded enforcement
 	for range waits.Each(ctx, u.reservations) {
@@ -140,7 +143,8 @@ func decodeEnforcement(r backend.Record) (e enforcement, err error) {
 	return e, err
 }
 
-// recordEnforcement writes the record. ErrStaleEpoch if a later open of the volume has.
+// recordEnforcement writes the enforcement record. It returns ErrStaleEpoch if a later open of the volume has written
+// it.
 func (s *Server) recordEnforcement(ctx context.Context, id backend.VolumeID, now enforcement) error {
 	_, err := records.Update(ctx, s.opts.Records, fmt.Sprint(enforcedPrefix, uint64(id)), func(stored backend.Record) ([]byte, error) {
 		switch old, err := decodeEnforcement(stored); {
@@ -154,7 +158,7 @@ func (s *Server) recordEnforcement(ctx context.Context, id backend.VolumeID, now
 	return err
 }
 
-// watchReservations has units look at reservations that were changed, until ctx ends.
+// watchReservations polls for changed reservations and wakes their units, until ctx ends.
 func (s *Server) watchReservations(ctx context.Context) {
 	if !s.opts.Shared || s.opts.Records == nil {
 		return
@@ -162,11 +166,11 @@ func (s *Server) watchReservations(ctx context.Context) {
 	mark := uint64(0)
 	for range waits.Ticks(ctx, watchEvery) {
 		if s.units.Count(func(*unit) bool { return true }) == 0 {
-			continue // one that opens looks for itself
+			continue // a unit loads its reservations when it opens
 		}
 		changed, next, err := s.opts.Records.RecordChanges(ctx, reservationPrefix, mark)
 		if err != nil {
-			continue // the next time
+			continue // try again at the next tick
 		}
 		mark = next
 		for _, r := range changed {

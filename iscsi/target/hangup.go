@@ -7,12 +7,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// hangupTimeout bounds the wait for sessions whose initiator has hung up. They end at once, unless
-// their reader waits for memory.
+// hangupTimeout bounds the wait for sessions whose initiator has hung up. They normally end at once.
 const hangupTimeout = 5 * time.Second
 
-// awaitHangups lets the sessions end that the initiator of s has closed before this login. Their
-// readers may not have seen that yet, and s would meet their RESERVE or PREVENT.
+// awaitHangups waits for the end of the sessions whose connections the initiator of s closed before this login. Their
+// readers may not have noticed yet, and s would otherwise conflict with their RESERVE or PREVENT.
 func (t *sessions) awaitHangups(ctx context.Context, s *session) {
 	ctx, cancel := context.WithTimeout(ctx, hangupTimeout)
 	defer cancel()

@@ -16,7 +16,7 @@ import (
 // login serves login requests until the login has succeeded or failed. A failure is answered.
 func (c *conn) login() (*session, error) {
 	p := &policy{conn: c}
-	// Less than the login may take, so that there is time for an answer.
+	// The policy gets less time than the whole login, so that a refusal can still be sent.
 	p.ctx, p.cancel = context.WithTimeout(c.ctx, c.server.opts.LoginTimeout*2/3)
 	defer p.cancel()
 	settings := iscsi.DefaultSettings()
@@ -91,7 +91,7 @@ type policy struct {
 	conn    *conn
 	ctx     context.Context
 	cancel  context.CancelFunc
-	session *session // opened, if the login came that far
+	session *session // set by OpenSession
 }
 
 // Target implements iscsi.Policy.
@@ -113,9 +113,9 @@ func (p *policy) Target(name string) (iscsi.TargetInfo, error) {
 // lookTimeout bounds how long a login waits for the metadata.
 const lookTimeout = 2 * time.Second
 
-// lookAgain refreshes the directory before a login is refused: the target or its permission
-// may just have been added at another gateway, and initiators do not repeat a login that was
-// refused. They do repeat one that gets iscsi.ErrUnavailable.
+// lookAgain refreshes the directory before a login is refused. The target or its permission may just have been added at
+// another gateway, and initiators do not retry a refused login. They do retry after iscsi.ErrUnavailable, which
+// lookAgain returns if the refresh fails.
 func (p *policy) lookAgain() error {
 	ctx, cancel := context.WithTimeout(p.ctx, lookTimeout)
 	defer cancel()
@@ -164,7 +164,8 @@ func (p *policy) CHAP(initiator, target string) (*iscsi.CHAPAccess, error) {
 	return p.access(initiator, t.Users, t.Mutual), nil
 }
 
-// access leaves out the secrets of other initiators.
+// access returns the CHAP credentials for an initiator, without the users that are bound to other initiators. It returns
+// nil if there are no users.
 func (p *policy) access(initiator string, users []registry.Credential, mutual *registry.Credential) *iscsi.CHAPAccess {
 	if len(users) == 0 {
 		return nil

@@ -22,13 +22,13 @@ type lun struct {
 	registry.Unit
 	unit  *unit
 	nexus *scsi.Nexus
-	// lane is nil for the unit that does not exist.
+	// lane is nil for the unit that answers for absent LUNs.
 	lane *multipath.Lane
-	// lunsChanged says that the owner has yet to report a new list of units.
+	// lunsChanged says that the list of units has changed, and the unit's owner has yet to be told to report that.
 	lunsChanged atomic.Bool
 }
 
-// unitTable is what a session sees of its target: a list that is replaced whole.
+// unitTable has the units that a session sees of its target. The list is never modified, only replaced.
 type unitTable struct {
 	session *session
 	list    atomic.Pointer[[]*lun] // by number
@@ -45,7 +45,7 @@ func (t *unitTable) all() []*lun {
 	return nil
 }
 
-// find returns the unit with a LUN, or what answers for one that does not exist.
+// find returns the unit with a LUN, or else the unit that answers for absent LUNs.
 func (t *unitTable) find(n iscsi.LUN) *lun {
 	if l := t.present(n); l != nil {
 		return l
@@ -92,10 +92,10 @@ func (t *unitTable) Units() []*scsi.Unit {
 	return units
 }
 
-// set makes the table what the directory lets the session see. It detaches old units first, and
-// then attaches new ones, which waits for metadata. A unit that fails for a lasting reason of its own is
-// logged and left out, so that the session can use the others. Trouble that passes is an error:
-// the initiator repeats its login, and keeps its disks.
+// set updates the table to the units that the directory lets the session see. It detaches old units first, and then
+// attaches new ones, which waits for the metadata. A unit with a permanent fault is logged and left out, so that the
+// session can use the others. A transient fault is returned as an error, so that the initiator retries its login and
+// keeps its disks.
 func (t *unitTable) set(ctx context.Context) error {
 	t.change.Lock()
 	defer t.change.Unlock()
@@ -127,7 +127,7 @@ func (t *unitTable) set(ctx context.Context) error {
 			trouble = cmp.Or(trouble, err)
 		}
 	}
-	if len(next) == 0 { // a session would be of no use
+	if len(next) == 0 { // a session without units is useless
 		trouble = errors.Join(trouble, broken)
 	}
 	slices.SortFunc(next, func(a, b *lun) int { return a.Number - b.Number })
@@ -190,7 +190,7 @@ func (t *unitTable) attach(l *lun) *lun {
 	return l
 }
 
-// detach releases the unit once no command of the session is in execution there.
+// detach releases the unit once none of the session's commands is executing there.
 func (t *unitTable) detach(l *lun) {
 	if l.lane != nil {
 		l.lane.Close()
@@ -226,7 +226,7 @@ func (t *unitTable) detachAll() {
 // wait returns when every unit that was detached is released.
 func (t *unitTable) wait() { t.leaving.Wait() }
 
-// sees returns the units that the directory lets the session see. ErrTargetRemoved, ErrNotAllowed.
+// sees returns the units that the directory lets the session see, or ErrTargetRemoved or ErrNotAllowed.
 func (s *session) sees() ([]registry.Unit, error) {
 	t, ok := s.server.directory.Target(s.target)
 	if !ok {
@@ -253,8 +253,8 @@ func (s *session) attachUnits(ctx context.Context) error {
 	return err
 }
 
-// targetsChanged refreshes the sessions of targets, in parallel: one may wait for a unit that is
-// being opened.
+// targetsChanged refreshes the sessions of the named targets. It does so in parallel, because a session may wait for a
+// unit to open.
 func (s *Server) targetsChanged(names []string) {
 	for _, name := range names {
 		for _, x := range s.sessions.of(name) {
@@ -263,9 +263,9 @@ func (s *Server) targetsChanged(names []string) {
 	}
 }
 
-// refresh changes what the session sees.
+// refresh updates the session's units after a change of its target, and notifies the initiator.
 func (s *session) refresh() {
-	// Before set, which may wait: an initiator that is no longer allowed must go now.
+	// Check this before set, which may wait: an initiator that has lost its access must be disconnected at once.
 	if _, err := s.sees(); err != nil {
 		s.conn.abort("it has to leave: " + err.Error())
 		return

@@ -68,9 +68,9 @@ func (s *session) abortTask(r *iscsi.TaskRequest) {
 	switch {
 	case t == nil:
 		s.mu.Unlock()
-		// A command that was sent before this request and never received counts as received and
-		// aborted (11.6.1). An initiator so fills the gap that a rejected command leaves in the
-		// window. A command that is over does not exist.
+		// A command that was sent before this request but never received counts as received and aborted (11.6.1). That
+		// is how an initiator fills the gap that a rejected command leaves in the window. A completed command counts as
+		// unknown.
 		result := iscsi.TaskUnknown
 		if next := s.expCmdSN.Load(); r.RefCmdSN == next && iscsi.SNBefore(next, r.CmdSN) {
 			s.expCmdSN.Store(next + 1)
@@ -85,7 +85,7 @@ func (s *session) abortTask(r *iscsi.TaskRequest) {
 		t.waiters = append(t.waiters, func() { s.writer.Finish(answer) })
 		s.mu.Unlock()
 	default:
-		// Before anybody gives it room, and has it executed.
+		// Remove it while s.mu is held, before feed can give it memory and execute it.
 		dropped := s.removeWaiting(func(x *task) bool { return x == t })
 		s.mu.Unlock()
 		s.forget(dropped)
@@ -99,8 +99,8 @@ func (s *session) resetTarget(r *iscsi.TaskRequest) {
 	cold := r.Function == iscsi.TargetColdReset
 	answer := s.taskAnswer(r, iscsi.TaskComplete)
 	if cold {
-		// Before the answer: no command that follows it may be served by an old session, and no
-		// session that follows it may be ended.
+		// Stop the sessions before the answer is sent. No old session may serve a command that follows the answer, and
+		// no session that begins after it may be ended.
 		for _, x := range s.server.sessions.of(s.target) {
 			x.wasReset.Store(true) // Drain does not stop a read that has begun
 			x.conn.Conn.Drain()
@@ -114,9 +114,9 @@ func (s *session) resetTarget(r *iscsi.TaskRequest) {
 	done()
 }
 
-// endTasks drops tasks that are not in execution yet. The caller aborts the others at their
-// units, and calls done when that is complete. answer is called when they have left the table,
-// too, so that the initiator may use their tags again.
+// endTasks drops the selected tasks that are not executing yet. The caller must abort the executing ones at their units,
+// and call done when that is complete. answer is called once those have also left the table, so that the initiator may
+// reuse their tags.
 func (s *session) endTasks(which func(*task) bool, answer func()) (done func()) {
 	s.mu.Lock()
 	dropped := s.removeWaiting(which)
@@ -136,7 +136,7 @@ func (s *session) endTasks(which func(*task) bool, answer func()) (done func()) 
 	return done
 }
 
-// cancel ends a task in execution if it is held or forwarded. With session.mu held.
+// cancel ends an executing task if it is held or forwarded. The caller holds session.mu.
 func (t *task) cancel() {
 	if t.needs != scsi.NeedsSession {
 		t.call.Cancel()
@@ -151,8 +151,8 @@ func (s *session) dropWaiting(which func(*task) bool) {
 	s.forget(dropped)
 }
 
-// removeWaiting takes tasks that are not in execution out of where they wait, for forget.
-// With session.mu held.
+// removeWaiting removes the selected tasks that are not executing from the table and the queue. The caller holds
+// session.mu, and must pass the result to forget.
 func (s *session) removeWaiting(which func(*task) bool) (dropped []*task) {
 	for tag, t := range s.tasks {
 		if t.phase != phaseExecuting && which(t) {

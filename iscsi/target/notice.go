@@ -8,15 +8,16 @@ import (
 	"github.com/opencurve/curve-nbd/iscsi"
 )
 
-// notice is any reply but that of a SCSI command: one PDU.
+// notice is a reply of one PDU to anything other than a SCSI command.
 type notice struct {
 	session *session
 	pdu     header
-	// window is in pdu, and is filled in when the PDU goes out. status says that the PDU takes a StatSN.
+	// window points into pdu, and is filled in when the PDU goes out.
 	window *iscsi.Window
+	// status says that the PDU takes a StatSN.
 	status bool
 	data   []byte
-	// counted: it answers a request that counts in the command window, or as immediate.
+	// counted says that the notice answers an admitted request, and immediate that the request was immediate.
 	counted, immediate bool
 }
 
@@ -46,8 +47,8 @@ func (n *notice) sent() {
 	}
 }
 
-// admit counts a request other than a SCSI command in the window. If serve is false there is
-// nothing more to do for it; else its answer must go through answering.
+// admit counts a request other than a SCSI command in the window. If serve is false, the request is already dealt with.
+// Otherwise its answer must go through answering.
 func (s *session) admit(p *pdu, cmdSN uint32) (serve bool, err error) {
 	immediate := p.bhs.Immediate()
 	due, err := s.inOrder(cmdSN, immediate)
@@ -74,8 +75,8 @@ func newReject(bhs *iscsi.BHS, reason iscsi.RejectReason) *notice {
 	return newNotice(&r, &r.Window, slices.Clone(bhs[:]))
 }
 
-// complain logs a fault of the initiator as a warning, once a second at most, so that no initiator
-// fills the log. The others are logged for debugging.
+// complain logs a fault of the initiator. It logs at most one warning a second, so that no initiator can fill the log,
+// and the rest at debug level.
 func (s *session) complain(what string, args ...any) { s.note(slog.LevelWarn, what, args...) }
 
 // note is complain with another level.

@@ -5,19 +5,19 @@ import (
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
 )
 
-// maxPiece is the most that is moved at once: half of the memory that one client may have. Longer
-// commands are executed in pieces:
+// maxPiece is the most data that is moved at once, which is half of the memory that one client may have. Longer commands
+// are executed in pieces:
 //
 //	┌─► room for a piece ─► [R2T, Data-Out] ─► Execute ─► [Data-In] ─┐
 //	└──────────── back in the queue, behind all others ◄─────────────┘
 //
-// A command has no memory while it is in the queue. So a few long ones do not keep short ones
-// waiting, and no two wait for each other. Commands of up to maxPiece get memory for all of their
-// data at once, and are written when all of it has come.
+// A command holds no memory while it is in the queue, so long commands neither delay short ones nor deadlock with each
+// other. An aborted long write may be partly written. A command of up to maxPiece gets memory for all its data at once,
+// and is written when all of it has arrived.
 const maxPiece = gateway.ClientMaxBytes / 2
 
-// getPiece gets the memory that the next piece still lacks. If there is little, the pieces of
-// a long command are shorter.
+// getPiece gets the memory that the next piece still lacks. When memory is short, it makes the pieces of a long command
+// smaller.
 func (t *task) getPiece(slices *[][]byte) bool {
 	for n := uint32(maxPiece); n >= gateway.MaxBuffer; n /= 2 {
 		t.to = min(t.from+n, t.need)
@@ -32,13 +32,13 @@ func (t *task) getPiece(slices *[][]byte) bool {
 	return false
 }
 
-// more says that a piece is done and others follow.
+// more reports whether the present piece has succeeded and another one follows.
 func (t *task) more() bool {
 	return t.to < t.need && t.command.Status == scsi.Good && !t.command.Aborted
 }
 
-// nextPiece queues a task for its next piece. The caller calls feed later. It returns false if the
-// task was aborted meanwhile, and gets no answer.
+// nextPiece queues a task for its next piece. The caller must call feed later. nextPiece returns false if the task was
+// aborted meanwhile; the task then gets no answer.
 func (s *session) nextPiece(t *task) bool {
 	t.returnRoom()
 	c := &t.command

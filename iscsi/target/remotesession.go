@@ -14,8 +14,9 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// A session of another gateway has a nexus of its own at the owner's unit, under the names of its real ports. So
-// reservations, unit attentions and resets treat it like a local one.
+// A session at another gateway has its own nexus at the owner's unit, under the names of its real ports. Reservations,
+// unit attentions and resets thus treat it like a local session, and need no protocol between gateways. The session's
+// own gateway checks access, and answers INQUIRY and REPORT LUNS.
 
 // hello describes a session to the owner of a unit.
 type hello struct {
@@ -54,7 +55,7 @@ func decodeRequest(b []byte) (request, error) {
 	return request{iscsi.TaskFunction(b[0]), b[1] != 0, number(2), number(6), number(10), b[cdbAt:]}, nil
 }
 
-// remoteSession is a multipath.Guest and a scsi.Target.
+// remoteSession implements multipath.RemoteSession and scsi.Target.
 type remoteSession struct {
 	hello
 	unit  *unit
@@ -93,7 +94,7 @@ func (g *remoteSession) Units() (all []*scsi.Unit) {
 	return all
 }
 
-// forwardedCommand is a multipath.Visit.
+// forwardedCommand implements multipath.ForwardedCommand.
 type forwardedCommand struct {
 	call            *multipath.Call
 	unit            *unit

@@ -22,12 +22,12 @@ func (s *Server) reservations(key unitKey) scsi.ReservationStore {
 	return &recordStore{records: s.opts.Records, key: fmt.Sprint(reservationPrefix, uint64(key.volume))}
 }
 
-// keepsReservations says whether a unit's reservations are in a record. Those of a read-only unit
-// concern nobody else, and are in memory.
+// keepsReservations reports whether a unit's reservations are stored in a record. Those of a read-only unit affect no
+// other gateway, and stay in memory.
 func (s *Server) keepsReservations(key unitKey) bool { return s.opts.Records != nil && !key.readOnly }
 
-// Keys of records are a prefix and the number of the volume. One record has the reservations, the
-// other says what is enforced of them (enforce.go).
+// The key of a record is a prefix followed by the volume's id. One record has the reservations, and the other says which
+// version of them is enforced (enforce.go).
 const (
 	recordPrefix      = "iscsi-pr"
 	reservationPrefix = recordPrefix + "/"
@@ -60,10 +60,10 @@ func (s *Server) sweepReservations(ctx context.Context) {
 	}
 }
 
-// dropForgotten deletes the records of purged volumes. A volume in the recycle bin keeps its
-// own: if it is recovered, initiators that were fenced off must still be.
+// dropForgotten deletes the records of purged volumes. A volume in the recycle bin keeps its records, because fenced
+// initiators must stay fenced if it is recovered.
 func (s *Server) dropForgotten(ctx context.Context) error {
-	// Records first: a volume that is created meanwhile has none in the list.
+	// List the records first, so that a volume that is created meanwhile cannot lose its record.
 	records, err := s.opts.Records.Records(ctx, recordPrefix)
 	if err != nil || len(records) == 0 {
 		return err
@@ -105,11 +105,12 @@ func (s *Server) volumeIDs(ctx context.Context) (map[backend.VolumeID]bool, erro
 	return ids, nil
 }
 
-// listedKey is the key of a context whose value is the set of all records of reservations.
+// listedKey is the context key for the set of the keys of all reservation records.
 type listedKey struct{}
 
-// withListing lets the units of a large login learn from one call that they have no reservations. Each loads them again
-// before it becomes active.
+// withListing saves a login with many units one call to the metadata for each. It lists all reservation records once,
+// and puts their keys into the context, so that Load can skip the units without one. Each unit loads its reservations
+// again before it becomes active.
 func (s *Server) withListing(ctx context.Context, units int) context.Context {
 	const many = 32
 	if s.opts.Records == nil || units < many+s.units.Count(func(*unit) bool { return true }) {

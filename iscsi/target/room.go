@@ -8,31 +8,28 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// The gateway lends memory for payloads. The reader must not wait for it: the data that would free
-// memory may come later on the same connection. So there are three ways:
+// The gateway lends memory for payloads. The reader must not wait for it, because the data that would free memory may
+// come later on the same connection. So there are three cases:
 //
-//   - A command that gets all its memory goes on at once.
-//   - One that does not waits in a queue without any, first come first served: two commands with a
-//     part each would wait for each other. After a while the first one gets memory from the spill.
-//   - Unsolicited data cannot wait. If the gateway has no memory it goes to the spill, which is
-//     bounded for the whole server. Beyond that the command ends with TASK SET FULL, and the
-//     initiator repeats it.
+//   - A command that gets all its memory proceeds at once.
+//   - A command that does not waits in a FIFO queue, and takes no partial memory, because two commands with a part each
+//     could deadlock. After starvedEnough, the first one may use the spill, a reserve that all sessions share.
+//   - Unsolicited data cannot wait. If the gateway has no memory, the data goes to the spill. If that is full too, the
+//     command ends with TASK SET FULL, and the initiator retries it.
 
-// maxSpill bounds the spill of a server, in bytes. Unsolicited data gets half of it at most: its
-// commands may still wait for the rest of their memory, and the other half is for commands that
-// then wait for nothing.
+// maxSpill bounds the spill of a server, in bytes. Unsolicited data gets at most half of it, because its commands may
+// still have to wait for the rest of their memory. The other half is for commands that can then run to completion.
 const (
 	maxSpill   = 64 << 20
 	maxUnasked = maxSpill / 2
-	// maxOwed bounds the spill that one session has for data which it was asked for and has not
-	// sent.
+	// maxOwed bounds the spill that one session holds for data that the initiator was asked for and has not sent yet.
 	maxOwed = maxSpill / 4
 )
 
-// spill is memory for unsolicited data beyond the gateway's permits.
+// spill counts the memory that is allocated outside the gateway's limits.
 type spill struct{ used atomic.Int64 }
 
-// alloc returns n bytes, unless more than limit were out then.
+// alloc returns n bytes, or nil if the spill would then exceed limit.
 func (s *spill) alloc(n, limit int64) []byte {
 	if s.used.Add(n) > limit {
 		s.used.Add(-n)
@@ -99,7 +96,7 @@ type starved struct {
 	session *session
 	queue   []*task
 	retry   *time.Timer
-	// feeding: a goroutine runs feed, and starts again at the end if again is set.
+	// feeding says that a goroutine is running feed. again makes it go through the queue once more.
 	feeding, again bool
 }
 
@@ -116,7 +113,7 @@ func (s *session) starve(t *task) error {
 	return nil
 }
 
-// add queues a task. With session.mu held.
+// add queues a task. The caller holds session.mu.
 func (q *starved) add(t *task) {
 	t.starved = volume.Now()
 	if t.began.IsZero() {
@@ -125,7 +122,7 @@ func (q *starved) add(t *task) {
 	q.queue = append(q.queue, t)
 }
 
-// arm makes sure that the queue is looked at again. With session.mu held.
+// arm schedules another call of feed if tasks are waiting. The caller holds session.mu.
 func (q *starved) arm() {
 	switch {
 	case len(q.queue) == 0:
@@ -143,7 +140,7 @@ func (s *session) anyStarved() bool {
 	return len(s.starved.queue) > 0
 }
 
-// feed gives memory to the tasks that wait, first come first served, as far as there is some.
+// feed gives the available memory to the waiting tasks, in the order of their arrival, and resumes them.
 func (s *session) feed() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -175,11 +172,11 @@ func (s *session) feed() {
 	q.arm()
 }
 
-// starvedEnough is how long the first task in the queue waits before it may use the spill. The
-// share of a client may be less than a large command needs, for ever.
+// starvedEnough is how long the first task in the queue waits before it may use the spill. A client's share of the
+// memory may be permanently smaller than a large command, which would otherwise wait for ever.
 const starvedEnough = 50 * time.Millisecond
 
-// getRest takes the room that the task has not got yet for its piece.
+// getRest gets the memory that the task still lacks for its piece, and advances its phase.
 func (t *task) getRest() bool {
 	slices, next := &t.command.In, phaseExecuting
 	if t.write {
@@ -202,7 +199,7 @@ func (t *task) getRestOfSpill(slices *[][]byte) bool {
 	return true
 }
 
-// owed is how much of the spill is for data that the initiator was asked for. With session.mu held.
+// owed returns how much of the spill is held for data that the initiator was asked for. The caller holds session.mu.
 func (s *session) owed() (n int64) {
 	for _, t := range s.tasks {
 		if t.phase == phaseSolicited {

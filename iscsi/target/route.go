@@ -13,14 +13,15 @@ import (
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
 )
 
-// A command for a unit that another gateway owns is deferred: this gateway takes its length from the PDU, collects a piece
-// of its data, and only the gateway that executes the piece plans it. A command whose unit leaves while it is under way
-// goes on in the same manner. So task is a multipath.Command, and guests.go has its counterpart at the owner.
+// A command for a unit that another gateway owns is deferred: this gateway does not plan it, but takes its length from
+// the PDU and collects its data piece by piece. The gateway that executes a piece plans it. A command whose unit moves
+// away while it is under way continues in the same way. For this, task implements multipath.Command; remotesession.go
+// has its counterpart at the owner.
 
 // maxDeferred is the most data that any command moves.
 const maxDeferred = 32 << 20
 
-// plan returns false if the command is complete.
+// plan plans a new command, or defers it. It returns false if the command is already complete.
 func (t *task) plan() bool {
 	c, l := &t.command, t.lun
 	t.needs = l.unit.NeedOf(c.CDB)
@@ -88,7 +89,8 @@ func (t *task) CommandDone(c *scsi.Command) {
 	}
 }
 
-// planPiece plans a command whose memory has its data from one offset to another. It returns the length of all its data.
+// planPiece plans the piece of a command that covers the bytes from..to of its data. It returns the length of all the
+// command's data.
 func planPiece(u *scsi.Unit, c *scsi.Command, from, to int64) (total int64, _ multipath.Span, planned bool) {
 	u.Unreported(c)
 	if !u.Plan(c) {
@@ -109,7 +111,7 @@ func planPiece(u *scsi.Unit, c *scsi.Command, from, to int64) (total int64, _ mu
 	return total, spanOf(c), true
 }
 
-// Plan implements multipath.Executor.
+// Plan implements multipath.Command.
 func (t *task) Plan() (multipath.Span, bool) {
 	total, span, planned := planPiece(t.lun.unit.Unit, &t.command, int64(t.from), int64(t.to))
 	t.deferred = true
@@ -119,7 +121,7 @@ func (t *task) Plan() (multipath.Span, bool) {
 	return span, planned
 }
 
-// Execute implements multipath.Executor.
+// Execute implements multipath.Command.
 func (t *task) Execute() {
 	switch c, u := &t.command, t.lun.unit; {
 	case t.needs == scsi.NeedsSize && !u.Active():
@@ -132,10 +134,10 @@ func (t *task) Execute() {
 	}
 }
 
-// Refuse implements multipath.Executor.
+// Refuse implements multipath.Command.
 func (t *task) Refuse(err error) { refuse(&t.command, err) }
 
-// refuse gives a status that initiators neither retry nor take for the failure of a path.
+// refuse fails a command with a status that initiators neither retry nor treat as the failure of a path.
 func refuse(c *scsi.Command, err error) {
 	code := scsi.NoAccessRights
 	if errors.Is(err, backend.ErrReadOnly) {
@@ -176,7 +178,7 @@ func (t *task) Decode(result []byte, n int64) error {
 	}
 	t.need = min(t.need, binary.BigEndian.Uint32(result))
 	if c.Kind() == 0 {
-		t.lun.nexus.Notify(scsi.PowerOnReset) // what the command has set at the owner is gone if the unit comes here
+		t.lun.nexus.Notify(scsi.PowerOnReset) // state that the command has set at the owner is lost if the unit moves here
 	}
 	return nil
 }
@@ -196,7 +198,8 @@ func (t *task) Finish(o multipath.Outcome) {
 	t.session.writer.Finish(t)
 }
 
-// management is a task management function for a whole unit. It is a multipath.Command, and at the owner a multipath.Visit.
+// management is a task management function for a whole unit. It implements multipath.Command, and at the owner
+// multipath.ForwardedCommand.
 type management struct {
 	call     *multipath.Call
 	function iscsi.TaskFunction

@@ -6,11 +6,11 @@ import (
 	"github.com/opencurve/curve-nbd/iscsi"
 )
 
-// reply is what goes out for a request, or unasked.
+// reply is something that the target sends, either in answer to a request or on its own.
 type reply interface {
 	// appendTo adds its PDUs, with Output.Lock held.
 	appendTo(*sender)
-	// sent is called once after that, without the lock, also if sending failed.
+	// sent is called once afterwards, without the lock, even if sending has failed.
 	sent()
 }
 
@@ -34,9 +34,9 @@ func (d digests) frameSize(n int) int {
 }
 
 const (
-	// headsSize is room for the headers, and small data, of one writev.
+	// headsSize is the size of the buffer for the headers and small data of one writev.
 	headsSize = 32 << 10
-	// maxVectors is less than what one writev takes.
+	// maxVectors stays below the number of vectors that one writev accepts.
 	maxVectors = 1000
 )
 
@@ -44,19 +44,19 @@ const (
 // every field that has no other comment.
 type sender struct {
 	session *session
-	statSN  uint32 // the next
-	// maxCmdSN grows by one whenever a command is over.
+	statSN  uint32 // the next StatSN
+	// maxCmdSN grows by one whenever a command ends. It is atomic, and needs no lock.
 	maxCmdSN atomic.Uint32
 	// maxData is the longest data segment that the initiator takes.
 	maxData uint32
 
 	vecs  [][]byte
-	heads []byte // headsSize, or nil between sends
+	heads []byte // headsSize bytes, allocated at the first use
 	used  int
 	err   error
 }
 
-// send writes replies, together.
+// send writes replies in one batch.
 func (o *sender) send(replies []reply) error {
 	out := o.session.conn.Out
 	out.Lock()
@@ -68,8 +68,8 @@ func (o *sender) send(replies []reply) error {
 	return o.err
 }
 
-// sendNow begins to write the answer of a command, with Output.Lock held, and says
-// whether that is all; else sendRest is due.
+// sendNow starts to write the answer of a command without blocking, and reports whether all of it was written. If not,
+// the caller must call sendRest. The caller holds Output.Lock.
 func (o *sender) sendNow(t *task) (all bool, err error) {
 	t.appendTo(o)
 	if len(o.vecs) == 0 || o.err != nil {
@@ -87,7 +87,7 @@ func (o *sender) sendRest() {
 	o.written()
 }
 
-// flush writes what there is.
+// flush writes the pending vectors.
 func (o *sender) flush() {
 	if len(o.vecs) > 0 && o.err == nil {
 		o.err = o.session.conn.Out.WriteLocked(o.vecs)
@@ -95,7 +95,7 @@ func (o *sender) flush() {
 	o.written()
 }
 
-// written forgets what was written.
+// written resets the pending vectors after a write.
 func (o *sender) written() {
 	clear(o.vecs)
 	o.vecs, o.used = o.vecs[:0], 0
@@ -114,8 +114,7 @@ func (o *sender) alloc(n int) []byte {
 	return b
 }
 
-// add appends bytes to what is written, in one piece with those before where they
-// lie behind them in memory.
+// add appends b to the pending vectors. If b directly follows the last vector in memory, it extends that one.
 func (o *sender) add(b []byte) {
 	if len(b) == 0 {
 		return
@@ -138,7 +137,7 @@ func (o *sender) window(counts bool) iscsi.Window {
 	return w
 }
 
-// head is room for a header that is to be encoded. headDone follows.
+// head returns memory for a header. The caller encodes the header there, and then calls headDone.
 func (o *sender) head() *iscsi.BHS {
 	return (*iscsi.BHS)(o.alloc(o.session.digests.headerSize())[:iscsi.BHSSize])
 }
@@ -153,7 +152,7 @@ func (o *sender) headDone(b *iscsi.BHS) {
 	o.add(raw)
 }
 
-// data adds n bytes of a data segment, from off on in slices, and what ends it.
+// data adds a data segment with its padding and digest. The data is the n bytes of slices that start at off.
 func (o *sender) data(slices [][]byte, off, n int64) {
 	total, crc := int(n), uint32(0)
 	each(slices, off, n, func(b []byte) {

@@ -22,17 +22,17 @@ import (
 type Directory interface {
 	// Target looks a target up by name.
 	Target(name string) (*registry.Target, bool)
-	// Targets are all, in any order.
+	// Targets returns all targets, in any order.
 	Targets() []*registry.Target
-	// DiscoveryLogin is what those prove who ask for the list of targets.
+	// DiscoveryLogin returns the credentials for discovery sessions.
 	DiscoveryLogin() registry.Login
-	// Refresh looks for what was changed at another gateway just now.
+	// Refresh reads the changes that were just made at other gateways.
 	Refresh(ctx context.Context) error
 	// OnChange calls back after targets were changed, here or at another gateway.
 	OnChange(func(names []string)) (cancel func())
 }
 
-// Records keep what outlives the gateway; backend.Meta has them.
+// Records stores what must outlive the gateway. backend.Meta implements it.
 type Records interface {
 	Record(ctx context.Context, key string) (backend.Record, error)
 	Records(ctx context.Context, prefix string) ([]backend.Record, error)
@@ -48,24 +48,22 @@ type Options struct {
 	// StallTimeout is how long an initiator may go without progress in the middle
 	// of a PDU or of taking its answers.
 	StallTimeout time.Duration
-	// KeepAlive is how long an initiator may be silent before it is asked whether
-	// it is there. It may take answerTimes as long to answer.
+	// KeepAlive is how long an initiator may be silent before it is pinged. It has answerTimes times as long to answer.
 	KeepAlive time.Duration
 	// MaxConnections bounds the sessions of each listener; more are refused. As many
 	// connections again may be logging in.
 	MaxConnections int
-	// PortalGroup is this gateway's target portal group tag, and the number of its
-	// port: of the gateways that serve the same targets each has its own. From 1.
+	// PortalGroup is this gateway's target portal group tag and the number of its port, from 1. It must differ between
+	// gateways that serve the same targets.
 	PortalGroup uint16
-	// Records keep the persistent reservations, which are in memory if it is nil, and
-	// what gateways tell each other.
+	// Records stores the persistent reservations and the portals of the gateways. If it is nil, reservations are kept in
+	// memory.
 	Records Records
-	// Cluster is the id of the cluster that the volumes are of: the names of logical
-	// units are made of it.
+	// Cluster is the id of the volumes' cluster. The identifiers of logical units are derived from it.
 	Cluster string
 	// Shared says that other gateways may serve the same volumes, one at a time.
 	Shared bool
-	// Mesh lets those gateways forward commands to each other. It is for this module, and nil elsewhere.
+	// Mesh lets those gateways forward commands to each other. Users outside this module leave it nil.
 	Mesh    *multipath.Mesh
 	Logger  *slog.Logger
 	Metrics prometheus.Registerer
@@ -91,14 +89,13 @@ type Server struct {
 	log       *slog.Logger
 	units     *units
 	sessions  sessions
-	// refusalLog bounds what is logged of connections that come to no session: anybody may
-	// make as many as he likes.
+	// refusalLog limits the warnings about connections that never log in, because anybody can open any number of them.
 	refusalLog *rate.Limiter
 	spill      spill
 	metrics    metrics
 	node       *multipath.Node
 
-	// watchdog has what watches targets, reservations and other gateways; unwatch ends it.
+	// watchdog tracks the goroutines that follow targets and reservations. unwatch stops them and the node.
 	watchdog sync.WaitGroup
 	unwatch  func()
 }
@@ -161,16 +158,15 @@ func (s *Server) Serve(l net.Listener) error {
 	return s.Server.Serve(l)
 }
 
-// Drain stops accepting, asks initiators to log out, lets the commands that were read
-// finish, and closes the connections. When ctx ends first, they are cut; it does not
-// wait then for commands in execution: Shutdown does.
+// Drain stops accepting, asks initiators to log out, lets the commands that were read finish, and closes the
+// connections. If ctx ends first, Drain cuts the connections and does not wait for executing commands; Shutdown does.
 func (s *Server) Drain(ctx context.Context) error {
 	s.unwatch()
 	return s.Server.Drain(ctx)
 }
 
-// Shutdown is Drain, and waits for the commands in execution: closing the gateway ends
-// those that wait for the MDS or a throttle.
+// Shutdown is like Drain, but also waits for the executing commands. Closing the gateway ends those that wait for the
+// MDS or a throttle.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.unwatch()
 	err := s.Server.Shutdown(ctx)

@@ -24,8 +24,8 @@ type session struct {
 	discovery bool
 	cid       uint16
 	tsih      uint16 // set by sessions.open
-	joined    bool   // it is a connection reinstatement
-	// inherited are the parameters of the session before, for one that is joined.
+	joined    bool   // the login has reinstated the connection of an earlier session
+	// inherited has the parameters of that earlier session, if joined is set.
 	inherited *iscsi.Parameters
 	since     time.Time
 
@@ -35,17 +35,18 @@ type session struct {
 	digests     digests
 	exchange    exchange // of text
 	batch       batch
-	logout      *iscsi.LogoutRequest // that ended the session
-	answered    int                  // batches, for timing one in so many
+	logout      *iscsi.LogoutRequest // the request that has ended the session
+	answered    int                  // counts batches, for timedBatches
 	complained  int64                // the clock when a fault of the initiator was last logged
 
 	// expCmdSN is the next CmdSN. The reader changes it.
 	expCmdSN atomic.Uint32
 	// immediates counts the immediate commands under way.
 	immediates atomic.Int32
-	// wasReset: a cold reset has ended the session, and no further PDU may be served.
+	// wasReset says that a cold reset has ended the session, so no further PDU may be served.
 	wasReset atomic.Bool
-	// wasAsked says that the gateway has asked for a logout, after which the initiator comes back with its cache.
+	// wasAsked says that the gateway has asked for the logout. The initiator then returns with its caches, so it must
+	// stay listed as a writer.
 	wasAsked atomic.Bool
 	traffic  traffic
 	writer   stream.Writer[reply]
@@ -59,15 +60,16 @@ type session struct {
 	mu      sync.Mutex // guards all below
 	tasks   map[uint32]*task
 	starved starved
-	// transfer is the target transfer tag given last, and probe that of the ping which host waits for, or 0.
+	// transfer is the last target transfer tag that was assigned. probe is the tag of the ping for which host waits, or
+	// 0.
 	transfer, probe uint32
-	// ended: the session has not begun or is about to end. Only answers are sent.
+	// ended says that the session has not begun yet or is about to end. Only answers are sent then.
 	ended  bool
-	pinged int64 // the clock when the initiator was asked whether it is there, 0 if it answered
-	// answers: it has answered a ping. ignores: it has gone on without answering one.
+	pinged int64 // the clock at the last keep-alive ping, or 0 once the initiator was heard again
+	// answers says that the initiator has answered a ping. ignores says that it has kept working without answering one.
 	answers, ignores bool
 
-	over chan struct{} // closed when the session has left its units: its successor may begin
+	over chan struct{} // closed when the session has left its units, so that its successor may begin
 }
 
 func newSession(c *conn, r *iscsi.SessionRequest) *session {
@@ -118,23 +120,23 @@ func (s *session) abandon() {
 	s.units.wait()
 }
 
-// detachUnits makes room for a session of the same nexus. What is in execution still comes
-// before what that one does: its units see to it.
+// detachUnits lets a new session of the same nexus begin. Each unit makes that session's commands wait for this one's
+// that are still executing.
 func (s *session) detachUnits() {
 	s.units.detachAll()
 	s.server.sessions.remove(s)
 	close(s.over)
 }
 
-// end ends the session: what was not executed yet is dropped, what is in execution
-// is aborted and waited for, and nothing of it lasts.
+// end ends the session. It drops the commands that have not started, aborts and awaits the executing ones, and releases
+// the session's units.
 func (s *session) end(cause error) {
 	if cause != nil && cause != errOver && !s.conn.Draining() {
-		s.conn.Fail(cause) // now, though commands may be in execution for long
+		s.conn.Fail(cause) // at once, because commands may keep executing for long
 	}
 	s.batch.release()
 	s.mu.Lock()
-	s.ended = true // first: until then a command in pieces comes back to wait for the next
+	s.ended = true // first, or a command in pieces could queue again for its next piece
 	s.mu.Unlock()
 	s.dropWaiting(func(*task) bool { return true })
 	s.cancelCommands()
@@ -142,17 +144,17 @@ func (s *session) end(cause error) {
 		l.lane.Sweep()
 	}
 	if s.conn.Draining() {
-		s.writer.Close() // which answers what was read
+		s.writer.Close() // answers the commands that were read
 	} else {
 		s.units.abortAll()
 	}
-	s.conn.cancel(errOver) // a change of units that waits for one ends
+	s.conn.cancel(errOver) // interrupts a refresh that waits for a unit to open
 	if s.logout != nil && !s.wasAsked.Load() {
 		s.host.Logout()
 	}
 	s.detachUnits()
 	s.writer.Close()
-	if s.logout != nil { // whoever comes after it meets nothing of this session
+	if s.logout != nil { // answer last, so that the next login finds no state of this session
 		s.answerLogout()
 	}
 	s.units.wait()
@@ -161,7 +163,7 @@ func (s *session) end(cause error) {
 // initiatorPort is the SCSI name of the initiator's port (RFC 7143 4.4).
 func (s *session) initiatorPort() string { return fmt.Sprintf("%s,i,0x%s", s.initiator, s.id.isid) }
 
-// targetPort is that of ours.
+// targetPort is the SCSI name of this gateway's port.
 func (s *session) targetPort() string {
 	return fmt.Sprintf("%s,t,0x%04x", s.target, s.server.opts.PortalGroup)
 }

@@ -10,8 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/iscsi/registry"
 )
 
-// nexusID is what makes two sessions the same I_T nexus (4.4): the later one
-// takes the place of the earlier.
+// nexusID identifies an I_T nexus (4.4). A new session replaces an earlier one with the same id.
 type nexusID struct {
 	initiator, target string
 	isid              iscsi.ISID
@@ -21,16 +20,16 @@ type nexusID struct {
 type sessions struct {
 	mu     sync.Mutex // guards all below
 	byTSIH map[uint16]*session
-	byID   map[nexusID]*session // not of discovery
-	last   uint16               // TSIH given last
+	byID   map[nexusID]*session // without discovery sessions
+	last   uint16               // the last TSIH that was assigned
 }
 
 // maxSessions is half of the session handles, so that a free one is found soon.
 const maxSessions = 1 << 15
 
-// open gives a session its handle. It first ends a session of the same nexus (session
-// reinstatement, 6.3.5). If tsih is set, the initiator reinstates the connection of that
-// session (6.3.4). As a session has one connection, the two are the same.
+// open assigns a session its handle (TSIH). It first ends an earlier session of the same nexus (session reinstatement,
+// 6.3.5). If tsih is set, the initiator is reinstating the connection of that session (6.3.4), which has the same effect
+// because a session has only one connection.
 func (t *sessions) open(ctx context.Context, s *session, tsih uint16) error {
 	for {
 		t.mu.Lock()
@@ -113,7 +112,7 @@ func (t *sessions) remove(s *session) {
 	}
 }
 
-// of returns the sessions with a target, or all but those of discovery.
+// of returns the sessions with a target or, for "", all sessions except those for discovery.
 func (t *sessions) of(target string) []*session {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -38,11 +38,12 @@ type task struct {
 	field     iscsi.LUN // as the initiator wrote it
 	cdb       [iscsi.MaxCDB]byte
 	itt       uint32
-	expected  uint32 // how much the initiator means to move
+	expected  uint32 // the expected transfer length from the PDU
 	read      bool
 	write     bool
 	immediate bool
-	// deferred says that each piece is planned where it is executed. lunsChanged has the owner report that first.
+	// deferred says that each piece is planned where it is executed (route.go). lunsChanged makes the owner raise the
+	// unit attention for a changed list of units first.
 	deferred, lunsChanged bool
 
 	// frame is memory for the answer of a small read: header, data, digests.
@@ -54,12 +55,12 @@ type task struct {
 	// wait for memory.
 	began, starved time.Time
 
-	// Guarded by session.mu once the task is in session.tasks. While the task receives data only
-	// the reader uses these.
+	// session.mu guards the fields below once the task is in session.tasks. While the task receives data, only the
+	// reader uses them.
 	phase   phase
-	refused bool // answered without being executed, once its data has passed
-	// need is the length of the payload, in either direction. The present piece is [from, to) of
-	// it, and there is memory for [from, room). All are 0 for a small read.
+	refused bool // the task is answered without being executed, after its data was discarded
+	// need is the length of the payload, in either direction. The present piece is the range [from, to) of it, and the
+	// task has memory for [from, room). All are 0 for a small read.
 	need, from, to, room uint32
 	// received is how much of a write has come; end is where the present sequence of data ends.
 	received, end uint32
@@ -68,8 +69,7 @@ type task struct {
 	r2ts          uint32 // sent so far
 	// waiters are called when the task is over and its tag can be used again.
 	waiters []func()
-	// awaited is the server's clock when data was last asked for or came, 0 while none
-	// is awaited.
+	// awaited is the server's clock when data was last requested or received, or 0 while no data is expected.
 	awaited atomic.Int64
 }
 
@@ -87,7 +87,7 @@ func (t *task) sent() {
 	if t.more() && s.nextPiece(t) {
 		return
 	}
-	s.unregister(t) // it is not yet if sending was not tried
+	s.unregister(t) // still registered if appendTo was never called
 	for _, over := range t.waiters {
 		over()
 	}
@@ -106,7 +106,7 @@ func (u *unit) observe(c *scsi.Command, began time.Time) {
 	}
 }
 
-// free gives everything back.
+// free releases the task's memory, and returns the task to the pool.
 func (t *task) free() {
 	t.returnRoom()
 	if t.immediate {

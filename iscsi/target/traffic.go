@@ -8,8 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
 )
 
-// traffic is what an initiator has read and written in a session. What volumes do is
-// counted by the gateway; this tells which initiator it is for.
+// traffic counts what an initiator has read and written in one session. The gateway counts only by volume.
 type traffic struct {
 	reads, writes, readBytes, writeBytes atomic.Uint64
 }

@@ -12,12 +12,12 @@ import (
 // are read into the memory of their command.
 const bufferedData = 16 << 10
 
-// pdu is one as it was received. Header and data are valid until the next read.
+// pdu is a received PDU. Its header and data are valid until the next read.
 type pdu struct {
 	bhs *iscsi.BHS
 	ahs []byte
-	// size is the length of the data segment. It is in data, its digest checked,
-	// or, when it is longer than bufferedData, still on its way.
+	// size is the length of the data segment. A segment of up to bufferedData is in data, with its digest checked. A
+	// longer one has yet to be read from the socket.
 	size int
 	data []byte
 }
@@ -29,10 +29,10 @@ var (
 	errDataDigest   = errors.New("data digest is wrong")
 )
 
-// transmit serves PDUs until the initiator leaves or the server says stop.
+// transmit serves PDUs until the initiator leaves or the server drains.
 //
-// It serves all PDUs in the buffer and then sends their answers together. No answer waits while the
-// reader does.
+// It serves all PDUs in the buffer, and then sends their answers together. It always sends the pending answers before it
+// blocks on the socket.
 func (s *session) transmit() error {
 	c := s.conn
 	for {
@@ -82,9 +82,8 @@ func (s *session) serveBuffered() (served int, err error) {
 	}
 }
 
-// next takes the next PDU off the input. It is not complete while its headers, or a
-// data segment that is served from the buffer, are still under way; then nothing is
-// taken.
+// next takes the next PDU from the input. If its headers, or a data segment of up to bufferedData, have not fully
+// arrived, next takes nothing and complete is false.
 func (s *session) next() (p pdu, complete bool, err error) {
 	b := s.conn.In.Bytes()
 	if len(b) < iscsi.BHSSize {
@@ -94,7 +93,7 @@ func (s *session) next() (p pdu, complete bool, err error) {
 	p.size = p.bhs.DataLength()
 	ahs := p.bhs.AHSLength()
 	if p.size > s.limits.MaxDataSegment || ahs > s.limits.MaxAHS {
-		// What follows cannot be trusted to be what it says.
+		// The lengths are invalid, so the start of the next PDU is unknown.
 		return p, false, p.bhs.CheckLengths(s.limits)
 	}
 	size := s.digests.headerSize() + ahs
@@ -123,7 +122,7 @@ func (s *session) next() (p pdu, complete bool, err error) {
 	return p, true, nil
 }
 
-// skip drops data that is still on its way.
+// skip discards a data segment that has yet to be read from the socket.
 func (s *session) skip(p *pdu) error {
 	if p.buffered() {
 		return nil
@@ -138,8 +137,7 @@ func (s *session) skip(p *pdu) error {
 	return s.conn.In.Discard(int64(n))
 }
 
-// receive brings data that is still on its way into slices, from off on; what has no
-// room there is dropped.
+// receive reads a data segment from the socket into slices, starting at off. It discards what does not fit.
 func (s *session) receive(p *pdu, slices [][]byte, off int64) error {
 	in := s.conn.In
 	if p.size > len(in.Bytes()) {
@@ -204,7 +202,7 @@ func place(p *pdu, slices [][]byte, off int64) {
 	each(slices, off, int64(len(data)), func(b []byte) { data = data[copy(b, data):] })
 }
 
-// serve answers one PDU, or starts to. The error ends the connection.
+// serve answers one PDU, or starts its work. An error ends the connection.
 func (s *session) serve(p *pdu) error {
 	op := p.bhs.Opcode()
 	s.conn.In.Bulk = !p.buffered()
@@ -236,10 +234,9 @@ func (s *session) serve(p *pdu) error {
 	return s.reject(p, iscsi.RejectCommandNotSupported)
 }
 
-// inOrder says whether a request is due (4.2.2.1); enterWindow follows, unless it is
-// rejected (7.3). One that came before, or is beyond the window, is to be dropped. One
-// that leaves a gap breaks the order of this connection, which is the only one: the gap
-// would never be filled.
+// inOrder reports whether a request is the next one in the command window (4.2.2.1). If so, the caller either calls
+// enterWindow or rejects it (7.3). A duplicate, or a request beyond the window, must be dropped. A request that leaves a
+// gap is an error, because the session has no other connection that could fill the gap.
 func (s *session) inOrder(cmdSN uint32, immediate bool) (due bool, err error) {
 	if immediate {
 		return true, nil
@@ -255,8 +252,8 @@ func (s *session) inOrder(cmdSN uint32, immediate bool) (due bool, err error) {
 	return false, fmt.Errorf("CmdSN %d where %d is next", cmdSN, next)
 }
 
-// enterWindow takes the place of a request that is due: in the command window, or among
-// the immediate ones, of which there may be too many: then it says false.
+// enterWindow counts a request that is due, in the command window or among the immediate requests. It returns false if
+// there are too many immediate ones.
 func (s *session) enterWindow(immediate bool) bool {
 	if immediate {
 		return s.countImmediate()
@@ -265,7 +262,7 @@ func (s *session) enterWindow(immediate bool) bool {
 	return true
 }
 
-// maxImmediate bounds the immediate commands under way. The window does not.
+// maxImmediate bounds the immediate commands under way, which the command window does not limit.
 const maxImmediate = 64
 
 // countImmediate counts an immediate request; false if there are too many.

@@ -15,8 +15,8 @@ import (
 	"github.com/opencurve/curve-nbd/iscsi/scsi"
 )
 
-// unitKey identifies a unit. All sessions of a volume share one, for the sake of reservations and
-// atomic commands. Those that see the volume read-only share another.
+// unitKey identifies a unit. All sessions of a volume share one unit, so that reservations and atomic commands work
+// between them. Sessions that see the volume read-only share a second one.
 type unitKey struct {
 	volume   backend.VolumeID
 	readOnly bool
@@ -40,16 +40,16 @@ type unit struct {
 	key    unitKey
 	from   registry.Unit
 	store  scsi.ReservationStore
-	// path has the handle of the volume. The commands that use it are counted by scsi.Unit: Deactivate and Close say
-	// when it can be released.
+	// path has the handle of the volume. scsi.Unit counts the commands that use the handle, and its Deactivate and Close
+	// report when the handle may be released.
 	path *multipath.Path
 
-	reservations chan struct{} // a signal that they may have changed
-	asking       waits.Mutex   // a lock on enforced
-	enforced     uint64        // the newest version of the reservations that is known to be
+	reservations chan struct{} // signalled when the reservations may have changed
+	asking       waits.Mutex   // guards enforced
+	enforced     uint64        // the newest version of the reservations that is known to be enforced
 	stop         context.CancelFunc
 	background   sync.WaitGroup
-	size         atomic.Int64 // the largest that the volume was seen to have
+	size         atomic.Int64 // the largest size that the volume was seen to have
 }
 
 func newUnits(s *Server) *units {
@@ -90,7 +90,7 @@ func (us *units) release(u *unit) {
 	}
 }
 
-// SetClients implements multipath.Unit.
+// SetClients is called by multipath.Table with the number of sessions.
 func (u *unit) SetClients(n int) { u.path.SetClients(n) }
 
 // sanitize keeps a unit open during a SANITIZE, which needs no session.
@@ -99,7 +99,7 @@ func (u *unit) sanitize() (over func()) {
 	return func() { go release() } // closing a unit waits for the SANITIZE
 }
 
-// Start implements multipath.Unit.
+// Start opens the unit for multipath.Table.
 func (u *unit) Start(ctx context.Context) error {
 	v, err := u.path.Describe(ctx)
 	if err != nil {
@@ -127,7 +127,8 @@ func (u *unit) Start(ctx context.Context) error {
 	return nil
 }
 
-// End implements multipath.Unit. The volume closes in the background, so that the next login need not wait for it.
+// End closes the unit for multipath.Table. The volume closes in the background, so that the next login need not wait for
+// it.
 func (u *unit) End() {
 	u.stop()
 	u.server.units.closing.Go(func() {
@@ -144,7 +145,8 @@ func (u *unit) Activate(ctx context.Context, h *gateway.Handle) error {
 	return u.Unit.Activate(ctx, h)
 }
 
-// Deactivate implements multipath.Front. What initiators have set here must not apply again when the unit returns.
+// Deactivate implements multipath.Front. It resets the state that initiators have set here, which must not apply again
+// if the unit returns.
 func (u *unit) Deactivate(done func()) {
 	u.Unit.Deactivate(done)
 	if u.Volatile() {
@@ -155,7 +157,8 @@ func (u *unit) Deactivate(done func()) {
 // Steered implements multipath.Front.
 func (u *unit) Steered(s multipath.State) { u.Offer(s != multipath.Standby && s != multipath.Owning) }
 
-// Resized implements multipath.Front. News of the size may overtake each other, and volumes never shrink.
+// Resized implements multipath.Front. It ignores smaller sizes, because reports may arrive out of order and volumes
+// never shrink.
 func (u *unit) Resized(size int64) {
 	if old := u.size.Load(); size > old && u.size.CompareAndSwap(old, size) {
 		u.Unit.Resized(size)

@@ -11,16 +11,16 @@ const (
 	codeIncorrectAmount scsi.Code = 0x0c0d
 )
 
-// startWrite receives what comes with a command that sends data. If it is not planned, its
-// status is set and its data is dropped.
+// startWrite receives the immediate data of a write command. If planned is false, the command already has its status,
+// and its data is discarded.
 func (s *session) startWrite(t *task, p *pdu, c *iscsi.ScsiCommand, planned bool) error {
 	t.refused = !planned
 	if planned && t.command.Direction == scsi.DataOut {
 		t.need = uint32(t.command.Transfer)
 		t.to = t.need
 	}
-	// Unsolicited data is the immediate data and, if F is not set, Data-Out PDUs, of
-	// FirstBurstLength in all.
+	// Unsolicited data is the immediate data and, if the F bit is clear, further Data-Out PDUs, up to FirstBurstLength
+	// in total.
 	t.end, t.tag = uint32(p.size), iscsi.ReservedTag
 	if !c.Final {
 		if s.params.InitialR2T {
@@ -57,7 +57,7 @@ func (s *session) startWrite(t *task, p *pdu, c *iscsi.ScsiCommand, planned bool
 	return nil
 }
 
-// await notes that data is asked for, or has come and is not all.
+// await records that more data is expected from now on, for the stall timeout.
 func (t *task) await() { t.awaited.Store(t.session.conn.Clock()) }
 
 // roomFor gets memory for the first piece of the payload, or at least for the unsolicited data.
@@ -69,12 +69,12 @@ func (s *session) roomFor(t *task) bool {
 	if first == 0 {
 		return true
 	}
-	// Whole blocks, as every slice but the last must have.
+	// Round up to whole blocks, because every slice but the last must be a multiple of the block size.
 	t.room = min((first+4095)&^4095, t.need)
 	return t.getRoom(&t.command.Out, int64(t.room)) || t.getSpill(&t.command.Out, int64(t.room), maxUnasked)
 }
 
-// storeData brings the data of a PDU to where it belongs.
+// storeData puts the data of a PDU into the task's memory, or discards it.
 func (s *session) storeData(t *task, p *pdu) error {
 	off := int64(t.received)
 	t.received += uint32(p.size)
@@ -89,7 +89,7 @@ func (s *session) storeData(t *task, p *pdu) error {
 	return nil
 }
 
-// afterData goes on when a sequence of data is complete.
+// afterData continues a write after a sequence of its data is complete.
 func (s *session) afterData(t *task) error {
 	switch {
 	case t.refused:
@@ -107,7 +107,7 @@ func (s *session) afterData(t *task) error {
 	return s.answer(r, iscsi.BHSSize)
 }
 
-// nextR2T asks for the next sequence of data. With session.mu held.
+// nextR2T returns the R2T for the next sequence of data. The caller holds session.mu.
 func (t *task) nextR2T() *notice {
 	s := t.session
 	t.tag = s.nextTransferTag()
@@ -155,7 +155,7 @@ func (s *session) dataOut(p *pdu) error {
 	return s.afterData(t)
 }
 
-// faulty ends a command whose data breaks the protocol. More of its data is dropped.
+// faulty ends a command whose data breaks the protocol. Its further data is discarded.
 func (s *session) faulty(t *task, p *pdu, code scsi.Code) error {
 	if !t.refused {
 		t.command.Fail(scsi.AbortedCommand, code)
@@ -169,8 +169,8 @@ func (s *session) faulty(t *task, p *pdu, code scsi.Code) error {
 	return s.answer(t, iscsi.BHSSize)
 }
 
-// unregister takes a task that is about to be answered out of the table: no data is
-// wanted for it any more, and with the answer the initiator may use its tag again.
+// unregister removes a task from the table just before its answer. Further data for it is discarded, and the initiator
+// may reuse its tag once it has the answer.
 func (s *session) unregister(t *task) {
 	if t.phase == phaseNew {
 		return
@@ -181,7 +181,7 @@ func (s *session) unregister(t *task) {
 	t.phase = phaseNew
 }
 
-// nextTransferTag needs s.mu.
+// nextTransferTag returns a new target transfer tag. The caller holds s.mu.
 func (s *session) nextTransferTag() uint32 {
 	s.transfer++
 	if s.transfer == iscsi.ReservedTag {

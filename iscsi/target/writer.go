@@ -24,7 +24,7 @@ func (s *session) SendNow(r reply) stream.Sending {
 	if !out.TryLock() {
 		return stream.Declined
 	}
-	if t.dataIn() > int64(s.sender.maxData) { // more PDUs than one might be more than one write
+	if t.dataIn() > int64(s.sender.maxData) { // several PDUs might need several writes
 		out.Unlock()
 		return stream.Declined
 	}
@@ -52,11 +52,11 @@ func (s *session) nowSent(r reply) stream.Sending {
 	return stream.Sent
 }
 
-// nowData bounds the data of an answer that is sent from where its command completed:
-// that is the goroutine of others too.
+// nowData bounds the data of an answer that is sent from the goroutine that completed its command, because that
+// goroutine completes other commands too.
 const nowData = 64 << 10
 
-// post sends something, unless the session is about to end.
+// post sends a reply that answers no request, unless the session is about to end.
 func (s *session) post(r reply) {
 	s.mu.Lock()
 	ended := s.ended

@@ -126,7 +126,8 @@ func (c *controller) setProperty(offset, value uint32) wire.Status {
 	return wire.Success
 }
 
-// defaultFeatures has the features of a new controller. Those without a constant are mandatory, but mean nothing here.
+// defaultFeatures returns the features of a new controller. Those with local constants are mandatory, but have no effect
+// here.
 func defaultFeatures() map[byte]uint32 {
 	const arbitration, power, temperature, recovery, atomicity = 0x01, 0x02, 0x04, 0x05, 0x0a
 	return map[byte]uint32{

@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// maxCopied is the most data that an answer has within a batch. More is sent from the task's own memory.
+	// maxCopied is the most data that is copied into a batch for one answer. More is sent from the task's own memory.
 	maxCopied = 64 << 10
 	// A batch is sent when it has so many bytes or answers, so that the host can work while the reader goes on.
 	batchBytes, batchAnswers = 128 << 10, 16
@@ -76,7 +76,8 @@ func (t *task) appendFront(b []byte) []byte {
 	return t.queue.framing.AppendTransfer(b, wire.C2HData, wire.FlagLast, wire.Transfer{CommandID: t.id, Len: int64(len(t.out))})
 }
 
-// appendBack appends what follows that data. From then on, the host may use the task's entry of the queue again.
+// appendBack appends what follows the data of the task's answer. From then on, the host may reuse the task's queue
+// entry.
 func (t *task) appendBack(b []byte) []byte {
 	q := t.queue
 	if t.asksFor.Len > 0 {

@@ -19,7 +19,7 @@ type attachment struct {
 	blockSize  int64
 	lane       *multipath.Lane
 	starved    starved
-	// unsized says that the host has asked for the size in vain.
+	// unsized says that the host has asked for the size, and this gateway could not find it out.
 	unsized atomic.Bool
 }
 
@@ -28,7 +28,8 @@ func (a *attachment) id() uint32 { return uint32(a.unit.Number) }
 
 func (a *attachment) blocks() uint64 { return uint64(a.namespace.size.Load() / a.blockSize) }
 
-// refreshSize returns false if this gateway cannot know the size. The host is told to ask again when its path changes.
+// refreshSize updates the size of the namespace, and returns false if this gateway cannot find it out. The host then
+// gets an event at the next change of the path's state, so that it asks again.
 func (a *attachment) refreshSize() bool {
 	a.unsized.Store(true)
 	size, err := a.namespace.Size(a.controller.admin.Context())
@@ -77,8 +78,8 @@ func (as *attachments) wanted() ([]registry.Unit, error) {
 	return units, nil
 }
 
-// update follows the registry. A unit that fails for a lasting reason is logged and left out. Trouble that may pass
-// is an error, because a host that reconnects and misses a namespace removes its disk.
+// update makes the attachments match the registry. A unit with a permanent fault is logged and left out. A transient
+// fault is returned as an error, because a host that reconnects and misses a namespace removes its disk.
 func (as *attachments) update(ctx context.Context) error {
 	c := as.controller
 	units, err := as.wanted()

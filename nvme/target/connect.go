@@ -13,12 +13,13 @@ import (
 	"github.com/opencurve/curve-nbd/nvme/internal/wire"
 )
 
-// admission is how far a queue has got with Connect and authentication. Until it is admitted, it opens no volume and
-// cannot affect a controller.
+// admission is a queue's progress through Connect and authentication. Until the queue is admitted, it opens no volume
+// and cannot affect a controller.
 type admission struct {
 	request  wire.Connect
 	admitted bool
-	// busy is why a queue that has authenticated could not be admitted. Linux repeats that command, and must get an answer.
+	// busy is why a queue that has authenticated could not be admitted. Linux repeats the last command of the
+	// authentication, so the connection stays open, and each repetition gets ConnectBusy.
 	busy error
 	// exchange is the authentication that is under way, and users has the names of the secrets that it accepts.
 	exchange *dhchap.Exchange
@@ -79,7 +80,7 @@ func (q *queue) connect(c *wire.Command, data []byte) (result uint64, err error)
 	}
 	subsystem := new(registry.Target)
 	if r.Subsystem != nqn.DiscoveryName {
-		if subsystem, err = q.server.subsystemFor(r.Subsystem, r.Host); err != nil && stale != nil { // a host tries again after this status
+		if subsystem, err = q.server.subsystemFor(r.Subsystem, r.Host); err != nil && stale != nil { // hosts retry after ConnectBusy
 			return 0, refuse(wire.ConnectBusy, 0, "it is not known whether this host was just allowed: %w", stale)
 		} else if err != nil {
 			return 0, err
@@ -118,7 +119,7 @@ func (q *queue) admit(user string) (err error) {
 	switch c := q.controller; {
 	case q.id != 0:
 		err = q.Admit(func() error { return c.join(q) })
-	case c.isDiscovery(): // anybody may discover, so it keeps a place that it loses when others need it
+	case c.isDiscovery(): // discovery is open to all, so it keeps only its handshake slot, which others may take
 		err = c.start(ctx)
 	default:
 		c.user.Store(&user)
@@ -137,7 +138,9 @@ func (q *queue) admit(user string) (err error) {
 	return nil
 }
 
-// authenticate serves Authentication Send and Receive. A queue that is admitted may authenticate again.
+// authenticate serves Authentication Send and Receive. Every queue authenticates, because the id of a controller is easy
+// to guess, and an admitted queue may do so again. The exchange prefers the Diffie-Hellman group ffdhe2048, also accepts
+// the null group, and lacks the larger ones.
 func (q *queue) authenticate(t *task, c *wire.Command, data []byte) error {
 	if c.Dword(10)&^0xff != wire.AuthProtocol || int64(c.Dword(11)) != c.DataLen() || q.controller.isDiscovery() {
 		t.status = wire.InvalidField

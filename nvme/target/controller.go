@@ -33,14 +33,15 @@ type controller struct {
 	subsystem, host string
 	hostID          [16]byte
 	session         multipath.Session
-	// promised is the number of its places at the listener.
+	// promised is the number of connections that are reserved for the controller at its listener. The lock of the
+	// reservations in places.go guards it.
 	promised int
 	server   *Server
 	admin    *queue
 	id       uint16
 	// serial is higher in later controllers.
 	serial uint64
-	// user is the name of the secret that the host has last proven, or "".
+	// user is the name of the user as which the host has last authenticated, or "".
 	user     atomic.Pointer[string]
 	since    time.Time
 	attached attachments
@@ -62,7 +63,7 @@ type controller struct {
 	mu      sync.Mutex // guards all below
 	enabled bool
 	granted uint16
-	// queues keeps those that have ended too, until their ids are used again.
+	// queues has the IO queues by id. One that has ended stays until its id is used again.
 	queues map[uint16]*queue
 }
 
@@ -80,7 +81,8 @@ func newController(q *queue, r wire.Connect) *controller {
 
 func (c *controller) isDiscovery() bool { return c.subsystem == nqn.DiscoveryName }
 
-// start opens the namespaces of a controller whose host is admitted. end must follow, also after an error.
+// start opens the namespaces of a controller whose host is admitted. The caller must call end later, even after an
+// error.
 func (c *controller) start(ctx context.Context) error {
 	if added := c.server.controllers.add(c); c.isDiscovery() {
 		return nil // it needs its entry only for events
@@ -113,8 +115,8 @@ func (c *controller) followRegistry() {
 	}
 }
 
-// setExpiry restarts or stops the keep-alive timer. It stands still while the gateway is busy with an admin command,
-// since the host's Keep Alive then waits in the socket.
+// setExpiry restarts or stops the keep-alive timer. The timer is stopped while the gateway serves an admin command,
+// because the host's Keep Alive then waits in the socket.
 func (c *controller) setExpiry(runs bool) {
 	timeout := c.keepAlive
 	if timeout == 0 && c.isDiscovery() {
@@ -131,8 +133,8 @@ func (c *controller) setExpiry(runs bool) {
 	}
 }
 
-// join adds an IO queue. The queue must later count running down. It may have the id of one whose last command has
-// ended, so no old write can land after one that the host repeats on it.
+// join adds an IO queue, which must later call running.Done. The queue may reuse the id of an earlier one only after
+// that one's last command has ended, so no old write can land after the host's retry of it.
 func (c *controller) join(q *queue) error {
 	c.mu.Lock()
 	old := c.queues[q.id]
@@ -169,7 +171,7 @@ func (c *controller) setEnabled(enabled bool) {
 	}
 }
 
-// grant answers the host's wish for a number of IO queues.
+// grant answers the host's request for a number of IO queues. It fails once an IO queue has connected.
 func (c *controller) grant(wish int) (granted int, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

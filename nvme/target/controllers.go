@@ -12,7 +12,7 @@ import (
 
 // Linux refuses a second path whose controller has the id of the first. So each portal group has its own range of ids.
 const (
-	// MaxPortalGroup is the last one that has such a range.
+	// MaxPortalGroup is the highest portal group that has such a range.
 	MaxPortalGroup = 63
 	idsPerGroup    = 1024
 )
@@ -32,7 +32,7 @@ func (all *controllers) init(group uint16) {
 	all.bySubsystem = map[string]map[uint16]*controller{}
 }
 
-// number gives a controller an id that is free, if there is one. It reserves nothing, since the host has not
+// number gives a controller a free id, if there is one. It does not reserve the id, because the host has not
 // authenticated yet.
 func (all *controllers) number(c *controller) {
 	all.mu.Lock()

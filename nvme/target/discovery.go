@@ -21,7 +21,7 @@ type discoveryLog struct {
 	subsystems []string
 	portals    []multipath.Portal
 	listed     time.Time
-	// events is the number of notices before that list.
+	// events is the value of events.count when the portals were listed.
 	events uint64
 	// generation tells the host that the log has changed between two pieces.
 	generation uint64

@@ -27,16 +27,17 @@ type events struct {
 	requests         []*task
 	// changed has the ids of the namespaces that have changed since the host last asked.
 	changed map[uint32]bool
-	// asked counts the host's requests, sent the events, and depth is how many requests the host keeps under way.
+	// asked counts the host's requests for events, and sent counts the events. depth is the most requests that the host
+	// has had outstanding.
 	asked, sent, depth int
 	// raised counts the notices.
 	raised uint64
-	// pinged is the number of the event that serves as a ping, or 0.
+	// pinged is the value that sent has with the event that serves as a ping, or 0 if no ping is outstanding.
 	pinged int
 }
 
-// ping implements multipath.Session.Ping. NVMe has no ping for a target, but a host answers each event with a request for
-// the next one, and only while it uses the controller.
+// ping implements multipath.Session.Ping. An NVMe target cannot ping a host, so ping raises an event instead. A host
+// answers each event with a request for the next one, but only while it uses the controller.
 func (e *events) ping() (can bool) {
 	e.update(func() {
 		can = e.asked > 0 && e.enabled&accessChanged.bit != 0
@@ -63,7 +64,7 @@ func (e *events) raiseChanged(namespace uint32) {
 
 func (e *events) enable(bits uint32) { e.update(func() { e.enabled = bits }) }
 
-// forget drops the events from before a host's first look.
+// forget drops the events that were raised before the host has read anything.
 func (e *events) forget() { e.update(func() { e.pending, e.changed = 0, nil }) }
 
 // await keeps a command for the next event. It returns false if there are too many.
@@ -77,7 +78,7 @@ func (e *events) await(t *task) (kept bool) {
 			e.asked, e.depth = e.asked+1, max(e.depth, len(e.requests))
 		}
 		answers = e.pinged > 0 && e.asked-e.depth >= e.pinged
-		if answers { // requests for earlier events may have been held back
+		if answers { // by count, because requests that follow earlier events may have been delayed
 			e.pinged = 0
 		}
 	})

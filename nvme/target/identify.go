@@ -87,7 +87,7 @@ func (a *attachment) describe() *wire.Namespace {
 		NSFEAT: 1 << 4, // the preferred sizes are valid
 		NMIC:   1,      // several controllers may have it
 	}
-	if a.controller.server.gateway.WritesBlocksWhole() { // Linux takes no more than this for the physical block
+	if a.controller.server.gateway.WritesBlocksWhole() { // Linux limits the physical block size to the atomic write size
 		d.NSFEAT |= 1 << 1
 		whole := uint16(max(a.unit.PhysicalBlock/a.blockSize, 1) - 1)
 		d.NAWUN, d.NAWUPF, d.NABSN, d.NABSPF = whole, whole, whole, whole
@@ -101,7 +101,7 @@ func (a *attachment) describe() *wire.Namespace {
 	return d
 }
 
-// uuid is one of version 8 (RFC 9562), which no other volume or clone has.
+// uuid returns a version 8 UUID (RFC 9562) that no other volume or clone has.
 func (a *attachment) uuid() [16]byte {
 	sum := sha256.Sum256([]byte(gateway.IdentityOf(a.controller.server.opts.Cluster, a.unit.ID)))
 	sum[6], sum[8] = sum[6]&0x0f|0x80, sum[8]&0x3f|0x80

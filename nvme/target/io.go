@@ -10,7 +10,7 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// serveIO begins an IO command. data is what has come with it, in the memory of the input.
+// serveIO begins an IO command. data is its in-capsule data, which is still in the input buffer.
 func (q *queue) serveIO(t *task, c *wire.Command, data []byte) error {
 	t.status = t.decode(c)
 	if t.status != wire.Success || t.Op == 0 {

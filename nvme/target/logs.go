@@ -15,8 +15,8 @@ type page interface {
 
 func fixedPage(b []byte) page { return bytes.NewReader(b) }
 
-// sendPage answers a task with a range of a page. It sends a small piece at a time, because anybody may ask a
-// discovery controller for much, and then not read it.
+// sendPage answers a task with a range of a page. It sends small pieces, because anybody may request a large range from
+// a discovery controller and then not read it.
 func (q *queue) sendPage(t *task, p page, offset, length int64) error {
 	err := q.batch.flush()
 	piece := make([]byte, min(length, 2*wire.PageSize))

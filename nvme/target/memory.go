@@ -8,13 +8,14 @@ import (
 )
 
 // The reader must not wait for a buffer of the gateway, because writes hold buffers while their data is still further
-// back on the socket. So a command that finds no buffer goes one of two ways:
+// back on the socket. NVMe has no status for a full target either. So a command that finds no buffer goes one of two
+// ways:
 //
-//   - A read, or a write whose data has to be asked for, waits in a list without any memory.
-//   - Data that has come with its command goes to a reserve. The reader may wait for that, since the commands in the
-//     reserve need nothing more from any host.
+//   - A read, or a write whose data must be requested with an R2T, waits in a list without any memory.
+//   - In-capsule data is copied to a reserve. The reader may wait for space there, because the commands in the reserve
+//     need nothing more from any host.
 
-// The sizes of the reserve, in bytes. A volume that stalls can use up only the part of its namespace.
+// The sizes of the reserve, in bytes. A stalled volume can exhaust only the share of its own namespace.
 const serverReserve, namespaceReserve = 32 << 20, 2 << 20
 
 // tryBuffer gives the task memory for its data, unless it would have to wait or to overtake others.
@@ -29,7 +30,8 @@ func (t *task) tryBuffer() bool {
 	return t.buffer != nil
 }
 
-// redeem gives a task whose data was asked for its memory, unless it has that already.
+// redeem exchanges a task's voucher for memory when the data for its R2T arrives. Taking the memory that late lets
+// successive writes reuse a buffer that is still in the processor's cache.
 func (t *task) redeem() {
 	if t.buffer == nil {
 		t.buffer = t.voucher.Redeem()
@@ -87,7 +89,7 @@ func (s *starved) add(t *task) {
 	}
 }
 
-// feed gets buffers for the tasks, beginning with the first one, until none is left.
+// feed gets buffers for the waiting tasks in order, starting with t, until the list is empty.
 func (s *starved) feed(t *task) {
 	for t != nil {
 		t.awaitBuffer()

@@ -13,7 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// namespace is a volume as all controllers of this gateway share it. It is a multipath.Unit and a multipath.Front.
+// namespace is a volume that all controllers of this gateway share. It is a unit of a multipath.Table, and implements
+// multipath.Front.
 type namespace struct {
 	*multipath.Path
 	server    *Server
@@ -118,7 +119,8 @@ func (n *namespace) Resized(size int64) {
 	}
 }
 
-// endsBefore says whether this gateway owns the volume, and an offset is beyond its end.
+// endsBefore reports whether offset is beyond the end of the volume. It returns false if this gateway does not own the
+// volume, and so cannot know.
 func (n *namespace) endsBefore(offset int64) bool {
 	if offset <= n.size.Load() {
 		return false
@@ -132,8 +134,8 @@ func (n *namespace) endsBefore(offset int64) bool {
 	return offset > n.size.Load()
 }
 
-// access is inaccessible while a volume takes long to open. The host then queues its IO without a timeout, and does not
-// reset the controller, which would pause the other namespaces too.
+// access returns the ANA state of the namespace. It is inaccessible while the volume is slow to open. The host then
+// queues its IO without a timeout, instead of resetting the controller, which would pause the other namespaces too.
 func (n *namespace) access() wire.ANAState {
 	switch s := n.State(); {
 	case s == multipath.Owning && !n.LastResort():
@@ -144,7 +146,8 @@ func (n *namespace) access() wire.ANAState {
 	return wire.ANANonOptimized
 }
 
-// acquire returns the medium for one command, which must release it. It returns nil in standby.
+// acquire returns the medium for one command, which must release it. It returns nil unless this gateway serves the
+// volume.
 func (n *namespace) acquire() *medium {
 	for {
 		m := n.medium.Load()
@@ -160,7 +163,8 @@ func (n *namespace) acquire() *medium {
 // medium is the handle of an active namespace.
 type medium struct {
 	*gateway.Handle
-	// users counts the commands on it, and the namespace itself. unused is called after the last one.
+	// users counts the commands on the medium, plus one while the namespace has it. unused is called when the count
+	// reaches 0.
 	users  atomic.Int64
 	unused func()
 }

@@ -13,7 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// operation is an IO command at the gateway that executes it. It is a multipath.Executor.
+// operation is an IO command at the gateway that executes it. It has the methods that multipath.Command and
+// multipath.ForwardedCommand share.
 type operation struct {
 	// Request covers all ranges of a deallocation, and its Data has their list.
 	volume.Request
@@ -24,7 +25,7 @@ type operationState struct {
 	call      *multipath.Call
 	namespace *namespace
 	blockSize int64
-	// medium is set while it is in execution.
+	// medium is set while the command executes.
 	medium *medium
 	began  time.Time
 	status wire.Status
@@ -37,7 +38,8 @@ func (o *operation) span() multipath.Span {
 	return multipath.Span{}
 }
 
-// Plan checks the range. Only the owner can, since the host may have learnt of a growth on another path.
+// Plan checks the range. Only the owner can do that, because the host may have learnt on another path that the volume
+// has grown.
 func (o *operation) Plan() (multipath.Span, bool) {
 	o.status = wire.Success
 	if o.namespace.endsBefore(o.Off + o.Len) {
@@ -64,7 +66,7 @@ func (o *operation) try() bool {
 }
 
 func (o *operation) Execute() {
-	if o.Err != nil { // it has followed the volume back to this gateway
+	if o.Err != nil { // an earlier attempt failed, and the volume has since returned to this gateway
 		o.Renew()
 	}
 	o.medium = o.namespace.acquire()
@@ -81,7 +83,7 @@ func (o *operation) Execute() {
 	}
 }
 
-// Refuse implements multipath.Executor.
+// Refuse sets the status for a host that may not use the volume.
 func (o *operation) Refuse(err error) {
 	o.status = wire.AccessDenied
 	if errors.Is(err, backend.ErrReadOnly) {
@@ -131,7 +133,7 @@ func (o *operation) complete(bytes int64) {
 	defer o.medium.release()
 	o.status = o.outcome()
 	if o.status == wire.Inaccessible {
-		return // it has not failed, since it is repeated
+		return // not counted as a failure, because it is retried
 	}
 	var tally gateway.Tally
 	tally.Add(o.Op, bytes, o.Err)

@@ -5,8 +5,8 @@ import (
 	"sync"
 )
 
-// places keeps the connections of each listener that controllers were promised. A host fails its whole controller if one
-// queue that it was granted cannot connect, but it can do with fewer queues.
+// places reserves connections at each listener for the queues that controllers were granted. A host fails its whole
+// controller if one granted queue cannot connect, but it accepts a smaller grant.
 type places struct {
 	limit int
 
@@ -14,9 +14,9 @@ type places struct {
 	promised map[net.Listener]int
 }
 
-// promise keeps places for the admin queue of a controller and some IO queues, instead of those that it had. It returns
-// the number of IO queues, which is 0 if the listener is full. The first controller may have an eighth of all places, and
-// the share shrinks as the listener fills.
+// promise replaces a controller's reservation with one for its admin queue and up to wish IO queues. It returns the
+// number of IO queues, which is 0 if the listener is full. The first controller may have an eighth of all connections,
+// and the share shrinks as the listener fills.
 func (p *places) promise(c *controller, wish int) (granted int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

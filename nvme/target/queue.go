@@ -167,7 +167,7 @@ func (q *queue) servePDU() error {
 	return q.serveCommand((*wire.Command)(pdu[wire.CommonSize:]), pdu[l.DataAt:][:l.DataLen], pdu[l.DataAt+l.DataLen:])
 }
 
-// serveCommand gets memory of the input, which is valid until the next read.
+// serveCommand serves one command. Its arguments point into the input buffer, and are valid until the next read.
 func (q *queue) serveCommand(c *wire.Command, capsule, digest []byte) error {
 	t := newTask(q, c.ID())
 	data, status := c.Data(capsule)
@@ -191,7 +191,7 @@ const lastWordsTimeout = time.Second
 // first, since closing a socket with unread data resets the connection, which could overtake the answers.
 func (q *queue) sayLast(err error) {
 	q.setDeadline(time.Now().Add(lastWordsTimeout))
-	_ = q.batch.flush() // the host repeats what it misses
+	_ = q.batch.flush() // the host retries the commands whose answers are lost
 	fatal, isFatal := errors.AsType[*wire.Fatal](err)
 	if isFatal {
 		header := q.In.Bytes()

@@ -48,7 +48,7 @@ func (o *operation) answerLen() int64 {
 	return 0
 }
 
-// remoteController is a multipath.Guest: a controller of another gateway.
+// remoteController implements multipath.RemoteSession for a controller at another gateway.
 type remoteController struct {
 	namespace *namespace
 	life      context.Context
@@ -62,7 +62,7 @@ func (n *namespace) Admit(life context.Context, _ []byte) (multipath.RemoteSessi
 // Close has nothing to wait for, as each command in execution holds the medium.
 func (remoteController) Close() {}
 
-// forwardedCommand is a multipath.Visit.
+// forwardedCommand implements multipath.ForwardedCommand.
 type forwardedCommand struct{ operation }
 
 var forwardedCommands = sync.Pool{New: func() any { return new(forwardedCommand) }}

@@ -11,7 +11,7 @@ type solicited struct {
 	mu      sync.Mutex // guards all below
 	byTag   map[uint16]*task
 	lastTag uint16
-	// progress is the clock of the connection when data last came, or was first missed.
+	// progress is the connection's clock when data last arrived, or when byTag last became non-empty.
 	progress int64
 	closed   bool
 }

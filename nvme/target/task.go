@@ -20,9 +20,10 @@ type task struct {
 type taskState struct {
 	queue *queue
 	id    uint16
-	// result and out are the answer, with the status. A task with asksFor is no command, but the R2T for one.
+	// result and out form the answer, together with the status.
 	result  uint64
 	out     []byte
+	// asksFor is set in a task that is not a command, but the R2T for one.
 	asksFor wire.Transfer
 
 	// The fields below are for IO commands.
@@ -57,7 +58,7 @@ func (t *task) free() {
 // NeedsOwner implements multipath.Command.
 func (t *task) NeedsOwner() bool { return true }
 
-// Finish implements multipath.Command. The queue's writer has begun the task.
+// Finish implements multipath.Command. writer.Begin must have been called for the task.
 func (t *task) Finish(o multipath.Outcome) {
 	if o == multipath.Doubtful {
 		t.status = wire.PathError
