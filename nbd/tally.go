@@ -24,7 +24,7 @@ type tallies struct {
 	// needed.
 	read time.Time
 	// count has, for each operation, the number of requests whose latency was not reported yet.
-	count                [int(backend.OpFlush) + 1]int
+	count [int(backend.OpFlush) + 1]int
 	// lastBegan and lastEnded are the times of the last batch that was timed.
 	lastBegan, lastEnded time.Time
 }

@@ -19,8 +19,8 @@ type device struct {
 	disk Disk
 	log  *slog.Logger
 	// ctx ends with the connection, and fail ends it.
-	ctx      context.Context
-	fail     context.CancelCauseFunc
+	ctx  context.Context
+	fail context.CancelCauseFunc
 	// complain reports a fault that does not end the connection.
 	complain func(error)
 	// leaving is set if the queues stop because the gateway stops.

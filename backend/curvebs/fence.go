@@ -53,7 +53,7 @@ type fence struct {
 	// raising is held while the epoch is raised.
 	raising waits.Mutex
 
-	mu       sync.Mutex // guards all below, and the gates
+	mu sync.Mutex // guards all below, and the gates
 	// epoch is the present epoch: the one that chunkservers are told, and that writes carry.
 	epoch    uint64
 	gates    map[*server]*gate
@@ -73,9 +73,9 @@ type gate struct {
 	unsettled int
 	// doubted is the highest epoch of a write that never got an answer, or that a restarted server has refused. The
 	// gate stays closed until told is higher.
-	doubted   uint64
+	doubted uint64
 	// err is the error of the last attempt to tell the server the epoch, or nil.
-	err          error
+	err error
 	// failingSince is when the attempts began to fail. It is valid only if err is set.
 	failingSince time.Time
 	// wake is not nil while keepTelling runs.

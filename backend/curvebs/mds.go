@@ -68,7 +68,7 @@ type mdsClient struct {
 	// answeredOn is the connection of the last answer.
 	answeredOn *brpc.Conn
 	// newSince is when another MDS may have begun to lead, with empty client lists.
-	newSince   time.Time
+	newSince time.Time
 	// ip is the address of this client in the lists of the MDS.
 	ip string
 }

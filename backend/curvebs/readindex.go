@@ -31,7 +31,7 @@ type readIndex struct {
 	// applied is set if the server that reported highest counts it as applied.
 	applied bool
 	// leader is the server that last committed a request of this client, or nil.
-	leader                *server
+	leader *server
 	// confirmed is when that request was sent, and confirming when a read was last sent through the log to renew the
 	// lease.
 	confirmed, confirming time.Time

@@ -52,7 +52,7 @@ type session struct {
 	mu      sync.Mutex // guards all below
 	renewed time.Time
 	// others are the other clients in the volume's list.
-	others      []client
+	others []client
 	// othersSince is when others was last empty.
 	othersSince time.Time
 	// outdated are the others that had opened the volume before the epoch was last raised.

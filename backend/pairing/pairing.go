@@ -23,7 +23,7 @@ type Store interface {
 
 // Update replaces the record of a mirror.
 type Update struct {
-	Record  Record
+	Record Record
 	// Version is the version of the record to replace, or 0 to create it.
 	Version uint64
 	// Epochs names opens that must still own their volumes. They prove that no other writer has had the volumes since.
@@ -33,7 +33,7 @@ type Update struct {
 	// Create lists the volumes to create for a new secondary.
 	Create []backend.VolumeSpec
 	// Room makes the update fail unless the store has about so many free bytes for the volumes.
-	Room   int64
+	Room int64
 	// Seal makes hidden snapshots visible. It maps the id of each snapshot that was created under the record's SealName
 	// to its final name and time.
 	Seal map[backend.VolumeID]Snapshot

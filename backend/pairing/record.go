@@ -63,22 +63,22 @@ type Record struct {
 	// Pending is the round that the primary has begun and the secondary has not yet confirmed.
 	Pending Round `json:"pending,omitzero"`
 	// AsOf is a time by the primary's clock. The secondary has every write that was acknowledged before it.
-	AsOf  time.Time `json:"as_of,omitzero"`
+	AsOf time.Time `json:"as_of,omitzero"`
 	// Fresh is that time by this site's clock. During the first copy, it is the time of the last progress.
 	Fresh time.Time `json:"fresh,omitzero"`
 	// Tried is when the last round began.
-	Tried   time.Time `json:"tried,omitzero"`
+	Tried time.Time `json:"tried,omitzero"`
 	// Sent is how many bytes that round has sent.
-	Sent    int64     `json:"sent,omitempty"`
+	Sent int64 `json:"sent,omitempty"`
 	// Error says why that round has failed, or is "".
-	Error   string    `json:"error,omitempty"`
+	Error string `json:"error,omitempty"`
 	// Refused says that only a command can clear the error.
-	Refused bool      `json:"refused,omitempty"`
+	Refused bool `json:"refused,omitempty"`
 	// DryRun says that a round has failed because of a damaged block or a full secondary. The next round is then read
 	// and measured before any of it is sent.
-	DryRun bool          `json:"dry_run,omitempty"`
+	DryRun bool `json:"dry_run,omitempty"`
 	// Pause is how long that next round waits, or 0.
-	Pause  time.Duration `json:"pause,omitempty"`
+	Pause time.Duration `json:"pause,omitempty"`
 	// Lacking names some of the snapshots of Member.Omitted.
 	Lacking []string `json:"lacking,omitempty"`
 	// WayBack is the secondary's last report of why its address of the primary does not work, or "".
@@ -86,7 +86,7 @@ type Record struct {
 	// Other is what the other site has last reported about itself.
 	Other Contact `json:"other,omitzero"`
 	// Worker is the random token of the round or command that works on the mirror now, or "".
-	Worker  string `json:"worker,omitempty"`
+	Worker string `json:"worker,omitempty"`
 	// Gateway names the gateway of the present or the last worker.
 	Gateway string `json:"gateway,omitempty"`
 	// Nonce is new in each update, so that the MDS recognizes the retry of an update whose answer was lost.
@@ -141,10 +141,10 @@ type Peer struct {
 	// Host is the only machine from which those URIs reach the other site, or "" if any can.
 	Host string `json:"host,omitempty"`
 	// Names and Pool describe the volumes at the other site.
-	Names    []string `json:"names"`
-	Pool     string   `json:"pool,omitempty"`
+	Names []string `json:"names"`
+	Pool  string   `json:"pool,omitempty"`
 	// Answered says that the other site has had the volumes at some time, so they are not created again.
-	Answered bool     `json:"answered,omitempty"`
+	Answered bool `json:"answered,omitempty"`
 	// Certificate and Key identify this site, and Authority verifies the other one. All are in PEM.
 	Certificate string `json:"certificate,omitempty"`
 	Key         string `json:"key,omitempty"`

@@ -59,36 +59,36 @@ type Command interface {
 type Call struct {
 	lane *Lane
 	// host is the command, if the session is at this gateway. Otherwise it is nil.
-	host      Command
+	host Command
 	// forwarded is set instead of host if another gateway has forwarded the command.
 	forwarded *forwardedCall
 	// wanted cancels the call when it ends.
 	wanted    context.Context
 	cancelled atomic.Bool
 	// routing is the routing under which the call was last attempted.
-	routing          *routing
+	routing *routing
 	// span is valid if planned is set. A new routing clears planned.
-	span             Span
+	span Span
 	// planned says that the command was planned under routing, and entered that the call is in order.running.
 	planned, entered bool
 	// counted says that the command is a read or a write; see Count.
 	counted bool
 	// lacked is the lane's permit at the time when the call first had to wait for one. Only a denial in a newer permit
 	// fails the call.
-	lacked  *permit
+	lacked *permit
 	// place is the call's index in order.running while entered is set. order.mu guards it.
 	place int
 	// arrived is the value of Lane.refusals when the command arrived. The command can only be the retry of a write that
 	// was refused before that.
 	arrived uint64
 	// doubt is set while the call waits for proof that its host still uses the session.
-	doubt   *doubt
+	doubt *doubt
 	// sentOn is the owner's lane on which the call was last forwarded.
-	sentOn  *remoteLane
+	sentOn *remoteLane
 	// crowded counts how often the owner has declined the call for lack of memory.
 	crowded int
 	// head is a buffer for the head of a frame. It is reused from command to command.
-	head    []byte
+	head []byte
 }
 
 // Begin starts a call for a new command, and returns the state of the path. The call is cancelled when wanted ends.

@@ -48,7 +48,7 @@ type inboundLane struct {
 	*Lane
 	session RemoteSession
 	// calls counts the lane's forwarded commands whose replies have not been sent yet.
-	calls   atomic.Int64
+	calls atomic.Int64
 }
 
 // serve reads requests until the link ends. It never waits for a unit or for memory, so a stalled unit does not delay

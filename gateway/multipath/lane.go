@@ -21,7 +21,7 @@ type Lane struct {
 	// session is nil if the session is at another gateway.
 	session *Session
 	// from names that other gateway. It is "" for a session at this one.
-	from    string
+	from string
 	// hello describes the session to the owner's front end; see Front.Admit.
 	hello []byte
 	// limits bounds the memory of this lane alone, so that a host that stops reading replies cannot starve other hosts.
@@ -30,7 +30,7 @@ type Lane struct {
 	// lane's writes cannot be late with respect to it or to earlier ones. It only grows.
 	proven atomic.Uint64
 	// remote is the lane's counterpart at the owner, or nil.
-	remote            atomic.Pointer[remoteLane]
+	remote atomic.Pointer[remoteLane]
 	// attaching says that follow is requesting that counterpart, and closed that the lane was closed.
 	attaching, closed atomic.Bool
 	// permit says what the lane may do. It is never nil.
@@ -43,8 +43,8 @@ type Lane struct {
 	// Doubtful.
 	load, refusals atomic.Uint64
 	// life ends when the lane is closed.
-	life           context.Context
-	stop           context.CancelFunc
+	life context.Context
+	stop context.CancelFunc
 
 	// running counts the lane's calls in order.running. order.mu guards it.
 	running int
@@ -57,7 +57,7 @@ type remoteLane struct {
 	// attached is the owner's change number at the time when the lane was attached.
 	attached uint64
 	// proven is like Lane.proven, but in the owner's change numbers. Each forwarded command carries it.
-	proven   atomic.Uint64
+	proven atomic.Uint64
 }
 
 func (r *remoteLane) detach() {

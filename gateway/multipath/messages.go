@@ -75,10 +75,10 @@ type status struct {
 // epoch does the fencing.
 type claim struct {
 	// Epoch is that of the gateway's open, or 0 if it does not have the volume.
-	Epoch                           backend.Epoch `json:",omitzero"`
+	Epoch backend.Epoch `json:",omitzero"`
 	// Trying says that the gateway is opening the volume, Ready that it serves the unit, and Leaving that it is handing
 	// the unit over. Movable says that the volume has no other kind of client there.
-	Trying, Ready, Leaving, Movable bool          `json:",omitzero"`
+	Trying, Ready, Leaving, Movable bool `json:",omitzero"`
 }
 
 // laneRequest is the request of attachLane.

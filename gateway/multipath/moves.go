@@ -62,11 +62,11 @@ type unitUsage struct {
 	// attempted is the reason for the last attempted move.
 	attempted moveReason
 	// moving says that a move is under way.
-	moving    bool
+	moving bool
 	// failures counts the failed attempts for that reason.
-	failures  int
+	failures int
 	// obstacle says why the last attempt has failed.
-	obstacle  string
+	obstacle string
 	// notBefore is the earliest time for the next attempt.
 	notBefore time.Time
 }

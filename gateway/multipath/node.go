@@ -40,19 +40,19 @@ type Node struct {
 	traits   backend.Traits
 	readOnly bool
 	// peers has the other gateways. Only followPeers replaces the slice, which is never modified.
-	peers    atomic.Pointer[[]*peer]
-	life     context.Context
-	stop     context.CancelFunc
-	running  waits.Group
+	peers   atomic.Pointer[[]*peer]
+	life    context.Context
+	stop    context.CancelFunc
+	running waits.Group
 	// spreading says that a move for balance is under way. Only one runs at a time.
 	spreading atomic.Bool
 	// changed wakes when version grows.
-	changed   waits.Broadcast
+	changed waits.Broadcast
 
-	mu      sync.Mutex // guards all below; taken after Path.mu
-	paths   map[backend.VolumeID]*Path
+	mu    sync.Mutex // guards all below; taken after Path.mu
+	paths map[backend.VolumeID]*Path
 	// claims is what this gateway announces to its peers. Invariant: no claim is the zero value.
-	claims  map[backend.VolumeID]claim
+	claims map[backend.VolumeID]claim
 	// version grows whenever claims or Mesh.draining changes.
 	version uint64
 }

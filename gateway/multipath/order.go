@@ -49,16 +49,16 @@ type order struct {
 	// writes. Invariant: 1 <= floor <= now.
 	now, floor uint64
 	// open has the lanes that are not closed.
-	open    []*Lane
+	open []*Lane
 	// running has the calls with an effect that are executing, including those of closed lanes. Invariant:
 	// running[c.place] == c.
 	running []*Call
 	// awaited says that a call was blocked, so the next leave must trigger a reroute.
 	awaited bool
 	// recent has the latest changes, oldest first. Invariant: len(recent) <= 2*keep.
-	recent  []change
+	recent []change
 	// keep is how many changes remain when a full recent is trimmed.
-	keep    int
+	keep int
 	// forgotten is the number of the last change that was dropped from recent. switched is the number of the last change
 	// on a lane other than that of the newest change; it spares a sole writer the search of recent.
 	forgotten, switched uint64

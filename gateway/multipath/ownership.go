@@ -18,8 +18,8 @@ import (
 type ownership struct {
 	handle *gateway.Handle
 	// life lasts as long as the ownership. Its cause says why that has ended.
-	life   context.Context
-	end    context.CancelCauseFunc
+	life context.Context
+	end  context.CancelCauseFunc
 	// released is closed when handle has been released.
 	released chan struct{}
 	// active says that the front end has the handle. Path.mu guards this field and all below.
@@ -27,7 +27,7 @@ type ownership struct {
 	// elsewhere records when each host last had a lane through another gateway.
 	elsewhere map[string]time.Time
 	// isolated says that this gateway is cut off from the cluster, and refuses those hosts (isolation.go).
-	isolated  bool
+	isolated bool
 	unitUsage
 }
 

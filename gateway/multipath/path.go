@@ -57,7 +57,7 @@ type Path struct {
 	// handle is set while the front end has the volume.
 	handle atomic.Pointer[gateway.Handle]
 	// relay has the memory for commands while there is no handle.
-	relay         *gateway.Memory
+	relay *gateway.Memory
 	// routing is the present routing. It is never nil, and is replaced only under mu. told is the last routing that
 	// Front.Steered has reported.
 	routing, told atomic.Pointer[routing]
@@ -69,19 +69,19 @@ type Path struct {
 	// rerouteDue wakes steer, and woken wakes awaitOpenReason.
 	rerouteDue, woken chan struct{}
 	// stirs counts the reroutes and the changes of routing. hold uses it to detect a wake-up that it has missed.
-	stirs             atomic.Uint64
+	stirs atomic.Uint64
 	// free says that Free was called since the last attempt to open the volume.
-	free              atomic.Bool
+	free atomic.Bool
 	// wanted is the time of the last call of Wanted, or nil.
-	wanted            atomic.Pointer[time.Time]
+	wanted atomic.Pointer[time.Time]
 	// changed wakes after each pass of steer, and when a lane gets a permit or a counterpart at the owner.
-	changed           waits.Broadcast
+	changed waits.Broadcast
 	// releasing tracks the clean-up that runs in the background. Close waits for it.
-	releasing         sync.WaitGroup
+	releasing sync.WaitGroup
 	// released is ownership.released of the last ownership, or nil. Only the goroutine of Follow uses it.
 	released chan struct{}
 
-	mu        sync.Mutex // guards all below
+	mu sync.Mutex // guards all below
 	// ownership is nil while this gateway does not have the volume open.
 	ownership *ownership
 	// trying says that this gateway is opening the volume or has yet to try, and leaving that it is handing the volume
@@ -93,9 +93,9 @@ type Path struct {
 	// invited is the owner's offer that this gateway has accepted and not yet carried out, or nil.
 	invited *offer
 	// owner is the name of the volume's owner, as last read from the metadata.
-	owner   string
+	owner string
 	// held has the calls that wait for the next pass of steer.
-	held    []*Call
+	held []*Call
 	// clients is the number from SetClients.
 	clients int
 }

@@ -23,14 +23,14 @@ type peer struct {
 	addresses  []string
 	stop       context.CancelFunc
 	// news is never nil. After startPeer has set it, only the peer's own goroutine replaces it.
-	news       atomic.Pointer[peerState]
+	news atomic.Pointer[peerState]
 }
 
 // peerState is the last known state of a peer. It is immutable.
 type peerState struct {
 	// link is nil while there is no link, and err then says why.
-	link          *forward.Client
-	err           error
+	link *forward.Client
+	err  error
 	// linked is when the link came up, and heard when the last status arrived.
 	linked, heard time.Time
 	// address is the address of the last link that has ended.
@@ -40,7 +40,7 @@ type peerState struct {
 	orphans map[backend.VolumeID]claim
 	// gone says that the peer no longer serves the orphans: it refuses connections, has restarted, or is linked again
 	// and does not claim them. Otherwise it is merely silent.
-	gone    bool
+	gone bool
 }
 
 // followPeers keeps a link to each gateway whose portal record has an address for forwarding.
@@ -168,7 +168,7 @@ type claims struct {
 	// linked counts the linked peers. ahead is how many turns this gateway waits before it tries to open the volume.
 	linked, ahead int
 	// orphan is the highest epoch with which a peer had the volume, and no other kind of client, when its link broke.
-	orphan   backend.Epoch
+	orphan backend.Epoch
 	// presence says whether that peer is gone or silent.
 	presence backend.Presence
 }

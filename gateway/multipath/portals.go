@@ -26,7 +26,7 @@ const (
 	announceEvery = 30 * time.Second
 	// portalLife is how long other gateways list a record that is not renewed. It is long because clocks differ, and
 	// because a dead portal costs an initiator only one failed login.
-	portalLife    = 10 * time.Minute
+	portalLife = 10 * time.Minute
 	// refreshEvery is how often a gateway reads the records of the others.
 	refreshEvery = 2 * time.Second
 	// portalTimeout bounds one call to the metadata.
@@ -81,7 +81,7 @@ type Portals struct {
 	// gateway has the fields that a Node adds to the record.
 	gateway portalRecord
 	// Changed wakes when the portals of the other gateways have changed.
-	Changed    waits.Broadcast
+	Changed waits.Broadcast
 	// outdated makes follow read their records again at once.
 	outdated   chan struct{}
 	refreshing waits.Mutex
@@ -93,7 +93,7 @@ type Portals struct {
 	// advertised says that own has the addresses that hosts see, instead of those of the listeners.
 	advertised bool
 	// known has the records of the other gateways as last read, sorted by group. The slice is never modified.
-	known  []portalRecord
+	known []portalRecord
 	// failed is when reading them has last failed.
 	failed time.Time
 }

@@ -36,7 +36,7 @@ type routing struct {
 	course
 	since time.Time
 	// over is closed when the next routing replaces this one.
-	over  chan struct{}
+	over chan struct{}
 }
 
 // course is where a path sends commands.

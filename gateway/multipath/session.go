@@ -50,7 +50,7 @@ type Session struct {
 
 // doubt is the open question whether a host has used its session after the change with the number stamp.
 type doubt struct {
-	path   *Path
+	path *Path
 	// proven is the Lane.proven or remoteLane.proven that a positive answer raises to stamp.
 	proven *atomic.Uint64
 	stamp  uint64

@@ -25,9 +25,9 @@ type index struct {
 	// age, and ended by the time of the end.
 	queued, active, ended *ordered.Set[*record]
 	// byResource has the tasks with a Resource, and byNeeds those with Needs, each sorted by that field.
-	byResource, byNeeds   *ordered.Set[*record]
+	byResource, byNeeds *ordered.Set[*record]
 	// troubled has the tasks with an Error or a Trouble.
-	troubled              *ordered.Set[*record]
+	troubled *ordered.Set[*record]
 }
 
 func byAge(a, b *record) int { return cmp.Or(a.Created.Compare(b.Created), cmp.Compare(a.ID, b.ID)) }

@@ -21,9 +21,9 @@ const (
 
 // slots limits how many tasks run at once.
 type slots struct {
-	mu               sync.Mutex // guards the fields below, and every seat
+	mu sync.Mutex // guards the fields below, and every seat
 	// taken counts the seats with queued set, by queue. Invariant: taken[queue] <= perQueue.
-	taken            map[string]int
+	taken map[string]int
 	// working and stalled count the seats with these flags. Invariant: working <= inAll, stalled <= maxStalled.
 	working, stalled int
 	freed            waits.Broadcast

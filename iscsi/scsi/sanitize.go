@@ -89,9 +89,9 @@ type sanitation struct {
 	// pattern is one block for OVERWRITE, or nil for BLOCK ERASE.
 	pattern []byte
 	// passes is how often the medium is overwritten.
-	passes  int64
+	passes int64
 	// invert says that every second pass writes the complement of pattern.
-	invert  bool
+	invert bool
 }
 
 func sanitationOf(c *Command) sanitation {

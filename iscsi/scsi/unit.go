@@ -117,7 +117,7 @@ type Unit struct {
 	// ejecting says that an eject is waiting for earlier commands.
 	ejecting bool
 	// movers has the load and eject commands that wait for that eject.
-	movers   []*Command
+	movers []*Command
 }
 
 // New returns a unit. Close it.

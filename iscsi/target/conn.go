@@ -25,8 +25,8 @@ type conn struct {
 	// initiator and target are the names that the login has given.
 	initiator, target string
 	// asked counts the login requests so far.
-	asked             int
-	probed            bool // the only request was that of a Probe
+	asked  int
+	probed bool // the only request was that of a Probe
 
 	// session is set after the login. Check reads it on another goroutine.
 	session atomic.Pointer[session]

@@ -20,7 +20,7 @@ type Target struct {
 	Network, Address string
 	Export           string
 	// Encrypted asks for TLS.
-	Encrypted    bool
+	Encrypted bool
 	// Certificates is the directory with the client's certificate files, named as libnbd names them. "" means libnbd's
 	// default directory.
 	Certificates string

@@ -51,7 +51,7 @@ type mapping struct {
 	// giveUp is the kernel's request timeout, after which it drops one of several connections. The keeper owns it.
 	giveUp time.Duration
 	// fresh is when the device last got connections. The keeper owns it.
-	fresh  time.Time
+	fresh time.Time
 	// updating is set while update is at work.
 	updating atomic.Bool
 	// unmapping has a token while an Unmap without force is at work.
@@ -63,7 +63,7 @@ type mapping struct {
 	stop context.CancelFunc
 	kept chan struct{}
 
-	mu      sync.Mutex // guards all below
+	mu sync.Mutex // guards all below
 	// anchor keeps the volume open while connections come and go. It is nil before open and after release.
 	anchor  *gateway.Handle
 	links   []*nbd.Attachment // those that are served

@@ -39,7 +39,7 @@ type State struct {
 	// Backend is the Config.Backend with which it was connected, or "" after a connect by ioctl.
 	Backend string
 	// PID is the process or thread that has connected it.
-	PID     int64
+	PID int64
 	// Size in bytes, BlockSize of a logical block.
 	Size, BlockSize int64
 	ReadOnly        bool

@@ -63,9 +63,9 @@ type source struct {
 	all    *Sources
 	volume backend.VolumeInfo
 	// users is guarded by Sources.mu.
-	users  int
-	life   context.Context
-	end    context.CancelFunc
+	users int
+	life  context.Context
+	end   context.CancelFunc
 	// turn is held while the source is suspended. An attempt waits for it before it connects.
 	turn *semaphore.Weighted
 

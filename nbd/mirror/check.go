@@ -31,13 +31,13 @@ type check struct {
 	// at is when the last check or round has ended.
 	at time.Time
 	// err is the error of the last check, or nil.
-	err   error
+	err error
 	// since is when the present series of failed checks began.
 	since time.Time
 	// theirs is the other site's report of why it cannot send, or "".
 	theirs string
 	// tried is the record's Tried at the time of the check. theirs is outdated once the two differ.
-	tried  time.Time
+	tried time.Time
 }
 
 // lasts reports whether the failure is more than a restart of the other gateway: it is a refusal, or at least two checks

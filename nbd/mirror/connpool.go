@@ -15,11 +15,11 @@ type connPool struct {
 	// first is the connection that also carries the round's requests.
 	first *caller
 	// join opens a further connection.
-	join  func(context.Context) (*caller, error)
+	join func(context.Context) (*caller, error)
 	// free has the connections on which no frame is being written.
-	free  chan *caller
+	free chan *caller
 	// sent counts the bytes of data and zero frames, with their headers.
-	sent  atomic.Int64
+	sent atomic.Int64
 
 	widen sync.Once
 	// life bounds the further connections. stopJoining ends it.
@@ -31,7 +31,7 @@ type connPool struct {
 }
 
 const (
-	maxConns   = 16
+	maxConns = 16
 	// widenAfter is the number of bytes after which a round opens its further connections.
 	widenAfter = 4 << 20
 )

@@ -35,7 +35,7 @@ const (
 	// protocol is the version of the frames and the messages.
 	protocol = 1
 	// maxData bounds the payload of a data frame.
-	maxData    = 1 << 20
+	maxData = 1 << 20
 	// maxMessage bounds a message. It is large enough to list all snapshots of a mirror.
 	maxMessage = 2 << 20
 )
@@ -63,27 +63,27 @@ type step string
 
 const (
 	// stepCheck asks whether the sender would be admitted. It creates nothing.
-	stepCheck  step = "check"
+	stepCheck step = "check"
 	// stepCreate only creates the secondary's record and volumes.
 	stepCreate step = "create"
 	// stepOffer begins a round.
-	stepOffer  step = "offer"
+	stepOffer step = "offer"
 	// stepRelease says that the sender has become a secondary, and has written nothing after the round that it names.
 	stepRelease step = "release"
 	// stepDiscard frees the space of an unfinished round that the primary has dropped.
 	stepDiscard step = "discard"
 	// stepJoin adds a data connection to a round.
-	stepJoin  step = "join"
+	stepJoin step = "join"
 	// stepBegin begins the transfer of one snapshot.
 	stepBegin step = "begin"
 	// stepDrain is answered when all data that came on its connection is written.
-	stepDrain      step = "drain"
+	stepDrain step = "drain"
 	// stepCheckpoint makes the data so far durable, so that the transfer can resume there.
 	stepCheckpoint step = "checkpoint"
 	// stepSeal ends the transfer of a snapshot, which the secondary then creates.
-	stepSeal       step = "seal"
+	stepSeal step = "seal"
 	// stepPublish ends the round, and makes the secondary show it.
-	stepPublish    step = "publish"
+	stepPublish step = "publish"
 )
 
 // request is a message from the site that has dialled, normally the primary. Each request gets one answer.
@@ -139,7 +139,7 @@ type answer struct {
 	Worker    string               `json:"worker,omitempty"`
 	Snapshots [][]pairing.Snapshot `json:"snapshots,omitempty"`
 	// Next answers stepBegin, with the offset at which the transfer resumes.
-	Next      int64                `json:"next,omitempty"`
+	Next int64 `json:"next,omitempty"`
 	// Empty says that the secondary has no complete round, for example because it replaces a secondary that was lost.
 	Empty bool `json:"empty,omitempty"`
 	// CannotSend, in the last answer of a connection, says why the answering site cannot send to the other one.

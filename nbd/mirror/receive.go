@@ -107,7 +107,7 @@ type receiver struct {
 	// volume is the member that is receiving a snapshot. It is nil between two snapshots.
 	volume *held
 	// began is the stepBegin request of that snapshot.
-	began  request
+	began request
 }
 
 func (r *receiver) run(l *link) (err error) {

@@ -25,7 +25,7 @@ const (
 	// heartbeat is how often a worker renews its record and a link carries a ping.
 	heartbeat = 2 * time.Second
 	// silence is how long a worker or a link may go without a heartbeat before it counts as dead.
-	silence   = 5 * heartbeat
+	silence = 5 * heartbeat
 	// retryPause is the time between two attempts of a gateway after a failure.
 	retryPause = 3 * heartbeat
 )
@@ -54,7 +54,7 @@ type Service struct {
 	follower *records.Follower
 	wake     chan struct{}
 	// intakes maps a mirror's id, followed by its worker's token, to the roundWriter of a round that is arriving.
-	intakes   sync.Map
+	intakes sync.Map
 	// receiving counts the rounds that are arriving.
 	receiving atomic.Int32
 	peers     peers
@@ -73,7 +73,7 @@ type Service struct {
 type seenRecord struct {
 	stored
 	// at is when this gateway first saw this version of the record, or when it last failed to work on it.
-	at     time.Time
+	at time.Time
 	// failed says that an attempt of this gateway has left the version unchanged.
 	failed bool
 	// unrecorded is the error of that attempt, which could not be stored in the record.

@@ -20,8 +20,8 @@ const defaultEvery = time.Minute
 type Settings struct {
 	Volumes []string
 	// To has the URIs of gateways at the other site.
-	To                          []string
-	Pool                        string
+	To   []string
+	Pool string
 	// Certificate, Key and Authority are in PEM, and are needed for URIs with TLS.
 	Certificate, Key, Authority string
 	Every                       *time.Duration

@@ -15,9 +15,9 @@ import (
 
 const (
 	// depth is how many pieces are read in parallel.
-	depth      = 32
+	depth = 32
 	// piece is the size of one read.
-	piece      = 512 << 10
+	piece = 512 << 10
 	// extentPage bounds the extents of one listing.
 	extentPage = 4096
 	// checkpointEvery bounds the work that is lost when a link breaks. It is long because each checkpoint waits until

@@ -32,7 +32,7 @@ type watchdog struct {
 	running, ended atomic.Int64
 
 	// seen is the value of ended at the last heartbeat. Only the heartbeat's goroutine uses seen and stalled.
-	seen    int64
+	seen int64
 	// stalled is how long ended has not changed while calls were under way.
 	stalled time.Duration
 }

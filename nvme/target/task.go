@@ -21,8 +21,8 @@ type taskState struct {
 	queue *queue
 	id    uint16
 	// result and out form the answer, together with the status.
-	result  uint64
-	out     []byte
+	result uint64
+	out    []byte
 	// asksFor is set in a task that is not a command, but the R2T for one.
 	asksFor wire.Transfer
 

@@ -20,7 +20,7 @@ type promise struct {
 	mu    sync.Mutex
 	bytes sizesByPool
 	// at is when the volumes were last listed. It is zero if they must be listed again.
-	at    time.Time
+	at time.Time
 }
 
 // Changed updates the sum after a successful call on the control socket.

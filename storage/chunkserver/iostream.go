@@ -55,7 +55,7 @@ type ioStream struct {
 	// sender.
 	sending, begun bool
 	// ended says that serve has returned, so that replies are dropped.
-	ended          bool
+	ended bool
 
 	// replies and frames belong to the goroutine that is sending.
 	replies []*request

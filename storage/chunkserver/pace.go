@@ -50,9 +50,9 @@ type pace struct {
 	// unneeded has the copysets whose copies only rebalance, because they have all their replicas elsewhere.
 	unneeded atomic.Pointer[map[backend.CopysetID]bool]
 	// speed is the setting of `cluster speed`, from the MDS.
-	speed    atomic.Pointer[backend.Speed]
+	speed atomic.Pointer[backend.Speed]
 	// copied counts the bytes since the last adjustment.
-	copied   atomic.Int64
+	copied atomic.Int64
 	// governor is used only by run.
 	governor governor
 }

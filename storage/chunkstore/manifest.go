@@ -38,8 +38,8 @@ type manifest struct {
 	// listed has the slot and the age of each listed file.
 	listed map[backend.ChunkID]listing
 	// free has the numbers of the unused slots. slots is the number of all slots, including the header.
-	free   []uint32
-	slots  uint32
+	free  []uint32
+	slots uint32
 	// changes counts the writes to the file. removed is its value after the last removal, and synced its value at the
 	// last successful sync. Invariant: removed <= changes and synced <= changes.
 	changes, removed, synced uint64

@@ -17,12 +17,12 @@ type readGate struct {
 	// rewrites counts the chunk files that repairs have begun to recreate.
 	rewrites atomic.Uint64
 	// wake has a token when the parked reads should be checked again.
-	wake     chan struct{}
+	wake chan struct{}
 
 	mu sync.Mutex
 	// floors has, for each chunk with blocks that may be newer than what is applied, the entry that must be applied
 	// before the chunk is read. mu guards it.
-	floors    map[backend.ChunkID]uint64
+	floors map[backend.ChunkID]uint64
 	// hasFloors spares reads the lock. Invariant under mu: hasFloors == (len(floors) > 0).
 	hasFloors atomic.Bool
 }

@@ -78,9 +78,9 @@ type proposer struct {
 	// are accepted but not proposed, as during a leadership transfer. Invariant: opened implies leading.
 	leading, opened, paused bool
 	// number is that of the last entry that was proposed.
-	number                  uint64
+	number uint64
 	// queue has the complete entries that wait to be proposed, oldest first.
-	queue    []*proposal
+	queue []*proposal
 	// building is the batch that still takes operations, or nil. It follows the entries in queue.
 	building *proposal
 	// inflight has the entries that are proposed and not yet committed, in no order.

@@ -45,16 +45,16 @@ var (
 
 // readQuery is a read in progress. op is the client's operation, and q the operation on the store that serves it.
 type readQuery struct {
-	q       backend.Op
-	r       *reader
-	op      *backend.Op
+	q  backend.Op
+	r  *reader
+	op *backend.Op
 	// lead and redo are the leadership and readGate.redo at the start of the present try.
-	lead    *leadership
-	redo    uint64
+	lead *leadership
+	redo uint64
 	// repairs counts the repairs that this read has asked for. Invariant: repairs <= maxRepairs.
 	repairs int
 	// next links the parked reads.
-	next    *readQuery
+	next *readQuery
 	// unfinished counts the parts that have no outcome yet: the read itself, and its confirmation if it needs one. err
 	// is the outcome of the read, and deposed says that the confirmation has failed.
 	unfinished atomic.Int32
@@ -80,7 +80,7 @@ type reader struct {
 	answered waits.Broadcast
 
 	// mu guards the fields below.
-	mu     sync.Mutex
+	mu sync.Mutex
 	// parked is the head of the list of reads that wait for a recheck.
 	parked *readQuery
 	closed bool

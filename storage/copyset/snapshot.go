@@ -37,7 +37,7 @@ type snapshots struct {
 	// unreadable is the error of a snapshot file that could not be read, nil if there is none.
 	unreadable error
 	// number is the highest one that was used in a file name.
-	number     uint64
+	number uint64
 
 	// awaited is the index that pending returns, or nil. It is read without mu, because mu is held during disk writes,
 	// and a replica's status is needed most while its disk hangs.

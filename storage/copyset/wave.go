@@ -25,7 +25,7 @@ type wave struct {
 	entry     uint64
 	journaled int
 	// last is the last entry of the wave.
-	last     uint64
+	last uint64
 	// outcomes and answers are the results that this replica's own proposals wait for.
 	outcomes []outcome
 	answers  []answer

@@ -40,7 +40,7 @@ type Frame struct {
 	// Len is the length of the data. Room, in a request, is the most data that the reply may have.
 	Len, Room int64
 	// Lane is the id that the owner has given to the lane of a command.
-	Lane      uint32
+	Lane uint32
 	// ID is the same in a request and its reply. Stamp carries a change number of the owner.
 	ID, Stamp uint64
 	// Head has the few bytes that describe a command or its result.

@@ -35,8 +35,8 @@ type Brake struct {
 	written   int64
 	followers map[string]*catchUp
 	// rate is the limit in bytes a second, or 0 for none. cause is the follower for which it was set.
-	rate     float64
-	cause    string
+	rate  float64
+	cause string
 	// halvings counts how often the present limit has halved the rate. Invariant: 0 <= halvings <= maxHalvings.
 	halvings int
 	// The limit lasts from since to until. No new one begins before restUntil.

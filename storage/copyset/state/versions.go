@@ -21,7 +21,7 @@ type Versions struct {
 	snapshots []uint32
 	// Serial grows whenever snapshots or the links of a stack change. A move that was read under an older serial is
 	// refused.
-	Serial    uint64
+	Serial uint64
 }
 
 func (v Versions) Has(snapshot uint32) bool {

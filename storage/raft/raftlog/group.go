@@ -39,7 +39,7 @@ type Group struct {
 	// writing is the durable index once the present round is durable.
 	writing uint64
 	// damage is set if the group has lost records that were durable. Only Delete clears it.
-	damage  error
+	damage error
 	// unmovable says that an entry that had to be moved (move.go) could not be read.
 	unmovable bool
 	// lastDamaged is the newest entry whose payload Open found damaged, or 0.

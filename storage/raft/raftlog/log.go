@@ -54,8 +54,8 @@ type Log struct {
 	// reconsider says that it may now be worth emptying the oldest segment: see chooseMoves.
 	reconsider bool
 	// err is the failure that has stopped the log, or nil.
-	err        error
-	closing    bool
+	err     error
+	closing bool
 	// lost is set if records were destroyed and their groups are not known.
 	lost error
 

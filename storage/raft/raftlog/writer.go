@@ -41,8 +41,8 @@ type writer struct {
 	// after the last sync.
 	last, synced position
 	// dirty says that the head segment has been written since the last sync.
-	dirty        bool
-	nextSeq      uint32
+	dirty   bool
+	nextSeq uint32
 
 	mark mark
 	// marks is the mark file, markBuf the buffer for it.

@@ -22,7 +22,7 @@ type campaign struct {
 	// term is that of the last leader. A leader in a newer term ends the campaign.
 	term uint64
 	// due is when this replica's next turn comes.
-	due  instant
+	due instant
 	// step is the time between two candidates in the first try: see pace.
 	step time.Duration
 	// tries is how often this replica stood and did not win. A campaign that begins soon after

@@ -18,7 +18,7 @@ type votes struct {
 	// unanswered is the number of RequestVotes that raft has got and not answered.
 	unanswered int
 	// held has the RequestVotes that a promise holds back. Invariant: len(held) <= maxHeldVotes.
-	held       []*inbound
+	held []*inbound
 	// granted is when raft last voted for another replica, in grantedTerm.
 	granted     instant
 	grantedTerm uint64

@@ -27,7 +27,7 @@ type Leadership struct {
 	// unlinked says that the links have been told of its end. leadershipState.leaseMu guards it.
 	unlinked bool
 	// report is the last Report in this term. judge.mu guards it.
-	report   Report
+	report Report
 }
 
 // Role is what a member does as the leader. The Node calls its methods on one goroutine, in order.
