@@ -105,7 +105,7 @@ func (c ChunkserverConfig) start(ctx context.Context, s *server) error {
 
 // listen opens both listeners.
 func (c ChunkserverConfig) listen(ctx context.Context, s *server, o *chunkserver.Options, peers func() []string) (err error) {
-	if o.Listener, err = s.listenAtHome(ctx, c.Listen, c.DataDir); err != nil {
+	if o.Listener, err = s.listenOrAwaitAddress(ctx, c.Listen, c.DataDir); err != nil {
 		return fmt.Errorf("--listen: %w", err)
 	}
 	if o.PeerListener, err = endpoint.ListenTCP(c.PeerListen); err != nil {

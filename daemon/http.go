@@ -51,8 +51,8 @@ func (r *readiness) set(ready bool) {
 	}
 }
 
-// doesWithoutHTTP reports whether a server keeps running without HTTP after this failure to listen on HTTPListen.
-func (c Config) doesWithoutHTTP(err error) bool {
+// ignoresHTTPFailure reports whether a server keeps running without HTTP after this failure to listen on HTTPListen.
+func (c Config) ignoresHTTPFailure(err error) bool {
 	return c.HTTPShared && errors.Is(err, backend.ErrBusy)
 }
 
@@ -71,7 +71,7 @@ func (s *server) startPage(views *monitor.Monitor, cluster *pki.Links, admit fun
 		return nil
 	}
 	on, err := endpoint.ListenTCP(s.config.HTTPListen)
-	if s.config.doesWithoutHTTP(err) {
+	if s.config.ignoresHTTPFailure(err) {
 		s.log.Warn("this server has no metrics, because the http_listen of the configuration file is in use: give each server its own --http-listen or --config", "address", s.config.HTTPListen)
 		return nil
 	}
@@ -97,7 +97,7 @@ func (s *server) serveHTTP(name string, on net.Listener, handler http.Handler) {
 		IdleTimeout:       httpIdleTimeout,
 		MaxHeaderBytes:    httpMaxHeaderBytes,
 		ConnContext:       web.ConnContext,
-		ConnState:         quietestMakesRoom(),
+		ConnState:         evictIdleConns(),
 		ErrorLog:          slog.NewLogLogger(s.log.Handler(), slog.LevelWarn),
 	}
 	s.run(name, on,
@@ -113,10 +113,10 @@ func (s *server) serveHTTP(name string, on net.Listener, handler http.Handler) {
 		})
 }
 
-// quietestMakesRoom returns a ConnState hook that closes the connection that has been idle longest when there are more
+// evictIdleConns returns a ConnState hook that closes the connection that has been idle longest when there are more
 // than httpMaxConns. HTTP clients must not use up the server's file descriptors. Making new connections wait instead
 // would let a flood fail the health checks.
-func quietestMakesRoom() func(net.Conn, http.ConnState) {
+func evictIdleConns() func(net.Conn, http.ConnState) {
 	open, _ := lru.NewWithEvict(httpMaxConns, func(conn net.Conn, _ struct{}) { conn.Close() }) // fails for a size of 0
 	return func(conn net.Conn, state http.ConnState) {
 		if state == http.StateClosed {
@@ -127,15 +127,15 @@ func quietestMakesRoom() func(net.Conn, http.ConnState) {
 	}
 }
 
-func httpHandler(metrics prometheus.Gatherer, ready *readiness, unwell func() []string) *http.ServeMux {
+func httpHandler(metrics prometheus.Gatherer, ready *readiness, healthProblems func() []string) *http.ServeMux {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", promhttp.HandlerFor(metrics, promhttp.HandlerOpts{}))
 	// The status is 200 as long as the process lives, whatever is wrong: restarting an unhealthy server would add an
 	// outage, and repair no disk. /readyz ignores problems too, since no other server could serve in this one's stead.
 	mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
 		var wrong []string
-		if unwell != nil {
-			wrong = unwell()
+		if healthProblems != nil {
+			wrong = healthProblems()
 		}
 		if len(wrong) == 0 {
 			fmt.Fprintln(w, "ok")

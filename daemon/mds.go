@@ -73,7 +73,7 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	if err := cmp.Or(s.guardDisk(c.DataDir), c.checkFoundedOnce()); err != nil {
 		return err
 	}
-	on, err := s.listenAtHome(ctx, c.Listen, c.DataDir)
+	on, err := s.listenOrAwaitAddress(ctx, c.Listen, c.DataDir)
 	if err != nil {
 		return fmt.Errorf("--listen: %w", err)
 	}

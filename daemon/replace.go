@@ -71,7 +71,7 @@ func (c *GatewayConfig) checkSuccession(ctx context.Context, old admin.Gateway) 
 		if slices.ContainsFunc(append(addresses[:i:i], c.Control), func(other string) bool { return collide(address, other) }) {
 			return fmt.Errorf("%w: two listeners of this gateway would use %s: give each its own address", backend.ErrBusy, address)
 		}
-		if err := canListen(address, running.Listeners); err != nil && !(address == "tcp:"+c.HTTPListen && c.doesWithoutHTTP(err)) {
+		if err := canListen(address, running.Listeners); err != nil && !(address == "tcp:"+c.HTTPListen && c.ignoresHTTPFailure(err)) {
 			return err
 		}
 	}

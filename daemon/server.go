@@ -117,7 +117,7 @@ func runServer(ctx context.Context, c Config, start func(context.Context, *serve
 
 // wait returns when the server is to stop.
 func (s *server) wait(ctx context.Context) (err error) {
-	defer inBackground(func(ctx context.Context) { s.config.Systemd.Beat(ctx, s.alive) })()
+	defer inBackground(func(ctx context.Context) { s.config.Systemd.PingWatchdog(ctx, s.alive) })()
 	select {
 	case <-s.replaced:
 		// The service does not stop, only this process does.

@@ -70,7 +70,7 @@ func (g *Gateway) attachUnlessOutdated(ctx context.Context, r attach.Request) (*
 	}
 	err = g.checkIdentity(ctx, r.Identity, v)
 	if err == nil {
-		err = g.screen(ctx, r.Writer, v.Name, v.ID)
+		err = g.refuseOutdated(ctx, r.Writer, v.Name, v.ID)
 	}
 	switch {
 	case err != nil:

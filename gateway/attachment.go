@@ -68,7 +68,7 @@ func (e *export) join(r attach.Request) *attachment {
 		g.mu.Unlock()
 	}
 	a.handles++
-	a.showLocked(r.Stamp)
+	a.applyStampLocked(r.Stamp)
 	return a
 }
 
@@ -113,7 +113,7 @@ func (a *attachment) endLocked(event attach.Event, failure error) {
 	g.mu.Lock()
 	g.ended[a] = struct{}{}
 	g.mu.Unlock()
-	e.announce()
+	e.notifyUpdated()
 	go a.leave()
 }
 
@@ -129,7 +129,7 @@ func (a *attachment) unlistLocked() bool {
 
 // outdate fences the client for good.
 func (a *attachment) outdate(ctx context.Context) error {
-	a.remind(ctx, attach.OutdatedStamp)
+	a.storeStamp(ctx, attach.OutdatedStamp)
 	e := a.export
 	e.gateway.log.Warn("a client is fenced, because another writer has had its volume", "volume", e.name, "kind", a.Kind, "client", a.Client)
 	e.mu.Lock()
@@ -138,9 +138,9 @@ func (a *attachment) outdate(ctx context.Context) error {
 	return attach.ErrOutdated
 }
 
-// remind stores a newer stamp for a client that keeps one. A failure is only logged, because the WriterHistory can
+// storeStamp stores a newer stamp for a client that keeps one. A failure is only logged, because the WriterHistory can
 // judge the old stamp too.
-func (a *attachment) remind(ctx context.Context, s attach.Stamp) {
+func (a *attachment) storeStamp(ctx context.Context, s attach.Stamp) {
 	if a.Remember == nil {
 		return
 	}
@@ -220,13 +220,13 @@ func (a *attachment) Stamp() attach.Stamp {
 func (a *attachment) Return(s attach.Stamp) {
 	a.export.mu.Lock()
 	defer a.export.mu.Unlock()
-	a.showLocked(s)
+	a.applyStampLocked(s)
 	if a.state == attach.Returning {
 		a.judgeSoon()
 	}
 }
 
-func (a *attachment) showLocked(s attach.Stamp) {
+func (a *attachment) applyStampLocked(s attach.Stamp) {
 	switch {
 	case s == attach.OutdatedStamp:
 		a.endLocked(attach.Displaced, attach.ErrOutdated)

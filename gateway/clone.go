@@ -23,7 +23,7 @@ func (g *Gateway) CloneIntoPool(ctx context.Context, source, name, pool string) 
 	case g.isSnapshot(name):
 		return backend.VolumeInfo{}, fmt.Errorf("%w: %.80q is the name of a snapshot: the source comes first, then the new volume", backend.ErrInvalid, name)
 	}
-	of, err := g.shown(ctx, source)
+	of, err := g.visibleVolume(ctx, source)
 	switch {
 	case err != nil:
 		return of, err

@@ -274,7 +274,7 @@ func (e *export) endTenure(ctx context.Context) {
 	defer cancel()
 	switch t := e.presentTenure(); {
 	case t == nil:
-	case e.kept.Load() || e.awaited.Load() || e.awaitsListed():
+	case e.kept.Load() || e.awaited.Load() || e.hasStampedWriter():
 		_ = t.Keep(ctx)
 	default:
 		_ = t.End(ctx)

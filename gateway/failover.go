@@ -65,8 +65,8 @@ func (h *Handle) Updated() <-chan struct{} {
 	}
 }
 
-// announce closes the channel of Handle.Updated.
-func (e *export) announce() {
+// notifyUpdated closes the channel of Handle.Updated.
+func (e *export) notifyUpdated() {
 	if c := e.updated.Swap(nil); c != nil {
 		close(*c)
 	}

@@ -152,7 +152,7 @@ func (g *Gateway) Describe(ctx context.Context, name string) (Info, error) {
 	if e := g.lookup(strings.TrimPrefix(name, "/")); e != nil && e.refusal == nil && e.refresh(ctx) == nil {
 		return e.info(), nil
 	}
-	v, err := g.shown(ctx, name)
+	v, err := g.visibleVolume(ctx, name)
 	if err != nil {
 		return Info{}, err
 	}

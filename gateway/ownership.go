@@ -48,7 +48,7 @@ func (e *export) provide(ctx context.Context, n need) error {
 	case state == attach.Standby && n.claim:
 		err = e.own(ctx, backend.OpenExclusive, attach.Purpose{})
 	case state == attach.Standby && n.change, state == attach.Holding && n.change && e.needsNewEpoch():
-		err = e.gateway.screen(ctx, n.Writer, e.name, e.id) // an outdated client must not fence the rightful writer
+		err = e.gateway.refuseOutdated(ctx, n.Writer, e.name, e.id) // an outdated client must not fence the rightful writer
 		if err == nil {
 			err = e.takeOver(ctx)
 		}
@@ -183,7 +183,7 @@ func (e *export) letWrite(ctx context.Context, a *attachment) (err error) {
 		return nil
 	}
 	if a.Kind != attach.Unit { // the hosts of a unit are listed one by one, in Enter
-		err = e.enlist(ctx, t, attach.Applicant{Writer: a.Writer})
+		err = e.registerWriter(ctx, t, attach.Applicant{Writer: a.Writer})
 	}
 	if err != nil {
 		return err
@@ -244,7 +244,7 @@ func (e *export) readmit(ctx context.Context, a *attachment) (err error) {
 		defer e.mu.Unlock()
 		a.endLocked(attach.Dropped, err)
 	case err == nil && t != nil:
-		a.remind(ctx, t.Stamp())
+		a.storeStamp(ctx, t.Stamp())
 		e.grant(a, t, attach.Cleared)
 	}
 	return err
@@ -293,7 +293,7 @@ func (e *export) replace(next *volume.Volume, t *attach.OpenRecord) {
 	if former == nil {
 		return
 	}
-	e.announce()
+	e.notifyUpdated()
 	e.background.Go(func() {
 		ctx, cancel := context.WithCancel(context.Background())
 		cancel() // nothing to wait for
@@ -317,7 +317,7 @@ func (g *Gateway) epochRaised(id backend.VolumeID, opened, now backend.Epoch) {
 		}
 		e.mu.Unlock()
 		for _, a := range writers {
-			a.remind(ctx, attach.Stamp(now))
+			a.storeStamp(ctx, attach.Stamp(now))
 		}
 		_ = t.Raise(ctx, now) // best effort: the attached clients have their new stamps
 	}

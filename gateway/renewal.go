@@ -161,7 +161,7 @@ func (e *export) update(of backend.Open, u backend.VolumeUpdate) {
 	}
 	v.ApplyUpdate(u)
 	e.noteLoss()
-	e.announce()
+	e.notifyUpdated()
 }
 
 // noteDisk tells the MDS that the export is a disk: a kernel device or an iSCSI unit. A write

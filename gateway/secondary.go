@@ -15,8 +15,8 @@ import (
 // snapshot of the last complete round. Each client stays with the snapshot that it got, because a mounted file system
 // must not change under its reader.
 
-// shown returns the volume itself or, for a secondary, the snapshot of its last complete round.
-func (g *Gateway) shown(ctx context.Context, name string) (backend.VolumeInfo, error) {
+// visibleVolume returns the volume itself or, for a secondary, the snapshot of its last complete round.
+func (g *Gateway) visibleVolume(ctx context.Context, name string) (backend.VolumeInfo, error) {
 	for last := ""; ; {
 		v, err := g.meta.Volume(ctx, name)
 		if err != nil || v.State != backend.VolumeSecondary {
@@ -47,7 +47,7 @@ func (g *Gateway) standIn(ctx context.Context, r attach.Request, v backend.Volum
 	case r.Identity.Volume != 0 || r.Refusal != nil || r.Kind == attach.Unit: // These need the volume itself.
 		return "", fmt.Errorf("volume %q: %w", v.Name, pairing.ErrSecondary)
 	}
-	s, err := g.shown(ctx, v.Name)
+	s, err := g.visibleVolume(ctx, v.Name)
 	return s.Name, err
 }
 

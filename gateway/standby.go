@@ -135,7 +135,7 @@ func (e *export) refresh(ctx context.Context) error {
 	info, err := e.lookUp(ctx)
 	if v := e.volume(); err == nil && info.Size > v.Size() {
 		v.SetInfo(info)
-		e.announce()
+		e.notifyUpdated()
 	}
 	if errors.Is(err, backend.ErrNotFound) && e.presentTenure() == nil {
 		return err

@@ -137,7 +137,7 @@ func (g *Gateway) update(ctx context.Context, v backend.VolumeInfo) error {
 	for _, e := range g.openExports() {
 		if e.id == v.ID {
 			e.volume().SetInfo(v)
-			e.announce()
+			e.notifyUpdated()
 		}
 	}
 	return nil
@@ -244,7 +244,7 @@ func (g *Gateway) RemoveVolume(ctx context.Context, name string, purge bool) (ba
 		return v, err
 	}
 	g.stats.forget(v.Name)
-	g.amend(ctx, old.Name, []string{old.Name}, slices.Clone) // this drops the writers whose processes have ended
+	g.changeLists(ctx, old.Name, []string{old.Name}, slices.Clone) // this drops the writers whose processes have ended
 	g.log.Info("volume removed", "volume", v.Name, "id", uint64(v.ID), "purge", purge)
 	if !purge {
 		return v, nil

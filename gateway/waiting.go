@@ -82,7 +82,7 @@ func (w *waiting) round() error {
 			outcomes[p.need] = err
 		}
 		switch deadline := w.export.gateway.opts.Deadline; {
-		case !mayPass(err):
+		case !isTemporary(err):
 			p.next(err)
 		case p.abandoned():
 			p.next(fmt.Errorf("%w: the client is gone: %w", backend.ErrIO, err))
@@ -110,9 +110,9 @@ func (w *waiting) attempt(p pending) error {
 	return w.export.provide(ctx, p.need)
 }
 
-// mayPass reports whether the error of an attempt is temporary, so that the request keeps waiting: for the MDS, for the
+// isTemporary reports whether the error of an attempt is temporary, so that the request keeps waiting: for the MDS, for the
 // end of a rollback, or for a gateway that has not written to release the volume.
-func mayPass(err error) bool {
+func isTemporary(err error) bool {
 	return attach.Unanswered(err) || errors.Is(err, backend.ErrBusy) && !errors.Is(err, ErrReadOnly)
 }
 

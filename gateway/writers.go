@@ -66,9 +66,9 @@ func (g *Gateway) refusals() (all []Trouble) {
 	return all
 }
 
-// screen refuses an outdated writer before anything is opened for it. If the MDS is away and the volume is open here,
+// refuseOutdated refuses an outdated writer before anything is opened for it. If the MDS is away and the volume is open here,
 // it goes by the cached lists, and may let such a writer join. The writer is checked again at its first write.
-func (g *Gateway) screen(ctx context.Context, w attach.Writer, volume string, id backend.VolumeID) error {
+func (g *Gateway) refuseOutdated(ctx context.Context, w attach.Writer, volume string, id backend.VolumeID) error {
 	if w == (attach.Writer{}) {
 		return nil
 	}
@@ -126,13 +126,13 @@ func (e *export) refreshList(ctx context.Context, name string) (attach.Writers, 
 	return list, nil
 }
 
-// amend changes some lists of a volume's writers, and their cached copies. It waits only briefly for the MDS; the Book
+// changeLists changes some lists of a volume's writers, and their cached copies. It waits only briefly for the MDS; the Book
 // saves the change whenever the MDS answers.
-func (g *Gateway) amend(ctx context.Context, volume string, names []string, apply func(attach.Writers) attach.Writers) {
+func (g *Gateway) changeLists(ctx context.Context, volume string, names []string, apply func(attach.Writers) attach.Writers) {
 	var outcomes []<-chan error
 	for _, name := range names {
 		outcomes = append(outcomes, g.book.Change(context.Background(), name, apply))
-		g.amendCopy(volume, name, apply)
+		g.changeCachedList(volume, name, apply)
 	}
 	if g.metaWatch.silentFor() > 0 {
 		return
@@ -147,8 +147,8 @@ func (g *Gateway) amend(ctx context.Context, volume string, names []string, appl
 	}
 }
 
-// amendDurably is amend for a change that must be saved before the caller goes on.
-func (g *Gateway) amendDurably(ctx context.Context, volume, name string, apply func(attach.Writers) attach.Writers) error {
+// changeListDurably is amend for a change that must be saved before the caller goes on.
+func (g *Gateway) changeListDurably(ctx context.Context, volume, name string, apply func(attach.Writers) attach.Writers) error {
 	var err error
 	select {
 	case err = <-g.book.Change(ctx, name, apply):
@@ -158,11 +158,11 @@ func (g *Gateway) amendDurably(ctx context.Context, volume, name string, apply f
 	if err != nil {
 		return fmt.Errorf("change the list of the writers of volume %q: %w", volume, err)
 	}
-	g.amendCopy(volume, name, apply)
+	g.changeCachedList(volume, name, apply)
 	return nil
 }
 
-func (g *Gateway) amendCopy(volume, name string, apply func(attach.Writers) attach.Writers) {
+func (g *Gateway) changeCachedList(volume, name string, apply func(attach.Writers) attach.Writers) {
 	e := g.lookup(volume)
 	if e == nil {
 		return
@@ -189,7 +189,7 @@ func (e *export) outdateListed(ctx context.Context, list attach.Writers, which f
 	// The volume's own list is saved last: a retry that finds the marks there does nothing, so the other list must have
 	// them by then.
 	for _, name := range slices.Backward(listsOf(e.name, e.id, "")) {
-		err := e.gateway.amendDurably(ctx, e.name, name, func(l attach.Writers) attach.Writers { return l.Outdate(e.id, isMarked) })
+		err := e.gateway.changeListDurably(ctx, e.name, name, func(l attach.Writers) attach.Writers { return l.Outdate(e.id, isMarked) })
 		if err != nil {
 			return nil, err
 		}
@@ -216,7 +216,7 @@ func (e *export) judgeStamps(ctx context.Context, t *attach.OpenRecord, list att
 // writer is barred. t is nil unless the export owns the volume. The caller holds e.turn.
 func (e *export) judgeApplicant(ctx context.Context, t *attach.OpenRecord, r attach.Applicant) (attach.Writers, error) {
 	list, err := e.refreshList(ctx, listOf(e.id))
-	if err == nil && e.awaitsListed() {
+	if err == nil && e.hasStampedWriter() {
 		list, err = e.judgeStamps(ctx, t, list)
 	}
 	err = cmp.Or(err, e.gateway.judge(list, r.Writer, e.name, e.id))
@@ -233,10 +233,10 @@ func (e *export) judgeApplicant(ctx context.Context, t *attach.OpenRecord, r att
 	return list, err
 }
 
-// enlist must succeed before a client's first write under an open. It refuses an outdated client, marks the other
+// registerWriter must succeed before a client's first write under an open. It refuses an outdated client, marks the other
 // writers as outdated, and adds the client to the lists. r is zero for a client that keeps a stamp, and such a client
 // is not added. The caller holds e.turn.
-func (e *export) enlist(ctx context.Context, t *attach.OpenRecord, r attach.Applicant) error {
+func (e *export) registerWriter(ctx context.Context, t *attach.OpenRecord, r attach.Applicant) error {
 	g := e.gateway
 	if r.Name != "" {
 		awaitClaim(ctx, e.volume()) // the former owner may be about to outdate this very client
@@ -272,7 +272,7 @@ func (e *export) enlist(ctx context.Context, t *attach.OpenRecord, r attach.Appl
 		known, _ := e.knownList(name)
 		return slices.Equal(add(known), known)
 	})
-	g.amend(ctx, e.name, lacking, add)
+	g.changeLists(ctx, e.name, lacking, add)
 	return nil
 }
 
@@ -284,8 +284,8 @@ func (e *export) isHere(w attach.Writer) bool {
 	return slices.ContainsFunc(attached, func(a *attachment) bool { return a.Writer == w || w.Host && a.HasHost != nil && a.HasHost(w.Name) })
 }
 
-// awaitsListed reports whether the cached list has a writer that has a stamp and may still return.
-func (e *export) awaitsListed() bool {
+// hasStampedWriter reports whether the cached list has a writer that has a stamp and may still return.
+func (e *export) hasStampedWriter() bool {
 	list, _ := e.knownList(listOf(e.id))
 	return slices.ContainsFunc(list, func(l attach.Listed) bool { return l.Stamp != 0 && !l.Refuses(e.id) })
 }
@@ -315,7 +315,7 @@ func (a *attachment) Enter(ctx context.Context, r attach.Applicant, writes bool)
 	case t == nil:
 		err = fmt.Errorf("%w: volume %q has just been opened elsewhere", backend.ErrUnreachable, e.name)
 	default:
-		err = e.enlist(ctx, t, r)
+		err = e.registerWriter(ctx, t, r)
 	}
 	return err
 }
@@ -331,7 +331,7 @@ func (a *attachment) unlistWriter(final bool) {
 		return
 	}
 	g, name := a.export.gateway, a.export.name
-	g.amend(context.Background(), name, listsOf(name, a.export.id, ""), func(l attach.Writers) attach.Writers {
+	g.changeLists(context.Background(), name, listsOf(name, a.export.id, ""), func(l attach.Writers) attach.Writers {
 		return l.Without(func(e attach.Listed) bool {
 			return e.Writer == a.Writer && e.Gateway == g.opts.Owner && (e.Outdated || !final)
 		})
@@ -342,7 +342,7 @@ func (a *attachment) unlistWriter(final bool) {
 // proven is set, which means that the session dates from before the host was outdated. Unlist is for the front ends of
 // this module.
 func (g *Gateway) Unlist(ctx context.Context, volume string, id backend.VolumeID, r attach.Applicant, proven bool) {
-	g.amend(ctx, volume, listsOf(volume, id, r.Unit), func(l attach.Writers) attach.Writers {
+	g.changeLists(ctx, volume, listsOf(volume, id, r.Unit), func(l attach.Writers) attach.Writers {
 		entry, _ := l.Find(r.Writer)
 		if entry.Volume != id || entry.Outdated && !proven {
 			return l
@@ -367,7 +367,10 @@ func (g *Gateway) Admit(ctx context.Context, volume, client string, units []stri
 		list, err := g.book.Read(ctx, name)
 		if err == nil && slices.ContainsFunc(list, refused) {
 			wasRefused = true
-			err = cmp.Or(g.checkNotReadOnly(), g.amendDurably(ctx, v.Name, name, func(l attach.Writers) attach.Writers { return l.Without(refused) }))
+			if err := g.checkNotReadOnly(); err != nil {
+				return false, err
+			}
+			err = g.changeListDurably(ctx, v.Name, name, func(l attach.Writers) attach.Writers { return l.Without(refused) })
 		}
 		if err != nil {
 			return false, err

@@ -3,6 +3,7 @@ package gateway
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -139,4 +140,23 @@ func TestRefusalOfAFirstWriteLeavesTheOpenAlone(t *testing.T) {
 	if !errors.Is(err, attach.ErrOutdated) || unit.IsLost() {
 		t.Errorf("the write has error %v, and the unit is %s", err, unit.Attachment().State())
 	}
+}
+
+func TestReadOnlyGatewayOfCurveBSAdmitsNoOutdatedClient(t *testing.T) {
+	hosts := newHosts(t)
+	g := hosts.a
+	writeAndVanish(t, g, "v", "old")
+	writeAndVanish(t, hosts.b, "v", "new")
+	wantRefused(t, g, "old")
+	reader := New(g.meta, g.chunks, Options{Owner: "c", ReadOnly: true, CurveBS: &CurveBS{}})
+	defer reader.Close(ctx)
+	if _, err := reader.Admit(ctx, "v", "old", nil); !errors.Is(err, backend.ErrReadOnly) {
+		t.Errorf("a read-only gateway answers with %v", err)
+	}
+	v, err := g.meta.Volume(ctx, "v")
+	must(t, err)
+	if listed, err := reader.book.Read(ctx, listOf(v.ID)); err != nil || !slices.ContainsFunc(listed, func(l attach.Listed) bool { return l.Name == "old" }) {
+		t.Errorf("the volume's writers are %+v, %v", listed, err)
+	}
+	wantRefused(t, g, "old")
 }

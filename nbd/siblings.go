@@ -51,9 +51,9 @@ func (s *Siblings) remove(c *conn) {
 	close(c.over)
 }
 
-// givenUp reports whether the client has closed c. Only if not, it returns another connection that the client has
+// closedByClient reports whether the client has closed c. Only if not, it returns another connection that the client has
 // closed, or nil. Two closed connections therefore never wait for each other.
-func (s *Siblings) givenUp(c *conn) (self bool, other *conn) {
+func (s *Siblings) closedByClient(c *conn) (self bool, other *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	// With one connection, the client has no other to resend on. A connection that is added later waits for this one.
@@ -78,7 +78,7 @@ func (c *conn) awaitSiblings() error {
 		return nil
 	}
 	for {
-		self, other := c.siblings.givenUp(c)
+		self, other := c.siblings.closedByClient(c)
 		if self {
 			return io.EOF
 		}

@@ -67,8 +67,8 @@ func grantKeyIn(authority *x509.Certificate) ed25519.PublicKey {
 	return nil
 }
 
-// birthOf returns when an authority was created, which its name encodes.
-func birthOf(authority *x509.Certificate) time.Time {
+// creationTime returns when an authority was created, which its name encodes.
+func creationTime(authority *x509.Certificate) time.Time {
 	ns, _ := strconv.ParseInt(nameIn(authority).Name, 36, 64)
 	return time.Unix(0, ns)
 }
@@ -95,8 +95,8 @@ func newAuthority(cluster string, grants ed25519.PublicKey, now time.Time, locko
 	return &authority{certificate: certificate, key: key, cluster: name.Cluster}, err
 }
 
-// vouch returns the bridge to the next authority: its certificate, signed by this one.
-func (a *authority) vouch(next *authority) (*x509.Certificate, error) {
+// crossSign returns the bridge to the next authority: its certificate, signed by this one.
+func (a *authority) crossSign(next *authority) (*x509.Certificate, error) {
 	template := *next.certificate
 	template.SerialNumber, template.AuthorityKeyId = nil, nil
 	template.URIs = slices.DeleteFunc(slices.Clone(template.URIs), isOfLockout) // bridges are sent in every handshake, and must stay small

@@ -44,7 +44,7 @@ func askOthers(ctx context.Context, dir string, q question) ([]answer, error) {
 	answers, errs := make([]answer, len(others)), make([]error, len(others))
 	var asking sync.WaitGroup
 	for i, address := range others {
-		asking.Go(func() { answers[i], errs[i] = ask(ctx, address, s.current.Load().dials(MDS), q) })
+		asking.Go(func() { answers[i], errs[i] = ask(ctx, address, s.current.Load().dialConfig(MDS), q) })
 	}
 	asking.Wait()
 	return slices.DeleteFunc(answers, func(a answer) bool { return a.Trust == nil }), errors.Join(errs...)

@@ -31,7 +31,7 @@ func later(a, b time.Time) time.Time   { return slices.MaxFunc([]time.Time{a, b}
 func (a *authority) validity(r request, now time.Time) (from, until time.Time) {
 	from, until = now.Add(-clockSlack), now.Add(r.life)
 	if now.Before(earliest) {
-		until = later(earliest, birthOf(a.certificate)).Add(r.life)
+		until = later(earliest, creationTime(a.certificate)).Add(r.life)
 	}
 	if !slices.Contains(tokenRoles, r.role) && r.life != briefLife {
 		from = earlier(from, earliest)

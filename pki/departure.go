@@ -77,7 +77,7 @@ func heldIn(dir string) (held []*x509.Certificate) {
 // send asks the MDS one at a time until one succeeds. If two carried out the departure, each would create an authority.
 func (d departure) send(ctx context.Context, m *material, mds []string) (err error) {
 	for _, address := range mds {
-		a, failure := ask(ctx, address, m.dials(MDS), question{Departure: &d, TrustOnly: true})
+		a, failure := ask(ctx, address, m.dialConfig(MDS), question{Departure: &d, TrustOnly: true})
 		if failure == nil && a.Departed {
 			return nil
 		}
@@ -107,7 +107,7 @@ var errOwnDirectory = errors.New("these are the certificates of this MDS's own -
 // heard of a lockout would sign certificates that are refused, and would give its keys to the machine that has left.
 // The certificates in kept outlive a lockout even if they are not listed.
 func (d departure) carryOut(ctx context.Context, dir string, held []*x509.Certificate, kept ...*x509.Certificate) error {
-	isHeld := func(c *x509.Certificate) bool { return placeOf(held, c) >= 0 }
+	isHeld := func(c *x509.Certificate) bool { return indexOfCertificate(held, c) >= 0 }
 	own, tokens := heldIn(dir), slices.Concat(d.Tokens, tokensIn(dir))
 	if slices.ContainsFunc(own, isHeld) {
 		return errOwnDirectory
@@ -144,7 +144,7 @@ func (d departure) revoke(dir string, t *trust, a *authority, held, kept []*x509
 	kept = append(kept, listed...)
 	signs := false
 	for _, c := range held {
-		who, isListed := nameIn(c), placeOf(listed, c) >= 0
+		who, isListed := nameIn(c), indexOfCertificate(listed, c) >= 0
 		if who.Cluster != t.cluster() || who.Role == authorityRole {
 			return fmt.Errorf("%w: %q is no certificate of a machine of this cluster", backend.ErrInvalid, c.Subject.CommonName)
 		}

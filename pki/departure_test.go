@@ -148,7 +148,7 @@ func TestOnlyAnAdminLocksOthersOut(t *testing.T) {
 	if victim.reaches(t, s.first) == nil || len(s.first.source.current.Load().authorities) != 1 {
 		t.Error("a machine without the key must be revoked, with no new authority")
 	}
-	if _, err := ask(t.Context(), s.first.address, admin.source.current.Load().dials(MDS), question{}); !errors.Is(err, backend.ErrDenied) {
+	if _, err := ask(t.Context(), s.first.address, admin.source.current.Load().dialConfig(MDS), question{}); !errors.Is(err, backend.ErrDenied) {
 		t.Errorf("an admin asks as a server would: %v", err)
 	}
 }

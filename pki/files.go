@@ -110,7 +110,7 @@ func replaceFile(path string, text []byte) error {
 		return err
 	}
 	defer f.Cleanup()
-	if err := passOn(f.Chown, path, filepath.Dir(path)); err != nil {
+	if err := inheritOwner(f.Chown, path, filepath.Dir(path)); err != nil {
 		return err
 	}
 	if _, err := f.Write(text); err != nil {
@@ -119,9 +119,9 @@ func replaceFile(path string, text []byte) error {
 	return f.CloseAtomicallyReplace()
 }
 
-// passOn gives a file that root has created to the owner of the first of these paths that root does not own. For other
+// inheritOwner gives a file that root has created to the owner of the first of these paths that root does not own. For other
 // users it does nothing.
-func passOn(chown func(uid, gid int) error, paths ...string) error {
+func inheritOwner(chown func(uid, gid int) error, paths ...string) error {
 	for _, path := range paths {
 		var old unix.Stat_t
 		if os.Geteuid() == 0 && unix.Lstat(path, &old) == nil && old.Uid != 0 {

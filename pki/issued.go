@@ -85,7 +85,7 @@ func (t *trust) describe(c *x509.Certificate) Issued {
 // remember adds certificates to the directory's list of issued ones. A renewed certificate replaces its predecessor.
 func remember(dir string, t *trust, certificates ...*x509.Certificate) error {
 	list := filepath.Join(dir, clientsDir)
-	if err := cmp.Or(os.MkdirAll(list, 0o700), passOn(func(uid, gid int) error { return os.Lchown(list, uid, gid) }, dir)); err != nil {
+	if err := cmp.Or(os.MkdirAll(list, 0o700), inheritOwner(func(uid, gid int) error { return os.Lchown(list, uid, gid) }, dir)); err != nil {
 		return disk.Error("make a directory for the list of certificates", err)
 	}
 	for _, c := range certificates {
@@ -93,7 +93,7 @@ func remember(dir string, t *trust, certificates ...*x509.Certificate) error {
 		if err != nil {
 			return err
 		}
-		switch i := placeOf(listed, c); {
+		switch i := indexOfCertificate(listed, c); {
 		case i < 0:
 			listed = append(listed, c)
 		case t.supersedes(c, listed[i]):
@@ -115,13 +115,13 @@ func (t *trust) supersedes(c, old *x509.Certificate) bool {
 	return t.isCurrent(c) && (!t.isCurrent(old) || isRenewed(c) && (!isRenewed(old) || c.NotAfter.After(old.NotAfter)))
 }
 
-func placeOf(listed []*x509.Certificate, c *x509.Certificate) int {
+func indexOfCertificate(listed []*x509.Certificate, c *x509.Certificate) int {
 	return slices.IndexFunc(listed, func(old *x509.Certificate) bool { return firstSerial(old) == firstSerial(c) })
 }
 
 func isListed(dir string, c *x509.Certificate) bool {
 	listed, _ := issuedTo(dir, nameIn(c).Name)
-	return placeOf(listed, c) >= 0
+	return indexOfCertificate(listed, c) >= 0
 }
 
 func listPath(dir, name string) string { return filepath.Join(dir, clientsDir, name+".pem") }
@@ -194,7 +194,7 @@ func Revoke(dir, name string, force bool) error {
 			return cmp.Or(err, fmt.Errorf("%w: %q is not in `curve-nbd cert list`: if it has a certificate that this directory does not know, use --force", backend.ErrNotFound, name))
 		}
 		own := heldIn(dir)
-		isOwnMDS := func(c *x509.Certificate) bool { return nameIn(c).Role == MDS && placeOf(own, c) >= 0 }
+		isOwnMDS := func(c *x509.Certificate) bool { return nameIn(c).Role == MDS && indexOfCertificate(own, c) >= 0 }
 		others := slices.DeleteFunc(slices.Clone(listed), isOwnMDS)
 		if len(others) == 0 && len(listed) > 0 {
 			return fmt.Errorf("%w: %s is the MDS of this directory, and can sign itself another certificate: run this on the machine of another MDS", backend.ErrInvalid, name)

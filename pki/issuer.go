@@ -120,12 +120,12 @@ func (s *issuer) answer(ctx context.Context, from io.Reader, peer []*x509.Certif
 	case peer == nil:
 		r, err = s.admit(ctx, q)
 	case q.Departure != nil:
-		if err = checkStillIn(s.dir, peer); err == nil {
+		if err = checkNotRevoked(s.dir, peer); err == nil {
 			err = s.depart(ctx, *q.Departure, peer[0])
 		}
 		return answer{Departed: err == nil}, err
 	default:
-		r, err = renewalOf(peer[0], q.Hosts), s.hear(q, peer)
+		r, err = renewalOf(peer[0], q.Hosts), s.recordQuestion(q, peer)
 	}
 	if err != nil {
 		return a, err
@@ -137,7 +137,7 @@ func (s *issuer) answer(ctx context.Context, from io.Reader, peer []*x509.Certif
 	}
 	files, err := readTrustFiles(s.dir)
 	if err == nil && r.role == MDS && peer != nil {
-		err = checkStillIn(s.dir, peer) // check after reading the keys, which may come from a lockout of this very peer
+		err = checkNotRevoked(s.dir, peer) // check after reading the keys, which may come from a lockout of this very peer
 	}
 	if err != nil {
 		return a, err
@@ -165,9 +165,9 @@ func (s *issuer) answer(ctx context.Context, from io.Reader, peer []*x509.Certif
 
 var errLeft = fmt.Errorf("%w: the certificate is revoked", backend.ErrDenied)
 
-// checkStillIn checks a peer against the files on disk, which may be some seconds newer than the state that the
+// checkNotRevoked checks a peer against the files on disk, which may be some seconds newer than the state that the
 // handshake has used.
-func checkStillIn(dir string, peer []*x509.Certificate) error {
+func checkNotRevoked(dir string, peer []*x509.Certificate) error {
 	t, err := loadTrust(dir)
 	if err == nil && t.refuses(peer...) {
 		return errLeft
@@ -175,13 +175,13 @@ func checkStillIn(dir string, peer []*x509.Certificate) error {
 	return err
 }
 
-// hear stores what a server's question reveals: its certificate, its revocations and, from an MDS, its trust files.
-func (s *issuer) hear(q question, peer []*x509.Certificate) error {
+// recordQuestion stores what a server's question reveals: its certificate, its revocations and, from an MDS, its trust files.
+func (s *issuer) recordQuestion(q question, peer []*x509.Certificate) error {
 	role := nameIn(peer[0]).Role
 	if !slices.Contains(tokenRoles, role) {
 		return fmt.Errorf("%w: only servers renew their certificates", backend.ErrDenied)
 	}
-	if err := checkStillIn(s.dir, peer); err != nil {
+	if err := checkNotRevoked(s.dir, peer); err != nil {
 		return err
 	}
 	if role == MDS && q.Trust != nil {
@@ -198,7 +198,7 @@ func (s *issuer) hear(q question, peer []*x509.Certificate) error {
 // the server may fail to store it, and Forget would then lock the server out.
 func (s *issuer) noteShown(c *x509.Certificate) {
 	listed, _ := issuedTo(s.dir, nameIn(c).Name)
-	if i := placeOf(listed, c); i >= 0 && !s.current.Load().supersedes(c, listed[i]) {
+	if i := indexOfCertificate(listed, c); i >= 0 && !s.current.Load().supersedes(c, listed[i]) {
 		return
 	}
 	// The server must get its answer even if this fails. Its next question tries again.

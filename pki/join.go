@@ -89,7 +89,7 @@ func (t token) replaces(ctx context.Context, m *material, addresses []string) bo
 	var refused atomic.Bool
 	for _, address := range addresses {
 		asking.Go(func() {
-			config := m.dials(MDS)
+			config := m.dialConfig(MDS)
 			config.VerifyConnection = t.checkMDS // m may not know the present authority
 			if _, err := ask(ctx, address, config, question{TrustOnly: true}); err == nil || isAlert(err) {
 				refused.CompareAndSwap(false, err != nil)
@@ -262,7 +262,7 @@ func (s *Source) fetchFrom(ctx context.Context, address string) (err error) {
 	if len(m.lists) > 0 {
 		q.Revoked = m.lists[0].Raw
 	}
-	a, err := ask(ctx, address, m.dials(MDS), q)
+	a, err := ask(ctx, address, m.dialConfig(MDS), q)
 	if err != nil {
 		return err
 	}

@@ -144,10 +144,10 @@ func TestAFalseMDSNeverSeesTheToken(t *testing.T) {
 	must(t, err)
 	liar := *honest
 	liar.own.Certificate, liar.own.PrivateKey, liar.own.Leaf = [][]byte{own.Raw, a.certificate.Raw}, key, own
-	if _, err := greet(t, liar.issues(), clientConfig(token.checkMDS)); err == nil {
+	if _, err := greet(t, liar.issuerConfig(), clientConfig(token.checkMDS)); err == nil {
 		t.Error("a false MDS is believed")
 	}
-	if _, err := greet(t, honest.issues(), clientConfig(token.checkMDS)); err != nil {
+	if _, err := greet(t, honest.issuerConfig(), clientConfig(token.checkMDS)); err != nil {
 		t.Errorf("the true MDS: %v", err)
 	}
 }

@@ -96,7 +96,7 @@ func (k *Links) CatchUp(ctx context.Context, mds []string) {
 	defer cancel()
 	for _, address := range mds {
 		asking.Go(func() {
-			if a, err := ask(ctx, address, k.source.current.Load().dials(MDS), question{}); err == nil && a.Trust != nil {
+			if a, err := ask(ctx, address, k.source.current.Load().dialConfig(MDS), question{}); err == nil && a.Trust != nil {
 				first.Do(func() { k.source.enforceRevocations(a.Trust) })
 				cancel()
 			}
@@ -166,7 +166,7 @@ func (k *Links) Dial(to Role) func(ctx context.Context, address string) (net.Con
 		if err != nil {
 			return nil, err
 		}
-		secure := socket.NewTLS(raw, tls.Client, m.dials(to))
+		secure := socket.NewTLS(raw, tls.Client, m.dialConfig(to))
 		if err = secure.HandshakeContext(ctx); err == nil {
 			c := k.established(secure)
 			c.refused = func(err error) { k.dialled.note(where, m, err) }

@@ -169,10 +169,10 @@ func (l *listener) shakeHands(ctx context.Context, raw net.Conn) (net.Conn, erro
 		if err != nil {
 			return nil, err
 		}
-		config := m.accepts(tls.VersionTLS13, l.from)
+		config := m.serverConfig(tls.VersionTLS13, l.from)
 		wantsIssuer = l.issuer != nil && slices.Contains(hello.SupportedProtos, issuerProtocol)
 		if wantsIssuer {
-			config = m.issues()
+			config = m.issuerConfig()
 		}
 		config.CurvePreferences = smallKeys // an attacker would choose the most costly curve
 		return config, nil

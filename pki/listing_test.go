@@ -11,7 +11,7 @@ func TestTheListIsReadAndSentOnlyAfterAChange(t *testing.T) {
 	s := newSite(t)
 	second, known := s.join(MDS), ""
 	next := func() answer {
-		a, err := ask(t.Context(), s.first.address, second.source.current.Load().dials(MDS), question{Known: known})
+		a, err := ask(t.Context(), s.first.address, second.source.current.Load().dialConfig(MDS), question{Known: known})
 		must(t, err)
 		known = a.Sum
 		return a

@@ -112,8 +112,8 @@ func clientConfig(check func(tls.ConnectionState) error) *tls.Config {
 	}
 }
 
-// dials returns the configuration for connecting to servers of a role.
-func (m *material) dials(to Role) *tls.Config {
+// dialConfig returns the configuration for connecting to servers of a role.
+func (m *material) dialConfig(to Role) *tls.Config {
 	config := clientConfig(func(state tls.ConnectionState) error {
 		if err := m.check(state.PeerCertificates[0], to); err != nil {
 			return err
@@ -126,8 +126,8 @@ func (m *material) dials(to Role) *tls.Config {
 	return config
 }
 
-// accepts returns the configuration of a server that admits peers with one of the roles.
-func (m *material) accepts(version uint16, from []Role) *tls.Config {
+// serverConfig returns the configuration of a server that admits peers with one of the roles.
+func (m *material) serverConfig(version uint16, from []Role) *tls.Config {
 	return &tls.Config{
 		Certificates:     []tls.Certificate{m.own},
 		ClientCAs:        m.roots,
@@ -144,10 +144,10 @@ func (m *material) accepts(version uint16, from []Role) *tls.Config {
 // maxShown keeps a chain below the size that crypto/tls accepts, in bytes. The authority of a lockout can be large.
 const maxShown = 200 << 10
 
-// issues returns the configuration of an MDS for issuerProtocol. Its chain includes the authorities, because a token
+// issuerConfig returns the configuration of an MDS for issuerProtocol. Its chain includes the authorities, because a token
 // has only the hash of one.
-func (m *material) issues() *tls.Config {
-	config := m.accepts(tls.VersionTLS13, append([]Role{Admin}, tokenRoles...))
+func (m *material) issuerConfig() *tls.Config {
+	config := m.serverConfig(tls.VersionTLS13, append([]Role{Admin}, tokenRoles...))
 	config.NextProtos, config.ClientAuth = []string{issuerProtocol}, tls.RequestClientCert
 	check := config.VerifyConnection
 	config.VerifyConnection = func(state tls.ConnectionState) error {

@@ -82,7 +82,7 @@ func TestAHandshakeWithProofsFitsTheSmallestMTU(t *testing.T) {
 	must(t, err)
 	defer raw.Close()
 	conn := &counted{Conn: raw}
-	must(t, tls.Client(conn, m.dials(Chunkserver)).Handshake())
+	must(t, tls.Client(conn, m.dialConfig(Chunkserver)).Handshake())
 	t.Logf("the server sends %d bytes at once, the client %d", conn.read, conn.longestWrite)
 	if max(conn.read, conn.longestWrite) > 1280 {
 		t.Error("that is above 1280")

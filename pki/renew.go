@@ -75,12 +75,12 @@ func Renew(dir string) error {
 
 // renew adds the authority that follows old.
 func (t *trust) renew(old *authority, lockout []*url.URL) error {
-	birth := later(time.Now(), birthOf(old.certificate).Add(1)) // the old birth may come from a clock that was ahead
+	birth := later(time.Now(), creationTime(old.certificate).Add(1)) // the old birth may come from a clock that was ahead
 	a, err := newAuthority(old.cluster, grantKeyIn(old.certificate), birth, lockout...)
 	if err != nil {
 		return err
 	}
-	bridge, err := old.vouch(a)
+	bridge, err := old.crossSign(a)
 	if err == nil {
 		t.authorities, t.bridges, t.keys = append(t.authorities, a.certificate), append(t.bridges, bridge), append(t.keys, a.key)
 	}
@@ -122,7 +122,7 @@ func checkAllRenewed(dir string, t *trust) error {
 		return fmt.Errorf("%w: only the old authority has signed for %s. Servers that run renew within a minute, if they can write their --tls-dir; give the others new certificates, or lock them out with --force",
 			backend.ErrBusy, strings.Join(left, ", "))
 	}
-	if age := time.Since(birthOf(t.authorities[0])); age >= 0 && age < settling {
+	if age := time.Since(creationTime(t.authorities[0])); age >= 0 && age < settling {
 		return fmt.Errorf("%w: the servers of this machine may not have renewed yet: try again in %v", backend.ErrBusy, settling)
 	}
 	return nil

@@ -64,7 +64,7 @@ func TestRevocationsOutliveABackupFromBeforeRenew(t *testing.T) {
 	if restarted.CheckClient(late.Certificates[0].Leaf) == nil {
 		t.Error("a later revocation is not stored")
 	}
-	if !AuthorityBirth(restarted.current.Load().own.Leaf).Equal(birthOf(authorityIn(t, backup).certificate)) {
+	if !AuthorityBirth(restarted.current.Load().own.Leaf).Equal(creationTime(authorityIn(t, backup).certificate)) {
 		t.Error("the gateway has not renewed")
 	}
 }
@@ -73,9 +73,9 @@ func TestARevokedIntermediateAuthorityLetsNobodyIn(t *testing.T) {
 	dir := t.TempDir()
 	s := open(t, dir, options("localhost"))
 	root := authorityIn(t, dir)
-	middle, err := newAuthority(root.cluster, nil, birthOf(root.certificate).Add(1))
+	middle, err := newAuthority(root.cluster, nil, creationTime(root.certificate).Add(1))
 	must(t, err)
-	vouched, err := root.vouch(middle)
+	vouched, err := root.crossSign(middle)
 	must(t, err)
 	key, err := newKey()
 	must(t, err)

@@ -110,7 +110,7 @@ func Open(dir string, o Options) (*Source, error) {
 func (s *Source) ForClients() *tls.Config {
 	return &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		// nbd-client 3.24 speaks nothing newer.
-		config := s.current.Load().accepts(tls.VersionTLS12, []Role{Client})
+		config := s.current.Load().serverConfig(tls.VersionTLS12, []Role{Client})
 		// Let crypto/tls verify too, because its alert tells the client that a certificate has expired.
 		config.ClientAuth, config.Time = tls.RequireAndVerifyClientCert, s.current.Load().timeForClients
 		// If the request names authorities, GnuTLS 3.7 sends no RSA certificate to Go in TLS 1.3, and no Ed25519 one

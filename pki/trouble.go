@@ -87,7 +87,7 @@ func (k *Links) Shown(ctx context.Context, role Role, address string) (shown *x5
 		return nil
 	}
 	m := k.source.current.Load()
-	config := m.dials(role)
+	config := m.dialConfig(role)
 	check := config.VerifyConnection
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		if c := state.PeerCertificates[0]; nameIn(c).Cluster == m.name.Cluster {
@@ -108,7 +108,7 @@ func (k *Links) LockedOut(c *x509.Certificate) string {
 		return "is revoked"
 	case m.knows(c) && m.isLockedOut(c):
 		return "is of an authority that was closed to lock a machine out"
-	case !m.knows(c) && AuthorityBirth(c).Before(birthOf(m.authorities[len(m.authorities)-1])):
+	case !m.knows(c) && AuthorityBirth(c).Before(creationTime(m.authorities[len(m.authorities)-1])):
 		return "is of an authority that was forgotten"
 	}
 	return ""

@@ -201,7 +201,7 @@ func (t *trust) revocationList() ([]byte, error) {
 
 func newestFirst(authorities []*x509.Certificate) []*x509.Certificate {
 	slices.SortFunc(authorities, func(a, b *x509.Certificate) int {
-		return cmp.Or(birthOf(b).Compare(birthOf(a)), bytes.Compare(a.Raw, b.Raw))
+		return cmp.Or(creationTime(b).Compare(creationTime(a)), bytes.Compare(a.Raw, b.Raw))
 	})
 	return slices.CompactFunc(authorities, (*x509.Certificate).Equal)
 }

@@ -9,7 +9,7 @@ import (
 // ForViewers returns the TLS configuration for the web page of a gateway. A client without a certificate gets a
 // connection too, so that it can be told what it needs. Call CheckViewer for each request.
 func (s *Source) ForViewers() *tls.Config {
-	config := s.current.Load().accepts(tls.VersionTLS12, nil)
+	config := s.current.Load().serverConfig(tls.VersionTLS12, nil)
 	config.ClientAuth, config.VerifyConnection, config.Time = tls.VerifyClientCertIfGiven, nil, s.current.Load().timeForClients
 	return config
 }

@@ -199,9 +199,9 @@ func (c *conn) drain() {
 	}
 }
 
-// look does the periodic checks for which there is no event: a hang-up during a message, a blocked eventfd, and growth
+// periodicCheck does the periodic checks for which there is no event: a hang-up during a message, a blocked eventfd, and growth
 // of the volume. It never waits.
-func (c *conn) look() {
+func (c *conn) periodicCheck() {
 	c.phase.Lock()
 	answering := c.answering
 	c.phase.Unlock()

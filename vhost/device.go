@@ -57,7 +57,7 @@ type slot struct {
 	address wire.VringAddr
 	signals signals
 	// shortage is not nil while the queue's requests wait for space.
-	shortage atomic.Pointer[shortage]
+	shortage atomic.Pointer[spaceWait]
 	// running is nil while the queue is stopped. It is guarded by the device's mu.
 	running *queue
 }

@@ -24,10 +24,10 @@ type flight struct {
 	open int
 	// starved has the requests that wait for a buffer, in order. A separate goroutine waits for the first one's buffer.
 	starved []*request
-	// inHand has the posted requests that usePosted is working through, and current is the request in advance. After a
+	// processing has the posted requests that usePosted is working through, and current is the request in advance. After a
 	// fault in the guest's memory, abandon finds their buffers here.
-	inHand  []*request
-	current *request
+	processing []*request
+	current    *request
 	// answered has the requests of this batch, until they are counted.
 	answered []*request
 	tally    gateway.Tally
@@ -53,17 +53,17 @@ func (q *queue) begin(r *request) {
 func (q *queue) advance(r *request) {
 	d := q.device
 	for q.current = r; d.ctx.Err() == nil; {
-		if r.away {
-			r.away = false
+		if r.submitted {
+			r.submitted = false
 		} else if q.givesBack() {
 			r.piece.Err = errGivenBack
-		} else if r.buffer == nil && !q.lend(r) {
+		} else if r.buffer == nil && !q.acquireBuffer(r) {
 			q.current = nil
 			return
 		} else {
 			r.piece.Err = r.fillPiece(&d.memory)
 			if r.piece.Err == nil && (q.overlaps(r) || !d.volume.Try(&r.piece)) {
-				r.away, q.current = true, nil
+				r.submitted, q.current = true, nil
 				q.outside.Add(1)
 				d.volume.Submit(&r.piece)
 				return
@@ -87,9 +87,9 @@ func (q *queue) overlaps(r *request) bool {
 	return len(r.piece.Data) >= batchBytes && (q.open > 1 || q.ring.HasRequest())
 }
 
-// lend gives a request a buffer. If none is free or other requests already wait, it queues the request and returns
+// acquireBuffer gives a request a buffer. If none is free or other requests already wait, it queues the request and returns
 // false.
-func (q *queue) lend(r *request) bool {
+func (q *queue) acquireBuffer(r *request) bool {
 	if len(q.starved) == 0 {
 		r.buffer = q.device.volume.TryBuffer(r.payload())
 		if r.buffer != nil {
@@ -115,11 +115,11 @@ func (q *queue) awaitBuffer(r *request) {
 
 func (q *queue) usePosted() {
 	q.mu.Lock()
-	q.inHand, q.posted = q.posted, q.inHand[:0]
+	q.processing, q.posted = q.posted, q.processing[:0]
 	q.mu.Unlock()
-	for i, r := range q.inHand {
-		q.inHand[i] = nil
-		if !r.away {
+	for i, r := range q.processing {
+		q.processing[i] = nil
+		if !r.submitted {
 			q.starved = slices.Delete(q.starved, 0, 1)
 			if len(q.starved) > 0 {
 				q.awaitBuffer(q.starved[0])
@@ -193,7 +193,7 @@ func (q *queue) report() {
 // abandon returns the buffers of the requests that are left when the connection ends, once the volume is done with them.
 func (q *queue) abandon() {
 	q.outside.Wait()
-	for _, r := range slices.Concat(q.posted, q.inHand, []*request{q.current}) {
+	for _, r := range slices.Concat(q.posted, q.processing, []*request{q.current}) {
 		if r != nil {
 			r.releaseBuffer()
 		}

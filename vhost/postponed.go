@@ -30,10 +30,10 @@ type postponed struct {
 	timer *time.Timer
 	due   atomic.Bool
 	// shortage is not nil while requests wait for space. It belongs to the queue's slot.
-	shortage *atomic.Pointer[shortage]
+	shortage *atomic.Pointer[spaceWait]
 }
 
-type shortage struct {
+type spaceWait struct {
 	since time.Time
 	cause error
 }
@@ -51,7 +51,7 @@ func (p *postponed) add(head uint16, cause error) (isFirst bool) {
 		p.unanswered = map[uint16]bool{}
 	}
 	p.waiting, p.unanswered[head] = append(p.waiting, head), true
-	return lacksSpace(cause) && p.shortage.CompareAndSwap(nil, &shortage{time.Now(), cause})
+	return lacksSpace(cause) && p.shortage.CompareAndSwap(nil, &spaceWait{time.Now(), cause})
 }
 
 // answered notes the answer to any request, and returns the heads that should be tried now.

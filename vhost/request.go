@@ -28,8 +28,8 @@ type request struct {
 	// piece is the part of the request that is at the volume, or was there last.
 	piece  volume.Request
 	buffer *gateway.Buffer
-	// away says that piece was submitted, and that its outcome was not used yet.
-	away bool
+	// submitted says that piece was submitted, and that its outcome was not used yet.
+	submitted bool
 
 	queue *queue
 	head  uint16

@@ -118,7 +118,7 @@ func (s *Server) look(ctx context.Context) {
 	for range waits.Ticks(ctx, lookEvery) {
 		anyEnded := false
 		for _, c := range s.which(func(*conn) bool { return true }) {
-			c.look()
+			c.periodicCheck()
 			anyEnded = anyEnded || c.HungUp()
 		}
 		if anyEnded {

@@ -24,24 +24,24 @@ import (
 // long, the writes are released again.
 
 var (
-	// brake is the growing delay of each change of the segment, from round brakeFrom on.
-	brake = timing.Backoff{First: 2 * time.Millisecond, Last: 128 * time.Millisecond}
+	// writeDelay is the growing delay of each change of the segment, from round writeDelayFrom on.
+	writeDelay = timing.Backoff{First: 2 * time.Millisecond, Last: 128 * time.Millisecond}
 	// holdTime is how long a round may block the changes. It grows from round longerHoldFrom on, so that the move also
 	// finishes on slow disks.
 	holdTime = timing.Backoff{First: 500 * time.Millisecond, Last: time.Minute}
 )
 
-const brakeFrom, longerHoldFrom = 2, 16
+const writeDelayFrom, longerHoldFrom = 2, 16
 
 // mover is an open's state for moves. current is the segment that is about to switch, or nil.
 type mover struct {
-	current atomic.Pointer[crossing]
+	current atomic.Pointer[switchGate]
 	// used says that this open has taken part in a move.
 	used atomic.Bool
 }
 
-// crossing delays or blocks the requests for the segment [off, end) while that segment switches to its copy.
-type crossing struct {
+// switchGate delays or blocks the requests for the segment [off, end) while that segment switches to its copy.
+type switchGate struct {
 	v        *Volume
 	off, end int64
 	delay    atomic.Int64
@@ -53,7 +53,7 @@ type crossing struct {
 
 // divert takes over a request that touches the segment, and reports whether it did. The request holds its lock until it
 // is complete. x may be nil.
-func (x *crossing) divert(r *Request) bool {
+func (x *switchGate) divert(r *Request) bool {
 	if x == nil || r.Op == backend.OpFlush || r.Off >= x.end || r.Off+r.Len <= x.off {
 		return false
 	}
@@ -75,7 +75,7 @@ func (x *crossing) divert(r *Request) bool {
 }
 
 // awaitEarlier waits for the requests that were submitted before the crossing was installed, and so hold no lock.
-func (x *crossing) awaitEarlier(ctx context.Context) error {
+func (x *switchGate) awaitEarlier(ctx context.Context) error {
 	queued := &x.v.pipeline.queued
 	last := queued.lastNumber()
 	err := waits.PollFor(ctx, func() bool { return !queued.hasUpTo(last) })
@@ -87,29 +87,29 @@ func (x *crossing) awaitEarlier(ctx context.Context) error {
 	return err
 }
 
-func (x *crossing) hasChanged(ctx context.Context, step backend.MoveStep) (bool, error) {
+func (x *switchGate) hasChanged(ctx context.Context, step backend.MoveStep) (bool, error) {
 	found, err := x.v.uncopied(ctx, step, x.off, min(x.end, roundUp(x.v.Size()))-x.off)
 	return len(found) != 1 || !found[0].Hole, err
 }
 
-// approach is the state of the rounds that copy one segment. It is kept when the volume is opened again.
-type approach struct {
-	*carrier
+// segmentMove is the state of the rounds that copy one segment. It is kept when the volume is opened again.
+type segmentMove struct {
+	*snapshotCopier
 	index backend.SegmentIndex
 	round int
 	// last is how long the last round has taken.
 	last time.Duration
 }
 
-// cross runs rounds until the segment has switched to its copy.
-func (a *approach) cross(ctx context.Context, v *Volume) error {
+// runRounds runs rounds until the segment has switched to its copy.
+func (a *segmentMove) runRounds(ctx context.Context, v *Volume) error {
 	step, err := a.advance(ctx, backend.MoveAdvance{Index: a.index}, nil)
 	if err != nil {
 		return err
 	} else if err := v.claimChunks(ctx, step); err != nil {
 		return err
 	}
-	x := &crossing{v: v, off: int64(a.index) * v.geometry.SegmentSize, end: (int64(a.index) + 1) * v.geometry.SegmentSize}
+	x := &switchGate{v: v, off: int64(a.index) * v.geometry.SegmentSize, end: (int64(a.index) + 1) * v.geometry.SegmentSize}
 	if !v.pipeline.mover.current.CompareAndSwap(nil, x) {
 		return fmt.Errorf("%w: another segment of %q moves", backend.ErrBusy, v.name)
 	}
@@ -118,17 +118,17 @@ func (a *approach) cross(ctx context.Context, v *Volume) error {
 		return err
 	}
 	for switched := false; !switched && err == nil; a.round++ {
-		if a.round >= brakeFrom {
-			x.delay.Store(int64(brake.At(a.round - brakeFrom)))
+		if a.round >= writeDelayFrom {
+			x.delay.Store(int64(writeDelay.At(a.round - writeDelayFrom)))
 		}
 		step, switched, err = a.takeRound(ctx, x, step)
 	}
-	return a.explain(ctx, backend.MoveAdvance{Volume: v.id, Index: a.index}, step, err)
+	return a.conflictIfAdvanced(ctx, backend.MoveAdvance{Volume: v.id, Index: a.index}, step, err)
 }
 
 // takeRound copies what has changed since step. If it was able to block the changes for the whole round, it also
 // switches the segment.
-func (a *approach) takeRound(ctx context.Context, x *crossing, step backend.MoveStep) (_ backend.MoveStep, switched bool, _ error) {
+func (a *segmentMove) takeRound(ctx context.Context, x *switchGate, step backend.MoveStep) (_ backend.MoveStep, switched bool, _ error) {
 	budget := timing.Of(a.of.meta).Stretch(holdTime.At(max(0, a.round-longerHoldFrom)))
 	changed, err := x.hasChanged(ctx, step)
 	h := new(hold)
@@ -166,7 +166,7 @@ type hold struct {
 
 // begin blocks new changes, and waits for those in flight. On a full pool they end only by failing, but new changes
 // would fail too, so the wait costs clients nothing.
-func (h *hold) begin(ctx context.Context, x *crossing, budget time.Duration) error {
+func (h *hold) begin(ctx context.Context, x *switchGate, budget time.Duration) error {
 	if !x.v.gate.enter() {
 		return backend.ErrClosed
 	}
@@ -186,7 +186,7 @@ func (h *hold) begin(ctx context.Context, x *crossing, budget time.Duration) err
 
 // keep blocks the reads too, and stops the timer, so that the hold lasts until end is called. It returns false if the
 // timer has fired already.
-func (h *hold) keep(ctx context.Context, x *crossing, budget time.Duration) bool {
+func (h *hold) keep(ctx context.Context, x *switchGate, budget time.Duration) bool {
 	if h.timer == nil {
 		return false
 	}
@@ -231,7 +231,7 @@ func (v *Volume) claimChunks(ctx context.Context, step backend.MoveStep) error {
 // switchTo repeats the switch until its outcome is known. If the volume is lost or closed first, all its requests fail.
 func (v *Volume) switchTo(planner backend.MovePlanner, step backend.MoveStep) error {
 	// After the switch, a new owner would not raise the epoch on the old chunks, so they can no longer prove ownership.
-	v.segments.dismissWitnesses(step.From.Index)
+	v.segments.excludeWitnesses(step.From.Index)
 	v.pipeline.mover.used.Store(true)
 	for n := 0; v.Lost() == nil; n++ {
 		switch err := planner.SwitchCopy(v.ctx, v.id, v.epoch, step); {

@@ -123,7 +123,7 @@ func (d *dispatcher) submitPiece(p *piece) {
 func (p *piece) Requeue(o *route.Operation) { p.req.pipeline.dispatcher.resend[p.worker()].push(o) }
 
 // Unwanted implements route.Caller.
-func (p *piece) Unwanted() bool { return p.req.Unwanted() || p.isStranded() }
+func (p *piece) Unwanted() bool { return p.req.Unwanted() || p.waitsForMovedChunk() }
 
 // Finished implements route.Caller.
 func (p *piece) Finished(now time.Time) {

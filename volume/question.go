@@ -83,14 +83,14 @@ func (pk *parking) questionFor(r *Request, index backend.SegmentIndex) (question
 	return question{topic: topicOwner}, r.Op.Changes() && pk.canLose()
 }
 
-// waitsBeside reports whether r does its IO while q is being asked, so that only its completion waits for the answer.
-func (q question) waitsBeside(r *Request) bool {
+// runsInParallel reports whether r does its IO while q is being asked, so that only its completion waits for the answer.
+func (q question) runsInParallel(r *Request) bool {
 	return q.topic == topicOwner && r.Op == backend.OpRead
 }
 
 // abandon ends the wait of a request that has failed.
 func (q question) abandon(r *Request) {
-	if q.waitsBeside(r) {
+	if q.runsInParallel(r) {
 		r.complete()
 	} else {
 		r.windowDone() // drop the count that split has taken
@@ -138,7 +138,7 @@ func (pk *parking) answer(q question) (again bool) {
 			continue
 		}
 		switch {
-		case q.waitsBeside(r):
+		case q.runsInParallel(r):
 			r.complete()
 			continue
 		case q.topic == topicOwner:

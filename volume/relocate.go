@@ -17,14 +17,14 @@ import (
 // of its listings is in progress.
 
 const (
-	// strandedAfter is how long an operation waits before the MDS is asked, and reloadEvery how often that is repeated.
-	strandedAfter = 300 * time.Millisecond
-	reloadEvery   = 5 * time.Second
+	// checkMovedAfter is how long an operation waits before the MDS is asked, and reloadEvery how often that is repeated.
+	checkMovedAfter = 300 * time.Millisecond
+	reloadEvery     = 5 * time.Second
 )
 
-// placeOf returns the present or former segment that has a chunk, and the chunk's index in it. The segment is nil if
+// segmentOfChunk returns the present or former segment that has a chunk, and the chunk's index in it. The segment is nil if
 // this open does not know the chunk.
-func (m *segmentMap) placeOf(chunk backend.ChunkRef) (_ *backend.Segment, i int) {
+func (m *segmentMap) segmentOfChunk(chunk backend.ChunkRef) (_ *backend.Segment, i int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	has := func(s *backend.Segment) bool { // the ids of a segment's chunks are consecutive
@@ -56,7 +56,7 @@ func (m *segmentMap) replacements() int {
 func (m *segmentMap) successor(chunk backend.ChunkRef) backend.ChunkRef {
 	if m.replacements() == 0 {
 		return chunk
-	} else if s, i := m.placeOf(chunk); s != nil {
+	} else if s, i := m.segmentOfChunk(chunk); s != nil {
 		return m.get(s.Index).Chunks[i]
 	}
 	return chunk
@@ -65,7 +65,7 @@ func (m *segmentMap) successor(chunk backend.ChunkRef) backend.ChunkRef {
 // findSuccessor is successor for a chunk that has refused an operation. It asks the MDS, and retries while wanted
 // returns true.
 func (m *segmentMap) findSuccessor(ctx context.Context, chunk backend.ChunkRef, wanted func() bool) (backend.ChunkRef, error) {
-	old, i := m.placeOf(chunk)
+	old, i := m.segmentOfChunk(chunk)
 	if next := m.successor(chunk); next != chunk || old == nil {
 		return next, nil
 	}
@@ -93,10 +93,10 @@ func (m *segmentMap) reload(ctx context.Context) {
 	}
 }
 
-// isStranded says whether a piece waits for a chunk that has moved. It does not block.
-func (p *piece) isStranded() bool {
+// waitsForMovedChunk says whether a piece waits for a chunk that has moved. It does not block.
+func (p *piece) waitsForMovedChunk() bool {
 	m := p.req.pipeline.segments
-	if !m.relocates || Now().Sub(p.sentAt) < strandedAfter {
+	if !m.relocates || Now().Sub(p.sentAt) < checkMovedAfter {
 		return false
 	}
 	m.reloads.Do(func() { m.resolvers.Go(func() { m.reload(m.ctx) }) })
@@ -135,9 +135,10 @@ func (m *segmentMap) untilMoved(ctx context.Context) (_ context.Context, stop fu
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	before := m.replacements()
-	timer := time.AfterFunc(strandedAfter, func() {
+	timer := time.AfterFunc(checkMovedAfter, func() {
 		defer cancel()
-		for m.reload(ctx); m.replacements() == before && waits.Sleep(ctx, reloadEvery); {
+		m.reload(ctx)
+		for m.replacements() == before && waits.Sleep(ctx, reloadEvery) {
 			m.reload(ctx)
 		}
 	})

@@ -46,8 +46,8 @@ func (m *segmentMap) addSegment(s *backend.Segment) {
 	m.addWitnesses(s)
 }
 
-// dismissWitnesses chooses the witnesses anew, from all segments except the one with the index of.
-func (m *segmentMap) dismissWitnesses(of backend.SegmentIndex) {
+// excludeWitnesses chooses the witnesses anew, from all segments except the one with the index of.
+func (m *segmentMap) excludeWitnesses(of backend.SegmentIndex) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.witnesses = nil

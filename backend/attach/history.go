@@ -175,14 +175,16 @@ func (l *WriterHistory) Open(ctx context.Context, v backend.VolumeInfo, p Purpos
 	if l.outdates(p, v, found.Since) {
 		return backend.Lease{}, nil, ErrOutdated
 	}
-	// The open is recorded as harmless if a writer may return: the entry still covers the volume, this very client is
-	// returning, or harmless work takes the volume from another gateway, which may have writers although the MDS does
-	// not hear it. The open is never recorded without real epochs, after a restore (the metadata may lack opens), or
-	// when an operator forces a takeover in order to fence the owner's clients.
-	vouch := !t.off && !v.Restored && !(p.Forced && elsewhere) && (awaited || p.Stamp != 0 || p.Harmless && elsewhere)
-	if vouch {
+	// The open is recorded as harmless if a writer may return. That is so if the entry still covers the volume, if this
+	// very client is returning, or if harmless work takes the volume from another gateway, which may still have writers.
+	writerMayReturn := awaited || p.Stamp != 0 || p.Harmless && elsewhere
+	// It is never recorded without real epochs, after a restore (the metadata may lack opens), or when an operator
+	// forces a takeover in order to fence the owner's clients.
+	mustNotRecord := t.off || v.Restored || p.Forced && elsewhere
+	record := writerMayReturn && !mustNotRecord
+	if record {
 		err = l.edit(ctx, v.ID, func(e entry) entry { return l.announced(e, v) })
-		vouch = err == nil
+		record = err == nil
 	} else if len(stored.Data) > 0 {
 		err = l.edit(ctx, v.ID, l.withdrawn)
 	} else {
@@ -199,8 +201,8 @@ func (l *WriterHistory) Open(ctx context.Context, v backend.VolumeInfo, p Purpos
 		return lease, t, err
 	}
 	previous := cmp.Or(lease.Previous, v.Epoch)
-	t.opened, t.epoch, t.since, t.noNewWriter, t.recorded = lease.Epoch, lease.Epoch, previous, vouch, vouch
-	if vouch {
+	t.opened, t.epoch, t.since, t.noNewWriter, t.recorded = lease.Epoch, lease.Epoch, previous, record, record
+	if record {
 		err = l.edit(ctx, v.ID, func(e entry) entry {
 			if e.Version == 0 || e.Through < previous {
 				e = entryAt(previous)

@@ -148,7 +148,7 @@ func (f *file) segmentOf(chunk backend.ChunkRef) backend.SegmentIndex {
 // claim returns once no earlier open can change a copyset. Confirming the epoch is not enough: a chunkserver checks it
 // when a write arrives, so a write that has passed the check may still be in the raft log.
 func (c *chunks) claim(ctx context.Context, s *session, leader *server, chunk backend.ChunkRef) error {
-	if _, _, err := s.fence.admit(ctx, leader, written{}); err != nil {
+	if _, _, err := s.fence.admit(ctx, leader, writeRange{}); err != nil {
 		return callError(leader, err)
 	}
 	if err := s.fence.prove(ctx, c.topology.peers(chunk.Copyset).servers); err != nil {

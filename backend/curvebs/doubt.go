@@ -17,37 +17,37 @@ const (
 	silence = time.Second
 )
 
-// written identifies a write by its range. seq is the same each time the write is sent.
-type written struct {
+// writeRange identifies a write by its range. seq is the same each time the write is sent.
+type writeRange struct {
 	chunk    backend.ChunkID
 	off, end int64
 	seq      uint64
 }
 
-// doubt is a write that a chunkserver has not answered, and may still apply if it becomes the leader again.
+// unansweredWrite is a write that a chunkserver has not answered, and may still apply if it becomes the leader again.
 //
 // Later writes of the same blocks wait while that chunkserver answers other calls. If it is silent they proceed,
 // because a machine without power would otherwise stop the volume. A silent chunkserver cannot lead before it reads its
 // connections again, and the new epoch is waiting on them by then.
-type doubt struct {
-	written
+type unansweredWrite struct {
+	writeRange
 	gate  *gate
 	epoch uint64
 }
 
 // follows reports whether w overlaps d and is a different write, so that a late copy of d could undo it.
-func (w written) follows(d *doubt) bool {
+func (w writeRange) follows(d *unansweredWrite) bool {
 	return w.chunk == d.chunk && w.off < d.end && d.off < w.end && w.seq != d.seq
 }
 
-// doubt records a write that was sent with an epoch and has no answer. It waits briefly in the background for a late
+// noteUnanswered records a write that was sent with an epoch and has no answer. It waits briefly in the background for a late
 // answer. If none comes, the connection is reset and the epoch must be raised before s gets another write.
-func (f *fence) doubt(s *server, w written, epoch uint64, conn *brpc.Conn, call *brpc.Call) {
+func (f *fence) noteUnanswered(s *server, w writeRange, epoch uint64, conn *brpc.Conn, call *brpc.Call) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	d, timeout := &doubt{w, f.gateLocked(s), epoch}, time.Duration(0)
+	d, timeout := &unansweredWrite{w, f.gateLocked(s), epoch}, time.Duration(0)
 	if conn.SilentFor() < silence {
-		f.doubts, timeout = append(f.doubts, d), settleTime
+		f.unansweredWrites, timeout = append(f.unansweredWrites, d), settleTime
 	}
 	d.gate.unsettled++
 	f.life.start(func() {
@@ -56,18 +56,18 @@ func (f *fence) doubt(s *server, w written, epoch uint64, conn *brpc.Conn, call 
 		defer f.mu.Unlock()
 		d.gate.unsettled--
 		if answered || f.retired {
-			f.doubts = slices.DeleteFunc(f.doubts, func(other *doubt) bool { return other == d })
+			f.unansweredWrites = slices.DeleteFunc(f.unansweredWrites, func(other *unansweredWrite) bool { return other == d })
 		} else {
-			d.gate.doubted = max(d.gate.doubted, epoch)
+			d.gate.unansweredEpoch = max(d.gate.unansweredEpoch, epoch)
 			f.tellLocked(s)
 		}
 		f.changed.Wake()
 	})
 }
 
-// dropDoubtsLocked is called after an attempt to tell a chunkserver the epoch. It drops that server's doubts if the
+// dropUnansweredLocked is called after an attempt to tell a chunkserver the epoch. It drops that server's doubts if the
 // server is away, and those whose epoch is below the one that it has confirmed.
-func (f *fence) dropDoubtsLocked(g *gate) {
+func (f *fence) dropUnansweredLocked(g *gate) {
 	away := g.err != nil && !errors.Is(g.err, backend.ErrUnreachable) // ErrUnreachable comes from the MDS, not the chunkserver
-	f.doubts = slices.DeleteFunc(f.doubts, func(d *doubt) bool { return d.gate == g && (away || g.told > d.epoch) })
+	f.unansweredWrites = slices.DeleteFunc(f.unansweredWrites, func(d *unansweredWrite) bool { return d.gate == g && (away || g.told > d.epoch) })
 }

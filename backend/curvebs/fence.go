@@ -55,12 +55,12 @@ type fence struct {
 
 	mu sync.Mutex // guards all below, and the gates
 	// epoch is the present epoch: the one that chunkservers are told, and that writes carry.
-	epoch    uint64
-	gates    map[*server]*gate
-	doubts   []*doubt
-	retired  bool            // the volume is closed
-	unlocked bool            // the volume is closed, and Curve's client may write to it again
-	changed  waits.Broadcast // wakes when a gate has changed
+	epoch            uint64
+	gates            map[*server]*gate
+	unansweredWrites []*unansweredWrite
+	retired          bool            // the volume is closed
+	unlocked         bool            // the volume is closed, and Curve's client may write to it again
+	changed          waits.Broadcast // wakes when a gate has changed
 }
 
 // gate is what the fence knows of one chunkserver. Writes to the server pass only while its gate is open (see isOpen).
@@ -71,9 +71,9 @@ type gate struct {
 	conn *brpc.Conn
 	// unsettled counts the unanswered writes for which doubt still awaits a late answer.
 	unsettled int
-	// doubted is the highest epoch of a write that never got an answer, or that a restarted server has refused. The
+	// unansweredEpoch is the highest epoch of a write that never got an answer, or that a restarted server has refused. The
 	// gate stays closed until told is higher.
-	doubted uint64
+	unansweredEpoch uint64
 	// err is the error of the last attempt to tell the server the epoch, or nil.
 	err error
 	// failingSince is when the attempts began to fail. It is valid only if err is set.
@@ -87,7 +87,7 @@ type gate struct {
 func (g *gate) down() bool { return errors.Is(g.err, syscall.ECONNREFUSED) }
 
 func (f *fence) isOpen(g *gate) bool {
-	return g.told == f.epoch && g.told > g.doubted && !g.conn.Broken()
+	return g.told == f.epoch && g.told > g.unansweredEpoch && !g.conn.Broken()
 }
 
 func (f *fence) present() uint64 {
@@ -131,7 +131,7 @@ func (f *fence) retire(unlock bool) {
 	defer f.mu.Unlock()
 	f.retired, f.unlocked = true, unlock && !f.off
 	for _, g := range f.gates {
-		g.doubted = 0
+		g.unansweredEpoch = 0
 	}
 	f.setEpochLocked(f.epoch, slices.Collect(maps.Keys(f.gates)))
 	f.changed.Wake()
@@ -198,7 +198,7 @@ func (f *fence) tellLocked(s *server) {
 }
 
 // admit waits until a write may go to a chunkserver, and returns the connection and epoch for it.
-func (f *fence) admit(ctx context.Context, s *server, w written) (*brpc.Conn, uint64, error) {
+func (f *fence) admit(ctx context.Context, s *server, w writeRange) (*brpc.Conn, uint64, error) {
 	for {
 		if err := context.Cause(f.ctx); err != nil {
 			return nil, 0, err
@@ -209,7 +209,7 @@ func (f *fence) admit(ctx context.Context, s *server, w written) (*brpc.Conn, ui
 			return nil, 0, fmt.Errorf("%w: volume %q is closed", backend.ErrStaleEpoch, f.name)
 		}
 		g := f.gateLocked(s)
-		open, settled := f.isOpen(g), g.unsettled == 0 && !slices.ContainsFunc(f.doubts, w.follows)
+		open, settled := f.isOpen(g), g.unsettled == 0 && !slices.ContainsFunc(f.unansweredWrites, w.follows)
 		conn, epoch, failed, changed := g.conn, f.epoch, g.err, f.changed.Wait()
 		if !open {
 			f.tellLocked(s)
@@ -252,9 +252,9 @@ func (f *fence) keepTelling(s *server, g *gate, wake <-chan struct{}) {
 		if err == nil {
 			g.conn, g.told = conn, told
 		} else if g.down() {
-			g.doubted = 0
+			g.unansweredEpoch = 0
 		}
-		f.dropDoubtsLocked(g)
+		f.dropUnansweredLocked(g)
 		done := err == nil && f.isOpen(g)
 		if done {
 			g.wake = nil
@@ -279,7 +279,7 @@ func (f *fence) tellOnce(s *server, g *gate) (*brpc.Conn, uint64, error) {
 		return nil, 0, err
 	}
 	f.mu.Lock()
-	doubted := g.doubted
+	doubted := g.unansweredEpoch
 	f.mu.Unlock()
 	if err := f.raiseAbove(doubted); err != nil {
 		return nil, 0, err
@@ -348,7 +348,7 @@ func (f *fence) onHigherEpoch(ctx context.Context, s *server, sent uint64) error
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if g := f.gateLocked(s); f.epoch == sent && !f.retired {
-		g.doubted = sent
+		g.unansweredEpoch = sent
 		f.exposed.Store(true)
 		f.tellLocked(s)
 	}
@@ -390,7 +390,7 @@ func (f *fence) gaps() (servers string, since time.Time) {
 	defer f.mu.Unlock()
 	var names []string
 	for s, g := range f.gates {
-		if g.wake == nil || g.down() || g.told == f.epoch && g.told > g.doubted {
+		if g.wake == nil || g.down() || g.told == f.epoch && g.told > g.unansweredEpoch {
 			continue
 		}
 		names = append(names, s.String())

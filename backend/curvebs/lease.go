@@ -188,7 +188,7 @@ func (m *meta) beginSession(ctx context.Context, f *file, owner string, unfenced
 	}
 	switch {
 	case err != nil && (repeated || first.File != nil || errors.Is(err, errUnanswered)):
-		return nil, nil, fmt.Errorf("%w. If the MDS has raised the epoch, the chunkservers now refuse the writes of Curve's own client: %s", err, epochCure)
+		return nil, nil, fmt.Errorf("%w. If the MDS has raised the epoch, the chunkservers now refuse the writes of Curve's own client: %s", err, epochAdvice)
 	case err != nil:
 		return nil, nil, err
 	case answer.GetFile().GetId() != uint64(f.id):
@@ -301,13 +301,13 @@ func (m *meta) CloseVolume(ctx context.Context, id backend.VolumeID, epoch backe
 	if s == nil {
 		return lost
 	}
-	s.awaited.CompareAndSwap(false, m.isDemoted(id))
+	s.writerReturns.CompareAndSwap(false, m.isDemoted(id))
 	unlock, err := s.file.lock(ctx)
 	if err != nil {
 		return err
 	}
 	defer unlock()
-	if lost == nil && !s.fence.off && !s.awaited.Load() {
+	if lost == nil && !s.fence.off && !s.writerReturns.Load() {
 		m.unlock(ctx, s)
 		s.fence.await(ctx, tellTimeout)
 	} else {
@@ -364,7 +364,7 @@ func (m *meta) renew(ctx context.Context, open backend.Open, u *backend.VolumeUp
 	epoch := open.Epoch
 	s, err := m.sessionOf(u.Volume.ID, epoch)
 	if err == nil {
-		s.awaited.CompareAndSwap(false, open.Drained)
+		s.writerReturns.CompareAndSwap(false, open.Drained)
 		var described *curvepb.File
 		if described, err = s.renew(ctx); err == nil {
 			u.Volume = m.info(*s.file.path.Load(), described)

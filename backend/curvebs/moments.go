@@ -28,8 +28,8 @@ const (
 	renumberedFor = 10 * time.Minute
 )
 
-// moment is a snapshot that is being made.
-type moment struct {
+// pendingSnapshot is a snapshot that is being made.
+type pendingSnapshot struct {
 	file *file
 	snapshot
 	// pin is zero until it is reserved.
@@ -38,9 +38,9 @@ type moment struct {
 
 // CreateSnapshots implements backend.Snapshots. In a group of several volumes, no other client may have one open.
 func (m *meta) CreateSnapshots(ctx context.Context, names []string) (made []backend.VolumeInfo, err error) {
-	var all []*moment
+	var all []*pendingSnapshot
 	for _, name := range names {
-		one, err := m.newMoment(ctx, name, all)
+		one, err := m.newPendingSnapshot(ctx, name, all)
 		if err != nil {
 			return nil, fmt.Errorf("snapshot %.200q: %w", name, err)
 		}
@@ -55,7 +55,7 @@ func (m *meta) CreateSnapshots(ctx context.Context, names []string) (made []back
 			}
 		}
 	}()
-	for _, step := range []func(context.Context, []*moment) error{m.reserveAll, m.pinAll, m.awaitWriters, m.readyAll} {
+	for _, step := range []func(context.Context, []*pendingSnapshot) error{m.reserveAll, m.pinAll, m.awaitWriters, m.readyAll} {
 		if err := step(ctx, all); err != nil {
 			return nil, fmt.Errorf("snapshot of %s: %w", strings.Join(names, ", "), err)
 		}
@@ -66,7 +66,7 @@ func (m *meta) CreateSnapshots(ctx context.Context, names []string) (made []back
 	return made, nil
 }
 
-func (m *meta) newMoment(ctx context.Context, name string, earlier []*moment) (*moment, error) {
+func (m *meta) newPendingSnapshot(ctx context.Context, name string, earlier []*pendingSnapshot) (*pendingSnapshot, error) {
 	path, label, err := splitLabel(name)
 	switch {
 	case err != nil:
@@ -86,10 +86,10 @@ func (m *meta) newMoment(ctx context.Context, name string, earlier []*moment) (*
 	if _, _, err := m.lookUp(ctx, path+"@"+label); err == nil || m.notesOf(f.id).named(label) != nil {
 		return nil, fmt.Errorf("%w: choose another name", backend.ErrExists)
 	}
-	if slices.ContainsFunc(earlier, func(other *moment) bool { return other.file == f }) || len(m.notesOf(f.id).Snapshots) >= backend.MaxSnapshots {
+	if slices.ContainsFunc(earlier, func(other *pendingSnapshot) bool { return other.file == f }) || len(m.notesOf(f.id).Snapshots) >= backend.MaxSnapshots {
 		return nil, errOccupied
 	}
-	return &moment{file: f, snapshot: snapshot{Name: label, Size: int64(described.GetLength())}}, nil
+	return &pendingSnapshot{file: f, snapshot: snapshot{Name: label, Size: int64(described.GetLength())}}, nil
 }
 
 // isSoleWriter says whether an open has fenced all other clients. s may be nil.
@@ -109,7 +109,7 @@ func (m *meta) otherWriters(ctx context.Context, f *file) ([]client, error) {
 	return listed, err
 }
 
-func (m *meta) reserveAll(ctx context.Context, all []*moment) error {
+func (m *meta) reserveAll(ctx context.Context, all []*pendingSnapshot) error {
 	for _, one := range all {
 		others, err := m.otherWriters(ctx, one.file)
 		if err != nil {
@@ -162,7 +162,7 @@ func (m *meta) whenVacant(ctx context.Context, f *file, call func() error) error
 		n := m.notesOf(f.id)
 		err = fmt.Errorf("%w, and Curve's snapshot server or a gateway with other records has one: try again when that has ended; "+
 			"if neither runs, `volume snapshot rm %s@%s` removes it", err, f.name(), strayName)
-		if s := n.pinned(); s != nil && !s.isBrief() {
+		if s := n.pinned(); s != nil && !s.isTemporary() {
 			return fmt.Errorf("%w: remove %s@%s with `volume snapshot rm` first", errOccupied, f.name(), s.Name)
 		} else if s != nil {
 			err = fmt.Errorf("%w, and a transfer reads %s@%s: try again when that has ended; see `task list` and `volume mirror list`", errOccupied, f.name(), s.Name)
@@ -178,13 +178,13 @@ func (m *meta) whenVacant(ctx context.Context, f *file, call func() error) error
 	}
 }
 
-// isBrief reports whether a snapshot is temporary: a backup, a copy or a round of a mirror removes it when it ends.
-func (s snapshot) isBrief() bool {
+// isTemporary reports whether a snapshot is temporary: a backup, a copy or a round of a mirror removes it when it ends.
+func (s snapshot) isTemporary() bool {
 	return strings.HasPrefix(s.Name, pairing.KindBackup+"-") || !(pairing.Snapshot{Name: s.Name}).Travels()
 }
 
 // pinAll makes the pins. The volumes that are open here take no write meanwhile, so that they share one moment.
-func (m *meta) pinAll(ctx context.Context, all []*moment) error {
+func (m *meta) pinAll(ctx context.Context, all []*pendingSnapshot) error {
 	pinning, cancel := context.WithTimeout(ctx, holdTimeout)
 	defer cancel()
 	for _, one := range all {
@@ -205,7 +205,7 @@ func (m *meta) pinAll(ctx context.Context, all []*moment) error {
 }
 
 // awaitWriters returns when no more writes with the sn of a snapshot can arrive.
-func (m *meta) awaitWriters(ctx context.Context, all []*moment) error {
+func (m *meta) awaitWriters(ctx context.Context, all []*pendingSnapshot) error {
 	began := time.Now()
 	for _, one := range all {
 		s := one.file.session.Load()
@@ -242,7 +242,7 @@ func (m *meta) awaitWriters(ctx context.Context, all []*moment) error {
 	return nil
 }
 
-func (m *meta) readyAll(ctx context.Context, all []*moment) error {
+func (m *meta) readyAll(ctx context.Context, all []*pendingSnapshot) error {
 	for _, one := range all {
 		one.pin.State = pinReady
 		if err := m.editNotes(ctx, one.file, func(n *notes) error {

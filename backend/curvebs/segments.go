@@ -193,7 +193,7 @@ func (m *meta) Segment(ctx context.Context, id backend.VolumeID, index backend.S
 	case statusOf(err) == curvepb.BadArgument, err == nil && segment == nil: // the first is past the end
 		return backend.Segment{}, fmt.Errorf("%w: segment %d of volume %q is not allocated", backend.ErrNotFound, index, f.name())
 	case err != nil:
-		return backend.Segment{}, awaited(err)
+		return backend.Segment{}, deniedAsUnreachable(err)
 	}
 	return *segment, nil
 }
@@ -219,7 +219,7 @@ func (m *meta) AllocateSegment(ctx context.Context, id backend.VolumeID, epoch b
 			err = s.fence.lose("it was removed or renamed")
 		}
 		if err != nil {
-			return backend.Segment{}, awaited(err)
+			return backend.Segment{}, deniedAsUnreachable(err)
 		}
 		return *segment, nil
 	}

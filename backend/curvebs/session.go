@@ -44,8 +44,8 @@ type session struct {
 	firstEpoch bool
 	// serving says that the open has succeeded.
 	serving atomic.Bool
-	// awaited says that a writer will return after the close, so Curve's client stays locked out.
-	awaited atomic.Bool
+	// writerReturns says that a writer will return after the close, so Curve's client stays locked out.
+	writerReturns atomic.Bool
 	// checking is set while checkLockout asks the chunkservers.
 	checking atomic.Bool
 
@@ -110,7 +110,7 @@ func (s *session) list(ctx context.Context) (*curvepb.File, error) {
 // otherwise serve that call after the one that leaves the list, and the volume would be busy for 50 s.
 func (s *session) close() {
 	s.closed.Store(true)
-	s.fence.retire(!s.awaited.Load())
+	s.fence.retire(!s.writerReturns.Load())
 	select {
 	case s.listing <- struct{}{}:
 		<-s.listing
@@ -177,7 +177,7 @@ func (s *session) increase(ctx context.Context, from uint64) error {
 	}
 	listed, err := s.cluster.clientsOf(ctx, s.file)
 	if err != nil {
-		return awaited(err)
+		return deniedAsUnreachable(err)
 	}
 	if s.noteOthers(listed) && s.fence.exposed.Load() {
 		return s.fence.lose("Curve's own client has it open, and may have written to it through a chunkserver that has restarted")
@@ -246,7 +246,7 @@ func (s *session) increaseOnce(ctx context.Context, from uint64) ([]*server, err
 		case errors.Is(err, backend.ErrNotFound):
 			return nil, s.fence.lose("it was removed or renamed")
 		case unanswered == 0 || sleep(ctx, mdsPause) != nil:
-			return nil, awaited(err)
+			return nil, deniedAsUnreachable(err)
 		}
 	}
 }
@@ -268,9 +268,9 @@ func (s *session) checkOurs(ctx context.Context, described *curvepb.File, expect
 	return s.fence.lose("another client has raised its epoch")
 }
 
-// awaited turns ErrDenied from the MDS into ErrUnreachable, so that the IO of an open volume waits instead of failing.
+// deniedAsUnreachable turns ErrDenied from the MDS into ErrUnreachable, so that the IO of an open volume waits instead of failing.
 // The same user has opened the volume, so the likely cause is a wrong clock.
-func awaited(err error) error {
+func deniedAsUnreachable(err error) error {
 	if errors.Is(err, backend.ErrDenied) {
 		return fmt.Errorf("%w: %v", backend.ErrUnreachable, err)
 	}

@@ -18,8 +18,8 @@ import (
 const (
 	// taskPoll is how often the snapshot server is asked how far its work is.
 	taskPoll = 500 * time.Millisecond
-	// verdictLasts is how long the result of checkCluster is cached.
-	verdictLasts = time.Minute
+	// clusterCheckTTL is how long the result of checkCluster is cached.
+	clusterCheckTTL = time.Minute
 )
 
 // snapshotServer is the backend.SnapshotServer of a cluster. Of several servers one leads, and the others refuse
@@ -32,8 +32,8 @@ type snapshotServer struct {
 	verdicts sync.Map // a verdict for each address
 }
 
-// verdict records whether a server belonged to this cluster when it was checked.
-type verdict struct {
+// clusterCheck records whether a server belonged to this cluster when it was checked.
+type clusterCheck struct {
 	ours bool
 	at   time.Time
 }
@@ -69,12 +69,12 @@ func (s *snapshotServer) call(ctx context.Context, action curvesnap.Action, quer
 // checkCluster refuses a server of another cluster, which would roll back that cluster's volume of the same name.
 func (s *snapshotServer) checkCluster(ctx context.Context, address string) (err error) {
 	stored, _ := s.verdicts.Load(address)
-	v, known := stored.(verdict)
-	if !known || time.Since(v.at) > verdictLasts {
+	v, known := stored.(clusterCheck)
+	if !known || time.Since(v.at) > clusterCheckTTL {
 		if v.ours, err = s.seesOurNames(ctx, address); err != nil {
 			return err
 		}
-		s.verdicts.Store(address, verdict{v.ours, time.Now()})
+		s.verdicts.Store(address, clusterCheck{v.ours, time.Now()})
 	}
 	if !v.ours {
 		return fmt.Errorf("%w: the snapshot server at %s belongs to another CurveBS cluster than the MDS at %s: correct --curve-snapshot-server",

@@ -100,11 +100,11 @@ func (c *Cluster) finishFences() {
 			continue
 		}
 		if gaps := s.fence.await(ctx, askTimeout); gaps != "" {
-			c.log.Error("chunkservers do not know the volume's epoch, and will refuse the writes of Curve's own client: "+epochCure,
+			c.log.Error("chunkservers do not know the volume's epoch, and will refuse the writes of Curve's own client: "+epochAdvice,
 				"volume", f.name(), "chunkservers", gaps)
 		}
 	}
 }
 
-// epochCure says how chunkservers that have missed an epoch come to know it.
-const epochCure = "restart them, or run `volume disconnect` while they answer"
+// epochAdvice says how chunkservers that have missed an epoch come to know it.
+const epochAdvice = "restart them, or run `volume disconnect` while they answer"

@@ -103,7 +103,7 @@ func (c *chunks) segmentSNs(ctx context.Context, f *file, v *view, index backend
 	// Once the snapshot is being deleted, a chunk that was overwritten looks as if it had been missing.
 	switch found, _, err := c.snapshotAtMDS(ctx, f); {
 	case isUnanswered(err):
-		return nil, awaited(err)
+		return nil, deniedAsUnreachable(err)
 	case found.GetSn() != v.sn || found.GetState() == curvepb.StatePurging:
 		return nil, errSnapshotGone(f)
 	}

@@ -26,7 +26,7 @@ var noWait = func() context.Context {
 // chunkWrite is one call for a write of whole blocks.
 type chunkWrite struct {
 	brpc.Call
-	written
+	writeRange
 	session *session
 	leader  *server
 	index   *readIndex
@@ -40,7 +40,7 @@ type chunkWrite struct {
 // beginWrite returns a call once the fence admits it, or errNoLease if the write lease does not allow it. The caller
 // must make the call, and then call end.
 func (c *chunks) beginWrite(ctx context.Context, s *session, leader *server, chunk backend.ChunkRef, off int64, data []byte, seq uint64) (*chunkWrite, error) {
-	blocks := written{chunk.ID, off, off + int64(len(data)), seq}
+	blocks := writeRange{chunk.ID, off, off + int64(len(data)), seq}
 	conn, epoch, err := s.fence.admit(ctx, leader, blocks)
 	if err != nil {
 		return nil, callError(leader, err)
@@ -51,7 +51,7 @@ func (c *chunks) beginWrite(ctx context.Context, s *session, leader *server, chu
 	}
 	r := request(curvepb.OpWrite, s.file, chunk, off, int64(len(data)))
 	r.Sn, r.FileId, r.Epoch = &sn, new(uint64(s.file.id)), s.fence.wire(epoch)
-	w := &chunkWrite{written: blocks, session: s, leader: leader, index: c.readIndexOf(chunk.Copyset), conn: conn, epoch: epoch, sent: time.Now(), request: r}
+	w := &chunkWrite{writeRange: blocks, session: s, leader: leader, index: c.readIndexOf(chunk.Copyset), conn: conn, epoch: epoch, sent: time.Now(), request: r}
 	w.Call = brpc.Call{Method: curvepb.WriteChunk, Request: r, Response: &w.answer, Payload: data}
 	return w, nil
 }
@@ -61,7 +61,7 @@ func (w *chunkWrite) end(err error) error {
 	w.session.lease.end(w.request.GetSn())
 	if err != nil {
 		if _, answered := errors.AsType[*brpc.RemoteError](err); !answered && !errors.Is(err, brpc.ErrNotSent) {
-			w.session.fence.doubt(w.leader, w.written, w.epoch, w.conn, &w.Call)
+			w.session.fence.noteUnanswered(w.leader, w.writeRange, w.epoch, w.conn, &w.Call)
 		}
 		return callError(w.leader, err)
 	}
@@ -78,8 +78,8 @@ func (w *chunkWrite) end(err error) error {
 	}
 }
 
-// mend prepares the retry after errRefused: it fetches the new sn, or has the epoch told to the chunkserver again.
-func (w *chunkWrite) mend(ctx context.Context) error {
+// prepareRetry prepares the retry after errRefused: it fetches the new sn, or has the epoch told to the chunkserver again.
+func (w *chunkWrite) prepareRetry(ctx context.Context) error {
 	if w.answer.GetStatus() == curvepb.OldSN {
 		return w.session.refreshSN(ctx, w.request.GetSn())
 	}
@@ -108,7 +108,7 @@ func (c *chunks) startWrite(op *backend.Op) bool {
 			return
 		}
 		c.goServe(op, func(ctx context.Context) error {
-			if err := w.mend(ctx); err != nil {
+			if err := w.prepareRetry(ctx); err != nil {
 				return err
 			}
 			return c.serve(ctx, op)
@@ -142,7 +142,7 @@ func (c *chunks) send(ctx context.Context, s *session, leader *server, chunk bac
 		case errors.Is(err, errNoLease):
 			err = s.awaitLease(ctx, c.topology.peers(chunk.Copyset).servers)
 		case errors.Is(err, errRefused):
-			err = w.mend(ctx)
+			err = w.prepareRetry(ctx)
 		default:
 			return err
 		}

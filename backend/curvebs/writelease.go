@@ -166,7 +166,7 @@ func (s *session) refreshSN(ctx context.Context, sent uint64) error {
 		return nil
 	}
 	if described, err := s.refresh(ctx); err != nil || described.GetSn() > sent {
-		return awaited(err)
+		return deniedAsUnreachable(err)
 	}
 	return fmt.Errorf("%w: a chunk of volume %q has a newer snapshot than the MDS knows", backend.ErrIO, s.file.name())
 }

@@ -54,7 +54,7 @@ type PoolsClient interface {
 	BeginMove(ctx context.Context, in *MoveRequest, opts ...grpc.CallOption) (*Volume, error)
 	PrepareSegment(ctx context.Context, in *AllocateSegmentRequest, opts ...grpc.CallOption) (*Segment, error)
 	SwitchSegment(ctx context.Context, in *SwitchSegmentRequest, opts ...grpc.CallOption) (*PoolsReply, error)
-	// The next three are those of moves.Planner.
+	// The next three are those of backend.MovePlanner.
 	AdvanceCopy(ctx context.Context, in *AdvanceCopyRequest, opts ...grpc.CallOption) (*CopyStep, error)
 	CutTransient(ctx context.Context, in *MoveRequest, opts ...grpc.CallOption) (*PoolsReply, error)
 	SwitchCopy(ctx context.Context, in *SwitchSegmentRequest, opts ...grpc.CallOption) (*PoolsReply, error)
@@ -235,7 +235,7 @@ type PoolsServer interface {
 	BeginMove(context.Context, *MoveRequest) (*Volume, error)
 	PrepareSegment(context.Context, *AllocateSegmentRequest) (*Segment, error)
 	SwitchSegment(context.Context, *SwitchSegmentRequest) (*PoolsReply, error)
-	// The next three are those of moves.Planner.
+	// The next three are those of backend.MovePlanner.
 	AdvanceCopy(context.Context, *AdvanceCopyRequest) (*CopyStep, error)
 	CutTransient(context.Context, *MoveRequest) (*PoolsReply, error)
 	SwitchCopy(context.Context, *SwitchSegmentRequest) (*PoolsReply, error)

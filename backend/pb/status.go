@@ -110,14 +110,14 @@ func (s Status) String() string {
 	return fmt.Sprintf("status %d", uint8(s))
 }
 
-// farError is an error from another process: its text, and the sentinel that it wrapped there.
-type farError struct {
+// remoteError is an error from another process: its text, and the sentinel that it wrapped there.
+type remoteError struct {
 	text     string
 	sentinel error
 }
 
-func (e *farError) Error() string { return e.text }
-func (e *farError) Unwrap() error { return e.sentinel }
+func (e *remoteError) Error() string { return e.text }
+func (e *remoteError) Unwrap() error { return e.sentinel }
 
 // Err returns the error that a status and its text stand for, or nil for StatusOK. If text is "", it returns the bare
 // sentinel.
@@ -130,7 +130,7 @@ func (s Status) Err(text string) error {
 			if text == "" {
 				return errorTable[i].err
 			}
-			return &farError{text: text, sentinel: errorTable[i].err}
+			return &remoteError{text: text, sentinel: errorTable[i].err}
 		}
 	}
 	return fmt.Errorf("%w: answered with unknown status %d: %s", backend.ErrIO, uint8(s), text)
@@ -180,7 +180,7 @@ func ServiceError(err error) error {
 		}
 		for i := range errorTable {
 			if row := &errorTable[i]; row.reason == info.Reason {
-				return &farError{text: st.Message(), sentinel: hinted(row.err, info)}
+				return &remoteError{text: st.Message(), sentinel: hinted(row.err, info)}
 			}
 		}
 	}

@@ -48,9 +48,9 @@ type channel struct {
 	// why is the error for operations while the state is channelDown.
 	why    error
 	stream pb.Stream
-	// shown has the grants that were sent on this stream. It is nil without TLS.
-	shown map[backend.Grant]bool
-	slots slots
+	// sentGrants has the grants that were sent on this stream. It is nil without TLS.
+	sentGrants map[backend.Grant]bool
+	slots      slots
 	// queue has the numbers of the requests that wait to be sent, in order. It may still list cancelled ones.
 	queue    fifo
 	queued   int64 // bytes of the frames that wait, without cancelled ones
@@ -187,21 +187,21 @@ func (l *channel) fillBatchLocked() {
 		slot.sent = true
 		l.queued -= slot.size
 		size += slot.size
-		l.showLocked(slot.op.Grant)
+		l.sendGrantLocked(slot.op.Grant)
 		l.batch, l.buffers = append(l.batch, *slot.frame), append(l.buffers, slot.frame)
 		slot.frame = nil
 	}
 }
 
-// showLocked adds a grant to l.batch if the server lacks it.
-func (l *channel) showLocked(grant backend.Grant) {
-	if grant == "" || l.shown == nil || l.shown[grant] {
+// sendGrantLocked adds a grant to l.batch if the server lacks it.
+func (l *channel) sendGrantLocked(grant backend.Grant) {
+	if grant == "" || l.sentGrants == nil || l.sentGrants[grant] {
 		return
 	}
-	if len(l.shown) == pb.MaxGrants {
-		clear(l.shown)
+	if len(l.sentGrants) == pb.MaxGrants {
+		clear(l.sentGrants)
 	}
-	l.shown[grant] = true
+	l.sentGrants[grant] = true
 	l.batch = append(l.batch, []byte(grant))
 }
 
@@ -260,9 +260,9 @@ func (l *channel) deliver(r pb.Reply, at int, piece []byte) {
 	}
 }
 
-// claim takes the operation that a reply answers out of its slot; nil for one that
+// takeAnswered takes the operation that a reply answers out of its slot; nil for one that
 // was cancelled.
-func (l *channel) claim(request uint64) (*backend.Op, error) {
+func (l *channel) takeAnswered(request uint64) (*backend.Op, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	slot := l.slots.get(request)
@@ -288,9 +288,9 @@ func (l *channel) dialling() {
 func (l *channel) up(stream pb.Stream, encrypted bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.state, l.stream, l.shown = channelUp, stream, nil
+	l.state, l.stream, l.sentGrants = channelUp, stream, nil
 	if encrypted {
-		l.shown = map[backend.Grant]bool{}
+		l.sentGrants = map[backend.Grant]bool{}
 	}
 	waits.Wake(l.wake)
 }

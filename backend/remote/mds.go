@@ -153,9 +153,9 @@ func (c *mdsConns) down() (n, of int) {
 	return n, len(c.all)
 }
 
-// stayWith binds the client to the cluster of an MDS, unless it is bound already. It ignores a cluster without
+// bindCluster binds the client to the cluster of an MDS, unless it is bound already. It ignores a cluster without
 // copysets, which may be an MDS that has lost its metadata and will get them back.
-func (c *mdsConns) stayWith(who *pb.MemberList) {
+func (c *mdsConns) bindCluster(who *pb.MemberList) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.cluster == "" && !who.GetUnused() {
@@ -216,7 +216,7 @@ func (m *Meta) learn(at *mdsConn) {
 	m.background.Go(func() {
 		for again := true; again && m.life.Err() == nil; at, _ = c.next() {
 			for _, who := range c.askAll(m.life, []*mdsConn{at}) {
-				c.stayWith(who)
+				c.bindCluster(who)
 				for _, member := range who.GetMembers() {
 					c.know(member.GetAddress())
 				}
@@ -304,7 +304,7 @@ func (m *Meta) MDS(ctx context.Context) (list []backend.MDSInfo, err error) {
 	if err != nil {
 		return nil, err
 	}
-	m.mds.stayWith(known)
+	m.mds.bindCluster(known)
 	m.mds.guess.Store(int32(known.GetTimeScale())) // any MDS answers this call, and only a leader names the scale for certain
 	for _, member := range known.GetMembers() {
 		m.mds.know(member.GetAddress())

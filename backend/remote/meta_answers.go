@@ -24,11 +24,11 @@ type answers[K comparable, V any] struct {
 	life context.Context
 	ask  func(context.Context, K) (V, error)
 
-	asking sync.WaitGroup
-	mu     sync.Mutex
-	ended  bool               // guarded by mu; no new calls are started
-	known  map[K]answer[V]    // guarded by mu; bounded, because only successful answers are cached
-	flying map[K]*question[V] // guarded by mu
+	asking   sync.WaitGroup
+	mu       sync.Mutex
+	ended    bool               // guarded by mu; no new calls are started
+	known    map[K]answer[V]    // guarded by mu; bounded, because only successful answers are cached
+	inFlight map[K]*question[V] // guarded by mu
 }
 
 type answer[V any] struct {
@@ -44,7 +44,7 @@ type question[V any] struct {
 }
 
 func newAnswers[K comparable, V any](life context.Context, ask func(context.Context, K) (V, error)) *answers[K, V] {
-	return &answers[K, V]{life: life, ask: ask, known: map[K]answer[V]{}, flying: map[K]*question[V]{}}
+	return &answers[K, V]{life: life, ask: ask, known: map[K]answer[V]{}, inFlight: map[K]*question[V]{}}
 }
 
 // wait waits for the calls in progress. life must have ended.
@@ -68,11 +68,11 @@ func (a *answers[K, V]) get(ctx context.Context, key K, maxAge time.Duration) (V
 		a.mu.Unlock()
 		return old.value, nil
 	}
-	q := a.flying[key]
+	q := a.inFlight[key]
 	if q == nil {
 		q = &question[V]{done: make(chan struct{})}
-		a.flying[key] = q
-		a.asking.Go(func() { a.fly(key, q) })
+		a.inFlight[key] = q
+		a.asking.Go(func() { a.fetch(key, q) })
 	}
 	a.mu.Unlock()
 
@@ -100,8 +100,8 @@ func (a *answers[K, V]) get(ctx context.Context, key K, maxAge time.Duration) (V
 	}
 }
 
-// fly makes the call for q, and caches its answer.
-func (a *answers[K, V]) fly(key K, q *question[V]) {
+// fetch makes the call for q, and caches its answer.
+func (a *answers[K, V]) fetch(key K, q *question[V]) {
 	q.value, q.err = a.ask(a.life, key)
 	a.mu.Lock()
 	switch {
@@ -110,7 +110,7 @@ func (a *answers[K, V]) fly(key K, q *question[V]) {
 	case errors.Is(q.err, backend.ErrNotFound):
 		delete(a.known, key)
 	}
-	delete(a.flying, key)
+	delete(a.inFlight, key)
 	a.mu.Unlock()
 	close(q.done)
 }

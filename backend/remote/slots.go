@@ -13,12 +13,12 @@ type slot struct {
 	op    *backend.Op // nil when it was cancelled
 	frame *[]byte     // until it is sent
 	size  int64       // of the frame, in bytes
-	// turn counts the uses of the slot, and is the upper half of a request's number. So the number of an earlier
+	// generation counts the uses of the slot, and is the upper half of a request's number. So the number of an earlier
 	// request does not match.
-	turn uint32
-	used bool
-	sent bool
-	next int32 // in the list of free slots
+	generation uint32
+	used       bool
+	sent       bool
+	next       int32 // in the list of free slots
 }
 
 // slots are the requests of a channel. A request's number is the turn and index of its
@@ -44,16 +44,16 @@ func (s *slots) add(op *backend.Op, size int64) (uint64, *slot) {
 	}
 	e := &s.all[i]
 	e.op, e.size, e.used, e.sent = op, size, true, false
-	e.turn++
+	e.generation++
 	s.used++
 	s.ops++
-	return uint64(e.turn)<<32 | uint64(i), e
+	return uint64(e.generation)<<32 | uint64(i), e
 }
 
 // get returns the slot of a request, nil when it has none.
 func (s *slots) get(request uint64) *slot {
 	i := int(uint32(request))
-	if i >= len(s.all) || !s.all[i].used || s.all[i].turn != uint32(request>>32) {
+	if i >= len(s.all) || !s.all[i].used || s.all[i].generation != uint32(request>>32) {
 		return nil
 	}
 	return &s.all[i]
@@ -75,7 +75,7 @@ func (s *slots) free(request uint64) {
 func (s *slots) find(op *backend.Op) (uint64, *slot) {
 	for i := range s.all {
 		if e := &s.all[i]; e.used && e.op == op {
-			return uint64(e.turn)<<32 | uint64(i), e
+			return uint64(e.generation)<<32 | uint64(i), e
 		}
 	}
 	return 0, nil

@@ -10,6 +10,7 @@ import (
 	"github.com/urfave/cli/v2"
 
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/internal/text/textfile"
 	"github.com/opencurve/curve-nbd/testkit/saved"
 )
 
@@ -21,7 +22,7 @@ func TestCredentialsInBothStyles(t *testing.T) {
 		"\ufeffAWS_ACCESS_KEY_ID=\"id\" # backups\n\n  export AWS_SECRET_ACCESS_KEY=s/+=;\n",
 		"export AWS_ACCESS_KEY_ID=id; export AWS_SECRET_ACCESS_KEY=s/+=",
 	} {
-		if got, err := parseCredentials(text); err != nil || got.get(awsAccessKey) != "id" || got.get(awsSecretKey) != "s/+=" {
+		if got, err := parseCredentials(textfile.Decode([]byte(text))); err != nil || got.get(awsAccessKey) != "id" || got.get(awsSecretKey) != "s/+=" {
 			t.Errorf("%q: %v, %v", text, got, err)
 		}
 	}

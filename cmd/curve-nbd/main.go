@@ -24,7 +24,7 @@ func main() {
 	experimental.SetDefaultBufferPool(pb.Pool) // gRPC's own clears 1 MiB for each message above 32 KiB.
 	starter := background.FindStarter()
 	code := run(context.Background(), os.Args, os.Stdout, os.Stderr)
-	starter.Tell(code)
+	starter.ReportExit(code)
 	os.Exit(code)
 }
 
@@ -128,7 +128,7 @@ func finishCommand(c *cli.Command) {
 		if explained := boot.Explain(err, ctx.String("control")); explained != nil {
 			err = explained
 		} else if none {
-			err = endpoint.WithPlaces(err)
+			err = endpoint.WithSocketHints(err)
 		}
 		return named(ctx, err)
 	}

@@ -44,7 +44,7 @@ func Serve(ctx context.Context, args []string, address string, out io.Writer) er
 	if err != nil {
 		return fmt.Errorf("start a gateway: %w", err)
 	}
-	defer gateway.said.Close()
+	defer gateway.exitPipe.Close()
 	began := time.Now()
 	for range waits.Polls(ctx) {
 		if servesAs(ctx, address, gateway.PID) {
@@ -108,7 +108,7 @@ func spawnOrphan(args []string, log *os.File) (o orphan, err error) {
 		return o, err
 	}
 	id, err := process.Identify(pid)
-	o = orphan{ID: id, said: said}
+	o = orphan{ID: id, exitPipe: said}
 	if errors.Is(err, process.ErrEnded) { // at once, as with a wrong flag
 		_ = tell.Close() // or exitCode would wait for this process
 		err = &EndedError{PID: pid, Code: o.exitCode()}
@@ -147,8 +147,8 @@ func FindStarter() *Starter {
 	return &Starter{os.NewFile(starterFD, "starter")}
 }
 
-// Tell reports the exit code of this process.
-func (s *Starter) Tell(code int) {
+// ReportExit reports the exit code of this process.
+func (s *Starter) ReportExit(code int) {
 	if s != nil {
 		_, _ = s.pipe.Write([]byte{byte(code)}) // fails once the gateway serves, since the starter has then closed the pipe
 	}
@@ -157,13 +157,13 @@ func (s *Starter) Tell(code int) {
 // orphan is the starting command's handle on a process from spawnOrphan.
 type orphan struct {
 	process.ID
-	said *os.File
+	exitPipe *os.File
 }
 
 // exitCode returns the exit code of a process that has ended.
 func (o orphan) exitCode() int {
 	var code [1]byte
-	if _, err := o.said.Read(code[:]); err != nil {
+	if _, err := o.exitPipe.Read(code[:]); err != nil {
 		return 1 // a signal ended it
 	}
 	return int(code[0])

@@ -40,7 +40,7 @@ func changes(before, after *topology.Status, now time.Time) (found []events.Even
 			if n := takenFrom(is, after); n > 0 {
 				found = append(found, happened(now.Add(-noticedAfter), events.Failover, is.ID, fmt.Sprintf("others lead its copysets (%d)", n)))
 			} else if is.PID != was.PID && was.Leaders > 0 && was.State == string(backend.ServerOnline) {
-				found = append(found, happened(now.Add(-lookEvery), events.Failover, is.ID, fmt.Sprintf("it restarted while it led copysets (%d)", was.Leaders)))
+				found = append(found, happened(now.Add(-evaluateEvery), events.Failover, is.ID, fmt.Sprintf("it restarted while it led copysets (%d)", was.Leaders)))
 			}
 		}
 		switch {

@@ -114,7 +114,7 @@ func hasReported(c topology.Chunkserver) bool { return c.FreeBytes+c.UsedBytes >
 func (t *term) followServers(ctx context.Context) {
 	defer t.surveys.Store(nil)
 	for range waits.Each(ctx, t.looked) {
-		status, ledger, old := valueOf(&t.status), valueOf(&t.records), valueOf(&t.surveys)
+		status, stored, old := valueOf(&t.status), valueOf(&t.records), valueOf(&t.surveys)
 		targets := surveyTargets(status)
 		next := map[string]surveyed{}
 		var mu sync.Mutex // guards next
@@ -124,7 +124,7 @@ func (t *term) followServers(ctx context.Context) {
 			asking.Go(func() error {
 				s := old[id]
 				if s.isOutdated(is) {
-					s = t.survey(ctx, id, is, ledger.Servers[id])
+					s = t.survey(ctx, id, is, stored.Servers[id])
 				}
 				mu.Lock()
 				defer mu.Unlock()
@@ -134,7 +134,7 @@ func (t *term) followServers(ctx context.Context) {
 		}
 		_ = asking.Wait() // a failed survey is repeated
 		t.surveys.Store(&next)
-		for id := range ledger.Servers {
+		for id := range stored.Servers {
 			if _, belongs := targets[id]; !belongs && len(status.MDS) > 0 && t.mayWrite.Load() {
 				_ = health.ForgetServer(ctx, t.mds, id) // the next round tries again
 			}

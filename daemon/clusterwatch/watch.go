@@ -28,7 +28,7 @@ import (
 )
 
 const (
-	lookEvery = time.Second
+	evaluateEvery = time.Second
 	// settling is how long after the start of a term other MDS may still be starting.
 	settling = 10 * time.Second
 )
@@ -70,7 +70,7 @@ func (w *Watcher) Problems() []problem.Problem { return valueOf(&w.problems) }
 // Run watches until ctx ends.
 func (w *Watcher) Run(ctx context.Context) {
 	former := "" // the address of the MDS that has led before
-	for range waits.NowAndTicks(ctx, lookEvery) {
+	for range waits.NowAndTicks(ctx, evaluateEvery) {
 		var other *backend.OtherMDSError
 		if m, err := w.Current(ctx); err == nil {
 			w.watchTerm(ctx, m, former)
@@ -95,19 +95,19 @@ func (w *Watcher) watchTerm(ctx context.Context, m *mds.MDS, former string) {
 
 	began, witnessed := time.Now(), false
 	var before topology.Status
-	gateways, ledger := gatewayStates{}, health.NewRecordsReader(m)
+	gateways, reader := gatewayStates{}, health.NewRecordsReader(m)
 	journal := health.Journal{Store: m, Who: "cluster", Owner: "cluster", Add: w.Events.Add}
-	for range waits.NowAndTicks(ctx, lookEvery) {
+	for range waits.NowAndTicks(ctx, evaluateEvery) {
 		if current, _ := w.Current(ctx); current != m {
 			return
 		}
-		after, err := w.look(ctx, m)
+		after, err := w.evaluate(ctx, m)
 		w.status.Store(after)
 		if err != nil {
 			w.problems.Store(nil)
 			continue
 		}
-		problems := t.findProblems(ctx, *after, ledger)
+		problems := t.findProblems(ctx, *after, reader)
 		if t.mayWrite.Load() {
 			if former != "" && (leaderOf(after) != "" || time.Since(began) >= settling) { // the list of the MDS may come later
 				w.Events.Add(happened(began, "mds elected", leaderOf(after), "it takes over from "+former))
@@ -136,9 +136,9 @@ func (w *Watcher) watchTerm(ctx context.Context, m *mds.MDS, former string) {
 func (t *term) findProblems(ctx context.Context, status topology.Status, reader *health.RecordsReader) []problem.Problem {
 	ctx, cancel := context.WithTimeout(ctx, backend.CheckTimeout)
 	defer cancel()
-	ledger, _ := reader.Read(ctx) // after an error, it returns the last records
-	t.records.Store(&ledger)
-	e := health.Evidence{Cluster: status, Gateways: t.gateways(ctx), Records: ledger}
+	stored, _ := reader.Read(ctx) // after an error, it returns the last records
+	t.records.Store(&stored)
+	e := health.Evidence{Cluster: status, Gateways: t.gateways(ctx), Records: stored}
 	ofServers := e.Problems(time.Now())
 	loads, _ := t.Rates.ListLoads(ctx, &pb.ListLoadsRequest{}) // it reads its memory
 	e.Reports = loads.GetGateways()
@@ -146,7 +146,7 @@ func (t *term) findProblems(ctx context.Context, status topology.Status, reader 
 	return ofServers
 }
 
-func (w *Watcher) look(ctx context.Context, m *mds.MDS) (*topology.Status, error) {
+func (w *Watcher) evaluate(ctx context.Context, m *mds.MDS) (*topology.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, backend.CheckTimeout)
 	defer cancel()
 	if err := m.AwaitSurvey(ctx); err != nil {

@@ -125,11 +125,11 @@ func (n *Name) announced(ctx context.Context) (roster.Gateway, bool, error) {
 	return roster.Gateway{}, false, err
 }
 
-// errTwin means that another gateway has claimed the name. That is possible only while no MDS receives this gateway's
+// errNameTaken means that another gateway has claimed the name. That is possible only while no MDS receives this gateway's
 // announcements.
-var errTwin = fmt.Errorf("%w: another gateway has taken this one's name, because of an equal host name or a cloned disk: start this one again, and it takes a new name", backend.ErrBusy)
+var errNameTaken = fmt.Errorf("%w: another gateway has taken this one's name, because of an equal host name or a cloned disk: start this one again, and it takes a new name", backend.ErrBusy)
 
-// Watch returns errTwin if another gateway runs under the name and owns its record. started is the start time that this
+// Watch returns errNameTaken if another gateway runs under the name and owns its record. started is the start time that this
 // gateway announces. Watch returns nil when ctx ends.
 func (n *Name) Watch(ctx context.Context, started time.Time) error {
 	for range waits.Ticks(ctx, watchEvery) {
@@ -143,7 +143,7 @@ func (n *Name) Watch(ctx context.Context, started time.Time) error {
 		// The list shows only the latest announcement of the two gateways, so watch it for a whole interval.
 		for end := time.Now().Add(roster.Every); time.Now().Before(end) && waits.Sleep(ctx, listenEvery); {
 			if g, listed, _ := n.announced(ctx); listed && g.StartedAt != started.UTC().Format(time.RFC3339) {
-				return errTwin
+				return errNameTaken
 			}
 		}
 	}

@@ -67,16 +67,16 @@ func readKernel() *kernel {
 	return &kernel{strings.TrimSpace(string(boot)), time.Duration(up.Nano())}
 }
 
-// place is the path of a name file, and the inode that distinguishes it from a copy.
-type place struct{ path, inode string }
+// nameFile is the path of a name file, and the inode that distinguishes it from a copy.
+type nameFile struct{ path, inode string }
 
 // files has the files that store a name. The first is beside the control socket, and is lost at a reboot. The second
 // survives a reboot. It is left out if a gateway in another container has the same directory and socket path, and has
 // locked it.
 type files struct {
-	opts   Options
-	places []place
-	lock   *os.File
+	opts      Options
+	nameFiles []nameFile
+	lock      *os.File
 }
 
 func inodeOf(path string) string {
@@ -89,7 +89,7 @@ func inodeOf(path string) string {
 
 func openFiles(o Options) *files {
 	_ = os.MkdirAll(filepath.Dir(o.Control), 0o755) // the control socket reports a failure
-	f := &files{opts: o, places: []place{{o.Control + ".name", inodeOf(filepath.Dir(o.Control))}}}
+	f := &files{opts: o, nameFiles: []nameFile{{o.Control + ".name", inodeOf(filepath.Dir(o.Control))}}}
 	path := filepath.Join(o.Dir, fmt.Sprintf("gateway-%.8x", sha256.Sum256([]byte(o.Control))))
 	_ = disk.MakePrivateDir(o.Dir)
 	lock, err := os.OpenFile(path+".lock", os.O_RDONLY|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
@@ -99,14 +99,14 @@ func openFiles(o Options) *files {
 	}
 	f.lock = lock
 	if unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB) == nil {
-		f.places = append(f.places, place{path + ".json", inodeOf(lock.Name())})
+		f.nameFiles = append(f.nameFiles, nameFile{path + ".json", inodeOf(lock.Name())})
 	}
 	return f
 }
 
 // read returns the first stored state, or the zero one.
 func (f *files) read() (state, absence) {
-	for i, p := range f.places {
+	for i, p := range f.nameFiles {
 		text, _ := textfile.Read(p.path, maxFile)
 		switch s, now := decode(text), f.opts.kernel; {
 		case s.Owner == "":
@@ -121,7 +121,7 @@ func (f *files) read() (state, absence) {
 
 // write logs a failure and goes on: a full disk must not keep the gateway from serving.
 func (f *files) write(s state) {
-	for _, p := range f.places {
+	for _, p := range f.nameFiles {
 		s.Format, s.Boot, s.Inode = format, f.opts.kernel.boot, p.inode
 		data, _ := json.Marshal(s) // it has only strings and a number
 		if old, _ := textfile.Read(p.path, maxFile); old == string(data) {

@@ -217,7 +217,7 @@ func TestClonesNeverRunUnderOneName(t *testing.T) {
 				c.start(false)
 				m.unheard.Unlock()
 				time.Sleep(time.Minute)
-				if len(c.twin) > 0 || len(m.twin) == 0 || !errors.Is(<-m.twin, errTwin) {
+				if len(c.twin) > 0 || len(m.twin) == 0 || !errors.Is(<-m.twin, errNameTaken) {
 					m.t.Fatal("exactly the one that has lost the name should end")
 				}
 				m.kill()

@@ -204,7 +204,7 @@ func (s *Service) undoRestore(ctx context.Context, run *task.Run) error {
 	case errors.Is(err, backend.ErrNotFound):
 		return nil
 	case err != nil:
-		return mayPass(err)
+		return retryIfTemporary(err)
 	case usedByOthers(v, at):
 		return fmt.Errorf("volume %s stays, as somebody else may have written to it", v.Name)
 	}
@@ -214,7 +214,7 @@ func (s *Service) undoRestore(ctx context.Context, run *task.Run) error {
 	if h, err := s.gw.Open(ctx, partialName(run)); err == nil {
 		h.Release()
 	}
-	return mayPass(whenClosed(ctx, func() (backend.VolumeInfo, error) {
+	return retryIfTemporary(whenClosed(ctx, func() (backend.VolumeInfo, error) {
 		v, err := s.gw.RemoveVolume(ctx, partialName(run), true)
 		if errors.Is(err, backend.ErrDenied) { // on CurveBS only root may purge
 			return s.gw.RemoveVolume(ctx, partialName(run), false)

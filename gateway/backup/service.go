@@ -79,13 +79,13 @@ type work = func(context.Context, *task.Run) (any, error)
 func retried(do work) work {
 	return func(ctx context.Context, run *task.Run) (any, error) {
 		result, err := do(ctx, run)
-		return result, mayPass(err)
+		return result, retryIfTemporary(err)
 	}
 }
 
-// mayPass marks temporary errors for a retry. So a task waits for the lease of a dead gateway to expire, and survives a
+// retryIfTemporary marks temporary errors for a retry. So a task waits for the lease of a dead gateway to expire, and survives a
 // gateway that closes its volumes.
-func mayPass(err error) error {
+func retryIfTemporary(err error) error {
 	for _, passing := range []error{backend.ErrBusy, backend.ErrClosed, backend.ErrStaleEpoch, backend.ErrNotLeader, backend.ErrOutcomeUnknown} {
 		if errors.Is(err, passing) {
 			return task.Again(err)

@@ -73,9 +73,9 @@ type Call struct {
 	planned, entered bool
 	// counted says that the command is a read or a write; see Count.
 	counted bool
-	// lacked is the lane's permit at the time when the call first had to wait for one. Only a denial in a newer permit
+	// stalePermit is the lane's permit at the time when the call first had to wait for one. Only a denial in a newer permit
 	// fails the call.
-	lacked *permit
+	stalePermit *permit
 	// place is the call's index in order.running while entered is set. order.mu guards it.
 	place int
 	// arrived is the value of Lane.refusals when the command arrived. The command can only be the retry of a write that
@@ -85,8 +85,8 @@ type Call struct {
 	doubt *doubt
 	// sentOn is the owner's lane on which the call was last forwarded.
 	sentOn *remoteLane
-	// crowded counts how often the owner has declined the call for lack of memory.
-	crowded int
+	// memoryDeclines counts how often the owner has declined the call for lack of memory.
+	memoryDeclines int
 	// head is a buffer for the head of a frame. It is reused from command to command.
 	head []byte
 }
@@ -163,8 +163,8 @@ func (c *Call) finish(o Outcome) {
 // Route does not block.
 func (c *Call) Route() {
 	p := c.lane.path
-	if stirs := p.stirs.Load(); !c.step(p.routing.Load()) {
-		p.hold(c, stirs)
+	if reroutes := p.reroutes.Load(); !c.step(p.routing.Load()) {
+		p.hold(c, reroutes)
 	}
 }
 
@@ -237,7 +237,7 @@ func (c *Call) execute() bool {
 	case v == doubted && c.forwarded != nil:
 		c.finish(Doubtful)
 	case v == doubted:
-		c.question(&c.lane.proven, order.stamp())
+		c.pingHost(&c.lane.proven, order.stamp())
 		return false
 	default:
 		return false
@@ -245,8 +245,8 @@ func (c *Call) execute() bool {
 	return true
 }
 
-// question asks the host whether it still uses the session. If the host answers, proven is raised to stamp.
-func (c *Call) question(proven *atomic.Uint64, stamp uint64) {
+// pingHost asks the host whether it still uses the session. If the host answers, proven is raised to stamp.
+func (c *Call) pingHost(proven *atomic.Uint64, stamp uint64) {
 	c.doubt = &doubt{path: c.lane.path, proven: proven, stamp: stamp}
 	c.lane.session.ask(c.doubt)
 }
@@ -263,8 +263,8 @@ func (c *Call) forward() bool {
 	return c.routing.link.Call(&forward.Frame{Kind: runCommand, Lane: c.sentOn.id, Stamp: c.sentOn.proven.Load(), Head: head, Data: out}, in, c)
 }
 
-// crowdedPause is the back-off before a command is sent again to an owner that had no memory for it.
-var crowdedPause = timing.Backoff{First: time.Millisecond, Last: 250 * time.Millisecond}
+// noMemoryPause is the back-off before a command is sent again to an owner that had no memory for it.
+var noMemoryPause = timing.Backoff{First: time.Millisecond, Last: 250 * time.Millisecond}
 
 // Replied implements forward.Caller.
 func (c *Call) Replied(f forward.Frame, err error) {
@@ -274,10 +274,10 @@ func (c *Call) Replied(f forward.Frame, err error) {
 		c.finish(Done)
 		return
 	case err == nil && f.Outcome == inDoubt:
-		c.question(&c.sentOn.proven, f.Stamp)
+		c.pingHost(&c.sentOn.proven, f.Stamp)
 	case err == nil && f.Outcome == noMemory:
-		c.crowded++
-		time.AfterFunc(crowdedPause.At(c.crowded-1), c.Route)
+		c.memoryDeclines++
+		time.AfterFunc(noMemoryPause.At(c.memoryDeclines-1), c.Route)
 		return
 	case c.lane.remote.CompareAndSwap(c.sentOn, nil):
 		c.sentOn.detach()

@@ -29,7 +29,7 @@ func (m *Mesh) Drain(ctx context.Context, name string, on *bool) ([]Remaining, e
 	for _, n := range m.allNodes() {
 		for _, p := range n.allPeers() {
 			if name != "" && (name == p.name || name == p.host) {
-				found[p.name] = p.news.Load()
+				found[p.name] = p.lastState.Load()
 			}
 		}
 	}

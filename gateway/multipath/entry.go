@@ -54,10 +54,10 @@ func (c *Call) isPermitted() bool {
 func (c *Call) seekPermit() error {
 	l, needed := c.lane, c.needs()
 	p := l.permit.Load()
-	if c.lacked == nil {
-		c.lacked = p
+	if c.stalePermit == nil {
+		c.stalePermit = p
 	}
-	if p != c.lacked && p.routing == c.routing && p.granted < needed && p.denial != nil {
+	if p != c.stalePermit && p.routing == c.routing && p.granted < needed && p.denial != nil {
 		return p.denial
 	}
 	if accessLevel(l.sought.Or(uint32(needed)))&needed == 0 {
@@ -164,7 +164,7 @@ func (l *Lane) logout(ctx context.Context) {
 		r.detach()
 	}
 	p := l.path
-	if !p.node.present(p).order.has(l.host) {
+	if !p.node.currentPath(p).order.has(l.host) {
 		p.node.Gateway.Unlist(ctx, p.opts.Volume, p.opts.ID, l.applicant(), l.entered.Load())
 	}
 }
@@ -179,9 +179,9 @@ func (v *peerConn) logout(ctx context.Context, id uint32) (bool, error) {
 	return true, nil
 }
 
-// present returns the path that is now registered for the volume of p, which may have been closed. If there is none, it
+// currentPath returns the path that is now registered for the volume of p, which may have been closed. If there is none, it
 // returns p.
-func (n *Node) present(p *Path) *Path {
+func (n *Node) currentPath(p *Path) *Path {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return cmp.Or(n.paths[p.opts.ID], p)

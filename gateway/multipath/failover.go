@@ -76,7 +76,7 @@ func (w *watch) awaitOpenReason(ctx context.Context) (openReason, error) {
 			return openReason{from: invited.From}, nil
 		}
 		others := w.node.claimsOf(w.Path)
-		switch c, is := w.judge(others); {
+		switch c, is := w.currentOpenReason(others); {
 		case !is || leaving || others.leaving:
 			turn, due = nil, false
 		case len(w.updates) == 0 && (due || others.ahead == 0):
@@ -97,10 +97,13 @@ func (w *watch) awaitOpenReason(ctx context.Context) (openReason, error) {
 	}
 }
 
-// judge returns the reason to open the volume now, if there is one. It also sets Path.offered while the owner is silent.
-func (w *watch) judge(others claims) (c openReason, is bool) {
+// currentOpenReason returns the reason to open the volume now, if there is one. It also sets Path.offered while the owner is silent.
+func (w *watch) currentOpenReason(others claims) (c openReason, is bool) {
 	presence, v := w.last.Presence, w.last.Volume
-	if t := w.node.traits; t.OtherWriters && !t.NoEpochs && !others.claimed && others.orphan > 0 && (others.orphan >= v.Epoch || w.attempted != "" && w.attempted == v.Owner) {
+	fencedCurveBS := w.node.traits.OtherWriters && !w.node.traits.NoEpochs
+	orphaned := !others.claimed && others.orphan > 0
+	stillCurrent := others.orphan >= v.Epoch || w.attempted != "" && w.attempted == v.Owner
+	if fencedCurveBS && orphaned && stillCurrent {
 		presence, c.from = others.presence, max(others.orphan, v.Epoch) // on CurveBS, only the link shows a failure
 	}
 	silent := presence == backend.PresenceSilent

@@ -80,7 +80,7 @@ func (m *move) release(ctx context.Context) error {
 	} else if err := cmp.Or(t.life.Err(), m.obstacle()); err != nil {
 		return err
 	}
-	t.end(errGiven)
+	t.end(errHandedOver)
 	waits.Nap(ctx, p.node.times().Silent, t.released)
 	return nil
 }
@@ -92,8 +92,8 @@ func (n *Node) reaches(ctx context.Context, o offer) error {
 	return n.Gateway.Reaches(ctx, o.Volume, o.Copysets)
 }
 
-// consider serves offerUnit. Without o.From, it only checks whether this gateway could serve the unit.
-func (n *Node) consider(ctx context.Context, o offer) (bool, error) {
+// serveOffer serves offerUnit. Without o.From, it only checks whether this gateway could serve the unit.
+func (n *Node) serveOffer(ctx context.Context, o offer) (bool, error) {
 	switch {
 	case n.readOnly:
 		return false, gateway.ErrReadOnly

@@ -92,7 +92,7 @@ func (v *peerConn) request(f forward.Frame) error {
 	case askSize:
 		v.running.Go(func() { answer(v.link, f.ID, data, n.size) })
 	case offerUnit:
-		v.running.Go(func() { answer(v.link, f.ID, data, n.consider) })
+		v.running.Go(func() { answer(v.link, f.ID, data, n.serveOffer) })
 	case logoutLane:
 		v.running.Go(func() { answer(v.link, f.ID, data, v.logout) })
 	case drainGateway:

@@ -29,11 +29,11 @@ func (p *Path) reviewIsolationLocked(lanes []*Lane, now time.Time) {
 		}
 	}
 	t.isolated = false
-	if slices.ContainsFunc(n.allPeers(), func(o *peer) bool { return o.news.Load().link != nil }) {
+	if slices.ContainsFunc(n.allPeers(), func(o *peer) bool { return o.lastState.Load().link != nil }) {
 		maps.DeleteFunc(t.elsewhere, func(_ string, seen time.Time) bool { return now.Sub(seen) > n.times().Hold })
 		return
 	}
-	mayRun := slices.ContainsFunc(n.allPeers(), func(o *peer) bool { return !o.news.Load().gone })
+	mayRun := slices.ContainsFunc(n.allPeers(), func(o *peer) bool { return !o.lastState.Load().gone })
 	t.isolated = mayRun && t.handle.Attachment().CutOff(n.times().Silent)
 	for _, l := range lanes {
 		if l.session != nil && t.redirects(l.host) {

@@ -79,5 +79,9 @@ func Welcome(ctx context.Context, lanes []*Lane) map[*Lane]error {
 // counterpart there, nor a permit.
 func (l *Lane) isSettled() bool {
 	w := l.path.routing.Load()
-	return w == l.path.told.Load() && w.State != Opening && w.State != Moving && (w.State != Forwarding || l.remoteOn(w) != nil) && !l.lacksPermit(w)
+	if w.State == Opening || w.State == Moving {
+		return false
+	}
+	reported, linked := w == l.path.told.Load(), w.State != Forwarding || l.remoteOn(w) != nil
+	return reported && linked && !l.lacksPermit(w)
 }

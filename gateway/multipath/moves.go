@@ -201,7 +201,7 @@ func (p *Path) planLocked(lanes []*Lane, now time.Time) *move {
 	case t.busiest != "":
 		return plan(followLoad, func(c candidate) bool { return !c.Draining && c.name == t.busiest })
 	case slices.ContainsFunc(n.allPeers(), (*peer).isNew): // wait, so that gateways that start together get their shares together
-	case !t.Settled && !n.spreading.Load() && slices.ContainsFunc(n.allPeers(), func(o *peer) bool { return n.outweighs(o.news.Load()) }):
+	case !t.Settled && !n.spreading.Load() && slices.ContainsFunc(n.allPeers(), func(o *peer) bool { return n.outweighs(o.lastState.Load()) }):
 		return plan(spread, func(c candidate) bool { return n.outweighs(c.peerState) && c.hosts == countHosts(lanes, "") })
 	}
 	return nil
@@ -213,7 +213,7 @@ func (n *Node) outweighs(peer *peerState) bool {
 }
 
 func (o *peer) isNew() bool {
-	news := o.news.Load()
+	news := o.lastState.Load()
 	return news.link != nil && time.Since(news.linked) <= loadPeriod
 }
 
@@ -228,7 +228,7 @@ type candidate struct {
 // candidates returns the linked peers, sorted so that those which the most hosts reach come first.
 func (n *Node) candidates(p *Path, lanes []*Lane) (all []candidate) {
 	for _, o := range n.allPeers() {
-		if news := o.news.Load(); news.link != nil {
+		if news := o.lastState.Load(); news.link != nil {
 			all = append(all, candidate{o.name, news, countHosts(lanes, o.name)})
 		}
 	}

@@ -224,7 +224,7 @@ func (n *Node) Troubles() []backend.Trouble {
 
 func (n *Node) cureFor(owner string) string {
 	for _, p := range n.allPeers() {
-		if err := p.news.Load().err; err != nil && (p.name == owner || n.traits.OtherWriters) {
+		if err := p.lastState.Load().err; err != nil && (p.name == owner || n.traits.OtherWriters) {
 			return fmt.Sprintf("let this gateway reach %.200q, which fails with: %v", p.addresses, err)
 		}
 	}

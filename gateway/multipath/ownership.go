@@ -33,8 +33,8 @@ type ownership struct {
 
 // The causes with which an ownership ends.
 var (
-	errTaken = errors.New("another gateway has taken the volume")
-	errGiven = errors.New("the volume was given to another gateway")
+	errTaken      = errors.New("another gateway has taken the volume")
+	errHandedOver = errors.New("the volume was given to another gateway")
 )
 
 func (t *ownership) isLive() bool { return t != nil && t.life.Err() == nil }

@@ -68,8 +68,8 @@ type Path struct {
 	begun chan struct{}
 	// rerouteDue wakes steer, and woken wakes awaitOpenReason.
 	rerouteDue, woken chan struct{}
-	// stirs counts the reroutes and the changes of routing. hold uses it to detect a wake-up that it has missed.
-	stirs atomic.Uint64
+	// reroutes counts the reroutes and the changes of routing. hold uses it to detect a wake-up that it has missed.
+	reroutes atomic.Uint64
 	// free says that Free was called since the last attempt to open the volume.
 	free atomic.Bool
 	// wanted is the time of the last call of Wanted, or nil.

@@ -22,8 +22,8 @@ type peer struct {
 	name, host string
 	addresses  []string
 	stop       context.CancelFunc
-	// news is never nil. After startPeer has set it, only the peer's own goroutine replaces it.
-	news atomic.Pointer[peerState]
+	// lastState is never nil. After startPeer has set it, only the peer's own goroutine replaces it.
+	lastState atomic.Pointer[peerState]
 }
 
 // peerState is the last known state of a peer. It is immutable.
@@ -69,9 +69,9 @@ func (n *Node) followPeers(ctx context.Context) {
 func (n *Node) startPeer(ctx context.Context, r portalRecord) *peer {
 	p, first := &peer{name: r.Gateway, host: r.Host, addresses: r.Forward}, &peerState{}
 	if former := n.peerNamed(p.name); former != nil { // it has restarted on another port
-		first.orphans, first.gone = former.news.Load().orphans, true
+		first.orphans, first.gone = former.lastState.Load().orphans, true
 	}
-	p.news.Store(first)
+	p.lastState.Store(first)
 	ctx, p.stop = context.WithCancel(ctx)
 	n.running.Go(func() {
 		for i := 0; ctx.Err() == nil; {
@@ -90,9 +90,9 @@ func (n *Node) startPeer(ctx context.Context, r portalRecord) *peer {
 func (n *Node) listenTo(ctx context.Context, p *peer, address string) error {
 	link, err := n.dial(ctx, p, address)
 	for err == nil {
-		err = n.hear(ctx, p, link)
+		err = n.receiveStatus(ctx, p, link)
 	}
-	last := p.news.Load()
+	last := p.lastState.Load()
 	next := &peerState{err: err, heard: last.heard, orphans: last.orphans, address: last.address, gone: last.gone}
 	if last.link != nil || address == last.address { // a refusal proves nothing at an address that has never worked
 		next.address, next.gone = address, errors.Is(err, syscall.ECONNREFUSED)
@@ -100,7 +100,7 @@ func (n *Node) listenTo(ctx context.Context, p *peer, address string) error {
 	if last.link != nil {
 		next.orphans = last.Claims
 	}
-	p.news.Store(next)
+	p.lastState.Store(next)
 	if last.link != nil || next.gone != last.gone {
 		n.rerouteAll()
 	}
@@ -126,9 +126,9 @@ func (n *Node) dial(ctx context.Context, p *peer, address string) (*forward.Clie
 	return link, greeting{Cluster: n.Mesh.Cluster, Protocol: n.Protocol, From: n.Mesh.Name, To: p.name}.send(ctx, link)
 }
 
-// hear waits for the next status of a peer.
-func (n *Node) hear(ctx context.Context, p *peer, link *forward.Client) error {
-	last := p.news.Load()
+// receiveStatus waits for the next status of a peer.
+func (n *Node) receiveStatus(ctx context.Context, p *peer, link *forward.Client) error {
+	last := p.lastState.Load()
 	s, err := ask[status](ctx, link, askStatus, last.Version)
 	if err != nil {
 		return err
@@ -140,12 +140,12 @@ func (n *Node) hear(ctx context.Context, p *peer, link *forward.Client) error {
 		n.Log.Info("linked to another gateway", "gateway", p.name, "protocol", n.Protocol)
 	}
 	if s.Version == last.Version {
-		p.news.Store(&next)
+		p.lastState.Store(&next)
 		return nil
 	}
 	next.status, next.orphans = s, maps.Clone(last.orphans)
 	maps.DeleteFunc(next.orphans, func(id backend.VolumeID, _ claim) bool { return s.Claims[id].Epoch != 0 })
-	p.news.Store(&next)
+	p.lastState.Store(&next)
 	for _, path := range n.allPaths() {
 		if id := path.opts.ID; s.Claims[id] != last.Claims[id] || last.link == nil {
 			path.reconsider()
@@ -180,7 +180,7 @@ func (n *Node) claimsOf(path *Path) (all claims) {
 	const lastTurn = 3
 	id, draining := path.opts.ID, n.Mesh.draining.Load()
 	for _, p := range n.allPeers() {
-		news := p.news.Load()
+		news := p.lastState.Load()
 		if c := news.orphans[id]; c.Movable && c.Epoch > all.orphan {
 			all.orphan, all.presence = c.Epoch, backend.PresenceGone
 			if !news.gone {

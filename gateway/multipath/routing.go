@@ -52,14 +52,14 @@ func (p *Path) State() State { return p.routing.Load().State }
 
 // reroute makes steer choose the routing again, and then retry the held calls. It does not block.
 func (p *Path) reroute() {
-	p.stirs.Add(1)
+	p.reroutes.Add(1)
 	waits.Wake(p.rerouteDue)
 }
 
 // hold parks a call until the next reroute. The second argument is the path's count of reroutes from before the call
 // found that it must wait. If the count has moved since, the awaited event may already have happened, so hold wakes
 // steer itself.
-func (p *Path) hold(c *Call, stirs uint64) {
+func (p *Path) hold(c *Call, reroutes uint64) {
 	p.mu.Lock()
 	if p.ended {
 		p.mu.Unlock()
@@ -68,7 +68,7 @@ func (p *Path) hold(c *Call, stirs uint64) {
 	}
 	p.held = append(p.held, c)
 	p.mu.Unlock()
-	if p.stirs.Load() != stirs {
+	if p.reroutes.Load() != reroutes {
 		waits.Wake(p.rerouteDue)
 	}
 }
@@ -85,7 +85,7 @@ func (p *Path) steer(ctx context.Context) {
 		held := p.held
 		p.held, p.ended = nil, !open
 		p.mu.Unlock()
-		w := p.tell()
+		w := p.reportState()
 		for _, l := range p.order.lanes() {
 			l.follow(w, &attaching)
 			l.enter(w, &attaching)
@@ -100,8 +100,8 @@ func (p *Path) steer(ctx context.Context) {
 	}
 }
 
-// tell reports the present state to the front end if that has not seen it yet, and returns the routing.
-func (p *Path) tell() *routing {
+// reportState reports the present state to the front end if that has not seen it yet, and returns the routing.
+func (p *Path) reportState() *routing {
 	w := p.routing.Load()
 	if p.told.Load() != w {
 		p.front.Steered(w.State)
@@ -129,7 +129,7 @@ func (p *Path) chooseLocked() (again time.Duration) {
 	}
 	switch {
 	case old.State == Forwarding:
-		p.expected = old.owner.news.Load().heard.Add(grace)
+		p.expected = old.owner.lastState.Load().heard.Add(grace)
 	case old.State == Owning && others.linked > 0:
 		p.expected = now.Add(grace)
 	}
@@ -154,7 +154,7 @@ func (p *Path) chooseLocked() (again time.Duration) {
 	}
 	if next != old.course {
 		p.routing.Store(&routing{next, now, make(chan struct{})})
-		p.stirs.Add(1)
+		p.reroutes.Add(1)
 		close(old.over)
 	}
 	p.node.publish(p, p.claimLocked())

@@ -31,8 +31,8 @@ const (
 	retryMisses = 64
 )
 
-// several says that the machine has more than one processor.
-var several = runtime.NumCPU() > 1
+// multiCore says that the machine has more than one processor.
+var multiCore = runtime.NumCPU() > 1
 
 // busyPoll learns whether polling for the next request pays off. The zero value does not poll until it learns
 // otherwise. It belongs to one goroutine.
@@ -71,7 +71,7 @@ type Spinner struct{ poll busyPoll }
 // Await polls came up to the learned spin limit, and reports whether a request has arrived.
 func (s *Spinner) Await(came func() bool) bool {
 	hit := false
-	for spins := 0; several && !hit && spins < s.poll.nextSpins(); spins++ {
+	for spins := 0; multiCore && !hit && spins < s.poll.nextSpins(); spins++ {
 		hit = came()
 	}
 	s.poll.learn(hit)

@@ -39,23 +39,23 @@ func TestOnlyALoneClientWithNothingInFlightIsAwaited(t *testing.T) {
 	var in Input
 	for range depthOneSingles {
 		in.NoteBatch(1, false)
-		if in.lone && in.singles < depthOneSingles {
+		if in.depthOne && in.singles < depthOneSingles {
 			t.Fatalf("awaited after %d single requests", in.singles)
 		}
 	}
-	if !in.lone {
+	if !in.depthOne {
 		t.Errorf("not awaited after %d single requests", depthOneSingles)
 	}
 	in.NoteBatch(1, true)
-	if in.lone {
+	if in.depthOne {
 		t.Error("awaited while its request is with the disk")
 	}
 	in.NoteBatch(1, false)
-	if !in.lone {
+	if !in.depthOne {
 		t.Error("not awaited once its request is answered")
 	}
 	in.NoteBatch(2, false)
-	if in.lone {
+	if in.depthOne {
 		t.Error("awaited though it sends several at once")
 	}
 }

@@ -23,7 +23,7 @@ type Conn struct {
 	ended  chan struct{}
 
 	listener *listener // nil for a connection from Server.Attach
-	newcomer *newcomer
+	newcomer *handshakeSlot
 	admitted bool
 }
 
@@ -37,7 +37,7 @@ func newConn(s *Server, nc net.Conn) *Conn {
 func (c *Conn) end() {
 	if below := c.In.below; below != nil {
 		if c.ctx.Err() == nil {
-			below.sayGoodbye()
+			below.sendCloseNotify()
 		}
 		below.in.free()
 	}

@@ -53,11 +53,11 @@ type Input struct {
 
 	// Bulk says that the last request was a large write, so more of them are likely.
 	Bulk bool
-	// lone says that requests come one at a time, because the client waits for each reply. singles counts the
+	// depthOne says that requests come one at a time, because the client waits for each reply. singles counts the
 	// consecutive batches that had only one request.
-	lone    bool
-	singles int
-	poll    busyPoll
+	depthOne bool
+	singles  int
+	poll     busyPoll
 
 	// readReady is the callback for raw.Read, and the fields after it are its arguments and results. It is created
 	// once, so that reading does not allocate.
@@ -236,7 +236,7 @@ func (in *Input) Fill(midway bool) error {
 	in.slept = false
 	n, err := in.read(nil)
 	in.w += n
-	if in.lone && !in.noWait && !midway {
+	if in.depthOne && !in.noWait && !midway {
 		in.poll.learn(!in.slept)
 	}
 	return err
@@ -254,17 +254,17 @@ func (in *Input) NoteBatch(served int, busy bool) {
 	case served > 1:
 		in.singles = 0
 	}
-	in.lone = in.singles >= depthOneSingles && !busy
+	in.depthOne = in.singles >= depthOneSingles && !busy
 }
 
 // spins is how often a read that finds nothing is tried again before the reader sleeps.
 func (in *Input) spins() int {
 	switch {
-	case !several:
+	case !multiCore:
 		return 0
 	case in.target != nil || in.waiting.Load() != 0: // the rest of a request comes soon
 		return payloadSpins
-	case in.lone:
+	case in.depthOne:
 		return in.poll.nextSpins()
 	default:
 		return 0

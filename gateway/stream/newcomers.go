@@ -12,10 +12,10 @@ import (
 // busy client time to answer a greeting.
 const grace = time.Second
 
-// newcomers has the handshake slots of one listener, so that silent connections cannot lock clients out. When all slots
+// handshakeSlots has the handshake slots of one listener, so that silent connections cannot lock clients out. When all slots
 // are taken, a new connection gets the slot of the one that has been silent for longest. Connections that never sent
 // anything lose their slots before the others.
-type newcomers struct {
+type handshakeSlots struct {
 	limit   int
 	changed chan struct{} // signalled when a connection leaves or makes progress
 
@@ -25,9 +25,9 @@ type newcomers struct {
 	silent, heard list.List
 }
 
-// newcomer is the handshake slot of one connection.
-type newcomer struct {
-	of  *newcomers
+// handshakeSlot is the handshake slot of one connection.
+type handshakeSlot struct {
+	of  *handshakeSlots
 	cut func()
 
 	// Guarded by of.mu:
@@ -36,16 +36,16 @@ type newcomer struct {
 	quiet time.Time // when it was accepted or last heard
 }
 
-// newNewcomers has room for limit connections.
-func newNewcomers(limit int) *newcomers {
-	return &newcomers{limit: limit, changed: make(chan struct{}, 1)}
+// newHandshakeSlots has room for limit connections.
+func newHandshakeSlots(limit int) *handshakeSlots {
+	return &handshakeSlots{limit: limit, changed: make(chan struct{}, 1)}
 }
 
 // admit returns a slot, which the caller must release. cut is called to end the connection if another one takes the
 // slot. While all slots are within their grace period, admit blocks, and further connections wait in the listener's
 // backlog. Only one goroutine may call it.
-func (n *newcomers) admit(cut func()) *newcomer {
-	c := &newcomer{of: n, cut: cut}
+func (n *handshakeSlots) admit(cut func()) *handshakeSlot {
+	c := &handshakeSlot{of: n, cut: cut}
 	for {
 		wait := n.tryAdmit(c)
 		if wait <= 0 {
@@ -59,15 +59,15 @@ func (n *newcomers) admit(cut func()) *newcomer {
 }
 
 // tryAdmit gives c a slot and returns 0, or returns how long it will take until a slot can be taken.
-func (n *newcomers) tryAdmit(c *newcomer) (wait time.Duration) {
+func (n *handshakeSlots) tryAdmit(c *handshakeSlot) (wait time.Duration) {
 	n.mu.Lock()
-	var quietest *newcomer
+	var quietest *handshakeSlot
 	if n.silent.Len()+n.heard.Len() >= n.limit {
 		first := n.silent.Front()
 		if first == nil {
 			first = n.heard.Front()
 		}
-		quietest = first.Value.(*newcomer)
+		quietest = first.Value.(*handshakeSlot)
 		wait = grace - time.Since(quietest.quiet)
 		if wait > 0 {
 			n.mu.Unlock()
@@ -84,12 +84,12 @@ func (n *newcomers) tryAdmit(c *newcomer) (wait time.Duration) {
 }
 
 // noteHeard notes that the client has sent something.
-func (c *newcomer) noteHeard() { c.move(&c.of.heard) }
+func (c *handshakeSlot) noteHeard() { c.move(&c.of.heard) }
 
 // release frees the slot.
-func (c *newcomer) release() { c.move(nil) }
+func (c *handshakeSlot) release() { c.move(nil) }
 
-func (c *newcomer) move(to *list.List) {
+func (c *handshakeSlot) move(to *list.List) {
 	c.of.mu.Lock()
 	if c.among != nil { // otherwise it has lost its slot
 		c.moveLocked(to)
@@ -98,7 +98,7 @@ func (c *newcomer) move(to *list.List) {
 	waits.Wake(c.of.changed)
 }
 
-func (c *newcomer) moveLocked(to *list.List) {
+func (c *handshakeSlot) moveLocked(to *list.List) {
 	if c.among != nil {
 		c.among.Remove(c.at)
 	}

@@ -11,30 +11,30 @@ func TestNewcomersMakeRoomForEachOther(t *testing.T) {
 	for _, tc := range []struct {
 		name string
 		// do is what two newcomers do, which is all there is room for.
-		do func(first, second *newcomer)
+		do func(first, second *handshakeSlot)
 		// waits is how long the third is held up, cut who makes room.
 		waits time.Duration
 		cut   []string
 	}{
-		{"both silent for long", func(_, _ *newcomer) { time.Sleep(time.Minute) }, 0, []string{"first"}},
-		{"both just here", func(_, _ *newcomer) {}, grace, []string{"first"}},
-		{"one was heard, long ago", func(first, _ *newcomer) { first.noteHeard(); time.Sleep(time.Minute) }, 0, []string{"second"}},
-		{"one was heard, the other is just here", func(first, _ *newcomer) { first.noteHeard() }, grace, []string{"second"}},
-		{"both heard", func(first, second *newcomer) {
+		{"both silent for long", func(_, _ *handshakeSlot) { time.Sleep(time.Minute) }, 0, []string{"first"}},
+		{"both just here", func(_, _ *handshakeSlot) {}, grace, []string{"first"}},
+		{"one was heard, long ago", func(first, _ *handshakeSlot) { first.noteHeard(); time.Sleep(time.Minute) }, 0, []string{"second"}},
+		{"one was heard, the other is just here", func(first, _ *handshakeSlot) { first.noteHeard() }, grace, []string{"second"}},
+		{"both heard", func(first, second *handshakeSlot) {
 			second.noteHeard()
 			time.Sleep(time.Minute)
 			first.noteHeard()
 		}, 0, []string{"second"}},
-		{"one has left", func(first, _ *newcomer) { first.release() }, 0, nil},
-		{"one leaves twice", func(first, _ *newcomer) { first.release(); first.release() }, 0, nil},
-		{"one leaves soon", func(_, second *newcomer) { time.AfterFunc(grace/4, second.release) }, grace / 4, nil},
-		{"one is heard while the third waits", func(first, _ *newcomer) { time.AfterFunc(grace/4, first.noteHeard) }, grace, []string{"second"}},
+		{"one has left", func(first, _ *handshakeSlot) { first.release() }, 0, nil},
+		{"one leaves twice", func(first, _ *handshakeSlot) { first.release(); first.release() }, 0, nil},
+		{"one leaves soon", func(_, second *handshakeSlot) { time.AfterFunc(grace/4, second.release) }, grace / 4, nil},
+		{"one is heard while the third waits", func(first, _ *handshakeSlot) { time.AfterFunc(grace/4, first.noteHeard) }, grace, []string{"second"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				n := newNewcomers(2)
+				n := newHandshakeSlots(2)
 				var cut []string
-				admit := func(name string) *newcomer { return n.admit(func() { cut = append(cut, name) }) }
+				admit := func(name string) *handshakeSlot { return n.admit(func() { cut = append(cut, name) }) }
 				first := admit("first")
 				tc.do(first, admit("second"))
 				before := time.Now()
@@ -52,7 +52,7 @@ func TestNewcomersMakeRoomForEachOther(t *testing.T) {
 
 func TestNewcomerThatLostItsPlaceTakesNoOther(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		n := newNewcomers(1)
+		n := newHandshakeSlots(1)
 		first := n.admit(func() {})
 		time.Sleep(grace)
 		lost := false

@@ -242,9 +242,9 @@ func (out *Output) writeSealedRest() {
 	out.below.mu.Unlock()
 }
 
-// sayGoodbye sends the TLS close_notify alert, if the socket has room for it. Without the alert, the peer could not
+// sendCloseNotify sends the TLS close_notify alert, if the socket has room for it. Without the alert, the peer could not
 // distinguish an orderly end from a truncation.
-func (s *sealed) sayGoodbye() {
+func (s *sealed) sendCloseNotify() {
 	s.mu.Lock()
 	s.last = true
 	s.mu.Unlock()

@@ -67,7 +67,7 @@ type Server struct {
 // the others.
 type listener struct {
 	net.Listener
-	newcomers *newcomers
+	newcomers *handshakeSlots
 	clients   atomic.Int64   // admitted
 	crowded   rate.Sometimes // limits the rate of warnings
 }
@@ -89,7 +89,7 @@ func NewServer(o Options) *Server {
 // Serve accepts connections until the listener fails, or until Drain or Shutdown, after which it returns nil. If the
 // process runs out of file descriptors, Serve waits for some to be freed.
 func (s *Server) Serve(nl net.Listener) error {
-	l := &listener{Listener: nl, newcomers: newNewcomers(s.opts.MaxConnections), crowded: rate.Sometimes{Interval: time.Second}}
+	l := &listener{Listener: nl, newcomers: newHandshakeSlots(s.opts.MaxConnections), crowded: rate.Sometimes{Interval: time.Second}}
 	s.mu.Lock()
 	if s.draining {
 		s.mu.Unlock()

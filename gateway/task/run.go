@@ -28,7 +28,7 @@ type Run struct {
 	// cancel stops the work, after which Undo runs. lose also stops Undo; it is called when this gateway no longer owns
 	// the task.
 	cancel, lose context.CancelFunc
-	seat         seat // guarded by the runner's slots
+	slot         slotState // guarded by the runner's slots
 
 	mu               sync.Mutex // guards the fields below
 	checkpoint       json.RawMessage
@@ -223,13 +223,13 @@ func (r *Run) outcome(owned, wanted context.Context) Task {
 // work makes one attempt. It holds a slot only during that attempt, so that a failing task does not block the others.
 func (r *Run) work(ctx context.Context, kind Kind) (json.RawMessage, error) {
 	if !kind.Urgent {
-		if err := r.runner.slots.await(ctx, &r.seat); err != nil {
+		if err := r.runner.slots.await(ctx, &r.slot); err != nil {
 			return nil, err
 		}
 	}
 	defer r.runner.Wake()
 	defer r.Stalled(nil)
-	defer r.runner.slots.free(&r.seat, false)
+	defer r.runner.slots.free(&r.slot, false)
 	result, err := kind.Run(ctx, r)
 	if err != nil || result == nil {
 		return nil, err

@@ -158,15 +158,15 @@ func (r *Runner) consider(ctx context.Context, rec *record, silent time.Duration
 }
 
 func (r *Runner) claim(ctx context.Context, rec *record) {
-	run := &Run{runner: r, claimed: rec, seat: seat{queue: rec.queue}, checkpoint: rec.Checkpoint, position: rec.Position, total: rec.Total}
+	run := &Run{runner: r, claimed: rec, slot: slotState{queue: rec.queue}, checkpoint: rec.Checkpoint, position: rec.Position, total: rec.Total}
 	if !rec.Stopping() && !r.kinds[rec.Kind].Urgent {
-		if !r.slots.take(&run.seat) {
+		if !r.slots.take(&run.slot) {
 			return
 		}
 	}
 	rec.State, rec.Owner, rec.Claim = Running, r.opts.Owner, rand.Text()
 	if r.put(ctx, rec) != nil {
-		r.slots.free(&run.seat, false)
+		r.slots.free(&run.slot, false)
 		return
 	}
 	owned, lose := context.WithCancel(ctx)

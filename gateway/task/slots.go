@@ -29,8 +29,8 @@ type slots struct {
 	freed            waits.Broadcast
 }
 
-// seat records in which counters of slots one task is counted. A task may run only while it is both queued and working.
-type seat struct {
+// slotState records in which counters of slots one task is counted. A task may run only while it is both queued and working.
+type slotState struct {
 	queue                    string
 	queued, working, stalled bool
 }
@@ -38,30 +38,30 @@ type seat struct {
 func newSlots() *slots { return &slots{taken: map[string]int{}} }
 
 // take gives a task a slot if one is free, and reports whether it did.
-func (s *slots) take(t *seat) bool {
+func (s *slots) take(t *slotState) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !t.queued && s.taken[t.queue] == perQueue || !t.working && s.working == inAll {
 		return false
 	}
-	s.move(t, seat{queue: t.queue, queued: true, working: true})
+	s.move(t, slotState{queue: t.queue, queued: true, working: true})
 	return true
 }
 
 // await waits until a task may work.
-func (s *slots) await(ctx context.Context, t *seat) error {
+func (s *slots) await(ctx context.Context, t *slotState) error {
 	return s.freed.Until(ctx, func() bool { return s.take(t) })
 }
 
 // free gives a task's slot to others. With keepQueue, it still counts as one of its queue.
-func (s *slots) free(t *seat, keepQueue bool) {
+func (s *slots) free(t *slotState, keepQueue bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.move(t, seat{queue: t.queue, queued: t.queued && keepQueue})
+	s.move(t, slotState{queue: t.queue, queued: t.queued && keepQueue})
 }
 
 // stall is like free for a task that keeps its buffers. It fails if too many do so already.
-func (s *slots) stall(t *seat, keepQueue bool) bool {
+func (s *slots) stall(t *slotState, keepQueue bool) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !t.working {
@@ -70,19 +70,19 @@ func (s *slots) stall(t *seat, keepQueue bool) bool {
 	if s.stalled == maxStalled {
 		return false
 	}
-	s.move(t, seat{queue: t.queue, queued: keepQueue, stalled: true})
+	s.move(t, slotState{queue: t.queue, queued: keepQueue, stalled: true})
 	return true
 }
 
 // isStalled reports whether a task keeps its buffers without a slot.
-func (s *slots) isStalled(t *seat) bool {
+func (s *slots) isStalled(t *slotState) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return t.stalled
 }
 
 // move changes a seat and the counts, and wakes those who wait if it frees anything. The caller holds s.mu.
-func (s *slots) move(t *seat, to seat) {
+func (s *slots) move(t *slotState, to slotState) {
 	queued, working := change(t.queued, to.queued), change(t.working, to.working)
 	s.taken[t.queue] += queued
 	if s.taken[t.queue] == 0 {
@@ -118,7 +118,7 @@ func (r *Run) Idle(ctx context.Context, step func() error) error {
 	var timer sync.WaitGroup
 	timer.Go(func() {
 		if waits.Sleep(waiting, idleAfter) {
-			r.runner.slots.free(&r.seat, !kind.MixedQueue)
+			r.runner.slots.free(&r.slot, !kind.MixedQueue)
 			r.runner.Wake()
 		}
 	})
@@ -128,7 +128,7 @@ func (r *Run) Idle(ctx context.Context, step func() error) error {
 	if err != nil {
 		return err
 	}
-	return r.runner.slots.await(ctx, &r.seat)
+	return r.runner.slots.await(ctx, &r.slot)
 }
 
 // Stalled reports, during Kind.Run, that the work is blocked. The reason is shown as the task's Trouble, and other
@@ -146,10 +146,10 @@ func (r *Run) Stalled(reason error) (mayWait bool) {
 	r.mu.Unlock()
 	if reason != nil {
 		defer r.runner.Wake()
-		return r.runner.slots.stall(&r.seat, !r.runner.kinds[r.claimed.Kind].MixedQueue)
+		return r.runner.slots.stall(&r.slot, !r.runner.kinds[r.claimed.Kind].MixedQueue)
 	}
-	if r.runner.slots.isStalled(&r.seat) {
-		r.runner.slots.take(&r.seat)
+	if r.runner.slots.isStalled(&r.slot) {
+		r.runner.slots.take(&r.slot)
 	}
 	return true
 }

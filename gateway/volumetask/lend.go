@@ -60,9 +60,9 @@ func (s *Service) LendSnapshot(ctx context.Context, volume string) (backend.Volu
 	return snapshots[0], nil
 }
 
-// takeBack is the task of LendSnapshot. It ends when the snapshot is gone, and after openWithin removes it as soon as
+// removeWhenUnused is the task of LendSnapshot. It ends when the snapshot is gone, and after openWithin removes it as soon as
 // nobody has it open.
-func (s *Service) takeBack(ctx context.Context, run *task.Run) (any, error) {
+func (s *Service) removeWhenUnused(ctx context.Context, run *task.Run) (any, error) {
 	var args lendArgs
 	if err := run.Load(&args, nil); err != nil {
 		return nil, err

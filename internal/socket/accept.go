@@ -14,9 +14,9 @@ import (
 
 var pause = timing.Backoff{First: time.Millisecond, Last: 100 * time.Millisecond}
 
-// passing are the temporary errors of accept(2) that Go does not call temporary. They concern one connection or a
+// temporaryErrnos are the temporary errors of accept(2) that Go does not call temporary. They concern one connection or a
 // shortage.
-var passing = []syscall.Errno{
+var temporaryErrnos = []syscall.Errno{
 	syscall.ENOBUFS, syscall.ENOMEM, syscall.EPERM, syscall.EPROTO, syscall.ENOPROTOOPT, syscall.EOPNOTSUPP,
 	syscall.ENETDOWN, syscall.ENETUNREACH, syscall.EHOSTDOWN, syscall.EHOSTUNREACH, syscall.ENONET,
 }
@@ -27,7 +27,7 @@ var passing = []syscall.Errno{
 func Accept(l net.Listener, waits func(error)) (net.Conn, error) {
 	for n := 0; ; n++ {
 		conn, err := l.Accept()
-		if !passes(err) {
+		if !isTemporary(err) {
 			return conn, err
 		}
 		if n == 0 && waits != nil {
@@ -48,8 +48,8 @@ func AcceptEach(l net.Listener, waits func(error), handle func(net.Conn)) error 
 	}
 }
 
-func passes(err error) bool {
+func isTemporary(err error) bool {
 	var temporary interface{ Temporary() bool }
 	errno, _ := errors.AsType[syscall.Errno](err)
-	return !errors.Is(err, net.ErrClosed) && (slices.Contains(passing, errno) || errors.As(err, &temporary) && temporary.Temporary())
+	return !errors.Is(err, net.ErrClosed) && (slices.Contains(temporaryErrnos, errno) || errors.As(err, &temporary) && temporary.Temporary())
 }

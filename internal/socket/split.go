@@ -8,10 +8,10 @@ import (
 )
 
 const (
-	// firstWords is how long a connection may take to send its first bytes. maxSilent bounds the connections that have
+	// firstBytesTimeout is how long a connection may take to send its first bytes. maxSilent bounds the connections that have
 	// not sent them yet.
-	firstWords = 5 * time.Second
-	maxSilent  = 1024
+	firstBytesTimeout = 5 * time.Second
+	maxSilent         = 1024
 )
 
 // Split shares a listener between two protocols. A connection goes to chosen if choose, which may Peek,
@@ -72,7 +72,7 @@ func (s *splitter) run() {
 
 func (s *splitter) partFor(conn Conn) *part {
 	defer context.AfterFunc(s.life, func() { conn.Close() })()
-	conn.SetReadDeadline(time.Now().Add(firstWords))
+	conn.SetReadDeadline(time.Now().Add(firstBytesTimeout))
 	defer conn.SetReadDeadline(time.Time{})
 	if s.choose(conn) {
 		return s.chosen

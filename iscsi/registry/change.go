@@ -173,7 +173,7 @@ func (r *Registry) AddUnit(ctx context.Context, target string, unit Unit) (Unit,
 // agrees returns an error if a unit is not Alike to another unit of its volume. Two units that are added at the same
 // moment may both pass. Both are then served with the settings of the one that is opened first.
 func (r *Registry) agrees(unit Unit) error {
-	for _, t := range r.picture.withVolume(unit.ID) {
+	for _, t := range r.targetCache.withVolume(unit.ID) {
 		for _, u := range t.Units {
 			if u.ID == unit.ID && !u.Alike(unit) {
 				return fmt.Errorf("%w: volume %q is unit %d of target %s and %s there: all units of a volume must be alike, and this one would be %s",

@@ -9,8 +9,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// picture is the copy of all targets in memory. A Target in it is never modified, only replaced.
-type picture struct {
+// targetCache is the copy of all targets in memory. A Target in it is never modified, only replaced.
+type targetCache struct {
 	mu      sync.RWMutex       // guards all below
 	targets map[string]*Target // by name; nil before the first update
 	// serving has the targets in which each volume is a unit.
@@ -20,7 +20,7 @@ type picture struct {
 
 // update replaces some targets in one step, and removes those that are nil. It replaces the login for discovery
 // unless that is nil. It returns the names of the targets that differ now.
-func (p *picture) update(targets map[string]*Target, login *Login) (names []string) {
+func (p *targetCache) update(targets map[string]*Target, login *Login) (names []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.targets == nil {
@@ -45,14 +45,14 @@ func (p *picture) update(targets map[string]*Target, login *Login) (names []stri
 	return names
 }
 
-func (p *picture) add(t *Target) {
+func (p *targetCache) add(t *Target) {
 	p.targets[t.Name] = t
 	for _, u := range t.Units {
 		p.serving[u.ID] = append(p.serving[u.ID], t)
 	}
 }
 
-func (p *picture) remove(t *Target) {
+func (p *targetCache) remove(t *Target) {
 	delete(p.targets, t.Name)
 	for _, u := range t.Units {
 		p.serving[u.ID] = slices.DeleteFunc(p.serving[u.ID], func(other *Target) bool { return other == t })
@@ -62,7 +62,7 @@ func (p *picture) remove(t *Target) {
 	}
 }
 
-func (p *picture) target(name string) (*Target, bool) {
+func (p *targetCache) target(name string) (*Target, bool) {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	t, ok := p.targets[name]
@@ -70,7 +70,7 @@ func (p *picture) target(name string) (*Target, bool) {
 }
 
 // all returns the targets by name.
-func (p *picture) all() []*Target {
+func (p *targetCache) all() []*Target {
 	p.mu.RLock()
 	all := slices.Collect(maps.Values(p.targets))
 	p.mu.RUnlock()
@@ -79,7 +79,7 @@ func (p *picture) all() []*Target {
 }
 
 // withVolume returns the targets in which a volume is a unit, by name.
-func (p *picture) withVolume(id backend.VolumeID) []*Target {
+func (p *targetCache) withVolume(id backend.VolumeID) []*Target {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	return slices.SortedFunc(slices.Values(p.serving[id]), byName)
@@ -87,14 +87,14 @@ func (p *picture) withVolume(id backend.VolumeID) []*Target {
 
 func byName(a, b *Target) int { return cmp.Compare(a.Name, b.Name) }
 
-func (p *picture) discovery() Login {
+func (p *targetCache) discovery() Login {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	return p.login
 }
 
 // knownEmpty says whether the records were read, and had nothing to serve.
-func (p *picture) knownEmpty() bool {
+func (p *targetCache) knownEmpty() bool {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	return p.targets != nil && len(p.targets) == 0 && len(p.login.Users) == 0

@@ -55,7 +55,7 @@ type Registry struct {
 	// watch calls apply and health.
 	watch *records.Watcher
 
-	picture picture
+	targetCache targetCache
 	// warnings has the limits that are near and the names that are unproven, by the key of their record.
 	warnings sync.Map
 	sessions atomic.Pointer[Sessions]
@@ -81,13 +81,13 @@ func (r *Registry) Close() error {
 
 // Target returns a target by its name in the form of ParseName. It does no
 // IO.
-func (r *Registry) Target(name string) (*Target, bool) { return r.picture.target(name) }
+func (r *Registry) Target(name string) (*Target, bool) { return r.targetCache.target(name) }
 
 // Targets returns all targets by name. It does no IO. The slice is the caller's.
-func (r *Registry) Targets() []*Target { return r.picture.all() }
+func (r *Registry) Targets() []*Target { return r.targetCache.all() }
 
 // DiscoveryLogin returns the CHAP users for discovery sessions. It does no IO.
-func (r *Registry) DiscoveryLogin() Login { return r.picture.discovery() }
+func (r *Registry) DiscoveryLogin() Login { return r.targetCache.discovery() }
 
 // OnChange registers fn, which is called with the names of targets that were created, changed
 // or removed here or at another gateway, once Target and Targets show it. There is one call at
@@ -148,7 +148,7 @@ func (r *Registry) apply(changed []backend.Record) {
 			r.noteLimits(record, "iSCSI discovery", &Target{Users: login.Users})
 		}
 	}
-	if names := r.picture.update(targets, login); len(names) > 0 {
+	if names := r.targetCache.update(targets, login); len(names) > 0 {
 		r.notify(names)
 	}
 }
@@ -164,7 +164,7 @@ func (r *Registry) health(err error) {
 
 // weight lowers the level of a log line while no targets are known.
 func (r *Registry) weight(level slog.Level) slog.Level {
-	if r.picture.knownEmpty() {
+	if r.targetCache.knownEmpty() {
 		return slog.LevelDebug
 	}
 	return level

@@ -44,7 +44,7 @@ func (r *Registry) SessionsOf(target string) []SessionInfo {
 
 // Unused returns ErrBusy if a volume is a unit of a target. It does no IO.
 func (r *Registry) Unused(volume backend.VolumeID) error {
-	for _, t := range r.picture.withVolume(volume) {
+	for _, t := range r.targetCache.withVolume(volume) {
 		for _, u := range t.Units {
 			if u.ID == volume {
 				return fmt.Errorf("%w: volume %q is unit %d of target %s: take it off first (lun rm %s %d)",

@@ -97,7 +97,7 @@ func (t *Target) checkNamespaces() error {
 // CheckProtocol returns ErrInvalid if a volume is a unit of a target with the other protocol. NVMe hosts would write
 // past the reservations by which iSCSI initiators fence each other. It does no IO.
 func (r *Registry) CheckProtocol(target string, volume backend.VolumeID) error {
-	for _, other := range r.picture.withVolume(volume) {
+	for _, other := range r.targetCache.withVolume(volume) {
 		if other.IsSubsystem() != nqn.Is(target) {
 			return fmt.Errorf("%w: the volume is a unit of %s, and cannot be served over both iSCSI and NVMe, because NVMe would ignore iSCSI reservations: remove it there first with `lun rm`",
 				backend.ErrInvalid, other.Name)

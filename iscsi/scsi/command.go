@@ -85,21 +85,21 @@ type Command struct {
 	attention Code   // the unit attention that the answer reports
 
 	// The rest belongs to the execution.
-	next    step
-	inline  bool // still on the goroutine of Execute
-	final   bool // next does no IO
-	scratch []byte
-	cursor  int64
-	tail    []byte // a last block of which the initiator reads only a part
-	request volume.Request
-	parts   []volume.Request // instead of request, when multi is set
-	multi   bool
-	tried   volume.Request // the request of Try; inVain says that it would have had to wait
-	inVain  bool
-	pending atomic.Int32
-	medium  *medium // that it uses
-	copying *copying
-	room    *scratchRoom // the pool that scratch is from
+	next      step
+	inline    bool // still on the goroutine of Execute
+	final     bool // next does no IO
+	scratch   []byte
+	cursor    int64
+	tail      []byte // a last block of which the initiator reads only a part
+	request   volume.Request
+	parts     []volume.Request // instead of request, when multi is set
+	multi     bool
+	tried     volume.Request // the request of Try; tryFailed says that it would have had to wait
+	tryFailed bool
+	pending   atomic.Int32
+	medium    *medium // that it uses
+	copying   *copying
+	room      *scratchRoom // the pool that scratch is from
 	// unlocked says that this command needs no range lock, although others with its operation code do.
 	unlocked bool
 	blocks   blockLock
@@ -131,7 +131,7 @@ func (c *Command) clear() {
 		}
 		c.multi = false
 	}
-	c.blocks, c.copying, c.unlocked, c.inVain = blockLock{}, nil, false, false
+	c.blocks, c.copying, c.unlocked, c.tryFailed = blockLock{}, nil, false, false
 }
 
 // Unanswered reports whether the command gets no answer, because its own initiator has aborted it. If another initiator

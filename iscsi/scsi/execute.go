@@ -298,7 +298,7 @@ func (c *Command) prepare(r *volume.Request, op backend.OpKind, off, length int6
 	if op.Changes() {
 		r.Flags = c.flags
 	}
-	if c.inVain {
+	if c.tryFailed {
 		r.Paid(&c.tried)
 	}
 }

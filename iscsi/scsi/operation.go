@@ -22,18 +22,18 @@ type operation struct {
 	kind backend.OpKind // how it is counted, 0 for not at all
 	// access says which reservations exclude the command; accessOf is set where that depends on
 	// the CDB.
-	access   accessClass
-	accessOf func(*Command) accessClass
-	plain    bool // only moves blocks, so Try may execute it
-	partial  bool // may get less data than the CDB says, and writes that
-	quiet    bool // does not report unit attentions
-	ready    bool // needs an active path, and the medium
-	probe    bool // only checks the path, so a standby that is offered passes it
-	full     bool // needs the medium, and works in standby
-	empty    bool // works though the medium is ejected
-	calm     bool // works during a SANITIZE, as quiet ones do
-	lock     lockMode
-	seconds  uint32 // the timeout that is recommended to initiators
+	access         accessClass
+	accessOf       func(*Command) accessClass
+	plain          bool // only moves blocks, so Try may execute it
+	partial        bool // may get less data than the CDB says, and writes that
+	quiet          bool // does not report unit attentions
+	ready          bool // needs an active path, and the medium
+	probe          bool // only checks the path, so a standby that is offered passes it
+	full           bool // needs the medium, and works in standby
+	empty          bool // works though the medium is ejected
+	duringSanitize bool // works during a SANITIZE, as quiet ones do
+	lock           lockMode
+	seconds        uint32 // the timeout that is recommended to initiators
 
 	// decode sets Direction, Transfer and what execute needs.
 	decode  func(u *Unit, c *Command, blocks uint64) *Sense

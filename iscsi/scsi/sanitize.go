@@ -42,7 +42,7 @@ func (s *sanitizer) sense() *Sense {
 // sanitized says why an operation is refused while a SANITIZE is under way or has failed, nil if it
 // is not.
 func (u *Unit) sanitized(op *operation) *Sense {
-	if op.quiet || op.calm || op.code == opSanitize && u.sanitize.is() != sanitizeRunning {
+	if op.quiet || op.duringSanitize || op.code == opSanitize && u.sanitize.is() != sanitizeRunning {
 		return nil
 	}
 	return u.sanitize.sense()

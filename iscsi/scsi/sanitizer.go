@@ -125,7 +125,7 @@ func (u *Unit) quiesce() error {
 }
 
 // barrier locks every block, and does nothing.
-var barrier = operation{name: "SANITIZE", size: 10, ready: true, empty: true, calm: true, lock: lockExclusive, execute: executeNothing}
+var barrier = operation{name: "SANITIZE", size: 10, ready: true, empty: true, duringSanitize: true, lock: lockExclusive, execute: executeNothing}
 
 // sweep goes over the medium once.
 func (s *sanitizing) sweep(op backend.OpKind, size, piece int64, data []byte, pass int64) error {

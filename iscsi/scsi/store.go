@@ -115,9 +115,9 @@ var errAborting = errors.New("commands that a preemption ends are still in execu
 // If some are still executing after abortTimeout, Refresh fails and must be called again.
 func (u *Unit) Refresh(ctx context.Context) (version uint64, err error) {
 	version, err = u.reload(ctx)
-	patient, cancel := context.WithTimeout(ctx, abortTimeout)
+	limited, cancel := context.WithTimeout(ctx, abortTimeout)
 	defer cancel()
-	if err == nil && waits.PollFor(patient, func() bool { return u.aborting.Load() <= 0 }) != nil {
+	if err == nil && waits.PollFor(limited, func() bool { return u.aborting.Load() <= 0 }) != nil {
 		err = cmp.Or(ctx.Err(), errAborting)
 	}
 	return version, err

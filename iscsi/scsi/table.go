@@ -86,7 +86,7 @@ func maintenanceIn(name string, action int, mask [16]byte, o operation) operatio
 	for i := 6; i < 10; i++ {
 		mask[i] = 0xff
 	}
-	o.decode, o.calm = decodeAllocation32(6), true
+	o.decode, o.duringSanitize = decodeAllocation32(6), true
 	return simple(name, opMaintenanceIn, action, 12, mask, o)
 }
 

@@ -30,13 +30,13 @@ func (u *Unit) Try(c *Command) bool {
 	// Lock first, and then check. An eject or a SANITIZE sets its state and then waits for the range locks, so a command
 	// that gets its lock later sees that state.
 	if !u.ranges.tryAcquire(c) || c.stopped() != nil {
-		c.back()
+		c.undoTry()
 		return false
 	}
 	c.prepare(&c.tried, kind, int64(c.lba)*u.blockSize, c.Transfer, data[0][:c.Transfer])
 	if !c.medium.Try(&c.tried) {
-		c.inVain = true
-		c.back()
+		c.tryFailed = true
+		c.undoTry()
 		return false
 	}
 	if c.Direction == DataIn {
@@ -49,8 +49,8 @@ func (u *Unit) Try(c *Command) bool {
 	return true
 }
 
-// back releases what a failed Try has acquired.
-func (c *Command) back() {
+// undoTry releases what a failed Try has acquired.
+func (c *Command) undoTry() {
 	if c.blocks.held {
 		c.blocks.release()
 	}

@@ -22,7 +22,7 @@ func (p *portal) hangChange(t *testing.T, i *initiator) {
 	must(t, errOf(p.registry.AddUnit(t.Context(), targetName, registry.Unit{Number: 1, Volume: volumeOf(1)})))
 	eventually(t, "the unit is awaited", func() bool {
 		stacks := make([]byte, mib)
-		return strings.Contains(string(stacks[:runtime.Stack(stacks, true)]), "paths.Welcome(")
+		return strings.Contains(string(stacks[:runtime.Stack(stacks, true)]), "multipath.Welcome(")
 	})
 }
 

@@ -57,7 +57,7 @@ func (c *conn) Serve() {
 		err = s.transmit()
 		s.end(err)
 	}
-	c.sayEnd(s != nil, err)
+	c.logEnd(s != nil, err)
 }
 
 // log returns a logger with the connection's remote address and, as far as they are known, its initiator and target.
@@ -72,8 +72,8 @@ func (c *conn) log() *slog.Logger {
 	return log
 }
 
-// sayEnd logs why the connection is over.
-func (c *conn) sayEnd(loggedIn bool, err error) {
+// logEnd logs why the connection is over.
+func (c *conn) logEnd(loggedIn bool, err error) {
 	var refused *iscsi.LoginError
 	log, warn := c.log(), slog.LevelWarn
 	if !loggedIn && !c.server.refusalLog.Allow() {

@@ -82,10 +82,10 @@ func (s *session) complain(what string, args ...any) { s.note(slog.LevelWarn, wh
 // note is complain with another level.
 func (s *session) note(level slog.Level, what string, args ...any) {
 	now := s.conn.Clock()
-	if s.complained != 0 && now-s.complained < int64(time.Second) {
+	if s.lastWarning != 0 && now-s.lastWarning < int64(time.Second) {
 		level = slog.LevelDebug
 	} else {
-		s.complained = now
+		s.lastWarning = now
 	}
 	s.server.log.Log(s.conn.ctx, level, what, args...)
 }

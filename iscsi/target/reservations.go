@@ -54,15 +54,15 @@ func (s *Server) sweepReservations(ctx context.Context) {
 		return
 	}
 	for range waits.NowAndTicks(ctx, sweepEvery) {
-		if err := s.dropForgotten(ctx); err != nil && ctx.Err() == nil {
+		if err := s.dropPurgedReservations(ctx); err != nil && ctx.Err() == nil {
 			s.log.Debug("reservations of purged volumes cannot be deleted", "error", err)
 		}
 	}
 }
 
-// dropForgotten deletes the records of purged volumes. A volume in the recycle bin keeps its records, because fenced
+// dropPurgedReservations deletes the records of purged volumes. A volume in the recycle bin keeps its records, because fenced
 // initiators must stay fenced if it is recovered.
-func (s *Server) dropForgotten(ctx context.Context) error {
+func (s *Server) dropPurgedReservations(ctx context.Context) error {
 	// List the records first, so that a volume that is created meanwhile cannot lose its record.
 	records, err := s.opts.Records.Records(ctx, recordPrefix)
 	if err != nil || len(records) == 0 {

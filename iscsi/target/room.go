@@ -13,7 +13,7 @@ import (
 //
 //   - A command that gets all its memory proceeds at once.
 //   - A command that does not waits in a FIFO queue, and takes no partial memory, because two commands with a part each
-//     could deadlock. After starvedEnough, the first one may use the spill, a reserve that all sessions share.
+//     could deadlock. After spillAfter, the first one may use the spill, a reserve that all sessions share.
 //   - Unsolicited data cannot wait. If the gateway has no memory, the data goes to the spill. If that is full too, the
 //     command ends with TASK SET FULL, and the initiator retries it.
 
@@ -172,9 +172,9 @@ func (s *session) feed() {
 	q.arm()
 }
 
-// starvedEnough is how long the first task in the queue waits before it may use the spill. A client's share of the
+// spillAfter is how long the first task in the queue waits before it may use the spill. A client's share of the
 // memory may be permanently smaller than a large command, which would otherwise wait for ever.
-const starvedEnough = 50 * time.Millisecond
+const spillAfter = 50 * time.Millisecond
 
 // getRest gets the memory that the task still lacks for its piece, and advances its phase.
 func (t *task) getRest() bool {
@@ -191,7 +191,7 @@ func (t *task) getRest() bool {
 
 // getRestOfSpill is getRest from the spill, for a task that has waited for long.
 func (t *task) getRestOfSpill(slices *[][]byte) bool {
-	if volume.Now().Sub(t.starved) <= starvedEnough || t.write && t.session.owed() >= maxOwed ||
+	if volume.Now().Sub(t.starved) <= spillAfter || t.write && t.session.owed() >= maxOwed ||
 		!t.getSpill(slices, int64(t.to-t.room), maxSpill) {
 		return false
 	}

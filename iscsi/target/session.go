@@ -37,7 +37,7 @@ type session struct {
 	batch       batch
 	logout      *iscsi.LogoutRequest // the request that has ended the session
 	answered    int                  // counts batches, for timedBatches
-	complained  int64                // the clock when a fault of the initiator was last logged
+	lastWarning int64                // the clock when a fault of the initiator was last logged
 
 	// expCmdSN is the next CmdSN. The reader changes it.
 	expCmdSN atomic.Uint32

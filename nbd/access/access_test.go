@@ -140,7 +140,7 @@ func TestRulesThatAreNotUnderstoodLetNobodyIn(t *testing.T) {
 		must(t, err)
 	}
 	r := newRules(t, meta)
-	r.lookAgain(t.Context())
+	r.refresh(t.Context())
 	for _, client := range []string{"newer", "field", "damaged", "name", "good"} {
 		if read, _ := r.May(client, "pg", 0); read != (client == "good") {
 			t.Errorf("%s may read: %v", client, read)

@@ -98,7 +98,7 @@ func (r *Rules) bind(ctx context.Context, client string, given ...Rule) error {
 			at := slices.IndexFunc(given, func(g Rule) bool { return g.Volume == rule.Volume && g.ReadOnly == rule.ReadOnly })
 			if at >= 0 {
 				rules[i] = given[at]
-			} else if rule.isLoose() {
+			} else if rule.isUnbound() {
 				rules[i].id, err = r.idOf(ctx, rule.Volume)
 			}
 			if err != nil {
@@ -121,12 +121,12 @@ func (r *Rules) bind(ctx context.Context, client string, given ...Rule) error {
 	return err
 }
 
-// bindLoose binds the rules that have no binding, of all clients. What fails is left for the next call.
-func (r *Rules) bindLoose(ctx context.Context) {
+// bindUnbound binds the rules that have no binding, of all clients. What fails is left for the next call.
+func (r *Rules) bindUnbound(ctx context.Context) {
 	var loose []string
 	r.mu.RLock()
 	for name, c := range r.clients {
-		if slices.ContainsFunc(c.rules, Rule.isLoose) {
+		if slices.ContainsFunc(c.rules, Rule.isUnbound) {
 			loose = append(loose, name)
 		}
 	}

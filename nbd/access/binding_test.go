@@ -172,7 +172,7 @@ func FuzzBindingsThatDecodeAreStoredAgainUnchanged(f *testing.F) {
 			return
 		}
 		for i := range rules {
-			rules[i].bound = rules[i].bound || rules[i].isLoose()
+			rules[i].bound = rules[i].bound || rules[i].isUnbound()
 		}
 		data, _ = encodeBindings(rules)
 		again, err := decodeBound(listed, backend.Record{Version: 1, Data: data}, false)

@@ -32,8 +32,8 @@ type Rule struct {
 
 func (r Rule) isDir() bool { return strings.HasSuffix(r.Volume, "/") }
 
-// isLoose says that the rule names a volume, and is not bound yet.
-func (r Rule) isLoose() bool { return !r.bound && !r.Create && !r.isDir() }
+// isUnbound says that the rule names a volume, and is not bound yet.
+func (r Rule) isUnbound() bool { return !r.bound && !r.Create && !r.isDir() }
 
 // covers says whether the name in the rule is that of a volume, of a snapshot's volume, or of a directory above them.
 func (r Rule) covers(volume string) bool {

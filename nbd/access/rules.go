@@ -18,7 +18,7 @@ import (
 const (
 	// pollEvery is how often Rules look for what others have changed.
 	pollEvery = 2 * time.Second
-	// lookAgain bounds a read of the metadata for which a client or a command waits.
+	// refresh bounds a read of the metadata for which a client or a command waits.
 	lookAgain = 2 * time.Second
 	// firstLook bounds how long New delays the start of a gateway.
 	firstLook = time.Second
@@ -83,11 +83,11 @@ func start(meta Meta, namesOf NamesOf, log *slog.Logger, verbatim bool) *Rules {
 	// After an upgrade, the rules are bound before a command can give a name to another volume.
 	first, cancel := context.WithTimeout(ctx, firstLook)
 	defer cancel()
-	r.lookAgain(first)
-	r.bindLoose(first)
+	r.refresh(first)
+	r.bindUnbound(first)
 	r.binding.Go(func() {
 		for range waits.NowAndTicks(ctx, pollEvery) {
-			r.bindLoose(ctx)
+			r.bindUnbound(ctx)
 		}
 	})
 	return r
@@ -114,17 +114,17 @@ func (r *Rules) Check(ctx context.Context, client, volume string, id backend.Vol
 	rule, ok := r.deciding(client, volume, id)
 	byName, _ := r.deciding(client, volume, 0)
 	if !ok || rule.isDir() && rule != byName {
-		r.lookAgain(ctx)
+		r.refresh(ctx)
 		rule, ok = r.deciding(client, volume, id)
 	}
-	if ok && rule.isLoose() {
+	if ok && rule.isUnbound() {
 		binding, cancel := context.WithTimeout(ctx, lookAgain)
 		defer cancel()
 		_ = r.bind(binding, client) // the rule then stays loose
-		r.lookAgain(ctx)
+		r.refresh(ctx)
 		rule, ok = r.deciding(client, volume, id)
 	}
-	ok = ok && !rule.isLoose()
+	ok = ok && !rule.isUnbound()
 	return ok, ok && !rule.ReadOnly
 }
 
@@ -166,7 +166,7 @@ func longest(rules []Rule, fits func(Rule) bool) (found Rule, ok bool) {
 
 // MayCreate says whether a client may create a volume of that name.
 func (r *Rules) MayCreate(ctx context.Context, client, volume string) bool {
-	r.lookAgain(ctx)
+	r.refresh(ctx)
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	return slices.ContainsFunc(r.clients[client].rules, func(rule Rule) bool { return rule.Create && rule.Volume == volume })
@@ -175,12 +175,12 @@ func (r *Rules) MayCreate(ctx context.Context, client, volume string) bool {
 // Created turns the right to create a volume into a rule for the volume that the client has created.
 func (r *Rules) Created(ctx context.Context, client, volume string, id backend.VolumeID) error {
 	err := r.bind(ctx, client, Rule{Volume: volume, id: id, bound: true})
-	r.lookAgain(ctx)
+	r.refresh(ctx)
 	return err
 }
 
-// lookAgain refreshes the rules without waiting for the next poll. After an error the old ones stay.
-func (r *Rules) lookAgain(ctx context.Context) {
+// refresh refreshes the rules without waiting for the next poll. After an error the old ones stay.
+func (r *Rules) refresh(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, lookAgain)
 	defer cancel()
 	_ = r.watch.Refresh(ctx)
@@ -189,7 +189,7 @@ func (r *Rules) lookAgain(ctx context.Context) {
 // List returns all rules, by client and volume. If the metadata do not answer, a volume has the name under which it
 // was allowed.
 func (r *Rules) List(ctx context.Context) []Rule {
-	r.lookAgain(ctx)
+	r.refresh(ctx)
 	var all []Rule
 	r.mu.RLock()
 	for _, c := range r.clients {
@@ -217,7 +217,7 @@ func (r *Rules) Allow(ctx context.Context, rule Rule) error {
 		return err
 	case rule.Create && rule.bound:
 		return fmt.Errorf("%w: volume %q: leave out --create to allow that volume", backend.ErrExists, rule.Volume)
-	case rule.isLoose():
+	case rule.isUnbound():
 		return fmt.Errorf("%w: volume %q: create it first, or give --create if the client is a mirror that is to create it", backend.ErrNotFound, rule.Volume)
 	}
 	err = r.edit(ctx, rule.Client, func(rules []Rule) ([]Rule, error) { return with(rules, rule), nil })
@@ -253,7 +253,7 @@ func errBusy(client string) error {
 // edit changes the rules of a client with fn, which may be called more than once.
 func (r *Rules) edit(ctx context.Context, client string, fn func([]Rule) ([]Rule, error)) error {
 	var changed []Rule
-	r.lookAgain(ctx) // for the successors
+	r.refresh(ctx) // for the successors
 	_, err := records.Edit(ctx, r.meta, keyOf(keyPrefix, client), errBusy(client), func(old backend.Record) ([]byte, error) {
 		bound, err := r.recordOrNone(ctx, keyOf(bindingPrefix, client))
 		if err != nil {
@@ -276,7 +276,7 @@ func (r *Rules) edit(ctx context.Context, client string, fn func([]Rule) ([]Rule
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), bindTimeout)
 	defer cancel()
 	err = r.bind(ctx, client, changed...)
-	r.lookAgain(ctx)
+	r.refresh(ctx)
 	return err
 }
 

@@ -22,7 +22,7 @@ func TestVerbatimRulesTellNamesWithAnAtSignApart(t *testing.T) {
 	for _, volume := range []string{"a", "b c@d\x1b"} {
 		must(t, r.Allow(t.Context(), Rule{Client: "vm", Volume: volume}))
 	}
-	r.lookAgain(t.Context())
+	r.refresh(t.Context())
 	for volume, want := range map[string]bool{"a": true, "a@b": false, "b c@d\x1b": true, "b c": false} {
 		if read, _ := r.May("vm", volume, 0); read != want {
 			t.Errorf("may read %q: %t", volume, read)

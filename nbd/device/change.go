@@ -15,18 +15,18 @@ import (
 // syncTimeout bounds how long Sync waits for the kernel.
 const syncTimeout = 5 * time.Second
 
-// turn is a lock that admits one call to the driver at a time. While the kernel changes a device, it holds locks that
+// driverLock is a lock that admits one call to the driver at a time. While the kernel changes a device, it holds locks that
 // the calls for all devices need, and a process that waits for them cannot be killed. So calls wait here instead, where
 // a context can cancel them.
-type turn struct {
+type driverLock struct {
 	taken  chan struct{}
 	holder atomic.Pointer[string]
 }
 
-func newTurn() turn { return turn{taken: make(chan struct{}, 1)} }
+func newTurn() driverLock { return driverLock{taken: make(chan struct{}, 1)} }
 
 // acquire waits for the turn. If ctx ends first, it returns backend.ErrBusy, with the name of the holder.
-func (t *turn) acquire(ctx context.Context, who string) (release func(), err error) {
+func (t *driverLock) acquire(ctx context.Context, who string) (release func(), err error) {
 	select {
 	case t.taken <- struct{}{}:
 		t.holder.Store(&who)
@@ -56,8 +56,8 @@ func (m *Manager) awaitDriver() {
 	release()
 }
 
-// ask makes a driver call for m while it holds the manager's turn.
-func (m *mapping) ask(ctx context.Context, call func() error) error {
+// callDriver makes a driver call for m while it holds the manager's turn.
+func (m *mapping) callDriver(ctx context.Context, call func() error) error {
 	release, err := m.manager.turn.acquire(ctx, m.path())
 	if err != nil {
 		return err
@@ -93,7 +93,7 @@ func (m *mapping) update() {
 	switch r := m.recorded(); {
 	case r.BlockSize == 0:
 		step = m.learnBlockSize
-	case !r.LongTimeout && m.waitsForOnly():
+	case !r.LongTimeout && m.keepsSlowConnection():
 		step = m.extendKernelTimeout
 	case m.newSize() == 0:
 		return
@@ -104,10 +104,10 @@ func (m *mapping) update() {
 	go func() {
 		err := step()
 		m.mu.Lock()
-		if err != nil && m.life.Err() == nil && (m.late == nil || m.late.Error() != err.Error()) {
+		if err != nil && m.life.Err() == nil && (m.updateErr == nil || m.updateErr.Error() != err.Error()) {
 			m.manager.log.Warn("device cannot be changed", "device", m.path(), "volume", m.record.Volume, "error", err)
 		}
-		m.late = err
+		m.updateErr = err
 		m.mu.Unlock()
 		m.updating.Store(false)
 	}()
@@ -125,7 +125,7 @@ func (m *mapping) change() kernel.Change {
 // all requests in flight are answered. If this gateway died before that, no other could supply fresh connections, and
 // the device would hang until a reboot. With a volume that answers, that window lasts milliseconds.
 func (m *mapping) resize() error {
-	if err := m.answers(); err != nil {
+	if err := m.awaitEarlierRequests(); err != nil {
 		return err
 	}
 	if err := m.setSize(m.life); err != nil || !m.record.isForGuest() {
@@ -139,7 +139,7 @@ func (m *mapping) resize() error {
 
 // setSize tells the kernel the size of the volume.
 func (m *mapping) setSize(ctx context.Context) error {
-	return m.ask(ctx, func() error {
+	return m.callDriver(ctx, func() error {
 		change := m.change()
 		change.Size = m.newSize()
 		if change.Size == 0 {
@@ -156,9 +156,9 @@ func (m *mapping) setSize(ctx context.Context) error {
 	})
 }
 
-// answers waits until the volume has answered all requests from before the call. That includes requests that were lost
+// awaitEarlierRequests waits until the volume has answered all requests from before the call. That includes requests that were lost
 // with a connection: the volume sees them only after the kernel's timer has resent them.
-func (m *mapping) answers() error {
+func (m *mapping) awaitEarlierRequests() error {
 	for begun := time.Now(); ; {
 		m.mu.Lock()
 		h, resent := m.anchor, m.resent
@@ -211,7 +211,7 @@ func (m *mapping) await(ctx context.Context) error {
 			m.mu.Lock()
 			defer m.mu.Unlock()
 			return errors.Join(fmt.Errorf("%w: %s has %d bytes still, and takes %d over once the requests under way are answered",
-				backend.ErrBusy, m.path(), m.size, size), m.late)
+				backend.ErrBusy, m.path(), m.size, size), m.updateErr)
 		}
 	}
 }

@@ -45,7 +45,7 @@ func (m *mapping) connect(ctx context.Context, spec Spec) error {
 	if m.record.isForGuest() && !m.record.Ioctl {
 		c.Size = 0
 	}
-	err = m.ask(ctx, func() error {
+	err = m.callDriver(ctx, func() error {
 		index, err := m.connectFree(c, spec)
 		if err == nil {
 			m.manager.amend(m, func(r *record) { r.Index = index })
@@ -55,7 +55,7 @@ func (m *mapping) connect(ctx context.Context, spec Spec) error {
 	if err != nil {
 		return err
 	}
-	m.fresh = time.Now()
+	m.connectedAt = time.Now()
 	m.mu.Lock()
 	m.size = c.Size
 	m.mu.Unlock()
@@ -70,7 +70,7 @@ func (m *mapping) connect(ctx context.Context, spec Spec) error {
 		undoing, cancel := context.WithTimeout(context.WithoutCancel(ctx), endTimeout)
 		defer cancel()
 		m.cut()
-		return errors.Join(err, m.ask(undoing, func() error { return m.driver().Disconnect(m.record.Index) }))
+		return errors.Join(err, m.callDriver(undoing, func() error { return m.driver().Disconnect(m.record.Index) }))
 	}
 	return nil
 }
@@ -119,7 +119,7 @@ func (m *mapping) prepare(ctx context.Context, c kernel.Config) error {
 	change := m.change()
 	change.NoPartitions = m.record.isForGuest()
 	change.Reset, change.ReadOnly = true, c.ReadOnly
-	if m.waitsForOnly() {
+	if m.keepsSlowConnection() {
 		change.Resend = m.record.Timeout
 	}
 	failed := waits.Call(ctx, nil, func() error { return m.manager.system.Change(ctx, change) }) // at the latest, it ends when the device is disconnected

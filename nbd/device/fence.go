@@ -115,7 +115,7 @@ func (m *mapping) failRequests() error {
 	waits.Sleep(m.life, MinTimeout) // the kernel must have noticed that its sockets are closed
 	c := m.config(&sockets{})
 	c.Sockets, c.Timeout, c.DeadTimeout = append(c.Sockets, theirs), MinTimeout, MinTimeout
-	err = m.ask(m.life, func() error { return m.driver().Reconfigure(c) })
+	err = m.callDriver(m.life, func() error { return m.driver().Reconfigure(c) })
 	waits.Sleep(m.life, MinTimeout)
 	return err
 }

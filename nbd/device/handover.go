@@ -29,7 +29,7 @@ func (m *Manager) HandOver() []Handed {
 	handed := make([]Handed, len(all))
 	var detaching sync.WaitGroup
 	for i, d := range all {
-		<-d.kept
+		<-d.keeperDone
 		if d.record.Ioctl {
 			continue // Close disconnects it
 		}

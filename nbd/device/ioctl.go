@@ -39,14 +39,14 @@ func (m *mapping) broken() error {
 	return errLost
 }
 
-// reduced returns the problem of a device that still works, or nil.
-func (m *mapping) reduced() error {
+// degradation returns the problem of a device that still works, or nil.
+func (m *mapping) degradation() error {
 	if missing := m.missing(); m.record.Ioctl && missing > 0 {
 		return fmt.Errorf("%d of %d connections broke, which attached by ioctl cannot be brought back", missing, m.record.Connections)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.late
+	return m.updateErr
 }
 
 var errLost = fmt.Errorf("%w, or it broke: what is attached by ioctl cannot get fresh connections: map it again", errGone)
@@ -69,14 +69,14 @@ func (m *Manager) end(ctx context.Context, d *mapping) error {
 	err = d.driver().Disconnect(d.record.Index)
 	release()
 	if err == nil && len(users) == 0 {
-		err = m.gone(ctx, d)
+		err = m.awaitDisconnected(ctx, d)
 	}
 	m.forget(d)
 	return err
 }
 
-// lost logs a device that an earlier gateway had attached by ioctl, and did not disconnect.
-func (m *Manager) lost(r record) {
+// logLostIoctl logs a device that an earlier gateway had attached by ioctl, and did not disconnect.
+func (m *Manager) logLostIoctl(r record) {
 	if r.Index == kernel.AnyDevice {
 		return // it was never connected
 	}

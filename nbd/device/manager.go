@@ -74,7 +74,7 @@ type Manager struct {
 	system  System
 	path    string
 	log     *slog.Logger
-	turn    turn
+	turn    driverLock
 
 	observer observer
 	stores   func(context.Context, string) (*gateway.Gateway, error)
@@ -158,7 +158,7 @@ func (m *Manager) Map(ctx context.Context, spec Spec) (Device, error) {
 	}
 	if err := d.connect(ctx, spec); err != nil {
 		d.stop()
-		close(d.kept)
+		close(d.keeperDone)
 		m.forget(d)
 		return Device{}, err
 	}
@@ -238,7 +238,7 @@ func (m *Manager) amend(d *mapping, change func(*record)) {
 // forget drops a mapping whose device is gone.
 func (m *Manager) forget(d *mapping) {
 	d.stop()
-	<-d.kept
+	<-d.keeperDone
 	m.mu.Lock()
 	m.all = slices.DeleteFunc(m.all, func(x *mapping) bool { return x == d })
 	err := m.saveLocked()
@@ -294,7 +294,7 @@ func (m *Manager) Restore(handed []Handed) error {
 	defer m.mu.Unlock()
 	for _, r := range records {
 		if r.Ioctl {
-			m.lost(r)
+			m.logLostIoctl(r)
 			continue
 		}
 		if r.Index == kernel.AnyDevice {
@@ -360,7 +360,7 @@ func (m *Manager) Close() error {
 	defer cancel()
 	var errs []error
 	for _, d := range all {
-		<-d.kept
+		<-d.keeperDone
 		if d.record.Ioctl {
 			errs = append(errs, m.end(ctx, d))
 		}

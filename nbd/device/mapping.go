@@ -48,10 +48,10 @@ type mapping struct {
 	siblings nbd.Siblings
 	// handed are the sockets inherited from another gateway, until the keeper adopts them.
 	handed []*os.File
-	// giveUp is the kernel's request timeout, after which it drops one of several connections. The keeper owns it.
-	giveUp time.Duration
-	// fresh is when the device last got connections. The keeper owns it.
-	fresh time.Time
+	// kernelTimeout is the kernel's request timeout, after which it drops one of several connections. The keeper owns it.
+	kernelTimeout time.Duration
+	// connectedAt is when the device last got connections. The keeper owns it.
+	connectedAt time.Time
 	// updating is set while update is at work.
 	updating atomic.Bool
 	// unmapping has a token while an Unmap without force is at work.
@@ -59,19 +59,19 @@ type mapping struct {
 	// wake has a token when the keeper should look.
 	wake chan struct{}
 	// life ends when the keeper is to stop. kept is closed when it has stopped.
-	life context.Context
-	stop context.CancelFunc
-	kept chan struct{}
+	life       context.Context
+	stop       context.CancelFunc
+	keeperDone chan struct{}
 
 	mu sync.Mutex // guards all below
 	// anchor keeps the volume open while connections come and go. It is nil before open and after release.
-	anchor  *gateway.Handle
-	links   []*nbd.Attachment // those that are served
-	state   string
-	problem string // why it is not attached, or what is wrong although it is
-	size    int64  // the size that the kernel has for the device
-	thread  int64  // the id of the thread that serves it, when attached by ioctl
-	late    error  // why the last update failed
+	anchor    *gateway.Handle
+	links     []*nbd.Attachment // those that are served
+	state     string
+	problem   string // why it is not attached, or what is wrong although it is
+	size      int64  // the size that the kernel has for the device
+	thread    int64  // the id of the thread that serves it, when attached by ioctl
+	updateErr error  // why the last update failed
 	// changed is when state last changed.
 	changed time.Time
 	// resent is when the kernel will have sent again all requests that were lost with the last broken connection.
@@ -79,7 +79,7 @@ type mapping struct {
 }
 
 func newMapping(m *Manager, r record, state string) *mapping {
-	d := &mapping{manager: m, record: r, state: state, changed: time.Now(), giveUp: r.Timeout, wake: make(chan struct{}, 1), kept: make(chan struct{})}
+	d := &mapping{manager: m, record: r, state: state, changed: time.Now(), kernelTimeout: r.Timeout, wake: make(chan struct{}, 1), keeperDone: make(chan struct{})}
 	d.unmapping = make(chan struct{}, 1)
 	d.life, d.stop = context.WithCancel(context.Background())
 	if r.Store == "" {
@@ -114,18 +114,18 @@ func (m *mapping) set(state string, problem error) {
 func (m *mapping) config(s *sockets) kernel.Config {
 	c := kernel.Config{
 		Index: m.record.Index, ReadOnly: m.record.ReadOnly, BlockSize: m.recorded().BlockSize,
-		Timeout: m.giveUp, DeadTimeout: m.record.Reattach,
+		Timeout: m.kernelTimeout, DeadTimeout: m.record.Reattach,
 		Backend: m.record.Backend, Sockets: s.ends, NoTrim: m.gateway.Load().Traits().NoTrim,
 	}
-	if m.waitsForOnly() {
+	if m.keepsSlowConnection() {
 		c.Timeout = 0
 	}
 	return c
 }
 
-// waitsForOnly reports whether the kernel can be told to keep the device's connection however slow it is. That needs
+// keepsSlowConnection reports whether the kernel can be told to keep the device's connection however slow it is. That needs
 // netlink, Linux 5.8, and a device with only one connection.
-func (m *mapping) waitsForOnly() bool {
+func (m *mapping) keepsSlowConnection() bool {
 	return m.record.Connections == 1 && !m.record.Ioctl && m.manager.system.WaitsForOnly()
 }
 
@@ -178,7 +178,7 @@ func (m *mapping) release() {
 
 // keep replaces connections that break, until the mapping's life ends or the device is gone.
 func (m *mapping) keep() {
-	defer close(m.kept)
+	defer close(m.keeperDone)
 	for {
 		err := attach.Retry(m.life, m.wake, m.restore, func(err error) bool {
 			if errors.Is(err, errGone) || errors.Is(err, errMoved) && m.failRequests() == nil {
@@ -201,7 +201,7 @@ func (m *mapping) keep() {
 			return
 		}
 		m.update()
-		m.set(StateAttached, m.reduced())
+		m.set(StateAttached, m.degradation())
 		if !waits.Nap(m.life, sizeCheck, m.wake) {
 			return
 		}
@@ -240,7 +240,7 @@ func (m *mapping) restore() error {
 	}
 	missing := m.missing()
 	if missing <= 0 {
-		m.fresh = time.Now()
+		m.connectedAt = time.Now()
 		return nil
 	}
 	s, err := m.link(ctx, missing)
@@ -250,17 +250,17 @@ func (m *mapping) restore() error {
 	defer s.close()
 	// If the connections lasted for a whole timeout, the kernel may have dropped them only because they were slow, so
 	// the timeout is raised. Connections that broke sooner had another reason.
-	if !m.fresh.IsZero() && time.Since(m.fresh) >= m.giveUp {
-		m.giveUp, m.fresh = timing.Backoff{First: m.giveUp, Last: max(m.giveUp, maxGiveUp)}.At(1), time.Now()
+	if !m.connectedAt.IsZero() && time.Since(m.connectedAt) >= m.kernelTimeout {
+		m.kernelTimeout, m.connectedAt = timing.Backoff{First: m.kernelTimeout, Last: max(m.kernelTimeout, maxGiveUp)}.At(1), time.Now()
 	}
 	// If the kernel has not noticed yet that a connection is gone, it takes no fresh one. The unused connection then
 	// ends when s is closed, and the keeper tries again.
-	if err := m.ask(ctx, func() error { return m.driver().Reconfigure(m.config(s)) }); err != nil {
+	if err := m.callDriver(ctx, func() error { return m.driver().Reconfigure(m.config(s)) }); err != nil {
 		return err
 	}
-	m.fresh = time.Now()
+	m.connectedAt = time.Now()
 	m.mu.Lock()
-	m.resent = m.fresh.Add(m.record.Timeout + timerSlack)
+	m.resent = m.connectedAt.Add(m.record.Timeout + timerSlack)
 	m.mu.Unlock()
 	m.manager.log.Info("device has fresh connections", "device", m.path(), "volume", m.record.Volume, "connections", missing)
 	return nil

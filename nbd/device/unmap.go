@@ -41,7 +41,7 @@ func (m *Manager) Unmap(ctx context.Context, target string, force bool) (Device,
 			return d.device(), err
 		}
 	}
-	err = d.ask(ctx, func() error { return d.detach(ctx) })
+	err = d.callDriver(ctx, func() error { return d.detach(ctx) })
 	release()
 	if err != nil {
 		return d.device(), err
@@ -57,7 +57,7 @@ func (m *Manager) Unmap(ctx context.Context, target string, force bool) (Device,
 			}
 		}
 	}()
-	if err := m.gone(ctx, d); err != nil {
+	if err := m.awaitDisconnected(ctx, d); err != nil {
 		return d.device(), err
 	}
 	select {
@@ -67,8 +67,8 @@ func (m *Manager) Unmap(ctx context.Context, target string, force bool) (Device,
 	return d.device(), nil
 }
 
-// goodBye is how long the driver may take to send NBD_CMD_DISC on its connections.
-const goodBye = time.Second
+// disconnectTimeout is how long the driver may take to send NBD_CMD_DISC on its connections.
+const disconnectTimeout = time.Second
 
 // detach stops the keeper, and disconnects the device.
 func (m *mapping) detach(ctx context.Context) error {
@@ -77,11 +77,11 @@ func (m *mapping) detach(ctx context.Context) error {
 	}
 	m.stop()
 	select {
-	case <-m.kept:
+	case <-m.keeperDone:
 	case <-ctx.Done(): // the keeper waits for the volume, and stops later
 	}
 	// The driver writes NBD_CMD_DISC to each socket, and blocks if one is full, as it is when the volume stalls.
-	cut := time.AfterFunc(goodBye, m.cut)
+	cut := time.AfterFunc(disconnectTimeout, m.cut)
 	defer cut.Stop()
 	return m.driver().Disconnect(m.record.Index)
 }
@@ -147,8 +147,8 @@ func (m *mapping) beginDetach() bool {
 	return true
 }
 
-// gone waits until the kernel has disconnected the device.
-func (m *Manager) gone(ctx context.Context, d *mapping) (failed error) {
+// awaitDisconnected waits until the kernel has disconnected the device.
+func (m *Manager) awaitDisconnected(ctx context.Context, d *mapping) (failed error) {
 	for range waits.Polls(ctx) {
 		st, err := m.observer.Connection(d.record.Index)
 		failed = err

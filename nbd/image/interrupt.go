@@ -21,13 +21,13 @@ func interruptible(ctx context.Context, r io.Reader) io.Reader {
 	})
 }
 
-// waiting reads a pipe or terminal until ctx ends. Reads of these cannot be interrupted, so it polls first.
-type waiting struct {
+// pollingReader reads a pipe or terminal until ctx ends. Reads of these cannot be interrupted, so it polls first.
+type pollingReader struct {
 	ctx  context.Context
 	file *os.File
 }
 
-func (w waiting) Read(p []byte) (int, error) {
+func (w pollingReader) Read(p []byte) (int, error) {
 	const look = 100 // milliseconds between looks at ctx
 	for {
 		if w.ctx.Err() != nil {

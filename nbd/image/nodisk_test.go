@@ -88,7 +88,7 @@ func FuzzJudge(f *testing.F) {
 	f.Add([]byte("<html>"), int64(6))
 	f.Add(noise(1024), int64(-1))
 	f.Fuzz(func(t *testing.T, head []byte, size int64) {
-		if err := new(Image).judge(head, size); err != nil && !errors.Is(err, backend.ErrInvalid) {
+		if err := new(Image).resolveFormat(head, size); err != nil && !errors.Is(err, backend.ErrInvalid) {
 			t.Error(err)
 		}
 	})

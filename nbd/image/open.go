@@ -149,7 +149,7 @@ func (i *Image) openFile(ctx context.Context, f *os.File) error {
 		i.Format, i.sector = cmp.Or(i.Format, Raw), SectorOfDevice(f)
 	}
 	if at, err := f.Seek(0, io.SeekCurrent); kind != 0 && kind != os.ModeDevice || err != nil || at != 0 {
-		return i.openStream(ctx, i.sum.checked(waiting{ctx, f}), -1, nil)
+		return i.openStream(ctx, i.sum.checked(pollingReader{ctx, f}), -1, nil)
 	}
 	size, err := f.Seek(0, io.SeekEnd) // of a block device too
 	if err != nil {
@@ -169,7 +169,7 @@ func (i *Image) openFile(ctx context.Context, f *os.File) error {
 		return i.openStream(ctx, s, size, f)
 	}
 	detect := i.Format == ""
-	if err := i.judge(s.Head, size); err != nil {
+	if err := i.resolveFormat(s.Head, size); err != nil {
 		return err
 	}
 	if err := i.serve(ctx, f); err != nil {
@@ -184,8 +184,8 @@ func (i *Image) openFile(ctx context.Context, f *os.File) error {
 	return err
 }
 
-// judge detects or checks the format by the first bytes. size is that of the file, or negative if it is unknown.
-func (i *Image) judge(head []byte, size int64) (err error) {
+// resolveFormat detects or checks the format by the first bytes. size is that of the file, or negative if it is unknown.
+func (i *Image) resolveFormat(head []byte, size int64) (err error) {
 	if len(head) < headSize {
 		size = int64(len(head))
 	}
@@ -268,7 +268,7 @@ func (i *Image) openStream(ctx context.Context, r io.Reader, size int64, file io
 		i.name, i.declared = s.Name, "" // they described the wrapper
 	}
 	detect := i.Format == ""
-	if err := i.judge(s.Head, s.Size); err != nil {
+	if err := i.resolveFormat(s.Head, s.Size); err != nil {
 		return err
 	}
 	r, i.size = s, s.Size

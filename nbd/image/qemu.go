@@ -35,7 +35,7 @@ type qemu struct {
 	dir      string // of the socket
 	exited   chan struct{}
 	exitErr  error // once exited is closed
-	complain complaint
+	complain stderrBuffer
 }
 
 // openQEMU serves the image in f. Call check before.
@@ -101,7 +101,7 @@ func wholeImage(ctx context.Context, f *os.File, format string) error {
 	if err != nil {
 		return err
 	}
-	var complain complaint
+	var complain stderrBuffer
 	cmd := exec.CommandContext(ctx, program, "check", "-q", blockdev(f, format))
 	cmd.ExtraFiles, cmd.Stdout, cmd.Stderr = []*os.File{f}, &complain, &complain
 	err = cmd.Run()
@@ -180,7 +180,7 @@ func create(ctx context.Context, path, format string, size int64) error {
 		args = append(args, "-o", "force_size=on")
 	}
 	cmd := exec.CommandContext(ctx, program, append(args, path, fmt.Sprint((size+511)/512*512))...)
-	var complain complaint
+	var complain stderrBuffer
 	cmd.Stderr = &complain
 	if err := cmd.Run(); err != nil {
 		return complain.err(err)
@@ -196,16 +196,16 @@ func tool(name string) (string, error) {
 	return program, nil
 }
 
-// complaint keeps the beginning of a program's error messages.
-type complaint struct{ said bytes.Buffer }
+// stderrBuffer keeps the beginning of a program's error messages.
+type stderrBuffer struct{ said bytes.Buffer }
 
-func (c *complaint) Write(b []byte) (int, error) {
+func (c *stderrBuffer) Write(b []byte) (int, error) {
 	c.said.Write(b[:min(len(b), maxComplaint-c.said.Len())])
 	return len(b), nil
 }
 
 // err returns why the program failed, from its own error output if there is any.
-func (c *complaint) err(exit error) error {
+func (c *stderrBuffer) err(exit error) error {
 	text := strings.TrimSpace(c.said.String())
 	if text == "" {
 		return fmt.Errorf("qemu: %w", exit)

@@ -15,8 +15,8 @@ import (
 	"github.com/opencurve/curve-nbd/nbd"
 )
 
-// maxIntakes bounds the rounds that a gateway receives at a time, and thus the memory for them.
-const maxIntakes = 32
+// maxIncomingRounds bounds the rounds that a gateway receives at a time, and thus the memory for them.
+const maxIncomingRounds = 32
 
 // Accept serves a connection from another site until that site hangs up.
 func (s *Service) Accept(ctx context.Context, conn io.ReadWriteCloser, peer nbd.MirrorPeer) {
@@ -82,7 +82,7 @@ func (s *Service) serve(ctx context.Context, l *link, first request, peer nbd.Mi
 	case stepDiscard:
 		return s.discard(ctx, h)
 	case stepJoin:
-		if in, found := s.intakes.Load(h.Mirror + h.Worker); found {
+		if in, found := s.incomingRounds.Load(h.Mirror + h.Worker); found {
 			return in.(*roundWriter).serveConn(l)
 		}
 		return fmt.Errorf("%w: this gateway does not receive that round", backend.ErrNotFound)
@@ -110,7 +110,7 @@ func (s *Service) checkHello(ctx context.Context, h hello) error {
 		return refuse(backend.ErrNotSupported, "it has version %d of the protocol of mirrors, not %d: upgrade the older site", protocol, h.Protocol)
 	} else if !pairing.ValidID(h.Mirror) {
 		return errMalformed
-	} else if err := s.checkAble(); err != nil {
+	} else if err := s.checkSupported(); err != nil {
 		return refusal{err}
 	} else if s.onlySends() {
 		return refusal{pairing.ErrOnlySends}

@@ -40,9 +40,9 @@ type check struct {
 	tried time.Time
 }
 
-// lasts reports whether the failure is more than a restart of the other gateway: it is a refusal, or at least two checks
+// isPersistent reports whether the failure is more than a restart of the other gateway: it is a refusal, or at least two checks
 // in a row have failed.
-func (c check) lasts() bool { return c.err != nil && (isRefusal(c.err) || c.at.After(c.since)) }
+func (c check) isPersistent() bool { return c.err != nil && (isRefusal(c.err) || c.at.After(c.since)) }
 
 func addressOf(r pairing.Record) string { return keyOf(r.Peer) + r.Peer.Certificate }
 
@@ -107,7 +107,7 @@ func (s *Service) wayBackError(id string) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	r := s.known[id]
-	if c := s.checkOf(r.Record); r.State.Receives() && c.lasts() {
+	if c := s.checkOf(r.Record); r.State.Receives() && c.isPersistent() {
 		return textOf(c.err)
 	}
 	return ""

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// connPool has the connections of one round. With Linux's default buffers, one connection carries about 3 MB per round
+// joinedConns has the connections of one round. With Linux's default buffers, one connection carries about 3 MB per round
 // trip, which is 60 MB/s at 50 ms. So a round with much data opens more connections, and sends each frame on one that is
 // free.
 type connPool struct {

@@ -162,11 +162,11 @@ func textOf(err error) string { return plain.Name(fmt.Sprintf("%.1000v", err)) }
 
 func (a answer) cannotSend() string { return textOf(errors.New(a.CannotSend)) }
 
-// answers is the prefix of an error that the other site has sent.
-const answers = "the other site answers: "
+// remoteErrorPrefix is the prefix of an error that the other site has sent.
+const remoteErrorPrefix = "the other site answers: "
 
 func (a answer) err() error {
-	err := a.Status.Err(answers + textOf(errors.New(a.Error)))
+	err := a.Status.Err(remoteErrorPrefix + textOf(errors.New(a.Error)))
 	if err != nil && a.Refused {
 		return refusal{err}
 	}

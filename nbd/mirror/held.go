@@ -111,7 +111,7 @@ func (h *held) grow(size int64) error {
 // snapshot's size is zeroed last, because a rollback restores whole chunks, including what they held beyond that size.
 func (h *held) rewind(to backend.VolumeInfo) error {
 	defer h.w.storage.call()()
-	if err := h.holds(pairing.Partial{}, 0); err != nil {
+	if err := h.recordPartial(pairing.Partial{}, 0); err != nil {
 		return err
 	}
 	if err := h.rollBack(to); err != nil {
@@ -120,9 +120,9 @@ func (h *held) rewind(to backend.VolumeInfo) error {
 	return h.emptyFrom(to.Size)
 }
 
-// holds records that the volume is about to be changed as p describes, and so no longer equals any snapshot. It must be
+// recordPartial records that the volume is about to be changed as p describes, and so no longer equals any snapshot. It must be
 // called before the change. It fails unless the store has space for room more bytes.
-func (h *held) holds(p pairing.Partial, room int64) error {
+func (h *held) recordPartial(p pairing.Partial, room int64) error {
 	return group{h}.commit(func(u *pairing.Update) {
 		m := &u.Record.Members[h.member]
 		m.Partial, m.Equals, u.Room = p, 0, room

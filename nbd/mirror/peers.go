@@ -103,7 +103,7 @@ func (s *Service) atPeer(ctx context.Context, p pairing.Peer, do func(*caller) e
 			continue
 		}
 		err = do(c)
-		theirs := err != nil && c.life.Err() != nil && !isOfContents(err)
+		theirs := err != nil && c.life.Err() != nil && !isContentsError(err)
 		c.close()
 		if !theirs {
 			s.peers.change(p, func(one *peer) { one.first, one.away = i, time.Time{} })

@@ -24,9 +24,9 @@ const (
 	// the attempt, but at most maxPause.
 	pauseFactor = 4
 	maxPause    = 15 * time.Minute
-	// maxTravelled is the number of snapshots at which a secondary is sent no further snapshots of users. The remaining
+	// maxSecondarySnapshots is the number of snapshots at which a secondary is sent no further snapshots of users. The remaining
 	// ones, up to backend.MaxStoredSnapshots, are reserved for rounds and forced demotions.
-	maxTravelled = (backend.MaxSnapshots + backend.MaxStoredSnapshots) / 2
+	maxSecondarySnapshots = (backend.MaxSnapshots + backend.MaxStoredSnapshots) / 2
 )
 
 // delta is one snapshot to send. It consists of the blocks in which the snapshot of differs from the snapshot base, or
@@ -43,7 +43,7 @@ type contentsError struct{ error }
 
 func (e contentsError) Unwrap() error { return e.error }
 
-func isOfContents(err error) bool { return errors.As(err, new(contentsError)) }
+func isContentsError(err error) bool { return errors.As(err, new(contentsError)) }
 
 // isUnreadable reports whether err means that this site cannot read a block. On a cluster only checksum errors count,
 // because an IO error there comes from a request that was abandoned.
@@ -93,7 +93,7 @@ func (t *transfer) plan() (all []delta, _ error) {
 			}
 			p.of = v
 			bytes, err := t.dryRun(p)
-			if optional && (there >= maxTravelled || t.isUnreadable(err)) {
+			if optional && (there >= maxSecondarySnapshots || t.isUnreadable(err)) {
 				t.Log.Warn("a mirror omits a snapshot", "snapshot", v.Name, "at_the_secondary", there, "error", err)
 				omitted[i] = append(omitted[i], versionOf(v))
 				continue

@@ -17,8 +17,8 @@ import (
 // receive receives a round. It replaces the worker of an earlier round, whose link may have broken unnoticed.
 func (s *Service) receive(ctx context.Context, l *link, h hello) error {
 	defer s.receiving.Add(-1)
-	if s.receiving.Add(1) > maxIntakes {
-		return fmt.Errorf("%w: its gateway receives %d rounds already", backend.ErrBusy, maxIntakes)
+	if s.receiving.Add(1) > maxIncomingRounds {
+		return fmt.Errorf("%w: its gateway receives %d rounds already", backend.ErrBusy, maxIncomingRounds)
 	}
 	return s.work(ctx, h.Mirror, func(r *stored) error {
 		if err := s.checkOffer(ctx, r.Record, h); err != nil {
@@ -35,8 +35,8 @@ func (s *Service) receive(ctx context.Context, l *link, h hello) error {
 		w.storage.armed.Store(true)
 		r := &receiver{worker: w, offer: h, writer: newRoundWriter(w.ctx, &w.storage)}
 		key := h.Mirror + w.record().Worker
-		s.intakes.Store(key, r.writer)
-		defer s.intakes.Delete(key)
+		s.incomingRounds.Store(key, r.writer)
+		defer s.incomingRounds.Delete(key)
 		defer r.writer.redirect(nil, 0)
 		defer context.AfterFunc(w.ctx, func() { r.writer.redirect(nil, 0) })() // release the volume even if the link is silent: a command may be waiting for it
 		return failedRound(r.run(l))
@@ -46,7 +46,7 @@ func (s *Service) receive(ctx context.Context, l *link, h hello) error {
 // discard serves stepDiscard. It frees the space of a round that the primary has dropped, and records the reason.
 func (s *Service) discard(ctx context.Context, h hello) error {
 	return s.work(ctx, h.Mirror, func(r *stored) error {
-		r.Error, r.Sent = textOf(errors.New("the primary has dropped a round: "+strings.ReplaceAll(h.Error, answers, ""))), 0
+		r.Error, r.Sent = textOf(errors.New("the primary has dropped a round: "+strings.ReplaceAll(h.Error, remoteErrorPrefix, ""))), 0
 		return checkReceives(r.Record)
 	}, func(w *worker) error {
 		w.storage.armed.Store(true)
@@ -174,7 +174,7 @@ func (r *receiver) begin(q request) (next int64, err error) {
 	if r.Room != nil && q.Room > r.Room() {
 		return 0, fmt.Errorf("%w: the round needs %s, and its disk has %s", backend.ErrNoSpace, plain.Size(q.Room), plain.Size(r.Room()))
 	}
-	return q.Partial.Next, h.holds(q.Partial, q.Room)
+	return q.Partial.Next, h.recordPartial(q.Partial, q.Room)
 }
 
 func (r *receiver) checkpoint(next int64) error {

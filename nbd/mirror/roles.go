@@ -16,7 +16,7 @@ import (
 // snapshot that preserves the state which the command has discarded.
 func (s *Service) command(ctx context.Context, volume string, admit func(*stored) error, do func(*worker) (kept string, _ error)) (m api.Mirror, _ error) {
 	id, err := s.mirrorOf(ctx, volume)
-	if err = cmp.Or(s.checkAble(), err); err != nil {
+	if err = cmp.Or(s.checkSupported(), err); err != nil {
 		return m, err
 	}
 	var found pairing.Record

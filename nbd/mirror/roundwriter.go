@@ -20,8 +20,8 @@ type roundWriter struct {
 	storage  *watchdog
 	memory   *semaphore.Weighted
 	received atomic.Int64
-	// connPool counts the further connections that have joined the round.
-	connPool atomic.Int32
+	// joinedConns counts the further connections that have joined the round.
+	joinedConns atomic.Int32
 	// users is a reader-writer lock on volume and size. Each request to the volume takes one unit. redirect takes all
 	// units, and so waits for the running requests.
 	users  *semaphore.Weighted
@@ -124,7 +124,7 @@ func (in *roundWriter) take(ctx context.Context, writes *errgroup.Group, l *link
 
 // serveConn serves a further connection of the round.
 func (in *roundWriter) serveConn(l *link) error {
-	if in.connPool.Add(1) >= maxConns {
+	if in.joinedConns.Add(1) >= maxConns {
 		return errMalformed
 	}
 	for {

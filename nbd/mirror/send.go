@@ -32,7 +32,7 @@ func (w *worker) round(final bool) (present bool, _ error) {
 		}
 		t := &transfer{worker: w, connPool: newConnPool(c), round: round}
 		defer t.connPool.close()
-		if err = t.run(); isOfContents(err) {
+		if err = t.run(); isContentsError(err) {
 			return err
 		}
 		return orCause(c.life, err)
@@ -42,7 +42,7 @@ func (w *worker) round(final bool) (present bool, _ error) {
 		_ = w.releaseRounds(failing) // on failure, the next attempt repeats this
 	case errors.Is(err, errDropped):
 		return false, nil
-	case isOfContents(err):
+	case isContentsError(err):
 		_, _ = w.ask(w.ctx, r, stepDiscard, func(h *hello) { h.Error = textOf(err) }) // on failure, the next round discards it
 	case err == nil:
 		err = w.releaseRounds(false)
@@ -77,7 +77,7 @@ func (w *worker) releaseRounds(stuck bool) error {
 func (w *worker) catchUp(final bool) error {
 	for replaced := w.record().DryRun; ; {
 		present, err := w.round(final)
-		if isOfContents(err) && !replaced && w.ctx.Err() == nil {
+		if isContentsError(err) && !replaced && w.ctx.Err() == nil {
 			replaced = true
 		} else if present || err != nil {
 			return err

@@ -53,8 +53,8 @@ type Service struct {
 	store    pairing.Store
 	follower *records.Follower
 	wake     chan struct{}
-	// intakes maps a mirror's id, followed by its worker's token, to the roundWriter of a round that is arriving.
-	intakes sync.Map
+	// incomingRounds maps a mirror's id, followed by its worker's token, to the roundWriter of a round that is arriving.
+	incomingRounds sync.Map
 	// receiving counts the rounds that are arriving.
 	receiving atomic.Int32
 	peers     peers
@@ -93,7 +93,7 @@ func New(o Options) *Service {
 	return s
 }
 
-func (s *Service) checkAble() error {
+func (s *Service) checkSupported() error {
 	if s.store == nil {
 		return fmt.Errorf("%w: a store in memory has no mirrors: use `volume copy`", backend.ErrNotSupported)
 	} else if s.ReadOnly {
@@ -124,9 +124,9 @@ func (s *Service) apply(changed []backend.Record) {
 	}
 }
 
-// enlist registers a worker. If this gateway has two workers for the mirror, it cancels the older one at once, instead
+// registerWorker registers a worker. If this gateway has two workers for the mirror, it cancels the older one at once, instead
 // of leaving it to notice at its next heartbeat.
-func (s *Service) enlist(id string, w *worker) (leave func()) {
+func (s *Service) registerWorker(id string, w *worker) (leave func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if other := s.workers[id]; other != nil && other.claim > w.claim {
@@ -174,7 +174,7 @@ func (s *Service) startDue(ctx context.Context, rounds *sync.WaitGroup) time.Dur
 			continue
 		}
 		wait, kind, run := s.dueIn(r), workRound, s.takeTurn
-		if wait != waits.Forever && time.Since(s.stalledAt) < stallCounts {
+		if wait != waits.Forever && time.Since(s.stalledAt) < stallPenalty {
 			wait += heartbeat
 		}
 		if checkIn := s.checkDueIn(r); wait > 0 && checkIn < wait {
@@ -215,7 +215,7 @@ func (s *Service) dueIn(r seenRecord) time.Duration {
 			pause = retryPause
 		}
 		return max(max(pause, r.Pause)-seen, retryPause-time.Since(s.peers.get(r.Peer).away))
-	case r.State == pairing.Releasing, r.Pending.Name != "", r.DryRun, s.checkOf(r.Record).lasts():
+	case r.State == pairing.Releasing, r.Pending.Name != "", r.DryRun, s.checkOf(r.Record).isPersistent():
 		return -seen
 	}
 	return r.Every - max(seen, s.Now().Sub(r.Tried))
@@ -252,7 +252,7 @@ func (s *Service) takeTurn(ctx context.Context, due seenRecord) {
 
 // DateSnapshot gives the copy of a snapshot the time of its original.
 func (s *Service) DateSnapshot(ctx context.Context, snapshot backend.VolumeID, at time.Time) error {
-	if err := s.checkAble(); err != nil {
+	if err := s.checkSupported(); err != nil {
 		return err
 	}
 	return s.store.DateSnapshot(ctx, snapshot, at)

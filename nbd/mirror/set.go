@@ -74,7 +74,7 @@ func (s *Service) Set(ctx context.Context, to Settings) (m api.Mirror, _ error) 
 
 // recordFor returns the record of the mirror to which the volumes belong, or a new record that is not stored yet.
 func (s *Service) recordFor(ctx context.Context, to Settings) (r stored, _ error) {
-	if err := s.checkAble(); err != nil {
+	if err := s.checkSupported(); err != nil {
 		return r, err
 	}
 	for i, name := range to.Volumes {

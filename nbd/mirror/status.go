@@ -77,7 +77,7 @@ func (s *Service) describe(r pairing.Record) api.Mirror {
 	if r.State == pairing.Primary {
 		m.Role = string(r.State)
 	}
-	if others := s.weaknesses(r); m.Error == "" && len(others) > 0 {
+	if others := s.backgroundProblems(r); m.Error == "" && len(others) > 0 {
 		m.Error = others[0].What
 	}
 	switch {

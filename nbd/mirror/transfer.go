@@ -40,7 +40,7 @@ func (t *transfer) run() error {
 	if err := t.offer(); err != nil {
 		return err
 	}
-	if t.isGivenUp() {
+	if t.lacksReleasedSnapshot() {
 		return cmp.Or(t.drop(false), errDropped)
 	}
 	plan, err := t.plan()
@@ -73,7 +73,7 @@ func (t *transfer) offer() error {
 	t.theirs = reply.Snapshots
 	t.connPool.join = func(ctx context.Context) (*caller, error) { return t.join(ctx, h, reply.Worker) }
 	if reply.Empty && r.Whole() {
-		return t.commit(func(u *pairing.Update) { t.beginAnew(&u.Record) })
+		return t.commit(func(u *pairing.Update) { t.restartFirstCopy(&u.Record) })
 	}
 	return nil
 }
@@ -107,9 +107,9 @@ func (t *transfer) publish(sent []delta) error {
 	return err
 }
 
-// isGivenUp reports whether the round can no longer be sent, because a snapshot that the secondary lacks was released to
+// lacksReleasedSnapshot reports whether the round can no longer be sent, because a snapshot that the secondary lacks was released to
 // a bookmark and has no data; see releaseRounds.
-func (t *transfer) isGivenUp() bool {
+func (t *transfer) lacksReleasedSnapshot() bool {
 	for i, h := range t.ours {
 		if v := h.named(t.round.Name); v.Bookmark && !pairing.SnapshotOf(v).In(t.theirs[i]) {
 			return true
@@ -139,8 +139,8 @@ func (t *transfer) drop(failed bool) error {
 
 var errDropped = errors.New("the round was given up")
 
-// beginAnew resets the record for a secondary that has no complete round, so that this round counts as the first copy.
-func (t *transfer) beginAnew(r *pairing.Record) {
+// restartFirstCopy resets the record for a secondary that has no complete round, so that this round counts as the first copy.
+func (t *transfer) restartFirstCopy(r *pairing.Record) {
 	r.Pending, r.AsOf, r.Fresh = t.round, time.Time{}, t.Now()
 	for i := range r.Members {
 		r.Members[i].Shown, r.Members[i].Omitted = 0, nil

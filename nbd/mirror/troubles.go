@@ -21,8 +21,8 @@ func (s *Service) Troubles() (all []backend.Trouble) {
 			r.Worker = ""
 		}
 		if !s.hasRetired(r.Record) {
-			all = append(all, s.obstacles(r.Record)...)
-			all = append(all, s.weaknesses(r.Record)...)
+			all = append(all, s.roundProblems(r.Record)...)
+			all = append(all, s.backgroundProblems(r.Record)...)
 		}
 	}
 	return all
@@ -34,8 +34,8 @@ func troubleOf(r pairing.Record, kind problem.Kind, since time.Time, do, format 
 	return backend.TroubleOf(problem.New(kind, problem.Volume.Named(r.Members[0].Name), format, args...).Explained("", do), since)
 }
 
-// obstacles returns the most serious problem that stops or delays a mirror's rounds, if there is one.
-func (s *Service) obstacles(r pairing.Record) []backend.Trouble {
+// roundProblems returns the most serious problem that stops or delays a mirror's rounds, if there is one.
+func (s *Service) roundProblems(r pairing.Record) []backend.Trouble {
 	failure := s.failureOf(r)
 	cause := cmp.Or(stateText[r.State], failure)
 	switch {
@@ -54,8 +54,8 @@ func (s *Service) obstacles(r pairing.Record) []backend.Trouble {
 	return nil
 }
 
-// weaknesses returns the problems that a mirror can have even while its rounds arrive.
-func (s *Service) weaknesses(r pairing.Record) (all []backend.Trouble) {
+// backgroundProblems returns the problems that a mirror can have even while its rounds arrive.
+func (s *Service) backgroundProblems(r pairing.Record) (all []backend.Trouble) {
 	s.mu.Lock()
 	expires := s.known[r.ID].expiryFor(r.Peer)
 	s.mu.Unlock()

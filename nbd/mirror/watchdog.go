@@ -19,9 +19,9 @@ const (
 	storageTimeout = 30 * time.Second
 	// throttledTimeout replaces it for volumes with QoS limits, whose requests may also wait for those limits.
 	throttledTimeout = 10 * time.Minute
-	// stallCounts is how long a gateway whose round has timed out in this way lets the other gateways claim rounds
+	// stallPenalty is how long a gateway whose round has timed out in this way lets the other gateways claim rounds
 	// first.
-	stallCounts = 10 * time.Minute
+	stallPenalty = 10 * time.Minute
 )
 
 // watchdog tracks the calls that a worker makes to the storage of its own site.

@@ -83,7 +83,7 @@ func (s *Service) work(ctx context.Context, id string, admit func(*stored) error
 	}
 	w.claim = w.current.version
 	w.ctx, w.cancel = context.WithCancelCause(ctx)
-	defer s.enlist(id, w)()
+	defer s.registerWorker(id, w)()
 	w.beating.Go(func() {
 		for waits.Sleep(w.ctx, heartbeat) && w.commit(func(*pairing.Update) {}) == nil {
 			w.checkStorage()
@@ -147,7 +147,7 @@ func (w *worker) retire(ctx context.Context, outcome error, failed bool) {
 		r.Worker = ""
 		if failed {
 			r.Error, r.Refused, r.Pause = textOf(outcome), isRefusal(outcome), 0
-			if isOfContents(outcome) {
+			if isContentsError(outcome) {
 				r.Pause = min(max(pauseFactor*w.Now().Sub(r.Tried), retryPause), maxPause)
 			}
 		}

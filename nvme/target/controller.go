@@ -88,7 +88,7 @@ func (c *controller) start(ctx context.Context) error {
 		return nil // it needs its entry only for events
 	} else if !added {
 		return fmt.Errorf("the subsystem has %d controllers at this gateway: use a further gateway", idsPerGroup)
-	} else if c.server.places.promise(c, 1) == 0 {
+	} else if c.server.connReservations.promise(c, 1) == 0 {
 		return fmt.Errorf("%w: other controllers were granted all connections at this address; serve --max-connections allows no more", stream.ErrFull)
 	}
 	if err := c.attached.update(ctx); err != nil {
@@ -176,7 +176,7 @@ func (c *controller) grant(wish int) (granted int, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.queues) == 0 {
-		c.granted = uint16(c.server.places.promise(c, wish))
+		c.granted = uint16(c.server.connReservations.promise(c, wish))
 	}
 	return int(c.granted), len(c.queues) == 0
 }
@@ -199,7 +199,7 @@ func (c *controller) end(hungUp bool) {
 		a.lane.Close()
 	}
 	c.running.Wait()
-	c.server.places.promise(c, 0)
+	c.server.connReservations.promise(c, 0)
 	c.server.controllers.remove(c)
 	if hungUp && c.config&configShutdown == 0 && c.server.opts.Shared != nil && len(c.attached.all()) > 0 {
 		waits.Sleep(c.server.life, reconnectGrace)

@@ -5,9 +5,9 @@ import (
 	"sync"
 )
 
-// places reserves connections at each listener for the queues that controllers were granted. A host fails its whole
+// connReservations reserves connections at each listener for the queues that controllers were granted. A host fails its whole
 // controller if one granted queue cannot connect, but it accepts a smaller grant.
-type places struct {
+type connReservations struct {
 	limit int
 
 	mu       sync.Mutex // guards all below, and the field promised of the controllers
@@ -17,7 +17,7 @@ type places struct {
 // promise replaces a controller's reservation with one for its admin queue and up to wish IO queues. It returns the
 // number of IO queues, which is 0 if the listener is full. The first controller may have an eighth of all connections,
 // and the share shrinks as the listener fills.
-func (p *places) promise(c *controller, wish int) (granted int) {
+func (p *connReservations) promise(c *controller, wish int) (granted int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	others := p.promised[c.admin.Listener()] - c.promised

@@ -49,7 +49,7 @@ func (q *queue) Serve() {
 	if err == nil {
 		err = q.read()
 	}
-	q.sayLast(err)
+	q.sendFinal(err)
 	q.logEnd(cmp.Or(q.busy, err))
 	q.Fail(nil)
 	switch {
@@ -187,9 +187,9 @@ func (q *queue) serveCommand(c *wire.Command, capsule, digest []byte) error {
 // lastWordsTimeout is how long a connection that is ending waits for the host to read why.
 const lastWordsTimeout = time.Second
 
-// sayLast sends the waiting answers, and the termination request that an error calls for. It then lets the host close
+// sendFinal sends the waiting answers, and the termination request that an error calls for. It then lets the host close
 // first, since closing a socket with unread data resets the connection, which could overtake the answers.
-func (q *queue) sayLast(err error) {
+func (q *queue) sendFinal(err error) {
 	q.setDeadline(time.Now().Add(lastWordsTimeout))
 	_ = q.batch.flush() // the host retries the commands whose answers are lost
 	fatal, isFatal := errors.AsType[*wire.Fatal](err)

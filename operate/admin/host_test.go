@@ -43,11 +43,11 @@ func TestRestoreRefusesBesideAnMDSThatStandsStill(t *testing.T) {
 		t.Fatal(err)
 	}
 	o := RestoreOptions{MDS: []string{silent.Addr().String()}, Links: func() (*pki.Links, error) { return nil, nil }}
-	if err := o.checkNoneLives(t.Context(), "ours", nil); !errors.Is(err, backend.ErrBusy) {
+	if err := o.checkNoMDSRuns(t.Context(), "ours", nil); !errors.Is(err, backend.ErrBusy) {
 		t.Errorf("beside a silent server: %v", err)
 	}
 	silent.Close()
-	if err := o.checkNoneLives(t.Context(), "ours", nil); err != nil {
+	if err := o.checkNoMDSRuns(t.Context(), "ours", nil); err != nil {
 		t.Errorf("once it has ended: %v", err)
 	}
 }

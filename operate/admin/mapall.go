@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	// mapAllPause is the pause before retrying a temporary failure, and mendPause before retrying one that an operator
+	// mapAllPause is the pause before retrying a temporary failure, and manualFixPause before retrying one that an operator
 	// must fix.
-	mapAllPause, mendPause = time.Second, 20 * time.Second
+	mapAllPause, manualFixPause = time.Second, 20 * time.Second
 )
 
 // MapAll maps and mounts all entries of the table, even if some fail. Those that fail are problems of the gateway.
@@ -77,7 +77,7 @@ func (m *tableMapper) round(ctx context.Context, entries []curvetab.Entry) (pass
 	var failures []boot.Failure
 	for _, e := range slices.DeleteFunc(entries, func(e curvetab.Entry) bool { return m.done[e] }) {
 		f := m.failed[e]
-		if f.err == nil || comesAndGoes(f.err) || m.o.UntilDone && time.Since(f.at) >= mendPause {
+		if f.err == nil || isTemporary(f.err) || m.o.UntilDone && time.Since(f.at) >= manualFixPause {
 			before := f
 			var path string
 			path, f.err = m.mapEntry(ctx, e, false)
@@ -91,7 +91,7 @@ func (m *tableMapper) round(ctx context.Context, entries []curvetab.Entry) (pass
 		}
 		m.failed[e], m.done[e] = f, f.err == nil
 		if f.err != nil {
-			err, passing = errors.Join(err, f.err), passing || comesAndGoes(f.err)
+			err, passing = errors.Join(err, f.err), passing || isTemporary(f.err)
 			failures = append(failures, boot.Failure{Image: e.Image, Why: f.err.Error(), Mapped: f.mapped})
 		}
 	}
@@ -112,8 +112,8 @@ func (m *tableMapper) startWaiting(ctx context.Context) (more bool) {
 	return more
 }
 
-// comesAndGoes says whether the call may succeed later by itself.
-func comesAndGoes(err error) bool {
+// isTemporary says whether the call may succeed later by itself.
+func isTemporary(err error) bool {
 	return isUnreachable(err) || errors.Is(err, backend.ErrBusy) || errors.Is(err, context.DeadlineExceeded)
 }
 

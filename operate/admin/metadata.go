@@ -22,8 +22,8 @@ import (
 	metastore "github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// livingTimeout is how long a restore waits for an answer when it checks that no MDS of the cluster is running.
-const livingTimeout = 2 * time.Second
+// probeTimeout is how long a restore waits for an answer when it checks that no MDS of the cluster is running.
+const probeTimeout = 2 * time.Second
 
 // silentFor is how long the chunkservers must have had no answer from any MDS before a restored MDS may replace them.
 // They ask every second.
@@ -54,7 +54,7 @@ func RestoreMDS(ctx context.Context, from string, o RestoreOptions) (at time.Tim
 		return at, err
 	}
 	defer b.Close()
-	if err := o.checkNoneLives(ctx, b.Cluster, b.Members); err != nil {
+	if err := o.checkNoMDSRuns(ctx, b.Cluster, b.Members); err != nil {
 		return at, err
 	}
 	return b.At, backup.Restore(b, o.path(), time.Now())
@@ -105,8 +105,8 @@ func (o RestoreOptions) checkAbandoned(ctx context.Context, state *metastore.Sta
 	return o.awaitSilence(ctx, cluster, addresses, remote.FindCopies(ctx, addresses, links.Dial(pki.Chunkserver)))
 }
 
-// checkNoneLives refuses to restore the metadata of a cluster that has an MDS: that would be a split brain.
-func (o RestoreOptions) checkNoneLives(ctx context.Context, cluster string, members []string) error {
+// checkNoMDSRuns refuses to restore the metadata of a cluster that has an MDS: that would be a split brain.
+func (o RestoreOptions) checkNoMDSRuns(ctx context.Context, cluster string, members []string) error {
 	if err := endpoint.CheckMDS(o.MDS); err != nil {
 		return err
 	}
@@ -120,9 +120,9 @@ func (o RestoreOptions) checkNoneLives(ctx context.Context, cluster string, memb
 		if err != nil {
 			continue // nobody can have this address
 		}
-		asking, cancel := context.WithTimeout(ctx, livingTimeout)
+		asking, cancel := context.WithTimeout(ctx, probeTimeout)
 		source, err := meta.MetadataSource(asking)
-		for err != nil && waits.Sleep(asking, livingTimeout/10) {
+		for err != nil && waits.Sleep(asking, probeTimeout/10) {
 			source, err = meta.MetadataSource(asking)
 		}
 		cancel()
@@ -140,7 +140,7 @@ func (o RestoreOptions) checkNoneLives(ctx context.Context, cluster string, memb
 // checkCanAsk reports whether a server listens at address. It fails if this machine has no certificate to ask that
 // server, since it may be an MDS.
 func (o RestoreOptions) checkCanAsk(ctx context.Context, address string) (listens bool, err error) {
-	asking, cancel := context.WithTimeout(ctx, livingTimeout)
+	asking, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	if err := endpoint.AnyMDSListens(asking, []string{address}); err != nil {
 		if !errors.Is(err, syscall.ECONNREFUSED) { // a restore is for machines that are lost, so this must pass
@@ -164,12 +164,12 @@ func (o RestoreOptions) checkCanAsk(ctx context.Context, address string) (listen
 // isOtherServer reports whether a server that has not answered as an MDS reacts to an HTTP/2 preface. Any reply or
 // hang-up shows a live process of another kind. Silence may be a hung MDS.
 func isOtherServer(ctx context.Context, address string) bool {
-	conn, err := (&net.Dialer{Timeout: livingTimeout}).DialContext(ctx, "tcp", address)
+	conn, err := (&net.Dialer{Timeout: probeTimeout}).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return errors.Is(err, syscall.ECONNREFUSED)
 	}
 	defer conn.Close()
-	_ = conn.SetDeadline(time.Now().Add(livingTimeout / 10))
+	_ = conn.SetDeadline(time.Now().Add(probeTimeout / 10))
 	_, _ = io.WriteString(conn, "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n") // the read has the same error
 	_, err = conn.Read(make([]byte, 1))
 	return !errors.Is(err, os.ErrDeadlineExceeded)
@@ -206,10 +206,10 @@ func RebuildMDS(ctx context.Context, addresses []string, copies remote.Copies, b
 	return used, fmt.Errorf("no copy of the metadata can be used: %w", errors.Join(failed...))
 }
 
-// awaitSilence is checkNoneLives, and then waits until the chunkservers have missed all MDS for silentFor: an MDS
+// awaitSilence is checkNoMDSRuns, and then waits until the chunkservers have missed all MDS for silentFor: an MDS
 // may run where this machine does not reach it.
 func (o RestoreOptions) awaitSilence(ctx context.Context, cluster string, addresses []string, copies remote.Copies) error {
-	if err := o.checkNoneLives(ctx, cluster, copies.MDS); err != nil {
+	if err := o.checkNoMDSRuns(ctx, cluster, copies.MDS); err != nil {
 		return err
 	}
 	if copies.Heard == 0 || copies.Heard >= silentFor {

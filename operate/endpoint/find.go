@@ -84,9 +84,9 @@ func Listening(address string) error {
 	return conn.Close()
 }
 
-// WithPlaces extends a control.ErrUnreachable with the other sockets that FindControl has tried, and with a hint if
+// WithSocketHints extends a control.ErrUnreachable with the other sockets that FindControl has tried, and with a hint if
 // another user has a gateway. Commands never use another user's gateway by themselves, except through SharedControl.
-func WithPlaces(err error) error {
+func WithSocketHints(err error) error {
 	if !errors.Is(err, control.ErrUnreachable) {
 		return err
 	}

@@ -29,8 +29,8 @@ var creations = []string{"volume create", "volume clone", "volume import", "back
 // lineage is one volume, with each name that it has had.
 type lineage struct {
 	// id is 0 if no event has it.
-	id      backend.VolumeID
-	tenures []*nameSpan
+	id    backend.VolumeID
+	spans []*nameSpan
 }
 
 // nameSpan is the range of event IDs in which a name means one volume. It lasts until another volume takes the name, so
@@ -43,29 +43,29 @@ type nameSpan struct {
 	vacated bool
 }
 
-// tenures has the last span of each name.
-type tenures map[string]*nameSpan
+// lastSpans has the last span of each name.
+type lastSpans map[string]*nameSpan
 
 // last returns the last span of a name. If no event has assigned the name, it belongs to a volume that is older than
 // the log.
-func (all tenures) last(name string) *nameSpan {
+func (all lastSpans) last(name string) *nameSpan {
 	if all[name] == nil {
 		all.give(name, new(lineage), 0)
 	}
 	return all[name]
 }
 
-func (all tenures) give(name string, to *lineage, from uint64) {
+func (all lastSpans) give(name string, to *lineage, from uint64) {
 	if before := all[name]; before != nil {
 		before.until = from
 	}
 	all[name] = &nameSpan{of: to, name: name, from: from}
-	to.tenures = append(to.tenures, all[name])
+	to.spans = append(to.spans, all[name])
 }
 
 // lineageOf returns the volume that has a name, or that had it last.
 func (l Log) lineageOf(volume string) *lineage {
-	names, removed := tenures{}, map[backend.VolumeID]*lineage{}
+	names, removed := lastSpans{}, map[backend.VolumeID]*lineage{}
 	for _, e := range l {
 		name := unrooted(e.Subject)
 		switch {
@@ -103,7 +103,7 @@ func (v *lineage) has(e *Event) bool {
 	if e.Action == VolumePurged && e.VolumeID != 0 && v.id != 0 { // Another volume may have its name by then.
 		return e.VolumeID == v.id
 	}
-	return slices.ContainsFunc(v.tenures, func(t *nameSpan) bool {
+	return slices.ContainsFunc(v.spans, func(t *nameSpan) bool {
 		return e.ID >= t.from && (t.until == 0 || e.ID < t.until) && e.concerns(t.name)
 	})
 }

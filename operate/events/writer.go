@@ -67,13 +67,13 @@ func (w *Writer) Run(ctx context.Context) {
 			for len(batch) < pageEvents && len(w.waiting) > 0 {
 				batch = append(batch, <-w.waiting)
 			}
-			w.insist(ctx, batch)
+			w.writeWithRetries(ctx, batch)
 		case <-ctx.Done():
 		}
 	}
 }
 
-func (w *Writer) insist(ctx context.Context, batch []pending) {
+func (w *Writer) writeWithRetries(ctx context.Context, batch []pending) {
 	for w.write(ctx, batch) != nil {
 		if !waits.Sleep(ctx, storeTimeout) {
 			w.giveUp(batch...)

@@ -94,8 +94,8 @@ func (p *planner) planCertificates(invitation pki.Invitation, withMDS bool) {
 		last := &p.steps[len(p.steps)-1]
 		erase := last.undo
 		last.undo = func(ctx context.Context) error {
-			if p.unseat != nil { // the cluster refuses this machine afterwards
-				p.unseat()
+			if p.releaseMDS != nil { // the cluster refuses this machine afterwards
+				p.releaseMDS()
 			}
 			p.resign(ctx, invitation.MDS, true)
 			return erase(ctx)

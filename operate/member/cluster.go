@@ -128,10 +128,10 @@ func (c *cluster) forget(ctx context.Context, address string) error {
 	})
 }
 
-// seat reserves for a host the right to run one of the wantedMDS, or frees its reservation, and reports whether the
+// reserveMDS reserves for a host the right to run one of the wantedMDS, or frees its reservation, and reports whether the
 // host has one. It uses compare-and-swap on a record. Otherwise all machines that join at the same time would start an
 // MDS.
-func (c *cluster) seat(ctx context.Context, host string, wanted bool) (seated bool, err error) {
+func (c *cluster) reserveMDS(ctx context.Context, host string, wanted bool) (seated bool, err error) {
 	_, err = records.Update(ctx, c.Meta, seatsRecord, func(old backend.Record) (kept []byte, err error) {
 		members, err := c.MDS(ctx)
 		taken := len(members)

@@ -78,7 +78,7 @@ func (m Machine) Join(ctx context.Context, invitation pki.Invitation, r Request)
 			return err
 		}
 		var err error
-		if p.former, err = p.findFormerSelf(ctx, r.Disks); err != nil {
+		if p.former, err = p.findFormerInstall(ctx, r.Disks); err != nil {
 			return err
 		} else if p.former != nil {
 			p.planReinstallation(invitation, r.Zone)
@@ -188,9 +188,9 @@ func (p *planner) getsMDS(ctx context.Context, r Request) (bool, error) {
 	case r.DryRun:
 		return true, nil
 	}
-	p.unseat = sync.OnceFunc(func() { _, _ = c.seat(context.WithoutCancel(ctx), host, false) }) // or it expires
-	p.closers = append(p.closers, p.unseat)
-	return c.seat(ctx, host, true)
+	p.releaseMDS = sync.OnceFunc(func() { _, _ = c.reserveMDS(context.WithoutCancel(ctx), host, false) }) // or it expires
+	p.closers = append(p.closers, p.releaseMDS)
+	return c.reserveMDS(ctx, host, true)
 }
 
 func (p *planner) freePorts() *ports {

@@ -115,9 +115,9 @@ type planner struct {
 	// cluster is nil until it is needed, and for a new cluster until its MDS runs.
 	cluster *cluster
 	// former is nil unless the machine that joins was reinstalled.
-	former *formerSelf
-	// unseat frees the machine's reservation for an MDS. It is nil if there is none.
-	unseat func()
+	former *formerInstall
+	// releaseMDS frees the machine's reservation for an MDS. It is nil if there is none.
+	releaseMDS func()
 }
 
 func (m Machine) plan(steps func(*planner) error) (*Plan, error) {

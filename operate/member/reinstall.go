@@ -15,24 +15,24 @@ import (
 	"github.com/opencurve/curve-nbd/pki"
 )
 
-// formerSelf is what the cluster still knows of a machine that was reinstalled, and has kept its address and its disks.
-type formerSelf struct {
+// formerInstall is what the cluster still knows of a machine that was reinstalled, and has kept its address and its disks.
+type formerInstall struct {
 	// chunkservers are by their data directory, as far as the cluster knows that. mds is the address of its MDS, or "".
 	chunkservers map[string]backend.ServerInfo
 	mds          string
 	certificates []*x509.Certificate
 }
 
-func (f *formerSelf) chunkserverIn(dir string) (had backend.ServerInfo, ok bool) {
+func (f *formerInstall) chunkserverIn(dir string) (had backend.ServerInfo, ok bool) {
 	if f != nil {
 		had, ok = f.chunkservers[dir]
 	}
 	return had, ok
 }
 
-// findFormerSelf returns nil unless all servers at this machine's address are silent, and one of the disks has the data
+// findFormerInstall returns nil unless all servers at this machine's address are silent, and one of the disks has the data
 // of one of them. The address alone shows nothing: it may be that of a member which is switched off.
-func (p *planner) findFormerSelf(ctx context.Context, disks []string) (*formerSelf, error) {
+func (p *planner) findFormerInstall(ctx context.Context, disks []string) (*formerInstall, error) {
 	if p.member || pki.NameToRevoke(p.path(tlsDir)) != "" {
 		return nil, nil
 	}
@@ -45,13 +45,13 @@ func (p *planner) findFormerSelf(ctx context.Context, disks []string) (*formerSe
 	if len(kept) == 0 {
 		return nil, nil
 	}
-	ledger, err := health.NewRecordsReader(p.cluster.Meta).Read(ctx)
+	stored, err := health.NewRecordsReader(p.cluster.Meta).Read(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("ask the cluster what this machine was before: %w", err)
 	}
-	former, found := &formerSelf{chunkservers: map[string]backend.ServerInfo{}}, false
+	former, found := &formerInstall{chunkservers: map[string]backend.ServerInfo{}}, false
 	note := func(id, address string) health.Server {
-		s := ledger.Servers[id]
+		s := stored.Servers[id]
 		if s.Address != address {
 			return health.Server{}
 		} else if s.Certificate != nil {

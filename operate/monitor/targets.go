@@ -42,12 +42,12 @@ func (m *Monitor) Targets(self string, clientIsLocal bool) ([]TargetGroup, error
 		add("gateway", m.Site.Machine, "", site.Site{Machine: m.Site.Machine, Metrics: self})
 		return groups, nil
 	}
-	ledger, gateways := m.records.get(), m.gateways.get()
-	if ledger.at.IsZero() || gateways.at.IsZero() { // after an error, Prometheus keeps its last list
-		return nil, cmp.Or(ledger.err, gateways.err)
+	stored, gateways := m.records.get(), m.gateways.get()
+	if stored.at.IsZero() || gateways.at.IsZero() { // after an error, Prometheus keeps its last list
+		return nil, cmp.Or(stored.err, gateways.err)
 	}
-	for _, id := range slices.Sorted(maps.Keys(ledger.value.Servers)) {
-		s := ledger.value.Servers[id]
+	for _, id := range slices.Sorted(maps.Keys(stored.value.Servers)) {
+		s := stored.value.Servers[id]
 		add(s.Role, id, endpoint.Host(s.Address), s.Site)
 	}
 	for _, g := range gateways.value {

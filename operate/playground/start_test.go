@@ -104,7 +104,7 @@ func TestRemovedMDSJoinAnew(t *testing.T) {
 		all = append(all, one)
 	}
 	<-all[0].child.Exited
-	if err := s.takeBack(t.Context(), all); err != nil {
+	if err := s.rejoinRemoved(t.Context(), all); err != nil {
 		t.Fatal(err)
 	}
 	for _, one := range all {
@@ -125,7 +125,7 @@ func TestRemovedMDSJoinAnew(t *testing.T) {
 	if err := all[0].Process.AwaitExit(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.takeBack(t.Context(), all); err != nil || !all[0].Process.Alive() {
+	if err := s.rejoinRemoved(t.Context(), all); err != nil || !all[0].Process.Alive() {
 		t.Errorf("one that ended by itself is not started again: %v", err)
 	}
 }

@@ -29,7 +29,7 @@ func (s *starter) awaitVotes(ctx context.Context, meta *remote.Meta, mds []start
 	}
 	begun, said, voters := time.Now(), false, 0
 	for range waits.Polls(ctx) {
-		if err := s.takeBack(ctx, mds); err != nil {
+		if err := s.rejoinRemoved(ctx, mds); err != nil {
 			return err
 		}
 		all, err := meta.MDS(ctx)
@@ -67,9 +67,9 @@ func (s *starter) awaitLearned(ctx context.Context, mds []started) error {
 	return nil
 }
 
-// takeBack restarts the MDS that have exited because they were removed from the cluster. They join as new members, with
+// rejoinRemoved restarts the MDS that have exited because they were removed from the cluster. They join as new members, with
 // empty directories.
-func (s *starter) takeBack(ctx context.Context, mds []started) error {
+func (s *starter) rejoinRemoved(ctx context.Context, mds []started) error {
 	for i, one := range mds {
 		err := s.exited(one)
 		switch {

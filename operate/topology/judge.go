@@ -52,8 +52,8 @@ func (s *Status) problems() (found []Problem) {
 			found = append(found, s.judgeMember(m)...)
 		}
 	}
-	strangers := s.judgeUnknownServers()
-	found = append(found, strangers...)
+	unknown := s.judgeUnknownServers()
+	found = append(found, unknown...)
 	for _, c := range s.Chunkservers {
 		found = append(found, s.judgeChunkserver(c)...)
 		if c.UnreachedBy != "" && c.State != stateDown {
@@ -63,7 +63,7 @@ func (s *Status) problems() (found []Problem) {
 				"check the network from there to "+c.Address))
 		}
 	}
-	if s.Err == nil && len(s.Copysets) == 0 && len(strangers) == 0 {
+	if s.Err == nil && len(s.Copysets) == 0 && len(unknown) == 0 {
 		found = append(found, s.judgeEmpty())
 	}
 	return append(found, s.judgeCopysets()...)

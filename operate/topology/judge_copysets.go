@@ -40,7 +40,7 @@ func (s *Status) judgeCopysets() (found []Problem) {
 		if p, bad := s.judgeService(c, servers); bad {
 			waits = addProblem(waits, c, p)
 		}
-		if c.Leader == "" && s.lost(c).most() {
+		if c.Leader == "" && s.lost(c).noMajority() {
 			continue // nobody copies a replica that is damaged
 		}
 		if p, bad := judgeRedundancy(c); bad {
@@ -296,7 +296,7 @@ func (s *Status) judgeService(c Copyset, servers serverIndex) (p copysetProblem,
 		kind: problem.NoLeader, has: "has no leader", have: "have no leader", since: c.LeaderlessSince,
 		do: "wait for the election; if it lasts, their --peer-listen ports may not reach each other: run `curve-nbd doctor` on the machines of " + strings.Join(slices.Sorted(slices.Values(c.Peers)), ", "),
 	}
-	if lost := s.lost(c); lost.most() {
+	if lost := s.lost(c); lost.noMajority() {
 		majority := fmt.Sprintf(" and no majority: %d of %d replicas are available", lost.healthy, lost.votes)
 		p.has, p.have, p.do = p.has+majority, p.have+majority, lost.help()
 		p.kind, p.missing = problem.NoQuorum, strings.Join(slices.Concat(lost.off, lost.damaged), ",")
@@ -332,13 +332,13 @@ func (s *Status) judgeStall(c Copyset, servers serverIndex) copysetProblem {
 		// The leader is never behind. It is catching up only for as long as it checks or repairs its files.
 		return id == c.Leader || c.voter(id).State != string(backend.ReplicaCatchingUp) || slices.Contains(lost.off, id)
 	})
-	if lost.most() {
+	if lost.noMajority() {
 		p.do = lost.help()
 	} else if servers.byID[c.Leader].onlyLostData && c.voter(c.Leader).State == string(backend.ReplicaCatchingUp) {
 		p.means, p.do = "requests for the blocks that its leader lacks wait", "see the problem of "+c.Leader
 	} else {
 		lost.healthy -= len(behind)
-		if lost.most() && servers.blame(behind...) == "" {
+		if lost.noMajority() && servers.blame(behind...) == "" {
 			p.do = fmt.Sprintf("wait: there is no quorum until %s has caught up; its log says how that goes", strings.Join(behind, " or "))
 		}
 	}
@@ -384,8 +384,8 @@ func (c Copyset) voter(id string) Replica {
 	return Replica{ID: id, State: stateDown}
 }
 
-// most reports whether the healthy replicas are no majority.
-func (l lostReplicas) most() bool { return 2*l.healthy <= l.votes }
+// noMajority reports whether the healthy replicas are no majority.
+func (l lostReplicas) noMajority() bool { return 2*l.healthy <= l.votes }
 
 func (l lostReplicas) help() string {
 	const recover = "`curve-nbd copyset recover COPYSET` says what may be missing without them, and goes on"

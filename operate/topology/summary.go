@@ -36,7 +36,7 @@ func (s *Status) Summary() (sum Summary) {
 			return (bad || r.State == stateDown || servers.byID[r.ID].Silent) && !slices.Contains(arriving, r.ID)
 		}
 		switch {
-		case c.Leader == "" && s.lost(c).most():
+		case c.Leader == "" && s.lost(c).noMajority():
 			sum.NoMajority++
 		case waits:
 			sum.Unavailable++

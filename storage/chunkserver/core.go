@@ -90,7 +90,8 @@ func (c *core) spawn(task func()) {
 
 // repeat does something now, and then regularly until the server ends.
 func (c *core) repeat(every time.Duration, do func()) {
-	for do(); waits.Sleep(c.life, waits.UntilBeat(every)); {
+	do()
+	for waits.Sleep(c.life, waits.UntilBeat(every)) {
 		do()
 	}
 }

@@ -83,8 +83,8 @@ type dataDir struct {
 	fs       disk.FS
 	path     string
 	identity identity
-	life     lifeRecord
-	// settled says that the stored lifeRecord has the true Place of its file, so that the next start need not wait for
+	startLog startRecord
+	// settled says that the stored startRecord has the true Place of its file, so that the next start need not wait for
 	// the MDS.
 	settled bool
 	// older says why the directory may lack what it had acknowledged. It is "" if it does not, or if

@@ -78,7 +78,13 @@ func (e *executor) needsTask(wanted backend.Instruction) bool {
 		return wanted.Wipe || slices.Contains(wanted.Peers, e.id()) && !e.hosts.has(wanted.Copyset)
 	}
 	st := r.Status()
-	return wanted.Wipe || wanted.Alone && !r.Alone() || st.Leader == e.id() && (e.shallHandOver(wanted) || len(wanted.Rebuild) > 0 || len(st.Learners) > 0 || !sameServers(st.Voters, wanted.Peers))
+	switch {
+	case wanted.Wipe, wanted.Alone && !r.Alone():
+		return true
+	case st.Leader != e.id():
+		return false
+	}
+	return e.shallHandOver(wanted) || len(wanted.Rebuild) > 0 || len(st.Learners) > 0 || !sameServers(st.Voters, wanted.Peers)
 }
 
 // sameServers compares two lists without duplicates, in any sequence.

@@ -19,16 +19,16 @@ const (
 	// busyLimit is how long the server waits while the MDS says that another process is alive under its identity. A
 	// process that was killed counts as alive for some seconds.
 	busyLimit = 15 * time.Second
-	// oldName is an empty file that marks a replica as outdated: it may lack entries that it had acknowledged.
-	oldName = "outdated"
+	// outdatedName is an empty file that marks a replica as outdated: it may lack entries that it had acknowledged.
+	outdatedName = "outdated"
 )
 
-// lifeNames are two copies of one record, because without it a directory looks like an old one.
-var lifeNames = []string{"life", "life-copy"}
+// startRecordNames are two copies of one record, because without it a directory looks like an old one.
+var startRecordNames = []string{"life", "life-copy"}
 
-// lifeRecord has the starts of the chunkserver in this directory. The MDS compares it with the last
+// startRecord has the starts of the chunkserver in this directory. The MDS compares it with the last
 // start that it knows: a directory that was restored from a backup, or is a copy, lacks some.
-type lifeRecord struct {
+type startRecord struct {
 	// Cluster is the id of the cluster, "" until the first MDS has told it.
 	Cluster string   `json:"cluster,omitempty"`
 	Number  uint64   `json:"number"`
@@ -44,54 +44,54 @@ type lifeRecord struct {
 	AsIs bool `json:"as_is,omitempty"`
 }
 
-func place(fsys disk.FS, path string) (string, error) {
-	if p, ok := fsys.(disk.Placer); ok {
+func fileIdentity(fsys disk.FS, path string) (string, error) {
+	if p, ok := fsys.(disk.FileIdentifier); ok {
 		return p.Place(path)
 	}
 	return "", nil
 }
 
-// loadLife reads the record of starts. moved says that the directory was copied or restored since its last start, so
+// loadStartRecord reads the record of starts. moved says that the directory was copied or restored since its last start, so
 // only the MDS can tell whether it may serve.
-func (d *dataDir) loadLife() (moved bool, err error) {
+func (d *dataDir) loadStartRecord() (moved bool, err error) {
 	names, err := d.fs.ReadDir(d.path)
 	if err != nil {
 		return false, disk.Error("list "+d.path, err)
 	}
-	for _, name := range lifeNames {
-		var r lifeRecord
+	for _, name := range startRecordNames {
+		var r startRecord
 		found, err := getRecord(d.fs, d.path, name, &r)
 		if err != nil && !errors.Is(err, backend.ErrChecksum) {
 			return false, err
 		}
-		if !found || r.Number < d.life.Number {
+		if !found || r.Number < d.startLog.Number {
 			continue
 		}
 		// getRecord takes the newest intact version, which is nearly always the only one.
 		at := r.Place
 		for _, number := range recordVersions(names, name) {
-			if at, err = place(d.fs, recordPath(d.path, name, number)); err != nil {
+			if at, err = fileIdentity(d.fs, recordPath(d.path, name, number)); err != nil {
 				return false, disk.Error("look at the record of starts", err)
 			}
 			if at == r.Place {
 				break
 			}
 		}
-		moved = at != r.Place || moved && r.Number == d.life.Number
-		d.life = r
+		moved = at != r.Place || moved && r.Number == d.startLog.Number
+		d.startLog = r
 	}
 	return moved, nil
 }
 
-// saveLife stores the record. Unless settled, the next start waits for the MDS.
-func (d *dataDir) saveLife(settled bool) error {
-	for _, name := range lifeNames {
+// saveStartRecord stores the record. Unless settled, the next start waits for the MDS.
+func (d *dataDir) saveStartRecord(settled bool) error {
+	for _, name := range startRecordNames {
 		err := putRecordAt(d.fs, d.path, name, func(path string) (any, error) {
-			r := d.life
+			r := d.startLog
 			r.Place = "not settled"
 			if settled {
 				var err error
-				if r.Place, err = place(d.fs, path); err != nil {
+				if r.Place, err = fileIdentity(d.fs, path); err != nil {
 					return nil, err
 				}
 			}
@@ -105,18 +105,18 @@ func (d *dataDir) saveLife(settled bool) error {
 	return nil
 }
 
-// beginLife records this start, and registers before anything is served: the MDS gives a new chunkserver its id, and
+// recordStart records this start, and registers before anything is served: the MDS gives a new chunkserver its id, and
 // says whether the directory has gone back in time. Only a directory that was not copied or restored may serve without
 // an answer.
-func (r *registrar) beginLife(ctx context.Context) (registered bool, err error) {
-	moved, err := r.dir.loadLife()
+func (r *registrar) recordStart(ctx context.Context) (registered bool, err error) {
+	moved, err := r.dir.loadStartRecord()
 	if err != nil {
 		return false, err
 	}
 	var number [8]byte
 	rand.Read(number[:])
-	before := r.dir.life
-	l := &r.dir.life
+	before := r.dir.startLog
+	l := &r.dir.startLog
 	l.Number++
 	l.Starts = append(l.Starts, binary.LittleEndian.Uint64(number[:]))
 	l.Starts = slices.Clone(l.Starts[max(0, len(l.Starts)-keptStarts):])
@@ -131,7 +131,7 @@ func (r *registrar) beginLife(ctx context.Context) (registered bool, err error) 
 		r.dir.older = "it was copied while its chunkserver ran, or had crashed"
 	}
 	l.Ended = l.Ended && moved
-	if err := r.dir.saveLife(!moved); errors.Is(err, backend.ErrNoSpace) {
+	if err := r.dir.saveStartRecord(!moved); errors.Is(err, backend.ErrNoSpace) {
 		r.log.Warn("this start is not recorded, as the disk is full", "err", err)
 		*l = before // the MDS sees this start as the previous one
 	} else if err != nil {
@@ -148,8 +148,8 @@ func (r *registrar) beginLife(ctx context.Context) (registered bool, err error) 
 
 // settle notes that the MDS knows this start.
 func (r *registrar) settle() error {
-	r.dir.life.AsIs, r.dir.life.Ended = false, false
-	err := r.dir.saveLife(true)
+	r.dir.startLog.AsIs, r.dir.startLog.Ended = false, false
+	err := r.dir.saveStartRecord(true)
 	if errors.Is(err, backend.ErrNoSpace) {
 		r.log.Warn("cannot record that the MDS knows this start, so the next one asks it again", "err", err)
 		return nil
@@ -157,13 +157,13 @@ func (r *registrar) settle() error {
 	return err
 }
 
-// endLife notes that the chunkserver has shut down cleanly.
-func (r *registrar) endLife() error {
+// recordCleanStop notes that the chunkserver has shut down cleanly.
+func (r *registrar) recordCleanStop() error {
 	if r.dir == nil || !r.dir.settled {
 		return nil
 	}
-	r.dir.life.Ended = true
-	if err := r.dir.saveLife(true); !errors.Is(err, backend.ErrNoSpace) {
+	r.dir.startLog.Ended = true
+	if err := r.dir.saveStartRecord(true); !errors.Is(err, backend.ErrNoSpace) {
 		return err
 	}
 	return nil
@@ -177,7 +177,7 @@ func (r *registrar) acceptOlder() error {
 	}
 	for _, id := range ids {
 		dir := r.dir.copysetDir(id)
-		if err := r.fs.Remove(dir + "/" + oldName); err != nil && !disk.NotExist(err) {
+		if err := r.fs.Remove(dir + "/" + outdatedName); err != nil && !disk.NotExist(err) {
 			return disk.Error("accept an outdated replica in "+dir, err)
 		}
 	}
@@ -209,6 +209,6 @@ func (r *registrar) outdated(ctx context.Context) error {
 			return err
 		}
 	}
-	r.dir.life.AsIs, r.dir.older = true, ""
-	return r.dir.saveLife(false)
+	r.dir.startLog.AsIs, r.dir.older = true, ""
+	return r.dir.saveStartRecord(false)
 }

@@ -22,18 +22,18 @@ func TestDirectoryKnowsThatItWasCopied(t *testing.T) {
 		t.Fatal(err)
 	}
 	d := &dataDir{fs: disk.OS(), path: dir}
-	d.life = lifeRecord{Number: 3, Starts: []uint64{7, 8, 9}}
-	if err := d.saveLife(true); err != nil {
+	d.startLog = startRecord{Number: 3, Starts: []uint64{7, 8, 9}}
+	if err := d.saveStartRecord(true); err != nil {
 		t.Fatal(err)
 	}
-	load := func(path string) (lifeRecord, bool) {
+	load := func(path string) (startRecord, bool) {
 		t.Helper()
 		d := &dataDir{fs: disk.OS(), path: path}
-		moved, err := d.loadLife()
+		moved, err := d.loadStartRecord()
 		if err != nil {
 			t.Fatal(err)
 		}
-		return d.life, moved
+		return d.startLog, moved
 	}
 	if l, moved := load(dir); moved || l.Number != 3 || len(l.Starts) != 3 {
 		t.Errorf("where it was: %+v, moved %v", l, moved)

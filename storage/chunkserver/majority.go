@@ -22,9 +22,9 @@ func (g *spaceGuard) runMajorityGuard() {
 		stalled = g.checkLogs(stalled)
 		g.freeAhead()
 		if refuses || g.raftLog.Idle() < logIdle { // else nothing is sent to the followers
-			cramped := g.findWithoutSpace()
-			g.withoutSpace.Store(&cramped)
-			refuses = len(cramped) > 0
+			full := g.findWithoutSpace()
+			g.withoutSpace.Store(&full)
+			refuses = len(full) > 0
 		}
 	})
 }
@@ -33,13 +33,13 @@ func (g *spaceGuard) findWithoutSpace() map[backend.CopysetID]bool {
 	ids := g.leaders.ledBy(g.id())
 	known := g.askConditions(ids)
 	known[g.id()] = condition{known: true} // checkSpace knows better
-	cramped := map[backend.CopysetID]bool{}
+	full := map[backend.CopysetID]bool{}
 	for _, id := range ids {
 		if r := g.replicas.get(id); r != nil && lacksSpace(r.Status().Voters, known, g.lacksSpace(id)) {
-			cramped[id] = true
+			full[id] = true
 		}
 	}
-	return cramped
+	return full
 }
 
 // lacksSpace says whether no majority has space. was is the previous result. A voter that does not answer changes the

@@ -40,7 +40,7 @@ type replicaManager struct {
 
 // openReplicas opens the replicas in the data directory. A damaged one is not opened, but reported
 // to the MDS.
-func (m *replicaManager) openReplicas(pasts map[backend.CopysetID]past) error {
+func (m *replicaManager) openReplicas(pasts map[backend.CopysetID]historyCheck) error {
 	for _, id := range slices.Sorted(maps.Keys(pasts)) {
 		if err := m.openReplica(id, pasts[id]); err != nil {
 			return err
@@ -49,7 +49,7 @@ func (m *replicaManager) openReplicas(pasts map[backend.CopysetID]past) error {
 	return nil
 }
 
-func (m *replicaManager) openReplica(id backend.CopysetID, p past) error {
+func (m *replicaManager) openReplica(id backend.CopysetID, p historyCheck) error {
 	if m.dir.hasRemovingFile(id) {
 		return m.finishRemoval(id)
 	}
@@ -119,7 +119,7 @@ func (m *replicaManager) closeReplica(id backend.CopysetID) bool {
 }
 
 // host opens a replica, which then serves.
-func (m *replicaManager) host(rec hostedRecord, p past) error {
+func (m *replicaManager) host(rec hostedRecord, p historyCheck) error {
 	if p.givenUp {
 		return copyset.ErrGivenUp
 	}
@@ -137,13 +137,12 @@ func (m *replicaManager) host(rec hostedRecord, p past) error {
 		FS: m.fs, Dir: m.dir.copysetDir(id), Peers: m.peers,
 		TimeScale:     int(m.scale),
 		TrailingBytes: m.snaps.trailingBytes, TrailingWithin: m.snaps.trailingWithin,
-		LeaderChanged:  m.leaderChanged,
-		Failed:         m.replicaFailed,
-		Mended:         m.scrubs.countMended,
-		Throttle:       copyPace{m.pace, id},
-		ClusterVersion: m.version.known.Load,
-		Unfenced:       m.opts.Unfenced,
-		Logger:         m.log,
+		LeaderChanged: m.leaderChanged,
+		Failed:        m.replicaFailed,
+		Mended:        m.scrubs.countMended,
+		Throttle:      copyPace{m.pace, id},
+		Unfenced:      m.opts.Unfenced,
+		Logger:        m.log,
 	})
 	if err != nil {
 		_ = link.Close() // it cannot fail; the requests of peers would otherwise wait for a raft that does not run
@@ -167,7 +166,7 @@ func (m *replicaManager) host(rec hostedRecord, p past) error {
 func (m *replicaManager) goOnAlone(id backend.CopysetID) error {
 	m.log.Warn("the other replicas are lost for good: this one goes on with what it has", "copyset", uint32(id))
 	m.closeReplica(id)
-	if err := m.host(hostedRecord{Copyset: id}, past{alone: true}); err != nil {
+	if err := m.host(hostedRecord{Copyset: id}, historyCheck{alone: true}); err != nil {
 		m.markDamaged(id, err)
 		return err
 	}
@@ -209,7 +208,7 @@ func (m *replicaManager) create(id backend.CopysetID, found []backend.ServerID) 
 		return err
 	}
 	m.log.Info("new replica", "copyset", uint32(id), "founding", found)
-	err := m.host(rec, past{led: true}) // the group has a leader, or will get one
+	err := m.host(rec, historyCheck{led: true}) // the group has a leader, or will get one
 	if errors.Is(err, backend.ErrChecksum) {
 		// The log is left over from a replica that has lost its directory. Another try would find the same.
 		m.markDamaged(id, err)

@@ -15,8 +15,8 @@ import (
 type metadataSeen struct {
 	*core
 	// mu guards far and at.
-	mu  sync.Mutex
-	far backend.Progress
+	mu       sync.Mutex
+	position backend.Progress
 	// at is when an MDS last reported far.
 	at time.Time
 	// changed has a token while far may be newer than what is stored.
@@ -44,7 +44,7 @@ func (m *metadataSeen) load() error {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.far = backend.Progress(r)
+	m.position = backend.Progress(r)
 	return nil
 }
 
@@ -53,11 +53,11 @@ func (m *metadataSeen) load() error {
 func (m *metadataSeen) see(p backend.Progress) (anew bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if p.History == "" || p.Behind(m.far) {
+	if p.History == "" || p.Behind(m.position) {
 		return false
 	}
-	before := m.far
-	m.far, m.at = p, time.Now()
+	before := m.position
+	m.position, m.at = p, time.Now()
 	if p != before {
 		waits.Wake(m.changed)
 	}
@@ -74,7 +74,7 @@ func (m *metadataSeen) isFresh() bool {
 func (m *metadataSeen) newest() backend.Progress {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.far
+	return m.position
 }
 
 // run stores the position whenever it changes. Reports do not wait for it: the disk may hang.

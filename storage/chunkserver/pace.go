@@ -47,8 +47,8 @@ type pace struct {
 	clients latencies
 	// repair limits the rebuild of lost replicas, and rebalancing all other copies.
 	repair, rebalancing *rate.Limiter
-	// unneeded has the copysets whose copies only rebalance, because they have all their replicas elsewhere.
-	unneeded atomic.Pointer[map[backend.CopysetID]bool]
+	// rebalanceOnly has the copysets whose copies only rebalance, because they have all their replicas elsewhere.
+	rebalanceOnly atomic.Pointer[map[backend.CopysetID]bool]
 	// speed is the setting of `cluster speed`, from the MDS.
 	speed atomic.Pointer[backend.Speed]
 	// copied counts the bytes since the last adjustment.
@@ -70,7 +70,7 @@ func (p *pace) instruct(in *backend.Instructions) {
 			unneeded[in.Replicas[i].Copyset] = true
 		}
 	}
-	p.unneeded.Store(&unneeded)
+	p.rebalanceOnly.Store(&unneeded)
 	p.speed.Store(&in.Speed)
 }
 
@@ -87,7 +87,7 @@ func (p *pace) wait(ctx context.Context, id backend.CopysetID, bytes int) error 
 	if p.chosenSpeed() == backend.SpeedFast {
 		return ctx.Err()
 	}
-	if unneeded := p.unneeded.Load(); unneeded != nil && (*unneeded)[id] {
+	if unneeded := p.rebalanceOnly.Load(); unneeded != nil && (*unneeded)[id] {
 		return p.rebalancing.WaitN(ctx, bytes)
 	}
 	return p.repair.WaitN(ctx, bytes)
@@ -107,7 +107,7 @@ func (p *pace) run(ctx context.Context) {
 	for waits.Sleep(ctx, waits.UntilBeat(paceEvery)) {
 		seen := p.clients.take()
 		copied := p.copied.Swap(0)
-		r, urgent := p.governor.look(&seen, copied), nextRepairRate(float64(p.repair.Limit()), &seen, copied)
+		r, urgent := p.governor.adjust(&seen, copied), nextRepairRate(float64(p.repair.Limit()), &seen, copied)
 		if p.chosenSpeed() == backend.SpeedQuiet {
 			r, urgent = min(r, repairRate/4), repairRate
 		}
@@ -141,9 +141,9 @@ type governor struct {
 	noticed bool
 }
 
-// look returns how many bytes a second may be copied from now on. seen and copied are the latencies and the copied
+// adjust returns how many bytes a second may be copied from now on. seen and copied are the latencies and the copied
 // bytes of the last second.
-func (g *governor) look(seen *histogram, copied int64) float64 {
+func (g *governor) adjust(seen *histogram, copied int64) float64 {
 	if copied == 0 {
 		g.idle++
 		if g.idle > 10 {

@@ -43,35 +43,35 @@ func clientsAt(d time.Duration, n float64) *histogram {
 func TestCopiesAreAsFastAsClientsDoNotNotice(t *testing.T) {
 	g := governor{rate: repairRate}
 	for range 60 {
-		g.look(clientsAt(4*time.Millisecond, 500), 0)
+		g.adjust(clientsAt(4*time.Millisecond, 500), 0)
 	}
 	for range 30 {
-		g.look(clientsAt(5*time.Millisecond, 500), int64(g.rate))
+		g.adjust(clientsAt(5*time.Millisecond, 500), int64(g.rate))
 	}
 	if g.rate < 10*repairRate {
 		t.Errorf("nobody minds, and after 30 s the rate is %.0f MiB/s", g.rate/(1<<20))
 	}
 	before := g.rate
 	for range 3 {
-		g.look(clientsAt(15*time.Millisecond, 500), int64(g.rate))
+		g.adjust(clientsAt(15*time.Millisecond, 500), int64(g.rate))
 	}
 	if g.rate > before/8 {
 		t.Errorf("clients wait thrice as long, and the rate is %.0f MiB/s", g.rate/(1<<20))
 	}
 	for range 30 {
-		g.look(clientsAt(15*time.Millisecond, 500), int64(g.rate))
+		g.adjust(clientsAt(15*time.Millisecond, 500), int64(g.rate))
 	}
 	if g.rate != minRebalanceRate {
 		t.Errorf("that goes on, and the rate is %.0f MiB/s", g.rate/(1<<20))
 	}
 	for range 20 {
-		g.look(clientsAt(4*time.Millisecond, 500), 0)
+		g.adjust(clientsAt(4*time.Millisecond, 500), 0)
 	}
 	if g.rate != minRebalanceRate {
 		t.Errorf("the next copies begin with %.0f MiB/s", g.rate/(1<<20))
 	}
 	for range 10 {
-		g.look(clientsAt(4*time.Millisecond, 5), int64(g.rate))
+		g.adjust(clientsAt(4*time.Millisecond, 5), int64(g.rate))
 	}
 	if g.rate < repairRate {
 		t.Errorf("after 10 s with few clients the rate is %.0f MiB/s", g.rate/(1<<20))
@@ -81,10 +81,10 @@ func TestCopiesAreAsFastAsClientsDoNotNotice(t *testing.T) {
 func TestWithoutClientsCopiesAreFastSoon(t *testing.T) {
 	g := governor{rate: repairRate}
 	for range 7 {
-		g.look(new(histogram), int64(g.rate))
+		g.adjust(new(histogram), int64(g.rate))
 	}
 	for range 3 {
-		g.look(new(histogram), 500<<20) // as fast as the disk is
+		g.adjust(new(histogram), 500<<20) // as fast as the disk is
 	}
 	if g.rate < 500<<20 || g.rate > 1000<<20 {
 		t.Errorf("after 10 s the rate is %.0f MiB/s", g.rate/(1<<20))

@@ -13,8 +13,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// past is the result of comparing a replica's history with that of its leader, at the start of the server.
-type past struct {
+// historyCheck is the result of comparing a replica's history with that of its leader, at the start of the server.
+type historyCheck struct {
 	// alone is copyset.Options.Alone.
 	alone bool
 	// led says that the copyset has a leader.
@@ -27,19 +27,19 @@ type past struct {
 	givenUp bool
 }
 
-// comparePasts compares what is here with what the leaders have.
-func (m *replicaManager) comparePasts(ctx context.Context) (map[backend.CopysetID]past, error) {
+// compareHistories compares what is here with what the leaders have.
+func (m *replicaManager) compareHistories(ctx context.Context) (map[backend.CopysetID]historyCheck, error) {
 	ids, err := m.copysetsHere()
 	if err != nil || len(ids) == 0 {
 		return nil, err
 	}
-	pasts := make(map[backend.CopysetID]past, len(ids))
+	pasts := make(map[backend.CopysetID]historyCheck, len(ids))
 	leaders := m.askLeaders(ctx)
 	ctx, cancel := context.WithTimeout(ctx, m.times.Ask)
 	defer cancel()
 	for _, id := range ids {
 		leader := leaders[id]
-		pasts[id] = past{led: leader != 0}
+		pasts[id] = historyCheck{led: leader != 0}
 		agreed := copyset.Past(m.fs, m.dir.copysetDir(id), m.raftLog.Group(id))
 		if leader == 0 || agreed.Index == 0 {
 			continue
@@ -48,9 +48,9 @@ func (m *replicaManager) comparePasts(ctx context.Context) (map[backend.CopysetI
 		case err != nil:
 			m.log.Info("the leader does not tell its past", "copyset", uint32(id), "err", err)
 		case history.GaveUp(agreed):
-			pasts[id] = past{led: true, givenUp: true}
+			pasts[id] = historyCheck{led: true, givenUp: true}
 		case !history.Has(agreed):
-			pasts[id] = past{led: true, ahead: true}
+			pasts[id] = historyCheck{led: true, ahead: true}
 		}
 	}
 	return pasts, nil
@@ -65,7 +65,7 @@ const (
 )
 
 // recheckAhead reopens the replicas that were ahead of their leader, once that leader is gone.
-func (m *replicaManager) recheckAhead(pasts map[backend.CopysetID]past) {
+func (m *replicaManager) recheckAhead(pasts map[backend.CopysetID]historyCheck) {
 	waiting := map[backend.CopysetID]int{} // consecutive checks that found no leader
 	for id, p := range pasts {
 		if p.ahead {
@@ -73,7 +73,7 @@ func (m *replicaManager) recheckAhead(pasts map[backend.CopysetID]past) {
 		}
 	}
 	for len(waiting) > 0 && waits.Sleep(m.life, recheckEvery) {
-		now, err := m.comparePasts(m.life)
+		now, err := m.compareHistories(m.life)
 		if err != nil {
 			continue
 		}
@@ -95,7 +95,7 @@ func (m *replicaManager) recheckAhead(pasts map[backend.CopysetID]past) {
 }
 
 // reopen closes a replica and opens it again.
-func (m *replicaManager) reopen(id backend.CopysetID, p past) {
+func (m *replicaManager) reopen(id backend.CopysetID, p historyCheck) {
 	m.hosts.awaitTask(id)
 	defer m.hosts.endTask(id)
 	if !m.closeReplica(id) {
@@ -115,7 +115,7 @@ func (m *replicaManager) setOutdated(id backend.CopysetID) error {
 	if err := m.fs.MkdirAll(dir); err != nil {
 		return disk.Error("make "+dir, err)
 	}
-	if err := m.dir.putEmptyFile(dir, oldName); err != nil {
+	if err := m.dir.putEmptyFile(dir, outdatedName); err != nil {
 		return err
 	}
 	if err := m.fs.SyncDir(m.dir.copysetsDir()); err != nil {
@@ -129,5 +129,5 @@ var errOutdated = fmt.Errorf("%w: the replica has less than it had acknowledged"
 
 func (d *dataDir) isOutdated(id backend.CopysetID) bool {
 	names, err := d.fs.ReadDir(d.copysetDir(id))
-	return err == nil && slices.Contains(names, oldName)
+	return err == nil && slices.Contains(names, outdatedName)
 }

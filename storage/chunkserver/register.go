@@ -50,8 +50,8 @@ func (r *registrar) ensure() error {
 func (r *registrar) info() backend.ServerInfo {
 	return backend.ServerInfo{
 		ID: r.id(), UUID: r.dir.identity.UUID, Address: r.address, PeerAddress: r.peerAddress,
-		Zone: r.opts.Zone, Machine: r.opts.Machine, PID: os.Getpid(), Cluster: r.dir.life.Cluster,
-		Life:     &backend.Life{Number: r.dir.life.Number, Starts: r.dir.life.Starts, AsIs: r.dir.life.AsIs},
+		Zone: r.opts.Zone, Machine: r.opts.Machine, PID: os.Getpid(), Cluster: r.dir.startLog.Cluster,
+		Life:     &backend.Life{Number: r.dir.startLog.Number, Starts: r.dir.startLog.Starts, AsIs: r.dir.startLog.AsIs},
 		Metadata: r.metadata.newest(), Program: version.Program(), Version: version.Current,
 		Pool: cmp.Or(r.dir.identity.Pool, backend.Pool{Name: backend.PoolKey(r.opts.Pool)}),
 	}
@@ -87,7 +87,7 @@ func (r *registrar) register(ctx context.Context) error {
 	}
 	id := r.dir.identity
 	if got.Cluster != "" && (id.Server == 0 || id.Server == got.ID) {
-		r.dir.life.Cluster = got.Cluster
+		r.dir.startLog.Cluster = got.Cluster
 	}
 	switch {
 	case got.ID == 0:

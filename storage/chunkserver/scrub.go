@@ -43,7 +43,7 @@ func (s *scrubber) run() {
 	// owed are the replicas that were not compared with the others at their turn: only a leader can do that.
 	owed := map[backend.CopysetID]bool{}
 	for range waits.Ticks(s.life, min(scrubLook, s.opts.ScrubEvery/10)) {
-		s.compareOwed(owed)
+		s.comparePending(owed)
 		if id := r.due(s.replicas.ids(), time.Now(), s.opts.ScrubEvery); id != 0 && s.scrub(id, owed) {
 			r.At[id] = time.Now().Unix()
 		} else if id == 0 {
@@ -82,13 +82,13 @@ func (s *scrubber) scrub(id backend.CopysetID, owed map[backend.CopysetID]bool) 
 	result, _ := s.paced(id, r.Scrub)
 	s.chunks.Add(int64(result.Chunks))
 	owed[id] = true
-	s.compareOwed(owed)
+	s.comparePending(owed)
 	return s.life.Err() == nil
 }
 
-// compareOwed makes the owed replicas that lead compare their chunks with those of their followers. That finds wrong
+// comparePending makes the owed replicas that lead compare their chunks with those of their followers. That finds wrong
 // blocks that match their checksums.
-func (s *scrubber) compareOwed(owed map[backend.CopysetID]bool) {
+func (s *scrubber) comparePending(owed map[backend.CopysetID]bool) {
 	for id := range owed {
 		switch r := s.replicas.get(id); {
 		case r == nil:

@@ -136,7 +136,7 @@ func TestReplicaThatWasScrubbedAsAFollowerComparesWhenItLeads(t *testing.T) {
 		})
 		eventually(t, "the comparison", func() bool {
 			c.makeLeader(2)
-			s.scrubs.compareOwed(owed)
+			s.scrubs.comparePending(owed)
 			return !owed[1]
 		})
 	})

@@ -193,7 +193,7 @@ func (s *Server) Start(ctx context.Context) error {
 	if err := s.registrar.checkPool(); err != nil {
 		return err
 	}
-	registered, err := s.registrar.beginLife(ctx)
+	registered, err := s.registrar.recordStart(ctx)
 	if err != nil {
 		return err
 	}
@@ -205,7 +205,7 @@ func (s *Server) Start(ctx context.Context) error {
 			return err
 		}
 	}
-	pasts, err := s.manager.comparePasts(ctx)
+	pasts, err := s.manager.compareHistories(ctx)
 	if err != nil {
 		return err
 	}
@@ -326,7 +326,7 @@ func (s *Server) closeParts() error {
 		}
 	}
 	if err == nil {
-		err = s.registrar.endLife()
+		err = s.registrar.recordCleanStop()
 	}
 	return errors.Join(err, unlockDir(s.lock))
 }

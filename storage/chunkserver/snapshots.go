@@ -31,7 +31,7 @@ const (
 //
 //   - Regularly for each copyset, staggered so that they do not all sync at once.
 //   - When the log is too large, for the copyset that needs its oldest part.
-//   - When the log should release its places, for the copysets whose entries refer to them (findNaming).
+//   - When the log should release its places, for the copysets whose entries refer to them (findHoldingPlaces).
 type snapshotter struct {
 	*core
 	space *spaceGuard
@@ -40,9 +40,9 @@ type snapshotter struct {
 	// the last one. Only run uses them.
 	due     map[backend.CopysetID]time.Time
 	applied map[backend.CopysetID]uint64
-	// copied is places.Pool.CopiedBytes at the last check, and naming is the result of findNaming. Only run uses them.
-	copied int64
-	naming []backend.CopysetID
+	// copied is places.Pool.CopiedBytes at the last check, and naming is the result of findHoldingPlaces. Only run uses them.
+	copied        int64
+	holdingPlaces []backend.CopysetID
 
 	// stopping is set by compactAll.
 	stopping atomic.Bool
@@ -70,9 +70,9 @@ func (s *snapshotter) run() {
 		case <-s.life.Done():
 			return
 		case <-waits.NextBeat(snapshotTick):
-			s.findNaming()
+			s.findHoldingPlaces()
 		case <-s.done: // take the next one at once while the log is too large
-			if !s.logIsTooLarge() && len(s.naming) == 0 {
+			if !s.logIsTooLarge() && len(s.holdingPlaces) == 0 {
 				continue
 			}
 		}
@@ -80,7 +80,7 @@ func (s *snapshotter) run() {
 		if !ok || !s.begin() {
 			continue
 		}
-		s.naming = slices.DeleteFunc(s.naming, func(other backend.CopysetID) bool { return other == id })
+		s.holdingPlaces = slices.DeleteFunc(s.holdingPlaces, func(other backend.CopysetID) bool { return other == id })
 		r := s.replicas.get(id)
 		if r == nil {
 			s.end(false)
@@ -133,9 +133,9 @@ func (s *snapshotter) compactAll(ctx context.Context) {
 	waits.Nap(ctx, compactTimeout, done)
 }
 
-// findNaming lists the copysets whose entries should release their places: all of them when large writes have stopped,
+// findHoldingPlaces lists the copysets whose entries should release their places: all of them when large writes have stopped,
 // and those that hold many if chunks have had to copy places since the last call.
-func (s *snapshotter) findNaming() {
+func (s *snapshotter) findHoldingPlaces() {
 	pool, least := s.store.Places(), int64(0)
 	switch {
 	case pool.Idle() >= places.IdleAfter:
@@ -145,7 +145,7 @@ func (s *snapshotter) findNaming() {
 	}
 	s.copied = pool.CopiedBytes()
 	if least > 0 {
-		s.naming = slices.DeleteFunc(s.replicas.ids(), func(id backend.CopysetID) bool {
+		s.holdingPlaces = slices.DeleteFunc(s.replicas.ids(), func(id backend.CopysetID) bool {
 			return !s.worthTrying(id, time.Now()) || s.raftLog.Group(id).PlacedBytes() < least
 		})
 	}
@@ -233,8 +233,8 @@ func (s *snapshotter) nextSnapshot(now time.Time) (backend.CopysetID, bool) {
 			}
 		}
 	}
-	if len(s.naming) > 0 {
-		return s.naming[0], true
+	if len(s.holdingPlaces) > 0 {
+		return s.holdingPlaces[0], true
 	}
 	for i, id := range ids {
 		due, known := s.due[id]

@@ -41,7 +41,7 @@ func (w *writer) adopt(op *backend.Op, placed *places.Extent) (*chunk, error) {
 	for i, sum := range placed.Sums {
 		block := int(placed.Off/blockSize) + i
 		c.setEntry(block, max(sum, 1)) // as blockSum
-		c.trust(block)
+		c.clearSuspect(block)
 	}
 	w.syncer.changed(c)
 	return c, nil

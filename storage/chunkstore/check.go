@@ -114,20 +114,20 @@ func (r *recovery) check(c *chunk, first, last int) error {
 		if err := c.readSparse(data, c.lay.dataOff+int64(first)*blockSize); err != nil {
 			return err
 		}
-		if err := r.adopt(c, first, data); err != nil {
+		if err := r.recomputeSums(c, first, data); err != nil {
 			return err
 		}
 	}
 }
 
-// adopt sets the table entries of consecutive blocks, from first on, to the checksums of data. If an entry changes, a
+// recomputeSums sets the table entries of consecutive blocks, from first on, to the checksums of data. If an entry changes, a
 // replica lists the block as suspect, and any other store reports it to Options.Recomputed, unless the shadow shows
 // that it was being written.
-func (r *recovery) adopt(c *chunk, first int, data []byte) error {
+func (r *recovery) recomputeSums(c *chunk, first int, data []byte) error {
 	var sums [checkBytes / blockSize]uint32
 	var changed []int
 	for i := range len(data) / blockSize {
-		sums[i] = c.sumAfterDoubt(first+i, data[i*blockSize:][:blockSize])
+		sums[i] = c.recoveredSum(first+i, data[i*blockSize:][:blockSize])
 		if sums[i] != c.table.entry(first+i) {
 			changed = append(changed, first+i)
 		}
@@ -152,11 +152,11 @@ func (r *recovery) adopt(c *chunk, first int, data []byte) error {
 	return nil
 }
 
-// sumAfterDoubt returns the table entry for a block that an interrupted change may have modified. On one machine, a
+// recoveredSum returns the table entry for a block that an interrupted change may have modified. On one machine, a
 // block that is listed as damaged does not get the checksum of its content, so it stays damaged.
-func (c *chunk) sumAfterDoubt(block int, content []byte) uint32 {
+func (c *chunk) recoveredSum(block int, content []byte) uint32 {
 	was := c.table.entry(block)
-	sum := adoptedSum(was, content, c.upper)
+	sum := entryForContent(was, content, c.upper)
 	if sum == was || c.replicated || !c.suspects.has(block) {
 		return sum
 	}
@@ -257,7 +257,7 @@ func (r *recovery) reconcile(c *chunk) error {
 		return nil
 	}
 	r.counters.reconciled.Add(1)
-	recalled := r.shadow.recall(c)
+	recalled := r.shadow.restoreEntries(c)
 	if !recalled {
 		c.unchecked = allBlocks(c.lay.blocks)
 	}
@@ -272,7 +272,7 @@ func (r *recovery) reconcile(c *chunk) error {
 		c.state, c.dirtyPages, c.duePages, c.newBlocks = stateClean, 0, 0, false
 		return nil
 	}
-	if err := r.keepNewBlocks(c); err != nil || !recalled {
+	if err := r.syncNewBlocks(c); err != nil || !recalled {
 		return err
 	}
 	if err := r.tables.writeTable(c); err != nil {
@@ -282,10 +282,10 @@ func (r *recovery) reconcile(c *chunk) error {
 	return nil
 }
 
-// keepNewBlocks makes the table of an upper layer durable if recovery has found new blocks in it. Their data is durable
+// syncNewBlocks makes the table of an upper layer durable if recovery has found new blocks in it. Their data is durable
 // already. Without its entry, such a block could be freed, and a crash would then expose the older data below it.
 // Caller holds both locks.
-func (r *recovery) keepNewBlocks(c *chunk) error {
+func (r *recovery) syncNewBlocks(c *chunk) error {
 	if !c.newBlocks {
 		return nil
 	}
@@ -299,10 +299,10 @@ func (r *recovery) keepNewBlocks(c *chunk) error {
 	return nil
 }
 
-// adoptedSum returns the table entry that matches the content of a block. A block of zeros becomes a hole (entry 0),
+// entryForContent returns the table entry that matches the content of a block. A block of zeros becomes a hole (entry 0),
 // with two exceptions. Either the old entry says that it is zeros with disk space, or an upper layer had the block:
 // then it was freed in that layer, and must keep hiding the layers below.
-func adoptedSum(entry uint32, block []byte, upper bool) uint32 {
+func entryForContent(entry uint32, block []byte, upper bool) uint32 {
 	if isZero(block) && entry != zeroBlockSum && (entry == 0 || !upper) {
 		return 0
 	}

@@ -76,16 +76,16 @@ func (m *dirtyMarks) maintain(c *chunk) {
 	}
 	err := m.recovery.checkIdle(c)
 	if err == nil && !c.replicated {
-		err = m.keepTable(c)
+		err = m.storeTable(c)
 	}
 	if err != nil {
 		m.log.Error("cannot store the checksums of a chunk", "chunk", c.id, "err", err)
 	}
 }
 
-// keepTable writes the table of a dirty chunk, without a sync, and makes the shadow track the chunk's changes if it
+// storeTable writes the table of a dirty chunk, without a sync, and makes the shadow track the chunk's changes if it
 // does not yet. The chunk must have no unchecked blocks. Caller holds sync.
-func (m *dirtyMarks) keepTable(c *chunk) error {
+func (m *dirtyMarks) storeTable(c *chunk) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.table != nil && !c.newBlocks {
@@ -135,7 +135,7 @@ func (m *dirtyMarks) closeChunk(c *chunk) (err error) {
 			err = m.clean(c)
 		}
 		if err != nil {
-			m.shadow.void(err) // The slots are about to be freed, and the file may lack their entries.
+			m.shadow.disable(err) // The slots are about to be freed, and the file may lack their entries.
 		}
 	}
 	c.mu.Lock()

@@ -37,13 +37,13 @@ func (cc *chunkCache) noteDamage(err error) {
 		return
 	}
 	if found, some := errors.AsType[*blockError](err); some {
-		cc.judge(found.ref, found.volume, found.blocks)
+		cc.recheckBlocks(found.ref, found.volume, found.blocks)
 	}
 }
 
-// judge reads the given blocks again and updates the chunk's list of suspect blocks: it adds those that fail, and
+// recheckBlocks reads the given blocks again and updates the chunk's list of suspect blocks: it adds those that fail, and
 // removes those that are intact. It flushes the chunk if the list has changed.
-func (cc *chunkCache) judge(ref backend.ChunkRef, volume backend.VolumeID, blocks []int) {
+func (cc *chunkCache) recheckBlocks(ref backend.ChunkRef, volume backend.VolumeID, blocks []int) {
 	if cc.frozen.Load() {
 		return
 	}
@@ -62,7 +62,7 @@ func (cc *chunkCache) judge(ref backend.ChunkRef, volume backend.VolumeID, block
 			if fails && !c.suspects.has(block) {
 				damaged = append(damaged, block)
 			} else if !fails {
-				c.trust(block)
+				c.clearSuspect(block)
 			}
 		}
 		if len(damaged) == 0 && !c.suspects.due {
@@ -109,7 +109,7 @@ func (s *Store) Recover(ctx context.Context, id backend.ChunkID) error {
 		return err
 	}
 	s.marks.maintain(c)
-	s.cache.judge(ref, h.volume, listed.among(0, c.lay.blocks))
+	s.cache.recheckBlocks(ref, h.volume, listed.among(0, c.lay.blocks))
 	return nil
 }
 
@@ -127,7 +127,7 @@ func (s *Store) Scrub(ctx context.Context, id backend.ChunkID, pace func(bytes i
 	}
 	s.countDamage(err)
 	if err == nil && len(blocks)+listed.n > 0 {
-		s.cache.judge(ref, h.volume, append(blocks, listed.among(0, int(h.size/blockSize))...))
+		s.cache.recheckBlocks(ref, h.volume, append(blocks, listed.among(0, int(h.size/blockSize))...))
 	}
 	return err
 }

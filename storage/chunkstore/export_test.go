@@ -67,7 +67,7 @@ func (s *Store) EvictAll() {
 }
 
 // CatchUps is how often a merge copies while clients go on.
-const CatchUps = catchUps
+const CatchUps = maxCopyRounds
 
 // MergeDuring begins a merge, and keeps it from the layers of the chunk while the volume goes over to v and
 // writes data at 0.

@@ -78,7 +78,7 @@ func FuzzTable(f *testing.F) {
 		}
 		var b [blockSize]byte
 		copy(b[:], content)
-		switch sum := adoptedSum(entry, b[:], upper); {
+		switch sum := entryForContent(entry, b[:], upper); {
 		case sum == 0 && b != zeroBlock:
 			t.Error("a block with data became a hole")
 		case sum != 0 && sum != entryOf(b[:], upper):

@@ -76,7 +76,7 @@ func (cc *chunkCache) gather(vol backend.VolumeID, parts []Part, how access) (ho
 			return false, false
 		}
 		first, last := blocksOf(p.Off, int64(len(p.Data)))
-		if c.checkOwner(p.File, vol) != nil || c.unchecked.next(first, last+1) <= last || c.withholds(p.Off, int64(len(p.Data))) {
+		if c.checkOwner(p.File, vol) != nil || c.unchecked.next(first, last+1) <= last || c.hasUnverified(p.Off, int64(len(p.Data))) {
 			return false, false
 		}
 		runs = c.appendRuns(runs, p.Data, first)

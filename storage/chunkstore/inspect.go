@@ -20,8 +20,8 @@ const maxInspections = 4
 // Other damage is left to reads and to the scrub. It relies on the table in the file, which a store with
 // Options.Replicated writes at every flush.
 type inspector struct {
-	// turns has a token for each inspection under way.
-	turns chan struct{}
+	// running has a token for each inspection under way.
+	running chan struct{}
 
 	// mu guards found, which has the defects of files as they were when first loaded. They must be recorded then,
 	// because a later write may extend a truncated file to its expected length.
@@ -30,7 +30,7 @@ type inspector struct {
 }
 
 func newInspector() *inspector {
-	return &inspector{turns: make(chan struct{}, maxInspections), found: map[backend.ChunkID]error{}}
+	return &inspector{running: make(chan struct{}, maxInspections), found: map[backend.ChunkID]error{}}
 }
 
 // Inspect checks that the store has all files of a chunk: its own, and those of its places. It returns
@@ -43,8 +43,8 @@ func (s *Store) Inspect(ctx context.Context, ref backend.ChunkRef) error {
 	}
 	in := s.cache.inspector
 	select {
-	case in.turns <- struct{}{}:
-		defer func() { <-in.turns }()
+	case in.running <- struct{}{}:
+		defer func() { <-in.running }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -130,7 +130,7 @@ func (cc *chunkCache) inspectClosed(ref backend.ChunkRef) error {
 func (c *chunk) checkExtent() error {
 	if c.mapped {
 		if missing, err := c.mappedFile().CheckPlaces(); err != nil {
-			c.keepSums(missing)
+			c.exemptMissingPlaces(missing)
 			return err
 		}
 	}
@@ -155,9 +155,9 @@ func (c *chunk) checkExtent() error {
 	return nil
 }
 
-// keepSums exempts the missing places at these offsets from the check after a crash. A crash never removes a place, so
+// exemptMissingPlaces exempts the missing places at these offsets from the check after a crash. A crash never removes a place, so
 // their blocks are damaged, and must not get the checksum of the zeros that reads return instead.
-func (c *chunk) keepSums(missing []int64) {
+func (c *chunk) exemptMissingPlaces(missing []int64) {
 	for _, off := range missing {
 		for first, last := blocksOf(off, places.Size); first <= last; first++ {
 			c.unchecked.remove(first)
@@ -165,9 +165,9 @@ func (c *chunk) keepSums(missing []int64) {
 	}
 }
 
-// reaches reports whether the file has at least size bytes. Call it before the map is loaded, because a file with a map
+// hasLength reports whether the file has at least size bytes. Call it before the map is loaded, because a file with a map
 // has no end.
-func (c *chunk) reaches(size int64) (bool, error) {
+func (c *chunk) hasLength(size int64) (bool, error) {
 	var last [1]byte
 	n, err := c.file.ReadAt(last[:], size-1)
 	if n == 0 && err != io.EOF {

@@ -21,7 +21,7 @@ const MaxInventory = 64 << 20
 // Inventory returns the inventory of a closed store. It returns nil if Close failed, or if the
 // inventory is larger than MaxInventory.
 func (s *Store) Inventory() *Inventory {
-	if !s.orderly || 8*s.index.count.Load() > MaxInventory {
+	if !s.closedCleanly || 8*s.index.count.Load() > MaxInventory {
 		return nil
 	}
 	for i := range s.dir.failed {

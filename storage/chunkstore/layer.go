@@ -38,12 +38,12 @@ func (l *layers) lockTop(st *stack, volume backend.VolumeID) (top uint32) {
 	for {
 		st.mu.rLock()
 		// Under the lock, so that SetVersions can wait for this change.
-		if !l.versionsOf(volume).shown(st.top()) {
+		if !l.versionsOf(volume).isImmutable(st.top()) {
 			return st.top()
 		}
 		st.mu.RUnlock()
 		st.mu.Lock()
-		if v := l.versionsOf(volume); v.shown(st.top()) {
+		if v := l.versionsOf(volume); v.isImmutable(st.top()) {
 			l.setLayers(st, append(slices.Clip(st.layers), v.Head))
 		}
 		st.mu.Unlock()
@@ -86,11 +86,11 @@ func (l *layers) change(op *backend.Op) (*chunk, error) {
 // That layer is about to be merged with the newest one. Blocks that the newest layer lacks are written straight to the
 // sink, or else clients could add to the newest layer faster than the merge copies it. Caller holds the stack's mu.
 func (l *layers) sinkOf(st *stack, op *backend.Op) (sink uint32, some bool) {
-	if len(st.layers) < 2 || st.rising || op.Kind != backend.OpWrite || op.Off%blockSize != 0 || op.Len%blockSize != 0 {
+	if len(st.layers) < 2 || st.mergingUp || op.Kind != backend.OpWrite || op.Off%blockSize != 0 || op.Len%blockSize != 0 {
 		return 0, false
 	}
 	sink = st.layers[len(st.layers)-2]
-	if l.versionsOf(op.Volume).shown(sink) && !l.opts.planted.has(sinkShown) {
+	if l.versionsOf(op.Volume).isImmutable(sink) && !l.opts.planted.has(sinkShown) {
 		return 0, false
 	}
 	chunk, _ := splitLayerID(op.Chunk.ID)

@@ -168,7 +168,7 @@ func (cc *chunkCache) load(c *chunk) error {
 func (cc *chunkCache) checkHead(c *chunk, head *[pageSize]byte, want uint64) (header, error) {
 	sector := (*[sectorSize]byte)(head[:])
 	if isZero(sector[:]) {
-		return header{}, lostFileError{fmt.Errorf("%w: file %s of %v was flushed, but is empty now%s", backend.ErrChecksum, c.path, c.id, cc.manifest.cure())}
+		return header{}, lostFileError{fmt.Errorf("%w: file %s of %v was flushed, but is empty now%s", backend.ErrChecksum, c.path, c.id, cc.manifest.lossAdvice())}
 	}
 	h, err := decodeHeader(sector, headerMagic)
 	if err != nil {
@@ -182,13 +182,13 @@ func (cc *chunkCache) checkHead(c *chunk, head *[pageSize]byte, want uint64) (he
 	}
 	age, _ := decodeAge(head[ageOff:], c.id)
 	if age != 0 && age < want {
-		return header{}, lostFileError{fmt.Errorf("%w: file of %v is an old copy: the age of %s is %d, it was %d before%s", backend.ErrChecksum, c.id, c.path, age, want, cc.manifest.cure())}
+		return header{}, lostFileError{fmt.Errorf("%w: file of %v is an old copy: the age of %s is %d, it was %d before%s", backend.ErrChecksum, c.id, c.path, age, want, cc.manifest.lossAdvice())}
 	}
 	if want == 0 || !cc.opts.Replicated {
 		return h, nil
 	}
 	// Without its table, a dirty file would pass for an empty one.
-	whole, err := c.reaches(c.lay.sealOff + sectorSize)
+	whole, err := c.hasLength(c.lay.sealOff + sectorSize)
 	if err == nil && !whole {
 		err = lostFileError{fmt.Errorf("%w: file %s of %v was flushed, but is cut short now", backend.ErrChecksum, c.path, c.id)}
 	}
@@ -201,7 +201,7 @@ func (cc *chunkCache) completeCreation(c *chunk, want uint64) error {
 	if want != 0 || !cc.opts.Replicated || cc.frozen.Load() {
 		return nil
 	}
-	if whole, err := c.reaches(c.lay.sealOff + sectorSize); whole || err != nil {
+	if whole, err := c.hasLength(c.lay.sealOff + sectorSize); whole || err != nil {
 		return err
 	}
 	if _, err := c.file.WriteAt(zeros[:sectorSize], c.lay.sealOff); err != nil {

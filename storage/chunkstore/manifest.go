@@ -158,7 +158,9 @@ func (m *manifest) add(id backend.ChunkID, age uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	l, known := m.listed[id]
-	if m.file == nil || m.broken != nil || known && l.age >= age || !known && len(m.free) == 0 && m.slots == maxSlots {
+	upToDate := known && l.age >= age
+	noSlot := !known && len(m.free) == 0 && m.slots == maxSlots
+	if m.file == nil || m.broken != nil || upToDate || noSlot {
 		return
 	}
 	switch n := len(m.free); {
@@ -313,8 +315,8 @@ func (m *manifest) missingProblem(dir *directory) problem.Problem {
 	return problem.Problem{}
 }
 
-// cure returns the end of a message about a lost chunk file: the consequence, and the remedy.
-func (m *manifest) cure() string { return problem.Problem{}.Explained(m.explain()).Sentence() }
+// lossAdvice returns the end of a message about a lost chunk file: the consequence, and the remedy.
+func (m *manifest) lossAdvice() string { return problem.Problem{}.Explained(m.explain()).Sentence() }
 
 // explain returns the consequence of a lost chunk file, and the remedy. Both are empty for a store without a manifest,
 // which is repaired from other replicas.

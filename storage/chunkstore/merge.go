@@ -11,12 +11,12 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// errUnwatched says that the upper layer was evicted from memory while it was being copied into the lower one, so its
+// errUpperEvicted says that the upper layer was evicted from memory while it was being copied into the lower one, so its
 // changes since then are unknown.
-var errUnwatched = errors.New("layer may have changed meanwhile")
+var errUpperEvicted = errors.New("layer may have changed meanwhile")
 
-// catchUps is how many rounds merge.down copies without blocking clients. They wait for what is left after that.
-const catchUps = 4
+// maxCopyRounds is how many rounds merge.down copies without blocking clients. They wait for what is left after that.
+const maxCopyRounds = 4
 
 // Merge frees the data of a chunk that no snapshot needs any more. It merges adjacent layers wherever every snapshot
 // sees either both or neither of them. The chunk can be used meanwhile. After a crash or an error, call it again.
@@ -116,7 +116,7 @@ func (m *merge) run(ctx context.Context) error {
 		}
 	}
 	if hidden < kept {
-		if err := m.down(ctx); !errors.Is(err, errUnwatched) {
+		if err := m.down(ctx); !errors.Is(err, errUpperEvicted) {
 			return err
 		}
 	}
@@ -154,7 +154,7 @@ func (m *merge) blocksOf(version uint32) ([]bool, error) {
 // to the upper layer meanwhile. If a crash brings the lower layer back, the upper one hides all of it.
 func (m *merge) up(ctx context.Context) error {
 	m.stack.mu.Lock()
-	m.stack.rising = true
+	m.stack.mergingUp = true
 	m.stack.mu.Unlock()
 	blocks, err1 := m.blocksOf(m.lower)
 	hidden, err2 := m.blocksOf(m.upper)
@@ -170,7 +170,7 @@ func (m *merge) up(ctx context.Context) error {
 	}
 	m.stack.mu.Lock()
 	defer m.stack.mu.Unlock()
-	m.stack.rising = false
+	m.stack.mergingUp = false
 	if err != nil {
 		return err
 	}
@@ -199,7 +199,7 @@ func (m *merge) down(ctx context.Context) error {
 		}
 		m.stack.mu.Lock()
 		blocks = upper.swapUncopied(make([]bool, upper.lay.blocks))
-		if round == catchUps || !slices.Contains(blocks, true) {
+		if round == maxCopyRounds || !slices.Contains(blocks, true) {
 			defer m.stack.mu.Unlock()
 			return m.finishDown(ctx, blocks)
 		}
@@ -221,7 +221,7 @@ func (c *chunk) swapUncopied(next []bool) (blocks []bool) {
 // finishDown copies the last blocks. Caller holds the stack's mu exclusively.
 func (m *merge) finishDown(ctx context.Context, blocks []bool) error {
 	if blocks == nil {
-		return errUnwatched
+		return errUpperEvicted
 	}
 	if slices.Contains(blocks, true) {
 		if err := m.copy(ctx, m.upper, m.lower, blocks); err != nil {
@@ -258,7 +258,7 @@ func (m *merge) copy(ctx context.Context, from, to uint32, blocks []bool) error 
 		}
 	}
 	if len(m.lost) > 0 {
-		m.cache.judge(m.layer(to), m.volume, m.lost)
+		m.cache.recheckBlocks(m.layer(to), m.volume, m.lost)
 		m.lost = nil
 	}
 	if c, _ := m.index.lookup(m.layer(to).ID); c != nil && !m.opts.planted.has(mergeUnsynced) {

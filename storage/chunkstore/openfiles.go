@@ -90,7 +90,7 @@ func (o *openFiles) openFile(c *chunk) error {
 		return err
 	})
 	if disk.NotExist(err) {
-		return lostFileError{fmt.Errorf("%w: file of %v is missing: %w%s", backend.ErrChecksum, c.id, err, o.manifest.cure())}
+		return lostFileError{fmt.Errorf("%w: file of %v is missing: %w%s", backend.ErrChecksum, c.id, err, o.manifest.lossAdvice())}
 	}
 	if err != nil {
 		return disk.Error("open "+c.id.String(), err)

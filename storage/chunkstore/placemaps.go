@@ -15,8 +15,8 @@ import (
 
 const (
 	placesName = "places"
-	// countAgain is the pause before another attempt to read a map.
-	countAgain = time.Minute
+	// mapRetryPause is the pause before another attempt to read a map.
+	mapRetryPause = time.Minute
 	// removalsWait lets the removals of a purge share their syncs.
 	removalsWait = 100 * time.Millisecond
 )
@@ -102,7 +102,7 @@ func (m *placeMaps) countAll(ctx context.Context, ids []backend.ChunkID) {
 			ids = ids[1:]
 		} else {
 			m.log.Error("cannot read the map of a chunk: until then, large writes are written twice", "chunk", ids[0], "err", err)
-			waits.Sleep(ctx, countAgain)
+			waits.Sleep(ctx, mapRetryPause)
 		}
 	}
 	if len(ids) == 0 {

@@ -118,7 +118,7 @@ func (c *chunk) read(p []byte, off int64, how access) (hole bool, err error) {
 		clear(p)
 		return true, nil
 	}
-	if c.withholds(off, int64(len(p))) {
+	if c.hasUnverified(off, int64(len(p))) {
 		return false, ErrUnverified
 	}
 	hole = true

@@ -76,7 +76,7 @@ func (s *shadow) open(lostWrites bool) {
 	if s.opts.Shadow == "" {
 		return
 	}
-	defer s.survive(debug.SetPanicOnFault(true))
+	defer s.recoverFault(debug.SetPanicOnFault(true))
 	if !lostWrites && s.resume() {
 		return
 	}
@@ -85,7 +85,7 @@ func (s *shadow) open(lostWrites bool) {
 		return
 	}
 	if err := s.create(); err != nil {
-		s.void(err)
+		s.disable(err)
 	}
 }
 
@@ -174,22 +174,22 @@ func (s *shadow) mapExtent() error {
 	return nil
 }
 
-// survive recovers from a fault in the mapping, and voids the shadow. Every function that touches the mapping must
+// recoverFault recovers from a fault in the mapping, and voids the shadow. Every function that touches the mapping must
 // defer it, with the result of debug.SetPanicOnFault(true). An access faults if the disk cannot read the page, is
 // read-only, or is full and copies on write.
-func (s *shadow) survive(panicOnFault bool) {
+func (s *shadow) recoverFault(panicOnFault bool) {
 	debug.SetPanicOnFault(panicOnFault)
 	p := recover()
 	if _, fault := p.(interface{ Addr() uintptr }); fault {
-		s.void(errors.New("its mapping has faulted"))
+		s.disable(errors.New("its mapping has faulted"))
 	} else if p != nil {
 		panic(p)
 	}
 }
 
-// void disables and deletes the shadow, because it may no longer match the page cache. A kill then has the same effect
+// disable disables and deletes the shadow, because it may no longer match the page cache. A kill then has the same effect
 // on checksums as a power cut.
-func (s *shadow) void(cause error) {
+func (s *shadow) disable(cause error) {
 	if s.opts.Shadow == "" {
 		return
 	}
@@ -237,7 +237,7 @@ func (s *shadow) put(slots []shadowSlot) {
 	if len(slots) == 0 || s.token.Load() == 0 || s.frozen.Load() {
 		return
 	}
-	defer s.survive(debug.SetPanicOnFault(true))
+	defer s.recoverFault(debug.SetPanicOnFault(true))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, one := range slots {
@@ -261,7 +261,7 @@ func (s *shadow) copyPage(c *chunk, page int) bool {
 	}
 	one, err := s.take()
 	if err != nil {
-		s.void(err)
+		s.disable(err)
 		return false
 	}
 	copy(one.entries, c.table.pages(page, page+1))
@@ -284,7 +284,7 @@ func (s *shadow) beginChange(c *chunk, first, last int) {
 	if !s.follows(c) {
 		return
 	}
-	defer s.survive(debug.SetPanicOnFault(true))
+	defer s.recoverFault(debug.SetPanicOnFault(true))
 	for page := first / entriesPerPage; page <= last/entriesPerPage && s.copyPage(c, page); page++ {
 		from, to := entriesIn(page, first, last)
 		c.slots[page].changing.Store(uint32(from<<16 | (to - from)))
@@ -296,7 +296,7 @@ func (s *shadow) endChange(c *chunk, first, last int) {
 	if !s.follows(c) {
 		return
 	}
-	defer s.survive(debug.SetPanicOnFault(true))
+	defer s.recoverFault(debug.SetPanicOnFault(true))
 	for page := first / entriesPerPage; page <= last/entriesPerPage; page++ {
 		from, to := entriesIn(page, first, last)
 		copy(c.slots[page].entries[from*entrySize:], c.table.pages(page, page+1)[from*entrySize:to*entrySize])
@@ -316,7 +316,7 @@ func (s *shadow) copyDirtyPages(c *chunk) (token uint64) {
 	if s.token.Load() == 0 {
 		return 0
 	}
-	defer s.survive(debug.SetPanicOnFault(true))
+	defer s.recoverFault(debug.SetPanicOnFault(true))
 	for page := range c.lay.tablePages() {
 		if c.dirtyPages&(1<<page) != 0 && !s.copyPage(c, page) {
 			return 0
@@ -325,14 +325,14 @@ func (s *shadow) copyDirtyPages(c *chunk) (token uint64) {
 	return s.token.Load()
 }
 
-// recall restores the table entries that an earlier process had in memory, for a chunk that is being loaded. It reports
+// restoreEntries restores the table entries that an earlier process had in memory, for a chunk that is being loaded. It reports
 // whether the shadow has followed the chunk. If so, only the blocks that were being changed are unchecked. Caller holds
 // both locks.
-func (s *shadow) recall(c *chunk) (known bool) {
+func (s *shadow) restoreEntries(c *chunk) (known bool) {
 	if !s.follows(c) {
 		return false
 	}
-	defer s.survive(debug.SetPanicOnFault(true))
+	defer s.recoverFault(debug.SetPanicOnFault(true))
 	s.mu.Lock()
 	slots := s.left[c.id]
 	s.mu.Unlock()

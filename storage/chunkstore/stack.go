@@ -48,8 +48,8 @@ type stack struct {
 	// layers are the versions of the layers, in ascending order. A layer without a file is empty. Invariant: layers[0]
 	// == 0.
 	layers []uint32
-	// rising says that a layer is being merged into the one above it, so no write may go to a sink: see sinkOf.
-	rising    bool
+	// mergingUp says that a layer is being merged into the one above it, so no write may go to a sink: see sinkOf.
+	mergingUp bool
 	shortcuts shortcuts
 	// user is 1 plus the id of the volume under which stacks.used lists this stack, or 0 if it is not listed.
 	user atomic.Uint64

@@ -37,8 +37,8 @@ type Store struct {
 	inline   *inline
 	gate     *gate
 
-	// orderly says that Close has made everything durable.
-	orderly bool
+	// closedCleanly says that Close has made everything durable.
+	closedCleanly bool
 }
 
 // common is what all parts of a store share: the options, the counters and what is known of the whole disk.
@@ -158,7 +158,7 @@ func (s *Store) Close() error {
 	if err != nil {
 		return fmt.Errorf("close chunk store: %w", err)
 	}
-	s.orderly = !s.frozen.Load()
+	s.closedCleanly = !s.frozen.Load()
 	return nil
 }
 

@@ -90,8 +90,8 @@ func (s *suspectChunks) list() (ids []backend.ChunkID, ranges []backend.LostRang
 	return ids, ranges
 }
 
-// trust marks a block as no longer suspect. The caller holds mu exclusively, and must record a change of the chunk.
-func (c *chunk) trust(block int) {
+// clearSuspect marks a block as no longer suspect. The caller holds mu exclusively, and must record a change of the chunk.
+func (c *chunk) clearSuspect(block int) {
 	if c.suspects.has(block) {
 		c.suspects.remove(block)
 		c.suspects.due = true

@@ -216,7 +216,7 @@ func (f *chunkFlush) writeTablePages() error {
 			c.mu.rLock()
 			c.dirtyPages |= f.pages
 			c.duePages |= f.pages
-			c.newBlocks = c.upper
+			c.newBlocks = c.newBlocks || c.upper
 			c.mu.RUnlock()
 			return disk.Error(fmt.Sprintf("write the table of %v", c.id), err)
 		}
@@ -293,7 +293,7 @@ func (s *syncer) poison(c *chunk, err error) error {
 	p := &poisonError{err: err}
 	if c.poison.CompareAndSwap(nil, p) {
 		s.counters.poisoned.Add(1)
-		s.shadow.void(err)
+		s.shadow.disable(err)
 		s.log.Error("a sync failed: changes and flushes of this chunk fail from now on", "chunk", c.id, "volume", c.vol.id, "err", err)
 	}
 	c.mu.Lock()

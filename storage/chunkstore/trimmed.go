@@ -20,8 +20,8 @@ const trimsWait = time.Second
 type trimmedChunks struct {
 	mu  sync.Mutex
 	ids map[backend.ChunkID]trimmedChunk
-	// some wakes run when a chunk is added to ids.
-	some chan struct{}
+	// wake wakes run when a chunk is added to ids.
+	wake chan struct{}
 }
 
 // trimmedChunk has what is needed to load a chunk again.
@@ -31,7 +31,7 @@ type trimmedChunk struct {
 }
 
 func newTrimmedChunks() *trimmedChunks {
-	return &trimmedChunks{ids: map[backend.ChunkID]trimmedChunk{}, some: make(chan struct{}, 1)}
+	return &trimmedChunks{ids: map[backend.ChunkID]trimmedChunk{}, wake: make(chan struct{}, 1)}
 }
 
 // note adds c to the set if it has places to release or masks. It is called after a trim, and after a chunk is loaded.
@@ -46,7 +46,7 @@ func (t *trimmedChunks) add(id backend.ChunkID, c trimmedChunk) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.ids[id] = c
-	waits.Wake(t.some)
+	waits.Wake(t.wake)
 }
 
 func (t *trimmedChunks) take() (ids map[backend.ChunkID]trimmedChunk) {
@@ -57,7 +57,7 @@ func (t *trimmedChunks) take() (ids map[backend.ChunkID]trimmedChunk) {
 }
 
 func (t *trimmedChunks) run(ctx context.Context, pool *places.Pool, m *dirtyMarks) {
-	for range waits.Each(ctx, t.some) {
+	for range waits.Each(ctx, t.wake) {
 		for began, due := time.Now(), false; !due; due = max(pool.Idle(), time.Since(began)) >= places.IdleAfter {
 			if !waits.Sleep(ctx, trimsWait) {
 				return

@@ -172,7 +172,7 @@ func (t *inline) tryWriteLayers(op *backend.Op) bool {
 		return false
 	}
 	defer st.mu.RUnlock()
-	if t.layers.versionsOf(volume).shown(st.top()) {
+	if t.layers.versionsOf(volume).isImmutable(st.top()) {
 		return false
 	}
 	if sink, some := t.layers.sinkOf(st, op); some {

@@ -21,8 +21,8 @@ func (s *Store) UnverifiedChunks() []backend.ChunkID {
 	return ids
 }
 
-// withholds says whether a range has an unverified block. Caller holds mu.
-func (c *chunk) withholds(off, length int64) bool {
+// hasUnverified says whether a range has an unverified block. Caller holds mu.
+func (c *chunk) hasUnverified(off, length int64) bool {
 	return c.replicated && length > 0 && c.suspects.touches(off, length)
 }
 
@@ -66,7 +66,7 @@ func (s *scrubber) NoteWrite(ctx context.Context, op *backend.Op) error {
 func (s *scrubber) Confirm(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, blocks []int) error {
 	return s.withChunk(ctx, ref, vol, blocks, func(c *chunk) error {
 		for _, block := range blocks {
-			c.trust(block)
+			c.clearSuspect(block)
 		}
 		if c.suspects.due {
 			s.syncer.changed(c)

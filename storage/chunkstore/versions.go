@@ -25,9 +25,9 @@ type Versions struct {
 	Links []backend.Link
 }
 
-// shown reports whether a snapshot or a link depends on the present content of a layer, so that the layer must not
+// isImmutable reports whether a snapshot or a link depends on the present content of a layer, so that the layer must not
 // change.
-func (v *Versions) shown(layer uint32) bool {
+func (v *Versions) isImmutable(layer uint32) bool {
 	return len(v.Snapshots) > 0 && v.Snapshots[len(v.Snapshots)-1] >= layer || len(v.Links) > 0 && v.Links[len(v.Links)-1].From > layer
 }
 

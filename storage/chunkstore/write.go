@@ -83,7 +83,7 @@ func (w *writer) write(c *chunk, p []byte, off int64, how access) error {
 			if at > off {
 				w.syncer.changed(c)
 			}
-			return w.adoptAfter(c, off, at+int64(n)-off, "write", err)
+			return w.recomputeAfterError(c, off, at+int64(n)-off, "write", err)
 		}
 	}
 	if headSum != 0 {
@@ -127,7 +127,7 @@ func (c *chunk) writePiece(piece []byte, off int64, bypass bool) (n int, err err
 	for i, entry := range entries {
 		block := int((off+skip)/blockSize) + i
 		c.setEntry(block, entry)
-		c.trust(block)
+		c.clearSuspect(block)
 	}
 	return n, nil
 }
@@ -151,10 +151,10 @@ func (c *chunk) readOrZero(buf *blockBuf, block int, how access) error {
 	return c.readBlocks(buf[:], block, how)
 }
 
-// adoptAfter handles a change that failed part-way. It recomputes the table entries of the range that the change may
+// recomputeAfterError handles a change that failed part-way. It recomputes the table entries of the range that the change may
 // have modified from what the file has now. A block that cannot be read keeps its old entry, and later reads report a
 // mismatch. It returns cause, wrapped.
-func (w *writer) adoptAfter(c *chunk, off, length int64, what string, cause error) error {
+func (w *writer) recomputeAfterError(c *chunk, off, length int64, what string, cause error) error {
 	buf := blockBufs.Get().(*blockBuf)
 	defer blockBufs.Put(buf)
 	changed := c.mapped // a place may have been copied into the chunk's own file
@@ -162,7 +162,7 @@ func (w *writer) adoptAfter(c *chunk, off, length int64, what string, cause erro
 	for block := first; block <= last && length > 0; block++ {
 		err := c.readFile(buf[:], c.lay.dataOff+int64(block)*blockSize)
 		if err == nil {
-			sum := c.sumAfterDoubt(block, buf[:])
+			sum := c.recoveredSum(block, buf[:])
 			changed = changed || sum != c.table.entry(block)
 			c.setEntry(block, sum)
 		}

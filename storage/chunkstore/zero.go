@@ -48,7 +48,7 @@ func (w *writer) zero(c *chunk, off, length int64, keep bool) error {
 			return err
 		}
 		for _, block := range c.suspects.among(int(off/blockSize), int(off/blockSize+whole)) {
-			c.trust(block)
+			c.clearSuspect(block)
 			w.syncer.changed(c)
 		}
 		off += whole * blockSize
@@ -78,7 +78,7 @@ func (w *writer) zeroPart(c *chunk, block int, from, to int64, keep bool) error 
 	}
 	off := c.lay.dataOff + int64(block)*blockSize
 	if err := c.mappedFile().Zero(off+from, to-from); err != nil {
-		return w.adoptAfter(c, int64(block)*blockSize, blockSize, "zero", err)
+		return w.recomputeAfterError(c, int64(block)*blockSize, blockSize, "zero", err)
 	}
 	c.setEntry(block, entryOf(buf[:], c.upper))
 	w.syncer.changed(c)
@@ -99,7 +99,7 @@ func (w *writer) freeBlocks(c *chunk, first, count int) error {
 					return err
 				}
 			} else if err != nil {
-				return w.adoptAfter(c, int64(first)*blockSize, int64(blocks)*blockSize, "free blocks of", err)
+				return w.recomputeAfterError(c, int64(first)*blockSize, int64(blocks)*blockSize, "free blocks of", err)
 			} else {
 				w.setFreed(c, first, blocks)
 			}
@@ -148,7 +148,7 @@ func (w *writer) writeZeros(c *chunk, first, count int) error {
 		}
 		off := c.lay.dataOff + int64(first)*blockSize
 		if _, err := c.file.WriteAt(zeros[:blocks*blockSize], off); err != nil {
-			return w.adoptAfter(c, int64(first)*blockSize, int64(blocks)*blockSize, "zero", err)
+			return w.recomputeAfterError(c, int64(first)*blockSize, int64(blocks)*blockSize, "zero", err)
 		}
 		for block := first; block < first+blocks; block++ {
 			c.setEntry(block, zeroBlockSum)

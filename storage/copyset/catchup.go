@@ -60,7 +60,7 @@ func (n *installer) install(from io.Reader, applyOwnLog func(ctx context.Context
 		return fmt.Errorf("%w: a raft snapshot of entry %d for a replica that has applied %d", backend.ErrInvalid, st.Applied, have)
 	}
 	if agreed := n.storage.committed.Load(); st.Applied < agreed {
-		err := n.storage.setBack(st.Applied+1, agreed)
+		err := n.storage.divergenceError(st.Applied+1, agreed)
 		n.fail(err)
 		return err
 	}

@@ -36,7 +36,7 @@ func (s *raftStorage) loadCommitted() {
 	s.committed.Store(max(storedNumber(s.log, committedKey), s.applied.Load()))
 	if s.opts.Ahead {
 		s.node.Freeze()
-		s.fail(s.setBack(0, s.committed.Load()))
+		s.fail(s.divergenceError(0, s.committed.Load()))
 	}
 }
 
@@ -95,7 +95,7 @@ func (s *raftStorage) checkTruncation(first, last uint64) error {
 	if first > min(last, agreed) {
 		return nil
 	}
-	err := s.setBack(first, agreed)
+	err := s.divergenceError(first, agreed)
 	s.fail(err)
 	return err
 }
@@ -111,8 +111,8 @@ func (s *raftStorage) missedRecovery() bool {
 	return err == nil && len(h.Terms) > 0 && storedNumber(s.log, []byte(raftnode.KeyTerm))/raftnet.EraTerms > h.era()
 }
 
-// setBack returns the error that explains why the leader lacks entries that are committed here.
-func (s *raftStorage) setBack(first, agreed uint64) error {
+// divergenceError returns the error that explains why the leader lacks entries that are committed here.
+func (s *raftStorage) divergenceError(first, agreed uint64) error {
 	if s.missedRecovery() {
 		return ErrGivenUp
 	}

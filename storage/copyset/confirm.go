@@ -79,7 +79,7 @@ func (r *verifier) confirmAll() (well bool) {
 		}
 		began := time.Now()
 		v, err := r.confirm(r.ctx, wholeChunk(info.Ref(id, r.opts.ID), info.Volume))
-		well = well && err == nil && len(v.open) == 0
+		well = well && err == nil && len(v.unresolved) == 0
 		if r.sleep(confirmRest*time.Since(began)) != nil {
 			break
 		}
@@ -110,17 +110,17 @@ func (r *verifier) confirm(ctx context.Context, in chunkPart) (verdicts, error) 
 	}
 	v := r.askVoters(ctx, in, poll{first: in.first, blocks: blocks, unwritten: unwritten, own: own})
 	if planted.ServeUnverified.Planted() {
-		v.right, v.open, v.lost = slices.Concat(v.right, v.open, v.lost), nil, nil
+		v.right, v.unresolved, v.lost = slices.Concat(v.right, v.unresolved, v.lost), nil, nil
 	}
 	if err := r.store.Confirm(ctx, in.ref, in.vol, v.right); err != nil {
 		return v, err
 	}
-	if len(v.open) > 0 && len(v.silent) == 0 {
+	if len(v.unresolved) > 0 && len(v.silent) == 0 {
 		now, err := r.fingerprintsAt(ctx, in, v.upTo)
 		if err != nil {
 			return v, err
 		}
-		if slices.ContainsFunc(v.open, func(block int) bool { return now[block-in.first] != own[block-in.first] }) {
+		if slices.ContainsFunc(v.unresolved, func(block int) bool { return now[block-in.first] != own[block-in.first] }) {
 			return v, errBeingWritten
 		}
 		r.noteOpen(in, v)
@@ -141,7 +141,7 @@ func (r *verifier) confirmForRead(in chunkPart) error {
 	if err != nil {
 		return fmt.Errorf("%w: compare %v with its other replicas: %v", backend.ErrIO, in.ref.ID, err)
 	}
-	if len(v.open) == 0 {
+	if len(v.unresolved) == 0 {
 		return nil
 	}
 	unverifiedWaits.Reached()
@@ -150,7 +150,7 @@ func (r *verifier) confirmForRead(in chunkPart) error {
 
 // noteOpen reports the blocks that stay unverified in the replica's status, and returns the error for a read of them.
 func (r *verifier) noteOpen(in chunkPart, v verdicts) *lostError {
-	open := &lostError{chunk: in.ref.ID, blocks: v.open, found: &copies{silent: v.silent}}
+	open := &lostError{chunk: in.ref.ID, blocks: v.unresolved, found: &copies{silent: v.silent}}
 	if !r.repairs.lost.has(in.ref.ID) {
 		r.repairs.lost.note(&repairJob{ref: in.ref, vol: in.vol}, open)
 	}
@@ -203,7 +203,7 @@ func (r *verifier) askVoters(ctx context.Context, in chunkPart, p poll) verdicts
 	voters := r.node.Voters()
 	others := slices.DeleteFunc(slices.Clone(voters), func(id backend.ServerID) bool { return id == r.opts.Self })
 	if len(voters) == 0 {
-		return verdicts{open: p.blocks, silent: []backend.ServerID{r.opts.Self}} // a new replica that does not know its group yet
+		return verdicts{unresolved: p.blocks, silent: []backend.ServerID{r.opts.Self}} // a new replica that does not know its group yet
 	}
 	p.asked = others
 	req := ExportRequest{Chunk: in.ref, Volume: in.vol, MinApplied: r.upTo(), First: in.first, Count: in.count, Have: p.own, Lost: true}
@@ -215,7 +215,7 @@ func (r *verifier) askVoters(ctx context.Context, in chunkPart, p poll) verdicts
 		}
 	}
 	v := p.judge()
-	for left := len(others); left > 0 && len(v.open) > 0; left-- {
+	for left := len(others); left > 0 && len(v.unresolved) > 0; left-- {
 		if c := <-answers; c != nil {
 			p.copies = append(p.copies, c)
 			v = p.judge()
@@ -257,7 +257,7 @@ func (r *verifier) replaceWrong(ctx context.Context, in chunkPart, before []uint
 	if err != nil {
 		return err
 	}
-	rotten := false
+	damaged := false
 	for server, blocks := range v.wrong {
 		blocks = slices.DeleteFunc(blocks, func(block int) bool { return !isAmong(still, block) })
 		if len(blocks) == 0 {
@@ -267,9 +267,9 @@ func (r *verifier) replaceWrong(ctx context.Context, in chunkPart, before []uint
 		if err := r.repairs.mend(ctx, MendRequest{Chunk: in.ref, Volume: in.vol, Blocks: blocks, From: []backend.ServerID{server}}); err != nil {
 			return err
 		}
-		rotten = rotten || slices.ContainsFunc(blocks, func(block int) bool { return now[block-in.first] == before[block-in.first] })
+		damaged = damaged || slices.ContainsFunc(blocks, func(block int) bool { return now[block-in.first] == before[block-in.first] })
 	}
-	if rotten {
+	if damaged {
 		r.slog.Warn("a chunk that was dirty at a crash differed from its other replicas, and was mended", "chunk", in.ref.ID, "volume", in.vol)
 		r.opts.Mended()
 	}
@@ -279,9 +279,9 @@ func (r *verifier) replaceWrong(ctx context.Context, in chunkPart, before []uint
 // isDisputed confirms the unverified blocks of a chunk, and reports whether the replicas cannot agree on some.
 func (r *verifier) isDisputed(ctx context.Context, in chunkPart) bool {
 	v, err := r.confirm(ctx, in)
-	if err != nil || len(v.silent) > 0 || len(v.open) == 0 {
+	if err != nil || len(v.silent) > 0 || len(v.unresolved) == 0 {
 		return false // run goes on with what is left
 	}
-	r.slog.Error("blocks of a chunk differ on all replicas: nobody knows which ones are right", "chunk", in.ref.ID, "volume", in.vol, "blocks", len(v.open))
+	r.slog.Error("blocks of a chunk differ on all replicas: nobody knows which ones are right", "chunk", in.ref.ID, "volume", in.vol, "blocks", len(v.unresolved))
 	return true
 }

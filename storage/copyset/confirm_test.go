@@ -206,7 +206,7 @@ func TestWhoIsRightAboutAnUnverifiedBlock(t *testing.T) {
 		}
 		for _, want := range []string{c.written, c.unwritten} {
 			v := p.judge()
-			if map[string]int{"right": len(v.right), "lost": len(v.lost), "open": len(v.open), "wrong": len(v.wrong)}[want] != 1 {
+			if map[string]int{"right": len(v.right), "lost": len(v.lost), "open": len(v.unresolved), "wrong": len(v.wrong)}[want] != 1 {
 				t.Errorf("%s, unwritten %v: %+v, want %s", name, p.unwritten, v, want)
 			}
 			p.unwritten = p.blocks

@@ -26,12 +26,12 @@ func (r *Replica) Confirm(ctx context.Context) error {
 
 // Extents implements backend.Chunks. Only the leader serves it.
 func (r *Replica) Extents(ctx context.Context, vol backend.VolumeID, chunk backend.ChunkRef, off, length int64, dst []backend.Extent) ([]backend.Extent, error) {
-	return r.reads.leadersExtents(ctx, backend.Op{Volume: vol, Chunk: chunk, Off: off, Len: length}, dst, r.reads.extents)
+	return r.reads.checkedExtents(ctx, backend.Op{Volume: vol, Chunk: chunk, Off: off, Len: length}, dst, r.reads.extents)
 }
 
 // Changes implements backend.Layers. Only the leader serves it.
 func (r *Replica) Changes(ctx context.Context, view backend.VolumeID, since uint32, chunk backend.ChunkRef) ([]backend.Extent, error) {
-	return r.reads.leadersExtents(ctx, backend.Op{Volume: view, Chunk: chunk, Len: chunk.Size}, nil,
+	return r.reads.checkedExtents(ctx, backend.Op{Volume: view, Chunk: chunk, Len: chunk.Size}, nil,
 		func(_ context.Context, op *backend.Op, dst []backend.Extent) ([]backend.Extent, error) {
 			return r.reads.changes(op, since, dst)
 		})

@@ -115,7 +115,7 @@ func (c *fileCheck) heal(id backend.ChunkID) bool {
 	// In a chunk that was dirty at a crash, the store cannot distinguish missing data from a trim. Only a comparison
 	// with the peers can.
 	v, err := c.verifier.confirm(c.ctx, wholeChunk(ref, info.Volume))
-	return err == nil && (len(v.open) == 0 || len(v.silent) == 0)
+	return err == nil && (len(v.unresolved) == 0 || len(v.silent) == 0)
 }
 
 // assumedAges replaces ages that cannot be read, by assuming that every chunk of the raft snapshot has a file. If a

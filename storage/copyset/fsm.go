@@ -245,7 +245,7 @@ func (f *fsm) runWave(w *wave) error {
 		if err := f.noteReplayed(w); err != nil {
 			return err
 		}
-		w.made()
+		w.clearWritten()
 	}
 	f.state.Publish(&w.Writes)
 	f.endTrouble()

@@ -258,7 +258,7 @@ func (s *raftStorage) checkHistory(leader History) error {
 	if leader.Has(mine) {
 		return nil
 	}
-	err = s.setBack(index, index)
+	err = s.divergenceError(index, index)
 	s.fail(err)
 	return err
 }

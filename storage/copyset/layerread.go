@@ -153,8 +153,8 @@ func (r *reader) fileExtents(ctx context.Context, vol backend.VolumeID, file bac
 	return dst, err
 }
 
-// leadersExtents calls find under the same checks as a read of probe, and retries while such a read would be parked.
-func (r *reader) leadersExtents(ctx context.Context, probe backend.Op, dst []backend.Extent,
+// checkedExtents calls find under the same checks as a read of probe, and retries while such a read would be parked.
+func (r *reader) checkedExtents(ctx context.Context, probe backend.Op, dst []backend.Extent,
 	find func(context.Context, *backend.Op, []backend.Extent) ([]backend.Extent, error),
 ) ([]backend.Extent, error) {
 	if err := cmp.Or(probe.Chunk.CheckRange(probe.Off, probe.Len), state.CheckAddress(&probe)); err != nil {

@@ -19,14 +19,14 @@ import (
 )
 
 const (
-	// lostCheck is the time between two checks whether lost blocks were overwritten. For lostAsk after the peers were
+	// lostCheck is the time between two checks whether lost blocks were overwritten. For lostAnswerTTL after the peers were
 	// asked for a block, reads of it fail without asking again. After lostAskAgain, the peers are asked even without a
 	// read.
-	lostCheck    = 5 * time.Second
-	lostAsk      = 10 * time.Second
-	lostAskAgain = 5 * time.Minute
-	// awaitedAsk replaces lostAsk while a peer that may have a copy has not answered.
-	awaitedAsk = time.Second
+	lostCheck     = 5 * time.Second
+	lostAnswerTTL = 10 * time.Second
+	lostAskAgain  = 5 * time.Minute
+	// awaitedAnswerTTL replaces lostAnswerTTL while a peer that may have a copy has not answered.
+	awaitedAnswerTTL = time.Second
 	// maxLostText bounds the chunks that a description names.
 	maxLostText = 3
 )
@@ -188,7 +188,7 @@ func (l *lostChunks) refusal(op *backend.Op) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	c, ok := l.byID[op.Chunk.ID]
-	if !ok || !c.covers(op) || time.Since(c.asked) >= lostAsk || !c.everywhere() && time.Since(c.asked) >= awaitedAsk {
+	if !ok || !c.covers(op) || time.Since(c.asked) >= lostAnswerTTL || !c.everywhere() && time.Since(c.asked) >= awaitedAnswerTTL {
 		return nil
 	}
 	return c.lostError

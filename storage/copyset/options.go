@@ -71,8 +71,6 @@ type Options struct {
 	TrailingWithin func() int64
 	// TrailingLogs, unless 0, is the number of trailing entries to keep, and overrides TrailingBytes.
 	TrailingLogs uint64
-	// ClusterVersion returns the version that all chunkservers have, 0 if that is not known. Default 0.
-	ClusterVersion func() uint32
 	// Unfenced turns off the fence and applies repeated changes again, to show that the tests
 	// notice.
 	Unfenced bool
@@ -153,9 +151,6 @@ func (o *Options) setDefaults() error {
 	}
 	if o.Failed == nil {
 		o.Failed = func(backend.CopysetID, error) {}
-	}
-	if o.ClusterVersion == nil {
-		o.ClusterVersion = func() uint32 { return 0 }
 	}
 	if o.Mended == nil {
 		o.Mended = func() {}

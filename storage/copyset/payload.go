@@ -74,9 +74,9 @@ func (s *raftStorage) dropDamaged() error {
 	if s.opts.Log == nil {
 		return nil
 	}
-	rotten, newest := s.opts.Log.LastDamaged(), s.snaps.newest()
-	if rotten != 0 && (newest == nil || rotten > newest.Index) {
-		return fmt.Errorf("%w: the payload of entry %d, which no raft snapshot covers", backend.ErrChecksum, rotten)
+	damaged, newest := s.opts.Log.LastDamaged(), s.snaps.newest()
+	if damaged != 0 && (newest == nil || damaged > newest.Index) {
+		return fmt.Errorf("%w: the payload of entry %d, which no raft snapshot covers", backend.ErrChecksum, damaged)
 	}
-	return s.cut(rotten)
+	return s.cut(damaged)
 }

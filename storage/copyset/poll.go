@@ -38,7 +38,7 @@ type peerCopy struct {
 type verdicts struct {
 	// right are the blocks whose local copy is correct, and lost those that no replica has. open are undecided: they
 	// wait for a silent voter or, if all have answered, their witnesses differ.
-	right, lost, open []int
+	right, lost, unresolved []int
 	// wrong has the blocks whose local copy is incorrect, each under a peer with the correct one. upTo is the newest
 	// entry that a copy may be from.
 	wrong map[backend.ServerID][]int
@@ -79,7 +79,7 @@ func (p *poll) judge() verdicts {
 		case len(witnesses) == 0 && len(v.silent) == 0:
 			v.lost = append(v.lost, block)
 		default:
-			v.open = append(v.open, block)
+			v.unresolved = append(v.unresolved, block)
 		}
 	}
 	return v

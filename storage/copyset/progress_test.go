@@ -265,7 +265,7 @@ func TestFileThatTheSourceHasLostCostsOnlyItsChangedBlocks(t *testing.T) {
 			g.start(behind, nil)
 
 			c.want(1, 0, pattern(99, BlockBytes))
-			time.Sleep(timing.Scale(1).Copyset().Peer + awaitedAsk) // the leader may have asked for blocks while the follower was catching up
+			time.Sleep(timing.Scale(1).Copyset().Peer + awaitedAnswerTTL) // the leader may have asked for blocks while the follower was catching up
 			c.want(3, 0, filling(3))
 			c.want(2, BlockBytes, filling(2)[BlockBytes:])
 			if err := c.do(c.readOp(2, 0, make([]byte, 512))); !errors.Is(err, backend.ErrIO) {

@@ -50,7 +50,7 @@ func (r *Replica) startRaft() error {
 			return err
 		}
 	}
-	if err := r.storage.inheritPromises(); err != nil {
+	if err := r.storage.inheritTerm(); err != nil {
 		return err
 	}
 	if r.opts.Alone {
@@ -61,11 +61,11 @@ func (r *Replica) startRaft() error {
 	return r.node.Start()
 }
 
-// inheritPromises raises the stored term to the one in which an earlier replica of this server was removed. Members
+// inheritTerm raises the stored term to the one in which an earlier replica of this server was removed. Members
 // that missed that removal could otherwise form a quorum with this replica under their old configuration, and overwrite
 // entries that were committed since. The raft node restricts its votes for the same reason: see
 // raftnode.Options.Required.
-func (s *raftStorage) inheritPromises() error {
+func (s *raftStorage) inheritTerm() error {
 	at, key := s.opts.RemovedAt, []byte(raftnode.KeyTerm)
 	if storedNumber(s.log, key) >= at.Term {
 		return nil

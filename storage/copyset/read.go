@@ -320,7 +320,7 @@ func (r *reader) restart(list *readQuery, l *leadership) {
 	for list != nil {
 		n := list
 		list, n.next = n.next, nil
-		if l == nil || r.lead.Load() != l || !r.waits(n) {
+		if l == nil || r.lead.Load() != l || !r.staysParked(n) {
 			r.start(n)
 			continue
 		}
@@ -332,9 +332,9 @@ func (r *reader) restart(list *readQuery, l *leadership) {
 	// its token.
 }
 
-// waits says whether a read must stay parked until the next recheck. If the read needs a fence command for its epoch,
+// staysParked says whether a read must stay parked until the next recheck. If the read needs a fence command for its epoch,
 // waits proposes one.
-func (r *reader) waits(n *readQuery) bool {
+func (r *reader) staysParked(n *readQuery) bool {
 	switch {
 	case r.gate.redo.Load()%2 == 1:
 		return true

@@ -167,7 +167,7 @@ func (r *repairer) repair(job *repairJob) error {
 	}
 	r.applyMu.Lock()
 	defer r.applyMu.Unlock()
-	return r.repairOrGiveUp(job)
+	return r.repairOrMarkLost(job)
 }
 
 // heldLock is a no-op lock that replaces applyMu where the caller already holds it.
@@ -176,9 +176,9 @@ type heldLock struct{}
 func (heldLock) Lock()   {}
 func (heldLock) Unlock() {}
 
-// repairOrGiveUp leaves a chunk with a usable file, in which the blocks that no peer can send now are marked as lost.
+// repairOrMarkLost leaves a chunk with a usable file, in which the blocks that no peer can send now are marked as lost.
 // Caller holds applyMu.
-func (r *repairer) repairOrGiveUp(job *repairJob) error {
+func (r *repairer) repairOrMarkLost(job *repairJob) error {
 	repairWhileHeld.Reached()
 	err := r.repairFromPeers(job, heldLock{})
 	if lost, some := errors.AsType[*lostError](err); some {

@@ -267,7 +267,7 @@ func (r *Replica) Scrub(ctx context.Context, pace func(bytes int64) error) (Scru
 // record its checksums at the same index. The majority wins for each block, and the others copy it. If all replicas
 // differ, Compare reports damage and changes nothing. It skips chunks with unverified blocks.
 //
-// Only the leader can compare, and only when all replicas support such entries. pace is as for Scrub.
+// Only the leader can compare. pace is as for Scrub.
 func (r *Replica) Compare(ctx context.Context, pace func(bytes int64) error) (ScrubResult, error) {
 	return r.scrubs.compare(ctx, pace)
 }

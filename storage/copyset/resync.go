@@ -144,7 +144,7 @@ func (n *installer) syncChunk(ctx context.Context, ref backend.ChunkRef, vol bac
 	// A later catch-up trusts the files of this replica. So a damaged one is replaced as in a repair, which marks it
 	// until it is complete.
 	if _, own := n.state.Chunks.Get(ref.ID); own && repairable(n.checkFile(ctx, ref, vol)) {
-		if err := n.repairs.repairOrGiveUp(&repairJob{ref: ref, vol: vol}); err != nil {
+		if err := n.repairs.repairOrMarkLost(&repairJob{ref: ref, vol: vol}); err != nil {
 			return err
 		}
 		s.forget(ref.ID)

@@ -190,7 +190,7 @@ func (m *rulesModel) apply(n *ruleNode, upTo int) {
 		for i := range w.N {
 			n.put(w.Ops[i].Chunk.ID, n.file(w.Ops[i].Chunk.ID).after(&w.Ops[i]))
 		}
-		w.made()
+		w.clearWritten()
 		m.fail(f.finishWave(w))
 		w.reset()
 	}

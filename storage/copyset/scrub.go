@@ -99,7 +99,7 @@ func (s *scrubber) compare(ctx context.Context, pace func(bytes int64) error) (S
 			continue
 		}
 		res.Damaged++
-		if s.mendOdd(ctx, ref, info.Volume, odd) {
+		if s.mendMinority(ctx, ref, info.Volume, odd) {
 			res.Repaired++
 		}
 	}
@@ -141,16 +141,16 @@ func (s *scrubber) digestsOf(ctx context.Context, chunk backend.ChunkID) (map[ba
 	return all, nil
 }
 
-// oddBlocks has, for each replica, the blocks in which it differs from the majority. undecided counts the blocks
+// minorityBlocks has, for each replica, the blocks in which it differs from the majority. undecided counts the blocks
 // without a majority.
-type oddBlocks struct {
+type minorityBlocks struct {
 	blocks    map[backend.ServerID][]int
 	undecided int
 }
 
 // compareSums finds out which replicas are in the minority, block by block.
-func compareSums(sums map[backend.ServerID][]uint32) oddBlocks {
-	odd := oddBlocks{blocks: map[backend.ServerID][]int{}}
+func compareSums(sums map[backend.ServerID][]uint32) minorityBlocks {
+	odd := minorityBlocks{blocks: map[backend.ServerID][]int{}}
 	most := 0
 	for _, one := range sums {
 		most = max(most, len(one))
@@ -193,9 +193,9 @@ func compareSums(sums map[backend.ServerID][]uint32) oddBlocks {
 	return odd
 }
 
-// mendOdd makes the replicas in the minority copy the majority's blocks, this replica first. It reports whether all
+// mendMinority makes the replicas in the minority copy the majority's blocks, this replica first. It reports whether all
 // replicas agree afterwards.
-func (s *scrubber) mendOdd(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, odd oddBlocks) bool {
+func (s *scrubber) mendMinority(ctx context.Context, ref backend.ChunkRef, vol backend.VolumeID, odd minorityBlocks) bool {
 	if odd.undecided > 0 {
 		s.slog.Error("blocks of a chunk differ on all replicas: nobody knows which ones are right", "chunk", ref.ID, "volume", vol, "blocks", odd.undecided)
 	}

@@ -12,8 +12,8 @@ import (
 // has assigned the id twice, after its metadata went back in time. The file is kept, so reads and changes of the new
 // chunk are refused.
 
-// nobody is the volume of a placeholder file, which keeps an id taken on a replica that lacks the other volume's file.
-const nobody = ^backend.VolumeID(0)
+// placeholderVolume is the volume of a placeholder file, which keeps an id taken on a replica that lacks the other volume's file.
+const placeholderVolume = ^backend.VolumeID(0)
 
 // refuseForeign turns a change of a chunk whose id is taken into a no-op.
 func (r *reclaimer) refuseForeign(op *backend.Op, err error) {
@@ -30,7 +30,7 @@ func (n *installer) takeID(ctx context.Context, ref backend.ChunkRef, vol backen
 	if err := n.store.Delete(ctx, vol, []backend.ChunkRef{ref}); err != nil {
 		return err
 	}
-	w := blockWriter{space: n.space, ref: ref, vol: nobody}
+	w := blockWriter{space: n.space, ref: ref, vol: placeholderVolume}
 	return errors.Join(w.put(Block{Data: make([]byte, BlockBytes)}), w.flush())
 }
 

@@ -10,7 +10,7 @@ import (
 // checks, but for one block instead of all. Only the leader serves it.
 func (r *Replica) Unlayered(ctx context.Context, view backend.VolumeID, since uint32, chunk backend.ChunkRef) (bool, error) {
 	unlayered := false
-	_, err := r.reads.leadersExtents(ctx, backend.Op{Volume: view, Chunk: chunk, Len: BlockBytes}, nil,
+	_, err := r.reads.checkedExtents(ctx, backend.Op{Volume: view, Chunk: chunk, Len: BlockBytes}, nil,
 		func(_ context.Context, op *backend.Op, dst []backend.Extent) ([]backend.Extent, error) {
 			unlayered = len(r.state.Layers.Shown(chunk.ID)) == 0
 			return r.reads.changes(op, since, dst)

@@ -108,8 +108,8 @@ func (w *wave) refuse(slot int, err error) {
 	}
 }
 
-// made empties the slots once all their changes are written.
-func (w *wave) made() {
+// clearWritten empties the slots once all their changes are written.
+func (w *wave) clearWritten() {
 	for i := range w.outcomes {
 		w.outcomes[i].slot = -1
 	}

@@ -34,7 +34,7 @@ type writer struct {
 // submitChange accepts a change. The caller has checked that this replica is ready.
 func (w *writer) submitChange(op *backend.Op) { w.admit(op, false) }
 
-// admit is submitChange. restRead says that readRest is done.
+// admit is submitChange. restRead says that readPartialBlocks is done.
 func (w *writer) admit(op *backend.Op, restRead bool) {
 	if err := state.CheckChange(op); err != nil {
 		finish(op, err)
@@ -68,7 +68,7 @@ func (w *writer) admit(op *backend.Op, restRead bool) {
 		w.submitLater(op)
 		return
 	}
-	if !restRead && w.readRest(op, w.tryRead) != nil {
+	if !restRead && w.readPartialBlocks(op, w.tryRead) != nil {
 		w.submitLater(op)
 		return
 	}
@@ -83,12 +83,12 @@ func (w *writer) admit(op *backend.Op, restRead bool) {
 	}
 }
 
-// readRest keeps a damaged block from stalling the log. To apply a change of part of a block, a replica needs the rest
+// readPartialBlocks keeps a damaged block from stalling the log. To apply a change of part of a block, a replica needs the rest
 // of that block. If the block is damaged and its only good copy is on an absent replica, the entry would hold up all
-// later ones. So while a replica is away or behind, readRest first reads the blocks that a change covers only in part,
+// later ones. So while a replica is away or behind, readPartialBlocks first reads the blocks that a change covers only in part,
 // and the change waits outside the log. If no good copy exists at all, the change is let through, because its other
 // blocks can still be written.
-func (w *writer) readRest(op *backend.Op, read func(*backend.Op) error) error {
+func (w *writer) readPartialBlocks(op *backend.Op, read func(*backend.Op) error) error {
 	done := int64(-1)
 	for _, border := range [2]int64{op.Off, op.Off + op.Len} {
 		block := border / BlockBytes
@@ -130,7 +130,7 @@ func (w *writer) submitLater(op *backend.Op) {
 		w.prop.awaitDelay(op.Volume)
 		err := w.merges.moveHome(op.Volume, op.Chunk, w.state.Lacking(op), w.reads.readAsClient)
 		if err == nil {
-			err = w.readRest(op, w.reads.readAsClient)
+			err = w.readPartialBlocks(op, w.reads.readAsClient)
 		}
 		w.laterBytes.Add(-weight)
 		if err != nil {

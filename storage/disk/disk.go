@@ -45,8 +45,8 @@ type FS interface {
 	CacheID(path string) string
 }
 
-// Placer is an FS that can distinguish a file from its copies. It has nothing to do with package places.
-type Placer interface {
+// FileIdentifier is an FS that can distinguish a file from its copies. It has nothing to do with package places.
+type FileIdentifier interface {
 	// Place returns an identity of the file that stays the same for as long as the file exists. A copy, or the same
 	// file restored from a backup, has another identity. It is "" if the file system has no lasting one.
 	Place(path string) (string, error)

@@ -120,7 +120,7 @@ func (*osFS) Allocated(path string) (int64, error) {
 // lastingInodes are the file systems whose inode numbers are the same after a restart.
 var lastingInodes = []int64{unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.F2FS_SUPER_MAGIC, unix.TMPFS_MAGIC}
 
-// Place implements Placer with the inode's number and birth time. The device number is left out, because it may change
+// Place implements FileIdentifier with the inode's number and birth time. The device number is left out, because it may change
 // with a restart of the machine.
 func (*osFS) Place(path string) (string, error) {
 	var kind unix.Statfs_t

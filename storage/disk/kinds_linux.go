@@ -20,8 +20,8 @@ const (
 	extentShared = 0x2000     // FIEMAP_EXTENT_SHARED
 )
 
-// copying are the file systems on which an overwrite may take new space.
-var copying = []uint32{unix.BTRFS_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BCACHEFS_SUPER_MAGIC, zfsMagic}
+// copyOnWriteKinds are the file systems on which an overwrite may take new space.
+var copyOnWriteKinds = []uint32{unix.BTRFS_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BCACHEFS_SUPER_MAGIC, zfsMagic}
 
 // kind returns the magic number of the file's file system, 0 if it is not known.
 func (f *osFile) kind() uint32 {
@@ -35,7 +35,7 @@ func (f *osFile) kind() uint32 {
 // MayCopy implements FS.
 func (*osFS) MayCopy(path string) bool {
 	var st unix.Statfs_t
-	return unix.Statfs(path, &st) == nil && slices.Contains(copying, uint32(st.Type))
+	return unix.Statfs(path, &st) == nil && slices.Contains(copyOnWriteKinds, uint32(st.Type))
 }
 
 // SpaceLags implements FS.
@@ -65,7 +65,7 @@ func (f *osFile) WritesInPlace(off, length int64) bool {
 	case unix.XFS_SUPER_MAGIC:
 		return f.isUnshared(off, length)
 	default:
-		return !slices.Contains(copying, kind)
+		return !slices.Contains(copyOnWriteKinds, kind)
 	}
 }
 

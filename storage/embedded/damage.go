@@ -27,7 +27,7 @@ func (b *Backend) reportDamage(store *chunkstore.Store) {
 		return
 	}
 	var parts []string
-	for _, r := range b.named(damage) {
+	for _, r := range b.nameRanges(damage) {
 		parts = append(parts, fmt.Sprintf("%s, %s", cmp.Or(r.Name, r.Volume.String()), rangeText(r)))
 	}
 	if len(damage) > maxRanges {
@@ -38,9 +38,9 @@ func (b *Backend) reportDamage(store *chunkstore.Store) {
 			"overwrite them and remove the snapshots that have them, or restore the volume from a backup"))
 }
 
-// named returns the first maxRanges ranges, each with the name of its volume and its offset in that, as far as the
+// nameRanges returns the first maxRanges ranges, each with the name of its volume and its offset in that, as far as the
 // metadata know them.
-func (b *Backend) named(ranges []backend.LostRange) []backend.LostRange {
+func (b *Backend) nameRanges(ranges []backend.LostRange) []backend.LostRange {
 	ranges = slices.Clone(ranges[:min(len(ranges), maxRanges)])
 	if err := b.mds.NameRanges(b.background, ranges); err != nil {
 		b.log.Warn("cannot find the volumes of some chunks", "err", err)
@@ -91,7 +91,7 @@ func (b *Backend) reportRecomputed() {
 	clear(r.byVolume)
 	r.mu.Unlock()
 	for volume, all := range byVolume {
-		ranges := b.named(all.ranges)
+		ranges := b.nameRanges(all.ranges)
 		text := fmt.Sprintf("%d blocks were written or damaged before a power cut, and have got a new checksum; the first are %s",
 			all.count, strings.Join(each.Map(ranges, rangeText), ", "))
 		if r.report != nil {

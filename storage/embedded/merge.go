@@ -96,7 +96,7 @@ func (b *Backend) mergeVolume(ctx context.Context, store *chunkstore.Store, id b
 		for _, chunk := range segment.Chunks {
 			began := time.Now()
 			first = cmp.Or(first, store.Merge(ctx, id, chunk))
-			if err := b.rest(time.Since(began) / mergePause); err != nil {
+			if err := b.throttle(time.Since(began) / mergePause); err != nil {
 				return err
 			}
 		}
@@ -104,8 +104,8 @@ func (b *Backend) mergeVolume(ctx context.Context, store *chunkstore.Store, id b
 	return first
 }
 
-// rest pauses for d, unless that is too short to matter. It returns an error if the Backend is being closed.
-func (b *Backend) rest(d time.Duration) error {
+// throttle pauses for d, unless that is too short to matter. It returns an error if the Backend is being closed.
+func (b *Backend) throttle(d time.Duration) error {
 	if d >= time.Millisecond {
 		waits.Sleep(b.background, d)
 	}

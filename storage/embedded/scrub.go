@@ -20,9 +20,9 @@ const (
 	// scrubName is the file that records the progress of the scrub. If it is lost, the interval to the next scrub
 	// starts again.
 	scrubName = "scrub"
-	// scrubLook is the longest time between two checks whether a scrub is due, and the shortest time between two
+	// scrubCheckEvery is the longest time between two checks whether a scrub is due, and the shortest time between two
 	// updates of the progress file during a scrub.
-	scrubLook = time.Minute
+	scrubCheckEvery = time.Minute
 	// maxScrubFile bounds what is read of that file.
 	maxScrubFile = 4096
 )
@@ -43,7 +43,7 @@ func (b *Backend) checkChunks(store *chunkstore.Store, every time.Duration) {
 		if err := store.Recover(b.background, id); err != nil && b.background.Err() == nil {
 			b.log.Error("cannot check a chunk file", "chunk", id, "err", err)
 		}
-		if b.rest(time.Since(began)) != nil {
+		if b.throttle(time.Since(began)) != nil {
 			return
 		}
 	}
@@ -53,7 +53,7 @@ func (b *Backend) checkChunks(store *chunkstore.Store, every time.Duration) {
 		return
 	}
 	progress := b.readProgress()
-	for range waits.NowAndTicks(b.background, min(scrubLook, every/10)) {
+	for range waits.NowAndTicks(b.background, min(scrubCheckEvery, every/10)) {
 		age := time.Since(progress.Began)
 		if progress.Next == 0 && age >= every {
 			progress = scrubProgress{Began: time.Now(), Next: 1}
@@ -81,7 +81,7 @@ func (b *Backend) scrub(store *chunkstore.Store, progress *scrubProgress, every 
 		if err != nil {
 			b.log.Error("cannot scrub a chunk file", "chunk", id, "err", err)
 		}
-		if time.Since(written) >= scrubLook {
+		if time.Since(written) >= scrubCheckEvery {
 			b.writeProgress(*progress)
 			written = time.Now()
 		}

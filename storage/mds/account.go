@@ -132,7 +132,8 @@ func (a *account) exists() bool {
 // chunks are in its segments. If it has no segment, nothing shows whether it was flattened or purged, and it counts as
 // lost.
 func (a *account) isLost() bool {
-	return a.exists() && (a.standing.Lost || a.stranded || len(a.fenced) > 0 || a.orphaned && (len(a.unplaced) > 0 || len(a.firstChunks) == 0))
+	lostWithSource := a.orphaned && (len(a.unplaced) > 0 || len(a.firstChunks) == 0)
+	return a.exists() && (a.standing.Lost || a.stranded || len(a.fenced) > 0 || lostWithSource)
 }
 
 // isPartial reports whether a segment that the metadata lack may hold data. An owner that has resumed its open has

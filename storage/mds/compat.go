@@ -9,9 +9,9 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
-// date stores now as the uptime of removal for those of the volumes that have none, because version 0.3.0 has removed
+// stampRemovals stores now as the uptime of removal for those of the volumes that have none, because version 0.3.0 has removed
 // them.
-func (m *MDS) date(ctx context.Context, ids []backend.VolumeID, now time.Duration) error {
+func (m *MDS) stampRemovals(ctx context.Context, ids []backend.VolumeID, now time.Duration) error {
 	return m.db.Update(ctx, func(tx store.Txn) error {
 		for _, id := range ids {
 			v, err := store.GetVolume(tx, id)

@@ -81,7 +81,7 @@ func (m *MDS) removals(ctx context.Context) (all []removal, err error) {
 		return nil, fmt.Errorf("list the recycle bin: %w", err)
 	}
 	for ids := range slices.Chunk(undated, datedAtOnce) {
-		if m.date(ctx, ids, now) != nil { // a full disk must not stop the purger, and the next list tries again
+		if m.stampRemovals(ctx, ids, now) != nil { // a full disk must not stop the purger, and the next list tries again
 			break
 		}
 	}

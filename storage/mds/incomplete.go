@@ -46,7 +46,7 @@ func (m *MDS) sharedInventory(ctx context.Context, r *store.Restored) (*inventor
 		return nil, ctx.Err()
 	}
 	var inv *inventory
-	err := m.inTurn(ctx, func() (err error) {
+	err := m.withInventoryLock(ctx, func() (err error) {
 		began := time.Now()
 		inv = m.recent.inventory
 		if m.recent.restoredAt == r.At && began.Before(m.recent.until) {
@@ -65,9 +65,9 @@ func (m *MDS) sharedInventory(ctx context.Context, r *store.Restored) (*inventor
 	return inv, err
 }
 
-// inTurn runs work under inventoryTurn. work takes an inventory and acts on it, so older findings are never stored
+// withInventoryLock runs work under inventoryTurn. work takes an inventory and acts on it, so older findings are never stored
 // after newer ones.
-func (m *MDS) inTurn(ctx context.Context, work func() error) error {
+func (m *MDS) withInventoryLock(ctx context.Context, work func() error) error {
 	if !m.inventoryTurn.Acquire(ctx) {
 		return ctx.Err()
 	}

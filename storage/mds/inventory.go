@@ -72,7 +72,7 @@ func (m *MDS) takeInventory(ctx context.Context, r *store.Restored) (*inventory,
 	if err := m.askForDeletions(ctx, inv, copysets); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(m.mover.forgetTransients(ctx, inv, copysets), m.mover.askForFences(ctx, inv), m.mover.findShrunk(ctx, inv, copysets), m.doubtDemoted(ctx, inv, copysets)); err != nil {
+	if err := cmp.Or(m.mover.forgetTransients(ctx, inv, copysets), m.mover.askForFences(ctx, inv), m.mover.findShrunk(ctx, inv, copysets), m.markDemotedDoubtful(ctx, inv, copysets)); err != nil {
 		return nil, err
 	}
 	moved := map[backend.VolumeID]bool{}

@@ -116,11 +116,11 @@ func (m *MDS) updateMember(tx store.Txn, v *store.Volume, u pairing.Update) erro
 		v.Size = size
 		err = cmp.Or(store.CheckSize(size, v.Geometry), store.PutVolume(tx, v))
 	}
-	return cmp.Or(err, seal(tx, v, u.Seal))
+	return cmp.Or(err, publishMirrorSnapshot(tx, v, u.Seal))
 }
 
-// seal makes a hidden snapshot of a volume visible, and removes those that failed attempts have left.
-func seal(tx store.Txn, v *store.Volume, as map[backend.VolumeID]pairing.Snapshot) error {
+// publishMirrorSnapshot makes a hidden snapshot of a volume visible, and removes those that failed attempts have left.
+func publishMirrorSnapshot(tx store.Txn, v *store.Volume, as map[backend.VolumeID]pairing.Snapshot) error {
 	for id, want := range as {
 		if of, _ := id.Split(); of != v.ID {
 			continue

@@ -44,8 +44,8 @@ func (m *MDS) markDemotion(ctx context.Context, u pairing.Update) error {
 	return nil
 }
 
-// doubtDemoted sets the state pairing.Doubtful on the restored primaries that were demoted after the backup.
-func (m *MDS) doubtDemoted(ctx context.Context, inv *inventory, copysets []backend.CopysetInfo) error {
+// markDemotedDoubtful sets the state pairing.Doubtful on the restored primaries that were demoted after the backup.
+func (m *MDS) markDemotedDoubtful(ctx context.Context, inv *inventory, copysets []backend.CopysetInfo) error {
 	for _, a := range inv.inOrder() {
 		if a.volume == nil || a.volume.Mirror.Term == 0 || !a.volume.Restored {
 			continue

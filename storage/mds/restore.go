@@ -74,7 +74,7 @@ func (m *MDS) AcceptRestoreGivingUp(ctx context.Context, volumes []backend.Volum
 	if !waits.Sleep(ctx, time.Until(m.resumeBy)) { // Gateways and newer chunkservers may not have found this MDS yet.
 		return ctx.Err()
 	}
-	return m.inTurn(ctx, func() error {
+	return m.withInventoryLock(ctx, func() error {
 		m.recent = recentInventory{}
 		r, err := store.Read(ctx, m.db, store.GetRestored)
 		if err != nil || r == nil {

@@ -30,7 +30,7 @@ func (m *MDS) Segment(ctx context.Context, id backend.VolumeID, index backend.Se
 		case err != nil:
 			return err
 		case v.Restored:
-			return fmt.Errorf("%w: or it may have been: the metadata were restored, and nobody has said since that he has the volume", backend.ErrStaleEpoch)
+			return fmt.Errorf("%w: the metadata were restored, and no gateway has confirmed since then that it has the volume", backend.ErrStaleEpoch)
 		}
 		if err := checkPartial(tx, v); err != nil {
 			return err

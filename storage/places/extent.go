@@ -33,7 +33,7 @@ func (f *File) CheckPlaces() (missing []int64, damage error) {
 // failed, and nothing is written to it any more. A write would create or extend the file. After the next start, the
 // chunks that have lost data in it would then look intact, but read zeros or another chunk's data.
 func (p *Pool) checkPlace(place Place) (lost bool, err error) {
-	had, err := p.files.placesAtFirst(place.file())
+	had, err := p.files.initialPlacesOf(place.file())
 	lost = err == nil && place.index() >= had
 	if lost {
 		p.space.fail(place.file())
@@ -41,9 +41,9 @@ func (p *Pool) checkPlace(place Place) (lost bool, err error) {
 	return lost, err
 }
 
-// placesAtFirst returns how many places a file had when it was first opened, 0 if it did not exist.
-func (d *files) placesAtFirst(number int) (int, error) {
-	if had, known := d.atFirst.Load(number); known {
+// initialPlacesOf returns how many places a file had when it was first opened, 0 if it did not exist.
+func (d *files) initialPlacesOf(number int) (int, error) {
+	if had, known := d.initialPlaces.Load(number); known {
 		return had.(int), nil
 	}
 	f, err := d.use(number, ifExists)
@@ -52,14 +52,14 @@ func (d *files) placesAtFirst(number int) (int, error) {
 	} else if !disk.NotExist(err) {
 		return 0, err
 	}
-	had, _ := d.atFirst.Load(number)
+	had, _ := d.initialPlaces.Load(number)
 	return had.(int), nil
 }
 
 // measure records how many places a file has when it is first opened, before a write can extend or create it. f is nil
 // if there is no such file.
 func (d *files) measure(number int, f io.ReaderAt) {
-	if _, known := d.atFirst.Load(number); known {
+	if _, known := d.initialPlaces.Load(number); known {
 		return
 	}
 	// A place that gives a read error counts as present. Bad sectors are left to the scrub.
@@ -75,5 +75,5 @@ func (d *files) measure(number int, f io.ReaderAt) {
 			had = sort.Search(maxRun, lacks)
 		}
 	}
-	d.atFirst.LoadOrStore(number, had)
+	d.initialPlaces.LoadOrStore(number, had)
 }

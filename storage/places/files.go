@@ -31,8 +31,8 @@ type files struct {
 	// mu guards open. It is never held during IO.
 	mu   sync.Mutex
 	open map[int]*file
-	// atFirst has, by the number of a file, how many places it had when it was first opened.
-	atFirst sync.Map
+	// initialPlaces has, by the number of a file, how many places it had when it was first opened.
+	initialPlaces sync.Map
 	// writingOut ensures that only one file at a time is in writeOut.
 	writingOut waits.Mutex
 }

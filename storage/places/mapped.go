@@ -50,10 +50,10 @@ type mapping struct {
 	// storedMasks are the masks on the disk. roomForMasks says that their disk space is allocated.
 	storedMasks  Masks
 	roomForMasks bool
-	// begun says that the disk space of the map is allocated. The chunk's header is no proof of that: a full disk or a
+	// allocated says that the disk space of the map is allocated. The chunk's header is no proof of that: a full disk or a
 	// power cut can leave a hole where it announces a map. So a stored map counts as allocated only if it has places or
 	// masks. Only a change of the file modifies begun.
-	begun bool
+	allocated bool
 
 	// dirtyMu guards dirty, which has the files of places that this chunk has changed. The value is the file's count of
 	// changes up to which SyncData must sync it.
@@ -72,7 +72,7 @@ func (f *File) SetMap(stored Map, masks Masks) {
 		m.now[i].Store(uint32(p))
 	}
 	m.masks, m.storedMasks, m.roomForMasks = Masks{}, masks, len(masks) > 0
-	m.begun = stored.Count() > 0 || len(masks) > 0
+	m.allocated = stored.Count() > 0 || len(masks) > 0
 	maps.Copy(m.masks, masks)
 	// A power cut may have come between a map and its masks.
 	maps.DeleteFunc(m.masks, func(i int64, _ mask) bool { return stored[i] == 0 })
@@ -84,7 +84,7 @@ func (f *File) SetMap(stored Map, masks Masks) {
 // that names a place is written.
 func (f *File) BeginMap() error {
 	m := f.mapping.Load()
-	if m != nil && m.begun {
+	if m != nil && m.allocated {
 		return nil
 	}
 	if _, err := f.File.WriteAt(zeros[:MapBytes(f.lay.Size)+MaskBytes(f.lay.Size)], f.lay.MapOff); err != nil {
@@ -96,7 +96,7 @@ func (f *File) BeginMap() error {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.homeFirst, m.roomForMasks, m.begun = true, true, true
+	m.homeFirst, m.roomForMasks, m.allocated = true, true, true
 	return nil
 }
 

@@ -55,7 +55,7 @@ func (p *Pool) Take(parts []Part) *Payload {
 	for _, part := range parts {
 		count += part.Count
 	}
-	if count == 0 || p.saving.Load() {
+	if count == 0 || p.diskFull.Load() {
 		return nil
 	}
 	run, ok := p.space.take(count)

@@ -43,8 +43,8 @@ type Pool struct {
 	// writes has a token for each payload that is being written.
 	writes chan struct{}
 
-	// saving says that the disk is full: see SaveSpace.
-	saving atomic.Bool
+	// diskFull says that the disk is full: see SaveSpace.
+	diskFull atomic.Bool
 	// created is when New was called, and taken is when the last payload was taken, as a duration since created.
 	created time.Time
 	taken   atomic.Int64
@@ -125,7 +125,7 @@ func (p *Pool) release(places iter.Seq[Place]) {
 }
 
 // SaveSpace sets whether the disk is full. Then the pool keeps no spares, and takes no payloads.
-func (p *Pool) SaveSpace(on bool) { p.saving.Store(on) }
+func (p *Pool) SaveSpace(on bool) { p.diskFull.Store(on) }
 
 // SpareBytes returns the disk space of free places.
 func (p *Pool) SpareBytes() int64 { return int64(p.space.spareCount()) * Size }
@@ -141,7 +141,7 @@ func (p *Pool) Idle() time.Duration { return time.Since(p.created) - time.Durati
 func (p *Pool) trim(ctx context.Context) {
 	for waits.Sleep(ctx, waits.UntilBeat(trimEvery)) {
 		keep := spareBytes / Size
-		if p.saving.Load() || p.Idle() >= IdleAfter {
+		if p.diskFull.Load() || p.Idle() >= IdleAfter {
 			keep = 0
 		}
 		p.freeAll(ctx, p.space.takeExcess(keep))

@@ -1,6 +1,6 @@
 //go:build planted && !race
 
-// The phases in this file aim at two hazards of the raft library, which docs/design/raft.md lists with their
+// The phases in this file aim at two hazards of the raft library, which storage/raft/raftnode/doc.go lists with their
 // defences. Each needs a coincidence that hundreds of seeds with random faults alone may not bring about.
 
 package simcluster

@@ -144,9 +144,10 @@ type run struct {
 func (r *run) round(ctx context.Context) (err error) {
 	pieces, running := errgroup.WithContext(ctx)
 	slots, began := make(chan struct{}, r.Depth), time.Now()
-	for r.read.Store(0); r.next < r.End && err == nil; {
+	r.read.Store(0)
+	for r.next < r.End && err == nil {
 		slots <- struct{}{}
-		if r.Interval > 0 && time.Since(began) >= r.Interval || r.IntervalBytes > 0 && r.read.Load() >= r.IntervalBytes {
+		if r.checkpointDue(began) {
 			break
 		}
 		off, p := r.next, Extent{}
@@ -255,4 +256,9 @@ func firstRun(data []byte) (n int, zeros bool) {
 		n, zeros = n+len(block), is
 	}
 	return n, zeros
+}
+
+// checkpointDue reports whether the round that began at that time has lasted or read enough.
+func (r *run) checkpointDue(began time.Time) bool {
+	return r.Interval > 0 && time.Since(began) >= r.Interval || r.IntervalBytes > 0 && r.read.Load() >= r.IntervalBytes
 }

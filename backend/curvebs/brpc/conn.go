@@ -135,7 +135,7 @@ func (c *Conn) Do(ctx context.Context, call *Call) error {
 		return err
 	case <-ctx.Done():
 	}
-	return givenUp(c.release(call, true), context.Cause(ctx))
+	return abandonedError(c.release(call, true), context.Cause(ctx))
 }
 
 // Start is Do for a call with a payload of at most CopyUpTo, but does not wait, which saves two switches of goroutines.
@@ -157,12 +157,12 @@ func (c *Conn) Cancel(call *Call) {
 	sent := c.releaseLocked(call, true)
 	c.mu.Unlock()
 	if then != nil {
-		then(givenUp(sent, context.Canceled))
+		then(abandonedError(sent, context.Canceled))
 	}
 }
 
-// givenUp returns the error of an abandoned call.
-func givenUp(sent bool, cause error) error {
+// abandonedError returns the error of an abandoned call.
+func abandonedError(sent bool, cause error) error {
 	if !sent {
 		return fmt.Errorf("%w: %w", ErrNotSent, cause)
 	}

@@ -28,7 +28,7 @@ func TestEachRefusalHasItsCause(t *testing.T) {
 		want   error
 	}{
 		{400, "XMinioAdminBucketQuotaExceeded", errFull}, {403, "InvalidObjectState", ErrArchived}, {403, "AccessDenied", errPolicy},
-		{301, "PermanentRedirect", errRegion}, {413, "", errBodySize}, {400, "ExpiredToken", errToken}, {400, "Throttling", errPassing},
+		{301, "PermanentRedirect", errRegion}, {413, "", errBodySize}, {400, "ExpiredToken", errToken}, {400, "Throttling", errTemporary},
 	} {
 		server.SetFault(func(w http.ResponseWriter, _ *http.Request) bool {
 			s3test.Refuse(w, c.status, c.code, "a\nb")

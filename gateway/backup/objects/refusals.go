@@ -19,7 +19,7 @@ import (
 var ErrArchived = denied("the object is archived: restore it from its storage class, and exempt the backups from the bucket's lifecycle transitions")
 
 var (
-	errPassing   = fmt.Errorf("S3 is %w or fails", backend.ErrUnreachable)
+	errTemporary = fmt.Errorf("S3 is %w or fails", backend.ErrUnreachable)
 	errAccessKey = denied("S3 refuses the credentials: it does not know the access key: check it, and the endpoint")
 	errSignature = denied("S3 refuses the credentials: the signature is wrong: check the secret key, also for a space or newline, and that no proxy changes requests")
 	errToken     = denied("S3 refuses the credentials: the session token has expired or is wrong: give a new one, or a --profile that renews it")
@@ -55,7 +55,7 @@ func classify(err error, seen *exchange) error {
 	case status == http.StatusInsufficientStorage:
 		return errFull
 	case status < 300, status >= clientClosedRequest, status == http.StatusRequestTimeout, status == http.StatusTooManyRequests:
-		return errPassing
+		return errTemporary
 	case status == http.StatusRequestEntityTooLarge:
 		return errBodySize
 	case says("quota"), says("storage cap"):
@@ -96,7 +96,7 @@ func causeOfCode(code string) error {
 		"ProvisionedThroughputExceededException", "TransactionInProgressException", "KMS.ThrottlingException", "IDPCommunicationError",
 		"SlowDown", "SlowDownRead", "SlowDownWrite", "BadDigest", "IncompleteBody", "XAmzContentSHA256Mismatch", "OperationAborted",
 		"ConditionalRequestConflict":
-		return errPassing
+		return errTemporary
 	case "RequestTimeTooSkewed", "RequestExpired", "RequestInTheFuture":
 		return denied("the clocks of the gateway and of S3 differ too much: set the one that is wrong")
 	case "QuotaExceeded", "XMinioAdminBucketQuotaExceeded", "XMinioStorageFull", "StorageFull":
@@ -144,7 +144,7 @@ func causeWithoutAnswer(err error) error {
 	case errors.Is(err, http.ErrSchemeMismatch):
 		return fmt.Errorf("S3 is %w with TLS: check the port, or write the endpoint with http://", backend.ErrUnreachable)
 	}
-	return errPassing
+	return errTemporary
 }
 
 // detailOf is what the server has said.

@@ -14,11 +14,11 @@ import (
 func TestManifestsDoNotGrowWithTheNumberOfBackups(t *testing.T) {
 	r := newRig(t, 1)
 	var ref Ref
-	for i := range int64(3 * crowd) {
+	for i := range int64(3 * minPacksToMerge) {
 		r.write(i*frameSize, block)
 		ref = r.backUp()
 	}
-	if packs := len(must(r.repo.Manifest(t.Context(), ref)).Packs); packs > crowd+3 {
+	if packs := len(must(r.repo.Manifest(t.Context(), ref)).Packs); packs > minPacksToMerge+3 {
 		t.Errorf("the last manifest names %d packs", packs)
 	}
 	r.expect(ref, r.blocks)

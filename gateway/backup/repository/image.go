@@ -69,7 +69,7 @@ func (i *Image) frame(ctx context.Context, number int64) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		if plain := (&span{place: e.place}).open(with, data, e); plain != nil {
+		if plain := (&span{packRange: e.packRange}).open(with, data, e); plain != nil {
 			return plain, nil
 		}
 		return nil, damaged(with.object)

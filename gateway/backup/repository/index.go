@@ -19,7 +19,7 @@ const entrySize = 28
 type frameSum [16]byte
 
 type entry struct {
-	place
+	packRange
 	sum frameSum
 }
 
@@ -60,7 +60,7 @@ func decodeIndex(data []byte, m *Manifest, n int64) index {
 		if frame <= last || frame >= regionFrames || number >= len(packs) {
 			return nil
 		}
-		at := place{packs[number], int64(binary.BigEndian.Uint32(b[4:])), int64(binary.BigEndian.Uint32(b[8:]))}
+		at := packRange{packs[number], int64(binary.BigEndian.Uint32(b[4:])), int64(binary.BigEndian.Uint32(b[8:]))}
 		if !m.has(at) {
 			return nil
 		}

@@ -51,14 +51,14 @@ type Manifest struct {
 }
 
 type region struct {
-	Frames int64  `json:"frames"`
-	Index  place  `json:"index"`
-	Sum    []byte `json:"sha256"` // of the index
+	Frames int64     `json:"frames"`
+	Index  packRange `json:"index"`
+	Sum    []byte    `json:"sha256"` // of the index
 	// Uses are the bytes that its frames take in each pack.
 	Uses map[string]int64 `json:"uses"`
 }
 
-type place struct {
+type packRange struct {
 	Pack   string `json:"pack"`
 	Offset int64  `json:"offset"`
 	Length int64  `json:"length"`
@@ -115,7 +115,7 @@ func (g region) usesAny(packs map[string]bool) bool {
 	return packs[g.Index.Pack]
 }
 
-func (m *Manifest) has(p place) bool {
+func (m *Manifest) has(p packRange) bool {
 	return p.Offset >= 0 && p.Length > 0 && p.Length <= m.Packs[p.Pack].Size-p.Offset
 }
 

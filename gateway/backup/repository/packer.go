@@ -29,7 +29,7 @@ func (r *Repository) newPacker(ref Ref) *packer {
 }
 
 // add returns where the data will be after flush.
-func (p *packer) add(ctx context.Context, compressed []byte) (place, error) {
+func (p *packer) add(ctx context.Context, compressed []byte) (packRange, error) {
 	if len(p.data)+len(compressed)+sealOverhead > packSize {
 		p.upload(ctx)
 	}
@@ -44,7 +44,7 @@ func (p *packer) add(ctx context.Context, compressed []byte) (place, error) {
 	p.data = p.sealer.seal(p.data, compressed)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return place{p.name, int64(off), int64(len(p.data) - off)}, p.err
+	return packRange{p.name, int64(off), int64(len(p.data) - off)}, p.err
 }
 
 func (p *packer) upload(ctx context.Context) {

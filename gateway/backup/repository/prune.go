@@ -97,7 +97,7 @@ func (c *Catalog) Garbage(ctx context.Context, series string) (Garbage, error) {
 
 func (c *Catalog) garbageAmong(ctx context.Context, series string, packs map[string]int64) (Garbage, error) {
 	for _, ref := range c.backups[series] {
-		if err := c.repo.spare(ctx, ref, packs); err != nil {
+		if err := c.repo.excludeUsed(ctx, ref, packs); err != nil {
 			return nil, err
 		}
 	}
@@ -111,8 +111,8 @@ func (c *Catalog) garbageAmong(ctx context.Context, series string, packs map[str
 	return garbage, nil
 }
 
-// spare deletes from the map packs all entries that a backup needs.
-func (r *Repository) spare(ctx context.Context, ref Ref, packs map[string]int64) error {
+// excludeUsed deletes from the map packs all entries that a backup needs.
+func (r *Repository) excludeUsed(ctx context.Context, ref Ref, packs map[string]int64) error {
 	m, err := r.Manifest(ctx, ref)
 	switch {
 	case errors.Is(err, backend.ErrNotFound): // just removed, or a fault of the store; only a new listing shows which

@@ -63,7 +63,7 @@ func (d Damage) String() string {
 
 // span is a part of a pack with the frames in it.
 type span struct {
-	place
+	packRange
 	frames []int
 }
 
@@ -76,7 +76,7 @@ func (x index) spans() (spans []*span) {
 	for _, f := range frames {
 		e := x[f]
 		if e.Pack != s.Pack || e.Offset > s.Offset+s.Length+spanGap || s.Length >= spanSize || len(s.frames) >= regionFrames/spansAtOnce {
-			s = &span{place: e.place}
+			s = &span{packRange: e.packRange}
 			spans = append(spans, s)
 		}
 		s.Length, s.frames = max(s.Length, e.Offset+e.Length-s.Offset), append(s.frames, f)

@@ -255,8 +255,8 @@ func TestNamesNeverLeadToAnotherBackup(t *testing.T) {
 
 func FuzzManifestAndIndex(f *testing.F) {
 	name := newPackName("20260101-000000.000-a")
-	x, g := index{3: {place: place{name, 0, 50}}}.encode()
-	g.Index = place{name, 50, 40}
+	x, g := index{3: {packRange: packRange{name, 0, 50}}}.encode()
+	g.Index = packRange{name, 50, 40}
 	m := Manifest{Series: SeriesOf("c", backend.VolumeInfo{ID: 1}), Snapshot: Snapshot{Size: 1 << 20}, Regions: map[int64]region{0: g}, Packs: map[string]pack{name: {Size: 90}}}
 	f.Add(must(json.Marshal(m)), x)
 	f.Fuzz(func(t *testing.T, manifest, x []byte) {

@@ -44,7 +44,7 @@ type verifier struct {
 	data     bool
 	progress func(position, total int64)
 	sizes    map[string]map[string]int64 // by series and pack
-	indexes  map[place]bool              // that are intact
+	indexes  map[packRange]bool          // that are intact
 
 	mu          sync.Mutex      // guards the fields below while packs are read
 	bad         map[string]bool // by pack; false for an intact one
@@ -54,7 +54,7 @@ type verifier struct {
 // Verify checks the manifests and indexes, and that all packs are there. With data it checks every byte. It marks
 // damaged packs, so that the next backup does not refer to them.
 func (r *Repository) Verify(ctx context.Context, refs []Ref, data bool, progress func(position, total int64)) (findings []Finding, err error) {
-	v := &verifier{Repository: r, data: data, progress: progress, sizes: map[string]map[string]int64{}, indexes: map[place]bool{}, bad: map[string]bool{}}
+	v := &verifier{Repository: r, data: data, progress: progress, sizes: map[string]map[string]int64{}, indexes: map[packRange]bool{}, bad: map[string]bool{}}
 	for _, ref := range refs {
 		if v.sizes[ref.Series] != nil {
 			continue

@@ -116,23 +116,23 @@ func (w *writer) choosePacks(ctx context.Context) (err error) {
 			w.avoid[name] = true
 		}
 	}
-	w.avoidCrowds()
+	w.mergeSmallPacks()
 	return nil
 }
 
-// crowd is the number of small packs of a similar size at which they are uploaded again as one. Otherwise every backup
+// minPacksToMerge is the number of small packs of a similar size at which they are uploaded again as one. Otherwise every backup
 // of a quiet volume would make all later manifests longer.
-const crowd = 16
+const minPacksToMerge = 16
 
-func (w *writer) avoidCrowds() {
-	for most := int64(packSize / crowd); most > 0; most /= crowd {
+func (w *writer) mergeSmallPacks() {
+	for most := int64(packSize / minPacksToMerge); most > 0; most /= minPacksToMerge {
 		var similar []string
 		for name, p := range w.m.Packs {
-			if p.Size <= most && p.Size > most/crowd {
+			if p.Size <= most && p.Size > most/minPacksToMerge {
 				similar = append(similar, name)
 			}
 		}
-		if len(similar) >= crowd {
+		if len(similar) >= minPacksToMerge {
 			for _, name := range similar {
 				w.avoid[name] = true
 			}

@@ -60,17 +60,17 @@ func (b *batch) release() {
 // caller must Close the link.
 func NewLink(ctx context.Context, conn net.Conn, timeout time.Duration) *Link {
 	l := &Link{conn: socket.Of(conn), wake: make(chan struct{}, 1)}
-	l.in = bufio.NewReaderSize((*listening)(l), 64<<10)
+	l.in = bufio.NewReaderSize((*activityReader)(l), 64<<10)
 	l.life, l.fail = context.WithCancelCause(ctx)
 	l.running.Go(l.write)
 	l.running.Go(func() { l.watch(timeout) })
 	return l
 }
 
-// listening is the io.Reader below Link.in. It sets heard at each read.
-type listening Link
+// activityReader is the io.Reader below Link.in. It sets heard at each read.
+type activityReader Link
 
-func (l *listening) Read(b []byte) (int, error) {
+func (l *activityReader) Read(b []byte) (int, error) {
 	defer l.heard.Store(true)
 	return l.conn.Read(b)
 }

@@ -105,9 +105,9 @@ func (c *Clock) Skew() time.Duration {
 	return 0
 }
 
-// hear takes in the clocks of the MDS, which have just answered. Their first agreement is believed at once, as the
+// noteMDSTimes takes in the clocks of the MDS, which have just answered. Their first agreement is believed at once, as the
 // system's clock may have been wrong from the start.
-func (c *Clock) hear(mds []backend.MDSInfo) {
+func (c *Clock) noteMDSTimes(mds []backend.MDSInfo) {
 	if slices.ContainsFunc(mds, func(m backend.MDSInfo) bool { return !m.Now.Before(earliest) }) {
 		c.mu.Lock()
 		c.median = read(time.Now().Add(-topology.ClockAhead(mds)))
@@ -162,7 +162,7 @@ func (c *Clock) askOnce(ctx context.Context, ask func(context.Context) ([]backen
 		defer cancel()
 		mds, _ = ask(ctx) // the next round tries again
 	}
-	c.hear(mds)
+	c.noteMDSTimes(mds)
 	return mds
 }
 

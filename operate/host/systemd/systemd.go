@@ -67,7 +67,7 @@ func (s *Service) BecomeMain(ctx context.Context, limit time.Duration) (giveBack
 	starting, cancel := context.WithTimeout(ctx, limit)
 	go func() {
 		defer cancel()
-		s.Beat(starting, func(context.Context) error { return nil })
+		s.PingWatchdog(starting, func(context.Context) error { return nil })
 	}()
 	return func() {
 		cancel()
@@ -85,9 +85,9 @@ func awaitOrphaned() {
 	}
 }
 
-// Beat pings systemd's watchdog whenever check succeeds, until ctx ends. If check fails or hangs for too long, systemd
+// PingWatchdog pings systemd's watchdog whenever check succeeds, until ctx ends. If check fails or hangs for too long, systemd
 // kills the process with SIGABRT, which logs the stacks of all goroutines, and starts another.
-func (s *Service) Beat(ctx context.Context, check func(context.Context) error) {
+func (s *Service) PingWatchdog(ctx context.Context, check func(context.Context) error) {
 	if s == nil {
 		return
 	}

@@ -29,7 +29,7 @@ func TestWatchdogHearsOnlyOfPassedChecks(t *testing.T) {
 	script := []error{nil, errors.New("stuck"), errors.New("stuck"), nil, errors.New("stuck"), nil}
 	passed := 0
 	s := &Service{Log: slog.New(slog.DiscardHandler)}
-	s.Beat(ctx, func(checking context.Context) error {
+	s.PingWatchdog(ctx, func(checking context.Context) error {
 		if _, bounded := checking.Deadline(); !bounded {
 			t.Error("a check may hang for ever")
 		}
@@ -62,7 +62,7 @@ func TestWatchdogHearsOnlyOfPassedChecks(t *testing.T) {
 func TestNoWatchdogNoChecks(t *testing.T) {
 	t.Setenv("WATCHDOG_USEC", "")
 	s := &Service{Log: slog.New(slog.DiscardHandler)}
-	s.Beat(t.Context(), func(context.Context) error {
+	s.PingWatchdog(t.Context(), func(context.Context) error {
 		t.Error("checked for nobody")
 		return nil
 	})

@@ -64,7 +64,7 @@ func (m *Machine) applyAdoption(snapshot backend.VolumeID, serial uint64) error 
 	switch i, has := slices.BinarySearch(v.snapshots, version); {
 	case m.Volumes.EpochOf(volume) == DeletedEpoch:
 		return m.StaleEpoch(volume, 0)
-	case len(v.snapshots) >= maxLiving-1:
+	case len(v.snapshots) >= maxLiveSnapshots-1:
 		return fmt.Errorf("%w: %v has too many snapshots here", backend.ErrInvalid, volume)
 	case !has && v.Serial == serial:
 		v.snapshots, v.Serial = slices.Insert(slices.Clone(v.snapshots), i, version), serial+1

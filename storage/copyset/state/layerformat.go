@@ -219,7 +219,7 @@ func (v Versions) encode(to *Encoder) {
 func decodeVersions(d *decoder) Versions {
 	v := Versions{Newest: uint32(d.Count("versions", backend.MaxVersion-1)), Prepared: d.Count("prepared snapshots", 1) == 1, Serial: d.Uvarint("serial")}
 	last := 0
-	for range d.Count("snapshots", maxLiving) {
+	for range d.Count("snapshots", maxLiveSnapshots) {
 		version := d.Count("versions", int(v.Newest))
 		if version <= last {
 			d.fail("snapshot %d after %d", version, last)

@@ -51,9 +51,9 @@ func (v Versions) spanOf(version uint32) span {
 	return in
 }
 
-// maxLiving bounds a volume's snapshots here. It leaves room for removed snapshots of which the copyset has not heard
+// maxLiveSnapshots bounds a volume's snapshots here. It leaves room for removed snapshots of which the copyset has not heard
 // yet.
-const maxLiving = 4 * backend.MaxSnapshots
+const maxLiveSnapshots = 4 * backend.MaxSnapshots
 
 // after returns the versions after a step.
 func (v Versions) after(s backend.SnapshotStep) (Versions, error) {
@@ -71,7 +71,7 @@ func (v Versions) after(s backend.SnapshotStep) (Versions, error) {
 		// A repetition.
 	case s.Kind == backend.StepPrepare && s.Version > v.Newest:
 		v.Newest, v.Prepared = s.Version, true
-	case s.Kind == backend.StepCut && prepared && len(v.snapshots) < maxLiving-1: // one is for withCloneBase
+	case s.Kind == backend.StepCut && prepared && len(v.snapshots) < maxLiveSnapshots-1: // one is for withCloneBase
 		v.snapshots, v.Prepared = append(slices.Clip(v.snapshots), s.Version), false
 		v.Serial++
 	default:

@@ -61,7 +61,7 @@ func (c *Cluster) isOld(ctx context.Context, seen evidence) (old bool, now backe
 // that made those changes is still running.
 func (c *Cluster) checkAge(ctx context.Context, server backend.ServerID, seen evidence) error {
 	var own backend.Progress
-	err := c.skipLost(ctx, seen)
+	err := c.beginHistoryIfOld(ctx, seen)
 	if err == nil {
 		own, _, err = c.compare(ctx, backend.Progress{})
 	}
@@ -75,7 +75,7 @@ func (c *Cluster) checkAge(ctx context.Context, server backend.ServerID, seen ev
 	return err
 }
 
-func (c *Cluster) skipLost(ctx context.Context, seen evidence) error {
+func (c *Cluster) beginHistoryIfOld(ctx context.Context, seen evidence) error {
 	old, now, err := c.isOld(ctx, seen)
 	if err != nil || !old {
 		return err
@@ -94,15 +94,15 @@ func (c *Cluster) skipLost(ctx context.Context, seen evidence) error {
 	}
 	c.log.Error("these metadata are an old copy: what was created since is lost, nothing is purged before `curve-nbd mds accept-restore`",
 		"restores", now.Restores, "changes", now.Index, "chunkservers_know_restores", seen.Restores, "chunkservers_know_changes", seen.Index, "and_chunk", uint64(seen.chunk))
-	if err := c.beginAnew(context.WithoutCancel(ctx), max(now.Restores, seen.Restores)+1, seen.chunk); err != nil {
+	if err := c.beginHistory(context.WithoutCancel(ctx), max(now.Restores, seen.Restores)+1, seen.chunk); err != nil {
 		return fmt.Errorf("go on from an old copy of the metadata: %w", err)
 	}
 	return nil
 }
 
-// beginAnew begins a new history with the given count of restores. newest is the highest chunk id that is known to
+// beginHistory begins a new history with the given count of restores. newest is the highest chunk id that is known to
 // exist.
-func (c *Cluster) beginAnew(ctx context.Context, restores uint64, newest backend.ChunkID) error {
+func (c *Cluster) beginHistory(ctx context.Context, restores uint64, newest backend.ChunkID) error {
 	for from := backend.VolumeID(1); from != 0; {
 		var next backend.VolumeID
 		err := c.db.Update(ctx, func(tx store.Txn) (err error) {

@@ -53,12 +53,12 @@ type Cluster struct {
 	leads           map[backend.CopysetID]lead
 	leaderTransfers map[backend.CopysetID]lead
 	// moves has the last move of each copyset that this MDS has decided.
-	moves     map[backend.CopysetID]schedule.Step
-	stalls    map[backend.CopysetID]stall
-	unreached map[backend.ServerID]stall
-	scheduled time.Time // when the scheduler last ran
-	balanced  time.Time // when it last looked for improvements
-	nothing   time.Time // when it last found nothing to do
+	moves         map[backend.CopysetID]schedule.Step
+	stalls        map[backend.CopysetID]stall
+	unreached     map[backend.ServerID]stall
+	scheduled     time.Time // when the scheduler last ran
+	balanced      time.Time // when it last looked for improvements
+	lastEmptyPlan time.Time // when it last found nothing to do
 	// planned is the topology at the last plan. A change, such as a retirement, makes the scheduler run again at once.
 	planned *topology
 	spread  time.Time // when a replica last moved to make servers more equal
@@ -256,7 +256,7 @@ func (c *Cluster) register(ctx context.Context, info backend.ServerInfo) (backen
 	if err != nil {
 		return backend.ServerInfo{}, err
 	}
-	if err := c.skipLost(ctx, evidence{Progress: info.Metadata}); err != nil {
+	if err := c.beginHistoryIfOld(ctx, evidence{Progress: info.Metadata}); err != nil {
 		return backend.ServerInfo{}, err
 	}
 	unlock, err := c.lock(ctx)
@@ -383,7 +383,7 @@ func (c *Cluster) Servers(ctx context.Context) ([]backend.ServerInfo, error) {
 	defer c.mu.Unlock()
 	v := c.view()
 	if slices.ContainsFunc(v.servers, func(s backend.ServerInfo) bool { return s.State == backend.ServerOffline }) {
-		waiting := schedule.Waiting(c.situation(v), c.policy())
+		waiting := schedule.Waiting(c.scheduleView(v), c.policy())
 		for i := range v.servers {
 			v.servers[i].Waits = slices.Contains(waiting, v.servers[i].ID)
 		}

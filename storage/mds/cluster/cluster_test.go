@@ -223,8 +223,8 @@ func TestBadServersAndReportsAreRefused(t *testing.T) {
 		}
 	}
 	infos, err := m.Servers(t.Context())
-	if err != nil || infos[0].Trouble != strings.Repeat("t", 1023) {
-		t.Errorf("a novel is kept as %d bytes, %v, want the first 1023 that are whole", len(infos[0].Trouble), err)
+	if err != nil || infos[0].Trouble != strings.Repeat("t", 1023)+"?" {
+		t.Errorf("a novel is kept as %d bytes, %v, want the first 1023 that are whole, and a mark for the cut character", len(infos[0].Trouble), err)
 	}
 }
 

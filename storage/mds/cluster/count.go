@@ -65,7 +65,7 @@ func (c *Cluster) checkCount(key string, replicas int, mayLower bool) error {
 	if n := countDistinct(c.domainsOf(v.staying(), pool.Domain)); n < replicas {
 		return fmt.Errorf("%w: %d replicas need as many %ss with a running chunkserver, and %s has %d: add or start more first", backend.ErrInvalid, replicas, pool.Domain, v.title(), n)
 	}
-	for _, one := range c.situation(v).Copysets {
+	for _, one := range c.scheduleView(v).Copysets {
 		data += one.Bytes
 	}
 	pool.Replicas = replicas
@@ -130,7 +130,8 @@ func (c *Cluster) widened(r *backend.Report) (found []store.Copyset) {
 		record, known := c.stored.Load().copyset(s.Copyset)
 		_, moving := c.moves[s.Copyset]
 		more := len(s.Voters) - len(record.Peers)
-		if known && !moving && s.Leader == r.Server && len(s.Voters) <= store.MaxReplicas && (more > 1 || more == 1 && len(record.Peers) != 3) {
+		wider := more > 1 || more == 1 && len(record.Peers) != 3
+		if known && !moving && s.Leader == r.Server && len(s.Voters) <= store.MaxReplicas && wider {
 			record.Peers, record.Generation = slices.Clone(s.Voters), record.Generation+1
 			found = append(found, record)
 		}

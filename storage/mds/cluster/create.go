@@ -69,7 +69,7 @@ func (c *Cluster) newCopysets(v *view, n, replicas int) ([]store.Copyset, error)
 	if missing <= 0 {
 		return nil, nil
 	}
-	known := c.situation(v)
+	known := c.scheduleView(v)
 	if len(v.copysets) > 0 {
 		if placed := schedule.Grow(known, c.policy(), missing, replicas); len(placed) == missing {
 			return v.records(placed), nil
@@ -193,7 +193,7 @@ func (c *Cluster) growPool(ctx context.Context, pool string) error {
 		return err
 	}
 	// Old metadata lack copysets and volumes that exist: see adopt.
-	if why, _, _ := c.doubt(); why != "" {
+	if why, _, _ := c.whyUnconfirmed(); why != "" {
 		return nil
 	}
 	if restored, err := store.Read(ctx, c.db, store.GetRestored); err != nil || restored != nil {
@@ -215,7 +215,7 @@ func (c *Cluster) missingCopysets(v *view) ([]store.Copyset, error) {
 	if missing <= 0 || !c.isAutomatic(v) {
 		return nil, nil
 	}
-	return v.records(schedule.Grow(c.situation(v), c.policy(), missing, replicas)), nil
+	return v.records(schedule.Grow(c.scheduleView(v), c.policy(), missing, replicas)), nil
 }
 
 // replicasOfEach is the replication factor of a cluster that has copysets. The option counts only for the first ones,

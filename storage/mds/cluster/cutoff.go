@@ -20,8 +20,8 @@ var cutOffProblem = problem.New(problem.ChunkserverUnreachable, problem.Subject{
 
 // reach detects a server that reports to the MDS, but that no leader of a copyset can reach.
 type reach struct {
-	// called is since when leaders have failed to reach the server. until is when it stops counting as cut off.
-	called, until time.Time
+	// unreachedSince is since when leaders have failed to reach the server. until is when it stops counting as cut off.
+	unreachedSince, until time.Time
 }
 
 func (r reach) isCutOff(now time.Time) bool { return now.Before(r.until) }
@@ -36,10 +36,10 @@ func (c *Cluster) nextReach(known reach, r *backend.Report, now time.Time) reach
 	case slices.ContainsFunc(r.Replicas, func(s backend.ReplicaStatus) bool { return s.Leader != 0 || s.State == backend.ReplicaCatchingUp }):
 		return reach{}
 	case !slices.ContainsFunc(r.Replicas, isCalled):
-		known.called = time.Time{}
-	case known.called.IsZero():
-		known.called = now
-	case now.Sub(known.called) >= cutOffAfter:
+		known.unreachedSince = time.Time{}
+	case known.unreachedSince.IsZero():
+		known.unreachedSince = now
+	case now.Sub(known.unreachedSince) >= cutOffAfter:
 		known.until = now.Add(cutOffFor)
 	}
 	return known

@@ -57,7 +57,7 @@ func (c *Cluster) dissolve(ctx context.Context, copysets []store.Copyset) error 
 // in a cluster without named pools, whose metadata layout cannot store dissolved copysets. Call it with the lock held.
 func (c *Cluster) dissolveLost(ctx context.Context, server store.Server) error {
 	known := c.stored.Load()
-	if why, _, _ := c.doubt(); why != "" || len(known.pools) == 0 || c.now().Sub(c.start) < c.opts.UnstableAfter {
+	if why, _, _ := c.whyUnconfirmed(); why != "" || len(known.pools) == 0 || c.now().Sub(c.start) < c.opts.UnstableAfter {
 		return nil
 	}
 	var lost []store.Copyset

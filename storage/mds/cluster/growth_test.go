@@ -16,7 +16,7 @@ import (
 const largeDisk = 8e12
 
 // TestGrowthTo300Disks begins with the defaults on three disks. Disks are added whenever the cluster is 60 % full, or
-// all at once. It logs the figures of docs/design/placement.md.
+// all at once.
 func TestGrowthTo300Disks(t *testing.T) {
 	tier.SkipQuick(t) // it simulates 2,900 copysets
 	for name, stages := range map[string][]int{"in stages": {3, 4, 6, 12, 24, 25}, "at once": {25}} {

@@ -105,7 +105,7 @@ func (c *Cluster) info(s store.Server, now time.Time) backend.ServerInfo {
 		}
 	}
 	i.Late = seen && !i.Silent && silent >= c.opts.UnstableAfter/2
-	if u, ok := c.unreached[s.ID]; ok && !i.Silent && now.Sub(u.at) < stallHolds {
+	if u, ok := c.unreached[s.ID]; ok && !i.Silent && now.Sub(u.at) < stallReportTTL {
 		i.UnreachedBy, i.UnreachedSince = u.gateway, u.since
 	}
 	switch {
@@ -287,7 +287,7 @@ func (c *Cluster) keep(known *topology, r *backend.Report, heartbeat bool) bool 
 			c.led[status.Copyset] = s.at
 			c.noteLeader(status.Copyset, lead{r.Server, s.at})
 			if was := before[status.Copyset]; was != nil && len(status.Learners) < len(was.status.Learners) {
-				c.scheduled, c.nothing = time.Time{}, time.Time{} // A copy has ended, so the next one can begin.
+				c.scheduled, c.lastEmptyPlan = time.Time{}, time.Time{} // A copy has ended, so the next one can begin.
 			}
 		}
 		now := &replica{status: status, heartbeat: s.heartbeat, previous: previous}
@@ -300,7 +300,7 @@ func (c *Cluster) keep(known *topology, r *backend.Report, heartbeat bool) bool 
 			c.reported[status.Copyset] = replicas{}
 		}
 		c.reported[status.Copyset][r.Server] = now
-		now.setAim(before[status.Copyset], c.reported[status.Copyset].furthest(), s.at)
+		now.setLagTarget(before[status.Copyset], c.reported[status.Copyset].furthest(), s.at)
 	}
 	return true
 }

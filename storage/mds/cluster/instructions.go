@@ -24,7 +24,7 @@ type replica struct {
 	// last registered. outdated says that its log lacks the entry past, so it has gone back in time.
 	reached, past uint64
 	outdated      bool
-	aim           aim
+	lagTarget     lagTarget
 	growth        growth
 }
 

@@ -144,7 +144,7 @@ func (c *Cluster) RepairLost(ctx context.Context, confirmed bool) (waiting []bac
 		return nil, err
 	}
 	c.mu.Lock()
-	waiting = schedule.Waiting(c.situation(c.view()), c.policy())
+	waiting = schedule.Waiting(c.scheduleView(c.view()), c.policy())
 	c.mu.Unlock()
 	if !confirmed || len(waiting) == 0 {
 		return waiting, nil

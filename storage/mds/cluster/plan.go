@@ -19,8 +19,8 @@ const (
 	leaderRest = 5 * time.Minute
 	// leaderTransferLife is how long a leadership transfer is repeated in the answers to heartbeats.
 	leaderTransferLife = 5 * time.Second
-	// afterNothing is how long the scheduler pauses after a plan without steps.
-	afterNothing = 2 * time.Second
+	// idlePause is how long the scheduler pauses after a plan without steps.
+	idlePause = 2 * time.Second
 )
 
 // lead names the present or the intended leader of a copyset, and since when it is that.
@@ -42,9 +42,9 @@ func (c *Cluster) noteLeader(id backend.CopysetID, now lead) {
 	c.leads[id] = now
 }
 
-// situation converts a view into the scheduler's form. Call it with mu held. The result stays valid after mu is
+// scheduleView converts a view into the scheduler's form. Call it with mu held. The result stays valid after mu is
 // released.
-func (c *Cluster) situation(v *view) schedule.View {
+func (c *Cluster) scheduleView(v *view) schedule.View {
 	s := schedule.View{Now: c.now(), Servers: make([]schedule.Server, len(v.servers)), Copysets: make([]schedule.Copyset, len(v.copysets))}
 	early := earlySuccessors(v.servers)
 	for i, name := range c.machinesOf(v.servers) {
@@ -151,11 +151,11 @@ func (c *Cluster) plan() []schedule.Step {
 	c.mu.Lock()
 	v, now := c.view(), c.now()
 	due := c.opts.BalanceEvery > 0 && now.Sub(c.balanced) >= c.opts.BalanceEvery
-	if !due && (now.Before(c.nothing.Add(afterNothing)) && c.planned == c.stored.Load() || !slices.ContainsFunc(v.servers, isUrgent) && len(c.stored.Load().goals) == 0) {
+	if !due && (now.Before(c.lastEmptyPlan.Add(idlePause)) && c.planned == c.stored.Load() || !slices.ContainsFunc(v.servers, isUrgent) && len(c.stored.Load().goals) == 0) {
 		c.mu.Unlock()
 		return nil
 	}
-	policy, known := c.policy(), c.situation(v)
+	policy, known := c.policy(), c.scheduleView(v)
 	c.planned = c.stored.Load()
 	if due {
 		c.balanced = now
@@ -166,7 +166,7 @@ func (c *Cluster) plan() []schedule.Step {
 	steps := schedule.Plan(known, policy)
 	if len(steps) == 0 {
 		c.mu.Lock()
-		c.nothing = now
+		c.lastEmptyPlan = now
 		c.mu.Unlock()
 	}
 	return steps
@@ -233,7 +233,7 @@ func (c *Cluster) Explain(ctx context.Context, id backend.CopysetID) (e backend.
 		return e, err
 	}
 	c.mu.Lock()
-	policy, known := c.policy(), c.situation(c.view())
+	policy, known := c.policy(), c.scheduleView(c.view())
 	c.mu.Unlock()
 	return schedule.Explain(known, policy, id)
 }

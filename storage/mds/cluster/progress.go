@@ -11,24 +11,24 @@ const (
 	// behindAfter is how long a replica may lag behind the others before that is reported. Catching up after a restart
 	// takes less.
 	behindAfter = 15 * time.Second
-	// stallHolds is how long a gateway's report of a stall counts. The gateway repeats it every second.
-	stallHolds = 3 * time.Second
+	// stallReportTTL is how long a gateway's report of a stall counts. The gateway repeats it every second.
+	stallReportTTL = 3 * time.Second
 )
 
-// aim is the index that the furthest replica had applied at some time. A replica lags while it has not reached its aim.
-type aim struct {
+// lagTarget is the index that the furthest replica had applied at some time. A replica lags while it has not reached its aim.
+type lagTarget struct {
 	applied uint64
 	at      time.Time
 }
 
-// setAim keeps the aim of the previous report until it is reached. furthest is what any replica has
+// setLagTarget keeps the aim of the previous report until it is reached. furthest is what any replica has
 // applied. If no replica is as far as the aim any more, the copyset was recovered from an older one.
-func (r *replica) setAim(before *replica, furthest uint64, now time.Time) {
-	if before != nil && r.status.Applied < before.aim.applied && before.aim.applied <= furthest {
-		r.aim = before.aim
+func (r *replica) setLagTarget(before *replica, furthest uint64, now time.Time) {
+	if before != nil && r.status.Applied < before.lagTarget.applied && before.lagTarget.applied <= furthest {
+		r.lagTarget = before.lagTarget
 		return
 	}
-	r.aim = aim{furthest, now}
+	r.lagTarget = lagTarget{furthest, now}
 }
 
 // growth is the size of a replica when it began to grow, from which readyIn estimates its rate.
@@ -73,7 +73,7 @@ type stall struct {
 
 // noteStall keeps, of several gateways, the one that has waited longest.
 func noteStall[ID comparable](noted map[ID]stall, id ID, s stall) {
-	if old, ok := noted[id]; !ok || s.at.Sub(old.at) >= stallHolds/2 || !old.since.Before(s.since) {
+	if old, ok := noted[id]; !ok || s.at.Sub(old.at) >= stallReportTTL/2 || !old.since.Before(s.since) {
 		noted[id] = s
 	}
 }
@@ -100,7 +100,7 @@ func (c *Cluster) Stalled(gateway string, stalls []backend.Stall) {
 // describeProgress fills info with the stalled gateway, the running copies and the lagging replicas of a copyset. Call
 // it with mu held.
 func (c *Cluster) describeProgress(info *backend.CopysetInfo, reported replicas, now time.Time) {
-	if s, ok := c.stalls[info.ID]; ok && now.Sub(s.at) < stallHolds {
+	if s, ok := c.stalls[info.ID]; ok && now.Sub(s.at) < stallReportTTL {
 		info.StalledGateway, info.StalledSince, info.StalledRefusal = s.gateway, s.since, s.refusal
 	}
 	for _, p := range info.Peers {
@@ -108,11 +108,11 @@ func (c *Cluster) describeProgress(info *backend.CopysetInfo, reported replicas,
 		if leader := reported[info.Leader]; leader != nil && !slices.Contains(leader.status.Voters, p) {
 			c.describeCopy(info, p, r, leader.status.Bytes, now)
 		}
-		if r == nil || info.Leader == 0 || !c.heard(p, now) || r.status.Applied >= r.aim.applied || now.Sub(r.aim.at) < behindAfter {
+		if r == nil || info.Leader == 0 || !c.heard(p, now) || r.status.Applied >= r.lagTarget.applied || now.Sub(r.lagTarget.at) < behindAfter {
 			continue
 		}
 		status := info.Replicas[p]
-		status.BehindSince = r.aim.at
+		status.BehindSince = r.lagTarget.at
 		info.Replicas[p] = status
 	}
 }

@@ -16,7 +16,7 @@ func (c *Cluster) Survey(ctx context.Context) {
 	defer close(c.surveyed)
 	answers := c.askServers(ctx)
 	for _, r := range answers {
-		c.learn(c.stored.Load(), &r)
+		c.keepSurveyAnswer(c.stored.Load(), &r)
 	}
 	c.checkAnswers(ctx, answers)
 }
@@ -70,10 +70,10 @@ func (c *Cluster) AwaitSurvey(ctx context.Context) error {
 	}
 }
 
-// learn stores a server's answer to a survey, unless the server has sent a heartbeat meanwhile. The answer does not
+// keepSurveyAnswer stores a server's answer to a survey, unless the server has sent a heartbeat meanwhile. The answer does not
 // count as a heartbeat, because the server gets no instructions. Damage in it is ignored, so a survey never causes a
 // wipe.
-func (c *Cluster) learn(known *topology, r *backend.Report) {
+func (c *Cluster) keepSurveyAnswer(known *topology, r *backend.Report) {
 	for i := range r.Replicas {
 		if s := &r.Replicas[i]; s.State == backend.ReplicaDamaged {
 			s.State = backend.ReplicaCatchingUp

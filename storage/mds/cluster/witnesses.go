@@ -14,8 +14,8 @@ import (
 const (
 	// witnessTimeout is how long a request waits for witnesses. It is shorter than the timeout of clients.
 	witnessTimeout = 1500 * time.Millisecond
-	// doubtTimeout is how long requests wait for chunkservers that are expected soon. Clients repeat them meanwhile.
-	doubtTimeout = 6 * time.Second
+	// expectedWitnessTimeout is how long requests wait for chunkservers that are expected soon. Clients repeat them meanwhile.
+	expectedWitnessTimeout = 6 * time.Second
 	// minorityAfter is the time after which a single witness is enough, because the missing chunkservers may be gone
 	// for good.
 	minorityAfter = 10 * time.Second
@@ -91,10 +91,10 @@ func (w *witnesses) heard(id backend.ServerID, hasData bool, now time.Time) {
 	})
 }
 
-// expect extends the wait of requests by doubtTimeout, unless it is extended already. Call it with mu held.
+// expect extends the wait of requests by expectedWitnessTimeout, unless it is extended already. Call it with mu held.
 func (w *witnesses) expect() {
 	if w.expected.IsZero() {
-		w.expected = time.Now().Add(doubtTimeout)
+		w.expected = time.Now().Add(expectedWitnessTimeout)
 	}
 }
 
@@ -117,9 +117,9 @@ func (w *witnesses) heardSince(t time.Time) (n int) {
 	return n
 }
 
-// doubt returns why the metadata may not be the newest, or "" if they are. With a reason, it also returns a channel
+// whyUnconfirmed returns why the metadata may not be the newest, or "" if they are. With a reason, it also returns a channel
 // that is closed when the answer may have changed, and the time until which waiting is worthwhile.
-func (c *Cluster) doubt() (why string, changed <-chan struct{}, until time.Time) {
+func (c *Cluster) whyUnconfirmed() (why string, changed <-chan struct{}, until time.Time) {
 	w, now := &c.witnesses, c.now()
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -148,7 +148,7 @@ func (c *Cluster) AwaitWitnesses(ctx context.Context) error {
 		return err
 	}
 	for began := time.Now(); ; {
-		why, changed, until := c.doubt()
+		why, changed, until := c.whyUnconfirmed()
 		if why == "" {
 			return nil
 		}

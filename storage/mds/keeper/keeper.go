@@ -89,7 +89,7 @@ func (k *Keeper) Run(ctx context.Context) {
 	defer k.close()
 	for said := ""; ; {
 		var wait time.Duration
-		err := survive(func() (err error) {
+		err := catchPanic(func() (err error) {
 			wait, err = k.follow(ctx)
 			return err
 		})
@@ -127,9 +127,9 @@ func (k *Keeper) open() {
 
 var errPanic = fmt.Errorf("%w: the copy of the metadata is damaged", backend.ErrChecksum)
 
-// survive returns an error if fn panics, as bbolt does on some kinds of damage. A copy that is
+// catchPanic returns an error if fn panics, as bbolt does on some kinds of damage. A copy that is
 // damaged must not end a chunkserver.
-func survive(fn func() error) (err error) {
+func catchPanic(fn func() error) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = fmt.Errorf("%w: %v", errPanic, p)

@@ -77,7 +77,7 @@ func (k *Keeper) use(ctx context.Context, replaced bool, fn func(*store.State, t
 		if k.state == nil {
 			return none
 		}
-		return survive(func() error { return fn(k.state, k.at) })
+		return catchPanic(func() error { return fn(k.state, k.at) })
 	}
 	path := k.path(replacedName)
 	info, err := os.Stat(path)
@@ -91,7 +91,7 @@ func (k *Keeper) use(ctx context.Context, replaced bool, fn func(*store.State, t
 	if err != nil {
 		return err
 	}
-	if err := survive(func() error { return fn(state, info.ModTime()) }); errors.Is(err, errPanic) {
+	if err := catchPanic(func() error { return fn(state, info.ModTime()) }); errors.Is(err, errPanic) {
 		return errors.Join(err, state.Abandon())
 	} else if err != nil {
 		return errors.Join(err, state.Close())

@@ -21,7 +21,7 @@ func (m *Member) Others() []string {
 
 // Addresses are those of all members.
 func (m *Member) Addresses() []string {
-	return slices.Sorted(maps.Values(m.book()))
+	return slices.Sorted(maps.Values(m.memberAddresses()))
 }
 
 // CopyTo writes the metadata file as it is now: a backup.

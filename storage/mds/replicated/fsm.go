@@ -101,7 +101,7 @@ func (f fsm) applyOnce(entries []store.LogEntry, last uint64) error {
 	mark, err := f.mark()
 	if err == nil && last <= mark.Index {
 		var strayed bool
-		if strayed, err = f.strayed(); err == nil && strayed {
+		if strayed, err = f.fileDivergesFromLog(); err == nil && strayed {
 			err = fmt.Errorf("%w: they have change %d, which the other MDS have taken back", store.ErrDiverged, mark.Index)
 		}
 	}
@@ -111,9 +111,9 @@ func (f fsm) applyOnce(entries []store.LogEntry, last uint64) error {
 	return f.view(func(s *store.State) error { return s.Apply(entries) })
 }
 
-// cut is a raft snapshot. Raft snapshots are held in memory, where large metadata would not fit. So it has only the
+// indexSnapshot is a raft snapshot. Raft snapshots are held in memory, where large metadata would not fit. So it has only the
 // index that the metadata file must have reached, and a member that is behind copies the file from another.
-type cut struct{ index uint64 }
+type indexSnapshot struct{ index uint64 }
 
 // Snapshot implements raft.FSM.
 func (f fsm) Snapshot() (raft.FSMSnapshot, error) {
@@ -121,11 +121,11 @@ func (f fsm) Snapshot() (raft.FSMSnapshot, error) {
 		return nil, err
 	}
 	mark, err := f.mark()
-	return cut{mark.Index}, err
+	return indexSnapshot{mark.Index}, err
 }
 
 // Persist implements raft.FSMSnapshot. The file has been durable since Apply.
-func (c cut) Persist(to raft.SnapshotSink) error {
+func (c indexSnapshot) Persist(to raft.SnapshotSink) error {
 	k, ok := to.(*sink)
 	if !ok {
 		return fmt.Errorf("%w: raft snapshot into a foreign sink", backend.ErrInvalid)
@@ -136,7 +136,7 @@ func (c cut) Persist(to raft.SnapshotSink) error {
 }
 
 // Release implements raft.FSMSnapshot.
-func (c cut) Release() {}
+func (c indexSnapshot) Release() {}
 
 // Restore implements raft.FSM.
 func (f fsm) Restore(from io.ReadCloser) error {

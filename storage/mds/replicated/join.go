@@ -115,7 +115,7 @@ func (m *Member) askAgain() error {
 		return err
 	}
 	var at []string
-	for id, address := range m.book() {
+	for id, address := range m.memberAddresses() {
 		if id != m.self.ID {
 			at = append(at, address)
 		}
@@ -151,7 +151,7 @@ func (m *Member) join(ctx context.Context, r *pb.JoinRequest) (*pb.JoinReply, er
 		return nil, err
 	}
 	if r.GetStarted() {
-		if err := m.takeIn(one.ID, r); err != nil {
+		if err := m.addToConfiguration(one.ID, r); err != nil {
 			return nil, err
 		}
 	}
@@ -163,7 +163,7 @@ func (m *Member) recordMember(ctx context.Context, t *term, r *pb.JoinRequest) (
 	if r.GetVersion() < version.Oldest {
 		return one, version.TooOld(backend.ErrNotSupported, "this MDS")
 	}
-	book := m.book()
+	book := m.memberAddresses()
 	err = t.Update(ctx, func(tx store.Txn) error {
 		sealed, err := store.HasSealedSecrets(tx)
 		if err != nil {
@@ -209,9 +209,9 @@ func unspecified(address string) bool {
 	return err != nil || host == "" || ip != nil && ip.IsUnspecified()
 }
 
-// takeIn adds a started member as a learner, promotes it once it has caught up, and updates its address. The caller
+// addToConfiguration adds a started member as a learner, promotes it once it has caught up, and updates its address. The caller
 // holds m.members.
-func (m *Member) takeIn(id backend.ServerID, r *pb.JoinRequest) error {
+func (m *Member) addToConfiguration(id backend.ServerID, r *pb.JoinRequest) error {
 	if err := m.vacate(r.GetAddress(), id); err != nil {
 		return err
 	}

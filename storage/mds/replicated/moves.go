@@ -36,14 +36,14 @@ type addressBook struct {
 	publish func(map[backend.ServerID]string)
 }
 
-// parked returns a placeholder address for a member that has moved, and whose old address another member now has.
-func parked(id backend.ServerID) string { return fmt.Sprintf("mds%d.invalid:0", id) }
+// placeholderAddress returns a placeholder address for a member that has moved, and whose old address another member now has.
+func placeholderAddress(id backend.ServerID) string { return fmt.Sprintf("mds%d.invalid:0", id) }
 
 func (b *addressBook) configure(addresses map[backend.ServerID]string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	maps.DeleteFunc(b.moved, func(id backend.ServerID, _ string) bool {
-		return addresses[id] != b.configured[id] && addresses[id] != parked(id)
+		return addresses[id] != b.configured[id] && addresses[id] != placeholderAddress(id)
 	})
 	b.configured = addresses
 	b.publish(b.overrideLocked(addresses))
@@ -98,13 +98,13 @@ func (m *Member) runSeek() {
 			if former := configured[m.self.ID]; former != "" && former != m.opts.Address { // another member may have it now
 				asked = append(asked, former)
 			}
-			m.greet(slices.DeleteFunc(m.greet(asked), func(address string) bool { return slices.Contains(asked, address) }))
+			m.announceAddress(slices.DeleteFunc(m.announceAddress(asked), func(address string) bool { return slices.Contains(asked, address) }))
 		}
 	}
 }
 
-// greet tells the MDS at these addresses where this member is. It returns the addresses that they know.
-func (m *Member) greet(addresses []string) (known []string) {
+// announceAddress tells the MDS at these addresses where this member is. It returns the addresses that they know.
+func (m *Member) announceAddress(addresses []string) (known []string) {
 	ctx, cancel := context.WithTimeout(m.life, m.times.Step)
 	defer cancel()
 	lists := waits.Gather(slices.Compact(slices.Sorted(slices.Values(addresses))), func(address string) ([]string, bool) {
@@ -128,9 +128,9 @@ func (m *Member) vacate(address string, newcomer backend.ServerID) error {
 			continue
 		}
 		if s.Suffrage == raft.Voter {
-			return membersError(m.node.AddVoter(m.life, id, raft.ServerAddress(parked(id))))
+			return membersError(m.node.AddVoter(m.life, id, raft.ServerAddress(placeholderAddress(id))))
 		}
-		return membersError(m.node.AddLearner(m.life, id, raft.ServerAddress(parked(id))))
+		return membersError(m.node.AddLearner(m.life, id, raft.ServerAddress(placeholderAddress(id))))
 	}
 	return nil
 }

@@ -17,11 +17,11 @@ import (
 	"github.com/opencurve/curve-nbd/storage/raft/raftnode"
 )
 
-// checkPast refuses to start if the metadata file does not match the log, or has changes that the leader lacks. The
+// checkHistory refuses to start if the metadata file does not match the log, or has changes that the leader lacks. The
 // latter happens when a majority was restored from old copies, which raft cannot detect. This member could then win an
 // election with its longer log, and erase the changes that the others have made since. If no leader answers in time,
 // the member starts, and the longer log wins.
-func (m *Member) checkPast() error {
+func (m *Member) checkHistory() error {
 	if m.state.Mark().Index < m.snaps.needs() {
 		return fmt.Errorf("%w: %s was lost, or is older than its log. %s", backend.ErrInvalid, FileName, toReplace)
 	}
@@ -34,7 +34,7 @@ func (m *Member) checkPast() error {
 	book := addressesOf(conf)
 	delete(book, m.self.ID)
 	if len(book) == 0 {
-		strayed, err := m.strayed()
+		strayed, err := m.fileDivergesFromLog()
 		if err == nil && strayed {
 			err = fmt.Errorf("%w: its log is older than its metadata: put back %s and %s of the same moment, or get the metadata back with `curve-nbd mds rebuild`",
 				backend.ErrInvalid, FileName, LogName)
@@ -84,10 +84,10 @@ func (m *Member) lacks(ctx context.Context, seen backend.Progress) (lacks bool, 
 	})
 }
 
-// strayed reports whether the file has applied changes that are no longer in the log. That happens when a majority was
+// fileDivergesFromLog reports whether the file has applied changes that are no longer in the log. That happens when a majority was
 // restored from old copies: raft then silently replaces entries that were applied here. A file that was just pulled may
 // be ahead of the log, and does not count.
-func (m *Member) strayed() (bool, error) {
+func (m *Member) fileDivergesFromLog() (bool, error) {
 	mark, err := m.mark()
 	if err != nil {
 		return false, err

@@ -48,7 +48,7 @@ func (m *Member) askWho(ctx context.Context, address string, r *pb.WhoRequest) (
 
 // pull replaces the file with that of another member, which must have applied at least index. It asks the leader first.
 func (m *Member) pull(ctx context.Context, index uint64) error {
-	book := m.book()
+	book := m.memberAddresses()
 	var leader backend.ServerID
 	if m.node != nil { // a new member pulls before it starts raft
 		leader, _ = m.node.Leader()

@@ -30,7 +30,7 @@ func (m *Member) startRaft() error {
 	if cut := m.snaps.newest(); cut != nil {
 		m.applied.Store(max(m.applied.Load(), cut.Index))
 	}
-	if err := m.checkPast(); err != nil {
+	if err := m.checkHistory(); err != nil {
 		return err
 	}
 	if err := m.adoptScale(); err != nil {
@@ -62,7 +62,7 @@ func (m *Member) startRaft() error {
 
 // logEndOf implements raftnode.Options.LogEndOf.
 func (m *Member) logEndOf(ctx context.Context, id backend.ServerID) (backend.LogPosition, error) {
-	who, err := m.askWho(ctx, m.book()[id], &pb.WhoRequest{})
+	who, err := m.askWho(ctx, m.memberAddresses()[id], &pb.WhoRequest{})
 	if err == nil && (who.GetCluster() != m.self.Cluster || who.GetSelf() != uint32(id) || who.GetLastIndex() == 0) {
 		err = fmt.Errorf("%w: MDS %d has not said where its log ends", backend.ErrUnreachable, id)
 	}
@@ -105,9 +105,9 @@ func addressesOf(c raft.Configuration) map[backend.ServerID]string {
 	return book
 }
 
-// book returns the present address of each member. Before there is a configuration, it returns the addresses from the
+// memberAddresses returns the present address of each member. Before there is a configuration, it returns the addresses from the
 // time of joining.
-func (m *Member) book() map[backend.ServerID]string {
+func (m *Member) memberAddresses() map[backend.ServerID]string {
 	if m.node != nil {
 		if conf := m.node.Configuration(); len(conf.Servers) > 0 {
 			book := m.addresses.override(addressesOf(conf))

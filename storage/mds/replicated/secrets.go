@@ -43,7 +43,7 @@ func (s *service) ShareKeys(_ context.Context, r *pb.StoreKeys) (*pb.StoreKeys, 
 func (m *Member) ShareKeys(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, shareTimeout)
 	defer cancel()
-	book := m.book()
+	book := m.memberAddresses()
 	ids := slices.Sorted(maps.Keys(book))
 	errs := make([]error, len(ids))
 	var sharing sync.WaitGroup

@@ -36,7 +36,7 @@ func memberOf(s raft.Server) *pb.Member {
 // its leadership, because a deposed leader merely lacks the changes of its successor. In all other cases it answers
 // without waiting.
 func (s *service) Who(ctx context.Context, r *pb.WhoRequest) (*pb.MemberList, error) {
-	s.giveWay(r)
+	s.failIfDisplacingMember(r)
 	if role := pb.Caller(ctx).Role; role == "mds" || role == "" {
 		s.heardAt(r.GetCluster(), backend.ServerID(r.GetSelf()), r.GetAddress())
 	}
@@ -48,7 +48,7 @@ func (s *service) Who(ctx context.Context, r *pb.WhoRequest) (*pb.MemberList, er
 	}
 	end := s.node.LogEnd()
 	list.LastTerm, list.LastIndex = end.Term, end.Index
-	book := s.book()
+	book := s.memberAddresses()
 	for _, one := range s.node.Configuration().Servers {
 		one.Address = cmp.Or(raft.ServerAddress(book[raftnet.ParsePeer(one.ID)]), one.Address)
 		list.Members = append(list.Members, memberOf(one))

@@ -25,7 +25,7 @@ func TestSlowLocalSnapshotDoesNotReplaceANewerInstalledOne(t *testing.T) {
 	must(s.open(log.Group(groupID)))
 	local, err := s.Create(raft.SnapshotVersionMax, 10, 1, raft.Configuration{}, 1, nil)
 	must(err)
-	must(cut{index: 10}.Persist(local))
+	must(indexSnapshot{index: 10}.Persist(local))
 
 	received, err := s.Create(raft.SnapshotVersionMax, 500, 2, raft.Configuration{}, 1, nil)
 	must(err)

@@ -86,7 +86,7 @@ func (m *Member) Await(ctx context.Context) error {
 		}
 		leader, term := m.node.Leader()
 		if leader != 0 && leader != m.self.ID && !m.net.Lost(leader) {
-			return &backend.OtherMDSError{Address: m.book()[leader], Term: term}
+			return &backend.OtherMDSError{Address: m.memberAddresses()[leader], Term: term}
 		}
 		select {
 		case <-changed:

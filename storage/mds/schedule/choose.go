@@ -104,7 +104,7 @@ func (p *planner) choose(c *copyset, out *server, limit int, fits func(*server) 
 			continue
 		}
 		r[2], r[3] = p.scatterCost(s, c.peers, out)
-		r[4] = lot(c.ID, s.ID)
+		r[4] = tieBreak(c.ID, s.ID)
 		if best == nil || r.less(least) {
 			best, least = s, r
 		}
@@ -115,8 +115,8 @@ func (p *planner) choose(c *copyset, out *server, limit int, fits func(*server) 
 	return best
 }
 
-// lot returns a deterministic pseudo-random number that breaks ties.
-func lot(c backend.CopysetID, s backend.ServerID) int {
+// tieBreak returns a deterministic pseudo-random number that breaks ties.
+func tieBreak(c backend.CopysetID, s backend.ServerID) int {
 	n := (uint64(c)<<32 | uint64(s)) * 0x9e3779b97f4a7c15
 	return int((n ^ n>>32) & math.MaxUint32)
 }
@@ -143,8 +143,8 @@ func (set serverSet) size() (n int) {
 	return n
 }
 
-// introduce records that servers share a copyset, which makes them partners.
-func (p *planner) introduce(peers []*server) {
+// addPartners records that servers share a copyset, which makes them partners.
+func (p *planner) addPartners(peers []*server) {
 	for _, s := range peers {
 		if s.partners == nil {
 			s.partners = make(serverSet, len(p.servers)/64+1)
@@ -160,11 +160,11 @@ func (p *planner) introduce(peers []*server) {
 // scatterCost returns how many servers would have more than Policy.Scatter partners if s replaced out among the peers,
 // and how many of the remaining peers are its partners already.
 func (p *planner) scatterCost(s *server, peers []*server, out *server) (tooMany, known int) {
-	if !p.introduced {
+	if !p.partnersKnown {
 		for _, c := range p.copysets {
-			p.introduce(c.peers)
+			p.addPartners(c.peers)
 		}
-		p.introduced = true
+		p.partnersKnown = true
 	}
 	fresh := 0
 	for _, other := range peers {

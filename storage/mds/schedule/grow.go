@@ -33,7 +33,7 @@ func Grow(v View, o Policy, n, replicas int) (placed [][]backend.ServerID) {
 		if countMachines(c.peers) < apart {
 			return placed
 		}
-		p.introduce(c.peers)
+		p.addPartners(c.peers)
 		placed = append(placed, c.Peers)
 	}
 	return placed
@@ -48,7 +48,7 @@ func (p *planner) deal(c *copyset, dealt []int) (best *server) {
 		}
 		tooMany, known := p.scatterCost(s, c.peers, nil)
 		turn := p.inReplicas(float64(dealt[s.at]+1) * p.ordinary / s.capacity)
-		r := [...]int{int(c.sharing(s, nil)), tooMany, turn, known, p.inReplicas(s.fillWith(0)), lot(c.ID, s.ID)}
+		r := [...]int{int(c.sharing(s, nil)), tooMany, turn, known, p.inReplicas(s.fillWith(0)), tieBreak(c.ID, s.ID)}
 		if best == nil || slices.Compare(r[:], least[:]) < 0 {
 			best, least = s, r
 		}

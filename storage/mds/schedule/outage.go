@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// atOnce is the window within which servers that fall silent are assumed to have a common cause.
-	atOnce = time.Minute
+	// outageWindow is the window within which servers that fall silent are assumed to have a common cause.
+	outageWindow = time.Minute
 	// outagePart says that it is an outage, and no loss of disks, if one server in so many falls silent at once.
 	// Copying all their data would take hours, and fill the others.
 	outagePart = 3
@@ -44,7 +44,7 @@ func (p *planner) waiting() map[backend.ServerID]bool {
 	waits := map[backend.ServerID]bool{}
 	maps.Copy(waits, p.now.outage)
 	for first, last := 0, 0; last < len(away); last++ {
-		for away[last].SilentSince.Sub(away[first].SilentSince) > atOnce {
+		for away[last].SilentSince.Sub(away[first].SilentSince) > outageWindow {
 			first++
 		}
 		together := away[first : last+1]

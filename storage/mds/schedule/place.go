@@ -30,7 +30,7 @@ func Place(v View, o Policy, n, replicas int) [][]backend.ServerID {
 			placed[i] = append(placed[i], s.ID)
 			s.weight += c.weight
 		}
-		p.introduce(c.peers)
+		p.addPartners(c.peers)
 	}
 	return placed
 }
@@ -48,7 +48,7 @@ func (p *planner) join(c *copyset) *server {
 			continue
 		}
 		r[1], r[3] = p.scatterCost(s, c.peers, nil)
-		r[2], r[4] = p.inReplicas(4*s.fillWith(c.weight)), lot(c.ID, s.ID)
+		r[2], r[4] = p.inReplicas(4*s.fillWith(c.weight)), tieBreak(c.ID, s.ID)
 		if best == nil || r.less(least) {
 			best, least = s, r
 		}

@@ -115,8 +115,8 @@ type planner struct {
 	ordinary, replica float64
 	// waits has the lost servers whose repair waits because of a mass outage: see waiting.
 	waits map[backend.ServerID]bool
-	// introduced says that the partners of all servers have been computed. That is done only when a choice needs them.
-	introduced bool
+	// partnersKnown says that the partners of all servers have been computed. That is done only when a choice needs them.
+	partnersKnown bool
 	// spreading says that balancing is under way, which lowers the threshold for further moves.
 	spreading bool
 	steps     []Step

@@ -40,9 +40,9 @@ type Machine struct {
 
 	term term
 	move move
-	// rest is the back-off between moves. It keeps a leadership from circling: if all servers are bad, the leadership
+	// backoff is the back-off between moves. It keeps a leadership from circling: if all servers are bad, the leadership
 	// comes back, and this member must then serve.
-	rest streak
+	backoff streak
 	// applied is the last applied entry at the last move.
 	applied uint64
 	// failedMoves counts the recent moves for Unready or Stranded. Each gives the next term twice the time, so that one
@@ -84,7 +84,7 @@ func (m *Machine) Review(now time.Time, f Facts) Action {
 		m.rescue.elected(now)
 	}
 	if f.Changes > m.changes { // an earlier back-off must not keep a leadership on a disk that has just begun to hang
-		m.changes, m.rest, m.sharedStall = f.Changes, streak{}, false
+		m.changes, m.backoff, m.sharedStall = f.Changes, streak{}, false
 	}
 	m.term.applying.note(now, f.Applied, !f.Serves && f.Applied < f.Commit, m.failedMoves)
 	m.term.committing.note(now, f.Commit, !(f.Serves && f.Compares) && f.Commit < f.Last, m.failedMoves)
@@ -165,7 +165,7 @@ func (m *Machine) Heard(now time.Time, followers map[backend.ServerID]Follower) 
 func (m *Machine) begin(now time.Time, to backend.ServerID) Action {
 	// A transfer needs several round trips. The congested link that starves a client may let none finish in time.
 	force := reasons[m.move.Why].force || m.move.Why == Claimed && !m.term.tried.IsZero()
-	m.charge(now)
+	m.recordMove(now)
 	if !force {
 		return m.next(Transfer, to, m.Times.Transfer)
 	}

@@ -46,8 +46,8 @@ func (p progress) overdue(now time.Time, first time.Duration) bool {
 	return !p.since.IsZero() && now.Sub(p.since) >= p.limit(first)
 }
 
-// charge records a move that begins, so that later moves wait longer.
-func (m *Machine) charge(now time.Time) {
+// recordMove records a move that begins, so that later moves wait longer.
+func (m *Machine) recordMove(now time.Time) {
 	giveUp := func(p *progress, first time.Duration) {
 		p.since, m.failedMoves = now, streak{p.doublings + 1, now, p.limit(first)}
 	}
@@ -59,8 +59,8 @@ func (m *Machine) charge(now time.Time) {
 	case Stranded:
 		giveUp(&m.term.committing, m.Times.Stranded)
 	default:
-		n := m.rest.at(now)
-		m.rest, m.applied = streak{n + 1, now, m.Times.Moves.At(n)}, m.move.facts.Applied
+		n := m.backoff.at(now)
+		m.backoff, m.applied = streak{n + 1, now, m.Times.Moves.At(n)}, m.move.facts.Applied
 	}
 }
 
@@ -76,7 +76,7 @@ func (m *Machine) due(now time.Time, why Reason, f Facts) bool {
 		return now.Sub(m.term.tried) >= m.Times.Step
 	}
 	starved := why == Stuck && f.Stuck >= m.Times.Standstill || why == Claimed && m.claimedAgain(now)
-	return now.Sub(m.rest.last) >= m.rest.wait || starved && f.Applied > m.applied+electionEntries
+	return now.Sub(m.backoff.last) >= m.backoff.wait || starved && f.Applied > m.applied+electionEntries
 }
 
 // claimedAgain notes a claim, and says whether its client has waited for this leader since an earlier one.

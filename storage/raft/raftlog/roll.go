@@ -47,9 +47,9 @@ func (w *writer) rollEarly() error {
 	return w.sync()
 }
 
-// rest writes the mark of a log that is idle or closing. A start reads all segments that the newest header names, so
+// writeIdleMark writes the mark of a log that is idle or closing. A start reads all segments that the newest header names, so
 // if several of them are spare by now, it first begins a segment whose header leaves them out.
-func (w *writer) rest() error {
+func (w *writer) writeIdleMark() error {
 	if w.l.pool.namesSpares() {
 		if err := w.rollEarly(); err != nil {
 			return err

@@ -6,7 +6,7 @@ func (w *writer) finishRound() {
 	l.mu.Lock()
 	for i := range w.items {
 		it := &w.items[i]
-		l.place(it)
+		l.recordLocation(it)
 		it.group.durable.Store(it.group.writing)
 	}
 	for _, d := range w.drops {
@@ -36,8 +36,8 @@ func (w *writer) finishRound() {
 	}
 }
 
-// place records where a written record is. Caller holds mu.
-func (l *Log) place(it *item) {
+// recordLocation records where a written record is. Caller holds mu.
+func (l *Log) recordLocation(it *item) {
 	switch it.kind {
 	case recordEntry:
 		s := it.group.slot(it.index)

@@ -34,9 +34,9 @@ type writer struct {
 	count   uint32
 	sectors sectorWriter
 	async   asyncWriter
-	// promised is how many bytes of records must still go into this batch, because they belong together: see
+	// mustFollow is how many bytes of records must still go into this batch, because they belong together: see
 	// item.together.
-	promised int64
+	mustFollow int64
 	// last is the position of the last batch in this segment. synced is how far the log was durable
 	// after the last sync.
 	last, synced position
@@ -62,7 +62,7 @@ func (w *writer) run() {
 		select {
 		case <-w.l.wake:
 		case <-idle.C:
-			if w.failOn(w.rest()) {
+			if w.failOn(w.writeIdleMark()) {
 				return
 			}
 			continue
@@ -80,7 +80,7 @@ func (w *writer) run() {
 			}
 		}
 		if w.l.ending() {
-			w.failOn(w.rest())
+			w.failOn(w.writeIdleMark())
 			_ = w.marks.file.Close()
 			return
 		}
@@ -170,13 +170,13 @@ func (w *writer) put(it *item) error {
 			return err
 		}
 	}
-	if w.promised == 0 {
-		w.promised = max(it.size, it.together)
-		if err := w.fit(w.promised); err != nil {
+	if w.mustFollow == 0 {
+		w.mustFollow = max(it.size, it.together)
+		if err := w.fit(w.mustFollow); err != nil {
 			return err
 		}
 	}
-	w.promised -= it.size
+	w.mustFollow -= it.size
 	off := w.end + int64(len(w.buf))
 	it.seg, it.off = w.head, uint32(off)
 	r := record{kind: it.kind, copyset: it.group.id, num: it.num, index: it.index, appended: never}

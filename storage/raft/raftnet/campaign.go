@@ -204,7 +204,7 @@ func (g *Group) takeTurnLocked() bool {
 // injectLocked makes raft stand at once, by sending it a TimeoutNow. A candidate would ignore that until its election
 // timeout, which may be a minute. So one that waits in a lost election first gets a newer term, and becomes a follower.
 func (g *Group) injectLocked() {
-	if g.votes.stranded {
+	if g.votes.lostAsCandidate {
 		g.adoptTermLocked(g.votes.term + 1)
 	}
 	in := g.net.newInbound(g, nil, typeTimeoutNow, 0)

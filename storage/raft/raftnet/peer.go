@@ -53,7 +53,7 @@ type peer struct {
 	// control and data are the links to it, nil while they are down.
 	control, data atomic.Pointer[link]
 	// portion bounds the requests on the data link, outside pipelines.
-	portion portion
+	portion batchLimit
 	// pingNow wakes the pinging goroutine, redial those that keep the links.
 	pingNow chan struct{}
 	redial  [2]chan struct{}

@@ -27,9 +27,9 @@ type votes struct {
 	term   uint64
 	denied []backend.ServerID
 	lost   bool
-	// stranded says that raft has lost that election but is still a candidate. It was not given a newer term, because
+	// lostAsCandidate says that raft has lost that election but is still a candidate. It was not given a newer term, because
 	// that would have deposed the winner.
-	stranded bool
+	lostAsCandidate bool
 	// adopted is the last term that adoptTermLocked has given raft.
 	adopted uint64
 }
@@ -165,7 +165,7 @@ func (g *Group) RequestVote(id raft.ServerID, _ raft.ServerAddress, args *raft.R
 	g.mu.Lock()
 	g.observeLocked(args.Term)
 	if g.votes.term != args.Term {
-		g.votes.term, g.votes.denied, g.votes.lost, g.votes.stranded = args.Term, nil, false, false
+		g.votes.term, g.votes.denied, g.votes.lost, g.votes.lostAsCandidate = args.Term, nil, false, false
 	}
 	g.mu.Unlock()
 	var c *call
@@ -193,7 +193,7 @@ func (g *Group) RequestVote(id raft.ServerID, _ raft.ServerAddress, args *raft.R
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.votes.term == args.Term {
-		g.votes.stranded = true
+		g.votes.lostAsCandidate = true
 	}
 	return err
 }

@@ -27,7 +27,7 @@
 //   - A follower commits up to the end of its own log. The links limit the commit index to the entries that the request
 //     has matched (raftnet/inbox.go).
 //   - After a timeout, a leader sends the same entries again, so a follower behind a slow link may never catch up. The
-//     links shrink its batches (raftnet/portion.go).
+//     links shrink its batches (raftnet/batchlimit.go).
 //   - A leader ignores the newer term of a follower or learner that refuses it. The links pass that term to raft
 //     (raftnet/transport.go).
 //   - A replica refuses its vote to a voter that was added while it was away. The links admit an unknown candidate

@@ -105,7 +105,7 @@ func (n *Node) move(l *Leadership, a leadership.Action, others []backend.ServerI
 			n.opts.Links.Abdicate(l.Term)
 			ended = true
 		default:
-			done = n.climb(ctx, l, a)
+			done = n.transferOrForce(ctx, l, a)
 			ended = l.Ctx.Err() != nil
 		}
 		cancel()
@@ -122,8 +122,8 @@ func (n *Node) move(l *Leadership, a leadership.Action, others []backend.ServerI
 	}
 }
 
-// climb carries out a Transfer or Force step, and reports whether no further step is needed.
-func (n *Node) climb(ctx context.Context, l *Leadership, a leadership.Action) (done bool) {
+// transferOrForce carries out a Transfer or Force step, and reports whether no further step is needed.
+func (n *Node) transferOrForce(ctx context.Context, l *Leadership, a leadership.Action) (done bool) {
 	if leader, term := n.Leader(); leader != 0 && term > l.Term || n.life.Err() != nil {
 		return true
 	}

@@ -21,14 +21,14 @@ const (
 	claimAgainMax = 30 * time.Second
 )
 
-// usualWait is a moving mean of the time that answers take.
-type usualWait struct {
+// meanLatency is a moving mean of the time that answers take.
+type meanLatency struct {
 	mean       atomic.Int64
 	claimAfter time.Duration
 }
 
 // note adds the time of one answer. Concurrent calls may lose a sample, which does no harm to a mean.
-func (w *usualWait) note(took time.Duration) {
+func (w *meanLatency) note(took time.Duration) {
 	short := w.claimAfter / claimTimes / 4
 	mean := time.Duration(w.mean.Load())
 	if took > short || mean > short { // otherwise the timeout is not affected, so avoid a contended write
@@ -37,7 +37,7 @@ func (w *usualWait) note(took time.Duration) {
 }
 
 // timeout returns for how long a leader may be silent.
-func (w *usualWait) timeout() time.Duration {
+func (w *meanLatency) timeout() time.Duration {
 	return min(max(claimTimes*time.Duration(w.mean.Load()), w.claimAfter), 5*w.claimAfter)
 }
 

@@ -63,7 +63,7 @@ type Router struct {
 
 	// wait is the mean time of an answer. It is shared by all copysets, because a sequential writer uses each too
 	// rarely for a mean of its own.
-	wait usualWait
+	wait meanLatency
 
 	// fatalErr is what every operation fails with; see FailAll.
 	fatalErr atomic.Pointer[error]

@@ -14,8 +14,8 @@ type trust struct {
 	generation uint64
 }
 
-// meet notes that a server gets or answers an operation.
-func (t *trust) meet(server backend.ServerID) {
+// noteServer notes that a server gets or answers an operation.
+func (t *trust) noteServer(server backend.ServerID) {
 	if server != t.server {
 		t.server = server
 		t.lose()
@@ -29,7 +29,7 @@ func (t *trust) lose() {
 
 // sending sets or clears FlagTrusted of an operation that is about to be sent.
 func (t *trust) sending(o *Operation) {
-	t.meet(o.op.Server)
+	t.noteServer(o.op.Server)
 	o.generation = t.generation
 	if !o.mayTrust {
 		return
@@ -46,7 +46,7 @@ func (t *trust) served(o *Operation) {
 	confirmed := op.Kind == backend.OpRead && !op.Flags.Has(backend.FlagTrusted)
 	committed := op.Kind.Changes() && op.Len > 0
 	if confirmed || committed {
-		t.meet(op.Server)
+		t.noteServer(op.Server)
 		t.earned = t.earned || o.generation == t.generation
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 // A follower is far behind. Its link is slow for the first 20 requests, and fast afterwards.
 func TestPortionFollowsTheSpeedOfTheLink(t *testing.T) {
-	var p portion
+	var p batchLimit
 	send := func(requests, bytesPerSecond int) (timeouts int) {
 		for range requests {
 			size := p.bytes()

@@ -24,14 +24,14 @@ import (
 // missEvery is how often this member asks who is at the address of a member to which it has no link.
 const missEvery = 500 * time.Millisecond
 
-// strangerFor is how long a group with a leader tolerates a restored MDS before it ends. If the chunkservers stay with
+// restoredRivalGrace is how long a group with a leader tolerates a restored MDS before it ends. If the chunkservers stay with
 // this group, the restored MDS ends first.
-const strangerFor = 10 * time.Second
+const restoredRivalGrace = 10 * time.Second
 
 // runMissing checks whether a later group of this cluster answers at the address of a missing member, and then ends
 // this member.
 func (m *Member) runMissing() {
-	var strangers onsets
+	var diverged onsets
 	for range waits.Ticks(m.life, missEvery) {
 		book := m.addresses.override(addressesOf(m.node.Configuration()))
 		for id, address := range book {
@@ -45,8 +45,8 @@ func (m *Member) runMissing() {
 			if err == nil {
 				replaced = m.checkReplaced(book, address, who)
 			}
-			strangers.note(problem.MDSDiverged, id, replaced != nil)
-			if leader, _ := m.node.Leader(); replaced != nil && (leader == 0 || time.Since(strangers.All()[id].Since) >= strangerFor) {
+			diverged.note(problem.MDSDiverged, id, replaced != nil)
+			if leader, _ := m.node.Leader(); replaced != nil && (leader == 0 || time.Since(diverged.All()[id].Since) >= restoredRivalGrace) {
 				m.fail(replaced)
 				return
 			}
@@ -69,10 +69,10 @@ func (m *Member) checkReplaced(book map[backend.ServerID]string, address string,
 		"Keep this directory, and start it on a new one, with --join %s", backend.ErrInvalid, address)
 }
 
-// giveWay ends this member if it is a new, unused cluster of one MDS at an address where another cluster expects a
+// failIfDisplacingMember ends this member if it is a new, unused cluster of one MDS at an address where another cluster expects a
 // member.
-func (m *Member) giveWay(r *pb.WhoRequest) {
-	if r.GetExpected() == 0 || r.GetCluster() == m.self.Cluster || len(m.book()) > 1 || !m.unused() {
+func (m *Member) failIfDisplacingMember(r *pb.WhoRequest) {
+	if r.GetExpected() == 0 || r.GetCluster() == m.self.Cluster || len(m.memberAddresses()) > 1 || !m.unused() {
 		return
 	}
 	m.fail(fmt.Errorf("%w: it has begun a new cluster, but the MDS of cluster %.40q expect mds%d at %s. Give it that one's directory, whose disk may not be mounted; "+
