@@ -137,7 +137,7 @@ func (l *Loan) borrow(ctx context.Context) (v *volume.Volume, opened bool, err e
 		err = g.checkIdentity(ctx, attach.Identity{Volume: l.id}, info)
 	}
 	if err == nil {
-		v, _, err = g.openVolume(ctx, info, backend.OpenBackground, attach.Purpose{Harmless: true})
+		v, _, err = g.openVolume(ctx, info, backend.OpenBackground, attach.Purpose{Maintenance: true})
 	}
 	if errors.Is(err, backend.ErrBusy) && g.isOther(info.Owner) {
 		err = &ElsewhereError{info.Owner}

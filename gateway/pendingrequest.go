@@ -24,7 +24,8 @@ var pendingRequests = sync.Pool{New: func() any { return new(pendingRequest) }}
 
 func changes(r *volume.Request) bool { return r.Op.Changes() && r.Len != 0 }
 
-// try serves a request on the caller if the attachment has an open for it, and the outcome there is final.
+// try attempts r on the calling goroutine. It returns false if r must be submitted instead: no open can serve it at
+// once, or it has failed and a retry may succeed.
 func (a *attachment) try(r *volume.Request) bool {
 	v := a.route(changes(r))
 	r.SoleWriter = a.isSoleWriter(v)
@@ -44,8 +45,9 @@ func (a *attachment) submit(r *volume.Request) {
 	q.send()
 }
 
-// isSoleWriter reports whether the client writes through the open v, and any writer at another gateway would outdate
-// it. That does not hold for a multipath unit, whose hosts must see what was written through other gateways.
+// isSoleWriter reports whether the client writes through the open v, and is not a multipath host. A writer elsewhere
+// would make such a client outdated, so its reads need no confirmation by a quorum. Multipath hosts, in contrast, must
+// see what was written through other gateways.
 func (a *attachment) isSoleWriter(v *volume.Volume) bool { return !a.Multipath && v == a.writes.Load() }
 
 // isRefusal reports whether a request has failed because of the open v, so that another open may serve it.
@@ -58,8 +60,8 @@ func mayHaveGrown(v *volume.Volume, err error) bool {
 	return v.Replicated() && errors.Is(err, volume.ErrOutOfRange)
 }
 
-// finalOr returns the attachment's own error if its state is final, and otherwise err. The export of such an attachment
-// may be closed, and a front end would mistake ErrClosed for the shutdown of the gateway.
+// finalOr returns the reason why the attachment has ended for good, if it has, and otherwise err. The export of such an
+// attachment may be closed, and a front end would mistake ErrClosed for the shutdown of the gateway.
 func (a *attachment) finalOr(err error) error {
 	if a.State().Final() {
 		_, err = a.open()

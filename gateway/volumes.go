@@ -205,7 +205,7 @@ func (g *Gateway) shutOut(ctx context.Context, v backend.VolumeInfo) error {
 	if err != nil || len(updates) != 1 || !updates[0].Free {
 		return err // a live owner makes Meta refuse the operation
 	}
-	open, _, err := g.openVolume(ctx, v, backend.OpenExclusive, attach.Purpose{Harmless: true})
+	open, _, err := g.openVolume(ctx, v, backend.OpenExclusive, attach.Purpose{Maintenance: true})
 	if err != nil {
 		return err
 	}

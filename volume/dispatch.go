@@ -8,12 +8,12 @@ import (
 	"github.com/opencurve/curve-nbd/volume/internal/route"
 )
 
-// dispatcher sends pieces to the backend. Each worker owns some copysets, and sends their pieces in order. On
-// replicas, further workers resend the operations that the router retries.
+// dispatcher sends pieces to the backend. Each worker owns some copysets, and sends their pieces in order. If the
+// backend is replicated, further workers resend the operations that the router retries.
 type dispatcher struct {
 	*common
 	dispatch []*queue[*piece]
-	resend   []*queue[*route.Operation] // on replicas
+	resend   []*queue[*route.Operation] // only for a replicated backend
 	senders  sync.WaitGroup
 }
 
@@ -52,8 +52,8 @@ type outbox struct {
 // worker is the dispatch worker that owns the piece's copyset.
 func (p *piece) worker() int { return int(p.op.Chunk.Copyset % dispatchWorkers) }
 
-// send counts a piece and puts it into out.
-func (d *dispatcher) send(r *Request, p *piece, op backend.Op, out *outbox) {
+// stage initializes p, adds it to the pending count of r, and appends it to out.
+func (d *dispatcher) stage(r *Request, p *piece, op backend.Op, out *outbox) {
 	op.Volume, op.Epoch, op.Done = d.id, d.epoch, p
 	*p = piece{op: op, req: r}
 	r.pending.Add(1)
@@ -110,7 +110,7 @@ func resendRun(q *queue[*route.Operation]) {
 	}
 }
 
-// submitPiece sends a new piece to the backend, on replicas through the router.
+// submitPiece sends a new piece to the backend. If the backend is replicated, it goes through the router.
 func (d *dispatcher) submitPiece(p *piece) {
 	if d.replicated() {
 		d.router.Submit(&p.op, p, p.sentAt)

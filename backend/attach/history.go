@@ -16,18 +16,18 @@ import (
 // WriterHistory decides whether a client that returns to a volume is outdated, that is, whether another writer may have
 // changed what the client has cached.
 //
-// Nobody writes without opening the volume, and each open raises its epoch. So a client is safe if the volume still has
-// the epoch of its stamp, and every later open counts as another writer. That rule needs nothing but epochs, so it
-// holds on every backend and against gateways of every release.
+// Nobody writes without opening the volume, and each open raises its epoch. So a client is safe while the volume's
+// epoch equals its stamp. By default, any later open is assumed to have brought another writer. That rule needs nothing
+// but epochs, so it holds on every backend and against gateways of every release.
 //
 // But many opens bring no other writer: that of the client's own gateway after a crash, that of a flatten or a move,
 // and that of a client which only reads. Such an open records itself as harmless in the volume's entry. It announces
 // itself there before it takes the lease and adds its epoch afterwards, so that a crash in between loses nothing.
 // Before it lets a new client write, it updates the entry again (OpenRecord.Begin).
 //
-// An entry that is missing or damaged can only fence a client needlessly, never admit an outdated one. That happens
-// after an open by a gateway of release 4, by one with --take-over, or by one on CurveBS that does not share its
-// records. On CurveBS it also happens if a gateway crashes just as it raises the epoch.
+// A missing or damaged entry never admits an outdated client, but may fence one that is up to date. Such needless
+// fencing happens after an open with --take-over, or by a gateway on CurveBS that does not share its records. On
+// CurveBS it also happens if a gateway crashes just as it raises the epoch.
 type WriterHistory struct {
 	Records backend.RecordStore
 	Traits  backend.Traits
@@ -38,7 +38,8 @@ type WriterHistory struct {
 	Log         *slog.Logger
 }
 
-// EntryKey is the key of the record with a volume's entry. It exists only while a writer may return.
+// EntryKey is the key of the record with a volume's entry. The record exists only while a client that has written may
+// still reconnect.
 func EntryKey(id backend.VolumeID) string { return fmt.Sprint("writer/", uint64(id)) }
 
 const (
@@ -89,8 +90,8 @@ func (l *WriterHistory) edit(ctx context.Context, id backend.VolumeID, change fu
 	})
 }
 
-// ignoreLastingError logs and drops an error from saving an entry, because a volume must open on a full or read-only
-// disk too. It returns the error only if the call got no answer, since a retry may then succeed.
+// ignoreLastingError returns an error from saving an entry only if the call got no answer, because a retry may then
+// succeed. It logs and drops any other error, so that a volume opens on a full or read-only disk.
 func (l *WriterHistory) ignoreLastingError(id backend.VolumeID, err error) error {
 	if err == nil || Unanswered(err) {
 		return err
@@ -106,8 +107,8 @@ type Purpose struct {
 	FenceAfterRestore bool
 	// Fenced says that the storage has refused the open under which the client got its stamp.
 	Fenced bool
-	// Harmless says that the open will not change what the volume holds.
-	Harmless bool
+	// Maintenance says that the open is for work, such as a flatten, that leaves the volume's contents unchanged.
+	Maintenance bool
 	// Forced says that an operator wants the present owner's clients fenced.
 	Forced bool
 }
@@ -147,17 +148,17 @@ func (l *WriterHistory) Judge(ctx context.Context, v backend.VolumeInfo) (outdat
 	return func(s Stamp) bool { return l.outdates(Purpose{Stamp: s}, v, found.Since) }, nil
 }
 
-// Open calls open for a volume that was just looked up. If an earlier writer may return, it records the open as
-// harmless. For an outdated client it returns ErrOutdated without calling open, so the present owner is not disturbed.
-// The caller must still ask OpenRecord.Admits afterwards, because another writer may have come in between. If Open
-// fails after open has succeeded, the lease stays until it expires.
+// Open calls acquire to get the lease of v, which must have just been looked up. If an earlier writer may reconnect, it
+// records that this open has admitted no new writer. For an outdated client it returns ErrOutdated without calling
+// acquire, so the present owner is not disturbed. The caller must still ask OpenRecord.Admits afterwards, because
+// another writer may have come in between. If Open fails after acquire has succeeded, the lease stays until it expires.
 //
 // The MDS may grant a lease although the caller has stopped waiting, and nobody could close a lease whose answer was
 // dropped. So an open that has begun goes on for OpenTimeout after ctx is cancelled: the caller gets the lease, and can
 // close it.
-func (l *WriterHistory) Open(ctx context.Context, v backend.VolumeInfo, p Purpose, open func(context.Context) (backend.Lease, error)) (backend.Lease, *OpenRecord, error) {
+func (l *WriterHistory) Open(ctx context.Context, v backend.VolumeInfo, p Purpose, acquire func(context.Context) (backend.Lease, error)) (backend.Lease, *OpenRecord, error) {
 	t := &OpenRecord{history: l, volume: v.ID, off: l.Traits.NoEpochs || v.State == backend.VolumeSnapshot}
-	if TrustOnCurveBS.Planted() && l.Traits.OtherWriters && !p.Fenced {
+	if TrustOnCurveBS.Planted() && l.Traits.OtherWriters && !p.Fenced { // a bug that only tests switch on
 		t.off, p.Stamp = true, 0
 	}
 	var stored backend.Record
@@ -168,23 +169,23 @@ func (l *WriterHistory) Open(ctx context.Context, v backend.VolumeInfo, p Purpos
 		}
 	}
 	found := decodeEntry(stored.Data)
-	awaited, elsewhere := l.covers(found, v), v.Owner != "" && v.Owner != l.Gateway
-	if !awaited {
+	covered, elsewhere := l.covers(found, v), v.Owner != "" && v.Owner != l.Gateway
+	if !covered {
 		found = entryAt(v.Epoch)
 	}
 	if l.outdates(p, v, found.Since) {
 		return backend.Lease{}, nil, ErrOutdated
 	}
 	// The open is recorded as harmless if a writer may return. That is so if the entry still covers the volume, if this
-	// very client is returning, or if harmless work takes the volume from another gateway, which may still have writers.
-	writerMayReturn := awaited || p.Stamp != 0 || p.Harmless && elsewhere
+	// very client is returning, or if maintenance takes the volume from another gateway, which may still have writers.
+	writerMayReturn := covered || p.Stamp != 0 || p.Maintenance && elsewhere
 	// It is never recorded without real epochs, after a restore (the metadata may lack opens), or when an operator
 	// forces a takeover in order to fence the owner's clients.
 	mustNotRecord := t.off || v.Restored || p.Forced && elsewhere
-	record := writerMayReturn && !mustNotRecord
-	if record {
+	shouldRecord := writerMayReturn && !mustNotRecord
+	if shouldRecord {
 		err = l.edit(ctx, v.ID, func(e entry) entry { return l.announced(e, v) })
-		record = err == nil
+		shouldRecord = err == nil
 	} else if len(stored.Data) > 0 {
 		err = l.edit(ctx, v.ID, l.withdrawn)
 	} else {
@@ -195,14 +196,14 @@ func (l *WriterHistory) Open(ctx context.Context, v backend.VolumeInfo, p Purpos
 	}
 	ctx, stop := waits.Linger(ctx, l.OpenTimeout)
 	defer stop()
-	lease, err := open(ctx)
+	lease, err := acquire(ctx)
 	if err != nil || t.off {
 		t.opened, t.epoch = lease.Epoch, lease.Epoch
 		return lease, t, err
 	}
 	previous := cmp.Or(lease.Previous, v.Epoch)
-	t.opened, t.epoch, t.since, t.noNewWriter, t.recorded = lease.Epoch, lease.Epoch, previous, record, record
-	if record {
+	t.opened, t.epoch, t.since, t.noNewWriter, t.recorded = lease.Epoch, lease.Epoch, previous, shouldRecord, shouldRecord
+	if shouldRecord {
 		err = l.edit(ctx, v.ID, func(e entry) entry {
 			if e.Version == 0 || e.Through < previous {
 				e = entryAt(previous)
@@ -228,8 +229,8 @@ func (l *WriterHistory) announced(e entry, v backend.VolumeInfo) entry {
 	return e
 }
 
-// withdrawn returns an entry without the announcement of this gateway. A data directory has one gateway at a time, so
-// all of its announcements end.
+// withdrawn returns an entry without the announcement of this gateway. On a data directory it removes all
+// announcements: only one gateway runs there at a time, so the others are from dead processes.
 func (l *WriterHistory) withdrawn(e entry) entry {
 	e.Opening = slices.DeleteFunc(e.Opening, func(name string) bool { return name == l.Gateway || l.Traits.Replicas == nil })
 	return e

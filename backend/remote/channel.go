@@ -16,7 +16,7 @@ const (
 	inlineBytes = 64 << 10
 	// maxControls bounds the queued ASK and CANCEL frames. Both are only optimizations, so further ones are dropped.
 	maxControls = 4096
-	// batchBytes is how much the sender takes at once. What is still queued can be cancelled.
+	// batchBytes limits one batch, so that the other frames stay queued, where cancel can still remove them.
 	batchBytes = 256 << 10
 )
 
@@ -37,8 +37,9 @@ const (
 // channel is one stream to a chunkserver, with its queue and the operations in flight. It outlives its
 // connections.
 //
-// An operation is in a slot from submit until its reply, or the end of the stream. The goroutine that takes it out of
-// the slot, under mu, must complete it.
+// An operation is in a slot from submit until its reply, its cancellation or the end of the stream. The goroutine that
+// takes it out of the slot, under mu, must complete it. If it is cancelled after it was sent, the empty slot stays
+// reserved until the reply.
 type channel struct {
 	s *server
 
@@ -55,16 +56,16 @@ type channel struct {
 	queue    fifo
 	queued   int64 // bytes of the frames that wait, without cancelled ones
 	controls [][]byte
-	// sending says that a goroutine is in sendLocked. begun says that a non-blocking send has left a rest for the
-	// sender.
-	sending, begun bool
+	// sending says that a goroutine is in sendLocked. partlySent says that a non-blocking send has written only part of
+	// its batch, so the sender goroutine must write the remainder.
+	sending, partlySent bool
 	// singles counts the operations in a row that found no other one in flight.
 	singles uint
 	// refusing is set by Close. idle is closed once refusing is set and no operation is left.
 	refusing bool
 	idle     chan struct{}
 
-	// wake has a token when the sender should look.
+	// wake tells the sender goroutine that frames may be waiting.
 	wake chan struct{}
 	// batch has the frames that are being sent, and buffers those of them that are from pb.Pool. While sending is set,
 	// both belong to the sending goroutine, which uses them without mu.
@@ -118,9 +119,11 @@ func (l *channel) submit(op *backend.Op, frame *[]byte) error {
 		l.singles = 0
 	}
 	if l.slots.used > 1 && op.Voter.Server == l.s.id {
-		return nil // A question to a voter leaves with the next operation, or with flush.
+		// This empty read asks a follower to confirm the leader's term (backend.Voter). It is not worth a write of its
+		// own: it is sent with the next operation, or by wakeSender.
+		return nil
 	}
-	if l.singles > 1 && size <= inlineBytes && !l.begun && l.pendingLocked() {
+	if l.singles > 1 && size <= inlineBytes && !l.partlySent && l.pendingLocked() {
 		l.sendLocked(false)
 	}
 	if l.pendingLocked() {
@@ -129,8 +132,8 @@ func (l *channel) submit(op *backend.Op, frame *[]byte) error {
 	return nil
 }
 
-// flush has the sender send what waits.
-func (l *channel) flush() {
+// wakeSender wakes the sender goroutine if frames are waiting.
+func (l *channel) wakeSender() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.pendingLocked() {
@@ -140,7 +143,7 @@ func (l *channel) flush() {
 
 // pendingLocked reports whether there is something to send, and no goroutine is sending.
 func (l *channel) pendingLocked() bool {
-	return l.state == channelUp && !l.sending && (l.queue.len() > 0 || len(l.controls) > 0 || l.begun)
+	return l.state == channelUp && !l.sending && (l.queue.len() > 0 || len(l.controls) > 0 || l.partlySent)
 }
 
 // sendLocked sends a batch. It unlocks mu meanwhile.
@@ -160,7 +163,7 @@ func (l *channel) sendLocked(wait bool) {
 	clear(l.batch)
 	clear(l.buffers)
 	l.mu.Lock()
-	l.sending, l.begun = false, !all
+	l.sending, l.partlySent = false, !all
 }
 
 // send is the sender's loop, for one stream.
@@ -251,12 +254,12 @@ func (l *channel) countDoneLocked() {
 	}
 }
 
-// deliver copies a piece of a reply into its read, unless that was cancelled or does not match the reply.
-func (l *channel) deliver(r pb.Reply, at int, piece []byte) {
+// deliver copies a fragment of a reply into its read, unless that was cancelled or does not match the reply.
+func (l *channel) deliver(r pb.Reply, at int, fragment []byte) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if slot := l.slots.get(r.Request); slot != nil && slot.op != nil && slot.op.Kind == backend.OpRead && len(slot.op.Data) == r.Length {
-		copy(slot.op.Data[at:], piece)
+		copy(slot.op.Data[at:], fragment)
 	}
 }
 

@@ -77,7 +77,7 @@ func (r *confirmedRead) askVoter(named backend.Voter) {
 func (r *confirmedRead) OpDone(op *backend.Op) {
 	if op == r.op && r.unfinished.Load() > 1 {
 		if r.needsVoter() {
-			r.voter.channel(op.Chunk.Copyset).flush()
+			r.voter.channel(op.Chunk.Copyset).wakeSender()
 			// The request may have been sent only by this flush, so allow two round trips.
 			r.timeout = time.AfterFunc(2*timing.Of(r.c.where).RoundTrip(), func() { r.c.Cancel(&r.ask) })
 		} else {

@@ -58,11 +58,11 @@ type Command interface {
 // One goroutine at a time works on a call. Only Cancel may run concurrently.
 type Call struct {
 	lane *Lane
-	// host is the command, if the session is at this gateway. Otherwise it is nil.
-	host Command
-	// forwarded is set instead of host if another gateway has forwarded the command.
+	// local is the command, if the session is at this gateway. Otherwise it is nil.
+	local Command
+	// forwarded is set instead of local if another gateway has forwarded the command.
 	forwarded *forwardedCall
-	// wanted cancels the call when it ends.
+	// The call is cancelled when the context wanted ends.
 	wanted    context.Context
 	cancelled atomic.Bool
 	// routing is the routing under which the call was last attempted.
@@ -71,15 +71,15 @@ type Call struct {
 	span Span
 	// planned says that the command was planned under routing, and entered that the call is in order.running.
 	planned, entered bool
-	// counted says that the command is a read or a write; see Count.
-	counted bool
+	// isIO says that the command is a read or a write; see MarkIO.
+	isIO bool
 	// stalePermit is the lane's permit at the time when the call first had to wait for one. Only a denial in a newer permit
 	// fails the call.
 	stalePermit *permit
-	// place is the call's index in order.running while entered is set. order.mu guards it.
-	place int
-	// arrived is the value of Lane.refusals when the command arrived. The command can only be the retry of a write that
-	// was refused before that.
+	// runningIndex is the call's index in order.running while entered is set. order.mu guards it.
+	runningIndex int
+	// arrived is the value of Lane.refusals when the command arrived. The command counts as a retry only of writes that
+	// had been rejected as Doubtful by then.
 	arrived uint64
 	// doubt is set while the call waits for proof that its host still uses the session.
 	doubt *doubt
@@ -93,14 +93,14 @@ type Call struct {
 
 // Begin starts a call for a new command, and returns the state of the path. The call is cancelled when wanted ends.
 func (c *Call) Begin(wanted context.Context, l *Lane, command Command) State {
-	*c = Call{lane: l, host: command, wanted: wanted, routing: l.path.routing.Load(), arrived: l.refusals.Load(), head: c.head}
+	*c = Call{lane: l, local: command, wanted: wanted, routing: l.path.routing.Load(), arrived: l.refusals.Load(), head: c.head}
 	return c.routing.State
 }
 
-// Count marks the command as a read or a write. Only such commands count as load when the owner decides where the unit
+// MarkIO marks the command as a read or a write. Only such commands count as load when the owner decides where the unit
 // goes, and only they are refused if their host is outdated.
-func (c *Call) Count() {
-	c.counted = true
+func (c *Call) MarkIO() {
+	c.isIO = true
 	c.lane.load.Add(1)
 }
 
@@ -155,7 +155,7 @@ func (c *Call) finish(o Outcome) {
 	if c.forwarded != nil {
 		c.forwarded.finish(o)
 	} else {
-		c.host.Finish(o)
+		c.local.Finish(o)
 	}
 }
 
@@ -188,15 +188,17 @@ func (c *Call) step(w *routing) bool {
 		c.finish(Doubtful)
 	case w.State == Owning:
 		return c.execute()
-	case c.forwarded != nil: // never forward it again: its lane closes if the unit really leaves
+	case c.forwarded != nil:
+		// A forwarded command is held, and never forwarded a second time. If the unit moves, its lane closes, and the
+		// gateway that has sent it routes it again.
 		return false
 	case w.State == Forwarding:
 		return c.forward()
-	case w.State == Standby, (w.State == Offered || w.State == Stalled) && !c.host.NeedsOwner():
+	case w.State == Standby, (w.State == Offered || w.State == Stalled) && !c.local.NeedsOwner():
 		return c.execute()
 	default:
 		c.lane.path.begin()
-		if c.host.NeedsOwner() {
+		if c.local.NeedsOwner() {
 			c.lane.path.Wanted()
 		}
 		return false
@@ -207,7 +209,7 @@ func (c *Call) step(w *routing) bool {
 // execute plans the command, checks the lane's permit and the order of writes, and starts the command. Like step, it
 // returns false if the call must be held.
 func (c *Call) execute() bool {
-	e, order, v := executor(c.host), &c.lane.path.order, admitted
+	e, order, v := executor(c.local), &c.lane.path.order, admitted
 	if c.forwarded != nil {
 		e = c.forwarded.command
 	}
@@ -237,7 +239,7 @@ func (c *Call) execute() bool {
 	case v == doubted && c.forwarded != nil:
 		c.finish(Doubtful)
 	case v == doubted:
-		c.pingHost(&c.lane.proven, order.stamp())
+		c.pingHost(&c.lane.proven, order.lastChange())
 		return false
 	default:
 		return false
@@ -245,9 +247,9 @@ func (c *Call) execute() bool {
 	return true
 }
 
-// pingHost asks the host whether it still uses the session. If the host answers, proven is raised to stamp.
-func (c *Call) pingHost(proven *atomic.Uint64, stamp uint64) {
-	c.doubt = &doubt{path: c.lane.path, proven: proven, stamp: stamp}
+// pingHost asks the host whether it still uses the session. If the host answers, proven is raised to upTo.
+func (c *Call) pingHost(proven *atomic.Uint64, upTo uint64) {
+	c.doubt = &doubt{path: c.lane.path, proven: proven, upTo: upTo}
 	c.lane.session.ask(c.doubt)
 }
 
@@ -258,7 +260,7 @@ func (c *Call) forward() bool {
 	if c.sentOn == nil {
 		return false
 	}
-	head, out, in := c.host.Encode(c.head[:0])
+	head, out, in := c.local.Encode(c.head[:0])
 	c.head = head
 	return c.routing.link.Call(&forward.Frame{Kind: runCommand, Lane: c.sentOn.id, Stamp: c.sentOn.proven.Load(), Head: head, Data: out}, in, c)
 }
@@ -270,7 +272,7 @@ var noMemoryPause = timing.Backoff{First: time.Millisecond, Last: 250 * time.Mil
 func (c *Call) Replied(f forward.Frame, err error) {
 	switch {
 	case c.cancelled.Load():
-	case err == nil && f.Outcome == served && c.host.Decode(f.Head, f.Len) == nil:
+	case err == nil && f.Outcome == served && c.local.Decode(f.Head, f.Len) == nil:
 		c.finish(Done)
 		return
 	case err == nil && f.Outcome == inDoubt:

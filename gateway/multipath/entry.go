@@ -36,7 +36,7 @@ type permit struct {
 // needs returns the access level that a planned call needs, or 0 if it needs no permit.
 func (c *Call) needs() accessLevel {
 	switch p := c.lane.path; {
-	case !c.counted || p.reads || p.opts.ReadOnly:
+	case !c.isIO || p.reads || p.opts.ReadOnly:
 		return 0
 	case c.span.Off < c.span.End:
 		return toWrite

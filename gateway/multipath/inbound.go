@@ -146,7 +146,7 @@ func (v *peerConn) attach(ctx context.Context, r laneRequest) (laneGrant, error)
 		defer v.mu.Unlock()
 		delete(v.lanes, id)
 	})
-	return laneGrant{id, p.order.stamp()}, nil
+	return laneGrant{id, p.order.lastChange()}, nil
 }
 
 // forwardedCall is a forwarded command with its memory.
@@ -239,7 +239,7 @@ func (x *forwardedCall) finish(o Outcome) {
 		x.head, f.Len = x.command.Result(x.head[:0])
 		f.Outcome, f.Head = served, x.head
 	case Doubtful:
-		f.Outcome, f.Stamp = inDoubt, x.lane.path.order.stamp()
+		f.Outcome, f.Stamp = inDoubt, x.lane.path.order.lastChange()
 	}
 	link := x.conn.link
 	if f.Len == 0 { // release early: the next write may arrive before the link calls Sent

@@ -67,7 +67,7 @@ func Welcome(ctx context.Context, lanes []*Lane) map[*Lane]error {
 		}
 	}
 	for _, l := range lanes { // the host cannot have written on these lanes yet, so earlier changes make none of its writes late
-		raise(&l.proven, l.path.order.stamp())
+		raise(&l.proven, l.path.order.lastChange())
 		if r := l.remote.Load(); r != nil {
 			raise(&r.proven, r.attached)
 		}

@@ -27,25 +27,25 @@ const (
 )
 
 const (
-	// loadPeriod is the period over which IO is counted. It is also the minimum time that a unit stays before a move for
-	// performance (followLoad or spread), and the minimum age of all links before a move for balance (spread).
+	// loadPeriod is the period over which IO is counted. It is also how long a unit must stay before a followLoad or
+	// spread move, and how old every link must be before a spread move.
 	loadPeriod = 10 * time.Second
 	// leastLoad is the least number of commands that a gateway must forward in one period for the unit to move there. In
 	// addition, nine tenths of all the unit's IO must be forwarded.
 	leastLoad = 5
 )
 
-// rest is how long a unit stays after each move for performance, so that it cannot move back and forth quickly. The
-// back-off starts over once the unit has stayed for twice rest.Last.
-var rest = timing.Backoff{First: 30 * time.Second, Last: 2 * time.Hour, Factor: 4}
+// cooldown is how long a unit stays after each followLoad or spread move, so that it cannot move back and forth quickly.
+// The back-off starts over once the unit has stayed for twice cooldown.Last.
+var cooldown = timing.Backoff{First: 30 * time.Second, Last: 2 * time.Hour, Factor: 4}
 
 // history records the earlier moves of a unit. Each owner passes it to the next.
 type history struct {
 	// Motive is the reason for the last move.
 	Motive moveReason
-	// Moves counts the moves for performance, and selects the step of rest.
+	// Moves counts the followLoad and spread moves, and selects the step of cooldown.
 	Moves int
-	// Settled says that a move for balance was undone because the IO did not follow. No second one is tried.
+	// Settled says that a followLoad move has undone a spread move, so spread is not tried again.
 	Settled bool
 	// Copysets are those that an earlier owner could not reach. Every later owner must show that it reaches them.
 	Copysets []backend.CopysetID
@@ -63,7 +63,7 @@ type unitUsage struct {
 	attempted moveReason
 	// moving says that a move is under way.
 	moving bool
-	// failures counts the failed attempts for that reason.
+	// failures counts the failed attempts to move for the reason in attempted.
 	failures int
 	// obstacle says why the last attempt has failed.
 	obstacle string
@@ -71,8 +71,8 @@ type unitUsage struct {
 	notBefore time.Time
 }
 
-// settle starts the statistics of a new owner. o is the offer with which the unit came, or nil.
-func (r *unitUsage) settle(o *offer) {
+// start starts the statistics of a new owner. o is the offer with which the unit came, or nil.
+func (r *unitUsage) start(o *offer) {
 	now := time.Now()
 	r.arrived, r.lastLocalSession, r.counted = now, now, now
 	if o != nil {
@@ -99,10 +99,10 @@ func (r *unitUsage) observe(lanes []*Lane, now time.Time) {
 			r.busiest = name
 		}
 	}
-	if now.Sub(r.arrived) > rest.At(2) { // the volume may no longer use those copysets
+	if now.Sub(r.arrived) > cooldown.At(2) { // after 8 minutes, the volume might not use those copysets any more
 		r.Copysets = nil
 	}
-	if now.Sub(r.arrived) > 2*rest.Last {
+	if now.Sub(r.arrived) > 2*cooldown.Last {
 		r.Moves = 0
 	}
 }
@@ -134,7 +134,7 @@ func (p *Path) review(ctx context.Context) {
 	defer p.mu.Unlock()
 	n, t, now := p.node, p.ownership, time.Now()
 	if !t.isLive() {
-		if p.offered { // a silent owner may be heard on its link again
+		if p.offered { // check again whether the owner, which had stopped answering, is back
 			waits.Wake(p.woken)
 		}
 		return
@@ -197,7 +197,7 @@ func (p *Path) planLocked(lanes []*Lane, now time.Time) *move {
 		return plan(drained, func(c candidate) bool { return !c.Draining })
 	case now.Sub(t.lastLocalSession) > n.times().Renew:
 		return plan(noLocalSessions, func(c candidate) bool { return !c.Draining && c.hosts > 0 })
-	case stayed < loadPeriod || t.Moves > 0 && stayed < rest.At(t.Moves-1):
+	case stayed < loadPeriod || t.Moves > 0 && stayed < cooldown.At(t.Moves-1):
 	case t.busiest != "":
 		return plan(followLoad, func(c candidate) bool { return !c.Draining && c.name == t.busiest })
 	case slices.ContainsFunc(n.allPeers(), (*peer).isNew): // wait, so that gateways that start together get their shares together

@@ -11,10 +11,11 @@ import (
 
 // This file keeps late writes from overwriting newer data.
 //
-// A host that abandons a path repeats its unanswered writes on another path, and then writes newer data. So does a host
-// that takes over from a dead one. The first copies of those writes may stay in the network or in a hung gateway for any
-// length of time. The epoch does not fence them, because the owner has not changed. No timeout is safe either, because a
-// host may abandon a path at once.
+// A host that abandons a path repeats its unanswered writes on another path, and then writes newer data. The first
+// copies of those writes may stay in the network or in a hung gateway for any length of time. Likewise, a host that
+// takes over from a dead host writes newer data while the dead host's writes may be in transit. The epoch does not
+// fence such late writes, because the owner has not changed. No timeout is safe either, because a host may abandon a
+// path at once.
 //
 // The owner therefore applies two rules to changes, which are the commands that modify blocks. The rules hold between
 // all lanes of all hosts, even two lanes at one gateway:
@@ -26,7 +27,7 @@ import (
 // The owner numbers the changes of each unit and uses these numbers as time, so no clock is involved. Changes that the
 // owner does not know count as overlapping: those from before it became the owner, and those that it has forgotten.
 
-// Span describes a command to the order.
+// Span says which bytes a command may change, and whether it has any side effect.
 type Span struct {
 	// Off and End delimit the bytes that the command may change. The range is empty if it changes none.
 	Off, End int64
@@ -37,8 +38,8 @@ type Span struct {
 func (s Span) overlaps(off, end int64) bool { return max(s.Off, off) < min(s.End, end) }
 
 // fewChanges and manyChanges are the values of order.keep. A unit starts with fewChanges, and switches to manyChanges
-// once lanes take turns in writing. A host's answer to a ping must then arrive before the changes since the ping are
-// forgotten, or the write would be in doubt again.
+// once lanes take turns in writing. The longer list must cover the round trip of a ping: if changes made since the ping
+// were dropped, the write would be in doubt again.
 const fewChanges, manyChanges = 16, 2048
 
 // order decides when the changes to one unit may execute.
@@ -53,14 +54,14 @@ type order struct {
 	// running has the calls with an effect that are executing, including those of closed lanes. Invariant:
 	// running[c.place] == c.
 	running []*Call
-	// awaited says that a call was blocked, so the next leave must trigger a reroute.
-	awaited bool
+	// needsReroute says that a call was blocked, so the next leave must trigger a reroute.
+	needsReroute bool
 	// recent has the latest changes, oldest first. Invariant: len(recent) <= 2*keep.
 	recent []change
 	// keep is how many changes remain when a full recent is trimmed.
 	keep int
-	// forgotten is the number of the last change that was dropped from recent. switched is the number of the last change
-	// on a lane other than that of the newest change; it spares a sole writer the search of recent.
+	// forgotten is the number of the last change that was dropped from recent. All changes after the number switched
+	// came from one lane, so that lane can usually skip the search of recent.
 	forgotten, switched uint64
 }
 
@@ -107,8 +108,8 @@ func (o *order) has(host string) bool {
 	return slices.ContainsFunc(o.lanes(), func(l *Lane) bool { return l.host == host })
 }
 
-// stamp returns the number of the last change.
-func (o *order) stamp() uint64 {
+// lastChange returns the number of the last change.
+func (o *order) lastChange() uint64 {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.now
@@ -129,18 +130,18 @@ func (o *order) enter(c *Call) verdict {
 	defer o.mu.Unlock()
 	l := c.lane
 	if c.stale() || l.closed.Load() || o.blocks(c) {
-		o.awaited = true
+		o.needsReroute = true
 		return blocked
 	}
 	if c.span.Off < c.span.End {
 		proven := l.proven.Load()
-		if (proven < o.floor || o.mayBeLate(c, proven)) && !attach.TrustLateWrites.Planted() {
+		if (proven < o.floor || o.mayBeLate(c, proven)) && !attach.TrustLateWrites.Planted() { // only tests plant that bug
 			return doubted
 		}
 		o.now++
 		o.note(change{o.now, l, c.span.Off, c.span.End})
 	}
-	c.entered, c.place, o.running = true, len(o.running), append(o.running, c)
+	c.entered, c.runningIndex, o.running = true, len(o.running), append(o.running, c)
 	l.running++
 	return admitted
 }
@@ -186,10 +187,10 @@ func (o *order) leave(c *Call) (awaited bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	last := o.running[len(o.running)-1]
-	o.running[c.place], last.place = last, c.place
+	o.running[c.runningIndex], last.runningIndex = last, c.runningIndex
 	o.running, c.entered = o.running[:len(o.running)-1], false
 	c.lane.running--
-	awaited, o.awaited = o.awaited, false
+	awaited, o.needsReroute = o.needsReroute, false
 	return awaited
 }
 

@@ -25,7 +25,7 @@ func TestOrderAdmitsNoLateChangeAndDoubtsFewOthers(t *testing.T) {
 			late := slices.ContainsFunc(all[l.proven.Load():], func(e change) bool { return e.lane != l && c.span.overlaps(e.off, e.end) })
 			verdict := p.order.enter(c)
 			if verdict == doubted {
-				l.proven.Store(p.order.stamp())
+				l.proven.Store(p.order.lastChange())
 				if !late {
 					needless++
 				}
@@ -48,7 +48,7 @@ func TestOnlyAPingFromAfterADoubtSettlesIt(t *testing.T) {
 		var proven atomic.Uint64
 		pings := 0
 		s := &Session{Ping: func() bool { pings++; return true }}
-		ask := func(stamp uint64) { s.ask(&doubt{path: new(Path), proven: &proven, stamp: stamp}) }
+		ask := func(upTo uint64) { s.ask(&doubt{path: new(Path), proven: &proven, upTo: upTo}) }
 		ask(1)
 		ask(2)
 		s.Pong()

@@ -141,7 +141,7 @@ func (p *Path) own(ctx context.Context, h *gateway.Handle, untouched bool) bool 
 	p.released = t.released
 	t.life, t.end = context.WithCancelCause(ctx)
 	p.change(func() {
-		t.settle(p.invited)
+		t.start(p.invited)
 		p.ownership, p.trying, p.offered, p.invited = t, false, false, nil
 		h.SetClients(p.clients)
 	})

@@ -48,12 +48,12 @@ type Session struct {
 	lanes map[unitKey]*Lane
 }
 
-// doubt is the open question whether a host has used its session after the change with the number stamp.
+// doubt is the open question whether a host has used its session after the change with the number upTo.
 type doubt struct {
 	path *Path
-	// proven is the Lane.proven or remoteLane.proven that a positive answer raises to stamp.
+	// proven is the Lane.proven or remoteLane.proven that a positive answer raises to upTo.
 	proven *atomic.Uint64
-	stamp  uint64
+	upTo   uint64
 	// refusal is the value of Lane.refusals after this doubt's write was refused. Session.mu guards it.
 	refusal uint64
 	// cleared says that the host has answered, and unanswered that it has not done so in time. The call is held until
@@ -62,7 +62,7 @@ type doubt struct {
 }
 
 func (d *doubt) clear() {
-	raise(d.proven, d.stamp)
+	raise(d.proven, d.upTo)
 	d.cleared.Store(true)
 	d.path.reroute()
 }
@@ -154,7 +154,7 @@ var fingerprintSeed = maphash.MakeSeed()
 func (c *Call) fingerprint() fingerprint {
 	var h maphash.Hash
 	h.SetSeed(fingerprintSeed)
-	head, out, _ := c.host.Encode(nil)
+	head, out, _ := c.local.Encode(nil)
 	for _, b := range append([][]byte{head}, out...) {
 		h.Write(b)
 	}

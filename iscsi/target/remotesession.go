@@ -117,7 +117,7 @@ func (g *remoteSession) Command(call *multipath.Call, head []byte, out, in [][]b
 		g.nexus.Notify(scsi.LUNsChanged)
 	}
 	if g.unit.NeedOf(r.cdb) == scsi.NeedsOwner {
-		call.Count()
+		call.MarkIO()
 	}
 	v := forwardedCommands.Get().(*forwardedCommand)
 	v.call, v.unit, v.from, v.to, v.began = call, g.unit, r.from, r.from+forward.Length(out)+forward.Length(in), volume.Now()

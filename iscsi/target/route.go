@@ -30,7 +30,7 @@ func (t *task) plan() bool {
 	}
 	state := t.call.Begin(t.session.wanted, l.lane, t)
 	if t.needs == scsi.NeedsOwner {
-		t.call.Count()
+		t.call.MarkIO()
 	}
 	t.lunsChanged = l.lunsChanged.Load() && l.lunsChanged.Swap(false)
 	if state == multipath.Owning || state == multipath.Standby {

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// joinedConns has the connections of one round. With Linux's default buffers, one connection carries about 3 MB per round
+// connPool has the connections of one round. With Linux's default buffers, one connection carries about 3 MB per round
 // trip, which is 60 MB/s at 50 ms. So a round with much data opens more connections, and sends each frame on one that is
 // free.
 type connPool struct {
@@ -75,7 +75,7 @@ func (l *connPool) add() {
 }
 
 // drain waits until the secondary has written all data that was sent on the further connections. The first connection
-// needs no drain, because any request on it has that effect.
+// needs no drain, because the secondary answers a request on it only after it has written the data before it.
 func (l *connPool) drain() error {
 	l.mu.Lock()
 	others := l.others

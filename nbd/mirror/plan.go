@@ -15,30 +15,30 @@ import (
 
 // A round normally resumes with the same snapshots after a failure. That cannot work if it has met a damaged block, or
 // if the secondary has no space for it: the snapshots would fail again, even after the user has overwritten or trimmed
-// the volume. Such a round "fails by its contents". Both sites drop it, and a new round replaces it. The new round first
+// the volume. Such a round has failed permanently. Both sites drop it, and a new round replaces it. The new round first
 // makes a dry run, which reads and measures its data without sending any. So while the cause lasts, the attempts neither
 // load the link nor fill the secondary's disk. The price is that a dropped first copy starts over.
 
 const (
-	// pauseFactor and maxPause set the pause after a round has failed by its contents: pauseFactor times the duration of
+	// pauseFactor and maxPause set the pause after a round has failed permanently: pauseFactor times the duration of
 	// the attempt, but at most maxPause.
 	pauseFactor = 4
 	maxPause    = 15 * time.Minute
-	// maxSecondarySnapshots is the number of snapshots at which a secondary is sent no further snapshots of users. The remaining
-	// ones, up to backend.MaxStoredSnapshots, are reserved for rounds and forced demotions.
+	// Once the secondary has maxSecondarySnapshots snapshots, those of users are skipped. The slots from there up to
+	// backend.MaxStoredSnapshots are reserved for rounds and forced demotions.
 	maxSecondarySnapshots = (backend.MaxSnapshots + backend.MaxStoredSnapshots) / 2
 )
 
-// delta is one snapshot to send. It consists of the blocks in which the snapshot of differs from the snapshot base, or
-// of all its data if base is the zero value.
+// delta is one snapshot to send: the blocks that differ between base and target, or all data of target if base is the
+// zero value. member is the index of its volume in the mirror.
 type delta struct {
-	member   int
-	of, base backend.VolumeInfo
-	// room is the space that this delta and the following ones need, or 0 if it was not measured.
+	member       int
+	target, base backend.VolumeInfo
+	// room is set on the first delta of a round only. It is the space that all deltas need, or 0 without a dry run.
 	room int64
 }
 
-// contentsError is the error of a round that has failed by its contents and was dropped.
+// contentsError is the error of a round that has failed permanently and was dropped.
 type contentsError struct{ error }
 
 func (e contentsError) Unwrap() error { return e.error }
@@ -52,9 +52,9 @@ func (t *transfer) isUnreadable(err error) bool {
 	return t.connPool.first.life.Err() == nil && (errors.Is(err, backend.ErrChecksum) || badSector)
 }
 
-// replaceAfter drops the round if err shows that it has failed by its contents, and returns a contentsError with advice.
+// dropIfPermanent drops the round if err shows that it has failed permanently, and returns a contentsError with advice.
 // It returns any other error unchanged.
-func (t *transfer) replaceAfter(err error) error {
+func (t *transfer) dropIfPermanent(err error) error {
 	cure := ""
 	switch {
 	case errors.Is(err, backend.ErrNoSpace):
@@ -70,7 +70,7 @@ func (t *transfer) replaceAfter(err error) error {
 	return contentsError{fmt.Errorf("%w; %s, and the mirror goes on by itself", err, cure)}
 }
 
-// plan lists the deltas to send: for each member, the snapshots after the newest one that both sites have, up to that of
+// plan lists the deltas to send: for each volume of the mirror, the snapshots after the newest one that both sites have, up to that of
 // the round. It omits a user's snapshot that would make the round fail, because it is unreadable or the secondary has
 // too many.
 func (t *transfer) plan() (all []delta, _ error) {
@@ -91,7 +91,7 @@ func (t *transfer) plan() (all []delta, _ error) {
 			if optional && (v.Bookmark || !pairing.SnapshotOf(v).Travels() || slices.Contains(omitted[i], versionOf(v))) {
 				continue
 			}
-			p.of = v
+			p.target = v
 			bytes, err := t.dryRun(p)
 			if optional && (there >= maxSecondarySnapshots || t.isUnreadable(err)) {
 				t.Log.Warn("a mirror omits a snapshot", "snapshot", v.Name, "at_the_secondary", there, "error", err)
@@ -118,7 +118,7 @@ func (t *transfer) plan() (all []delta, _ error) {
 	})
 }
 
-// dryRun reads a delta and returns the size of its data. It does so only after a round has failed by its contents, and
+// dryRun reads a delta and returns the size of its data. It does so only after a round has failed permanently, and
 // otherwise returns 0.
 func (t *transfer) dryRun(p delta) (int64, error) {
 	if !t.record().DryRun {

@@ -48,7 +48,7 @@ func (t *transfer) run() error {
 		err = t.send(plan[i])
 	}
 	if err = orCause(t.connPool.first.life, err); err != nil {
-		return t.replaceAfter(err)
+		return t.dropIfPermanent(err)
 	}
 	return t.publish(plan)
 }
@@ -85,7 +85,7 @@ func (t *transfer) publish(sent []delta) error {
 		return err
 	}
 	for _, p := range sent {
-		t.theirs[p.member] = append(t.theirs[p.member], pairing.SnapshotOf(p.of))
+		t.theirs[p.member] = append(t.theirs[p.member], pairing.SnapshotOf(p.target))
 	}
 	err = t.commit(func(u *pairing.Update) {
 		r := &u.Record
@@ -119,7 +119,7 @@ func (t *transfer) lacksReleasedSnapshot() bool {
 }
 
 // drop abandons the round. It removes the snapshots of rounds that the secondary lacks, and keeps the others as bases
-// for the next round. failed says that the round has failed by its contents. The secondary then discards it, so all its
+// for the next round. failed says that the round has failed permanently. The secondary then discards it, so all its
 // snapshots are removed.
 func (t *transfer) drop(failed bool) error {
 	err := t.commit(func(u *pairing.Update) {
@@ -175,16 +175,16 @@ func (t *transfer) join(ctx context.Context, h hello, worker string) (*caller, e
 // send sends one delta, starting at the last checkpoint of an earlier attempt if there is one.
 func (t *transfer) send(p delta) error {
 	return t.withJob(p, func(job copier.Job) error {
-		begin := request{Step: stepBegin, Member: p.member, Size: p.of.Size, Room: p.room, Partial: pairing.Partial{Of: pairing.SnapshotOf(p.of)}}
+		begin := request{Step: stepBegin, Member: p.member, Size: p.target.Size, Room: p.room, Partial: pairing.Partial{Of: pairing.SnapshotOf(p.target)}}
 		if p.base.ID != 0 {
 			begin.Partial.Base, job.Zero = pairing.SnapshotOf(p.base), t.connPool.zero
 		}
 		resume, err := t.connPool.first.call(begin)
-		if err != nil || resume.Next < 0 || resume.Next >= p.of.Size {
+		if err != nil || resume.Next < 0 || resume.Next >= p.target.Size {
 			return cmp.Or(err, errMalformed)
 		}
 		job.From.Next, job.Interval, job.Rate, job.Write = resume.Next, checkpointEvery, t.record().BPS, t.connPool.write
-		job.Commit = func(_ context.Context, c copier.Checkpoint) error { return t.checkpoint(c.Next, p.of.Size) }
+		job.Commit = func(_ context.Context, c copier.Checkpoint) error { return t.checkpoint(c.Next, p.target.Size) }
 		job.Done = func(int64) { backend.ReportProgress(t.ctx, t.connPool.sent.Load(), 0) }
 		_, err = job.Run(t.connPool.first.life)
 		return err
@@ -196,12 +196,12 @@ func (t *transfer) send(p delta) error {
 func (t *transfer) withJob(p delta, do func(copier.Job) error) (err error) {
 	defer func() {
 		if err != nil {
-			err = fmt.Errorf("send %s: %w", p.of.Name, err)
+			err = fmt.Errorf("send %s: %w", p.target.Name, err)
 		}
 	}()
 	ctx, opened := t.connPool.first.life, sync.OnceFunc(t.storage.call())
 	defer opened()
-	from, err := t.read(ctx, p.of.Name, p.of.ID)
+	from, err := t.read(ctx, p.target.Name, p.target.ID)
 	if err != nil {
 		return err
 	}
@@ -228,7 +228,7 @@ func (t *transfer) withJob(p delta, do func(copier.Job) error) (err error) {
 	}
 	opened()
 	return do(copier.Job{
-		End: p.of.Size, Piece: piece, Depth: depth,
+		End: p.target.Size, Piece: piece, Depth: depth,
 		Read: copier.Buffered(func(ctx context.Context, data []byte, off int64) error {
 			defer t.storage.call()()
 			return from.Read(ctx, data, off)

@@ -18,7 +18,7 @@ func (q *queue) serveIO(t *task, c *wire.Command, data []byte) error {
 	}
 	t.call, t.began, t.Wanted = &t.route, volume.Now(), q.Context()
 	state := t.call.Begin(q.Context(), t.to.lane, t)
-	t.call.Count()
+	t.call.MarkIO()
 	switch {
 	case state == multipath.Standby:
 		t.namespace.Wanted()

@@ -83,7 +83,7 @@ func (g remoteController) Command(call *multipath.Call, head []byte, out, in [][
 	if !v.isValid() {
 		return nil, forward.ErrMalformed
 	}
-	call.Count()
+	call.MarkIO()
 	return v, nil
 }
 

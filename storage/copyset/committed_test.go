@@ -14,7 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/testkit/virtual"
 )
 
-// divergenceError puts what copies has in the place of a member's directory.
+// setBack puts what copies has in the place of a member's directory.
 func (g *rig) setBack(id backend.ServerID, copies string) {
 	g.t.Helper()
 	m := g.members[id]

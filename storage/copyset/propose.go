@@ -20,11 +20,11 @@ const (
 	// maxInFlight is less than the depth of raft's queue (maxBatch in package raftnode), so that proposing an entry
 	// never waits.
 	maxInFlight = 24
-	// smallEntry is the size in bytes below which an entry costs raft more than its payload does.
+	// smallEntry is the size in bytes below which raft's fixed overhead per entry exceeds the cost of the payload.
 	smallEntry = 64 << 10
-	// announceAfter is how long a leader waits for another entry, after a large one, before it proposes a barrier. Raft
-	// alone tells the followers of the commit 200 to 400 ms later. By then the large entry may have left their cache,
-	// and they would have to read it back from disk.
+	// announceAfter is how long a leader waits for another entry, after a large one, before it proposes a barrier (an
+	// empty entry). Raft alone tells the followers of the commit 200 to 400 ms later. By then the large entry may have
+	// left their cache, and they would have to read it back from disk.
 	announceAfter = 10 * time.Millisecond
 )
 
@@ -65,7 +65,7 @@ func (p *proposal) finish(err error) {
 // A raft round costs about the same for one write as for twenty, but a batching timer would delay a lone write. So the
 // proposer limits the entries in flight instead, and operations that arrive meanwhile share the next entry. An entry
 // below smallEntry is proposed when nothing is in flight, and a larger one when fewer than Options.InFlight are.
-// Complete entries have a higher limit: see inFlightLimit.
+// Full entries, which accept no more operations, have a higher limit: see inFlightLimit.
 type proposer struct {
 	*core
 	// origin is a random tag in this proposer's commands, by which it recognises them when they are committed. It is
@@ -79,7 +79,7 @@ type proposer struct {
 	leading, opened, paused bool
 	// number is that of the last entry that was proposed.
 	number uint64
-	// queue has the complete entries that wait to be proposed, oldest first.
+	// queue has the full entries that wait to be proposed, oldest first.
 	queue []*proposal
 	// building is the batch that still takes operations, or nil. It follows the entries in queue.
 	building *proposal
@@ -235,7 +235,7 @@ func (p *proposer) proposeQueued() {
 	}
 }
 
-// inFlightLimit returns how many entries may be in flight. The limit is higher if the next entry is complete: that
+// inFlightLimit returns how many entries may be in flight. The limit is higher if the next entry is full: that
 // entry gains nothing by waiting, and a sequential writer keeps only one copyset busy. Caller holds mu.
 func (p *proposer) inFlightLimit() int {
 	if len(p.queue) > 0 {
@@ -381,8 +381,8 @@ func (p *proposer) reject(list []*proposal, err error) {
 	}
 }
 
-// close fails all proposals: those in flight with the error unknown, and those never proposed with the error undone.
-func (p *proposer) close(unknown, undone error) { p.reject(p.depose(unknown), undone) }
+// close fails all proposals: those in flight with errInFlight, and those never proposed with errUnsent.
+func (p *proposer) close(errInFlight, errUnsent error) { p.reject(p.depose(errInFlight), errUnsent) }
 
 // stuck implements Replica.Stuck.
 func (p *proposer) stuck() time.Duration {

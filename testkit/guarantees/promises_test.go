@@ -91,7 +91,7 @@ var promises = []promise{{
 		{"An outdated client holds nothing.", outdatedHoldsNothing, of(oneGateway, unitHolds)},
 	},
 }, {
-	title: "Every gateway sees a change of layout",
+	title: "Changes to a volume take effect on every gateway",
 	rules: []rule{
 		{"A writer keeps its data through a flatten and the removal of the source.", flattenReachesWriter, of(noCommands)},
 		{"A writer keeps its data through a move.", moveReachesWriter, of(noPools, noCommands)},
