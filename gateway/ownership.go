@@ -11,8 +11,9 @@ import (
 	"github.com/opencurve/curve-nbd/volume"
 )
 
-// An export either owns its volume or follows it. A follower reads under the epoch of the last open, whichever gateway
-// made that. This file switches an export between the two, and moves its attachments through their states.
+// An export either owns its volume or follows it. An export that follows only reads. It has no epoch of its own, and
+// uses that of the volume's newest open, at any gateway. This file switches an export between the two roles, and moves
+// its attachments through their states.
 //
 // Steps that call the MDS run one at a time, under the lock export.turn. The open is replaced while requests are in
 // flight. Requests that the old open refuses are sent to the new one, so clients only see a delay.
@@ -66,13 +67,13 @@ func (e *export) provide(ctx context.Context, n need) error {
 	return err
 }
 
-// checkLoss finds out whether the volume was taken since the last renewal, which a copyset can answer without the MDS.
-// Without this check, a client could become a writer under an open that is lost already, and then be outdated by a
-// writer that came before it.
+// checkLoss finds out whether another gateway has taken the volume since the lease was last renewed. A copyset can
+// answer that without the MDS. Without this check, a client about to make its first write could get the stamp of an
+// open that is already lost. The other gateway's writes would then outdate it, although they came before its own.
 func (e *export) checkLoss(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, e.gateway.times().Renew)
 	defer cancel()
-	if err := e.volume().ProveOwner(ctx); !errors.Is(err, backend.ErrStaleEpoch) { // the open remembers ErrStaleEpoch, for noteLoss
+	if err := e.volume().ProveOwner(ctx); !errors.Is(err, backend.ErrStaleEpoch) { // not returned: noteLoss finds it in Volume.Lost
 		return err
 	}
 	return nil
@@ -91,7 +92,7 @@ func (g *Gateway) lease(ctx context.Context, v backend.VolumeInfo, mode backend.
 		lease, err := g.meta.OpenVolume(ctx, v.Name, g.opts.Owner, mode)
 		if err != nil || lease.Volume.ID == v.ID {
 			return lease, err
-		} else if !lease.Taken { // a lease taken from another gateway is left to expire, so that the next open fences that gateway
+		} else if !lease.Taken { // if Taken, let it expire: after a close, the next open would not fence the former owner
 			err = g.meta.CloseVolume(ctx, lease.Volume.ID, lease.Epoch)
 		}
 		return backend.Lease{}, errors.Join(replacedError(v.Name), err)
@@ -144,8 +145,8 @@ func (e *export) ownFound(ctx context.Context, info backend.VolumeInfo, mode bac
 	return nil
 }
 
-// takeOver opens the volume for a client's first write. It returns ErrReadOnly if the volume is a disk at another
-// gateway (see attach.Policy.Pins).
+// takeOver opens the volume for a client's first write. It returns ErrReadOnly if a client at another gateway, such as
+// a kernel device, pins the volume there (see attach.Policy.Pins).
 func (e *export) takeOver(ctx context.Context) error {
 	switch g, err := e.gateway, e.own(ctx, backend.OpenMove, attach.Purpose{}); {
 	case errors.Is(err, backend.ErrRollingBack):
@@ -161,8 +162,9 @@ func (e *export) takeOver(ctx context.Context) error {
 }
 
 // needsNewEpoch reports whether the volume must be opened again before a new client writes. That is so if a writer with
-// Policy.Sole has left the present open: under the same epoch its stamp would stay valid, although another client has
-// written. The open is kept if a writer or an attachment with Policy.Ends depends on it.
+// Policy.Sole has detached during the present open. Its stamp is this open's epoch, so without a new epoch it could
+// return after the new client's writes and not be outdated. The result is still false while another writer, or an
+// attachment with Policy.Ends, uses the present open.
 func (e *export) needsNewEpoch() bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -223,8 +225,9 @@ func (e *export) grant(a *attachment, t *attach.OpenRecord, event attach.Event) 
 	}
 }
 
-// returnMode is the mode in which a returning writer opens its volume. The WriterHistory has shown by then that the
-// present owner has no new writer, so that owner's clients only go back to standby.
+// returnMode is the mode in which a returning writer opens its volume. The open happens only if the WriterHistory shows
+// that no client of the present owner has written. Taking the volume therefore outdates none of them: they go back to
+// standby.
 const returnMode = backend.OpenMove
 
 // readmit decides about a client that is Returning: it either lets the client write again or outdates it.

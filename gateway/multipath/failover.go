@@ -11,14 +11,17 @@ import (
 )
 
 // A gateway takes a volume when it is free, when its owner hands it over, or when the owner has failed. Silence alone
-// does not count as a failure, because a slow owner may still serve its hosts. Neither does a command that arrives at a
-// standby, or two hosts with different paths would pass the volume back and forth. A silent owner is replaced if a host
-// turns to this gateway, or if the owner still answers on its link and so has lost only the MDS.
+// does not count as a failure, because a slow owner may still serve its hosts. A command that arrives at a standby
+// gateway is not enough either: if it were, two hosts that use different gateways would pull the volume back and forth.
+// An owner that is silent towards the MDS is replaced in two cases: a host sends this gateway a command that it can
+// neither execute nor forward (Path.Wanted), or the owner still answers on its link to this gateway, which shows that
+// it has lost only the MDS.
 //
 // The MDS of CurveBS does not watch owners, and lists a dead client for 50 s. There, the link shows a failure instead: a
 // gateway remembers which units a peer owned when their link broke (peerState.orphans). The peer counts as gone if it
-// refuses connections, and otherwise as silent. The gateway takes a unit only from the open with the remembered epoch,
-// and only if that open had no other kind of client.
+// refuses connections, and otherwise as silent. The gateway takes such a unit only if nobody has opened the volume
+// since the link broke, which the epoch shows, and only if the peer served the volume to no client other than units
+// (claim.Movable).
 
 // wantedFor is how long a command counts as a sign that a host has turned to this gateway.
 const wantedFor = time.Second
@@ -27,7 +30,8 @@ const wantedFor = time.Second
 type openReason struct {
 	// failure describes how the owner has failed. It is "" if the volume is free or is being handed over.
 	failure string
-	// from is the epoch of the open to replace. If it is 0, the MDS must confirm a failure.
+	// from is the epoch of the open to replace. If it is 0 and failure is set, take first has the MDS confirm the
+	// failure (Gateway.FailOver).
 	from backend.Epoch
 }
 
@@ -36,8 +40,8 @@ type watch struct {
 	*Path
 	updates <-chan backend.VolumeUpdate
 	last    backend.VolumeUpdate
-	// attempted names the owner from which a takeover has last failed. That attempt may have raised the epoch, so the
-	// next one recognizes the failed owner by this name instead.
+	// attempted is the name of the owner that this gateway last tried, and failed, to replace. That attempt may have
+	// raised the epoch, so the next one recognizes the same owner by name instead of by epoch.
 	attempted string
 }
 
@@ -112,7 +116,7 @@ func (w *watch) currentOpenReason(others claims) (c openReason, is bool) {
 	w.offered, w.owner = silent, v.Owner
 	w.mu.Unlock()
 	if news {
-		w.reroute() // held commands then call Wanted
+		w.reroute() // retries the held commands, which call Wanted if they need the owner
 	}
 	switch wanted := w.wanted.Load(); {
 	case w.free.Load() || (w.last.Free || w.reads) && pairing.CheckWhole(v.State) == nil:

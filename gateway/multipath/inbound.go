@@ -201,8 +201,9 @@ func (v *peerConn) decline(f *forward.Frame, why forward.Outcome) error {
 	return v.link.ReadData(f, nil)
 }
 
-// maxReserve bounds the reserve for commands that get no buffers although they are alone on their lane. A lane's share
-// of the buffers may be permanently smaller than one command, which without the reserve would be declined for ever.
+// maxReserve is how many bytes all forwarded commands together may allocate outside the gateway's buffers. A command
+// may use this reserve only if it is the only one on its lane. With no reserve, a command larger than its lane's share
+// of the buffers would be declined for ever.
 const maxReserve = 16 << 20
 
 // allocate gets n bytes for the command without waiting, and reports whether it has succeeded. For n == 0 it gets an

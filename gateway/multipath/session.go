@@ -8,10 +8,11 @@ import (
 	"time"
 )
 
-// A write in doubt (see order.go) is not late if its host still uses the session. Traffic that merely arrives on the
-// session does not prove that, because it may have been delayed together with the write. Only the reply to a ping that
-// was sent after the doubt arose is proof. The ping is a NOP-In in iSCSI. In NVMe it is an asynchronous event, after
-// which the host requests the next one.
+// A write is late if its host has abandoned the session, and may have written newer data on another path. A write that
+// may be late is in doubt (see order.go). The doubt is cleared by proof that the host still uses the session. Traffic
+// that merely arrives on the session does not prove that, because it may have been delayed together with the write.
+// Only the reply to a ping that was sent after the doubt arose is proof. The ping is a NOP-In in iSCSI. In NVMe it is
+// an asynchronous event, after which the host requests the next one.
 //
 // If the host cannot be pinged or does not reply in time, the write gets a status that hosts retry. A retry with the
 // same command and data then serves as the proof.
@@ -44,14 +45,15 @@ type Session struct {
 	overdue bool
 	// refused has the writes that were refused for lack of a reply, so that their retries are recognized.
 	refused map[fingerprint]*doubt
-	// lanes has the session's latest lane to each unit that it has had, for Logout.
+	// lanes has the latest lane to each unit that the session has ever used. Logout needs them.
 	lanes map[unitKey]*Lane
 }
 
-// doubt is the open question whether a host has used its session after the change with the number upTo.
+// doubt stands for a write that may be late. The owner numbers a unit's changes (order.go). The doubt is cleared when
+// the host is seen to use its session after change number upTo.
 type doubt struct {
 	path *Path
-	// proven is the Lane.proven or remoteLane.proven that a positive answer raises to upTo.
+	// proven points to Lane.proven or remoteLane.proven. Clearing the doubt raises it to upTo.
 	proven *atomic.Uint64
 	upTo   uint64
 	// refusal is the value of Lane.refusals after this doubt's write was refused. Session.mu guards it.

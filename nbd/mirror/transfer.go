@@ -107,8 +107,8 @@ func (t *transfer) publish(sent []delta) error {
 	return err
 }
 
-// lacksReleasedSnapshot reports whether the round can no longer be sent, because a snapshot that the secondary lacks was released to
-// a bookmark and has no data; see releaseRounds.
+// lacksReleasedSnapshot reports whether the secondary lacks a snapshot of this round whose data is gone here, because
+// releaseRounds has turned it into a bookmark. Such a round can no longer be sent.
 func (t *transfer) lacksReleasedSnapshot() bool {
 	for i, h := range t.ours {
 		if v := h.named(t.round.Name); v.Bookmark && !pairing.SnapshotOf(v).In(t.theirs[i]) {
@@ -118,9 +118,9 @@ func (t *transfer) lacksReleasedSnapshot() bool {
 	return false
 }
 
-// drop abandons the round. It removes the snapshots of rounds that the secondary lacks, and keeps the others as bases
-// for the next round. failed says that the round has failed permanently. The secondary then discards it, so all its
-// snapshots are removed.
+// drop abandons the round. Of the snapshots that were taken here for rounds, it removes those that the secondary lacks,
+// and keeps the others as bases for the next round. failed says that the round has failed permanently. The secondary
+// then discards the round, so drop also removes the snapshots of this round that the secondary has.
 func (t *transfer) drop(failed bool) error {
 	err := t.commit(func(u *pairing.Update) {
 		u.Record.Pending = pairing.Round{}
@@ -130,7 +130,8 @@ func (t *transfer) drop(failed bool) error {
 		return err
 	}
 	t.prune(t.ctx, t.record(), t.ours, func(i int, v backend.VolumeInfo) bool {
-		// This also removes snapshots of earlier dropped rounds, which an abandoned read may have kept open at the time.
+		// This also removes snapshots left from earlier dropped rounds. Their removal may have failed then, because an
+		// abandoned read still had them open.
 		s := pairing.SnapshotOf(v)
 		return s.IsRound() && (failed && s.Name == t.round.Name || !s.In(t.theirs[i]))
 	})

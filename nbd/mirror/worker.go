@@ -14,10 +14,11 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// worker is the one round or command that may change a mirror at this site. Its predecessor may be dead or behind a
-// broken link, so a new worker cannot wait for it. Instead each worker stores a random token in the record, and makes
-// every update a compare-and-swap on the version of its last one. The old worker can then change nothing more, and
-// notices that at its next heartbeat.
+// worker runs a round or a command on a mirror. At each site, only the newest worker may change that mirror. Its
+// predecessor may be dead or behind a broken link, so a new worker cannot wait for it. Instead each worker stores a
+// random token in the mirror's record, which raises the record's version. Every update is a compare-and-swap against
+// the version that the worker itself last stored. The old worker can then change nothing more, and notices that at its
+// next heartbeat.
 type worker struct {
 	*Service
 	ctx     context.Context

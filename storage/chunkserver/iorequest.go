@@ -17,7 +17,8 @@ type request struct {
 	op backend.Op
 	st *ioStream
 	id uint64
-	// reply is the buffer for the reply to a read. It ends with the frame: room for the header, then op.Data.
+	// reply is the buffer for the reply to a read. It holds padding (see dataStart), then the header of the REPLY
+	// frame, then op.Data.
 	reply *[]byte
 	// huge says that reply is from package hugepage, not from pb.Pool.
 	huge bool
@@ -25,7 +26,7 @@ type request struct {
 	head [pb.ReplySize]byte
 	// began is when the request arrived, or zero if it is not timed.
 	began time.Time
-	// admitted is the payload that was counted by admission, -1 if the operation was not admitted.
+	// admitted is the number of bytes that st.admission has counted for the operation, or -1 if it was not admitted.
 	admitted int64
 	// prev and next link the active requests of the stream. st.mu guards them and cancelled.
 	prev, next *request
@@ -78,8 +79,9 @@ func (st *ioStream) startOp(frame []byte) error {
 	} else if r.op.Kind != backend.OpRead || !r.try(target) {
 		target.Submit(&r.op)
 	}
-	// r must not be used from here on: it may already be recycled for another request. The frame may be reused too,
-	// because the replica has copied the payload of a change, or keeps its buffer of package bulk.
+	// r must not be used from here on: it may already be recycled for another request. The caller may reuse the frame,
+	// because the replica has copied the payload of a change. The exception is a large write in a buffer from package
+	// bulk, which the replica takes over.
 	return nil
 }
 
@@ -98,8 +100,8 @@ func (r *request) makeReply(size int64) {
 	r.op.Data = (*r.reply)[dataStart(size):]
 }
 
-// dataStart returns where the data of a read begins in its buffer. A large buffer begins at a page boundary, and so
-// must data that is read with direct IO.
+// dataStart returns where the data of a read begins in its buffer. Direct IO needs page-aligned data. A large buffer is
+// page-aligned, so its data begins one page in.
 func dataStart(size int64) int {
 	if size >= 64<<10 {
 		return 4096

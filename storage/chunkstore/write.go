@@ -7,9 +7,10 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// writer changes the data and the table of one chunk or layer, on the caller's goroutine. Each change locks the
-// chunk with its dirty mark set and its epoch checked (lockForChange), writes to the page cache (write, zero),
-// and records the change for the next flush. The caller makes the changes of a chunk one at a time.
+// writer changes the data and the checksum table of one chunk or layer, on the caller's goroutine. A change has three
+// steps. lockForChange marks the chunk dirty, locks it and checks the epoch. Then write or zero changes the page cache.
+// Last, the syncer is told, so that the next flush covers the chunk. The caller makes the changes of a chunk one at a
+// time.
 type writer struct {
 	*common
 	index    *index
@@ -25,7 +26,8 @@ type writer struct {
 	shadow   *shadow
 }
 
-// apply makes a change of a volume without versions, and returns its chunk, nil if there is none.
+// apply carries out op on a volume that has never had a snapshot; layers.change handles the others. It returns the
+// chunk, or nil if there is none.
 func (w *writer) apply(op *backend.Op) (c *chunk, err error) {
 	if op.Len == 0 {
 		return nil, w.volumes.get(op.Volume).admit(op.Epoch)
@@ -96,8 +98,8 @@ func (w *writer) write(c *chunk, p []byte, off int64, how access) error {
 	return nil
 }
 
-// endChange calls shadow.endChange. If the shadow is short of slots, it also writes the table, which frees the slots of
-// c.
+// endChange tells the shadow (shadow.go) that the blocks are no longer being changed. The shadow uses a slot for each
+// table page that is not yet in its chunk's file. If slots are scarce, endChange writes the table of c to free some.
 func (w *writer) endChange(c *chunk, first, last int) {
 	w.shadow.endChange(c, first, last)
 	if w.shadow.scarce.Load() && !c.newBlocks && c.sync.TryLock() {
@@ -119,7 +121,7 @@ func (c *chunk) writePiece(piece []byte, off int64, bypass bool) (n int, err err
 		n, err = c.file.WriteAt(piece, c.lay.dataOff+off)
 	}
 	if err != nil && c.mapped {
-		return len(piece), err // places are not written in order
+		return len(piece), err // a chunk with places is not written front to back, so any byte may have changed
 	}
 	if err != nil {
 		return n, err
@@ -234,8 +236,9 @@ func (w *writer) lockOwn(op *backend.Op) (*chunk, error) {
 	}
 }
 
-// checkChange checks a change under the chunk's lock. So no newer epoch can be admitted before the
-// change is made. Caller holds mu.
+// checkChange checks that the chunk belongs to op's volume, that op's epoch is not stale, and that the chunk is not
+// poisoned. Caller holds mu, and keeps it until the change is made, so that no change of a newer epoch can get in
+// between.
 func (w *writer) checkChange(c *chunk, op *backend.Op) error {
 	if err := c.checkOwner(op.Chunk, op.Volume); err != nil {
 		return err

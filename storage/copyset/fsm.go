@@ -79,10 +79,10 @@ func (f *fsm) apply(logs []*raft.Log) {
 	f.afterApply()
 }
 
-// applyOwnLog applies the entries up to upTo that this replica's log shares with the leader's history. After a restart,
-// raft would skip them and install the leader's raft snapshot at once. The replica would then pull everything that it
-// had received since its own raft snapshot, and depend on its peers for blocks that its own log has. applyOwnLog stops
-// at an entry that it cannot read. Caller holds applyMu.
+// applyOwnLog applies the entries up to upTo that this replica's log shares with the leader's history. It runs before
+// the leader's raft snapshot is installed, because after a restart raft would skip these entries. Otherwise the
+// replica would copy from its peers every block changed since its own last raft snapshot, even those that its own log
+// has. applyOwnLog stops at an entry that it cannot read. Caller holds applyMu.
 func (f *fsm) applyOwnLog(ctx context.Context, leader History, upTo uint64) {
 	for index := f.applied.Load() + 1; index <= upTo && ctx.Err() == nil && f.failed.Load() == nil; index++ {
 		entry := new(raft.Log)
@@ -159,7 +159,7 @@ func (f *fsm) gatherCommand(w *wave, log *raft.Log, c *state.Command, p *proposa
 	default:
 		outcome, err = f.state.Apply(&w.Writes, log.Index, c, func() error { return f.runWave(w) })
 	}
-	if c.Kind == state.KindGraft && outcome == nil && err == nil { // its write is the last of the wave
+	if c.Kind == state.KindGraft && outcome == nil && err == nil { // state.Apply has put the graft's write in slot w.N-1
 		g, _ := c.Graft()
 		if p != nil {
 			w.answers[len(w.answers)-1].graft = g.Chunk.ID
@@ -175,7 +175,7 @@ func (f *fsm) gatherCommand(w *wave, log *raft.Log, c *state.Command, p *proposa
 func (f *fsm) gatherBatch(w *wave, log *raft.Log, c *state.Command, p *proposal) (failure error) {
 	rest, payload := c.Body, f.holdPayload(w, log)
 	for i := range c.Count {
-		op := &w.Ops[w.N+1] // slot w.N stays free, in case the chunk must be emptied first
+		op := &w.Ops[w.N+1] // Admit may need slot w.N for an operation that empties the chunk first
 		rest, _ = state.DecodeOp(rest, op)
 		if failure == nil && f.state.EndsEpoch(&w.Writes, op.Volume, op.Epoch) {
 			decoded := *op
@@ -252,8 +252,9 @@ func (f *fsm) runWave(w *wave) error {
 	return nil
 }
 
-// noteReplayed reports the changes of a wave to the store if they are replayed after a restart. They may have been in
-// progress at a crash, which would explain a checksum mismatch in their blocks: see poll.
+// noteReplayed reports the changes of a wave to the store if they are replayed after a restart. A crash may have
+// interrupted them, so a checksum mismatch in their blocks need not be damage. The rules in poll.go use this to decide
+// which copy of such a block to trust.
 func (f *fsm) noteReplayed(w *wave) error {
 	if f.applied.Load() >= f.replay.last {
 		return nil
@@ -266,9 +267,9 @@ func (f *fsm) noteReplayed(w *wave) error {
 	return nil
 }
 
-// handleFailures handles the failed changes of a wave: it waits for space, or repairs the chunk. It refuses a change of
-// a chunk whose id is taken (taken.go). Any other failure is returned: the chunks of this replica then no longer match
-// the log.
+// handleFailures handles the failed changes of a wave: it waits for space, or repairs the chunk. It refuses a change if
+// a file of another volume already has the chunk's id (taken.go). Any other failure is returned: the chunks of this
+// replica then no longer match the log.
 func (f *fsm) handleFailures(w *wave) (retry bool, err error) {
 	full := false
 	for i := range w.N {

@@ -33,8 +33,9 @@ import (
 //	  └─► sweep (the router's goroutine) ────────┴────────────────┘
 //	        asks peers, cancels, backs off, gives up
 //
-// The router's goroutine decides, and never waits: it calls Ask and Cancel itself. Submit
-// may wait for a server that hangs, so the dispatch workers call it.
+// The router's goroutine decides what to resend, and must never block. It calls Replicas.Ask and Replicas.Cancel
+// itself, because they do not block. Replicas.Submit may block on a server that hangs, so it leaves that call to the
+// dispatch workers.
 //
 // A backend without replicas has a nil *Router. It has nothing to start, stop or wake, never fails
 // or stalls, and retries nothing. Only Submit needs a real one.
@@ -80,7 +81,7 @@ type Router struct {
 	fetchers sync.WaitGroup
 }
 
-// copysets are those that a volume has used. Immutable.
+// copysets is an immutable set of the copysets that a volume has used.
 type copysets struct {
 	byID    map[backend.CopysetID]*copyset
 	inOrder []*copyset // by id
@@ -93,7 +94,7 @@ func (s *copysets) with(c *copyset) *copysets {
 	return grown
 }
 
-// Bounds of the log: lines about stalls, per second and at once.
+// The rate and the burst size of log lines about stalls.
 const (
 	linesPerSecond = 1
 	linesAtOnce    = 8
@@ -108,10 +109,11 @@ type Options struct {
 	// AppliesRepeats says that the servers cannot recognize a resent change, so an operation is resent to a slow leader
 	// as late as possible.
 	AppliesRepeats bool
-	// Follows says that the lease belongs to another gateway, so its end is not logged.
+	// Follows says that the open only reads, under another gateway's lease. The router then does not log its fatal
+	// error.
 	Follows bool
-	// Yields says that the open is for background work. Any client takes the volume from it, also one of the same
-	// gateway, so that is not logged as a takeover.
+	// Yields says that the open is for background work. It loses the volume to any client, even one at the same
+	// gateway, so the loss is not logged as a takeover.
 	Yields bool
 	// Relocates says that ErrStaleEpoch fails only its own operation, since the chunk may have moved to another pool.
 	Relocates bool
@@ -220,7 +222,7 @@ func (o *Operation) Resubmit() {
 	r.Wake()
 }
 
-// copyset returns what the volume knows of a copyset, which it may use for the first time.
+// copyset returns the router's state for a copyset, and creates it on first use.
 func (r *Router) copyset(id backend.CopysetID) *copyset {
 	if c := r.copysets.Load().byID[id]; c != nil {
 		return c
@@ -305,7 +307,8 @@ func (r *Router) sweep(now time.Time) time.Time {
 	r.awake.Store(true)
 	clock := sweepClock{now: now}
 	if busy := r.sweepAll(&clock); busy {
-		// Submit does not wake the router from now on, so schedule the sweep at which a new operation would time out.
+		// While awake is set, Submit need not wake the router. So sweep again by the time that an operation submitted
+		// now would time out.
 		clock.due(now.Add(r.tryTimeout))
 		return clock.next
 	}
