@@ -8,6 +8,9 @@ import (
 	"testing"
 
 	"github.com/urfave/cli/v2"
+	"golang.org/x/text/encoding"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/encoding/unicode/utf32"
 
 	"github.com/opencurve/curve-nbd/backend/curvebs"
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
@@ -87,6 +90,7 @@ func TestMistakesInSettingsAreNamed(t *testing.T) {
 		"# c\nexport CURVE_MDS=x": "line 2 has =", "data_dir:x": "space after the colon", "mds:\n\t- a:1": "tab",
 		"mds: [::1]:6700": "IPv6", "memory: true\n---\ndata_dir: x": "line 3 on are ignored", "data_dir: [a, b]": "only the last",
 		"mds: " + strings.Repeat("[", 200_000): "32768 bytes", "mds: " + strings.Repeat("[", 2000): "8 deep", strings.Repeat("- ", 9000): "tokens",
+		"# \xe9\nmemory: no # \xe9\ndata_dir: B\xfcro": "line 3 that is not UTF-8",
 	} {
 		if _, said := valueSeen("", "--config", configFile(t, text)); !strings.Contains(said, cause) {
 			t.Errorf("%.40q: got %q, want %q", text, said, cause)
@@ -118,5 +122,25 @@ func TestFilesAreReadHoweverTheyWereSaved(t *testing.T) {
 				t.Errorf("%q as %s: %q, %v", c.text, name, got, err)
 			}
 		}
+	}
+}
+
+// Taken as it is, such a file would replace a working secret by one that no initiator has.
+func TestSecretInAnotherEncodingIsRefused(t *testing.T) {
+	ctx := cli.NewContext(newApp(io.Discard, io.Discard), nil, nil)
+	for _, e := range []encoding.Encoding{
+		unicode.UTF16(unicode.LittleEndian, unicode.IgnoreBOM), unicode.UTF16(unicode.BigEndian, unicode.IgnoreBOM),
+		utf32.UTF32(utf32.LittleEndian, utf32.UseBOM), utf32.UTF32(utf32.BigEndian, utf32.UseBOM),
+	} {
+		for _, end := range []string{"", "\n", "\r\n"} {
+			text, _ := e.NewEncoder().String("secretsecret12" + end)
+			if got, err := readSecret(ctx, configFile(t, text)); err == nil || !strings.Contains(err.Error(), "save it as UTF-8") {
+				t.Errorf("%v, ending with %q: %q, %v", e, end, got, err)
+			}
+		}
+	}
+	const binary = "\x81\x00random\x00\xfebytes"
+	if got, err := readSecret(ctx, configFile(t, binary)); err != nil || string(got) != binary {
+		t.Errorf("a binary secret: %q, %v", got, err)
 	}
 }

@@ -153,10 +153,10 @@ func named(ctx *cli.Context, err error) error {
 	return fmt.Errorf("%s: %w", words, err)
 }
 
-// mentions reports whether a message has a name in quotes, or as a word of its own. A name of letters alone counts only
-// in quotes, since it might be an ordinary word of the message.
+// mentions reports whether a message has a name in quotes, or as a word of its own. A name of letters alone might be an
+// ordinary word of the message, so without quotes it counts only as in ": NAME is".
 func mentions(message, name string) bool {
-	if strings.Contains(message, strconv.Quote(name)) {
+	if strings.Contains(message, strconv.Quote(name)) || strings.Contains(message, ": "+name+" is ") {
 		return true
 	}
 	isName := func(word string) bool { return strings.TrimRight(word, ":,") == name }

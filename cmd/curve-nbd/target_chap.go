@@ -188,12 +188,16 @@ func readSecret(ctx *cli.Context, path string) ([]byte, error) {
 	}
 	raw, err := io.ReadAll(io.LimitReader(in, maxSecretFile+1))
 	if err != nil {
-		return nil, plain.UsageErrorf("--secret-file: read %s: %v", name, err)
+		return nil, plain.UsageErrorf("--secret-file: %v", err)
 	}
 	if len(raw) > maxSecretFile {
 		return nil, plain.UsageErrorf("--secret-file: %s has more than %d bytes: is it the right file?", name, maxSecretFile)
 	}
-	secret := strings.Trim(textfile.Decode(raw), "\n") // a secret may be binary, so nothing is refused as no text
+	secret := strings.Trim(textfile.Decode(raw), "\n")
+	// A secret may be binary, so a few NUL bytes are no error. Text in these encodings consists of them by half or more.
+	if 3*strings.Count(secret, "\x00") > len(secret) {
+		return nil, plain.UsageErrorf("--secret-file: %s seems to be UTF-32, or UTF-16 without a byte order mark: save it as UTF-8", name)
+	}
 	if doubt := textfile.Doubt(secret); doubt != "" {
 		say(ctx, "warning: the secret in %s %s, which initiators must then give too: if that is not meant, correct the file and repeat this", name, doubt)
 	}

@@ -65,7 +65,7 @@ func CreateFile(ctx context.Context, path, format string, size int64, replace bo
 	}
 	_, err := os.Lstat(path)
 	if err == nil && !replace {
-		return nil, fmt.Errorf("%w: file %s", backend.ErrExists, path)
+		return nil, fmt.Errorf("%w: file %s: remove it, or choose another name", backend.ErrExists, path)
 	}
 	if target, err := filepath.EvalSymlinks(path); err == nil { // replace the link's target, not the link
 		path = target
@@ -135,7 +135,7 @@ func (n *NewImage) Done(ctx context.Context, replace bool) error {
 		err = os.Rename(n.file.Name(), n.path)
 	}
 	if errors.Is(err, unix.EEXIST) {
-		return fmt.Errorf("%w: file %s", backend.ErrExists, n.path)
+		return fmt.Errorf("%w: file %s: remove it, or choose another name", backend.ErrExists, n.path)
 	}
 	if err != nil {
 		return err

@@ -187,7 +187,7 @@ func (g Gateway) clearName(ctx context.Context, name string) error {
 		name := strings.TrimPrefix(name, "/")
 		_, err := gw.Volume(deadline, name)
 		if err == nil {
-			return fmt.Errorf("%w: volume %s", backend.ErrExists, name)
+			return fmt.Errorf("%w: volume %q: choose another name", backend.ErrExists, name)
 		}
 		if !errors.Is(err, backend.ErrNotFound) { // such as a name that breaks the rules
 			return err

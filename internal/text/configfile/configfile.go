@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"regexp"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/goccy/go-yaml"
 	"github.com/goccy/go-yaml/ast"
@@ -74,7 +75,7 @@ func Unmarshal(path, text string, into any) error {
 func decode(path, text string, into any) (documents []ast.Node, err error) {
 	tokens, err := tokenize(text)
 	if err != nil {
-		return nil, plain.UsageErrorf("configuration file %s %v: is it the right file?", path, err)
+		return nil, plain.UsageErrorf("configuration file %s %v", path, err)
 	}
 	file, err := parser.Parse(tokens, 0)
 	if err == nil {
@@ -103,7 +104,7 @@ func tokenize(text string) (token.Tokens, error) {
 		}
 		content.WriteByte('\n')
 		if content.Len() > maxContent {
-			return nil, fmt.Errorf("has more than %d bytes besides its comments", maxContent)
+			return nil, fmt.Errorf("has more than %d bytes besides its comments: is it the right file?", maxContent)
 		}
 	}
 	tokens, depth := lexer.Tokenize(content.String()), 0
@@ -114,10 +115,14 @@ func tokenize(text string) (token.Tokens, error) {
 		case token.SequenceEndType, token.MappingEndType:
 			depth--
 		}
+		// The lexer has replaced the bytes, so a path would name another directory.
+		if t.Type != token.CommentType && strings.ContainsRune(t.Value, utf8.RuneError) && !utf8.ValidString(text) {
+			return nil, fmt.Errorf("has a value in line %d that is not UTF-8: save it as UTF-8", t.Position.Line)
+		}
 		if depth > maxNesting {
-			return nil, fmt.Errorf("nests brackets more than %d deep in line %d", maxNesting, t.Position.Line)
+			return nil, fmt.Errorf("nests brackets more than %d deep in line %d: is it the right file?", maxNesting, t.Position.Line)
 		} else if i == maxTokens {
-			return nil, fmt.Errorf("has more than %d YAML tokens", maxTokens)
+			return nil, fmt.Errorf("has more than %d YAML tokens: is it the right file?", maxTokens)
 		}
 	}
 	return tokens, nil

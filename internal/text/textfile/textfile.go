@@ -41,7 +41,7 @@ func ReadFrom(r io.Reader, name string, limit int) (string, error) {
 	case strings.HasPrefix(text, "PK\x03\x04"):
 		return "", invalid(name + " is an office document or a zip archive: save it as plain text")
 	case strings.Contains(text, "\x00"):
-		return "", invalid(name + " has zero bytes, so it is binary, UTF-32, or UTF-16 without a byte order mark: save it as UTF-8 text, with a certificate in PEM and a key in hex")
+		return "", invalid(name + " contains NUL bytes, so it is binary, UTF-32, or UTF-16 without a byte order mark: save it as UTF-8 text")
 	default:
 		return text, nil
 	}
