@@ -113,7 +113,7 @@ func (g *Gateway) adapt(r attach.Request) attach.Policy {
 	case p.Claim == attach.AtOnceOrUnseen && !g.traits.OtherWriters, r.Stamp != 0:
 		p.Claim = attach.AtOnce
 	}
-	p.Ends = p.Ends || snapshot
+	p.EndsOnTakeover = p.EndsOnTakeover || snapshot
 	p.Caches = p.Caches && !snapshot && !g.opts.ReadOnly
 	p.Multipath = p.Multipath && g.hasFailover()
 	return p

@@ -92,9 +92,9 @@ func (a *attachment) applyLocked(event attach.Event) {
 }
 
 func (a *attachment) describeLocked() attach.Client {
-	// A writer, and a client whose policy has Ends, are protected by the gateway's lease, so they need not guard the
+	// A writer, and a client whose policy has EndsOnTakeover, are protected by the gateway's lease, so they need not guard the
 	// volume.
-	guards := a.state == attach.Standby && !attach.OverlookStandby.Planted() || a.state == attach.Returning || a.state == attach.Holding && !a.Ends
+	guards := a.state == attach.Standby && !attach.OverlookStandby.Planted() || a.state == attach.Returning || a.state == attach.Holding && !a.EndsOnTakeover
 	return attach.Client{Kind: a.Kind, Name: a.Client, State: a.state, Guards: guards}
 }
 

@@ -164,11 +164,11 @@ func (e *export) takeOver(ctx context.Context) error {
 // needsNewEpoch reports whether the volume must be opened again before a new client writes. That is so if a writer with
 // Policy.Sole has detached during the present open. Its stamp is this open's epoch, so without a new epoch it could
 // return after the new client's writes and not be outdated. The result is still false while another writer, or an
-// attachment with Policy.Ends, uses the present open.
+// attachment with Policy.EndsOnTakeover, uses the present open.
 func (e *export) needsNewEpoch() bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.vacated && !slices.ContainsFunc(e.attached, func(a *attachment) bool { return a.state == attach.Writing || a.Ends })
+	return e.vacated && !slices.ContainsFunc(e.attached, func(a *attachment) bool { return a.state == attach.Writing || a.EndsOnTakeover })
 }
 
 func (e *export) writersLocked() []*attachment {
@@ -267,7 +267,7 @@ func (e *export) noteLoss() {
 	}
 	e.tenure = nil
 	for _, a := range e.attached {
-		if a.Ends || attach.FenceUnwritten.Planted() && a.state == attach.Holding {
+		if a.EndsOnTakeover || attach.FenceUnwritten.Planted() && a.state == attach.Holding {
 			a.endLocked(attach.Dropped, lost)
 			continue
 		}

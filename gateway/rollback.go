@@ -128,7 +128,7 @@ func (g *Gateway) withRollback(ctx context.Context, name string, do func(rollbac
 		return fmt.Errorf("volume %q: %w", of, pairing.ErrSecondary)
 	}
 	h, err := g.Attach(ctx, attach.Request{
-		Volume: of, Policy: attach.Policy{Ends: true}, Kind: attach.Task, Client: "rollback", Refusal: backend.ErrRollingBack, Rollback: true,
+		Volume: of, Policy: attach.Policy{EndsOnTakeover: true}, Kind: attach.Task, Client: "rollback", Refusal: backend.ErrRollingBack, Rollback: true,
 	})
 	if err != nil {
 		return err

@@ -57,9 +57,9 @@ type Policy struct {
 	Caches bool
 	// Sole is for a client that does not share the volume with another such client, even at the same gateway.
 	Sole bool
-	// Ends makes the attachment end when the volume is opened elsewhere. The front end recovers by itself; a unit, for
+	// EndsOnTakeover makes the attachment end when the volume is opened elsewhere. The front end recovers by itself; a unit, for
 	// example, forwards its commands or waits, and then attaches again.
-	Ends bool
+	EndsOnTakeover bool
 	// Multipath lets another gateway take the volume as soon as this one fails.
 	Multipath bool
 }
@@ -74,10 +74,10 @@ var (
 	Reader = Policy{Claim: Never}
 	// SharedUnit is for a unit of a target that other gateways serve too, and LocalUnit for one that only this gateway
 	// serves.
-	SharedUnit = Policy{Pins: true, Ends: true, Multipath: true}
-	LocalUnit  = Policy{Claim: AtOnceOrUnseen, Pins: true, Ends: true}
+	SharedUnit = Policy{Pins: true, EndsOnTakeover: true, Multipath: true}
+	LocalUnit  = Policy{Claim: AtOnceOrUnseen, Pins: true, EndsOnTakeover: true}
 	// Work is for a task that changes what the volume holds.
-	Work = Policy{Pins: true, Caches: true, Ends: true}
+	Work = Policy{Pins: true, Caches: true, EndsOnTakeover: true}
 )
 
 // Request asks for an attachment.

@@ -37,7 +37,7 @@ const (
 	Cleared Event = "cleared"
 	// Displaced says that another writer has had the volume, or has it now.
 	Displaced Event = "displaced"
-	// Dropped says that the volume is gone, or that it was taken from an attachment whose Policy has Ends.
+	// Dropped says that the volume is gone, or that it was taken from an attachment whose Policy has EndsOnTakeover.
 	Dropped Event = "dropped"
 )
 

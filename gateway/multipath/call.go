@@ -184,7 +184,7 @@ func (c *Call) step(w *routing) bool {
 	case d != nil && !d.cleared.Load() && !d.unanswered.Load():
 		c.doubt = d
 		return false
-	case d != nil && !d.cleared.Load() && c.lane.session.refuse(c, d):
+	case d != nil && !d.cleared.Load() && c.lane.session.refuseUnlessRetry(c, d):
 		c.finish(Doubtful)
 	case w.State == Owning:
 		return c.execute()
@@ -262,7 +262,7 @@ func (c *Call) forward() bool {
 	}
 	head, out, in := c.local.Encode(c.head[:0])
 	c.head = head
-	return c.routing.link.Call(&forward.Frame{Kind: runCommand, Lane: c.sentOn.id, Stamp: c.sentOn.proven.Load(), Head: head, Data: out}, in, c)
+	return c.routing.link.Call(&forward.Frame{Kind: runCommand, Lane: c.sentOn.id, ChangeNumber: c.sentOn.proven.Load(), Head: head, Data: out}, in, c)
 }
 
 // noMemoryPause is the back-off before a command is sent again to an owner that had no memory for it.
@@ -276,7 +276,7 @@ func (c *Call) Replied(f forward.Frame, err error) {
 		c.finish(Done)
 		return
 	case err == nil && f.Outcome == inDoubt:
-		c.pingHost(&c.sentOn.proven, f.Stamp)
+		c.pingHost(&c.sentOn.proven, f.ChangeNumber)
 	case err == nil && f.Outcome == noMemory:
 		c.memoryDeclines++
 		time.AfterFunc(noMemoryPause.At(c.memoryDeclines-1), c.Route)

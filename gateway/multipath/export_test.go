@@ -21,5 +21,5 @@ func OpenLane(ctx context.Context, link *forward.Client, protocol string, id bac
 			return got.Lane != 0
 		})
 	}
-	return forward.Frame{Lane: got.Lane, Stamp: got.Stamp}, err
+	return forward.Frame{Lane: got.Lane, ChangeNumber: got.Stamp}, err
 }

@@ -60,7 +60,7 @@ func (p *Path) seek(ctx context.Context) (h *gateway.Handle) {
 		}
 		if err != nil {
 			p.log.Debug("the volume stays where it is", "error", err)
-			p.change(func() { p.trying, p.offered, p.invited = false, false, nil })
+			p.change(func() { p.trying, p.ownerSilent, p.invited = false, false, nil })
 		}
 		return err
 	}, attach.Always)
@@ -101,7 +101,7 @@ func (w *watch) awaitOpenReason(ctx context.Context) (openReason, error) {
 	}
 }
 
-// currentOpenReason returns the reason to open the volume now, if there is one. It also sets Path.offered while the owner is silent.
+// currentOpenReason returns the reason to open the volume now, if there is one. It also sets Path.ownerSilent while the owner is silent.
 func (w *watch) currentOpenReason(others claims) (c openReason, is bool) {
 	presence, v := w.last.Presence, w.last.Volume
 	fencedCurveBS := w.node.traits.OtherWriters && !w.node.traits.NoEpochs
@@ -112,8 +112,8 @@ func (w *watch) currentOpenReason(others claims) (c openReason, is bool) {
 	}
 	silent := presence == backend.PresenceSilent
 	w.mu.Lock()
-	news := w.offered != silent
-	w.offered, w.owner = silent, v.Owner
+	news := w.ownerSilent != silent
+	w.ownerSilent, w.owner = silent, v.Owner
 	w.mu.Unlock()
 	if news {
 		w.reroute() // retries the held commands, which call Wanted if they need the owner

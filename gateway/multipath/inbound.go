@@ -191,7 +191,7 @@ func (v *peerConn) command(f *forward.Frame) error {
 		x.Sent()
 		return err
 	}
-	raise(&l.proven, f.Stamp)
+	raise(&l.proven, f.ChangeNumber)
 	x.Route()
 	return nil
 }
@@ -240,7 +240,7 @@ func (x *forwardedCall) finish(o Outcome) {
 		x.head, f.Len = x.command.Result(x.head[:0])
 		f.Outcome, f.Head = served, x.head
 	case Doubtful:
-		f.Outcome, f.Stamp = inDoubt, x.lane.path.order.lastChange()
+		f.Outcome, f.ChangeNumber = inDoubt, x.lane.path.order.lastChange()
 	}
 	link := x.conn.link
 	if f.Len == 0 { // release early: the next write may arrive before the link calls Sent

@@ -134,7 +134,7 @@ func (p *Path) review(ctx context.Context) {
 	defer p.mu.Unlock()
 	n, t, now := p.node, p.ownership, time.Now()
 	if !t.isLive() {
-		if p.offered { // check again whether the owner, which had stopped answering, is back
+		if p.ownerSilent { // check again whether the owner, which had stopped answering, is back
 			waits.Wake(p.woken)
 		}
 		return

@@ -142,7 +142,7 @@ func (p *Path) own(ctx context.Context, h *gateway.Handle, untouched bool) bool 
 	t.life, t.end = context.WithCancelCause(ctx)
 	p.change(func() {
 		t.start(p.invited)
-		p.ownership, p.trying, p.offered, p.invited = t, false, false, nil
+		p.ownership, p.trying, p.ownerSilent, p.invited = t, false, false, nil
 		h.SetClients(p.clients)
 	})
 	release := func() {

@@ -87,7 +87,7 @@ type Path struct {
 	// trying says that this gateway is opening the volume or has yet to try, and leaving that it is handing the volume
 	// over. offered says that the owner is silent, so a host's command may take the volume over. ended says that steer
 	// has stopped, so no call can be held.
-	trying, leaving, offered, ended bool
+	trying, leaving, ownerSilent, ended bool
 	// expected is the time until which commands are held for a next owner, even if no gateway claims the unit.
 	expected time.Time
 	// invited is the owner's offer that this gateway has accepted and not yet carried out, or nil.

@@ -149,7 +149,7 @@ func (p *Path) chooseLocked() (again time.Duration) {
 		if now.Before(p.expected) {
 			again = min(again, p.expected.Sub(now))
 		}
-	case p.offered:
+	case p.ownerSilent:
 		next.State = Offered
 	}
 	if next != old.course {

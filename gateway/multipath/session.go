@@ -132,10 +132,10 @@ func (s *Session) Pong() {
 	}
 }
 
-// refuse decides on a write whose host has not answered the ping. Normally it remembers the write and returns true. If
+// refuseUnlessRetry decides on a write whose host has not answered the ping. Normally it remembers the write and returns true. If
 // an identical write was refused before this one arrived, this one is the host's retry. refuse then clears the earlier
 // doubt and returns false.
-func (s *Session) refuse(c *Call, d *doubt) bool {
+func (s *Session) refuseUnlessRetry(c *Call, d *doubt) bool {
 	key := c.fingerprint()
 	s.mu.Lock()
 	defer s.mu.Unlock()

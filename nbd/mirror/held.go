@@ -24,11 +24,11 @@ type held struct {
 // hold opens a member's volume, and fences its previous writer. The caller must Release it. The caller must also commit
 // before its first write, because only a successful commit proves that the volume was not promoted before the open.
 func (w *worker) hold(member int) (*held, error) {
-	defer w.storage.call()()
+	defer w.storageWatchdog.call()()
 	r, began := w.record(), time.Now()
 	m := r.Members[member]
 	h, err := w.Gateway.Attach(w.ctx, attach.Request{
-		Volume: m.Name, Identity: attach.Identity{Volume: m.Volume}, Policy: attach.Policy{Ends: true}, Kind: attach.Task, Client: "mirror",
+		Volume: m.Name, Identity: attach.Identity{Volume: m.Volume}, Policy: attach.Policy{EndsOnTakeover: true}, Kind: attach.Task, Client: "mirror",
 		Rollback: true, Refusal: fmt.Errorf("%w: its mirror is changing it: see `volume mirror list`", backend.ErrBusy),
 		// At a secondary, only a replaced worker can have the volume, and it will release it, so keep trying. At a
 		// primary, wait only briefly, for clients that are just closing.
@@ -78,7 +78,7 @@ func (g group) commit(change func(*pairing.Update)) error {
 // are still current. change edits the record in that same commit.
 func (g group) seal(as pairing.Snapshot, change func(r *pairing.Record, m *pairing.Member, version uint32)) error {
 	w := g[0].w
-	defer w.storage.call()()
+	defer w.storageWatchdog.call()()
 	var names []string
 	for _, h := range g {
 		names = append(names, h.Name+"@"+w.record().SealName())
@@ -110,7 +110,7 @@ func (h *held) grow(size int64) error {
 // rewind makes the volume durably equal to its snapshot to, or empty if to is the zero value. The part beyond the
 // snapshot's size is zeroed last, because a rollback restores whole chunks, including what they held beyond that size.
 func (h *held) rewind(to backend.VolumeInfo) error {
-	defer h.w.storage.call()()
+	defer h.w.storageWatchdog.call()()
 	if err := h.recordPartial(pairing.Partial{}, 0); err != nil {
 		return err
 	}

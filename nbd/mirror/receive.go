@@ -32,8 +32,8 @@ func (s *Service) receive(ctx context.Context, l *link, h hello) error {
 		r.Every, r.Tried, r.Sent, r.Other.Expires = h.Every, s.Now(), 0, h.Expires
 		return nil
 	}, func(w *worker) error {
-		w.storage.armed.Store(true)
-		r := &receiver{worker: w, offer: h, writer: newRoundWriter(w.ctx, &w.storage)}
+		w.storageWatchdog.armed.Store(true)
+		r := &receiver{worker: w, offer: h, writer: newRoundWriter(w.ctx, &w.storageWatchdog)}
 		key := h.Mirror + w.record().Worker
 		s.incomingRounds.Store(key, r.writer)
 		defer s.incomingRounds.Delete(key)
@@ -49,7 +49,7 @@ func (s *Service) discard(ctx context.Context, h hello) error {
 		r.Error, r.Sent = textOf(errors.New("the primary has dropped a round: "+strings.ReplaceAll(h.Error, remoteErrorPrefix, ""))), 0
 		return checkReceives(r.Record)
 	}, func(w *worker) error {
-		w.storage.armed.Store(true)
+		w.storageWatchdog.armed.Store(true)
 		return w.holdAll(group.discardUnfinished)
 	})
 }

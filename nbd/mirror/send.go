@@ -14,8 +14,8 @@ import (
 // reports whether it has sent the present state. final says that this is the last round before a demotion, during which
 // the worker holds the volumes.
 func (w *worker) round(final bool) (present bool, _ error) {
-	w.storage.armed.Store(true)
-	defer w.storage.armed.Store(false)
+	w.storageWatchdog.armed.Store(true)
+	defer w.storageWatchdog.armed.Store(false)
 	r, reached := w.record(), false
 	failing := r.Whole() && r.Error != "" && w.Now().Sub(r.Pending.AsOf) > stuckAfter
 	// Connect first, so that no snapshot is made while the other site is unreachable.
@@ -88,7 +88,7 @@ func (w *worker) catchUp(final bool) error {
 // nextRound returns the round to send, and whether it has the present state. That is the pending round if all its
 // snapshots exist, or the last round if nothing has changed. Otherwise nextRound makes the snapshots of a new round.
 func (w *worker) nextRound(final bool) (_ pairing.Round, present bool, _ error) {
-	defer w.storage.call()()
+	defer w.storageWatchdog.call()()
 	r, now := w.record(), w.Now()
 	all, err := w.histories(w.ctx, r)
 	if err != nil || !slices.ContainsFunc(all, func(h history) bool { return h.named(r.Pending.Name).ID == 0 }) {

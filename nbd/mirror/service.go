@@ -129,7 +129,7 @@ func (s *Service) apply(changed []backend.Record) {
 func (s *Service) registerWorker(id string, w *worker) (leave func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if other := s.workers[id]; other != nil && other.claim > w.claim {
+	if other := s.workers[id]; other != nil && other.claimVersion > w.claimVersion {
 		w.cancel(errReplaced)
 	} else {
 		s.workers[id] = w

@@ -200,7 +200,7 @@ func (t *transfer) withJob(p delta, do func(copier.Job) error) (err error) {
 			err = fmt.Errorf("send %s: %w", p.target.Name, err)
 		}
 	}()
-	ctx, opened := t.connPool.first.life, sync.OnceFunc(t.storage.call())
+	ctx, opened := t.connPool.first.life, sync.OnceFunc(t.storageWatchdog.call())
 	defer opened()
 	from, err := t.read(ctx, p.target.Name, p.target.ID)
 	if err != nil {
@@ -231,11 +231,11 @@ func (t *transfer) withJob(p delta, do func(copier.Job) error) (err error) {
 	return do(copier.Job{
 		End: p.target.Size, Piece: piece, Depth: depth,
 		Read: copier.Buffered(func(ctx context.Context, data []byte, off int64) error {
-			defer t.storage.call()()
+			defer t.storageWatchdog.call()()
 			return from.Read(ctx, data, off)
 		}),
 		List: func(ctx context.Context, off, length int64) ([]copier.Extent, error) {
-			defer t.storage.call()()
+			defer t.storageWatchdog.call()()
 			return copier.WithoutHoles(list(ctx, off, length, extentPage, nil))
 		},
 	})

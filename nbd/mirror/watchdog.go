@@ -48,7 +48,7 @@ func (d *watchdog) call() (end func()) {
 
 // checkStorage ends a worker whose storage does not answer. The heartbeat calls it.
 func (w *worker) checkStorage() {
-	d := &w.storage
+	d := &w.storageWatchdog
 	if ended := d.ended.Load(); ended != d.seen || d.running.Load() == 0 {
 		d.seen, d.stalled = ended, 0
 		return

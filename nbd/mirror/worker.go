@@ -24,13 +24,13 @@ type worker struct {
 	ctx     context.Context
 	cancel  context.CancelCauseFunc
 	beating sync.WaitGroup
-	// claim is the version of the record in which the worker stored its token. A later worker has a higher one.
-	claim uint64
+	// claimVersion is the version of the record in which the worker stored its token. A later worker has a higher one.
+	claimVersion uint64
 
 	mu      waits.Mutex // guards current, and is held during an update
 	current stored
 
-	storage watchdog
+	storageWatchdog watchdog
 }
 
 // stored is a record with its version.
@@ -82,7 +82,7 @@ func (s *Service) work(ctx context.Context, id string, admit func(*stored) error
 			return err
 		}
 	}
-	w.claim = w.current.version
+	w.claimVersion = w.current.version
 	w.ctx, w.cancel = context.WithCancelCause(ctx)
 	defer s.registerWorker(id, w)()
 	w.beating.Go(func() {
@@ -101,7 +101,7 @@ func (s *Service) work(ctx context.Context, id string, admit func(*stored) error
 
 // progress reports the worker's progress to a waiting command and to the watchdog.
 func (w *worker) progress(done, total int64) {
-	w.storage.ended.Add(1)
+	w.storageWatchdog.ended.Add(1)
 	backend.ReportProgress(w.ctx, done, total)
 }
 

@@ -34,7 +34,7 @@ func midRound(c *cell) *machine {
 }
 
 func (m *machine) receivePart() {
-	h, err := m.gateway.Attach(m.ctx, attach.Request{Volume: m.volume, Policy: attach.Policy{Ends: true}, Kind: attach.Task, Rollback: true, Refusal: backend.ErrBusy})
+	h, err := m.gateway.Attach(m.ctx, attach.Request{Volume: m.volume, Policy: attach.Policy{EndsOnTakeover: true}, Kind: attach.Task, Rollback: true, Refusal: backend.ErrBusy})
 	must(m, err)
 	defer h.Release()
 	must(m, h.Write(m.ctx, block("half"), 0))

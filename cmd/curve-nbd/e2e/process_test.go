@@ -133,7 +133,7 @@ type gateway struct {
 	log   strings.Builder
 	watch map[string]chan struct{}
 
-	exited chan struct{} // closed once waitErr is set
+	exited chan struct{} // closed when the process has ended
 }
 
 // serve starts a gateway with a control socket of its own and waits until it

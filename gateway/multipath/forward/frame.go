@@ -41,8 +41,8 @@ type Frame struct {
 	Len, Room int64
 	// Lane is the id that the owner has given to the lane of a command.
 	Lane uint32
-	// ID is the same in a request and its reply. Stamp carries a change number of the owner.
-	ID, Stamp uint64
+	// ID is the same in a request and its reply. ChangeNumber carries a change number of the owner.
+	ID, ChangeNumber uint64
 	// Head has the few bytes that describe a command or its result.
 	Head []byte
 	// Data has at least Len bytes in a frame that is sent.
@@ -56,7 +56,7 @@ var ErrMalformed = errors.New("the other gateway has sent a malformed frame")
 func (f *Frame) appendFront(b []byte) []byte {
 	b = le.AppendUint16(append(b, byte(f.Kind), byte(f.Outcome)), uint16(len(f.Head)))
 	b = le.AppendUint32(le.AppendUint32(le.AppendUint32(b, uint32(f.Len)), uint32(f.Room)), f.Lane)
-	return append(le.AppendUint64(le.AppendUint64(b, f.ID), f.Stamp), f.Head...)
+	return append(le.AppendUint64(le.AppendUint64(b, f.ID), f.ChangeNumber), f.Head...)
 }
 
 // readFront reads all that precedes the data. The head of the frame lies in buf.
@@ -67,7 +67,7 @@ func readFront(in io.Reader, buf *[MaxHead]byte) (Frame, error) {
 	head := int(le.Uint16(buf[2:]))
 	f := Frame{
 		Kind: Kind(buf[0]), Outcome: Outcome(buf[1]), Len: int64(le.Uint32(buf[4:])), Room: int64(le.Uint32(buf[8:])),
-		Lane: le.Uint32(buf[12:]), ID: le.Uint64(buf[16:]), Stamp: le.Uint64(buf[24:]),
+		Lane: le.Uint32(buf[12:]), ID: le.Uint64(buf[16:]), ChangeNumber: le.Uint64(buf[24:]),
 	}
 	if head > MaxHead || f.Len > MaxData || f.Room > MaxData {
 		return Frame{}, fmt.Errorf("%w: it has a head of %d bytes and %d of data, and asks for %d", ErrMalformed, head, f.Len, f.Room)

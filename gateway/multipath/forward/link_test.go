@@ -70,7 +70,7 @@ func TestCallsEndWithTheirLink(t *testing.T) {
 }
 
 func FuzzFrame(f *testing.F) {
-	f.Add((&Frame{Kind: 1, Outcome: 2, Len: 3, Room: 4, Lane: 5, ID: 6, Stamp: 7, Head: []byte("head")}).appendFront(nil))
+	f.Add((&Frame{Kind: 1, Outcome: 2, Len: 3, Room: 4, Lane: 5, ID: 6, ChangeNumber: 7, Head: []byte("head")}).appendFront(nil))
 	f.Add(bytes.Repeat([]byte{0xff}, 64))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		got, err := readFront(bytes.NewReader(b), new([MaxHead]byte))

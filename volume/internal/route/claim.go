@@ -63,7 +63,7 @@ func (c *copyset) claimLeadership(clock *sweepClock, out *actions, overdue bool)
 	if s.heard.After(quiet) {
 		quiet = s.heard
 	}
-	if !clock.due(quiet.Add(c.router.wait.timeout())) {
+	if !clock.due(quiet.Add(c.router.latency.timeout())) {
 		s.count, s.next = 0, time.Time{}
 		return
 	}
@@ -82,7 +82,7 @@ func (c *copyset) claimLeadership(clock *sweepClock, out *actions, overdue bool)
 	if len(followers) > 0 {
 		out.claim = followers[s.count%len(followers)]
 	}
-	s.next = clock.now.Add(timing.Backoff{First: c.router.wait.claimAfter, Last: claimAgainMax}.At(s.count))
+	s.next = clock.now.Add(timing.Backoff{First: c.router.latency.claimAfter, Last: claimAgainMax}.At(s.count))
 	clock.due(s.next)
 	s.count++
 }

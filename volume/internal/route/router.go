@@ -62,9 +62,9 @@ type Router struct {
 	// reports has the leaders reported for copysets that the volume has not used yet.
 	reports map[backend.CopysetID]leaderReport
 
-	// wait is the mean time of an answer. It is shared by all copysets, because a sequential writer uses each too
+	// latency is the mean time of an answer. It is shared by all copysets, because a sequential writer uses each too
 	// rarely for a mean of its own.
-	wait meanLatency
+	latency meanLatency
 
 	// fatalErr is what every operation fails with; see FailAll.
 	fatalErr atomic.Pointer[error]
@@ -151,7 +151,7 @@ func New(replicas backend.Replicas, meta backend.Meta, lease backend.Lease, o Op
 		reports:    make(map[backend.CopysetID]leaderReport),
 		wakeup:     make(chan struct{}, 1),
 	}
-	r.resendAfter, r.wait.claimAfter = unansweredTries*o.TryTimeout, timing.Of(meta).Volume().Claim
+	r.resendAfter, r.latency.claimAfter = unansweredTries*o.TryTimeout, timing.Of(meta).Volume().Claim
 	if o.AppliesRepeats {
 		r.resendAfter = unansweredLast
 	}

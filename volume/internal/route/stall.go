@@ -70,7 +70,7 @@ func (c *copyset) watchStall(clock *sweepClock, out *actions) {
 		return
 	}
 	since := c.quietSince()
-	if !clock.due(since.Add(c.router.wait.claimAfter)) {
+	if !clock.due(since.Add(c.router.latency.claimAfter)) {
 		return
 	}
 	*w = stallWatch{noted: true, since: since, leader: c.route.leader, logged: c.router.mayLog(clock.now)}
