@@ -16,8 +16,6 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/stream/streamtest"
@@ -99,8 +97,7 @@ func (tg *target) uri(export string) string {
 func serve(t testing.TB, s setup) *target {
 	t.Helper()
 	if !s.leaky {
-		ignore := goleak.IgnoreCurrent()
-		t.Cleanup(func() { goleak.VerifyNone(t, ignore) })
+		testkit.CheckGoroutines(t)
 	}
 	var b *embedded.Backend
 	var err error

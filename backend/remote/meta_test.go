@@ -7,8 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/storage/mds"
@@ -74,8 +72,7 @@ func openBolt(t *testing.T, path string) store.Store {
 
 func leakCheck(t *testing.T) {
 	t.Helper()
-	already := goleak.IgnoreCurrent()
-	t.Cleanup(func() { goleak.VerifyNone(t, already) })
+	testkit.CheckGoroutines(t)
 }
 
 func TestMDSOverTheNetworkIsAMeta(t *testing.T) {

@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/iscsi"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
@@ -283,8 +281,7 @@ func TestWhoMustProveThemselves(t *testing.T) {
 }
 
 func TestGatewaysSeeEachOthersChanges(t *testing.T) {
-	already := goleak.IgnoreCurrent()
-	t.Cleanup(func() { goleak.VerifyNone(t, already) })
+	testkit.CheckGoroutines(t)
 	meta := openMeta(t)
 	a := open(t, meta, registry.Options{})
 	b := open(t, meta, registry.Options{Poll: 5 * time.Millisecond})

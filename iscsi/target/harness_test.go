@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/iscsi/registry"
@@ -69,8 +67,7 @@ type portal struct {
 func serve(t testing.TB, s setup) *portal {
 	t.Helper()
 	if !s.leaky {
-		ignore := goleak.IgnoreCurrent()
-		t.Cleanup(func() { goleak.VerifyNone(t, ignore) })
+		testkit.CheckGoroutines(t)
 	}
 	b, err := embedded.OpenMemory(embedded.Options{})
 	must(t, err)

@@ -10,14 +10,13 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/memory"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/iscsi/target"
 	"github.com/opencurve/curve-nbd/storage/mds"
 	"github.com/opencurve/curve-nbd/storage/mds/store"
+	"github.com/opencurve/curve-nbd/testkit"
 	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
@@ -99,8 +98,7 @@ func newPair(t testing.TB) *pair { return newPairWith(t, setup{}, func(int, *set
 
 func newPairWith(t testing.TB, s setup, change func(side int, s *setup)) *pair {
 	t.Helper()
-	ignore := goleak.IgnoreCurrent()
-	t.Cleanup(func() { goleak.VerifyNone(t, ignore) })
+	testkit.CheckGoroutines(t)
 	p := &pair{t: t}
 	var err error
 	p.meta, err = mds.New(store.NewMemory(), mds.Options{LeaseTTL: leaseTTL, Now: func() time.Time {

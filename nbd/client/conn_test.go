@@ -10,15 +10,14 @@ import (
 	"testing"
 	"time"
 
-	"go.uber.org/goleak"
-
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
 // scripted connects a Conn to a server that is a function of the test.
 func scripted(t *testing.T, style ReplyStyle, window int, server func(t *testing.T, nc net.Conn)) *Conn {
 	t.Helper()
-	ignore := goleak.IgnoreCurrent()
+	testkit.CheckGoroutines(t)
 	ours, theirs := net.Pipe()
 	h := &Handshake{conn: ours, style: style}
 	h.r = newTestReader(ours)
@@ -31,7 +30,6 @@ func scripted(t *testing.T, style ReplyStyle, window int, server func(t *testing
 	t.Cleanup(func() {
 		c.Close()
 		serving.Wait()
-		goleak.VerifyNone(t, ignore)
 	})
 	return c
 }
