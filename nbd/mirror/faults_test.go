@@ -8,6 +8,8 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -264,5 +266,26 @@ func TestSecondaryThatRefusesItsPrimarySaysSo(t *testing.T) {
 		b.expect(problem.MirrorStopped, "refuses its primary")
 		a.sync(overhead)
 		b.expect("", "")
+	})
+}
+
+func TestSecondaryThatAcceptsALostChunkGetsAFullCopy(t *testing.T) {
+	withSites(t, func(t *testing.T, ctx context.Context, a, b *site) {
+		a.ok(a.Gateway.CreateSnapshots(ctx, []string{"v@daily"}))
+		a.ok(a.Set(ctx, toOther))
+		a.sync(fullCopy)
+		b.stop()
+		b.start()
+		a.sync(overhead)
+
+		b.stop()
+		b.ok(nil, os.Remove(b.chunkFiles()[0]))
+		b.ok(nil, os.Remove(filepath.Join(b.dir, "chunks.manifest")))
+		b.start()
+		a.sync(fullCopy)
+		if b.contents("v@daily") != a.contents("v@daily") {
+			t.Error("the secondary's snapshot still lacks the chunk")
+		}
+		a.sync(overhead)
 	})
 }

@@ -34,6 +34,7 @@ type site struct {
 	t     testing.TB
 	other *site
 	conns chan net.Conn
+	stop  func()
 	// sent counts the bytes that it has written to its connections. They break when it reaches breakAt.
 	sent, breakAt atomic.Int64
 	// silence says that nothing at silentHost answers.
@@ -110,8 +111,17 @@ func (c counted) Write(p []byte) (int, error) {
 }
 
 func newSite(t testing.TB) *site {
-	s, log := &site{t: t, conns: make(chan net.Conn)}, slog.New(slog.DiscardHandler)
-	s.dir, s.reserve = t.TempDir(), disk.NewReserve(s.space)
+	s := &site{t: t, dir: t.TempDir()}
+	s.reserve = disk.NewReserve(s.space)
+	s.start()
+	t.Cleanup(func() { s.stop() })
+	return s
+}
+
+// start opens the site's directory, and sets stop.
+func (s *site) start() {
+	log := slog.New(slog.DiscardHandler)
+	s.conns = make(chan net.Conn)
 	// Each store would otherwise count on all descriptors of the process.
 	store, err := embedded.Open(s.dir, embedded.Options{Log: log, Chunks: chunkstore.Options{Reserve: s.reserve, MaxOpenChunks: 1024}})
 	s.ok(nil, err)
@@ -127,11 +137,10 @@ func newSite(t testing.TB) *site {
 	}})
 	server := nbd.NewServer(g, nbd.Options{Mirrors: s.Service.Accept})
 	go func() { _ = server.Serve(s) }()
-	t.Cleanup(func() {
+	s.stop = func() {
 		close(s.conns)
 		s.ok(nil, errors.Join(server.Shutdown(context.Background()), g.Close(context.Background()), store.Close()))
-	})
-	return s
+	}
 }
 
 const volumeBytes, silentHost = 32 << 20, "127.0.0.2"

@@ -130,6 +130,11 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 	}
 	opened[len(opened)-1] = m.Close // which closes db
 	opts.Chunks.Logger = cmp.Or(opts.Chunks.Logger, opts.Log)
+	if d.lossAccepted() && !as.readOnly {
+		if err := m.DisownMirroredSnapshots(context.Background()); err != nil {
+			return nil, fmt.Errorf("data directory %s: %w", dir, err)
+		}
+	}
 	if opts.Chunks.Manifest, err = d.manifestFile(cmp.Or(opts.Log, slog.Default())); err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)
 	}

@@ -41,6 +41,12 @@ func (d *dataDir) manifestFile(log *slog.Logger) (string, error) {
 	return path, nil
 }
 
+// lossAccepted reports whether an operator has deleted the manifest, which accepts the loss of any missing chunk files.
+func (d *dataDir) lossAccepted() bool {
+	_, err := os.Stat(filepath.Join(d.path, manifestName))
+	return errors.Is(err, fs.ErrNotExist) && d.lock != nil && disk.ManifestStamp.IsIn(d.lock)
+}
+
 // shadowName is the file that keeps the checksums when the process is killed: see chunkstore.Options.Shadow.
 const shadowName = "chunks.shadow"
 

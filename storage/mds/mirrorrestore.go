@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pairing"
@@ -108,4 +109,45 @@ func resumeAsPrimary(tx store.Txn, v *store.Volume) error {
 		r.State = pairing.Primary
 		return nil
 	})
+}
+
+// DisownMirroredSnapshots is for a store that may have lost data without knowing where. The snapshots of its secondaries
+// may then differ from the primary's, and no round may build on them. Sites identify a snapshot by its name and time, so
+// each one gets another time. The next round then finds no common snapshot, and is a full copy.
+func (m *MDS) DisownMirroredSnapshots(ctx context.Context) error {
+	return m.db.Update(ctx, func(tx store.Txn) error {
+		var stored []backend.Record
+		err := store.ScanRecords(tx, pairing.Prefix, "", 0, func(r backend.Record) bool {
+			stored = append(stored, r)
+			return true
+		})
+		for _, record := range stored {
+			err = cmp.Or(err, disownSnapshots(tx, record))
+		}
+		return err
+	})
+}
+
+func disownSnapshots(tx store.Txn, stored backend.Record) error {
+	r, err := pairing.Decode(stored)
+	if err != nil || !r.State.Receives() {
+		return err
+	}
+	r.State = pairing.Yielded
+	for i := range r.Members {
+		member := &r.Members[i]
+		member.Equals, member.Partial = 0, pairing.Partial{}
+		snapshots, err := store.SnapshotsOf(tx, member.Volume)
+		for _, s := range snapshots {
+			s.CreatedAt += int64(time.Millisecond)
+			if (pairing.Snapshot{Name: s.Name}).IsRound() { // A primary without changes sends its last round again.
+				s.Name = pairing.NewName(pairing.KindRound, time.Unix(0, s.CreatedAt))
+			}
+			err = cmp.Or(err, store.PutSnapshot(tx, &s))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return putMirror(tx, r)
 }
