@@ -160,8 +160,10 @@ func (u *unit) Steered(s multipath.State) { u.Offer(s != multipath.Standby && s 
 // Resized implements multipath.Front. It ignores smaller sizes, because reports may arrive out of order and volumes
 // never shrink.
 func (u *unit) Resized(size int64) {
-	if old := u.size.Load(); size > old && u.size.CompareAndSwap(old, size) {
-		u.Unit.Resized(size)
+	for old := u.size.Load(); size > old; old = u.size.Load() {
+		if u.size.CompareAndSwap(old, size) {
+			u.Unit.Resized(size)
+		}
 	}
 }
 
