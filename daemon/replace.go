@@ -92,7 +92,8 @@ func (c *GatewayConfig) checkSuccession(ctx context.Context, old admin.Gateway) 
 func unserved(theirs, addresses []string) (left []string) {
 	for _, line := range theirs {
 		kind, address, _ := strings.Cut(line, " ")
-		if kind != "control" && !slices.ContainsFunc(addresses, func(ours string) bool { return strings.HasSuffix(address, endOf(ours)) }) {
+		// Other gateways look up where this one listens, so they follow a successor to another address.
+		if kind != "control" && kind != "forward" && !slices.ContainsFunc(addresses, func(ours string) bool { return strings.HasSuffix(address, endOf(ours)) }) {
 			left = append(left, line)
 		}
 	}

@@ -6,7 +6,8 @@ import (
 )
 
 func TestASuccessorNamesTheListenersThatItLacks(t *testing.T) {
-	running := []string{"control unix:/run/c.sock", "nbd tcp:127.0.0.1:10809", "nbd unix:/run/nbd.sock", "iscsi tcp:0.0.0.0:3260", "http 127.0.0.1:9480"}
+	running := []string{"control unix:/run/c.sock", "nbd tcp:127.0.0.1:10809", "nbd unix:/run/nbd.sock", "iscsi tcp:0.0.0.0:3260", "http 127.0.0.1:9480",
+		"forward tcp:127.0.0.1:6690"}
 	for _, c := range []struct {
 		name      string
 		addresses []string
