@@ -4,11 +4,14 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"testing"
 )
 
-// This test's own program links all that curve-nbd does, and besides only the modules with which other tests read the source.
+// testModules are linked by this test's own program, besides all that curve-nbd links.
+var testModules = []string{"golang.org/x/tools", "golang.org/x/mod", "go.uber.org/goleak"}
+
 func TestNoticesHaveTheLicenseOfEveryLinkedModule(t *testing.T) {
 	notices, err := exec.Command(filepath.Join(repoRoot(t), "scripts/notices.sh")).CombinedOutput()
 	if err != nil {
@@ -17,7 +20,7 @@ func TestNoticesHaveTheLicenseOfEveryLinkedModule(t *testing.T) {
 	wanted := []string{"Go's standard library: LICENSE", "uPlot: LICENSE", "github.com/hashicorp/raft@", "Mozilla Public License"}
 	if build, ok := debug.ReadBuildInfo(); ok {
 		for _, module := range build.Deps {
-			if module.Path != "golang.org/x/tools" && module.Path != "golang.org/x/mod" {
+			if !slices.Contains(testModules, module.Path) {
 				wanted = append(wanted, "== "+module.Path+"@"+module.Version+": ")
 			}
 		}
