@@ -167,6 +167,8 @@ type ReplicaStatus struct {
 	// Bytes is what the chunks take on the disk. Load is how many operations the replica serves in a second.
 	Bytes int64
 	Load  float64
+	// NearLoad is the part of Load that comes from gateways on the same machine.
+	NearLoad float64
 	// StateFill is how much of its limit on chunk files the copyset uses. Above 1 it refuses snapshots of volumes.
 	StateFill float64
 	// LogFull says that the copyset cannot commit anything, because no majority has space for the log.

@@ -12,6 +12,7 @@ type Traits struct {
 
 	// The optional interfaces are nil where the backend does not have them.
 	Replicas  Replicas
+	Lender    Lender
 	Layers    Layers
 	Skimmer   Skimmer
 	Reverter  Reverter
@@ -87,6 +88,7 @@ func TraitsOf(meta Meta, chunks Chunks) (t Traits) {
 		t.Lacks = limited.Lacks()
 	}
 	t.Replicas, _ = chunks.(Replicas)
+	t.Lender, _ = chunks.(Lender)
 	t.Layers, _ = chunks.(Layers)
 	t.Skimmer, _ = chunks.(Skimmer)
 	t.Reverter, _ = chunks.(Reverter)

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/operate/endpoint"
@@ -48,6 +49,7 @@ func (c ChunkserverConfig) start(ctx context.Context, s *server) error {
 	opts := c.Options
 	opts.Logger, opts.Metrics, opts.Fatal = s.log, s.metrics, func(err error) { s.report("chunkserver", err) }
 	opts.Diagnostics, opts.Medium = diagnosticsService{server: s}, site.MediumOf(c.DataDir)
+	opts.Local = pb.UnixNet{}
 	if opts.Unfenced {
 		s.log.Warn("former owners of volumes and late duplicates of writes are let through; this is for tests only")
 	}

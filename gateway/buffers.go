@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/hugepage"
 	"github.com/opencurve/curve-nbd/volume"
 )
@@ -24,8 +25,8 @@ type Buffer struct {
 	Data []byte
 	// Head is room for the protocol header that goes out in front of Data.
 	Head [64]byte
-	// huge is the memory of Data if that is from package hugepage.
-	huge   *[]byte
+	// free gives the memory of Data back. It is nil for memory of the heap.
+	free   func()
 	size   int64
 	pool   *bufferPool
 	class  int
@@ -67,6 +68,7 @@ func (v Voucher) Redeem() *Buffer { return v.pool.lend(v.class, v.client, v.expo
 type bufferPool struct {
 	limit  int64
 	shares *shares
+	lender backend.Lender // nil if the backend has no memory of its own
 
 	mu   sync.Mutex // guards all below
 	held int64      // bytes in buffers out and kept
@@ -127,21 +129,29 @@ func (p *bufferPool) lend(class int, client, export *volume.Limits) *Buffer {
 	p.held += size
 	p.mu.Unlock()
 	b := &Buffer{size: size, class: class, client: client, export: export, pool: p}
-	if size == MaxBuffer { // The store of a data directory reads directly into it.
-		b.huge = hugepage.Get(MaxBuffer)
-	}
-	if b.huge != nil {
-		b.Data = slices.Clip(*b.huge)
-	} else {
-		b.Data = make([]byte, size)
-	}
+	b.Data, b.free = p.allocate(int(size))
 	return b
+}
+
+// allocate returns memory into which the backend reads fastest, and the function for Buffer.free.
+func (p *bufferPool) allocate(n int) ([]byte, func()) {
+	if p.lender != nil {
+		if data := p.lender.Lend(n); data != nil {
+			return data, func() { p.lender.TakeBack(data) }
+		}
+	} else if n == MaxBuffer { // The store of a data directory reads directly into it.
+		if huge := hugepage.Get(n); huge != nil {
+			return slices.Clip(*huge), func() { hugepage.Free(huge) }
+		}
+	}
+	return make([]byte, n), nil
 }
 
 // drop gives up a buffer that is not lent. Caller holds mu.
 func (p *bufferPool) drop(b *Buffer) {
-	if p.held -= b.size; b.huge != nil {
-		hugepage.Free(b.huge)
+	p.held -= b.size
+	if b.free != nil {
+		b.free()
 	}
 }
 

@@ -121,7 +121,7 @@ func New(meta backend.Meta, chunks backend.Chunks, o Options) *Gateway {
 	}
 	g.renewal, g.heartbeat = renewal{gateway: g, run: g.renewLeases}, renewal{gateway: g, run: g.sendHeartbeats}
 	g.relayed = volume.NewLimits(g.limits, max(1, o.MaxRequests/2), o.MaxBytes/2)
-	g.buffers = &bufferPool{limit: o.MaxBytes, shares: &g.shares}
+	g.buffers = &bufferPool{limit: o.MaxBytes, shares: &g.shares, lender: g.traits.Lender}
 	g.stats, g.roll = newStats(g, o.Metrics), newAttachmentReporter(g)
 	if raiser, raises := meta.(attach.Raiser); raises {
 		raiser.OnRaise(g.epochRaised)

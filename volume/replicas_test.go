@@ -145,7 +145,7 @@ func TestRouteMetricsRegister(t *testing.T) {
 	openOn(t, &promptReplicas{}, Options{Stats: s})
 	families, err := reg.Gather()
 	must(t, err)
-	if len(families) != 11 {
+	if len(families) != 12 {
 		t.Errorf("%d metrics", len(families))
 	}
 }

@@ -2,14 +2,14 @@
 //
 // Control calls use unary gRPC: chunk.proto is the service of the chunkservers and mds.proto that of the MDS, with the
 // generated code beside them. Block IO travels as frames on a Stream: frame.go has their layouts, and dataconn.go
-// carries them on a separate connection to the same port.
+// carries them on a separate connection to the same port. Within one machine, that connection is local (local.go).
 //
 // # The stream of a client and a chunkserver
 //
 // The client's first frame is HELLO, and so is the server's answer; both carry the
 // version, and either side ends the stream when it does not speak the other's. Then
-// the client sends GRANT, OP, ASK and CANCEL in any order and number, and the server REPLY
-// and ROUTE. Every OP is answered by exactly one REPLY, cancelled ones included,
+// the client sends GRANT, OP, ASK and CANCEL in any order and number, and the server REPLY,
+// ROUTE and OFFER. Every OP is answered by exactly one REPLY, cancelled ones included,
 // unless the stream ends first; replies come in any order. A client may have as many
 // operations in flight as it likes; the server refuses those beyond its limits with
 // StatusOverload.

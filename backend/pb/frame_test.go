@@ -204,6 +204,8 @@ func readAny(b []byte) error {
 		_, err = ReadReply(b, len(b))
 	case TypeRoute:
 		_, err = ReadRoute(b)
+	case TypeOffer:
+		_, err = ReadOffer(b)
 	default:
 		err = badFrame("type %d", b[0])
 	}
@@ -221,6 +223,9 @@ func FuzzFrame(f *testing.F) {
 		AppendHello(nil, Hello{Version: Version, Cluster: "c", Client: "g"}),
 		AppendWelcome(nil, Welcome{Version: Version, Server: 1, Routes: routes}),
 		AppendRoute(nil, routes),
+		AppendOffer(nil, Offer{Ticket: Secret{1}, Proof: Secret{2}, Site: "site", Name: "name"}),
+		opFrame(&backend.Op{Kind: backend.OpRead, Chunk: op.Chunk, Len: 4096, After: backend.Position{Term: 1 << 40, Index: 1 << 41}}, 9),
+		replyFrame(Reply{Request: 1, Applied: backend.Position{Term: 1 << 40, Index: 1<<41 + 3}}, nil),
 		AppendAsk(nil, 3), AppendCancel(nil, 4),
 		replyFrame(Reply{Request: 1}, []byte("data")),
 		replyFrame(Reply{Request: 1, Status: StatusIO}, []byte("words")),
@@ -244,6 +249,9 @@ func FuzzFrame(f *testing.F) {
 			}
 			op.Data = b[OpSize:]
 			again = opFrame(&op, id)
+			if off, shared := SharedAt(b); shared {
+				SetSharedAt(again, int(off))
+			}
 		case TypeAsk:
 			id, _ := ReadAsk(b)
 			again = AppendAsk(nil, id)
@@ -259,6 +267,9 @@ func FuzzFrame(f *testing.F) {
 		case TypeRoute:
 			routes, _ := ReadRoute(b)
 			again = AppendRoute(nil, routes)
+		case TypeOffer:
+			offer, _ := ReadOffer(b)
+			again = AppendOffer(nil, offer)
 		}
 		if !bytes.Equal(again, b) {
 			t.Errorf("read and written again\n%x\nbecomes\n%x", b, again)

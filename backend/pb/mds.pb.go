@@ -2602,10 +2602,12 @@ func (x *GetSegmentRequest) GetIndex() uint32 {
 }
 
 type AllocateSegmentRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Index         uint32                 `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Volume uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Epoch  uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Index  uint32                 `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"`
+	// The identity of the gateway's machine, near which the chunks should be.
+	Machine       string `protobuf:"bytes,4,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2659,6 +2661,13 @@ func (x *AllocateSegmentRequest) GetIndex() uint32 {
 		return x.Index
 	}
 	return 0
+}
+
+func (x *AllocateSegmentRequest) GetMachine() string {
+	if x != nil {
+		return x.Machine
+	}
+	return ""
 }
 
 // ListSegmentsRequest asks for the allocated segments with an index of at least
@@ -4001,6 +4010,7 @@ type ReplicaReport struct {
 	Lost          []*LostRange `protobuf:"bytes,23,rep,name=lost,proto3" json:"lost,omitempty"`
 	StateFill     float64      `protobuf:"fixed64,24,opt,name=state_fill,json=stateFill,proto3" json:"state_fill,omitempty"`
 	AwaitsVoter   bool         `protobuf:"varint,25,opt,name=awaits_voter,json=awaitsVoter,proto3" json:"awaits_voter,omitempty"`
+	NearLoad      float64      `protobuf:"fixed64,26,opt,name=near_load,json=nearLoad,proto3" json:"near_load,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4152,6 +4162,13 @@ func (x *ReplicaReport) GetAwaitsVoter() bool {
 		return x.AwaitsVoter
 	}
 	return false
+}
+
+func (x *ReplicaReport) GetNearLoad() float64 {
+	if x != nil {
+		return x.NearLoad
+	}
+	return 0
 }
 
 // LostRange is a backend.LostRange.
@@ -8034,11 +8051,12 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\bcopysets\x18\x04 \x03(\rR\bcopysets\"A\n" +
 	"\x11GetSegmentRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\rR\x05index\"\\\n" +
+	"\x05index\x18\x02 \x01(\rR\x05index\"v\n" +
 	"\x16AllocateSegmentRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x14\n" +
-	"\x05index\x18\x03 \x01(\rR\x05index\"A\n" +
+	"\x05index\x18\x03 \x01(\rR\x05index\x12\x18\n" +
+	"\amachine\x18\x04 \x01(\tR\amachine\"A\n" +
 	"\x13ListSegmentsRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x12\n" +
 	"\x04from\x18\x02 \x01(\rR\x04from\"X\n" +
@@ -8144,7 +8162,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\amachine\x18\x10 \x01(\tR\amachine\x12\x18\n" +
 	"\aprogram\x18\x11 \x01(\tR\aprogram\x12\x18\n" +
 	"\aversion\x18\x12 \x01(\rR\aversion\x12.\n" +
-	"\x04pool\x18\x13 \x01(\v2\x1a.curve.nbd.mds.v1.PoolInfoR\x04pool\"\xf3\x03\n" +
+	"\x04pool\x18\x13 \x01(\v2\x1a.curve.nbd.mds.v1.PoolInfoR\x04pool\"\x90\x04\n" +
 	"\rReplicaReport\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x14\n" +
 	"\x05state\x18\x02 \x01(\tR\x05state\x12\x16\n" +
@@ -8164,7 +8182,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x04lost\x18\x17 \x03(\v2\x1b.curve.nbd.mds.v1.LostRangeR\x04lost\x12\x1d\n" +
 	"\n" +
 	"state_fill\x18\x18 \x01(\x01R\tstateFill\x12!\n" +
-	"\fawaits_voter\x18\x19 \x01(\bR\vawaitsVoter\"\xad\x01\n" +
+	"\fawaits_voter\x18\x19 \x01(\bR\vawaitsVoter\x12\x1b\n" +
+	"\tnear_load\x18\x1a \x01(\x01R\bnearLoad\"\xad\x01\n" +
 	"\tLostRange\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
 	"\x05chunk\x18\x02 \x01(\x04R\x05chunk\x12!\n" +

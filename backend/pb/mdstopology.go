@@ -93,8 +93,8 @@ func ReplicaOf(s backend.ReplicaStatus) *ReplicaReport {
 		Copyset: uint32(s.Copyset), State: string(s.State), Leader: uint32(s.Leader), Term: s.Term,
 		Voters: each.ID[uint32](s.Voters), Learners: each.ID[uint32](s.Learners), Committed: s.Committed, Applied: s.Applied, LogEnd: s.LogEnd,
 		NewestChunk: uint64(s.NewestChunk), BehindSinceNs: NsOf(s.BehindSince), Bytes: s.Bytes, Load: s.Load, LogFull: s.LogFull, Lost: lostRangesOf(s.Lost),
-		AwaitsVoter: s.AwaitsVoter,
-		StateFill:   s.StateFill,
+		AwaitsVoter: s.AwaitsVoter, NearLoad: s.NearLoad,
+		StateFill: s.StateFill,
 	}
 }
 
@@ -107,7 +107,7 @@ func (m *ReplicaReport) ToBackend() backend.ReplicaStatus {
 		Committed: m.GetCommitted(), Applied: m.GetApplied(), LogEnd: m.GetLogEnd(),
 		NewestChunk: backend.ChunkID(m.GetNewestChunk()), BehindSince: TimeOf(m.GetBehindSinceNs()),
 		Bytes: m.GetBytes(), Load: m.GetLoad(), LogFull: m.GetLogFull(), Lost: lostRanges(m.GetLost()), StateFill: m.GetStateFill(),
-		AwaitsVoter: m.GetAwaitsVoter(),
+		AwaitsVoter: m.GetAwaitsVoter(), NearLoad: m.GetNearLoad(),
 	}
 }
 

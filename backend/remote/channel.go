@@ -4,9 +4,11 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/internal/hugepage"
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
@@ -51,7 +53,12 @@ type channel struct {
 	stream pb.Stream
 	// sentGrants has the grants that were sent on this stream. It is nil without TLS.
 	sentGrants map[backend.Grant]bool
-	slots      slots
+	// memory is what the server can fill, or nil.
+	memory *hugepage.Shared
+	slots  slots
+	// timer runs expire at checkAt, which is by Chunks.now. That is 0 while the timer is stopped.
+	timer   *time.Timer
+	checkAt time.Duration
 	// queue has the numbers of the requests that wait to be sent, in order. It may still list cancelled ones.
 	queue    fifo
 	queued   int64 // bytes of the frames that wait, without cancelled ones
@@ -107,6 +114,9 @@ func (l *channel) submit(op *backend.Op, frame *[]byte) error {
 	id, slot := l.slots.add(op, size)
 	pb.SetRequest(*frame, id)
 	slot.frame = frame
+	if op.Kind == backend.OpRead && op.Len > 0 {
+		l.beginReadLocked(slot)
+	}
 	l.queued += size
 	if l.queue.len() >= 2*l.slots.limit {
 		// The stream is stuck, and most of the queue is cancelled requests. Drop those.
@@ -232,18 +242,25 @@ func (l *channel) cancel(op *backend.Op) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	id, slot := l.slots.find(op)
-	if slot == nil {
-		return false
+	if slot != nil {
+		l.cancelLocked(id, slot)
 	}
-	slot.op = nil
+	return slot != nil
+}
+
+func (l *channel) cancelLocked(id uint64, slot *slot) {
 	if slot.sent {
+		slot.op = nil
+		if slot.shared != nil {
+			l.memory.Revoke(slot.shared)
+		}
 		l.controlLocked(pb.AppendCancel(nil, id)) // the slot stays until the reply
 	} else {
 		l.queued -= slot.size
+		l.endReadLocked(slot, true)
 		l.slots.free(id)
 	}
 	l.countDoneLocked()
-	return true
 }
 
 // countDoneLocked counts an operation that has left its slot.
@@ -263,21 +280,25 @@ func (l *channel) deliver(r pb.Reply, at int, fragment []byte) {
 	}
 }
 
-// takeAnswered takes the operation that a reply answers out of its slot; nil for one that
-// was cancelled.
-func (l *channel) takeAnswered(request uint64) (*backend.Op, error) {
+// takeAnswered takes the operation that a reply answers out of its slot; nil for one that was cancelled. shared says that
+// the server was asked to fill the buffer of a read.
+func (l *channel) takeAnswered(r pb.Reply) (op *backend.Op, shared bool, _ error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	slot := l.slots.get(request)
+	slot := l.slots.get(r.Request)
 	if slot == nil || !slot.sent {
-		return nil, fmt.Errorf("%w: reply to request %#x, which is not in flight", backend.ErrInvalid, request)
+		return nil, false, fmt.Errorf("%w: reply to request %#x, which is not in flight", backend.ErrInvalid, r.Request)
 	}
-	op := slot.op
-	l.slots.free(request)
+	op, shared = slot.op, slot.shared != nil
+	if slot.latency != nil && (r.Status == pb.StatusOK || slot.overdue) { // A quick refusal says nothing about the disk.
+		slot.latency.note(slot.began, l.s.c.now())
+	}
+	l.endReadLocked(slot, true)
+	l.slots.free(r.Request)
 	if op != nil {
 		l.countDoneLocked()
 	}
-	return op, nil
+	return op, shared, nil
 }
 
 // dialling lets operations wait for the stream.
@@ -288,11 +309,13 @@ func (l *channel) dialling() {
 }
 
 // up gives the channel its stream.
-func (l *channel) up(stream pb.Stream, encrypted bool) {
+func (l *channel) up(st *stream) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.state, l.stream, l.sentGrants = channelUp, stream, nil
-	if encrypted {
+	l.state, l.stream, l.sentGrants = channelUp, st.Stream, nil
+	l.memory = st.memory
+	l.controls = append(l.controls, pb.AppendAsk(nil, pb.AskOffer))
+	if st.needsGrants {
 		l.sentGrants = map[backend.Grant]bool{}
 	}
 	waits.Wake(l.wake)
@@ -307,6 +330,9 @@ func (l *channel) down(why error) {
 	l.queued = 0
 	clear(l.controls)
 	l.controls = l.controls[:0]
+	for _, slot := range l.slots.each {
+		l.endReadLocked(slot, !slot.sent)
+	}
 	unsent, sent := l.slots.drain()
 	if l.refusing && len(unsent)+len(sent) > 0 {
 		close(l.idle)

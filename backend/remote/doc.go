@@ -3,10 +3,12 @@
 // # Chunks
 //
 // Chunks keeps Options.Streams data connections to each chunkserver (package pb). They are made at first use, and
-// redialled for as long as the server is in use. Deep reads get more (sidechannel.go). Other calls use gRPC.
+// redialled for as long as the server is in use. Deep reads get more (sidechannel.go), and a server on this machine
+// gets a local one (local.go). Other calls use gRPC.
 //
 // Chunks sends each operation once, to the server that the operation names, and never retries it. The caller decides
 // who leads and what to do about an operation without an answer, with the help of the servers' reports (Watch, Ask).
+// For reads, ChooseReader says which replica is nearest or fastest (readers.go).
 //
 // Submit never waits for a chunkserver. It copies a write's payload, so that the operation can be cancelled while a
 // server hangs in the middle of it, and then sends or queues the frame. Beyond Options.MaxOps and MaxBytes it completes

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/machine"
 	"github.com/opencurve/curve-nbd/backend/pb"
 )
 
@@ -181,7 +182,8 @@ func (m *Meta) Segment(ctx context.Context, id backend.VolumeID, index backend.S
 
 // AllocateSegment implements backend.Meta.
 func (m *Meta) AllocateSegment(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, index backend.SegmentIndex) (backend.Segment, error) {
-	return checkedSegment(index)(ask(ctx, m, pb.MetaClient.AllocateSegment, &pb.AllocateSegmentRequest{Volume: uint64(id), Epoch: uint64(epoch), Index: uint32(index)}))
+	request := &pb.AllocateSegmentRequest{Volume: uint64(id), Epoch: uint64(epoch), Index: uint32(index), Machine: machine.Local()}
+	return checkedSegment(index)(ask(ctx, m, pb.MetaClient.AllocateSegment, request))
 }
 
 // checkedSegment returns a function that converts the reply for a segment, and checks that it has the index want.

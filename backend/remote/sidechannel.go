@@ -73,10 +73,18 @@ func (s *server) channelForRead(own *channel, bytes int64) *channel {
 	return best
 }
 
+// opener opens a stream before limit ends. It stays open until life ends.
+type opener func(limit, life context.Context) (*stream, error)
+
+func (k *link) openSide(limit, life context.Context) (*stream, error) {
+	st, _, err := k.openStream(limit, life, true)
+	return st, err
+}
+
 // keepSide gives a side channel a stream whenever it is wanted, until the link ends.
-func (k *link) keepSide(l sideChannel) {
+func (k *link) keepSide(l sideChannel, open opener) {
 	for range waits.Each(k.life, l.wanted) {
-		if err := k.serveSide(l); err != nil {
+		if err := k.serveSide(l, open); err != nil {
 			k.s.c.log.Debug("no further stream to the chunkserver", "server", k.s.id, "err", err)
 			waits.Sleep(k.life, wantedFor)
 		}
@@ -84,19 +92,19 @@ func (k *link) keepSide(l sideChannel) {
 }
 
 // serveSide returns when the stream has ended. It returns an error only if it could not open one.
-func (k *link) serveSide(l sideChannel) error {
+func (k *link) serveSide(l sideChannel, open opener) error {
 	life, end := context.WithCancel(k.life)
 	defer end()
 	limit, cancel := timing.Within(life, k.s.c.where, k.s.c.opts.ConnectTimeout)
 	defer cancel()
 	opened := context.AfterFunc(limit, end)
-	st, _, err := k.openStream(limit, life, true)
+	st, err := open(limit, life)
 	opened()
 	if err != nil {
 		return err
 	}
 
-	l.up(st.Stream, st.encrypted)
+	l.up(st)
 	var running sync.WaitGroup
 	running.Go(func() { l.send(life) })
 	running.Go(func() {
@@ -117,11 +125,11 @@ func (k *link) serveSide(l sideChannel) error {
 	return nil
 }
 
-// allChannels returns the channels of the copysets, and the side channels.
+// allChannels returns the channels of the copysets, the side channels and the local one.
 func (s *server) allChannels() []*channel {
 	all := slices.Clip(s.channels)
 	for _, side := range s.sides {
 		all = append(all, side.channel)
 	}
-	return all
+	return append(all, s.local.channel)
 }

@@ -19,6 +19,7 @@ type slot struct {
 	used       bool
 	sent       bool
 	next       int32 // in the list of free slots
+	readSlot
 }
 
 // slots are the requests of a channel. A request's number is the turn and index of its
@@ -73,21 +74,26 @@ func (s *slots) free(request uint64) {
 // find returns the request number and the slot of an operation. Only cancellations need that, so a linear search will
 // do.
 func (s *slots) find(op *backend.Op) (uint64, *slot) {
-	for i := range s.all {
-		if e := &s.all[i]; e.used && e.op == op {
-			return uint64(e.generation)<<32 | uint64(i), e
+	for request, e := range s.each {
+		if e.op == op {
+			return request, e
 		}
 	}
 	return 0, nil
 }
 
+// each yields the slots in use, with their requests. The caller may free the one that it has.
+func (s *slots) each(yield func(uint64, *slot) bool) {
+	for i := range s.all {
+		if e := &s.all[i]; e.used && !yield(uint64(e.generation)<<32|uint64(i), e) {
+			return
+		}
+	}
+}
+
 // drain frees all slots and returns the operations that were in them.
 func (s *slots) drain() (unsent, sent []*backend.Op) {
-	for i := range s.all {
-		e := &s.all[i]
-		if !e.used {
-			continue
-		}
+	for request, e := range s.each {
 		switch {
 		case e.op == nil:
 		case e.sent:
@@ -95,7 +101,7 @@ func (s *slots) drain() (unsent, sent []*backend.Op) {
 		default:
 			unsent = append(unsent, e.op)
 		}
-		s.free(uint64(i))
+		s.free(request)
 	}
 	s.ops = 0
 	return unsent, sent

@@ -7,6 +7,8 @@ import (
 	"net"
 	"syscall"
 	"time"
+
+	"github.com/opencurve/curve-nbd/internal/socket"
 )
 
 // Conn is a connection with its input and output.
@@ -109,7 +111,7 @@ func (c *Conn) Admit(begin func() error) error {
 	}
 	c.admitted = true
 	c.newcomer.release()
-	growSendBuffer(c.Socket) // only now, because thousands of connections may be in the handshake
+	socket.GrowSendBuffer(c.Socket) // only now, because thousands of connections may be in the handshake
 	return nil
 }
 

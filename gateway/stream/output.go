@@ -191,25 +191,3 @@ func (out *Output) advance(n int) {
 		out.pending[0] = out.pending[0][n:]
 	}
 }
-
-// sendBuffer is the size of a socket's send buffer: the answer to a large read goes out in one
-// system call, without waiting for the client in between.
-const sendBuffer = 1 << 20
-
-// growSendBuffer sets the send buffer of a unix socket to sendBuffer, five times the default. TCP buffers grow by
-// themselves. Without privileges, the system's limit applies.
-func growSendBuffer(nc net.Conn) {
-	unixConn, ok := nc.(*net.UnixConn)
-	if !ok {
-		return
-	}
-	raw, err := unixConn.SyscallConn()
-	if err != nil {
-		return
-	}
-	_ = raw.Control(func(fd uintptr) {
-		if unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, sendBuffer) != nil {
-			_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_SNDBUF, sendBuffer)
-		}
-	})
-}

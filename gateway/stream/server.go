@@ -149,7 +149,7 @@ func (s *Server) Attach(nc net.Conn, newClient func(*Conn) Client) bool {
 	if s.closed {
 		return false
 	}
-	growSendBuffer(nc)
+	socket.GrowSendBuffer(nc)
 	c := newConn(s, nc)
 	s.startLocked(c, newClient(c))
 	return true

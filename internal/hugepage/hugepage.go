@@ -26,10 +26,13 @@ func Map(n int) []byte {
 	if err != nil {
 		return nil
 	}
-	b = b[-uintptr(unsafe.Pointer(&b[0]))%pageBytes:][:n:n]
+	b = aligned(b, n)
 	_ = unix.Madvise(b, unix.MADV_HUGEPAGE) // Small pages work too.
 	return b
 }
+
+// aligned returns n bytes of b, from its first huge page on.
+func aligned(b []byte, n int) []byte { return b[-uintptr(unsafe.Pointer(&b[0]))%pageBytes:][:n:n] }
 
 var buffers struct {
 	mu sync.Mutex

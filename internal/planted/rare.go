@@ -39,4 +39,8 @@ const (
 	ServeUnverified
 	// DropLogTail makes a replica vote as usual after it has dropped a last write to its log that was not whole.
 	DropLogTail
+	// ReadBehind makes a follower serve a read although it has not applied the change that the read must see.
+	ReadBehind
+	// ReadCutOff makes a follower serve reads although it does not hear from its leader.
+	ReadCutOff
 )

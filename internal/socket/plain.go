@@ -37,8 +37,11 @@ type plain struct {
 
 func newPlain(c net.Conn) *plain {
 	p := &plain{Conn: c}
-	if tcp, ok := c.(*net.TCPConn); ok {
-		p.raw, _ = tcp.SyscallConn()
+	switch c := c.(type) {
+	case *net.TCPConn:
+		p.raw, _ = c.SyscallConn()
+	case *net.UnixConn:
+		p.raw, _ = c.SyscallConn()
 	}
 	p.read, p.write, p.writeOnce = p.readFD, p.writeFD, func(fd uintptr) { p.writeFD(fd) }
 	return p

@@ -32,7 +32,7 @@ type reporter struct {
 	watch     *watchdog
 	version   *clusterVersion
 
-	loads loads
+	loads, nearLoads loads
 	// incarnation, process and reports are the numbers in statuses and reports.
 	incarnation, process uint64
 	reports              atomic.Uint64

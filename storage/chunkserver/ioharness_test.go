@@ -195,6 +195,8 @@ type ioServer struct {
 	address string
 	grpc    *grpc.Server
 	served  chan struct{}
+	// localNet is nil for a server without local streams.
+	localNet pb.LocalNet
 }
 
 // serveIO starts the service for server id, on address or, if "", any port.
@@ -232,7 +234,7 @@ func (s *ioServer) serve(t testing.TB, lis net.Listener) {
 	})
 	go func() {
 		defer close(s.served)
-		s.ioService.serve(lis, s.grpc)
+		s.ioService.serve(lis, s.localNet, s.grpc)
 	}()
 	t.Cleanup(s.stop)
 }

@@ -22,6 +22,8 @@ type request struct {
 	reply *[]byte
 	// huge says that reply is from package hugepage, not from pb.Pool.
 	huge bool
+	// shared says that op.Data is in the client's memory, so there is no reply buffer.
+	shared bool
 	// head is the frame for all other replies.
 	head [pb.ReplySize]byte
 	// began is when the request arrived, or zero if it is not timed.
@@ -42,6 +44,9 @@ var errOverload = fmt.Errorf("%w: the chunkserver has too many operations under 
 func (st *ioStream) startOp(frame []byte) error {
 	r := requestPool.Get().(*request)
 	id, err := pb.ReadOp(frame, len(frame), &r.op)
+	if err == nil {
+		err = st.memory.check(frame, r.op.Len)
+	}
 	if err != nil {
 		requestPool.Put(r)
 		return err
@@ -57,7 +62,7 @@ func (st *ioStream) startOp(frame []byte) error {
 		r.fail(&err)
 		return nil
 	}
-	target := st.replicas.use(r.op.Chunk.Copyset)
+	target := st.replicas.use(r.op.Chunk.Copyset, st.memory != nil)
 	if target == nil {
 		r.fail(&noCopyset)
 		return nil
@@ -68,10 +73,12 @@ func (st *ioStream) startOp(frame []byte) error {
 		return nil
 	}
 	r.admitted = size
-	switch r.op.Kind {
-	case backend.OpRead:
+	switch off, shared := pb.SharedAt(frame); {
+	case shared:
+		r.op.Data, r.shared = st.memory.use(off, size), true
+	case r.op.Kind == backend.OpRead:
 		r.makeReply(size)
-	case backend.OpWrite:
+	case r.op.Kind == backend.OpWrite:
 		r.op.Data = frame[pb.OpSize:]
 	}
 	if err := r.op.Check(); err != nil {
@@ -158,6 +165,10 @@ func (r *request) release() {
 		r.st.clients.end(r.began)
 		r.st.admission.release(r.admitted)
 	}
+	if r.shared {
+		r.op.Data = nil
+		r.st.memory.release()
+	}
 	// The payload belongs to the frame.
 	if r.op.Kind == backend.OpWrite {
 		r.op.Data = nil
@@ -189,8 +200,14 @@ func (r *request) replyBytes() int64 {
 // frame returns the REPLY frame, which is valid until recycle.
 func (r *request) frame() []byte {
 	reply := pb.Reply{Request: r.id, Status: pb.StatusOf(r.op.Err)}
+	if reply.Status == pb.StatusOK && !r.cancelled && r.st.knowsPositions.Load() && !r.op.Voter.Wanted {
+		reply.Applied = r.op.Applied
+	}
 	if reply.Status == pb.StatusOK && r.op.Kind == backend.OpRead && !r.cancelled {
-		b := (*r.reply)[dataStart(r.op.Len)-pb.ReplySize:]
+		b := r.head[:]
+		if !r.shared {
+			b = (*r.reply)[dataStart(r.op.Len)-pb.ReplySize:]
+		}
 		reply.Leader, reply.Term = r.op.Voter.Server, r.op.Voter.Term
 		reply.Hole = r.op.Hole
 		if reply.Hole {

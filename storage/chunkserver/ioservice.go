@@ -27,21 +27,26 @@ type ioService struct {
 	clients     *latencies
 	verify      pb.VerifyFunc
 	log         *slog.Logger
+	local       localService
 
 	// greeting counts the streams that have sent no HELLO yet. streams and sideStreams count those that have.
 	greeting, streams, sideStreams atomic.Int64
+	// strangers counts the local connections that have shown no ticket yet.
+	strangers atomic.Int64
 	// running are the goroutines of the streams, except gRPC's.
 	running sync.WaitGroup
 	// requests counts the requests that are not complete.
 	requests sync.WaitGroup
 }
 
-// serve accepts data connections, and passes all others to calls. When calls stops, they end too.
-func (s *ioService) serve(on net.Listener, calls *grpc.Server) error {
+// serve accepts data connections, also on local unless that is nil, and passes all others to calls. When calls stops,
+// they end too.
+func (s *ioService) serve(on net.Listener, local pb.LocalNet, calls *grpc.Server) error {
 	data, rest := socket.Split(on, pb.IsData)
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	defer data.Close()
+	s.listenLocally(ctx, local)
 	s.running.Go(func() {
 		_ = socket.AcceptEach(data, nil, func(conn net.Conn) { s.running.Go(func() { s.serveData(ctx, conn) }) }) // calls gets the error too
 	})
@@ -49,6 +54,12 @@ func (s *ioService) serve(on net.Listener, calls *grpc.Server) error {
 }
 
 func (s *ioService) serveData(ctx context.Context, conn net.Conn) {
+	from, _ := conn.RemoteAddr().(backend.Peer)
+	s.serveConn(ctx, conn, from, nil)
+}
+
+// serveConn serves a data connection of a peer. memory is nil unless the connection is local.
+func (s *ioService) serveConn(ctx context.Context, conn net.Conn, from backend.Peer, memory *clientMemory) {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	conn.SetDeadline(time.Now().Add(helloTimeout))
@@ -57,8 +68,8 @@ func (s *ioService) serveData(ctx context.Context, conn net.Conn) {
 		return
 	}
 	conn.SetDeadline(time.Time{})
-	from, _ := conn.RemoteAddr().(backend.Peer)
 	st := s.newStream(stream, from)
+	st.address, st.memory = conn.RemoteAddr(), memory
 	if err = pb.AuthorizeData(from); err == nil {
 		err = st.serve(ctx)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"runtime"
 	"sync"
 	"sync/atomic"
@@ -41,6 +42,12 @@ type ioStream struct {
 	stream pb.Stream
 	client string
 	grants *grants
+	// address is the client's, and side is from its HELLO. memory is nil unless the stream is local.
+	address net.Addr
+	side    bool
+	memory  *clientMemory
+	// knowsPositions says that the client has asked for pb.AskOffer.
+	knowsPositions atomic.Bool
 
 	// mu guards the fields below.
 	mu sync.Mutex
@@ -51,6 +58,8 @@ type ioStream struct {
 	active request
 	// updates are the copysets whose new leader the client does not know yet.
 	updates map[backend.CopysetID]struct{}
+	// unsentOffer is an OFFER frame, or nil.
+	unsentOffer []byte
 	// sending says that a goroutine is in sendLocked. begun says that a non-blocking send has left a remainder for the
 	// sender.
 	sending, begun bool
@@ -106,7 +115,7 @@ func countWithin(streams *atomic.Int64, limit int64) error {
 
 // shakeHands answers HELLO with WELCOME. Updates from then on are sent after it.
 func (st *ioStream) shakeHands(hello pb.Hello) error {
-	st.client = hello.Client
+	st.client, st.side = hello.Client, hello.Side
 	if hello.Cluster != "" && st.cluster != "" && hello.Cluster != st.cluster {
 		return fmt.Errorf("%w: this is cluster %q, the client means %q", backend.ErrInvalid, st.cluster, hello.Cluster)
 	}
@@ -161,7 +170,9 @@ func (st *ioStream) receive(ctx context.Context) error {
 			st.grants.add(frame)
 		case pb.TypeAsk:
 			var id backend.CopysetID
-			if id, err = pb.ReadAsk(frame); err == nil {
+			if id, err = pb.ReadAsk(frame); id == pb.AskOffer {
+				st.offer(ctx)
+			} else if err == nil {
 				st.queueUpdate(id)
 			}
 		case pb.TypeCancel:
@@ -221,7 +232,7 @@ func (st *ioStream) wakeLocked() {
 
 // pendingLocked says whether there is something to send, and no goroutine is sending.
 func (st *ioStream) pendingLocked() bool {
-	return !st.sending && !st.ended && (len(st.out) > 0 || len(st.updates) > 0 || st.begun)
+	return !st.sending && !st.ended && (len(st.out) > 0 || len(st.updates) > 0 || st.unsentOffer != nil || st.begun)
 }
 
 // flushLocked sends the replies without waiting, or wakes the sender if that is not possible.
@@ -251,6 +262,10 @@ func (st *ioStream) sendLocked(wait bool) {
 	st.sending = true
 	st.replies, st.out = st.out, st.replies[:0]
 	size := st.unsent
+	st.frames = st.frames[:0]
+	if st.unsentOffer != nil {
+		st.frames, st.unsentOffer = append(st.frames, st.unsentOffer), nil
+	}
 	var changed map[backend.CopysetID]struct{}
 	if len(st.updates) > 0 {
 		changed, st.updates = st.updates, make(map[backend.CopysetID]struct{})
@@ -258,7 +273,6 @@ func (st *ioStream) sendLocked(wait bool) {
 	st.mu.Unlock()
 
 	// Send updates first, so that the client knows the new leader when it resends the operations that are refused here.
-	st.frames = st.frames[:0]
 	if changed != nil {
 		st.frames = append(st.frames, pb.AppendRoute(nil, st.leaders.routes(changed, nil)))
 	}

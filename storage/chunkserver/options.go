@@ -52,6 +52,8 @@ type Options struct {
 	// Server closes them.
 	Listen, PeerListen     string
 	Listener, PeerListener net.Listener
+	// Local is where gateways on this machine reach the server, or nil for nowhere.
+	Local pb.LocalNet
 	// Advertise and AdvertisePeer are the addresses under which others reach them. By default they
 	// are those of the listeners, which then must not listen at all addresses.
 	Advertise, AdvertisePeer string

@@ -58,10 +58,10 @@ type replicaSet struct {
 	all atomic.Pointer[map[backend.CopysetID]served]
 }
 
-// served is a replica that serves. ops counts the operations of clients.
+// served is a replica that serves. ops counts the operations of clients, and nearOps those on local streams.
 type served struct {
 	replica
-	ops *atomic.Int64
+	ops, nearOps *atomic.Int64
 }
 
 func newReplicaSet() *replicaSet {
@@ -74,22 +74,25 @@ func newReplicaSet() *replicaSet {
 func (s *replicaSet) get(id backend.CopysetID) replica { return (*s.all.Load())[id].replica }
 
 // use is get for an operation of a client.
-func (s *replicaSet) use(id backend.CopysetID) replica {
+func (s *replicaSet) use(id backend.CopysetID, near bool) replica {
 	one := (*s.all.Load())[id]
-	if one.ops != nil {
-		one.ops.Add(1)
+	if one.replica == nil {
+		return nil
+	}
+	one.ops.Add(1)
+	if near {
+		one.nearOps.Add(1)
 	}
 	return one.replica
 }
 
-// operations returns how many operations of clients each replica has had.
-func (s *replicaSet) operations() map[backend.CopysetID]int64 {
-	all := *s.all.Load()
-	counts := make(map[backend.CopysetID]int64, len(all))
-	for id, one := range all {
-		counts[id] = one.ops.Load()
+// operations returns how many operations of clients each replica has had, and how many of them were near.
+func (s *replicaSet) operations() (all, near map[backend.CopysetID]int64) {
+	all, near = map[backend.CopysetID]int64{}, map[backend.CopysetID]int64{}
+	for id, one := range *s.all.Load() {
+		all[id], near[id] = one.ops.Load(), one.nearOps.Load()
 	}
-	return counts
+	return all, near
 }
 
 // find is get with an error if there is none.
@@ -108,7 +111,7 @@ func (s *replicaSet) set(id backend.CopysetID, r replica) {
 	if r == nil {
 		delete(next, id)
 	} else {
-		next[id] = served{r, new(atomic.Int64)}
+		next[id] = served{r, new(atomic.Int64), new(atomic.Int64)}
 	}
 	s.all.Store(&next)
 }

@@ -260,7 +260,7 @@ func (s *Server) startService() {
 	s.startKeeper()
 	s.health.SetServingStatus("", grpc_health_v1.HealthCheckResponse_NOT_SERVING)
 	s.serving.Go(func() {
-		if err := s.io.serve(s.listener, s.grpc); err != nil && s.life.Err() == nil {
+		if err := s.io.serve(s.listener, s.opts.Local, s.grpc); err != nil && s.life.Err() == nil {
 			s.fail(fmt.Errorf("chunk service: %w", err))
 		}
 	})

@@ -53,7 +53,9 @@ func (s *reporter) makeReport() backend.Report {
 	}
 	problems, onlyLostData := s.problems()
 	r.Trouble, r.Problems, r.OnlyLostData = describe(problems), problem.ListOf(problems...), onlyLostData
-	s.loads.update(time.Now(), s.replicas.operations())
+	all, near := s.replicas.operations()
+	s.loads.update(time.Now(), all)
+	s.nearLoads.update(time.Now(), near)
 	for _, id := range s.hosts.ids() {
 		r.Replicas = append(r.Replicas, s.replicaStatus(id))
 	}
@@ -65,6 +67,7 @@ func (s *reporter) replicaStatus(id backend.CopysetID) backend.ReplicaStatus {
 	if r := s.replicas.get(id); r != nil {
 		st := r.Status()
 		st.Copyset, st.Bytes, st.Load = id, s.space.usageOf(id), s.loads.of(id)
+		st.NearLoad = s.nearLoads.of(id)
 		// Pulled is optional, because test replicas have none.
 		if p, ok := r.(interface{ Pulled() int64 }); ok && st.State == backend.ReplicaCatchingUp {
 			st.Bytes = max(st.Bytes, p.Pulled()*copyset.BlockBytes)

@@ -107,7 +107,7 @@ func (n *installer) install(from io.Reader, applyOwnLog func(ctx context.Context
 	n.state.Load(st)
 	n.incoming.Store(nil)
 	n.timeout = pullTimeout.First
-	n.applied.Store(st.Applied)
+	n.loaded(st.Applied, n.storage.snaps.newest().Term)
 	n.applying.Store(max(st.Applied, n.applying.Load()))
 	n.afterApply()
 	n.endTrouble() // it may have waited for space
@@ -134,6 +134,8 @@ func (n *installer) watchLeader(ctx context.Context, cancel context.CancelFunc) 
 // pull makes the chunks contain at least what is in st. Each block may end up newer; the package
 // comment says why that is right.
 func (n *installer) pull(ctx context.Context, st *state.State) error {
+	raise(&n.installingUpTo, st.Applied)
+	n.gate.redo.Add(2) // for a read that is under way, and ends after the installation
 	for _, id := range n.chunkIDs() {
 		if _, keep := st.Chunks.Get(id); keep {
 			continue

@@ -169,10 +169,22 @@ type progress struct {
 	// may be in the store. ceiling is the last entry whose changes may have been copied from other replicas.
 	applied, applying, ceiling atomic.Uint64
 	appliedChanged             waits.Broadcast
+	// appliedTerm is the term of applied. changed is at most applied, and only barriers were applied after it. Followers
+	// learn of a commit with the next entry, so they reach changed sooner than applied.
+	appliedTerm, changed atomic.Uint64
+	// installingUpTo is the last entry of the newest raft snapshot whose installation has begun to change files.
+	installingUpTo atomic.Uint64
 	// installing is true while the chunks of a raft snapshot are pulled.
 	installing atomic.Bool
 	// incoming is the raft snapshot of an installation that is running or was interrupted, and otherwise nil.
 	incoming atomic.Pointer[incoming]
+}
+
+// loaded notes that the state is that of a raft snapshot.
+func (p *progress) loaded(applied, term uint64) {
+	p.applied.Store(applied)
+	p.changed.Store(applied)
+	p.appliedTerm.Store(term)
 }
 
 // upTo returns the newest entry that a block of the replica may be from.

@@ -62,7 +62,7 @@
 //
 // The leader reads from its own chunks while it has a lease. Unless the read has backend.FlagTrusted, a quorum must
 // also confirm that it still leads (read.go). A new leader begins to serve when a barrier command of its own term is
-// applied.
+// applied. A follower serves a read that names a position of the log which it has reached (followerread.go).
 //
 // # Raft snapshots
 //

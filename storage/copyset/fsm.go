@@ -112,7 +112,7 @@ func (f *fsm) applyLogs(w *wave, logs []*raft.Log) error {
 			}
 			f.record(w)
 		}
-		w.last = log.Index
+		w.last, w.term = log.Index, log.Term
 		if w.Full() {
 			if err := f.finishWave(w); err != nil {
 				return err
@@ -132,6 +132,9 @@ func (f *fsm) gather(w *wave, log *raft.Log) error {
 		// The entry is malformed. Every replica has the same bytes, so all ignore it alike.
 		f.slog.Error("an entry of the log makes no sense and has no effect", "entry", log.Index, "err", err)
 		return nil
+	}
+	if c.Kind != state.KindBarrier {
+		w.changed = log.Index
 	}
 	p := f.prop.committed(&c)
 	if p != nil {
@@ -215,6 +218,8 @@ func (f *fsm) finishWave(w *wave) error {
 	}
 	if w.last > f.applied.Load() {
 		f.applied.Store(w.last)
+		f.appliedTerm.Store(w.term)
+		raise(&f.changed, w.changed)
 	}
 	w.answer(f.prop, nil)
 	return nil

@@ -11,8 +11,8 @@ import (
 // readGate holds reads back while chunks may differ from what the applied entries say. The state machine and repairs
 // close the gate. The reader then parks reads, and looks at them again after each recheck.
 type readGate struct {
-	// redo is a sequence counter that is odd while a wave is being repeated. A read is retried if redo was odd at its
-	// start, or has changed since.
+	// redo is a sequence counter that is odd while a wave is being repeated. An installation adds 2. A read is retried
+	// if redo was odd at its start, or has changed since.
 	redo atomic.Uint64
 	// rewrites counts the chunk files that repairs have begun to recreate.
 	rewrites atomic.Uint64

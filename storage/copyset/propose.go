@@ -281,7 +281,8 @@ func (p *proposer) committed(c *state.Command) *proposal {
 		b.data = nil // raft owns the buffer now
 		p.lastProgress = time.Now()
 		p.proposeQueued()
-		if large && len(p.inflight) == 0 {
+		// Until followers have applied a fence, they refuse the new owner's reads, and serve the old one's.
+		if (large || c.Kind == state.KindFence) && len(p.inflight) == 0 {
 			p.announceSoon()
 		}
 		p.signalIdle()

@@ -14,7 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/storage/copyset/state"
 )
 
-// The leader reads from its own chunks. Before and after each read, it checks that
+// The leader reads from its own chunks (followerread.go has the rules for followers). Before and after each read, it checks that
 //
 //   - it still has the lease and the same leadership;
 //   - no repair has put blocks into the chunk that are newer than what is applied;
@@ -64,10 +64,10 @@ type readQuery struct {
 
 // needsConfirmation says whether a read is answered only when a quorum has confirmed the leadership.
 func (r *reader) needsConfirmation(op *backend.Op) bool {
-	return !op.Flags.Has(backend.FlagTrusted) && !planted.TrustLease.Planted() && !r.net.Accepts(op.Voter)
+	return !op.Flags.Has(backend.FlagTrusted) && op.After.IsZero() && !planted.TrustLease.Planted() && !r.net.Accepts(op.Voter)
 }
 
-// reader serves the leader's reads. Its goroutine restarts the parked ones.
+// reader serves reads. Its goroutine restarts the parked ones.
 type reader struct {
 	*core
 	prop     *proposer
@@ -91,7 +91,7 @@ type reader struct {
 // try reads if that needs no waiting. It does not confirm the leadership.
 func (r *reader) try(op *backend.Op) bool {
 	l := r.lead.Load()
-	if op.Kind != backend.OpRead || l == nil || op.Check() != nil || state.IsLayer(op.Chunk.ID) || op.Epoch == state.DeletedEpoch {
+	if op.Kind != backend.OpRead || r.refusal(op, l) != nil || op.Check() != nil || state.IsLayer(op.Chunk.ID) || op.Epoch == state.DeletedEpoch {
 		return false
 	}
 	redo := r.gate.redo.Load()
@@ -102,10 +102,32 @@ func (r *reader) try(op *backend.Op) bool {
 	n.prepare(op)
 	done := r.tryRead(op, &n.q) && r.readable(op, l, redo) == nil
 	if done {
-		op.Hole, op.Err = n.q.Hole, nil
+		r.served(op, &n.q)
 	}
 	n.free()
 	return done
+}
+
+// refusal returns an error if this replica, with the leadership l or none, does not have the role that a read asks for.
+func (r *reader) refusal(op *backend.Op, l *leadership) error {
+	switch {
+	case op.After.IsZero() && l == nil:
+		return r.notLeader()
+	case !op.After.IsZero() && !r.hearsLeader():
+		return errAskLeader
+	}
+	return nil
+}
+
+// served gives op the outcome of q, with which the store has served it.
+func (r *reader) served(op, q *backend.Op) {
+	op.Hole, op.Err = q.Hole, nil
+	switch {
+	case !op.After.IsZero():
+		followerServes.Reached()
+	case op.Flags.Has(backend.FlagTrusted):
+		op.Applied = r.position()
+	}
 }
 
 func (n *readQuery) prepare(op *backend.Op) {
@@ -135,6 +157,9 @@ func (n *readQuery) free() {
 // readable says whether a read may begin, or may return what it has read. It returns nil,
 // errParked, or the error for the client.
 func (r *reader) readable(op *backend.Op, l *leadership, redo uint64) error {
+	if !op.After.IsZero() {
+		return r.readableAtFollower(op, redo)
+	}
 	switch epoch := r.state.EpochFor(op); {
 	case r.lead.Load() != l:
 		return r.notLeader()
@@ -188,8 +213,8 @@ func (n *readQuery) Confirmed(err error) {
 // may wait for the store's queue.
 func (r *reader) start(n *readQuery) {
 	l := r.lead.Load()
-	if l == nil {
-		n.answer(r.notLeader())
+	if err := r.refusal(n.op, l); err != nil {
+		n.answer(err)
 		return
 	}
 	n.lead, n.redo = l, r.gate.redo.Load()
@@ -225,13 +250,17 @@ func (n *readQuery) read() {
 
 // OpDone implements backend.Completer. The store calls it when it has read.
 func (n *readQuery) OpDone(*backend.Op) {
+	if !n.op.After.IsZero() {
+		n.doneAtFollower()
+		return
+	}
 	r, err := n.r, n.q.Err
 	if err == nil {
 		err = r.readable(n.op, n.lead, n.redo)
 	}
 	switch {
 	case err == nil:
-		n.op.Hole = n.q.Hole
+		r.served(n.op, &n.q)
 		n.answer(nil)
 	case err == errParked:
 		r.park(n)

@@ -142,12 +142,15 @@ func (r *Replica) restoreLocal() error {
 	if err := r.storage.dropDamaged(); err != nil {
 		return err
 	}
+	if index, pending := r.storage.snaps.pending(); pending {
+		r.installingUpTo.Store(index)
+	}
 	if st == nil {
 		return r.replay.expectChunks()
 	}
 	r.state.Load(st)
 	r.storage.loadJournal(st.Applied)
-	r.applied.Store(st.Applied)
+	r.loaded(st.Applied, r.storage.snaps.newest().Term)
 	r.applying.Store(st.Applied)
 	r.ceiling.Store(st.Ceiling)
 	dropped, err := raftnode.Align(r.storage.log, r.storage.snaps.newest())
@@ -160,12 +163,11 @@ func (r *Replica) restoreLocal() error {
 	return r.replay.expectChunks()
 }
 
-// Submit serves op if this replica leads. op completes at op.Done with its outcome, or with ErrNotLeader (a
-// *backend.NotLeaderError, which may name the leader), ErrOutcomeUnknown, ErrOverload or ErrNoSpace. Submit never
-// blocks. Before it returns, it copies the Data of a change, or takes over its buffer of package bulk.
+// Submit serves op if this replica leads, or if it is a read for a follower. op completes at op.Done with its outcome, or
+// with ErrNotLeader (a *backend.NotLeaderError, which may name the leader), ErrOutcomeUnknown, ErrOverload or ErrNoSpace.
+// Submit never blocks. Before it returns, it copies the Data of a change, or takes over its buffer of package bulk.
 func (r *Replica) Submit(op *backend.Op) {
-	l := r.lead.Load()
-	if l == nil {
+	if r.lead.Load() == nil && (op.Kind != backend.OpRead || op.After.IsZero()) {
 		finish(op, r.notLeader())
 		return
 	}

@@ -24,8 +24,8 @@ type wave struct {
 	// entry is the index of the entry that is being gathered. journaled is how many of Ops the journal has.
 	entry     uint64
 	journaled int
-	// last is the last entry of the wave.
-	last uint64
+	// last is the last entry of the wave, and term its term. changed is the last one that is no barrier, or 0.
+	last, term, changed uint64
 	// outcomes and answers are the results that this replica's own proposals wait for.
 	outcomes []outcome
 	answers  []answer
@@ -125,6 +125,7 @@ func (w *wave) answer(p *proposer, err error) {
 		if err != nil {
 			o.err = err
 		}
+		o.op.Applied = backend.Position{Term: w.term, Index: w.changed}
 		finish(o.op, o.err)
 	}
 	if len(w.outcomes) > 0 {
@@ -146,5 +147,6 @@ func (w *wave) answer(p *proposer, err error) {
 
 func (w *wave) reset() {
 	w.Writes.Reset(w.high)
-	w.high, w.last, w.journaled, w.placed = 0, 0, 0, nil
+	w.high, w.journaled, w.placed = 0, 0, nil
+	w.last, w.term, w.changed = 0, 0, 0
 }

@@ -171,7 +171,7 @@ func (s *metaService) GetSegment(ctx context.Context, r *pb.GetSegmentRequest) (
 }
 
 func (s *metaService) AllocateSegment(ctx context.Context, r *pb.AllocateSegmentRequest) (*pb.Segment, error) {
-	return reply(pb.SegmentOf)(s.mds.AllocateSegment(ctx, backend.VolumeID(r.GetVolume()), backend.Epoch(r.GetEpoch()), backend.SegmentIndex(r.GetIndex())))
+	return reply(pb.SegmentOf)(s.mds.allocateSegment(ctx, backend.VolumeID(r.GetVolume()), backend.Epoch(r.GetEpoch()), backend.SegmentIndex(r.GetIndex()), r.GetMachine()))
 }
 
 func (s *metaService) ListSegments(ctx context.Context, r *pb.ListSegmentsRequest) (*pb.SegmentPage, error) {

@@ -45,6 +45,11 @@ func (m *MDS) Segment(ctx context.Context, id backend.VolumeID, index backend.Se
 
 // AllocateSegment implements backend.Meta.
 func (m *MDS) AllocateSegment(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, index backend.SegmentIndex) (backend.Segment, error) {
+	return m.allocateSegment(ctx, id, epoch, index, "")
+}
+
+// allocateSegment is AllocateSegment for a gateway on the machine with the identity writer, which is "" if unknown.
+func (m *MDS) allocateSegment(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, index backend.SegmentIndex, writer string) (backend.Segment, error) {
 	seg := backend.Segment{Index: index}
 	// Most calls find the segment allocated, and need no Update.
 	err := m.db.View(ctx, func(tx store.Txn) (err error) {
@@ -61,7 +66,7 @@ func (m *MDS) AllocateSegment(ctx context.Context, id backend.VolumeID, epoch ba
 		err = m.db.Update(ctx, func(tx store.Txn) error {
 			v, chunks, err := allocatable(tx, id, epoch, index)
 			if err == nil && chunks == nil {
-				chunks, err = m.allocate(tx, v, index)
+				chunks, err = m.allocate(tx, v, index, writer)
 				if err == nil {
 					err = store.PutSegment(tx, store.SegmentID{Volume: id, Index: index}, chunks)
 				}
@@ -102,20 +107,25 @@ const onlyCopyset = 1
 // allocate creates the chunks of a new segment. In a volume that moves, they go to the old pool if the neighbouring
 // segment is still there, so that clients do not depend on the new pool while it is filled. If the old pool is full,
 // they go to the new one.
-func (m *MDS) allocate(tx store.Txn, v *store.Volume, index backend.SegmentIndex) ([]backend.ChunkRef, error) {
+func (m *MDS) allocate(tx store.Txn, v *store.Volume, index backend.SegmentIndex, writer string) ([]backend.ChunkRef, error) {
 	var near [1]backend.CopysetID
 	if from := backend.PoolKey(v.MovingFrom); v.MovingFrom != "" && copysetsNear(tx, v.ID, index, near[:]) == nil && m.IsIn(from, []backend.ChunkRef{{Copyset: near[0]}}) {
 		staying := *v
 		staying.Pool = from
-		if chunks, err := m.newChunks(tx, &staying, index); !errors.Is(err, backend.ErrNoSpace) {
+		if chunks, err := m.newChunksFor(tx, &staying, index, writer); !errors.Is(err, backend.ErrNoSpace) {
 			return chunks, err
 		}
 	}
-	return m.newChunks(tx, v, index)
+	return m.newChunksFor(tx, v, index, writer)
 }
 
 // newChunks makes the chunks of a segment.
 func (m *MDS) newChunks(tx store.Txn, v *store.Volume, index backend.SegmentIndex) ([]backend.ChunkRef, error) {
+	return m.newChunksFor(tx, v, index, "")
+}
+
+// newChunksFor is newChunks for a gateway on the machine with the identity writer.
+func (m *MDS) newChunksFor(tx store.Txn, v *store.Volume, index backend.SegmentIndex, writer string) ([]backend.ChunkRef, error) {
 	n := v.Geometry.ChunksPerSegment()
 	first, err := store.ChunkIDs.Take(tx, uint64(n))
 	if err != nil {
@@ -126,7 +136,7 @@ func (m *MDS) newChunks(tx store.Txn, v *store.Volume, index backend.SegmentInde
 		copysets = slices.Repeat([]backend.CopysetID{onlyCopyset}, n)
 	} else if err := copysetsNear(tx, v.ID, index, copysets); err != nil {
 		return nil, err
-	} else if err := m.PlaceChunksIn(tx, v.Pool, v.ID, copysets); err != nil {
+	} else if err := m.PlaceChunksIn(tx, v.Pool, v.ID, writer, copysets); err != nil {
 		return nil, err
 	}
 	chunks := make([]backend.ChunkRef, n)

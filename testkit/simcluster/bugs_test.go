@@ -32,6 +32,8 @@ var productBugs = map[bug]planted.Bug{
 	"trust-lease":               planted.TrustLease,
 	"serve-unverified":          planted.ServeUnverified,
 	"drop-log-tail":             planted.DropLogTail,
+	"read-behind":               planted.ReadBehind,
+	"read-cut-off":              planted.ReadCutOff,
 }
 
 func (b bug) known() bool {

@@ -153,6 +153,8 @@ func TestSimulationFindsPlantedBugs(t *testing.T) {
 		{"trust-lease", 500, "VIOLATION: (registers: |.*a read at the second gateway.*differs from the model)"},
 		{"serve-unverified", 500, "VIOLATION: .*differs from the model"},
 		{"drop-log-tail", 500, "VIOLATION: .*(is applied with term|differs from the model)"},
+		{"read-behind", 50, "VIOLATION: (registers: |.*differs from the model)"},
+		{"read-cut-off", 200, "VIOLATION: .*is cut off still reads"},
 		{placeholderSent, 400, "VIOLATION: .*differs: LogNoop here"},
 		{heartbeatHandlerUsed, 400, "VIOLATION: .*back from"},
 		{noRestart, 5000, `VIOLATION: .*waiting for entry \d+ of copyset \d+, which ends at`},

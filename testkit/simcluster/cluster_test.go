@@ -124,8 +124,10 @@ func (c *cluster) start() (err error) {
 	return nil
 }
 
+func serverHost(i int) string { return fmt.Sprintf("10.0.0.%d", i+1) }
+
 func (c *cluster) addServer(pool string) *machine {
-	m := c.newMachine(fmt.Sprintf("10.0.0.%d", len(c.servers)+1), pool, (*process).runChunkserver)
+	m := c.newMachine(serverHost(len(c.servers)), pool, (*process).runChunkserver)
 	c.servers = append(c.servers, m)
 	return m
 }

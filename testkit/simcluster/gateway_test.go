@@ -54,7 +54,8 @@ func (c *cluster) startGateway(i int) {
 	g.net, g.log = c.net.Start(g.host), c.log.With("gateway", g.host)
 	g.life, g.die = context.WithCancel(c.life)
 	g.meta, _ = remote.DialMeta(mdsAddresses(), remote.MetaOptions{Dialer: g.net.Dial}) // it only checks the addresses
-	g.chunks = watchedChunks{remote.NewChunks(g.meta, remote.Options{Client: g.host, Dial: g.net.Dial, Logger: g.log}), g}
+	local := localNet{g.net, serverHost(c.nearServer(i))}
+	g.chunks = watchedChunks{remote.NewChunks(g.meta, remote.Options{Client: g.host, Dial: g.net.Dial, Local: local, Logger: g.log}), g}
 	c.gateways[i].Store(g)
 	c.tasks.Go(g.run)
 }

@@ -53,6 +53,7 @@ func (p *process) runChunkserver() error {
 	defer meta.Close()
 	s, err := chunkserver.Open(p.fs, dataDir, chunkserver.Options{
 		Topology: meta, Listener: p.net.Listen(6710), PeerListener: p.net.Listen(6711), NoLock: true, Machine: p.host, Pool: p.pool,
+		Local:  localNet{p.net, p.host},
 		Net:    raftnet.Options{Dial: p.net.Dial},
 		Log:    raftlog.Options{SegmentBytes: p.c.segmentBytes, Reserve: 1},
 		Chunks: chunkstore.Options{WriteWorkers: 2, ReadWorkers: 2, FlushWorkers: 1, SyncWorkers: 2, QueueDepth: 16, CleanAfter: p.c.cleanAfter},

@@ -93,7 +93,8 @@ type watchedOp struct {
 }
 
 func (w *watchedOp) OpDone(op *backend.Op) {
-	if c := w.g.c; op.Err != nil && w.g.life.Err() == nil {
+	// A read with a timeout may go to any replica. Its failure only sends it to the next.
+	if c := w.g.c; op.Err != nil && op.Timeout == 0 && w.g.life.Err() == nil {
 		c.refusals.refused(c, fmt.Sprintf("%v %d of %d+%d of %v in epoch %d at %v", op.Kind, op.Seq, op.Off, op.Len, op.Chunk.ID, op.Epoch, op.Server), op.Err)
 	}
 	op.Done = w.done

@@ -41,6 +41,7 @@ func measuresRestarts(seed uint64) bool { return seed%16 == 2 }
 func damagesSource(seed uint64) bool    { return seed%8 == 4 || seed%8 == 7 }
 func losesBlock(seed uint64) bool       { return seed%16 == 3 }
 func deposesLeader(seed uint64) bool    { return seed%16 == 3 }
+func cutsOffAWriter(seed uint64) bool   { return seed%16 == 9 }
 func meetsHazards(seed uint64) bool     { return seed%16 == 11 }
 func rotsLastWrite(seed uint64) bool    { return seed%16 == 5 }
 func congestsLeaders(seed uint64) bool  { return seed%8 == 5 }
@@ -113,6 +114,7 @@ func (n *nemesis) exercise() error {
 		{"hazards of the raft library", meetsHazards(n.seed), n.meetHazards},
 		{"rot in the last write", rotsLastWrite(n.seed), n.rotLastWrite},
 		{"a leader that is deposed unnoticed", deposesLeader(n.seed), n.deposeUnnoticed},
+		{"a writer that is cut off with a follower", cutsOffAWriter(n.seed), n.cutOffWithAFollower},
 		{"the first requests", true, n.startClients},
 		{"restarts", measuresRestarts(n.seed), n.measureRestarts},
 		{"a damaged source", damagesSource(n.seed), n.damageSource},

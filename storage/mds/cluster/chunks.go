@@ -28,20 +28,24 @@ const (
 
 // PlaceChunksIn fills placed with a copyset for each chunk of a new segment, and updates the chunk counts. Chunks go to
 // the emptiest of the pool's fittest copysets. On entry, placed may hold copysets that the volume uses already, which a
-// large cluster prefers. It returns backend.ErrUnreachable or backend.ErrNoSpace if there is no copyset for them.
-func (c *Cluster) PlaceChunksIn(tx store.Txn, pool string, volume backend.VolumeID, placed []backend.CopysetID) error {
+// large cluster prefers. writer is the identity of the gateway's machine, or "". It returns backend.ErrUnreachable or
+// backend.ErrNoSpace if there is no copyset for the chunks.
+func (c *Cluster) PlaceChunksIn(tx store.Txn, pool string, volume backend.VolumeID, writer string, placed []backend.CopysetID) error {
 	if closed := c.dissolving.Load(); closed != nil && *closed == pool {
 		return fmt.Errorf("%w: lost copysets of pool %s are being dissolved", backend.ErrUnreachable, backend.PoolName(pool))
 	}
 	c.mu.Lock()
-	fittest, err := c.view().in(pool).fittestCopysets()
+	v := c.view().in(pool)
+	fittest, err := v.fittestCopysets()
+	bins := make([]bin, len(fittest))
+	for i, id := range fittest {
+		bins[i] = bin{id: id, nearness: c.nearnessOf(v.reported[id], writer)}
+	}
 	c.mu.Unlock()
 	if err != nil {
 		return err
 	}
-	bins := make([]bin, len(fittest))
 	for i, id := range fittest {
-		bins[i].id = id
 		if bins[i].chunks, err = store.ChunkCount(tx, id); err != nil {
 			return err
 		}
@@ -52,6 +56,21 @@ func (c *Cluster) PlaceChunksIn(tx store.Txn, pool string, volume backend.Volume
 		}
 	}
 	return nil
+}
+
+// nearnessOf says how near a copyset is to the machine with an identity. Call it with mu held.
+func (c *Cluster) nearnessOf(reported replicas, machine string) (n nearness) {
+	leader := reported.leader()
+	for id, r := range reported {
+		if s := c.servers[id]; s == nil || machine == "" || s.machine != machine {
+			continue
+		}
+		n = nearReplica
+		if r == leader {
+			return nearLeader
+		}
+	}
+	return n
 }
 
 // fittestCopysets returns the copysets of the best fitness that any has.

@@ -113,6 +113,7 @@ func copysetFor(record store.Copyset, reported replicas, heard func(backend.Serv
 		return c
 	}
 	c.Leader, c.Load = leader.status.Leader, leader.status.Load
+	c.Near = 2*leader.status.NearLoad > c.Load
 	for _, r := range reported { // a replica that has just started does not know its size yet
 		c.Bytes = max(c.Bytes, r.status.Bytes)
 	}

@@ -172,3 +172,19 @@ func (s *simulation) leadsEvenly() bool {
 	}
 	return true
 }
+
+func TestLeaderStaysNearItsClients(t *testing.T) {
+	for _, near := range []bool{false, true} {
+		s := newSimulation(t, 3)
+		s.add(3, 1, func(int) int64 { return tb })
+		s.fill(2, 0.1)
+		for i := range s.v.Copysets {
+			c := &s.v.Copysets[i]
+			c.Leader, c.LeaderSince, c.Load, c.Near = 1, s.v.Now.Add(-time.Hour), 1000, near
+		}
+		s.run(time.Minute)
+		if moved := s.leads > 0; moved == near {
+			t.Errorf("near %v: %d leaderships have moved", near, s.leads)
+		}
+	}
+}

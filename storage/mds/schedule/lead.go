@@ -42,13 +42,14 @@ func (p *planner) evacuate(s *server) {
 	}
 }
 
-// share hands over the leadership of s that best evens out the load, if any is worth moving.
+// share hands over the leadership of s that best evens out the load, if any is worth moving. A leader stays near its
+// clients, because each of their writes would otherwise cross the network once more.
 func (p *planner) share(s *server) {
 	var best *copyset
 	var to *server
 	most := 0.0
 	for _, c := range s.copysets {
-		if c.leader != s || p.now.Now.Sub(c.LeaderSince) < p.LeaderRest {
+		if c.leader != s || c.Near || p.now.Now.Sub(c.LeaderSince) < p.LeaderRest {
 			continue
 		}
 		other, difference := c.leaderInstead(true)

@@ -94,6 +94,8 @@ type Copyset struct {
 	LeaderSince time.Time
 	// Load is how many operations the leader serves in a second.
 	Load float64
+	// Near says that most of these come from gateways on the leader's machine.
+	Near bool
 	Pool string
 }
 

@@ -12,6 +12,7 @@ type Metrics struct {
 	// Retries by reason, one for each row of retryTable.
 	Retries                                                    map[string]prometheus.Counter
 	Redirects, Timeouts, Searches, LeaderChanges, IllegalMoves prometheus.Counter
+	FollowerReads                                              prometheus.Counter
 
 	mu      sync.Mutex // guards routers
 	routers map[*Router]struct{}
@@ -36,12 +37,14 @@ func NewMetrics(reg prometheus.Registerer) *Metrics {
 		Searches:      counter("searches_total", "Times that all peers of a copyset were asked who leads."),
 		LeaderChanges: counter("leader_changes_total", "Changes of a copyset's leader."),
 		IllegalMoves:  counter("illegal_moves_total", "Bugs: changes of a route's state that are not allowed."),
+		FollowerReads: counter("follower_reads_total", "Reads that a follower has served, because it was nearer or faster than the leader."),
 		routers:       make(map[*Router]struct{}),
 	}
 	for i := range retryTable {
 		m.Retries[retryTable[i].reason] = retries.WithLabelValues(retryTable[i].reason)
 	}
 	m.Retries[reasonCancelled] = retries.WithLabelValues(reasonCancelled)
+	m.Retries[reasonOtherReplica] = retries.WithLabelValues(reasonOtherReplica)
 	gauge := func(name, help string, value func(Gauges) float64) {
 		collectors = append(collectors, prometheus.NewGaugeFunc(
 			prometheus.GaugeOpts{Name: "curve_volume_route_" + name, Help: help},

@@ -74,6 +74,9 @@ var retryTable = []retryRow{
 // send them elsewhere or anew.
 const reasonCancelled = "taken-back"
 
+// reasonOtherReplica counts the reads that were passed on, because the chosen replica had refused them or was late.
+const reasonOtherReplica = "other-replica"
+
 // retryFor finds the row of an error.
 func retryFor(err error) *retryRow {
 	last := len(retryTable) - 1

@@ -22,7 +22,7 @@ import (
 
 // Router sends operations to the leaders of their copysets. When a leader changes, it sends
 // them to the next one: clients only wait longer. It stands between dispatch and
-// backend.Replicas.
+// backend.Replicas. Reads may go to a follower instead (reader.go).
 //
 //	         route known
 //	Submit ───────────────────────────────► Replicas.Submit ──► OpDone ──► done
@@ -41,6 +41,7 @@ import (
 // or stalls, and retries nothing. Only Submit needs a real one.
 type Router struct {
 	replicas   backend.Replicas
+	readers    backend.Readers // nil if only leaders serve reads
 	meta       backend.Meta
 	session    backend.SessionID
 	grant      backend.Grant
@@ -151,6 +152,7 @@ func New(replicas backend.Replicas, meta backend.Meta, lease backend.Lease, o Op
 		reports:    make(map[backend.CopysetID]leaderReport),
 		wakeup:     make(chan struct{}, 1),
 	}
+	r.readers, _ = replicas.(backend.Readers)
 	r.resendAfter, r.latency.claimAfter = unansweredTries*o.TryTimeout, timing.Of(meta).Volume().Claim
 	if o.AppliesRepeats {
 		r.resendAfter = unansweredLast

@@ -275,6 +275,9 @@ func (c *copyset) failInTurn(o *Operation, out *actions) {
 	if o.changes() && o.op.Seq != 0 && o.op.Seq != c.window.low() && c.router.Fatal() == nil {
 		return
 	}
+	if o.changes() {
+		c.written.abandoned = max(c.written.abandoned, o.op.Seq)
+	}
 	c.remove(o)
 	out.fail = append(out.fail, o)
 }
