@@ -43,6 +43,8 @@ osd op num threads per shard = 2
 bluestore block size = {size}
 bluestore debug enforce settings = ssd
 rbd cache = false
+[osd.0]
+public addr = {first}
 `
 
 const (
@@ -56,6 +58,8 @@ const (
 type ceph struct {
 	*server
 	dir, mode string
+	// firstHost is where clients reach the first OSD.
+	firstHost string
 	// spareBytes is the room of an OSD for more than the image bench.
 	spareBytes int64
 	daemons    []*exec.Cmd
@@ -71,7 +75,7 @@ func newCeph(c config) *ceph {
 	}
 	dir := filepath.Join(c.dir, "ceph")
 	s := &server{name: "Ceph RBD", socket: dir, size: int64(c.sizeMiB) << 20, env: []string{"CEPH_CONF=" + dir + "/ceph.conf"}}
-	cluster := &ceph{server: s, dir: dir, mode: mode}
+	cluster := &ceph{server: s, dir: dir, mode: mode, firstHost: "127.0.0.1"}
 	s.startCeph, s.down = cluster.up, cluster.kill
 	return cluster
 }
@@ -84,7 +88,7 @@ func (c *ceph) up() error {
 		return err
 	}
 	block, keyring := c.diskBytes(), c.dir+"/keyring"
-	conf := strings.NewReplacer("{fsid}", cephID+"f", "{mon}", cephMonitor, "{dir}", c.dir, "{size}", fmt.Sprint(block), "{mode}", c.mode)
+	conf := strings.NewReplacer("{fsid}", cephID+"f", "{mon}", cephMonitor, "{dir}", c.dir, "{size}", fmt.Sprint(block), "{mode}", c.mode, "{first}", c.firstHost)
 	c.err = os.WriteFile(c.dir+"/ceph.conf", []byte(conf.Replace(cephConf)), 0o600)
 	c.do("ceph-authtool", "--create-keyring", keyring, "--gen-key", "-n", "mon.", "--cap", "mon", "allow *")
 	for _, name := range []string{"client.admin", "osd.0", "osd.1", "osd.2"} {

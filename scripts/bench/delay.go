@@ -15,7 +15,7 @@ import (
 )
 
 // Rows with delay show what a network between the machines costs. The benchmark runs in a network namespace of its own,
-// in which a routing rule sends every packet for 127.0.0.1 through a TUN device. This process writes each packet back
+// in which a routing rule sends every packet for 127.0.0.0/24 through a TUN device. This process writes each packet back
 // after the delay. So all systems get the same network, with TCP's windows, and the kernel needs no netem. Unix sockets,
 // as between fio and the gateway on one machine, are not delayed.
 
@@ -73,13 +73,13 @@ func withDelay(delay time.Duration, algorithm string, do func() error) error {
 	if err := setUpDevice(tun, algorithm); err != nil {
 		return err
 	}
-	if err := ip("rule add pref 10 iif lo lookup 10"); err != nil {
+	if err := ip("rule add pref 9 from "+nearHost+" lookup local", "rule add pref 10 iif lo lookup 10"); err != nil {
 		return err
 	}
 	var over atomic.Bool
 	ended := make(chan error)
 	go func() { ended <- returnPackets(tun, delay, &over) }()
-	err = errors.Join(do(), ip("rule del pref 10"))
+	err = errors.Join(do(), ip("rule del pref 10", "rule del pref 9"))
 	over.Store(true)
 	return errors.Join(err, <-ended)
 }
@@ -98,7 +98,7 @@ func setUpDevice(tun int, algorithm string) error {
 			return err
 		}
 	}
-	route := "route add 127.0.0.1 dev " + delayDevice + " src 127.0.0.1 table 10"
+	route := "route add 127.0.0.0/24 dev " + delayDevice + " src 127.0.0.1 table 10"
 	if algorithm != "" {
 		route += " congctl " + algorithm
 	}

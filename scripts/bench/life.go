@@ -57,6 +57,7 @@ func lifeRows(cluster bool) []lifeRow {
 		{"8k log writes, each flushed", brief, full, passes(logWrites)},
 		{"16k reads and writes 70/30, flush after 16", brief, full, passes(transactions)},
 		{"4k random writes, flush after 32", flushed, full, passes(flushedWrites)},
+		{"16k writes, depth 4, flush after 4", medium, full, passes("--rw=randwrite --bs=16k --iodepth=4 --fsync=4")},
 		{"32k random writes, flush after 256", medium, full, passes("--rw=randwrite --bs=32k --iodepth=16 --fsync=256")},
 	}
 	if cluster {
@@ -106,7 +107,7 @@ func runDelayed(c config) error {
 	return nil
 }
 
-// runLife measures the rows that -workload selects, on the store "file" or "cluster", and prints each when it is complete.
+// runLife measures the rows that -workload selects, on a store of withSubjects, and prints each when it is complete.
 func runLife(c config, store string, rows []lifeRow) (*results, error) {
 	filter, err := regexp.Compile(c.workload)
 	if err != nil {

@@ -47,12 +47,19 @@ func (s *subject) count(t *tally, work func()) {
 // pass empties the caches, and has fio go over a volume once, or until the time is up.
 func (s *subject) pass(t *tally, volume, job string, length time.Duration) {
 	s.emptyCaches()
+	s.cachedPass(t, volume, job, length)
+}
+
+// cachedPass is pass with the caches as they are.
+func (s *subject) cachedPass(t *tally, volume, job string, length time.Duration) {
 	s.count(t, func() {
 		j := s.wholeJob(volume, fmt.Sprintf("%s --randrepeat=0 --end_fsync=1 --runtime=%dms", job, length.Milliseconds()+1))
 		t.took += time.Duration(max(j.Millis, j.Read.Runtime, j.Write.Runtime)) * time.Millisecond
 		for _, side := range []fioSide{j.Read, j.Write} {
 			t.requests, t.bytes = t.requests+side.Requests, t.bytes+side.Bytes
-			t.p99Millis = max(t.p99Millis, side.Latency.Percentile["99.000000"]/1e6)
+			if side.Requests > 1 { // A single write only makes its client a writer.
+				t.p99Millis = max(t.p99Millis, side.Latency.Percentile["99.000000"]/1e6)
+			}
 		}
 	})
 }

@@ -38,6 +38,7 @@ type config struct {
 	profileDir  string
 	units       int
 	copysets    int
+	machines    int
 	tls, oldTLS pki.Mode
 	// profiles has our servers answer requests for profiles.
 	profiles bool
@@ -65,12 +66,13 @@ func main() {
 	flag.StringVar(&c.bin, "bin", "bin/curve-nbd", "the curve-nbd to measure")
 	flag.StringVar(&c.old, "old", "", "another curve-nbd to measure in turn with it, such as that of the parent commit")
 	flag.StringVar(&c.dir, "dir", "", "where the files of the file servers go (default: a new directory in .cache)")
-	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; default of the three life sets: 2048, of the set sustained: 4096, of the sets file and nvme: 256")
+	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; default of the three life sets, near, far and bulk: 2048, of the set sustained: 4096, of the sets file and nvme: 256")
 	flag.IntVar(&c.rounds, "rounds", 7, "times that each server runs each workload")
-	flag.DurationVar(&c.runtime, "time", time.Second, "length of one run; default of the set sustained: 20s; the rows of the life sets have their own")
-	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file,vhost", "which comparisons: life, life-cluster, life-delay, goroutines, memory, file, tls, cluster, sustained, copysets, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, forwarded, sole-writer, reader, login, mirror, vhost, vhost-cluster, vhost-neighbours")
+	flag.DurationVar(&c.runtime, "time", time.Second, "length of one run; default of the set sustained: 20s; the rows of the life sets, near and far have their own")
+	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file,vhost", "which comparisons: life, life-cluster, life-delay, near, far, bulk, goroutines, memory, file, tls, cluster, sustained, copysets, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, forwarded, sole-writer, reader, login, mirror, vhost, vhost-cluster, vhost-neighbours")
 	flag.DurationVar(&c.age, "age", time.Hour, "how long the set soak runs its mixed load")
 	flag.IntVar(&c.copysets, "copysets", 0, "copysets of the cluster, 0 for its default")
+	flag.IntVar(&c.machines, "machines", 3, "machines of the cluster in the sets near, far and bulk")
 	flag.StringVar((*string)(&c.tls), "tls", "require", "--tls of the cluster, and so whether Ceph encrypts; default of the set sustained: off")
 	flag.StringVar((*string)(&c.oldTLS), "old-tls", "require", "--tls of the cluster of -old")
 	flag.StringVar(&c.workload, "workload", "", "only workloads whose name matches this regular expression; in the set snapshots some of cut,first,read,clone,rollback,rm")
@@ -136,6 +138,16 @@ func run(c config) error {
 			continue
 		case "life-delay":
 			if err := runDelayed(c); err != nil {
+				return err
+			}
+			continue
+		case "near", "far":
+			if err := runNear(c, map[string]time.Duration{"far": farDelay}[set]); err != nil {
+				return err
+			}
+			continue
+		case "bulk":
+			if err := runBulk(c); err != nil {
 				return err
 			}
 			continue

@@ -15,8 +15,9 @@ type rbdSystem struct {
 	ceph *ceph
 }
 
-func startRBD(t *trial) system {
+func startRBD(t *trial, firstHost string) system {
 	cluster := newCeph(t.config)
+	cluster.firstHost = firstHost
 	cluster.spareBytes = 2 * cluster.size // for snapshots, clones and the database
 	t.served = cluster.server
 	t.ok(t.start())

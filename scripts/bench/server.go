@@ -132,6 +132,12 @@ func serversOf(set string, c config) ([]*server, error) {
 			mk("nbdkit tls", "nbdkit", "-f", "--tls=require", "--tls-verify-peer", "--tls-certificates="+c.tlsDir(), "-U", "{sock}", "memory", size))
 	case "cluster":
 		return clusterServers(c, ours)
+	case "machines":
+		mds, err := freeAddress()
+		s := ours("--mds", mds)
+		s.mds = mds
+		s.env = append(s.env, "CURVE_TLS="+string(c.tls))
+		return []*server{s}, err
 	case "sustained":
 		return sustainedServers(c, ours)
 	case "vhost", "vhost-cluster":
@@ -146,7 +152,7 @@ func serversOf(set string, c config) ([]*server, error) {
 	case "iscsi-memory", "iscsi-file":
 		return iscsiServers(set, c)
 	}
-	return nil, fmt.Errorf("no comparison %q: choose life, life-cluster, life-delay, goroutines, memory, file, tls, cluster, sustained, copysets, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, forwarded, sole-writer, reader, login, mirror, vhost, vhost-cluster or vhost-neighbours", set)
+	return nil, fmt.Errorf("no comparison %q: choose life, life-cluster, life-delay, near, far, bulk, goroutines, memory, file, tls, cluster, sustained, copysets, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, forwarded, sole-writer, reader, login, mirror, vhost, vhost-cluster or vhost-neighbours", set)
 }
 
 func (s *server) start() error {

@@ -44,7 +44,7 @@ type replicated interface {
 	rebuilt() bool
 }
 
-// withSubjects starts our builds and the peer for the store "file" or "cluster", as far as -server selects them.
+// withSubjects starts our builds and the peer for the store "file", "cluster" or "machines", as far as -server selects them.
 func withSubjects(c config, store string, run func([]*subject)) (err error) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -65,7 +65,9 @@ func withSubjects(c config, store string, run func([]*subject)) (err error) {
 		case ours && c.wants("curve-nbd"):
 			s.system = startOurs(s.trial, store)
 		case !ours && store == "cluster" && c.wants("Ceph RBD"):
-			s.system = startRBD(s.trial)
+			s.system = startRBD(s.trial, "127.0.0.1")
+		case !ours && store == "machines" && c.wants("Ceph RBD") && c.machines == 3 && cephInstalled():
+			s.system = startRBD(s.trial, nearHost)
 		case !ours && store == "file" && c.wants("qcow2"):
 			s.system = startQcow2(s.trial)
 		}

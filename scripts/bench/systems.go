@@ -32,6 +32,9 @@ func startOurs(t *trial, store string) system {
 		t.ok(err)
 		t.argv = append(t.argv, "--http-listen", address)
 	}
+	if store == "machines" {
+		t.startMachines()
+	}
 	t.ok(t.start())
 	return &ourSystem{trial: t, killLast: func() { t.ok(t.cluster.Stop(t.ctx, syscall.SIGKILL, "cs3")) }}
 }
