@@ -162,6 +162,7 @@ func TestEveryByteIsPlannedOnceAndPiecesStartAtPages(t *testing.T) {
 			at = off + length
 			return nil
 		}
+		job.Thick, job.Weigh = true, func(int64) int64 { return pieceSize } // one call at a time
 		job.Piece, job.Write = pieceSize, func(_ context.Context, data []byte, off int64) error { return next(off, int64(len(data))) }
 		job.Zero = func(_ context.Context, off, length int64) error {
 			if bytes.Contains(p[off:off+length], []byte{1}) {

@@ -39,6 +39,7 @@ func (f filler) run(ctx context.Context) error {
 	end, err := copier.Job{
 		From: copier.Checkpoint{Next: o.Copied}, End: o.Size, Piece: pieceSize, Depth: copyDepth, Interval: roundTime,
 		List: f.list, Read: f.read, Write: f.to.Fill, Commit: f.commit,
+		Weigh: func(int64) int64 { return pieceSize }, // A small request delays the reads of clients too.
 	}.Run(ctx)
 	if err != nil {
 		return err

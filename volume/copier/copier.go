@@ -1,9 +1,9 @@
 // Package copier copies a range of bytes from a source to a sink. It is the loop of every job that copies a volume: flatten,
 // rollback, restore, import, export, copy, move and mirror.
 //
-//	List ─► pieces ─► Depth workers: Read ─► runs of data ─► Write
-//	  │                                └───► runs of zeros ─► Zero
-//	  └─ after each round: all workers have ended ─► Commit
+//	List ─► pieces ─► a window of them: Read ─► runs of data ─► Write
+//	  │                                   └───► runs of zeros ─► Zero
+//	  └─ after each round: all pieces have ended ─► Commit
 //
 // A job says what its source and its sink are. The copier finds the zeros, narrows down and lists what cannot be read, and
 // decides what a checkpoint may claim. Its memory does not grow with the size of the range.
@@ -34,10 +34,13 @@ const BlockSize = backend.ChecksumBlock
 // maxZeros bounds one call of Zero, so that progress is seen.
 const maxZeros = 1 << 30
 
+// writebackBytes is how much is read before Writeback is called again.
+const writebackBytes = 32 << 20
+
 // Unknown is the End of a stream.
 const Unknown = math.MaxInt64
 
-// Job is one copy. Read, Write and Zero are called concurrently, and the other functions are not.
+// Job is one copy. Read, Write and Zero are called concurrently, and the other functions are not, except for Writeback.
 type Job struct {
 	// From is where the copy begins or resumes, and End is the offset at which it ends.
 	From Checkpoint
@@ -50,12 +53,17 @@ type Job struct {
 	Zero func(ctx context.Context, off, length int64) error
 	// Thick makes the copier write zeros that it has read like other data, so that they stay allocated.
 	Thick bool
-	// Piece is the largest size of a piece of data, and no such piece crosses a multiple of it. Up to Depth pieces are
-	// in flight at a time, and they are started in order.
+	// Piece is the largest size of a piece of data, and no such piece crosses a multiple of it. Pieces are started in
+	// order. Up to Depth times Piece bytes are in flight at a time, so there are more pieces if they are small.
 	Piece int64
 	Depth int
+	// Weigh, if not nil, returns how many bytes the piece at an offset counts as, in place of its length.
+	Weigh func(off int64) int64
 	// Rate limits the bytes that are written in a second, unless it is 0.
 	Rate int64
+	// Writeback, if not nil, makes the sink empty its cache. One call at a time runs beside the copy. Otherwise the disk
+	// would be idle until the last flush.
+	Writeback func(context.Context) error
 	// Commit must make the sink durable, and then store the checkpoint. It may be nil. It is called at the end, and
 	// also whenever Interval has passed or IntervalBytes have been read, unless these are 0.
 	Commit        func(context.Context, Checkpoint) error
@@ -75,6 +83,7 @@ type Checkpoint struct {
 // Lost.
 func (j Job) Run(ctx context.Context) (Checkpoint, error) {
 	r := &run{Job: j.limited(), next: j.From.Next}
+	r.window = newWindow(int64(r.Depth) * r.Piece)
 	for r.next < r.End {
 		if err := r.round(ctx); err != nil {
 			return r.From, err
@@ -113,12 +122,13 @@ func (j Job) limited() Job {
 func (j Job) RunCounted(ctx context.Context, progress func(done, total int64)) error {
 	var done, total int64
 	for r := (&run{Job: j, next: j.From.Next}); r.next < r.End; {
-		p, err := r.take(ctx)
+		p, err := r.peek(ctx)
 		if err != nil {
 			return err
 		} else if p.Kind != Same {
 			total += p.Length
 		}
+		r.skip(p.Length)
 	}
 	progress(0, total)
 	j.Done = func(bytes int64) {
@@ -131,40 +141,73 @@ func (j Job) RunCounted(ctx context.Context, progress func(done, total int64)) e
 
 type run struct {
 	Job
+	window *window
 	// next is where the next piece begins, and ahead has the extents from there on that List has returned so far.
 	next  int64
 	ahead []Extent
 	// read counts the bytes of this round.
 	read atomic.Int64
-	mu   sync.Mutex // guards lost, and is held during Done
-	lost []Range
+	// unflushed counts the bytes since the last call of Writeback began, and writingBack is set until that ends.
+	unflushed   atomic.Int64
+	writingBack atomic.Bool
+	mu          sync.Mutex // guards lost, and is held during Done
+	lost        []Range
 }
 
 // round starts pieces until a checkpoint is due, and waits for them.
-func (r *run) round(ctx context.Context) (err error) {
+func (r *run) round(ctx context.Context) error {
 	pieces, running := errgroup.WithContext(ctx)
-	slots, began := make(chan struct{}, r.Depth), time.Now()
-	r.read.Store(0)
-	for r.next < r.End && err == nil {
-		slots <- struct{}{}
-		if r.checkpointDue(began) {
-			break
-		}
-		off, p := r.next, Extent{}
-		if p, err = r.take(running); err != nil || p.Kind == Same {
-			<-slots
-			continue
-		}
-		pieces.Go(func() error {
-			defer func() { <-slots }()
-			return r.copy(running, off, p)
-		})
-	}
+	err := r.startPieces(running, pieces)
 	return cmp.Or(pieces.Wait(), err)
 }
 
-// take returns the next piece.
-func (r *run) take(ctx context.Context) (p Extent, err error) {
+func (r *run) startPieces(ctx context.Context, pieces *errgroup.Group) error {
+	began := time.Now()
+	r.read.Store(0)
+	for r.next < r.End && !r.checkpointDue(began) {
+		off := r.next
+		p, err := r.peek(ctx)
+		if err != nil {
+			return err
+		} else if p.Kind == Same {
+			r.skip(p.Length)
+			continue
+		}
+		bytes := min(p.Length, r.Piece)
+		if r.Weigh != nil {
+			bytes = r.Weigh(off)
+		}
+		leave, err := r.window.enter(ctx, bytes)
+		if err != nil {
+			return err
+		} else if r.checkpointDue(began) { // The wait may have been long.
+			leave()
+			break
+		}
+		r.writeBackIfDue(ctx, pieces)
+		r.skip(p.Length)
+		pieces.Go(func() error {
+			defer leave()
+			return r.copy(ctx, off, p)
+		})
+	}
+	return nil
+}
+
+// writeBackIfDue starts Writeback in a group.
+func (r *run) writeBackIfDue(ctx context.Context, group *errgroup.Group) {
+	if r.Writeback == nil || r.unflushed.Load() < writebackBytes || r.writingBack.Swap(true) {
+		return
+	}
+	r.unflushed.Store(0)
+	group.Go(func() error {
+		defer r.writingBack.Store(false)
+		return r.Writeback(ctx)
+	})
+}
+
+// peek returns the next piece.
+func (r *run) peek(ctx context.Context) (p Extent, err error) {
 	if err = context.Cause(ctx); err == nil && len(r.ahead) == 0 {
 		r.ahead, err = r.List(ctx, r.next, r.End-r.next)
 	}
@@ -179,12 +222,19 @@ func (r *run) take(ctx context.Context) (p Extent, err error) {
 	}
 	p = r.ahead[0]
 	p.Length = min(p.Length, r.End-r.next, [...]int64{Data: r.Piece - r.next%r.Piece, Zeros: maxZeros, Same: p.Length}[p.Kind])
-	r.ahead[0].Length -= p.Length
+	return p, nil
+}
+
+// skip goes past the piece that peek has returned.
+func (r *run) skip(length int64) {
+	if length == 0 { // the end of a stream
+		return
+	}
+	r.next += length
+	r.ahead[0].Length -= length
 	if r.ahead[0].Length == 0 {
 		r.ahead = r.ahead[1:]
 	}
-	r.next += p.Length
-	return p, nil
 }
 
 // copy copies a piece. If the source cannot read it, it tries each half, so that a bad block costs only itself.
@@ -194,6 +244,7 @@ func (r *run) copy(ctx context.Context, off int64, p Extent) error {
 	}
 	lost, err := r.Read(ctx, off, p.Length, func(data []byte, off int64) error {
 		r.read.Add(int64(len(data)))
+		r.unflushed.Add(int64(len(data)))
 		return r.count(int64(len(data)), r.put(ctx, data, off))
 	})
 	if half := (p.Length/2 + BlockSize - 1) / BlockSize * BlockSize; errors.Is(err, ErrUnreadable) && p.Length > BlockSize {
@@ -219,21 +270,26 @@ func (r *run) count(bytes int64, err error) error {
 	return err
 }
 
-// put writes data to the sink. Unless Thick is set, runs of zero blocks go to Zero instead.
+// put writes data to the sink. Unless Thick is set, runs of zero blocks go to Zero instead. The runs are written
+// concurrently, as far as the window has helpers.
 func (r *run) put(ctx context.Context, data []byte, off int64) (err error) {
 	if r.Thick {
 		return r.Write(ctx, data, off)
 	}
-	for len(data) > 0 && err == nil {
-		n, zeros := firstRun(data)
+	var helpers errgroup.Group
+	for at := 0; at < len(data) && err == nil; {
+		n, zeros := firstRun(data[at:])
+		part, off := data[at:][:n], off+int64(at)
+		write := func() error { return r.Write(ctx, part, off) }
 		if zeros {
-			err = r.zero(ctx, off, int64(n))
-		} else {
-			err = r.Write(ctx, data[:n], off)
+			write = func() error { return r.zero(ctx, off, int64(n)) }
 		}
-		data, off = data[n:], off+int64(n)
+		at += n
+		if at == len(data) || zeros && r.Zero == nil || !r.window.help(&helpers, write) {
+			err = write()
+		}
 	}
-	return err
+	return cmp.Or(helpers.Wait(), err)
 }
 
 func (r *run) zero(ctx context.Context, off, length int64) error {

@@ -3,7 +3,7 @@ package copier
 import (
 	"context"
 	"errors"
-	"slices"
+	"math/bits"
 	"sync"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -52,10 +52,16 @@ var ErrUnreadable = errors.New("the source cannot read a part of the range")
 
 // Buffered returns the Reader of a source that fills buffers.
 func Buffered(read func(ctx context.Context, data []byte, off int64) error) Reader {
-	buffers := sync.Pool{New: func() any { return new([]byte) }}
+	// There is a pool for each power of two. Otherwise each of many small pieces could hold the buffer of a large one.
+	var pools [64]sync.Pool
 	return func(ctx context.Context, off, length int64, use Use) ([]Range, error) {
-		b := buffers.Get().(*[]byte)
-		*b = slices.Grow((*b)[:0], int(length))[:length]
+		class := bits.Len64(uint64(length - 1))
+		buffers := &pools[class]
+		b, _ := buffers.Get().(*[]byte)
+		if b == nil {
+			b = new(make([]byte, 1<<class))
+		}
+		*b = (*b)[:length]
 		err := read(ctx, *b, off)
 		if err == nil {
 			err = use(*b, off)
