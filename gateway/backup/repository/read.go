@@ -18,6 +18,8 @@ const (
 	spanSize    = 4 << 20
 	spanGap     = 256 << 10
 	spansAtOnce = 8
+	// framesAtOnce is how many frames of a span are decoded and used at a time.
+	framesAtOnce = 8
 )
 
 // Damage is what a backup has lost of its volume.
@@ -102,9 +104,14 @@ func (s *span) open(with sealer, data []byte, e entry) []byte {
 func (r *Repository) readFrames(ctx context.Context, m *Manifest, n int64, x index, use func(data []byte, off int64) error) (lost []Range, err error) {
 	var mu sync.Mutex // guards lost
 	reads, ctx := errgroup.WithContext(ctx)
-	reads.SetLimit(spansAtOnce)
 	for _, s := range x.spans() {
+		// A span counts with its bytes in the pack or with its frames, so that both stay bounded.
+		weight := min(spanSize, max(s.Length, int64(len(s.frames))*spanSize/framesAtOnce))
+		if r.spanBytes.Acquire(ctx, weight) != nil {
+			return nil, cmp.Or(reads.Wait(), context.Cause(ctx))
+		}
 		reads.Go(func() error {
+			defer r.spanBytes.Release(weight)
 			var err error
 			for try := 0; try < 2 && len(s.frames) > 0 && err == nil; try++ { // see twice
 				s.frames, err = r.readSpan(ctx, m, n, x, s, use)
@@ -133,13 +140,25 @@ func (r *Repository) readSpan(ctx context.Context, m *Manifest, n int64, x index
 	if err != nil && !isLost(err) {
 		return nil, err
 	}
+	var mu sync.Mutex // guards lost
+	uses, running := errgroup.WithContext(ctx)
+	uses.SetLimit(framesAtOnce)
 	for _, f := range s.frames {
-		at := m.rangeOf(n, f, 1)
-		if plain := s.open(with, data, x[f]); plain == nil {
+		uses.Go(func() error {
+			if running.Err() != nil {
+				return context.Cause(running)
+			} else if plain := s.open(with, data, x[f]); plain != nil {
+				at := m.rangeOf(n, f, 1)
+				return use(plain[:at.Length], at.Offset)
+			}
+			mu.Lock()
+			defer mu.Unlock()
 			lost = append(lost, f)
-		} else if err := use(plain[:at.Length], at.Offset); err != nil {
-			return nil, err
-		}
+			return nil
+		})
+	}
+	if err := uses.Wait(); err != nil {
+		return nil, err
 	}
 	return lost, nil
 }

@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 )
@@ -25,7 +27,9 @@ type Repository struct {
 	key   []byte // empty without encryption
 	// checkpointBytes is the amount of work between two checkpoints, which are made only at the ends of regions.
 	checkpointBytes int64
-	report          func(Use)
+	// spanBytes bounds the spans that are being read, of all regions together.
+	spanBytes *semaphore.Weighted
+	report    func(Use)
 }
 
 // config depends only on the key, so gateways that create it at the same time write the same bytes.
@@ -41,7 +45,7 @@ func Open(ctx context.Context, store objects.Store, key []byte, create bool) (*R
 	if len(key) != 0 && len(key) != KeySize {
 		return nil, fmt.Errorf("%w: a key of %d bytes: it needs %d", backend.ErrInvalid, len(key), KeySize)
 	}
-	r := &Repository{store: store, key: key, checkpointBytes: regionSize, report: func(Use) {}}
+	r := &Repository{store: store, key: key, checkpointBytes: regionSize, spanBytes: semaphore.NewWeighted(spansAtOnce * spanSize), report: func(Use) {}}
 	found, err := store.Get(ctx, configName, 0, maxConfigSize)
 	switch {
 	case errors.Is(err, backend.ErrNotFound):

@@ -49,6 +49,8 @@ func (r *Repository) Restore(ctx context.Context, m *Manifest, to Sink, skipDama
 		job.List = func(_ context.Context, _, length int64) ([]copier.Extent, error) {
 			return []copier.Extent{{Length: length}}, nil
 		}
+	} else {
+		job.Weigh = func(off int64) int64 { return m.Regions[off/regionSize].Frames * frameSize }
 	}
 	job.From = copier.Checkpoint{Next: min(at.Next, job.End/regionSize) * regionSize, Lost: at.Skipped.forCopier()}
 	job.Read = func(ctx context.Context, off, _ int64, use copier.Use) ([]copier.Range, error) {
