@@ -18,6 +18,9 @@ const (
 	// maxFragments bounds the separate stretches a read may have arrived in.
 	maxFragments = 1 << 16
 
+	// sendBuffer lets a large write into a unix socket without waiting for the server. TCP buffers grow by themselves.
+	sendBuffer = 1 << 20
+
 	// defaultWindow is how many requests may be in flight at once.
 	defaultWindow = 128
 )

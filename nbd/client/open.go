@@ -76,6 +76,9 @@ func Open(ctx context.Context, t Target, o Options) (*Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("connect to %s: %w", t.Address, err)
 	}
+	if socket, ok := h.conn.(*net.UnixConn); ok {
+		_ = socket.SetWriteBuffer(sendBuffer) // The default only makes it slower.
+	}
 	if t.Encrypted {
 		if err := t.encrypt(ctx, h); err != nil {
 			h.Close()

@@ -72,6 +72,10 @@ func (o Options) piece() int64 {
 // copyTo completes a job with its sink, runs it, and returns how many bytes it has copied.
 func (o Options) copyTo(ctx context.Context, dst Sink, job copier.Job) (int64, error) {
 	job.Piece, job.Write, job.Zero, job.Done = o.piece(), dst.WriteAt, dst.ZeroAt, o.Progress
+	job.Writeback = dst.Flush
+	if file, ok := dst.(*NewImage); ok {
+		job.Writeback = file.startWriteback
+	}
 	if o.Chunks {
 		job.Thick, job.Depth = true, curvefit.ChunksAtOnce
 		job.Zero = func(ctx context.Context, off, length int64) (err error) {

@@ -114,6 +114,12 @@ func (n *NewImage) create(ctx context.Context, format string, size int64) (err e
 	return nil
 }
 
+// startWriteback does not wait for the disk. A flush would, and QEMU allocates no clusters meanwhile.
+func (n *NewImage) startWriteback(context.Context) error {
+	_ = unix.SyncFileRange(int(n.file.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WRITE) // Done reports what cannot be written.
+	return nil
+}
+
 // Done makes the image durable and moves it to its destination. Call Abandon afterwards in any case, to remove the
 // temporary directory.
 func (n *NewImage) Done(ctx context.Context, replace bool) error {

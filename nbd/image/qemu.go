@@ -59,6 +59,8 @@ func openQEMU(ctx context.Context, f *os.File, format string, writable bool) (*q
 	cmd := exec.Command(program, append(args, blockdev(f, format))...)
 	cmd.ExtraFiles = []*os.File{f} // descriptor 3: the file that was checked, whatever has its name now
 	cmd.Stderr = &q.complain
+	// qemu-nbd allocates a buffer for each request. By default, glibc would get each from the kernel, page by page.
+	cmd.Env = append(os.Environ(), fmt.Sprint("MALLOC_MMAP_THRESHOLD_=", workers*pieceSize), fmt.Sprint("MALLOC_TRIM_THRESHOLD_=", 4*workers*pieceSize))
 	// In a process group of its own: Ctrl-C must not end it before this process does.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGTERM}
 	if err := cmd.Start(); err != nil {
