@@ -88,7 +88,7 @@ func (x *switchGate) awaitEarlier(ctx context.Context) error {
 }
 
 func (x *switchGate) hasChanged(ctx context.Context, step backend.MoveStep) (bool, error) {
-	found, err := x.v.uncopied(ctx, step, x.off, min(x.end, roundUp(x.v.Size()))-x.off)
+	found, err := x.v.uncopied(ctx, step.Since, []backend.Segment{step.From}, x.off, min(x.end, roundUp(x.v.Size()))-x.off)
 	return len(found) != 1 || !found[0].Hole, err
 }
 
@@ -103,7 +103,7 @@ type segmentMove struct {
 
 // runRounds runs rounds until the segment has switched to its copy.
 func (a *segmentMove) runRounds(ctx context.Context, v *Volume) error {
-	step, err := a.advance(ctx, backend.MoveAdvance{Index: a.index}, nil)
+	step, err := a.advance(ctx, a.index)
 	if err != nil {
 		return err
 	} else if err := v.claimChunks(ctx, step); err != nil {
@@ -143,7 +143,7 @@ func (a *segmentMove) takeRound(ctx context.Context, x *switchGate, step backend
 		err = a.planner.CutTransient(ctx, a.of.id)
 	}
 	if err == nil { // this also checks that the MDS and the new pool answer, before clients have to wait for them
-		step, err = a.advance(ctx, backend.MoveAdvance{Index: a.index}, nil)
+		step, err = a.advance(ctx, a.index)
 	}
 	a.last = time.Since(began)
 	if err == nil && step.Since != since && h.timer != nil {

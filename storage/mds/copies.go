@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"reflect"
 	"slices"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/waits"
@@ -17,12 +19,12 @@ import (
 // needs no epoch.
 //
 // The record of a copy names the snapshot that it has and the one that it is getting, and keeps both from being
-// removed. That is the whole checkpoint of a move: any gateway can continue it, and a crash costs one snapshot of one
-// segment.
+// removed. That is the whole checkpoint of a move: any gateway can continue it, and a crash costs only the steps that are
+// under way.
 
 // advance serves AdvanceCopy of backend.MovePlanner.
 func (m *mover) advance(ctx context.Context, a backend.MoveAdvance) (step backend.MoveStep, err error) {
-	if err := m.clearSpare(ctx, a.Volume); err != nil {
+	if err := m.fenceSpare(ctx, a.Volume); err != nil {
 		return step, err
 	}
 	defer m.segments.wakeReaper()
@@ -54,6 +56,15 @@ func (m *mover) advance(ctx context.Context, a backend.MoveAdvance) (step backen
 		err = fmt.Errorf("%w: tell the new pool of the volume's snapshots: %v", backend.ErrUnreachable, err)
 	}
 	return step, err
+}
+
+// fenceSpare is clearSpare, but does nothing if this MDS has just fenced the spare chunks. The next switch turns them into waste.
+func (m *mover) fenceSpare(ctx context.Context, id backend.VolumeID) error {
+	spare, err := m.spareOf(ctx, id)
+	if err != nil || spare.State == store.SpareReplaced && uint64(spare.Chunks[0].ID) == m.lastFenced.Load() {
+		return err
+	}
+	return m.clearSpare(ctx, id)
 }
 
 // plan stores the next step of a copy. rests says that the copy already has all that a.Bulk asks for.
@@ -154,7 +165,27 @@ func (m *mover) tellRemovals(ctx context.Context, id backend.VolumeID, chunks []
 	if err != nil || step.Version == 0 {
 		return err
 	}
-	return eachCopyset(chunks, func(copyset backend.CopysetID, _ []backend.ChunkID) error { return m.fences.Step(ctx, copyset, step) })
+	return eachCopyset(chunks, func(copyset backend.CopysetID, _ []backend.ChunkID) error {
+		last, _ := m.told.Load(copyset)
+		if told, ok := last.(toldStep); ok && time.Since(told.at) < retellAfter && reflect.DeepEqual(told.step, step) {
+			return nil
+		}
+		err := m.fences.Step(ctx, copyset, step)
+		if err == nil {
+			m.told.Store(copyset, toldStep{step, time.Now()})
+		}
+		return err
+	})
+}
+
+// The segments of a volume share their copysets, which would otherwise log the same step for each segment. A step is still
+// repeated after retellAfter, because its answer also shows that the pool works.
+const retellAfter = 100 * time.Millisecond
+
+// toldStep is a step that a copyset has taken.
+type toldStep struct {
+	step backend.SnapshotStep
+	at   time.Time
 }
 
 // useCopy reports whether a segment may switch to its copy. A refusal invalidates the ticket, because a repetition of

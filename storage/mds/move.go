@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -27,6 +29,10 @@ type mover struct {
 	timeout time.Duration
 	// wasted wakes the sweeper.
 	wasted chan struct{}
+	// told has the last toldStep of each copyset.
+	told sync.Map
+	// lastFenced is the id of the first of the old chunks that the last switch has fenced.
+	lastFenced atomic.Uint64
 }
 
 // segmentTable is what moves need of the MDS: the segments of volumes, new chunks, and snapshots.
@@ -162,7 +168,14 @@ func (m *mover) switchSegment(ctx context.Context, id backend.VolumeID, epoch ba
 	} else if !switched {
 		return fmt.Errorf("%w: the copy of segment %d lacks a snapshot, or was given up", backend.ErrConflict, to.Index)
 	}
-	return m.fenceReplaced(ctx, id)
+	spare, err := m.spareOf(ctx, id)
+	if err != nil || spare.State != store.SpareReplaced {
+		return err
+	} else if err := m.fenceReplaced(ctx, id); err != nil {
+		return err
+	}
+	m.lastFenced.Store(uint64(spare.Chunks[0].ID))
+	return nil
 }
 
 // replaceSegment gives a segment new chunks, and keeps the old ones as the volume's spare until they are fenced.
