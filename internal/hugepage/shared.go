@@ -138,7 +138,7 @@ func (s *Shared) Share(b []byte) (off int, ok bool) {
 	}
 	if bytes.IndexByte(states, pagePrivate) >= 0 {
 		remap(b, int(s.file.Fd()), off, unix.MAP_SHARED)
-		clear(states)
+		fill(states, pageShared)
 	}
 	return off, true
 }
@@ -155,9 +155,12 @@ func (s *Shared) Release(b []byte) { s.setStates(b, pagePrivate) }
 func (s *Shared) setStates(b []byte, to byte) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	states := s.statesOf(b)
+	fill(s.statesOf(b), to)
+}
+
+func fill(states []byte, with byte) {
 	for i := range states {
-		states[i] = to
+		states[i] = with
 	}
 }
 
