@@ -26,6 +26,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/emptypb"
 
+	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/nvme/nvmetest"
 	"github.com/opencurve/curve-nbd/testkit/need"
 	"github.com/opencurve/curve-nbd/testkit/tier"
@@ -50,6 +51,7 @@ var listeners = []struct {
 	{"forwarding", `:6690`, stranger.tryWithoutCertificate},
 	{"MDS", `:6700`, stranger.tryCalls},
 	{"chunkserver", `:6710`, stranger.tryWithoutCertificate},
+	{"chunkserver for its machine", `@curve-nbd/\w+`, stranger.tryWithoutTicket},
 	{"raft", `:6711`, stranger.tryWithoutCertificate},
 	{"MDS of cluster up", `127.0.0.1:7700`, stranger.tryCalls},
 	{"chunkservers of cluster up", `127.0.0.1:77[123][01]`, stranger.tryWithoutCertificate},
@@ -233,6 +235,26 @@ func (s stranger) trySocket(path string) {
 	})
 	if !errors.Is(err, unix.EACCES) {
 		s.t.Errorf("%s: connect: %v", s.what, err)
+	}
+}
+
+// tryWithoutTicket is for the local socket of a chunkserver, to which any user can connect.
+func (s stranger) tryWithoutTicket(address string) {
+	var answer []byte
+	err := s.do(func() error {
+		conn, err := net.Dial("unix", address)
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		_, err = conn.Write(make([]byte, len(pb.Secret{})))
+		if err == nil {
+			answer, err = io.ReadAll(conn)
+		}
+		return err
+	})
+	if err != nil || len(answer) > 0 {
+		s.t.Errorf("%s gets %d bytes for an invented ticket (%v)", s.what, len(answer), err)
 	}
 }
 
