@@ -71,7 +71,7 @@ func TestCopyShowsOneMoment(t *testing.T) {
 	g.must("volume", "import", image, "v")
 	g.mustAll("volume set v --bps 16M")
 	copying, _ := g.background("volume", "copy", "v", "w")
-	g.eventually("the copy does not begin", func() bool { return strings.Contains(g.must("volume", "list"), "w.partial-") })
+	g.awaitLog("volume=w.partial-") // A list of the volumes could miss it: the copy takes about a second.
 	g.brieflyOpen("v", func(v marked) { v.write(32<<20-4096, 2) })
 	must(t, copying.Wait())
 	g.mustAll("volume set w --bps 0")
