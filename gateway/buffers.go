@@ -26,7 +26,9 @@ type Buffer struct {
 	// Head is room for the protocol header that goes out in front of Data.
 	Head [64]byte
 	// free gives the memory of Data back. It is nil for memory of the heap.
-	free   func()
+	free func()
+	// shared says that Data is from the backend.Lender, so the chunkservers of this machine can read and change it.
+	shared bool
 	size   int64
 	pool   *bufferPool
 	class  int
@@ -72,7 +74,19 @@ type bufferPool struct {
 
 	mu   sync.Mutex // guards all below
 	held int64      // bytes in buffers out and kept
-	free [len(bufferClasses)][]*Buffer
+	// private and shared have the kept buffers of each class.
+	private, shared [len(bufferClasses)]bufferStack
+}
+
+type bufferStack []*Buffer
+
+// pop returns nil if the stack is empty.
+func (s *bufferStack) pop() (b *Buffer) {
+	if last := len(*s) - 1; last >= 0 {
+		b = (*s)[last]
+		*s = slices.Delete(*s, last, last+1)
+	}
+	return b
 }
 
 // classOf returns the smallest class that holds n bytes.
@@ -116,35 +130,48 @@ func (p *bufferPool) tryGet(client, export *volume.Limits, n int64) *Buffer {
 
 func (p *bufferPool) lend(class int, client, export *volume.Limits) *Buffer {
 	p.mu.Lock()
-	if kept := p.free[class]; len(kept) > 0 {
-		b := kept[len(kept)-1]
-		kept[len(kept)-1] = nil
-		p.free[class] = kept[:len(kept)-1]
-		p.mu.Unlock()
-		b.client, b.export = client, export
-		return b
+	b := p.private[class].pop()
+	if b == nil {
+		p.reserve(bufferClasses[class])
 	}
-	size := bufferClasses[class]
-	p.makeRoom(size)
-	p.held += size
 	p.mu.Unlock()
-	b := &Buffer{size: size, class: class, client: client, export: export, pool: p}
-	b.Data, b.free = p.allocate(int(size))
+	if b == nil {
+		b = &Buffer{size: bufferClasses[class], class: class, pool: p}
+		b.Data, b.free = allocate(int(b.size))
+	}
+	b.client, b.export = client, export
 	return b
 }
 
-// allocate returns memory into which the backend reads fastest, and the function for Buffer.free.
-func (p *bufferPool) allocate(n int) ([]byte, func()) {
-	if p.lender != nil {
-		if data := p.lender.Lend(n); data != nil {
-			return data, func() { p.lender.TakeBack(data) }
-		}
-	} else if n == MaxBuffer { // The store of a data directory reads directly into it.
+// allocate returns private memory, and the function for Buffer.free.
+func allocate(n int) ([]byte, func()) {
+	if n == MaxBuffer { // The store of a data directory reads directly into it.
 		if huge := hugepage.Get(n); huge != nil {
 			return slices.Clip(*huge), func() { hugepage.Free(huge) }
 		}
 	}
 	return make([]byte, n), nil
+}
+
+// share exchanges the memory of a private buffer for that of the lender, if the lender has some.
+func (p *bufferPool) share(b *Buffer) {
+	p.mu.Lock()
+	other := p.shared[b.class].pop()
+	p.mu.Unlock()
+	if other == nil {
+		data := p.lender.Lend(int(b.size))
+		if data == nil {
+			return
+		}
+		other = &Buffer{Data: data, free: func() { p.lender.TakeBack(data) }, size: b.size, class: b.class, pool: p}
+		p.mu.Lock()
+		p.reserve(b.size)
+		p.mu.Unlock()
+	}
+	b.Data, other.Data = other.Data, b.Data
+	b.free, other.free = other.free, b.free
+	b.shared, other.shared = true, false
+	p.put(other)
 }
 
 // drop gives up a buffer that is not lent. Caller holds mu.
@@ -155,15 +182,15 @@ func (p *bufferPool) drop(b *Buffer) {
 	}
 }
 
-// makeRoom drops kept buffers, the largest first, so that a change of the request size does
-// not double the memory.
-func (p *bufferPool) makeRoom(size int64) {
-	for class := len(p.free) - 1; class > 0 && p.held+size > p.limit; class-- {
-		for len(p.free[class]) > 0 && p.held+size > p.limit {
-			last := len(p.free[class]) - 1
-			p.drop(p.free[class][last])
-			p.free[class][last] = nil
-			p.free[class] = p.free[class][:last]
+// reserve counts a new buffer. It first drops kept buffers, the largest first, so that a change of the request size does
+// not double the memory. Caller holds mu.
+func (p *bufferPool) reserve(size int64) {
+	p.held += size
+	for class := len(bufferClasses) - 1; class > 0; class-- {
+		for _, kept := range []*bufferStack{&p.private[class], &p.shared[class]} {
+			for len(*kept) > 0 && p.held > p.limit {
+				p.drop(kept.pop())
+			}
 		}
 	}
 }
@@ -171,11 +198,14 @@ func (p *bufferPool) makeRoom(size int64) {
 func (p *bufferPool) put(b *Buffer) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.held > p.limit {
+	switch {
+	case p.held > p.limit:
 		p.drop(b)
-		return
+	case b.shared:
+		p.shared[b.class] = append(p.shared[b.class], b)
+	default:
+		p.private[b.class] = append(p.private[b.class], b)
 	}
-	p.free[b.class] = append(p.free[b.class], b)
 }
 
 // heldBytes is the memory in buffers, out and kept.

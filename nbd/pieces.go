@@ -85,6 +85,7 @@ func (c *conn) readPieces(cmd *command) error {
 		return err
 	}
 	defer buf.Release()
+	c.handle.PrepareRead(buf, cmd.offset(), cmd.length())
 	if (c.format.structured || c.format.extended) && cmd.Flags&cmdFlagDF == 0 {
 		err = c.readChunks(cmd, buf)
 	} else {

@@ -139,6 +139,9 @@ func (r *request) fillPiece(m *guest.Memory) error {
 	p.Reset()
 	p.Op, p.Flags, p.Off, p.Len, p.Arrived, p.Done = r.op, r.flags, r.off+r.done, r.length, r.began, r
 	if n := r.payload(); n > 0 {
+		if r.op == backend.OpRead {
+			r.queue.device.volume.PrepareRead(r.buffer, p.Off, n)
+		}
 		p.Len, p.Data = n, r.buffer.Data[:n]
 	}
 	if r.done > 0 {

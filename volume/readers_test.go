@@ -30,6 +30,8 @@ func (n *nearReplicas) ChooseReader(leader backend.ServerID, _ []backend.ServerI
 	return map[backend.ServerID]backend.ServerID{0: 2, 2: 3}[failed], time.Second
 }
 
+func (n *nearReplicas) IsNear(id backend.ServerID) bool { return id == 2 }
+
 func withNearReplicas(t *testing.T, test func(n *nearReplicas)) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &nearReplicas{t: t, sent: make(chan *backend.Op, 1)}

@@ -28,6 +28,12 @@ func (s *server) isNear() bool {
 	return o != nil && o.near
 }
 
+// IsNear implements backend.Readers.
+func (c *Chunks) IsNear(id backend.ServerID) bool {
+	s := c.server(id)
+	return s != nil && s.isNear()
+}
+
 // takeOffer handles the OFFER frame on one of the link's own streams.
 func (k *link) takeOffer(frame []byte, st *stream) error {
 	o, err := pb.ReadOffer(frame)

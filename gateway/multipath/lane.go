@@ -130,6 +130,13 @@ func (l *Lane) Buffer(ctx context.Context, n int64) (*gateway.Buffer, error) {
 	return l.path.memory().BufferFor(ctx, l.limits, n)
 }
 
+// PrepareRead is that of gateway.Handle. It does nothing while another gateway executes the commands.
+func (l *Lane) PrepareRead(b *gateway.Buffer, off, n int64) {
+	if h := l.path.Handle(); h != nil {
+		h.PrepareRead(b, off, n)
+	}
+}
+
 // Sweep makes the path end the held calls whose context has ended. It does not block.
 func (l *Lane) Sweep() { l.path.reroute() }
 

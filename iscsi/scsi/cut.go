@@ -1,5 +1,7 @@
 package scsi
 
+import "github.com/opencurve/curve-nbd/backend"
+
 // Some initiators, such as the EFI of ESXi's virtual machines, send a READ of 32 MiB, which is more than one client may
 // have of the gateway's memory. A transport executes such a command in pieces. The command is planned once, and each
 // piece is executed like a command of its own. Between two pieces it holds no lock and no memory, and an abort or a
@@ -26,4 +28,13 @@ func (c *Command) Cut(off, n int64, more bool) {
 	c.count = uint64((n + size - 1) / size)
 	c.Transfer = int64(c.count) * size
 	c.cursor, c.tail = 0, nil
+}
+
+// Reads returns the offset in the medium at which a planned READ begins, also after Cut. It returns false for any other
+// command, and for one that another gateway has planned.
+func (c *Command) Reads() (off int64, isRead bool) {
+	if c.unit == nil || c.Direction != DataIn || c.Kind() != backend.OpRead {
+		return 0, false
+	}
+	return int64(c.lba)*c.unit.blockSize - c.Before, true
 }

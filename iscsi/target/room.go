@@ -61,6 +61,9 @@ func (t *task) getRoom(slices *[][]byte, n int64) bool {
 			t.buffers = t.buffers[:held]
 			return false
 		}
+		if off, isRead := t.command.Reads(); isRead {
+			t.lun.lane.PrepareRead(b, off+int64(t.to)-n, part)
+		}
 		t.buffers = append(t.buffers, b)
 		*slices = append(*slices, b.Data[:part])
 		n -= part

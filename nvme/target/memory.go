@@ -25,9 +25,17 @@ func (t *task) tryBuffer() bool {
 	}
 	t.Data = nil
 	if t.buffer != nil {
-		t.Data = t.buffer.Data[:t.payload]
+		t.useBuffer()
 	}
 	return t.buffer != nil
+}
+
+// useBuffer makes a new buffer the memory of the request.
+func (t *task) useBuffer() {
+	if t.Op == backend.OpRead {
+		t.to.lane.PrepareRead(t.buffer, t.Off, t.Len)
+	}
+	t.Data = t.buffer.Data[:t.payload]
 }
 
 // redeem exchanges a task's voucher for memory when the data for its R2T arrives. Taking the memory that late lets
@@ -35,7 +43,7 @@ func (t *task) tryBuffer() bool {
 func (t *task) redeem() {
 	if t.buffer == nil {
 		t.buffer = t.voucher.Redeem()
-		t.Data = t.buffer.Data[:t.payload]
+		t.useBuffer()
 	}
 }
 
@@ -111,7 +119,7 @@ func (t *task) awaitBuffer() {
 		t.free()
 		q.writer.Drop()
 	} else {
-		t.Data = t.buffer.Data[:t.payload]
+		t.useBuffer()
 		if t.Op == backend.OpRead {
 			t.call.Route()
 		} else {

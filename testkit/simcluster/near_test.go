@@ -152,3 +152,38 @@ func TestSlowOrSilentReplicaCostsAReaderLittle(t *testing.T) {
 
 // probeTime is how long a gateway takes to try a slow replica again.
 const probeTime = time.Second
+
+// A gateway shares the buffer of a read with its machine's chunkservers only if the range is near.
+func TestOnlyDataWithAReplicaOnTheMachineIsNear(t *testing.T) {
+	withTwoPools(t, func(p twoPools) {
+		g := p.owner.g
+		want := func(what string, o *open, length int64, near bool) {
+			t.Helper()
+			p.must(errOf(o.read(0, length)))
+			time.Sleep(time.Second) // The gateway hears from all replicas.
+			if o.IsNear(0, length) != near {
+				t.Errorf("%s: near is %v", what, !near)
+			}
+		}
+		cloneOf := func(name string) *open {
+			p.must(errOf(p.meta.CreateSnapshots(p.life, []string{name + "@s"})))
+			snapshot, err := p.meta.Volume(p.life, name+"@s")
+			p.must(err)
+			p.must(errOf(p.meta.CloneVolume(p.life, snapshot.ID, name+"-clone")))
+			clone, err := g.open(name+"-clone", backend.OpenExclusive, nil)
+			p.must(err)
+			return clone
+		}
+		spec := volumeSpec("far", volumeBytes, segmentBytes)
+		spec.Pool = secondPool
+		p.must(errOf(p.meta.CreateVolume(p.life, spec)))
+		far, err := g.open("far", backend.OpenExclusive, nil)
+		p.must(err)
+		p.must(far.write(0, p.data))
+
+		want("a volume", p.owner, volumeBytes, true)
+		want("its clone", cloneOf("v"), volumeBytes, true)
+		want("a volume in a pool of other machines", far, blockBytes, false)
+		want("its clone", cloneOf("far"), blockBytes, false)
+	})
+}

@@ -2,6 +2,7 @@ package route
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -78,4 +79,15 @@ func (r *Router) PrefersFollower(id backend.CopysetID, bytes int64) bool {
 	}
 	server, _ := r.readers.ChooseReader(c.route.leader, c.search.peers, 0, bytes)
 	return server != c.route.leader
+}
+
+// IsNear reports whether a copyset is known to have a replica on this machine.
+func (r *Router) IsNear(id backend.CopysetID) bool {
+	if r.readers == nil {
+		return false
+	}
+	c := r.copyset(id)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return r.readers.IsNear(c.route.leader) || slices.ContainsFunc(c.search.peers, r.readers.IsNear)
 }

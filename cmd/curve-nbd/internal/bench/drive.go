@@ -92,6 +92,9 @@ func (d *driver) one(ctx context.Context, off, length int64) error {
 	r.Reset()
 	r.started, r.buffer = started, buffer
 	r.Op, r.Off, r.Len, r.Done = d.op, off, length, r
+	if d.op == backend.OpRead {
+		d.handle.PrepareRead(buffer, off, length)
+	}
 	if length > 0 {
 		r.Data = buffer.Data[:length]
 	}
