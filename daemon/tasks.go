@@ -62,7 +62,7 @@ func (t *tasks) troubles() []backend.Trouble {
 	return nil
 }
 
-// placeTroubles lists the backup places that hang, and the backups that keep being retried.
+// placeTroubles lists what is wrong with backups and their places.
 func (t *tasks) placeTroubles() []backend.Trouble {
 	if backups := t.prepared.Load(); backups != nil {
 		return backups.Troubles()
@@ -76,6 +76,7 @@ func (t *tasks) start(readOnly bool) (stop func(context.Context) error) {
 	var serving sync.WaitGroup
 	serving.Go(func() { t.runner.Serve(ctx) })
 	serving.Go(func() { t.mirrors.Load().Serve(ctx) })
+	serving.Go(func() { t.backups.WatchDamage(ctx) })
 	if !readOnly {
 		serving.Go(func() { t.backups.Serve(ctx) })
 		serving.Go(func() {
@@ -95,6 +96,7 @@ func (t *tasks) start(readOnly bool) (stop func(context.Context) error) {
 
 func (t *tasks) wake() {
 	t.runner.Wake()
+	t.backups.Wake()
 	t.mirrors.Load().Wake()
 	t.schedules.Load().Wake()
 }

@@ -44,6 +44,9 @@ type Service struct {
 	cleanups cleanups
 	near     nearLimits
 	watch    watch
+	// damage has the last result of findDamage. changed makes WatchDamage look again.
+	damage  atomic.Pointer[[]backend.Trouble]
+	changed chan struct{}
 	// allRecorded is set once a listing has shown that every volume that reads from a backup has its record.
 	allRecorded atomic.Bool
 	onExpiry    func(volume string, taken time.Time)
@@ -54,7 +57,7 @@ func (s *Service) OnExpiry(tell func(volume string, taken time.Time)) { s.onExpi
 
 // New registers its kinds of work with tasks, which must not serve yet.
 func New(gw *gateway.Gateway, meta backend.Meta, tasks *task.Runner, log *slog.Logger) *Service {
-	s := &Service{gw: gw, meta: meta, tasks: tasks, log: log, inUse: backupLocks{users: map[string]int{}}, cleanups: cleanups{places: map[string]*cleanup{}}}
+	s := &Service{gw: gw, meta: meta, tasks: tasks, log: log, changed: make(chan struct{}, 1), inUse: backupLocks{users: map[string]int{}}, cleanups: cleanups{places: map[string]*cleanup{}}}
 	watched := s.watch.watched
 	tasks.Register(kindBackup, task.Kind{Run: watched(retried(s.runBackup)), Undo: s.undoBackup, Queue: queueOf(func(a backupArgs) Target { return a.To })})
 	tasks.Register(kindRestore, task.Kind{Run: watched(retried(s.runRestore)), Undo: s.undoRestore, Queue: queueOf(func(a restoreArgs) Target { return a.From })})

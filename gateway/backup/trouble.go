@@ -183,9 +183,12 @@ func (w *watch) failed(run *task.Run, err error) {
 	})
 }
 
-// Troubles lists the backup places that hang while this gateway waits for them, and its backups that keep failing for
-// other reasons. It does no IO.
+// Troubles lists the backup places that hang while this gateway waits for them, its backups that keep failing for other
+// reasons, and what WatchDamage has found. It does no IO.
 func (s *Service) Troubles() (all []backend.Trouble) {
+	if damage := s.damage.Load(); damage != nil {
+		all = slices.Clone(*damage)
+	}
 	w := &s.watch
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -11,6 +11,8 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/task"
 )
 
+const unmarkedAdvice = "new ones will be too, as that could not be noted in the place: verify again with write access"
+
 type verifyArgs struct {
 	In Target `json:"in"`
 	// Only is empty for all.
@@ -61,7 +63,7 @@ func (s *Service) runVerify(ctx context.Context, run *task.Run) (any, error) {
 	for _, f := range findings {
 		fmt.Fprintf(&lines, "\n%v", f)
 		if f.Unmarked != nil {
-			advice = fmt.Sprintf("new ones will be too, as that could not be noted in the place: verify again with write access (%v)", f.Unmarked)
+			advice = fmt.Sprintf("%s (%v)", unmarkedAdvice, f.Unmarked)
 		}
 	}
 	return nil, fmt.Errorf("%w: %d of %d backups are damaged; %s:%s", backend.ErrChecksum, len(findings), len(refs), advice, &lines)

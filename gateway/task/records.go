@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -77,6 +78,12 @@ func (r *Runner) list(ctx context.Context, choose func() []*record) ([]Task, err
 		tasks[i], _ = r.current(rec)
 	}
 	return tasks, nil
+}
+
+// Failed is List for the tasks that have failed.
+func (r *Runner) Failed(ctx context.Context) ([]Task, error) {
+	tasks, err := r.list(ctx, r.index.mayFail)
+	return slices.DeleteFunc(tasks, func(t Task) bool { return t.State != Failed }), err
 }
 
 // Errors says, by id, why tasks have failed or are tried again.

@@ -123,7 +123,8 @@ func (s *Status) remedyOf(c Chunkserver, kind problem.Kind) string {
 	case problem.DataAwaited:
 		return "bring back the chunkserver that it waits for: the blocks are lost if that one is given up"
 	case problem.DataLost:
-		return "write anew " + s.lostOn(c.ID) + "; remove the snapshots that cannot be read there; another chunkserver does not help"
+		return "read " + s.lostOn(c.ID) + ": write anew only what fails, since a snapshot alone may have the loss; " +
+			"remove the snapshots and clones that cannot be read there; another chunkserver does not help"
 	case problem.DiskFull:
 		return makeSpace
 	case problem.ReplicaFailed:
@@ -185,7 +186,7 @@ func (s *Status) lostOn(server string) string {
 			}
 		}
 	}
-	return cmp.Or(strings.Join(all, ", "), "what cannot be read")
+	return cmp.Or(strings.Join(all, ", "), "the volumes")
 }
 
 // awaitsData says whether a chunkserver has damaged blocks that a peer which does not answer may still have. It lists

@@ -190,18 +190,41 @@ func TestLazyRestoreGoesOnFromAnotherPlace(t *testing.T) {
 	data.check(u.gateway, "w")
 }
 
+// damageBackupOf changes the first byte of some data in the packs.
+func (u *s3User) damageBackupOf(data []byte) {
+	for _, pack := range u.packs() {
+		content, _ := os.ReadFile(pack)
+		if at := bytes.Index(content, data[:64]); at >= 0 {
+			content[at] ^= 1
+			must(u.t, os.WriteFile(pack, content, 0o600))
+		}
+	}
+}
+
+func TestDamageInABackupIsAProblemUntilItIsMended(t *testing.T) {
+	t.Parallel()
+	u := emptyMachine(t, s3test.Start(t))
+	u.backUpRuns(bucketURL)
+	u.damageBackupOf(seededRun(1<<30, 1))
+	u.expect(exitFailure, "--skip-damaged", "task wait "+u.detach("backup restore --lazy "+bucketURL+" v/latest w"))
+	u.awaitHealth("the lazy restore of w has failed")
+	u.do("backup abandon w --yes")
+	u.awaitHealth("")
+
+	u.expect(exitFailure, "damaged", "backup verify --data "+bucketURL+" v/latest")
+	u.awaitHealth("1 of 1 backups are damaged")
+	u.do("backup rm " + bucketURL + " v/latest")
+	u.do("backup create v --to " + plainBucket)
+	u.do("backup verify " + bucketURL)
+	u.awaitHealth("")
+}
+
 func TestDamagedBackupFailsReadsUntilItIsSkipped(t *testing.T) {
 	t.Parallel()
 	u := emptyMachine(t, s3test.Start(t))
 	data := u.backUpRuns(bucketURL)
 	const frame = 128 << 10
-	for _, pack := range u.packs() {
-		content, _ := os.ReadFile(pack)
-		if at := bytes.Index(content, seededRun(1<<30, 1)[:64]); at >= 0 {
-			content[at] ^= 1
-			must(t, os.WriteFile(pack, content, 0o600))
-		}
-	}
+	u.damageBackupOf(seededRun(1<<30, 1))
 	u.expect(exitFailure, "--skip-damaged", "task wait "+u.detach("backup restore --lazy "+bucketURL+" v/latest w"))
 	conn, rest := u.open("w"), seededRun(1<<30, 1)[frame:]
 	if err := conn.Read(t.Context(), make([]byte, 4096), 1<<30, 0); err == nil || !u.isRestoring("w") {
