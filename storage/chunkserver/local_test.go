@@ -234,10 +234,10 @@ func TestLocalStreamNeedsBothSecretsAndEndsWithItsSponsor(t *testing.T) {
 		_, err = pb.BeginLocal(conn, offer, nil)
 		return conn, err
 	}
-	wrongTicket, wrongProof := offer, offer
+	wrongTicket, wrongProof, noSecrets := offer, offer, pb.Offer{Name: offer.Name}
 	wrongTicket.Ticket[0]++
 	wrongProof.Proof[0]++
-	for _, wrong := range []pb.Offer{wrongTicket, wrongProof} {
+	for _, wrong := range []pb.Offer{wrongTicket, wrongProof, noSecrets} {
 		if _, err := begin(wrong); err == nil {
 			t.Error("the handshake succeeds with a wrong secret")
 		}

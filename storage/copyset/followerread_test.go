@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"os"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -57,6 +58,23 @@ func TestFollowerServesAReadOnceItHasTheChange(t *testing.T) {
 		time.Sleep(3 * announceAfter)
 		if c.serves(m, 1, at, want) || !next.serves(m, 1, at, want) {
 			t.Error("the follower has not learned of the new owner at once")
+		}
+	})
+}
+
+// A repair or a snapshot copies data from a replica that may be further on.
+func TestFollowerWhoseFilesAreAheadOfItsLogRefusesReads(t *testing.T) {
+	virtual.Run(t, func(t *testing.T) {
+		g := newRig(t, 3, nil)
+		c, m, want := g.client(1), g.follower(), pattern(1, 4096)
+		at, r := c.writeAt(1, want), m.replica.Load()
+		for _, ahead := range []*atomic.Uint64{&r.ceiling, &r.installingUpTo} {
+			g.until("the follower serves", func() bool { return c.serves(m, 1, at, want) })
+			ahead.Store(r.Applied() + 1)
+			if c.serves(m, 1, at, want) {
+				t.Error("it serves before it has applied the entry")
+			}
+			c.writeAt(2, want)
 		}
 	})
 }
