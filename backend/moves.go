@@ -19,10 +19,11 @@ type MovePlanner interface {
 	AdvanceCopy(ctx context.Context, a MoveAdvance) (MoveStep, error)
 	// CutTransient makes a snapshot that users do not see, and that lasts while the move needs it.
 	CutTransient(ctx context.Context, id VolumeID) error
-	// SwitchCopy replaces a segment by its copy. The caller owns the volume, is blocking the segment's changes, and has
-	// seen none since last.Since. After a success, the old chunks refuse all IO. After ErrConflict, they stay in use.
-	// After any other error the outcome is unknown, and the owner must use neither the old nor the new chunks.
-	SwitchCopy(ctx context.Context, id VolumeID, epoch Epoch, last MoveStep) error
+	// SwitchCopies replaces segments by their copies. The caller owns the volume, is blocking the changes of the segments,
+	// and has seen none since the Since of their last steps. It returns the outcomes of the first segments, and of at least
+	// one. The old chunks of a segment that has switched refuse all IO. Those of a refused one stay in use. While the
+	// outcome of a segment is unknown, as after an error, the owner must use neither its old nor its new chunks.
+	SwitchCopies(ctx context.Context, id VolumeID, epoch Epoch, last ...MoveStep) (switched []bool, err error)
 }
 
 // MoveAdvance asks for a step.
@@ -42,6 +43,8 @@ type MoveStep struct {
 	Since, Next uint32
 	// Ticket identifies the state of the copy, and is never used for another one. So a call that comes late has no effect.
 	Ticket uint64
+	// Batch is how many segments switch together about as quickly as one. An MDS of 0.5.0 leaves it 0.
+	Batch int
 }
 
 // Grafter is the copysets' part, which the gateway calls to write a copy.

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/each"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume/internal/route"
@@ -22,6 +23,9 @@ import (
 // newer changes. If that takes several rounds, it delays the segment's writes more and more. Once a round has been
 // short, it blocks the writes during the next round, and then all requests during the switch. If that round takes too
 // long, the writes are released again.
+//
+// Most segments of a large volume are idle, and a round for each would take longer than copying them. So the segments
+// of a batch that nobody has changed since the newest snapshot switch together, and only the others get rounds.
 
 var (
 	// writeDelay is the growing delay of each change of the segment, from round writeDelayFrom on.
@@ -33,17 +37,17 @@ var (
 
 const writeDelayFrom, longerHoldFrom = 2, 16
 
-// mover is an open's state for moves. current is the segment that is about to switch, or nil.
+// mover is an open's state for moves. current has the segments that are about to switch, or nil.
 type mover struct {
 	current atomic.Pointer[switchGate]
 	// used says that this open has taken part in a move.
 	used atomic.Bool
 }
 
-// switchGate delays or blocks the requests for the segment [off, end) while that segment switches to its copy.
+// switchGate delays or blocks the requests for some segments while these switch to their copies.
 type switchGate struct {
 	v        *Volume
-	off, end int64
+	segments []gatedSegment
 	delay    atomic.Int64
 	// locks has a lock for each request in flight. A change locks its bytes. A read locks a negative offset of its own,
 	// counted down by lastRead, so that reads and changes can be blocked separately.
@@ -51,10 +55,54 @@ type switchGate struct {
 	lastRead atomic.Int64
 }
 
-// divert takes over a request that touches the segment, and reports whether it did. The request holds its lock until it
+// gatedSegment is the range [off, end) of a segment.
+type gatedSegment struct {
+	off, end int64
+	// changed is set before a change takes its lock. So under a hold it covers all that have passed the gate.
+	changed atomic.Bool
+	// dropped says that the segment will not switch, so that its requests pass freely.
+	dropped atomic.Bool
+}
+
+// installGate claims the copies of segments, and sends all their requests through a gate. The caller must remove it.
+func (v *Volume) installGate(ctx context.Context, steps ...backend.MoveStep) (*switchGate, error) {
+	if err := v.claimChunks(ctx, steps); err != nil {
+		return nil, err
+	}
+	x := &switchGate{v: v, segments: make([]gatedSegment, len(steps))}
+	for i, step := range steps {
+		x.segments[i].off = int64(step.From.Index) * v.geometry.SegmentSize
+		x.segments[i].end = x.segments[i].off + v.geometry.SegmentSize
+	}
+	if !v.pipeline.mover.current.CompareAndSwap(nil, x) {
+		return nil, fmt.Errorf("%w: another segment of %q moves", backend.ErrBusy, v.name)
+	}
+	if err := x.awaitEarlier(ctx); err != nil {
+		x.remove()
+		return nil, err
+	}
+	return x, nil
+}
+
+func (x *switchGate) remove() { x.v.pipeline.mover.current.Store(nil) }
+
+// notice reports whether a request touches any of the segments, and notes those that it changes.
+func (x *switchGate) notice(r *Request) (touches bool) {
+	for i := range x.segments {
+		if s := &x.segments[i]; r.Off < s.end && s.off < r.Off+r.Len && !s.dropped.Load() {
+			touches = true
+			if r.Op != backend.OpRead {
+				s.changed.Store(true)
+			}
+		}
+	}
+	return touches
+}
+
+// divert takes over a request that touches a segment, and reports whether it did. The request holds its lock until it
 // is complete. x may be nil.
 func (x *switchGate) divert(r *Request) bool {
-	if x == nil || r.Op == backend.OpFlush || r.Off >= x.end || r.Off+r.Len <= x.off {
+	if x == nil || r.Op == backend.OpFlush || !x.notice(r) {
 		return false
 	}
 	off, end, due := r.Off, r.Off+r.Len, time.Now().Add(time.Duration(x.delay.Load()))
@@ -79,17 +127,90 @@ func (x *switchGate) awaitEarlier(ctx context.Context) error {
 	queued := &x.v.pipeline.queued
 	last := queued.lastNumber()
 	err := waits.PollFor(ctx, func() bool { return !queued.hasUpTo(last) })
-	if c := x.v.clone; c != nil && err == nil { // the writes of a flatten
+	for i := 0; i < len(x.segments) && x.v.clone != nil && err == nil; i++ { // the writes of a flatten
 		var unlock func()
-		unlock, err = c.locks.lockWithin(ctx, x.off, x.end)
+		unlock, err = x.v.clone.locks.lockWithin(ctx, x.segments[i].off, x.segments[i].end)
 		unlock()
 	}
 	return err
 }
 
 func (x *switchGate) hasChanged(ctx context.Context, step backend.MoveStep) (bool, error) {
-	found, err := x.v.uncopied(ctx, step.Since, []backend.Segment{step.From}, x.off, min(x.end, roundUp(x.v.Size()))-x.off)
-	return len(found) != 1 || !found[0].Hole, err
+	changed, err := x.findChanged(ctx, step)
+	return changed[0], err
+}
+
+// findChanged asks the copysets which segments have changed since the snapshot that the first step's copy has. It takes
+// the steps of all segments of the gate. A copy with another snapshot counts as changed.
+func (x *switchGate) findChanged(ctx context.Context, steps ...backend.MoveStep) ([]bool, error) {
+	since := steps[0].Since
+	changed := each.Map(steps, func(step backend.MoveStep) bool { return step.Since != since })
+	old := each.Map(steps, func(step backend.MoveStep) backend.Segment { return step.From })
+	end := min(x.segments[len(steps)-1].end, roundUp(x.v.Size()))
+	for i, off := 0, x.segments[0].off; i < len(steps) && off < end; {
+		found, err := x.v.uncopied(ctx, since, old, off, end-off)
+		if err != nil {
+			return changed, err
+		}
+		for _, e := range found {
+			off += e.Length
+			for ; i < len(steps) && x.segments[i].off < off; i++ {
+				changed[i] = changed[i] || !e.Hole
+				if x.segments[i].end > off {
+					break
+				}
+			}
+		}
+		if i < len(steps) && changed[i] { // the rest of its changes do not matter
+			off = x.segments[i].end
+			i++
+		}
+	}
+	return changed, nil
+}
+
+// switchIdle switches those of some segments together that equal their copies. It returns the ones that are left.
+func (c *snapshotCopier) switchIdle(ctx context.Context, v *Volume, indexes []backend.SegmentIndex) ([]backend.SegmentIndex, error) {
+	all, err := c.advanceAll(ctx, indexes, false, nil)
+	var steps []backend.MoveStep
+	for _, step := range all {
+		if step.Ticket != 0 {
+			steps = append(steps, *step)
+		}
+	}
+	if err != nil || len(steps) == 0 {
+		return indexes, err
+	}
+	x, err := v.installGate(ctx, steps...)
+	if err != nil {
+		return indexes, err
+	}
+	defer x.remove()
+	changed, err := x.findChanged(ctx, steps...)
+	if err != nil {
+		return indexes, c.conflictIfAdvanced(ctx, backend.MoveAdvance{Volume: v.id, Index: steps[0].From.Index}, steps[0], err)
+	}
+	idle := func() (idle []backend.MoveStep) {
+		for i, step := range steps {
+			if s := &x.segments[i]; changed[i] || s.changed.Load() {
+				s.dropped.Store(true)
+			} else {
+				idle = append(idle, step)
+			}
+		}
+		return idle
+	}
+	if len(idle()) == 0 {
+		return indexes, nil
+	}
+	budget := timing.Of(v.meta).Stretch(holdTime.First)
+	h := new(hold)
+	defer h.end()
+	if err := h.begin(ctx, x, budget); err != nil || !h.keep(ctx, x, budget) {
+		return indexes, err
+	}
+	switched, err := v.switchTo(c.planner, idle()...)
+	return slices.DeleteFunc(slices.Clone(indexes), func(index backend.SegmentIndex) bool { return slices.Contains(switched, index) }), err
 }
 
 // segmentMove is the state of the rounds that copy one segment. It is kept when the volume is opened again.
@@ -106,17 +227,12 @@ func (a *segmentMove) runRounds(ctx context.Context, v *Volume) error {
 	step, err := a.advance(ctx, a.index)
 	if err != nil {
 		return err
-	} else if err := v.claimChunks(ctx, step); err != nil {
+	}
+	x, err := v.installGate(ctx, step)
+	if err != nil {
 		return err
 	}
-	x := &switchGate{v: v, off: int64(a.index) * v.geometry.SegmentSize, end: (int64(a.index) + 1) * v.geometry.SegmentSize}
-	if !v.pipeline.mover.current.CompareAndSwap(nil, x) {
-		return fmt.Errorf("%w: another segment of %q moves", backend.ErrBusy, v.name)
-	}
-	defer v.pipeline.mover.current.Store(nil)
-	if err := x.awaitEarlier(ctx); err != nil {
-		return err
-	}
+	defer x.remove()
 	for switched := false; !switched && err == nil; a.round++ {
 		if a.round >= writeDelayFrom {
 			x.delay.Store(int64(writeDelay.At(a.round - writeDelayFrom)))
@@ -152,13 +268,11 @@ func (a *segmentMove) takeRound(ctx context.Context, x *switchGate, step backend
 	if err != nil || changed || !h.keep(ctx, x, budget) {
 		return step, false, err
 	}
-	if err = x.v.switchTo(a.planner, step); errors.Is(err, backend.ErrConflict) { // somebody has just made a snapshot
-		return step, false, nil
-	}
-	return step, true, err
+	done, err := x.v.switchTo(a.planner, step)
+	return step, len(done) > 0, err
 }
 
-// hold blocks the changes of a segment, and keeps the volume open, until its timer fires or end is called.
+// hold blocks the changes at a gate, and keeps the volume open, until its timer fires or end is called.
 type hold struct {
 	timer   *time.Timer
 	release []func()
@@ -206,18 +320,22 @@ func (h *hold) end() {
 	}
 }
 
-// claimChunks makes the copysets of a segment's copy refuse earlier opens.
-func (v *Volume) claimChunks(ctx context.Context, step backend.MoveStep) error {
+// claimChunks makes the copysets of the copies of segments refuse earlier opens.
+func (v *Volume) claimChunks(ctx context.Context, steps []backend.MoveStep) error {
 	if err := v.AwaitClaim(ctx); err != nil {
 		return err
 	}
-	// This open may not know the segment, if the answer to its allocation was lost.
-	if _, err := v.segments.lookUp(ctx, question{topicSpace, step.From.Index}); err != nil {
-		return err
-	}
 	byCopyset := map[backend.CopysetID]backend.ChunkRef{}
-	for _, c := range step.To.Chunks {
-		byCopyset[c.Copyset] = c
+	for i, step := range steps {
+		// This open may not know a segment, if the answer to its allocation was lost. The first question also checks its epoch.
+		if known := v.segments.get(step.From.Index); i == 0 || known == nil || !slices.Equal(known.Chunks, step.From.Chunks) {
+			if _, err := v.segments.lookUp(ctx, question{topicSpace, step.From.Index}); err != nil {
+				return err
+			}
+		}
+		for _, c := range step.To.Chunks {
+			byCopyset[c.Copyset] = c
+		}
 	}
 	ctx, cancel := timing.Within(ctx, v.meta, graftTimeout)
 	defer cancel()
@@ -228,24 +346,32 @@ func (v *Volume) claimChunks(ctx context.Context, step backend.MoveStep) error {
 	return err
 }
 
-// switchTo repeats the switch until its outcome is known. If the volume is lost or closed first, all its requests fail.
-func (v *Volume) switchTo(planner backend.MovePlanner, step backend.MoveStep) error {
+// switchTo repeats the switch of segments until all outcomes are known, and returns those that have switched. The MDS refuses
+// the others if somebody has just made a snapshot. If the volume is lost or closed first, all its requests fail.
+func (v *Volume) switchTo(planner backend.MovePlanner, steps ...backend.MoveStep) (switched []backend.SegmentIndex, _ error) {
 	// After the switch, a new owner would not raise the epoch on the old chunks, so they can no longer prove ownership.
-	v.segments.excludeWitnesses(step.From.Index)
+	v.segments.excludeWitnesses(steps)
 	v.pipeline.mover.used.Store(true)
-	for n := 0; v.Lost() == nil; n++ {
-		switch err := planner.SwitchCopy(v.ctx, v.id, v.epoch, step); {
+	for n := 0; len(steps) > 0; n++ {
+		if err := v.Lost(); err != nil {
+			return switched, err
+		}
+		switch outcomes, err := planner.SwitchCopies(v.ctx, v.id, v.epoch, steps...); {
 		case err == nil:
-			v.segments.addSegment(&step.To)
-			return nil
-		case errors.Is(err, backend.ErrConflict):
-			v.segments.addSegment(&step.From)
-			return err
+			for i, moved := range outcomes {
+				now := steps[i].From
+				if moved {
+					now = steps[i].To
+					switched = append(switched, now.Index)
+				}
+				v.segments.addSegment(&now)
+			}
+			steps = steps[len(outcomes):]
 		case errors.Is(err, backend.ErrStaleEpoch), errors.Is(err, backend.ErrNotFound):
 			v.router.FailAll(backend.ErrStaleEpoch)
 		case !waits.Sleep(v.ctx, route.Pause(n)):
 			v.router.FailAll(backend.ErrClosed)
 		}
 	}
-	return v.Lost()
+	return switched, nil
 }

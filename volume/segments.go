@@ -11,6 +11,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/each"
 )
 
 // segmentMap has the segments that an open knows, and the copysets that they are on. A segment may be replaced, but is
@@ -46,13 +47,13 @@ func (m *segmentMap) addSegment(s *backend.Segment) {
 	m.addWitnesses(s)
 }
 
-// excludeWitnesses chooses the witnesses anew, from all segments except the one with the index of.
-func (m *segmentMap) excludeWitnesses(of backend.SegmentIndex) {
+// excludeWitnesses chooses the witnesses anew, from all segments except those of the steps, which are sorted.
+func (m *segmentMap) excludeWitnesses(steps []backend.MoveStep) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.witnesses = nil
 	clear(m.copysets)
-	for _, s := range m.without([]backend.Segment{*m.get(of)}) {
+	for _, s := range m.without(each.Map(steps, func(step backend.MoveStep) backend.Segment { return *m.get(step.From.Index) })) {
 		m.addWitnesses(&s)
 	}
 }

@@ -433,11 +433,13 @@ func (x *SegmentIndexes) GetIndexes() []uint32 {
 }
 
 type SwitchSegmentRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
-	Segment       *Segment               `protobuf:"bytes,3,opt,name=segment,proto3" json:"segment,omitempty"`
-	Ticket        uint64                 `protobuf:"varint,4,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Volume  uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Epoch   uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	Segment *Segment               `protobuf:"bytes,3,opt,name=segment,proto3" json:"segment,omitempty"`
+	Ticket  uint64                 `protobuf:"varint,4,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	// more has further segments, with their tickets. An MDS of 0.5.0 ignores them.
+	More          []*SwitchSegmentRequest `protobuf:"bytes,5,rep,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -500,6 +502,59 @@ func (x *SwitchSegmentRequest) GetTicket() uint64 {
 	return 0
 }
 
+func (x *SwitchSegmentRequest) GetMore() []*SwitchSegmentRequest {
+	if x != nil {
+		return x.More
+	}
+	return nil
+}
+
+type SwitchReply struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// switched has the outcomes of the first segments. If it is empty, the first has switched. If the first is the only
+	// one with an outcome, its refusal is an error.
+	Switched      []bool `protobuf:"varint,1,rep,packed,name=switched,proto3" json:"switched,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SwitchReply) Reset() {
+	*x = SwitchReply{}
+	mi := &file_backend_pb_pools_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SwitchReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SwitchReply) ProtoMessage() {}
+
+func (x *SwitchReply) ProtoReflect() protoreflect.Message {
+	mi := &file_backend_pb_pools_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SwitchReply.ProtoReflect.Descriptor instead.
+func (*SwitchReply) Descriptor() ([]byte, []int) {
+	return file_backend_pb_pools_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *SwitchReply) GetSwitched() []bool {
+	if x != nil {
+		return x.Switched
+	}
+	return nil
+}
+
 type AdvanceCopyRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Volume        uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
@@ -512,7 +567,7 @@ type AdvanceCopyRequest struct {
 
 func (x *AdvanceCopyRequest) Reset() {
 	*x = AdvanceCopyRequest{}
-	mi := &file_backend_pb_pools_proto_msgTypes[9]
+	mi := &file_backend_pb_pools_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -524,7 +579,7 @@ func (x *AdvanceCopyRequest) String() string {
 func (*AdvanceCopyRequest) ProtoMessage() {}
 
 func (x *AdvanceCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_pools_proto_msgTypes[9]
+	mi := &file_backend_pb_pools_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -537,7 +592,7 @@ func (x *AdvanceCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdvanceCopyRequest.ProtoReflect.Descriptor instead.
 func (*AdvanceCopyRequest) Descriptor() ([]byte, []int) {
-	return file_backend_pb_pools_proto_rawDescGZIP(), []int{9}
+	return file_backend_pb_pools_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *AdvanceCopyRequest) GetVolume() uint64 {
@@ -575,13 +630,14 @@ type CopyStep struct {
 	Since         uint32                 `protobuf:"varint,3,opt,name=since,proto3" json:"since,omitempty"`
 	Next          uint32                 `protobuf:"varint,4,opt,name=next,proto3" json:"next,omitempty"`
 	Ticket        uint64                 `protobuf:"varint,5,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	Batch         uint32                 `protobuf:"varint,6,opt,name=batch,proto3" json:"batch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CopyStep) Reset() {
 	*x = CopyStep{}
-	mi := &file_backend_pb_pools_proto_msgTypes[10]
+	mi := &file_backend_pb_pools_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -593,7 +649,7 @@ func (x *CopyStep) String() string {
 func (*CopyStep) ProtoMessage() {}
 
 func (x *CopyStep) ProtoReflect() protoreflect.Message {
-	mi := &file_backend_pb_pools_proto_msgTypes[10]
+	mi := &file_backend_pb_pools_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -606,7 +662,7 @@ func (x *CopyStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopyStep.ProtoReflect.Descriptor instead.
 func (*CopyStep) Descriptor() ([]byte, []int) {
-	return file_backend_pb_pools_proto_rawDescGZIP(), []int{10}
+	return file_backend_pb_pools_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *CopyStep) GetFrom() *Segment {
@@ -644,6 +700,13 @@ func (x *CopyStep) GetTicket() uint64 {
 	return 0
 }
 
+func (x *CopyStep) GetBatch() uint32 {
+	if x != nil {
+		return x.Batch
+	}
+	return 0
+}
+
 var File_backend_pb_pools_proto protoreflect.FileDescriptor
 
 const file_backend_pb_pools_proto_rawDesc = "" +
@@ -673,23 +736,27 @@ const file_backend_pb_pools_proto_rawDesc = "" +
 	"\x05bytes\x18\x03 \x01(\x03R\x05bytes\x12%\n" +
 	"\x0ewith_snapshots\x18\x04 \x01(\bR\rwithSnapshots\"*\n" +
 	"\x0eSegmentIndexes\x12\x18\n" +
-	"\aindexes\x18\x01 \x03(\rR\aindexes\"\x91\x01\n" +
+	"\aindexes\x18\x01 \x03(\rR\aindexes\"\xcd\x01\n" +
 	"\x14SwitchSegmentRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x123\n" +
 	"\asegment\x18\x03 \x01(\v2\x19.curve.nbd.mds.v1.SegmentR\asegment\x12\x16\n" +
-	"\x06ticket\x18\x04 \x01(\x04R\x06ticket\"j\n" +
+	"\x06ticket\x18\x04 \x01(\x04R\x06ticket\x12:\n" +
+	"\x04more\x18\x05 \x03(\v2&.curve.nbd.mds.v1.SwitchSegmentRequestR\x04more\")\n" +
+	"\vSwitchReply\x12\x1a\n" +
+	"\bswitched\x18\x01 \x03(\bR\bswitched\"j\n" +
 	"\x12AdvanceCopyRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\rR\x05index\x12\x12\n" +
 	"\x04done\x18\x03 \x01(\x04R\x04done\x12\x12\n" +
-	"\x04bulk\x18\x04 \x01(\bR\x04bulk\"\xa6\x01\n" +
+	"\x04bulk\x18\x04 \x01(\bR\x04bulk\"\xbc\x01\n" +
 	"\bCopyStep\x12-\n" +
 	"\x04from\x18\x01 \x01(\v2\x19.curve.nbd.mds.v1.SegmentR\x04from\x12)\n" +
 	"\x02to\x18\x02 \x01(\v2\x19.curve.nbd.mds.v1.SegmentR\x02to\x12\x14\n" +
 	"\x05since\x18\x03 \x01(\rR\x05since\x12\x12\n" +
 	"\x04next\x18\x04 \x01(\rR\x04next\x12\x16\n" +
-	"\x06ticket\x18\x05 \x01(\x04R\x06ticket2\xa6\t\n" +
+	"\x06ticket\x18\x05 \x01(\x04R\x06ticket\x12\x14\n" +
+	"\x05batch\x18\x06 \x01(\rR\x05batch2\xa7\t\n" +
 	"\x05Pools\x12F\n" +
 	"\n" +
 	"CreatePool\x12\x1a.curve.nbd.mds.v1.PoolInfo\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12I\n" +
@@ -705,9 +772,9 @@ const file_backend_pb_pools_proto_rawDesc = "" +
 	"\x0ePrepareSegment\x12(.curve.nbd.mds.v1.AllocateSegmentRequest\x1a\x19.curve.nbd.mds.v1.Segment\x12U\n" +
 	"\rSwitchSegment\x12&.curve.nbd.mds.v1.SwitchSegmentRequest\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12O\n" +
 	"\vAdvanceCopy\x12$.curve.nbd.mds.v1.AdvanceCopyRequest\x1a\x1a.curve.nbd.mds.v1.CopyStep\x12K\n" +
-	"\fCutTransient\x12\x1d.curve.nbd.mds.v1.MoveRequest\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12R\n" +
+	"\fCutTransient\x12\x1d.curve.nbd.mds.v1.MoveRequest\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12S\n" +
 	"\n" +
-	"SwitchCopy\x12&.curve.nbd.mds.v1.SwitchSegmentRequest\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12F\n" +
+	"SwitchCopy\x12&.curve.nbd.mds.v1.SwitchSegmentRequest\x1a\x1d.curve.nbd.mds.v1.SwitchReply\x12F\n" +
 	"\aEndMove\x12\x1d.curve.nbd.mds.v1.MoveRequest\x1a\x1c.curve.nbd.mds.v1.PoolsReplyB+Z)github.com/opencurve/curve-nbd/backend/pbb\x06proto3"
 
 var (
@@ -722,7 +789,7 @@ func file_backend_pb_pools_proto_rawDescGZIP() []byte {
 	return file_backend_pb_pools_proto_rawDescData
 }
 
-var file_backend_pb_pools_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_backend_pb_pools_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_backend_pb_pools_proto_goTypes = []any{
 	(*PoolsReply)(nil),             // 0: curve.nbd.mds.v1.PoolsReply
 	(*PoolRequest)(nil),            // 1: curve.nbd.mds.v1.PoolRequest
@@ -733,55 +800,57 @@ var file_backend_pb_pools_proto_goTypes = []any{
 	(*MoveRequest)(nil),            // 6: curve.nbd.mds.v1.MoveRequest
 	(*SegmentIndexes)(nil),         // 7: curve.nbd.mds.v1.SegmentIndexes
 	(*SwitchSegmentRequest)(nil),   // 8: curve.nbd.mds.v1.SwitchSegmentRequest
-	(*AdvanceCopyRequest)(nil),     // 9: curve.nbd.mds.v1.AdvanceCopyRequest
-	(*CopyStep)(nil),               // 10: curve.nbd.mds.v1.CopyStep
-	(*PoolInfo)(nil),               // 11: curve.nbd.mds.v1.PoolInfo
-	(*Segment)(nil),                // 12: curve.nbd.mds.v1.Segment
-	(*RegisterRequest)(nil),        // 13: curve.nbd.mds.v1.RegisterRequest
-	(*AllocateSegmentRequest)(nil), // 14: curve.nbd.mds.v1.AllocateSegmentRequest
-	(*Server)(nil),                 // 15: curve.nbd.mds.v1.Server
-	(*Volume)(nil),                 // 16: curve.nbd.mds.v1.Volume
+	(*SwitchReply)(nil),            // 9: curve.nbd.mds.v1.SwitchReply
+	(*AdvanceCopyRequest)(nil),     // 10: curve.nbd.mds.v1.AdvanceCopyRequest
+	(*CopyStep)(nil),               // 11: curve.nbd.mds.v1.CopyStep
+	(*PoolInfo)(nil),               // 12: curve.nbd.mds.v1.PoolInfo
+	(*Segment)(nil),                // 13: curve.nbd.mds.v1.Segment
+	(*RegisterRequest)(nil),        // 14: curve.nbd.mds.v1.RegisterRequest
+	(*AllocateSegmentRequest)(nil), // 15: curve.nbd.mds.v1.AllocateSegmentRequest
+	(*Server)(nil),                 // 16: curve.nbd.mds.v1.Server
+	(*Volume)(nil),                 // 17: curve.nbd.mds.v1.Volume
 }
 var file_backend_pb_pools_proto_depIdxs = []int32{
-	11, // 0: curve.nbd.mds.v1.PoolList.pools:type_name -> curve.nbd.mds.v1.PoolInfo
-	12, // 1: curve.nbd.mds.v1.SwitchSegmentRequest.segment:type_name -> curve.nbd.mds.v1.Segment
-	12, // 2: curve.nbd.mds.v1.CopyStep.from:type_name -> curve.nbd.mds.v1.Segment
-	12, // 3: curve.nbd.mds.v1.CopyStep.to:type_name -> curve.nbd.mds.v1.Segment
-	11, // 4: curve.nbd.mds.v1.Pools.CreatePool:input_type -> curve.nbd.mds.v1.PoolInfo
-	1,  // 5: curve.nbd.mds.v1.Pools.RemovePool:input_type -> curve.nbd.mds.v1.PoolRequest
-	4,  // 6: curve.nbd.mds.v1.Pools.SetReplicas:input_type -> curve.nbd.mds.v1.SetReplicasRequest
-	2,  // 7: curve.nbd.mds.v1.Pools.ListPools:input_type -> curve.nbd.mds.v1.ListPoolsRequest
-	1,  // 8: curve.nbd.mds.v1.Pools.CheckPool:input_type -> curve.nbd.mds.v1.PoolRequest
-	13, // 9: curve.nbd.mds.v1.Pools.RegisterInPool:input_type -> curve.nbd.mds.v1.RegisterRequest
-	5,  // 10: curve.nbd.mds.v1.Pools.CloneIntoPool:input_type -> curve.nbd.mds.v1.CloneIntoPoolRequest
-	6,  // 11: curve.nbd.mds.v1.Pools.ListMisplaced:input_type -> curve.nbd.mds.v1.MoveRequest
-	6,  // 12: curve.nbd.mds.v1.Pools.BeginMove:input_type -> curve.nbd.mds.v1.MoveRequest
-	14, // 13: curve.nbd.mds.v1.Pools.PrepareSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
-	8,  // 14: curve.nbd.mds.v1.Pools.SwitchSegment:input_type -> curve.nbd.mds.v1.SwitchSegmentRequest
-	9,  // 15: curve.nbd.mds.v1.Pools.AdvanceCopy:input_type -> curve.nbd.mds.v1.AdvanceCopyRequest
-	6,  // 16: curve.nbd.mds.v1.Pools.CutTransient:input_type -> curve.nbd.mds.v1.MoveRequest
-	8,  // 17: curve.nbd.mds.v1.Pools.SwitchCopy:input_type -> curve.nbd.mds.v1.SwitchSegmentRequest
-	6,  // 18: curve.nbd.mds.v1.Pools.EndMove:input_type -> curve.nbd.mds.v1.MoveRequest
-	0,  // 19: curve.nbd.mds.v1.Pools.CreatePool:output_type -> curve.nbd.mds.v1.PoolsReply
-	0,  // 20: curve.nbd.mds.v1.Pools.RemovePool:output_type -> curve.nbd.mds.v1.PoolsReply
-	0,  // 21: curve.nbd.mds.v1.Pools.SetReplicas:output_type -> curve.nbd.mds.v1.PoolsReply
-	3,  // 22: curve.nbd.mds.v1.Pools.ListPools:output_type -> curve.nbd.mds.v1.PoolList
-	0,  // 23: curve.nbd.mds.v1.Pools.CheckPool:output_type -> curve.nbd.mds.v1.PoolsReply
-	15, // 24: curve.nbd.mds.v1.Pools.RegisterInPool:output_type -> curve.nbd.mds.v1.Server
-	16, // 25: curve.nbd.mds.v1.Pools.CloneIntoPool:output_type -> curve.nbd.mds.v1.Volume
-	7,  // 26: curve.nbd.mds.v1.Pools.ListMisplaced:output_type -> curve.nbd.mds.v1.SegmentIndexes
-	16, // 27: curve.nbd.mds.v1.Pools.BeginMove:output_type -> curve.nbd.mds.v1.Volume
-	12, // 28: curve.nbd.mds.v1.Pools.PrepareSegment:output_type -> curve.nbd.mds.v1.Segment
-	0,  // 29: curve.nbd.mds.v1.Pools.SwitchSegment:output_type -> curve.nbd.mds.v1.PoolsReply
-	10, // 30: curve.nbd.mds.v1.Pools.AdvanceCopy:output_type -> curve.nbd.mds.v1.CopyStep
-	0,  // 31: curve.nbd.mds.v1.Pools.CutTransient:output_type -> curve.nbd.mds.v1.PoolsReply
-	0,  // 32: curve.nbd.mds.v1.Pools.SwitchCopy:output_type -> curve.nbd.mds.v1.PoolsReply
-	0,  // 33: curve.nbd.mds.v1.Pools.EndMove:output_type -> curve.nbd.mds.v1.PoolsReply
-	19, // [19:34] is the sub-list for method output_type
-	4,  // [4:19] is the sub-list for method input_type
-	4,  // [4:4] is the sub-list for extension type_name
-	4,  // [4:4] is the sub-list for extension extendee
-	0,  // [0:4] is the sub-list for field type_name
+	12, // 0: curve.nbd.mds.v1.PoolList.pools:type_name -> curve.nbd.mds.v1.PoolInfo
+	13, // 1: curve.nbd.mds.v1.SwitchSegmentRequest.segment:type_name -> curve.nbd.mds.v1.Segment
+	8,  // 2: curve.nbd.mds.v1.SwitchSegmentRequest.more:type_name -> curve.nbd.mds.v1.SwitchSegmentRequest
+	13, // 3: curve.nbd.mds.v1.CopyStep.from:type_name -> curve.nbd.mds.v1.Segment
+	13, // 4: curve.nbd.mds.v1.CopyStep.to:type_name -> curve.nbd.mds.v1.Segment
+	12, // 5: curve.nbd.mds.v1.Pools.CreatePool:input_type -> curve.nbd.mds.v1.PoolInfo
+	1,  // 6: curve.nbd.mds.v1.Pools.RemovePool:input_type -> curve.nbd.mds.v1.PoolRequest
+	4,  // 7: curve.nbd.mds.v1.Pools.SetReplicas:input_type -> curve.nbd.mds.v1.SetReplicasRequest
+	2,  // 8: curve.nbd.mds.v1.Pools.ListPools:input_type -> curve.nbd.mds.v1.ListPoolsRequest
+	1,  // 9: curve.nbd.mds.v1.Pools.CheckPool:input_type -> curve.nbd.mds.v1.PoolRequest
+	14, // 10: curve.nbd.mds.v1.Pools.RegisterInPool:input_type -> curve.nbd.mds.v1.RegisterRequest
+	5,  // 11: curve.nbd.mds.v1.Pools.CloneIntoPool:input_type -> curve.nbd.mds.v1.CloneIntoPoolRequest
+	6,  // 12: curve.nbd.mds.v1.Pools.ListMisplaced:input_type -> curve.nbd.mds.v1.MoveRequest
+	6,  // 13: curve.nbd.mds.v1.Pools.BeginMove:input_type -> curve.nbd.mds.v1.MoveRequest
+	15, // 14: curve.nbd.mds.v1.Pools.PrepareSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
+	8,  // 15: curve.nbd.mds.v1.Pools.SwitchSegment:input_type -> curve.nbd.mds.v1.SwitchSegmentRequest
+	10, // 16: curve.nbd.mds.v1.Pools.AdvanceCopy:input_type -> curve.nbd.mds.v1.AdvanceCopyRequest
+	6,  // 17: curve.nbd.mds.v1.Pools.CutTransient:input_type -> curve.nbd.mds.v1.MoveRequest
+	8,  // 18: curve.nbd.mds.v1.Pools.SwitchCopy:input_type -> curve.nbd.mds.v1.SwitchSegmentRequest
+	6,  // 19: curve.nbd.mds.v1.Pools.EndMove:input_type -> curve.nbd.mds.v1.MoveRequest
+	0,  // 20: curve.nbd.mds.v1.Pools.CreatePool:output_type -> curve.nbd.mds.v1.PoolsReply
+	0,  // 21: curve.nbd.mds.v1.Pools.RemovePool:output_type -> curve.nbd.mds.v1.PoolsReply
+	0,  // 22: curve.nbd.mds.v1.Pools.SetReplicas:output_type -> curve.nbd.mds.v1.PoolsReply
+	3,  // 23: curve.nbd.mds.v1.Pools.ListPools:output_type -> curve.nbd.mds.v1.PoolList
+	0,  // 24: curve.nbd.mds.v1.Pools.CheckPool:output_type -> curve.nbd.mds.v1.PoolsReply
+	16, // 25: curve.nbd.mds.v1.Pools.RegisterInPool:output_type -> curve.nbd.mds.v1.Server
+	17, // 26: curve.nbd.mds.v1.Pools.CloneIntoPool:output_type -> curve.nbd.mds.v1.Volume
+	7,  // 27: curve.nbd.mds.v1.Pools.ListMisplaced:output_type -> curve.nbd.mds.v1.SegmentIndexes
+	17, // 28: curve.nbd.mds.v1.Pools.BeginMove:output_type -> curve.nbd.mds.v1.Volume
+	13, // 29: curve.nbd.mds.v1.Pools.PrepareSegment:output_type -> curve.nbd.mds.v1.Segment
+	0,  // 30: curve.nbd.mds.v1.Pools.SwitchSegment:output_type -> curve.nbd.mds.v1.PoolsReply
+	11, // 31: curve.nbd.mds.v1.Pools.AdvanceCopy:output_type -> curve.nbd.mds.v1.CopyStep
+	0,  // 32: curve.nbd.mds.v1.Pools.CutTransient:output_type -> curve.nbd.mds.v1.PoolsReply
+	9,  // 33: curve.nbd.mds.v1.Pools.SwitchCopy:output_type -> curve.nbd.mds.v1.SwitchReply
+	0,  // 34: curve.nbd.mds.v1.Pools.EndMove:output_type -> curve.nbd.mds.v1.PoolsReply
+	20, // [20:35] is the sub-list for method output_type
+	5,  // [5:20] is the sub-list for method input_type
+	5,  // [5:5] is the sub-list for extension type_name
+	5,  // [5:5] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_backend_pb_pools_proto_init() }
@@ -796,7 +865,7 @@ func file_backend_pb_pools_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_backend_pb_pools_proto_rawDesc), len(file_backend_pb_pools_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -57,7 +57,7 @@ type PoolsClient interface {
 	// The next three are those of backend.MovePlanner.
 	AdvanceCopy(ctx context.Context, in *AdvanceCopyRequest, opts ...grpc.CallOption) (*CopyStep, error)
 	CutTransient(ctx context.Context, in *MoveRequest, opts ...grpc.CallOption) (*PoolsReply, error)
-	SwitchCopy(ctx context.Context, in *SwitchSegmentRequest, opts ...grpc.CallOption) (*PoolsReply, error)
+	SwitchCopy(ctx context.Context, in *SwitchSegmentRequest, opts ...grpc.CallOption) (*SwitchReply, error)
 	EndMove(ctx context.Context, in *MoveRequest, opts ...grpc.CallOption) (*PoolsReply, error)
 }
 
@@ -199,9 +199,9 @@ func (c *poolsClient) CutTransient(ctx context.Context, in *MoveRequest, opts ..
 	return out, nil
 }
 
-func (c *poolsClient) SwitchCopy(ctx context.Context, in *SwitchSegmentRequest, opts ...grpc.CallOption) (*PoolsReply, error) {
+func (c *poolsClient) SwitchCopy(ctx context.Context, in *SwitchSegmentRequest, opts ...grpc.CallOption) (*SwitchReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	out := new(PoolsReply)
+	out := new(SwitchReply)
 	err := c.cc.Invoke(ctx, Pools_SwitchCopy_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
@@ -238,7 +238,7 @@ type PoolsServer interface {
 	// The next three are those of backend.MovePlanner.
 	AdvanceCopy(context.Context, *AdvanceCopyRequest) (*CopyStep, error)
 	CutTransient(context.Context, *MoveRequest) (*PoolsReply, error)
-	SwitchCopy(context.Context, *SwitchSegmentRequest) (*PoolsReply, error)
+	SwitchCopy(context.Context, *SwitchSegmentRequest) (*SwitchReply, error)
 	EndMove(context.Context, *MoveRequest) (*PoolsReply, error)
 	mustEmbedUnimplementedPoolsServer()
 }
@@ -289,7 +289,7 @@ func (UnimplementedPoolsServer) AdvanceCopy(context.Context, *AdvanceCopyRequest
 func (UnimplementedPoolsServer) CutTransient(context.Context, *MoveRequest) (*PoolsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method CutTransient not implemented")
 }
-func (UnimplementedPoolsServer) SwitchCopy(context.Context, *SwitchSegmentRequest) (*PoolsReply, error) {
+func (UnimplementedPoolsServer) SwitchCopy(context.Context, *SwitchSegmentRequest) (*SwitchReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method SwitchCopy not implemented")
 }
 func (UnimplementedPoolsServer) EndMove(context.Context, *MoveRequest) (*PoolsReply, error) {

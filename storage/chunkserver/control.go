@@ -25,6 +25,7 @@ type control struct {
 	pb.UnimplementedChunkServer
 	replicas *replicaSet
 	verify   pb.VerifyFunc
+	version  *clusterVersion
 	// status describes the server.
 	status func(brief bool) *pb.ServerStatus
 	// isDamaged says whether the server has lost its replica of a copyset.

@@ -5,6 +5,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/backend/version"
 	"github.com/opencurve/curve-nbd/internal/each"
 )
 
@@ -14,7 +15,7 @@ func (c *control) FenceChunks(ctx context.Context, req *pb.ChunkIDs) (*pb.ChunkI
 	if err != nil {
 		return nil, err
 	}
-	return req, r.FenceChunks(ctx, each.ID[backend.ChunkID](req.GetChunks()))
+	return req, r.FenceChunks(ctx, each.ID[backend.ChunkID](req.GetChunks()), c.version.known.Load() >= version.Release6)
 }
 
 // FindFenced implements pb.ChunkServer.

@@ -105,7 +105,7 @@ func (s *scripted) Export(_ context.Context, req copyset.ExportRequest, emit fun
 
 func (s *scripted) Versions(context.Context) (map[backend.VolumeID]uint32, error) { return nil, nil }
 
-func (s *scripted) FenceChunks(context.Context, []backend.ChunkID) error { return nil }
+func (s *scripted) FenceChunks(context.Context, []backend.ChunkID, bool) error { return nil }
 
 func (s *scripted) FindFenced(context.Context, []backend.ChunkID) ([]backend.ChunkID, error) {
 	return nil, nil

@@ -24,7 +24,7 @@ type replica interface {
 	DeleteBefore(ctx context.Context, vol backend.VolumeID, epoch backend.Epoch, chunks []backend.ChunkRef) error
 	List(after, upTo backend.ChunkID, n int) (chunks []backend.OwnedChunk, more bool, err error)
 	FindDeleted(ctx context.Context, ids []backend.VolumeID) ([]backend.VolumeID, error)
-	FenceChunks(ctx context.Context, chunks []backend.ChunkID) error
+	FenceChunks(ctx context.Context, chunks []backend.ChunkID, together bool) error
 	FindFenced(ctx context.Context, chunks []backend.ChunkID) ([]backend.ChunkID, error)
 	Export(ctx context.Context, req copyset.ExportRequest, emit func(copyset.Block) error) (copyset.ExportInfo, error)
 	ListChanges(ctx context.Context, req copyset.ChangesRequest) (copyset.Changes, error)

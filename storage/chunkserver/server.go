@@ -252,7 +252,7 @@ func (s *Server) startService() {
 	}
 	s.grpc, s.health = newGRPC(s.io, &control{
 		replicas: s.replicas, status: s.reporter.statusMessage, mayClaim: s.steering.mayClaim,
-		pace: s.pace.wait, scrub: s.scrubs.verify, verify: s.opts.Verify, isDamaged: s.hosts.isDamaged,
+		pace: s.pace.wait, scrub: s.scrubs.verify, verify: s.opts.Verify, isDamaged: s.hosts.isDamaged, version: s.version,
 	})
 	if s.opts.Diagnostics != nil {
 		pb.RegisterDiagnosticsServer(s.grpc, s.opts.Diagnostics)

@@ -14,14 +14,27 @@ import (
 const fencesAtOnce = 64
 
 // FenceChunks makes some chunks refuse all IO permanently, whether they exist or not. Only the leader serves it.
-func (r *Replica) FenceChunks(ctx context.Context, chunks []backend.ChunkID) error {
-	var entries errgroup.Group
-	entries.SetLimit(fencesAtOnce)
+// together lets the chunks share raft entries, which a replica of release 0.5.0 cannot read.
+func (r *Replica) FenceChunks(ctx context.Context, chunks []backend.ChunkID, together bool) error {
+	var due []backend.ChunkID
 	for i, id := range chunks {
 		// The first entry also shows that this replica leads: a follower may have applied what the leader has not.
 		if i == 0 || !r.state.IsFenced(id) {
-			entries.Go(func() error { return r.prop.commit(ctx, state.KindFence, 0, state.EncodeChunkFence(id)) })
+			due = append(due, id)
 		}
+	}
+	var entries errgroup.Group
+	entries.SetLimit(fencesAtOnce)
+	if together && len(due) > 1 {
+		for page := range slices.Chunk(due, state.MaxFencedChunks) {
+			entries.Go(func() error {
+				return r.prop.commit(ctx, state.KindFenceChunks, len(page), state.EncodeChunkFences(page))
+			})
+		}
+		return entries.Wait()
+	}
+	for _, id := range due {
+		entries.Go(func() error { return r.prop.commit(ctx, state.KindFence, 0, state.EncodeChunkFence(id)) })
 	}
 	return entries.Wait()
 }

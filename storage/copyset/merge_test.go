@@ -21,7 +21,7 @@ func TestFencedChunkDoesNotBlockTheMergesOfOthers(t *testing.T) {
 		g.cut(1)
 		c.write(fenced, 0, pattern(2, BlockBytes))
 		c.write(other, 0, pattern(2, BlockBytes))
-		g.must(r.FenceChunks(t.Context(), []backend.ChunkID{fenced}))
+		g.must(r.FenceChunks(t.Context(), []backend.ChunkID{fenced}, false))
 		g.must(g.step(backend.StepKeep, 1))
 
 		time.Sleep(3 * mergeLook)

@@ -282,7 +282,7 @@ func (p *proposer) committed(c *state.Command) *proposal {
 		p.lastProgress = time.Now()
 		p.proposeQueued()
 		// Until followers have applied a fence, they refuse the new owner's reads, and serve the old one's.
-		if (large || c.Kind == state.KindFence) && len(p.inflight) == 0 {
+		if (large || c.Kind == state.KindFence || c.Kind == state.KindFenceChunks) && len(p.inflight) == 0 {
 			p.announceSoon()
 		}
 		p.signalIdle()

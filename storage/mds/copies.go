@@ -91,7 +91,7 @@ func (m *mover) plan(tx store.Txn, v *store.Volume, a backend.MoveAdvance) (step
 	if err = cmp.Or(err, listErr); err == nil && (c.Ticket == 0 || c.Next != before.Next) {
 		err = store.PutCopy(tx, &c)
 	}
-	return backend.MoveStep{From: from, To: c.Segment, Since: c.Since, Next: c.Next, Ticket: c.Ticket}, rests, err
+	return backend.MoveStep{From: from, To: c.Segment, Since: c.Since, Next: c.Next, Ticket: c.Ticket, Batch: m.batchOf(from)}, rests, err
 }
 
 // copyOf returns a misplaced segment and its copy in the pool of the volume. A new copy has no ticket, and is not stored yet.

@@ -12,7 +12,7 @@ import (
 
 // switchMark returns the mark, in the old pool, which says that a segment has switched to this copy.
 func switchMark(old, replacement backend.ChunkRef) backend.ChunkRef {
-	return backend.ChunkRef{ID: 1<<60 | replacement.ID, Copyset: old.Copyset}
+	return backend.ChunkRef{ID: 1<<60 | replacement.ID, Copyset: old.Copyset, Size: old.Size}
 }
 
 // transientMark returns the mark which says that a move has made a snapshot. A snapshot id that does not fit gets a

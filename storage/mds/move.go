@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/version"
+	"github.com/opencurve/curve-nbd/internal/each"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/storage/mds/cluster"
@@ -130,71 +132,112 @@ var (
 	errNoMoveNeeded = fmt.Errorf("%w: the data is in the pool of its volume", backend.ErrExists)
 )
 
-// switchSegment switches a segment to its copy, if the copy still has this ticket. It then fences the old chunks.
-func (m *mover) switchSegment(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, to backend.Segment, ticket uint64) error {
+// batchOf returns how many segments of this size switch together. Their old chunks must fit into one spare, and
+// chunkservers of 0.5.0 need a raft entry to fence each.
+func (m *mover) batchOf(s backend.Segment) int {
+	if m.cluster.ClusterVersion() < version.Release6 {
+		return 1
+	}
+	return backend.MaxChunksPerSegment / max(1, len(s.Chunks))
+}
+
+// switchSegments switches each segment to its copy, if the copy still has the step's ticket. It then fences the old
+// chunks. It returns the outcomes of the first segments.
+func (m *mover) switchSegments(ctx context.Context, id backend.VolumeID, epoch backend.Epoch, steps []backend.MoveStep) (switched []bool, err error) {
 	if m.fences == nil {
-		return errNoMoves
+		return nil, errNoMoves
 	}
 	if err := m.cluster.AwaitWitnesses(ctx); err != nil {
-		return err
+		return nil, err
 	}
-	at := store.SegmentID{Volume: id, Index: to.Index}
-	forgotten, err := m.wasSwitchedBeforeRestore(ctx, at)
+	steps = steps[:min(len(steps), max(1, m.batchOf(steps[0].To)))]
+	forgotten, err := m.wasSwitchedBeforeRestore(ctx, store.SegmentID{Volume: id, Index: steps[0].To.Index})
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer m.segments.wakeReaper()
-	switched := false
 	err = m.db.Update(ctx, func(tx store.Txn) error {
 		v, err := getOpenVolume(tx, id, backend.ErrUnreachable)
 		if err != nil {
 			return err
-		}
-		old, err := store.GetSegment(tx, at)
-		switched, err = true, cmp.Or(err, checkEpoch(v, epoch))
-		if err != nil || slices.Equal(old, to.Chunks) {
-			return err
-		} else if forgotten {
-			return keepMovedSegment(tx, v, to)
-		}
-		switched, err = m.useCopy(tx, v, to, ticket)
-		if err != nil || !switched {
+		} else if err := checkEpoch(v, epoch); err != nil {
 			return err
 		}
-		return replaceSegment(tx, id, to)
+		if forgotten || checkAccepted(tx) != nil { // only the copysets know what has become of the other segments
+			steps = steps[:1]
+		}
+		switched, err = m.useCopies(tx, v, steps, forgotten)
+		return err
 	})
 	if err != nil {
-		return err
-	} else if !switched {
-		return fmt.Errorf("%w: the copy of segment %d lacks a snapshot, or was given up", backend.ErrConflict, to.Index)
+		return nil, err
+	} else if len(switched) == 1 && !switched[0] {
+		return nil, fmt.Errorf("%w: the copy of segment %d lacks a snapshot, or was given up", backend.ErrConflict, steps[0].To.Index)
 	}
 	spare, err := m.spareOf(ctx, id)
 	if err != nil || spare.State != store.SpareReplaced {
-		return err
+		return switched, err
 	} else if err := m.fenceReplaced(ctx, id); err != nil {
-		return err
+		return nil, err
 	}
 	m.lastFenced.Store(uint64(spare.Chunks[0].ID))
-	return nil
+	return switched, nil
 }
 
-// replaceSegment gives a segment new chunks, and keeps the old ones as the volume's spare until they are fenced.
-func replaceSegment(tx store.Txn, id backend.VolumeID, to backend.Segment) error {
-	at := store.SegmentID{Volume: id, Index: to.Index}
-	old, err := store.GetSegment(tx, at)
+// useCopies is the transaction of a switch. forgotten says that the only segment has switched before a restore.
+func (m *mover) useCopies(tx store.Txn, v *store.Volume, steps []backend.MoveStep, forgotten bool) ([]bool, error) {
+	var due []backend.Segment
+	switched, err := each.Try(steps, func(step backend.MoveStep) (bool, error) {
+		old, err := store.GetSegment(tx, store.SegmentID{Volume: v.ID, Index: step.To.Index})
+		switch {
+		case err != nil || slices.Equal(old, step.To.Chunks):
+			return true, err
+		case forgotten:
+			return true, keepMovedSegment(tx, v, step.To)
+		case len(due) > 0 && step.To.Index <= due[len(due)-1].Index:
+			return false, fmt.Errorf("%w: the segments of a switch must ascend", backend.ErrInvalid)
+		}
+		usable, err := m.useCopy(tx, v, step.To, step.Ticket)
+		if usable {
+			due = append(due, step.To)
+		}
+		return usable, err
+	})
+	if err != nil || len(due) == 0 {
+		return switched, err
+	}
+	return switched, replaceSegments(tx, v.ID, due...)
+}
+
+// replaceSegments gives segments new chunks, and keeps the old ones as the volume's spare until they are fenced.
+func replaceSegments(tx store.Txn, id backend.VolumeID, segments ...backend.Segment) error {
+	spare, err := store.GetSpare(tx, id)
+	if err == nil && spare.State != store.NoSpare && !isFilling(spare, segments[0]) {
+		err = store.PutWaste(tx, store.Waste{Volume: id, Chunks: spare.Chunks})
+	}
 	if err != nil {
 		return err
 	}
-	spare, err := store.GetSpare(tx, id)
-	if err == nil && spare.State != store.NoSpare && !isFilling(spare, to) {
-		err = store.PutWaste(tx, store.Waste{Volume: id, Chunks: spare.Chunks})
+	spare = store.Spare{Segment: backend.Segment{Index: segments[0].Index}, State: store.SpareReplaced}
+	for i, to := range segments {
+		at := store.SegmentID{Volume: id, Index: to.Index}
+		old, err := store.GetSegment(tx, at)
+		if err != nil {
+			return err
+		}
+		c, err := store.GetCopy(tx, at)
+		if slices.Equal(c.Chunks, to.Chunks) {
+			err = store.DeleteCopy(tx, c)
+		}
+		if err := errors.Join(err, store.KeepBirth(tx, at, old), store.PutSegment(tx, at, to.Chunks)); err != nil {
+			return err
+		}
+		spare.Chunks = append(spare.Chunks, old...)
+		if i > 0 {
+			spare.Marks = append(spare.Marks, switchMark(old[0], to.Chunks[0]))
+		}
 	}
-	c, copyErr := store.GetCopy(tx, at)
-	if slices.Equal(c.Chunks, to.Chunks) {
-		copyErr = store.DeleteCopy(tx, c)
-	}
-	replaced := store.Spare{Segment: backend.Segment{Index: to.Index, Chunks: old}, State: store.SpareReplaced}
-	return errors.Join(err, copyErr, store.KeepBirth(tx, at, old), store.PutSegment(tx, at, to.Chunks), store.PutSpare(tx, id, replaced))
+	return store.PutSpare(tx, id, spare)
 }
 
 func (m *mover) endMove(ctx context.Context, id backend.VolumeID) error {

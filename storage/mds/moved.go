@@ -62,7 +62,7 @@ func keepMovedSegment(tx store.Txn, v *store.Volume, s backend.Segment) error {
 	case s.Chunks[0].ID < old[0].ID: // the owner still waits for the answer to its switch
 		return nil
 	case isFilling(spare, s), slices.Equal(c.Chunks, s.Chunks):
-		return replaceSegment(tx, v.ID, s)
+		return replaceSegments(tx, v.ID, s)
 	case s.Chunks[0].ID > old[0].ID:
 		return errors.Join(store.KeepBirth(tx, at, old), store.PutWaste(tx, store.Waste{Volume: v.ID, Chunks: old}), keepNewChunks(tx, v, s))
 	}

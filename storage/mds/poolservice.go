@@ -57,12 +57,16 @@ func (s *poolService) BeginMove(ctx context.Context, r *pb.MoveRequest) (*pb.Vol
 	return reply(pb.VolumeOf)(s.mds.mover.beginMove(ctx, backend.VolumeID(r.GetVolume()), backend.PoolKey(r.GetPool()), r.GetBytes()))
 }
 
-func (s *poolService) SwitchCopy(ctx context.Context, r *pb.SwitchSegmentRequest) (*pb.PoolsReply, error) {
-	to, err := r.GetSegment().ToBackend()
+func (s *poolService) SwitchCopy(ctx context.Context, r *pb.SwitchSegmentRequest) (*pb.SwitchReply, error) {
+	steps, err := each.Try(append([]*pb.SwitchSegmentRequest{r}, r.GetMore()...), func(one *pb.SwitchSegmentRequest) (backend.MoveStep, error) {
+		to, err := one.GetSegment().ToBackend()
+		return backend.MoveStep{To: to, Ticket: one.GetTicket()}, err
+	})
 	if err != nil {
 		return nil, err
 	}
-	return &pb.PoolsReply{}, s.mds.mover.switchSegment(ctx, backend.VolumeID(r.GetVolume()), backend.Epoch(r.GetEpoch()), to, r.GetTicket())
+	switched, err := s.mds.mover.switchSegments(ctx, backend.VolumeID(r.GetVolume()), backend.Epoch(r.GetEpoch()), steps)
+	return &pb.SwitchReply{Switched: switched}, err
 }
 
 func (s *poolService) EndMove(ctx context.Context, r *pb.MoveRequest) (*pb.PoolsReply, error) {
@@ -74,7 +78,7 @@ func (s *poolService) AdvanceCopy(ctx context.Context, r *pb.AdvanceCopyRequest)
 	if err != nil {
 		return nil, err
 	}
-	return &pb.CopyStep{From: pb.SegmentOf(step.From), To: pb.SegmentOf(step.To), Since: step.Since, Next: step.Next, Ticket: step.Ticket}, nil
+	return &pb.CopyStep{From: pb.SegmentOf(step.From), To: pb.SegmentOf(step.To), Since: step.Since, Next: step.Next, Ticket: step.Ticket, Batch: uint32(step.Batch)}, nil
 }
 
 func (s *poolService) CutTransient(ctx context.Context, r *pb.MoveRequest) (*pb.PoolsReply, error) {

@@ -85,9 +85,13 @@ func countByCopyset(chunks []backend.ChunkRef) map[backend.CopysetID]int64 {
 // fence makes the chunks of a segment refuse all IO. The first chunk goes first, so that it can stand for the segment
 // after a restore of the metadata.
 func (m *mover) fence(ctx context.Context, chunks []backend.ChunkRef) error {
+	return m.fenceInTurn(ctx, chunks[:1], chunks[1:])
+}
+
+func (m *mover) fenceInTurn(ctx context.Context, rounds ...[]backend.ChunkRef) error {
 	ctx, cancel := context.WithTimeout(ctx, m.timeout)
 	defer cancel()
-	for _, round := range [][]backend.ChunkRef{chunks[:1], chunks[1:]} {
+	for _, round := range rounds {
 		err := eachCopyset(m.cluster.Remaining(round), func(copyset backend.CopysetID, ids []backend.ChunkID) error {
 			return m.fences.FenceChunks(ctx, copyset, ids)
 		})
@@ -112,7 +116,7 @@ func eachCopyset(chunks []backend.ChunkRef, do func(backend.CopysetID, []backend
 	return calls.Wait()
 }
 
-// fenceReplaced fences the old chunks of a segment that was just switched, if a volume has such chunks.
+// fenceReplaced fences the old chunks of the segments that were just switched, if a volume has such chunks.
 func (m *mover) fenceReplaced(ctx context.Context, id backend.VolumeID) error {
 	if m.fences == nil {
 		return nil
@@ -124,13 +128,17 @@ func (m *mover) fenceReplaced(ctx context.Context, id backend.VolumeID) error {
 	now, err := store.Read(ctx, m.db, func(tx store.Txn) ([]backend.ChunkRef, error) {
 		return store.GetSegment(tx, store.SegmentID{Volume: id, Index: spare.Index})
 	})
-	if err == nil && now != nil {
-		err = m.fence(ctx, []backend.ChunkRef{switchMark(spare.Chunks[0], now[0])})
-	}
 	if err != nil {
 		return err
+	} else if now == nil {
+		return m.fence(ctx, spare.Chunks)
 	}
-	return m.fence(ctx, spare.Chunks)
+	var firsts, others []backend.ChunkRef
+	for old := range slices.Chunk(spare.Chunks, len(now)) {
+		firsts = append(firsts, old[0])
+		others = append(others, old[1:]...)
+	}
+	return m.fenceInTurn(ctx, append(spare.Marks, switchMark(spare.Chunks[0], now[0])), firsts, others)
 }
 
 // clearSpare fences the spare chunks of a volume, if it has any, and frees them or turns them into waste.

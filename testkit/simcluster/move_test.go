@@ -183,7 +183,7 @@ func TestNextOwnerWaitsUntilTheOldChunksAreFenced(t *testing.T) {
 			p.die()
 			p.net.Kill()
 		}
-		err = p.meta.SwitchCopy(p.life, p.owner.ID(), p.owner.Epoch(), step)
+		_, err = p.meta.SwitchCopies(p.life, p.owner.ID(), p.owner.Epoch(), step)
 		p.owner.g.crash()
 		if err == nil {
 			t.Fatal("the switch has ended without a fence")

@@ -163,7 +163,7 @@ func TestNextStepCompletesTheFenceOfAFailedSwitch(t *testing.T) {
 		for _, m := range p.servers[:3] {
 			m.stop(false)
 		}
-		p.refused(p.meta.SwitchCopy(p.life, p.owner.ID(), p.owner.Epoch(), step), backend.ErrUnreachable, "")
+		p.refused(errOf(p.meta.SwitchCopies(p.life, p.owner.ID(), p.owner.Epoch(), step)), backend.ErrUnreachable, "")
 		for _, m := range p.servers[:3] {
 			m.start()
 		}

@@ -127,14 +127,21 @@ func TestSnapshotsComeAndGoDuringAMove(t *testing.T) {
 	})
 }
 
+func (p twoPools) wantSwitched(o *open, steps []backend.MoveStep, want ...bool) {
+	p.t.Helper()
+	if got, err := p.meta.SwitchCopies(p.life, o.ID(), o.Epoch(), steps...); err != nil || !slices.Equal(got, want) {
+		p.t.Errorf("the outcomes of the switch are %v (%v), want %v", got, err, want)
+	}
+}
+
 func TestLateCallsOfAMoveChangeNothing(t *testing.T) {
 	withTwoPools(t, func(p twoPools) {
 		step, old := p.copyOnly(0), slices.Clone(p.data[:blockBytes])
 		p.must(errOf(p.meta.CreateSnapshots(p.life, []string{"v@s"})))
-		p.refused(p.meta.SwitchCopy(p.life, p.owner.ID(), p.owner.Epoch(), step), backend.ErrConflict, "")
+		p.wantSwitched(p.owner, []backend.MoveStep{step}, false)
 		p.data[0]++
 		p.must(errors.Join(p.owner.write(0, p.data[:1]), errOf(p.meta.RemoveSnapshot(p.life, "v@s"))))
-		p.refused(p.meta.SwitchCopy(p.life, p.owner.ID(), p.owner.Epoch(), step), backend.ErrConflict, "")
+		p.wantSwitched(p.owner, []backend.MoveStep{step}, false)
 		p.must(p.owner.moveTo(secondPool))
 		time.Sleep(3 * time.Second)
 		late := backend.Graft{Snapshot: p.owner.ID().At(step.Since), Chunk: step.To.Chunks[0], Len: blockBytes, Data: old}

@@ -37,12 +37,13 @@ import (
 // deleted. A delete's body is volume u64 and count times chunk id u64, chunk size u64. A barrier has no body and no
 // effect. It is a new leader's first command: once it is applied, so are all entries of earlier leaders. A digest's
 // body is tag u64, chunk id u64: every replica notes the checksums that the chunk has after this entry. Programs that
-// do not know it ignore it. Steps, moves and reverts are in layerformat.go, and the last two kinds in graft.go.
+// do not know it ignore it. Steps, moves and reverts are in layerformat.go, adoptions and grafts in graft.go,
+// and the fence of several chunks in fenced.go.
 //
 // The replica that proposed a command finds the waiting operations by origin and number. They
 // have no other use.
 const (
-	CommandVersion    = 4
+	CommandVersion    = 5
 	commandHeaderSize = 24
 	opHeaderSize      = 64
 	fenceBodySize     = 16
@@ -74,13 +75,16 @@ const (
 	KindRevert
 	KindAdopt
 	KindGraft
+	KindFenceChunks
 )
 
 // version returns the oldest command version that has the kind.
 func (k Kind) version() byte {
 	switch {
-	case k >= KindAdopt:
+	case k >= KindFenceChunks:
 		return CommandVersion
+	case k >= KindAdopt:
+		return 4
 	case k >= KindRevert:
 		return 3
 	case k >= KindStep:
@@ -213,6 +217,10 @@ func DecodeCommand(data []byte) (Command, error) {
 	case KindGraft:
 		_, err := c.Graft()
 		return c, err
+	case KindFenceChunks:
+		if c.Count < 1 || c.Count > MaxFencedChunks || len(c.Body) != 8*c.Count {
+			return c, badCommand("fence of %d chunks in %d bytes, expected 1 to %d of 8 bytes", c.Count, len(c.Body), MaxFencedChunks)
+		}
 	case KindBarrier:
 		if c.Count != 0 || len(c.Body) != 0 {
 			return c, badCommand("barrier of count %d and %d bytes, expected none", c.Count, len(c.Body))

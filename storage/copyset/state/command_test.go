@@ -150,6 +150,7 @@ func FuzzDecodeCommand(f *testing.F) {
 	f.Add(sampleBatch(sampleOp(backend.OpWrite, 512), sampleOp(backend.OpTrim, 1024)))
 	f.Add(sealed(EncodeFence(3, 4), KindFence, 0))
 	f.Add(sealed(EncodeDelete(3, []backend.ChunkRef{{ID: 8, Size: testChunkSize}}), KindDelete, 1))
+	f.Add(sealed(EncodeChunkFences([]backend.ChunkID{8, 9}), KindFenceChunks, 2))
 	f.Add(sealed(NewCommand(0), KindBarrier, 0))
 	f.Add(sealed(EncodeStep(backend.SnapshotStep{Kind: backend.StepKeep, Volume: 3, Version: 9, Keep: []uint32{2, 5}}), KindStep, 2))
 	f.Add(sealed((&Move{View: 3, Serial: 4, Chunk: 8, Blocks: []Block{{Index: 1, Hole: true}, {Index: 2, Data: bytes.Repeat([]byte{1, 2}, BlockBytes/2)}}}).Encode(), KindMove, 2))
@@ -174,6 +175,12 @@ func FuzzDecodeCommand(f *testing.F) {
 			}
 		case KindFence:
 			again = EncodeFence(c.fence())
+		case KindFenceChunks:
+			var chunks []backend.ChunkID
+			for i := range c.Count {
+				chunks = append(chunks, c.fenced(i))
+			}
+			again = EncodeChunkFences(chunks)
 		case KindDigest:
 			again = EncodeDigest(c.Digest())
 		case KindStep:

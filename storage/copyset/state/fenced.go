@@ -15,6 +15,21 @@ func fenceID(chunk backend.ChunkID) backend.VolumeID { return 1<<63 | backend.Vo
 // EncodeChunkFence returns the command of KindFence that fences a chunk.
 func EncodeChunkFence(chunk backend.ChunkID) []byte { return EncodeFence(fenceID(chunk), DeletedEpoch) }
 
+// MaxFencedChunks bounds the chunks of a command of KindFenceChunks.
+const MaxFencedChunks = 4096
+
+// EncodeChunkFences returns a command of KindFenceChunks. Its body is count times chunk id u64.
+func EncodeChunkFences(chunks []backend.ChunkID) []byte {
+	data := NewCommand(8 * len(chunks))
+	for _, id := range chunks {
+		data = le.AppendUint64(data, uint64(id))
+	}
+	return data
+}
+
+// fenced returns the i-th chunk of a command of KindFenceChunks.
+func (c *Command) fenced(i int) backend.ChunkID { return backend.ChunkID(le.Uint64(c.Body[8*i:])) }
+
 // IsFenced says whether a chunk refuses all IO.
 func (m *Machine) IsFenced(chunk backend.ChunkID) bool {
 	m.Volumes.mu.RLock()

@@ -65,6 +65,10 @@ func (m *Machine) Apply(w *Writes, index uint64, c *Command, run func() error) (
 		} else if m.Volumes.raise(volume, epoch) == nil && !m.unfenced {
 			outcome = m.StaleEpoch(volume, epoch)
 		}
+	case KindFenceChunks:
+		for i := range c.Count {
+			m.Volumes.Delete(fenceID(c.fenced(i)))
+		}
 	case KindDelete:
 		m.freed[c.deleteVolume()] = index
 		err = m.applyDelete(w, c)

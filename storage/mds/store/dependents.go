@@ -51,7 +51,7 @@ func ReleaseCopysets(tx Txn, copysets map[backend.CopysetID]bool) (neededBy []st
 		}
 		spare, err := GetSpare(tx, v.ID)
 		if spare.State == SpareFilling && slices.ContainsFunc(spare.Chunks, isThere) {
-			err = PutSpare(tx, v.ID, Spare{spare.Segment, SpareAbandoned})
+			err = PutSpare(tx, v.ID, Spare{Segment: spare.Segment, State: SpareAbandoned})
 		}
 		if err != nil {
 			return nil, err

@@ -13,6 +13,7 @@ import (
 //	v <volume id:8>                          Volume
 //	s <volume id:8> <segment index:4>        segment: its chunks
 //	x <volume id:8>                          Spare
+//	z <volume id:8>                          Spare.Marks, as in a segment
 //	y <volume id:8> <segment index:4>        Copy
 //	b <volume id:8> <segment index:4>        id of the first chunk that a moved segment has had:8
 //	w <volume id:8> <first chunk id:8>       chunks that a move has left, as in a segment
@@ -55,6 +56,7 @@ const (
 	keyToken    = 't'
 	keyPool     = 'o'
 	keySpare    = 'x'
+	keyMarks    = 'z'
 	keyCopy     = 'y'
 	keyBirth    = 'b'
 	keyWaste    = 'w'

@@ -2,6 +2,7 @@ package store
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -12,10 +13,15 @@ const (
 	spareHeaderSize = 6 // version:1 state:1 segment index:4; the chunks follow as in a segment
 )
 
-// Spare is the second set of chunks that a segment has while it moves to another pool. A volume has at most one.
+// Spare is the second set of chunks that a segment has while it moves to another pool. A volume has at most one. After
+// several segments have switched together, it has the index of the first, and the old chunks of all. So an MDS of 0.5.0
+// fences and deletes them too.
 type Spare struct {
 	backend.Segment
 	State SpareState
+	// Marks say which copies have replaced the segments after the first. They have a key of their own, and so may be
+	// left from an earlier spare that an MDS of 0.5.0 has replaced. They are true even then.
+	Marks []backend.ChunkRef
 }
 
 // SpareState says what the chunks of a Spare are for.
@@ -36,21 +42,36 @@ func spareKey(id backend.VolumeID) []byte {
 	return binary.BigEndian.AppendUint64([]byte{keySpare}, uint64(id))
 }
 
+func marksKey(id backend.VolumeID) []byte {
+	return binary.BigEndian.AppendUint64([]byte{keyMarks}, uint64(id))
+}
+
 // GetSpare returns the spare of a volume, or the zero value.
 func GetSpare(tx Txn, id backend.VolumeID) (Spare, error) {
 	b, err := tx.Get(spareKey(id))
 	if err != nil || b == nil {
 		return Spare{}, err
 	}
-	return decodeSpare(b)
+	s, err := decodeSpare(b)
+	if err != nil {
+		return s, err
+	}
+	b, err = tx.Get(marksKey(id))
+	if err == nil && b != nil {
+		s.Marks, err = decodeSegment(b)
+	}
+	return s, err
 }
 
 // PutSpare stores the spare of a volume. The zero value deletes it.
 func PutSpare(tx Txn, id backend.VolumeID, s Spare) error {
-	if s.State == NoSpare {
-		return tx.Delete(spareKey(id))
+	switch {
+	case s.State == NoSpare:
+		return errors.Join(tx.Delete(spareKey(id)), tx.Delete(marksKey(id)))
+	case len(s.Marks) == 0:
+		return errors.Join(tx.Put(spareKey(id), s.encode()), tx.Delete(marksKey(id)))
 	}
-	return tx.Put(spareKey(id), s.encode())
+	return errors.Join(tx.Put(spareKey(id), s.encode()), tx.Put(marksKey(id), encodeSegment(s.Marks)))
 }
 
 func (s Spare) encode() []byte {
@@ -62,5 +83,5 @@ func decodeSpare(b []byte) (Spare, error) {
 		return Spare{}, fmt.Errorf("%w: spare segment that begins with % .6x", errDamaged, b)
 	}
 	chunks, err := decodeSegment(b[spareHeaderSize:])
-	return Spare{backend.Segment{Index: backend.SegmentIndex(binary.BigEndian.Uint32(b[2:])), Chunks: chunks}, SpareState(b[1])}, err
+	return Spare{Segment: backend.Segment{Index: backend.SegmentIndex(binary.BigEndian.Uint32(b[2:])), Chunks: chunks}, State: SpareState(b[1])}, err
 }
