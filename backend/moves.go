@@ -14,9 +14,10 @@ import (
 
 // MovePlanner is the MDS's part. All calls may be repeated.
 type MovePlanner interface {
-	// AdvanceCopy returns the next step for the copy of a segment, which it allocates at the first call. It returns
-	// ErrExists if the segment needs no move.
-	AdvanceCopy(ctx context.Context, a MoveAdvance) (MoveStep, error)
+	// AdvanceCopies returns the next steps for the copies of segments, which it allocates at the first call. All must
+	// have the same Volume and Bulk. It answers for the first segments, and for at least one. A step is empty if its
+	// segment needs no move.
+	AdvanceCopies(ctx context.Context, all ...MoveAdvance) ([]MoveStep, error)
 	// CutTransient makes a snapshot that users do not see, and that lasts while the move needs it.
 	CutTransient(ctx context.Context, id VolumeID) error
 	// SwitchCopies replaces segments by their copies. The caller owns the volume, is blocking the changes of the segments,

@@ -556,11 +556,13 @@ func (x *SwitchReply) GetSwitched() []bool {
 }
 
 type AdvanceCopyRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	Index         uint32                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
-	Done          uint64                 `protobuf:"varint,3,opt,name=done,proto3" json:"done,omitempty"`
-	Bulk          bool                   `protobuf:"varint,4,opt,name=bulk,proto3" json:"bulk,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Volume uint64                 `protobuf:"varint,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Index  uint32                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`
+	Done   uint64                 `protobuf:"varint,3,opt,name=done,proto3" json:"done,omitempty"`
+	Bulk   bool                   `protobuf:"varint,4,opt,name=bulk,proto3" json:"bulk,omitempty"`
+	// more has further segments, with their done. An MDS of 0.5.0 ignores them.
+	More          []*AdvanceCopyRequest `protobuf:"bytes,5,rep,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -623,14 +625,24 @@ func (x *AdvanceCopyRequest) GetBulk() bool {
 	return false
 }
 
+func (x *AdvanceCopyRequest) GetMore() []*AdvanceCopyRequest {
+	if x != nil {
+		return x.More
+	}
+	return nil
+}
+
 type CopyStep struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	From          *Segment               `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
-	To            *Segment               `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
-	Since         uint32                 `protobuf:"varint,3,opt,name=since,proto3" json:"since,omitempty"`
-	Next          uint32                 `protobuf:"varint,4,opt,name=next,proto3" json:"next,omitempty"`
-	Ticket        uint64                 `protobuf:"varint,5,opt,name=ticket,proto3" json:"ticket,omitempty"`
-	Batch         uint32                 `protobuf:"varint,6,opt,name=batch,proto3" json:"batch,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	From   *Segment               `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
+	To     *Segment               `protobuf:"bytes,2,opt,name=to,proto3" json:"to,omitempty"`
+	Since  uint32                 `protobuf:"varint,3,opt,name=since,proto3" json:"since,omitempty"`
+	Next   uint32                 `protobuf:"varint,4,opt,name=next,proto3" json:"next,omitempty"`
+	Ticket uint64                 `protobuf:"varint,5,opt,name=ticket,proto3" json:"ticket,omitempty"`
+	Batch  uint32                 `protobuf:"varint,6,opt,name=batch,proto3" json:"batch,omitempty"`
+	// more has the steps of the next few segments. A step is empty if its segment needs no move. If that is the only
+	// segment with a step, it is an error.
+	More          []*CopyStep `protobuf:"bytes,7,rep,name=more,proto3" json:"more,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -707,6 +719,13 @@ func (x *CopyStep) GetBatch() uint32 {
 	return 0
 }
 
+func (x *CopyStep) GetMore() []*CopyStep {
+	if x != nil {
+		return x.More
+	}
+	return nil
+}
+
 var File_backend_pb_pools_proto protoreflect.FileDescriptor
 
 const file_backend_pb_pools_proto_rawDesc = "" +
@@ -744,19 +763,21 @@ const file_backend_pb_pools_proto_rawDesc = "" +
 	"\x06ticket\x18\x04 \x01(\x04R\x06ticket\x12:\n" +
 	"\x04more\x18\x05 \x03(\v2&.curve.nbd.mds.v1.SwitchSegmentRequestR\x04more\")\n" +
 	"\vSwitchReply\x12\x1a\n" +
-	"\bswitched\x18\x01 \x03(\bR\bswitched\"j\n" +
+	"\bswitched\x18\x01 \x03(\bR\bswitched\"\xa4\x01\n" +
 	"\x12AdvanceCopyRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\rR\x05index\x12\x12\n" +
 	"\x04done\x18\x03 \x01(\x04R\x04done\x12\x12\n" +
-	"\x04bulk\x18\x04 \x01(\bR\x04bulk\"\xbc\x01\n" +
+	"\x04bulk\x18\x04 \x01(\bR\x04bulk\x128\n" +
+	"\x04more\x18\x05 \x03(\v2$.curve.nbd.mds.v1.AdvanceCopyRequestR\x04more\"\xec\x01\n" +
 	"\bCopyStep\x12-\n" +
 	"\x04from\x18\x01 \x01(\v2\x19.curve.nbd.mds.v1.SegmentR\x04from\x12)\n" +
 	"\x02to\x18\x02 \x01(\v2\x19.curve.nbd.mds.v1.SegmentR\x02to\x12\x14\n" +
 	"\x05since\x18\x03 \x01(\rR\x05since\x12\x12\n" +
 	"\x04next\x18\x04 \x01(\rR\x04next\x12\x16\n" +
 	"\x06ticket\x18\x05 \x01(\x04R\x06ticket\x12\x14\n" +
-	"\x05batch\x18\x06 \x01(\rR\x05batch2\xa7\t\n" +
+	"\x05batch\x18\x06 \x01(\rR\x05batch\x12.\n" +
+	"\x04more\x18\a \x03(\v2\x1a.curve.nbd.mds.v1.CopyStepR\x04more2\xa7\t\n" +
 	"\x05Pools\x12F\n" +
 	"\n" +
 	"CreatePool\x12\x1a.curve.nbd.mds.v1.PoolInfo\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12I\n" +
@@ -814,43 +835,45 @@ var file_backend_pb_pools_proto_depIdxs = []int32{
 	12, // 0: curve.nbd.mds.v1.PoolList.pools:type_name -> curve.nbd.mds.v1.PoolInfo
 	13, // 1: curve.nbd.mds.v1.SwitchSegmentRequest.segment:type_name -> curve.nbd.mds.v1.Segment
 	8,  // 2: curve.nbd.mds.v1.SwitchSegmentRequest.more:type_name -> curve.nbd.mds.v1.SwitchSegmentRequest
-	13, // 3: curve.nbd.mds.v1.CopyStep.from:type_name -> curve.nbd.mds.v1.Segment
-	13, // 4: curve.nbd.mds.v1.CopyStep.to:type_name -> curve.nbd.mds.v1.Segment
-	12, // 5: curve.nbd.mds.v1.Pools.CreatePool:input_type -> curve.nbd.mds.v1.PoolInfo
-	1,  // 6: curve.nbd.mds.v1.Pools.RemovePool:input_type -> curve.nbd.mds.v1.PoolRequest
-	4,  // 7: curve.nbd.mds.v1.Pools.SetReplicas:input_type -> curve.nbd.mds.v1.SetReplicasRequest
-	2,  // 8: curve.nbd.mds.v1.Pools.ListPools:input_type -> curve.nbd.mds.v1.ListPoolsRequest
-	1,  // 9: curve.nbd.mds.v1.Pools.CheckPool:input_type -> curve.nbd.mds.v1.PoolRequest
-	14, // 10: curve.nbd.mds.v1.Pools.RegisterInPool:input_type -> curve.nbd.mds.v1.RegisterRequest
-	5,  // 11: curve.nbd.mds.v1.Pools.CloneIntoPool:input_type -> curve.nbd.mds.v1.CloneIntoPoolRequest
-	6,  // 12: curve.nbd.mds.v1.Pools.ListMisplaced:input_type -> curve.nbd.mds.v1.MoveRequest
-	6,  // 13: curve.nbd.mds.v1.Pools.BeginMove:input_type -> curve.nbd.mds.v1.MoveRequest
-	15, // 14: curve.nbd.mds.v1.Pools.PrepareSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
-	8,  // 15: curve.nbd.mds.v1.Pools.SwitchSegment:input_type -> curve.nbd.mds.v1.SwitchSegmentRequest
-	10, // 16: curve.nbd.mds.v1.Pools.AdvanceCopy:input_type -> curve.nbd.mds.v1.AdvanceCopyRequest
-	6,  // 17: curve.nbd.mds.v1.Pools.CutTransient:input_type -> curve.nbd.mds.v1.MoveRequest
-	8,  // 18: curve.nbd.mds.v1.Pools.SwitchCopy:input_type -> curve.nbd.mds.v1.SwitchSegmentRequest
-	6,  // 19: curve.nbd.mds.v1.Pools.EndMove:input_type -> curve.nbd.mds.v1.MoveRequest
-	0,  // 20: curve.nbd.mds.v1.Pools.CreatePool:output_type -> curve.nbd.mds.v1.PoolsReply
-	0,  // 21: curve.nbd.mds.v1.Pools.RemovePool:output_type -> curve.nbd.mds.v1.PoolsReply
-	0,  // 22: curve.nbd.mds.v1.Pools.SetReplicas:output_type -> curve.nbd.mds.v1.PoolsReply
-	3,  // 23: curve.nbd.mds.v1.Pools.ListPools:output_type -> curve.nbd.mds.v1.PoolList
-	0,  // 24: curve.nbd.mds.v1.Pools.CheckPool:output_type -> curve.nbd.mds.v1.PoolsReply
-	16, // 25: curve.nbd.mds.v1.Pools.RegisterInPool:output_type -> curve.nbd.mds.v1.Server
-	17, // 26: curve.nbd.mds.v1.Pools.CloneIntoPool:output_type -> curve.nbd.mds.v1.Volume
-	7,  // 27: curve.nbd.mds.v1.Pools.ListMisplaced:output_type -> curve.nbd.mds.v1.SegmentIndexes
-	17, // 28: curve.nbd.mds.v1.Pools.BeginMove:output_type -> curve.nbd.mds.v1.Volume
-	13, // 29: curve.nbd.mds.v1.Pools.PrepareSegment:output_type -> curve.nbd.mds.v1.Segment
-	0,  // 30: curve.nbd.mds.v1.Pools.SwitchSegment:output_type -> curve.nbd.mds.v1.PoolsReply
-	11, // 31: curve.nbd.mds.v1.Pools.AdvanceCopy:output_type -> curve.nbd.mds.v1.CopyStep
-	0,  // 32: curve.nbd.mds.v1.Pools.CutTransient:output_type -> curve.nbd.mds.v1.PoolsReply
-	9,  // 33: curve.nbd.mds.v1.Pools.SwitchCopy:output_type -> curve.nbd.mds.v1.SwitchReply
-	0,  // 34: curve.nbd.mds.v1.Pools.EndMove:output_type -> curve.nbd.mds.v1.PoolsReply
-	20, // [20:35] is the sub-list for method output_type
-	5,  // [5:20] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	10, // 3: curve.nbd.mds.v1.AdvanceCopyRequest.more:type_name -> curve.nbd.mds.v1.AdvanceCopyRequest
+	13, // 4: curve.nbd.mds.v1.CopyStep.from:type_name -> curve.nbd.mds.v1.Segment
+	13, // 5: curve.nbd.mds.v1.CopyStep.to:type_name -> curve.nbd.mds.v1.Segment
+	11, // 6: curve.nbd.mds.v1.CopyStep.more:type_name -> curve.nbd.mds.v1.CopyStep
+	12, // 7: curve.nbd.mds.v1.Pools.CreatePool:input_type -> curve.nbd.mds.v1.PoolInfo
+	1,  // 8: curve.nbd.mds.v1.Pools.RemovePool:input_type -> curve.nbd.mds.v1.PoolRequest
+	4,  // 9: curve.nbd.mds.v1.Pools.SetReplicas:input_type -> curve.nbd.mds.v1.SetReplicasRequest
+	2,  // 10: curve.nbd.mds.v1.Pools.ListPools:input_type -> curve.nbd.mds.v1.ListPoolsRequest
+	1,  // 11: curve.nbd.mds.v1.Pools.CheckPool:input_type -> curve.nbd.mds.v1.PoolRequest
+	14, // 12: curve.nbd.mds.v1.Pools.RegisterInPool:input_type -> curve.nbd.mds.v1.RegisterRequest
+	5,  // 13: curve.nbd.mds.v1.Pools.CloneIntoPool:input_type -> curve.nbd.mds.v1.CloneIntoPoolRequest
+	6,  // 14: curve.nbd.mds.v1.Pools.ListMisplaced:input_type -> curve.nbd.mds.v1.MoveRequest
+	6,  // 15: curve.nbd.mds.v1.Pools.BeginMove:input_type -> curve.nbd.mds.v1.MoveRequest
+	15, // 16: curve.nbd.mds.v1.Pools.PrepareSegment:input_type -> curve.nbd.mds.v1.AllocateSegmentRequest
+	8,  // 17: curve.nbd.mds.v1.Pools.SwitchSegment:input_type -> curve.nbd.mds.v1.SwitchSegmentRequest
+	10, // 18: curve.nbd.mds.v1.Pools.AdvanceCopy:input_type -> curve.nbd.mds.v1.AdvanceCopyRequest
+	6,  // 19: curve.nbd.mds.v1.Pools.CutTransient:input_type -> curve.nbd.mds.v1.MoveRequest
+	8,  // 20: curve.nbd.mds.v1.Pools.SwitchCopy:input_type -> curve.nbd.mds.v1.SwitchSegmentRequest
+	6,  // 21: curve.nbd.mds.v1.Pools.EndMove:input_type -> curve.nbd.mds.v1.MoveRequest
+	0,  // 22: curve.nbd.mds.v1.Pools.CreatePool:output_type -> curve.nbd.mds.v1.PoolsReply
+	0,  // 23: curve.nbd.mds.v1.Pools.RemovePool:output_type -> curve.nbd.mds.v1.PoolsReply
+	0,  // 24: curve.nbd.mds.v1.Pools.SetReplicas:output_type -> curve.nbd.mds.v1.PoolsReply
+	3,  // 25: curve.nbd.mds.v1.Pools.ListPools:output_type -> curve.nbd.mds.v1.PoolList
+	0,  // 26: curve.nbd.mds.v1.Pools.CheckPool:output_type -> curve.nbd.mds.v1.PoolsReply
+	16, // 27: curve.nbd.mds.v1.Pools.RegisterInPool:output_type -> curve.nbd.mds.v1.Server
+	17, // 28: curve.nbd.mds.v1.Pools.CloneIntoPool:output_type -> curve.nbd.mds.v1.Volume
+	7,  // 29: curve.nbd.mds.v1.Pools.ListMisplaced:output_type -> curve.nbd.mds.v1.SegmentIndexes
+	17, // 30: curve.nbd.mds.v1.Pools.BeginMove:output_type -> curve.nbd.mds.v1.Volume
+	13, // 31: curve.nbd.mds.v1.Pools.PrepareSegment:output_type -> curve.nbd.mds.v1.Segment
+	0,  // 32: curve.nbd.mds.v1.Pools.SwitchSegment:output_type -> curve.nbd.mds.v1.PoolsReply
+	11, // 33: curve.nbd.mds.v1.Pools.AdvanceCopy:output_type -> curve.nbd.mds.v1.CopyStep
+	0,  // 34: curve.nbd.mds.v1.Pools.CutTransient:output_type -> curve.nbd.mds.v1.PoolsReply
+	9,  // 35: curve.nbd.mds.v1.Pools.SwitchCopy:output_type -> curve.nbd.mds.v1.SwitchReply
+	0,  // 36: curve.nbd.mds.v1.Pools.EndMove:output_type -> curve.nbd.mds.v1.PoolsReply
+	22, // [22:37] is the sub-list for method output_type
+	7,  // [7:22] is the sub-list for method input_type
+	7,  // [7:7] is the sub-list for extension type_name
+	7,  // [7:7] is the sub-list for extension extendee
+	0,  // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_backend_pb_pools_proto_init() }

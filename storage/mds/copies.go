@@ -3,12 +3,15 @@ package mds
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/each"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
@@ -22,40 +25,70 @@ import (
 // removed. That is the whole checkpoint of a move: any gateway can continue it, and a crash costs only the steps that are
 // under way.
 
-// advance serves AdvanceCopy of backend.MovePlanner.
-func (m *mover) advance(ctx context.Context, a backend.MoveAdvance) (step backend.MoveStep, err error) {
-	if err := m.fenceSpare(ctx, a.Volume); err != nil {
-		return step, err
+// advance serves AdvanceCopies of backend.MovePlanner.
+func (m *mover) advance(ctx context.Context, asked []backend.MoveAdvance) (steps []backend.MoveStep, err error) {
+	id := asked[0].Volume
+	if err := m.fenceSpare(ctx, id); err != nil {
+		return nil, err
 	}
 	defer m.segments.wakeReaper()
-	var rests, cloned bool
-	err = m.changeMoving(ctx, a.Volume, func(tx store.Txn, v *store.Volume) (err error) {
-		cloned = v.Origin != nil
-		step, rests, err = m.plan(tx, v, a)
+	var due []backend.MoveStep
+	var cloned bool
+	err = m.changeMoving(ctx, id, func(tx store.Txn, v *store.Volume) (err error) {
+		cloned, due = v.Origin != nil, nil
+		steps, err = each.Try(asked[:min(len(asked), mostSegments(v))], func(a backend.MoveAdvance) (backend.MoveStep, error) {
+			step, rests, err := m.plan(tx, v, a)
+			if errors.Is(err, errNoMoveNeeded) {
+				return backend.MoveStep{}, nil
+			} else if !rests {
+				due = append(due, step)
+			}
+			return step, err
+		})
 		return err
 	})
-	switch {
-	case err != nil || rests:
-		return step, err
-	case step.Next == 0 && (a.Bulk || step.Since == 0):
-		if err := m.segments.cutTransient(ctx, a.Volume); err != nil {
-			return step, err
-		}
-		return m.advance(ctx, a)
+	if err != nil {
+		return nil, err
 	}
+	if slices.ContainsFunc(due, func(step backend.MoveStep) bool { return step.Next == 0 && (asked[0].Bulk || step.Since == 0) }) {
+		if err := m.segments.cutTransient(ctx, id); err != nil {
+			return nil, err
+		}
+		return m.advance(ctx, asked)
+	}
+	if err := m.announce(ctx, id, cloned, due); err != nil {
+		return nil, fmt.Errorf("%w: tell the new pool of the volume's snapshots: %v", backend.ErrUnreachable, err)
+	}
+	return steps, nil
+}
+
+// announce prepares the copysets of copies for their steps. Each copyset hears each piece of news once.
+func (m *mover) announce(ctx context.Context, id backend.VolumeID, cloned bool, steps []backend.MoveStep) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, m.timeout)
 	defer cancel()
-	if step.Next == 0 { // the switch may follow
-		err = m.tellRemovals(ctx, a.Volume, step.To.Chunks)
-	} else if cloned && step.Since == 0 {
-		err = cmp.Or(m.adopt(ctx, a.Volume.At(backend.CloneBase), step), m.adopt(ctx, a.Volume.At(step.Next), step))
-	} else {
-		err = m.adopt(ctx, a.Volume.At(step.Next), step)
+	type news struct {
+		next uint32
+		base bool
 	}
-	if err != nil {
-		err = fmt.Errorf("%w: tell the new pool of the volume's snapshots: %v", backend.ErrUnreachable, err)
+	hearers := map[news][]backend.ChunkRef{}
+	for _, step := range steps {
+		n := news{step.Next, cloned && step.Since == 0}
+		hearers[n] = append(hearers[n], step.To.Chunks...)
 	}
-	return step, err
+	for _, n := range slices.SortedFunc(maps.Keys(hearers), func(a, b news) int { return cmp.Compare(a.next, b.next) }) {
+		if n.base {
+			err = m.adopt(ctx, id.At(backend.CloneBase), n.next, hearers[n])
+		}
+		if err == nil && n.next == 0 { // the switch may follow
+			err = m.tellRemovals(ctx, id, hearers[n])
+		} else if err == nil {
+			err = m.adopt(ctx, id.At(n.next), n.next, hearers[n])
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // fenceSpare is clearSpare, but does nothing if this MDS has just fenced the spare chunks. The next switch turns them into waste.
@@ -91,7 +124,7 @@ func (m *mover) plan(tx store.Txn, v *store.Volume, a backend.MoveAdvance) (step
 	if err = cmp.Or(err, listErr); err == nil && (c.Ticket == 0 || c.Next != before.Next) {
 		err = store.PutCopy(tx, &c)
 	}
-	return backend.MoveStep{From: from, To: c.Segment, Since: c.Since, Next: c.Next, Ticket: c.Ticket, Batch: m.batchOf(from)}, rests, err
+	return backend.MoveStep{From: from, To: c.Segment, Since: c.Since, Next: c.Next, Ticket: c.Ticket, Batch: m.batchOf(v)}, rests, err
 }
 
 // copyOf returns a misplaced segment and its copy in the pool of the volume. A new copy has no ticket, and is not stored yet.
@@ -117,18 +150,18 @@ func (m *mover) copyOf(tx store.Txn, v *store.Volume, at store.SegmentID) (from 
 	return from, c, err
 }
 
-// adopt announces a snapshot to the copysets of a copy. A late call must not bring a removed snapshot back. So adopt
-// fetches each copyset's serial number, checks that the step's snapshot still exists, and sends the number back. The
+// adopt announces a snapshot to the copysets of copies. A late call must not bring a removed snapshot back. So adopt
+// fetches each copyset's serial number, checks that the snapshot next still exists, and sends the number back. The
 // copyset accepts only if it has heard of no removal in between.
-func (m *mover) adopt(ctx context.Context, snapshot backend.VolumeID, step backend.MoveStep) error {
+func (m *mover) adopt(ctx context.Context, snapshot backend.VolumeID, next uint32, chunks []backend.ChunkRef) error {
 	volume, _ := snapshot.Split()
-	return eachCopyset(step.To.Chunks, func(copyset backend.CopysetID, _ []backend.ChunkID) error {
+	return eachCopyset(chunks, func(copyset backend.CopysetID, _ []backend.ChunkID) error {
 		for serial := (*uint64)(nil); ; {
 			has, now, err := m.fences.Adopt(ctx, copyset, snapshot, serial)
 			serial = &now
 			if err == nil && !has {
 				err = m.db.View(ctx, func(tx store.Txn) error {
-					_, _, err := readySnapshot(tx, volume.At(step.Next))
+					_, _, err := readySnapshot(tx, volume.At(next))
 					return err
 				})
 			}

@@ -132,13 +132,17 @@ var (
 	errNoMoveNeeded = fmt.Errorf("%w: the data is in the pool of its volume", backend.ErrExists)
 )
 
-// batchOf returns how many segments of this size switch together. Their old chunks must fit into one spare, and
-// chunkservers of 0.5.0 need a raft entry to fence each.
-func (m *mover) batchOf(s backend.Segment) int {
+// mostSegments bounds the segments of a transaction, so that all their chunks fit into one spare.
+func mostSegments(v *store.Volume) int {
+	return backend.MaxChunksPerSegment / int(v.Geometry.SegmentSize/v.Geometry.ChunkSize)
+}
+
+// batchOf returns how many segments switch together. Chunkservers of 0.5.0 need a raft entry to fence each chunk.
+func (m *mover) batchOf(v *store.Volume) int {
 	if m.cluster.ClusterVersion() < version.Release6 {
 		return 1
 	}
-	return backend.MaxChunksPerSegment / max(1, len(s.Chunks))
+	return mostSegments(v)
 }
 
 // switchSegments switches each segment to its copy, if the copy still has the step's ticket. It then fences the old
@@ -150,7 +154,6 @@ func (m *mover) switchSegments(ctx context.Context, id backend.VolumeID, epoch b
 	if err := m.cluster.AwaitWitnesses(ctx); err != nil {
 		return nil, err
 	}
-	steps = steps[:min(len(steps), max(1, m.batchOf(steps[0].To)))]
 	forgotten, err := m.wasSwitchedBeforeRestore(ctx, store.SegmentID{Volume: id, Index: steps[0].To.Index})
 	if err != nil {
 		return nil, err
@@ -163,6 +166,7 @@ func (m *mover) switchSegments(ctx context.Context, id backend.VolumeID, epoch b
 		} else if err := checkEpoch(v, epoch); err != nil {
 			return err
 		}
+		steps = steps[:min(len(steps), mostSegments(v))]
 		if forgotten || checkAccepted(tx) != nil { // only the copysets know what has become of the other segments
 			steps = steps[:1]
 		}

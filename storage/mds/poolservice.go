@@ -74,11 +74,23 @@ func (s *poolService) EndMove(ctx context.Context, r *pb.MoveRequest) (*pb.Pools
 }
 
 func (s *poolService) AdvanceCopy(ctx context.Context, r *pb.AdvanceCopyRequest) (*pb.CopyStep, error) {
-	step, err := s.mds.mover.advance(ctx, backend.MoveAdvance{Volume: backend.VolumeID(r.GetVolume()), Index: backend.SegmentIndex(r.GetIndex()), Done: r.GetDone(), Bulk: r.GetBulk()})
+	asked := each.Map(append([]*pb.AdvanceCopyRequest{r}, r.GetMore()...), func(one *pb.AdvanceCopyRequest) backend.MoveAdvance {
+		return backend.MoveAdvance{Volume: backend.VolumeID(r.GetVolume()), Index: backend.SegmentIndex(one.GetIndex()), Done: one.GetDone(), Bulk: r.GetBulk()}
+	})
+	steps, err := s.mds.mover.advance(ctx, asked)
 	if err != nil {
 		return nil, err
+	} else if len(steps) == 1 && steps[0].Ticket == 0 {
+		return nil, errNoMoveNeeded
 	}
-	return &pb.CopyStep{From: pb.SegmentOf(step.From), To: pb.SegmentOf(step.To), Since: step.Since, Next: step.Next, Ticket: step.Ticket, Batch: uint32(step.Batch)}, nil
+	all := each.Map(steps, func(step backend.MoveStep) *pb.CopyStep {
+		if step.Ticket == 0 {
+			return &pb.CopyStep{}
+		}
+		return &pb.CopyStep{From: pb.SegmentOf(step.From), To: pb.SegmentOf(step.To), Since: step.Since, Next: step.Next, Ticket: step.Ticket, Batch: uint32(step.Batch)}
+	})
+	all[0].More = all[1:]
+	return all[0], nil
 }
 
 func (s *poolService) CutTransient(ctx context.Context, r *pb.MoveRequest) (*pb.PoolsReply, error) {

@@ -213,9 +213,9 @@ func (p twoPools) copyOnly(index backend.SegmentIndex) backend.MoveStep {
 		}
 		return p.owner.only(ctx, step)
 	}).Move(p.life, []backend.SegmentIndex{index}, noProgress))
-	step, err := p.meta.AdvanceCopy(p.life, backend.MoveAdvance{Volume: p.owner.ID(), Index: index})
+	steps, err := p.meta.AdvanceCopies(p.life, backend.MoveAdvance{Volume: p.owner.ID(), Index: index})
 	p.must(err)
-	return step
+	return steps[0]
 }
 
 func TestCancelledMoveNeedsNothingOfTheNewPool(t *testing.T) {

@@ -102,7 +102,7 @@ func TestMoveOfAThinVolumeHasGraftsOfManySegmentsInFlight(t *testing.T) {
 		head := p.openLarge(func(context.Context, backend.Graft) error {
 			waiting.Add(1)
 			time.Sleep(time.Second)
-			if n := waiting.Add(-1) + 1; n == manySegments-1 { // The first segment goes alone.
+			if n := waiting.Add(-1) + 1; n == manySegments {
 				most.Store(n)
 			}
 			return nil
@@ -146,7 +146,7 @@ func TestCopyHearsOfEachRemovedSnapshotBeforeItsSwitch(t *testing.T) {
 		p.must(err)
 		step := p.copyOnly(0)
 		p.must(errOf(p.meta.RemoveSnapshot(p.life, "v@s")))
-		p.must(errOf(p.meta.AdvanceCopy(p.life, backend.MoveAdvance{Volume: p.owner.ID()})))
+		p.must(errOf(p.meta.AdvanceCopies(p.life, backend.MoveAdvance{Volume: p.owner.ID()})))
 		if has, _, err := p.operator.Adopt(p.life, step.To.Chunks[0].Copyset, made[0].ID, nil); has || err != nil {
 			t.Errorf("the new pool keeps the snapshot (%v)", err)
 		}
@@ -168,7 +168,7 @@ func TestNextStepCompletesTheFenceOfAFailedSwitch(t *testing.T) {
 			m.start()
 		}
 		p.must(errOf(p.settle()))
-		p.must(errOf(p.meta.AdvanceCopy(p.life, backend.MoveAdvance{Volume: p.owner.ID(), Index: 1})))
+		p.must(errOf(p.meta.AdvanceCopies(p.life, backend.MoveAdvance{Volume: p.owner.ID(), Index: 1})))
 		p.refused(errOf(reader.read(0, 1)), backend.ErrStaleEpoch, "")
 	})
 }
