@@ -13,6 +13,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/each"
+	"github.com/opencurve/curve-nbd/internal/planted"
 	"github.com/opencurve/curve-nbd/internal/timing"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/volume/internal/route"
@@ -36,6 +37,8 @@ var (
 )
 
 const writeDelayFrom, longerHoldFrom = 2, 16
+
+var switchedTogether = planted.MarkRare("move: several segments switch together")
 
 // mover is an open's state for moves. current has the segments that are about to switch, or nil.
 type mover struct {
@@ -192,7 +195,7 @@ func (c *snapshotCopier) switchIdle(ctx context.Context, v *Volume, indexes []ba
 	}
 	idle := func() (idle []backend.MoveStep) {
 		for i, step := range steps {
-			if s := &x.segments[i]; changed[i] || s.changed.Load() {
+			if s := &x.segments[i]; changed[i] || s.changed.Load() && !planted.SwitchChanged.Planted() {
 				s.dropped.Store(true)
 			} else {
 				idle = append(idle, step)
@@ -210,6 +213,9 @@ func (c *snapshotCopier) switchIdle(ctx context.Context, v *Volume, indexes []ba
 		return indexes, err
 	}
 	switched, err := v.switchTo(c.planner, idle()...)
+	if len(switched) > 1 {
+		switchedTogether.Reached()
+	}
 	return slices.DeleteFunc(slices.Clone(indexes), func(index backend.SegmentIndex) bool { return slices.Contains(switched, index) }), err
 }
 

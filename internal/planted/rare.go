@@ -43,4 +43,6 @@ const (
 	ReadBehind
 	// ReadCutOff makes a follower serve reads although it does not hear from its leader.
 	ReadCutOff
+	// SwitchChanged makes a move switch a segment of a batch although a client has changed it since the copysets were asked.
+	SwitchChanged
 )

@@ -34,6 +34,7 @@ var productBugs = map[bug]planted.Bug{
 	"drop-log-tail":             planted.DropLogTail,
 	"read-behind":               planted.ReadBehind,
 	"read-cut-off":              planted.ReadCutOff,
+	"switch-changed":            planted.SwitchChanged,
 }
 
 func (b bug) known() bool {

@@ -109,7 +109,7 @@ func (u *user) removeParent() {
 func (u *user) create() {
 	s := &subject{image: &image{data: make([]byte, volumeBytes)}, name: u.newName(), last: plain}
 	u.begin(s, func() error {
-		_, err := u.c.meta.CreateVolume(u.c.life, volumeSpec(s.name, volumeBytes, segmentBytes))
+		_, err := u.c.meta.CreateVolume(u.c.life, u.spec(s.name))
 		return err
 	})
 }
@@ -122,7 +122,7 @@ func (u *user) restore() {
 	}
 	s.image = (&image{data: s.backup}).clone()
 	u.begin(s, func() error {
-		_, err := u.c.meta.CloneBackup(u.c.life, volumeSpec(s.name, volumeBytes, segmentBytes), "backup", []byte("access"))
+		_, err := u.c.meta.CloneBackup(u.c.life, u.spec(s.name), "backup", []byte("access"))
 		return err
 	})
 	if u.c.oneIn(2) { // before anything else has reached its copysets

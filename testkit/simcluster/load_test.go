@@ -26,6 +26,8 @@ type load struct {
 	client
 	info    backend.VolumeInfo
 	history *audit.History
+	// stride is the distance of the registers. Where volumes move, each has a segment of its own.
+	stride int64
 	// callers numbers the clients in the history.
 	callers atomic.Int64
 	// think is the longest time between two requests of a client. Some volumes are nearly idle.
@@ -37,8 +39,14 @@ type load struct {
 
 func newLoad(c *cluster) (*load, error) {
 	l := &load{client: client{c: c, name: "registers"}, history: audit.NewHistory(), think: pick(c, 300*time.Millisecond, 600*time.Millisecond, 8*time.Second)}
+	l.stride = stretchBytes
+	spec := volumeSpec(l.name, chunkBytes, chunkBytes)
+	if c.pooled {
+		l.stride = segmentBytes + chunkBytes/2
+		spec = volumeSpec(l.name, registers*l.stride, segmentBytes)
+	}
 	var err error
-	l.info, err = c.meta.CreateVolume(c.life, volumeSpec(l.name, chunkBytes, chunkBytes))
+	l.info, err = c.meta.CreateVolume(c.life, spec)
 	return l, err
 }
 
@@ -112,14 +120,14 @@ func (l *load) write(o *open, caller int, version uint64, length int) {
 	block := make([]byte, blockBytes)
 	stamp.Fill(block)
 	call := l.history.Write(caller, register, audit.ValueOf(block, stamp))
-	if l.answered(o.write(register*stretchBytes, bytes.Repeat(block, length/blockBytes))) {
+	if l.answered(o.write(register*l.stride, bytes.Repeat(block, length/blockBytes))) {
 		call.Returned()
 	}
 }
 
 func (l *load) read(o *open, caller int, register int64) bool {
 	call := l.history.Read(caller, register)
-	data, err := o.read(register*stretchBytes, stretchBytes)
+	data, err := o.read(register*l.stride, stretchBytes)
 	if !l.answered(err) {
 		return false
 	}

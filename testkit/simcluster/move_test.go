@@ -201,18 +201,23 @@ func TestNextOwnerWaitsUntilTheOldChunksAreFenced(t *testing.T) {
 	})
 }
 
-// copyOnly copies a segment without switching it, and returns the step for that.
-func (p twoPools) copyOnly(index backend.SegmentIndex) backend.MoveStep {
-	p.t.Helper()
-	p.must(errOf(p.meta.BeginMove(p.life, p.owner.ID(), secondPool, 0)))
+// firstPassOnly skips the steps of a move that switch segments.
+func (o *open) firstPassOnly() volume.Opens {
 	calls := 0
-	p.must(volume.Opens(func(ctx context.Context, step func(*volume.Volume) error) error {
+	return func(ctx context.Context, step func(*volume.Volume) error) error {
 		calls++
 		if calls > 1 {
 			return nil
 		}
-		return p.owner.only(ctx, step)
-	}).Move(p.life, []backend.SegmentIndex{index}, noProgress))
+		return o.only(ctx, step)
+	}
+}
+
+// copyOnly copies a segment without switching it, and returns the step for that.
+func (p twoPools) copyOnly(index backend.SegmentIndex) backend.MoveStep {
+	p.t.Helper()
+	p.must(errOf(p.meta.BeginMove(p.life, p.owner.ID(), secondPool, 0)))
+	p.must(p.owner.firstPassOnly().Move(p.life, []backend.SegmentIndex{index}, noProgress))
 	steps, err := p.meta.AdvanceCopies(p.life, backend.MoveAdvance{Volume: p.owner.ID(), Index: index})
 	p.must(err)
 	return steps[0]

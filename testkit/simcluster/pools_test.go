@@ -86,6 +86,14 @@ func (n *nemesis) orderRetirement(m *machine) {
 	})
 }
 
+// spec describes a new volume. One that may move has enough segments to form a batch.
+func (u *user) spec(name string) backend.VolumeSpec {
+	if u.c.pooled {
+		return volumeSpec(name, volumeBytes, chunkBytes)
+	}
+	return volumeSpec(name, volumeBytes, segmentBytes)
+}
+
 func (u *user) move() {
 	pool := pick(u.c, backend.DefaultPool, secondPool)
 	u.insist("move "+u.current.name, func() (err error) {
@@ -107,8 +115,21 @@ func (l *load) keepMoving() {
 			if l.c.oneIn(2) {
 				time.AfterFunc(below(l.c, 50*time.Millisecond), l.burst)
 			}
+			ctx, stop := context.WithCancel(l.c.life)
+			if l.c.oneIn(2) {
+				l.c.tasks.Go(func() { l.disturb(ctx, o) })
+			}
 			l.c.log.Info("MOVE", "gateway", o.g.host, "err", o.moveTo(pick(l.c, backend.DefaultPool, secondPool)))
+			stop()
 		}
+	}
+}
+
+// disturb writes often during the beginning of a move, so that some writes meet a switch.
+func (l *load) disturb(ctx context.Context, o *open) {
+	caller := int(l.callers.Add(1))
+	for version := uint64(1); version <= 20 && l.c.sleep(below(l.c, 30*time.Millisecond)) && ctx.Err() == nil; version++ {
+		l.write(o, caller, version, blockBytes)
 	}
 }
 

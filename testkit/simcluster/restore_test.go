@@ -69,6 +69,33 @@ func TestFlattenedCloneOutlivesASourceThatWasGivenUp(t *testing.T) {
 	})
 }
 
+// The marks in the old pool say which of the recorded copies have replaced the segments.
+func TestRestoreRepeatsTheSwitchOfABatch(t *testing.T) {
+	restoreAfter(t, 2, func(r *restoreRun) {
+		r.must(errors.Join(r.addPool(), r.create()))
+		v := r.all[0]
+		for i := range v.blocks {
+			v.blocks[i] = 7
+			r.must(v.owner.write(int64(i)*chunkBytes, bytes.Repeat([]byte{7}, blockBytes)))
+		}
+		r.must(errOf(r.meta.BeginMove(r.life, v.id, secondPool, 0)))
+		calls := 0
+		r.must(volume.Opens(func(ctx context.Context, step func(*volume.Volume) error) error {
+			calls++
+			if calls == 2 { // the first pass has ended
+				r.takeBackup()
+			}
+			return v.owner.only(ctx, step)
+		}).Move(r.life, []backend.SegmentIndex{0, 1, 2, 3}, noProgress))
+		v.moved, v.touched = true, true
+		r.must(errors.Join(r.meta.EndMove(r.life, v.id), r.closeVolume(v)))
+	}, func(r *restoreRun) {
+		if len(r.givenUp) > 0 {
+			r.t.Errorf("%v were given up", r.givenUp)
+		}
+	})
+}
+
 // The purged source of a clone goes back to the snapshot of that clone. Restored metadata must not show it so.
 func TestPurgeFreesWhatNoCloneReadsAndARestoreKnowsOfIt(t *testing.T) {
 	restoreAfter(t, *firstSeed, func(r *restoreRun) {

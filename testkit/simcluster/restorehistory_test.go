@@ -95,7 +95,11 @@ func (h *history) step() error {
 }
 
 func (h *history) create() error {
-	info, err := h.meta.CreateVolume(h.life, volumeSpec(h.newName(), volumeBytes, segmentBytes))
+	segmentSize := int64(segmentBytes)
+	if h.seed%2 == 0 { // enough segments to form a batch
+		segmentSize = chunkBytes
+	}
+	info, err := h.meta.CreateVolume(h.life, volumeSpec(h.newName(), volumeBytes, segmentSize))
 	if err != nil {
 		return err
 	}
@@ -218,9 +222,11 @@ func (h *history) moveSegments(v *tracked, alone bool) error {
 	}
 	v.owner.SetInfo(info)
 	misplaced, err := h.meta.Misplaced(h.life, v.id, pool)
-	for i := 0; i < len(misplaced) && err == nil; i++ {
+	for len(misplaced) > 0 && err == nil {
+		some := misplaced[:pick(h.cluster, 1, len(misplaced))]
+		misplaced = misplaced[len(some):]
 		var moving sync.WaitGroup
-		moving.Go(func() { err = moveSegment(h.life, v.owner.Volume, misplaced[i]) })
+		moving.Go(func() { err = volume.Opens(v.owner.only).Move(h.life, some, noProgress) })
 		time.Sleep(below(h.cluster, 50*time.Millisecond))
 		h.midway()
 		moving.Wait()
