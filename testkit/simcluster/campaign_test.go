@@ -155,7 +155,7 @@ func TestSimulationFindsPlantedBugs(t *testing.T) {
 		{"drop-log-tail", 500, "VIOLATION: .*(is applied with term|differs from the model)"},
 		{"read-behind", 50, "VIOLATION: (registers: |.*differs from the model)"},
 		{"read-cut-off", 200, "VIOLATION: .*is cut off still reads"},
-		{"switch-changed", 200, "VIOLATION: registers: "},
+		{"switch-changed", 100, "VIOLATION: registers: "},
 		{placeholderSent, 400, "VIOLATION: .*differs: LogNoop here"},
 		{heartbeatHandlerUsed, 400, "VIOLATION: .*back from"},
 		{noRestart, 5000, `VIOLATION: .*waiting for entry \d+ of copyset \d+, which ends at`},

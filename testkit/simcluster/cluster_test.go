@@ -53,6 +53,8 @@ type cluster struct {
 	moves atomic.Int64
 	// detached has the ids of the clones that have no source any more.
 	detached sync.Map
+	// movingLoad is the load, once it moves between the pools.
+	movingLoad atomic.Pointer[load]
 	// life ends with the run. tasks are all goroutines of the simulation itself.
 	life  context.Context
 	end   context.CancelFunc

@@ -110,27 +110,26 @@ func (u *user) move() {
 
 // keepMoving moves the registers between the pools. It leaves an attempt that fails unfinished.
 func (l *load) keepMoving() {
+	l.c.movingLoad.Store(l)
 	for l.c.sleep(below(l.c, time.Second)) {
 		if o := l.owner.Load(); o != nil && !l.paused.Load() {
 			if l.c.oneIn(2) {
 				time.AfterFunc(below(l.c, 50*time.Millisecond), l.burst)
 			}
-			ctx, stop := context.WithCancel(l.c.life)
-			if l.c.oneIn(2) {
-				l.c.tasks.Go(func() { l.disturb(ctx, o) })
-			}
 			l.c.log.Info("MOVE", "gateway", o.g.host, "err", o.moveTo(pick(l.c, backend.DefaultPool, secondPool)))
-			stop()
+			l.readAll()
 		}
 	}
 }
 
-// disturb writes often during the beginning of a move, so that some writes meet a switch.
-func (l *load) disturb(ctx context.Context, o *open) {
-	caller := int(l.callers.Add(1))
-	for version := uint64(1); version <= 20 && l.c.sleep(below(l.c, 30*time.Millisecond)) && ctx.Err() == nil; version++ {
-		l.write(o, caller, version, blockBytes)
+// Survey sometimes begins a write that the answer misses, when a move asks which registers of a batch have changed.
+func (w watchedChunks) Survey(ctx context.Context, q backend.Survey, chunks []backend.ChunkRef) map[backend.ChunkID][]backend.Extent {
+	found := w.Chunks.Survey(ctx, q, chunks)
+	if l := w.g.c.movingLoad.Load(); l != nil && q.View == l.info.ID && len(chunks) > segmentBytes/chunkBytes && l.c.oneIn(2) {
+		l.c.tasks.Go(func() { l.write(l.owner.Load(), int(l.callers.Add(1)), 1, blockBytes) })
+		l.c.sleep(time.Millisecond)
 	}
+	return found
 }
 
 // follow opens a volume as a gateway in standby does. No renewal tells this open of a move.
