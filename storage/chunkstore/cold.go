@@ -16,7 +16,8 @@ import (
 // A direct read never returns stale data: the chunk is locked, the kernel writes dirty pages back first, and each block
 // is verified.
 const (
-	// largeRead is the size from which a read can be cold. Smaller ones need the kernel's readahead.
+	// largeRead is the size from which a read can be cold. Smaller ones need the kernel's readahead, or go to
+	// smallReads.
 	largeRead  = 256 << 10
 	cacheEvery = 8
 )
@@ -26,6 +27,10 @@ var readDirectly = planted.MarkRare("read: a cold read bypasses the page cache")
 // misses counts the cold reads of a chunk by where they begin, with one counter for every largeRead bytes.
 type misses struct {
 	counts atomic.Pointer[[]atomic.Uint32]
+	// distrust is above 0 while small reads have missed recently. Each hit lowers it.
+	distrust atomic.Int32
+	// smallEnd is where the last small read that missed has ended. The goroutine of smallReads owns it.
+	smallEnd int64
 }
 
 // add counts a cold read at off of a chunk of that size, and reports whether it should fill the page cache.
@@ -51,6 +56,8 @@ func isLarge(bytes int) bool { return int64(bytes) >= planted.SimulatedSize(larg
 // of them. Caller holds the mu of each chunk, so no write can intervene.
 func readRuns(how access, runs ...run) error {
 	switch {
+	case how == noWait && len(runs) == 1 && runs[0].expectsMiss():
+		return disk.ErrWouldBlock
 	case !areCold(runs):
 	case how == noWait:
 		return disk.ErrWouldBlock

@@ -48,9 +48,13 @@ func (f directCounter) ReadDirect(p []byte, off int64) error {
 }
 
 func newLargeRig(t *testing.T) *largeRig {
+	return newLargeRigWith(t, chunkstore.Options{Logger: quiet})
+}
+
+func newLargeRigWith(t *testing.T, opts chunkstore.Options) *largeRig {
 	r := &largeRig{FS: crashfs.New(crashfs.Options{Unit: 4096})}
 	var err error
-	r.store, err = chunkstore.Open(r, storeDir, chunkstore.Options{Logger: quiet})
+	r.store, err = chunkstore.Open(r, storeDir, opts)
 	must(t, err)
 	t.Cleanup(func() { _ = r.store.Close() })
 	return r

@@ -33,8 +33,12 @@ const ForgottenMerge = "forget a merge"
 // TrustedWriteOut is a bug that needs Options.WriteBehind.
 const TrustedWriteOut = "write out instead of a sync"
 
+// TrustedDirectRead is a bug of small cold reads.
+const TrustedDirectRead = "do not verify a direct read"
+
 var bugNamed = map[string]plantedBugs{
-	"": 0, TrustedWriteOut: trustWriteOut, ForgottenMerge: mergeForgotten,
+	TrustedDirectRead: trustDirectRead,
+	"":                0, TrustedWriteOut: trustWriteOut, ForgottenMerge: mergeForgotten,
 	PlantedBugs[0]: skipDirtyMark, PlantedBugs[1]: skipTableWrite, PlantedBugs[2]: skipDirSync, PlantedBugs[3]: skipOpenSync,
 	PlantedBugs[4]: skipDataSync, PlantedBugs[5]: skipReconcile, PlantedBugs[6]: closeUnsynced,
 	LayerBugs[0]: skipInherited, LayerBugs[1]: skipHiding, LayerBugs[2]: entriesFirst,

@@ -3,7 +3,7 @@ package chunkstore
 import "github.com/opencurve/curve-nbd/internal/planted"
 
 // plantedBugs is a set of bugs that tests switch on, to show that they find them.
-type plantedBugs uint16
+type plantedBugs uint32
 
 const (
 	skipDirtyMark plantedBugs = 1 << iota
@@ -21,6 +21,7 @@ const (
 	sinkShown
 	trustWriteOut
 	mergeForgotten
+	trustDirectRead
 )
 
 // has is constant false without the build tag planted, so the compiler removes the faulty branches.

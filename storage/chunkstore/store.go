@@ -104,7 +104,7 @@ func newStore(fsys disk.FS, path string, opts Options) (*Store, *space) {
 	writer := &writer{common: common, shadow: shadow, index: index, manifest: manifest, volumes: volumes, tables: tables, syncer: syncer, recovery: recovery, cache: cache, space: space, marks: marks, behind: behind}
 	layers := &layers{common: common, index: index, manifest: manifest, volumes: volumes, tables: tables, syncer: syncer, cache: cache, writer: writer}
 	flusher := &flusher{common: common, volumes: volumes, syncer: syncer, behind: behind}
-	queues := &queues{common: common, index: index, syncer: syncer, cache: cache, writer: writer, layers: layers}
+	queues := &queues{common: common, index: index, syncer: syncer, cache: cache, writer: writer, layers: layers, small: &smallReads{common: common, layers: layers}}
 	inline := &inline{common: common, index: index, volumes: volumes, tables: tables, cache: cache, writer: writer, layers: layers, queues: queues}
 	return &Store{
 		common: common, dir: dir, index: index, manifest: manifest, volumes: volumes, files: files, maps: files.maps, recovery: recovery,

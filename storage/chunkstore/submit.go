@@ -22,6 +22,7 @@ type queues struct {
 	cache  *chunkCache
 	writer *writer
 	layers *layers
+	small  *smallReads
 
 	writers []chan change
 	readers chan *backend.Op
@@ -43,6 +44,7 @@ type change struct {
 func (q *queues) start() {
 	q.gathering = make(chan struct{}, q.opts.ReadWorkers)
 	q.readers = make(chan *backend.Op, q.opts.QueueDepth)
+	q.small.start(q.readers)
 	for range q.opts.ReadWorkers {
 		q.workers.Go(q.readWorker)
 	}
@@ -58,6 +60,7 @@ func (q *queues) stop() {
 	for _, queue := range q.writers {
 		close(queue)
 	}
+	q.small.stop()
 	close(q.readers)
 	q.workers.Wait()
 }
@@ -86,7 +89,9 @@ func (s *Store) submit(ch change) {
 // enqueue queues a read or a change. It waits while the queue is full.
 func (q *queues) enqueue(op change) {
 	if op.Kind == backend.OpRead {
-		q.readers <- op.Op
+		if !q.small.take(op.Op) {
+			q.readers <- op.Op
+		}
 		return
 	}
 	h := hashChunk(op.Chunk.ID)

@@ -147,6 +147,7 @@ type osFile struct {
 	fd     int
 	fs     *osFS
 	direct direct
+	reader directReader
 	pages  pageOwner
 }
 
@@ -259,4 +260,7 @@ func (f *osFile) DropCache() error {
 	return nil
 }
 
-func (f *osFile) Close() error { return errors.Join(f.direct.close(), unix.Close(f.fd)) }
+func (f *osFile) Close() error {
+	f.reader.unpin()
+	return errors.Join(f.direct.close(), unix.Close(f.fd))
+}

@@ -54,6 +54,25 @@ func (f *File) AddReads(to *disk.Reads, b []byte, off int64) error {
 	return nil
 }
 
+// QueueRead implements disk.ReadQueue.Add for a range that lies in one open file, and has no masks.
+func (f *File) QueueRead(to *disk.ReadQueue, slot int, b []byte, off int64) error {
+	m := f.mapping.Load()
+	if m == nil {
+		return to.Add(slot, f.File, b, off)
+	}
+	for i := range f.placed(m, off, int64(len(b))) {
+		if m.masks[i] != (mask{}) {
+			return errors.ErrUnsupported
+		}
+	}
+	for p := range f.pieces(m, off, int64(len(b))) {
+		if p.to-p.from == int64(len(b)) {
+			return f.withPiece(p, off, ifOpen, func(in disk.File, at int64) error { return to.Add(slot, in, b, at) })
+		}
+	}
+	return errors.ErrUnsupported
+}
+
 // withPiece calls do with the file that has a piece of the range at off, and the piece's offset in that file.
 func (f *File) withPiece(p piece, off int64, how access, do func(in disk.File, at int64) error) error {
 	if p.place == 0 {

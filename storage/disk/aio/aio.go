@@ -1,5 +1,5 @@
 // Package aio makes durable direct writes with Linux AIO, and waits for them in Go's poller. It also makes batches of
-// direct reads and of fdatasyncs (batch.go).
+// direct reads and of fdatasyncs (batch.go), and direct reads for which no thread waits (stream.go).
 //
 // A goroutine that blocks in write and fdatasync keeps its thread. Go's monitor thread notices that, and wakes another
 // thread for the other goroutines, which for a small write costs more CPU time than the write itself. Here the kernel
@@ -78,16 +78,27 @@ type queue struct {
 	outcome   error
 }
 
-func newQueue() (*queue, error) {
+// newEvent returns an eventfd, its number, and the means to wait for it in Go's poller.
+func newEvent() (*os.File, uint32, syscall.RawConn, error) {
 	fd, err := unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
 	if err != nil {
-		return nil, os.NewSyscallError("eventfd", err)
+		return nil, 0, nil, os.NewSyscallError("eventfd", err)
 	}
-	q, event := &queue{eventFD: uint32(fd)}, os.NewFile(uintptr(fd), "aio")
+	event := os.NewFile(uintptr(fd), "aio")
+	poller, err := event.SyscallConn()
+	if err != nil {
+		return nil, 0, nil, errors.Join(err, event.Close())
+	}
+	return event, uint32(fd), poller, nil
+}
+
+func newQueue() (*queue, error) {
+	event, eventFD, poller, err := newEvent()
+	if err != nil {
+		return nil, err
+	}
+	q := &queue{eventFD: eventFD, poller: poller}
 	q.onReady = q.step
-	if q.poller, err = event.SyscallConn(); err != nil {
-		return nil, errors.Join(err, event.Close())
-	}
 	if q.context, err = newContext(1); err != nil {
 		return nil, errors.Join(err, event.Close())
 	}
@@ -135,15 +146,22 @@ func (q *queue) submit() error {
 
 // collect takes the completion if there is one. It never blocks.
 func (q *queue) collect() (c completion, found bool, err error) {
+	var one [1]completion
+	n, err := takeCompletions(q.context, one[:])
+	return one[0], n == 1, err
+}
+
+// takeCompletions takes the completions that a context has, and returns their number. It never blocks.
+func takeCompletions(context uintptr, into []completion) (int, error) {
 	var noWait unix.Timespec
 	for {
-		n, _, errno := unix.RawSyscall6(unix.SYS_IO_GETEVENTS, q.context, 0, 1, uintptr(unsafe.Pointer(&c)), uintptr(unsafe.Pointer(&noWait)), 0)
+		n, _, errno := unix.RawSyscall6(unix.SYS_IO_GETEVENTS, context, 0, uintptr(len(into)), uintptr(unsafe.Pointer(&into[0])), uintptr(unsafe.Pointer(&noWait)), 0)
 		switch errno {
 		case 0:
-			return c, n == 1, nil
+			return int(n), nil
 		case unix.EINTR: // the eventfd will not be signalled a second time
 		default:
-			return c, false, os.NewSyscallError("io_getevents", errno)
+			return 0, os.NewSyscallError("io_getevents", errno)
 		}
 	}
 }

@@ -103,8 +103,8 @@ func (b *batch) submit(calls []Call) int {
 	return int(n)
 }
 
-// RefuseBatches makes Do refuse all calls of this process from now on. That avoids AIO contexts, which delay the exit
-// of a process.
+// RefuseBatches makes Do and NewStream refuse all calls of this process from now on. That avoids AIO contexts, which
+// delay the exit of a process.
 func RefuseBatches() {
 	batches.mu.Lock()
 	defer batches.mu.Unlock()
