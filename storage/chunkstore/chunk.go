@@ -97,10 +97,11 @@ type chunk struct {
 	// uncopied has the blocks that changed while a merge copies this layer into the one below. It is nil at other
 	// times.
 	uncopied []bool
+	intents  chunkIntents
 	// gen counts the changes of the chunk.
 	gen uint64
 	// queued says that the chunk is in its volume's list of dirty chunks, or that a flush run has taken it from there
-	// and not yet begun to flush it. A holder of sync may change it with mu held shared.
+	// and not yet begun to flush it. That run may change it with mu held shared.
 	queued bool
 
 	// The fields from here to entryDirty are guarded by sync. flushedGen is the value of gen that the last successful

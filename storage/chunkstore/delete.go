@@ -16,6 +16,7 @@ func (s *Store) Delete(ctx context.Context, vol backend.VolumeID, chunks []backe
 		return err
 	}
 	defer s.gate.leave()
+	s.intents.retireWith(vol)
 	// Delete in steps, so that ctx can stop the deletion of a large volume. The caller repeats the
 	// call for the rest.
 	const step = 1024
@@ -100,6 +101,10 @@ func (cc *chunkCache) removeFile(id backend.ChunkID) error {
 		mine.mu.Unlock()
 		mine.sync.Unlock()
 		c.sync.Lock()
+		if err := cc.syncer.leaveLog(c); err != nil {
+			c.sync.Unlock()
+			return err
+		}
 		c.mu.Lock()
 		if c.gone {
 			c.mu.Unlock()

@@ -27,6 +27,9 @@
 //     sectors.
 //   - In a chunk without the mark, every mismatch is damage, and is reported as backend.ErrChecksum.
 //
+// With Options.Intents, a flush that would take several syncs writes the changed blocks to a log instead
+// (intentlog.go). After a power cut, Open replays that log before any other use of the chunks (intent_replay.go).
+//
 // # Age
 //
 // A missing file would read as zeros, and an old copy of a file has matching checksums. To detect both, each file has
@@ -88,14 +91,17 @@
 // Store only wires its parts together (newStore), and each part's type documents its contract. A part uses only parts
 // further down in this list, except that eviction calls back into the chunkCache:
 //
-//   - inline, queues and flusher run operations: on the caller's goroutine, on workers, and in flush runs.
+//   - inline, queues, smallReads and flusher run operations: on the caller's goroutine, on workers, as asynchronous
+//     reads, and in flush runs.
 //   - scrubber reads, verifies and marks single blocks for replicas.
 //   - layers picks and merges the layers of volumes with snapshots.
 //   - writer changes the data and the table of one chunk.
 //   - dirtyMarks sets and clears the mark, space keeps the reserve, and writeBehind starts writeback early.
 //   - chunkCache loads, locks, evicts and removes chunks. Its inspector finds files that are missing or cut short.
 //   - recovery recomputes checksums after a crash.
+//   - intentKeeper creates, empties and removes the file of the intent log.
 //   - syncer makes one chunk durable, or poisons it.
+//   - intentLog appends and commits records.
 //   - tableCache and openFiles keep tables and descriptors within their limits.
 //   - directory, index and manifest know which files exist, and which must exist.
 //

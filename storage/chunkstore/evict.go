@@ -49,7 +49,7 @@ func (cc *chunkCache) evict(c *chunk, how eviction) bool {
 // durable says whether all changes of c are on the disk. The dirty mark may still be set. Caller
 // holds both locks.
 func (c *chunk) durable() bool {
-	return c.gen == c.flushedGen && c.dirtyPages == 0 && !c.entryDirty && (c.synced || c.file == nil)
+	return c.gen == c.flushedGen && c.intents.logged == 0 && c.dirtyPages == 0 && !c.entryDirty && (c.synced || c.file == nil)
 }
 
 // fileEvicted says that c is dirty and its file was closed to make room. Caller holds sync or mu.

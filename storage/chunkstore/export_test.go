@@ -36,7 +36,29 @@ const TrustedWriteOut = "write out instead of a sync"
 // TrustedDirectRead is a bug of small cold reads.
 const TrustedDirectRead = "do not verify a direct read"
 
+// IntentBugs are bugs of the intent log.
+var IntentBugs = []string{"skip the replay", "replay after a kill", "skip a revocation", "remove a logged file", "overwrite a live half"}
+
+// WithManualIntents leaves the background work of the intent log to TendIntents.
+func (o Options) WithManualIntents() Options {
+	o.manualIntents = true
+	return o
+}
+
+// TendIntents does the background work of the intent log, as if flushes had asked for a ring.
+func (s *Store) TendIntents() {
+	s.intents.demand, s.intents.wantedAt = ringDemand, s.tick.Load()
+	s.intents.tend()
+}
+
+// IdleIntents does that work after a long time without flushes.
+func (s *Store) IdleIntents() {
+	s.tick.Add(cleanTicks + 1)
+	s.intents.tend()
+}
+
 var bugNamed = map[string]plantedBugs{
+	IntentBugs[0]: skipReplay, IntentBugs[1]: replayAfterKill, IntentBugs[2]: skipRevocation, IntentBugs[3]: removeLogged, IntentBugs[4]: overwriteLiveHalf,
 	TrustedDirectRead: trustDirectRead,
 	"":                0, TrustedWriteOut: trustWriteOut, ForgottenMerge: mergeForgotten,
 	PlantedBugs[0]: skipDirtyMark, PlantedBugs[1]: skipTableWrite, PlantedBugs[2]: skipDirSync, PlantedBugs[3]: skipOpenSync,

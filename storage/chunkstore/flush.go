@@ -8,8 +8,8 @@ import (
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
 
-// flusher serves flush operations. A run syncs all chunks of a volume that are dirty when it begins. A volume has one
-// run at a time, and flushes that arrive meanwhile share the next run:
+// flusher serves flush operations. A run logs or syncs all chunks of a volume that are dirty when it begins. A volume has
+// one run at a time, and flushes that arrive meanwhile share the next run:
 //
 //	Submit ── volume.waiting ──► flush worker: beginRun, flush the dirty chunks together or give each to
 //	a sync worker, wait, complete the operations of the run, repeat while some wait.
@@ -81,11 +81,12 @@ func (f *flusher) flushWorker() {
 // runFlush flushes the chunks of the run and completes its operations.
 func (f *flusher) runFlush(vol *volume) {
 	f.counters.flushRuns.Add(1)
-	singly := vol.runList
+	unlogged := f.syncer.intents.flush(vol.runList, true)
+	singly := unlogged
 	if len(singly) > 1 && !f.opts.WriteBehind {
-		startWriteback(vol.runList)
+		startWriteback(unlogged)
 		singly = nil
-		for some := range slices.Chunk(vol.runList, disk.MaxSyncs) {
+		for some := range slices.Chunk(unlogged, disk.MaxSyncs) {
 			singly = f.flushTogether(vol, some, singly)
 		}
 	}
@@ -161,8 +162,9 @@ func (f *flusher) flushTogether(vol *volume, chunks, left []*chunk) []*chunk {
 		}
 	}
 	f.syncer.flushFiles(all)
-	for i, one := range all {
-		vol.noteFlush(one.c, f.syncer.endFlush(&all[i]))
+	f.syncer.endFlushes(all)
+	for _, one := range all {
+		vol.noteFlush(one.c, one.err)
 		one.c.sync.Unlock()
 	}
 	return left

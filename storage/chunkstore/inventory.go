@@ -64,5 +64,6 @@ func (s *Store) CleanAll(ctx context.Context) error {
 	if s.frozen.Load() {
 		return nil
 	}
+	_ = s.intents.retire() // the chunks report why that fails
 	return s.index.eachChunk(ctx, s.opts.SyncWorkers, s.marks.cleanOnce)
 }

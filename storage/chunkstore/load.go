@@ -109,6 +109,7 @@ func (cc *chunkCache) clearAbsent(c *chunk) {
 	c.suspects = suspects{}
 	cc.suspects.update(c)
 	c.hiding, c.unchecked, c.uncopied = blockRange{}, blockSet{}, nil
+	c.intents.leaving, c.intents.logged = false, 0
 	c.poison.Store(nil)
 }
 

@@ -109,6 +109,10 @@ func (m *dirtyMarks) create(c *chunk) error {
 	}
 	m.tables.allocTable(c)
 	clear(c.table)
+	c.intents.slow = true
+	if !m.dir.removalsDurable(int(uint8(c.id))) {
+		c.intents.requireSync() // A replay must not find an earlier file of this name.
+	}
 	c.tableSum = 0
 	c.state, c.age, c.token = stateDirty, age, token
 	m.index.expect(c.id, age)

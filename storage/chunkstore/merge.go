@@ -235,6 +235,7 @@ func (m *merge) finishDown(ctx context.Context, blocks []bool) error {
 	// Both are in one directory, which the next flush of either syncs.
 	return m.cache.withLocks(m.layer(m.lower), m.volume, func(c *chunk) error {
 		c.entryDirty = true
+		c.intents.requireSync()
 		return nil
 	})
 }
@@ -322,6 +323,14 @@ func (m *merge) put(to uint32, first int, content []byte) error {
 
 // remove removes a layer. Caller holds the stack's mu exclusively.
 func (m *merge) remove(version uint32) error {
+	if c, _ := m.index.lookup(m.layer(version).ID); c != nil {
+		c.sync.Lock()
+		err := m.syncer.leaveLog(c)
+		c.sync.Unlock()
+		if err != nil {
+			return err
+		}
+	}
 	err := m.cache.withLocks(m.layer(version), m.volume, func(c *chunk) error {
 		m.removed, c.file = c.file, nil
 		err := m.cache.erase(c)

@@ -45,6 +45,8 @@ type Options struct {
 	// Shadow is the path of a file that preserves the checksums when the process is killed, or "" for none: see
 	// shadow.go. The caller must delete the file if a store that did not use it has changed the directory.
 	Shadow string
+	// Intents configures the intent log, for a store without replicas: see intentlog.go.
+	Intents IntentLog
 	// Recomputed, if set, is called with the blocks of a chunk that got a new checksum after a power cut, because
 	// unflushed writes may have changed them. It must not block, and must not call the store.
 	Recomputed func(volume backend.VolumeID, chunk backend.ChunkID, blocks []int)
@@ -60,6 +62,8 @@ type Options struct {
 
 	// planted are bugs that tests switch on, to show that they find them.
 	planted plantedBugs
+	// manualIntents leaves the background work of the intent log to a test.
+	manualIntents bool
 }
 
 // defaultOpenChunks returns half of the process's limit of open files, because sockets and logs need descriptors too.

@@ -22,6 +22,11 @@ const (
 	trustWriteOut
 	mergeForgotten
 	trustDirectRead
+	skipReplay
+	replayAfterKill
+	skipRevocation
+	removeLogged
+	overwriteLiveHalf
 )
 
 // has is constant false without the build tag planted, so the compiler removes the faulty branches.

@@ -21,6 +21,9 @@ func TestPowerCutTestNoticesPlantedBugs(t *testing.T) {
 	for _, bug := range chunkstore.LayerBugs {
 		wantNoticed(t, bug, func(seed uint64) *powerCuts { return newSnapshotCuts(seed, bug) })
 	}
+	for _, bug := range chunkstore.IntentBugs {
+		wantNoticed(t, bug, func(seed uint64) *powerCuts { return newSnapshotCuts(seed, bug).withIntents() })
+	}
 	wantNoticed(t, chunkstore.TrustedWriteOut, func(seed uint64) *powerCuts { return newBehindCuts(seed, chunkstore.TrustedWriteOut) })
 }
 

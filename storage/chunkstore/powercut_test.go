@@ -176,7 +176,7 @@ func (p *powerCuts) recover(goOn bool) error {
 }
 
 func (p *powerCuts) open() error {
-	s, err := chunkstore.Open(p.fs, storeDir, p.opts)
+	s, err := chunkstore.Open(p.fs, storeDir, announcingOn(p.fs, p.opts))
 	if err != nil {
 		return fmt.Errorf("open: %w", err)
 	}
@@ -195,6 +195,9 @@ func (p *powerCuts) read(c *modelChunk, buf []byte) error {
 func (p *powerCuts) step() error {
 	if p.snapshots && p.rng.IntN(5) == 0 {
 		return p.snapshotStep()
+	}
+	if p.opts.Intents.Path != "" && p.rng.IntN(2) == 0 {
+		return p.intentStep()
 	}
 	c := p.model.chunks[p.rng.IntN(len(p.model.chunks))]
 	if p.opts.WriteBehind && p.rng.IntN(20) == 0 {

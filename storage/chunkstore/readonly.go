@@ -21,7 +21,8 @@ func (s *common) refuses(op *backend.Op) bool { return op.Kind.Changes() && s.fr
 // lostChanges returns an error if a chunk of a frozen store has changes that were never flushed.
 // Caller holds sync.
 func (c *chunk) lostChanges() error {
-	if c.state != stateDirty || c.gen == c.flushedGen && !c.entryDirty {
+	allLogged := c.intents.logged != 0 && c.intents.blocks == 0 && c.intents.mustSync == 0
+	if c.state != stateDirty || c.gen == c.flushedGen && !c.entryDirty || allLogged {
 		return nil
 	}
 	return fmt.Errorf("%w: the last changes of %v of %v are lost: they were not flushed before the disk turned read-only", backend.ErrIO, c.id, c.vol.id)

@@ -15,6 +15,8 @@ type Stats struct {
 	DirtyMarks int64
 	// FileSyncs and DirSyncs count syncs for flushes, FUA and cleaning.
 	FileSyncs, DirSyncs int64
+	// IntentWrites counts the records that were written to the intent log.
+	IntentWrites int64
 	// FlushOps counts the flushes that were requested, FlushRuns those that were done.
 	FlushRuns, FlushOps int64
 	// ReconciledChunks counts chunks that were dirty after a crash, AdoptedBlocks the blocks in
@@ -29,12 +31,12 @@ type Stats struct {
 }
 
 type counters struct {
-	inline, queued                  atomic.Int64
-	opens, evictions, cleans        atomic.Int64
-	dirtyMarks, fileSyncs, dirSyncs atomic.Int64
-	flushRuns, flushOps             atomic.Int64
-	reconciled, adopted, lost       atomic.Int64
-	checksum, poisoned, noSpace     atomic.Int64
+	inline, queued                    atomic.Int64
+	opens, evictions, cleans          atomic.Int64
+	dirtyMarks, fileSyncs, dirSyncs   atomic.Int64
+	flushRuns, flushOps, intentWrites atomic.Int64
+	reconciled, adopted, lost         atomic.Int64
+	checksum, poisoned, noSpace       atomic.Int64
 }
 
 // Stats returns the counters. Each is exact, but they may be from slightly different moments.
@@ -45,7 +47,7 @@ func (s *Store) Stats() Stats {
 		OpenChunks: int64(s.files.opened.len()), Chunks: s.index.count.Load(),
 		Opens: n.opens.Load(), Evictions: n.evictions.Load(), Cleans: n.cleans.Load(),
 		DirtyMarks: n.dirtyMarks.Load(), FileSyncs: n.fileSyncs.Load(), DirSyncs: n.dirSyncs.Load(),
-		FlushRuns: n.flushRuns.Load(), FlushOps: n.flushOps.Load(),
+		FlushRuns: n.flushRuns.Load(), FlushOps: n.flushOps.Load(), IntentWrites: n.intentWrites.Load(),
 		ReconciledChunks: n.reconciled.Load(), AdoptedBlocks: n.adopted.Load(), LostCreations: n.lost.Load(),
 		ChecksumErrors: n.checksum.Load(), PoisonedChunks: n.poisoned.Load(), NoSpace: n.noSpace.Load(),
 	}

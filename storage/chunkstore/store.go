@@ -2,6 +2,7 @@ package chunkstore
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -31,6 +32,7 @@ type Store struct {
 	marks    *dirtyMarks
 	behind   *writeBehind
 	shadow   *shadow
+	intents  *intentKeeper
 	layers   *layers
 	flusher  *flusher
 	queues   *queues
@@ -69,10 +71,12 @@ func Open(fsys disk.FS, dir string, opts Options) (*Store, error) {
 	if err := s.useManifest(); err != nil {
 		return nil, err
 	}
-	s.shadow.open(failedBefore)
-	if failedBefore && !opts.Replicated { // a replica replays its unflushed changes from its log
-		s.cache.poisonUnreported()
+	if err := s.recoverFiles(failedBefore); err != nil {
+		s.Freeze()
+		_ = s.closeFiles() // err says more
+		return nil, err
 	}
+	s.intents.start()
 	s.behind.start()
 	s.queues.start()
 	s.flusher.start()
@@ -94,7 +98,7 @@ func newStore(fsys disk.FS, path string, opts Options) (*Store, *space) {
 	files.maxOpen.Store(int64(opts.MaxOpenChunks))
 	shadow := &shadow{common: common, fs: fsys}
 	tables := &tableCache{common: common, files: files, shadow: shadow, loaded: clock{slot: ofTables}}
-	syncer := &syncer{common: common, index: index, manifest: manifest, files: files, shadow: shadow}
+	syncer := &syncer{common: common, index: index, manifest: manifest, files: files, shadow: shadow, intents: &intentLog{common: common, wake: make(chan struct{}, 1)}}
 	recovery := &recovery{common: common, shadow: shadow, tables: tables, syncer: syncer}
 	cache := &chunkCache{common: common, shadow: shadow, index: index, manifest: manifest, volumes: volumes, dir: dir, files: files, tables: tables, syncer: syncer, recovery: recovery, inspector: newInspector()}
 	files.evict, tables.forget = cache.evict, cache.forget
@@ -109,6 +113,7 @@ func newStore(fsys disk.FS, path string, opts Options) (*Store, *space) {
 	return &Store{
 		common: common, dir: dir, index: index, manifest: manifest, volumes: volumes, files: files, maps: files.maps, recovery: recovery,
 		cache: cache, marks: marks, behind: behind, shadow: shadow, layers: layers, flusher: flusher, queues: queues, inline: inline, gate: gate,
+		intents:  &intentKeeper{intentLog: syncer.intents, fs: fsys, syncer: syncer},
 		scrubber: scrubber{common: common, gate: gate, syncer: syncer, recovery: recovery, cache: cache},
 	}, space
 }
@@ -149,17 +154,24 @@ func (s *Store) Close() error {
 	s.behind.stop() // after the write workers, which send to it
 	s.flusher.stop()
 	s.marks.stop()
+	s.intents.stop()
 	s.maps.close()
-	err := s.index.eachChunk(context.Background(), s.opts.SyncWorkers, s.marks.closeChunk)
-	s.marks.syncManifest()
-	s.manifest.close()
-	s.shadow.close()
-	s.maps.pool.Close()
-	if err != nil {
+	if err := errors.Join(s.intents.retire(), s.closeFiles()); err != nil {
 		return fmt.Errorf("close chunk store: %w", err)
 	}
 	s.closedCleanly = !s.frozen.Load()
 	return nil
+}
+
+// closeFiles cleans all chunks unless the store is frozen, and closes all files.
+func (s *Store) closeFiles() error {
+	err := s.index.eachChunk(context.Background(), s.opts.SyncWorkers, s.marks.closeChunk)
+	s.intents.closeRing()
+	s.marks.syncManifest()
+	s.manifest.close()
+	s.shadow.close()
+	s.maps.pool.Close()
+	return err
 }
 
 // gate admits calls until the store is closed.

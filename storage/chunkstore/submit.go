@@ -198,7 +198,10 @@ func (q *queues) syncDue(b *fuaBatch) {
 		if c == nil {
 			continue // done with an earlier one of the same chunk
 		}
-		err := q.syncer.flushNow(c)
+		var err error
+		if len(q.syncer.intents.flush(b.chunks[i:i+1], false)) > 0 {
+			err = q.syncer.flushNow(c)
+		}
 		q.countDamage(err)
 		for j := i; j < b.n; j++ {
 			if b.chunks[j] == c {

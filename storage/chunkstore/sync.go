@@ -18,6 +18,7 @@ type syncer struct {
 	manifest *manifest
 	files    *openFiles
 	shadow   *shadow
+	intents  *intentLog
 }
 
 // tableBuf has the table pages that a flush writes.
@@ -25,8 +26,19 @@ type tableBuf [maxTablePages * pageSize]byte
 
 var tableBufs = sync.Pool{New: func() any { return new(tableBuf) }}
 
-// changed records a change of content. Caller holds mu exclusively.
+// changed records a change of content that only a sync can make durable. Caller holds mu exclusively.
 func (s *syncer) changed(c *chunk) {
+	c.intents.requireSync()
+	s.noteChange(c)
+}
+
+// written records a write of the blocks from first to last. Caller holds mu exclusively.
+func (s *syncer) written(c *chunk, first, last int) {
+	s.intents.noteWrite(c, first, last)
+	s.noteChange(c)
+}
+
+func (s *syncer) noteChange(c *chunk) {
 	c.gen++
 	if c.hiding.some {
 		s.writeHiding(c)
@@ -77,7 +89,8 @@ func (s *syncer) flushWhole(c *chunk) error {
 func (s *syncer) flushChunk(c *chunk, forRun bool) error {
 	one := [1]chunkFlush{s.beginFlush(c, forRun)}
 	s.flushFiles(one[:])
-	return s.endFlush(&one[0])
+	s.endFlushes(one[:])
+	return one[0].err
 }
 
 // chunkFlush is the state of one chunk's flush. The chunk's sync is held from beginFlush to endFlush.
@@ -92,6 +105,7 @@ type chunkFlush struct {
 	syncs, dataFirst bool
 	// suspects are the suspect blocks at the beginning, or nil unless their list is to be shortened.
 	suspects *blockSet
+	intents  intentsAtSync
 	err      error
 }
 
@@ -105,7 +119,7 @@ func (s *syncer) beginFlush(c *chunk, forRun bool) chunkFlush {
 	if forRun {
 		c.queued = false
 	}
-	f.pages = c.duePages
+	f.pages, f.intents = c.duePages, s.intents.beginSync(c)
 	if s.opts.Replicated {
 		f.pages |= c.dirtyPages // then lost data contradicts its checksum, instead of looking like a trim
 	}
@@ -183,7 +197,24 @@ func (s *syncer) syncFiles(all []chunkFlush, chosen func(chunkFlush) bool) {
 	}
 }
 
-// endFlush completes a flush after flushFiles. It makes the directory entry durable, and returns the outcome.
+// endFlushes completes flushes after flushFiles, and sets their outcomes. Their revocations share one write to the
+// intent log.
+func (s *syncer) endFlushes(all []chunkFlush) {
+	for i := range all {
+		all[i].err = s.endFlush(&all[i])
+	}
+	for i := range all {
+		f := &all[i]
+		if f.err != nil || f.c.gone {
+			continue
+		}
+		if f.err = s.intents.endSync(f); f.err == nil {
+			f.c.flushedGen = f.gen
+		}
+	}
+}
+
+// endFlush makes the directory entry durable, and then revokes the chunk's records in the intent log.
 func (s *syncer) endFlush(f *chunkFlush) error {
 	c := f.c
 	if f.buf != nil {
@@ -203,8 +234,7 @@ func (s *syncer) endFlush(f *chunkFlush) error {
 	if err := s.flushEntry(c); err != nil {
 		return err
 	}
-	c.flushedGen = f.gen
-	return nil
+	return s.intents.revoke(c, &f.intents)
 }
 
 // writeTablePages writes the captured table pages to the file. If that fails, they stay due for the next flush.
@@ -294,6 +324,7 @@ func (s *syncer) poison(c *chunk, err error) error {
 	if c.poison.CompareAndSwap(nil, p) {
 		s.counters.poisoned.Add(1)
 		s.shadow.disable(err)
+		s.intents.syncFailed(c)
 		s.log.Error("a sync failed: changes and flushes of this chunk fail from now on", "chunk", c.id, "volume", c.vol.id, "err", err)
 	}
 	c.mu.Lock()

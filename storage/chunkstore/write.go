@@ -94,7 +94,7 @@ func (w *writer) write(c *chunk, p []byte, off int64, how access) error {
 	if tailSum != 0 {
 		c.setEntry(last, tailSum)
 	}
-	w.syncer.changed(c)
+	w.syncer.written(c, first, last)
 	return nil
 }
 

@@ -28,11 +28,16 @@ func (d *directory) syncLeftovers() (failedBefore bool, err error) {
 	return true, nil
 }
 
-// poisonUnreported poisons the chunks with a writeback error that no fsync has reported yet. Their writes were
-// acknowledged, so the next flush must fail, as it would have in the earlier process.
-func (cc *chunkCache) poisonUnreported() {
-	for _, id := range cc.index.ids() {
-		f, err := cc.dir.fs.Open(cc.dir.pathOf(id))
+// failedWriteback is the error of a writeback of the file with that header.
+type failedWriteback struct {
+	header
+	err error
+}
+
+// unreportedFailures returns the writeback errors of these files that no fsync has reported yet.
+func (d *directory) unreportedFailures(ids []backend.ChunkID) (found []failedWriteback) {
+	for _, id := range ids {
+		f, err := d.fs.Open(d.pathOf(id))
 		if err != nil {
 			continue // the first use of the chunk reports it
 		}
@@ -43,10 +48,20 @@ func (cc *chunkCache) poisonUnreported() {
 		}
 		_ = f.Close() // nothing was written
 		if h, err := decodeHeader(&sector, headerMagic); err == nil {
-			// An error here is damage, which every use of the chunk reports.
-			if c, err := cc.open(backend.ChunkRef{ID: id, Size: h.size}, cc.volumes.get(h.volume)); err == nil {
-				_ = cc.syncer.poison(c, disk.Error(fmt.Sprintf("write %v before this start", id), failed))
-			}
+			h.chunk = id
+			found = append(found, failedWriteback{h, failed})
+		}
+	}
+	return found
+}
+
+// poisonFailed poisons the chunks of failed writebacks. Their writes were acknowledged, so the next flush must fail, as
+// it would have in the earlier process.
+func (cc *chunkCache) poisonFailed(all []failedWriteback) {
+	for _, f := range all {
+		// An error here is damage, which every use of the chunk reports.
+		if c, err := cc.open(backend.ChunkRef{ID: f.chunk, Size: f.size}, cc.volumes.get(f.volume)); err == nil {
+			_ = cc.syncer.poison(c, disk.Error(fmt.Sprintf("write %v before this start", f.chunk), f.err))
 		}
 	}
 }

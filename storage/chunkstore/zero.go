@@ -218,6 +218,9 @@ func (w *writer) eraseFor(c *chunk, op *backend.Op) error {
 	if err := c.vol.admit(op.Epoch); err != nil {
 		return err
 	}
+	if err := w.syncer.leaveLog(c); err != nil {
+		return err
+	}
 	if err := w.manifest.remove(c.id); err != nil { // not under mu, because it syncs
 		return err
 	}

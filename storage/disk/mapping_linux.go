@@ -47,6 +47,9 @@ func (o *osFS) CacheID(path string) string {
 	return fmt.Sprintf("%s %s %s", strings.TrimSpace(string(boot)), mount, place)
 }
 
+// ShowsItsMount reports whether a file is on a disk whose file system has the same CacheID in every container.
+func ShowsItsMount(path string) bool { return strings.HasPrefix(mountOf(path), "/sys/fs/") }
+
 // mountOf returns an identity that stays the same from when the file system of path is mounted until its last mount
 // ends, within one boot. It returns "" if there is none.
 //

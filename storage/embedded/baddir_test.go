@@ -73,7 +73,7 @@ func TestDirectoryThatIsNotOursIsRefusedAndLeftAlone(t *testing.T) {
 		}, backend.ErrInvalid, []string{"curve-nbd.json is missing", "0000000000000001"}},
 		"a newer format": {func(t *testing.T, dir string) {
 			put(t, filepath.Join(dir, "curve-nbd.json"), `{"format": 7, "colour": "blue"}`)
-		}, backend.ErrNotSupported, []string{"format 7", "up to 1", "newer program"}},
+		}, backend.ErrNotSupported, []string{"format 7", "up to 2", "newer program"}},
 		"identity cut short": {func(t *testing.T, dir string) {
 			put(t, filepath.Join(dir, "curve-nbd.json"), `{"format": 1, "uu`)
 		}, backend.ErrInvalid, []string{"curve-nbd.json", "JSON"}},

@@ -116,7 +116,7 @@ func hasIdentity(path string) (bool, error) {
 		switch e.Name() {
 		case identityName:
 			return true, nil
-		case lockName, metaName, chunksName, manifestName, shadowName, scrubName, ballastName, identityName + tmpSuffix, lostAndFound:
+		case lockName, metaName, chunksName, manifestName, shadowName, intentsName, scrubName, ballastName, identityName + tmpSuffix, lostAndFound:
 		default:
 			foreign = append(foreign, e.Name())
 		}

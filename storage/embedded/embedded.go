@@ -138,14 +138,14 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 	if opts.Chunks.Manifest, err = d.manifestFile(cmp.Or(opts.Log, slog.Default())); err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)
 	}
-	opts.Chunks.Shadow = d.shadowFile()
+	opts.Chunks.Shadow, opts.Chunks.Intents = d.shadowFile(), d.intentLog(opts.Chunks.Intents.MaxBytes)
 	recomputed := &recomputed{report: opts.Recomputed, byVolume: map[backend.VolumeID]*recomputedBlocks{}}
 	opts.Chunks.Recomputed = recomputed.add
 	reserve := cmp.Or(opts.Chunks.Reserve, disk.NewReserve(func() (disk.Space, error) { return disk.SpaceOf(dir) }))
 	opts.Chunks.ReadOnly, opts.Chunks.Reserve, opts.Chunks.Layers = as.readOnly, reserve, true
 	chunks, err := chunkstore.Open(as.fs(), d.chunksDir(), opts.Chunks)
 	if err != nil {
-		return nil, fmt.Errorf("data directory %s: chunks: %w", dir, err)
+		return nil, fmt.Errorf("data directory %s: chunks: %w", dir, d.adviseOnIntents(err))
 	}
 	opened = append(opened, chunks.Close)
 

@@ -15,6 +15,8 @@ import (
 const (
 	// formatVersion is the format version of the data directory. The metadata and the chunks have their own.
 	formatVersion = 1
+	// formatWithIntents is its version while the intent log is in use.
+	formatWithIntents = 2
 	// maxIdentity bounds the identity file, in bytes.
 	maxIdentity = 4096
 )
@@ -54,8 +56,8 @@ func decodeIdentity(b []byte) (identity, error) {
 	if err := json.Unmarshal(b, &newer); err != nil {
 		return identity{}, fmt.Errorf("%w: not JSON: %w", backend.ErrInvalid, err)
 	}
-	if newer.Format > formatVersion {
-		return identity{}, fmt.Errorf("%w: format %d is newer than this program, which knows up to %d: use the newer program", backend.ErrNotSupported, newer.Format, formatVersion)
+	if newer.Format > formatWithIntents {
+		return identity{}, fmt.Errorf("%w: format %d is newer than this program, which knows up to %d: use the newer program", backend.ErrNotSupported, newer.Format, formatWithIntents)
 	}
 	var id identity
 	if err := strictjson.Decode(b, &id); err != nil {

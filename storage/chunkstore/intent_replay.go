@@ -1,0 +1,134 @@
+package chunkstore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/storage/disk"
+)
+
+// ErrIntentsLost says that the intent log is in use, but is missing or damaged.
+var ErrIntentsLost = errors.New("the last flushed writes cannot be recovered")
+
+// recoverFiles opens the shadow, and deals with what the last process has left: its intent log, and writebacks that
+// have failed. failedBefore is the result of findFiles.
+//
+// The log is replayed only if the chunks may have lost what the page cache had. After a mere kill, findFiles has made
+// all writes durable, and a replay would undo the unflushed ones under clients that keep running.
+func (s *Store) recoverFiles(failedBefore bool) error {
+	k := s.intents
+	defer k.closeRing()
+	due, err := k.openRing()
+	if err != nil {
+		return fmt.Errorf("intent log %s: %w", s.opts.Intents.Path, err)
+	}
+	sameCache := len(due) > 0 && k.header.cache != 0 && k.header.cache == k.cacheKey() && !s.opts.planted.has(replayAfterKill)
+	var failed []failedWriteback
+	switch {
+	case s.opts.Replicated || s.opts.ReadOnly: // a replica replays its unflushed changes from its log
+	case failedBefore:
+		failed = s.dir.unreportedFailures(s.index.ids())
+	case sameCache:
+		failed = s.dir.unreportedFailures(filesOf(due))
+	}
+	replays := len(due) > 0 && (!sameCache || failedBefore || len(failed) > 0)
+	if replays && s.opts.ReadOnly {
+		return fmt.Errorf("%w: the intent log %s has flushed writes that the chunks may lack: open the directory, or a copy of it, for writing once", backend.ErrReadOnly, s.opts.Intents.Path)
+	}
+	s.shadow.open(failedBefore || replays)
+	if replays {
+		if err := s.replay(due); err != nil {
+			return fmt.Errorf("replay the intent log %s: %w", s.opts.Intents.Path, err)
+		}
+	}
+	s.cache.poisonFailed(failed)
+	if s.opts.Intents.Path == "" || s.opts.ReadOnly {
+		return nil
+	}
+	if s.opts.Intents.InUse {
+		if err := s.opts.Intents.Announce(false); err != nil {
+			return err
+		}
+	}
+	return k.removeRing()
+}
+
+// openRing opens the ring of the last process if that is in use, and returns the entries that are due.
+func (k *intentKeeper) openRing() (due []intent, err error) {
+	if !k.opts.Intents.InUse {
+		return nil, nil
+	}
+	k.file, err = disk.OpenStored(k.fs, k.opts.Intents.Path)
+	if err == nil {
+		k.header, due, err = readRing(k.file)
+	}
+	switch {
+	case disk.NotExist(err):
+		return nil, fmt.Errorf("%w: it is missing: %w", backend.ErrChecksum, ErrIntentsLost)
+	case errors.Is(err, backend.ErrNotSupported):
+		return nil, err
+	case isDamage(err):
+		return nil, fmt.Errorf("%w: %w", err, ErrIntentsLost)
+	case err != nil:
+		return nil, fmt.Errorf("%w: %w", disk.Error("read", err), ErrIntentsLost)
+	}
+	return due, nil
+}
+
+func filesOf(intents []intent) []backend.ChunkID {
+	ids := make([]backend.ChunkID, len(intents))
+	for i, in := range intents {
+		ids[i] = in.file.ID
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
+// replay writes the blocks to their files, which it creates if they were never synced, and syncs these. It skips a file
+// that is damaged as a whole, so that the other files stay usable. No other goroutine may use the store yet.
+func (s *Store) replay(due []intent) error {
+	k := s.intents
+	if k.header.cache == k.cacheKey() { // Linux has reported the failure, and will not tell another process.
+		k.header.cache = 0
+		if err := k.writeHeader(); err != nil {
+			return err
+		}
+	}
+	reserve := s.opts.Reserve
+	s.opts.Reserve = nil // These blocks were given their space before.
+	defer func() { s.opts.Reserve = reserve }()
+	buf := make([]byte, maxRecordBytes)
+	skipped := map[backend.ChunkID]bool{}
+	for _, in := range due {
+		if skipped[in.file.ID] || s.opts.planted.has(skipReplay) {
+			continue
+		}
+		blocks := buf[:in.bytes()]
+		if _, err := k.file.ReadAt(blocks, in.at); err != nil {
+			return disk.Error("read", err)
+		}
+		err := s.replayBlocks(in, blocks)
+		if isDamage(err) {
+			skipped[in.file.ID] = true
+			s.log.Error("a damaged chunk cannot take its flushed writes from the intent log", "chunk", in.file.ID, "volume", in.volume, "err", err)
+		} else if err != nil {
+			return err
+		}
+	}
+	s.log.Info("replayed the intent log", "writes", len(due))
+	return s.index.eachChunk(context.Background(), s.opts.SyncWorkers, k.syncer.flushNow)
+}
+
+func (s *Store) replayBlocks(in intent, blocks []byte) error {
+	writer := s.layers.writer
+	c, err := writer.lockOwn(&backend.Op{Kind: backend.OpWrite, Volume: in.volume, Chunk: in.file, Off: in.off(), Len: in.bytes()})
+	if err != nil {
+		return err
+	}
+	defer c.mu.Unlock()
+	s.layers.foundFile(in.file.ID)
+	return writer.write(c, blocks, in.off(), mayWait)
+}
