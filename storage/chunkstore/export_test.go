@@ -53,7 +53,7 @@ func (s *Store) TendIntents() {
 
 // IdleIntents does that work after a long time without flushes.
 func (s *Store) IdleIntents() {
-	s.tick.Add(cleanTicks + 1)
+	s.tick.Add(ringIdleTicks + 1)
 	s.intents.tend()
 }
 

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/hugepage"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/storage/disk"
 )
@@ -26,6 +27,8 @@ const (
 	ringShare = 32
 	// ringStart is how much of a new ring is prepared.
 	ringStart = 4 << 20
+	// ringIdleTicks is how long an unused ring is kept: 5 minutes by default. A new one must be filled with zeros.
+	ringIdleTicks = 10 * cleanTicks
 )
 
 var errRingNeeded = errors.New("the intent log has blocks of a chunk that cannot be synced")
@@ -37,8 +40,9 @@ type intentKeeper struct {
 	fs     disk.FS
 	syncer *syncer
 
-	// tending is held for all that work.
+	// tending is held for all that work, and guards lent, the buffers of the records.
 	tending fastMutex
+	lent    []*[]byte
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 }
@@ -66,7 +70,7 @@ func (k *intentKeeper) tend() {
 	k.tending.Lock()
 	defer k.tending.Unlock()
 	k.mu.Lock()
-	idle := k.tick.Load()-k.wantedAt > cleanTicks
+	idle := k.tick.Load()-k.wantedAt > ringIdleTicks
 	if idle {
 		k.demand = min(k.demand, 0)
 	}
@@ -117,10 +121,10 @@ func (k *intentKeeper) create() error {
 	}
 	k.writing.Lock()
 	k.file, k.header = file, ringHeader{salt: rand.Uint64() | 1, cache: k.cacheKey()}
-	k.sealed.buf = disk.AlignedBuffer(maxRecordBytes)
+	k.sealed.buf = k.newBuffer()
 	err = k.writeHeader()
 	k.mu.Lock()
-	k.next = record{number: k.durable + 1, buf: disk.AlignedBuffer(maxRecordBytes)[:pageSize]}
+	k.next = record{number: k.durable + 1, buf: k.newBuffer()}
 	k.halves = [2]ringHalf{{first: k.next.number, live: map[*chunk]uint64{}}, {live: map[*chunk]uint64{}}}
 	k.current, k.head, k.prepared, k.size = 0, pageSize, pageSize, size&^(2*pageSize-1)
 	k.volumes = map[backend.VolumeID]bool{}
@@ -136,6 +140,17 @@ func (k *intentKeeper) create() error {
 	defer k.mu.Unlock()
 	k.accepting = true
 	return nil
+}
+
+// newBuffer returns the memory for an empty record, valid until closeRing. It is part of a huge page if possible, so
+// that a record reaches the disk as one segment. Caller holds tending.
+func (k *intentKeeper) newBuffer() []byte {
+	lent := hugepage.Get(maxRecordBytes)
+	if lent == nil {
+		return disk.AlignedBuffer(maxRecordBytes)[:pageSize]
+	}
+	k.lent = append(k.lent, lent)
+	return (*lent)[:pageSize]
 }
 
 // prepare fills the ring with zeros up to end, so that writing a record changes no metadata of the file system. Caller
@@ -223,6 +238,10 @@ func (k *intentKeeper) closeRing() {
 	}
 	k.durable = max(k.durable, k.next.number)
 	k.file, k.sealed, k.next, k.volumes = nil, record{}, record{}, nil
+	for _, lent := range k.lent {
+		hugepage.Put(lent)
+	}
+	k.lent = nil
 }
 
 func (k *intentKeeper) removeRing() error {
