@@ -27,7 +27,7 @@ var readDirectly = planted.MarkRare("read: a cold read bypasses the page cache")
 // misses counts the cold reads of a chunk by where they begin, with one counter for every largeRead bytes.
 type misses struct {
 	counts atomic.Pointer[[]atomic.Uint32]
-	// distrust is above 0 while small reads have missed recently. Each hit lowers it.
+	// distrust is above 0 while small reads have missed recently. Each Try lowers it.
 	distrust atomic.Int32
 	// smallEnd is where the last small read that missed has ended. The goroutine of smallReads owns it.
 	smallEnd int64

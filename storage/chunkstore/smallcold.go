@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/planted"
@@ -15,14 +16,19 @@ const (
 	smallRead = 32 << 10
 	// cacheSmallEvery says that one in so many small reads goes through the page cache in any case.
 	cacheSmallEvery = 32
-	// trustAfterHits is the number of hits in a row after which Try expects a chunk's blocks in the page cache again.
-	trustAfterHits = 16
+	// trustAfter is how many reads of a chunk ask the page cache first, after smallReads has seen a miss.
+	trustAfter = 16
+	// loneReads is after how many reads without company the read workers take them all.
+	loneReads = 16
+	// missBits is the size of the table of recent misses, as a power of two. It covers 64 MiB.
+	missBits = 14
 )
 
 var readAsynchronously = planted.MarkRare("read: a small cold read is direct and asynchronous")
 
 // smallReads serves small reads that the page cache lacks. Through the cache, each would block a thread and allocate
 // pages, which takes more CPU time than the rest of the read. So one goroutine submits them in batches, as direct reads.
+// Reads that come one at a time are quicker on a read worker, which the disk wakes without a detour.
 //
 // No lock is held while the disk works. Instead, the data must match the checksums that its blocks had at the
 // submission. If it does not, or if anything else is unusual, a read worker repeats the read and reports any error.
@@ -34,6 +40,10 @@ type smallReads struct {
 	waiting chan *backend.Op
 	workers chan<- *backend.Op
 	running sync.WaitGroup
+	// inFlight counts all submitted reads that are not complete, also those of the workers.
+	inFlight atomic.Int32
+	// lone counts the reads since two were last in flight together.
+	lone atomic.Int64
 	// free has the numbers of the unused slots. A slot belongs to whoever has taken its number.
 	free  chan int
 	slots [disk.QueueSlots]smallSlot
@@ -42,7 +52,7 @@ type smallReads struct {
 	queue disk.ReadQueue
 	count uint
 	// missed is a hash table with a fingerprint of each block that was recently read directly.
-	missed *[1 << 16]uint16
+	missed *[1 << missBits]uint16
 }
 
 // smallSlot is a read in flight. The data arrives in buf, so that only verified data reaches the operation.
@@ -73,9 +83,12 @@ func (r *smallReads) stop() {
 	r.queue.Close()
 }
 
-// take reports whether it has taken the read. It never waits.
+// take counts a read as in flight until readDone, and reports whether it has taken the read. It never waits.
 func (r *smallReads) take(op *backend.Op) bool {
-	if op.Len == 0 || op.Len > smallRead || (op.Off|op.Len)%blockSize != 0 {
+	if r.inFlight.Add(1) > 1 || planted.Simulating() { // the simulation has few reads in flight
+		r.lone.Store(0)
+	}
+	if r.lone.Add(1) > loneReads || op.Len == 0 || op.Len > smallRead || (op.Off|op.Len)%blockSize != 0 {
 		return false
 	}
 	select {
@@ -84,6 +97,12 @@ func (r *smallReads) take(op *backend.Op) bool {
 	default:
 		return false
 	}
+}
+
+// readDone completes a submitted read.
+func (r *smallReads) readDone(op *backend.Op, err error) {
+	r.inFlight.Add(-1)
+	r.finish(op, err)
 }
 
 func (r *smallReads) run() {
@@ -130,7 +149,7 @@ func (r *smallReads) addToQueue(slot int, op *backend.Op) bool {
 	s.op, s.buf, s.upper = op, s.buf[:op.Len], c.upper
 	err := r.queue.Add(slot, c.file, s.buf, c.lay.dataOff+op.Off)
 	if err == nil || errors.Is(err, disk.ErrCached) { // Try may have started to fill the cache.
-		c.misses.distrust.Store(trustAfterHits)
+		c.misses.distrust.Store(trustAfter)
 	}
 	return err == nil
 }
@@ -168,10 +187,10 @@ func (r *smallReads) lockSource(op *backend.Op) *chunk {
 // misses gets into the cache by every cacheSmallEvery-th read.
 func (r *smallReads) wantsCache(c *chunk, op *backend.Op) bool {
 	if r.missed == nil {
-		r.missed = new([1 << 16]uint16)
+		r.missed = new([1 << missBits]uint16)
 	}
 	hash := hashChunk(backend.ChunkID(hashChunk(c.id))<<32 | backend.ChunkID(op.Off/blockSize))
-	last, fingerprint := &r.missed[hash>>16], uint16(hash)|1
+	last, fingerprint := &r.missed[hash>>(32-missBits)], uint16(hash)|1
 	r.count++
 	wanted := op.Off != 0 && op.Off == c.misses.smallEnd || *last == fingerprint || r.count%cacheSmallEvery == 0
 	c.misses.smallEnd, *last = op.Off+op.Len, fingerprint
@@ -188,7 +207,7 @@ func (r *smallReads) end(slot int, ok bool) {
 		readAsynchronously.Reached()
 		copy(op.Data, s.buf)
 		op.Hole = false
-		r.finish(op, nil)
+		r.readDone(op, nil)
 	} else {
 		r.workers <- op
 	}
@@ -202,9 +221,6 @@ func (r run) expectsMiss() bool {
 	if len(r.p) > smallRead || distrust.Load() <= 0 {
 		return false
 	}
-	if r.c.file.Uncached(r.fileOff(), int64(len(r.p))) >= int64(len(r.p)) {
-		return true
-	}
 	distrust.Add(-1)
-	return false
+	return r.c.file.Uncached(r.fileOff(), int64(len(r.p))) >= int64(len(r.p))
 }

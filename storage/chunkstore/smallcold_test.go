@@ -63,6 +63,12 @@ func TestOnlyScatteredFirstMissesAreSmallDirectReads(t *testing.T) {
 			t.Errorf("%s: direct is %v", step.what, got)
 		}
 	}
+	for range 16 {
+		r.expectSubmitted(t, 1, want[90*block:][:block], 90*block)
+	}
+	if r.expectSubmitted(t, 1, want[60*block:][:block], 60*block) {
+		t.Error("reads that come one at a time are direct")
+	}
 }
 
 func TestTryAsksThePageCacheOnlyAfterMisses(t *testing.T) {

@@ -118,7 +118,7 @@ func (q *queues) readWorker() {
 		}
 		q.countDamage(err)
 		q.cache.noteDamage(err)
-		q.finish(op, err)
+		q.small.readDone(op, err)
 	}
 }
 
