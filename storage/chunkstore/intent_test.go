@@ -374,6 +374,10 @@ func TestIntentLogUnderConcurrentFlushes(t *testing.T) {
 					r.store.CleanIdle()
 				case 1:
 					cuts <- v
+				case 2:
+					if i == 0 {
+						_ = r.store.CleanAll(t.Context()) // which retires the ring
+					}
 				}
 			}
 		})

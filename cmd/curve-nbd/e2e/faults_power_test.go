@@ -60,6 +60,7 @@ var _ = tier.Add(TestPowerCutOfOneMachineLosesNoFlushedWrite, tier.Faults)
 
 // A flush of many chunks submits its fdatasyncs with Linux AIO, which the simulated disks do not have. The power fails right
 // after such a flush, so that no later sync can make up for it. Every other time, the writes go to the layers of a snapshot.
+// In half of the cuts, the client has flushed so often that its last flushes are only in the intent log.
 func TestPowerCutOfOneMachineLosesNoFlushedWrite(t *testing.T) {
 	parallelInShortForm(t)
 	const chunks, block = 150, 4096 // One submission takes 128 chunks.
@@ -72,12 +73,12 @@ func TestPowerCutOfOneMachineLosesNoFlushedWrite(t *testing.T) {
 	g.must("volume", "create", "db", "--size", fmt.Sprint(chunks*backend.DefaultChunkSize))
 	content := rand.NewChaCha8([32]byte{})
 	random, flushed := rand.New(content), map[uint64][]byte{}
-	for cut := range scaled(2, 6) {
+	for cut := range scaled(4, 8) {
 		if cut%2 == 1 {
 			g.must("volume", "snapshot", "create", fmt.Sprint("db@s", cut))
 		}
 		conn := g.open("db")
-		for range 2 { // The first flush may have to create files, which it does one by one.
+		for left := 2; left > 0; { // The first flush may have to create files, which it does one by one.
 			for chunk := range uint64(chunks) {
 				off, data := chunk*backend.DefaultChunkSize+random.Uint64N(8)*block, make([]byte, block)
 				_, _ = content.Read(data)
@@ -85,6 +86,11 @@ func TestPowerCutOfOneMachineLosesNoFlushedWrite(t *testing.T) {
 				flushed[off] = data
 			}
 			must(t, conn.Flush(t.Context()))
+			identity, err := os.ReadFile(disk.dir + "/data/curve-nbd.json")
+			must(t, err)
+			if cut%4 < 2 || bytes.Contains(identity, []byte(`"format": 2`)) {
+				left--
+			}
 		}
 		must(t, disk.cache.Process.Signal(syscall.SIGSTOP))
 		g.signal(syscall.SIGKILL)
