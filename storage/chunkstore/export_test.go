@@ -47,7 +47,9 @@ func (o Options) WithManualIntents() Options {
 
 // TendIntents does the background work of the intent log, as if flushes had asked for a ring.
 func (s *Store) TendIntents() {
+	s.intents.mu.Lock()
 	s.intents.demand, s.intents.wantedAt = ringDemand, s.tick.Load()
+	s.intents.mu.Unlock()
 	s.intents.tend()
 }
 

@@ -335,8 +335,10 @@ func TestDamagedChunkDoesNotStopTheReplay(t *testing.T) {
 func TestIntentLogUnderConcurrentFlushes(t *testing.T) {
 	ids := []backend.ChunkID{1, 2, 3, 11, 12}
 	r := &intentRig{T: t, fs: crashfs.New(crashfs.Options{Unit: block}), opts: smallOptions()}
-	r.opts.Intents, r.opts.TableMemory = chunkstore.IntentLog{Path: ringPath, MaxBytes: 96 * block}, 0
+	r.opts.Intents = chunkstore.IntentLog{Path: ringPath, MaxBytes: 96 * block}
+	r.opts.MaxOpenChunks, r.opts.TableMemory = 0, 0
 	must(t, r.open())
+	r.store.TendIntents()
 	durable := make([]atomic.Uint64, len(ids))
 	cut := func(seed uint64) {
 		var least []uint64
@@ -362,7 +364,7 @@ func TestIntentLogUnderConcurrentFlushes(t *testing.T) {
 				op.Flags = backend.Flags(random.IntN(2)) * backend.FlagFUA
 				err := testkit.Do(r.store, op)
 				if op.Flags == 0 {
-					err = errors.Join(err, r.store.FlushVolume(op.Volume))
+					err = errors.Join(err, r.write(id+4, op.Data), r.store.FlushVolume(op.Volume)) // two chunks need the log
 				}
 				if err != nil {
 					t.Error(err)
