@@ -53,6 +53,12 @@ func (s *Store) TendIntents() {
 	s.intents.tend()
 }
 
+// SyncChunk syncs one open chunk, as the background work does.
+func (s *Store) SyncChunk(id backend.ChunkID) error {
+	c, _ := s.index.lookup(id)
+	return s.intents.syncer.flushNow(c)
+}
+
 // IdleIntents does that work after a long time without flushes.
 func (s *Store) IdleIntents() {
 	s.tick.Add(ringIdleTicks + 1)

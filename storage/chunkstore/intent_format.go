@@ -17,7 +17,10 @@ import (
 //	  0  magic    8 bytes  "CurveInt"
 //	  8  version  u32      1
 //	 16  salt     u64      random, so that no client's data can pass for a record
-//	 24  cache    u64      a hash of disk.FS.CacheID, or 0 once a sync has failed
+//	 24  cache    u64      a hash of disk.FS.CacheID, or 0 if there is none
+//	 32  failed   u16      1 once a sync or a writeback has failed
+//	 34  count    u16      of the following ids
+//	 40  poisoned u64 each files whose sync has failed, as many as fit
 //	508  sum      u32      crc32c of bytes 0 to 507
 //
 // A record may begin at any other page. It has one page of its own, and then the blocks of its entries:
@@ -40,6 +43,9 @@ const (
 	// MaxIntentBytes is the size limit of the intent log.
 	MaxIntentBytes = 256 << 20
 
+	poisonedOff = 40
+	maxPoisoned = (headerSumOff - poisonedOff) / 8
+
 	recordHead       = 32
 	intentBytes      = 24
 	maxRecordEntries = (pageSize - recordHead) / intentBytes
@@ -47,7 +53,12 @@ const (
 	maxRecordBytes   = pageSize + maxRecordBlocks*blockSize
 )
 
-type ringHeader struct{ salt, cache uint64 }
+type ringHeader struct {
+	salt, cache uint64
+	// failed says that a replay is needed even with the same page cache.
+	failed   bool
+	poisoned []backend.ChunkID
+}
 
 func (h ringHeader) encode(page []byte) {
 	le := binary.LittleEndian
@@ -56,6 +67,14 @@ func (h ringHeader) encode(page []byte) {
 	le.PutUint32(page[8:], ringVersion)
 	le.PutUint64(page[16:], h.salt)
 	le.PutUint64(page[24:], h.cache)
+	if h.failed {
+		le.PutUint16(page[32:], 1)
+	}
+	poisoned := h.poisoned[:min(len(h.poisoned), maxPoisoned)]
+	le.PutUint16(page[34:], uint16(len(poisoned)))
+	for i, id := range poisoned {
+		le.PutUint64(page[poisonedOff+8*i:], uint64(id))
+	}
 	le.PutUint32(page[headerSumOff:], crc32.Checksum(page[:headerSumOff], castagnoli))
 }
 
@@ -67,7 +86,11 @@ func decodeRingHeader(page []byte) (ringHeader, error) {
 	if v := le.Uint32(page[8:]); v != ringVersion {
 		return ringHeader{}, fmt.Errorf("%w: version %d, this program knows %d: use the program that wrote it", backend.ErrNotSupported, v, ringVersion)
 	}
-	return ringHeader{salt: le.Uint64(page[16:]), cache: le.Uint64(page[24:])}, nil
+	h := ringHeader{salt: le.Uint64(page[16:]), cache: le.Uint64(page[24:]), failed: le.Uint16(page[32:]) != 0}
+	for i := range min(int(le.Uint16(page[34:])), maxPoisoned) {
+		h.poisoned = append(h.poisoned, backend.ChunkID(le.Uint64(page[poisonedOff+8*i:])))
+	}
+	return h, nil
 }
 
 // blockRun is count blocks from first on.

@@ -17,7 +17,8 @@ var ErrIntentsLost = errors.New("the last flushed writes cannot be recovered")
 // have failed. failedBefore is the result of findFiles.
 //
 // The log is replayed only if the chunks may have lost what the page cache had. After a mere kill, findFiles has made
-// all writes durable, and a replay would undo the unflushed ones under clients that keep running.
+// all writes durable, and a replay would undo the unflushed ones under clients that keep running. After a kill
+// and a failed writeback there is no choice, so the chunks that the replay changes are poisoned.
 func (s *Store) recoverFiles(failedBefore bool) error {
 	k := s.intents
 	defer k.closeRing()
@@ -34,15 +35,17 @@ func (s *Store) recoverFiles(failedBefore bool) error {
 	case sameCache:
 		failed = s.dir.unreportedFailures(filesOf(due))
 	}
-	replays := len(due) > 0 && (!sameCache || failedBefore || len(failed) > 0)
+	replays := len(due) > 0 && (!sameCache || k.header.failed || failedBefore || len(failed) > 0)
 	if replays && s.opts.ReadOnly {
 		return fmt.Errorf("%w: the intent log %s has flushed writes that the chunks may lack: open the directory, or a copy of it, for writing once", backend.ErrReadOnly, s.opts.Intents.Path)
 	}
 	s.shadow.open(failedBefore || replays)
 	if replays {
-		if err := s.replay(due); err != nil {
+		changed, err := s.replay(due, sameCache)
+		if err != nil {
 			return fmt.Errorf("replay the intent log %s: %w", s.opts.Intents.Path, err)
 		}
+		failed = append(failed, changed...)
 	}
 	s.cache.poisonFailed(failed)
 	if s.opts.Intents.Path == "" || s.opts.ReadOnly {
@@ -88,13 +91,15 @@ func filesOf(intents []intent) []backend.ChunkID {
 }
 
 // replay writes the blocks to their files, which it creates if they were never synced, and syncs these. It skips a file
-// that is damaged as a whole, so that the other files stay usable. No other goroutine may use the store yet.
-func (s *Store) replay(due []intent) error {
+// that is damaged as a whole, so that the other files stay usable. With sameCache, it returns the files whose data it has
+// changed, except those that the last process had poisoned. No other goroutine may use the store yet.
+func (s *Store) replay(due []intent, sameCache bool) ([]failedWriteback, error) {
 	k := s.intents
-	if k.header.cache == k.cacheKey() { // Linux has reported the failure, and will not tell another process.
-		k.header.cache = 0
+	var changes blockChanges
+	if sameCache {
+		changes, k.header.failed = blockChanges{}, true // Linux has reported the failure, and will not tell another process.
 		if err := k.writeHeader(); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	reserve := s.opts.Reserve
@@ -108,21 +113,56 @@ func (s *Store) replay(due []intent) error {
 		}
 		blocks := buf[:in.bytes()]
 		if _, err := k.file.ReadAt(blocks, in.at); err != nil {
-			return disk.Error("read", err)
+			return nil, disk.Error("read", err)
 		}
-		err := s.replayBlocks(in, blocks)
+		err := s.replayBlocks(in, blocks, changes)
 		if isDamage(err) {
 			skipped[in.file.ID] = true
 			s.log.Error("a damaged chunk cannot take its flushed writes from the intent log", "chunk", in.file.ID, "volume", in.volume, "err", err)
 		} else if err != nil {
-			return err
+			return nil, err
 		}
 	}
 	s.log.Info("replayed the intent log", "writes", len(due))
-	return s.index.eachChunk(context.Background(), s.opts.SyncWorkers, k.syncer.flushNow)
+	return changes.files(k.header.poisoned), s.index.eachChunk(context.Background(), s.opts.SyncWorkers, k.syncer.flushNow)
 }
 
-func (s *Store) replayBlocks(in intent, blocks []byte) error {
+// blockChanges has the checksums that blocks had before a replay, and that they have now. A nil one notes nothing.
+type blockChanges map[fileBlock]struct{ before, now uint32 }
+
+type fileBlock struct {
+	file  header
+	block int
+}
+
+// note is called before data is written to c, from block first on. Caller holds mu.
+func (b blockChanges) note(c *chunk, first int, data []byte) {
+	var buf blockBuf
+	for i := 0; b != nil && i < len(data)/blockSize; i++ {
+		key := fileBlock{header{chunk: c.id, volume: c.vol.id, size: c.lay.size}, first + i}
+		sums, seen := b[key]
+		if !seen && c.readFile(buf[:], c.lay.dataOff+int64(key.block)*blockSize) == nil {
+			sums.before = entryOf(buf[:], true)
+		}
+		sums.now = entryOf(data[i*blockSize:][:blockSize], true)
+		b[key] = sums
+	}
+}
+
+var errUndone = errors.New("after a failed writeback, the intent log may have undone writes that were not flushed")
+
+// files returns the files that have a changed block, without those of except.
+func (b blockChanges) files(except []backend.ChunkID) (changed []failedWriteback) {
+	seen := map[header]bool{}
+	for key, sums := range b {
+		if sums.before != sums.now && !seen[key.file] && !slices.Contains(except, key.file.chunk) {
+			seen[key.file], changed = true, append(changed, failedWriteback{key.file, errUndone})
+		}
+	}
+	return changed
+}
+
+func (s *Store) replayBlocks(in intent, blocks []byte, changes blockChanges) error {
 	writer := s.layers.writer
 	c, err := writer.lockOwn(&backend.Op{Kind: backend.OpWrite, Volume: in.volume, Chunk: in.file, Off: in.off(), Len: in.bytes()})
 	if err != nil {
@@ -130,5 +170,6 @@ func (s *Store) replayBlocks(in intent, blocks []byte) error {
 	}
 	defer c.mu.Unlock()
 	s.layers.foundFile(in.file.ID)
+	changes.note(c, int(in.first), blocks)
 	return writer.write(c, blocks, in.off(), mayWait)
 }

@@ -199,6 +199,41 @@ func TestWritebackThatFailedUnseenIsReplayedAfterAKill(t *testing.T) {
 	}
 }
 
+// Chunk 2 has an unflushed write over a logged one, and chunk 11 of the other volume has none.
+func TestReplayAfterAKillFailsTheFlushOfWhatItUndoes(t *testing.T) {
+	for _, seen := range []bool{false, true} {
+		r := newIntentRig(t)
+		must(t, errors.Join(r.flushed(1, 11, 12), r.flushed(2, 11, 12)))
+		if seen {
+			r.fs.OnCall(failing(crashfs.OpSyncData, "01"))
+			if r.store.SyncChunk(1) == nil {
+				t.Fatal("the sync has not failed")
+			}
+		} else {
+			r.fs.FailWriteback(storeDir+"/01/0000000000000001", unix.EIO)
+		}
+		must(t, r.write(2, version(2)))
+		next := r.on(r.fs.Kill())
+		var reported atomic.Bool
+		next.fs.OnCall(func(c crashfs.Call) error {
+			if !seen && c.Op == crashfs.OpSyncAll && !reported.Swap(true) {
+				return unix.EIO
+			}
+			return nil
+		})
+		must(t, next.open())
+		next.want(1, version(1))
+		next.want(2, version(1))
+		if next.store.FlushVolume(1) == nil || next.write(2, version(3)) == nil {
+			t.Errorf("seen: %v: the client does not learn that its write was undone", seen)
+		}
+		must(t, next.flushed(3, 11, 12))
+		if seen {
+			must(t, next.write(1, version(3))) // A restart ends the poison of the last process.
+		}
+	}
+}
+
 func TestCloseKeepsTheLogOnlyForAChunkThatCannotBeSynced(t *testing.T) {
 	for _, fails := range []bool{false, true} {
 		r := newIntentRig(t)
@@ -212,6 +247,7 @@ func TestCloseKeepsTheLogOnlyForAChunkThatCannotBeSynced(t *testing.T) {
 		r.fs.OnCall(nil)
 		must(t, r.open())
 		r.want(1, version(1))
+		must(t, r.flushed(2, 1, 2))
 	}
 }
 

@@ -231,8 +231,8 @@ func (l *intentLog) writeHeader() error {
 }
 
 // syncFailed is called when c is poisoned. If c has blocks in the ring, those may be their only copy, so the next
-// process must replay them even if it has the same page cache. The log takes no more blocks, so that this replay undoes
-// no later writes of other chunks.
+// process must replay them even if it has the same page cache. The log takes no more blocks, and the intentKeeper syncs
+// the other chunks, so that this replay soon has nothing of theirs to undo.
 func (l *intentLog) syncFailed(c *chunk) {
 	l.writing.Lock()
 	defer l.writing.Unlock()
@@ -243,7 +243,7 @@ func (l *intentLog) syncFailed(c *chunk) {
 		return
 	}
 	l.suspend()
-	l.header.cache = 0
+	l.header.failed, l.header.poisoned = true, append(l.header.poisoned, c.id)
 	if err := l.writeHeader(); err != nil {
 		l.log.Error("flushed writes may be lost unless the machine is restarted before the gateway", "chunk", c.id, "err", err)
 	}
