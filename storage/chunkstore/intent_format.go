@@ -116,6 +116,8 @@ type record struct {
 	intents        []intent
 	// buf has the record's own page and its blocks. A decoded record has none.
 	buf []byte
+	// broken says that a decoded record fails its checksum. Its fields may be wrong.
+	broken bool
 }
 
 // encode fills in the record's own page.
@@ -132,25 +134,24 @@ func (r *record) encode(salt uint64) {
 	le.PutUint32(r.buf, crc32.Checksum(r.buf[4:], castagnoli))
 }
 
-// readRecord decodes the record at off, and returns its length. That is 0 if there is no intact one. buf has room for
-// maxRecordBytes. It returns io.EOF at the end of the ring.
+// readRecord decodes the record at off, and returns its length. That is 0 if there is no intact one; r may then be a
+// broken one. buf has room for maxRecordBytes. It returns io.EOF at the end of the ring.
 func readRecord(ring io.ReaderAt, off int64, salt uint64, buf []byte) (r record, length int64, err error) {
 	le := binary.LittleEndian
 	if n, err := ring.ReadAt(buf[:pageSize], off); n < pageSize {
 		return record{}, 0, err
 	}
 	entries, length := int(le.Uint16(buf[4:])), pageSize+int64(le.Uint16(buf[6:]))*blockSize
-	if le.Uint64(buf[8:]) != salt || entries > maxRecordEntries || length > maxRecordBytes {
+	if le.Uint64(buf[8:]) != salt {
 		return record{}, 0, nil
 	}
+	entries, length = min(entries, maxRecordEntries), min(length, maxRecordBytes)
 	n, err := ring.ReadAt(buf[pageSize:length], off+pageSize)
 	if err != nil && err != io.EOF {
 		return record{}, 0, err
 	}
-	if int64(n) < length-pageSize || le.Uint32(buf) != crc32.Checksum(buf[4:length], castagnoli) {
-		return record{}, 0, nil
-	}
 	r = record{number: le.Uint64(buf[16:]), oldest: le.Uint64(buf[24:])}
+	r.broken = int64(n) < length-pageSize || le.Uint32(buf) != crc32.Checksum(buf[4:length], castagnoli)
 	at := off + pageSize
 	for b := range slices.Chunk(buf[recordHead:][:entries*intentBytes], intentBytes) {
 		in := intent{file: backend.ChunkRef{ID: backend.ChunkID(le.Uint64(b)), Size: int64(le.Uint32(b[16:]))}, blockRun: blockRun{le.Uint16(b[20:]), le.Uint16(b[22:])}, at: at}
@@ -160,36 +161,77 @@ func readRecord(ring io.ReaderAt, off int64, salt uint64, buf []byte) (r record,
 			in.volume = backend.VolumeID(le.Uint64(b[8:]))
 		}
 		at += in.bytes()
-		if at > off+length || !backend.ValidChunkSize(in.file.Size) || in.off()+in.bytes() > in.file.Size {
+		switch {
+		case (r.broken || at <= off+length) && backend.ValidChunkSize(in.file.Size) && in.off()+in.bytes() <= in.file.Size:
+			r.intents = append(r.intents, in)
+		case !r.broken:
 			return record{}, 0, fmt.Errorf("%w: record %d has an entry that is out of range", backend.ErrChecksum, r.number)
 		}
-		r.intents = append(r.intents, in)
+	}
+	if r.broken {
+		return r, 0, nil
 	}
 	return r, length, nil
 }
 
-// readRing returns the header of a ring, and the entries that a replay must apply, in order.
-func readRing(ring io.ReaderAt) (ringHeader, []intent, error) {
+// ringContent is what a start needs of a ring.
+type ringContent struct {
+	header ringHeader
+	// due has the entries that a replay must apply, in order.
+	due []intent
+	// doubtful has the blocks that a broken last record would have written or revoked. If it is torn, they were not
+	// flushed. If it is damaged, a replay leaves them outdated.
+	doubtful []intent
+}
+
+func readRing(ring io.ReaderAt) (ringContent, error) {
 	buf := make([]byte, maxRecordBytes)
 	if _, err := ring.ReadAt(buf[:sectorSize], 0); err != nil && err != io.EOF {
-		return ringHeader{}, nil, err
+		return ringContent{}, err
 	}
 	h, err := decodeRingHeader(buf)
-	var records []record
+	var records, broken []record
+	var newest uint64
 	for off := int64(pageSize); err == nil && off < MaxIntentBytes; {
 		var r record
 		var length int64
 		r, length, err = readRecord(ring, off, h.salt, buf)
 		if length > 0 {
-			records = append(records, r)
+			records, newest = append(records, r), max(newest, r.number)
+		} else if r.broken {
+			broken = append(broken, r)
 		}
 		off += max(length, pageSize)
 	}
 	if err != nil && !errors.Is(err, io.EOF) {
-		return ringHeader{}, nil, err
+		return ringContent{}, err
 	}
-	due, err := dueIntents(records)
-	return h, due, err
+	content := ringContent{header: h}
+	content.due, err = dueIntents(records)
+	for _, r := range broken {
+		if r.number > newest {
+			content.doubtful = append(content.doubtful, r.affected(content.due)...)
+		}
+	}
+	return content, err
+}
+
+// affected returns the entries of r with blocks, and those of due whose files it revokes.
+func (r record) affected(due []intent) (blocks []intent) {
+	revokes := map[backend.ChunkID]bool{}
+	for _, in := range r.intents {
+		if in.count > 0 {
+			blocks = append(blocks, in)
+		} else {
+			revokes[in.file.ID] = true
+		}
+	}
+	for _, in := range due {
+		if revokes[in.file.ID] {
+			blocks = append(blocks, in)
+		}
+	}
+	return blocks
 }
 
 // dueIntents returns the entries with blocks that are neither from an earlier lap nor revoked, in order. Records are

@@ -32,11 +32,11 @@ func FuzzIntentLog(f *testing.F) {
 			length := min(pageSize+int(binary.LittleEndian.Uint16(r[6:]))*blockSize, len(r))
 			binary.LittleEndian.PutUint32(r, crc32.Checksum(r[4:length], castagnoli))
 		}
-		_, due, err := readRing(bytes.NewReader(ring))
+		content, err := readRing(bytes.NewReader(ring))
 		if err != nil && !errors.Is(err, backend.ErrChecksum) {
 			t.Errorf("error %v", err)
 		}
-		for _, in := range due {
+		for _, in := range content.due {
 			if in.count == 0 || in.at+in.bytes() > int64(len(ring)) || in.file.CheckRange(in.off(), in.bytes()) != nil && in.file.ID != 0 {
 				t.Errorf("entry %+v is out of range", in)
 			}
@@ -49,7 +49,7 @@ func TestIntentLogOfANewerVersionIsRefused(t *testing.T) {
 	ringHeader{}.encode(page)
 	page[8]++
 	binary.LittleEndian.PutUint32(page[headerSumOff:], crc32.Checksum(page[:headerSumOff], castagnoli))
-	if _, _, err := readRing(bytes.NewReader(page)); !errors.Is(err, backend.ErrNotSupported) {
+	if _, err := readRing(bytes.NewReader(page)); !errors.Is(err, backend.ErrNotSupported) {
 		t.Errorf("error %v", err)
 	}
 }

@@ -40,11 +40,14 @@ type intentKeeper struct {
 	fs     disk.FS
 	syncer *syncer
 
-	// tending is held for all that work, and guards lent, the buffers of the records.
+	// tending is held for all that work, and guards lent and lastSeen.
 	tending fastMutex
-	lent    []*[]byte
-	cancel  context.CancelFunc
-	running sync.WaitGroup
+	// lent has the buffers of the records.
+	lent []*[]byte
+	// lastSeen is the number of the next record at the last call of confirmLast.
+	lastSeen uint64
+	cancel   context.CancelFunc
+	running  sync.WaitGroup
 }
 
 func (k *intentKeeper) start() {
@@ -88,11 +91,28 @@ func (k *intentKeeper) tend() {
 		err = k.prepare(min(2*k.prepared, k.size))
 	default:
 		k.syncChunks(older)
+		err = k.confirmLast()
 	}
 	if err != nil {
 		k.log.Info("flushes go without the intent log for a while", "path", k.opts.Intents.Path, "reason", err)
 		k.suspend()
 	}
+}
+
+// confirmLast handles that damage to the last record cannot be told from a torn write. If no record has been written since
+// its last call, it writes an empty one. Caller holds tending.
+func (k *intentKeeper) confirmLast() error {
+	k.writing.Lock()
+	k.mu.Lock()
+	number := k.next.number
+	due := k.accepting && number == k.lastSeen && len(k.sealed.intents) > 0 && k.makeRoom(0, 0) == nil
+	k.mu.Unlock()
+	k.writing.Unlock()
+	k.lastSeen = number
+	if !due {
+		return nil
+	}
+	return k.commit(number)
 }
 
 // cacheKey returns the value for ringHeader.cache, or 0 if the page cache has no identity.

@@ -22,11 +22,12 @@ var ErrIntentsLost = errors.New("the last flushed writes cannot be recovered")
 func (s *Store) recoverFiles(failedBefore bool) error {
 	k := s.intents
 	defer k.closeRing()
-	due, err := k.openRing()
+	ring, err := k.openRing()
 	if err != nil {
 		return fmt.Errorf("intent log %s: %w", s.opts.Intents.Path, err)
 	}
-	sameCache := len(due) > 0 && k.header.cache != 0 && k.header.cache == k.cacheKey() && !s.opts.planted.has(replayAfterKill)
+	due := ring.due
+	sameCache := k.header.cache != 0 && k.header.cache == k.cacheKey() && !s.opts.planted.has(replayAfterKill)
 	var failed []failedWriteback
 	switch {
 	case s.opts.Replicated || s.opts.ReadOnly: // a replica replays its unflushed changes from its log
@@ -47,6 +48,9 @@ func (s *Store) recoverFiles(failedBefore bool) error {
 		}
 		failed = append(failed, changed...)
 	}
+	if replays || !sameCache {
+		s.reportDoubtful(ring.doubtful)
+	}
 	s.cache.poisonFailed(failed)
 	if s.opts.Intents.Path == "" || s.opts.ReadOnly {
 		return nil
@@ -59,26 +63,48 @@ func (s *Store) recoverFiles(failedBefore bool) error {
 	return k.removeRing()
 }
 
-// openRing opens the ring of the last process if that is in use, and returns the entries that are due.
-func (k *intentKeeper) openRing() (due []intent, err error) {
+// reportDoubtful reports blocks like those that get a new checksum after a power cut. Both were either being written,
+// or are damaged.
+func (s *Store) reportDoubtful(doubtful []intent) {
+	byFile := map[header][]int{}
+	for _, in := range doubtful {
+		chunk, _ := splitLayerID(in.file.ID)
+		file := header{chunk: chunk, volume: in.volume}
+		for i := range int(in.count) {
+			byFile[file] = append(byFile[file], int(in.first)+i)
+		}
+	}
+	for file, blocks := range byFile {
+		slices.Sort(blocks)
+		blocks = slices.Compact(blocks)
+		s.log.Warn("the last record of the intent log is torn or damaged: blocks may have older data", "volume", file.volume, "chunk", file.chunk, "blocks", len(blocks))
+		if s.opts.Recomputed != nil {
+			s.opts.Recomputed(file.volume, file.chunk, blocks)
+		}
+	}
+}
+
+// openRing opens and reads the ring of the last process if that is in use.
+func (k *intentKeeper) openRing() (ring ringContent, err error) {
 	if !k.opts.Intents.InUse {
-		return nil, nil
+		return ring, nil
 	}
 	k.file, err = disk.OpenStored(k.fs, k.opts.Intents.Path)
 	if err == nil {
-		k.header, due, err = readRing(k.file)
+		ring, err = readRing(k.file)
+		k.header = ring.header
 	}
 	switch {
 	case disk.NotExist(err):
-		return nil, fmt.Errorf("%w: it is missing: %w", backend.ErrChecksum, ErrIntentsLost)
+		return ring, fmt.Errorf("%w: it is missing: %w", backend.ErrChecksum, ErrIntentsLost)
 	case errors.Is(err, backend.ErrNotSupported):
-		return nil, err
+		return ring, err
 	case isDamage(err):
-		return nil, fmt.Errorf("%w: %w", err, ErrIntentsLost)
+		return ring, fmt.Errorf("%w: %w", err, ErrIntentsLost)
 	case err != nil:
-		return nil, fmt.Errorf("%w: %w", disk.Error("read", err), ErrIntentsLost)
+		return ring, fmt.Errorf("%w: %w", disk.Error("read", err), ErrIntentsLost)
 	}
-	return due, nil
+	return ring, nil
 }
 
 func filesOf(intents []intent) []backend.ChunkID {

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -355,6 +356,35 @@ func TestLostLogIsRefused(t *testing.T) {
 		if err := after.open(); !errors.Is(err, chunkstore.ErrIntentsLost) {
 			t.Errorf("%s: %v", what, err)
 		}
+	}
+}
+
+// The rig's record has the pages 1 to 3 of the ring.
+func TestDamagedLastRecordIsReportedOrRefused(t *testing.T) {
+	wantReported := func(r *intentRig, damageAt int64, want ...backend.ChunkID) {
+		t.Helper()
+		after := r.on(r.fs.Crash(1))
+		var got []backend.ChunkID
+		after.opts.Recomputed = func(_ backend.VolumeID, id backend.ChunkID, _ []int) { got = append(got, id) }
+		must(t, errors.Join(after.fs.Flip(ringPath, damageAt, 0), after.open()))
+		if slices.Sort(got); !slices.Equal(got, want) {
+			t.Errorf("damage at %d: the start reports the chunks %v, want %v", damageAt, got, want)
+		}
+	}
+	r := newIntentRig(t)
+	for _, at := range []int64{block, block + 7, 2 * block, 4*block - 1} {
+		wantReported(r, at, 1, 2)
+	}
+	must(t, r.store.SyncChunk(2))
+	wantReported(r, 5*block-1, 2) // its revocation
+	wantReported(r, 5*block)
+
+	r.store.TendIntents()
+	r.store.TendIntents()
+	after := r.on(r.fs.Crash(1))
+	must(t, after.fs.Flip(ringPath, 5*block-1, 0))
+	if err := after.open(); !errors.Is(err, chunkstore.ErrIntentsLost) {
+		t.Errorf("after a pause: %v", err)
 	}
 }
 

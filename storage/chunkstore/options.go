@@ -48,7 +48,8 @@ type Options struct {
 	// Intents configures the intent log, for a store without replicas: see intentlog.go.
 	Intents IntentLog
 	// Recomputed, if set, is called with the blocks of a chunk that got a new checksum after a power cut, because
-	// unflushed writes may have changed them. It must not block, and must not call the store.
+	// unflushed writes may have changed them, and with those of a broken last record of the intent log. It must not
+	// block, and must not call the store.
 	Recomputed func(volume backend.VolumeID, chunk backend.ChunkID, blocks []int)
 	// ReadOnly opens the directory without ever writing to it. Changes fail with
 	// backend.ErrReadOnly.

@@ -92,7 +92,7 @@ func (b *Backend) reportRecomputed() {
 	r.mu.Unlock()
 	for volume, all := range byVolume {
 		ranges := b.nameRanges(all.ranges)
-		text := fmt.Sprintf("%d blocks were written or damaged before a power cut, and have got a new checksum; the first are %s",
+		text := fmt.Sprintf("%d blocks were written or damaged before a power cut, and their content cannot be verified; the first are %s",
 			all.count, strings.Join(each.Map(ranges, rangeText), ", "))
 		if r.report != nil {
 			r.report(cmp.Or(ranges[0].Name, volume.String()), text)
