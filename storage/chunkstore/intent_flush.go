@@ -11,6 +11,16 @@ import (
 // maxLoggedBlocks is the most blocks of one chunk that a flush logs. For more, a sync costs less than writing them twice.
 const maxLoggedBlocks = 64
 
+// A logged block is written twice, so the log is quicker only for few blocks. These are the costs that it saves, each as
+// the number of blocks that a disk makes durable in the same time.
+const (
+	// roundCost is for the further flushes of the disk's cache that a round of syncs takes.
+	roundCost = 16
+	// fileCost is for each file in that round, and slowCost comes on top for one whose sync takes several steps.
+	fileCost = 2
+	slowCost = 8
+)
+
 // chunkIntents is what the intent log knows of a chunk. To change it, hold the chunk's mu exclusively, or shared
 // together with intentLog.mu. revoked and revokedIn need only intentLog.mu.
 type chunkIntents struct {
@@ -78,12 +88,15 @@ func (l *intentLog) flush(chunks []*chunk, forRun bool) (left []*chunk) {
 
 // pays reports whether the log is ready, and is quicker than syncing the chunks.
 func (l *intentLog) pays(chunks []*chunk) bool {
-	steps, blocks := 0, 0
+	steps, blocks, saved := 0, 0, roundCost
 	for _, c := range chunks {
 		c.mu.rLock()
 		l.mu.Lock()
 		if n := &c.intents; n.mustSync == 0 {
-			steps, blocks = steps+1, blocks+n.blocks
+			steps, blocks, saved = steps+1, blocks+n.blocks, saved+fileCost
+			if n.slow {
+				saved += slowCost
+			}
 			if n.slow || n.logged != 0 {
 				steps++
 			}
@@ -91,7 +104,7 @@ func (l *intentLog) pays(chunks []*chunk) bool {
 		l.mu.Unlock()
 		c.mu.RUnlock()
 	}
-	if steps < 2 || blocks > maxRecordBlocks {
+	if steps < 2 || blocks > min(saved, maxRecordBlocks) {
 		return false
 	}
 	l.mu.Lock()

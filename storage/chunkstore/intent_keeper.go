@@ -78,6 +78,7 @@ func (k *intentKeeper) tend() {
 		k.demand = min(k.demand, 0)
 	}
 	wanted, accepting, grows := k.demand >= ringDemand, k.accepting, k.wantsGrowth()
+	end := min(k.prepared+k.growthStep(), k.size)
 	older := slices.Collect(maps.Keys(k.halves[1-k.current].live))
 	k.mu.Unlock()
 	var err error
@@ -88,7 +89,7 @@ func (k *intentKeeper) tend() {
 	case k.file != nil && (idle || !accepting):
 		_ = k.retireLocked() // the next call tries again, and Close reports the error
 	case grows:
-		err = k.prepare(min(2*k.prepared, k.size))
+		err = k.prepare(end)
 	default:
 		k.syncChunks(older)
 		err = k.confirmLast()

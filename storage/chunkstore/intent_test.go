@@ -147,6 +147,18 @@ func TestFlushIsOneWriteWhereItWouldTakeSeveralSyncs(t *testing.T) {
 	wantOnly("a flush of one old chunk", "b", func() error { return r.flushed(2, 11) })
 }
 
+func TestFlushOfManyBlocksInEachChunkGoesPastTheLog(t *testing.T) {
+	for blocks, logs := range map[int]bool{10: true, 11: false} {
+		r := newIntentRig(t)
+		must(t, errors.Join(r.write(1, content(1, blocks*block)), r.write(2, content(2, blocks*block))))
+		synced := r.syncsOf(func() error { return r.store.FlushVolume(1) })
+		if (len(synced) == 1) != logs {
+			t.Errorf("a flush of twice %d blocks syncs %q", blocks, synced)
+		}
+		r.wantAfterPowerCuts(2, content(2, blocks*block)[:block])
+	}
+}
+
 func TestReplayRestoresFlushedWritesAndTheirFiles(t *testing.T) {
 	r := newIntentRig(t)
 	must(t, r.flushed(2, 3))

@@ -93,9 +93,13 @@ func (l *intentLog) revocationRoom() int64 {
 	return 2 * pageSize * int64(len(l.halves[0].live)+len(l.halves[1].live)+1)
 }
 
+// growthStep returns how much of the ring is prepared at once. The zeros compete with the records for the disk,
+// so they stay close ahead of them. Caller holds mu.
+func (l *intentLog) growthStep() int64 { return max(ringStart, l.prepared/4&^(pageSize-1)) }
+
 // wantsGrowth reports whether more of the ring should be prepared. Caller holds mu.
 func (l *intentLog) wantsGrowth() bool {
-	return l.accepting && l.prepared < l.size && l.head+maxRecordBytes+l.revocationRoom() > l.prepared/2
+	return l.accepting && l.prepared < l.size && l.head+maxRecordBytes+l.revocationRoom()+l.growthStep()/2 > l.prepared
 }
 
 // makeRoom ensures that the next record can take more entries and blocks. It turns to the other half of the ring if
@@ -126,7 +130,8 @@ func (l *intentLog) makeRoom(entries int, bytes int64) error {
 	return nil
 }
 
-// appendBlocks adds the changed blocks of c to the next record, verified by their checksums. Caller holds mu and c.mu.
+// appendBlocks adds the changed blocks of c to the next record, verified by their checksums. All flushes need mu, so it
+// takes the blocks only from the page cache. Caller holds mu and c.mu.
 func (l *intentLog) appendBlocks(c *chunk) error {
 	if err := l.makeRoom(len(c.intents.runs), int64(c.intents.blocks)*blockSize); err != nil {
 		return err
@@ -135,7 +140,7 @@ func (l *intentLog) appendBlocks(c *chunk) error {
 	for _, run := range c.intents.runs {
 		end := len(r.buf)
 		r.buf = r.buf[:end+int(run.bytes())]
-		if c.readBlocks(r.buf[end:], int(run.first), mayWait) != nil {
+		if c.readBlocks(r.buf[end:], int(run.first), noWait) != nil {
 			return errNotLogged
 		}
 		r.intents = append(r.intents, intent{file: backend.ChunkRef{ID: c.id, Size: c.lay.size}, volume: c.vol.id, blockRun: run})
