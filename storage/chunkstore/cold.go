@@ -29,6 +29,8 @@ type misses struct {
 	counts atomic.Pointer[[]atomic.Uint32]
 	// distrust is above 0 while small reads have missed recently. Each Try lowers it.
 	distrust atomic.Int32
+	// written is above 0 while the chunk has had small writes among its recent small reads. Each of these lowers it.
+	written atomic.Int32
 	// smallEnd is where the last small read that missed has ended. The goroutine of smallReads owns it.
 	smallEnd int64
 }

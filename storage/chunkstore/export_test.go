@@ -53,6 +53,9 @@ func (s *Store) TendIntents() {
 	s.intents.tend()
 }
 
+// PretendReadInFlight gives company to all later reads.
+func (s *Store) PretendReadInFlight() { s.queues.small.inFlight.Add(1) }
+
 // SyncChunk syncs one open chunk, as the background work does.
 func (s *Store) SyncChunk(id backend.ChunkID) error {
 	c, _ := s.index.lookup(id)

@@ -18,6 +18,8 @@ const (
 	cacheSmallEvery = 32
 	// trustAfter is how many reads of a chunk ask the page cache first, after smallReads has seen a miss.
 	trustAfter = 16
+	// readsPerWrite is how many small reads of a chunk go through the page cache after a small write.
+	readsPerWrite = 16
 	// loneReads is after how many reads without company the read workers take them all.
 	loneReads = 16
 	// missBits is the size of the table of recent misses, as a power of two. It covers 64 MiB.
@@ -88,7 +90,7 @@ func (r *smallReads) take(op *backend.Op) bool {
 	if r.inFlight.Add(1) > 1 || planted.Simulating() { // the simulation has few reads in flight
 		r.lone.Store(0)
 	}
-	if r.lone.Add(1) > loneReads || op.Len == 0 || op.Len > smallRead || (op.Off|op.Len)%blockSize != 0 {
+	if r.lone.Add(1) > loneReads || op.Len == 0 || op.Len > smallRead || (op.Off|op.Len)%blockSize != 0 || r.amongWrites(op) {
 		return false
 	}
 	select {
@@ -97,6 +99,13 @@ func (r *smallReads) take(op *backend.Op) bool {
 	default:
 		return false
 	}
+}
+
+// amongWrites reports whether the chunk of a read also gets small writes. These fill the page cache anyway, and the kernel
+// reads ahead beside cached pages, which saves more than direct reads do.
+func (r *smallReads) amongWrites(op *backend.Op) bool {
+	c, _ := r.layers.index.lookup(op.Chunk.ID)
+	return c != nil && c.misses.written.Load() > 0 && c.misses.written.Add(-1) >= 0 && !planted.Simulating()
 }
 
 // readDone completes a submitted read.

@@ -45,7 +45,7 @@ func newColdRig(t *testing.T, bug string) (*largeRig, []byte) {
 
 func TestOnlyScatteredFirstMissesAreSmallDirectReads(t *testing.T) {
 	r, want := newColdRig(t, "")
-	must(t, r.do(backend.OpWrite, want[90*block:][:block], 90*block))
+	must(t, r.do(backend.OpWrite, want[90*block:][:9*block], 90*block))
 	for _, step := range []struct {
 		what          string
 		first, blocks int
@@ -68,6 +68,17 @@ func TestOnlyScatteredFirstMissesAreSmallDirectReads(t *testing.T) {
 	}
 	if r.expectSubmitted(t, 1, want[60*block:][:block], 60*block) {
 		t.Error("reads that come one at a time are direct")
+	}
+}
+
+func TestSmallReadsAmongSmallWritesFillTheCache(t *testing.T) {
+	r, want := newColdRig(t, "")
+	must(t, r.do(backend.OpWrite, want[:block], 0))
+	r.store.PretendReadInFlight()
+	for n := 1; n <= 17; n++ {
+		if direct := r.expectSubmitted(t, 1, want[2*n*block:][:block], 2*n*block); direct != (n == 17) {
+			t.Errorf("read %d after a write: direct is %v", n, direct)
+		}
 	}
 }
 

@@ -35,6 +35,9 @@ func (s *syncer) changed(c *chunk) {
 // written records a write of the blocks from first to last. Caller holds mu exclusively.
 func (s *syncer) written(c *chunk, first, last int) {
 	s.intents.noteWrite(c, first, last)
+	if last-first < smallRead/blockSize {
+		c.misses.written.Store(readsPerWrite)
+	}
 	s.noteChange(c)
 }
 
