@@ -59,7 +59,7 @@ func chunkserverFlags() []cli.Flag {
 		optional[string]("machine", "it runs in a container or virtual machine on the host `NAME`: replicas go to different hosts; chunkservers that advertise one IP address or host name count as one machine regardless", "this host"),
 		optional[string]("pool", "a new data directory joins `POOL`, and stays there", "the pool that it is in, or default"),
 		setting("log-sync", "overlapped", "sync the log while replicating (overlapped), or before (blocking): `overlapped|blocking`"),
-		setting("no-aio", false, "work without Linux AIO: writes take more CPU time, large reads through snapshots are slower, and peers notice a crash some 30 ms sooner"),
+		setting("no-aio", false, "work without Linux AIO: writes and small uncached reads take more CPU time, large reads through snapshots are slower, and peers notice a crash some 30 ms sooner"),
 		httpListenFlag(),
 		setting("drain-timeout", daemon.DefaultDrainTimeout, "stop without having handed all leaderships over `D` after the signal"),
 		optional[string]("reserve", "take no more changes with less than `SIZE` of the disk free", "3 % of the disk, at least 1GiB"),
