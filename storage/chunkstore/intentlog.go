@@ -130,8 +130,8 @@ func (l *intentLog) makeRoom(entries int, bytes int64) error {
 	return nil
 }
 
-// appendBlocks adds the changed blocks of c to the next record, verified by their checksums. All flushes need mu, so it
-// takes the blocks only from the page cache. Caller holds mu and c.mu.
+// appendBlocks adds the changed blocks of c to the next record, verified by their checksums. They were just written, so
+// the page cache nearly always has them. Caller holds mu and c.mu.
 func (l *intentLog) appendBlocks(c *chunk) error {
 	if err := l.makeRoom(len(c.intents.runs), int64(c.intents.blocks)*blockSize); err != nil {
 		return err
@@ -140,7 +140,7 @@ func (l *intentLog) appendBlocks(c *chunk) error {
 	for _, run := range c.intents.runs {
 		end := len(r.buf)
 		r.buf = r.buf[:end+int(run.bytes())]
-		if c.readBlocks(r.buf[end:], int(run.first), noWait) != nil {
+		if c.readBlocks(r.buf[end:], int(run.first), mayWait) != nil {
 			return errNotLogged
 		}
 		r.intents = append(r.intents, intent{file: backend.ChunkRef{ID: c.id, Size: c.lay.size}, volume: c.vol.id, blockRun: run})
