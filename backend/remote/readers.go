@@ -11,13 +11,14 @@ import (
 //
 //   - has reads that are overdue,
 //   - has been much slower than another replica, or
-//   - has all its read workers busy, while another replica has far fewer reads.
+//   - is busy, while another replica has far fewer reads.
 //
 // A replica that seems slow gets one read in probeEvery, so that its recovery is noticed.
 
 const (
-	// deepReads is the number of reads from which a chunkserver has no idle read worker.
-	deepReads = 16
+	// A chunkserver is busy with deepReads large reads, which need a worker each, or with deepSmallReads small ones.
+	deepReads      = 16
+	deepSmallReads = 64
 	// A replica is much slower than another if it takes slowFactor times as long, and slowMargin more.
 	slowFactor = 4
 	slowMargin = 2 * time.Millisecond
@@ -101,7 +102,8 @@ func (c *Chunks) ChooseReader(leader backend.ServerID, peers []backend.ServerID,
 	}
 	own := home.reads.latency(bytes)
 	depth, overdue := home.reads.inFlight.Load(), home.reads.overdue.Load() > 0
-	if depth < deepReads && !overdue && own.mean.load() <= slowMargin {
+	busy := depth >= deepSmallReads || depth >= deepReads && bytes > largeRead
+	if !busy && !overdue && own.mean.load() <= slowMargin {
 		return home.id, own.timeout()
 	}
 	now := c.now()
@@ -119,7 +121,7 @@ func (c *Chunks) ChooseReader(leader backend.ServerID, peers []backend.ServerID,
 		return other.id, timeout
 	case isMuchSlower(own.mean.load(), theirs.mean.load()) && own.expected(now) == 0:
 		return home.id, timeout
-	case depth >= deepReads && 2*other.reads.inFlight.Load() < depth && !isMuchSlower(theirs.expected(now), own.mean.load()):
+	case busy && 2*other.reads.inFlight.Load() < depth && !isMuchSlower(theirs.expected(now), own.mean.load()):
 		return other.id, own.timeout()
 	}
 	return home.id, own.timeout()
