@@ -20,6 +20,8 @@ const (
 	trustAfter = 16
 	// readsPerWrite is how many small reads of a chunk go through the page cache after a small write.
 	readsPerWrite = 16
+	// skipTries is how many reads of a chunk after a direct one go to smallReads without asking the cache twice.
+	skipTries = 4
 	// loneReads is after how many reads without company the read workers take them all.
 	loneReads = 16
 	// missBits is the size of the table of recent misses, as a power of two. It covers 64 MiB.
@@ -157,7 +159,9 @@ func (r *smallReads) addToQueue(slot int, op *backend.Op) bool {
 	}
 	s.op, s.buf, s.upper = op, s.buf[:op.Len], c.upper
 	err := r.queue.Add(slot, c.file, s.buf, c.lay.dataOff+op.Off)
-	if err == nil || errors.Is(err, disk.ErrCached) { // Try may have started to fill the cache.
+	if err == nil {
+		c.misses.distrust.Store(trustAfter + skipTries)
+	} else if errors.Is(err, disk.ErrCached) { // Try may have started to fill the cache.
 		c.misses.distrust.Store(trustAfter)
 	}
 	return err == nil
@@ -230,6 +234,5 @@ func (r run) expectsMiss() bool {
 	if len(r.p) > smallRead || distrust.Load() <= 0 {
 		return false
 	}
-	distrust.Add(-1)
-	return r.c.file.Uncached(r.fileOff(), int64(len(r.p))) >= int64(len(r.p))
+	return distrust.Add(-1) >= trustAfter || r.c.file.Uncached(r.fileOff(), int64(len(r.p))) >= int64(len(r.p))
 }
