@@ -252,7 +252,9 @@ func (n *nemesis) awaitsVoter() bool {
 
 // awaitsWitness says whether a request waits for a silent replica, the only one that can verify a block after a crash.
 func (n *nemesis) awaitsWitness() bool {
-	return planted.Count("confirm: a read waits, because no peer can verify its block") > 0 && strings.Contains(n.describeStalls(), "damaged blocks: waiting for")
+	const awaitedBlock = "damaged blocks: waiting for"
+	return planted.Count("confirm: a read waits, because no peer can verify its block") > 0 &&
+		(strings.Contains(n.describeStalls(), awaitedBlock) || n.refusals.repeats(awaitedBlock)) // A move's reads belong to no open.
 }
 
 // healAwaited ends all faults if a crash has left something that only a faulty machine can vouch for, and says whether it did.

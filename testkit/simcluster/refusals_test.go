@@ -5,6 +5,7 @@ package simcluster
 import (
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync"
 	"time"
 
@@ -59,6 +60,18 @@ func (r *refusals) refused(c *cluster, try string, err error) {
 		delete(r.seen, key)
 		c.violate("a refusal repeats with nothing changed, %d times in %v: %s", s.count, now.Sub(s.first).Round(time.Second), key)
 	}
+}
+
+// repeats reports whether a try keeps getting a refusal that contains some text.
+func (r *refusals) repeats(text string) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for key, s := range r.seen {
+		if s.count >= maxRefusals && time.Since(s.last) < maxRefusedFor/3 && strings.Contains(key, text) {
+			return true
+		}
+	}
+	return false
 }
 
 // warned counts a warning with an error as a refusal, while the cluster has no fault.
