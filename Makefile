@@ -92,7 +92,7 @@ bench:
 	@scripts/deps.sh bench
 	@scripts/deps.sh ceph
 	@$(MAKE) --no-print-directory build
-	@scripts/bench.sh -rounds 5 -set life-cluster,life,life-delay,goroutines,copysets,file,memory,tls,iscsi-file,iscsi-memory,nvme,nvme-idle,forwarded,login,vhost,vhost-cluster,vhost-neighbours -chart bin/benchmarks.svg
+	@scripts/bench.sh -rounds 5 -set life-cluster,life,life-delay,near,far,bulk,goroutines,copysets,file,memory,tls,iscsi-file,iscsi-memory,nvme,nvme-idle,forwarded,login,vhost,vhost-cluster,vhost-neighbours -chart bin/benchmarks.svg
 
 conformance:
 	@scripts/iscsi-conformance.sh

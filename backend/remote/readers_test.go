@@ -1,14 +1,23 @@
 package remote
 
 import (
+	"context"
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
 
+// silentResolver keeps a client from connecting.
+type silentResolver struct{ Resolver }
+
+func (silentResolver) Server(ctx context.Context, _ backend.ServerID) (backend.ServerInfo, error) {
+	<-ctx.Done()
+	return backend.ServerInfo{}, ctx.Err()
+}
+
 func TestReadsLeaveTheNearReplicaOnlyWhenItIsBusy(t *testing.T) {
 	const leader, near = 1, 2
-	c := NewChunks(nil, Options{})
+	c := NewChunks(silentResolver{}, Options{})
 	defer c.Close()
 	c.server(near).offer.Store(&offer{near: true})
 	for _, read := range []struct {
