@@ -35,6 +35,8 @@ type chunkIntents struct {
 	leaving bool
 	// logged is the number of the last record with blocks of the chunk, or 0 if its revocation is durable.
 	logged uint64
+	// loggedBlocks has the blocks of those records.
+	loggedBlocks map[int]loggedBlock
 	// revoked is the number up to which records are revoked, and revokedIn that of the record which says so.
 	revoked, revokedIn uint64
 }
@@ -132,6 +134,9 @@ func (l *intentLog) logChunk(c *chunk, forRun bool) (uint64, error) {
 			return l.next.number, err
 		}
 		n.logged = l.next.number
+		for _, run := range n.runs {
+			n.addLogged(run, n.logged)
+		}
 		n.forgetRuns()
 	}
 	if forRun {
@@ -180,6 +185,7 @@ func (l *intentLog) endSync(f *chunkFlush) error {
 	defer l.mu.Unlock()
 	n := &f.c.intents
 	n.mustSync -= f.intents.mustSync
+	l.overwrites.forgetRevoked(n, f.intents.logged)
 	if n.logged == f.intents.logged {
 		n.logged = 0
 	}

@@ -106,8 +106,9 @@ type intent struct {
 	volume backend.VolumeID
 	blockRun
 	revoked uint64
-	// at is where the decoder has found the blocks in the ring.
-	at int64
+	// at and record are where the decoder has found the blocks in the ring, and the number of their record.
+	at     int64
+	record uint64
 }
 
 // record is a decoded record, or one that is being filled.
@@ -154,7 +155,7 @@ func readRecord(ring io.ReaderAt, off int64, salt uint64, buf []byte) (r record,
 	r.broken = int64(n) < length-pageSize || le.Uint32(buf) != crc32.Checksum(buf[4:length], castagnoli)
 	at := off + pageSize
 	for b := range slices.Chunk(buf[recordHead:][:entries*intentBytes], intentBytes) {
-		in := intent{file: backend.ChunkRef{ID: backend.ChunkID(le.Uint64(b)), Size: int64(le.Uint32(b[16:]))}, blockRun: blockRun{le.Uint16(b[20:]), le.Uint16(b[22:])}, at: at}
+		in := intent{file: backend.ChunkRef{ID: backend.ChunkID(le.Uint64(b)), Size: int64(le.Uint32(b[16:]))}, blockRun: blockRun{le.Uint16(b[20:]), le.Uint16(b[22:])}, at: at, record: r.number}
 		if in.count == 0 {
 			in.revoked = le.Uint64(b[8:])
 		} else {

@@ -53,3 +53,14 @@ func TestIntentLogOfANewerVersionIsRefused(t *testing.T) {
 		t.Errorf("error %v", err)
 	}
 }
+
+// Only a note with the right checksum counts.
+func FuzzOverwrites(f *testing.F) {
+	note := bytes.Repeat([]byte{1}, overwriteBytes-4)
+	f.Add(binary.LittleEndian.AppendUint32(note, crc32.Update(7, castagnoli, note)))
+	f.Fuzz(func(t *testing.T, content []byte) {
+		if len(content) < 2*overwriteBytes && len(decodeOverwrites(content, 7))+len(decodeOverwrites(content, 8)) > 1 {
+			t.Error("a note fits two rings")
+		}
+	})
+}

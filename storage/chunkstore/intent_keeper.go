@@ -140,6 +140,10 @@ func (k *intentKeeper) create() error {
 	if err != nil {
 		return err
 	}
+	notes, err := k.fs.Create(k.opts.Intents.Path + OverwritesSuffix)
+	if err != nil {
+		return errors.Join(err, file.Close(), k.removeRing())
+	}
 	k.writing.Lock()
 	k.file, k.header = file, ringHeader{salt: rand.Uint64() | 1, cache: k.cacheKey()}
 	k.sealed.buf = k.newBuffer()
@@ -149,6 +153,7 @@ func (k *intentKeeper) create() error {
 	k.halves = [2]ringHalf{{first: k.next.number, live: map[*chunk]uint64{}}, {live: map[*chunk]uint64{}}}
 	k.current, k.head, k.prepared, k.size = 0, pageSize, pageSize, size&^(2*pageSize-1)
 	k.volumes = map[backend.VolumeID]bool{}
+	k.overwrites.file, k.overwrites.salt = notes, uint32(k.header.salt)
 	k.mu.Unlock()
 	k.writing.Unlock()
 	if err := errors.Join(err, k.prepare(min(ringStart, k.size)), k.fs.SyncDir(path.Dir(k.opts.Intents.Path))); err != nil {
@@ -257,6 +262,10 @@ func (k *intentKeeper) closeRing() {
 	if k.file != nil {
 		_ = k.file.Close() // each write was synced
 	}
+	if k.overwrites.file != nil {
+		_ = k.overwrites.file.Close() // nothing in it has to be durable
+		k.overwrites.file = nil
+	}
 	k.durable = max(k.durable, k.next.number)
 	k.file, k.sealed, k.next, k.volumes = nil, record{}, record{}, nil
 	for _, lent := range k.lent {
@@ -266,8 +275,10 @@ func (k *intentKeeper) closeRing() {
 }
 
 func (k *intentKeeper) removeRing() error {
-	if err := k.fs.Remove(k.opts.Intents.Path); !disk.NotExist(err) {
-		return disk.Error("remove the intent log", err)
+	for _, file := range []string{k.opts.Intents.Path, k.opts.Intents.Path + OverwritesSuffix} {
+		if err := k.fs.Remove(file); err != nil && !disk.NotExist(err) {
+			return disk.Error("remove the intent log", err)
+		}
 	}
 	return nil
 }

@@ -132,7 +132,7 @@ func (s *Store) replay(due []intent, sameCache bool) ([]failedWriteback, error) 
 	s.opts.Reserve = nil // These blocks were given their space before.
 	defer func() { s.opts.Reserve = reserve }()
 	buf := make([]byte, maxRecordBytes)
-	skipped := map[backend.ChunkID]bool{}
+	skipped, newer := map[backend.ChunkID]bool{}, k.readOverwrites()
 	for _, in := range due {
 		if skipped[in.file.ID] || s.opts.planted.has(skipReplay) {
 			continue
@@ -141,7 +141,7 @@ func (s *Store) replay(due []intent, sameCache bool) ([]failedWriteback, error) 
 		if _, err := k.file.ReadAt(blocks, in.at); err != nil {
 			return nil, disk.Error("read", err)
 		}
-		err := s.replayBlocks(in, blocks, changes)
+		err := s.replayBlocks(in, blocks, newer, changes)
 		if isDamage(err) {
 			skipped[in.file.ID] = true
 			s.log.Error("a damaged chunk cannot take its flushed writes from the intent log", "chunk", in.file.ID, "volume", in.volume, "err", err)
@@ -188,7 +188,7 @@ func (b blockChanges) files(except []backend.ChunkID) (changed []failedWriteback
 	return changed
 }
 
-func (s *Store) replayBlocks(in intent, blocks []byte, changes blockChanges) error {
+func (s *Store) replayBlocks(in intent, blocks []byte, newer newerContents, changes blockChanges) error {
 	writer := s.layers.writer
 	c, err := writer.lockOwn(&backend.Op{Kind: backend.OpWrite, Volume: in.volume, Chunk: in.file, Off: in.off(), Len: in.bytes()})
 	if err != nil {
@@ -196,6 +196,7 @@ func (s *Store) replayBlocks(in intent, blocks []byte, changes blockChanges) err
 	}
 	defer c.mu.Unlock()
 	s.layers.foundFile(in.file.ID)
+	newer.keepNewer(c, in, blocks)
 	changes.note(c, int(in.first), blocks)
 	return writer.write(c, blocks, in.off(), mayWait)
 }

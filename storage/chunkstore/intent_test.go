@@ -180,6 +180,34 @@ func TestKillKeepsAnUnflushedWriteOverALoggedOne(t *testing.T) {
 	next.wantAfterPowerCuts(1, version(2))
 }
 
+// After a clean unmount, or in a copy, the disk has all writes, but the start cannot tell that from a power cut.
+func TestNewMountAfterAKillKeepsUnflushedChangesOfLoggedBlocks(t *testing.T) {
+	half := slices.Concat(version(2)[:block/2], version(1)[block/2:])
+	for name, c := range map[string]struct {
+		changes []*backend.Op
+		want    []byte
+	}{
+		"two writes":      {[]*backend.Op{firstBlock(backend.OpWrite, 1, version(2)), firstBlock(backend.OpWrite, 1, version(3))}, version(3)},
+		"a partial write": {[]*backend.Op{firstBlock(backend.OpWrite, 1, half[:block/2])}, half},
+		"a trim":          {[]*backend.Op{firstBlock(backend.OpTrim, 1, version(0))}, make([]byte, block)},
+		"a partial trim":  {[]*backend.Op{firstBlock(backend.OpTrim, 1, half[:block/2])}, slices.Concat(make([]byte, block/2), half[block/2:])},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newIntentRig(t)
+			for _, op := range c.changes {
+				if op.Kind == backend.OpTrim {
+					op.Data = nil
+				}
+				must(t, testkit.Do(r.store, op))
+			}
+			r.fs = r.fs.Kill()
+			must(t, r.fs.SyncAll(storeDir))
+			r.wantAfterPowerCuts(1, c.want)
+			r.wantAfterPowerCuts(2, version(1))
+		})
+	}
+}
+
 func TestFailedSyncIsReplayedEvenAfterAKill(t *testing.T) {
 	r := newIntentRig(t)
 	r.fs.OnCall(failing(crashfs.OpSyncData, "01"))
@@ -212,7 +240,7 @@ func TestWritebackThatFailedUnseenIsReplayedAfterAKill(t *testing.T) {
 	}
 }
 
-// Chunk 2 has an unflushed write over a logged one, and chunk 11 of the other volume has none.
+// Chunk 2 has an unflushed write over a logged one, whose note is lost. Chunk 11 of the other volume has none.
 func TestReplayAfterAKillFailsTheFlushOfWhatItUndoes(t *testing.T) {
 	for _, seen := range []bool{false, true} {
 		r := newIntentRig(t)
@@ -225,6 +253,7 @@ func TestReplayAfterAKillFailsTheFlushOfWhatItUndoes(t *testing.T) {
 		} else {
 			r.fs.FailWriteback(storeDir+"/01/0000000000000001", unix.EIO)
 		}
+		r.fs.OnCall(failing(crashfs.OpWrite, chunkstore.OverwritesSuffix))
 		must(t, r.write(2, version(2)))
 		next := r.on(r.fs.Kill())
 		var reported atomic.Bool
@@ -278,6 +307,7 @@ func TestUnloggedChangeRevokesARecordOnlyOnceItIsSynced(t *testing.T) {
 func TestPartOfABlockIsLoggedAsAWholeBlock(t *testing.T) {
 	r := newIntentRig(t)
 	must(t, errors.Join(r.write(1, version(2)[:512]), r.store.FlushVolume(1)))
+	r.fs.OnCall(failing(crashfs.OpWrite, chunkstore.OverwritesSuffix)) // so that the replay keeps nothing of the next write
 	must(t, r.write(1, version(3)))
 	r.wantAfterPowerCuts(1, append(version(2)[:512], version(1)[512:]...))
 }

@@ -58,6 +58,7 @@ type intentLog struct {
 	current int
 	// prepared is how much of the ring has its disk space. It grows up to size.
 	prepared, size int64
+	overwrites     overwrites
 	// volumes are those that have had blocks in this ring.
 	volumes map[backend.VolumeID]bool
 	// demand counts the flushes that would have used the log, and wantedAt is common.tick at the last of them.

@@ -109,7 +109,7 @@ func (cc *chunkCache) clearAbsent(c *chunk) {
 	c.suspects = suspects{}
 	cc.suspects.update(c)
 	c.hiding, c.unchecked, c.uncopied = blockRange{}, blockSet{}, nil
-	c.intents.leaving, c.intents.logged = false, 0
+	c.intents.leaving, c.intents.logged, c.intents.loggedBlocks = false, 0, nil
 	c.poison.Store(nil)
 }
 

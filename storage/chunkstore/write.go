@@ -78,6 +78,15 @@ func (w *writer) write(c *chunk, p []byte, off int64, how access) error {
 	if err := w.space.allowBlocks(c, first, last, how); err != nil {
 		return err
 	}
+	w.syncer.intents.noteOverwrite(c, first, last, func(block int) uint32 {
+		switch {
+		case block == first && headSum != 0:
+			return headSum
+		case block == last && tailSum != 0:
+			return tailSum
+		}
+		return entryOf(p[int64(block)*blockSize-off:][:blockSize], c.upper)
+	})
 	w.shadow.beginChange(c, first, last)
 	defer w.endChange(c, first, last)
 	for at, piece := range piecesOf(p, off) {

@@ -40,6 +40,7 @@ func (w *writer) zero(c *chunk, off, length int64, keep bool) error {
 		off += to - in
 	}
 	if whole := (end - off) / blockSize; whole > 0 {
+		w.syncer.intents.noteOverwrite(c, int(off/blockSize), int(off/blockSize+whole-1), func(int) uint32 { return zeroBlockSum })
 		do := w.freeBlocks
 		if keep {
 			do = w.writeZeros
@@ -73,6 +74,7 @@ func (w *writer) zeroPart(c *chunk, block int, from, to int64, keep bool) error 
 		return err
 	}
 	clear(buf[from:to])
+	w.syncer.intents.noteOverwrite(c, block, block, func(int) uint32 { return entryOf(buf[:], c.upper) })
 	if !keep && isZero(buf[:]) {
 		return w.freeBlocks(c, block, 1)
 	}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/storage/chunkstore"
 	"github.com/opencurve/curve-nbd/storage/disk"
 	"github.com/opencurve/curve-nbd/storage/mds"
 )
@@ -116,7 +117,7 @@ func hasIdentity(path string) (bool, error) {
 		switch e.Name() {
 		case identityName:
 			return true, nil
-		case lockName, metaName, chunksName, manifestName, shadowName, intentsName, scrubName, ballastName, identityName + tmpSuffix, lostAndFound:
+		case lockName, metaName, chunksName, manifestName, shadowName, intentsName, intentsName + chunkstore.OverwritesSuffix, scrubName, ballastName, identityName + tmpSuffix, lostAndFound:
 		default:
 			foreign = append(foreign, e.Name())
 		}

@@ -10,6 +10,7 @@
 //	chunks.manifest the chunk files that must exist; made from chunks/ if it is missing
 //	chunks.shadow   checksums that are not in the chunk files yet, for use after a kill
 //	chunks.intents  the intent log, while flushes use it; the format version is 2 meanwhile
+//	chunks.intents.overwrites  the checksums of logged blocks that have changed again
 //	scrub           the progress of the scrub
 //	ballast         on btrfs and XFS: reserved space, deleted when the disk is nearly full
 //
