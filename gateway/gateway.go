@@ -58,6 +58,9 @@ const closeTimeout = 30 * time.Second
 
 // Gateway owns the exports table.
 type Gateway struct {
+	// listedAs is its name in the lists of writers. Unlike the default of Options.Owner, it is that of its successor too.
+	listedAs string
+
 	meta      backend.Meta
 	chunks    backend.Chunks
 	traits    backend.Traits
@@ -101,6 +104,7 @@ func New(meta backend.Meta, chunks backend.Chunks, o Options) *Gateway {
 		o.MaxBytes = DefaultMaxBytes
 	}
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
+	listedAs := cmp.Or(o.Owner, "this machine")
 	if o.Owner == "" {
 		host, _ := os.Hostname()
 		o.Owner = fmt.Sprintf("gateway %s pid %d", host, os.Getpid())
@@ -110,7 +114,7 @@ func New(meta backend.Meta, chunks backend.Chunks, o Options) *Gateway {
 		chunks:  chunks,
 		traits:  backend.TraitsOf(meta, chunks),
 		opts:    o,
-		book:    attach.NewBook(meta, o.Owner, o.Logger),
+		book:    attach.NewBook(meta, listedAs, o.Logger),
 		log:     o.Logger,
 		limits:  volume.NewLimits(nil, o.MaxRequests, o.MaxBytes),
 		stages:  volume.NewStats(o.Metrics),
@@ -121,6 +125,7 @@ func New(meta backend.Meta, chunks backend.Chunks, o Options) *Gateway {
 	}
 	g.renewal, g.heartbeat = renewal{gateway: g, run: g.renewLeases}, renewal{gateway: g, run: g.sendHeartbeats}
 	g.relayed = volume.NewLimits(g.limits, max(1, o.MaxRequests/2), o.MaxBytes/2)
+	g.listedAs = listedAs
 	g.buffers = &bufferPool{limit: o.MaxBytes, shares: &g.shares, lender: g.traits.Lender}
 	g.stats, g.roll = newStats(g, o.Metrics), newAttachmentReporter(g)
 	if raiser, raises := meta.(attach.Raiser); raises {

@@ -253,7 +253,7 @@ func (e *export) registerWriter(ctx context.Context, t *attach.OpenRecord, r att
 	}
 	entry := attach.Listed{Writer: r.Writer, Volume: e.id}
 	if !r.Host {
-		entry.Gateway = g.opts.Owner
+		entry.Gateway = g.listedAs
 	}
 	stamp := t.Stamp()
 	if err == nil && r.Name != "" && g.traits.OtherWriters && !r.Multipath { // gateways of CurveBS need not share their records
@@ -333,7 +333,7 @@ func (a *attachment) unlistWriter(final bool) {
 	g, name := a.export.gateway, a.export.name
 	g.changeLists(context.Background(), name, listsOf(name, a.export.id, ""), func(l attach.Writers) attach.Writers {
 		return l.Without(func(e attach.Listed) bool {
-			return e.Writer == a.Writer && e.Gateway == g.opts.Owner && (e.Outdated || !final)
+			return e.Writer == a.Writer && e.Gateway == g.listedAs && (e.Outdated || !final)
 		})
 	})
 }

@@ -79,3 +79,20 @@ func wantPhysicalBlock(t *testing.T, g *gateway, address string, want int) {
 		t.Errorf("the host gets physical blocks of %d bytes and optimal writes of %d, and the list says %v", physical, size(optimalAt), listed)
 	}
 }
+
+var _ = tier.Add(TestClientThatDisconnectsFromASuccessorIsNotOutdated, tier.Quick)
+
+func TestClientThatDisconnectsFromASuccessorIsNotOutdated(t *testing.T) {
+	t.Parallel()
+	flags := []string{"--data-dir", t.TempDir(), "--nbd-listen", "unix:" + socketDir(t) + "/nbd.sock"}
+	g := serve(t, nil, flags...)
+	g.must("volume", "create", "v", "1M")
+	g.must("volume", "snapshot", "create", "v@empty")
+	conn := g.open("v")
+	must(t, conn.Write(t.Context(), []byte("data"), 0, 0))
+	g = serveAt(t, g.control, nil, append(flags, "--replace")...)
+	must(t, conn.Write(t.Context(), []byte("more"), 0, 0))
+	conn.Close()
+	g.eventually("the volume stays in use", func() bool { return g.cli("volume", "snapshot", "rollback", "v@empty", "--yes").code == 0 })
+	g.wantBytes(g.open("v"), make([]byte, 4), 0)
+}
