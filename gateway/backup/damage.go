@@ -88,7 +88,7 @@ func supersedes(later, failed task.Task) bool {
 func damagedPlace(t task.Task) backend.Trouble {
 	what, _, _ := strings.Cut(t.Error, ":\n")
 	p := problem.New(problem.BackupFailing, problem.BackupPlace.Named(t.Subject), "the verification of %s has failed: %s", t.Subject, what)
-	do := fmt.Sprintf("`curve-nbd task wait %s` lists the damaged backups: make new ones, remove the others, and repeat `curve-nbd backup verify`", t.ID)
+	do := fmt.Sprintf("`curve-nbd task wait %s` lists the damaged backups: make new ones, remove the others, and verify the whole place; if that is gone, mute this", t.ID)
 	return backend.TroubleOf(p.Explained("these backups cannot be restored whole", do), t.Ended)
 }
 

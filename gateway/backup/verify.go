@@ -34,6 +34,9 @@ func (s *Service) Verify(ctx context.Context, in Target, name string, data bool)
 			return t, err
 		}
 		a.Only = []repository.Ref{ref}
+		if series, isLatest := strings.CutSuffix(name, "/latest"); isLatest { // that will soon be another one
+			name = series + "/" + ref.ID
+		}
 	}
 	return s.tasks.Start(ctx, task.Spec{Kind: kindVerify, Subject: strings.TrimSpace(a.In.URL + " " + name), Args: a, Local: a.In.IsDir()})
 }

@@ -219,6 +219,17 @@ func TestDamageInABackupIsAProblemUntilItIsMended(t *testing.T) {
 	u.awaitHealth("")
 }
 
+func TestBackupAfterAFailedRestoreIsWhole(t *testing.T) {
+	t.Parallel()
+	u := emptyMachine(t, s3test.Start(t))
+	data := u.backUpRuns(bucketURL)
+	u.damageBackupOf(seededRun(1<<30, 1))
+	u.expect(exitFailure, "--skip-damaged", "backup restore "+bucketURL+" v/latest w")
+	u.do("backup create v --to " + plainBucket)
+	u.do("backup restore " + bucketURL + " v/latest w")
+	data.check(u.gateway, "w")
+}
+
 func TestDamagedBackupFailsReadsUntilItIsSkipped(t *testing.T) {
 	t.Parallel()
 	u := emptyMachine(t, s3test.Start(t))

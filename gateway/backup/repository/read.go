@@ -116,6 +116,9 @@ func (r *Repository) readFrames(ctx context.Context, m *Manifest, n int64, x ind
 			for try := 0; try < 2 && len(s.frames) > 0 && err == nil; try++ { // see twice
 				s.frames, err = r.readSpan(ctx, m, n, x, s, use)
 			}
+			if len(s.frames) > 0 && err == nil { // The next backup must not refer to this pack. A reader may lack write access.
+				_ = r.markDamaged(ctx, m.Series, s.Pack)
+			}
 			mu.Lock()
 			defer mu.Unlock()
 			for _, f := range s.frames {
