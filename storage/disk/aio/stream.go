@@ -4,25 +4,29 @@ import (
 	"os"
 	"runtime"
 	"sync"
+	"syscall"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
 
 // Stream makes direct reads for which no thread waits. Each read in flight has its own slot, a number below MaxBatch.
-// One goroutine calls Add, Submit and Close. The Stream's own goroutine takes the completions.
+// One goroutine calls Add, Submit and Close. Another one takes the completions while reads are in flight.
 type Stream struct {
 	batch   *batch
 	event   *os.File
 	eventFD uint32
+	poller  syscall.RawConn
 	done    func(slot int, ok bool)
 	// added is the number of requests in batch.list that are not submitted yet.
 	added   int
 	reaping sync.WaitGroup
 
-	// mu guards buffers and batch.requests.
-	mu      sync.Mutex
-	buffers [MaxBatch]runtime.Pinner
+	// mu guards the fields below and batch.requests.
+	mu        sync.Mutex
+	inFlight  int
+	hasReaper bool
+	buffers   [MaxBatch]runtime.Pinner
 }
 
 // NewStream returns a Stream that calls done once for each read. ok says that the buffer was filled.
@@ -36,9 +40,7 @@ func NewStream(done func(slot int, ok bool)) (*Stream, error) {
 		batches.put(b)
 		return nil, err
 	}
-	s := &Stream{batch: b, event: event, eventFD: eventFD, done: done}
-	s.reaping.Go(func() { _ = poller.Read(s.reap) }) // until Close
-	return s, nil
+	return &Stream{batch: b, event: event, eventFD: eventFD, poller: poller, done: done}, nil
 }
 
 // Add prepares a read from a descriptor with O_DIRECT, which must stay open until Submit has returned. The read fails if
@@ -54,6 +56,7 @@ func (s *Stream) Add(slot, fd int, p []byte, off int64) {
 	}
 	s.batch.list[s.added] = r
 	s.added++
+	s.inFlight++
 }
 
 // Submit starts the added reads, normally with one system call.
@@ -67,9 +70,16 @@ func (s *Stream) Submit() {
 		list = list[n:]
 	}
 	s.added = 0
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.inFlight > 0 && !s.hasReaper {
+		s.hasReaper = true
+		s.reaping.Go(func() { _ = s.poller.Read(s.reap) }) // It fails only after Close.
+	}
 }
 
-// reap takes the completions that are there. The poller calls it again after each signal of the eventfd.
+// reap takes the completions that are there. The poller calls it again after each signal of the eventfd, until
+// no read is in flight.
 func (s *Stream) reap(uintptr) (stop bool) {
 	n, err := takeCompletions(s.batch.context, s.batch.completions[:])
 	if err != nil { // The kernel may still write to the buffers, so the reads must not end.
@@ -78,18 +88,22 @@ func (s *Stream) reap(uintptr) (stop bool) {
 	for _, c := range s.batch.completions[:n] {
 		s.end(c)
 	}
-	return false
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.hasReaper = s.inFlight > 0
+	return !s.hasReaper
 }
 
 func (s *Stream) end(c completion) {
 	s.mu.Lock()
+	s.inFlight--
 	s.buffers[c.tag].Unpin()
 	ok := c.result == int64(s.batch.requests[c.tag].bytes)
 	s.mu.Unlock()
 	s.done(int(c.tag), ok)
 }
 
-// Close ends the Stream's goroutine. No read may be in flight.
+// Close releases the Stream. No read may be in flight.
 func (s *Stream) Close() {
 	_ = s.event.Close() // nothing was written
 	s.reaping.Wait()
