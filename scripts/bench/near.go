@@ -93,7 +93,11 @@ func (l readLoad) run(s *subject, volume string, length time.Duration) result {
 	list := filepath.Join(s.dir, "requests")
 	s.ok(os.WriteFile(list, requests, 0o600))
 	syscall.Sync()
-	job := fmt.Sprintf("--read_iolog=%s --bs=%d --iodepth=%d", list, size, l.depth)
+	pattern := "--read_iolog=" + list
+	if s.startCeph != nil { // fio crashes if it replays a list on librbd. Ceph treats writers and readers alike.
+		pattern = map[bool]string{false: "--rw=read", true: "--rw=randread"}[l.random]
+	}
+	job := fmt.Sprintf("%s --bs=%d --iodepth=%d", pattern, size, l.depth)
 	if !l.cached {
 		return passes(job)(s, volume, length)
 	}
