@@ -111,6 +111,9 @@ func (list taskList) Table(t table.Writer) {
 		if !task.State(one.State).Ended() && one.TotalBytes > 0 {
 			state += fmt.Sprintf(" %.0f%%", 100*float64(one.PositionBytes)/float64(one.TotalBytes))
 		}
+		if task.State(one.State) == task.Done && one.Error != "" {
+			one.Error = "warning: " + one.Error
+		}
 		t.AppendRow(table.Row{one.ID, one.Kind + " " + one.Subject, state, one.Owner, one.CreatedAt, one.Error})
 	}
 }

@@ -19,6 +19,14 @@ func TestStatusWarnsOfOpenNBD(t *testing.T) {
 	}
 }
 
+func TestTaskThatIsDoneHasAWarningAndNoError(t *testing.T) {
+	w := table.NewWriter()
+	taskList{{State: "done", Error: "old data stays"}, {State: "failed", Error: "no space"}, {State: "done"}}.Table(w)
+	if got := w.Render(); !strings.Contains(got, "warning: old data stays") || strings.Count(got, "warning") != 1 {
+		t.Error(got)
+	}
+}
+
 func TestForgetSaysThatClientsStay(t *testing.T) {
 	dir := t.TempDir()
 	if _, err := pki.Found(dir); err != nil {

@@ -114,6 +114,15 @@ func (n *NewImage) create(ctx context.Context, format string, size int64) (err e
 	return nil
 }
 
+// WriteAt implements Sink. It adds the file's name to the errors of qemu-nbd, which has only a descriptor.
+func (n *NewImage) WriteAt(ctx context.Context, p []byte, off int64) error {
+	err := n.Sink.WriteAt(ctx, p, off)
+	if err != nil && n.qemu != nil {
+		return fmt.Errorf("%s: %w", n.path, err)
+	}
+	return err
+}
+
 // startWriteback does not wait for the disk. A flush would, and QEMU allocates no clusters meanwhile.
 func (n *NewImage) startWriteback(context.Context) error {
 	_ = unix.SyncFileRange(int(n.file.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WRITE) // Done reports what cannot be written.

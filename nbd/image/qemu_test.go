@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -82,6 +83,30 @@ func TestEveryFormatGivesBackWhatItWasGiven(t *testing.T) {
 				t.Errorf("the image takes %d bytes, the data %d", got, 3<<20)
 			}
 		})
+	}
+}
+
+func TestImageOnAFullDiskIsNamedInTheError(t *testing.T) {
+	need.Tools(t, "qemu-nbd", "qemu-img")
+	need.Mounts(t)
+	dir := t.TempDir()
+	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=512k"); err != nil {
+		need.Missing(t, "cannot mount here: %v", err)
+	}
+	defer func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) }()
+	src, err := NewFile(sparseFile(t, 18<<20))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, format := range []string{Raw, "qcow2"} {
+		image, err := CreateFile(t.Context(), filepath.Join(dir, "disk."+format), format, src.Size(), false)
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = errors.Join(Copy(t.Context(), image, src, Options{Blank: true}), image.Abandon())
+		if said := fmt.Sprint(err); !strings.Contains(said, dir) || !strings.Contains(said, "disk."+format) {
+			t.Errorf("%s: %v", format, err)
+		}
 	}
 }
 
