@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -217,6 +218,24 @@ func TestDamageInABackupIsAProblemUntilItIsMended(t *testing.T) {
 	u.do("backup create v --to " + plainBucket)
 	u.do("backup verify " + bucketURL)
 	u.awaitHealth("")
+}
+
+func TestDamagedBackupStaysAProblemWhenANewerOneIsIntact(t *testing.T) {
+	t.Parallel()
+	u := emptyMachine(t, s3test.Start(t))
+	u.backUpRuns(bucketURL)
+	u.damageBackupOf(seededRun(1<<30, 1))
+	u.expect(exitFailure, "damaged", "backup verify --data "+bucketURL+" v/latest")
+	damaged := regexp.MustCompile(`v/\S+`).FindString(u.expect(0, "", "backup list "+bucketURL))
+	u.do("backup create v --to " + plainBucket)
+	u.do("backup verify --data " + bucketURL + " v/latest")
+
+	// Once health shows this later failure, it has seen the second verification too.
+	u.expect(exitFailure, "--skip-damaged", "task wait "+u.detach("backup restore --lazy "+bucketURL+" "+damaged+" w"))
+	u.awaitHealth("the lazy restore of w has failed")
+	if said := u.cli("health").stdout; !strings.Contains(said, "1 of 1 backups are damaged") {
+		t.Error(said)
+	}
 }
 
 func TestBackupAfterAFailedRestoreIsWhole(t *testing.T) {
