@@ -20,7 +20,8 @@ import (
 //	 24  cache    u64      a hash of disk.FS.CacheID, or 0 if there is none
 //	 32  failed   u16      1 once a sync or a writeback has failed
 //	 34  count    u16      of the following ids
-//	 40  poisoned u64 each files whose sync has failed, as many as fit
+//	 40  written  u64      the number of a record that is on the disk, or 0
+//	 48  poisoned u64 each files whose sync has failed, as many as fit
 //	508  sum      u32      crc32c of bytes 0 to 507
 //
 // A record may begin at any other page. It has one page of its own, and then the blocks of its entries:
@@ -43,7 +44,7 @@ const (
 	// MaxIntentBytes is the size limit of the intent log.
 	MaxIntentBytes = 256 << 20
 
-	poisonedOff = 40
+	poisonedOff = 48
 	maxPoisoned = (headerSumOff - poisonedOff) / 8
 
 	recordHead       = 32
@@ -54,7 +55,7 @@ const (
 )
 
 type ringHeader struct {
-	salt, cache uint64
+	salt, cache, written uint64
 	// failed says that a replay is needed even with the same page cache.
 	failed   bool
 	poisoned []backend.ChunkID
@@ -70,6 +71,7 @@ func (h ringHeader) encode(page []byte) {
 	if h.failed {
 		le.PutUint16(page[32:], 1)
 	}
+	le.PutUint64(page[40:], h.written)
 	poisoned := h.poisoned[:min(len(h.poisoned), maxPoisoned)]
 	le.PutUint16(page[34:], uint16(len(poisoned)))
 	for i, id := range poisoned {
@@ -86,7 +88,7 @@ func decodeRingHeader(page []byte) (ringHeader, error) {
 	if v := le.Uint32(page[8:]); v != ringVersion {
 		return ringHeader{}, fmt.Errorf("%w: version %d, this program knows %d: use the program that wrote it", backend.ErrNotSupported, v, ringVersion)
 	}
-	h := ringHeader{salt: le.Uint64(page[16:]), cache: le.Uint64(page[24:]), failed: le.Uint16(page[32:]) != 0}
+	h := ringHeader{salt: le.Uint64(page[16:]), cache: le.Uint64(page[24:]), written: le.Uint64(page[40:]), failed: le.Uint16(page[32:]) != 0}
 	for i := range min(int(le.Uint16(page[34:])), maxPoisoned) {
 		h.poisoned = append(h.poisoned, backend.ChunkID(le.Uint64(page[poisonedOff+8*i:])))
 	}
@@ -206,6 +208,9 @@ func readRing(ring io.ReaderAt) (ringContent, error) {
 	}
 	if err != nil && !errors.Is(err, io.EOF) {
 		return ringContent{}, err
+	}
+	if newest < h.written {
+		return ringContent{}, fmt.Errorf("%w: record %d is damaged", backend.ErrChecksum, h.written)
 	}
 	content := ringContent{header: h}
 	content.due, err = dueIntents(records)

@@ -40,14 +40,12 @@ type intentKeeper struct {
 	fs     disk.FS
 	syncer *syncer
 
-	// tending is held for all that work, and guards lent and lastSeen.
+	// tending is held for all that work, and guards lent.
 	tending fastMutex
 	// lent has the buffers of the records.
-	lent []*[]byte
-	// lastSeen is the number of the next record at the last call of confirmLast.
-	lastSeen uint64
-	cancel   context.CancelFunc
-	running  sync.WaitGroup
+	lent    []*[]byte
+	cancel  context.CancelFunc
+	running sync.WaitGroup
 }
 
 func (k *intentKeeper) start() {
@@ -92,7 +90,7 @@ func (k *intentKeeper) tend() {
 		err = k.prepare(end)
 	default:
 		k.syncChunks(older)
-		err = k.confirmLast()
+		err = k.noteWritten()
 	}
 	if err != nil {
 		k.log.Info("flushes go without the intent log for a while", "path", k.opts.Intents.Path, "reason", err)
@@ -100,20 +98,16 @@ func (k *intentKeeper) tend() {
 	}
 }
 
-// confirmLast handles that damage to the last record cannot be told from a torn write. If no record has been written since
-// its last call, it writes an empty one. Caller holds tending.
-func (k *intentKeeper) confirmLast() error {
+// noteWritten puts the number of the last record into the header. Without it, a ring that has lost its last records would
+// look as if they had never been written. Caller holds tending.
+func (k *intentKeeper) noteWritten() error {
 	k.writing.Lock()
-	k.mu.Lock()
-	number := k.next.number
-	due := k.accepting && number == k.lastSeen && len(k.sealed.intents) > 0 && k.makeRoom(0, 0) == nil
-	k.mu.Unlock()
-	k.writing.Unlock()
-	k.lastSeen = number
-	if !due {
+	defer k.writing.Unlock()
+	if k.file == nil || k.sealed.number != k.durable || k.header.written == k.sealed.number {
 		return nil
 	}
-	return k.commit(number)
+	k.header.written = k.sealed.number
+	return k.writeHeader()
 }
 
 // cacheKey returns the value for ringHeader.cache, or 0 if the page cache has no identity.

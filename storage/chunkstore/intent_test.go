@@ -422,11 +422,27 @@ func TestDamagedLastRecordIsReportedOrRefused(t *testing.T) {
 	wantReported(r, 5*block)
 
 	r.store.TendIntents()
-	r.store.TendIntents()
 	after := r.on(r.fs.Crash(1))
 	must(t, after.fs.Flip(ringPath, 5*block-1, 0))
 	if err := after.open(); !errors.Is(err, chunkstore.ErrIntentsLost) {
 		t.Errorf("after a pause: %v", err)
+	}
+}
+
+func TestIntentLogThatHasLostItsEndIsRefused(t *testing.T) {
+	r := newIntentRig(t)
+	must(t, r.store.SyncChunk(2))
+	r.store.TendIntents()
+	r.store.TendIntents()
+	for _, pages := range []int64{1, 4} {
+		after := r.on(r.fs.Crash(1))
+		ring, err := after.fs.Open(ringPath)
+		must(t, err)
+		_, err = ring.WriteAt(make([]byte, 8*block), pages*block)
+		must(t, errors.Join(err, ring.SyncData(), ring.Close()))
+		if err := after.open(); !errors.Is(err, chunkstore.ErrIntentsLost) {
+			t.Errorf("with zeros after %d pages: %v", pages, err)
+		}
 	}
 }
 
