@@ -61,7 +61,7 @@ func New(gw *gateway.Gateway, meta backend.Meta, tasks *task.Runner, log *slog.L
 	watched := s.watch.watched
 	tasks.Register(kindBackup, task.Kind{Run: watched(retried(s.runBackup)), Undo: s.undoBackup, Queue: queueOf(func(a backupArgs) Target { return a.To })})
 	tasks.Register(kindRestore, task.Kind{Run: watched(retried(s.runRestore)), Undo: s.undoRestore, Queue: queueOf(func(a restoreArgs) Target { return a.From })})
-	tasks.Register(kindLazyRestore, task.Kind{Run: watched(retried(s.runLazyRestore)), MixedQueue: true, Queue: func(json.RawMessage) string { return kindLazyRestore }})
+	tasks.Register(kindLazyRestore, task.Kind{Run: watched(retried(s.runLazyRestore)), Portable: true, MixedQueue: true, Queue: func(json.RawMessage) string { return kindLazyRestore }})
 	tasks.Register(kindVerify, task.Kind{Run: watched(s.runVerify), Queue: queueOf(func(a verifyArgs) Target { return a.In })})
 	tasks.Register(kindPrune, task.Kind{Run: watched(s.runPrune), Queue: queueOf(func(a pruneArgs) Target { return a.In })})
 	gw.WatchLimits(s.near.warnings)

@@ -84,7 +84,8 @@ func (r *Runner) queues(rec *record) bool {
 }
 
 func (r *Runner) mayRun(rec *record) bool {
-	return rec.Host == "" || rec.Host == r.opts.Host || rec.Host == r.opts.Group
+	handed := r.kinds[rec.Kind].Portable && rec.Owner == r.opts.Owner
+	return rec.Host == "" || rec.Host == r.opts.Host || rec.Host == r.opts.Group || handed
 }
 
 func (r *Runner) queueOf(rec *record) string {

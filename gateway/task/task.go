@@ -41,6 +41,8 @@ type Kind struct {
 	Undo func(ctx context.Context, run *Run) error
 	// Urgent work does not wait for other tasks, because a volume waits for it.
 	Urgent bool
+	// Portable lets a gateway on another machine run a task with Spec.Local, once HandOver has named that gateway.
+	Portable bool
 	// Queue, if set, names what the task with these Spec.Args depends on. Tasks wait only for others of their queue.
 	Queue func(args json.RawMessage) string
 	// MixedQueue says that the tasks of a queue depend on different things. So one that is idle or stalled lets the

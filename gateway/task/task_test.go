@@ -89,12 +89,14 @@ func inCluster(t *testing.T, test func(t *testing.T, join func(name string) *nod
 				waits.Sleep(ctx, time.Minute)
 				return errors.New("the way back is full")
 			}})
-			n.Register("only at b", Kind{Urgent: true, Run: func(ctx context.Context, run *Run) (any, error) {
+			onlyAtB := func(ctx context.Context, run *Run) (any, error) {
 				if name != "b" {
 					return nil, run.HandOver(ctx, "b")
 				}
 				return nil, nil
-			}})
+			}
+			n.Register("only at b", Kind{Urgent: true, Run: onlyAtB})
+			n.Register("portable", Kind{Portable: true, Run: onlyAtB})
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan struct{})
 			go func() { n.Serve(ctx); close(done) }()
@@ -169,6 +171,18 @@ func TestLocalTaskWaitsForItsMachine(t *testing.T) {
 		b.expect(other, 95*time.Second, Done)
 		b.expect(local, 0, Waiting)
 		join("a").expect(local, 95*time.Second, Done)
+	})
+}
+
+func TestLocalTaskIsHandedToAnotherMachineOnlyIfItIsPortable(t *testing.T) {
+	inCluster(t, func(t *testing.T, join func(string) *node) {
+		a, b := join("a"), join("b")
+		portable, _ := a.Start(t.Context(), Spec{Kind: "portable", Local: true})
+		bound, _ := a.Start(t.Context(), Spec{Kind: "only at b", Local: true})
+		synctest.Wait()
+		b.Wake()
+		b.expect(portable.ID, time.Second, Done)
+		b.expect(bound.ID, time.Minute, Running)
 	})
 }
 
