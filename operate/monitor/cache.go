@@ -84,14 +84,17 @@ func (c *cache[T]) answer(ctx context.Context, fresh bool) (value T, err error) 
 		}
 		return l.value, nil
 	}
-	for asked := time.Now(); ; {
+	c.mu.Lock()
+	earlier := c.loading // It may have read before the call.
+	c.mu.Unlock()
+	for {
 		done, _ := c.start(true)
 		select {
 		case <-done:
 		case <-ctx.Done():
 			return value, ctx.Err()
 		}
-		if l := c.peek(); l.err != nil || !l.at.Before(asked) {
+		if l := c.peek(); l.err != nil || done != earlier {
 			return l.value, l.err
 		}
 	}
