@@ -133,6 +133,9 @@ func (s *Store) replay(due []intent, sameCache bool) ([]failedWriteback, error) 
 	defer func() { s.opts.Reserve = reserve }()
 	buf := make([]byte, maxRecordBytes)
 	skipped, newer := map[backend.ChunkID]bool{}, k.readOverwrites()
+	if s.opts.planted.has(replayAfterKill) {
+		newer = nil // The notes alone would make that bug harmless.
+	}
 	for _, in := range due {
 		if skipped[in.file.ID] || s.opts.planted.has(skipReplay) {
 			continue
