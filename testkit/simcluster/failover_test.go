@@ -139,6 +139,8 @@ func (m *multipathModel) judge(f gatewayFault) error {
 	m.log.Warn("GATEWAY FAULT: " + f.name)
 	_, owner := m.pathWith(optimized)
 	before, writes := m.moves.Load(), m.writes.Load()+1 // one may be under way
+	m.refusals.faultsChanged(false)
+	defer m.refusals.faultsChanged(false)
 	defer m.healAllBut(nil)
 	defer f.inject(m, owner)()
 	time.Sleep(f.within)
