@@ -1,15 +1,11 @@
 package control
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
-	"strings"
-	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/backup"
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -123,39 +119,4 @@ func (s *backupService) RemoveBackupTarget(ctx context.Context, req *controlpb.B
 
 func (s *backupService) ListBackupTargets(ctx context.Context, _ *controlpb.ListBackupTargetsRequest) (*controlpb.Document, error) {
 	return document(s.backups.Targets(ctx))
-}
-
-func (s *backupService) SetSchedule(ctx context.Context, req *controlpb.ScheduleRequest) (*controlpb.Document, error) {
-	err := s.schedules.Set(ctx, schedule.Schedule{
-		Volume: req.GetVolume(), Target: req.GetTarget(), Every: time.Duration(req.GetEveryNs()),
-		Keep: schedule.Keep{Last: int(req.GetKeepLast()), Daily: int(req.GetKeepDaily()), Weekly: int(req.GetKeepWeekly())},
-	})
-	if err != nil {
-		return nil, err
-	}
-	return s.ListSchedules(ctx, req)
-}
-
-func (s *backupService) RemoveSchedule(ctx context.Context, req *controlpb.ScheduleRequest) (*controlpb.Document, error) {
-	if err := s.schedules.Remove(ctx, req.GetVolume(), req.GetTarget()); err != nil {
-		return nil, err
-	}
-	return s.ListSchedules(ctx, req)
-}
-
-func (s *backupService) ListSchedules(ctx context.Context, req *controlpb.ScheduleRequest) (*controlpb.Document, error) {
-	errorOf, err := s.tasks.Errors(ctx)
-	if err != nil {
-		return nil, err
-	}
-	all, err := s.schedules.ListVolume(ctx, strings.TrimPrefix(req.GetVolume(), "/"))
-	list := []api.Schedule{}
-	for _, one := range all {
-		list = append(list, api.Schedule{
-			Volume: one.Volume, VolumeID: uint64(one.VolumeID), Target: one.Target, EverySeconds: int64(one.Every / time.Second),
-			KeepLast: one.Keep.Last, KeepDaily: one.Keep.Daily, KeepWeekly: one.Keep.Weekly,
-			NextAt: one.Next.UTC().Format(time.RFC3339), Paused: one.Paused, Task: one.Task, Error: cmp.Or(one.Error, errorOf[one.Task]),
-		})
-	}
-	return document(list, err)
 }

@@ -663,13 +663,15 @@ func (*ListBackupTargetsRequest) Descriptor() ([]byte, []int) {
 
 // An empty target means snapshots.
 type ScheduleRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Volume        string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
-	Target        string                 `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
-	EveryNs       int64                  `protobuf:"varint,3,opt,name=every_ns,json=everyNs,proto3" json:"every_ns,omitempty"`
-	KeepLast      int64                  `protobuf:"varint,4,opt,name=keep_last,json=keepLast,proto3" json:"keep_last,omitempty"`
-	KeepDaily     int64                  `protobuf:"varint,5,opt,name=keep_daily,json=keepDaily,proto3" json:"keep_daily,omitempty"`
-	KeepWeekly    int64                  `protobuf:"varint,6,opt,name=keep_weekly,json=keepWeekly,proto3" json:"keep_weekly,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Volume     string                 `protobuf:"bytes,1,opt,name=volume,proto3" json:"volume,omitempty"`
+	Target     string                 `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
+	EveryNs    int64                  `protobuf:"varint,3,opt,name=every_ns,json=everyNs,proto3" json:"every_ns,omitempty"`
+	KeepLast   int64                  `protobuf:"varint,4,opt,name=keep_last,json=keepLast,proto3" json:"keep_last,omitempty"`
+	KeepDaily  int64                  `protobuf:"varint,5,opt,name=keep_daily,json=keepDaily,proto3" json:"keep_daily,omitempty"`
+	KeepWeekly int64                  `protobuf:"varint,6,opt,name=keep_weekly,json=keepWeekly,proto3" json:"keep_weekly,omitempty"`
+	// For how long each snapshot is locked.
+	LockNs        int64 `protobuf:"varint,7,opt,name=lock_ns,json=lockNs,proto3" json:"lock_ns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -746,6 +748,13 @@ func (x *ScheduleRequest) GetKeepWeekly() int64 {
 	return 0
 }
 
+func (x *ScheduleRequest) GetLockNs() int64 {
+	if x != nil {
+		return x.LockNs
+	}
+	return 0
+}
+
 var File_gateway_control_controlpb_backups_proto protoreflect.FileDescriptor
 
 const file_gateway_control_controlpb_backups_proto_rawDesc = "" +
@@ -800,7 +809,7 @@ const file_gateway_control_controlpb_backups_proto_rawDesc = "" +
 	"\x13RemoveBackupRequest\x127\n" +
 	"\x05place\x18\x01 \x01(\v2!.curve.nbd.control.v1.BackupPlaceR\x05place\x12\x16\n" +
 	"\x06backup\x18\x02 \x01(\tR\x06backup\"\x1a\n" +
-	"\x18ListBackupTargetsRequest\"\xb9\x01\n" +
+	"\x18ListBackupTargetsRequest\"\xd2\x01\n" +
 	"\x0fScheduleRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x19\n" +
@@ -809,7 +818,8 @@ const file_gateway_control_controlpb_backups_proto_rawDesc = "" +
 	"\n" +
 	"keep_daily\x18\x05 \x01(\x03R\tkeepDaily\x12\x1f\n" +
 	"\vkeep_weekly\x18\x06 \x01(\x03R\n" +
-	"keepWeekly2\x95\t\n" +
+	"keepWeekly\x12\x17\n" +
+	"\alock_ns\x18\a \x01(\x03R\x06lockNs2\x95\t\n" +
 	"\aBackups\x12U\n" +
 	"\fCreateBackup\x12).curve.nbd.control.v1.CreateBackupRequest\x1a\x1a.curve.nbd.control.v1.Task\x12W\n" +
 	"\rRestoreBackup\x12*.curve.nbd.control.v1.RestoreBackupRequest\x1a\x1a.curve.nbd.control.v1.Task\x12W\n" +
