@@ -1,7 +1,6 @@
 package guarantees
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 )
@@ -76,13 +75,21 @@ func (c *forwardedClient) read(p []byte, off int64) error  { return c.forward(c.
 func (c *forwardedClient) write(p []byte, off int64) error { return c.forward(c.busy.write, p, off) }
 
 // forward returns the result of a command that the relay has forwarded. Even a drained gateway opens a free volume
-// that a host waits for, if no other one does. It must then pass the unit on, and the command is sent once more.
-func (c *forwardedClient) forward(command func([]byte, int64) error, p []byte, off int64) error {
-	if result := command(p, off); c.checkRelayOwnsNothing() == nil || result != nil {
-		return result
-	}
-	eventually(c.busy.server.m.cell, c.checkRelayOwnsNothing)
-	return cmp.Or(command(p, off), c.checkRelayOwnsNothing())
+// that a host waits for, if no other one does. It must then pass the unit on, and the command is sent once more. If
+// that move is slow, the path is in standby meanwhile, and the client waits as a real initiator does.
+func (c *forwardedClient) forward(command func([]byte, int64) error, p []byte, off int64) (result error) {
+	cell := c.busy.server.m.cell
+	eventually(cell, func() error {
+		result = command(p, off)
+		switch {
+		case result == nil:
+			return c.checkRelayOwnsNothing()
+		case errors.Is(result, errStandby) && cell.neighbours.haveAUnit(cell):
+			return result
+		}
+		return nil
+	})
+	return result
 }
 
 func (c *forwardedClient) checkRelayOwnsNothing() error {

@@ -49,3 +49,12 @@ func (n *neighbours) awaitLinks(c *cell) {
 		}
 	}
 }
+
+// haveAUnit reports whether a gateway owns a unit, or is passing one on.
+func (n *neighbours) haveAUnit(c *cell) bool {
+	return slices.ContainsFunc(n.meshes, func(m *multipath.Mesh) bool {
+		owned, err := m.Drain(c.ctx, "", nil)
+		must(c, err)
+		return len(owned) > 0
+	})
+}
