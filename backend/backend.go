@@ -70,6 +70,8 @@ type VolumeSpec struct {
 	QoS      QoS
 	// Pool is "" for the default pool.
 	Pool string
+	// Encrypt asks for an encrypted volume. The store or the pool may require that anyway. See Encryption.
+	Encrypt bool
 }
 
 // VolumeInfo describes a volume.
@@ -112,6 +114,8 @@ type VolumeInfo struct {
 	Purged bool
 	// Bookmark says that a snapshot has no data any more. See Bookmarks.
 	Bookmark bool
+	// WrappedKey is the key of an encrypted volume as the metadata store it, or "" for a plain volume.
+	WrappedKey string
 }
 
 // OpenMode says whether an open may take the volume from another owner. A volume has one owner at a

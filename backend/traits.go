@@ -28,6 +28,9 @@ type Traits struct {
 	Recoverer Recoverer
 	Searcher  Searcher
 	Pools     Pools
+
+	Encryption Encryption
+	StoreKeys  StoreKeys
 	// SnapshotServer comes from a method of Meta with the same name. It is used instead of Clones, and makes the
 	// snapshots that users keep.
 	SnapshotServer SnapshotServer
@@ -104,6 +107,8 @@ func TraitsOf(meta Meta, chunks Chunks) (t Traits) {
 	t.Recoverer, _ = meta.(Recoverer)
 	t.Searcher, _ = meta.(Searcher)
 	t.Pools, _ = meta.(Pools)
+	t.Encryption, _ = meta.(Encryption)
+	t.StoreKeys, _ = meta.(StoreKeys)
 	if m, ok := meta.(interface{ SnapshotServer() SnapshotServer }); ok {
 		t.SnapshotServer = m.SnapshotServer()
 	}

@@ -49,7 +49,7 @@ func oneMirror(m api.Mirror, err error) (*controlpb.Document, error) {
 
 func (c mirrorCalls) SetMirror(ctx context.Context, r *controlpb.SetMirrorRequest) (*controlpb.Document, error) {
 	return oneMirror(c.service.Set(ctx, mirror.Settings{
-		Volumes: r.Volumes, To: r.Url, Pool: r.Pool, Every: (*time.Duration)(r.EveryNs), BPS: r.Bps,
+		Volumes: r.Volumes, To: r.Url, Pool: r.Pool, Every: (*time.Duration)(r.EveryNs), BPS: r.Bps, Plaintext: r.Plaintext,
 		Certificate: string(r.Certificate), Key: string(r.Key), Authority: string(r.Authority),
 	}))
 }

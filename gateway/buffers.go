@@ -143,6 +143,26 @@ func (p *bufferPool) lend(class int, client, export *volume.Limits) *Buffer {
 	return b
 }
 
+// scratch is a volume.ScratchSource. It takes no permit, because the requests of an encrypted volume count twice.
+func (p *bufferPool) scratch(n int64, near bool) volume.Scratch {
+	if n > MaxBuffer || near && (p.lender == nil || n < minShared) {
+		return nil
+	}
+	if !near {
+		return (*scratchBuffer)(p.lend(classOf(n), nil, nil))
+	}
+	b := p.borrow(classOf(n))
+	if b == nil {
+		return nil
+	}
+	return (*scratchBuffer)(b)
+}
+
+type scratchBuffer Buffer
+
+func (b *scratchBuffer) Bytes() []byte { return b.Data }
+func (b *scratchBuffer) Free()         { b.pool.put((*Buffer)(b)) }
+
 // allocate returns private memory, and the function for Buffer.free.
 func allocate(n int) ([]byte, func()) {
 	if n == MaxBuffer { // The store of a data directory reads directly into it.
@@ -153,20 +173,30 @@ func allocate(n int) ([]byte, func()) {
 	return make([]byte, n), nil
 }
 
+// borrow returns a buffer with memory of the lender, or nil if that has none.
+func (p *bufferPool) borrow(class int) *Buffer {
+	p.mu.Lock()
+	b := p.shared[class].pop()
+	p.mu.Unlock()
+	if b != nil {
+		return b
+	}
+	size := bufferClasses[class]
+	data := p.lender.Lend(int(size))
+	if data == nil {
+		return nil
+	}
+	p.mu.Lock()
+	p.reserve(size)
+	p.mu.Unlock()
+	return &Buffer{Data: data, free: func() { p.lender.TakeBack(data) }, shared: true, size: size, class: class, pool: p}
+}
+
 // share exchanges the memory of a private buffer for that of the lender, if the lender has some.
 func (p *bufferPool) share(b *Buffer) {
-	p.mu.Lock()
-	other := p.shared[b.class].pop()
-	p.mu.Unlock()
+	other := p.borrow(b.class)
 	if other == nil {
-		data := p.lender.Lend(int(b.size))
-		if data == nil {
-			return
-		}
-		other = &Buffer{Data: data, free: func() { p.lender.TakeBack(data) }, size: b.size, class: b.class, pool: p}
-		p.mu.Lock()
-		p.reserve(b.size)
-		p.mu.Unlock()
+		return
 	}
 	b.Data, other.Data = other.Data, b.Data
 	b.free, other.free = other.free, b.free

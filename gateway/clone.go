@@ -12,16 +12,16 @@ import (
 // CloneVolume makes a volume with the contents of source, which is a snapshot (VOLUME@SNAPSHOT) or a volume in its
 // present state. It copies nothing, and the clone can be opened at once.
 func (g *Gateway) CloneVolume(ctx context.Context, source, name string) (backend.VolumeInfo, error) {
-	return g.CloneIntoPool(ctx, source, name, "")
+	return g.CloneAs(ctx, source, backend.VolumeSpec{Name: name})
 }
 
-// CloneIntoPool is CloneVolume for a clone in the given pool, or for "" in that of its source.
-func (g *Gateway) CloneIntoPool(ctx context.Context, source, name, pool string) (backend.VolumeInfo, error) {
+// CloneAs is CloneVolume for a clone with the Name, Pool and Encrypt of spec. Without a pool, it is in that of its source.
+func (g *Gateway) CloneAs(ctx context.Context, source string, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
 	switch {
 	case g.traits.Clones == nil:
 		return backend.VolumeInfo{}, g.lacks("be cloned")
-	case g.isSnapshot(name):
-		return backend.VolumeInfo{}, fmt.Errorf("%w: %.80q is the name of a snapshot: the source comes first, then the new volume", backend.ErrInvalid, name)
+	case g.isSnapshot(spec.Name):
+		return backend.VolumeInfo{}, fmt.Errorf("%w: %.80q is the name of a snapshot: the source comes first, then the new volume", backend.ErrInvalid, spec.Name)
 	}
 	of, err := g.visibleVolume(ctx, source)
 	switch {
@@ -30,16 +30,21 @@ func (g *Gateway) CloneIntoPool(ctx context.Context, source, name, pool string) 
 	case of.State == backend.VolumeRollingBack:
 		return of, backend.ErrRollingBack
 	case of.State != backend.VolumeSnapshot:
-		return g.clonePresent(ctx, of.Name, name, pool)
+		return g.clonePresent(ctx, of.Name, spec)
 	}
-	return g.cloneSnapshot(ctx, of, name, pool, false)
+	return g.cloneSnapshot(ctx, of, spec, false)
 }
 
 // cloneSnapshot clones a snapshot. kept says that the snapshot was removed, and only exists for its clones.
-func (g *Gateway) cloneSnapshot(ctx context.Context, of backend.VolumeInfo, name, pool string, kept bool) (v backend.VolumeInfo, err error) {
+func (g *Gateway) cloneSnapshot(ctx context.Context, of backend.VolumeInfo, spec backend.VolumeSpec, kept bool) (v backend.VolumeInfo, err error) {
+	name, pool := spec.Name, spec.Pool
 	switch elsewhere := pool != "" && backend.PoolKey(pool) != of.Pool; {
 	case elsewhere && g.traits.Pools == nil:
 		err = errNoPools
+	case spec.Encrypt && g.traits.Encryption == nil:
+		err = backend.ErrNoEncryption
+	case spec.Encrypt:
+		v, err = g.traits.Encryption.CloneEncrypted(ctx, of.ID, name, pool, kept)
 	case elsewhere:
 		v, err = g.traits.Pools.CloneIntoPool(ctx, of.ID, name, pool, kept)
 	case kept:
@@ -66,12 +71,12 @@ func (g *Gateway) CloneDepth(ctx context.Context, name string) (depth int, err e
 	return depth, err
 }
 
-// CloneBackup checks the pool, and then calls backend.Clones.CloneBackup.
+// CloneBackup checks the spec, and then calls backend.Clones.CloneBackup.
 func (g *Gateway) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup string, access []byte) (backend.VolumeInfo, error) {
 	if g.traits.Clones == nil || g.traits.Layers == nil {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: the volumes of this gateway cannot read from a backup: leave --lazy out", backend.ErrNotSupported)
 	}
-	if err := g.CheckPool(ctx, spec.Pool); err != nil {
+	if err := g.CheckSpec(ctx, spec); err != nil {
 		return backend.VolumeInfo{}, err
 	}
 	return g.traits.Clones.CloneBackup(ctx, spec, backup, access)
@@ -79,15 +84,15 @@ func (g *Gateway) CloneBackup(ctx context.Context, spec backend.VolumeSpec, back
 
 // clonePresent clones a volume as it is now. If that takes a new snapshot, it removes the snapshot afterwards, which
 // then lives as long as clones need it.
-func (g *Gateway) clonePresent(ctx context.Context, source, name, pool string) (backend.VolumeInfo, error) {
-	if v, err := g.CloneUnchanged(ctx, source, name, pool); !errors.Is(err, backend.ErrConflict) {
+func (g *Gateway) clonePresent(ctx context.Context, source string, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
+	if v, err := g.CloneUnchanged(ctx, source, spec); !errors.Is(err, backend.ErrConflict) {
 		return v, err
 	}
 	snapshot := source + "@clone-" + time.Now().UTC().Format("20060102-150405.000000")
 	if _, err := g.CreateSnapshots(ctx, []string{snapshot}); err != nil {
 		return backend.VolumeInfo{}, err
 	}
-	v, err := g.CloneIntoPool(ctx, snapshot, name, pool)
+	v, err := g.CloneAs(ctx, snapshot, spec)
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()
 	if _, err := g.RemoveSnapshot(ctx, snapshot); err != nil {

@@ -125,6 +125,7 @@ func (g *Gateway) options() volume.Options {
 		Deadline:    g.opts.Deadline,
 		Backup:      g.opts.Backup,
 		ReadOnly:    g.opts.ReadOnly,
+		Scratch:     g.buffers.scratch,
 	}
 }
 

@@ -34,7 +34,7 @@ func (g *Gateway) KeptSources(ctx context.Context, name string) ([]backend.Volum
 
 // CloneUnchanged is CloneIntoPool for a volume that has not changed since its last clone. It makes no snapshot, and
 // returns backend.ErrConflict if it would need one.
-func (g *Gateway) CloneUnchanged(ctx context.Context, source, name, pool string) (backend.VolumeInfo, error) {
+func (g *Gateway) CloneUnchanged(ctx context.Context, source string, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
 	kept, err := g.KeptSources(ctx, source)
 	if err != nil {
 		return backend.VolumeInfo{}, err
@@ -42,7 +42,7 @@ func (g *Gateway) CloneUnchanged(ctx context.Context, source, name, pool string)
 	if len(kept) == 0 || !g.isUnchanged(ctx, source, kept[len(kept)-1]) {
 		return backend.VolumeInfo{}, errChanged
 	}
-	v, err := g.cloneSnapshot(ctx, kept[len(kept)-1], name, pool, true)
+	v, err := g.cloneSnapshot(ctx, kept[len(kept)-1], spec, true)
 	if errors.Is(err, backend.ErrNotFound) { // the last clone of the snapshot has just gone
 		return v, errChanged
 	}

@@ -66,7 +66,7 @@ func (g *Gateway) takeFrom(ctx context.Context, r attach.Request) error {
 	}
 	v, err := g.meta.Volume(ctx, r.Volume)
 	if err == nil && v.ID == r.Identity.Volume && v.Epoch == r.From && g.isOther(v.Owner) {
-		_, _, err = g.lease(ctx, v, backend.OpenTakeOver, attach.Purpose{})
+		_, _, err = g.lease(backend.WithFormerEpoch(ctx, r.From), v, backend.OpenTakeOver, attach.Purpose{})
 	}
 	return err
 }

@@ -26,9 +26,20 @@ func (g *Gateway) checkNotReadOnly() error {
 	return nil
 }
 
+// CheckSpec returns why no volume can be created in the pool of spec, or with its encryption.
+func (g *Gateway) CheckSpec(ctx context.Context, spec backend.VolumeSpec) error {
+	switch err := g.CheckPool(ctx, spec.Pool); {
+	case err != nil || !spec.Encrypt:
+		return err
+	case g.traits.Encryption == nil:
+		return backend.ErrNoEncryption
+	}
+	return g.traits.Encryption.CheckEncryption(ctx)
+}
+
 // CreateVolume makes an empty volume; it can be opened at once.
 func (g *Gateway) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
-	if err := cmp.Or(g.checkNotReadOnly(), g.CheckPool(ctx, spec.Pool)); err != nil {
+	if err := cmp.Or(g.checkNotReadOnly(), g.CheckSpec(ctx, spec)); err != nil {
 		return backend.VolumeInfo{}, err
 	}
 	v, err := g.meta.CreateVolume(ctx, spec)

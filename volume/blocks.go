@@ -24,7 +24,7 @@ const (
 var zeros [curvefit.Chunk]byte
 
 // blockWriter emulates what a backend lacks (backend.Lacks): it writes a part of a block by read-modify-write, and
-// zeroes a range by writing zeros.
+// zeroes a range by writing zeros. An encrypted volume needs the former too, with sectors as its blocks.
 //
 // Every change locks its blocks, even a change of whole blocks. Otherwise a concurrent partial write could put back the
 // old bytes that it has read. On a backend that does not number changes, the lock also keeps a resent write from
@@ -39,12 +39,23 @@ type blockWriter struct {
 	partial chan struct{} // has an element for each partial write
 }
 
-// newBlockWriter returns nil for a backend that needs none.
+// newBlockWriter returns nil for a volume that needs none.
 func newBlockWriter(v *common, segments *segmentMap, submitPart func(*Request)) *blockWriter {
-	if !v.traits.WholeBlocks && !v.traits.NoTrim && !v.traits.DirtyHoles {
+	size := int64(sectorSize)
+	if v.traits.WholeBlocks || v.traits.NoTrim || v.traits.DirtyHoles {
+		size = v.geometry.BlockSize
+	} else if v.cipher == nil {
 		return nil
 	}
-	return &blockWriter{common: v, segments: segments, submitPart: submitPart, size: v.geometry.BlockSize, partial: make(chan struct{}, maxPartialWrites)}
+	return &blockWriter{common: v, segments: segments, size: size, partial: make(chan struct{}, maxPartialWrites), submitPart: func(r *Request) {
+		r.covered = true
+		submitPart(r)
+	}}
+}
+
+// isWhole reports whether the backend can make a change as it is.
+func (b *blockWriter) isWhole(r *Request) bool {
+	return (r.Off|r.Len)%b.size == 0 && (r.Op == backend.OpWrite || !b.traits.NoTrim && !b.traits.DirtyHoles)
 }
 
 func (b *blockWriter) down(off int64) int64 { return off &^ (b.size - 1) }
@@ -53,13 +64,12 @@ func (b *blockWriter) up(off int64) int64   { return b.down(off + b.size - 1) }
 // divert locks the blocks of a change until it is complete. It returns false if the change can take the normal path at
 // once. Otherwise it serves the change in the background.
 func (b *blockWriter) divert(r *Request) bool {
-	if r.own || r.lock != nil || !r.Op.Changes() {
+	if r.covered || r.lock != nil || !r.Op.Changes() {
 		return false
 	}
-	end := r.Off + r.Len
-	lock, earlier := b.locks.enqueue(b.down(r.Off), b.up(end))
+	lock, earlier := b.locks.enqueue(b.down(r.Off), b.up(r.Off+r.Len))
 	r.lock = lock
-	if len(earlier) == 0 && r.Op == backend.OpWrite && (r.Off|end)%b.size == 0 {
+	if len(earlier) == 0 && b.isWhole(r) {
 		return false
 	}
 	b.resolvers.Go(func() {
@@ -119,7 +129,7 @@ func (b *blockWriter) changeBlocks(r *Request, off, end int64) error {
 	}
 	all := parts{of: r}
 	part := all.add(r.Op, off, end-off, nil)
-	part.Flags = r.Flags
+	part.Flags, part.hides = r.Flags, r.hides
 	b.submitPart(part)
 	return all.wait()
 }

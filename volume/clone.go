@@ -128,8 +128,7 @@ func (c *clone) try(r *Request, segment *backend.Segment, p place) bool {
 	}
 	lock, earlier := c.locks.enqueue(r.Off, end)
 	defer c.locks.unlock(lock)
-	r.first.op = c.placeOp(r, segment, p)
-	if len(earlier) > 0 || !c.tryOp(r, &r.first.op) {
+	if len(earlier) > 0 || !c.tryOp(r, c.placeOp(r, segment, p)) {
 		return false
 	}
 	if r.Err == nil {

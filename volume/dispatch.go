@@ -52,10 +52,10 @@ type outbox struct {
 // worker is the dispatch worker that owns the piece's copyset.
 func (p *piece) worker() int { return int(p.op.Chunk.Copyset % dispatchWorkers) }
 
-// stage initializes p, adds it to the pending count of r, and appends it to out.
-func (d *dispatcher) stage(r *Request, p *piece, op backend.Op, out *outbox) {
+// stage initializes p for an operation at an offset of the volume, adds it to the pending count of r, and appends it to out.
+func (d *dispatcher) stage(r *Request, p *piece, op backend.Op, off int64, out *outbox) {
 	op.Volume, op.Epoch, op.Done = d.id, d.epoch, p
-	*p = piece{op: op, req: r}
+	*p = piece{op: op, req: r, off: off}
 	r.pending.Add(1)
 	out.pieces[p.worker()] = append(out.pieces[p.worker()], p)
 	out.count++
@@ -112,6 +112,9 @@ func resendRun(q *queue[*route.Operation]) {
 
 // submitPiece sends a new piece to the backend. If the backend is replicated, it goes through the router.
 func (d *dispatcher) submitPiece(p *piece) {
+	if d.cipher != nil {
+		d.cipher.prepare(p, d.replicated() && p.op.Kind == backend.OpRead && d.router.IsNear(p.op.Chunk.Copyset))
+	}
 	if d.replicated() {
 		d.router.Submit(&p.op, p, p.sentAt)
 		return

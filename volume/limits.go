@@ -17,8 +17,10 @@ type Limits struct {
 	bytes       *semaphore.Weighted
 	maxRequests int64
 	maxBytes    int64
-	usedCount   atomic.Int64
-	usedBytes   atomic.Int64
+	// copies is how many times each byte of a request is in memory.
+	copies    int64
+	usedCount atomic.Int64
+	usedBytes atomic.Int64
 }
 
 // NewLimits allows maxRequests requests and maxBytes bytes at a time, and no more than parent
@@ -30,6 +32,7 @@ func NewLimits(parent *Limits, maxRequests, maxBytes int64) *Limits {
 		bytes:       semaphore.NewWeighted(maxBytes),
 		maxRequests: maxRequests,
 		maxBytes:    maxBytes,
+		copies:      1,
 	}
 }
 
@@ -43,6 +46,7 @@ func (l *Limits) Acquire(ctx context.Context, n int64) error {
 	if l == nil {
 		return nil
 	}
+	n *= l.copies
 	if err := l.requests.Acquire(ctx, 1); err != nil {
 		return err
 	}
@@ -65,6 +69,7 @@ func (l *Limits) TryAcquire(n int64) bool {
 	if l == nil {
 		return true
 	}
+	n *= l.copies
 	if !l.requests.TryAcquire(1) {
 		return false
 	}
@@ -87,6 +92,7 @@ func (l *Limits) Release(n int64) {
 	if l == nil {
 		return
 	}
+	n *= l.copies
 	l.usedCount.Add(-1)
 	l.usedBytes.Add(-n)
 	l.parent.Release(n)
@@ -100,7 +106,7 @@ func (l *Limits) Free() (requests, bytes int64) {
 		return math.MaxInt64, math.MaxInt64
 	}
 	requests, bytes = l.parent.Free()
-	return min(max(0, l.maxRequests-l.usedCount.Load()), requests), min(max(0, l.maxBytes-l.usedBytes.Load()), bytes)
+	return min(max(0, l.maxRequests-l.usedCount.Load()), requests), min(max(0, l.maxBytes-l.usedBytes.Load()), bytes) / l.copies
 }
 
 // InFlight returns the number of requests in flight, and their bytes.

@@ -2,9 +2,10 @@ package volume
 
 import "github.com/opencurve/curve-nbd/backend"
 
-// IsNear reports whether the chunkservers on this machine are known to have a replica of all data in a range.
+// IsNear reports whether the chunkservers on this machine are known to have a replica of all data in a range. They
+// have none of an encrypted volume's plaintext.
 func (v *Volume) IsNear(off, length int64) bool {
-	if v.pipeline.attributes.checkRange(off, length) != nil {
+	if v.cipher != nil || v.pipeline.attributes.checkRange(off, length) != nil {
 		return false
 	}
 	fromSource := v.clone != nil && v.clone.concerns(&Request{Op: backend.OpRead, Off: off, Len: length})

@@ -143,6 +143,8 @@ type Peer struct {
 	// Names and Pool describe the volumes at the other site.
 	Names []string `json:"names"`
 	Pool  string   `json:"pool,omitempty"`
+	// Plaintext allows plain secondaries of encrypted volumes, and links without TLS.
+	Plaintext bool `json:"plaintext,omitempty"`
 	// Answered says that the other site has had the volumes at some time, so they are not created again.
 	Answered bool `json:"answered,omitempty"`
 	// Certificate and Key identify this site, and Authority verifies the other one. All are in PEM.

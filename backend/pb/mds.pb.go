@@ -329,6 +329,7 @@ type Volume struct {
 	Shown         string `protobuf:"bytes,24,opt,name=shown,proto3" json:"shown,omitempty"`
 	Bookmark      bool   `protobuf:"varint,25,opt,name=bookmark,proto3" json:"bookmark,omitempty"`
 	Purged        bool   `protobuf:"varint,26,opt,name=purged,proto3" json:"purged,omitempty"`
+	WrappedKey    string `protobuf:"bytes,30,opt,name=wrapped_key,json=wrappedKey,proto3" json:"wrapped_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -524,14 +525,23 @@ func (x *Volume) GetPurged() bool {
 	return false
 }
 
+func (x *Volume) GetWrappedKey() string {
+	if x != nil {
+		return x.WrappedKey
+	}
+	return ""
+}
+
 type CreateVolumeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     []byte                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name          []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	SizeBytes     int64                  `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	Geometry      *Geometry              `protobuf:"bytes,4,opt,name=geometry,proto3" json:"geometry,omitempty"`
-	Qos           *Qos                   `protobuf:"bytes,5,opt,name=qos,proto3" json:"qos,omitempty"`
-	Pool          string                 `protobuf:"bytes,6,opt,name=pool,proto3" json:"pool,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	RequestId []byte                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Name      []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	SizeBytes int64                  `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	Geometry  *Geometry              `protobuf:"bytes,4,opt,name=geometry,proto3" json:"geometry,omitempty"`
+	Qos       *Qos                   `protobuf:"bytes,5,opt,name=qos,proto3" json:"qos,omitempty"`
+	Pool      string                 `protobuf:"bytes,6,opt,name=pool,proto3" json:"pool,omitempty"`
+	// An MDS that answers CheckEncryption knows this field.
+	Encrypt       bool `protobuf:"varint,7,opt,name=encrypt,proto3" json:"encrypt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -608,15 +618,24 @@ func (x *CreateVolumeRequest) GetPool() string {
 	return ""
 }
 
+func (x *CreateVolumeRequest) GetEncrypt() bool {
+	if x != nil {
+		return x.Encrypt
+	}
+	return false
+}
+
 type GetVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Name  []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	// An older gateway would read zeros in place of the source, so the MDS refuses it clones.
 	KnowsClones bool `protobuf:"varint,2,opt,name=knows_clones,json=knowsClones,proto3" json:"knows_clones,omitempty"`
 	// It would also show half a round of a mirror.
-	KnowsMirrors  bool `protobuf:"varint,3,opt,name=knows_mirrors,json=knowsMirrors,proto3" json:"knows_mirrors,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	KnowsMirrors bool `protobuf:"varint,3,opt,name=knows_mirrors,json=knowsMirrors,proto3" json:"knows_mirrors,omitempty"`
+	// It would serve the ciphertext of an encrypted volume, and write plaintext.
+	KnowsEncryption bool `protobuf:"varint,4,opt,name=knows_encryption,json=knowsEncryption,proto3" json:"knows_encryption,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *GetVolumeRequest) Reset() {
@@ -666,6 +685,13 @@ func (x *GetVolumeRequest) GetKnowsClones() bool {
 func (x *GetVolumeRequest) GetKnowsMirrors() bool {
 	if x != nil {
 		return x.KnowsMirrors
+	}
+	return false
+}
+
+func (x *GetVolumeRequest) GetKnowsEncryption() bool {
+	if x != nil {
+		return x.KnowsEncryption
 	}
 	return false
 }
@@ -784,6 +810,7 @@ type CloneBackupRequest struct {
 	// It has credentials and keys.
 	Access        []byte `protobuf:"bytes,6,opt,name=access,proto3" json:"access,omitempty"`
 	Pool          string `protobuf:"bytes,7,opt,name=pool,proto3" json:"pool,omitempty"`
+	Encrypt       bool   `protobuf:"varint,8,opt,name=encrypt,proto3" json:"encrypt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -867,11 +894,19 @@ func (x *CloneBackupRequest) GetPool() string {
 	return ""
 }
 
+func (x *CloneBackupRequest) GetEncrypt() bool {
+	if x != nil {
+		return x.Encrypt
+	}
+	return false
+}
+
 type GetSourceRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Snapshot      uint64                 `protobuf:"varint,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Snapshot        uint64                 `protobuf:"varint,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	KnowsEncryption bool                   `protobuf:"varint,2,opt,name=knows_encryption,json=knowsEncryption,proto3" json:"knows_encryption,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *GetSourceRequest) Reset() {
@@ -909,6 +944,13 @@ func (x *GetSourceRequest) GetSnapshot() uint64 {
 		return x.Snapshot
 	}
 	return 0
+}
+
+func (x *GetSourceRequest) GetKnowsEncryption() bool {
+	if x != nil {
+		return x.KnowsEncryption
+	}
+	return false
 }
 
 type DetachSourceRequest struct {
@@ -1909,11 +1951,14 @@ func (*PurgeDoneReply) Descriptor() ([]byte, []int) {
 }
 
 type OpenVolumeRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RequestId     []byte                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
-	Name          []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	Owner         []byte                 `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
-	Mode          OpenMode               `protobuf:"varint,4,opt,name=mode,proto3,enum=curve.nbd.mds.v1.OpenMode" json:"mode,omitempty"`
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	RequestId       []byte                 `protobuf:"bytes,1,opt,name=request_id,json=requestId,proto3" json:"request_id,omitempty"`
+	Name            []byte                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Owner           []byte                 `protobuf:"bytes,3,opt,name=owner,proto3" json:"owner,omitempty"`
+	Mode            OpenMode               `protobuf:"varint,4,opt,name=mode,proto3,enum=curve.nbd.mds.v1.OpenMode" json:"mode,omitempty"`
+	KnowsEncryption bool                   `protobuf:"varint,5,opt,name=knows_encryption,json=knowsEncryption,proto3" json:"knows_encryption,omitempty"`
+	// If it is not 0, the open is refused unless the last one had this epoch.
+	FormerEpoch   uint64 `protobuf:"varint,6,opt,name=former_epoch,json=formerEpoch,proto3" json:"former_epoch,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1974,6 +2019,20 @@ func (x *OpenVolumeRequest) GetMode() OpenMode {
 		return x.Mode
 	}
 	return OpenMode_OPEN_MODE_UNSPECIFIED
+}
+
+func (x *OpenVolumeRequest) GetKnowsEncryption() bool {
+	if x != nil {
+		return x.KnowsEncryption
+	}
+	return false
+}
+
+func (x *OpenVolumeRequest) GetFormerEpoch() uint64 {
+	if x != nil {
+		return x.FormerEpoch
+	}
+	return 0
 }
 
 type Lease struct {
@@ -7860,7 +7919,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\n" +
 	"iops_burst\x18\x02 \x01(\x03R\tiopsBurst\x12\x10\n" +
 	"\x03bps\x18\x03 \x01(\x03R\x03bps\x12\x1b\n" +
-	"\tbps_burst\x18\x04 \x01(\x03R\bbpsBurst\"\x84\x05\n" +
+	"\tbps_burst\x18\x04 \x01(\x03R\bbpsBurst\"\xa5\x05\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x1d\n" +
@@ -7888,7 +7947,9 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x06mirror\x18\x17 \x01(\tR\x06mirror\x12\x14\n" +
 	"\x05shown\x18\x18 \x01(\tR\x05shown\x12\x1a\n" +
 	"\bbookmark\x18\x19 \x01(\bR\bbookmark\x12\x16\n" +
-	"\x06purged\x18\x1a \x01(\bR\x06purged\"\xdc\x01\n" +
+	"\x06purged\x18\x1a \x01(\bR\x06purged\x12\x1f\n" +
+	"\vwrapped_key\x18\x1e \x01(\tR\n" +
+	"wrappedKey\"\xf6\x01\n" +
 	"\x13CreateVolumeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x12\n" +
@@ -7897,18 +7958,20 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"size_bytes\x18\x03 \x01(\x03R\tsizeBytes\x126\n" +
 	"\bgeometry\x18\x04 \x01(\v2\x1a.curve.nbd.mds.v1.GeometryR\bgeometry\x12'\n" +
 	"\x03qos\x18\x05 \x01(\v2\x15.curve.nbd.mds.v1.QosR\x03qos\x12\x12\n" +
-	"\x04pool\x18\x06 \x01(\tR\x04pool\"n\n" +
+	"\x04pool\x18\x06 \x01(\tR\x04pool\x12\x18\n" +
+	"\aencrypt\x18\a \x01(\bR\aencrypt\"\x99\x01\n" +
 	"\x10GetVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12!\n" +
 	"\fknows_clones\x18\x02 \x01(\bR\vknowsClones\x12#\n" +
-	"\rknows_mirrors\x18\x03 \x01(\bR\fknowsMirrors\"c\n" +
+	"\rknows_mirrors\x18\x03 \x01(\bR\fknowsMirrors\x12)\n" +
+	"\x10knows_encryption\x18\x04 \x01(\bR\x0fknowsEncryption\"c\n" +
 	"\x12CloneVolumeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\x04R\bsnapshot\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\fR\x04name\"0\n" +
 	"\x16ListKeptSourcesRequest\x12\x16\n" +
-	"\x06volume\x18\x01 \x01(\x04R\x06volume\"\xe2\x01\n" +
+	"\x06volume\x18\x01 \x01(\x04R\x06volume\"\xfc\x01\n" +
 	"\x12CloneBackupRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x12\n" +
@@ -7918,9 +7981,11 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\bgeometry\x18\x04 \x01(\v2\x1a.curve.nbd.mds.v1.GeometryR\bgeometry\x12\x16\n" +
 	"\x06backup\x18\x05 \x01(\fR\x06backup\x12\x16\n" +
 	"\x06access\x18\x06 \x01(\fR\x06access\x12\x12\n" +
-	"\x04pool\x18\a \x01(\tR\x04pool\".\n" +
+	"\x04pool\x18\a \x01(\tR\x04pool\x12\x18\n" +
+	"\aencrypt\x18\b \x01(\bR\aencrypt\"Y\n" +
 	"\x10GetSourceRequest\x12\x1a\n" +
-	"\bsnapshot\x18\x01 \x01(\x04R\bsnapshot\"C\n" +
+	"\bsnapshot\x18\x01 \x01(\x04R\bsnapshot\x12)\n" +
+	"\x10knows_encryption\x18\x02 \x01(\bR\x0fknowsEncryption\"C\n" +
 	"\x13DetachSourceRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\"\x13\n" +
@@ -7980,13 +8045,15 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x05grant\x18\x01 \x01(\fR\x05grant\"*\n" +
 	"\x10PurgeDoneRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\"\x10\n" +
-	"\x0ePurgeDoneReply\"\x8c\x01\n" +
+	"\x0ePurgeDoneReply\"\xda\x01\n" +
 	"\x11OpenVolumeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x14\n" +
 	"\x05owner\x18\x03 \x01(\fR\x05owner\x12.\n" +
-	"\x04mode\x18\x04 \x01(\x0e2\x1a.curve.nbd.mds.v1.OpenModeR\x04mode\"\xd8\x01\n" +
+	"\x04mode\x18\x04 \x01(\x0e2\x1a.curve.nbd.mds.v1.OpenModeR\x04mode\x12)\n" +
+	"\x10knows_encryption\x18\x05 \x01(\bR\x0fknowsEncryption\x12!\n" +
+	"\fformer_epoch\x18\x06 \x01(\x04R\vformerEpoch\"\xd8\x01\n" +
 	"\x05Lease\x120\n" +
 	"\x06volume\x18\x01 \x01(\v2\x18.curve.nbd.mds.v1.VolumeR\x06volume\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12.\n" +

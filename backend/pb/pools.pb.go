@@ -250,6 +250,7 @@ type CloneIntoPoolRequest struct {
 	Name          []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
 	Pool          string                 `protobuf:"bytes,4,opt,name=pool,proto3" json:"pool,omitempty"`
 	Kept          bool                   `protobuf:"varint,5,opt,name=kept,proto3" json:"kept,omitempty"`
+	Encrypt       bool                   `protobuf:"varint,6,opt,name=encrypt,proto3" json:"encrypt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -315,6 +316,13 @@ func (x *CloneIntoPoolRequest) GetPool() string {
 func (x *CloneIntoPoolRequest) GetKept() bool {
 	if x != nil {
 		return x.Kept
+	}
+	return false
+}
+
+func (x *CloneIntoPoolRequest) GetEncrypt() bool {
+	if x != nil {
+		return x.Encrypt
 	}
 	return false
 }
@@ -741,14 +749,15 @@ const file_backend_pb_pools_proto_rawDesc = "" +
 	"\x12SetReplicasRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\breplicas\x18\x02 \x01(\x03R\breplicas\x12\x1b\n" +
-	"\tmay_lower\x18\x03 \x01(\bR\bmayLower\"\x8d\x01\n" +
+	"\tmay_lower\x18\x03 \x01(\bR\bmayLower\"\xa7\x01\n" +
 	"\x14CloneIntoPoolRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\x04R\bsnapshot\x12\x12\n" +
 	"\x04name\x18\x03 \x01(\fR\x04name\x12\x12\n" +
 	"\x04pool\x18\x04 \x01(\tR\x04pool\x12\x12\n" +
-	"\x04kept\x18\x05 \x01(\bR\x04kept\"v\n" +
+	"\x04kept\x18\x05 \x01(\bR\x04kept\x12\x18\n" +
+	"\aencrypt\x18\x06 \x01(\bR\aencrypt\"v\n" +
 	"\vMoveRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\x04R\x06volume\x12\x12\n" +
 	"\x04pool\x18\x02 \x01(\tR\x04pool\x12\x14\n" +

@@ -30,15 +30,18 @@ func (m *Meta) CloneKept(ctx context.Context, snapshot backend.VolumeID, name st
 
 // CloneBackup implements backend.Clones.
 func (m *Meta) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup string, access []byte) (backend.VolumeInfo, error) {
+	if err := m.CheckEncryptionIf(ctx, spec.Encrypt); err != nil {
+		return backend.VolumeInfo{}, err
+	}
 	return converted(ask(ctx, m, pb.MetaClient.CloneBackup, &pb.CloneBackupRequest{
 		RequestId: newRequestID(), Name: []byte(spec.Name), SizeBytes: spec.Size, Geometry: pb.GeometryOf(spec.Geometry),
-		Backup: []byte(backup), Access: access, Pool: spec.Pool,
+		Backup: []byte(backup), Access: access, Pool: spec.Pool, Encrypt: spec.Encrypt,
 	}))
 }
 
 // Source implements backend.Clones.
 func (m *Meta) Source(ctx context.Context, snapshot backend.VolumeID) (backend.VolumeInfo, error) {
-	return converted(ask(ctx, m, pb.MetaClient.GetSource, &pb.GetSourceRequest{Snapshot: uint64(snapshot)}))
+	return converted(ask(ctx, m, pb.MetaClient.GetSource, &pb.GetSourceRequest{Snapshot: uint64(snapshot), KnowsEncryption: true}))
 }
 
 // DetachSource implements backend.Clones.

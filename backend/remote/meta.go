@@ -56,6 +56,8 @@ type MetaOptions struct {
 // is safe, because a call that must not happen twice carries a request id. A call without an answer fails with
 // backend.ErrUnreachable, and may have taken effect.
 type Meta struct {
+	pb.KeyClient
+
 	opts   MetaOptions
 	mds    mdsConns
 	claims mdsClaims
@@ -87,7 +89,7 @@ func DialMeta(addrs []string, o MetaOptions) (_ *Meta, err error) {
 		o.Dialer = dialTCP
 	}
 	m := &Meta{opts: o, mds: mdsConns{slow: map[*slowCall]struct{}{}}}
-	m.mds.dial = m.dialMDS
+	m.mds.dial, m.KeyClient = m.dialMDS, pb.NewKeyClient(leaderConn{meta: m})
 	for _, addr := range addrs {
 		_, _, err := net.SplitHostPort(addr)
 		if err == nil {

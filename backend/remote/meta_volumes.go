@@ -40,15 +40,18 @@ func converted[V any, Resp interface{ ToBackend() (V, error) }](resp Resp, err e
 
 // CreateVolume implements backend.Meta.
 func (m *Meta) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
+	if err := m.CheckEncryptionIf(ctx, spec.Encrypt); err != nil {
+		return backend.VolumeInfo{}, err
+	}
 	return converted(ask(ctx, m, pb.MetaClient.CreateVolume, &pb.CreateVolumeRequest{
 		RequestId: newRequestID(), Name: []byte(spec.Name), SizeBytes: spec.Size,
-		Geometry: pb.GeometryOf(spec.Geometry), Qos: pb.QosOf(spec.QoS), Pool: spec.Pool,
+		Geometry: pb.GeometryOf(spec.Geometry), Qos: pb.QosOf(spec.QoS), Pool: spec.Pool, Encrypt: spec.Encrypt,
 	}))
 }
 
 // Volume implements backend.Meta.
 func (m *Meta) Volume(ctx context.Context, name string) (backend.VolumeInfo, error) {
-	return converted(ask(ctx, m, pb.MetaClient.GetVolume, &pb.GetVolumeRequest{Name: []byte(name), KnowsClones: true, KnowsMirrors: true}))
+	return converted(ask(ctx, m, pb.MetaClient.GetVolume, &pb.GetVolumeRequest{Name: []byte(name), KnowsClones: true, KnowsMirrors: true, KnowsEncryption: true}))
 }
 
 // askPages is ask for calls that answer with pages of volumes. next changes req so that it asks for the volumes after
@@ -144,6 +147,7 @@ func (m *Meta) OpenVolume(ctx context.Context, name, owner string, mode backend.
 	m.claims.allowed.Store(true)
 	return converted(ask(ctx, m, pb.MetaClient.OpenVolume, &pb.OpenVolumeRequest{
 		RequestId: newRequestID(), Name: []byte(name), Owner: []byte(owner), Mode: pb.OpenModeOf(mode),
+		KnowsEncryption: true, FormerEpoch: uint64(backend.FormerEpoch(ctx)),
 	}))
 }
 

@@ -15,7 +15,7 @@ func commandGroups() []cmdline.CommandGroup {
 	}
 	return []cmdline.CommandGroup{
 		group("BLOCK DEVICES", mapCommand(), unmapCommand(), listMappedCommand(), claimDeviceCommand(), changeDeviceCommand(), releaseDevicesCommand(), holdFrozenCommand()),
-		group("GATEWAY AND VOLUMES", serveCommand(), stopCommand(), volumeCommand(), backupCommand(), taskCommand()),
+		group("GATEWAY AND VOLUMES", serveCommand(), stopCommand(), volumeCommand(), backupCommand(), keyCommand(), taskCommand()),
 		group("ISCSI, NVME AND VIRTUAL MACHINES", targetCommand(), lunCommand(), aclCommand(), chapCommand(), vhostCommand()),
 		group("MONITORING", statusCommand(), healthCommand(), topCommand(), iostatCommand(), dfCommand(), eventsCommand(), doctorCommand(), supportCommand()),
 		group("CLUSTER", clusterCommand(), poolCommand(), gatewayCommand(), mdsCommand(), chunkserverCommand(), copysetCommand(), leaderCommand(), certCommand(), tokenCommand()),

@@ -78,7 +78,7 @@ chunks are kept until you give them up.
 DIR is the directory of an MDS that is stopped, such as the last one of three. It serves as
 the backup, and its metadata stay as they are.`,
 		Flags: append(linkFlags(),
-			restoreDirFlag(),
+			restoreDirFlag(), keyFileFlag(), storeKeyFlag(),
 			mdsFlag("make sure that no MDS runs at `ADDR`,... (HOST:PORT), beside those that the backup knows"),
 			cmdline.ConfigFlag(),
 		),
@@ -88,7 +88,11 @@ the backup, and its metadata stay as they are.`,
 				return err
 			}
 			dir := ctx.String("data-dir")
-			at, err := admin.RestoreMDS(ctx.Context, args[0], restoreOptions(ctx))
+			var at time.Time
+			err = withStoreKey(ctx, func() (err error) {
+				at, err = admin.RestoreMDS(ctx.Context, args[0], restoreOptions(ctx))
+				return err
+			})
 			if err != nil {
 				return err
 			}
@@ -102,6 +106,24 @@ the backup, and its metadata stay as they are.`,
 
 func restoreDirFlag() cli.Flag {
 	return &cli.StringFlag{Name: "data-dir", Aliases: []string{"data"}, Usage: "put the metadata into `DIR`, which is new or empty", Value: defaultMDSDir, EnvVars: cmdline.Env("data-dir")}
+}
+
+func keyFileFlag() cli.Flag {
+	return &cli.StringFlag{Name: "key-file", Usage: "add the keys in `FILE`, from \"key export\", to --store-key"}
+}
+
+// withStoreKey imports --key-file, restores the metadata, and then names the volumes for which a key is missing.
+func withStoreKey(ctx *cli.Context, restore func() error) error {
+	keys := pki.Config{Dir: ctx.String("tls-dir"), StoreKey: ctx.String("store-key")}.StoreKeys()
+	if ctx.IsSet("key-file") {
+		if err := admin.ImportKeys(keys, ctx.String("key-file")); err != nil {
+			return err
+		}
+	}
+	if err := restore(); err != nil {
+		return err
+	}
+	return restoreOptions(ctx).NoteClosedVolumes(ctx.Context, keys)
 }
 
 func restoreOptions(ctx *cli.Context) admin.RestoreOptions {
@@ -125,7 +147,7 @@ Give the MDS an address that the chunkservers and gateways know, then have other
 What was created in the last seconds may be missing. Its chunks are kept until you give
 them up. If no chunkserver has a copy, use "mds restore" with a backup.`,
 		Flags: append(linkFlags(),
-			restoreDirFlag(),
+			restoreDirFlag(), keyFileFlag(), storeKeyFlag(),
 			optional[[]string]("chunkserver", "ask the chunkserver at `ADDR`,... (HOST:PORT), and all that it knows", ""),
 			&cli.BoolFlag{Name: "dry-run", Usage: "only show which copies there are"},
 			&cli.BoolFlag{Name: "before-restore", Usage: "take a copy from before a restore that nobody has accepted"},
@@ -155,7 +177,11 @@ func rebuildMDS(ctx *cli.Context) error {
 	if ctx.Bool("dry-run") && len(copies.Found) > 0 {
 		return show(ctx, copiesOf(copies.Found))
 	}
-	c, err := admin.RebuildMDS(working, addresses, copies, ctx.Bool("before-restore"), restoreOptions(ctx))
+	var c remote.MetadataCopy
+	err = withStoreKey(ctx, func() (err error) {
+		c, err = admin.RebuildMDS(working, addresses, copies, ctx.Bool("before-restore"), restoreOptions(ctx))
+		return err
+	})
 	if err == nil {
 		say(ctx, "%s has the metadata of %s, with %d volumes, from %s: start an MDS with it, at an address that the cluster knows (curve-nbd mds --data-dir %[1]s --listen HOST:PORT)",
 			ctx.String("data-dir"), c.At.Format(time.RFC3339), c.Volumes, c.Server.Name())

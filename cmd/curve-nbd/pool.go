@@ -65,20 +65,28 @@ func warnOfFewReplicas(ctx *cli.Context, replicas int) {
 func poolSetCommand() *cli.Command {
 	return &cli.Command{
 		Name:      "set",
-		Usage:     "change the replica count of a pool, while it serves",
+		Usage:     "change the replica count of a pool, or require encryption in it",
 		ArgsUsage: "POOL",
 		Description: `The copysets change in the background, and "curve-nbd cluster status" says how many are
 left. A higher count needs as many failure domains, and room. A lower one needs --yes.
+With --encrypt, its new volumes are encrypted, and no plain volume moves into it.
 
-   curve-nbd pool set default --replicas 3`,
+   curve-nbd pool set default --replicas 3
+   curve-nbd pool set default --encrypt`,
 		Flags: topologyFlags(
 			&cli.IntFlag{Name: "replicas", Usage: "keep `N` copies of all data", DefaultText: "none"},
 			&cli.BoolFlag{Name: "yes", Usage: "confirm that a lower count deletes replicas"},
+			&cli.BoolFlag{Name: "encrypt", Usage: "encrypt all new volumes; --encrypt=false ends that"},
 		),
 		Action: atMDSAbout(parsePool, func(ctx *cli.Context, deadline context.Context, meta *remote.Meta, name string) error {
 			replicas := ctx.Int("replicas")
+			if ctx.IsSet("encrypt") {
+				if _, err := meta.RequireEncryption(deadline, name, ctx.Bool("encrypt")); err != nil || !ctx.IsSet("replicas") {
+					return report(ctx, err, "pool %s is changed: `curve-nbd key status` shows where encryption is required", name)
+				}
+			}
 			if !ctx.IsSet("replicas") {
-				return plain.UsageErrorf("missing flag --replicas: give the new replica count")
+				return plain.UsageErrorf("missing flag --replicas: give the new replica count, or --encrypt")
 			} else if err := meta.SetReplicas(deadline, name, replicas, ctx.Bool("yes")); err != nil {
 				return err
 			}

@@ -137,7 +137,7 @@ func tlsFlags() []cli.Flag {
 }
 
 func storeKeyFlag() cli.Flag {
-	return optional[string]("store-key", "the key that seals the secrets in the metadata is in `FILE`, and is made there", "store-key.pem in --tls-dir")
+	return optional[string]("store-key", "the key that protects secrets and the keys of volumes is in `FILE`, and is made there", "store-key.pem in --tls-dir")
 }
 
 func tlsNamesFlag() cli.Flag {

@@ -91,6 +91,9 @@ func (v volumeView) Table(t table.Writer) {
 	if pool := poolText(api.Volume(v)); pool != "" {
 		t.AppendRow(table.Row{"Pool", pool})
 	}
+	if v.Encrypted {
+		t.AppendRow(table.Row{"Encrypted", "AES-256-XTS"})
+	}
 	if v.Clones > 0 {
 		t.AppendRow(table.Row{"Clones", v.Clones})
 	}

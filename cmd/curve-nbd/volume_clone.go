@@ -27,10 +27,12 @@ func volumeCloneCommand() *cli.Command {
 reads the rest from the snapshot, its source. Without @SNAPSHOT it begins as the
 volume is now. You may remove the source: its data stays while a clone needs it.
 On CurveBS, flatten a clone before you rename it, snapshot it, or remove its snapshot.
+The clone of an encrypted volume is encrypted too. --encrypt --full makes an encrypted
+volume of a plain one.
 
    curve-nbd volume clone pg-data@monday test
    curve-nbd volume clone pg-data test --full    # and copy all data, as flatten does`,
-		Flags:        taskFlags(&cli.BoolFlag{Name: "full", Usage: "flatten the clone; it can be used meanwhile"}, volumePoolFlag("that of the source")),
+		Flags:        taskFlags(&cli.BoolFlag{Name: "full", Usage: "flatten the clone; it can be used meanwhile"}, volumePoolFlag("that of the source"), encryptFlag()),
 		BashComplete: completeSnapshots,
 		Action:       cloneVolume,
 	}
@@ -44,10 +46,11 @@ func cloneVolume(ctx *cli.Context) error {
 	if err != nil {
 		return err
 	}
-	v, err := admin.Clone(ctx.Context, gatewayOf(ctx, "control"), ctx.Args().First(), ctx.Args().Get(1), pool)
+	v, err := admin.Clone(ctx.Context, gatewayOf(ctx, "control"), ctx.Args().First(), backend.VolumeSpec{Name: ctx.Args().Get(1), Pool: pool, Encrypt: ctx.Bool("encrypt")})
 	if err != nil {
 		return err
 	}
+	defer notePlainSource(ctx, v)
 	if ctx.Bool("full") {
 		t, err := followTask(ctx, callOf(ctx, startFlatten(v.Name)))
 		if err == nil {
@@ -78,8 +81,19 @@ Snapshots that the clone had before need the source until you remove them.
 		Flags:        taskFlags(),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
+			v, _ := admin.Call(ctx.Context, gatewayOf(ctx, "control"), func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+				return gw.Volume(deadline, ctx.Args().First()) // the task has the same error
+			})
+			defer notePlainSource(ctx, v)
 			return runTask(ctx, new(flattened), startFlatten(ctx.Args().First()))
 		},
+	}
+}
+
+// notePlainSource names the plain data that an encrypted clone was made of.
+func notePlainSource(ctx *cli.Context, clone backend.VolumeInfo) {
+	if remains := admin.PlainRemains(ctx.Context, gatewayOf(ctx, "control"), clone); remains != "" {
+		say(ctx, "note: %s", remains)
 	}
 }
 

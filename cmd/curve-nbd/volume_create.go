@@ -23,6 +23,7 @@ the volume; NBD clients may use any offset and length. A partition table fits on
 size only: disk images, boot loaders and most initiators expect 512.
 
    curve-nbd volume create pg-data --size 10G
+   curve-nbd volume create vault --size 1T --encrypt
    curve-nbd volume create lake 10T --block-size 4096
    curve-nbd volume create logs --size 1T --stripe-unit 64K --stripe-count 4
    curve-nbd volume create noisy --size 100G --iops 5000 --bps 200M`,
@@ -38,6 +39,7 @@ size only: disk images, boot loaders and most initiators expect 512.
 func settingFlags() []cli.Flag {
 	return []cli.Flag{
 		volumePoolFlag(backend.DefaultPool),
+		encryptFlag(),
 		&cli.StringFlag{Name: "chunk-size", Usage: "`SIZE` of a chunk, the unit of placement", DefaultText: "16M"},
 		&cli.StringFlag{Name: "segment-size", Usage: "`SIZE` of a segment, the unit of allocation", DefaultText: "1G"},
 		&cli.StringFlag{Name: "stripe-unit", Usage: "write `SIZE` to one chunk, then go on to the next; needs --stripe-count"},
@@ -83,7 +85,7 @@ func doubtSize(ctx *cli.Context, text string) {
 // volumeSpec reads the flags of a new volume. Whether the sizes go together, the gateway
 // checks.
 func volumeSpec(ctx *cli.Context, name string) (spec backend.VolumeSpec, err error) {
-	spec.Name = name
+	spec.Name, spec.Encrypt = name, ctx.Bool("encrypt")
 	size := func(flag string) (n int64) {
 		if err == nil && ctx.IsSet(flag) {
 			n, err = plain.ParseSize("--"+flag, ctx.String(flag))

@@ -180,6 +180,7 @@ and name the control socket of the other one:
 
 ` + lazyHelp,
 		Flags: resultFlags(append(lazyFlags(), volumePoolFlag("that of the source, at the same gateway"),
+			encryptFlag(), plaintextFlag("make a plain copy of an encrypted volume"),
 			&cli.BoolFlag{Name: "no-snapshots", Usage: "copy only what the volume holds now"},
 			&cli.StringFlag{Name: "from", Usage: "copy from the gateway at `unix:PATH`", DefaultText: "that of --control"},
 			&cli.StringFlag{Name: "to", Usage: "copy to the gateway at `unix:PATH`", DefaultText: "that of --control"},
@@ -201,12 +202,14 @@ func copyVolume(ctx *cli.Context) error {
 	if err != nil {
 		return err
 	}
+	o := admin.CopyOptions{Name: ctx.Args().First(), NewName: ctx.Args().Get(1), Pool: pool, NoSnapshots: ctx.Bool("no-snapshots"),
+		Encrypt: ctx.Bool("encrypt"), Plaintext: ctx.Bool("plaintext")}
 	if asksForLazy(ctx) {
-		return copyLazily(ctx, from, to, pool)
+		return copyLazily(ctx, from, to, o)
 	}
 	working, stop := untilSignal(ctx)
 	defer stop()
-	made, err := admin.Copy(working, from, to, admin.CopyOptions{Name: ctx.Args().First(), NewName: ctx.Args().Get(1), Pool: pool, NoSnapshots: ctx.Bool("no-snapshots")})
+	made, err := admin.Copy(working, from, to, o)
 	if made == nil {
 		return err
 	}

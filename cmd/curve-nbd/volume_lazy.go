@@ -54,11 +54,11 @@ func importLazily(ctx *cli.Context, spec backend.VolumeSpec) error {
 	return show(ctx, taskView(api.TaskOf(t)))
 }
 
-func copyLazily(ctx *cli.Context, from, to admin.Gateway, pool string) error {
+func copyLazily(ctx *cli.Context, from, to admin.Gateway, o admin.CopyOptions) error {
 	if err := checkLazyFlags(ctx); err != nil {
 		return err
 	}
-	t, err := admin.CopyLazily(ctx.Context, from, to, ctx.Args().First(), ctx.Args().Get(1), pool, ctx.Bool(acceptChangedFlag))
+	t, err := admin.CopyLazily(ctx.Context, from, to, o, ctx.Bool(acceptChangedFlag))
 	if err != nil {
 		return err
 	}

@@ -116,6 +116,7 @@ volume allow --create. The certificate is stored with the mirror, so every gatew
 			&cli.DurationFlag{Name: "every", Usage: "begin a round every `D`", DefaultText: "1m"},
 			&cli.StringFlag{Name: "bps", Usage: "send at most `SIZE` in a second; 0 for no limit", DefaultText: "no limit"},
 			&cli.StringFlag{Name: "pool", Usage: "create the secondary in `POOL` of the other site", DefaultText: "its default pool"},
+			plaintextFlag("with --to, let an encrypted volume have a plain secondary, or a link without TLS"),
 		),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
@@ -123,7 +124,7 @@ volume allow --create. The certificate is stored with the mirror, so every gatew
 				_, err := cmdline.Arguments(ctx, "VOLUME")
 				return err
 			}
-			r := &controlpb.SetMirrorRequest{Volumes: ctx.Args().Slice(), Url: ctx.StringSlice("to"), Pool: ctx.String("pool")}
+			r := &controlpb.SetMirrorRequest{Volumes: ctx.Args().Slice(), Url: ctx.StringSlice("to"), Pool: ctx.String("pool"), Plaintext: ctx.Bool("plaintext")}
 			if ctx.IsSet("every") {
 				r.EveryNs = new(int64(ctx.Duration("every")))
 			}

@@ -23,16 +23,18 @@ const (
 )
 
 var operatorCalls = map[string]events.Call{
-	"RetireServer":   {Action: "chunkserver retire", Subject: "server"},
-	"ForgetServer":   {Action: "chunkserver forget", Subject: "server"},
-	"MaintainServer": {Action: "chunkserver maintain", Subject: "server"},
-	"SetSpeed":       {Action: "cluster speed", Changes: func(req any) bool { return req.(*pb.SetSpeedRequest).GetSpeed() != "" }},
-	"RepairLost":     {Action: "cluster repair", Changes: confirmed},
-	"RecoverCopyset": {Action: "copyset recover", Subject: "copyset", Changes: confirmed},
-	"CreatePool":     {Action: "pool create", Subject: "name"},
-	"SetReplicas":    {Action: "pool set", Subject: "name"},
-	"RemovePool":     {Action: "pool rm", Subject: "name"},
-	"AcceptRestore":  {Action: "mds accept-restore"},
+	"RetireServer":      {Action: "chunkserver retire", Subject: "server"},
+	"ForgetServer":      {Action: "chunkserver forget", Subject: "server"},
+	"MaintainServer":    {Action: "chunkserver maintain", Subject: "server"},
+	"SetSpeed":          {Action: "cluster speed", Changes: func(req any) bool { return req.(*pb.SetSpeedRequest).GetSpeed() != "" }},
+	"RepairLost":        {Action: "cluster repair", Changes: confirmed},
+	"RecoverCopyset":    {Action: "copyset recover", Subject: "copyset", Changes: confirmed},
+	"CreatePool":        {Action: "pool create", Subject: "name"},
+	"SetReplicas":       {Action: "pool set", Subject: "name"},
+	"RemovePool":        {Action: "pool rm", Subject: "name"},
+	"ExportKeys":        {Action: "key export"},
+	"RequireEncryption": {Action: "key require", Subject: "pool"},
+	"AcceptRestore":     {Action: "mds accept-restore"},
 }
 
 func confirmed(req any) bool { return req.(interface{ GetConfirmed() bool }).GetConfirmed() }

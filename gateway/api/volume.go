@@ -35,6 +35,8 @@ type Volume struct {
 	Bookmark bool `json:"bookmark,omitempty"`
 	// Clones counts the clones that read from it, or from its snapshots.
 	Clones int `json:"clones,omitempty"`
+	// Encrypted says that what is written to it is stored encrypted. Its Source may be plain.
+	Encrypted bool `json:"encrypted,omitempty"`
 	// Pool is left out for the default pool. MovingFrom names the former pool until a move has ended.
 	Pool       string `json:"pool,omitempty"`
 	MovingFrom string `json:"moving_from,omitempty"`
@@ -55,6 +57,7 @@ func VolumeOf(v backend.VolumeInfo) Volume {
 		IOPS: v.QoS.IOPS, IOPSBurst: v.QoS.IOPSBurst, BPS: v.QoS.BPS, BPSBurst: v.QoS.BPSBurst,
 		CreatedAt: timeText(v.CreatedAt), RecycledAt: timeText(v.RecycledAt), Source: v.SourceName, Clones: v.Clones, Bookmark: v.Bookmark, Purged: v.Purged,
 		Restoring: v.Source == backend.FromBackup && !v.Importing(), Importing: v.Importing(), Pool: v.Pool, MovingFrom: v.MovingFrom,
+		Encrypted: v.Encrypted(),
 	}
 }
 

@@ -25,6 +25,7 @@ const maxAnswerBytes = math.MaxInt32
 // volumes as package backend describes them. Safe for concurrent use.
 type Client struct {
 	controlpb.ControlClient
+	pb.KeyClient
 	conn *grpc.ClientConn
 }
 
@@ -53,7 +54,7 @@ func Dial(ctx context.Context, addr string) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("control client for %s: %w", addr, err)
 	}
-	return &Client{ControlClient: controlpb.NewControlClient(conn), conn: conn}, nil
+	return &Client{ControlClient: controlpb.NewControlClient(conn), KeyClient: pb.NewKeyClient(conn), conn: conn}, nil
 }
 
 func probe(ctx context.Context, path string) error {
@@ -83,8 +84,11 @@ func (c *Client) Serving(ctx context.Context) (bool, error) {
 
 // CreateVolume makes an empty volume.
 func (c *Client) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
+	if err := c.CheckEncryptionIf(ctx, spec.Encrypt); err != nil {
+		return backend.VolumeInfo{}, err
+	}
 	return volume(c.ControlClient.CreateVolume(ctx, &controlpb.CreateVolumeRequest{
-		Name: spec.Name, SizeBytes: spec.Size, Geometry: pb.GeometryOf(spec.Geometry), Qos: pb.QosOf(spec.QoS), Pool: spec.Pool,
+		Name: spec.Name, SizeBytes: spec.Size, Geometry: pb.GeometryOf(spec.Geometry), Qos: pb.QosOf(spec.QoS), Pool: spec.Pool, Encrypt: spec.Encrypt,
 	}))
 }
 

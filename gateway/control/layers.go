@@ -19,9 +19,11 @@ const changePage = 64 << 10
 // headBytes covers the superblocks of ext4 and XFS, and the first header of LUKS2.
 const headBytes = 16 << 10
 
-// AddLayers has the server answer the calls of layers.proto. Call it before Serve.
+// AddLayers has the server answer the calls of layers.proto, and those of service Keys. Call it before Serve.
 func (s *Server) AddLayers(g *gateway.Gateway, tasks *volumetask.Service) {
 	controlpb.RegisterLayersServer(s.grpc, &layerService{gateway: g, tasks: tasks, volumes: s.service})
+	keys, _ := g.Traits().StoreKeys.(pb.KeyStore)
+	pb.RegisterKeysServer(s.grpc, pb.KeyService{Of: keys})
 }
 
 // Layers has the calls of layers.proto.
@@ -29,7 +31,19 @@ func (c *Client) Layers() controlpb.LayersClient { return controlpb.NewLayersCli
 
 // CloneVolume makes a volume that begins as a snapshot, or as another volume is now.
 func (c *Client) CloneVolume(ctx context.Context, source, name string) (backend.VolumeInfo, error) {
-	return c.CloneIntoPool(ctx, source, name, "")
+	return c.CloneAs(ctx, source, backend.VolumeSpec{Name: name})
+}
+
+// CloneAs is that of gateway.Gateway.
+func (c *Client) CloneAs(ctx context.Context, source string, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
+	if err := c.CheckEncryptionIf(ctx, spec.Encrypt); err != nil {
+		return backend.VolumeInfo{}, err
+	}
+	return volume(c.Layers().CloneVolume(ctx, &controlpb.CloneVolumeRequest{Source: source, Name: spec.Name, Pool: spec.Pool, Encrypt: spec.Encrypt}))
+}
+
+func cloneSpecOf(req *controlpb.CloneVolumeRequest) backend.VolumeSpec {
+	return backend.VolumeSpec{Name: req.GetName(), Pool: req.GetPool(), Encrypt: req.GetEncrypt()}
 }
 
 type layerService struct {
@@ -40,16 +54,16 @@ type layerService struct {
 }
 
 func (s *layerService) CloneVolume(ctx context.Context, req *controlpb.CloneVolumeRequest) (*pb.Volume, error) {
-	if s.tasks != nil && s.gateway.Traits().SnapshotServer != nil && backend.PoolKey(req.GetPool()) == "" {
+	if s.tasks != nil && s.gateway.Traits().SnapshotServer != nil && backend.PoolKey(req.GetPool()) == "" && !req.GetEncrypt() {
 		v, err := s.tasks.CloneVolume(ctx, req.GetSource(), req.GetName())
 		return pb.VolumeOf(v), err
 	}
-	v, err := s.gateway.CloneIntoPool(ctx, req.GetSource(), req.GetName(), req.GetPool())
+	v, err := s.gateway.CloneAs(ctx, req.GetSource(), cloneSpecOf(req))
 	return pb.VolumeOf(v), err
 }
 
 func (s *layerService) CloneUnchanged(ctx context.Context, req *controlpb.CloneVolumeRequest) (*pb.Volume, error) {
-	v, err := s.gateway.CloneUnchanged(ctx, req.GetSource(), req.GetName(), req.GetPool())
+	v, err := s.gateway.CloneUnchanged(ctx, req.GetSource(), cloneSpecOf(req))
 	return pb.VolumeOf(v), err
 }
 

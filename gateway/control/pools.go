@@ -3,7 +3,6 @@ package control
 import (
 	"context"
 
-	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
@@ -15,11 +14,6 @@ func (c *Client) CheckPool(ctx context.Context, pool string) error {
 	}
 	_, err := c.Layers().CheckPool(ctx, &pb.PoolRequest{Name: pool})
 	return err
-}
-
-// CloneIntoPool is CloneVolume for a clone in the given pool, or for "" in that of its source.
-func (c *Client) CloneIntoPool(ctx context.Context, source, name, pool string) (backend.VolumeInfo, error) {
-	return volume(c.Layers().CloneVolume(ctx, &controlpb.CloneVolumeRequest{Source: source, Name: name, Pool: pool}))
 }
 
 func (s *layerService) CheckPool(ctx context.Context, req *pb.PoolRequest) (*pb.PoolsReply, error) {

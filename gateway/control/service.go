@@ -87,6 +87,7 @@ type service struct {
 func (s *service) CreateVolume(ctx context.Context, req *controlpb.CreateVolumeRequest) (*pb.Volume, error) {
 	v, err := s.gw.CreateVolume(ctx, backend.VolumeSpec{
 		Name: req.GetName(), Size: req.GetSizeBytes(), Geometry: req.GetGeometry().ToBackend(), QoS: req.GetQos().ToBackend(), Pool: req.GetPool(),
+		Encrypt: req.GetEncrypt(),
 	})
 	return pb.VolumeOf(v), err
 }

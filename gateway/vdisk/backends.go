@@ -23,7 +23,8 @@ func OpenDir(dir string, o Options) (*Store, error) {
 		return nil, fmt.Errorf("%w: no data directory is named", backend.ErrInvalid)
 	}
 	o = o.withDefaults()
-	b, err := embedded.Open(dir, embedded.Options{Owner: o.Owner, Log: o.Log})
+	keys := pki.Config{Dir: pki.DefaultDir(), StoreKey: o.StoreKey}.StoreKeys()
+	b, err := embedded.Open(dir, embedded.Options{Owner: o.Owner, Log: o.Log, StoreKeys: keys, LeaveSecrets: true})
 	if err != nil {
 		return nil, err
 	}

@@ -27,6 +27,8 @@ type Options struct {
 	TakeOver bool
 	// Deadline is how long IO waits for a cluster before it fails with backend.ErrIO; 0 for ever.
 	Deadline time.Duration
+	// StoreKey is the --store-key of a data directory with encrypted volumes; "" for the program's default.
+	StoreKey string
 	// Log is nil for none.
 	Log *slog.Logger
 }

@@ -20,6 +20,7 @@ const (
 	MetadataRestored       Kind = "metadata-restored"
 	MetadataBackupFailing  Kind = "metadata-backup-failing"
 	StoreKeyMissing        Kind = "store-key-missing"
+	VolumeKeyMissing       Kind = "volume-key-missing"
 	ChunkserverDown        Kind = "chunkserver-down"
 	ChunkserverLate        Kind = "chunkserver-late"
 	ChunkserverUnknown     Kind = "chunkserver-unknown"
@@ -107,7 +108,7 @@ const (
 // bySeverity lists every kind once.
 var bySeverity = map[Severity][]Kind{
 	Outage: {
-		ClusterDown, NoMDS, MetadataLost, DiskReadOnly, DataAwaited, DataLost, NoCopysets, NoQuorum, NoLeader, CopysetFull, CopysetStalled,
+		ClusterDown, NoMDS, MetadataLost, VolumeKeyMissing, DiskReadOnly, DataAwaited, DataLost, NoCopysets, NoQuorum, NoLeader, CopysetFull, CopysetStalled,
 		VolumeStalled, VolumeErrors, VolumeLost, ClientOutdated, VolumeUnmapped, SourceAway, CurveBSRefusal,
 	},
 	Degraded: {

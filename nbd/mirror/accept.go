@@ -24,11 +24,16 @@ func (s *Service) Accept(ctx context.Context, conn io.ReadWriteCloser, peer nbd.
 	l := newLink(conn, fail)
 	defer l.close()
 	var first request
+	var last answer
 	err := l.receive(&first)
 	if err == nil {
 		err = s.serve(life, l, first, peer)
 	}
-	l.end(answer{CannotSend: s.whyCannotSend(first.Hello.Mirror)}, err)
+	if err == nil && first.Step == stepCheck && first.Hello.Role == "" {
+		last.Encrypted, err = s.encryptedAfter(life, first.Hello)
+	}
+	last.CannotSend = s.whyCannotSend(first.Hello.Mirror)
+	l.end(last, err)
 }
 
 // end sends the last answer, and waits until the other site hangs up. Closing a connection with unread data would reset
@@ -137,7 +142,12 @@ func (s *Service) create(ctx context.Context, h hello, peer nbd.MirrorPeer, try 
 		if err := peer.MayCreate(ctx, v.Name); err != nil {
 			return stored{}, refusal{err}
 		}
-		u.Create = append(u.Create, backend.VolumeSpec{Name: v.Name, Size: v.Size, Geometry: v.Geometry, Pool: h.Pool})
+		if err := s.Gateway.CheckSpec(ctx, backend.VolumeSpec{Encrypt: v.Encrypt}); errors.Is(err, backend.ErrUnreachable) {
+			return stored{}, err
+		} else if err != nil {
+			return stored{}, refusal{fmt.Errorf("it cannot encrypt the secondary, and the mirror has no --plaintext: %w", err)}
+		}
+		u.Create = append(u.Create, backend.VolumeSpec{Name: v.Name, Size: v.Size, Geometry: v.Geometry, Pool: h.Pool, Encrypt: v.Encrypt})
 	}
 	if s.Room != nil && h.Room > s.Room() {
 		return stored{}, refuse(backend.ErrNoSpace, "the first copy needs %s, and its disk has %s: free some space there", plain.Size(h.Room), plain.Size(s.Room()))

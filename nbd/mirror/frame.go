@@ -128,6 +128,7 @@ type volumeSpec struct {
 	Name     string           `json:"name"`
 	Size     int64            `json:"size"`
 	Geometry backend.Geometry `json:"geometry"`
+	Encrypt  bool             `json:"encrypt,omitempty"`
 }
 
 // answer is a message from the site that was dialled. An answer with an error may come at any time, and is the last one.
@@ -142,6 +143,9 @@ type answer struct {
 	Next int64 `json:"next,omitempty"`
 	// Empty says that the secondary has no complete round, for example because it replaces a secondary that was lost.
 	Empty bool `json:"empty,omitempty"`
+	// Encrypted answers stepCheck and stepOffer. It says which members are encrypted there, or would be. A site of 0.5.0
+	// leaves it out.
+	Encrypted []bool `json:"encrypted,omitempty"`
 	// CannotSend, in the last answer of a connection, says why the answering site cannot send to the other one.
 	CannotSend string `json:"cannot_send,omitempty"`
 }

@@ -148,7 +148,7 @@ func FuzzStream(f *testing.F) {
 	for _, r := range []request{
 		{Step: stepOffer, Hello: hello{
 			Protocol: protocol, Mirror: strings.Repeat("A", 26), Every: time.Minute, Round: pairing.Round{Name: s.Name}, Snapshots: [][]pairing.Snapshot{{s}},
-			Volumes: []volumeSpec{{"v", 4096, backend.Geometry{}.WithDefaults()}},
+			Volumes: []volumeSpec{{"v", 4096, backend.Geometry{}.WithDefaults(), false}},
 		}},
 		{Step: stepBegin, Size: 8192, Partial: pairing.Partial{Of: s}}, {Step: stepCheckpoint}, {Step: stepSeal}, {Step: stepPublish},
 	} {

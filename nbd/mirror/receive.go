@@ -116,6 +116,7 @@ func (r *receiver) run(l *link) (err error) {
 	}
 	r.prune(r.ctx, r.record(), r.ours, r.isRemoved)
 	reply := answer{Worker: r.record().Worker, Snapshots: identitiesOf(r.ours), Empty: !r.record().Whole()}
+	reply.Encrypted, err = r.encryptedMembers(r.ctx, r.record())
 	for err == nil {
 		var q request
 		if q, err = r.writer.exchange(l, reply); err != nil {

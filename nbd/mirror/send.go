@@ -152,7 +152,7 @@ func (s *Service) hello(ctx context.Context, r pairing.Record) (h hello, err err
 		} else if len(snapshots) > 0 { // start at the size of the oldest snapshot; the secondary grows with each later one
 			v.Size = snapshots[0].Size
 		}
-		h.Pool, h.Volumes = r.Peer.Pool, append(h.Volumes, volumeSpec{r.Peer.Names[i], v.Size, v.Geometry})
+		h.Pool, h.Volumes = r.Peer.Pool, append(h.Volumes, volumeSpec{r.Peer.Names[i], v.Size, v.Geometry, v.Encrypted() && !r.Peer.Plaintext})
 	}
 	return h, nil
 }

@@ -22,6 +22,8 @@ type Settings struct {
 	// To has the URIs of gateways at the other site.
 	To   []string
 	Pool string
+	// Plaintext is that of pairing.Peer.
+	Plaintext bool
 	// Certificate, Key and Authority are in PEM, and are needed for URIs with TLS.
 	Certificate, Key, Authority string
 	Every                       *time.Duration
@@ -39,6 +41,7 @@ func (s *Service) Set(ctx context.Context, to Settings) (m api.Mirror, _ error) 
 			return m, err
 		}
 		r.Peer.Pool, r.Peer.Certificate, r.Peer.Key, r.Peer.Authority = to.Pool, to.Certificate, to.Key, to.Authority
+		r.Peer.Plaintext = to.Plaintext
 	}
 	apply := func(now *stored) error {
 		now.Every, now.BPS, now.Peer = *cmp.Or(to.Every, &now.Every), *cmp.Or(to.BPS, &now.BPS), r.Peer
@@ -91,7 +94,7 @@ func (s *Service) recordFor(ctx context.Context, to Settings) (r stored, _ error
 			r.ID, r.Members = v.Mirror, append(r.Members, pairing.Member{Volume: v.ID, Name: v.Name})
 		}
 	}
-	if len(to.To) == 0 && (r.ID == "" || to.Pool != "") {
+	if len(to.To) == 0 && (r.ID == "" || to.Pool != "" || to.Plaintext) {
 		return r, fmt.Errorf("%w: say with --to nbds://HOST/VOLUME where the other site is", backend.ErrInvalid)
 	} else if r.ID != "" {
 		return s.load(ctx, r.ID)
@@ -112,7 +115,11 @@ func (s *Service) probe(ctx context.Context, r pairing.Record) error {
 	}
 	for _, gateway := range r.Peer.Gateways {
 		r.Peer.Gateways = []string{gateway}
-		if _, err := s.ask(ctx, r, stepCheck, func(h *hello) { h.Room = room }); err != nil {
+		reply, err := s.ask(ctx, r, stepCheck, func(h *hello) { h.Room = room })
+		if err == nil {
+			err = s.checkEncrypted(ctx, r, gateway, reply)
+		}
+		if err != nil {
 			return err
 		}
 	}

@@ -70,6 +70,9 @@ func (t *transfer) offer() error {
 	if err != nil || len(reply.Snapshots) != len(t.ours) {
 		return cmp.Or(err, errMalformed)
 	}
+	if err := t.checkEncrypted(t.ctx, r, t.connPool.first.gateway, reply); err != nil {
+		return err
+	}
 	t.theirs = reply.Snapshots
 	t.connPool.join = func(ctx context.Context) (*caller, error) { return t.join(ctx, h, reply.Worker) }
 	if reply.Empty && r.Whole() {

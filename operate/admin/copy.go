@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -23,6 +24,8 @@ type CopyOptions struct {
 	Name, NewName, Pool string
 	// NoSnapshots copies only what the volume holds now.
 	NoSnapshots bool
+	// Encrypt encrypts the copy of a plain volume. Plaintext allows a plain copy of an encrypted one.
+	Encrypt, Plaintext bool
 }
 
 // stage is a snapshot or a volume that a copy reads. It stays open from the start, so that nobody removes it.
@@ -39,12 +42,13 @@ func Copy(ctx context.Context, from, to Gateway, o CopyOptions) (*backend.Volume
 		return nil, err
 	}
 	var earlier []stage
-	if !o.NoSnapshots && from.hasLayers(ctx) && to.takesSnapshots(ctx) {
+	spec, err := o.specOfCopy(ctx, from, to, m.of)
+	if err == nil && !o.NoSnapshots && from.hasLayers(ctx) && to.takesSnapshots(ctx) {
 		earlier, err = from.openSnapshots(ctx, o.Name, m.VolumeInfo)
 	}
 	var made backend.VolumeInfo
 	if err == nil {
-		made, err = to.fillCopy(ctx, m, earlier, backend.VolumeSpec{Name: o.NewName, Geometry: m.of.Geometry, QoS: m.of.QoS, Pool: poolOfCopy(from, to, m.of, o.Pool)})
+		made, err = to.fillCopy(ctx, m, earlier, spec)
 	}
 	closed := m.close(ctx, err)
 	for _, s := range earlier {
@@ -103,12 +107,20 @@ func (g Gateway) openSnapshots(ctx context.Context, name string, last backend.Vo
 	return stages, err
 }
 
-// poolOfCopy keeps a copy in the pool of its source, unless the user has chosen one. Another gateway may not have that pool.
-func poolOfCopy(from, to Gateway, source backend.VolumeInfo, chosen string) string {
-	if chosen == "" && from.Address == to.Address {
-		return source.Pool
+// specOfCopy describes the copy of a volume, except for its size. Without a chosen pool, it stays in that of its source.
+// Another gateway may not have that pool.
+func (o CopyOptions) specOfCopy(ctx context.Context, from, to Gateway, source backend.VolumeInfo) (backend.VolumeSpec, error) {
+	spec := backend.VolumeSpec{Name: o.NewName, Geometry: source.Geometry, QoS: source.QoS, Pool: o.Pool, Encrypt: o.Encrypt || source.Encrypted() && !o.Plaintext}
+	if o.Pool == "" && from.Address == to.Address {
+		spec.Pool = source.Pool
 	}
-	return chosen
+	err := to.Ask(ctx, func(deadline context.Context, gw *control.Client) error {
+		return gw.CheckEncryptionIf(deadline, spec.Encrypt)
+	})
+	if err != nil && !o.Encrypt && spec.Encrypt {
+		err = fmt.Errorf("%s is encrypted, so its copy must be too, unless you pass --plaintext: %w", plain.Name(source.Name), err)
+	}
+	return spec, err
 }
 
 func (g Gateway) fillCopy(ctx context.Context, m *moment, earlier []stage, spec backend.VolumeSpec) (made backend.VolumeInfo, err error) {

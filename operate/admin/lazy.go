@@ -38,7 +38,8 @@ func ImportLazily(ctx context.Context, g Gateway, source string, spec backend.Vo
 }
 
 // CopyLazily imports a volume of another gateway lazily, with its settings, through that gateway's private NBD socket.
-func CopyLazily(ctx context.Context, from, to Gateway, name, newName, pool string, acceptChanged bool) (*controlpb.Task, error) {
+func CopyLazily(ctx context.Context, from, to Gateway, o CopyOptions, acceptChanged bool) (*controlpb.Task, error) {
+	name, newName := o.Name, o.NewName
 	existing, err := Call(ctx, to, func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
 		return gw.Volume(deadline, newName)
 	})
@@ -63,6 +64,10 @@ func CopyLazily(ctx context.Context, from, to Gateway, name, newName, pool strin
 	if curveBS != nil {
 		v.Geometry.BlockSize = 0 // The block size there is the cluster's, and says nothing of the data.
 	}
+	spec, err := o.specOfCopy(ctx, from, to, v)
+	if err != nil {
+		return nil, err
+	}
 	socket, err := control.SocketPath(from.Address)
 	if err != nil {
 		return nil, err
@@ -73,7 +78,7 @@ func CopyLazily(ctx context.Context, from, to Gateway, name, newName, pool strin
 			return nil, err
 		}
 	}
-	t, err := ImportLazily(ctx, to, lazyimport.URI(target), backend.VolumeSpec{Name: newName, Geometry: v.Geometry, QoS: v.QoS, Pool: poolOfCopy(from, to, v, pool)}, acceptChanged)
+	t, err := ImportLazily(ctx, to, lazyimport.URI(target), spec, acceptChanged)
 	if err == nil {
 		from.noteLeftBehind(ctx, name, nil)
 	} else if target.Export != v.Name {
@@ -92,7 +97,7 @@ func (g Gateway) pin(ctx context.Context, source string, needed bool) (pin strin
 	if strings.Contains(pin, "@") {
 		_, err = CreateSnapshots(ctx, g, []string{pin}, false)
 	} else {
-		_, err = Clone(ctx, g, source, pin, "")
+		_, err = Clone(ctx, g, source, backend.VolumeSpec{Name: pin})
 	}
 	if !needed && (errors.Is(err, backend.ErrNotSupported) || errors.Is(err, backend.ErrReadOnly)) {
 		return source, nil

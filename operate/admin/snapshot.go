@@ -81,10 +81,10 @@ func whileFrozen[T any](ctx context.Context, g Gateway, volumes []string, call f
 	return result, errors.Join(err, thaw()) // before any output, which may go to a frozen file
 }
 
-// Clone makes a volume that begins as a snapshot, or as another volume is now. pool may be "".
-func Clone(ctx context.Context, g Gateway, source, name, pool string) (backend.VolumeInfo, error) {
-	return callSnapshots(ctx, g, "curve-clone", name, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-		return gw.CloneIntoPool(ctx, source, name, pool)
+// Clone makes a volume that begins as a snapshot, or as another volume is now. See gateway.Gateway.CloneAs.
+func Clone(ctx context.Context, g Gateway, source string, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
+	return callSnapshots(ctx, g, "curve-clone", spec.Name, func(ctx context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+		return gw.CloneAs(ctx, source, spec)
 	})
 }
 

@@ -31,7 +31,7 @@ func (c creation) beginClone(ctx context.Context, gw *control.Client, name strin
 	} else if _, _, err := c.checkSource(ctx, gw, source); err != nil { // before CurveBS copies it
 		return source, err
 	} else if restores {
-		return gw.CloneIntoPool(ctx, c.source, name, pool)
+		return gw.CloneAs(ctx, c.source, backend.VolumeSpec{Name: name, Pool: pool})
 	}
 	shared, err := gw.Layers().CloneUnchanged(ctx, &controlpb.CloneVolumeRequest{Source: c.source, Name: name, Pool: pool})
 	if !errors.Is(err, backend.ErrConflict) {
@@ -40,7 +40,7 @@ func (c creation) beginClone(ctx context.Context, gw *control.Client, name strin
 	if _, err := gw.CreateSnapshots(ctx, []string{c.interim()}); err != nil && !errors.Is(err, backend.ErrExists) {
 		return source, err
 	}
-	return gw.CloneIntoPool(ctx, c.interim(), name, pool)
+	return gw.CloneAs(ctx, c.interim(), backend.VolumeSpec{Name: name, Pool: pool})
 }
 
 // interim is the snapshot through which a volume is cloned. Its name lets a repeated call find it.

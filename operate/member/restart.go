@@ -58,7 +58,7 @@ func (c *cluster) obstacle(ctx context.Context) string {
 // whose store key is missing still votes, and the restart may be its cure.
 func firstObstacle(all []problem.Problem) string {
 	if i := slices.IndexFunc(all, func(p problem.Problem) bool {
-		return p.Kind != problem.MetadataBackupFailing && p.Kind != problem.StoreKeyMissing
+		return p.Kind != problem.MetadataBackupFailing && p.Kind != problem.StoreKeyMissing && p.Kind != problem.VolumeKeyMissing
 	}); i >= 0 {
 		return string(all[i].Kind) + ": " + all[i].String()
 	}

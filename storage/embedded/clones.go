@@ -25,6 +25,14 @@ func (m fencingMeta) CloneKept(ctx context.Context, snapshot backend.VolumeID, n
 	return m.MDS.CloneKept(ctx, snapshot, name)
 }
 
+// CloneEncrypted implements backend.Encryption.
+func (m fencingMeta) CloneEncrypted(ctx context.Context, snapshot backend.VolumeID, name, pool string, kept bool) (backend.VolumeInfo, error) {
+	if m.b.ReadOnly() {
+		return backend.VolumeInfo{}, fmt.Errorf("create clone: the disk is %w", backend.ErrReadOnly)
+	}
+	return m.MDS.CloneEncrypted(ctx, snapshot, name, pool, kept)
+}
+
 // CloneBackup implements backend.Clones.
 func (m fencingMeta) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup string, access []byte) (backend.VolumeInfo, error) {
 	if m.b.ReadOnly() {

@@ -59,6 +59,8 @@ type Options struct {
 	OrReadOnly bool
 	// StoreKeys seal the secrets in the records of a data directory. Without them, sealed secrets stay sealed.
 	StoreKeys *storekey.Ring
+	// LeaveSecrets keeps readable secrets as they are, for a program that may not have the key of the directory's gateway.
+	LeaveSecrets bool
 	// Metrics gets the chunk store's counters; nil for none.
 	Metrics prometheus.Registerer
 }
@@ -123,7 +125,7 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 	opened = append(opened, db.Close)
 	opts.Chunks.Inventory = d.readInventory(db, opts.Inventory)
 	lostSecrets := &backend.Troubles{Log: cmp.Or(opts.Log, slog.Default())}
-	secrets := mds.SecretOptions{Keys: opts.StoreKeys, ReadOnly: as.readOnly, Lost: func(p problem.Problem) { lostSecrets.Report("secrets", p) }}
+	secrets := mds.SecretOptions{Keys: opts.StoreKeys, ReadOnly: as.readOnly || opts.LeaveSecrets, Lost: func(p problem.Problem) { lostSecrets.Report("secrets", p) }}
 	m, err := mds.New(db, mds.Options{StoreID: d.identity.UUID, Log: opts.Log, Secrets: secrets})
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/storage/mds/store"
+	"github.com/opencurve/curve-nbd/storage/storekey"
 )
 
 // Volumes may have been created, renamed, flattened or moved since the backup of the metadata. A gateway that resumes
@@ -52,6 +53,14 @@ func adoptVolume(tx store.Txn, r backend.Resumption) (*store.Volume, error) {
 	v := &store.Volume{
 		ID: r.Volume, Size: of.Size, Geometry: of.Geometry, QoS: of.QoS, State: backend.VolumeActive, CreatedAt: of.CreatedAt.UnixNano(),
 		Lease: store.NewLease(r.Owner), Unclosed: true, Floor: backend.Epoch(floor), Restored: true, Partial: of.Partial, Pool: of.Pool,
+	}
+	if len(of.WrappedKey) > storekey.MaxWrapped {
+		return nil, fmt.Errorf("%w: a wrapped key of %d bytes", backend.ErrInvalid, len(of.WrappedKey))
+	}
+	if of.Encrypted() {
+		if err := store.SetWrappedKey(tx, v, of.WrappedKey); err != nil {
+			return nil, err
+		}
 	}
 	if err := adoptOrigin(tx, v, r); err != nil {
 		return nil, err

@@ -16,12 +16,12 @@ import (
 
 // CloneVolume implements backend.Clones.
 func (m *MDS) CloneVolume(ctx context.Context, snapshot backend.VolumeID, name string) (backend.VolumeInfo, error) {
-	return m.cloneSnapshot(ctx, snapshot, name, "", (*store.Snapshot).Named)
+	return m.cloneSnapshot(ctx, snapshot, backend.VolumeSpec{Name: name}, false)
 }
 
 // CloneKept implements backend.KeptSources.
 func (m *MDS) CloneKept(ctx context.Context, snapshot backend.VolumeID, name string) (backend.VolumeInfo, error) {
-	return m.cloneSnapshot(ctx, snapshot, name, "", (*store.Snapshot).Ready)
+	return m.cloneSnapshot(ctx, snapshot, backend.VolumeSpec{Name: name}, true)
 }
 
 // KeptSources implements backend.KeptSources.
@@ -43,13 +43,21 @@ func (m *MDS) KeptSources(ctx context.Context, volume backend.VolumeID) (kept []
 	return kept, err
 }
 
-// cloneSnapshot clones a snapshot, if usable accepts it. With pool "", the clone is in the pool of its source.
-func (m *MDS) cloneSnapshot(ctx context.Context, snapshot backend.VolumeID, name, pool string, usable func(*store.Snapshot) bool) (backend.VolumeInfo, error) {
-	return m.createClone(ctx, name, func(tx store.Txn, v *store.Volume) error {
+// cloneSnapshot clones a snapshot. With kept, that may be one which is only kept for its clones. Of spec, it uses Name, Encrypt
+// and Pool. With pool "", the clone is in the pool of its source.
+func (m *MDS) cloneSnapshot(ctx context.Context, snapshot backend.VolumeID, spec backend.VolumeSpec, kept bool) (backend.VolumeInfo, error) {
+	usable := (*store.Snapshot).Named
+	if kept {
+		usable = (*store.Snapshot).Ready
+	}
+	return m.createClone(ctx, spec.Name, func(tx store.Txn, v *store.Volume) error {
 		source, err := retainSource(tx, snapshot, usable)
+		if err != nil {
+			return err
+		}
 		v.Size, v.Geometry, v.Origin = source.Size, source.Geometry, &store.Origin{Source: snapshot, Name: source.Name}
-		v.Pool = backend.PoolKey(cmp.Or(pool, source.Pool))
-		return err
+		v.Pool = backend.PoolKey(cmp.Or(spec.Pool, source.Pool))
+		return m.giveKey(tx, v, spec.Encrypt || source.Encrypted())
 	})
 }
 
@@ -77,7 +85,7 @@ func (m *MDS) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup s
 				return err
 			}
 		}
-		return cmp.Or(checkAccepted(tx), replaceBackupRecord(tx, v.ID, &backend.Record{Data: access}))
+		return cmp.Or(checkAccepted(tx), m.giveKey(tx, v, spec.Encrypt), replaceBackupRecord(tx, v.ID, &backend.Record{Data: access}))
 	})
 }
 

@@ -137,8 +137,14 @@ func (m *MDS) OpenVolume(ctx context.Context, name, owner string, mode backend.O
 	var former *store.Lease // stays nil when a request is repeated, so a takeover is reported once
 	err = m.updateOnce(ctx, store.OpenRequest, func(tx store.Txn) (store.Request, error) {
 		v, err := findVolume(tx, name)
+		if err == nil {
+			err = m.checkKey(v)
+		}
 		if err != nil {
 			return store.Request{}, err
+		}
+		if from := backend.FormerEpoch(ctx); from != 0 && from != v.Epoch {
+			return store.Request{}, fmt.Errorf("%w: it was opened again since epoch %d", backend.ErrBusy, from)
 		}
 		if mode == backend.OpenFailover {
 			if err := m.checkFailover(ctx, v, owner); err != nil {

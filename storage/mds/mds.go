@@ -82,6 +82,7 @@ type MDS struct {
 	inventoryTurn waits.Mutex
 	recent        recentInventory
 
+	secrets SecretOptions
 	// secretWarnings is nil until the secrets were reviewed.
 	secretWarnings atomic.Pointer[[]string]
 
@@ -117,7 +118,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 		return nil, fmt.Errorf("%w: lease time %s: use 0 for leases that do not end", backend.ErrInvalid, opts.LeaseTTL)
 	}
 	m := &MDS{db: &observedStore{Store: db, records: newRecordJournal(), keys: opts.Secrets.Keys}, now: opts.Now, log: opts.Log, chunks: opts.Chunks, sign: opts.Sign, renewals: newRenewals(opts.LeaseTTL, opts.Now), reaperWanted: make(chan struct{}, 1),
-		wakePurger: make(chan struct{}, 1), takenOver: opts.TakenOver}
+		wakePurger: make(chan struct{}, 1), takenOver: opts.TakenOver, secrets: opts.Secrets}
 	m.scale = timing.Scale(opts.TimeScale).Valid()
 	m.owners.times = m.scale.Gateway()
 	m.began, m.uptime.since = opts.Now(), time.Now()

@@ -1,6 +1,7 @@
 package mds
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -28,6 +29,7 @@ type metaService struct {
 func (s *metaService) CreateVolume(ctx context.Context, r *pb.CreateVolumeRequest) (*pb.Volume, error) {
 	return reply(pb.VolumeOf)(s.mds.CreateVolume(ctx, backend.VolumeSpec{
 		Name: string(r.GetName()), Size: r.GetSizeBytes(), Geometry: r.GetGeometry().ToBackend(), QoS: r.GetQos().ToBackend(), Pool: r.GetPool(),
+		Encrypt: r.GetEncrypt(),
 	}))
 }
 
@@ -46,7 +48,7 @@ func (s *metaService) GetVolume(ctx context.Context, r *pb.GetVolumeRequest) (*p
 		return nil, version.TooOld(backend.ErrNotSupported, "this gateway or command")
 	}
 	v, err := s.mds.Volume(ctx, string(r.GetName()))
-	if err != nil {
+	if err = cmp.Or(err, checkKnowsEncryption(r, v)); err != nil {
 		return nil, err
 	}
 	return s.readable(ctx, v), nil
@@ -141,8 +143,14 @@ func (s *metaService) OpenVolume(ctx context.Context, r *pb.OpenVolumeRequest) (
 	if err != nil {
 		return nil, err
 	}
-	lease, err := s.mds.OpenVolume(ctx, string(r.GetName()), string(r.GetOwner()), mode)
-	if err != nil {
+	if !r.GetKnowsEncryption() { // checked first too, so that the volume is not taken from its owner
+		v, _ := s.mds.Volume(ctx, string(r.GetName()))
+		if err := checkKnowsEncryption(r, v); err != nil {
+			return nil, err
+		}
+	}
+	lease, err := s.mds.OpenVolume(backend.WithFormerEpoch(ctx, backend.Epoch(r.GetFormerEpoch())), string(r.GetName()), string(r.GetOwner()), mode)
+	if err = cmp.Or(err, checkKnowsEncryption(r, lease.Volume)); err != nil {
 		return nil, err
 	}
 	m := pb.LeaseOf(lease)

@@ -97,7 +97,7 @@ func (m *mover) changeMoving(ctx context.Context, id backend.VolumeID, change fu
 
 func (m *mover) beginMove(ctx context.Context, id backend.VolumeID, pool string, bytes int64) (info backend.VolumeInfo, err error) {
 	err = m.changeMoving(ctx, id, func(tx store.Txn, v *store.Volume) error {
-		if err := cmp.Or(m.checkMovable(tx, v), m.cluster.CheckRoom(pool, bytes)); err != nil {
+		if err := cmp.Or(m.checkMovable(tx, v), checkPoolAccepts(tx, v, pool), m.cluster.CheckRoom(pool, bytes)); err != nil {
 			return err
 		}
 		if v.MovingFrom == "" || v.Pool != pool {

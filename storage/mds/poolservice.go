@@ -6,7 +6,6 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/internal/each"
-	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
 // poolService implements pb's service Pools.
@@ -41,11 +40,8 @@ func (s *poolService) RegisterInPool(ctx context.Context, r *pb.RegisterRequest)
 }
 
 func (s *poolService) CloneIntoPool(ctx context.Context, r *pb.CloneIntoPoolRequest) (*pb.Volume, error) {
-	usable := (*store.Snapshot).Named
-	if r.GetKept() {
-		usable = (*store.Snapshot).Ready
-	}
-	return reply(pb.VolumeOf)(s.mds.cloneSnapshot(ctx, backend.VolumeID(r.GetSnapshot()), string(r.GetName()), r.GetPool(), usable))
+	spec := backend.VolumeSpec{Name: string(r.GetName()), Pool: r.GetPool(), Encrypt: r.GetEncrypt()}
+	return reply(pb.VolumeOf)(s.mds.cloneSnapshot(ctx, backend.VolumeID(r.GetSnapshot()), spec, r.GetKept()))
 }
 
 func (s *poolService) ListMisplaced(ctx context.Context, r *pb.MoveRequest) (*pb.SegmentIndexes, error) {

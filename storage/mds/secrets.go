@@ -62,7 +62,11 @@ type secretScan struct {
 	// readable says that some secret is not sealed. lost names the records with a secret that no key opens.
 	readable bool
 	lost     []string
+	// closed names the encrypted volumes that no key opens.
+	closed []string
 }
+
+func (s secretScan) lacksKey() bool { return len(s.lost)+len(s.closed) > 0 }
 
 // sealFromStart turns sealing on at once if the metadata have never had a record, and know no other server.
 func sealFromStart(tx store.Txn) error {
@@ -102,14 +106,14 @@ func (k *secretKeeper) review(ctx context.Context) error {
 		return err
 	}
 	unshared := k.shareKeys(ctx, k.Keys.Refresh)
-	if keys := k.Keys.Len(); keys != k.keys || !sealing.Begun || k.found.readable || len(k.found.lost) > 0 {
+	if keys := k.Keys.Len(); keys != k.keys || !sealing.Begun || k.found.readable || k.found.lacksKey() {
 		if err := k.scan(ctx); err != nil {
 			return err
 		}
 		k.keys = keys
 	}
 	// A cluster makes its key before the first secret needs it, so that every MDS has it by then. A lost key may come back.
-	if k.Share != nil && k.Keys.Len() == 0 && len(k.found.lost) == 0 {
+	if k.Share != nil && k.Keys.Len() == 0 && !k.found.lacksKey() {
 		unshared = k.shareKeys(ctx, k.Keys.Ensure)
 	}
 	switch {
@@ -152,6 +156,11 @@ func (k *secretKeeper) shareKeys(ctx context.Context, read func() error) error {
 func (k *secretKeeper) scan(ctx context.Context) error {
 	var found secretScan
 	err := k.m.db.View(ctx, func(tx store.Txn) error {
+		status, err := store.KeyStatus(tx, k.Keys)
+		if err != nil {
+			return err
+		}
+		found.closed = status.Closed
 		return store.ScanSecrets(tx, func(r backend.Record) {
 			readable, _ := storekey.Count(r)
 			found.readable = found.readable || readable > 0
@@ -232,27 +241,35 @@ func (k *secretKeeper) sealSome(tx store.Txn) (begun bool, _ error) {
 // problem returns the zero Problem if all secrets can be used, whichever MDS leads. reviewed is the error of the last review.
 func (k *secretKeeper) problem(ctx context.Context, reviewed error) problem.Problem {
 	lost := k.found.lost
-	if len(lost) == 0 && errors.Is(reviewed, backend.ErrNotSupported) {
+	if !k.found.lacksKey() && errors.Is(reviewed, backend.ErrNotSupported) {
 		if sealed, _ := store.Read(ctx, k.m.db, store.HasSealedSecrets); sealed {
 			return problem.New(problem.StoreKeyMissing, problem.Subject{}, "%v", reviewed).
 				Explained("that MDS ends when it is elected, so the cluster may not survive the loss of another one", "upgrade it")
 		}
 	}
-	if len(lost) == 0 {
+	if !k.found.lacksKey() {
 		return problem.Problem{}
-	}
-	named := slices.Clone(lost[:min(len(lost), maxLostNamed)])
-	if len(lost) > len(named) {
-		named = append(named, fmt.Sprintf("%d more", len(lost)-len(named)))
 	}
 	why := k.Keys.Path() + " is missing or damaged, or has another store key"
 	if k.unusable != nil {
 		why = k.unusable.Error()
 	}
-	return problem.New(problem.StoreKeyMissing, problem.Subject{}, "no key opens the secrets of %s: %s", strings.Join(named, ", "), why).
+	if closed := k.found.closed; len(closed) > 0 {
+		return problem.New(problem.VolumeKeyMissing, problem.Subject{}, "no key opens the encrypted volumes %s: %s", someOf(closed), why).
+			Explained("they cannot be opened, and their data is unharmed", "append the file of `curve-nbd key export` to "+k.Keys.Path()+", which needs no restart")
+	}
+	return problem.New(problem.StoreKeyMissing, problem.Subject{}, "no key opens the secrets of %s: %s", someOf(lost), why).
 		Explained("no volume is lost, but logins, backups and mirrors that need these secrets fail",
 			"append your copy of the key to the file, which needs no restart; or enter the secrets again with `curve-nbd chap set`, "+
 				"`curve-nbd backup target add`, `curve-nbd backup restore --lazy` and `curve-nbd volume mirror set --to`")
+}
+
+// someOf lists the first of some names, and counts the rest.
+func someOf(names []string) string {
+	if len(names) > maxLostNamed {
+		names = append(slices.Clone(names[:maxLostNamed]), fmt.Sprintf("%d more", len(names)-maxLostNamed))
+	}
+	return strings.Join(names, ", ")
 }
 
 // warningsOfSecrets says why secrets are readable, or why their key is at risk.

@@ -1,6 +1,7 @@
 package mds
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -52,13 +53,13 @@ func (s *metaService) ListKeptSources(ctx context.Context, r *pb.ListKeptSources
 }
 
 func (s *metaService) CloneBackup(ctx context.Context, r *pb.CloneBackupRequest) (*pb.Volume, error) {
-	spec := backend.VolumeSpec{Name: string(r.GetName()), Size: r.GetSizeBytes(), Geometry: r.GetGeometry().ToBackend(), Pool: r.GetPool()}
+	spec := backend.VolumeSpec{Name: string(r.GetName()), Size: r.GetSizeBytes(), Geometry: r.GetGeometry().ToBackend(), Pool: r.GetPool(), Encrypt: r.GetEncrypt()}
 	return reply(pb.VolumeOf)(s.mds.CloneBackup(ctx, spec, string(r.GetBackup()), r.GetAccess()))
 }
 
 func (s *metaService) GetSource(ctx context.Context, r *pb.GetSourceRequest) (*pb.Volume, error) {
 	v, err := s.mds.Source(ctx, backend.VolumeID(r.GetSnapshot()))
-	if err != nil {
+	if err = cmp.Or(err, checkKnowsEncryption(r, v)); err != nil {
 		return nil, err
 	}
 	return s.readable(ctx, v), nil

@@ -27,13 +27,13 @@ func (m *MDS) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backen
 	if err := m.AwaitWitnesses(ctx); err != nil { // the witnesses may show that ids must be skipped
 		return backend.VolumeInfo{}, err
 	}
-	return m.create(ctx, "volume", name, func(_ store.Txn, v *store.Volume) error {
+	return m.create(ctx, "volume", name, func(tx store.Txn, v *store.Volume) error {
 		v.Size, v.Geometry, v.QoS, v.Pool = spec.Size, geometry, spec.QoS, backend.PoolKey(spec.Pool)
-		return nil
+		return m.giveKey(tx, v, spec.Encrypt)
 	})
 }
 
-// create adds a volume or a clone under a clean name. describe fills in the rest of its record.
+// create adds a volume or a clone under a clean name. describe fills in the rest of its record, and must call giveKey.
 func (m *MDS) create(ctx context.Context, kind, name string, describe func(store.Txn, *store.Volume) error) (backend.VolumeInfo, error) {
 	info, err := m.updateVolumeOnce(ctx, store.CreateRequest, func(tx store.Txn) (*store.Volume, error) {
 		return m.addVolume(tx, name, describe)

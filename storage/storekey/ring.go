@@ -1,4 +1,5 @@
-// Package storekey encrypts the secrets in records, so that a copy of the metadata does not reveal them.
+// Package storekey encrypts the secrets in records and the keys of volumes, so that a copy of the metadata does not
+// reveal them.
 //
 // The metadata are on data disks and in backups, which leave the site. The store key is in a file elsewhere. Each
 // secret is encrypted ("sealed") separately, so the rest of a record stays readable if the key is lost.
@@ -29,8 +30,9 @@ const (
 	// FileName is the name of the key's file in a directory of certificates.
 	FileName  = "store-key.pem"
 	blockType = "CURVE STORE KEY"
-	// maxFile has room for 500 keys.
+	// maxFile has room for maxKeys.
 	maxFile = 64 << 10
+	maxKeys = 500
 )
 
 // key is a key of AES-256.

@@ -198,6 +198,7 @@ type CreateVolumeRequest struct {
 	Geometry      *pb.Geometry           `protobuf:"bytes,3,opt,name=geometry,proto3" json:"geometry,omitempty"`
 	Qos           *pb.Qos                `protobuf:"bytes,4,opt,name=qos,proto3" json:"qos,omitempty"`
 	Pool          string                 `protobuf:"bytes,5,opt,name=pool,proto3" json:"pool,omitempty"`
+	Encrypt       bool                   `protobuf:"varint,6,opt,name=encrypt,proto3" json:"encrypt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -265,6 +266,13 @@ func (x *CreateVolumeRequest) GetPool() string {
 		return x.Pool
 	}
 	return ""
+}
+
+func (x *CreateVolumeRequest) GetEncrypt() bool {
+	if x != nil {
+		return x.Encrypt
+	}
+	return false
 }
 
 type RenameVolumeRequest struct {
@@ -3149,14 +3157,15 @@ const file_gateway_control_controlpb_control_proto_rawDesc = "" +
 	"\aremoved\x18\x05 \x01(\bR\aremoved\"T\n" +
 	"\x0ePermissionList\x12B\n" +
 	"\vpermissions\x18\x01 \x03(\v2 .curve.nbd.control.v1.PermissionR\vpermissions\"\x18\n" +
-	"\x16ListPermissionsRequest\"\xbd\x01\n" +
+	"\x16ListPermissionsRequest\"\xd7\x01\n" +
 	"\x13CreateVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\x126\n" +
 	"\bgeometry\x18\x03 \x01(\v2\x1a.curve.nbd.mds.v1.GeometryR\bgeometry\x12'\n" +
 	"\x03qos\x18\x04 \x01(\v2\x15.curve.nbd.mds.v1.QosR\x03qos\x12\x12\n" +
-	"\x04pool\x18\x05 \x01(\tR\x04pool\"D\n" +
+	"\x04pool\x18\x05 \x01(\tR\x04pool\x12\x18\n" +
+	"\aencrypt\x18\x06 \x01(\bR\aencrypt\"D\n" +
 	"\x13RenameVolumeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bnew_name\x18\x02 \x01(\tR\anewName\"?\n" +

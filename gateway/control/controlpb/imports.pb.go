@@ -36,6 +36,7 @@ type StartImportRequest struct {
 	// An unfinished import goes on although the export is not what it began with.
 	AcceptChanged bool   `protobuf:"varint,6,opt,name=accept_changed,json=acceptChanged,proto3" json:"accept_changed,omitempty"`
 	Pool          string `protobuf:"bytes,7,opt,name=pool,proto3" json:"pool,omitempty"`
+	Encrypt       bool   `protobuf:"varint,8,opt,name=encrypt,proto3" json:"encrypt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -119,11 +120,18 @@ func (x *StartImportRequest) GetPool() string {
 	return ""
 }
 
+func (x *StartImportRequest) GetEncrypt() bool {
+	if x != nil {
+		return x.Encrypt
+	}
+	return false
+}
+
 var File_gateway_control_controlpb_imports_proto protoreflect.FileDescriptor
 
 const file_gateway_control_controlpb_imports_proto_rawDesc = "" +
 	"\n" +
-	"'gateway/control/controlpb/imports.proto\x12\x14curve.nbd.control.v1\x1a\x14backend/pb/mds.proto\x1a%gateway/control/controlpb/tasks.proto\"\xfb\x01\n" +
+	"'gateway/control/controlpb/imports.proto\x12\x14curve.nbd.control.v1\x1a\x14backend/pb/mds.proto\x1a%gateway/control/controlpb/tasks.proto\"\x95\x02\n" +
 	"\x12StartImportRequest\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -132,7 +140,8 @@ const file_gateway_control_controlpb_imports_proto_rawDesc = "" +
 	"\bgeometry\x18\x04 \x01(\v2\x1a.curve.nbd.mds.v1.GeometryR\bgeometry\x12'\n" +
 	"\x03qos\x18\x05 \x01(\v2\x15.curve.nbd.mds.v1.QosR\x03qos\x12%\n" +
 	"\x0eaccept_changed\x18\x06 \x01(\bR\racceptChanged\x12\x12\n" +
-	"\x04pool\x18\a \x01(\tR\x04pool2^\n" +
+	"\x04pool\x18\a \x01(\tR\x04pool\x12\x18\n" +
+	"\aencrypt\x18\b \x01(\bR\aencrypt2^\n" +
 	"\aImports\x12S\n" +
 	"\vStartImport\x12(.curve.nbd.control.v1.StartImportRequest\x1a\x1a.curve.nbd.control.v1.TaskB:Z8github.com/opencurve/curve-nbd/gateway/control/controlpbb\x06proto3"
 

@@ -32,6 +32,7 @@ type CloneVolumeRequest struct {
 	Name   string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// It is empty for the pool of the source.
 	Pool          string `protobuf:"bytes,3,opt,name=pool,proto3" json:"pool,omitempty"`
+	Encrypt       bool   `protobuf:"varint,4,opt,name=encrypt,proto3" json:"encrypt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -85,6 +86,13 @@ func (x *CloneVolumeRequest) GetPool() string {
 		return x.Pool
 	}
 	return ""
+}
+
+func (x *CloneVolumeRequest) GetEncrypt() bool {
+	if x != nil {
+		return x.Encrypt
+	}
+	return false
 }
 
 type ChangeMark struct {
@@ -564,11 +572,12 @@ var File_gateway_control_controlpb_layers_proto protoreflect.FileDescriptor
 
 const file_gateway_control_controlpb_layers_proto_rawDesc = "" +
 	"\n" +
-	"&gateway/control/controlpb/layers.proto\x12\x14curve.nbd.control.v1\x1a\x14backend/pb/mds.proto\x1a\x16backend/pb/pools.proto\x1a%gateway/control/controlpb/tasks.proto\"T\n" +
+	"&gateway/control/controlpb/layers.proto\x12\x14curve.nbd.control.v1\x1a\x14backend/pb/mds.proto\x1a\x16backend/pb/pools.proto\x1a%gateway/control/controlpb/tasks.proto\"n\n" +
 	"\x12CloneVolumeRequest\x12\x16\n" +
 	"\x06source\x18\x01 \x01(\tR\x06source\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
-	"\x04pool\x18\x03 \x01(\tR\x04pool\"<\n" +
+	"\x04pool\x18\x03 \x01(\tR\x04pool\x12\x18\n" +
+	"\aencrypt\x18\x04 \x01(\bR\aencrypt\"<\n" +
 	"\n" +
 	"ChangeMark\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x18\n" +

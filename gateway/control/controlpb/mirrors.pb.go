@@ -34,9 +34,11 @@ type SetMirrorRequest struct {
 	EveryNs *int64   `protobuf:"varint,4,opt,name=every_ns,json=everyNs,proto3,oneof" json:"every_ns,omitempty"`
 	Bps     *int64   `protobuf:"varint,5,opt,name=bps,proto3,oneof" json:"bps,omitempty"`
 	// The client's files for nbds, in PEM.
-	Certificate   []byte `protobuf:"bytes,6,opt,name=certificate,proto3" json:"certificate,omitempty"`
-	Key           []byte `protobuf:"bytes,7,opt,name=key,proto3" json:"key,omitempty"`
-	Authority     []byte `protobuf:"bytes,8,opt,name=authority,proto3" json:"authority,omitempty"`
+	Certificate []byte `protobuf:"bytes,6,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	Key         []byte `protobuf:"bytes,7,opt,name=key,proto3" json:"key,omitempty"`
+	Authority   []byte `protobuf:"bytes,8,opt,name=authority,proto3" json:"authority,omitempty"`
+	// The data of an encrypted volume may leave without encryption.
+	Plaintext     bool `protobuf:"varint,9,opt,name=plaintext,proto3" json:"plaintext,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -127,6 +129,13 @@ func (x *SetMirrorRequest) GetAuthority() []byte {
 	return nil
 }
 
+func (x *SetMirrorRequest) GetPlaintext() bool {
+	if x != nil {
+		return x.Plaintext
+	}
+	return false
+}
+
 // MirrorRequest names a mirror by any of its volumes.
 type MirrorRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -184,7 +193,7 @@ var File_gateway_control_controlpb_mirrors_proto protoreflect.FileDescriptor
 
 const file_gateway_control_controlpb_mirrors_proto_rawDesc = "" +
 	"\n" +
-	"'gateway/control/controlpb/mirrors.proto\x12\x14curve.nbd.control.v1\x1a\x18backend/pb/mirrors.proto\x1a'gateway/control/controlpb/backups.proto\"\xf0\x01\n" +
+	"'gateway/control/controlpb/mirrors.proto\x12\x14curve.nbd.control.v1\x1a\x18backend/pb/mirrors.proto\x1a'gateway/control/controlpb/backups.proto\"\x8e\x02\n" +
 	"\x10SetMirrorRequest\x12\x18\n" +
 	"\avolumes\x18\x01 \x03(\tR\avolumes\x12\x10\n" +
 	"\x03url\x18\x02 \x03(\tR\x03url\x12\x12\n" +
@@ -193,7 +202,8 @@ const file_gateway_control_controlpb_mirrors_proto_rawDesc = "" +
 	"\x03bps\x18\x05 \x01(\x03H\x01R\x03bps\x88\x01\x01\x12 \n" +
 	"\vcertificate\x18\x06 \x01(\fR\vcertificate\x12\x10\n" +
 	"\x03key\x18\a \x01(\fR\x03key\x12\x1c\n" +
-	"\tauthority\x18\b \x01(\fR\tauthorityB\v\n" +
+	"\tauthority\x18\b \x01(\fR\tauthority\x12\x1c\n" +
+	"\tplaintext\x18\t \x01(\bR\tplaintextB\v\n" +
 	"\t_every_nsB\x06\n" +
 	"\x04_bps\"=\n" +
 	"\rMirrorRequest\x12\x16\n" +

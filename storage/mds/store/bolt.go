@@ -52,8 +52,9 @@ type boltFile struct {
 
 	// views counts the read-only transactions, from before they begin until they have ended.
 	views atomic.Int64
-	// wiped is the page before which Wipe has overwritten all free ones. Only Wipe uses it.
-	wiped int
+	// wiped is the page before which Wipe has overwritten all free ones, for the Sealing.Wipe in wiping. Only Wipe uses them.
+	wiped  int
+	wiping string
 
 	queue *Queue
 	// unconfirmed is nil unless a commit is under way, or the last one has failed.

@@ -39,6 +39,7 @@ import (
 //	m replicas                               the replica counts that pools are changing to
 //	m version                                the cluster version
 //	m sealing                                Sealing
+//	m encryption                             Encryption
 //
 // The root directory is 0. Other directories have no record, only their name.
 const (
@@ -73,6 +74,8 @@ const (
 	keyVersion   = "mversion"
 	keyReplicas  = "mreplicas"
 	keySealing   = "msealing"
+
+	keyEncryption = "mencryption"
 )
 
 // errDamaged means that the checksum of a record is right, but its content is invalid.

@@ -86,7 +86,7 @@ func (s *Snapshot) Info(v *Volume) backend.VolumeInfo {
 	return backend.VolumeInfo{
 		ID: v.ID.At(s.Version), Name: v.Name + "@" + s.Name, Size: s.Size, Geometry: v.Geometry, QoS: v.QoS,
 		State: backend.VolumeSnapshot, CreatedAt: time.Unix(0, s.CreatedAt).UTC(),
-		Source: source, SourceName: sourceName, Clones: s.Clones, Pool: v.Pool,
+		Source: source, SourceName: sourceName, Clones: s.Clones, Pool: v.Pool, WrappedKey: v.WrappedKey,
 	}
 }
 

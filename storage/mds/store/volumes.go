@@ -18,6 +18,8 @@ const (
 	// A record with links has linkedVersion, so that older programs refuse it. They would show the layers that the
 	// links skip.
 	volumeVersion, linkedVersion = 1, 2
+	// A record with a key has encryptedVersion. Older programs would serve its ciphertext, and write plaintext.
+	encryptedVersion = 3
 
 	maxVolumeRecord = 64 << 10 // bytes
 	maxOwnerSize    = 255      // bytes
@@ -66,6 +68,8 @@ type Volume struct {
 	MovingFrom string `json:"moving_from,omitempty"`
 	// Mirror is zero unless the volume belongs to one.
 	Mirror Membership `json:"mirror,omitzero"`
+	// WrappedKey is "" unless the volume is encrypted. See storekey.Ring.Wrap.
+	WrappedKey string `json:"wrapped_key,omitempty"`
 }
 
 // Membership is a volume's part in a mirror.
@@ -197,7 +201,7 @@ func (v *Volume) Info() backend.VolumeInfo {
 		ID: v.ID, Name: v.Name, Size: v.Size, Geometry: v.Geometry, QoS: v.QoS, Pool: v.Pool, MovingFrom: v.MovingFrom,
 		State: v.State, Epoch: v.Epoch, Restored: v.Restored, Partial: v.Partial, CreatedAt: time.Unix(0, v.CreatedAt).UTC(),
 	}
-	i.Clones, i.Cloned = v.Clones, v.Origin != nil
+	i.Clones, i.Cloned, i.WrappedKey = v.Clones, v.Origin != nil, v.WrappedKey
 	i.Source, i.SourceName = v.Origin.sourceOf(v.Version)
 	if v.State == VolumePurging {
 		i.State, i.Purged = backend.VolumeRecycled, true
@@ -234,6 +238,9 @@ func (v *Volume) encode() ([]byte, error) {
 	if len(body) >= maxVolumeRecord {
 		return nil, fmt.Errorf("%w: record of %s takes %d bytes: at most %d", backend.ErrInvalid, v.ID, len(body), maxVolumeRecord)
 	}
+	if v.WrappedKey != "" {
+		return append([]byte{encryptedVersion}, body...), nil
+	}
 	if len(v.Links) > 0 {
 		return append([]byte{linkedVersion}, body...), nil
 	}
@@ -243,7 +250,7 @@ func (v *Volume) encode() ([]byte, error) {
 func decodeVolume(b []byte) (*Volume, error) {
 	v, version := new(Volume), byte(volumeVersion)
 	if len(b) > 0 && b[0] >= linkedVersion {
-		version = linkedVersion
+		version = min(b[0], encryptedVersion)
 	}
 	if err := decodeJSON(b, version, maxVolumeRecord, "volume", v); err != nil {
 		return nil, err

@@ -12,7 +12,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 )
 
-// bbolt never changes a page in place, so the free pages of a file keep old values. These may be readable secrets of 0.5.0.
+// bbolt never changes a page in place, so the free pages of a file keep old values. These may be readable secrets of 0.5.0,
+// or what a former store key has sealed.
 
 // wipedKey is in the raft bucket, which is no part of the replicated state. It has the last Sealing.Wipe that was done.
 var wipedKey = []byte("wiped")
@@ -39,6 +40,9 @@ func (s *boltFile) Wipe() error {
 	info, err := s.file.Stat()
 	if err != nil {
 		return diskError(err)
+	}
+	if s.wiping != sealing.Wipe {
+		s.wiping, s.wiped = sealing.Wipe, 0
 	}
 	size := s.db.Info().PageSize
 	for ; int64(s.wiped*size) < info.Size(); s.wiped += wipePages {
