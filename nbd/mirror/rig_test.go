@@ -25,6 +25,7 @@ import (
 	"github.com/opencurve/curve-nbd/storage/chunkstore"
 	"github.com/opencurve/curve-nbd/storage/disk"
 	"github.com/opencurve/curve-nbd/storage/embedded"
+	"github.com/opencurve/curve-nbd/storage/storekey"
 	"github.com/opencurve/curve-nbd/testkit"
 )
 
@@ -43,6 +44,7 @@ type site struct {
 	dir      string
 	capacity atomic.Int64
 	reserve  *disk.Reserve
+	keys     *storekey.Ring
 }
 
 func (s *site) space() (disk.Space, error) {
@@ -111,7 +113,7 @@ func (c counted) Write(p []byte) (int, error) {
 }
 
 func newSite(t testing.TB) *site {
-	s := &site{t: t, dir: t.TempDir()}
+	s := &site{t: t, dir: t.TempDir(), keys: storekey.Load(filepath.Join(t.TempDir(), storekey.FileName))}
 	s.reserve = disk.NewReserve(s.space)
 	s.start()
 	t.Cleanup(func() { s.stop() })
@@ -123,7 +125,7 @@ func (s *site) start() {
 	log := slog.New(slog.DiscardHandler)
 	s.conns = make(chan net.Conn)
 	// Each store would otherwise count on all descriptors of the process.
-	store, err := embedded.Open(s.dir, embedded.Options{Log: log, Chunks: chunkstore.Options{Reserve: s.reserve, MaxOpenChunks: 1024}})
+	store, err := embedded.Open(s.dir, embedded.Options{Log: log, StoreKeys: s.keys, Chunks: chunkstore.Options{Reserve: s.reserve, MaxOpenChunks: 1024}})
 	s.ok(nil, err)
 	g := gateway.New(store.Meta(), store.Chunks(), gateway.Options{})
 	s.Service = New(Options{Gateway: g, Meta: store.Meta(), Now: time.Now, Room: s.reserve.Room, Log: log, Dial: func(ctx context.Context, _, address string) (net.Conn, error) {

@@ -18,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/cluster"
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 	"github.com/opencurve/curve-nbd/storage/raft/raftlog"
+	"github.com/opencurve/curve-nbd/storage/storekey"
 )
 
 // otherPool is where volumes move to.
@@ -51,6 +52,7 @@ func startCluster(t *testing.T) storage {
 	// Nothing expires by itself, however slow the machine is.
 	c.mds, err = mds.New(store.NewMemory(), mds.Options{
 		Log: quiet, LeaseTTL: leaseTime, Now: c.now, Snapshots: keeper, Chunks: keeper,
+		Secrets: mds.SecretOptions{Keys: storekey.Load(filepath.Join(t.TempDir(), storekey.FileName))},
 		Cluster: &cluster.Options{UnstableAfter: time.Hour, OfflineAfter: 2 * time.Hour, BalanceEvery: -1, Auto: cluster.AutoCopysets{MinServers: 3, Count: 1}},
 	})
 	must(t, err)

@@ -9,15 +9,21 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/storage/embedded"
+	"github.com/opencurve/curve-nbd/storage/storekey"
 )
 
 // directory is a data directory.
-type directory struct{ path string }
+type directory struct {
+	path string
+	keys *storekey.Ring
+}
 
-func startDirectory(t *testing.T) storage { return &directory{filepath.Join(t.TempDir(), "data")} }
+func startDirectory(t *testing.T) storage {
+	return &directory{filepath.Join(t.TempDir(), "data"), storekey.Load(filepath.Join(t.TempDir(), storekey.FileName))}
+}
 
 func (d *directory) connect(_ context.Context, owner string) (*link, error) {
-	b, err := embedded.Open(d.path, embedded.Options{Owner: owner, Log: quiet})
+	b, err := embedded.Open(d.path, embedded.Options{Owner: owner, Log: quiet, StoreKeys: d.keys})
 	if err != nil {
 		return nil, err
 	}

@@ -15,6 +15,8 @@ type backendKind struct {
 	start func(*testing.T) storage
 	// costly says that cells share one storage.
 	costly bool
+	// encrypts says that each cell also runs with an encrypted volume.
+	encrypts bool
 	// size and geometry are those of a cell's volume.
 	size     int64
 	geometry backend.Geometry
@@ -23,8 +25,8 @@ type backendKind struct {
 var (
 	smallChunks = backend.Geometry{BlockSize: 512, ChunkSize: 1 << 20, SegmentSize: 4 << 20}
 
-	onDirectory = &backendKind{name: "directory", start: startDirectory, size: 4 << 20, geometry: smallChunks}
-	onCluster   = &backendKind{name: "cluster", start: startCluster, costly: true, size: 4 << 20, geometry: smallChunks}
+	onDirectory = &backendKind{name: "directory", start: startDirectory, encrypts: true, size: 4 << 20, geometry: smallChunks}
+	onCluster   = &backendKind{name: "cluster", start: startCluster, costly: true, encrypts: true, size: 4 << 20, geometry: smallChunks}
 	onCurveBS   = &backendKind{name: "CurveBS", start: startCurveBS, size: 10 << 30}
 
 	backends = of(onDirectory, onCluster, onCurveBS)

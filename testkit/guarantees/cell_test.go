@@ -37,9 +37,10 @@ type cell struct {
 	storage storage
 	number  int64
 	// volume is the name of the volume, which the first machine creates.
-	volume   string
-	machines uint16
-	log      *slog.Logger
+	volume    string
+	encrypted bool
+	machines  uint16
+	log       *slog.Logger
 	// neighbours is set if the front end is a target.
 	neighbours *neighbours
 }

@@ -8,6 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/opencurve/curve-nbd/internal/xts"
 )
 
 // These checks show that a read returns what was last written.
@@ -29,10 +31,16 @@ func leaderFails(c *cell) {
 func blockRots(c *cell) {
 	c.isolate()
 	m, cl := c.writer()
+	stored := block("mine")
+	if c.encrypted {
+		key, err := m.gateway.Traits().Encryption.VolumeKey(c.ctx, m.info().ID)
+		must(c, err)
+		xts.New(key).Encrypt(stored, stored, 0)
+	}
 	m.stop()
 	var file string
 	eventually(c, func() (err error) {
-		file, err = damage(c.storage.(checksummed).chunkDir(), block("mine"))
+		file, err = damage(c.storage.(checksummed).chunkDir(), stored)
 		return err
 	})
 	m.start()
@@ -43,7 +51,7 @@ func blockRots(c *cell) {
 	eventually(c, func() error {
 		c.want(cl, "mine")
 		stillLeads := strings.HasPrefix(file, c.storage.(checksummed).chunkDir())
-		if stillLeads && !strings.Contains(readFile(c.T, file), string(block("mine"))) {
+		if stillLeads && !strings.Contains(readFile(c.T, file), string(stored)) {
 			return fmt.Errorf("%s is not repaired", file)
 		}
 		return nil

@@ -10,6 +10,7 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/testkit"
 )
 
 // machine runs a gateway with the cell's front end. Its name, its files and its clients outlast the gateway.
@@ -46,7 +47,10 @@ func (c *cell) machine() *machine {
 	})
 	m.start()
 	if c.machines == 1 {
-		must(c, errorOf(m.gateway.CreateVolume(c.ctx, backend.VolumeSpec{Name: c.volume, Size: c.kind.size, Geometry: c.kind.geometry})))
+		if c.encrypted {
+			must(c, errorOf(testkit.ExportKeys(c.ctx, m.gateway.Traits().StoreKeys, false)))
+		}
+		must(c, errorOf(m.gateway.CreateVolume(c.ctx, backend.VolumeSpec{Name: c.volume, Size: c.kind.size, Geometry: c.kind.geometry, Encrypt: c.encrypted})))
 	}
 	return m
 }

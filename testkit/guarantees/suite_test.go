@@ -73,17 +73,28 @@ func TestGuarantees(t *testing.T) {
 			if r.limitOf(f, b) != nil {
 				continue
 			}
-			cells.Go(func() error {
-				t.Run(path.Join(r.name(), f.name, b.name), func(t *testing.T) {
-					defer func() {
-						if t.Skipped() {
-							t.Error("a cell must pass, or have a limit that says why it cannot")
-						}
-					}()
-					r.check(newCell(t, f, b, shared[b]))
+			for _, encrypted := range of(false, true) {
+				name := path.Join(r.name(), f.name, b.name)
+				if encrypted {
+					name += " encrypted"
+				}
+				if encrypted && (!b.encrypts || testing.Short() && f != viaNBD) {
+					continue
+				}
+				cells.Go(func() error {
+					t.Run(name, func(t *testing.T) {
+						defer func() {
+							if t.Skipped() {
+								t.Error("a cell must pass, or have a limit that says why it cannot")
+							}
+						}()
+						c := newCell(t, f, b, shared[b])
+						c.encrypted = encrypted
+						r.check(c)
+					})
+					return nil
 				})
-				return nil
-			})
+			}
 		}
 	}
 	must(t, cells.Wait())

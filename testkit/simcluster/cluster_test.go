@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -16,6 +17,8 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/remote"
 	"github.com/opencurve/curve-nbd/storage/mds"
+	"github.com/opencurve/curve-nbd/storage/storekey"
+	"github.com/opencurve/curve-nbd/testkit"
 	"github.com/opencurve/curve-nbd/testkit/virtual"
 )
 
@@ -79,6 +82,8 @@ type settings struct {
 	oldZeroing bool
 	// pooled says that the cluster has a second pool.
 	pooled bool
+	// keys is nil unless all volumes are encrypted.
+	keys *storekey.Ring
 	// mdsCount and replicas are 3, unless a test needs no faults. recycleKeep is mds.PurgeOptions.Keep.
 	mdsCount, replicas int
 	recycleKeep        time.Duration
@@ -96,6 +101,9 @@ func newCluster(seed uint64, planted bug, tempDir string) *cluster {
 	}
 	return c
 }
+
+// encrypt makes all volumes of the run encrypted. Call it before start.
+func (c *cluster) encrypt() { c.keys = storekey.Load(filepath.Join(c.tempDir, storekey.FileName)) }
 
 // start starts all machines.
 func (c *cluster) start() (err error) {
@@ -117,6 +125,14 @@ func (c *cluster) start() (err error) {
 	}
 	if err := c.await("all MDS vote", c.mdsSettled); err != nil {
 		return err
+	}
+	if c.keys != nil {
+		if _, err := testkit.ExportKeys(c.life, c.meta, false); err != nil {
+			return err
+		}
+		if _, err := c.meta.RequireEncryption(c.life, "", true); err != nil {
+			return err
+		}
 	}
 	for range c.firstServers {
 		if err := c.await("a chunkserver starts", c.addServer("").serves); err != nil {

@@ -130,6 +130,7 @@ func (p *process) runMDS() error {
 func (p *process) beginTerm(db store.Store, chunks *remote.Chunks, scale int) (*mds.MDS, error) {
 	m, err := mds.New(db, mds.Options{
 		TimeScale: scale, LeaseTTL: p.c.leaseTTL, Log: p.log, Chunks: chunks, Snapshots: chunks, Replaced: p.exit,
+		Secrets:   mds.SecretOptions{Keys: p.c.keys},
 		TakenOver: func(_, _, _ string) { p.c.moves.Add(1) },
 		Cluster: &mdscluster.Options{
 			UnstableAfter: 3 * reportEvery, OfflineAfter: p.c.offlineAfter, BalanceEvery: 2 * time.Second,

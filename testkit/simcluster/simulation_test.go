@@ -48,6 +48,9 @@ func congestsLeaders(seed uint64) bool  { return seed%8 == 5 }
 func missesFounding(seed uint64) bool   { return seed%8 == 6 }
 func hasTwoPools(seed uint64) bool      { return seed%8 == 0 || seed%16 == 10 }
 
+// isEncrypted leaves out the seeds that search the disks for a block.
+func isEncrypted(seed uint64) bool { return seed%3 == 1 && !losesBlock(seed) }
+
 // simulate runs one seed in this process.
 func simulate(t *testing.T, seed uint64, b bug) outcome {
 	planted.Simulate()
@@ -85,6 +88,9 @@ func simulate(t *testing.T, seed uint64, b bug) outcome {
 
 // exercise runs the phases of a seed.
 func (n *nemesis) exercise() error {
+	if isEncrypted(n.seed) {
+		n.encrypt()
+	}
 	if measuresAbsence(n.seed) { // no replica may move
 		n.firstServers, n.offlineAfter, n.cleanAfter = 3, time.Hour, time.Second
 	}

@@ -27,15 +27,20 @@ import (
 // TestClonesAgreeWithAModel does random things to a family of clones, and the same to byte slices.
 func TestClonesAgreeWithAModel(t *testing.T) {
 	t.Parallel()
+	t.Run("plain", func(t *testing.T) { cloneOnBothBackends(t, false) })
+	t.Run("encrypted", func(t *testing.T) { cloneOnBothBackends(t, true) })
+}
+
+func cloneOnBothBackends(t *testing.T, encrypted bool) {
 	t.Run("one machine", func(t *testing.T) {
 		dir := filepath.Join(t.TempDir(), "data")
-		runFamilies(t, nil, filepath.Join(dir, "chunks"), func(int) *gateway {
+		runFamilies(t, nil, encrypted, filepath.Join(dir, "chunks"), func(int) *gateway {
 			return serve(t, nil, "--data-dir", dir, "--nbd-listen", "unix:"+filepath.Join(socketDir(t), "nbd.sock"))
 		})
 	})
 	t.Run("cluster", func(t *testing.T) {
 		c := clusterUp(t, "--copysets", "5") // more than a segment has chunks
-		runFamilies(t, c, c.Path("cs*", "chunks"), func(i int) *gateway { return c.serve("--owner", fmt.Sprint("gateway", i)) })
+		runFamilies(t, c, encrypted, c.Path("cs*", "chunks"), func(i int) *gateway { return c.serve("--owner", fmt.Sprint("gateway", i)) })
 	})
 }
 
@@ -51,15 +56,21 @@ type family struct {
 	names   int
 }
 
-func runFamilies(t *testing.T, c *cluster, chunks string, serve func(int) *gateway) {
+func runFamilies(t *testing.T, c *cluster, encrypted bool, chunks string, serve func(int) *gateway) {
 	f := &family{t: t, cluster: c, serve: serve, gateways: []*gateway{serve(0)}}
 	if c != nil {
 		f.gateways = append(f.gateways, serve(1))
 	}
+	key := f.gateways[0].must
+	if c != nil {
+		key = c.must
+	}
+	key("key", "export", filepath.Join(t.TempDir(), "key"))
 	for seed := range inForm[uint64](1, 4) {
 		t.Log("seed", seed)
 		f.rng = rand.New(rand.NewPCG(seed, 1))
-		f.live(seed%2 == 1)
+		key("key", "require", fmt.Sprint("--off=", !encrypted || seed < 2)) // some encrypted clones have a plain source
+		f.live(seed%2 == 1, func() { key("key", "require", fmt.Sprint("--off=", !encrypted)) })
 	}
 	f.gateways[0].eventually("sources outlive their clones", func() bool {
 		files, _ := filepath.Glob(filepath.Join(chunks, "??", "*"))
@@ -67,12 +78,13 @@ func runFamilies(t *testing.T, c *cluster, chunks string, serve func(int) *gatew
 	})
 }
 
-func (f *family) live(striped bool) {
+func (f *family) live(striped bool, created func()) {
 	create := []string{"create", "first", "--size", "900001", "--chunk-size", "64K", "--segment-size", "128K"}
 	if striped {
 		create = append(create, "--stripe-unit", "8K", "--stripe-count", "2")
 	}
 	f.run(create...)
+	created()
 	f.content = map[string][]byte{"first": make([]byte, 900_001)}
 	f.use("first", nil)
 	steps := []func(){f.clone, f.clone, f.snapshot, f.snapshot, f.change, f.change, f.resize, f.diff, f.rollBack, f.flatten, f.crash, f.remove}
