@@ -69,7 +69,7 @@ func main() {
 	flag.IntVar(&c.sizeMiB, "size", 1024, "size of the exports, MiB; default of the three life sets, near, far and bulk: 2048, of the set sustained: 4096, of the sets file and nvme: 256")
 	flag.IntVar(&c.rounds, "rounds", 7, "times that each server runs each workload")
 	flag.DurationVar(&c.runtime, "time", time.Second, "length of one run; default of the set sustained: 20s; the rows of the life sets, near and far have their own")
-	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file,vhost", "which comparisons: life, life-cluster, life-delay, near, far, bulk, goroutines, memory, file, tls, cluster, sustained, copysets, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, forwarded, sole-writer, reader, login, mirror, vhost, vhost-cluster, vhost-neighbours")
+	flag.StringVar(&c.set, "set", "memory,file,iscsi-memory,iscsi-file,vhost", "which comparisons: life, life-cluster, life-delay, near, far, bulk, encryption, goroutines, memory, file, tls, cluster, sustained, copysets, soak, growth, snapshots, iscsi-memory, iscsi-file, nvme, nvme-idle, forwarded, sole-writer, reader, login, mirror, vhost, vhost-cluster, vhost-neighbours")
 	flag.DurationVar(&c.age, "age", time.Hour, "how long the set soak runs its mixed load")
 	flag.IntVar(&c.copysets, "copysets", 0, "copysets of the cluster, 0 for its default")
 	flag.IntVar(&c.machines, "machines", 3, "machines of the cluster in the sets near, far and bulk")
@@ -143,6 +143,11 @@ func run(c config) error {
 			continue
 		case "near", "far":
 			if err := runNear(c, map[string]time.Duration{"far": farDelay}[set]); err != nil {
+				return err
+			}
+			continue
+		case "encryption":
+			if err := runEncryption(c); err != nil {
 				return err
 			}
 			continue

@@ -17,9 +17,15 @@ import (
 // payload in flight at once; permits let in what is configured.
 func TestMemoryStaysBoundedUnderManyLargeWrites(t *testing.T) {
 	t.Parallel()
+	t.Run("plain", func(t *testing.T) { writeFromManyClients(t, false) })
+	t.Run("encrypted", func(t *testing.T) { writeFromManyClients(t, true) })
+}
+
+func writeFromManyClients(t *testing.T, encrypted bool) {
 	const clients, depth, size = 64, 32, 1 << 20
 	g := serve(t, nil, "--data-dir", t.TempDir(), "--nbd-listen", "unix:"+socketDir(t)+"/nbd.sock")
-	g.must("volume", "create", "bulk", "--size", "2G")
+	g.must("key", "export", t.TempDir()+"/key")
+	g.must("volume", "create", "bulk", "--size", "2G", fmt.Sprint("--encrypt=", encrypted))
 	data := make([]byte, size)
 	for i := range data {
 		data[i] = byte(i * 7)
