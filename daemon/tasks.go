@@ -51,7 +51,7 @@ func (t *tasks) prepare(gw *gateway.Gateway, meta backend.Meta, c store.Config, 
 	t.prepared.Store(t.backups)
 	t.schedules.Store(schedule.New(schedule.Options{
 		Meta: meta, Snapshots: scheduledSnapshots{gw, t.volumes, audit}, Backups: scheduledBackups{t.backups, audit},
-		Host: host, Group: group, Now: now, Logger: log, TaskErrors: t.runner.Errors,
+		Host: host, Group: group, Now: now, Logger: log, TaskErrors: t.backups.TaskErrors,
 	}))
 }
 

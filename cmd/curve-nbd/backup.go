@@ -93,16 +93,21 @@ func backupListCommand() *cli.Command {
 Data is what a restore copies. Added is what the backup has sent, after compression.
 
    curve-nbd backup list s3://bucket/prefix pg-data`,
-		Flags: resultFlags(placeFlags()...),
+		Flags: resultFlags(append(placeFlags(), asOfFlag())...),
 		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
 			var list backupList
+			var advice string
 			err := attend(ctx, "backup-list", func(work context.Context, gw *control.Client) error {
 				answer, err := gw.Backups().ListBackups(work, &controlpb.ListBackupsRequest{Place: place, Volume: ctx.Args().Get(1)})
 				if err != nil {
 					return err
 				}
+				advice = answer.Advice
 				return json.Unmarshal(answer.Json, &list)
 			})
+			if advice != "" {
+				defer say(ctx, "%s", advice)
+			}
 			return showOrFail(ctx, list, err)
 		}),
 	}
@@ -126,7 +131,7 @@ backup what the task has not copied yet. If the task ends early, repeat the comm
 		Flags: slices.Concat([]cli.Flag{
 			&cli.BoolFlag{Name: "lazy", Usage: "let clients use the volume while it is restored; implies --detach"},
 			&cli.BoolFlag{Name: "skip-damaged", Usage: "leave zeros where the backup is damaged, list those ranges, and exit with 7"},
-			volumePoolFlag(backend.DefaultPool),
+			volumePoolFlag(backend.DefaultPool), asOfFlag(),
 		}, placeFlags(), taskFlags()),
 		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
 			if ctx.Bool("lazy") {
@@ -191,7 +196,7 @@ it names backups and ranges, and fails. The next backup sends that data again.
 
    curve-nbd backup verify s3://bucket/prefix
    curve-nbd backup verify s3://bucket/prefix pg-data/latest --data`,
-		Flags: slices.Concat([]cli.Flag{&cli.BoolFlag{Name: "data", Usage: "download and check every byte"}}, placeFlags(), taskFlags()),
+		Flags: slices.Concat([]cli.Flag{&cli.BoolFlag{Name: "data", Usage: "download and check every byte"}, asOfFlag()}, placeFlags(), taskFlags()),
 		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
 			return runTask(ctx, &verifiedView{}, backupRequest(controlpb.BackupsClient.VerifyBackups, &controlpb.VerifyBackupsRequest{Place: place, Backup: ctx.Args().Get(1), Data: ctx.Bool("data")}))
 		}),
@@ -203,7 +208,8 @@ func backupRmCommand() *cli.Command {
 		Name:      "rm",
 		Usage:     "remove a backup",
 		ArgsUsage: "PLACE BACKUP",
-		Description: `Removes a backup for good. All others stay complete. The space comes back with prune.
+		Description: `Removes a backup. Only a bucket with versions still has it then, for --as-of.
+All others stay complete. The space comes back with prune.
 
    curve-nbd backup rm s3://bucket/prefix pg-data/monday`,
 		Flags: resultFlags(placeFlags()...),
@@ -286,13 +292,17 @@ type (
 )
 
 func (list backupList) Table(t table.Writer) {
-	t.AppendHeader(table.Row{"Backup", "Snapshot", "Size", "Data", "Added"})
+	header := table.Row{"Backup", "Snapshot", "Size", "Data", "Added"}
+	if slices.ContainsFunc(list, func(b api.Backup) bool { return b.LockedUntil != "" || b.WhyUnlocked != "" }) {
+		header = append(header, "Locked until")
+	}
+	t.AppendHeader(header)
 	for _, b := range list {
+		row := table.Row{plain.Name(b.Name), plain.Name(b.Snapshot), plain.Size(b.SizeBytes), plain.Size(b.DataBytes), plain.Size(b.AddedBytes), cmp.Or(b.LockedUntil, "not locked")}
 		if b.Unreadable {
-			t.AppendRow(table.Row{b.Name, "(damaged)", "", "", ""})
-		} else {
-			t.AppendRow(table.Row{plain.Name(b.Name), plain.Name(b.Snapshot), plain.Size(b.SizeBytes), plain.Size(b.DataBytes), plain.Size(b.AddedBytes)})
+			row = table.Row{b.Name, "(damaged)", "", "", "", ""}
 		}
+		t.AppendRow(row[:len(header)])
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 	"unicode/utf8"
 
 	"github.com/urfave/cli/v2"
@@ -45,6 +46,30 @@ func noEncryptionFlag() cli.Flag {
 	return &cli.BoolFlag{Name: "no-encryption", Usage: "let a new place on S3 be without a key, so that whoever has the bucket can read the backups"}
 }
 
+// asOfFlag is for the commands that only read a place.
+func asOfFlag() cli.Flag {
+	return &cli.StringFlag{Name: "as-of", Usage: "read a bucket with versions as it was at `TIME`, such as 2027-01-31T12:00:00Z"}
+}
+
+// chooseTime applies --as-of to a place.
+func chooseTime(ctx *cli.Context, p *controlpb.BackupPlace) error {
+	at, err := time.Parse(time.RFC3339, ctx.String("as-of"))
+	switch when := objects.AsOfMark + at.UTC().Format(time.RFC3339Nano); {
+	case strings.Contains(p.Name+p.Url, objects.AsOfMark):
+		return plain.UsageErrorf("give the time with --as-of, to `backup list`, `backup restore` or `backup verify`")
+	case !ctx.IsSet("as-of"):
+	case err != nil || at.IsZero():
+		return plain.UsageErrorf("--as-of needs a time with its zone, such as 2027-01-31T12:00:00Z or 2027-01-31T13:00:00+01:00")
+	case filepath.IsAbs(p.Url):
+		return plain.UsageErrorf("a directory keeps no old versions: leave --as-of out")
+	case p.Url != "":
+		p.Url += when
+	default:
+		p.Name += when
+	}
+	return nil
+}
+
 // backupPlace reads s3://BUCKET/PREFIX, a directory, or the name of a target.
 func backupPlace(ctx *cli.Context, text string) (p *controlpb.BackupPlace, err error) {
 	if ctx.Bool("no-encryption") && ctx.IsSet("key-file") {
@@ -76,6 +101,7 @@ func backupPlace(ctx *cli.Context, text string) (p *controlpb.BackupPlace, err e
 	}
 	if err == nil {
 		p.NoEncryption = ctx.Bool("no-encryption")
+		err = chooseTime(ctx, p)
 	}
 	return p, err
 }

@@ -14,6 +14,11 @@ type Backup struct {
 	TakenAt string `json:"taken_at"`
 	// Unreadable: its manifest is damaged, and Name is only the ID.
 	Unreadable bool `json:"unreadable"`
+	// LockedUntil is when the bucket's object lock stops protecting it, in the LockMode "compliance" or "governance".
+	// WhyUnlocked says why it has no lock, if the bucket may have object lock.
+	LockedUntil string `json:"locked_until,omitempty"`
+	LockMode    string `json:"lock_mode,omitempty"`
+	WhyUnlocked string `json:"why_unlocked,omitempty"`
 	// WhyAllRead, in the result of `backup create`, says why it has read more than the changes.
 	WhyAllRead string `json:"why_all_read,omitempty"`
 }

@@ -150,6 +150,9 @@ func (s *Service) runBackup(ctx context.Context, run *task.Run) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	if m.WhyUnlocked != "" {
+		run.Warn(errors.New(unlockedWarning + m.WhyUnlocked))
+	}
 	damage := s.reread(ctx, repo, a, m) // before retention, which may remove the previous backup, whose time reread needs
 	for _, err := range []error{s.removeOldBases(ctx, a), s.expire(ctx, repo, a, run.ID())} {
 		if errors.Is(err, backend.ErrBusy) {

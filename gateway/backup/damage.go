@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -16,8 +17,11 @@ import (
 	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
-// Two failures of tasks leave something wrong behind: a verification that has found damage, and a lazy restore, whose
-// volume goes on depending on the backup. Both are problems until a later command has mended them.
+// Three outcomes of tasks leave something wrong behind: a verification that has found damage, a failed lazy restore,
+// whose volume goes on depending on the backup, and a backup that could not be locked. They are problems until a later
+// command has mended them.
+
+const unlockedWarning = "the backup is complete, but not locked: "
 
 // retryDamage is the pause after the metadata have failed to list the tasks.
 const retryDamage = 5 * time.Second
@@ -37,12 +41,16 @@ func (s *Service) WatchDamage(ctx context.Context) {
 }
 
 func (s *Service) findDamage(ctx context.Context) (found []backend.Trouble, _ error) {
-	failed, err := s.tasks.Failed(ctx)
-	failed = slices.DeleteFunc(failed, func(t task.Task) bool {
-		return t.Kind != kindLazyRestore && (t.Kind != kindVerify || !failedWith(t, backend.ErrChecksum))
+	troubled, err := s.tasks.Troubled(ctx)
+	if err == nil {
+		found, err = s.findUnlocked(ctx, troubled)
+	}
+	failed := slices.DeleteFunc(troubled, func(t task.Task) bool {
+		damage := t.Kind == kindVerify && failedWith(t, backend.ErrChecksum) && asOf(t.Subject) == "" // nobody can mend the past
+		return !damage && (t.Kind != kindLazyRestore || t.State != task.Failed)
 	})
-	if len(failed) == 0 {
-		return nil, err
+	if err != nil || len(failed) == 0 {
+		return found, err
 	}
 	all, err := s.tasks.List(ctx)
 	if err != nil {
@@ -63,6 +71,36 @@ func (s *Service) findDamage(ctx context.Context) (found []backend.Trouble, _ er
 		}
 	}
 	return found, err
+}
+
+// findUnlocked returns a problem for each backup place in which the last backup of some volume is not locked.
+func (s *Service) findUnlocked(ctx context.Context, troubled []task.Task) (found []backend.Trouble, _ error) {
+	reported := map[string]bool{}
+	for _, t := range troubled {
+		var made api.Backup
+		_, place, _ := strings.Cut(t.Subject, " to s3://")
+		if t.Kind != kindBackup || reported[place] || json.Unmarshal(t.Result, &made) != nil || made.WhyUnlocked == "" {
+			continue
+		}
+		others, err := s.tasks.ListWorkingOn(ctx, t.Resource)
+		if err != nil {
+			return nil, err
+		}
+		if slices.ContainsFunc(others, func(later task.Task) bool { return later.State == task.Done && later.Created.After(t.Created) }) {
+			continue
+		}
+		reported[place] = true
+		p := problem.New(problem.BackupUnlocked, problem.BackupPlace.Named("s3://"+place), "the last backup of %s to s3://%s is not locked: %s", made.Volume, place, made.WhyUnlocked)
+		found = append(found, backend.TroubleOf(p.Explained("whoever has the credentials can destroy it", "mend the cause, and the next backup clears this"), t.Ended))
+	}
+	return found, nil
+}
+
+// TaskErrors is like task.Runner.Errors, but a backup that is not locked has not failed.
+func (s *Service) TaskErrors(ctx context.Context) (map[string]string, error) {
+	errorOf, err := s.tasks.Errors(ctx)
+	maps.DeleteFunc(errorOf, func(_, text string) bool { return strings.HasPrefix(text, unlockedWarning) })
+	return errorOf, err
 }
 
 func failedWith(t task.Task, cause error) bool {

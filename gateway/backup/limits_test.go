@@ -55,7 +55,7 @@ func TestStatusWarnsOfTheLimitsOfBackups(t *testing.T) {
 	warns(true, to.URL+" has 4 of at most 5 backups")
 	_, err = s.Remove(ctx, to, "pg/latest")
 	succeed(t, err)
-	_, err = s.List(ctx, to, "")
+	_, _, err = s.List(ctx, to, "")
 	succeed(t, err)
 	warns(false, "5 backups")
 }

@@ -18,10 +18,15 @@ import (
 const manifestsAtOnce = 8
 
 func describe(m *repository.Manifest) api.Backup {
-	return api.Backup{
+	b := api.Backup{
 		Name: m.Name(), Volume: m.Snapshot.Volume, Snapshot: m.Snapshot.Name, SizeBytes: m.Snapshot.Size,
 		DataBytes: min(m.DataBytes(), m.Snapshot.Size), AddedBytes: m.AddedBytes(), TakenAt: m.Snapshot.Time.UTC().Format(time.RFC3339),
+		LockMode: strings.ToLower(string(m.Lock.Mode)), WhyUnlocked: m.WhyUnlocked,
 	}
+	if b.LockMode != "" {
+		b.LockedUntil = m.Lock.Until.UTC().Format(time.RFC3339)
+	}
+	return b
 }
 
 // lookUp describes a backup, even if its manifest is damaged.
@@ -36,8 +41,17 @@ func lookUp(ctx context.Context, repo *repository.Repository, ref repository.Ref
 	return describe(m), nil
 }
 
-// List returns the backups of a volume, of a snapshot, of the volumes in a directory, or all for "", oldest first.
-func (s *Service) List(ctx context.Context, in Target, name string) ([]api.Backup, error) {
+// List returns the backups of a volume, of a snapshot, of the volumes in a directory, or all for "", oldest first. If
+// there are none, or damaged ones, advice may say which --as-of shows more.
+func (s *Service) List(ctx context.Context, in Target, name string) (list []api.Backup, advice string, err error) {
+	list, err = s.list(ctx, &in, name)
+	if err == nil && (len(list) == 0 || slices.ContainsFunc(list, func(b api.Backup) bool { return b.Unreadable })) {
+		advice = in.earlier(ctx, backend.ErrNotFound)
+	}
+	return list, advice, err
+}
+
+func (s *Service) list(ctx context.Context, in *Target, name string) ([]api.Backup, error) {
 	volume, snapshot, isSnapshot := backend.SplitSnapshot(name)
 	if volume != "" && !isSnapshot && s.isDirectory(ctx, volume) {
 		list, err := s.listVolume(ctx, in, "")
@@ -55,8 +69,8 @@ func (s *Service) isDirectory(ctx context.Context, name string) bool {
 	return len(below) > 0 || strings.HasSuffix(name, "/")
 }
 
-func (s *Service) listVolume(ctx context.Context, in Target, volume string) ([]api.Backup, error) {
-	repo, err := s.reach(ctx, &in, false)
+func (s *Service) listVolume(ctx context.Context, in *Target, volume string) ([]api.Backup, error) {
+	repo, err := s.reach(ctx, in, false)
 	if err != nil {
 		return nil, err
 	}

@@ -64,7 +64,7 @@ func (s *Service) RestoreWith(ctx context.Context, from Target, backup, volume s
 	}
 	defer repo.Close()
 	if a.Ref, err = s.find(ctx, repo, backup); err != nil {
-		return t, err
+		return t, a.From.orEarlier(ctx, err)
 	}
 	return s.tasks.Start(ctx, task.Spec{
 		Kind: kindRestore, Subject: backup + " as " + a.Volume, Resource: "name " + a.Volume, Needs: a.Ref.ID, Args: a, Local: a.From.IsDir(),
@@ -102,7 +102,7 @@ func (s *Service) runRestore(ctx context.Context, run *task.Run) (any, error) {
 	}
 	repo, m, err := origin{a.From, a.Ref}.open(ctx)
 	if err != nil {
-		return nil, err
+		return nil, a.From.orEarlier(ctx, err)
 	}
 	defer repo.Close()
 	switch v, err := s.gw.Volume(ctx, a.Volume); {
@@ -125,6 +125,7 @@ func (s *Service) runRestore(ctx context.Context, run *task.Run) (any, error) {
 	}
 	if err = journal.Save(ctx, at); err == nil {
 		at.Skipped, err = repo.Restore(ctx, m, sink, a.SkipDamaged, journal, at)
+		err = a.From.orEarlier(ctx, err)
 	}
 	to.Release()
 	if err == nil {

@@ -29,6 +29,7 @@ const (
 const directoryTimeout = 25 * time.Second
 
 // Target is a backup place. If it has only a Name, it refers to the one that AddTarget has stored under that name.
+// That name, like a URL, may end in objects.AsOfMark and a time.
 type Target struct {
 	Name string `json:"name,omitempty"`
 	objects.Location
@@ -81,10 +82,14 @@ func (t Target) openIn(ctx context.Context, store objects.Store, create bool) (*
 // repository is created for a stored target, because its disk may just not be mounted.
 func (s *Service) reach(ctx context.Context, t *Target, create bool) (_ *repository.Repository, err error) {
 	if t.URL == "" {
-		if *t, _, err = namedTarget(ctx, s.meta, t.Name); err != nil {
+		when := asOf(t.Name)
+		if *t, _, err = namedTarget(ctx, s.meta, strings.TrimSuffix(t.Name, when)); err != nil {
 			return nil, err
 		}
-		create = false
+		if when != "" && t.IsDir() {
+			return nil, fmt.Errorf("%w: backup target %s is a directory, which keeps no old versions: leave --as-of out", backend.ErrInvalid, t.Name)
+		}
+		t.URL, create = t.URL+when, false
 	}
 	if create && len(t.Key) == 0 { // never create a plain repository at the location of an encrypted target
 		known, err := s.Targets(ctx)
@@ -93,7 +98,8 @@ func (s *Service) reach(ctx context.Context, t *Target, create bool) (_ *reposit
 		}
 		create = !slices.ContainsFunc(known, func(other api.BackupTarget) bool { return other.Encrypted && t.isAt(other) })
 	}
-	return s.open(ctx, *t, create)
+	repo, err := s.open(ctx, *t, create)
+	return repo, t.orEarlier(ctx, err)
 }
 
 func (t Target) isAt(other api.BackupTarget) bool {

@@ -2,6 +2,7 @@ package backup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -31,7 +32,7 @@ func (s *Service) Verify(ctx context.Context, in Target, name string, data bool)
 	if name != "" {
 		ref, err := s.find(ctx, repo, name)
 		if err != nil {
-			return t, err
+			return t, a.In.orEarlier(ctx, err)
 		}
 		a.Only = []repository.Ref{ref}
 		if series, isLatest := strings.CutSuffix(name, "/latest"); isLatest { // that will soon be another one
@@ -57,6 +58,11 @@ func (s *Service) runVerify(ctx context.Context, run *task.Run) (any, error) {
 			return nil, err
 		}
 	}
+	if len(refs) == 0 {
+		if advice := a.In.earlier(ctx, backend.ErrNotFound); advice != "" {
+			run.Warn(errors.New(advice))
+		}
+	}
 	findings, err := repo.Verify(ctx, refs, a.Data, run.Progress)
 	if len(findings) == 0 {
 		return api.Verified{Backups: len(refs), Data: a.Data}, err
@@ -65,9 +71,12 @@ func (s *Service) runVerify(ctx context.Context, run *task.Run) (any, error) {
 	advice := "make a new one, which sends again what is lost"
 	for _, f := range findings {
 		fmt.Fprintf(&lines, "\n%v", f)
-		if f.Unmarked != nil {
+		if f.Unmarked != nil && asOf(a.In.URL) == "" {
 			advice = fmt.Sprintf("%s (%v)", unmarkedAdvice, f.Unmarked)
 		}
+	}
+	if earlier := a.In.earlier(ctx, errors.New(lines.String())); earlier != "" {
+		advice += "; " + earlier
 	}
 	return nil, fmt.Errorf("%w: %d of %d backups are damaged; %s:%s", backend.ErrChecksum, len(findings), len(refs), advice, &lines)
 }

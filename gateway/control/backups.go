@@ -77,7 +77,12 @@ func (s *backupService) PruneBackups(ctx context.Context, req *controlpb.PruneBa
 func (s *backupService) ListBackups(ctx context.Context, req *controlpb.ListBackupsRequest) (*controlpb.Document, error) {
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
-	return document(s.backups.List(ctx, placeOf(req.GetPlace()), req.GetVolume()))
+	list, advice, err := s.backups.List(ctx, placeOf(req.GetPlace()), req.GetVolume())
+	answer, err := document(list, err)
+	if err == nil {
+		answer.Advice = advice
+	}
+	return answer, err
 }
 
 func (s *backupService) RemoveBackup(ctx context.Context, req *controlpb.RemoveBackupRequest) (*controlpb.Document, error) {

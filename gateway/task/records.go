@@ -80,10 +80,10 @@ func (r *Runner) list(ctx context.Context, choose func() []*record) ([]Task, err
 	return tasks, nil
 }
 
-// Failed is List for the tasks that have failed.
-func (r *Runner) Failed(ctx context.Context) ([]Task, error) {
+// Troubled is List for the tasks that have failed, or have ended with a warning.
+func (r *Runner) Troubled(ctx context.Context) ([]Task, error) {
 	tasks, err := r.list(ctx, r.index.mayFail)
-	return slices.DeleteFunc(tasks, func(t Task) bool { return t.State != Failed }), err
+	return slices.DeleteFunc(tasks, func(t Task) bool { return !t.State.Ended() }), err
 }
 
 // Errors says, by id, why tasks have failed or are tried again.

@@ -80,6 +80,7 @@ const (
 	SnapshotsFailing Kind = "snapshots-failing"
 	BackupFailing    Kind = "backup-failing"
 	BackupPlaceHung  Kind = "backup-place-hung"
+	BackupUnlocked   Kind = "backup-unlocked"
 	MirrorBehind     Kind = "mirror-behind"
 	MirrorFailing    Kind = "mirror-failing"
 	MirrorStopped    Kind = "mirror-stopped"
@@ -117,7 +118,7 @@ var bySeverity = map[Severity][]Kind{
 		GatewayDown, GatewayNotServing, PortalGroupShared, PathStandby, ClockSkew,
 		DiskFailing, DiskHung, DiskSlow, DiskFull, DiskNearlyFull, StorageFull, DamageFound,
 		LeaderUnheard, OneReplica, ReplicasTogether, ReplicaBehind, ReplicaFailed, WritesStuck,
-		VolumeIncomplete, SwapOnVolume, VhostFailing, SnapshotsFailing, BackupFailing, BackupPlaceHung, MirrorBehind, MirrorFailing, MirrorStopped, CurveBSShared, CurveBSFenceGap,
+		VolumeIncomplete, SwapOnVolume, VhostFailing, SnapshotsFailing, BackupFailing, BackupPlaceHung, BackupUnlocked, MirrorBehind, MirrorFailing, MirrorStopped, CurveBSShared, CurveBSFenceGap,
 		CertificateExpiring, CertificateExpired, CertificateRefused, CertificateUnusable, AuthorityOutdated, RevocationsOutdated, ViewStale, Unclassified,
 	},
 	Planned: {Maintenance, Retiring},

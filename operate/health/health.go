@@ -88,7 +88,7 @@ func Located(own []problem.Problem, at site.Site) []problem.Problem {
 		switch {
 		case p.Subject.Type == "":
 			own[i].Subject = at.Locate(problem.Gateway.Named(at.Machine))
-		case p.Kind == problem.SnapshotsFailing || p.Kind == problem.BackupFailing: // every gateway knows the schedules
+		case p.Kind == problem.SnapshotsFailing || p.Kind == problem.BackupFailing || p.Kind == problem.BackupUnlocked: // every gateway knows the schedules and tasks
 		case p.Subject.Type == problem.Volume || p.Subject.Type == problem.BackupPlace:
 			own[i].Subject.Machine = at.Machine
 		}

@@ -55,10 +55,10 @@ func (c *cluster) obstacle(ctx context.Context) string {
 }
 
 // firstObstacle describes the first problem that forbids a restart, muted or not. An MDS whose backups fail or
-// whose store key is missing still votes, and the restart may be its cure.
+// whose store key is missing still votes, and the restart may be its cure. Locks of backups have no bearing on it.
 func firstObstacle(all []problem.Problem) string {
 	if i := slices.IndexFunc(all, func(p problem.Problem) bool {
-		return p.Kind != problem.MetadataBackupFailing && p.Kind != problem.StoreKeyMissing && p.Kind != problem.VolumeKeyMissing
+		return p.Kind != problem.MetadataBackupFailing && p.Kind != problem.StoreKeyMissing && p.Kind != problem.VolumeKeyMissing && p.Kind != problem.BackupUnlocked
 	}); i >= 0 {
 		return string(all[i].Kind) + ": " + all[i].String()
 	}

@@ -47,7 +47,14 @@ func Start(t testing.TB) *Server {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.s3 = gofakes3.New(files, gofakes3.WithTimeSource(clock{&s.Skew})).Server()
+	fake := gofakes3.New(files, gofakes3.WithTimeSource(clock{&s.Skew})).Server()
+	s.s3 = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Has("object-lock") { // gofakes3 would list the bucket
+			Refuse(w, http.StatusNotFound, "ObjectLockConfigurationNotFoundError", "no object lock")
+		} else {
+			fake.ServeHTTP(w, r)
+		}
+	})
 	s.SetFault(nil)
 	server := httptest.NewServer(http.HandlerFunc(s.serve))
 	t.Cleanup(func() { server.CloseClientConnections(); server.Close() })

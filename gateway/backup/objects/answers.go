@@ -34,6 +34,8 @@ type exchange struct {
 	foreign bool
 	// deleteMarker means that a delete has only hidden the object.
 	deleteMarker bool
+	// date is the server's time in the last answer, or zero.
+	date time.Time
 	// pages has the hashes of the continuation tokens of a listing.
 	pages map[[sha256.Size]byte]bool
 }
@@ -55,7 +57,11 @@ type strictTransport struct{ http.RoundTripper }
 func (t strictTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	seen := exchangeOf(r.Context())
 	seen.host = r.URL.Host
-	if err := seen.turnPage(r.URL.Query().Get("continuation-token")); err != nil {
+	token := r.URL.Query().Get("continuation-token")
+	if r.URL.Query().Has("versions") {
+		token = r.URL.RawQuery
+	}
+	if err := seen.turnPage(token); err != nil {
 		return nil, err
 	}
 	answer, err := t.RoundTripper.RoundTrip(r)
@@ -107,10 +113,12 @@ func (e *exchange) read(r *http.Request, answer *http.Response) ([]byte, error) 
 	seconds, _ := strconv.ParseInt(answer.Header.Get("Retry-After"), 10, 32)
 	e.retryAfter, e.foreign = time.Duration(seconds)*time.Second, refusal && root != "Error"
 	e.deleteMarker = answer.Header.Get("X-Amz-Delete-Marker") == "true"
+	e.date, _ = http.ParseTime(answer.Header.Get("Date"))
 	switch {
 	case answer.StatusCode == http.StatusNotFound && e.foreign && (r.Method != http.MethodDelete || len(body) > 0),
 		!refusal && (strings.EqualFold(root, "html") || root == "Error"),
-		!refusal && r.URL.Query().Has("list-type") && !strings.HasPrefix(root, "ListBucket"):
+		!refusal && r.URL.Query().Has("list-type") && !strings.HasPrefix(root, "ListBucket"),
+		!refusal && r.URL.Query().Has("versions") && !strings.HasSuffix(root, "VersionsResult"):
 		return nil, oddAnswer(fmt.Sprintf("the answer %q is not from S3", answer.Status))
 	case refusal:
 		return body, nil

@@ -24,7 +24,11 @@ func (b *bucket) Get(ctx context.Context, name string, off, length int64) (data 
 // get reads a range of an object. It trusts an answer only if that is clearly the requested range. Any other answer,
 // including 403, 404 and 416, must agree with a listing, because the caller treats wrong or missing bytes as damage.
 func (b *bucket) get(ctx context.Context, name string, off, length int64) ([]byte, error) {
-	var o minio.GetObjectOptions
+	version, err := b.versionOf(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	o := minio.GetObjectOptions{VersionID: version}
 	if err := o.SetRange(off, off+length-1); err != nil {
 		return nil, err
 	}
@@ -34,6 +38,7 @@ func (b *bucket) get(ctx context.Context, name string, off, length int64) ([]byt
 		return nil, b.checkRefusal(ctx, name, off, err)
 	}
 	defer body.Close()
+	b.noteVersion(info.VersionID)
 	p, err := b.partOf(ctx, name, header, info.Size, off, length)
 	if err != nil {
 		return nil, err
@@ -104,7 +109,7 @@ func (b *bucket) checkRefusal(ctx context.Context, name string, off int64, refus
 	answer := minio.ToErrorResponse(refusal)
 	beyondEnd := answer.StatusCode == http.StatusRequestedRangeNotSatisfiable
 	forbidden := answer.Code == minio.AccessDenied && !exchangeOf(ctx).foreign
-	if !beyondEnd && !forbidden && answer.Code != minio.NoSuchKey {
+	if !beyondEnd && !forbidden && answer.Code != minio.NoSuchKey && answer.Code != minio.NoSuchVersion {
 		return refusal
 	}
 	switch size, err := b.listedSize(ctx, name); {

@@ -68,6 +68,14 @@ func (b *bucket) reroute(used *route, cause error, region string) bool {
 
 // do makes a request, and repeats it while that may help.
 func (b *bucket) do(ctx context.Context, verb, name string, request func(context.Context) error) error {
+	if !b.asOf.IsZero() {
+		return b.doOrDeny(ctx, ErrPastDenied, verb, name, request)
+	}
+	return b.doOrDeny(ctx, errPolicy, verb, name, request)
+}
+
+// doOrDeny is like do. If a policy forbids the request, its error wraps denial, which names the permissions.
+func (b *bucket) doOrDeny(ctx context.Context, denial error, verb, name string, request func(context.Context) error) error {
 	var refused *keys
 	for attempt := 1; ; attempt++ {
 		signer, err := b.keyring.fresh(ctx, refused)
@@ -81,6 +89,8 @@ func (b *bucket) do(ctx context.Context, verb, name string, request func(context
 		cause, pause := classify(err, seen), b.timeouts.pause<<(attempt-1)
 		pause = max(pause+rand.N(pause/2+1), min(seen.retryAfter, maxRetryAfter*b.timeouts.pause))
 		switch {
+		case cause == errPolicy:
+			cause = denial
 		case attempt == attempts:
 		case b.reroute(used, cause, minio.ToErrorResponse(err).Region):
 			continue

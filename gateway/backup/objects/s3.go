@@ -14,7 +14,9 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/minio/minio-go/v7"
 
@@ -36,15 +38,24 @@ type bucket struct {
 	route        atomic.Pointer[route]
 	// hidesOnly is set once a delete has left an object behind as an old version.
 	hidesOnly atomic.Bool
+	// versioned is set once an answer has named a version of an object.
+	versioned atomic.Bool
+	// asOf is zero for the present. Otherwise versions has the version IDs of the objects that were read, by name.
+	asOf     time.Time
+	versions sync.Map
 }
 
 func openS3(l Location, p timeouts) (Store, error) {
+	var asOf time.Time
+	if place, when, is := strings.Cut(l.URL, AsOfMark); is && asOf.UnmarshalText([]byte(when)) == nil && !asOf.IsZero() {
+		l.URL = place // otherwise l.bucket refuses it
+	}
 	name, prefix, badURL := l.bucket()
 	endpoint, badEndpoint := l.endpoint()
 	if err := cmp.Or(badURL, badEndpoint, l.checkAccess()); err != nil {
 		return nil, err
 	}
-	b := &bucket{where: l, endpoint: endpoint, name: name, prefix: prefix, timeouts: p, transport: p.transport(l.Authorities)}
+	b := &bucket{where: l, endpoint: endpoint, name: name, prefix: prefix, asOf: asOf, timeouts: p, transport: p.transport(l.Authorities)}
 	b.keyring = newKeyring(l, networkOf(endpoint, b.transport))
 	if err := b.setRoute(l.Region, lookups[l.Addressing]); err != nil {
 		return nil, err
@@ -57,13 +68,17 @@ func (b *bucket) key(name string) string { return path.Join(b.prefix, name) }
 // Put verifies each upload, because a server may acknowledge an object that it has not kept. It compares size and ETag,
 // which costs a second request, and reads the object back if they differ.
 func (b *bucket) Put(ctx context.Context, name string, data []byte) error {
+	if !b.asOf.IsZero() {
+		return errPast
+	}
 	sum := md5.Sum(data)
 	return b.do(ctx, "put", name, func(ctx context.Context) error {
-		_, err := b.client().PutObject(ctx, b.name, b.key(name), bytes.NewReader(data), int64(len(data)),
+		made, err := b.client().PutObject(ctx, b.name, b.key(name), bytes.NewReader(data), int64(len(data)),
 			base64.StdEncoding.EncodeToString(sum[:]), "", minio.PutObjectOptions{DisableContentSha256: true})
 		if err != nil {
 			return err
 		}
+		b.noteVersion(made.VersionID)
 		info, err := b.client().StatObject(ctx, b.name, b.key(name), minio.StatObjectOptions{})
 		if err == nil && info.Size == int64(len(data)) && strings.EqualFold(info.ETag, hex.EncodeToString(sum[:])) {
 			return nil
@@ -104,7 +119,7 @@ func (b *bucket) list(ctx context.Context, dir, beginning string, recursive bool
 // listOnce returns the sizes of the keys that start with prefix and beginning, by what follows prefix.
 func (b *bucket) listOnce(ctx context.Context, prefix, beginning string, recursive bool) (map[string]int64, error) {
 	sizes, count, listedBytes := map[string]int64{}, 0, 0
-	for o := range b.client().ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: prefix + beginning, Recursive: recursive}) {
+	for o := range b.listing(ctx, prefix+beginning, recursive) {
 		name, asked := strings.CutPrefix(o.Key, prefix)
 		count, listedBytes = count+1, listedBytes+len(name)
 		switch {
@@ -124,6 +139,9 @@ func (b *bucket) listOnce(ctx context.Context, prefix, beginning string, recursi
 }
 
 func (b *bucket) Delete(ctx context.Context, name string) error {
+	if !b.asOf.IsZero() {
+		return errPast
+	}
 	err := b.do(ctx, "delete", name, func(ctx context.Context) error {
 		err := b.client().RemoveObject(ctx, b.name, b.key(name), minio.RemoveObjectOptions{})
 		if exchangeOf(ctx).deleteMarker {

@@ -1,5 +1,5 @@
 // Package objects keeps named objects in a directory or in an S3 bucket. It uses four plain verbs, which every server
-// that imitates S3 gets right.
+// that imitates S3 gets right. Object lock and old versions are used where a bucket has them.
 //
 // Errors wrap those of package backend. ErrUnreachable may be temporary; all others need somebody to act. No error has
 // a secret in it.

@@ -18,6 +18,14 @@ type watched struct {
 	begin func(context.Context) (context.Context, func())
 }
 
+// watching begins a call that is not a method of Store.
+func watching(ctx context.Context, s Store) (_ context.Context, end func()) {
+	if w, ok := s.(watched); ok {
+		return w.begin(ctx)
+	}
+	return ctx, func() {}
+}
+
 func (w watched) Put(ctx context.Context, name string, data []byte) error {
 	ctx, end := w.begin(ctx)
 	defer end()

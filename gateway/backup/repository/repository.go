@@ -25,6 +25,8 @@ const (
 type Repository struct {
 	store objects.Store
 	key   []byte // empty without encryption
+	// hasConfig is false if the config object is lost.
+	hasConfig bool
 	// checkpointBytes is the amount of work between two checkpoints, which are made only at the ends of regions.
 	checkpointBytes int64
 	// spanBytes bounds the spans that are being read, of all regions together.
@@ -47,17 +49,25 @@ func Open(ctx context.Context, store objects.Store, key []byte, create bool) (*R
 	}
 	r := &Repository{store: store, key: key, checkpointBytes: regionSize, spanBytes: semaphore.NewWeighted(spansAtOnce * spanSize), report: func(Use) {}}
 	found, err := store.Get(ctx, configName, 0, maxConfigSize)
+	r.hasConfig = err == nil || create
 	switch {
 	case errors.Is(err, backend.ErrNotFound):
 		err = r.withoutConfig(ctx, create)
 	case err == nil:
-		err = r.checkConfig(found)
+		if err = r.checkConfig(found); err != nil {
+			err = ConfigError{err}
+		}
 	}
 	if err != nil {
 		return nil, err
 	}
 	return r, nil
 }
+
+// ConfigError means that the key is wrong, or the config object is.
+type ConfigError struct{ error }
+
+func (e ConfigError) Unwrap() error { return e.error }
 
 // Close closes the store.
 func (r *Repository) Close() { r.store.Close() }
@@ -101,7 +111,7 @@ func (r *Repository) withoutConfig(ctx context.Context, create bool) error {
 	case err != nil:
 		return err
 	case m == nil && len(refs) > 0:
-		return fmt.Errorf("%w: %s is missing, and no backup can be read: is --key-file right?", backend.ErrDenied, configName)
+		return ConfigError{fmt.Errorf("%w: %s is missing, and no backup can be read: is --key-file right?", backend.ErrDenied, configName)}
 	case create:
 		return r.store.Put(ctx, configName, r.config())
 	case m == nil:

@@ -64,7 +64,7 @@ func (r *Repository) Write(ctx context.Context, ref Ref, of Snapshot, source Sou
 	if err := w.begin(ctx, of); err != nil {
 		return nil, err
 	}
-	for _, step := range []func(context.Context) error{w.choosePacks, w.writeRegions, w.noteStored, w.chooseBlockSize, w.checkpoint, w.commit} {
+	for _, step := range []func(context.Context) error{w.choosePacks, w.writeRegions, w.noteStored, w.chooseBlockSize, w.checkpoint, w.lock, w.commit} {
 		if err := step(ctx); err != nil {
 			return nil, err
 		}
@@ -94,7 +94,7 @@ func (w *writer) beginAnew(ctx context.Context, of Snapshot) error {
 	}
 	base, err := w.newestIntact(ctx, refs)
 	if base != nil {
-		w.at.Base, w.m.Regions, w.m.Packs = &base.Snapshot, base.Regions, base.Packs
+		w.at.Base, w.m.Regions, w.m.Packs, w.m.Lock = &base.Snapshot, base.Regions, base.Packs, base.Lock
 		maps.DeleteFunc(w.m.Regions, func(n int64, _ region) bool { return n >= w.m.regionCount() })
 	}
 	return err
@@ -104,6 +104,9 @@ func (w *writer) beginAnew(ctx context.Context, of Snapshot) error {
 // unused, and groups of small ones.
 func (w *writer) choosePacks(ctx context.Context) (err error) {
 	if w.avoid, err = w.lostPacks(ctx); err != nil {
+		return err
+	}
+	if err := w.avoidOverwritten(ctx); err != nil {
 		return err
 	}
 	for n, g := range w.m.Regions {
@@ -200,7 +203,7 @@ func (w *writer) chooseBlockSize(ctx context.Context) error {
 	return nil
 }
 
-// checkpoint uploads the pending packs and a draft manifest, and saves the position. It also runs right before commit,
+// checkpoint uploads the pending packs and a draft manifest, and saves the position. It also runs before commit,
 // and fails in a gateway that has lost the task. So a former owner can only commit the same manifest as its successor.
 func (w *writer) checkpoint(ctx context.Context) error {
 	stored, err := w.packer.flush(ctx)

@@ -25,8 +25,10 @@ const (
 
 // Document is one of package api, as the results of tasks are.
 type Document struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Json          []byte                 `protobuf:"bytes,1,opt,name=json,proto3" json:"json,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Json  []byte                 `protobuf:"bytes,1,opt,name=json,proto3" json:"json,omitempty"`
+	// For the user, beside the document.
+	Advice        string `protobuf:"bytes,2,opt,name=advice,proto3" json:"advice,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -68,7 +70,15 @@ func (x *Document) GetJson() []byte {
 	return nil
 }
 
-// BackupPlace is backup.Target. No answer has one.
+func (x *Document) GetAdvice() string {
+	if x != nil {
+		return x.Advice
+	}
+	return ""
+}
+
+// BackupPlace is backup.Target. No answer has one. Its name or URL may end in "?as-of=" and a time, which a gateway
+// must either follow or refuse.
 type BackupPlace struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Name         string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -759,9 +769,10 @@ var File_gateway_control_controlpb_backups_proto protoreflect.FileDescriptor
 
 const file_gateway_control_controlpb_backups_proto_rawDesc = "" +
 	"\n" +
-	"'gateway/control/controlpb/backups.proto\x12\x14curve.nbd.control.v1\x1a%gateway/control/controlpb/tasks.proto\"\x1e\n" +
+	"'gateway/control/controlpb/backups.proto\x12\x14curve.nbd.control.v1\x1a%gateway/control/controlpb/tasks.proto\"6\n" +
 	"\bDocument\x12\x12\n" +
-	"\x04json\x18\x01 \x01(\fR\x04json\"\xbb\x03\n" +
+	"\x04json\x18\x01 \x01(\fR\x04json\x12\x16\n" +
+	"\x06advice\x18\x02 \x01(\tR\x06advice\"\xbb\x03\n" +
 	"\vBackupPlace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x12\x1a\n" +

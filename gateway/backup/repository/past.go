@@ -1,0 +1,39 @@
+package repository
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"time"
+
+	"github.com/opencurve/curve-nbd/gateway/backup/objects"
+)
+
+// EarlierTime looks for a time as of which a store may have backups that it now lacks or has damaged. It returns when
+// the last of them was stored, or zero. cause is what has gone wrong, and its text has the IDs of damaged backups.
+//
+// The candidates are those backups, and all that were deleted or overwritten. With all, or if the config was, they
+// are all backups. Only the newest candidate of each series counts: the lock of an older one may have ended, and then
+// its only version may be a forgery from after the deletions.
+func EarlierTime(ctx context.Context, store objects.Store, cause error, all bool) (at time.Time, err error) {
+	err = objects.EachUpload(ctx, store, configName, func(u objects.Upload) { all = all || u.Hidden })
+	if _, wrongKey := errors.AsType[ConfigError](cause); err != nil || wrongKey && !all {
+		return at, err
+	}
+	newest, stored, text := map[string]Ref{}, map[string]time.Time{}, cause.Error()
+	err = objects.EachUpload(ctx, store, manifestDir, func(u objects.Upload) {
+		ref, ok := parseRef(strings.TrimPrefix(u.Name, manifestDir+"/"))
+		if !ok || !all && !u.Hidden && !strings.Contains(text, ref.ID) {
+			return
+		}
+		if other, has := newest[ref.Series]; !has || compareRefs(ref, other) > 0 {
+			newest[ref.Series], stored[ref.Series] = ref, u.At
+		}
+	})
+	for _, t := range stored {
+		if t.After(at) {
+			at = t
+		}
+	}
+	return at, err
+}
