@@ -242,4 +242,7 @@ func TestLockedBackupSurvivesTheGatewaysCredentials(t *testing.T) {
 	data.check(fresh, "copy")
 	typeCommand(g, 0, "backup restore locked pg-data/latest lazy --lazy"+asOf)
 	data.check(g, "lazy")
+	for _, wrong := range []string{"locked --as-of yesterday", "./dir" + asOf, "locked?as-of=2027-01-01T00:00:00Z"} {
+		typeCommand(g, 2, "backup list "+wrong)
+	}
 }
