@@ -154,7 +154,7 @@ func TestABackupKeepsAllItsObjectsUntilItsLockEnds(t *testing.T) {
 	succeed(t, err)
 	_, err = r.await(r.Prune(t.Context(), far, true))
 	succeed(t, err)
-	r.s3.Replace("", []byte("ransom"))
+	r.s3.Replace("", []byte("ransom")) // of the expired manifests, only forgeries remain
 	r.s3.Pass(until.Sub(r.s3.Pass(0)))
 	past := r.advised(r.restore(far, "now", false))
 	succeed(t, r.restore(past, "copy", false))
@@ -249,16 +249,6 @@ func TestEachKindOfLossLeadsToAnEarlierTime(t *testing.T) {
 			})
 		}
 	}
-}
-
-func TestForgeriesOfExpiredBackupsDoNotMisleadTheAdvice(t *testing.T) {
-	r := newLockRig(t)
-	r.backUp()
-	r.s3.Pass(20 * day)
-	r.backUp()
-	r.s3.Pass(20 * day)
-	r.s3.Replace("", []byte("ransom"))
-	succeed(t, r.restore(r.advised(r.restore(far, "now", false)), "copy", false))
 }
 
 func TestABackupDoesNotBuildOnOverwrittenPacks(t *testing.T) {
