@@ -15,7 +15,7 @@ func TestOnlyAFailingBackupOrAMissingKeyAllowsARestartWhateverTheWords(t *testin
 			beside := backup
 			beside.Kind, beside.MutedUntil = kind, "2099-01-01T00:00:00Z" // a mute does not make a restart safe
 			got := firstObstacle([]problem.Problem{backup, beside})
-			if allowed := kind == problem.MetadataBackupFailing || kind == problem.StoreKeyMissing || kind == problem.BackupUnlocked; allowed != (got == "") || !allowed && !strings.HasPrefix(got, string(kind)) {
+			if allowed := kind == problem.MetadataBackupFailing || kind == problem.StoreKeyMissing || kind == problem.VolumeKeyMissing || kind == problem.BackupUnlocked; allowed != (got == "") || !allowed && !strings.HasPrefix(got, string(kind)) {
 				t.Errorf("%s that says %.30q: the obstacle is %.60q", kind, words, got)
 			}
 		}
