@@ -116,6 +116,9 @@ type VolumeInfo struct {
 	Bookmark bool
 	// WrappedKey is the key of an encrypted volume as the metadata store it, or "" for a plain volume.
 	WrappedKey string
+	// LockedUntil is when the lock of a snapshot, or the last one among those of a volume, ends if the store keeps
+	// running. It is zero without a lock. Only lookups and lists set it. See Locks.
+	LockedUntil time.Time
 }
 
 // OpenMode says whether an open may take the volume from another owner. A volume has one owner at a

@@ -47,7 +47,7 @@ type Snapshots interface {
 	CreateSnapshots(ctx context.Context, names []string) ([]VolumeInfo, error)
 	// ListSnapshots lists the snapshots of a volume, oldest first; "" for those of all volumes.
 	ListSnapshots(ctx context.Context, volume string) ([]VolumeInfo, error)
-	// RemoveSnapshot removes a snapshot. Its space is given back later. ErrBusy while it is open.
+	// RemoveSnapshot removes a snapshot. Its space is given back later. ErrBusy while it is open or locked.
 	RemoveSnapshot(ctx context.Context, name string) (VolumeInfo, error)
 	// MarkRollback begins or ends the state VolumeRollingBack. Only the volume's owner may call it. ErrStaleEpoch.
 	MarkRollback(ctx context.Context, id VolumeID, epoch Epoch, underWay bool) error
@@ -158,6 +158,8 @@ type Revert struct {
 	// Epoch is that of the volume's owner.
 	Epoch  Epoch
 	Chunks []ChunkID
+	// Grant is that of the owner's open.
+	Grant Grant
 }
 
 // MaxRevertChunks bounds the chunks of a Revert, because other changes wait until it is made.

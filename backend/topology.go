@@ -307,6 +307,9 @@ type Instructions struct {
 	Speed    Speed
 	// Version is the cluster version: the lowest Report.Version of all chunkservers. It is 0 if that is not known.
 	Version uint32
+	// GuardedUpTo is at least the id of every chunk that a locked snapshot needs, or 0 if there has never been a lock. A
+	// gateway may create such a chunk, or graft into it, only if a ClaimChecker agrees.
+	GuardedUpTo ChunkID
 }
 
 // Speed is how much disk bandwidth the copying of replicas may use.

@@ -21,6 +21,7 @@ type Traits struct {
 	Reach     Reach
 	Snapshots Snapshots
 	Bookmarks Bookmarks
+	Locks     Locks
 	Unlocker  Unlocker
 	Clones    Clones
 	Kept      KeptSources
@@ -100,6 +101,7 @@ func TraitsOf(meta Meta, chunks Chunks) (t Traits) {
 	t.Reach, _ = chunks.(Reach)
 	t.Snapshots, _ = meta.(Snapshots)
 	t.Bookmarks, _ = meta.(Bookmarks)
+	t.Locks, _ = meta.(Locks)
 	t.Unlocker, _ = meta.(Unlocker)
 	t.Clones, _ = meta.(Clones)
 	t.Kept, _ = meta.(KeptSources)

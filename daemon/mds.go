@@ -53,6 +53,8 @@ type MDSConfig struct {
 	Cluster cluster.Options
 	// RecycleKeep is how long removed volumes are kept: 0 for the default, or mds.PurgeAtOnce.
 	RecycleKeep time.Duration
+	// MaxLock is mds.Options.MaxLock.
+	MaxLock time.Duration
 	// BackupDir, if set, gets a backup of the metadata every BackupEvery, and keeps the last BackupKeep.
 	BackupDir   string
 	BackupEvery time.Duration
@@ -132,7 +134,7 @@ func (c MDSConfig) open(ctx context.Context, s *server, links *pki.Links, member
 		return nil, errors.Join(err, members.Close())
 	}
 	chunks := remote.NewChunks(termResolver{terms, c.TimeScale}, remote.Options{Client: "mds " + pki.HostName(), Dial: links.Dial(pki.Chunkserver), Logger: s.log})
-	opts := mds.Options{LeaseTTL: c.LeaseTTL, TimeScale: c.TimeScale, Cluster: &c.Cluster, Log: s.log, Sign: links.Signer(), Chunks: chunks, Snapshots: chunks}
+	opts := mds.Options{LeaseTTL: c.LeaseTTL, TimeScale: c.TimeScale, Cluster: &c.Cluster, Log: s.log, Sign: links.Signer(), Chunks: chunks, Snapshots: chunks, MaxLock: c.MaxLock}
 	var member *replicated.Member
 	opened := make(chan struct{})
 	defer close(opened)

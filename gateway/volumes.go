@@ -231,7 +231,7 @@ func (g *Gateway) RemoveVolume(ctx context.Context, name string, purge bool) (ba
 	}
 	old, err := g.meta.Volume(ctx, name)
 	if err == nil && purge {
-		err = g.mayPurge(ctx)
+		err = cmp.Or(backend.CheckUnlocked("a snapshot of it", old.LockedUntil), g.mayPurge(ctx))
 	}
 	switch {
 	case err != nil:

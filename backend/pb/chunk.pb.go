@@ -2194,6 +2194,7 @@ type RevertChunksRequest struct {
 	Snapshot      uint64                 `protobuf:"varint,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	Epoch         uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Chunks        []uint64               `protobuf:"fixed64,4,rep,packed,name=chunks,proto3" json:"chunks,omitempty"`
+	Grant         []byte                 `protobuf:"bytes,5,opt,name=grant,proto3" json:"grant,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2252,6 +2253,13 @@ func (x *RevertChunksRequest) GetEpoch() uint64 {
 func (x *RevertChunksRequest) GetChunks() []uint64 {
 	if x != nil {
 		return x.Chunks
+	}
+	return nil
+}
+
+func (x *RevertChunksRequest) GetGrant() []byte {
+	if x != nil {
+		return x.Grant
 	}
 	return nil
 }
@@ -2871,12 +2879,13 @@ const file_backend_pb_chunk_proto_rawDesc = "" +
 	"\x06volume\x18\x03 \x01(\x04R\x06volume\x12\x18\n" +
 	"\aversion\x18\x04 \x01(\rR\aversion\x12\x12\n" +
 	"\x04keep\x18\x05 \x03(\rR\x04keep\"\x13\n" +
-	"\x11StepSnapshotReply\"y\n" +
+	"\x11StepSnapshotReply\"\x8f\x01\n" +
 	"\x13RevertChunksRequest\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\x04R\bsnapshot\x12\x14\n" +
 	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\x12\x16\n" +
-	"\x06chunks\x18\x04 \x03(\x06R\x06chunks\"\x13\n" +
+	"\x06chunks\x18\x04 \x03(\x06R\x06chunks\x12\x14\n" +
+	"\x05grant\x18\x05 \x01(\fR\x05grant\"\x13\n" +
 	"\x11RevertChunksReply\"t\n" +
 	"\x14AdoptSnapshotRequest\x12\x18\n" +
 	"\acopyset\x18\x01 \x01(\rR\acopyset\x12\x1a\n" +

@@ -330,6 +330,7 @@ type Volume struct {
 	Bookmark      bool   `protobuf:"varint,25,opt,name=bookmark,proto3" json:"bookmark,omitempty"`
 	Purged        bool   `protobuf:"varint,26,opt,name=purged,proto3" json:"purged,omitempty"`
 	WrappedKey    string `protobuf:"bytes,30,opt,name=wrapped_key,json=wrappedKey,proto3" json:"wrapped_key,omitempty"`
+	LockedUntilNs int64  `protobuf:"varint,40,opt,name=locked_until_ns,json=lockedUntilNs,proto3" json:"locked_until_ns,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -530,6 +531,13 @@ func (x *Volume) GetWrappedKey() string {
 		return x.WrappedKey
 	}
 	return ""
+}
+
+func (x *Volume) GetLockedUntilNs() int64 {
+	if x != nil {
+		return x.LockedUntilNs
+	}
+	return 0
 }
 
 type CreateVolumeRequest struct {
@@ -4721,6 +4729,7 @@ type HeartbeatReply struct {
 	// See backend.Instructions.
 	Version       uint32 `protobuf:"varint,21,opt,name=version,proto3" json:"version,omitempty"`
 	Book          uint64 `protobuf:"fixed64,22,opt,name=book,proto3" json:"book,omitempty"`
+	GuardedUpTo   uint64 `protobuf:"varint,23,opt,name=guarded_up_to,json=guardedUpTo,proto3" json:"guarded_up_to,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4800,6 +4809,13 @@ func (x *HeartbeatReply) GetVersion() uint32 {
 func (x *HeartbeatReply) GetBook() uint64 {
 	if x != nil {
 		return x.Book
+	}
+	return 0
+}
+
+func (x *HeartbeatReply) GetGuardedUpTo() uint64 {
+	if x != nil {
+		return x.GuardedUpTo
 	}
 	return 0
 }
@@ -7919,7 +7935,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\n" +
 	"iops_burst\x18\x02 \x01(\x03R\tiopsBurst\x12\x10\n" +
 	"\x03bps\x18\x03 \x01(\x03R\x03bps\x12\x1b\n" +
-	"\tbps_burst\x18\x04 \x01(\x03R\bbpsBurst\"\xa5\x05\n" +
+	"\tbps_burst\x18\x04 \x01(\x03R\bbpsBurst\"\xcd\x05\n" +
 	"\x06Volume\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\fR\x04name\x12\x1d\n" +
@@ -7949,7 +7965,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\bbookmark\x18\x19 \x01(\bR\bbookmark\x12\x16\n" +
 	"\x06purged\x18\x1a \x01(\bR\x06purged\x12\x1f\n" +
 	"\vwrapped_key\x18\x1e \x01(\tR\n" +
-	"wrappedKey\"\xf6\x01\n" +
+	"wrappedKey\x12&\n" +
+	"\x0flocked_until_ns\x18( \x01(\x03R\rlockedUntilNs\"\xf6\x01\n" +
 	"\x13CreateVolumeRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\fR\trequestId\x12\x12\n" +
@@ -8297,7 +8314,7 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\x06leader\x18\b \x01(\rR\x06leader\x12\x18\n" +
 	"\apatient\x18\x14 \x01(\bR\apatient\x12!\n" +
 	"\fremoved_term\x18\x15 \x01(\x04R\vremovedTerm\x12#\n" +
-	"\rremoved_index\x18\x16 \x01(\x04R\fremovedIndex\"\xa4\x02\n" +
+	"\rremoved_index\x18\x16 \x01(\x04R\fremovedIndex\"\xc8\x02\n" +
 	"\x0eHeartbeatReply\x122\n" +
 	"\aservers\x18\x01 \x03(\v2\x18.curve.nbd.mds.v1.ServerR\aservers\x12A\n" +
 	"\finstructions\x18\x02 \x03(\v2\x1d.curve.nbd.mds.v1.InstructionR\finstructions\x12\x1f\n" +
@@ -8306,7 +8323,8 @@ const file_backend_pb_mds_proto_rawDesc = "" +
 	"\bmetadata\x18\x0f \x01(\v2\x1a.curve.nbd.mds.v1.ProgressR\bmetadata\x12\x14\n" +
 	"\x05speed\x18\x14 \x01(\tR\x05speed\x12\x18\n" +
 	"\aversion\x18\x15 \x01(\rR\aversion\x12\x12\n" +
-	"\x04book\x18\x16 \x01(\x06R\x04book\"\x14\n" +
+	"\x04book\x18\x16 \x01(\x06R\x04book\x12\"\n" +
+	"\rguarded_up_to\x18\x17 \x01(\x04R\vguardedUpTo\"\x14\n" +
 	"\x12ListServersRequest\"\x15\n" +
 	"\x13ListCopysetsRequest\"\x9e\x04\n" +
 	"\x12CopysetDescription\x123\n" +

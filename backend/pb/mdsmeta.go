@@ -17,7 +17,7 @@ func VolumeOf(v backend.VolumeInfo) *Volume {
 		Geometry: GeometryOf(v.Geometry), Qos: QosOf(v.QoS),
 		State: string(v.State), Epoch: uint64(v.Epoch), Owner: []byte(v.Owner),
 		CreatedAtNs: NsOf(v.CreatedAt), RecycledAtNs: NsOf(v.RecycledAt), Restored: v.Restored, Partial: v.Partial,
-		Source: uint64(v.Source), SourceName: []byte(v.SourceName), Clones: uint32(v.Clones), Cloned: v.Cloned,
+		LockedUntilNs: NsOf(v.LockedUntil), Source: uint64(v.Source), SourceName: []byte(v.SourceName), Clones: uint32(v.Clones), Cloned: v.Cloned,
 		Pool: v.Pool, MovingFrom: v.MovingFrom, Mirror: v.Mirror, Shown: v.Shown, Bookmark: v.Bookmark, Purged: v.Purged,
 		WrappedKey: v.WrappedKey,
 	}
@@ -40,7 +40,7 @@ func (m *Volume) Described() backend.VolumeInfo {
 		Geometry: m.GetGeometry().ToBackend(), QoS: m.GetQos().ToBackend(),
 		State: backend.VolumeState(m.GetState()), Epoch: backend.Epoch(m.GetEpoch()), Owner: string(m.GetOwner()),
 		CreatedAt: TimeOf(m.GetCreatedAtNs()), RecycledAt: TimeOf(m.GetRecycledAtNs()), Restored: m.GetRestored(), Partial: m.GetPartial(), Grant: backend.Grant(m.GetGrant()),
-		Source: backend.VolumeID(m.GetSource()), SourceName: string(m.GetSourceName()), Clones: int(m.GetClones()), Cloned: m.GetCloned(),
+		LockedUntil: TimeOf(m.GetLockedUntilNs()), Source: backend.VolumeID(m.GetSource()), SourceName: string(m.GetSourceName()), Clones: int(m.GetClones()), Cloned: m.GetCloned(),
 		Pool: m.GetPool(), MovingFrom: m.GetMovingFrom(), Mirror: m.GetMirror(), Shown: m.GetShown(), Bookmark: m.GetBookmark(), Purged: m.GetPurged(),
 		WrappedKey: m.GetWrappedKey(),
 	}

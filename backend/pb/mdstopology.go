@@ -183,7 +183,7 @@ func (m *HeartbeatRequest) ToBackend() backend.Report {
 func InstructionsOf(o backend.Instructions) *HeartbeatReply {
 	m := &HeartbeatReply{
 		Servers: ServersOf(o.Servers), Instructions: make([]*Instruction, len(o.Replicas)), WipeWithin: int64(o.WipeWithin),
-		Metadata: ProgressOf(o.Metadata), Speed: string(o.Speed), Version: o.Version, Book: o.Book,
+		Metadata: ProgressOf(o.Metadata), Speed: string(o.Speed), Version: o.Version, Book: o.Book, GuardedUpTo: uint64(o.GuardedUpTo),
 	}
 	for i, r := range o.Replicas {
 		m.Instructions[i] = &Instruction{
@@ -205,6 +205,7 @@ func (m *HeartbeatReply) ToBackend() (backend.Instructions, error) {
 	o := backend.Instructions{
 		Servers: servers, Replicas: make([]backend.Instruction, len(m.GetInstructions())), WipeWithin: time.Duration(m.GetWipeWithin()),
 		Metadata: m.GetMetadata().ToBackend(), Speed: backend.Speed(m.GetSpeed()), Version: m.GetVersion(), Book: m.GetBook(),
+		GuardedUpTo: backend.ChunkID(m.GetGuardedUpTo()),
 	}
 	for i, r := range m.GetInstructions() {
 		if r.GetCopyset() == 0 || len(r.GetPeers()) == 0 && !r.GetWipe() { // a dissolved copyset has no peers

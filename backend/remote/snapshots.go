@@ -91,7 +91,7 @@ var _ backend.Reverter = (*Chunks)(nil)
 
 // Revert implements backend.Reverter.
 func (c *Chunks) Revert(ctx context.Context, copyset backend.CopysetID, r backend.Revert) error {
-	req := &pb.RevertChunksRequest{Copyset: uint32(copyset), Snapshot: uint64(r.Snapshot), Epoch: uint64(r.Epoch), Chunks: each.ID[uint64](r.Chunks)}
+	req := &pb.RevertChunksRequest{Copyset: uint32(copyset), Snapshot: uint64(r.Snapshot), Epoch: uint64(r.Epoch), Chunks: each.ID[uint64](r.Chunks), Grant: []byte(r.Grant)}
 	_, err := askLeader(ctx, c, copyset, pb.ChunkClient.RevertChunks, req)
 	return err
 }

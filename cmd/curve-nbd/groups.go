@@ -32,7 +32,7 @@ var (
 			{Title: "OLD KERNELS AND CURVE'S SCRIPTS", Names: "try- nebd-conf nbds_max max_part"},
 		},
 		"serve": {
-			{Title: "WHERE THE VOLUMES ARE", Names: "data-dir mds mds-cache memory read-only recycle-keep owner take-over"},
+			{Title: "WHERE THE VOLUMES ARE", Names: "data-dir mds mds-cache memory read-only recycle-keep max-lock owner take-over"},
 			{Title: "CURVEBS", Names: "curve-"},
 			{Title: "LISTENERS", Names: "nbd-listen iscsi- nvme- http-listen page-group control control-group"},
 			{Title: "LIMITS AND TIMEOUTS", Names: "max- io-deadline handshake-timeout stall-timeout drain-timeout"},

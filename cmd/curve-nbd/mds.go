@@ -78,6 +78,7 @@ func mdsFlags() []cli.Flag {
 		optional[time.Duration]("offline-after", "make the replicas of a chunkserver again elsewhere when it was silent for `D`", "5m"),
 		setting("time-scale", 1, "make the timeouts of the whole cluster `N` times as long, for a slow network or hard disks; give all MDS the same"),
 		setting("recycle-keep", mds.DefaultRecycleKeep, "keep removed volumes for `D`; 0 frees them at once"),
+		maxLockFlag(),
 		httpListenFlag(),
 		cmdline.ConfigFlag(),
 	}
@@ -89,7 +90,7 @@ func runMDS(ctx *cli.Context) error {
 		c := daemon.MDSConfig{
 			Config: shared, DataDir: ctx.String("data-dir"), Listen: ctx.String("listen"), Advertise: ctx.String("advertise"), Join: ctx.StringSlice("join"),
 			LeaseTTL: ctx.Duration("lease-ttl"), TimeScale: ctx.Int("time-scale"), Cluster: cluster.Options{OfflineAfter: ctx.Duration("offline-after"), Auto: auto},
-			BackupDir: ctx.String("backup-dir"), BackupEvery: ctx.Duration("backup-every"), BackupKeep: ctx.Int("backup-keep"),
+			BackupDir: ctx.String("backup-dir"), BackupEvery: ctx.Duration("backup-every"), BackupKeep: ctx.Int("backup-keep"), MaxLock: maxLock(ctx),
 		}
 		switch {
 		case auto.Replicas < 1:

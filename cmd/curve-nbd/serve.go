@@ -95,6 +95,7 @@ func serveFlags() []cli.Flag {
 		optional[time.Duration]("io-deadline", "fail a request that a cluster has not served after `D`; 0 waits for as long as it takes", "0"),
 		setting("memory", false, "keep volumes in RAM, lost at exit (instead of --data-dir)"),
 		setting("recycle-keep", embedded.DefaultRecycleKeep, "keep removed volumes for `D`; 0 frees them at once"),
+		maxLockFlag(),
 		optional[[]string]("nbd-listen", "serve NBD on `ADDR`,...: unix:PATH[?mode=M&group=G] or tcp:HOST:PORT[?group=G]", "nbd.sock beside the control socket"),
 		optional[[]string]("iscsi-listen", "serve iSCSI targets on `HOST:PORT`,...; 0.0.0.0 is all of IPv4, [::] all there is", "off"),
 		setting("iscsi-portal-group", 1, "be portal group `N`; unless this is given, a cluster assigns each gateway its own"),

@@ -25,7 +25,7 @@ const maxOwner = 255
 func storeOf(ctx *cli.Context) (c store.Config, err error) {
 	c = store.Config{
 		MDS: ctx.StringSlice("mds"), Memory: ctx.Bool("memory"), DataDir: ctx.String("data-dir"),
-		Owner: ctx.String("owner"), ReadOnly: ctx.Bool("read-only"),
+		Owner: ctx.String("owner"), ReadOnly: ctx.Bool("read-only"), MaxLock: maxLock(ctx),
 	}
 	if len(curveMDS(ctx)) > 0 || ctx.String("curve-conf") != "" {
 		c.CurveBS, err = curveOptions(ctx)

@@ -97,6 +97,9 @@ func (v volumeView) Table(t table.Writer) {
 	if v.Clones > 0 {
 		t.AppendRow(table.Row{"Clones", v.Clones})
 	}
+	if v.LockedUntil != "" {
+		t.AppendRow(table.Row{"Locked until", v.LockedUntil})
+	}
 	if m := v.Mirror; m != nil {
 		t.AppendRow(table.Row{"Mirror", m.Role + ", " + m.State})
 		t.AppendRow(table.Row{"Mirror lag", lagText(*m)})
@@ -113,10 +116,10 @@ func (v volumeView) Table(t table.Writer) {
 type volumeList []api.Volume
 
 func (list volumeList) Table(t table.Writer) {
-	withPool := poolColumn(list, poolText)
-	t.AppendHeader(withPool(table.Row{"Name", "ID", "Size", render.Minor("Block"), "State", "Open by", render.Minor("Created"), render.Minor("Limits")}, "Pool"))
+	withPool, withLock := poolColumn(list, poolText), lockColumn(list)
+	t.AppendHeader(withLock(withPool(table.Row{"Name", "ID", "Size", render.Minor("Block"), "State", "Open by", render.Minor("Created"), render.Minor("Limits")}, "Pool"), "Locked until"))
 	for _, v := range list {
-		t.AppendRow(withPool(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.BlockSize, v.State, openByText(v), v.CreatedAt, limitsText(v)}, poolText(v)))
+		t.AppendRow(withLock(withPool(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.BlockSize, v.State, openByText(v), v.CreatedAt, limitsText(v)}, poolText(v)), v.LockedUntil))
 	}
 }
 

@@ -82,13 +82,13 @@ func listRecycled(ctx *cli.Context) error {
 type recycledList []api.Volume
 
 func (list recycledList) Table(t table.Writer) {
-	withPool := poolColumn(list, poolText)
-	t.AppendHeader(withPool(table.Row{"Name", "ID", "Size", "Recycled"}, "Pool"))
+	withPool, withLock := poolColumn(list, poolText), lockColumn(list)
+	t.AppendHeader(withLock(withPool(table.Row{"Name", "ID", "Size", "Recycled"}, "Pool"), "Locked until"))
 	for _, v := range list {
 		if v.Purged {
 			v.RecycledAt += ", and purged"
 		}
-		t.AppendRow(withPool(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.RecycledAt}, poolText(v)))
+		t.AppendRow(withLock(withPool(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.RecycledAt}, poolText(v)), v.LockedUntil))
 	}
 }
 

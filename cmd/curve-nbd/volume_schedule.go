@@ -63,6 +63,7 @@ its own: snapshots named auto-TIME, and backups whose names end in -auto.
 			&cli.Int64Flag{Name: "keep-last", Usage: "keep the newest `N`"},
 			&cli.Int64Flag{Name: "keep-daily", Usage: "keep the last one of each of `N` days"},
 			&cli.Int64Flag{Name: "keep-weekly", Usage: "keep the last one of each of `N` weeks"},
+			&cli.DurationFlag{Name: "lock", Usage: "lock each snapshot for `D`, and keep it that long; see volume snapshot lock", DefaultText: "none"},
 		),
 		BashComplete: completeVolumes,
 		Action:       endingSchedule(controlpb.BackupsClient.SetSchedule, "replaces"),
@@ -71,8 +72,11 @@ its own: snapshots named auto-TIME, and backups whose names end in -auto.
 
 func scheduleAction(call documentCall[*controlpb.ScheduleRequest]) cli.ActionFunc {
 	return func(ctx *cli.Context) error {
+		if err := checkLockFlag(ctx); err != nil {
+			return err
+		}
 		return showDocument(ctx, &scheduleList{}, call, &controlpb.ScheduleRequest{
-			Volume: ctx.Args().First(), Target: ctx.String("to"), EveryNs: int64(ctx.Duration("every")),
+			Volume: ctx.Args().First(), Target: ctx.String("to"), EveryNs: int64(ctx.Duration("every")), LockNs: int64(ctx.Duration("lock")),
 			KeepLast: ctx.Int64("keep-last"), KeepDaily: ctx.Int64("keep-daily"), KeepWeekly: ctx.Int64("keep-weekly"),
 		})
 	}
@@ -98,7 +102,7 @@ func keepsText(s api.Schedule) string {
 	return fmt.Sprintf("%d last, %d daily, %d weekly", s.KeepLast, s.KeepDaily, s.KeepWeekly)
 }
 
-type scheduleList []api.Schedule
+type scheduleList []api.LockingSchedule
 
 func (list scheduleList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Volume", "Makes", "Every", "Keeps", "Next", "Error"})
@@ -106,6 +110,10 @@ func (list scheduleList) Table(t table.Writer) {
 		if s.Paused {
 			s.NextAt = "paused at a secondary"
 		}
-		t.AppendRow(table.Row{s.Volume, admin.Makes(s), time.Duration(s.EverySeconds) * time.Second, keepsText(s), s.NextAt, s.Error})
+		keeps := keepsText(s.Schedule)
+		if s.LockSeconds > 0 {
+			keeps += ", locked for " + durationText(time.Duration(s.LockSeconds)*time.Second)
+		}
+		t.AppendRow(table.Row{s.Volume, admin.Makes(s.Schedule), time.Duration(s.EverySeconds) * time.Second, keeps, s.NextAt, s.Error})
 	}
 }

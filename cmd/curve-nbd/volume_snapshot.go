@@ -38,6 +38,7 @@ only through a clone.
 			snapshotListCommand(),
 			snapshotDiffCommand(),
 			snapshotRollbackCommand(),
+			snapshotLockCommand(),
 			snapshotRmCommand(),
 		},
 	}
@@ -60,7 +61,10 @@ The volumes must be mapped by this gateway and mounted, and you must be root.
    curve-nbd volume snapshot create pg-data@monday
    curve-nbd volume snapshot create pg-data@monday db/logs@monday
    curve-nbd volume snapshot create pg-data@clean --freeze`,
-		Flags:        resultFlags(&cli.BoolFlag{Name: "freeze", Usage: "freeze the file systems on the volumes meanwhile"}),
+		Flags: resultFlags(
+			&cli.BoolFlag{Name: "freeze", Usage: "freeze the file systems on the volumes meanwhile"},
+			&cli.DurationFlag{Name: "lock", Usage: "let nobody remove it for `D`; see volume snapshot lock", DefaultText: "none"},
+		),
 		BashComplete: completeVolumes,
 		Action:       createSnapshots,
 	}
@@ -72,7 +76,15 @@ func createSnapshots(ctx *cli.Context) error {
 		_, err := cmdline.Arguments(ctx, "VOLUME@SNAPSHOT")
 		return err
 	}
+	if err := checkLockFlag(ctx); err != nil {
+		return err
+	}
 	made, err := admin.CreateSnapshots(ctx.Context, gatewayOf(ctx, "control"), names, ctx.Bool("freeze"))
+	if err == nil && ctx.IsSet("lock") {
+		if made, err = lockSnapshots(ctx, names, ctx.Duration("lock")); err != nil {
+			err = fmt.Errorf("the snapshots are made, but need `volume snapshot lock`: %w", err)
+		}
+	}
 	return showOrFail(ctx, snapshotList(api.VolumesOf(made)), err)
 }
 
@@ -139,7 +151,7 @@ func snapshotRmCommand() *cli.Command {
 		ArgsUsage: "VOLUME@SNAPSHOT",
 		Description: `Removes a snapshot for good. The space that only it needed comes back in the
 background, once no clone reads from it. Fails with exit code 4 while a client
-has it open.
+has it open, or while it is locked.
 
    curve-nbd volume snapshot rm pg-data@monday`,
 		Flags:        resultFlags(&cli.BoolFlag{Name: "force", Usage: "remove it although a lazy copy may still need it"}),
@@ -162,13 +174,14 @@ has it open.
 type snapshotList []api.Volume
 
 func (list snapshotList) Table(t table.Writer) {
-	t.AppendHeader(table.Row{"Snapshot", "Size", "Created", "Clones"})
+	withLock := lockColumn(list)
+	t.AppendHeader(withLock(table.Row{"Snapshot", "Size", "Created", "Clones"}, "Locked until"))
 	for _, s := range list {
 		size := plain.Size(s.SizeBytes)
 		if s.Bookmark {
 			size = "bookmark"
 		}
-		t.AppendRow(table.Row{s.Name, size, s.CreatedAt, s.Clones})
+		t.AppendRow(withLock(table.Row{s.Name, size, s.CreatedAt, s.Clones}, s.LockedUntil))
 	}
 }
 

@@ -33,6 +33,8 @@ type Volume struct {
 	Importing bool `json:"importing,omitempty"`
 	// Bookmark says that a snapshot on CurveBS has no data, and only tells what has changed since.
 	Bookmark bool `json:"bookmark,omitempty"`
+	// LockedUntil is when the lock of a snapshot ends, or the last one among those of a volume.
+	LockedUntil string `json:"locked_until,omitempty"`
 	// Clones counts the clones that read from it, or from its snapshots.
 	Clones int `json:"clones,omitempty"`
 	// Encrypted says that what is written to it is stored encrypted. Its Source may be plain.
@@ -57,7 +59,7 @@ func VolumeOf(v backend.VolumeInfo) Volume {
 		IOPS: v.QoS.IOPS, IOPSBurst: v.QoS.IOPSBurst, BPS: v.QoS.BPS, BPSBurst: v.QoS.BPSBurst,
 		CreatedAt: timeText(v.CreatedAt), RecycledAt: timeText(v.RecycledAt), Source: v.SourceName, Clones: v.Clones, Bookmark: v.Bookmark, Purged: v.Purged,
 		Restoring: v.Source == backend.FromBackup && !v.Importing(), Importing: v.Importing(), Pool: v.Pool, MovingFrom: v.MovingFrom,
-		Encrypted: v.Encrypted(),
+		Encrypted: v.Encrypted(), LockedUntil: timeText(v.LockedUntil),
 	}
 }
 

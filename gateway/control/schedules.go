@@ -13,7 +13,7 @@ import (
 
 func (s *backupService) SetSchedule(ctx context.Context, req *controlpb.ScheduleRequest) (*controlpb.Document, error) {
 	err := s.schedules.Set(ctx, schedule.Schedule{
-		Volume: req.GetVolume(), Target: req.GetTarget(), Every: time.Duration(req.GetEveryNs()),
+		Volume: req.GetVolume(), Target: req.GetTarget(), Every: time.Duration(req.GetEveryNs()), Lock: time.Duration(req.GetLockNs()),
 		Keep: schedule.Keep{Last: int(req.GetKeepLast()), Daily: int(req.GetKeepDaily()), Weekly: int(req.GetKeepWeekly())},
 	})
 	if err != nil {
@@ -35,13 +35,13 @@ func (s *backupService) ListSchedules(ctx context.Context, req *controlpb.Schedu
 		return nil, err
 	}
 	all, err := s.schedules.ListVolume(ctx, strings.TrimPrefix(req.GetVolume(), "/"))
-	list := []api.Schedule{}
+	list := []api.LockingSchedule{}
 	for _, one := range all {
-		list = append(list, api.Schedule{
+		list = append(list, api.LockingSchedule{LockSeconds: int64(one.Lock / time.Second), Schedule: api.Schedule{
 			Volume: one.Volume, VolumeID: uint64(one.VolumeID), Target: one.Target, EverySeconds: int64(one.Every / time.Second),
 			KeepLast: one.Keep.Last, KeepDaily: one.Keep.Daily, KeepWeekly: one.Keep.Weekly,
 			NextAt: one.Next.UTC().Format(time.RFC3339), Paused: one.Paused, Task: one.Task, Error: cmp.Or(one.Error, errorOf[one.Task]),
-		})
+		}})
 	}
 	return document(list, err)
 }

@@ -18,8 +18,9 @@ import (
 
 const (
 	keyPrefix = "schedule/"
-	format    = 1
-	minEvery  = time.Minute
+	// A schedule with a lock has lockFormat, so that a gateway of 0.5.0 takes none of its turns.
+	format, lockFormat = 1, 2
+	minEvery           = time.Minute
 	// keptSnapshots bounds the snapshots that a schedule keeps. It leaves room for the next one, and for those of
 	// users.
 	keptSnapshots = backend.MaxSnapshots - 16
@@ -37,6 +38,8 @@ type Schedule struct {
 	Target string        `json:"target,omitempty"`
 	Every  time.Duration `json:"every"`
 	Keep   Keep          `json:"keep"`
+	// Lock is for how long each snapshot is locked, or 0.
+	Lock time.Duration `json:"lock,omitempty"`
 	// Next is when it is due. Task and Error are those of the last turn.
 	Next  time.Time `json:"next"`
 	Task  string    `json:"task,omitempty"`
@@ -46,6 +49,14 @@ type Schedule struct {
 func (s Schedule) check() error {
 	if s.Every < minEvery {
 		return fmt.Errorf("%w: give --every, at least 1m, such as --every 6h", backend.ErrInvalid)
+	}
+	if s.Lock != 0 && s.Target != "" {
+		return fmt.Errorf("%w: --lock is for a schedule of snapshots: leave it or --to out", backend.ErrInvalid)
+	}
+	// The locked snapshots are the newest ones, so they include those that Keep.Last keeps.
+	if n := int(s.Lock/s.Every) + 1 + s.Keep.Daily + s.Keep.Weekly; s.Lock > 0 && n > keptSnapshots {
+		return fmt.Errorf("%w: with this lock the schedule would keep %d snapshots, and it may use %d of a volume's %d: shorten --lock, or lengthen --every",
+			backend.ErrInvalid, n, keptSnapshots, backend.MaxSnapshots)
 	}
 	if s.Target == "" {
 		return s.Keep.check(keptSnapshots)
@@ -75,7 +86,7 @@ func (r *record) key() string { return fmt.Sprintf("%s%d/%s", keyPrefix, uint64(
 // decode returns nil for a record that is damaged, or of a newer version.
 func decode(stored backend.Record) *record {
 	r := &record{version: stored.Version}
-	if len(stored.Data) > backend.MaxRecordData || json.Unmarshal(stored.Data, r) != nil || r.Format != format || r.check() != nil || r.key() != stored.Key {
+	if len(stored.Data) > backend.MaxRecordData || json.Unmarshal(stored.Data, r) != nil || r.Format != format && r.Format != lockFormat || r.check() != nil || r.key() != stored.Key {
 		return nil
 	}
 	return r
@@ -100,6 +111,10 @@ func (s *Scheduler) Set(ctx context.Context, want Schedule) error {
 		}
 	}
 	r, err := s.find(ctx, want.Volume, want.Target)
+	if err == nil && want.Lock != 0 {
+		r.Format, r.Lock = lockFormat, want.Lock
+		_, err = s.opts.Snapshots.LockSnapshots(ctx, nil, want.Lock)
+	}
 	if err != nil {
 		return err
 	}

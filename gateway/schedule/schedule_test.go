@@ -40,10 +40,10 @@ func TestKeep(t *testing.T) {
 
 // shelf has the snapshots of one volume.
 type shelf struct {
-	full atomic.Bool
-	made atomic.Int32
-	mu   sync.Mutex
-	all  []backend.VolumeInfo
+	full, unlockable atomic.Bool
+	made             atomic.Int32
+	mu               sync.Mutex
+	all              []backend.VolumeInfo
 }
 
 func (s *shelf) CreateSnapshots(_ context.Context, names []string) ([]backend.VolumeInfo, error) {

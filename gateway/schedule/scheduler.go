@@ -1,6 +1,7 @@
 package schedule
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,6 +31,7 @@ type Snapshots interface {
 	CreateSnapshots(ctx context.Context, names []string) ([]backend.VolumeInfo, error)
 	Snapshots(ctx context.Context, volume string) ([]backend.VolumeInfo, error)
 	RemoveSnapshot(ctx context.Context, name string) (backend.VolumeInfo, error)
+	LockSnapshots(ctx context.Context, names []string, d time.Duration) ([]backend.VolumeInfo, error)
 }
 
 // Backups is what a Scheduler needs of the backup service.
@@ -184,9 +186,9 @@ func (s *Scheduler) turn(ctx context.Context, r *record, v backend.VolumeInfo) {
 	case r.Target != "":
 		err = s.backUp(bounded, r, v)
 	default:
-		err = s.snapshot(bounded, v, r.widened())
+		err = s.snapshot(bounded, v, r.widened(), r.Lock)
 	}
-	if errors.Is(err, errRetention) {
+	if errors.Is(err, errAfterSnapshot) {
 		r.Next, r.Error = r.nextTurn(s.opts.Now()), fmt.Sprintf("%.1000v", err)
 	} else if err != nil {
 		r.Error = fmt.Sprintf("%.1000v", err)
@@ -194,7 +196,7 @@ func (s *Scheduler) turn(ctx context.Context, r *record, v backend.VolumeInfo) {
 	} else {
 		r.Next, r.Error = r.nextTurn(s.opts.Now()), ""
 	}
-	if err == nil || errors.Is(err, errRetention) {
+	if err == nil || errors.Is(err, errAfterSnapshot) {
 		r.countTurn()
 	}
 	_ = s.put(ctx, r) // this fails if the schedule was changed or removed; after other errors the turn is repeated
@@ -226,24 +228,33 @@ func (s *Scheduler) backUp(ctx context.Context, r *record, v backend.VolumeInfo)
 	return err
 }
 
-// errRetention means that only the retention has failed. The turn is not retried, since that would add a snapshot each
-// minute.
-var errRetention = errors.New("the snapshot is made, but its retention has failed")
+// errAfterSnapshot means that only the lock or the retention has failed. The turn is not retried, since that would add a
+// snapshot each minute.
+var errAfterSnapshot = errors.New("the snapshot is made")
 
-func (s *Scheduler) snapshot(ctx context.Context, v backend.VolumeInfo, keep Keep) error {
+func (s *Scheduler) snapshot(ctx context.Context, v backend.VolumeInfo, keep Keep, lock time.Duration) error {
 	name := v.Name + "@" + s.opts.Now().UTC().Format(snapshotLayout)
 	if _, err := s.opts.Snapshots.CreateSnapshots(ctx, []string{name}); err != nil {
 		return err
 	}
+	var unlocked error
+	if lock != 0 {
+		if _, err := s.opts.Snapshots.LockSnapshots(ctx, []string{name}, lock); err != nil {
+			unlocked = fmt.Errorf("%w, but not locked: %w", errAfterSnapshot, err)
+		}
+	}
 	own, err := s.ownSnapshots(ctx, v)
 	for _, old := range Expired(keep, own, timeInName) {
+		if !old.LockedUntil.IsZero() {
+			continue
+		}
 		if _, failed := s.opts.Snapshots.RemoveSnapshot(ctx, old.Name); errors.Is(failed, backend.ErrBusy) {
 			s.opts.Logger.Info("an expired snapshot stays until the next turn", "snapshot", old.Name, "error", failed)
 		} else if failed != nil && !errors.Is(failed, backend.ErrNotFound) {
-			err = fmt.Errorf("%w: %w", errRetention, failed)
+			err = fmt.Errorf("%w, but its retention has failed: %w", errAfterSnapshot, failed)
 		}
 	}
-	return err
+	return cmp.Or(unlocked, err)
 }
 
 // timeInName is zero unless the snapshot is named like those of schedules.

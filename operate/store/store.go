@@ -45,9 +45,10 @@ type Config struct {
 	Owner string
 	// ChooseOwner, if set, gives the Owner of a cluster of our own, once an MDS has answered.
 	ChooseOwner func(context.Context, *remote.Meta, *pki.Links) (string, error)
-	// ReadOnly, RecycleKeep, MaxOpenChunks, ScrubEvery and Recomputed apply to a data directory. See embedded.Options.
+	// ReadOnly, RecycleKeep, MaxLock, MaxOpenChunks, ScrubEvery and Recomputed apply to a data directory. See embedded.Options.
 	ReadOnly      bool
 	RecycleKeep   time.Duration
+	MaxLock       time.Duration
 	MaxOpenChunks int
 	ScrubEvery    time.Duration
 	Recomputed    func(volume, blocks string)
@@ -93,7 +94,7 @@ func Open(ctx context.Context, c Config, tls pki.Config, log *slog.Logger, metri
 // openEmbedded opens the data directory, or a store in memory.
 func openEmbedded(c Config, opts embedded.Options) (*Store, error) {
 	opts.RecycleKeep, opts.Chunks.MaxOpenChunks, opts.ReadOnly, opts.OrReadOnly = c.RecycleKeep, c.MaxOpenChunks, c.ReadOnly, true
-	opts.Expired, opts.ScrubEvery, opts.Recomputed = c.Expired, c.ScrubEvery, c.Recomputed
+	opts.Expired, opts.ScrubEvery, opts.Recomputed, opts.MaxLock = c.Expired, c.ScrubEvery, c.Recomputed, c.MaxLock
 	if c.Memory {
 		opts.Log.Warn("volumes are in RAM and will be lost at exit")
 		return local(embedded.OpenMemory(opts))

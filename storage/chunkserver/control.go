@@ -26,6 +26,7 @@ type control struct {
 	replicas *replicaSet
 	verify   pb.VerifyFunc
 	version  *clusterVersion
+	claims   *claimGuard
 	// status describes the server.
 	status func(brief bool) *pb.ServerStatus
 	// isDamaged says whether the server has lost its replica of a copyset.

@@ -21,6 +21,7 @@ const (
 	bookName     = "servers"    // a record: the address book
 	metadataName = "metadata"   // a record: the newest known position of the cluster's metadata
 	scrubName    = "scrubbed"   // a record: when each copyset was last scrubbed
+	guardedName  = "guarded"    // a record, once the cluster has had a lock
 	scaleName    = "time-scale" // a record, unless the scale has always been 1
 	lockName     = "lock"
 	probeName    = "probe"

@@ -78,3 +78,18 @@ func (c *control) checkDelete(ctx context.Context, req *pb.DeleteChunksRequest) 
 	}
 	return nil
 }
+
+// checkRevert refuses a gateway that reverts under an epoch which it was not given. With the highest epoch, it could
+// fence the volume for good, so that nobody could roll back to a locked snapshot. A gateway of 0.5.0 sends no grant, so
+// none is needed until the cluster has had a lock.
+func (c *control) checkRevert(ctx context.Context, req *pb.RevertChunksRequest) error {
+	from := pb.Caller(ctx)
+	if c.verify == nil || from.Role == "mds" || c.claims.upTo.Load() == 0 {
+		return nil
+	}
+	volume, _ := backend.VolumeID(req.GetSnapshot()).Split()
+	if grant, _ := pb.ReadGrant(req.GetGrant(), from, c.verify); grant.Right != pb.RightWrite || grant.Volume != volume || grant.Epoch != backend.Epoch(req.GetEpoch()) {
+		return fmt.Errorf("%w: %s %s has no grant to roll %v back: if it runs 0.5.0, upgrade it", backend.ErrDenied, from.Role, from.Name, volume)
+	}
+	return nil
+}

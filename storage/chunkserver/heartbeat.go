@@ -31,6 +31,7 @@ type reporter struct {
 	space     *spaceGuard
 	watch     *watchdog
 	version   *clusterVersion
+	claims    *claimGuard
 
 	loads, nearLoads loads
 	// incarnation, process and reports are the numbers in statuses and reports.
@@ -90,6 +91,7 @@ func (s *reporter) reportOnce() error {
 		s.reportSoon() // the MDS serves once it knows that chunkservers follow it
 	}
 	s.version.see(instructions.Version)
+	s.claims.upTo.Store(uint64(instructions.GuardedUpTo))
 	s.executor.startTasks(instructions, sent)
 	s.bookMark = instructions.Book
 	s.leftovers.sweepWhenSettled(instructions.Replicas)

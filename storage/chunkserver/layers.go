@@ -45,6 +45,9 @@ func (c *control) StepSnapshot(ctx context.Context, req *pb.StepSnapshotRequest)
 
 // RevertChunks implements pb.ChunkServer.
 func (c *control) RevertChunks(ctx context.Context, req *pb.RevertChunksRequest) (*pb.RevertChunksReply, error) {
+	if err := c.checkRevert(ctx, req); err != nil {
+		return nil, err
+	}
 	r, err := c.replicas.find(backend.CopysetID(req.GetCopyset()))
 	if err != nil {
 		return nil, err

@@ -36,6 +36,7 @@ type replicaManager struct {
 	scrubs   *scrubber
 	steering *steering
 	version  *clusterVersion
+	claims   *claimGuard
 }
 
 // openReplicas opens the replicas in the data directory. A damaged one is not opened, but reported
@@ -141,6 +142,7 @@ func (m *replicaManager) host(rec hostedRecord, p historyCheck) error {
 		Failed:        m.replicaFailed,
 		Mended:        m.scrubs.countMended,
 		Throttle:      copyPace{m.pace, id},
+		Claims:        m.claims,
 		Unfenced:      m.opts.Unfenced,
 		Logger:        m.log,
 	})

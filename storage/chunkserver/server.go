@@ -32,6 +32,7 @@ type Server struct {
 	metadata  *metadataSeen
 	version   *clusterVersion
 	scales    *scaleKeeper
+	claims    *claimGuard
 	space     *spaceGuard
 	watch     *watchdog
 	snaps     *snapshotter
@@ -63,16 +64,17 @@ func newServer(fsys disk.FS, o Options) *Server {
 	s := &Server{core: c, pace: new(pace), version: &clusterVersion{core: c}, space: &spaceGuard{core: c}, watch: &watchdog{core: c}}
 	s.pace.init()
 	s.scales = &scaleKeeper{core: c}
+	s.claims = &claimGuard{core: c}
 	s.metadata = &metadataSeen{core: c, changed: make(chan struct{}, 1)}
 	s.snaps = &snapshotter{core: c, space: s.space}
 	s.scrubs = &scrubber{core: c, space: s.space, version: s.version}
 	s.steering = &steering{core: c, space: s.space, watch: s.watch, wake: make(chan struct{}, 1)}
-	s.manager = &replicaManager{core: c, pace: s.pace, space: s.space, snaps: s.snaps, scrubs: s.scrubs, steering: s.steering, version: s.version}
+	s.manager = &replicaManager{core: c, pace: s.pace, space: s.space, snaps: s.snaps, scrubs: s.scrubs, steering: s.steering, version: s.version, claims: s.claims}
 	s.registrar = &registrar{core: c, manager: s.manager, metadata: s.metadata}
 	s.executor = &executor{core: c, manager: s.manager, pace: s.pace, slots: make(chan struct{}, tasksAtOnce)}
 	s.reporter = &reporter{
 		core: c, registrar: s.registrar, manager: s.manager, executor: s.executor, leftovers: &leftovers{core: c, space: s.space},
-		metadata: s.metadata, space: s.space, watch: s.watch, version: s.version, incarnation: rand.Uint64(), process: rand.Uint64(),
+		metadata: s.metadata, space: s.space, watch: s.watch, version: s.version, claims: s.claims, incarnation: rand.Uint64(), process: rand.Uint64(),
 	}
 	return s
 }
@@ -104,7 +106,7 @@ func Open(fsys disk.FS, dir string, o Options) (_ *Server, err error) {
 	if seed := s.dir.identity.Key; seed != nil && o.Prove != nil {
 		o.Prove(ed25519.NewKeyFromSeed(seed))
 	}
-	if err := errors.Join(s.book.load(s.dir, s.log), s.metadata.load(), s.scales.load()); err != nil {
+	if err := errors.Join(s.book.load(s.dir, s.log), s.metadata.load(), s.scales.load(), s.claims.load()); err != nil {
 		return nil, err
 	}
 	if err := s.openListeners(); err != nil {
@@ -219,7 +221,7 @@ func (s *Server) Start(ctx context.Context) error {
 	s.startMetrics()
 	for _, task := range []func(){
 		s.reporter.run, func() { s.manager.recheckAhead(pasts) }, s.steering.run, s.steering.runRescue, s.watch.runComparison, s.watch.runProbe,
-		s.space.runSpaceGuard, s.space.runUsage, s.space.runMajorityGuard, func() { s.pace.run(s.life) }, s.snaps.run, s.scrubs.run, s.metadata.run, s.scales.run,
+		s.space.runSpaceGuard, s.space.runUsage, s.space.runMajorityGuard, func() { s.pace.run(s.life) }, s.snaps.run, s.scrubs.run, s.metadata.run, s.scales.run, s.claims.run,
 	} {
 		s.background.Go(task)
 	}
@@ -252,7 +254,7 @@ func (s *Server) startService() {
 	}
 	s.grpc, s.health = newGRPC(s.io, &control{
 		replicas: s.replicas, status: s.reporter.statusMessage, mayClaim: s.steering.mayClaim,
-		pace: s.pace.wait, scrub: s.scrubs.verify, verify: s.opts.Verify, isDamaged: s.hosts.isDamaged, version: s.version,
+		pace: s.pace.wait, scrub: s.scrubs.verify, verify: s.opts.Verify, isDamaged: s.hosts.isDamaged, version: s.version, claims: s.claims,
 	})
 	if s.opts.Diagnostics != nil {
 		pb.RegisterDiagnosticsServer(s.grpc, s.opts.Diagnostics)

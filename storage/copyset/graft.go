@@ -3,6 +3,7 @@ package copyset
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -29,6 +30,12 @@ func (r *Replica) Graft(ctx context.Context, g backend.Graft) error {
 	} else if r.writes.full.Load() {
 		return fmt.Errorf("%w: %v takes no copies until space is freed on its chunkservers", backend.ErrNoSpace, r.opts.ID)
 	} else if err := cmp.Or(g.Check(), r.checkStateRoom()); err != nil {
+		return err
+	}
+	volume, _ := g.Snapshot.Split()
+	if err := r.checkClaim(ctx, volume, g.Chunk, true); errors.Is(err, backend.ErrDenied) {
+		return fmt.Errorf("%w: the copy has switched, or was given up: %v", backend.ErrConflict, err)
+	} else if err != nil {
 		return err
 	}
 	return r.prop.commit(ctx, state.KindGraft, 0, state.EncodeGraft(g))

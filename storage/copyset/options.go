@@ -59,6 +59,8 @@ type Options struct {
 	// Throttle, unless nil, limits the rate at which this replica pulls blocks to catch up, and at which it sends old
 	// entries to a learner. The replicas of a disk share the limit.
 	Throttle Throttle
+	// Claims, unless nil, is asked before a client creates a chunk or grafts into one.
+	Claims Claims
 	// InFlight is how many entries a leader has in flight at once. Changes that come meanwhile share the next entry.
 	// Default 4. Four times as many full entries and large writes may be in flight, up to 24.
 	InFlight int

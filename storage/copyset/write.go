@@ -34,8 +34,8 @@ type writer struct {
 // submitChange accepts a change. The caller has checked that this replica is ready.
 func (w *writer) submitChange(op *backend.Op) { w.admit(op, false) }
 
-// admit is submitChange. restRead says that readPartialBlocks is done.
-func (w *writer) admit(op *backend.Op, restRead bool) {
+// admit is submitChange. prepared says that submitLater has checked the claim and read the partial blocks.
+func (w *writer) admit(op *backend.Op, prepared bool) {
 	if err := state.CheckChange(op); err != nil {
 		finish(op, err)
 		return
@@ -68,7 +68,7 @@ func (w *writer) admit(op *backend.Op, restRead bool) {
 		w.submitLater(op)
 		return
 	}
-	if !restRead && w.readPartialBlocks(op, w.tryRead) != nil {
+	if !prepared && (w.createsGuarded(op) || w.readPartialBlocks(op, w.tryRead) != nil) {
 		w.submitLater(op)
 		return
 	}
@@ -131,6 +131,9 @@ func (w *writer) submitLater(op *backend.Op) {
 		err := w.merges.moveHome(op.Volume, op.Chunk, w.state.Lacking(op), w.reads.readAsClient)
 		if err == nil {
 			err = w.readPartialBlocks(op, w.reads.readAsClient)
+		}
+		if err == nil && w.createsGuarded(op) {
+			err = w.checkClaim(w.ctx, op.Volume, op.Chunk, false)
 		}
 		w.laterBytes.Add(-weight)
 		if err != nil {

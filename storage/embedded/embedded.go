@@ -37,6 +37,8 @@ type Options struct {
 	// RecycleKeep is how long removed volumes can be recovered. 0 is DefaultRecycleKeep, and below
 	// 0 is PurgeAtOnce.
 	RecycleKeep time.Duration
+	// MaxLock is mds.Options.MaxLock.
+	MaxLock time.Duration
 	// Expired, if set, is called for each volume that the recycle bin purges because RecycleKeep is over. It may be
 	// called before Open returns.
 	Expired func(backend.VolumeInfo)
@@ -126,7 +128,7 @@ func Open(dir string, opts Options) (_ *Backend, err error) {
 	opts.Chunks.Inventory = d.readInventory(db, opts.Inventory)
 	lostSecrets := &backend.Troubles{Log: cmp.Or(opts.Log, slog.Default())}
 	secrets := mds.SecretOptions{Keys: opts.StoreKeys, ReadOnly: as.readOnly || opts.LeaveSecrets, Lost: func(p problem.Problem) { lostSecrets.Report("secrets", p) }}
-	m, err := mds.New(db, mds.Options{StoreID: d.identity.UUID, Log: opts.Log, Secrets: secrets})
+	m, err := mds.New(db, mds.Options{StoreID: d.identity.UUID, Log: opts.Log, Secrets: secrets, MaxLock: opts.MaxLock})
 	if err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", dir, err)
 	}

@@ -17,13 +17,13 @@ import (
 
 const (
 	// The uptime is stored after firstNote, and then at growing intervals of at most lastNote. So it advances even if
-	// the MDS restarts often, and it is stored only while the recycle bin has volumes.
+	// the MDS restarts often, and it is stored only while the recycle bin has volumes or a snapshot is locked.
 	firstNote, lastNote = time.Minute, 10 * time.Minute
 	// datedAtOnce is how many volumes that an older release has removed get their uptime in one transaction.
 	datedAtOnce = 1000
 )
 
-// uptime is the clock of the recycle bin. Its readings are above 0.
+// uptime is the clock of the recycle bin and of locks. Its readings are above 0.
 type uptime struct {
 	stored time.Duration
 	since  time.Time
@@ -53,9 +53,9 @@ type removal struct {
 	at time.Duration
 }
 
-// removals lists the recoverable volumes that are not held, the oldest first. A volume that an older release has
-// removed counts as removed now.
-func (m *MDS) removals(ctx context.Context) (all []removal, err error) {
+// removals lists the recoverable volumes that are neither held nor locked, the oldest first. A volume that an older
+// release has removed counts as removed now. unlock is the uptime at which the first of the locked ones is free, or 0.
+func (m *MDS) removals(ctx context.Context) (all []removal, unlock time.Duration, err error) {
 	var undated []backend.VolumeID
 	now := m.uptime.now()
 	err = m.db.View(ctx, func(tx store.Txn) error {
@@ -70,6 +70,10 @@ func (m *MDS) removals(ctx context.Context) (all []removal, err error) {
 			if volumes[i].State == store.VolumePurging || standing.Held {
 				continue
 			}
+			if end := volumes[i].LockEnd; end > now {
+				unlock = min(cmp.Or(unlock, end), end)
+				continue
+			}
 			all = append(all, removal{volumes[i].ID, cmp.Or(at, now)})
 			if at == 0 {
 				undated = append(undated, volumes[i].ID)
@@ -78,7 +82,7 @@ func (m *MDS) removals(ctx context.Context) (all []removal, err error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("list the recycle bin: %w", err)
+		return nil, 0, fmt.Errorf("list the recycle bin: %w", err)
 	}
 	for ids := range slices.Chunk(undated, datedAtOnce) {
 		if m.stampRemovals(ctx, ids, now) != nil { // a full disk must not stop the purger, and the next list tries again
@@ -86,7 +90,7 @@ func (m *MDS) removals(ctx context.Context) (all []removal, err error) {
 		}
 	}
 	slices.SortStableFunc(all, func(a, b removal) int { return cmp.Compare(a.at, b.at) })
-	return all, nil
+	return all, unlock, nil
 }
 
 // expiredBy returns a check for markPurging that accepts the volumes removed at or before an uptime. It returns

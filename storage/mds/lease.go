@@ -64,7 +64,7 @@ func openBy(v *store.Volume, err error) error {
 // endLease ends the lease of an owner that is not alive. It returns ErrBusy if the volume or one of its snapshots is in
 // use.
 func (m *MDS) endLease(tx store.Txn, v *store.Volume) error {
-	if err := cmp.Or(checkUncopied(tx, v), m.checkUnread(v.ID), m.checkUnused(tx, v, "")); err != nil {
+	if err := cmp.Or(m.checkUncopied(tx, v), m.checkUnread(v.ID), m.checkUnused(tx, v, "")); err != nil {
 		return err
 	}
 	if v.Lease != nil {
@@ -74,8 +74,8 @@ func (m *MDS) endLease(tx store.Txn, v *store.Volume) error {
 }
 
 // checkUncopied returns ErrBusy while a lazy copy in another store needs a snapshot of the volume.
-func checkUncopied(tx store.Txn, v *store.Volume) error {
-	all, err := infosOfSnapshots(tx, v)
+func (m *MDS) checkUncopied(tx store.Txn, v *store.Volume) error {
+	all, err := m.infosOfSnapshots(tx, v)
 	if i := slices.IndexFunc(all, func(s backend.VolumeInfo) bool { return pairing.IsPin(s.Name) }); i >= 0 {
 		return fmt.Errorf("%w: a lazy copy reads it: wait for that task in the other store or, if it was given up, run `volume snapshot rm %s --force`", backend.ErrBusy, all[i].Name)
 	}

@@ -43,6 +43,8 @@ type Options struct {
 	Sign pb.SignFunc
 	// Snapshots lets the volumes of a cluster have snapshots.
 	Snapshots SnapshotKeeper
+	// MaxLock is the longest lock of a snapshot. 0 is DefaultMaxLock, and below 0 allows none.
+	MaxLock time.Duration
 	// Secrets seals the secrets in records.
 	Secrets SecretOptions
 	// StoreID is written into a new store, and must match the id of an existing one, so that nobody serves another
@@ -87,6 +89,9 @@ type MDS struct {
 	secretWarnings atomic.Pointer[[]string]
 
 	snapshots SnapshotKeeper
+	maxLock   time.Duration
+	// shareKeys is SecretOptions.Share. It fails while another MDS runs 0.5.0.
+	shareKeys func(context.Context) error
 	// cutting maps the id of each volume of which a snapshot is being made to its *cut.
 	cutting      sync.Map
 	reaperWanted chan struct{} // holds a token when the reaper should look for removed snapshots
@@ -95,7 +100,7 @@ type MDS struct {
 	background context.Context
 	stop       context.CancelFunc
 	running    sync.WaitGroup
-	// began is when this MDS started, according to the function now. uptime is the clock of the recycle bin.
+	// began is when this MDS started, according to the function now. uptime is the clock of the recycle bin and of locks.
 	began      time.Time
 	uptime     uptime
 	wakePurger chan struct{} // holds a token when the purger should look at the recycle bin
@@ -120,6 +125,7 @@ func New(db store.Store, opts Options) (*MDS, error) {
 	m := &MDS{db: &observedStore{Store: db, records: newRecordJournal(), keys: opts.Secrets.Keys}, now: opts.Now, log: opts.Log, chunks: opts.Chunks, sign: opts.Sign, renewals: newRenewals(opts.LeaseTTL, opts.Now), reaperWanted: make(chan struct{}, 1),
 		wakePurger: make(chan struct{}, 1), takenOver: opts.TakenOver, secrets: opts.Secrets}
 	m.scale = timing.Scale(opts.TimeScale).Valid()
+	m.maxLock, m.shareKeys = cmp.Or(opts.MaxLock, DefaultMaxLock), opts.Secrets.Share
 	m.owners.times = m.scale.Gateway()
 	m.began, m.uptime.since = opts.Now(), time.Now()
 	m.attached = newRegistry(m.db, opts.LeaseTTL, opts.Now)

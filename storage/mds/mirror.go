@@ -116,11 +116,11 @@ func (m *MDS) updateMember(tx store.Txn, v *store.Volume, u pairing.Update) erro
 		v.Size = size
 		err = cmp.Or(store.CheckSize(size, v.Geometry), store.PutVolume(tx, v))
 	}
-	return cmp.Or(err, publishMirrorSnapshot(tx, v, u.Seal))
+	return cmp.Or(err, m.publishMirrorSnapshot(tx, v, u.Seal))
 }
 
 // publishMirrorSnapshot makes a hidden snapshot of a volume visible, and removes those that failed attempts have left.
-func publishMirrorSnapshot(tx store.Txn, v *store.Volume, as map[backend.VolumeID]pairing.Snapshot) error {
+func (m *MDS) publishMirrorSnapshot(tx store.Txn, v *store.Volume, as map[backend.VolumeID]pairing.Snapshot) error {
 	for id, want := range as {
 		if of, _ := id.Split(); of != v.ID {
 			continue
@@ -129,12 +129,12 @@ func publishMirrorSnapshot(tx store.Txn, v *store.Volume, as map[backend.VolumeI
 		if err = cmp.Or(err, store.CheckSnapshotName(want.Name)); err != nil {
 			return err
 		}
-		named, err := infosOfSnapshots(tx, v)
+		named, err := m.infosOfSnapshots(tx, v)
 		if slices.ContainsFunc(named, func(other backend.VolumeInfo) bool { return other.Name == v.Name+"@"+want.Name }) {
 			err = fmt.Errorf("%w: another snapshot %s: remove it", backend.ErrExists, want.Name)
 		}
 		s.Name, s.CreatedAt, s.Hidden = want.Name, want.Time, false
-		if err = cmp.Or(err, store.PutSnapshot(tx, s)); err != nil {
+		if err = cmp.Or(err, m.checkUnlocked(s), store.PutSnapshot(tx, s)); err != nil {
 			return err
 		}
 	}
@@ -254,6 +254,6 @@ func checkUnpinned(tx store.Txn, v *store.Volume, s *store.Snapshot) error {
 func (m *MDS) DateSnapshot(ctx context.Context, snapshot backend.VolumeID, at time.Time) error {
 	return m.eachSnapshot(ctx, []backend.VolumeID{snapshot}, func(tx store.Txn, s *store.Snapshot) error {
 		s.CreatedAt = at.UnixNano()
-		return store.PutSnapshot(tx, s)
+		return cmp.Or(m.checkUnlocked(s), store.PutSnapshot(tx, s))
 	})
 }

@@ -41,6 +41,7 @@ type mover struct {
 type segmentTable interface {
 	cutTransient(ctx context.Context, id backend.VolumeID) error
 	wakeReaper()
+	checkMayLeave(v *store.Volume) error
 	eachPage(ctx context.Context, id backend.VolumeID, fn func([]backend.Segment) error) error
 	newChunks(tx store.Txn, v *store.Volume, index backend.SegmentIndex) ([]backend.ChunkRef, error)
 }
@@ -125,7 +126,7 @@ func (m *mover) checkMovable(tx store.Txn, v *store.Volume) error {
 	case v.MovingFrom == "" && len(snapshots) > backend.MaxSnapshots-maxTransient:
 		return fmt.Errorf("%w: it has %d of at most %d snapshots, and a move needs %d more: remove some", backend.ErrBusy, len(snapshots), backend.MaxSnapshots, maxTransient)
 	}
-	return nil
+	return m.segments.checkMayLeave(v)
 }
 
 var (

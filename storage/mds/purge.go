@@ -52,7 +52,7 @@ type PurgeOptions struct {
 }
 
 // Purger deletes, in the background, the volumes that were in the recycle bin for long enough. It also finishes
-// interrupted purges. waiting, noteAt and shrunk belong to its goroutine; the other fields are constant.
+// interrupted purges. waiting, unlock, noteAt and shrunk belong to its goroutine; the other fields are constant.
 type Purger struct {
 	mds     *MDS
 	keep    time.Duration
@@ -65,6 +65,8 @@ type Purger struct {
 	// the bin was listed are younger than all of them. noteAt is the uptime at which the uptime is stored next.
 	waiting []removal
 	noteAt  time.Duration
+	// unlock is the uptime at which the bin must be listed again because a lock ends, or 0.
+	unlock time.Duration
 	// shrunk has the purged volumes with clones that this purger has shrunk: see shrink.go.
 	shrunk map[backend.VolumeID]shrinkage
 }
@@ -87,9 +89,16 @@ func (m *MDS) StartPurger(opts PurgeOptions) *Purger {
 func (p *Purger) Stop() {
 	p.cancel()
 	<-p.done
-	if len(p.waiting) > 0 {
+	if p.needsUptime(p.mds.background) {
 		_ = p.mds.noteUptime(p.mds.background) // if this fails, the volumes are kept a little longer
 	}
+}
+
+// needsUptime reports whether a volume in the bin or a lock waits for the stored uptime to advance.
+func (p *Purger) needsUptime(ctx context.Context) bool {
+	lockEnd, _ := store.Read(ctx, p.mds.db, store.LastLockEnd.Last)
+	stored, _ := store.Read(ctx, p.mds.db, store.Uptime)
+	return len(p.waiting) > 0 || time.Duration(lockEnd) > stored
 }
 
 // WakePurger has the purger look at the recycle bin now. Callers of RemoveVolume call it once
@@ -134,15 +143,21 @@ func (p *Purger) purgeDue(ctx context.Context) (time.Duration, error) {
 		failed = append(failed, p.purge(ctx, id, cutoff))
 	}
 	if len(p.waiting) > 0 {
-		wait = min(wait, p.waiting[0].at+p.keep-p.mds.uptime.now(), p.noteUptime(ctx))
+		wait = min(wait, p.waiting[0].at+p.keep-p.mds.uptime.now())
+	}
+	if p.unlock != 0 {
+		wait = min(wait, p.unlock-p.mds.uptime.now())
+	}
+	if p.needsUptime(ctx) {
+		wait = min(wait, p.noteUptime(ctx))
 	}
 	return wait, errors.Join(failed...)
 }
 
 // due returns the volumes that were removed at or before an uptime, and those whose purge was interrupted.
 func (p *Purger) due(ctx context.Context, cutoff time.Duration) (ids []backend.VolumeID, err error) {
-	if len(p.waiting) == 0 || p.waiting[len(p.waiting)-1].at <= cutoff {
-		if p.waiting, err = p.mds.removals(ctx); err != nil {
+	if len(p.waiting) == 0 || p.waiting[len(p.waiting)-1].at <= cutoff || p.unlock != 0 && p.unlock <= p.mds.uptime.now() {
+		if p.waiting, p.unlock, err = p.mds.removals(ctx); err != nil {
 			return nil, err
 		}
 	}

@@ -25,9 +25,9 @@ const (
 	reapWarnEvery = 30
 )
 
-// DropSnapshot removes a snapshot, or only hides it while it has clones. It may be repeated. On a cluster, it returns
-// ErrBusy while the snapshot is open. It returns ErrRollingBack for the last snapshot of a volume that is being rolled
-// back.
+// DropSnapshot removes a snapshot, or only hides it while it has clones. It may be repeated. It returns ErrBusy while the
+// snapshot is locked or, on a cluster, open. It returns ErrRollingBack for the last snapshot of a volume that is being
+// rolled back.
 func (m *MDS) DropSnapshot(ctx context.Context, id backend.VolumeID) error {
 	if _, version := id.Split(); version == 0 {
 		return fmt.Errorf("%w: write VOLUME@SNAPSHOT", backend.ErrInvalid)
@@ -40,11 +40,13 @@ func (m *MDS) DropSnapshot(ctx context.Context, id backend.VolumeID) error {
 			return nil
 		case err != nil:
 			return err
+		case m.checkUnlocked(s) != nil:
+			return m.checkUnlocked(s)
 		case m.renewals.readers.anyRecent(func(o openKey) bool { return o.volume == id }):
 			return fmt.Errorf("remove snapshot %q: %w: a gateway has it open", s.Info(v).Name, backend.ErrBusy)
 		}
 		if v.RollingBack && s.Named() {
-			if all, err := infosOfSnapshots(tx, v); err != nil || len(all) == 1 { // an interrupted rollback needs a snapshot to finish
+			if all, err := m.infosOfSnapshots(tx, v); err != nil || len(all) == 1 { // an interrupted rollback needs a snapshot to finish
 				return fmt.Errorf("remove the last snapshot of %q: %w", v.Name, cmp.Or(err, backend.ErrRollingBack))
 			}
 		}

@@ -54,7 +54,7 @@ func (m *MDS) RemoveVolume(ctx context.Context, name string) (backend.VolumeInfo
 // Recycled implements backend.Meta. A volume stays in the list until PurgeDone.
 func (m *MDS) Recycled(ctx context.Context) ([]backend.VolumeInfo, error) {
 	volumes, err := m.recycled(ctx)
-	return each.Map(volumes, (*store.Volume).Info), err
+	return each.Map(volumes, m.describe), err
 }
 
 func (m *MDS) recycled(ctx context.Context) (volumes []*store.Volume, err error) {
@@ -138,6 +138,9 @@ func (m *MDS) markPurging(ctx context.Context, id backend.VolumeID, allowed func
 		}
 		needed = checkNoClones(v)
 		if err := allowed(tx, v); err != nil || v.State == store.VolumePurging {
+			return err
+		}
+		if err := backend.CheckUnlocked("a snapshot of it", m.lockedUntil(v.LockEnd)); err != nil {
 			return err
 		}
 		v.State = store.VolumePurging

@@ -21,6 +21,9 @@ func (m *MDS) ResumeVolume(ctx context.Context, r backend.Resumption) error {
 	if r.Opened.State == backend.VolumeSecondary { // The metadata may not know that it holds half a round.
 		return fmt.Errorf("%w: the open of a secondary ends with a restore of the metadata", backend.ErrStaleEpoch)
 	}
+	if err := m.checkResumedSegments(ctx, r); err != nil {
+		return err
+	}
 	err := m.db.Update(ctx, func(tx store.Txn) error {
 		v, err := store.GetVolume(tx, r.Volume)
 		if errors.Is(err, backend.ErrNotFound) {

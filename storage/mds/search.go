@@ -38,7 +38,7 @@ func (m *MDS) SearchVolumes(ctx context.Context, dir string, prefixes []string) 
 		return nil, fmt.Errorf("search volumes under %q: %w", dir, err)
 	}
 	slices.SortFunc(volumes, func(a, b *store.Volume) int { return strings.Compare(a.Name, b.Name) })
-	return each.Map(volumes, (*store.Volume).Info), nil
+	return each.Map(volumes, m.describe), nil
 }
 
 func namesBeginning(tx store.Txn, prefix string) (map[string]backend.VolumeID, error) {
@@ -69,7 +69,7 @@ func (m *MDS) SearchRecycled(ctx context.Context, idOrName string) ([]backend.Vo
 	slices.SortFunc(volumes, func(a, b *store.Volume) int {
 		return cmp.Or(cmp.Compare(a.RecycledAt, b.RecycledAt), cmp.Compare(a.ID, b.ID))
 	})
-	return each.Map(volumes, (*store.Volume).Info), nil
+	return each.Map(volumes, m.describe), nil
 }
 
 // recycledAmong returns those of the volumes that are in the recycle bin. For nil, it returns the whole bin.

@@ -74,6 +74,7 @@ func NewServer(cluster string, current func(context.Context) (*MDS, error)) *Ser
 	s.grpc.RegisterService(served(pb.Attachments_ServiceDesc, current, func(m *MDS) any { return &attachmentService{mds: m} }), nil)
 	s.grpc.RegisterService(served(pb.Mirrors_ServiceDesc, current, func(m *MDS) any { return &mirrorService{mds: m} }), nil)
 	s.grpc.RegisterService(served(pb.Keys_ServiceDesc, current, func(m *MDS) any { return &keyService{pb.KeyService{Of: m}, m} }), nil)
+	s.grpc.RegisterService(served(pb.Locks_ServiceDesc, current, func(m *MDS) any { return &lockService{mds: m} }), nil)
 	pb.RegisterNetworkServer(s.grpc, pb.NetworkService{})
 	healthpb.RegisterHealthServer(s.grpc, s.health)
 	reflection.Register(s.grpc)

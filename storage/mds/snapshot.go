@@ -194,7 +194,7 @@ func (m *MDS) Snapshot(ctx context.Context, name string) (info backend.VolumeInf
 		if err != nil {
 			return err
 		}
-		all, err := infosOfSnapshots(tx, v)
+		all, err := m.infosOfSnapshots(tx, v)
 		if err != nil {
 			return err
 		}
@@ -212,11 +212,11 @@ func (m *MDS) Snapshot(ctx context.Context, name string) (info backend.VolumeInf
 }
 
 // infosOfSnapshots describes the complete snapshots of a volume, oldest first.
-func infosOfSnapshots(tx store.Txn, v *store.Volume) (infos []backend.VolumeInfo, err error) {
+func (m *MDS) infosOfSnapshots(tx store.Txn, v *store.Volume) (infos []backend.VolumeInfo, err error) {
 	snapshots, err := store.SnapshotsOf(tx, v.ID)
 	for _, s := range snapshots {
 		if s.Named() {
-			infos = append(infos, s.Info(v))
+			infos = append(infos, m.describeSnapshot(v, &s))
 		}
 	}
 	return infos, err
@@ -232,7 +232,7 @@ func (m *MDS) ListSnapshots(ctx context.Context, volume string) (infos []backend
 func (m *MDS) snapshotsFrom(ctx context.Context, volume, from string, enough int) (infos []backend.VolumeInfo, err error) {
 	err = m.db.View(ctx, func(tx store.Txn) error {
 		add := func(v *store.Volume) (bool, error) {
-			of, err := infosOfSnapshots(tx, v)
+			of, err := m.infosOfSnapshots(tx, v)
 			infos = append(infos, of...)
 			return len(infos) < enough, err
 		}

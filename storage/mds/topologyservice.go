@@ -8,6 +8,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/backend/version"
 	"github.com/opencurve/curve-nbd/internal/each"
+	"github.com/opencurve/curve-nbd/storage/mds/store"
 )
 
 // topologyService implements pb's service Topology.
@@ -33,7 +34,11 @@ func (s *topologyService) Heartbeat(ctx context.Context, r *pb.HeartbeatRequest)
 	if r.GetVersion() < version.Oldest {
 		return nil, version.TooOld(backend.ErrNotSupported, "this chunkserver")
 	}
-	return reply(pb.InstructionsOf)(s.mds.Heartbeat(ctx, r.ToBackend()))
+	in, err := s.mds.Heartbeat(ctx, r.ToBackend())
+	if err == nil {
+		in.GuardedUpTo, err = s.mds.lastChunkID(ctx, store.GuardedChunkIDs)
+	}
+	return reply(pb.InstructionsOf)(in, err)
 }
 
 func (s *topologyService) ListServers(ctx context.Context, _ *pb.ListServersRequest) (*pb.ServerList, error) {

@@ -93,7 +93,7 @@ func (m *MDS) Volume(ctx context.Context, name string) (backend.VolumeInfo, erro
 	if err != nil {
 		return backend.VolumeInfo{}, fmt.Errorf("volume %q: %w", name, err)
 	}
-	return v.Info(), nil
+	return m.describe(v), nil
 }
 
 // Volumes implements backend.Meta. It returns ErrNotFound if the directory does not exist; the root always does.
@@ -118,7 +118,7 @@ func (m *MDS) volumesFrom(ctx context.Context, dir, from string, enough int) ([]
 	if err != nil {
 		return nil, fmt.Errorf("list volumes under %q: %w", dir, err)
 	}
-	return each.Map(volumes, (*store.Volume).Info), nil
+	return each.Map(volumes, m.describe), nil
 }
 
 // changeVolume changes an active volume. change says whether there is anything to store.

@@ -254,6 +254,58 @@ func (x *StartRollbackRequest) GetDiscard() bool {
 	return false
 }
 
+type LockSnapshotsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Names         []string               `protobuf:"bytes,1,rep,name=names,proto3" json:"names,omitempty"`
+	LockNs        int64                  `protobuf:"varint,2,opt,name=lock_ns,json=lockNs,proto3" json:"lock_ns,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockSnapshotsRequest) Reset() {
+	*x = LockSnapshotsRequest{}
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockSnapshotsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockSnapshotsRequest) ProtoMessage() {}
+
+func (x *LockSnapshotsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockSnapshotsRequest.ProtoReflect.Descriptor instead.
+func (*LockSnapshotsRequest) Descriptor() ([]byte, []int) {
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *LockSnapshotsRequest) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+func (x *LockSnapshotsRequest) GetLockNs() int64 {
+	if x != nil {
+		return x.LockNs
+	}
+	return 0
+}
+
 type StartMoveRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -264,7 +316,7 @@ type StartMoveRequest struct {
 
 func (x *StartMoveRequest) Reset() {
 	*x = StartMoveRequest{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[4]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -276,7 +328,7 @@ func (x *StartMoveRequest) String() string {
 func (*StartMoveRequest) ProtoMessage() {}
 
 func (x *StartMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[4]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -289,7 +341,7 @@ func (x *StartMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartMoveRequest.ProtoReflect.Descriptor instead.
 func (*StartMoveRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{4}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *StartMoveRequest) GetName() string {
@@ -318,7 +370,7 @@ type ListChangesRequest struct {
 
 func (x *ListChangesRequest) Reset() {
 	*x = ListChangesRequest{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[5]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -330,7 +382,7 @@ func (x *ListChangesRequest) String() string {
 func (*ListChangesRequest) ProtoMessage() {}
 
 func (x *ListChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[5]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -343,7 +395,7 @@ func (x *ListChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChangesRequest.ProtoReflect.Descriptor instead.
 func (*ListChangesRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{5}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ListChangesRequest) GetSnapshot() string {
@@ -378,7 +430,7 @@ type ChangePage struct {
 
 func (x *ChangePage) Reset() {
 	*x = ChangePage{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[6]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -390,7 +442,7 @@ func (x *ChangePage) String() string {
 func (*ChangePage) ProtoMessage() {}
 
 func (x *ChangePage) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[6]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -403,7 +455,7 @@ func (x *ChangePage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePage.ProtoReflect.Descriptor instead.
 func (*ChangePage) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{6}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ChangePage) GetRanges() []*ChangePage_Range {
@@ -430,7 +482,7 @@ type ListAllocatedRequest struct {
 
 func (x *ListAllocatedRequest) Reset() {
 	*x = ListAllocatedRequest{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[7]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -442,7 +494,7 @@ func (x *ListAllocatedRequest) String() string {
 func (*ListAllocatedRequest) ProtoMessage() {}
 
 func (x *ListAllocatedRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[7]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -455,7 +507,7 @@ func (x *ListAllocatedRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAllocatedRequest.ProtoReflect.Descriptor instead.
 func (*ListAllocatedRequest) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{7}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ListAllocatedRequest) GetName() string {
@@ -481,7 +533,7 @@ type Head struct {
 
 func (x *Head) Reset() {
 	*x = Head{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[8]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -493,7 +545,7 @@ func (x *Head) String() string {
 func (*Head) ProtoMessage() {}
 
 func (x *Head) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[8]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -506,7 +558,7 @@ func (x *Head) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Head.ProtoReflect.Descriptor instead.
 func (*Head) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{8}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Head) GetData() []byte {
@@ -526,7 +578,7 @@ type ChangePage_Range struct {
 
 func (x *ChangePage_Range) Reset() {
 	*x = ChangePage_Range{}
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[9]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -538,7 +590,7 @@ func (x *ChangePage_Range) String() string {
 func (*ChangePage_Range) ProtoMessage() {}
 
 func (x *ChangePage_Range) ProtoReflect() protoreflect.Message {
-	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[9]
+	mi := &file_gateway_control_controlpb_layers_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -551,7 +603,7 @@ func (x *ChangePage_Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangePage_Range.ProtoReflect.Descriptor instead.
 func (*ChangePage_Range) Descriptor() ([]byte, []int) {
-	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{6, 0}
+	return file_gateway_control_controlpb_layers_proto_rawDescGZIP(), []int{7, 0}
 }
 
 func (x *ChangePage_Range) GetOffset() int64 {
@@ -588,7 +640,10 @@ const file_gateway_control_controlpb_layers_proto_rawDesc = "" +
 	"\fkept_sources\x18\x02 \x01(\x05R\vkeptSources\"L\n" +
 	"\x14StartRollbackRequest\x12\x1a\n" +
 	"\bsnapshot\x18\x01 \x01(\tR\bsnapshot\x12\x18\n" +
-	"\adiscard\x18\x02 \x01(\bR\adiscard\":\n" +
+	"\adiscard\x18\x02 \x01(\bR\adiscard\"E\n" +
+	"\x14LockSnapshotsRequest\x12\x14\n" +
+	"\x05names\x18\x01 \x03(\tR\x05names\x12\x17\n" +
+	"\alock_ns\x18\x02 \x01(\x03R\x06lockNs\":\n" +
 	"\x10StartMoveRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04pool\x18\x02 \x01(\tR\x04pool\"^\n" +
@@ -608,13 +663,14 @@ const file_gateway_control_controlpb_layers_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\"\x1a\n" +
 	"\x04Head\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data2\xf6\a\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data2\xd1\b\n" +
 	"\x06Layers\x12Q\n" +
 	"\vCloneVolume\x12(.curve.nbd.control.v1.CloneVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12T\n" +
 	"\x0eCloneUnchanged\x12(.curve.nbd.control.v1.CloneVolumeRequest\x1a\x18.curve.nbd.mds.v1.Volume\x12U\n" +
 	"\rGetCloneDepth\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a .curve.nbd.control.v1.CloneDepth\x12N\n" +
 	"\fStartFlatten\x12\".curve.nbd.mds.v1.GetVolumeRequest\x1a\x1a.curve.nbd.control.v1.Task\x12W\n" +
-	"\rStartRollback\x12*.curve.nbd.control.v1.StartRollbackRequest\x1a\x1a.curve.nbd.control.v1.Task\x12H\n" +
+	"\rStartRollback\x12*.curve.nbd.control.v1.StartRollbackRequest\x1a\x1a.curve.nbd.control.v1.Task\x12Y\n" +
+	"\rLockSnapshots\x12*.curve.nbd.control.v1.LockSnapshotsRequest\x1a\x1c.curve.nbd.mds.v1.VolumePage\x12H\n" +
 	"\tCheckPool\x12\x1d.curve.nbd.mds.v1.PoolRequest\x1a\x1c.curve.nbd.mds.v1.PoolsReply\x12O\n" +
 	"\tStartMove\x12&.curve.nbd.control.v1.StartMoveRequest\x1a\x1a.curve.nbd.control.v1.Task\x12Y\n" +
 	"\vListChanges\x12(.curve.nbd.control.v1.ListChangesRequest\x1a .curve.nbd.control.v1.ChangePage\x12]\n" +
@@ -635,52 +691,56 @@ func file_gateway_control_controlpb_layers_proto_rawDescGZIP() []byte {
 	return file_gateway_control_controlpb_layers_proto_rawDescData
 }
 
-var file_gateway_control_controlpb_layers_proto_msgTypes = make([]protoimpl.MessageInfo, 10)
+var file_gateway_control_controlpb_layers_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_gateway_control_controlpb_layers_proto_goTypes = []any{
 	(*CloneVolumeRequest)(nil),   // 0: curve.nbd.control.v1.CloneVolumeRequest
 	(*ChangeMark)(nil),           // 1: curve.nbd.control.v1.ChangeMark
 	(*CloneDepth)(nil),           // 2: curve.nbd.control.v1.CloneDepth
 	(*StartRollbackRequest)(nil), // 3: curve.nbd.control.v1.StartRollbackRequest
-	(*StartMoveRequest)(nil),     // 4: curve.nbd.control.v1.StartMoveRequest
-	(*ListChangesRequest)(nil),   // 5: curve.nbd.control.v1.ListChangesRequest
-	(*ChangePage)(nil),           // 6: curve.nbd.control.v1.ChangePage
-	(*ListAllocatedRequest)(nil), // 7: curve.nbd.control.v1.ListAllocatedRequest
-	(*Head)(nil),                 // 8: curve.nbd.control.v1.Head
-	(*ChangePage_Range)(nil),     // 9: curve.nbd.control.v1.ChangePage.Range
-	(*pb.GetVolumeRequest)(nil),  // 10: curve.nbd.mds.v1.GetVolumeRequest
-	(*pb.PoolRequest)(nil),       // 11: curve.nbd.mds.v1.PoolRequest
-	(*pb.Volume)(nil),            // 12: curve.nbd.mds.v1.Volume
-	(*Task)(nil),                 // 13: curve.nbd.control.v1.Task
-	(*pb.PoolsReply)(nil),        // 14: curve.nbd.mds.v1.PoolsReply
+	(*LockSnapshotsRequest)(nil), // 4: curve.nbd.control.v1.LockSnapshotsRequest
+	(*StartMoveRequest)(nil),     // 5: curve.nbd.control.v1.StartMoveRequest
+	(*ListChangesRequest)(nil),   // 6: curve.nbd.control.v1.ListChangesRequest
+	(*ChangePage)(nil),           // 7: curve.nbd.control.v1.ChangePage
+	(*ListAllocatedRequest)(nil), // 8: curve.nbd.control.v1.ListAllocatedRequest
+	(*Head)(nil),                 // 9: curve.nbd.control.v1.Head
+	(*ChangePage_Range)(nil),     // 10: curve.nbd.control.v1.ChangePage.Range
+	(*pb.GetVolumeRequest)(nil),  // 11: curve.nbd.mds.v1.GetVolumeRequest
+	(*pb.PoolRequest)(nil),       // 12: curve.nbd.mds.v1.PoolRequest
+	(*pb.Volume)(nil),            // 13: curve.nbd.mds.v1.Volume
+	(*Task)(nil),                 // 14: curve.nbd.control.v1.Task
+	(*pb.VolumePage)(nil),        // 15: curve.nbd.mds.v1.VolumePage
+	(*pb.PoolsReply)(nil),        // 16: curve.nbd.mds.v1.PoolsReply
 }
 var file_gateway_control_controlpb_layers_proto_depIdxs = []int32{
-	9,  // 0: curve.nbd.control.v1.ChangePage.ranges:type_name -> curve.nbd.control.v1.ChangePage.Range
+	10, // 0: curve.nbd.control.v1.ChangePage.ranges:type_name -> curve.nbd.control.v1.ChangePage.Range
 	0,  // 1: curve.nbd.control.v1.Layers.CloneVolume:input_type -> curve.nbd.control.v1.CloneVolumeRequest
 	0,  // 2: curve.nbd.control.v1.Layers.CloneUnchanged:input_type -> curve.nbd.control.v1.CloneVolumeRequest
-	10, // 3: curve.nbd.control.v1.Layers.GetCloneDepth:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	10, // 4: curve.nbd.control.v1.Layers.StartFlatten:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	11, // 3: curve.nbd.control.v1.Layers.GetCloneDepth:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	11, // 4: curve.nbd.control.v1.Layers.StartFlatten:input_type -> curve.nbd.mds.v1.GetVolumeRequest
 	3,  // 5: curve.nbd.control.v1.Layers.StartRollback:input_type -> curve.nbd.control.v1.StartRollbackRequest
-	11, // 6: curve.nbd.control.v1.Layers.CheckPool:input_type -> curve.nbd.mds.v1.PoolRequest
-	4,  // 7: curve.nbd.control.v1.Layers.StartMove:input_type -> curve.nbd.control.v1.StartMoveRequest
-	5,  // 8: curve.nbd.control.v1.Layers.ListChanges:input_type -> curve.nbd.control.v1.ListChangesRequest
-	7,  // 9: curve.nbd.control.v1.Layers.ListAllocated:input_type -> curve.nbd.control.v1.ListAllocatedRequest
-	10, // 10: curve.nbd.control.v1.Layers.GetHead:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	10, // 11: curve.nbd.control.v1.Layers.LendSnapshot:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	10, // 12: curve.nbd.control.v1.Layers.GetChangeMark:input_type -> curve.nbd.mds.v1.GetVolumeRequest
-	12, // 13: curve.nbd.control.v1.Layers.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
-	12, // 14: curve.nbd.control.v1.Layers.CloneUnchanged:output_type -> curve.nbd.mds.v1.Volume
-	2,  // 15: curve.nbd.control.v1.Layers.GetCloneDepth:output_type -> curve.nbd.control.v1.CloneDepth
-	13, // 16: curve.nbd.control.v1.Layers.StartFlatten:output_type -> curve.nbd.control.v1.Task
-	13, // 17: curve.nbd.control.v1.Layers.StartRollback:output_type -> curve.nbd.control.v1.Task
-	14, // 18: curve.nbd.control.v1.Layers.CheckPool:output_type -> curve.nbd.mds.v1.PoolsReply
-	13, // 19: curve.nbd.control.v1.Layers.StartMove:output_type -> curve.nbd.control.v1.Task
-	6,  // 20: curve.nbd.control.v1.Layers.ListChanges:output_type -> curve.nbd.control.v1.ChangePage
-	6,  // 21: curve.nbd.control.v1.Layers.ListAllocated:output_type -> curve.nbd.control.v1.ChangePage
-	8,  // 22: curve.nbd.control.v1.Layers.GetHead:output_type -> curve.nbd.control.v1.Head
-	12, // 23: curve.nbd.control.v1.Layers.LendSnapshot:output_type -> curve.nbd.mds.v1.Volume
-	1,  // 24: curve.nbd.control.v1.Layers.GetChangeMark:output_type -> curve.nbd.control.v1.ChangeMark
-	13, // [13:25] is the sub-list for method output_type
-	1,  // [1:13] is the sub-list for method input_type
+	4,  // 6: curve.nbd.control.v1.Layers.LockSnapshots:input_type -> curve.nbd.control.v1.LockSnapshotsRequest
+	12, // 7: curve.nbd.control.v1.Layers.CheckPool:input_type -> curve.nbd.mds.v1.PoolRequest
+	5,  // 8: curve.nbd.control.v1.Layers.StartMove:input_type -> curve.nbd.control.v1.StartMoveRequest
+	6,  // 9: curve.nbd.control.v1.Layers.ListChanges:input_type -> curve.nbd.control.v1.ListChangesRequest
+	8,  // 10: curve.nbd.control.v1.Layers.ListAllocated:input_type -> curve.nbd.control.v1.ListAllocatedRequest
+	11, // 11: curve.nbd.control.v1.Layers.GetHead:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	11, // 12: curve.nbd.control.v1.Layers.LendSnapshot:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	11, // 13: curve.nbd.control.v1.Layers.GetChangeMark:input_type -> curve.nbd.mds.v1.GetVolumeRequest
+	13, // 14: curve.nbd.control.v1.Layers.CloneVolume:output_type -> curve.nbd.mds.v1.Volume
+	13, // 15: curve.nbd.control.v1.Layers.CloneUnchanged:output_type -> curve.nbd.mds.v1.Volume
+	2,  // 16: curve.nbd.control.v1.Layers.GetCloneDepth:output_type -> curve.nbd.control.v1.CloneDepth
+	14, // 17: curve.nbd.control.v1.Layers.StartFlatten:output_type -> curve.nbd.control.v1.Task
+	14, // 18: curve.nbd.control.v1.Layers.StartRollback:output_type -> curve.nbd.control.v1.Task
+	15, // 19: curve.nbd.control.v1.Layers.LockSnapshots:output_type -> curve.nbd.mds.v1.VolumePage
+	16, // 20: curve.nbd.control.v1.Layers.CheckPool:output_type -> curve.nbd.mds.v1.PoolsReply
+	14, // 21: curve.nbd.control.v1.Layers.StartMove:output_type -> curve.nbd.control.v1.Task
+	7,  // 22: curve.nbd.control.v1.Layers.ListChanges:output_type -> curve.nbd.control.v1.ChangePage
+	7,  // 23: curve.nbd.control.v1.Layers.ListAllocated:output_type -> curve.nbd.control.v1.ChangePage
+	9,  // 24: curve.nbd.control.v1.Layers.GetHead:output_type -> curve.nbd.control.v1.Head
+	13, // 25: curve.nbd.control.v1.Layers.LendSnapshot:output_type -> curve.nbd.mds.v1.Volume
+	1,  // 26: curve.nbd.control.v1.Layers.GetChangeMark:output_type -> curve.nbd.control.v1.ChangeMark
+	14, // [14:27] is the sub-list for method output_type
+	1,  // [1:14] is the sub-list for method input_type
 	1,  // [1:1] is the sub-list for extension type_name
 	1,  // [1:1] is the sub-list for extension extendee
 	0,  // [0:1] is the sub-list for field type_name
@@ -698,7 +758,7 @@ func file_gateway_control_controlpb_layers_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_gateway_control_controlpb_layers_proto_rawDesc), len(file_gateway_control_controlpb_layers_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   10,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

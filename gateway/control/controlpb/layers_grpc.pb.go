@@ -28,6 +28,7 @@ const (
 	Layers_GetCloneDepth_FullMethodName  = "/curve.nbd.control.v1.Layers/GetCloneDepth"
 	Layers_StartFlatten_FullMethodName   = "/curve.nbd.control.v1.Layers/StartFlatten"
 	Layers_StartRollback_FullMethodName  = "/curve.nbd.control.v1.Layers/StartRollback"
+	Layers_LockSnapshots_FullMethodName  = "/curve.nbd.control.v1.Layers/LockSnapshots"
 	Layers_CheckPool_FullMethodName      = "/curve.nbd.control.v1.Layers/CheckPool"
 	Layers_StartMove_FullMethodName      = "/curve.nbd.control.v1.Layers/StartMove"
 	Layers_ListChanges_FullMethodName    = "/curve.nbd.control.v1.Layers/ListChanges"
@@ -47,6 +48,8 @@ type LayersClient interface {
 	GetCloneDepth(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*CloneDepth, error)
 	StartFlatten(ctx context.Context, in *pb.GetVolumeRequest, opts ...grpc.CallOption) (*Task, error)
 	StartRollback(ctx context.Context, in *StartRollbackRequest, opts ...grpc.CallOption) (*Task, error)
+	// Without names, LockSnapshots only says whether such a lock is possible.
+	LockSnapshots(ctx context.Context, in *LockSnapshotsRequest, opts ...grpc.CallOption) (*pb.VolumePage, error)
 	CheckPool(ctx context.Context, in *pb.PoolRequest, opts ...grpc.CallOption) (*pb.PoolsReply, error)
 	StartMove(ctx context.Context, in *StartMoveRequest, opts ...grpc.CallOption) (*Task, error)
 	ListChanges(ctx context.Context, in *ListChangesRequest, opts ...grpc.CallOption) (*ChangePage, error)
@@ -112,6 +115,16 @@ func (c *layersClient) StartRollback(ctx context.Context, in *StartRollbackReque
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(Task)
 	err := c.cc.Invoke(ctx, Layers_StartRollback_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *layersClient) LockSnapshots(ctx context.Context, in *LockSnapshotsRequest, opts ...grpc.CallOption) (*pb.VolumePage, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(pb.VolumePage)
+	err := c.cc.Invoke(ctx, Layers_LockSnapshots_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -198,6 +211,8 @@ type LayersServer interface {
 	GetCloneDepth(context.Context, *pb.GetVolumeRequest) (*CloneDepth, error)
 	StartFlatten(context.Context, *pb.GetVolumeRequest) (*Task, error)
 	StartRollback(context.Context, *StartRollbackRequest) (*Task, error)
+	// Without names, LockSnapshots only says whether such a lock is possible.
+	LockSnapshots(context.Context, *LockSnapshotsRequest) (*pb.VolumePage, error)
 	CheckPool(context.Context, *pb.PoolRequest) (*pb.PoolsReply, error)
 	StartMove(context.Context, *StartMoveRequest) (*Task, error)
 	ListChanges(context.Context, *ListChangesRequest) (*ChangePage, error)
@@ -233,6 +248,9 @@ func (UnimplementedLayersServer) StartFlatten(context.Context, *pb.GetVolumeRequ
 }
 func (UnimplementedLayersServer) StartRollback(context.Context, *StartRollbackRequest) (*Task, error) {
 	return nil, status.Error(codes.Unimplemented, "method StartRollback not implemented")
+}
+func (UnimplementedLayersServer) LockSnapshots(context.Context, *LockSnapshotsRequest) (*pb.VolumePage, error) {
+	return nil, status.Error(codes.Unimplemented, "method LockSnapshots not implemented")
 }
 func (UnimplementedLayersServer) CheckPool(context.Context, *pb.PoolRequest) (*pb.PoolsReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method CheckPool not implemented")
@@ -362,6 +380,24 @@ func _Layers_StartRollback_Handler(srv interface{}, ctx context.Context, dec fun
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(LayersServer).StartRollback(ctx, req.(*StartRollbackRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Layers_LockSnapshots_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LockSnapshotsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(LayersServer).LockSnapshots(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Layers_LockSnapshots_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(LayersServer).LockSnapshots(ctx, req.(*LockSnapshotsRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -518,6 +554,10 @@ var Layers_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "StartRollback",
 			Handler:    _Layers_StartRollback_Handler,
+		},
+		{
+			MethodName: "LockSnapshots",
+			Handler:    _Layers_LockSnapshots_Handler,
 		},
 		{
 			MethodName: "CheckPool",

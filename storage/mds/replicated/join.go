@@ -170,7 +170,7 @@ func (m *Member) recordMember(ctx context.Context, t *term, r *pb.JoinRequest) (
 			return err
 		}
 		if sealed && r.GetVersion() < version.Release6 {
-			return fmt.Errorf("%w: the cluster has sealed secrets, which an MDS needs 0.6.0 for: upgrade this one", backend.ErrNotSupported)
+			return fmt.Errorf("%w: the cluster has sealed secrets or locks, which an MDS needs 0.6.0 for: upgrade this one", backend.ErrNotSupported)
 		}
 		all, err := store.Members(tx)
 		if err != nil {

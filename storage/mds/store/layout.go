@@ -19,6 +19,7 @@ import (
 //	layoutPools      the first named pool        mix the disks of several pools
 //	layoutMoves      the first move              show holes in the snapshots of a moved volume
 //	layoutSealed     the first sealed secret     serve sealed secrets as they are
+//	                 or the first lock           leave the chunks of locked snapshots unguarded
 //
 // layoutSnapshots is for one machine only. On a cluster, each layout includes the earlier ones.
 const (

@@ -33,6 +33,8 @@ type Snapshot struct {
 	Hidden bool `json:"hidden,omitempty"`
 	// Removed says that the snapshot is gone, but that the holders of its chunks may not know that yet.
 	Removed bool `json:"removed,omitempty"`
+	// LockEnd is the Uptime at which its lock ends, 0 if it never had one.
+	LockEnd time.Duration `json:"lock_end,omitempty"`
 
 	// The rest is for a cluster.
 

@@ -47,6 +47,9 @@ type Volume struct {
 	Origin *Origin `json:"origin,omitempty"`
 	// Clones is the sum of the Clones of its snapshots.
 	Clones int `json:"clones,omitempty"`
+	// LockEnd is the latest LockEnd of its snapshots. StayEnd also covers those of clones that read from it.
+	LockEnd time.Duration `json:"lock_end,omitempty"`
+	StayEnd time.Duration `json:"stay_end,omitempty"`
 	// Epoch of the last open.
 	Epoch backend.Epoch `json:"epoch,omitempty"`
 	// Lease is nil while nobody has the volume open.

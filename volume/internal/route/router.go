@@ -411,3 +411,6 @@ func (r *Router) illegalMove(from, to routeState) {
 
 // IllegalMovePanics is set by tests.
 var IllegalMovePanics = false
+
+// Grant returns the grant of the open, for calls that bypass the router.
+func (r *Router) Grant() backend.Grant { return r.grant }
