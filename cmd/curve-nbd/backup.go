@@ -64,7 +64,7 @@ The first backup to a place decides whether all are encrypted there. On S3 it ne
 		Flags: slices.Concat([]cli.Flag{
 			&cli.StringFlag{Name: "to", Usage: "keep it in `PLACE`: s3://BUCKET/PREFIX, a directory, or a backup target"},
 			&cli.BoolFlag{Name: "freeze", Usage: "freeze the file systems on the volume while its snapshot is made"},
-			noEncryptionFlag(),
+			noEncryptionFlag(), plaintextFlag("back up an encrypted volume to a place without a key"),
 		}, placeFlags(), taskFlags()),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
@@ -75,6 +75,7 @@ The first backup to a place decides whether all are encrypted there. On S3 it ne
 			if err != nil {
 				return err
 			}
+			place.Plaintext = ctx.Bool("plaintext")
 			start := backupRequest(controlpb.BackupsClient.CreateBackup, &controlpb.CreateBackupRequest{Place: place, VolumeOrSnapshot: ctx.Args().First()})
 			return showTask(ctx, &backupView{}, func() (*controlpb.Task, error) {
 				return admin.StartBackup(ctx.Context, gatewayOf(ctx, "control"), ctx.Args().First(), ctx.Bool("freeze"), start)
@@ -131,7 +132,7 @@ backup what the task has not copied yet. If the task ends early, repeat the comm
 		Flags: slices.Concat([]cli.Flag{
 			&cli.BoolFlag{Name: "lazy", Usage: "let clients use the volume while it is restored; implies --detach"},
 			&cli.BoolFlag{Name: "skip-damaged", Usage: "leave zeros where the backup is damaged, list those ranges, and exit with 7"},
-			volumePoolFlag(backend.DefaultPool), asOfFlag(),
+			volumePoolFlag(backend.DefaultPool), asOfFlag(), encryptFlag(), plaintextFlag("restore an encrypted volume as a plain one"),
 		}, placeFlags(), taskFlags()),
 		Action: atPlace(func(ctx *cli.Context, place *controlpb.BackupPlace) error {
 			if ctx.Bool("lazy") {
@@ -140,12 +141,18 @@ backup what the task has not copied yet. If the task ends early, repeat the comm
 				}
 			}
 			pool, err := chosenPool(ctx, gatewayOf(ctx, "control"))
+			if err == nil {
+				err = withGateway(ctx, func(deadline context.Context, gw *control.Client) error {
+					return gw.CheckEncryptionIf(deadline, ctx.Bool("encrypt"))
+				})
+			}
 			if err != nil {
 				return err
 			}
 			var restored restoredView
 			err = runTask(ctx, &restored, backupRequest(controlpb.BackupsClient.RestoreBackup, &controlpb.RestoreBackupRequest{
 				Place: place, Backup: ctx.Args().Get(1), Volume: ctx.Args().Get(2), SkipDamaged: ctx.Bool("skip-damaged"), Lazy: ctx.Bool("lazy"), Pool: pool,
+				Encrypt: ctx.Bool("encrypt"), Plaintext: ctx.Bool("plaintext"),
 			}))
 			if strings.HasSuffix(restored.Backup, "-auto") {
 				say(ctx, "a schedule has made this backup, but %s has none: `volume schedule set` adds one", plain.Name(restored.Volume))

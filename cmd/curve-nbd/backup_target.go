@@ -30,7 +30,7 @@ place on S3 needs --key-file or --no-encryption.
    curve-nbd backup target add nas /mnt/backups
    curve-nbd backup target add offsite s3://bucket/prefix \
       --endpoint https://s3.example.com --secret-file s3.env --key-file backup.key`,
-			Flags:  resultFlags(append(placeFlags(), noEncryptionFlag())...),
+			Flags:  resultFlags(append(placeFlags(), noEncryptionFlag(), plaintextFlag("let a target without a key have backups of encrypted volumes"))...),
 			Action: atPlace(addBackupTarget),
 		}, {
 			Name:    "list",
@@ -62,7 +62,7 @@ func addBackupTarget(ctx *cli.Context, place *controlpb.BackupPlace) error {
 	if place.Url == "" {
 		return plain.UsageErrorf("write the place as s3://BUCKET/PREFIX, or as a directory such as ./%s", place.Name)
 	}
-	place.Name = ctx.Args().First()
+	place.Name, place.Plaintext = ctx.Args().First(), ctx.Bool("plaintext")
 	var all backupTargetList
 	if err := showDocument(ctx, &all, controlpb.BackupsClient.AddBackupTarget, place); err != nil {
 		return err

@@ -95,6 +95,9 @@ func (s *Service) create(ctx context.Context, name string, a backupArgs) (t task
 	if err != nil {
 		return t, err
 	}
+	if err := s.checkTarget(ctx, a.To, v); err != nil { // before a place without a key is made
+		return t, err
+	}
 	repo, err := s.reach(ctx, &a.To, true)
 	if err != nil {
 		return t, err
@@ -120,7 +123,8 @@ func (s *Service) create(ctx context.Context, name string, a backupArgs) (t task
 		v = made[0]
 	}
 	volume, snapshot, _ := backend.SplitSnapshot(v.Name)
-	a.Snapshot = repository.Snapshot{Volume: volume, Name: snapshot, ID: v.ID, Time: v.CreatedAt, Size: v.Size, Geometry: v.Geometry, ClusterBlocks: s.gw.CurveBS() != nil}
+	a.Snapshot = repository.Snapshot{Volume: volume, Name: snapshot, ID: v.ID, Time: v.CreatedAt, Size: v.Size, Geometry: v.Geometry, ClusterBlocks: s.gw.CurveBS() != nil,
+		Encrypted: v.Encrypted()}
 	if a.Ref, err = repo.NextRef(ctx, series, a.Snapshot, a.Keep != nil, a.Own); err != nil {
 		return t, err
 	}

@@ -22,6 +22,8 @@ type restoreArgs struct {
 	Volume      string         `json:"volume"`
 	SkipDamaged bool           `json:"skip_damaged,omitempty"`
 	Pool        string         `json:"pool,omitempty"`
+	Encrypt     bool           `json:"encrypt,omitempty"`
+	Plaintext   bool           `json:"plaintext,omitempty"`
 }
 
 // partialName returns the name that the volume has until the restore is complete. It is in no directory, so that the
@@ -41,11 +43,26 @@ type RestoreOptions struct {
 	// Pool is that of the new volume, "" for the default pool. A backup names none, so that any cluster can restore it.
 	Pool              string
 	SkipDamaged, Lazy bool
+	// Encrypt encrypts the volume although the one in the backup was plain. Plaintext allows the reverse.
+	Encrypt, Plaintext bool
+}
+
+// specOf describes the volume that a backup is restored as, and checks that it can be encrypted if it must.
+func (s *Service) specOf(ctx context.Context, name string, like repository.Snapshot, o RestoreOptions) (backend.VolumeSpec, error) {
+	spec := backend.VolumeSpec{Name: name, Size: like.Size, Geometry: like.Geometry, Pool: o.Pool, Encrypt: o.Encrypt}
+	if !like.Encrypted || o.Plaintext {
+		return spec, nil
+	}
+	spec.Encrypt = true
+	if err := s.gw.CheckSpec(ctx, spec); err != nil {
+		return spec, fmt.Errorf("%s was encrypted, so the restored volume must be too, unless you pass --plaintext: %w", like.Volume, err)
+	}
+	return spec, nil
 }
 
 // RestoreWith is Restore with all options.
 func (s *Service) RestoreWith(ctx context.Context, from Target, backup, volume string, o RestoreOptions) (t task.Task, err error) {
-	if err := s.gw.CheckPool(ctx, o.Pool); err != nil {
+	if err := s.gw.CheckSpec(ctx, backend.VolumeSpec{Pool: o.Pool, Encrypt: o.Encrypt}); err != nil {
 		return task.Task{}, err
 	}
 	onCurveBS := s.gw.CurveBS() != nil
@@ -54,7 +71,7 @@ func (s *Service) RestoreWith(ctx context.Context, from Target, backup, volume s
 	} else if o.Lazy {
 		return s.restoreLazily(ctx, from, backup, volume, o)
 	}
-	a := restoreArgs{From: from, Volume: strings.TrimPrefix(volume, "/"), SkipDamaged: o.SkipDamaged, Pool: o.Pool}
+	a := restoreArgs{From: from, Volume: strings.TrimPrefix(volume, "/"), SkipDamaged: o.SkipDamaged, Pool: o.Pool, Encrypt: o.Encrypt, Plaintext: o.Plaintext}
 	if err := s.checkNameFree(ctx, a.Volume); err != nil {
 		return t, err
 	}
@@ -111,7 +128,7 @@ func (s *Service) runRestore(ctx context.Context, run *task.Run) (any, error) {
 	case err != nil && !errors.Is(err, backend.ErrNotFound):
 		return nil, err
 	}
-	if err := s.makePartial(ctx, run, m.Snapshot, a.Pool, &at); err != nil {
+	if err := s.makePartial(ctx, run, m.Snapshot, RestoreOptions{Pool: a.Pool, Encrypt: a.Encrypt, Plaintext: a.Plaintext}, &at); err != nil {
 		return nil, err
 	}
 	to, err := s.gw.OpenAlone(ctx, partialName(run), errPartial)
@@ -155,13 +172,13 @@ func (j restoreJournal) Save(ctx context.Context, checkpoint any) error {
 }
 
 // makePartial creates the volume, or checks that it is still the one of the checkpoint.
-func (s *Service) makePartial(ctx context.Context, run *task.Run, like repository.Snapshot, pool string, at *repository.RestorePoint) error {
+func (s *Service) makePartial(ctx context.Context, run *task.Run, like repository.Snapshot, o RestoreOptions, at *repository.RestorePoint) error {
 	if err := run.Save(ctx, at); err != nil { // only the task's owner may create it
 		return err
 	}
 	v, err := s.gw.Volume(ctx, partialName(run))
 	if at.Volume == 0 && errors.Is(err, backend.ErrNotFound) {
-		v, err = s.createLike(ctx, backend.VolumeSpec{Name: partialName(run), Size: like.Size, Geometry: like.Geometry, Pool: pool})
+		v, err = s.createLike(ctx, partialName(run), like, o)
 	}
 	if err != nil {
 		return err
@@ -173,8 +190,12 @@ func (s *Service) makePartial(ctx context.Context, run *task.Run, like repositor
 	return run.Save(ctx, at)
 }
 
-// createLike creates the volume that comes closest to a spec.
-func (s *Service) createLike(ctx context.Context, spec backend.VolumeSpec) (backend.VolumeInfo, error) {
+// createLike creates the volume that comes closest to the one in a backup.
+func (s *Service) createLike(ctx context.Context, name string, like repository.Snapshot, o RestoreOptions) (backend.VolumeInfo, error) {
+	spec, err := s.specOf(ctx, name, like, o)
+	if err != nil {
+		return backend.VolumeInfo{}, err
+	}
 	if s.gw.CurveBS() == nil {
 		return s.gw.CreateVolume(ctx, spec)
 	}

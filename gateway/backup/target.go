@@ -37,6 +37,8 @@ type Target struct {
 	Key storekey.Bytes `json:"key,omitempty"`
 	// NoEncryption lets a new backup place on S3 be without a key.
 	NoEncryption bool `json:"-"`
+	// Plaintext lets a place without a key have backups of encrypted volumes.
+	Plaintext bool `json:"plaintext,omitempty"`
 	// Retention is what AddTarget has found.
 	Retention objects.Retention `json:"retention,omitempty"`
 }
@@ -100,6 +102,21 @@ func (s *Service) reach(ctx context.Context, t *Target, create bool) (_ *reposit
 	}
 	repo, err := s.open(ctx, *t, create)
 	return repo, t.orEarlier(ctx, err)
+}
+
+// checkTarget refuses an encrypted volume or snapshot if a place would have its data in the clear.
+func (s *Service) checkTarget(ctx context.Context, t Target, v backend.VolumeInfo) (err error) {
+	if !v.Encrypted() || t.Plaintext {
+		return nil
+	}
+	if t.URL == "" {
+		t, _, err = namedTarget(ctx, s.meta, t.Name)
+	}
+	if err != nil || len(t.Key) > 0 || t.Plaintext {
+		return err
+	}
+	return fmt.Errorf("%w: %s is encrypted, but its backups in %s would not be: use a new place with --key-file, or give --plaintext to `backup create` or `backup target add`",
+		backend.ErrInvalid, v.Name, t.URL)
 }
 
 func (t Target) isAt(other api.BackupTarget) bool {
@@ -209,6 +226,7 @@ func (t *Target) completeFrom(old Target) {
 	if len(t.Key) == 0 {
 		t.Key = old.Key
 	}
+	t.Plaintext = t.Plaintext || old.Plaintext
 	t.Endpoint = cmp.Or(t.Endpoint, old.Endpoint)
 	if t.Endpoint == old.Endpoint {
 		t.Region = cmp.Or(t.Region, old.Region)

@@ -31,7 +31,7 @@ type backupService struct {
 }
 
 func placeOf(p *controlpb.BackupPlace) backup.Target {
-	return backup.Target{Name: p.GetName(), Key: p.GetKey(), NoEncryption: p.GetNoEncryption(), Location: objects.Location{
+	return backup.Target{Name: p.GetName(), Key: p.GetKey(), NoEncryption: p.GetNoEncryption(), Plaintext: p.GetPlaintext(), Location: objects.Location{
 		URL: p.GetUrl(), Endpoint: p.GetEndpoint(), Region: p.GetRegion(),
 		AccessKey: p.GetAccessKey(), SecretKey: p.GetSecretKey(), SessionToken: p.GetSessionToken(),
 		Expires: p.GetExpires(), Profile: p.GetProfile(), InstanceRole: p.GetInstanceRole(),
@@ -58,7 +58,7 @@ func (s *backupService) CreateBackup(ctx context.Context, req *controlpb.CreateB
 func (s *backupService) RestoreBackup(ctx context.Context, req *controlpb.RestoreBackupRequest) (*controlpb.Task, error) {
 	ctx, cancel := beforeDeadline(ctx)
 	defer cancel()
-	o := backup.RestoreOptions{Pool: req.GetPool(), SkipDamaged: req.GetSkipDamaged(), Lazy: req.GetLazy()}
+	o := backup.RestoreOptions{Pool: req.GetPool(), SkipDamaged: req.GetSkipDamaged(), Lazy: req.GetLazy(), Encrypt: req.GetEncrypt(), Plaintext: req.GetPlaintext()}
 	return startedTask(s.backups.RestoreWith(ctx, placeOf(req.GetPlace()), req.GetBackup(), req.GetVolume(), o))
 }
 

@@ -22,17 +22,18 @@ var markedData = bytes.Repeat([]byte(marker), 100_001)
 
 func (g *gateway) writeMarked(volume string, off uint64) {
 	g.t.Helper()
-	g.brieflyOpen(volume, func(m marked) { must(g.t, m.Write(g.t.Context(), markedData, off, 0)) })
+	conn := g.open(volume)
+	must(g.t, conn.Write(g.t.Context(), markedData, off, 0))
+	must(g.t, conn.Disconnect(g.t.Context()))
 }
 
 func (g *gateway) wantMarked(volume string, off uint64) {
 	g.t.Helper()
-	g.brieflyOpen(volume, func(m marked) {
-		got := make([]byte, len(markedData))
-		if err := m.Read(g.t.Context(), got, off, 0); err != nil || !bytes.Equal(got, markedData) {
-			g.t.Errorf("%s has other data at %d, or the error %v", volume, off, err)
-		}
-	})
+	conn, got := g.open(volume), make([]byte, len(markedData))
+	if err := conn.Read(g.t.Context(), got, off, 0); err != nil || !bytes.Equal(got, markedData) {
+		g.t.Errorf("%s has other data at %d, or the error %v", volume, off, err)
+	}
+	must(g.t, conn.Disconnect(g.t.Context()))
 }
 
 func wantSaid(t *testing.T, o outcome, code int, text string) {
@@ -57,6 +58,11 @@ func TestDirectoryKeepsItsEncryptedVolumesThroughTheLossOfItsKey(t *testing.T) {
 	g.writeMarked("v", 7)
 	g.must("volume", "copy", "v", "copy")
 	g.must("key", "rotate", second)
+
+	place := t.TempDir()
+	wantSaid(t, g.cli("backup", "create", "v", "--to", place), exitUsage, "--plaintext")
+	g.must("backup", "create", "v", "--to", place, "--plaintext")
+	g.must("backup", "restore", place, "v/latest", "restored")
 
 	g.must("volume", "create", "old", "8M")
 	g.brieflyOpen("old", func(m marked) { m.write(4<<20, 1) })
@@ -88,7 +94,7 @@ func TestDirectoryKeepsItsEncryptedVolumesThroughTheLossOfItsKey(t *testing.T) {
 	g.control = control
 	g.eventually("health names no closed volume", func() bool { return strings.Contains(g.cli("health").stdout, "volume-key-missing") })
 	wantSaid(t, g.cli("volume", "export", "v", filepath.Join(t.TempDir(), "image")), exitFailure, "the store key is missing")
-	if closed := mustJSON[backend.KeyStatus](g, "key", "status").Closed; len(closed) != 3 {
+	if closed := mustJSON[backend.KeyStatus](g, "key", "status").Closed; len(closed) != 4 {
 		t.Errorf("the closed volumes are %q", closed)
 	}
 	must(t, os.Rename(second, storeKey))

@@ -36,6 +36,8 @@ type Snapshot struct {
 	// ClusterBlocks says that Geometry.BlockSize is that of a CurveBS cluster, and says nothing of the data. The manifest
 	// then gets the block size of the volume's GPT, or else 512 bytes, as a copy does.
 	ClusterBlocks bool `json:"cluster_blocks,omitempty"`
+	// Encrypted says that the volume was encrypted, so that a restored one is too. The backup has the decrypted data.
+	Encrypted bool `json:"encrypted,omitempty"`
 }
 
 // Manifest describes a backup completely. It is stored as sealed JSON, followed by the SHA-256 of that.

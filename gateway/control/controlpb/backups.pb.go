@@ -96,7 +96,9 @@ type BackupPlace struct {
 	DualStack    bool                   `protobuf:"varint,13,opt,name=dual_stack,json=dualStack,proto3" json:"dual_stack,omitempty"`
 	Authorities  string                 `protobuf:"bytes,14,opt,name=authorities,proto3" json:"authorities,omitempty"`
 	// A new place on S3 may be without a key.
-	NoEncryption  bool `protobuf:"varint,15,opt,name=no_encryption,json=noEncryption,proto3" json:"no_encryption,omitempty"`
+	NoEncryption bool `protobuf:"varint,15,opt,name=no_encryption,json=noEncryption,proto3" json:"no_encryption,omitempty"`
+	// A place without a key may get the data of encrypted volumes.
+	Plaintext     bool `protobuf:"varint,16,opt,name=plaintext,proto3" json:"plaintext,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -236,6 +238,13 @@ func (x *BackupPlace) GetNoEncryption() bool {
 	return false
 }
 
+func (x *BackupPlace) GetPlaintext() bool {
+	if x != nil {
+		return x.Plaintext
+	}
+	return false
+}
+
 type CreateBackupRequest struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	Place            *BackupPlace           `protobuf:"bytes,1,opt,name=place,proto3" json:"place,omitempty"`
@@ -295,8 +304,11 @@ type RestoreBackupRequest struct {
 	Volume      string                 `protobuf:"bytes,3,opt,name=volume,proto3" json:"volume,omitempty"`
 	SkipDamaged bool                   `protobuf:"varint,4,opt,name=skip_damaged,json=skipDamaged,proto3" json:"skip_damaged,omitempty"`
 	// The volume can be used while it is restored.
-	Lazy          bool   `protobuf:"varint,5,opt,name=lazy,proto3" json:"lazy,omitempty"`
-	Pool          string `protobuf:"bytes,6,opt,name=pool,proto3" json:"pool,omitempty"`
+	Lazy bool   `protobuf:"varint,5,opt,name=lazy,proto3" json:"lazy,omitempty"`
+	Pool string `protobuf:"bytes,6,opt,name=pool,proto3" json:"pool,omitempty"`
+	// See backup.RestoreOptions.
+	Encrypt       bool `protobuf:"varint,7,opt,name=encrypt,proto3" json:"encrypt,omitempty"`
+	Plaintext     bool `protobuf:"varint,8,opt,name=plaintext,proto3" json:"plaintext,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -371,6 +383,20 @@ func (x *RestoreBackupRequest) GetPool() string {
 		return x.Pool
 	}
 	return ""
+}
+
+func (x *RestoreBackupRequest) GetEncrypt() bool {
+	if x != nil {
+		return x.Encrypt
+	}
+	return false
+}
+
+func (x *RestoreBackupRequest) GetPlaintext() bool {
+	if x != nil {
+		return x.Plaintext
+	}
+	return false
 }
 
 type AbandonBackupRequest struct {
@@ -772,7 +798,7 @@ const file_gateway_control_controlpb_backups_proto_rawDesc = "" +
 	"'gateway/control/controlpb/backups.proto\x12\x14curve.nbd.control.v1\x1a%gateway/control/controlpb/tasks.proto\"6\n" +
 	"\bDocument\x12\x12\n" +
 	"\x04json\x18\x01 \x01(\fR\x04json\x12\x16\n" +
-	"\x06advice\x18\x02 \x01(\tR\x06advice\"\xbb\x03\n" +
+	"\x06advice\x18\x02 \x01(\tR\x06advice\"\xd9\x03\n" +
 	"\vBackupPlace\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x12\x1a\n" +
@@ -794,17 +820,20 @@ const file_gateway_control_controlpb_backups_proto_rawDesc = "" +
 	"\n" +
 	"dual_stack\x18\r \x01(\bR\tdualStack\x12 \n" +
 	"\vauthorities\x18\x0e \x01(\tR\vauthorities\x12#\n" +
-	"\rno_encryption\x18\x0f \x01(\bR\fnoEncryption\"|\n" +
+	"\rno_encryption\x18\x0f \x01(\bR\fnoEncryption\x12\x1c\n" +
+	"\tplaintext\x18\x10 \x01(\bR\tplaintext\"|\n" +
 	"\x13CreateBackupRequest\x127\n" +
 	"\x05place\x18\x01 \x01(\v2!.curve.nbd.control.v1.BackupPlaceR\x05place\x12,\n" +
-	"\x12volume_or_snapshot\x18\x02 \x01(\tR\x10volumeOrSnapshot\"\xca\x01\n" +
+	"\x12volume_or_snapshot\x18\x02 \x01(\tR\x10volumeOrSnapshot\"\x82\x02\n" +
 	"\x14RestoreBackupRequest\x127\n" +
 	"\x05place\x18\x01 \x01(\v2!.curve.nbd.control.v1.BackupPlaceR\x05place\x12\x16\n" +
 	"\x06backup\x18\x02 \x01(\tR\x06backup\x12\x16\n" +
 	"\x06volume\x18\x03 \x01(\tR\x06volume\x12!\n" +
 	"\fskip_damaged\x18\x04 \x01(\bR\vskipDamaged\x12\x12\n" +
 	"\x04lazy\x18\x05 \x01(\bR\x04lazy\x12\x12\n" +
-	"\x04pool\x18\x06 \x01(\tR\x04pool\".\n" +
+	"\x04pool\x18\x06 \x01(\tR\x04pool\x12\x18\n" +
+	"\aencrypt\x18\a \x01(\bR\aencrypt\x12\x1c\n" +
+	"\tplaintext\x18\b \x01(\bR\tplaintext\".\n" +
 	"\x14AbandonBackupRequest\x12\x16\n" +
 	"\x06volume\x18\x01 \x01(\tR\x06volume\"{\n" +
 	"\x14VerifyBackupsRequest\x127\n" +
