@@ -119,6 +119,16 @@ func (s *Service) checkTarget(ctx context.Context, t Target, v backend.VolumeInf
 		backend.ErrInvalid, v.Name, t.URL)
 }
 
+// CheckSchedule refuses a schedule whose every backup would be refused, because its target has no key. It leaves other errors
+// to the scheduler.
+func (s *Service) CheckSchedule(ctx context.Context, volume, target string) error {
+	v, err := s.gw.Volume(ctx, volume)
+	if err != nil || target == "" {
+		return nil
+	}
+	return s.checkTarget(ctx, Target{Name: target}, v)
+}
+
 func (t Target) isAt(other api.BackupTarget) bool {
 	return other.Endpoint == t.Endpoint && path.Clean(other.URL) == path.Clean(t.URL)
 }

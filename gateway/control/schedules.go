@@ -12,6 +12,9 @@ import (
 )
 
 func (s *backupService) SetSchedule(ctx context.Context, req *controlpb.ScheduleRequest) (*controlpb.Document, error) {
+	if err := s.backups.CheckSchedule(ctx, req.GetVolume(), req.GetTarget()); err != nil {
+		return nil, err
+	}
 	err := s.schedules.Set(ctx, schedule.Schedule{
 		Volume: req.GetVolume(), Target: req.GetTarget(), Every: time.Duration(req.GetEveryNs()), Lock: time.Duration(req.GetLockNs()),
 		Keep: schedule.Keep{Last: int(req.GetKeepLast()), Daily: int(req.GetKeepDaily()), Weekly: int(req.GetKeepWeekly())},

@@ -30,8 +30,9 @@ type keyedCluster struct {
 	address, chunkserver, storeKey string
 }
 
-func newKeyedCluster(t *testing.T) *keyedCluster {
-	c := &keyedCluster{cluster: clusterUp(t, "--copysets", "3"), storeKey: filepath.Join(t.TempDir(), "key")}
+func withOwnStoreKey(running *cluster) *keyedCluster {
+	t := running.t
+	c := &keyedCluster{cluster: running, storeKey: filepath.Join(t.TempDir(), "key")}
 	servers, chunkservers, err := c.Servers()
 	must(t, err)
 	c.address, c.chunkserver = servers[0].Address, chunkservers[0].Address
@@ -78,8 +79,9 @@ func (c *keyedCluster) keyTexts(export string) (texts []string) {
 
 func TestNoServerEverStoresWhatAnEncryptedVolumeHolds(t *testing.T) {
 	t.Parallel()
-	c, bulk, siteDir, place := newKeyedCluster(t), t.TempDir(), t.TempDir(), t.TempDir()
-	disks := c.addBulkPool(bulk)
+	running, bulk, siteDir, place := clusterUp(t, "--copysets", "3"), t.TempDir(), t.TempDir(), t.TempDir()
+	disks := running.addBulkPool(bulk)
+	c := withOwnStoreKey(running)
 	site := newMirrorSite(t, "--data-dir", siteDir, "--log-level", "debug")
 	site.must("volume", "allow", "v", "--client", "other-site", "--create")
 	u := &s3User{c.serve("--log-level", "debug"), s3test.Start(t)}
@@ -142,7 +144,7 @@ func TestNoServerEverStoresWhatAnEncryptedVolumeHolds(t *testing.T) {
 
 func TestRebuildBringsEncryptedVolumesBackWithTheExportedKey(t *testing.T) {
 	t.Parallel()
-	c := newKeyedCluster(t)
+	c := withOwnStoreKey(clusterUp(t, "--copysets", "3"))
 	g := c.serve()
 	g.must("volume", "create", "plain", "8M")
 	c.export("export")
@@ -167,7 +169,7 @@ func TestRebuildBringsEncryptedVolumesBackWithTheExportedKey(t *testing.T) {
 	wantSaid(t, rebuild(), 0, c.storeKey+": before, after")
 	g.eventually("health names no closed volume", func() bool { return strings.Contains(g.cli("health").stdout, "volume-key-missing") })
 	g.wantMarked("plain", 0)
-	wantSaid(t, g.cli("volume", "export", "before", filepath.Join(t.TempDir(), "image")), exitFailure, "the store key is missing")
+	wantSaid(t, g.cli("volume", "export", "before", filepath.Join(t.TempDir(), "image")), exitBusy, "the store key is missing")
 	wantSaid(t, g.cli("volume", "create", "new", "8M"), exitFailure, "the store key is missing")
 
 	if o := rebuild("--key-file", export); o.code != 0 || strings.Contains(o.stderr, "closed") {

@@ -61,7 +61,10 @@ func TestDirectoryKeepsItsEncryptedVolumesThroughTheLossOfItsKey(t *testing.T) {
 
 	place := t.TempDir()
 	wantSaid(t, g.cli("backup", "create", "v", "--to", place), exitUsage, "--plaintext")
-	g.must("backup", "create", "v", "--to", place, "--plaintext")
+	g.must("backup", "target", "add", "open", place)
+	wantSaid(t, g.cli("volume", "schedule", "set", "v", "--to", "open", "--every", "1h", "--keep-last", "1"), exitUsage, "--plaintext")
+	g.must("backup", "target", "add", "open", place, "--plaintext")
+	g.must("backup", "create", "v", "--to", "open")
 	g.must("backup", "restore", place, "v/latest", "restored")
 
 	g.must("volume", "create", "old", "8M")
@@ -93,7 +96,7 @@ func TestDirectoryKeepsItsEncryptedVolumesThroughTheLossOfItsKey(t *testing.T) {
 	g = launch(t, nil, append([]string{"serve", "--control", control}, flags...)...)
 	g.control = control
 	g.eventually("health names no closed volume", func() bool { return strings.Contains(g.cli("health").stdout, "volume-key-missing") })
-	wantSaid(t, g.cli("volume", "export", "v", filepath.Join(t.TempDir(), "image")), exitFailure, "the store key is missing")
+	wantSaid(t, g.cli("volume", "export", "v", filepath.Join(t.TempDir(), "image")), exitBusy, "the store key is missing")
 	if closed := mustJSON[backend.KeyStatus](g, "key", "status").Closed; len(closed) != 4 {
 		t.Errorf("the closed volumes are %q", closed)
 	}
