@@ -113,7 +113,7 @@ func TestNoServerEverStoresWhatAnEncryptedVolumeHolds(t *testing.T) {
 	u.do("volume mirror set v --to " + site.uri("v"))
 	u.do("volume mirror sync v")
 
-	c.must("cluster", "kill", "cs1")
+	must(t, c.Stop(t.Context(), syscall.SIGKILL, "cs1"))
 	c.must("cluster", "start", "cs1")
 	site.wantMarked("v", far)
 	for _, volume := range []string{"v", "restored", "lazy"} {
