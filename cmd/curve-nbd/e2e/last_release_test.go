@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/opencurve/curve-nbd/testkit/tier"
 )
@@ -25,6 +26,33 @@ func TestLastReleaseWorksWithThisProgram(t *testing.T) {
 		must(t, err)
 		replaceGatewayOf(t, old, "--mds", mds[0].Address)
 	})
+	t.Run("locks", func(t *testing.T) { lockBeside(t, old) })
+}
+
+// lockBeside checks that an old gateway never ignores a lock, and still serves the volumes of a cluster that has one.
+func lockBeside(t *testing.T, old string) {
+	c, dir, model := clusterUp(t, "--copysets", "3"), t.TempDir(), make([]byte, 4*lockedChunk)
+	oldGateway := withProgram(old, func() *gateway { return c.serve("--owner", "old") })
+	oldGateway.createSmall("db")
+	oldGateway.writeAt("db", model, 0, "before")
+	for _, args := range []string{"snapshot create db@a --lock 1h", "schedule set db --every 1h --keep-last 1 --lock 1h"} {
+		if o := oldGateway.cli(strings.Fields("volume " + args)...); o.code == 0 {
+			t.Errorf("the old gateway accepts %s", args)
+		}
+	}
+	c.serve("--owner", "new").must("volume", "snapshot", "create", "db@a", "--lock", "1h")
+	wantExit(t, oldGateway.cli("volume", "snapshot", "rm", "db@a"), exitBusy, "locked until")
+	time.Sleep(reportEvery)
+	oldGateway.writeAt("db", model, lockedChunk, "after")
+	oldGateway.wantContents("db", model)
+
+	g := serve(t, nil, "--data-dir", dir)
+	g.createSmall("db")
+	g.must("volume", "snapshot", "create", "db@a", "--lock", "1h")
+	g.stop()
+	if o := withProgram(old, func() outcome { return cli(t, nil, "serve", "--data-dir", dir, "--control", "unix:"+socketDir(t)+"/control") }); !strings.Contains(o.stderr, "lock_end") {
+		t.Errorf("the old gateway on a directory with a lock: exit code %d: %s", o.code, o.stderr)
+	}
 }
 
 var _ = tier.Add(TestOlderReleaseIsRefused, tier.Faults)
