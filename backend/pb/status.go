@@ -208,7 +208,7 @@ func FromStatus(peer string, err error) error {
 	case codes.Canceled:
 		return fmt.Errorf("call to %s: %w", peer, context.Canceled)
 	case codes.Unimplemented:
-		return fmt.Errorf("%w: %s is of another version: %s", backend.ErrNotSupported, peer, st.Message())
+		return fmt.Errorf("%w: %s is of another version: %s; upgrade the older program", backend.ErrNotSupported, peer, st.Message())
 	case codes.ResourceExhausted:
 		return fmt.Errorf("%w: %s: %s", backend.ErrInvalid, peer, st.Message()) // gRPC's own: a message too large
 	}

@@ -76,7 +76,7 @@ func callFailed(addr string, st *status.Status) error {
 	case codes.DeadlineExceeded:
 		return fmt.Errorf("%w: the gateway at %s did not answer in time", ErrUnreachable, addr)
 	case codes.Unimplemented:
-		return fmt.Errorf("%w: the gateway at %s is of another version: %s", backend.ErrNotSupported, addr, st.Message())
+		return fmt.Errorf("%w: the gateway at %s is of another version: %s; upgrade the older program", backend.ErrNotSupported, addr, st.Message())
 	case codes.Canceled:
 		return fmt.Errorf("%w: call to the gateway at %s", context.Canceled, addr)
 	case codes.Unknown:

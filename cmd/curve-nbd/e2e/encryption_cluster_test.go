@@ -207,7 +207,7 @@ func TestLastReleaseNeitherReadsNorWritesAnEncryptedVolume(t *testing.T) {
 			c.must("cluster", "start", id)
 		}
 		g.eventually("the key is not exported", func() bool { return c.cli("key", "export", t.TempDir()+"/key").code == 0 })
-		wantSaid(t, oldGateway.cli("volume", "create", "v", "8M", "--encrypt"), exitFailure, "serve --replace")
+		wantSaid(t, oldGateway.cli("volume", "create", "v", "8M", "--encrypt"), exitFailure, "upgrade")
 		g.must("volume", "create", "v", "8M", "--encrypt")
 		g.writeMarked("v", 0)
 		g.must("volume", "snapshot", "create", "v@s")
