@@ -50,7 +50,9 @@ func lockBeside(t *testing.T, old string) {
 	g.createSmall("db")
 	g.must("volume", "snapshot", "create", "db@a", "--lock", "1h")
 	g.stop()
-	if o := withProgram(old, func() outcome { return cli(t, nil, "serve", "--data-dir", dir, "--control", "unix:"+socketDir(t)+"/control") }); !strings.Contains(o.stderr, "lock_end") {
+	if o := withProgram(old, func() outcome {
+		return cli(t, nil, "serve", "--data-dir", dir, "--control", "unix:"+socketDir(t)+"/control")
+	}); !strings.Contains(o.stderr, "lock_end") {
 		t.Errorf("the old gateway on a directory with a lock: exit code %d: %s", o.code, o.stderr)
 	}
 }
