@@ -49,6 +49,10 @@ type RecordDelta struct {
 // done since, and a repeated rollback would overwrite newer data.
 const TaskRecords = "task/"
 
+// EventRecords is the key prefix of the audit log. The log bounds itself, and is stored even if the records are full, so
+// that nobody can silence it by filling them.
+const EventRecords = "events/"
+
 // Bounds of records. MaxRecords and MaxRecordBytes are for all records of a cluster, so that a list
 // of them fits into memory.
 const (

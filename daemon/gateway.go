@@ -285,7 +285,7 @@ func (p *gatewayParts) troubles() []backend.Trouble {
 // before any client has connected.
 func (p *gatewayParts) start(ctx context.Context, s *server, handed handover.State) error {
 	c := p.config
-	p.nbd = nbd.NewServer(p.gw, nbd.Options{MaxConnections: c.MaxConnections, HandshakeTimeout: c.HandshakeTimeout, StallTimeout: c.StallTimeout, Logger: s.log, Mirrors: p.openMirrors(s).Accept, Admit: p.admitToNBD})
+	p.nbd = nbd.NewServer(p.gw, nbd.Options{MaxConnections: c.MaxConnections, HandshakeTimeout: c.HandshakeTimeout, StallTimeout: c.StallTimeout, Logger: s.log, Mirrors: p.openMirrors(s).Accept, Admit: p.admitToNBD, Refused: p.recordRefusedClient})
 	if err := p.startFrontEnds(ctx, s, handed, true); err != nil {
 		return err
 	}

@@ -83,6 +83,8 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	members, clients := replicated.Split(links.ListenAsMDS(on, tokens.spend))
 	terms := new(mds.Terms)
 	journal := events.NewWriter(func(ctx context.Context) (backend.RecordStore, error) { return terms.Current(ctx) }, pki.HostName(), s.log)
+	keeper := new(events.Keeper)
+	journal.Through(keeper)
 	member, err := c.open(ctx, s, links, members, terms, journal)
 	if err != nil {
 		return errors.Join(err, clients.Close())
@@ -101,8 +103,9 @@ func (c MDSConfig) start(ctx context.Context, s *server) error {
 	pb.RegisterRosterServer(server, gateways)
 	pb.RegisterDiagnosticsServer(server, diagnosticsService{server: s})
 	s.keepRunning("events", journal.Run)
-	watcher := &clusterwatch.Watcher{Current: terms.Current, Addresses: member.Addresses, Links: links, Events: journal, Roster: gateways, Rates: loads, Scale: timing.Scale(c.TimeScale)}
+	watcher := &clusterwatch.Watcher{Current: terms.Current, Addresses: member.Addresses, Links: links, Events: journal, Keeper: keeper, Roster: gateways, Rates: loads, Scale: timing.Scale(c.TimeScale)}
 	server.Intercept(watcher.Audit)
+	server.OnDenied(watcher.Denied)
 	s.run("mds", clients, server.Serve, server.Shutdown)
 	s.running.push("leadership", closeTimeout, func(ctx context.Context) error {
 		// Hand the leadership over, so that clients move on before this MDS exits. A single MDS gets ErrBusy.

@@ -60,13 +60,12 @@ func (r reviewedStatus) Status() gateway.Status {
 
 // audit intercepts the calls on the control socket.
 func (p *gatewayParts) audit(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	reply, err := p.events.Audit(events.GatewayCalls, events.LocalCaller)(ctx, req, info, handler)
+	reply, err := p.events.Audit(events.GatewayCalls, events.ByLocalCaller)(ctx, req, info, handler)
 	if err == nil {
 		p.monitor.Changed(info.FullMethod, reply)
 	} else if backup, ok := req.(*controlpb.CreateBackupRequest); ok { // no task will report this failure
 		p.backupsRefused.Inc()
-		who, _ := events.LocalCaller(ctx)
-		p.events.Add(events.Event{Source: events.Person, Who: who, Action: "backup refused", Subject: backup.GetVolumeOrSnapshot()})
+		p.events.Add(events.ByLocalCaller(ctx, events.Event{Source: events.Person, Action: "backup refused", Subject: backup.GetVolumeOrSnapshot()}))
 	}
 	return reply, err
 }

@@ -29,6 +29,11 @@ func mirroredEvent(by nbd.MirrorPeer, v backend.VolumeSpec) events.Event {
 	return events.Event{Source: events.Person, Who: cmp.Or(client, "mirror"), From: address, Action: "volume create", Subject: v.Name, Detail: detail}
 }
 
+// recordRefusedClient is for nbd.Options.Refused.
+func (p *gatewayParts) recordRefusedClient(client, remote, volume string) {
+	p.events.AddRefusal("NBD", events.Event{Who: client, From: remote, Subject: volume}, "no rule of `volume allow` lets this client use the volume")
+}
+
 // recordLosses returns the settings of a store with hooks that record its purges, takeovers and new checksums. The purge begins while
 // the store is still being opened, and the writer keeps its events until it runs.
 func recordLosses(c store.Config, journal *events.Writer) store.Config {

@@ -65,6 +65,9 @@ func (c *conn) permit(ctx context.Context, volume string) (info gateway.Info, wr
 		return info, true, err
 	}
 	read, write := c.access().Check(ctx, c.client, cmp.Or(info.Name, volume), info.ID)
+	if refused := c.server.opts.Refused; !read && refused != nil {
+		refused(c.client, c.Remote(), volume)
+	}
 	if !read && (c.client == "" || strings.ContainsAny(volume+c.client, " \t\n\"'`$;&|<>()\\")) { // no command to paste
 		return gateway.Info{}, false, fmt.Errorf("%w: no rule of `volume allow` lets the client %q use %q; a client's name is its CN", errNotAllowed, c.client, volume)
 	} else if !read {

@@ -2,6 +2,7 @@ package nbd_test
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"strings"
 	"sync"
@@ -49,6 +50,13 @@ func TestAClientUsesTheVolumesThatItMay(t *testing.T) {
 	}
 	log := &syncBuffer{}
 	options := nbd.Options{StallTimeout: time.Second, Logger: slog.New(slog.NewTextHandler(log, nil))}
+	refusals := &syncBuffer{}
+	options.Refused = func(client, _, volume string) { fmt.Fprintln(refusals, client, volume) }
+	defer func() {
+		if got := refusals.String(); !strings.Contains(got, "vm1 secret") || strings.Contains(got, "looks") {
+			t.Errorf("the refusals are %q", got)
+		}
+	}()
 	tg := serve(t, setup{network: "tcp", tls: tlsRequired, access: access, volumes: volumes, nbd: options})
 
 	h := dial(t, tg)

@@ -30,6 +30,8 @@ type Options struct {
 	// Admit, if set, judges each client without a certificate. An error refuses it everything but STARTTLS, and is
 	// shown to it. listener is the address of the listener that has accepted it.
 	Admit func(listener net.Addr, client net.Conn) error
+	// Refused, if set, is told of each client with a certificate that asks for a volume without the right to it.
+	Refused func(client, remote, volume string)
 }
 
 // Defaults of Options.

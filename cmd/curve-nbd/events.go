@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -76,23 +77,37 @@ func followEvents(ctx *cli.Context, query url.Values) error {
 
 type eventView events.Event
 
-func (e eventView) cells() []string {
+// cells puts what the MDS vouches for before any text of the caller, which could imitate it.
+func (e eventView) cells(withCertificate bool) []string {
 	cells := []string{e.At.UTC().Format(time.RFC3339), e.Who, e.From, e.Action, e.Subject, e.Detail}
+	if !e.StoredAt.IsZero() {
+		cells[0] += " (stored " + e.StoredAt.UTC().Format(time.RFC3339) + ")"
+	}
+	if withCertificate {
+		cells = slices.Insert(cells, 1, e.Certificate)
+	}
 	for i, cell := range cells {
 		cells[i] = orDash(plain.Name(cell))
 	}
 	return cells
 }
 
-func (e eventView) Table(t table.Writer) { t.AppendRow(table.Row{strings.Join(e.cells(), "  ")}) }
+func (e eventView) Table(t table.Writer) {
+	t.AppendRow(table.Row{strings.Join(e.cells(e.Certificate != ""), "  ")})
+}
 
 type eventList []eventView
 
 func (l eventList) Table(t table.Writer) {
-	t.AppendHeader(table.Row{"time", "who", "from", "action", "subject", "detail"})
+	header := table.Row{"time", "who", "from", "action", "subject", "detail"}
+	withCertificate := slices.ContainsFunc(l, func(e eventView) bool { return e.Certificate != "" })
+	if withCertificate {
+		header = slices.Insert(header, 1, "certificate")
+	}
+	t.AppendHeader(header)
 	for _, e := range l {
 		var row table.Row
-		for _, cell := range e.cells() {
+		for _, cell := range e.cells(withCertificate) {
 			row = append(row, cell)
 		}
 		t.AppendRow(row)

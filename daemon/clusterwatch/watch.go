@@ -40,6 +40,7 @@ type Watcher struct {
 	Addresses func() []string
 	Links     *pki.Links
 	Events    *events.Writer
+	Keeper    *events.Keeper
 	Roster    pb.RosterServer
 	Rates     pb.RatesServer
 	Scale     timing.Scale

@@ -80,6 +80,7 @@ func CopyLazily(ctx context.Context, from, to Gateway, o CopyOptions, acceptChan
 	}
 	t, err := ImportLazily(ctx, to, lazyimport.URI(target), spec, acceptChanged)
 	if err == nil {
+		from.reportRead(ctx, o.Name)
 		from.noteLeftBehind(ctx, name, nil)
 	} else if target.Export != v.Name {
 		if _, missing := to.idle(ctx, newName); errors.Is(missing, backend.ErrNotFound) || errors.Is(missing, backend.ErrInvalid) { // Otherwise a volume may read the pin.

@@ -16,6 +16,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/nbd/image"
+	"github.com/opencurve/curve-nbd/operate/events"
 )
 
 // markEvery is how often a copy without a snapshot looks for changes, so that it does not fail only at its end.
@@ -63,7 +64,17 @@ func (g Gateway) openMoment(ctx context.Context, name string) (_ *moment, err er
 	if err != nil {
 		return nil, m.close(ctx, err)
 	}
+	if !m.lent { // The gateway records each snapshot that it lends.
+		g.reportRead(ctx, name)
+	}
 	return m, nil
+}
+
+// reportRead leaves an event at the source of a copy. The copy goes on without it.
+func (g Gateway) reportRead(ctx context.Context, name string) {
+	_ = g.Ask(ctx, func(deadline context.Context, gw *control.Client) error {
+		return gw.ReportCommand(deadline, events.VolumeRead, name, "")
+	})
 }
 
 // hold switches from the volume to a temporary snapshot of it. If none can be made, it records the volume's change

@@ -28,17 +28,18 @@ func User(pid, uid int) string {
 	return name(uid)
 }
 
-// WithUsers wraps the listener of a unix socket, so that LocalCaller knows its clients.
+// WithUsers wraps the listener of a unix socket, so that ByLocalCaller knows its clients.
 func WithUsers(l net.Listener) net.Listener { return userListener{l} }
 
-// LocalCaller names the user who makes a call on a listener of WithUsers.
-func LocalCaller(ctx context.Context) (who, from string) {
+// ByLocalCaller attributes an event to the user who makes a call on a listener of WithUsers.
+func ByLocalCaller(ctx context.Context, e Event) Event {
+	e.Who = "unknown"
 	if p, ok := peer.FromContext(ctx); ok {
 		if a, ok := p.Addr.(userAddr); ok {
-			return a.user, ""
+			e.Who = a.user
 		}
 	}
-	return "unknown", ""
+	return e
 }
 
 type (

@@ -33,9 +33,9 @@ var GatewayCalls = map[string]Call{
 	"RemoveVolume": {VolumeRemoved, "name", nil}, "RecoverVolume": {volumeRecovered, "id_or_name", nil},
 	"CloneVolume": {"volume clone", "name", nil}, "CloneUnchanged": {"volume clone", "name", nil}, "StartFlatten": {"volume flatten", "name", nil},
 	"AllowClient": {"volume allow", "volume", nil}, "DisallowClient": {"volume disallow", "volume", nil},
-	"LendSnapshot":      {"volume export or copy", "name", nil},
-	"DisconnectClients": {"volume disconnect", "volume", nil}, "StartRollback": {"volume snapshot rollback", "snapshot", nil},
-	"CreateSnapshots": {"volume snapshot create", "names", nil}, "RemoveSnapshot": {"volume snapshot rm", "name", nil},
+	"LendSnapshot":      {VolumeRead, "name", nil},
+	"DisconnectClients": {"volume disconnect", "volume", nil}, "StartRollback": {RolledBack, "snapshot", nil},
+	"CreateSnapshots": {"volume snapshot create", "names", nil}, "RemoveSnapshot": {SnapshotRemoved, "name", nil},
 	"LockSnapshots": {"volume snapshot lock", "names", nil},
 	"SetSchedule":   {"volume schedule set", "volume", nil}, "RemoveSchedule": {"volume schedule rm", "volume", nil},
 	"MapVolume": {"map", "volume", nil}, "UnmapDevice": {"unmap", "target", nil},
@@ -63,7 +63,7 @@ var GatewayCalls = map[string]Call{
 var Commands = map[string]string{
 	"cert client": "days", "cert server": "role", "cert revoke": "", "cert renew": "forget",
 	"token create": "role", "cluster token": "ttl", "volume import": "overwrite", "volume copy": "", "leader transfer": "copyset",
-	"cluster remove-machine": "", "gateway forget": "",
+	"cluster remove-machine": "", "gateway forget": "", VolumeRead: "",
 }
 
 // Report adds the event of one of the Commands, for a caller on a listener of WithUsers.
@@ -71,8 +71,7 @@ func (w *Writer) Report(ctx context.Context, command, subject, detail string) er
 	if _, ok := Commands[command]; !ok {
 		return fmt.Errorf("%w: %.50q is no command that reports itself", backend.ErrInvalid, command)
 	}
-	who, _ := LocalCaller(ctx)
-	w.Add(Event{Source: Person, Who: who, Action: command, Subject: subject, Detail: strings.TrimSuffix(detail, " true")})
+	w.Add(ByLocalCaller(ctx, Event{Source: Person, Action: command, Subject: subject, Detail: strings.TrimSuffix(detail, " true")}))
 	return nil
 }
 
@@ -80,13 +79,17 @@ func (w *Writer) Report(ctx context.Context, command, subject, detail string) er
 var shownFields = []protoreflect.Name{"name", "new_name", "source", "client", "device", "target", "alias", "unit", "initiator", "user", "backup", "url", "speed", "kind", "path", "group", "pool", "failure_domain"}
 
 // Audit returns an interceptor that adds an event for each of the calls that succeeds.
-func (w *Writer) Audit(calls map[string]Call, caller func(context.Context) (who, from string)) grpc.UnaryServerInterceptor {
+func (w *Writer) Audit(calls map[string]Call, byCaller func(context.Context, Event) Event) grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		reply, err := handler(ctx, req)
 		if call, ok := calls[path.Base(info.FullMethod)]; ok && err == nil && (call.Changes == nil || call.Changes(req)) {
 			m := req.(proto.Message).ProtoReflect()
-			e := Event{Source: Person, Action: call.Action, Detail: strings.Join(details(m, call.Subject), ", ")}
-			e.Who, e.From = caller(ctx)
+			e := byCaller(ctx, Event{Source: Person, Action: call.Action, Detail: strings.Join(details(m, call.Subject), ", ")})
+			if r, ok := req.(*pb.ExportKeysRequest); ok && r.GetRotate() {
+				e.Action, e.Detail = "key rotate", ""
+			} else if r, ok := req.(*pb.RequireEncryptionRequest); ok && !r.GetRequired() {
+				e.Detail = "off"
+			}
 			subjects := []string{""}
 			if f := m.Descriptor().Fields().ByName(call.Subject); f != nil {
 				subjects = texts(m, f)

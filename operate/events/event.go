@@ -3,6 +3,8 @@
 // The log is in the records of the metadata. New events go to one head record, which numbers them. When a source has
 // a page of events there, they move to a ring of pages. Each source has a ring of its own, so that schedules cannot
 // displace what people did. An append therefore costs the same however long the log is.
+//
+// In a cluster, a Keeper in the MDS takes the new events out of the head that a gateway sends, and stores them itself.
 package events
 
 import (
@@ -27,6 +29,15 @@ const (
 // Failover is the Action of a leader change that nobody has planned.
 const Failover = "failover"
 
+// These are the Actions that destroy data, beside VolumeRemoved and VolumePurged.
+const (
+	SnapshotRemoved = "volume snapshot rm"
+	RolledBack      = "volume snapshot rollback"
+)
+
+// VolumeRead is the Action of an export or a copy, at its source.
+const VolumeRead = "volume export or copy"
+
 // These are the Actions of the beginning and the end of a problem.
 const (
 	ProblemBegun = "problem begun"
@@ -35,7 +46,7 @@ const (
 
 // Event is one change. Its JSON form is a contract with scripts, and is stored.
 type Event struct {
-	// ID grows by one with each event.
+	// ID grows with each event.
 	ID     uint64    `json:"id"`
 	At     time.Time `json:"at"`
 	Source Source    `json:"source"`
@@ -52,6 +63,17 @@ type Event struct {
 	// VolumeID is set if a command has returned the volume that it has changed, and for a purge. A server of an earlier
 	// release drops it.
 	VolumeID backend.VolumeID `json:"volume_id,omitempty"`
+
+	// Only a Keeper sets the fields below, so no caller can forge them.
+
+	// Certificate has the role and the name in the certificate that has reported the event, or has made the call.
+	Certificate string `json:"certificate,omitempty"`
+	// SeenByMDS says that the MDS has served or refused the call itself, and does not repeat a report.
+	SeenByMDS bool `json:"seen_by_mds,omitempty"`
+	// StoredAt is the time of the MDS, if At was far from it.
+	StoredAt time.Time `json:"stored_at,omitzero"`
+	// Ring separates events of one certificate and source that must not displace each other.
+	Ring string `json:"-"`
 }
 
 // bounded escapes and shortens the texts, so that a page always fits into a record.
@@ -86,7 +108,7 @@ func (e *Event) contains(text string) bool {
 	if text == "" {
 		return true
 	}
-	text, line := strings.ToLower(text), strings.ToLower(strings.Join([]string{e.Who, e.From, e.Action, e.Subject, e.Detail}, " "))
+	text, line := strings.ToLower(text), strings.ToLower(strings.Join([]string{e.Who, e.From, e.Action, e.Subject, e.Detail, e.Certificate}, " "))
 	return strings.Contains(line, text) || strings.Contains(withFirstNames(line), withFirstNames(text))
 }
 

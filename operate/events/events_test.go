@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -110,7 +111,7 @@ func TestEventWaitsForTheMetadataAndHasNoSecret(t *testing.T) {
 		req := &controlpb.CreateBackupRequest{VolumeOrSnapshot: "db\x1b", Place: &controlpb.BackupPlace{Url: "s3://b", SecretKey: "secret", Key: []byte("secret")}}
 		info := &grpc.UnaryServerInfo{FullMethod: controlpb.Backups_CreateBackup_FullMethodName}
 		for _, outcome := range []error{nil, backend.ErrBusy} {
-			if _, err := w.Audit(GatewayCalls, LocalCaller)(t.Context(), req, info, func(context.Context, any) (any, error) { return nil, outcome }); err != outcome {
+			if _, err := w.Audit(GatewayCalls, ByLocalCaller)(t.Context(), req, info, func(context.Context, any) (any, error) { return nil, outcome }); err != outcome {
 				t.Errorf("the call returns %v", err)
 			}
 		}
@@ -135,9 +136,16 @@ func TestEveryChangeAtAGatewayIsAudited(t *testing.T) {
 
 func FuzzPage(f *testing.F) {
 	f.Add([]byte(`{"format":1,"events":[{"id":1,"source":"person"}],"last":1}`))
+	f.Add([]byte(`{"format":1,"events":[{"id":1,"source":"person","subject":"stored"},{"id":2,"certificate":"admin a","seen_by_mds":true}]}`))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if p, err := decode(backend.Record{Data: data, Version: 1}); (err == nil) != (p.Format == format) {
 			t.Errorf("format %d, %v", p.Format, err)
+		}
+		store, stored := newStore(t), Event{ID: 1, Source: Person, Subject: "stored"}
+		add(t, store, stored)
+		_ = new(Keeper).Put(t.Context(), store, "gateway thief", backend.Record{Key: headKey, Data: data})
+		if all := find(t, store, Filter{}); all[0] != stored || slices.ContainsFunc(all[1:], func(e Event) bool { return e.Certificate != "gateway thief" || e.SeenByMDS }) {
+			t.Errorf("the log is %+v", all)
 		}
 	})
 }

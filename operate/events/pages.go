@@ -8,13 +8,14 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/records"
 )
 
 const (
-	keyPrefix = "events/"
+	keyPrefix = backend.EventRecords
 	headKey   = keyPrefix + "head"
 	format    = 1
 	// A source keeps at least pageEvents * ringPages events.
@@ -126,7 +127,45 @@ func (r *Reader) apply(changed []backend.Record) {
 	slices.SortFunc(all, func(a, b *Event) int { return cmp.Compare(a.ID, b.ID) })
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.all = slices.CompactFunc(all, func(a, b *Event) bool { return a.ID == b.ID })
+	r.all = slices.CompactFunc(all, func(a, b *Event) bool { return a.ID == b.ID }).withoutEchoes()
+}
+
+// echoWithin is how far apart a destructive call and its report may be.
+const echoWithin = 10 * time.Minute
+
+// withoutEchoes leaves out each destructive call that the MDS has seen if the same certificate has also reported it,
+// because the report names the user. Once the report is displaced, the event of the MDS shows again.
+func (l Log) withoutEchoes() Log {
+	type change struct {
+		certificate, action, subject string
+		volume                       backend.VolumeID
+	}
+	unpaired, echoes := map[change]*Event{}, map[*Event]bool{}
+	pair := func(e *Event, action, subject string, volume backend.VolumeID) {
+		c := change{e.Certificate, action, unrooted(subject), volume}
+		other := unpaired[c]
+		if other == nil || other.SeenByMDS == e.SeenByMDS || e.At.Sub(other.At).Abs() > echoWithin {
+			unpaired[c] = e
+			return
+		}
+		delete(unpaired, c)
+		echoes[e], echoes[other] = e.SeenByMDS, other.SeenByMDS
+	}
+	for _, e := range l {
+		switch e.Action {
+		case SnapshotRemoved:
+			pair(e, e.Action, e.Subject, 0)
+		case VolumeRemoved, VolumePurged:
+			pair(e, e.Action, e.Subject, e.VolumeID)
+			if e.Action == VolumeRemoved && e.Detail == "purge" {
+				pair(e, VolumePurged, e.Subject, e.VolumeID)
+			}
+		case RolledBack: // The MDS does not learn to which snapshot.
+			volume, _, _ := backend.SplitSnapshot(e.Subject)
+			pair(e, e.Action, volume, 0)
+		}
+	}
+	return slices.DeleteFunc(l, func(e *Event) bool { return echoes[e] })
 }
 
 // Read returns the log as it is now.

@@ -4,8 +4,11 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/time/rate"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/waits"
@@ -17,16 +20,22 @@ const (
 	// storeTimeout is how long a change waits for its event to be stored, and the pause after a failure.
 	storeTimeout = 500 * time.Millisecond
 	writeTimeout = 10 * time.Second
+	// Of the refusals of one kind and certificate, refusalBurst become events at once, and then one every refusalEvery.
+	refusalBurst = 5
+	refusalEvery = 10 * time.Minute
 )
 
 // Writer appends events. A change never fails because of its event: an event that cannot be stored goes to the
 // server's log instead. Its methods may be called concurrently.
 type Writer struct {
 	store   func(context.Context) (backend.RecordStore, error)
+	append  func(context.Context, backend.RecordStore, []Event) error
 	host    string
 	log     *slog.Logger
 	waiting chan pending
 	failing atomic.Bool
+	// refusals has a *rate.Limiter for each certificate and kind of refusal.
+	refusals sync.Map
 }
 
 type pending struct {
@@ -36,7 +45,20 @@ type pending struct {
 
 // NewWriter returns a Writer that stores nothing before Run. host is the default of Event.From.
 func NewWriter(store func(context.Context) (backend.RecordStore, error), host string, log *slog.Logger) *Writer {
-	return &Writer{store: store, host: host, log: log, waiting: make(chan pending, maxWaiting)}
+	return &Writer{store: store, append: appendEvents, host: host, log: log, waiting: make(chan pending, maxWaiting)}
+}
+
+// Through makes the Writer of an MDS append through its Keeper. Call it before Run.
+func (w *Writer) Through(k *Keeper) { w.append = k.append }
+
+// AddRefusal is Add for something that was not allowed, and drops the event if there were too many of its kind. The
+// kinds must be few, and not the caller's to invent.
+func (w *Writer) AddRefusal(kind string, e Event, reason string) {
+	limiter, _ := w.refusals.LoadOrStore([2]string{e.Certificate, kind}, rate.NewLimiter(rate.Every(refusalEvery), refusalBurst))
+	if limiter.(*rate.Limiter).Allow() {
+		e.Source, e.Action, e.Detail, e.Ring = System, "refused", kind+": "+reason, "refused"
+		w.Add(e)
+	}
 }
 
 // Add returns when the event is stored, or after a moment. At and From may be left out.
@@ -94,7 +116,7 @@ func (w *Writer) write(ctx context.Context, batch []pending) error {
 	}
 	store, err := w.store(ctx)
 	if err == nil {
-		err = appendEvents(ctx, store, list)
+		err = w.append(ctx, store, list)
 	}
 	w.failing.Store(err != nil)
 	return err
@@ -102,6 +124,6 @@ func (w *Writer) write(ctx context.Context, batch []pending) error {
 
 func (w *Writer) giveUp(batch ...pending) {
 	for _, p := range batch {
-		w.log.Info("an event is not in the metadata", "at", p.At, "who", p.Who, "action", p.Action, "subject", p.Subject, "detail", p.Detail)
+		w.log.Info("an event is not in the metadata", "at", p.At, "who", p.Who, "certificate", p.Certificate, "action", p.Action, "subject", p.Subject, "detail", p.Detail)
 	}
 }

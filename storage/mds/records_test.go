@@ -45,6 +45,9 @@ func TestAllRecordsTogetherHaveABound(t *testing.T) {
 			if _, err := put(1); err != nil {
 				t.Errorf("after a delete: %v", err)
 			}
+			if _, err := m.PutRecord(t.Context(), backend.EventRecords+"head", []byte{1}, 0); err != nil {
+				t.Errorf("an event when the records are full: %v", err)
+			}
 		})
 	}
 }

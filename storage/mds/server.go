@@ -43,6 +43,8 @@ type Server struct {
 	health *health.Server
 	// added is the interceptor of Intercept, or nil.
 	added grpc.UnaryServerInterceptor
+	// denied is the function of OnDenied, or nil.
+	denied func(ctx context.Context, method string, err error)
 }
 
 // NewServer returns a server that calls current for each call, to find the MDS that serves it: see Terms. It refuses
@@ -60,8 +62,8 @@ func NewServer(cluster string, current func(context.Context) (*MDS, error)) *Ser
 			grpc.ConnectionTimeout(handshakeTimeout),
 			grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: clientPing, PermitWithoutStream: true}),
 			grpc.KeepaliveParams(keepalive.ServerParameters{Time: deadClient, Timeout: deadClient}),
-			grpc.ChainUnaryInterceptor(pb.AuthorizeUnary, s.interceptAdded, intercept),
-			grpc.StreamInterceptor(pb.AuthorizeStream),
+			grpc.ChainUnaryInterceptor(s.watchUnary, pb.AuthorizeUnary, s.interceptAdded, intercept),
+			grpc.ChainStreamInterceptor(s.watchStream, pb.AuthorizeStream),
 			grpc.StatsHandler(connectionTags{}),
 			grpc.WaitForHandlers(true),
 		),
@@ -95,6 +97,25 @@ func (s *Server) interceptAdded(ctx context.Context, req any, info *grpc.UnarySe
 		return handler(ctx, req)
 	}
 	return s.added(ctx, req, info, handler)
+}
+
+// OnDenied has f called for every call that ends with backend.ErrDenied. Call it before Serve.
+func (s *Server) OnDenied(f func(ctx context.Context, method string, err error)) { s.denied = f }
+
+func (s *Server) watchUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	reply, err := handler(ctx, req)
+	return reply, s.noteDenied(ctx, info.FullMethod, err)
+}
+
+func (s *Server) watchStream(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	return s.noteDenied(stream.Context(), info.FullMethod, handler(srv, stream))
+}
+
+func (s *Server) noteDenied(ctx context.Context, method string, err error) error {
+	if err != nil && s.denied != nil && errors.Is(pb.ServiceError(err), backend.ErrDenied) {
+		s.denied(ctx, method, err)
+	}
+	return err
 }
 
 // served returns a copy of desc whose handlers first find the current MDS, and then call the implementation that the

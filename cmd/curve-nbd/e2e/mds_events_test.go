@@ -53,7 +53,7 @@ func TestMDSRecordsEvents(t *testing.T) {
 	c.must("cluster", "start")
 	c.awaitHealthy()
 	c.must("chunkserver", "maintain", victim, "--for", "1m")
-	if e := await("chunkserver maintain"); e.Subject != victim || e.From != "127.0.0.1" || strings.HasPrefix(e.Who, "unknown") || !strings.Contains(e.Who, "certificate") {
+	if e := await("chunkserver maintain"); e.Subject != victim || e.From != "127.0.0.1" || strings.HasPrefix(e.Who, "unknown") || !strings.HasPrefix(e.Certificate, "admin ") {
 		t.Errorf("got %v", e)
 	}
 	c.must("mds", "transfer")

@@ -72,6 +72,7 @@ export const poolColumn = (o) => (o.space.pools ? [word("Pool", (x) => [x.pool ?
 /** @type {(events: object[]) => Content} */
 export const eventTable = (events) => table([
   word("Time", (e) => time(e.at)), word("Event", (e) => e.action), text("Subject", (e) => e.subject),
+  ...(events.some((/** @type {any} */ e) => e.certificate) ? [word("Certificate", (e) => e.certificate ?? "")] : []),
   word("Who", (e) => e.who), word("From", (e) => e.from), text("Detail", (e) => e.detail),
 ], events.toReversed(), "There are no such events.");
 

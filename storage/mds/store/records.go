@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 )
@@ -151,7 +152,7 @@ func replaceRecord(tx Txn, old backend.Record, next *backend.Record) error {
 		err = tx.Delete(recordKey(old.Key))
 	} else {
 		use = use.add(*next)
-		if use.records > backend.MaxRecords || use.bytes > backend.MaxRecordBytes {
+		if (use.records > backend.MaxRecords || use.bytes > backend.MaxRecordBytes) && !strings.HasPrefix(next.Key, backend.EventRecords) {
 			return fmt.Errorf("%w: %d records of %d bytes in all: at most %d and %d: delete some first", backend.ErrInvalid,
 				use.records, use.bytes, backend.MaxRecords, backend.MaxRecordBytes)
 		}
