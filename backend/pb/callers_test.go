@@ -18,7 +18,7 @@ func TestEachCallSaysWhoMayMakeIt(t *testing.T) {
 	for method := range callers {
 		left[method] = true
 	}
-	for _, service := range []grpc.ServiceDesc{Meta_ServiceDesc, Limits_ServiceDesc, Topology_ServiceDesc, Members_ServiceDesc, MetadataCopies_ServiceDesc, Chunk_ServiceDesc, Network_ServiceDesc, Roster_ServiceDesc, Rates_ServiceDesc, Diagnostics_ServiceDesc, Pools_ServiceDesc, Attachments_ServiceDesc, Mirrors_ServiceDesc, Locks_ServiceDesc} {
+	for _, service := range []grpc.ServiceDesc{Meta_ServiceDesc, Limits_ServiceDesc, Topology_ServiceDesc, Members_ServiceDesc, MetadataCopies_ServiceDesc, Chunk_ServiceDesc, Network_ServiceDesc, Roster_ServiceDesc, Rates_ServiceDesc, Diagnostics_ServiceDesc, Pools_ServiceDesc, Attachments_ServiceDesc, Mirrors_ServiceDesc, Locks_ServiceDesc, Keys_ServiceDesc} {
 		var methods []string
 		for _, m := range service.Methods {
 			methods = append(methods, m.MethodName)

@@ -102,7 +102,7 @@ func keepsText(s api.Schedule) string {
 	return fmt.Sprintf("%d last, %d daily, %d weekly", s.KeepLast, s.KeepDaily, s.KeepWeekly)
 }
 
-type scheduleList []api.LockingSchedule
+type scheduleList []api.Schedule
 
 func (list scheduleList) Table(t table.Writer) {
 	t.AppendHeader(table.Row{"Volume", "Makes", "Every", "Keeps", "Next", "Error"})
@@ -110,10 +110,10 @@ func (list scheduleList) Table(t table.Writer) {
 		if s.Paused {
 			s.NextAt = "paused at a secondary"
 		}
-		keeps := keepsText(s.Schedule)
+		keeps := keepsText(s)
 		if s.LockSeconds > 0 {
 			keeps += ", locked for " + durationText(time.Duration(s.LockSeconds)*time.Second)
 		}
-		t.AppendRow(table.Row{s.Volume, admin.Makes(s.Schedule), time.Duration(s.EverySeconds) * time.Second, keeps, s.NextAt, s.Error})
+		t.AppendRow(table.Row{s.Volume, admin.Makes(s), time.Duration(s.EverySeconds) * time.Second, keeps, s.NextAt, s.Error})
 	}
 }

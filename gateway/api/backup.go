@@ -78,6 +78,8 @@ type Schedule struct {
 	KeepDaily    int    `json:"keep_daily"`
 	KeepWeekly   int    `json:"keep_weekly"`
 	NextAt       string `json:"next_at"`
+	// LockSeconds is for how long each snapshot is locked.
+	LockSeconds int64 `json:"lock_seconds,omitempty"`
 	// Paused says that the volume is the secondary of a mirror, so that nothing is made at NextAt.
 	Paused bool `json:"paused,omitempty"`
 	// Task and Error are those of the last turn.

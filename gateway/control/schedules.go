@@ -38,13 +38,13 @@ func (s *backupService) ListSchedules(ctx context.Context, req *controlpb.Schedu
 		return nil, err
 	}
 	all, err := s.schedules.ListVolume(ctx, strings.TrimPrefix(req.GetVolume(), "/"))
-	list := []api.LockingSchedule{}
+	list := []api.Schedule{}
 	for _, one := range all {
-		list = append(list, api.LockingSchedule{LockSeconds: int64(one.Lock / time.Second), Schedule: api.Schedule{
+		list = append(list, api.Schedule{
 			Volume: one.Volume, VolumeID: uint64(one.VolumeID), Target: one.Target, EverySeconds: int64(one.Every / time.Second),
-			KeepLast: one.Keep.Last, KeepDaily: one.Keep.Daily, KeepWeekly: one.Keep.Weekly,
+			KeepLast: one.Keep.Last, KeepDaily: one.Keep.Daily, KeepWeekly: one.Keep.Weekly, LockSeconds: int64(one.Lock / time.Second),
 			NextAt: one.Next.UTC().Format(time.RFC3339), Paused: one.Paused, Task: one.Task, Error: cmp.Or(one.Error, errorOf[one.Task]),
-		}})
+		})
 	}
 	return document(list, err)
 }

@@ -16,10 +16,10 @@ var promises = []promise{{
 		{"Reads and writes go on after the leading chunkserver has ended.", leaderFails, of(noServers)},
 	},
 	elsewhere: []string{
-		"Failover takes the [stated times](faults.md).", // TestFaults
-		"An open volume works without an MDS.",          // TestVolumeWithoutMDS
-		"A second gateway takes over for iSCSI.",        // TestGatewayFailoverOverISCSI
-		"A second gateway takes over for NVMe/TCP.",     // TestGatewayFailoverOverNVMe
+		"Failover takes the [stated times](faults.md).",                                                                       // TestFaults
+		"An open volume works without an MDS, except for the first write to a segment or a [guarded chunk](limits.md#locks).", // TestVolumeWithoutMDS
+		"A second gateway takes over for iSCSI.",                                                                              // TestGatewayFailoverOverISCSI
+		"A second gateway takes over for NVMe/TCP.",                                                                           // TestGatewayFailoverOverNVMe
 	},
 }, {
 	title: "Corruption is detected",

@@ -114,7 +114,7 @@ func TestDamagedRecordsAreRefused(t *testing.T) {
 		"volume empty":           second(decodeVolume(nil)),
 		"volume cut":             second(decodeVolume(cut(good, len(good)-1))),
 		"volume twice":           second(decodeVolume(append(cut(good, len(good)), good[1:]...))),
-		"volume of version 3":    second(decodeVolume(set(good, 0, 3))),
+		"volume of version 4":    second(decodeVolume(set(good, 0, 4))),
 		"link beyond the volume": second(decodeVolume(volume(func(v *Volume) { v.Links = []backend.Link{{From: v.Version + 1}} }))),
 		"volume too long":        second(decodeVolume(append(cut(good, len(good)), bytes.Repeat([]byte{' '}, maxVolumeRecord)...))),
 		"volume unknown field":   second(decodeVolume([]byte("\x01{\"colour\":1}"))),
