@@ -121,10 +121,14 @@ func TestNoServerEverStoresWhatAnEncryptedVolumeHolds(t *testing.T) {
 		u.wantMarked(volume, far)
 	}
 	u.wantMarked("copy", far)
-	u.eventually("no read goes through shared memory", func() bool {
-		u.wantMarked("clone", 0)
-		return len(bytes.Trim(u.sharedMemory(), "\x00")) > 0
-	})
+	u.wantMarked("clone", 0)
+	reader := u.open("clone")
+	for range 10 { // the first reads of an open do not know yet which replicas are near
+		must(t, reader.Read(t.Context(), make([]byte, 1<<20), 0, 0))
+	}
+	if len(bytes.Trim(u.sharedMemory(), "\x00")) == 0 {
+		t.Error("no read goes through shared memory")
+	}
 
 	said := t.TempDir()
 	c.must("mds", "backup", said+"/metadata")
