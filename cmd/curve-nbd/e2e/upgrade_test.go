@@ -3,10 +3,13 @@
 package e2e
 
 import (
+	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
 
+	"github.com/opencurve/curve-nbd/operate/events"
 	"github.com/opencurve/curve-nbd/testkit/need"
 	"github.com/opencurve/curve-nbd/testkit/tier"
 )
@@ -76,4 +79,34 @@ func buildCommit(t *testing.T, commit string) string {
 		t.Fatalf("build %s: %v\n%s", commit, err, out)
 	}
 	return filepath.Join(dir, "curve-nbd")
+}
+
+var _ = tier.Add(TestEventsAreLoggedBesideTheLastRelease, tier.Faults)
+
+// TestEventsAreLoggedBesideTheLastRelease changes program, so it must not be parallel.
+func TestEventsAreLoggedBesideTheLastRelease(t *testing.T) {
+	tier.Only(t, tier.Faults) // it builds another program
+	old := buildCommit(t, lastRelease)
+	must(t, os.Symlink(sharedTLSDir(), filepath.Join(filepath.Dir(old), "tls")))
+	c := withProgram(old, func() *cluster { return clusterUp(t, "--copysets", "1") })
+	gateways := []*gateway{withProgram(old, func() *gateway { return c.serve("--owner", "old") }), c.serve("--owner", "new")}
+	const each = 8 // The MDS of the last release leaves a full page in the head.
+	for round, certified := range []bool{false, true} {
+		if certified {
+			c.must("cluster", "stop", "mds1")
+			c.must("cluster", "start")
+			c.awaitHealthy()
+		}
+		for i := range 2 * each {
+			gateways[i%2].must("volume", "create", fmt.Sprint("v", round, "-", i), "--size", "1M")
+		}
+		for _, g := range gateways {
+			g.eventually("an event is missing", func() bool { return len(mustJSON[[]events.Event](g, "events", "volume create")) == 2*each*(round+1) })
+		}
+		for _, e := range mustJSON[[]events.Event](gateways[1], "events", fmt.Sprint("volume create v", round)) {
+			if (e.Certificate != "") != certified {
+				t.Errorf("in round %d, an event is %+v", round, e)
+			}
+		}
+	}
 }
