@@ -19,7 +19,7 @@ func CheckUnlocked(what string, until time.Time) error {
 	if until.IsZero() {
 		return nil
 	}
-	return fmt.Errorf("%w: %s is locked until %s, and nobody can end a lock early: wait", ErrBusy, what, until.UTC().Format(time.RFC3339))
+	return fmt.Errorf("%w: %s is locked until %s, and nobody can end a lock early: remove any schedule that adds locks, and wait", ErrBusy, what, until.UTC().Format(time.RFC3339))
 }
 
 // ChunkClaim is a gateway's claim that a chunk belongs to a volume, on that copyset and with that size.

@@ -78,11 +78,34 @@ func (c *GatewayConfig) checkSuccession(ctx context.Context, old admin.Gateway) 
 	if err := c.checkCertificates(); err != nil {
 		return err
 	}
-	if keys := c.TLS.StoreKeys(); !c.Store.HasCluster() && keys.IsUnreadable() {
-		return keys.Refresh()
+	if err := c.checkStoreKey(ctx, old); err != nil {
+		return err
 	}
 	for _, listener := range unserved(running.Listeners, addresses) {
 		c.Log.Warn("the gateway that ran also listened here: its clients find nobody now. If that is wrong, start it again with the same --...-listen flags", "listener", listener)
+	}
+	return nil
+}
+
+// checkStoreKey refuses a store key with which this gateway could not open the volumes that the running one can.
+func (c *GatewayConfig) checkStoreKey(ctx context.Context, old admin.Gateway) error {
+	keys := c.TLS.StoreKeys()
+	if c.Store.HasCluster() {
+		return nil
+	} else if keys.IsUnreadable() {
+		return keys.Refresh()
+	}
+	status, err := admin.Call(ctx, old, func(deadline context.Context, gw *control.Client) (backend.KeyStatus, error) {
+		return gw.KeyStatus(deadline)
+	})
+	switch {
+	case errors.Is(err, backend.ErrNotSupported):
+		return nil
+	case err != nil || status.Volumes == len(status.Closed):
+		return err
+	}
+	if err := keys.Check(status.Key); err != nil {
+		return fmt.Errorf("%w: it has encrypted volumes, so give this one the same --store-key and --tls-dir (%v)", backend.ErrInvalid, err)
 	}
 	return nil
 }

@@ -145,7 +145,7 @@ func (p *bufferPool) lend(class int, client, export *volume.Limits) *Buffer {
 
 // scratch is a volume.ScratchSource. It takes no permit, because the requests of an encrypted volume count twice.
 func (p *bufferPool) scratch(n int64, near bool) volume.Scratch {
-	if n > MaxBuffer || near && (p.lender == nil || n < minShared) {
+	if n > MaxBuffer || near && p.lender == nil {
 		return nil
 	}
 	if !near {

@@ -135,13 +135,10 @@ func (h *Handle) TryBufferFor(client *volume.Limits, n int64) *Buffer {
 	return (&Memory{h.export.gateway, h.export.limits}).TryBufferFor(client, n)
 }
 
-// minShared is the shortest read that gains by memory which a chunkserver can fill.
-const minShared = 32 << 10
-
 // PrepareRead replaces b.Data by memory that a chunkserver on this machine can fill, if one has a replica of all n bytes
 // at off. The caller must use b only to read from that range, because such a chunkserver can see and change it.
 func (h *Handle) PrepareRead(b *Buffer, off, n int64) {
-	if b.pool.lender != nil && n >= minShared && !b.shared && h.export.volume().IsNear(off, n) {
+	if b.pool.lender != nil && n >= volume.MinShared && !b.shared && h.export.volume().IsNear(off, n) {
 		b.pool.share(b)
 	}
 }

@@ -113,7 +113,7 @@ func resendRun(q *queue[*route.Operation]) {
 // submitPiece sends a new piece to the backend. If the backend is replicated, it goes through the router.
 func (d *dispatcher) submitPiece(p *piece) {
 	if d.cipher != nil {
-		d.cipher.prepare(p, d.replicated() && p.op.Kind == backend.OpRead && d.router.IsNear(p.op.Chunk.Copyset))
+		d.cipher.prepare(p, d.replicated() && p.op.Kind == backend.OpRead && p.op.Len >= MinShared && d.router.IsNear(p.op.Chunk.Copyset))
 	}
 	if d.replicated() {
 		d.router.Submit(&p.op, p, p.sentAt)

@@ -2,6 +2,9 @@ package volume
 
 import "github.com/opencurve/curve-nbd/backend"
 
+// MinShared is the shortest read that gains by memory which a chunkserver can fill.
+const MinShared = 32 << 10
+
 // IsNear reports whether the chunkservers on this machine are known to have a replica of all data in a range. They
 // have none of an encrypted volume's plaintext.
 func (v *Volume) IsNear(off, length int64) bool {

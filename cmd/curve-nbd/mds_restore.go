@@ -98,6 +98,7 @@ the backup, and its metadata stay as they are.`,
 			}
 			say(ctx, "%s has the metadata of %s: start an MDS with it, at an address that the cluster knows (curve-nbd mds --data-dir %s --listen HOST:PORT)", dir, at.Format(time.RFC3339), dir)
 			say(ctx, "access that was taken away since then is back: check `volume allowed`, and the access lists and CHAP secrets of iSCSI targets")
+			say(ctx, "locks and requirements of encryption from since then are gone: check `volume snapshot list` and `key status`")
 			say(ctx, "restore on this machine only, and have other MDS --join")
 			return nil
 		},

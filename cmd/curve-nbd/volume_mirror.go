@@ -116,7 +116,7 @@ volume allow --create. The certificate is stored with the mirror, so every gatew
 			&cli.DurationFlag{Name: "every", Usage: "begin a round every `D`", DefaultText: "1m"},
 			&cli.StringFlag{Name: "bps", Usage: "send at most `SIZE` in a second; 0 for no limit", DefaultText: "no limit"},
 			&cli.StringFlag{Name: "pool", Usage: "create the secondary in `POOL` of the other site", DefaultText: "its default pool"},
-			plaintextFlag("with --to, let an encrypted volume have a plain secondary, or a link without TLS"),
+			plaintextFlag("with --to, let an encrypted volume have a plain secondary, or a link to another machine without TLS"),
 		),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {

@@ -44,22 +44,22 @@ func lookUp(ctx context.Context, repo *repository.Repository, ref repository.Ref
 // List returns the backups of a volume, of a snapshot, of the volumes in a directory, or all for "", oldest first. If
 // there are none, or damaged ones, advice may say which --as-of shows more.
 func (s *Service) List(ctx context.Context, in Target, name string) (list []api.Backup, advice string, err error) {
-	list, err = s.list(ctx, &in, name)
+	list, advice, err = s.list(ctx, &in, name)
 	if err == nil && (len(list) == 0 || slices.ContainsFunc(list, func(b api.Backup) bool { return b.Unreadable })) {
 		advice = in.earlier(ctx, backend.ErrNotFound)
 	}
 	return list, advice, err
 }
 
-func (s *Service) list(ctx context.Context, in *Target, name string) ([]api.Backup, error) {
+func (s *Service) list(ctx context.Context, in *Target, name string) (_ []api.Backup, advice string, _ error) {
 	volume, snapshot, isSnapshot := backend.SplitSnapshot(name)
 	if volume != "" && !isSnapshot && s.isDirectory(ctx, volume) {
-		list, err := s.listVolume(ctx, in, "")
+		list, advice, err := s.listVolume(ctx, in, "")
 		dir := strings.TrimSuffix(volume, "/") + "/"
-		return slices.DeleteFunc(list, func(b api.Backup) bool { return b.Volume != volume && !strings.HasPrefix(b.Volume, dir) }), err
+		return slices.DeleteFunc(list, func(b api.Backup) bool { return b.Volume != volume && !strings.HasPrefix(b.Volume, dir) }), advice, err
 	}
-	list, err := s.listVolume(ctx, in, volume)
-	return slices.DeleteFunc(list, func(b api.Backup) bool { return isSnapshot && b.Snapshot != snapshot }), err
+	list, advice, err := s.listVolume(ctx, in, volume)
+	return slices.DeleteFunc(list, func(b api.Backup) bool { return isSnapshot && b.Snapshot != snapshot }), advice, err
 }
 
 // isDirectory reports whether name ends in a slash, or is a directory in the gateway's store. Asking the backups
@@ -69,31 +69,36 @@ func (s *Service) isDirectory(ctx context.Context, name string) bool {
 	return len(below) > 0 || strings.HasSuffix(name, "/")
 }
 
-func (s *Service) listVolume(ctx context.Context, in *Target, volume string) ([]api.Backup, error) {
+func (s *Service) listVolume(ctx context.Context, in *Target, volume string) (_ []api.Backup, advice string, _ error) {
 	repo, err := s.reach(ctx, in, false)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	defer repo.Close()
 	refs, err := repo.ListVolume(ctx, volume)
 	if err != nil {
-		return nil, err
+		return nil, "", err
 	}
 	list := make([]api.Backup, len(refs))
-	reads, ctx := errgroup.WithContext(ctx)
+	reads, reading := errgroup.WithContext(ctx)
 	reads.SetLimit(manifestsAtOnce)
 	var described atomic.Int64
 	for i, ref := range refs {
 		reads.Go(func() (err error) {
-			defer func() { backend.ReportProgress(ctx, described.Add(list[i].DataBytes), 0) }()
-			if list[i], err = lookUp(ctx, repo, ref); errors.Is(err, backend.ErrNotFound) { // removed meanwhile
+			defer func() { backend.ReportProgress(reading, described.Add(list[i].DataBytes), 0) }()
+			if list[i], err = lookUp(reading, repo, ref); errors.Is(err, backend.ErrNotFound) { // removed meanwhile
 				return nil
 			}
 			return err
 		})
 	}
 	err = reads.Wait()
-	return slices.DeleteFunc(list, func(b api.Backup) bool { return b.Name == "" }), err
+	if err == nil && slices.ContainsFunc(list, func(b api.Backup) bool { return b.LockedUntil != "" }) {
+		if hidden := repo.HiddenAfter(ctx, refs...); !hidden.IsZero() {
+			advice = hiddenAdvice(hidden)
+		}
+	}
+	return slices.DeleteFunc(list, func(b api.Backup) bool { return b.Name == "" }), advice, err
 }
 
 // Remove removes a backup. Prune frees its space. It returns ErrNotFound if there is no such backup.

@@ -193,7 +193,7 @@ func TestLocksFollowChangesOfTheBucket(t *testing.T) {
 		warning string
 	}{
 		{"COMPLIANCE", 28, ""}, {"COMPLIANCE", 1, ""}, {"GOVERNANCE", 60, ""}, {"COMPLIANCE", 60, "governance mode"}, {"GOVERNANCE", 60, ""},
-		{"", 0, "lost the default retention"}, {"GOVERNANCE", 1 << 30, "no valid retention"},
+		{"", 0, "lost the default retention"}, {"", 0, "lost the default retention"}, {"GOVERNANCE", 60, ""}, {"GOVERNANCE", 1 << 30, "no valid retention"},
 	} {
 		r.s3.SetDefault(c.mode, c.days)
 		if made, warning := r.backUp(); !strings.Contains(warning, c.warning) || (made.LockedUntil == "") != (c.warning != "") {
@@ -296,4 +296,19 @@ func TestNothingIsWrittenToThePast(t *testing.T) {
 	if _, _, err := r.List(ctx, past, ""); !strings.Contains(fmt.Sprint(err), "s3:ListBucketVersions") {
 		t.Errorf("without the permission: %v", err)
 	}
+}
+
+func TestOlderBackupDoesNotPassForADeletedLatestOne(t *testing.T) {
+	r := newLockRig(t)
+	older, _ := r.backUp()
+	newer, _ := r.backUp()
+	_, err := r.Remove(t.Context(), far, newer.Name)
+	succeed(t, err)
+	_, advice, err := r.List(t.Context(), far, "v")
+	succeed(t, err)
+	for i, text := range []any{advice, r.restore(far, "now", false), r.restore(far, "lazy", true)} {
+		succeed(t, r.restore(r.advised(text), fmt.Sprint("copy", i), false))
+	}
+	_, err = r.await(r.RestoreWith(t.Context(), far, older.Name, "older", RestoreOptions{}))
+	succeed(t, err)
 }

@@ -52,3 +52,22 @@ func (t Target) orEarlier(ctx context.Context, err error) error {
 	}
 	return err
 }
+
+// hiddenAdvice leads to a locked backup that is newer than those which are listed.
+func hiddenAdvice(stored time.Time) string {
+	return "a newer backup was deleted, but the bucket keeps it: read it with --as-of " + stored.UTC().Format(time.RFC3339Nano)
+}
+
+// findToRestore is find, but does not take an older backup for the latest if somebody has deleted a locked one.
+func (s *Service) findToRestore(ctx context.Context, repo *repository.Repository, from Target, name string) (repository.Ref, error) {
+	ref, err := s.find(ctx, repo, name)
+	if err != nil || !repository.IsLatest(name) {
+		return ref, from.orEarlier(ctx, err)
+	}
+	if hidden := repo.HiddenAfter(ctx, ref); !hidden.IsZero() {
+		if m, err := repo.Manifest(ctx, ref); err == nil && m.Lock.Mode != "" {
+			return ref, fmt.Errorf("%w: %s, or name %s", backend.ErrNotFound, hiddenAdvice(hidden), m.Name())
+		}
+	}
+	return ref, nil
+}

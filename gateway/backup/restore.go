@@ -80,8 +80,8 @@ func (s *Service) RestoreWith(ctx context.Context, from Target, backup, volume s
 		return t, err
 	}
 	defer repo.Close()
-	if a.Ref, err = s.find(ctx, repo, backup); err != nil {
-		return t, a.From.orEarlier(ctx, err)
+	if a.Ref, err = s.findToRestore(ctx, repo, a.From, backup); err != nil {
+		return t, err
 	}
 	return s.tasks.Start(ctx, task.Spec{
 		Kind: kindRestore, Subject: backup + " as " + a.Volume, Resource: "name " + a.Volume, Needs: a.Ref.ID, Args: a, Local: a.From.IsDir(),

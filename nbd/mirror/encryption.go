@@ -44,7 +44,7 @@ func (s *Service) checkEncrypted(ctx context.Context, r pairing.Record, gateway 
 		case !t.Encrypted && !lazyimport.IsLocal(t):
 			return refuse(backend.ErrInvalid, "%q is encrypted, but the link to %s is not: use nbds://"+orAsk, name, gateway)
 		case i >= len(theirs.Encrypted) || !theirs.Encrypted[i]:
-			return refuse(backend.ErrInvalid, "%q is encrypted, but its copy at the other site is not: begin a new mirror to a site of 0.6.0"+orAsk, name)
+			return refuse(backend.ErrInvalid, "%q is encrypted, but its copy at the other site is not: begin a new mirror, whose secondary a site of 0.6.0 encrypts"+orAsk, name)
 		}
 	}
 	return err

@@ -38,7 +38,7 @@ func ExportKeys(ctx context.Context, store backend.StoreKeys, path string, rotat
 	}
 	status, err := store.ConfirmExport(ctx, keys)
 	if err != nil {
-		err = fmt.Errorf("keep %s, and repeat the command with another file: %w", path, err)
+		err = fmt.Errorf("%s has the keys, but the store has not accepted the export: mend this, and repeat the command with another file: %w", path, err)
 	}
 	return status, err
 }
@@ -65,7 +65,7 @@ func PlainRemains(ctx context.Context, g Gateway, clone backend.VolumeInfo) stri
 		if source.Mirror != "" {
 			parts = append(parts, "its mirror")
 		}
-		return fmt.Sprintf("plain data remains in %s, and in backups without a key. Once %s is flattened, `curve-nbd volume rm %s --purge` frees it here, "+
+		return fmt.Sprintf("plain data remains in %s, and in backups without a key. Once %s is flattened, and its snapshots from before that are removed, `curve-nbd volume rm %s --purge` frees it here, "+
 			"but does not overwrite the disks", strings.Join(parts, ", "), plain.Name(clone.Name), plain.Name(source.Name)), nil
 	})
 	return remains

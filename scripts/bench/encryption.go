@@ -1,16 +1,18 @@
 package main
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"time"
 )
 
 // The set "encryption" has three volumes on one cluster of the set "near". fio compares an encrypted volume with a plain
-// one. QEMU's block layer then compares it with QEMU's LUKS on a plain volume, so that both have the same client.
+// one. qemu-io then compares it with QEMU's LUKS on a plain volume, so that both have the same client.
 
 const (
 	encryptedVolume, luksVolume = "encrypted", "luks"
@@ -33,7 +35,7 @@ func encryptionRows() (rows []lifeRow) {
 }
 
 func luksRows() (rows []lifeRow) {
-	for _, size := range []struct{ blockKiB, depth, count int }{{4, 1, 4000}, {4, 32, 20_000}, {1024, 16, 500}} {
+	for _, size := range []struct{ blockKiB, depth, count int }{{4, 1, 2000}, {4, 32, 9600}, {1024, 16, 256}} {
 		for _, kind := range []string{"reads", "writes"} {
 			rows = append(rows, lifeRow{
 				name: fmt.Sprintf("QEMU: %s, %d KiB, depth %d", kind, size.blockKiB, size.depth),
@@ -44,39 +46,44 @@ func luksRows() (rows []lifeRow) {
 	return rows
 }
 
-// qemuLoad is a load of `qemu-img bench`, which makes count requests in one call.
+// qemuLoad has one call of qemu-io make count requests. It submits depth of them, and then waits for all.
 type qemuLoad struct {
 	blockKiB, depth, count int
 	writes                 bool
 }
 
-var qemuTime = regexp.MustCompile(`Run completed in ([0-9.]+) seconds`)
-
-func (s *subject) qemuImage(volume string) []string {
+// qemuIO returns how long qemu-io takes for some commands, with its start.
+func (s *subject) qemuIO(volume string, commands []byte) time.Duration {
 	driver := map[bool]string{true: "luks,key-secret=key", false: "raw"}[volume == luksVolume]
-	return []string{"--object", luksSecret, "--image-opts", fmt.Sprintf("driver=%s,file.driver=nbd,file.path=%s,file.export=%s", driver, s.socket, volume)}
+	cmd := exec.Command("qemu-io", "--object", luksSecret, "--image-opts", fmt.Sprintf("driver=%s,file.driver=nbd,file.path=%s,file.export=%s", driver, s.socket, volume))
+	cmd.Stdin = bytes.NewReader(commands)
+	began := time.Now()
+	out, err := cmd.CombinedOutput()
+	if said := bytes.TrimSpace(bytes.ReplaceAll(out, []byte("qemu-io> "), nil)); err != nil || len(said) > 0 {
+		s.ok(fmt.Errorf("qemu-io: %v: %.200s", err, said))
+	}
+	return time.Since(began)
 }
 
-// run takes the time that qemu-img reports, which leaves out the derivation of the key. Small requests are scattered.
-func (l qemuLoad) run(s *subject, volume string, length time.Duration) result {
-	stepKiB := map[bool]int{true: 4 * 1031, false: l.blockKiB}[l.blockKiB == 4]
-	args := append([]string{"bench", "-c", fmt.Sprint(l.count), "-d", fmt.Sprint(l.depth), "-s", fmt.Sprint(l.blockKiB, "k"), "-S", fmt.Sprint(stepKiB, "k")}, s.qemuImage(volume)...)
-	if l.writes {
-		args = append(args, "-w", "--pattern", "1")
+// commands returns the input of qemu-io. Small requests are scattered.
+func (l qemuLoad) commands(sizeMiB int) (text []byte) {
+	verb, step := map[bool]string{true: "aio_write", false: "aio_read"}[l.writes], map[bool]int{true: 1031, false: 1}[l.blockKiB == 4]
+	for i := range l.count {
+		text = fmt.Appendf(text, "%s -q %dk %dk\n", verb, i*step*l.blockKiB%(sizeMiB<<10), l.blockKiB)
+		if (i+1)%l.depth == 0 {
+			text = append(text, "aio_flush\n"...)
+		}
 	}
+	return text
+}
+
+// run leaves out the time that qemu-io takes to start, and to derive the key.
+func (l qemuLoad) run(s *subject, volume string, length time.Duration) result {
 	var t tally
-	for t.took < length && s.ok(nil) {
-		s.count(&t, func() {
-			out, _ := s.output("qemu-img", args...)
-			match := qemuTime.FindStringSubmatch(string(out))
-			if match == nil {
-				s.ok(errors.New("qemu-img bench has reported no time"))
-				return
-			}
-			took, err := time.ParseDuration(match[1] + "s")
-			s.ok(err)
-			t.took, t.requests, t.bytes = t.took+took, t.requests+float64(l.count), t.bytes+float64(l.count*l.blockKiB<<10)
-		})
+	for commands := l.commands(s.sizeMiB); t.took < length && s.ok(nil); {
+		start := s.qemuIO(volume, nil)
+		s.count(&t, func() { t.took += s.qemuIO(volume, commands) - start })
+		t.requests, t.bytes = t.requests+float64(l.count), t.bytes+float64(l.count*l.blockKiB<<10)
 	}
 	return t.result()
 }
@@ -99,7 +106,7 @@ func runEncryption(c config) error {
 
 		s.create(luksVolume, s.sizeMiB+2) // for the header
 		s.output("qemu-img", "create", "-f", "luks", "--object", luksSecret, "-o", "key-secret=key,iter-time=10", unixURI(luksVolume, s.socket), fmt.Sprint(s.sizeMiB, "M"))
-		s.output("qemu-img", append([]string{"bench", "-w", "-c", fmt.Sprint(s.sizeMiB), "-d", "8", "-s", "1M"}, s.qemuImage(luksVolume)...)...)
+		s.qemuIO(luksVolume, qemuLoad{1024, 8, s.sizeMiB, true}.commands(s.sizeMiB))
 		s.compareVolumes(filter, luksRows(), "LUKS", luksVolume)
 	})
 }

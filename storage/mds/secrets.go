@@ -161,6 +161,9 @@ func (k *secretKeeper) scan(ctx context.Context) error {
 			return err
 		}
 		found.closed = status.Closed
+		if status.Key != "" && k.Keys.Check(status.Key) != nil {
+			found.lost = append(found.lost, "new encrypted volumes")
+		}
 		return store.ScanSecrets(tx, func(r backend.Record) {
 			readable, _ := storekey.Count(r)
 			found.readable = found.readable || readable > 0
@@ -261,7 +264,7 @@ func (k *secretKeeper) problem(ctx context.Context, reviewed error) problem.Prob
 	return problem.New(problem.StoreKeyMissing, problem.Subject{}, "no key opens the secrets of %s: %s", someOf(lost), why).
 		Explained("no volume is lost, but logins, backups and mirrors that need these secrets fail",
 			"append your copy of the key to the file, which needs no restart; or enter the secrets again with `curve-nbd chap set`, "+
-				"`curve-nbd backup target add`, `curve-nbd backup restore --lazy` and `curve-nbd volume mirror set --to`")
+				"`curve-nbd backup target add`, `curve-nbd backup restore --lazy` and `curve-nbd volume mirror set --to`, and run `curve-nbd key rotate FILE`")
 }
 
 // someOf lists the first of some names, and counts the rest.

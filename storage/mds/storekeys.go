@@ -32,13 +32,15 @@ func (m *MDS) ExportKeys(ctx context.Context, rotate bool) ([]byte, error) {
 	if err = cmp.Or(err, statusErr); err != nil {
 		return nil, err
 	}
-	if len(status.Closed) > 0 { // the user would take such an export for one that opens all volumes
-		return nil, fmt.Errorf("%w: the store key of %s is missing: append the last export to %s, or purge these volumes", backend.ErrBusy, someOf(status.Closed), keys.Path())
+	if len(status.Closed) > 0 && !rotate { // the user would take such an export for one that opens all volumes
+		return nil, fmt.Errorf("%w: the store key of %s is missing: append the last export to %s; if that is lost too, `curve-nbd key rotate FILE` makes a key for new volumes", backend.ErrBusy, someOf(status.Closed), keys.Path())
 	}
 	if rotate {
 		status.Key, err = keys.Rotate()
-	} else {
+	} else if keys.Len() == 0 {
 		err = keys.Ensure()
+	} else {
+		_ = keys.Refresh() // the keys can be exported although their file cannot be completed
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: %v", backend.ErrInvalid, err)

@@ -208,3 +208,19 @@ func TestGatewayOfTheLastReleaseGetsNoEncryptedVolume(t *testing.T) {
 		t.Error("the refused open has taken the volume")
 	}
 }
+
+func TestStoreGoesOnAfterItsKeyIsLostForGood(t *testing.T) {
+	before := newKeyRig(t, store.NewMemory(), nil)
+	before.export(false)
+	unused := newKeyRig(t, before.backup(), nil)
+	testkit.ExpectProblem(t, []problem.Problem{<-unused.problems}, problem.StoreKeyMissing, "")
+
+	before.create("lost", true)
+	r := newKeyRig(t, before.backup(), nil)
+	r.refuses(second(r.CreateVolume(r.ctx, backend.VolumeSpec{Name: "v", Size: 1, Encrypt: true})), storekey.ErrMissing, "key rotate")
+	r.export(true)
+	r.key(r.create("v", true).ID)
+	if status, err := r.KeyStatus(r.ctx); err != nil || fmt.Sprint(status.Closed) != "[lost]" {
+		t.Errorf("the status is %+v, with error %v", status, err)
+	}
+}

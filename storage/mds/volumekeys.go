@@ -32,7 +32,10 @@ func (m *MDS) checkWrapping(settings store.Encryption) error {
 	case settings.Key == "":
 		return errNotExported
 	}
-	return m.secrets.Keys.Check(settings.Key)
+	if err := m.secrets.Keys.Check(settings.Key); err != nil {
+		return fmt.Errorf("%w; if that is lost too, `curve-nbd key rotate FILE` makes a key for new volumes", err)
+	}
+	return nil
 }
 
 // giveKey gives a new volume a key, if that is wanted or its pool requires it.

@@ -14,17 +14,20 @@ import (
 
 const locksAtOnce = 16
 
+var errRetentionLost = errors.New("the bucket has lost the default retention that it had: set it again, or back up to a new prefix")
+
 // lock extends the object lock of all that the backup needs, and notes the outcome in the manifest, which the bucket
 // locks by itself. A backup that cannot be locked is better than none, so only an outage fails it.
 func (w *writer) lock(ctx context.Context) error {
-	before := w.m.Lock
+	before, wasLost := w.m.Lock, w.m.WhyUnlocked == errRetentionLost.Error()
+	w.m.WhyUnlocked = ""
 	l, err := objects.NextLock(ctx, w.store)
 	switch {
-	case err != nil && before.Mode == "": // some servers always answer this with an internal error
+	case err != nil && before.Mode == "" && !wasLost: // some servers always answer this with an internal error
 		w.m.WhyUnlocked = "if the bucket has object lock: " + err.Error()
 		return ctx.Err()
-	case err == nil && l.Mode == "" && before.Mode != "":
-		err = errors.New("the bucket has lost the default retention that it had at the last backup: set it again")
+	case err == nil && l.Mode == "" && (before.Mode != "" || wasLost):
+		err = errRetentionLost
 	case err == nil && l.Mode != "":
 		err = w.extendLocks(ctx, l, before.Mode == l.Mode && before.Shared.Equal(l.Shared))
 	}

@@ -51,8 +51,8 @@ type Manifest struct {
 	// Stored has the ascending ranges, in whole chunks, outside of which the snapshot had only holes. It is nil if that
 	// is unknown. A restore only looks offsets up in it, so it needs no validation.
 	Stored []Range `json:"stored,omitzero"`
-	// Lock is zero unless the bucket's object lock covers all that the backup needs. In a draft it is that of the
-	// previous backup. WhyUnlocked is set if the bucket may have object lock, but Lock is zero.
+	// Lock is zero unless the bucket's object lock covers all that the backup needs. WhyUnlocked is set if the bucket
+	// may have object lock, but Lock is zero. In a draft, both are those of the previous backup.
 	Lock        objects.Lock `json:"lock,omitzero"`
 	WhyUnlocked string       `json:"why_unlocked,omitempty"`
 }

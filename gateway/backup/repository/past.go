@@ -37,3 +37,26 @@ func EarlierTime(ctx context.Context, store objects.Store, cause error, all bool
 	}
 	return at, err
 }
+
+// HiddenAfter returns when the newest backup was stored that follows one of refs in its series, but has been deleted or
+// overwritten. It returns zero if there is none, or if old versions cannot be listed.
+func (r *Repository) HiddenAfter(ctx context.Context, refs ...Ref) (at time.Time) {
+	newest := map[string]Ref{}
+	for _, ref := range refs {
+		if other, has := newest[ref.Series]; !has || compareRefs(ref, other) > 0 {
+			newest[ref.Series] = ref
+		}
+	}
+	_ = objects.EachUpload(ctx, r.store, manifestDir, func(u objects.Upload) {
+		ref, ok := parseRef(strings.TrimPrefix(u.Name, manifestDir+"/"))
+		if visible, has := newest[ref.Series]; ok && has && u.Hidden && compareRefs(ref, visible) > 0 && u.At.After(at) {
+			at = u.At
+		}
+	})
+	return at
+}
+
+// IsLatest reports whether a name of a backup asks for the newest one.
+func IsLatest(name string) bool {
+	return strings.HasSuffix(name, "@"+latest) || strings.HasSuffix(name, "/"+latest)
+}
