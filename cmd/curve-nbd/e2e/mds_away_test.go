@@ -29,7 +29,7 @@ var (
 		"acl add " + vm1 + " any", "acl list " + vm1, "acl rm " + vm1 + " any",
 		"chap set " + vm1 + " --user u --secret-file SECRET", "chap list " + vm1, "chap rm " + vm1 + " --user u",
 		"volume snapshot create idle@now", "volume snapshot list", "volume snapshot rm idle@old", "volume snapshot rollback idle@old",
-		"volume snapshot diff idle@old", "volume clone idle cloned", "volume flatten idle", "volume move idle --pool bulk",
+		"volume snapshot lock idle@old --for 1h", "volume snapshot diff idle@old", "volume clone idle cloned", "volume flatten idle", "volume move idle --pool bulk",
 		"vhost add idle", "vhost list", "vhost rm v", "volume attach-info v", "volume clients v",
 		"list-mapped", "status", "health", "health mute no-mds", "health unmute no-mds", "iostat", "df", "events", "support NEW",
 		"task list", "task wait 1", "task cancel 1",
@@ -42,7 +42,7 @@ var (
 	commandsAtMDS = []string{
 		"mds list", "mds transfer", "mds remove mds2", "mds backup NEW", "mds accept-restore",
 		"chunkserver list", "chunkserver retire cs1", "chunkserver forget cs1", "chunkserver maintain cs1",
-		"pool create bulk", "pool list", "pool rm bulk", "pool set bulk --replicas 3",
+		"pool create bulk", "pool list", "pool rm bulk", "pool set bulk --replicas 3", "key export NEW", "key rotate NEW", "key require", "key status",
 		"copyset list", "copyset recover 1", "leader transfer --copyset 1 --to cs2", "cluster status",
 		"cluster explain 1", "cluster speed", "cluster repair", "cluster token", "cluster remove-machine n3", "gateway list", "gateway forget n3",
 	}
