@@ -143,6 +143,9 @@ func restoreAfter(t *testing.T, seed uint64, makeHistory func(*restoreRun), furt
 	planted.Simulate()
 	virtual.Run(t, func(t *testing.T) {
 		r := newRestoreRun(t, seed)
+		if isEncrypted(seed) {
+			r.encrypt()
+		}
 		defer func() {
 			r.close()
 			if t.Failed() || r.failed() {
@@ -161,9 +164,6 @@ func restoreAfter(t *testing.T, seed uint64, makeHistory func(*restoreRun), furt
 
 func newRestoreRun(t *testing.T, seed uint64) *restoreRun {
 	r := &restoreRun{t: t, history: history{nemesis: &nemesis{cluster: newCluster(seed, "", t.TempDir()), copysets: firstCopysets}}}
-	if isEncrypted(seed) {
-		r.encrypt()
-	}
 	r.mdsCount, r.firstServers, r.replicas, r.offlineAfter, r.recycleKeep = 1, 1, 1, time.Hour, time.Hour
 	return r
 }
