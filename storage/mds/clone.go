@@ -50,14 +50,14 @@ func (m *MDS) cloneSnapshot(ctx context.Context, snapshot backend.VolumeID, spec
 	if kept {
 		usable = (*store.Snapshot).Ready
 	}
-	return m.createClone(ctx, spec.Name, func(tx store.Txn, v *store.Volume) error {
+	return m.createClone(ctx, spec.Name, func(tx store.Txn, v *store.Volume) (bool, error) {
 		source, err := retainSource(tx, snapshot, usable)
 		if err != nil {
-			return err
+			return false, err
 		}
 		v.Size, v.Geometry, v.Origin = source.Size, source.Geometry, &store.Origin{Source: snapshot, Name: source.Name}
 		v.Pool = backend.PoolKey(cmp.Or(spec.Pool, source.Pool))
-		return m.giveKey(tx, v, spec.Encrypt || source.Encrypted())
+		return spec.Encrypt || source.Encrypted(), nil
 	})
 }
 
@@ -77,20 +77,20 @@ func (m *MDS) CloneBackup(ctx context.Context, spec backend.VolumeSpec, backup s
 	if err != nil {
 		return backend.VolumeInfo{}, fmt.Errorf("create clone %.80q: %w", spec.Name, err)
 	}
-	return m.createClone(ctx, spec.Name, func(tx store.Txn, v *store.Volume) error {
+	return m.createClone(ctx, spec.Name, func(tx store.Txn, v *store.Volume) (bool, error) {
 		v.Size, v.Geometry, v.Origin = spec.Size, geometry, &store.Origin{Source: backend.FromBackup, Name: backup}
 		v.Pool = backend.PoolKey(spec.Pool)
 		if m.snapshots == nil { // on one machine, these may be the first layers
 			if err := store.ClaimForSnapshots(tx); err != nil {
-				return err
+				return false, err
 			}
 		}
-		return cmp.Or(checkAccepted(tx), m.giveKey(tx, v, spec.Encrypt), replaceBackupRecord(tx, v.ID, &backend.Record{Data: access}))
+		return spec.Encrypt, cmp.Or(checkAccepted(tx), replaceBackupRecord(tx, v.ID, &backend.Record{Data: access}))
 	})
 }
 
 // createClone creates a clone. describe sets its size, geometry and origin.
-func (m *MDS) createClone(ctx context.Context, name string, describe func(store.Txn, *store.Volume) error) (backend.VolumeInfo, error) {
+func (m *MDS) createClone(ctx context.Context, name string, describe describer) (backend.VolumeInfo, error) {
 	name, err := store.CleanName(name)
 	if err == nil {
 		err = m.AwaitWitnesses(ctx) // the witnesses may show that ids must be skipped
@@ -98,7 +98,7 @@ func (m *MDS) createClone(ctx context.Context, name string, describe func(store.
 	if err != nil {
 		return backend.VolumeInfo{}, err
 	}
-	return m.create(ctx, "clone", name, func(tx store.Txn, v *store.Volume) error {
+	return m.create(ctx, "clone", name, func(tx store.Txn, v *store.Volume) (bool, error) {
 		v.Version = backend.CloneBase + 1
 		return describe(tx, v)
 	})

@@ -85,9 +85,9 @@ func (m *MDS) addSecondary(tx store.Txn, mirror string, spec backend.VolumeSpec,
 	if err = cmp.Or(err, spec.Geometry.Validate()); err != nil {
 		return nil, err
 	}
-	return m.addVolume(tx, name, func(tx store.Txn, v *store.Volume) error {
+	return m.addVolume(tx, name, func(_ store.Txn, v *store.Volume) (bool, error) {
 		v.Size, v.Geometry, v.Pool, v.Mirror = spec.Size, spec.Geometry, backend.PoolKey(spec.Pool), store.Membership{ID: mirror, Secondary: true}
-		return cmp.Or(store.CheckSize(v.Size, v.Geometry), m.CheckRoom(v.Pool, room), m.giveKey(tx, v, spec.Encrypt))
+		return spec.Encrypt, cmp.Or(store.CheckSize(v.Size, v.Geometry), m.CheckRoom(v.Pool, room))
 	})
 }
 

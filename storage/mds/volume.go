@@ -27,14 +27,17 @@ func (m *MDS) CreateVolume(ctx context.Context, spec backend.VolumeSpec) (backen
 	if err := m.AwaitWitnesses(ctx); err != nil { // the witnesses may show that ids must be skipped
 		return backend.VolumeInfo{}, err
 	}
-	return m.create(ctx, "volume", name, func(tx store.Txn, v *store.Volume) error {
+	return m.create(ctx, "volume", name, func(_ store.Txn, v *store.Volume) (bool, error) {
 		v.Size, v.Geometry, v.QoS, v.Pool = spec.Size, geometry, spec.QoS, backend.PoolKey(spec.Pool)
-		return m.giveKey(tx, v, spec.Encrypt)
+		return spec.Encrypt, nil
 	})
 }
 
-// create adds a volume or a clone under a clean name. describe fills in the rest of its record, and must call giveKey.
-func (m *MDS) create(ctx context.Context, kind, name string, describe func(store.Txn, *store.Volume) error) (backend.VolumeInfo, error) {
+// describer fills in the record of a new volume, and says whether it needs a key even in a pool that does not require one.
+type describer func(store.Txn, *store.Volume) (encrypt bool, err error)
+
+// create adds a volume or a clone under a clean name.
+func (m *MDS) create(ctx context.Context, kind, name string, describe describer) (backend.VolumeInfo, error) {
 	info, err := m.updateVolumeOnce(ctx, store.CreateRequest, func(tx store.Txn) (*store.Volume, error) {
 		return m.addVolume(tx, name, describe)
 	})
@@ -44,16 +47,17 @@ func (m *MDS) create(ctx context.Context, kind, name string, describe func(store
 	return info, nil
 }
 
-func (m *MDS) addVolume(tx store.Txn, name string, describe func(store.Txn, *store.Volume) error) (*store.Volume, error) {
+func (m *MDS) addVolume(tx store.Txn, name string, describe describer) (*store.Volume, error) {
 	id, err := store.VolumeIDs.Take(tx, 1)
 	if err != nil {
 		return nil, err
 	}
 	v := &store.Volume{ID: backend.VolumeID(id), Name: name, State: backend.VolumeActive, CreatedAt: m.now().UnixNano()}
-	if err := describe(tx, v); err != nil {
+	encrypt, err := describe(tx, v)
+	if err != nil {
 		return nil, err
 	}
-	if err := m.CheckRoom(v.Pool, 0); err != nil {
+	if err := cmp.Or(m.giveKey(tx, v, encrypt), m.CheckRoom(v.Pool, 0)); err != nil {
 		return nil, err
 	}
 	if err := link(tx, name, v.ID); err != nil {
