@@ -19,7 +19,7 @@ var errRetentionLost = errors.New("the bucket has lost the default retention tha
 // lock extends the object lock of all that the backup needs, and notes the outcome in the manifest, which the bucket
 // locks by itself. A backup that cannot be locked is better than none, so only an outage fails it.
 func (w *writer) lock(ctx context.Context) error {
-	before, wasLost := w.m.Lock, w.m.WhyUnlocked == errRetentionLost.Error()
+	before, wasLost := w.m.Lock, w.m.RetentionLost
 	w.m.WhyUnlocked = ""
 	l, err := objects.NextLock(ctx, w.store)
 	switch {
@@ -34,7 +34,7 @@ func (w *writer) lock(ctx context.Context) error {
 	if errors.Is(err, backend.ErrUnreachable) {
 		return err
 	}
-	w.m.Lock = l
+	w.m.Lock, w.m.RetentionLost = l, errors.Is(err, errRetentionLost)
 	if err != nil {
 		w.m.Lock, w.m.WhyUnlocked = objects.Lock{}, err.Error()
 	}

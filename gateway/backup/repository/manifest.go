@@ -52,9 +52,11 @@ type Manifest struct {
 	// is unknown. A restore only looks offsets up in it, so it needs no validation.
 	Stored []Range `json:"stored,omitzero"`
 	// Lock is zero unless the bucket's object lock covers all that the backup needs. WhyUnlocked is set if the bucket
-	// may have object lock, but Lock is zero. In a draft, both are those of the previous backup.
+	// may have object lock, but Lock is zero. In a draft, Lock and RetentionLost are those of the previous backup.
 	Lock        objects.Lock `json:"lock,omitzero"`
 	WhyUnlocked string       `json:"why_unlocked,omitempty"`
+	// RetentionLost says that an earlier backup was locked, and the bucket has since lost its default retention.
+	RetentionLost bool `json:"retention_lost,omitempty"`
 }
 
 type region struct {

@@ -95,7 +95,7 @@ func (w *writer) beginAnew(ctx context.Context, of Snapshot) error {
 	base, err := w.newestIntact(ctx, refs)
 	if base != nil {
 		w.at.Base, w.m.Regions, w.m.Packs, w.m.Lock = &base.Snapshot, base.Regions, base.Packs, base.Lock
-		w.m.WhyUnlocked = base.WhyUnlocked
+		w.m.RetentionLost = base.RetentionLost
 		maps.DeleteFunc(w.m.Regions, func(n int64, _ region) bool { return n >= w.m.regionCount() })
 	}
 	return err
