@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -117,10 +119,21 @@ type volumeList []api.Volume
 
 func (list volumeList) Table(t table.Writer) {
 	withPool, withLock := poolColumn(list, poolText), lockColumn(list)
-	t.AppendHeader(withLock(withPool(table.Row{"Name", "ID", "Size", render.Minor("Block"), "State", "Open by", render.Minor("Created"), render.Minor("Limits")}, "Pool"), "Locked until"))
+	withCipher := optionalColumn(list, func(v api.Volume) bool { return v.Encrypted })
+	header := table.Row{"Name", "ID", "Size", render.Minor("Block"), "State", "Open by", render.Minor("Created"), render.Minor("Limits")}
+	t.AppendHeader(withCipher(withLock(withPool(header, "Pool"), "Locked until"), "Encrypted"))
 	for _, v := range list {
-		t.AppendRow(withLock(withPool(table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.BlockSize, v.State, openByText(v), v.CreatedAt, limitsText(v)}, poolText(v)), v.LockedUntil))
+		row := table.Row{plain.Name(v.Name), v.ID, plain.Size(v.SizeBytes), v.BlockSize, v.State, openByText(v), v.CreatedAt, limitsText(v)}
+		t.AppendRow(withCipher(withLock(withPool(row, poolText(v)), v.LockedUntil), strconv.FormatBool(v.Encrypted)))
 	}
+}
+
+// optionalColumn returns a function that adds a cell to a row, but only if some volume needs the column.
+func optionalColumn(list []api.Volume, needs func(api.Volume) bool) func(row table.Row, cell string) table.Row {
+	if !slices.ContainsFunc(list, needs) {
+		return func(row table.Row, _ string) table.Row { return row }
+	}
+	return func(row table.Row, cell string) table.Row { return append(row, orDash(cell)) }
 }
 
 // limitsText is the limits of a volume's load, for a column.

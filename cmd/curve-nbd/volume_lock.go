@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"slices"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -60,10 +59,7 @@ func checkLockFlag(ctx *cli.Context) (err error) {
 
 // lockColumn returns a function that adds a cell to a row, if anything in the list is locked.
 func lockColumn(list []api.Volume) func(row table.Row, cell string) table.Row {
-	if !slices.ContainsFunc(list, func(v api.Volume) bool { return v.LockedUntil != "" }) {
-		return func(row table.Row, _ string) table.Row { return row }
-	}
-	return func(row table.Row, cell string) table.Row { return append(row, orDash(cell)) }
+	return optionalColumn(list, func(v api.Volume) bool { return v.LockedUntil != "" })
 }
 
 func maxLockFlag() cli.Flag {

@@ -76,6 +76,7 @@ func TestDirectoryKeepsItsEncryptedVolumesThroughTheLossOfItsKey(t *testing.T) {
 	if !mustJSON[api.Volume](g, "volume", "info", "copy").Encrypted {
 		t.Error("the copy is plain")
 	}
+	wantSaid(t, g.cli("volume", "list"), 0, "ENCRYPTED")
 	wantSaid(t, g.cli("serve", "--replace", "--data-dir", dir, "--store-key", first), exitUsage, "the running gateway goes on")
 	g.stop()
 	if found := testkit.FilesWith(dir, marker, "CURVE STORE KEY"); len(found) > 0 {

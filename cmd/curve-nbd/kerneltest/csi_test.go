@@ -19,6 +19,7 @@ func csiTests() []part {
 		{"CSI killed while it formats", testKilledFormat}, {"CSI restarts", testDriverRestarts},
 		{"CSI two nodes", testTwoNodes}, {"CSI sanity", testSanity}, {"CSI replaced pod", testReplacedPod},
 		{"CSI space comes back", testSpaceComesBack}, {"CSI migration", testMigration}, {"CSI private mounts", testPrivateMounts},
+		{"CSI in a store that requires encryption", testRequiredEncryption},
 	}
 }
 

@@ -83,6 +83,7 @@ func deviceTests() []part {
 		{"memory pressure", testMemoryPressure},
 		{"killed at random", testKilledAtRandom},
 		{"read-only", testReadOnly},
+		{"dm-crypt below a data directory", testEncryptedDataDisk},
 		{"disk images", testDiskImages},
 		{"snapshot of a frozen file system", testFreeze},
 		{"slow volume", testSlowVolume},

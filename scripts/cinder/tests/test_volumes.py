@@ -27,6 +27,16 @@ def test_life_of_a_volume(cinder: Rest) -> None:
     cinder.io(clone, "read -P 3 0 8M", "read -P 2 2047M 1M")
 
 
+def test_life_of_a_volume_in_a_store_that_requires_encryption(cinder: Rest, cluster: Cluster, home: Path) -> None:
+    cluster.admin(f"key export {home}/recovery.key --mds {cluster.mds}")
+    cluster.admin(f"key require --mds {cluster.mds}")
+    try:
+        test_life_of_a_volume(cinder)
+        assert {volume["encrypted"] for volume in cluster.admin("volume list")} == {True}
+    finally:
+        cluster.admin(f"key require --off --mds {cluster.mds}")
+
+
 def test_curvebs_offers_only_what_it_can_do(cinder: Rest, cloud: Cloud, curvebs: Gateway) -> None:
     offered = cloud.pools()["node@curvebs#default"]
     assert offered["QoS_support"] and not offered["consistent_group_snapshot_enabled"]
