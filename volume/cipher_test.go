@@ -90,7 +90,9 @@ func TestPartialTrimOfASectorUndoesNoOtherWrite(t *testing.T) {
 			synctest.Wait()
 			f.chunks.release(false) // the trim reads the sector, and its write is held
 			synctest.Wait()
+			f.chunks.mu.Lock()
 			f.chunks.holding, f.chunks.inline = false, inline
+			f.chunks.mu.Unlock()
 			want := bytes.Repeat([]byte{2}, sectorSize)
 			var writing sync.WaitGroup
 			writing.Go(func() { _, err = f.do(backend.OpWrite, 0, sectorSize, want) })

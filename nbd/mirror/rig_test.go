@@ -138,9 +138,11 @@ func (s *site) start() {
 		return counted{near, s}, nil
 	}})
 	server := nbd.NewServer(g, nbd.Options{Mirrors: s.Service.Accept})
-	go func() { _ = server.Serve(s) }()
+	var accepting sync.WaitGroup
+	accepting.Go(func() { _ = server.Serve(s) })
 	s.stop = func() {
 		close(s.conns)
+		accepting.Wait()
 		s.ok(nil, errors.Join(server.Shutdown(context.Background()), g.Close(context.Background()), store.Close()))
 	}
 }
