@@ -32,11 +32,16 @@ if [[ ${1:-} == all ]]; then
   export CURVE_REQUIRE_TOOLS=1
   : "${TEST_TIMEOUT:=2h}" # This is for one package. On two busy cores, the simulations of the cluster take over half an hour.
   find_tests planted
+  # The cells of the guarantees share clusters that run in real time. Beside two simulations, those lose their leaders.
+  mapfile -t real_time < <(printf '%s\n' "${units[@]}" | grep /testkit/guarantees$)
+  mapfile -t units < <(printf '%s\n' "${units[@]}" | grep -v /testkit/guarantees$)
   CGO_ENABLED=1 run units -tags planted -race -p 3 "${units[@]}"
+  CGO_ENABLED=1 run guarantees -tags planted -race "${real_time[@]}"
   # With the race detector, simulations take fewer steps or are not built at all.
   run simulations -tags planted -p 3 "${units[@]}"
   # One package at a time: beside four emulated guests, the servers and proxies of a fault test get too little CPU time to keep a leader.
   run programs -tags planted -p 1 -parallel 4 "${programs[@]}"
+  run guarantees-without-race -tags planted "${real_time[@]}"
   if [[ -z ${PACKAGES:-} ]]; then cd scripts/image && run image ./... && cd ../..; fi # a module of its own
 else
   # The tag quick leaves out the files that only other tiers need.
