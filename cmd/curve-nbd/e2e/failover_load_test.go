@@ -25,6 +25,9 @@ type loadPhase struct {
 // startLoad starts one fio for all trials, since a start takes an emulated CPU many seconds. Each job has one block size,
 // or else fio would pause after a large block, and miss the beginning of a fault.
 func (s *failoverSite) startLoad() {
+	// Linux's NVMe/TCP host may send a command in the process that submits it, and without MSG_NOSIGNAL. If the connection
+	// has just been reset, that process gets SIGPIPE, although the kernel completes its IO over another path.
+	s.hosts.must("trap '' PIPE")
 	s.hosts.startLoad(fmt.Sprintf("--size=%dM --rate_iops=,10 --verify_backlog=4 --write_lat_log=/share/io --log_unix_epoch=1 --disable_slat=1 --disable_clat=1 "+
 		"--name=own --bs=32k --filename=/dev/$own --offset=%[2]dM --name=shared --bs=4k --filename=/dev/$shared --offset=$((half + %[2]d))M", shareMiB-probesMiB, probesMiB))
 }
