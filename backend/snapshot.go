@@ -29,6 +29,9 @@ const VolumeSecondary VolumeState = "secondary"
 // interrupted. The volume gets no snapshots, so that no schedule, mirror or clone mistakes it for complete.
 const HalfOverwritten = ".partial-overwrite"
 
+// PartialRestore begins the last element of a volume's name while a restore fills it.
+const PartialRestore = "partial-restore-"
+
 // ErrHalfOverwritten refuses a snapshot or a copy of such a volume.
 var ErrHalfOverwritten = fmt.Errorf("%w: an import has overwritten only a part of the volume: wait for it, or repeat `volume import --overwrite`; "+
 	"`volume rename` accepts the volume as it is", ErrBusy)

@@ -44,6 +44,9 @@ func (s *server) diagnose(name string) (string, error) {
 // withDiagnostics adds the views for `curve-nbd support`, which only the control socket has.
 func (s *server) withDiagnostics(views web.Views) web.Views {
 	return func(ctx context.Context, name string, query url.Values) (any, error) {
+		if backend.RemoteCallerOf(ctx).Role != "" {
+			return views(ctx, name, query)
+		}
 		if name == "settings" {
 			return s.config.Settings, nil
 		}

@@ -57,6 +57,8 @@ type GatewayConfig struct {
 	ControlGroup string
 	// PageGroup, if set, is a group whose members may see the page from this machine too.
 	PageGroup string
+	// APIListen, if set, is where the holders of certificates make the calls of the control socket, as HOST:PORT.
+	APIListen string
 	// MDSCache, if set, is a file in which the gateway keeps the addresses of all MDS.
 	MDSCache string
 
@@ -355,11 +357,12 @@ func (p *gatewayParts) startControl(s *server) error {
 	server.AddWriters(p.targets.admit)
 	server.AddMutes(p.monitor.Mute)
 	server.AddAudit(p.events.Report)
+	server.AddTenants(p.gw, p.tasks.backups)
 	server.Intercept(p.audit)
 	s.ready.also = server.SetServing
 	s.announce("control", "unix:"+on.Addr().String())
 	s.run("control", events.WithUsers(on), server.Serve, server.Shutdown)
-	return nil
+	return p.startAPI(s, server)
 }
 
 // answers is the gateway's check for systemd's watchdog: the control socket must accept a connection, and list the

@@ -91,7 +91,7 @@ func (s *server) startPage(views *monitor.Monitor, cluster *pki.Links, admit fun
 }
 
 func (s *server) serveHTTP(name string, on net.Listener, handler http.Handler) {
-	server := &http.Server{
+	s.runHTTP(name, on, &http.Server{
 		Handler:           handler,
 		ReadHeaderTimeout: httpHeaderTimeout,
 		IdleTimeout:       httpIdleTimeout,
@@ -99,7 +99,10 @@ func (s *server) serveHTTP(name string, on net.Listener, handler http.Handler) {
 		ConnContext:       web.ConnContext,
 		ConnState:         evictIdleConns(),
 		ErrorLog:          slog.NewLogLogger(s.log.Handler(), slog.LevelWarn),
-	}
+	})
+}
+
+func (s *server) runHTTP(name string, on net.Listener, server *http.Server) {
 	s.run(name, on,
 		func(on net.Listener) error {
 			if err := server.Serve(on); !errors.Is(err, http.ErrServerClosed) {
@@ -108,7 +111,7 @@ func (s *server) serveHTTP(name string, on net.Listener, handler http.Handler) {
 			return nil
 		},
 		func(context.Context) error {
-			// Close without waiting: an interrupted scrape or profile loses no data.
+			// Close without waiting: an interrupted request loses no data.
 			return server.Close()
 		})
 }

@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -10,8 +11,10 @@ import (
 	"golang.org/x/time/rate"
 	"google.golang.org/grpc"
 
+	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/gateway/task"
 	"github.com/opencurve/curve-nbd/operate/events"
 	"github.com/opencurve/curve-nbd/operate/health"
 	"github.com/opencurve/curve-nbd/operate/host/site"
@@ -28,10 +31,11 @@ func (p *gatewayParts) startMonitor(s *server) {
 	p.monitor = monitor.New(monitor.Options{
 		Gateway: p.gw, Store: p.store, Rates: reporter, Events: p.events, Control: p.config.Control, Version: p.config.Version,
 		Site: site.Find(p.config.ConfigFile, p.store.Dir), Serving: s.ready.ready.Load, Mirror: p.tasks.mirrors.Load().Find,
+		Tasks: func(ctx context.Context) ([]task.Task, error) { return p.tasks.runner.List(ctx) },
 	})
 	s.running.pushClose("monitor", p.monitor.Close)
 	s.keepRunning("events", p.events.Run)
-	s.metrics.MustRegister(health.Collector(p.monitor.OwnProblems))
+	s.metrics.MustRegister(health.Collector(p.monitor.OwnProblems), p.monitor.TenantCollector())
 	s.metrics.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "curve_schedules_failing", Help: "Schedules whose last turn has failed."},
 		func() float64 { return float64(len(p.tasks.troubles())) }))
 	if p.store.Local != nil && p.store.Dir != "" {
@@ -58,16 +62,32 @@ func (r reviewedStatus) Status() gateway.Status {
 	return s
 }
 
-// audit intercepts the calls on the control socket.
+// audit intercepts the calls on the control socket and at the API.
 func (p *gatewayParts) audit(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	reply, err := p.events.Audit(events.GatewayCalls, events.ByLocalCaller)(ctx, req, info, handler)
+	reply, err := p.events.Audit(events.GatewayCalls, events.ByGatewayCaller)(ctx, req, info, handler)
 	if err == nil {
 		p.monitor.Changed(info.FullMethod, reply)
+		if v, ok := reply.(*pb.Volume); ok && slices.Contains(namingCalls, info.FullMethod) {
+			p.inheritSchedules(ctx, string(v.GetName()))
+		}
 	} else if backup, ok := req.(*controlpb.CreateBackupRequest); ok { // no task will report this failure
 		p.backupsRefused.Inc()
-		p.events.Add(events.ByLocalCaller(ctx, events.Event{Source: events.Person, Action: "backup refused", Subject: backup.GetVolumeOrSnapshot()}))
+		p.events.Add(events.ByGatewayCaller(ctx, events.Event{Source: events.Person, Action: "backup refused", Subject: backup.GetVolumeOrSnapshot()}))
 	}
 	return reply, err
+}
+
+// namingCalls may bring a volume into a directory.
+var namingCalls = []string{
+	controlpb.Control_CreateVolume_FullMethodName, controlpb.Control_RenameVolume_FullMethodName, controlpb.Control_RecoverVolume_FullMethodName,
+	controlpb.Layers_CloneVolume_FullMethodName, controlpb.Layers_CloneUnchanged_FullMethodName,
+}
+
+// inheritSchedules gives a volume the schedules of its directory.
+func (p *gatewayParts) inheritSchedules(ctx context.Context, volume string) {
+	if err := p.tasks.schedules.Load().Inherit(ctx, volume); err != nil {
+		p.config.Log.Warn("a volume will get the schedules of its directory later", "volume", volume, "error", err)
+	}
 }
 
 // viewerCertificates reads the certificates for the page when the first client asks for TLS. So a gateway that

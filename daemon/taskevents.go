@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -32,7 +33,15 @@ func (p *gatewayParts) taskEnded(s *server) func(context.Context, task.Task) {
 				s.log.Info("the page will not show this backup", "backup", b.Name, "error", err)
 			}
 		}
-		p.events.Add(events.Event{Source: events.System, Who: "task " + t.ID, Action: t.Kind + " " + string(t.State), Subject: t.Subject, Detail: t.Error})
+		var restored api.Restored
+		if strings.HasSuffix(t.Kind, "restore") && t.State == task.Done && json.Unmarshal(t.Result, &restored) == nil {
+			p.inheritSchedules(ctx, restored.Volume)
+		}
+		source := events.System
+		if t.Tenant != "" {
+			source = events.Tenant
+		}
+		p.events.Add(events.Event{Source: source, Who: "task " + t.ID, Action: t.Kind + " " + string(t.State), Subject: t.Subject, Detail: t.Error})
 	}
 }
 

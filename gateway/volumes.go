@@ -387,7 +387,12 @@ func (g *Gateway) Usage(ctx context.Context, name string) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	segments, err := g.meta.Segments(ctx, v.ID)
+	return g.UsageByID(ctx, v.ID)
+}
+
+// UsageByID is Usage for a volume that may be in the recycle bin.
+func (g *Gateway) UsageByID(ctx context.Context, id backend.VolumeID) (int64, error) {
+	segments, err := g.meta.Segments(ctx, id)
 	if err != nil {
 		return 0, err
 	}

@@ -9,17 +9,26 @@ import (
 	"slices"
 )
 
-// ForNBD reads, or makes, the certificates for NBD listeners on these addresses.
-func (c Config) ForNBD(addresses []net.Addr, cluster *Links, log *slog.Logger) (*Source, error) {
+// ForListeners reads, or makes, the certificates for a gateway's listeners on these addresses.
+func (c Config) ForListeners(addresses []net.Addr, cluster *Links, log *slog.Logger) (*Source, error) {
 	_, unfounded := Found(c.Dir)
 	source, err := c.ForGateway(addresses, cluster, log)
 	if err != nil {
-		return nil, fmt.Errorf("certificates for NBD clients: %w (--tls-dir, or --nbd-tls off)", cmp.Or(unfounded, err))
+		return nil, cmp.Or(unfounded, err)
 	}
 	return source, nil
 }
 
-// ForGateway is ForNBD for a directory that has an authority already.
+// ForNBD is ForListeners with the cure in its error.
+func (c Config) ForNBD(addresses []net.Addr, cluster *Links, log *slog.Logger) (*Source, error) {
+	source, err := c.ForListeners(addresses, cluster, log)
+	if err != nil {
+		return nil, fmt.Errorf("certificates for NBD clients: %w (--tls-dir, or --nbd-tls off)", err)
+	}
+	return source, nil
+}
+
+// ForGateway is ForListeners for a directory that has an authority already.
 func (c Config) ForGateway(addresses []net.Addr, cluster *Links, log *slog.Logger) (*Source, error) {
 	return Open(c.Dir, Options{
 		Role: Gateway, Name: certificateName(HostName()), Logger: log, Cluster: cluster, Now: c.Now,

@@ -43,8 +43,12 @@ func IssueClient(dir, name, out string, life time.Duration) (issued Issued, err 
 // clients reach a gateway. It returns backend.ErrInvalid for a bad role or name, and backend.ErrExists if out has such
 // a certificate.
 func IssueMember(dir string, role Role, name string, hosts []string, out string) (issued Issued, err error) {
-	if role == MDS || !slices.Contains(Members, role) {
-		return issued, fmt.Errorf("%w: role %q: use %s, %s, %s or %s; an MDS joins with a token", backend.ErrInvalid, role, Admin, Viewer, Chunkserver, Gateway)
+	if role == Tenant {
+		if err := backend.CheckTenantName(backend.TenantOfCertificate(name)); err != nil {
+			return issued, fmt.Errorf("%w; a tenant's certificate is named TENANT or TENANT.SOMETHING", err)
+		}
+	} else if role == MDS || !slices.Contains(Members, role) {
+		return issued, fmt.Errorf("%w: role %q: use %s, %s, %s, %s or %s; an MDS joins with a token", backend.ErrInvalid, role, Admin, Viewer, Tenant, Chunkserver, Gateway)
 	}
 	if err := CheckName(name); err != nil {
 		return issued, err

@@ -25,6 +25,8 @@ const (
 	Admin Role = "admin"
 	// Viewer only inspects a cluster.
 	Viewer Role = "viewer"
+	// Tenant calls the API of a gateway, about the volumes of one tenant.
+	Tenant Role = "tenant"
 	// Client opens volumes over NBD.
 	Client Role = "client"
 	// authorityRole is the role in an authority's own certificate.
@@ -34,7 +36,7 @@ const (
 // Members are the roles that may call the servers of a cluster.
 var Members = []Role{MDS, Chunkserver, Gateway, Admin, Viewer}
 
-var roles = append([]Role{Client, authorityRole}, Members...)
+var roles = append([]Role{Client, Tenant, authorityRole}, Members...)
 
 // Name identifies the holder of a certificate. As a text it is curve://CLUSTER/ROLE/NAME.
 type Name struct {

@@ -25,7 +25,7 @@ func addAudit(parent string, commands []*cli.Command) {
 			c.Flags = append(c.Flags, controlFlag("record the event at the gateway at `unix:PATH`"))
 		}
 		c.Action = func(ctx *cli.Context) error {
-			if err := action(ctx); err != nil || ctx.Bool(lazyFlag) { // The gateway records a lazy import itself.
+			if err := action(ctx); err != nil || ctx.Bool(lazyFlag) || control.IsRemote(ctx.String("control")) { // The gateway records a lazy import itself.
 				return err
 			}
 			subject, detail := "", ""

@@ -76,13 +76,14 @@ func certServerCommand() *cli.Command {
 		Usage:     "make a certificate for commands or a server on another machine",
 		ArgsUsage: "NAME",
 		Description: `Writes a directory for --tls-dir there. It lasts ten years. An admin may run every command
-that asks the MDS, and a viewer those that change nothing. For servers, curve-nbd token create is
-shorter.
+that asks the MDS or a gateway's --api-listen, and a viewer those that change nothing. A tenant's
+NAME is TENANT or TENANT.SOMETHING. For servers, curve-nbd token create is shorter.
 
    curve-nbd cert server laptop --role admin
+   curve-nbd cert server acme.ci --role tenant
    curve-nbd cert server gw1 --role gateway --tls-names gw1.example,10.0.0.7`,
 		Flags: []cli.Flag{
-			&cli.StringFlag{Name: "role", Usage: "it is a `admin|viewer|chunkserver|gateway` (required)"},
+			&cli.StringFlag{Name: "role", Usage: "it is a `admin|viewer|tenant|chunkserver|gateway` (required)"},
 			&cli.StringFlag{Name: "to", Usage: "write into `DIR`", DefaultText: "NAME"},
 			tlsNamesFlag(), tlsDirFlag(), outputFlag(), cmdline.ConfigFlag(),
 		},

@@ -50,7 +50,7 @@ func show(ctx *cli.Context, r render.Result) error {
 // clientFlags are those of a command that asks a gateway, behind its own.
 func clientFlags(own ...cli.Flag) []cli.Flag {
 	return append(own,
-		controlFlag("ask the gateway at `unix:PATH`"),
+		controlFlag("ask the gateway at `unix:PATH`, or at https://HOST:PORT"),
 		controlTimeoutFlag(),
 		cmdline.ConfigFlag(),
 	)
@@ -87,7 +87,7 @@ func findGateway(ctx *cli.Context) (none bool, err error) {
 // gatewayOf is the gateway that a flag names. Notes and progress go to stderr.
 func gatewayOf(ctx *cli.Context, flag string) admin.Gateway {
 	return admin.Gateway{
-		Address: ctx.String(flag), Timeout: ctx.Duration("control-timeout"), Notes: notesOf(ctx),
+		Address: ctx.String(flag), TLSDir: ctx.String("tls-dir"), Timeout: ctx.Duration("control-timeout"), Notes: notesOf(ctx),
 		Progress: func(what string, size int64) admin.Progress {
 			return render.StartProgress(ctx.App.ErrWriter, what, size)
 		},

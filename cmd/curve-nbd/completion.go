@@ -66,7 +66,7 @@ func completeMapped(ctx *cli.Context) {
 
 // completeFrom offers what a gateway answers, and nothing when none does.
 func completeFrom(ctx *cli.Context, ask func(context.Context, *control.Client) []string) {
-	g := admin.Gateway{Address: ctx.String("control"), Timeout: completionTimeout}
+	g := admin.Gateway{Address: ctx.String("control"), TLSDir: ctx.String("tls-dir"), Timeout: completionTimeout}
 	names, _ := admin.Call(ctx.Context, g, func(deadline context.Context, gw *control.Client) ([]string, error) { return ask(deadline, gw), nil })
 	names = slices.DeleteFunc(names, func(name string) bool { return plain.Name(name) != name })
 	if len(names) > 0 {

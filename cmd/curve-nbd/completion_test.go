@@ -34,7 +34,7 @@ func TestCompletionOffersWhatMayComeNext(t *testing.T) {
 		{"subcommands", "volume rec", "recover recycled"},
 		{"subcommands behind a flag", "-o json volume rec", "recover recycled"},
 		{"subcommands for help", "help volume rec", "recover recycled"},
-		{"flags of the command, not of others", "volume list --", "--help --recycled --output --control --control-timeout --config"},
+		{"flags of the command, not of others", "volume list --", "--help --recycled --output --control --control-timeout --config --tls-dir"},
 		{"flags with one letter", "volume list -o", "-o"},
 		{"flags that are given already, but for lists", "serve --nbd-listen unix:/a --owner a --nb", "--nbd-listen --nbd-tls"},
 		{"values to choose from", "volume list -o ", "table json yaml"},

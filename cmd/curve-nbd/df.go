@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"net/url"
 	"time"
@@ -18,14 +19,20 @@ func dfCommand() *cli.Command {
 		Usage: "show how full the store is, and how long its space lasts",
 		Description: `RAW is the space of all disks. USABLE and USED count replicated data once. PROMISED
 is the sum of the sizes of all volumes. DAYS LEFT is shown while the used space grows.
-A cluster with several pools has a row for each.
+A cluster with several pools has a row for each. Tenants follow in a second table.
 
    curve-nbd df`,
 		Flags: resultFlags(),
 		Action: func(ctx *cli.Context) error {
 			var v spaceView
 			err := gatewayOf(ctx, "control").View(ctx.Context, "df", url.Values{"fresh": {"1"}}, &v)
-			return showOrFail(ctx, v, err)
+			if err != nil || len(v.Tenants) == 0 || ctx.String("output") != "table" {
+				return showOrFail(ctx, v, err)
+			}
+			if v.RawBytes == 0 { // A tenant sees only its own row.
+				return show(ctx, tenantList(v.Tenants))
+			}
+			return errors.Join(show(ctx, v), show(ctx, tenantList(v.Tenants)))
 		},
 	}
 }

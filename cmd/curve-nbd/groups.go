@@ -15,7 +15,7 @@ func commandGroups() []cmdline.CommandGroup {
 	}
 	return []cmdline.CommandGroup{
 		group("BLOCK DEVICES", mapCommand(), unmapCommand(), listMappedCommand(), claimDeviceCommand(), changeDeviceCommand(), releaseDevicesCommand(), holdFrozenCommand()),
-		group("GATEWAY AND VOLUMES", serveCommand(), stopCommand(), volumeCommand(), backupCommand(), keyCommand(), taskCommand()),
+		group("GATEWAY AND VOLUMES", serveCommand(), stopCommand(), volumeCommand(), backupCommand(), keyCommand(), tenantCommand(), taskCommand()),
 		group("ISCSI, NVME AND VIRTUAL MACHINES", targetCommand(), lunCommand(), aclCommand(), chapCommand(), vhostCommand()),
 		group("MONITORING", statusCommand(), healthCommand(), topCommand(), iostatCommand(), dfCommand(), eventsCommand(), doctorCommand(), supportCommand()),
 		group("CLUSTER", clusterCommand(), poolCommand(), gatewayCommand(), mdsCommand(), chunkserverCommand(), copysetCommand(), leaderCommand(), certCommand(), tokenCommand()),
@@ -34,7 +34,7 @@ var (
 		"serve": {
 			{Title: "WHERE THE VOLUMES ARE", Names: "data-dir mds mds-cache memory read-only recycle-keep max-lock owner take-over"},
 			{Title: "CURVEBS", Names: "curve-"},
-			{Title: "LISTENERS", Names: "nbd-listen iscsi- nvme- http-listen page-group control control-group"},
+			{Title: "LISTENERS", Names: "nbd-listen iscsi- nvme- http-listen api-listen page-group control control-group"},
 			{Title: "LIMITS AND TIMEOUTS", Names: "max- io-deadline handshake-timeout stall-timeout drain-timeout"},
 		},
 	}

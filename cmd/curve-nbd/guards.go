@@ -14,6 +14,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/opencurve/curve-nbd/cmd/curve-nbd/internal/cmdline"
+	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/operate/admin"
@@ -44,6 +45,7 @@ var confirmations = map[string]confirmation{
 		always: "This deletes the data that no backup needs. All backups stay.",
 		flag:   "all-clusters", withFlag: "This deletes the data that no finished backup needs. It damages a backup that another cluster is making now.",
 	},
+	"tenant rm":              {always: "This locks the tenant's certificates out of the API. Its volumes, clients and backups stay."},
 	"cert revoke":            {always: "This locks out every certificate that this name has got so far." + noWayBack},
 	"chunkserver retire":     {always: "This moves all replicas away, and the chunkserver never gets another." + noWayBack},
 	"mds remove":             {always: "This takes the MDS out of the cluster, and makes its directory useless." + noWayBack},
@@ -117,11 +119,11 @@ func ask(until context.Context, ctx *cli.Context, question string) error {
 	})
 }
 
-// checkReplicated refuses a volume with one copy while the settings name a cluster. The destination of a copy
-// is chosen on purpose.
+// checkReplicated refuses a volume with one copy while the settings name a cluster. The destination of a copy,
+// and a remote gateway, are chosen on purpose.
 func checkReplicated(ctx *cli.Context) error {
 	mds := cmdline.Setting(ctx, "mds")
-	if mds == "" || ctx.Bool("local") || ctx.IsSet("to") {
+	if mds == "" || ctx.Bool("local") || ctx.IsSet("to") || control.IsRemote(ctx.String("control")) {
 		return nil
 	}
 	status, err := admin.Call(ctx.Context, gatewayOf(ctx, "control"), admin.GetStatus)

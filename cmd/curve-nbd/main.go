@@ -18,6 +18,7 @@ import (
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/operate/endpoint"
 	"github.com/opencurve/curve-nbd/operate/host/boot"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 func main() {
@@ -106,6 +107,9 @@ func finishCommand(c *cli.Command) {
 	c.OnUsageError = onUsageError
 	if c.Action == nil {
 		return
+	}
+	if cmdline.HasFlag(c.Flags, "control-timeout") && !cmdline.HasFlag(c.Flags, "tls-dir") {
+		c.Flags = append(c.Flags, newSetting("tls-dir", pki.DefaultDir(), "for --control https://..., the certificate is in `DIR`", tlsDirDefault))
 	}
 	action := c.Action
 	c.Action = func(ctx *cli.Context) error {

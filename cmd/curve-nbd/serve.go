@@ -104,6 +104,7 @@ func serveFlags() []cli.Flag {
 		optional[[]string]("portal-advertise", "behind NAT: tell iSCSI and NVMe hosts to connect to `IP[:PORT]`,...: one for all listeners, or one for each", "the listeners' own"),
 		optional[string]("forward-listen", "take the iSCSI and NVMe commands that other gateways forward on `HOST:PORT`, or off", fmt.Sprintf("port %d, or a free one, on the network of the MDS", daemon.ForwardPort)),
 		httpListenFlag(),
+		optional[string]("api-listen", "take commands and JSON calls over HTTPS on `HOST:PORT`, from the holders of certificates", "off"),
 		optional[string]("page-group", "let the members of `GROUP` see the web page from this machine", ""),
 		controlFlag("listen for the other commands on `unix:PATH`"),
 		optional[string]("control-group", "let the members of `GROUP` use the control socket, which gives them the rights of the gateway's user", ""),
@@ -127,7 +128,7 @@ func gatewayConfig(ctx *cli.Context, shared daemon.Config) (c daemon.GatewayConf
 	group := ctx.Int("iscsi-portal-group")
 	c = daemon.GatewayConfig{
 		Config: shared, Control: ctx.String("control"), Replace: ctx.Bool("replace"), TakeOver: ctx.Bool("take-over"),
-		ControlGroup: ctx.String("control-group"), PageGroup: ctx.String("page-group"),
+		ControlGroup: ctx.String("control-group"), PageGroup: ctx.String("page-group"), APIListen: ctx.String("api-listen"),
 		NBDListen: ctx.StringSlice("nbd-listen"), NBDTLS: ctx.String("nbd-tls"), ISCSIListen: ctx.StringSlice("iscsi-listen"),
 		PortalAdvertise: ctx.StringSlice("portal-advertise"), ForwardListen: ctx.String("forward-listen"),
 		MaxConnections: ctx.Int("max-connections"), MaxRequests: ctx.Int64("max-inflight-requests"), IODeadline: ctx.Duration("io-deadline"),

@@ -144,8 +144,10 @@ func tlsNamesFlag() cli.Flag {
 	return optional[[]string]("tls-names", "NBD clients, browsers and a reverse proxy reach the gateway as `HOST`,... too", "")
 }
 
+const tlsDirDefault = "of root /etc/curve/tls, of others ~/.config/curve-nbd/tls"
+
 func tlsDirFlag() cli.Flag {
-	return newSetting("tls-dir", pki.DefaultDir(), "certificates are in `DIR`, and are made there", "of root /etc/curve/tls, of others ~/.config/curve-nbd/tls")
+	return newSetting("tls-dir", pki.DefaultDir(), "certificates are in `DIR`, and are made there", tlsDirDefault)
 }
 
 // certsOf reads the flags for the certificates of a server.

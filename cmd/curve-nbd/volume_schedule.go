@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
@@ -17,7 +18,7 @@ func volumeScheduleCommand() *cli.Command {
 		Name:  "schedule",
 		Usage: "make snapshots and backups at intervals",
 		Description: `A volume can have one schedule for snapshots, and one for each backup target. The
-gateways run them.
+gateways run them. Those of TENANT/ apply to each volume below it that has none of its own.
 
    curve-nbd volume schedule set pg-data --every 1h --keep-last 24
    curve-nbd volume schedule set pg-data --every 24h --keep-daily 7 --to offsite`,
@@ -90,7 +91,7 @@ func endingSchedule(call documentCall[*controlpb.ScheduleRequest], verb string) 
 			return err
 		}
 		for _, s := range before {
-			if s.Target == ctx.String("to") {
+			if s.Target == ctx.String("to") && s.Volume == strings.TrimPrefix(ctx.Args().First(), "/") {
 				say(ctx, "this %s the schedule that made %s every %s, and kept %s", verb, admin.Makes(s), durationText(time.Duration(s.EverySeconds)*time.Second), keepsText(s))
 			}
 		}
@@ -113,6 +114,9 @@ func (list scheduleList) Table(t table.Writer) {
 		keeps := keepsText(s)
 		if s.LockSeconds > 0 {
 			keeps += ", locked for " + durationText(time.Duration(s.LockSeconds)*time.Second)
+		}
+		if s.Inherited {
+			keeps += ", as its directory"
 		}
 		t.AppendRow(table.Row{s.Volume, admin.Makes(s), time.Duration(s.EverySeconds) * time.Second, keeps, s.NextAt, s.Error})
 	}

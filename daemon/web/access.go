@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"net/url"
 	"slices"
 	"strings"
 	"sync"
@@ -94,7 +93,7 @@ func admit(r *http.Request, names []string) error {
 	if !ok {
 		return errNoViewer
 	}
-	host := (&url.URL{Host: r.Host}).Hostname()
+	host := hostOf(r.Host)
 	stream, _ := c.stream() // it has carried the request
 	if secure, ok := stream.(*tls.Conn); ok {
 		if chains := secure.ConnectionState().VerifiedChains; len(chains) > 0 {

@@ -1,4 +1,5 @@
-// Package web serves the page of a gateway and its API, both read-only.
+// Package web serves the read-only page of a gateway with its views. Its API has those and the calls of the control
+// socket, on a listener of its own that always needs a certificate. The rest of this comment is about the page's listener.
 //
 // A client on the same machine is judged by its user, and must use a loopback name or a declared one, which defeats
 // DNS rebinding. A reverse proxy is such a client. Any other client needs TLS with the certificate of a viewer or an admin.
@@ -30,24 +31,30 @@ type Views func(ctx context.Context, name string, query url.Values) (any, error)
 // Register adds the page and the API to the routes of a server that uses Listen and ConnContext. names are the
 // host names under which a reverse proxy on this machine may offer them.
 func Register(mux *http.ServeMux, views Views, names ...string) {
-	page, _ := fs.Sub(files, "page") // the name is valid
-	mux.Handle("GET /{$}", guard(http.FileServerFS(page), names))
-	mux.Handle("GET /page/", guard(http.FileServerFS(files), names))
-	mux.Handle("GET /api/v1/{view...}", guard(views, names))
+	registerPage(mux, views, func(next http.Handler) http.Handler {
+		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			setHeaders(w)
+			if err := admit(r, names); err != nil {
+				http.Error(w, err.Error(), http.StatusForbidden)
+				return
+			}
+			next.ServeHTTP(w, r)
+		})
+	})
 }
 
-func guard(next http.Handler, names []string) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(answerTimeout))
-		w.Header().Set("Content-Security-Policy", "default-src 'self'; img-src 'self' data:; base-uri 'none'; frame-ancestors 'none'")
-		w.Header().Set("X-Content-Type-Options", "nosniff")
-		w.Header().Set("Cache-Control", "no-store")
-		if err := admit(r, names); err != nil {
-			http.Error(w, err.Error(), http.StatusForbidden)
-			return
-		}
-		next.ServeHTTP(w, r)
-	})
+func registerPage(mux *http.ServeMux, views Views, guard func(http.Handler) http.Handler) {
+	page, _ := fs.Sub(files, "page") // the name is valid
+	mux.Handle("GET /{$}", guard(http.FileServerFS(page)))
+	mux.Handle("GET /page/", guard(http.FileServerFS(files)))
+	mux.Handle("GET /api/v1/{view...}", guard(views))
+}
+
+func setHeaders(w http.ResponseWriter) {
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(answerTimeout))
+	w.Header().Set("Content-Security-Policy", "default-src 'self'; img-src 'self' data:; base-uri 'none'; frame-ancestors 'none'")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	w.Header().Set("Cache-Control", "no-store")
 }
 
 func (views Views) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -68,6 +75,14 @@ func statusOf(err error) int {
 		return http.StatusBadRequest
 	case errors.Is(err, backend.ErrNotFound), errors.Is(err, backend.ErrNotSupported):
 		return http.StatusNotFound
+	case errors.Is(err, backend.ErrDenied), errors.Is(err, backend.ErrReadOnly):
+		return http.StatusForbidden
+	case errors.Is(err, backend.ErrExists), errors.Is(err, backend.ErrBusy):
+		return http.StatusConflict
+	case errors.Is(err, backend.ErrNoSpace):
+		return http.StatusInsufficientStorage
+	case errors.Is(err, backend.ErrOverload):
+		return http.StatusTooManyRequests
 	}
 	return http.StatusServiceUnavailable
 }

@@ -80,6 +80,8 @@ type Schedule struct {
 	NextAt       string `json:"next_at"`
 	// LockSeconds is for how long each snapshot is locked.
 	LockSeconds int64 `json:"lock_seconds,omitempty"`
+	// Inherited says that the volume has it from its top directory.
+	Inherited bool `json:"inherited,omitempty"`
 	// Paused says that the volume is the secondary of a mirror, so that nothing is made at NextAt.
 	Paused bool `json:"paused,omitempty"`
 	// Task and Error are those of the last turn.

@@ -47,7 +47,7 @@ func TestATargetKeepsItsKey(t *testing.T) {
 	if files, _ := os.ReadDir(dir); len(files) > 0 {
 		t.Errorf("the mount point has %v", files)
 	}
-	if stored, _, err := namedTarget(t.Context(), s.meta, "nas"); err != nil || !bytes.Equal(stored.Key, key) {
+	if stored, _, err := storedTarget(t.Context(), s.meta, "nas"); err != nil || !bytes.Equal(stored.Key, key) {
 		t.Errorf("the key is %x, %v", stored.Key, err)
 	}
 	succeed(t, s.AddTarget(t.Context(), with(key))) // a new disk

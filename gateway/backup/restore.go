@@ -24,11 +24,17 @@ type restoreArgs struct {
 	Pool        string         `json:"pool,omitempty"`
 	Encrypt     bool           `json:"encrypt,omitempty"`
 	Plaintext   bool           `json:"plaintext,omitempty"`
+	// Tenant is that of Volume, or "".
+	Tenant string `json:"tenant,omitempty"`
 }
 
 // partialName returns the name that the volume has until the restore is complete. It is in no directory, so that the
-// rules that let NBD clients use a directory do not cover it.
-func partialName(run *task.Run) string { return "partial-restore-" + run.ID() }
+// rules that let NBD clients use a directory do not cover it. The exception is a tenant's, whose quota must count it.
+func partialName(run *task.Run) string {
+	var a restoreArgs
+	_ = run.Load(&a, nil) // The task has reported a failure of this already.
+	return path.Join(a.Tenant, backend.PartialRestore+run.ID())
+}
 
 var errPartial = fmt.Errorf("%w: a restore is filling it: wait for that, or restore with --lazy", backend.ErrBusy)
 
@@ -74,6 +80,9 @@ func (s *Service) RestoreWith(ctx context.Context, from Target, backup, volume s
 	a := restoreArgs{From: from, Volume: strings.TrimPrefix(volume, "/"), SkipDamaged: o.SkipDamaged, Pool: o.Pool, Encrypt: o.Encrypt, Plaintext: o.Plaintext}
 	if err := s.checkNameFree(ctx, a.Volume); err != nil {
 		return t, err
+	}
+	if tenant, err := s.gw.Tenant(ctx, backend.TopDirectory(volume)); err == nil { // Otherwise the final rename checks the quota.
+		a.Tenant = tenant.Name
 	}
 	repo, err := s.reach(ctx, &a.From, false)
 	if err != nil {

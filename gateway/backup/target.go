@@ -85,7 +85,7 @@ func (t Target) openIn(ctx context.Context, store objects.Store, create bool) (*
 func (s *Service) reach(ctx context.Context, t *Target, create bool) (_ *repository.Repository, err error) {
 	if t.URL == "" {
 		when := asOf(t.Name)
-		if *t, _, err = namedTarget(ctx, s.meta, strings.TrimSuffix(t.Name, when)); err != nil {
+		if *t, err = namedTarget(ctx, s.meta, strings.TrimSuffix(t.Name, when)); err != nil {
 			return nil, err
 		}
 		if when != "" && t.IsDir() {
@@ -104,13 +104,17 @@ func (s *Service) reach(ctx context.Context, t *Target, create bool) (_ *reposit
 	return repo, t.orEarlier(ctx, err)
 }
 
-// checkTarget refuses an encrypted volume or snapshot if a place would have its data in the clear.
+// checkTarget refuses a volume or snapshot if a place would show it to another tenant, or would have its encrypted data
+// in the clear.
 func (s *Service) checkTarget(ctx context.Context, t Target, v backend.VolumeInfo) (err error) {
+	if _, tenant, isPart := strings.Cut(t.Name, tenantMark); isPart && tenant != backend.TopDirectory(v.Name) {
+		return fmt.Errorf("%w: the tenant can read all of %.100q, so that takes only volumes below its directory", backend.ErrInvalid, t.Name)
+	}
 	if !v.Encrypted() || t.Plaintext {
 		return nil
 	}
 	if t.URL == "" {
-		t, _, err = namedTarget(ctx, s.meta, t.Name)
+		t, err = namedTarget(ctx, s.meta, t.Name)
 	}
 	if err != nil || len(t.Key) > 0 || t.Plaintext {
 		return err
@@ -122,7 +126,10 @@ func (s *Service) checkTarget(ctx context.Context, t Target, v backend.VolumeInf
 // CheckSchedule refuses a schedule whose every backup would be refused, because its target has no key. It leaves other errors
 // to the scheduler.
 func (s *Service) CheckSchedule(ctx context.Context, volume, target string) error {
-	v, err := s.gw.Volume(ctx, volume)
+	v, err := backend.VolumeInfo{Name: volume}, error(nil)
+	if !strings.HasSuffix(volume, "/") {
+		v, err = s.gw.Volume(ctx, volume)
+	}
 	if err != nil || target == "" {
 		return nil
 	}
@@ -147,7 +154,18 @@ func decodeTarget(r backend.Record) (t Target, err error) {
 	return t, nil
 }
 
-func namedTarget(ctx context.Context, meta backend.Meta, name string) (t Target, version uint64, err error) {
+// namedTarget returns the target of a name, which may be TARGET:TENANT.
+func namedTarget(ctx context.Context, meta backend.Meta, name string) (Target, error) {
+	stored, tenant, isPart := strings.Cut(name, tenantMark)
+	t, _, err := storedTarget(ctx, meta, stored)
+	if err != nil || !isPart {
+		return t, err
+	}
+	t.Name, t.URL = name, strings.TrimSuffix(t.URL, "/")+"/tenants/"+tenant
+	return t, backend.CheckTenantName(tenant)
+}
+
+func storedTarget(ctx context.Context, meta backend.Meta, name string) (t Target, version uint64, err error) {
 	if err := checkTargetName(name); err != nil {
 		return t, 0, err
 	}
@@ -165,7 +183,7 @@ func namedTarget(ctx context.Context, meta backend.Meta, name string) (t Target,
 // and URL it replaces the credentials, and keeps the settings that t leaves empty. It returns ErrExists if the name has
 // another URL, or the URL another name.
 func (s *Service) AddTarget(ctx context.Context, t Target) error {
-	old, version, err := namedTarget(ctx, s.meta, t.Name)
+	old, version, err := storedTarget(ctx, s.meta, t.Name)
 	if err == nil && old.URL != t.URL {
 		return fmt.Errorf("%w: backup target %s is %s: remove it first", backend.ErrExists, t.Name, old.URL)
 	}
@@ -248,15 +266,16 @@ func (t *Target) completeFrom(old Target) {
 
 // RemoveTarget forgets a target with its secrets. The backups stay. An unknown name is ErrNotFound.
 func (s *Service) RemoveTarget(ctx context.Context, name string) error {
-	_, version, err := namedTarget(ctx, s.meta, name)
+	_, version, err := storedTarget(ctx, s.meta, name)
 	if version == 0 {
 		return err
 	}
 	return s.meta.DeleteRecord(ctx, targetPrefix+name, version)
 }
 
-// Targets lists the stored targets by name.
+// Targets lists the stored targets by name. A tenant sees only its own, without its location.
 func (s *Service) Targets(ctx context.Context) ([]api.BackupTarget, error) {
+	tenant := backend.RemoteCallerOf(ctx).Tenant
 	records, err := s.meta.Records(ctx, targetPrefix)
 	list := []api.BackupTarget{}
 	for _, r := range records {
@@ -264,13 +283,18 @@ func (s *Service) Targets(ctx context.Context) ([]api.BackupTarget, error) {
 		if err != nil {
 			return nil, err
 		}
-		list = append(list, api.BackupTarget{Name: t.Name, URL: t.URL, Endpoint: t.Endpoint, Encrypted: len(t.Key) > 0, Retention: string(t.Retention)})
+		if tenant.Name != "" {
+			t.Location = objects.Location{}
+		}
+		if tenant.Name == "" || tenant.BackupTo == t.Name {
+			list = append(list, api.BackupTarget{Name: t.Name, URL: t.URL, Endpoint: t.Endpoint, Encrypted: len(t.Key) > 0, Retention: string(t.Retention)})
+		}
 	}
 	return list, err
 }
 
 // IsLocal implements schedule.Backups.
 func (s *Service) IsLocal(ctx context.Context, name string) (bool, error) {
-	t, _, err := namedTarget(ctx, s.meta, name)
+	t, err := namedTarget(ctx, s.meta, name)
 	return t.IsDir(), err
 }

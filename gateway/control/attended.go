@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -63,6 +64,7 @@ type attendedTasks struct{ byID sync.Map }
 
 type attendedTask struct {
 	Attended
+	tenant          string
 	began           time.Time
 	cancel          context.CancelCauseFunc
 	position, total atomic.Int64
@@ -84,7 +86,8 @@ func (all *attendedTasks) intercept(call context.Context, req any, _ *grpc.Unary
 	}
 	ctx, cancel := context.WithCancelCause(call)
 	defer cancel(nil)
-	t := &attendedTask{Attended: a, began: time.Now(), cancel: cancel, done: make(chan struct{})}
+	a.ID = attendedID(ctx, a.ID)
+	t := &attendedTask{Attended: a, tenant: backend.CallingTenant(ctx), began: time.Now(), cancel: cancel, done: make(chan struct{})}
 	all.byID.Store(a.ID, t)
 	timeout := cmp.Or(a.Timeout, math.MaxInt64)
 	stall := time.AfterFunc(timeout, func() {
@@ -105,9 +108,17 @@ func (all *attendedTasks) intercept(call context.Context, req any, _ *grpc.Unary
 	return resp, err
 }
 
+// attendedID puts the name of a tenant before the IDs that it chooses, so that it reaches no other task.
+func attendedID(ctx context.Context, id string) string {
+	if tenant := backend.CallingTenant(ctx); tenant != "" {
+		return tenant + "/" + strings.TrimPrefix(id, tenant+"/")
+	}
+	return id
+}
+
 // find returns nil unless the task is an attended one.
-func (all *attendedTasks) find(id string) *attendedTask {
-	found, _ := all.byID.Load(id)
+func (all *attendedTasks) find(ctx context.Context, id string) *attendedTask {
+	found, _ := all.byID.Load(attendedID(ctx, id))
 	t, _ := found.(*attendedTask)
 	return t
 }
@@ -131,7 +142,7 @@ func (t *attendedTask) wait(ctx context.Context, timeout time.Duration) task.Tas
 }
 
 func (t *attendedTask) describe() task.Task {
-	d := task.Task{ID: t.ID, Kind: t.Kind, Subject: t.Subject, State: task.Running, Position: t.position.Load(), Total: t.total.Load(), Created: t.began}
+	d := task.Task{ID: t.ID, Kind: t.Kind, Subject: t.Subject, Tenant: t.tenant, State: task.Running, Position: t.position.Load(), Total: t.total.Load(), Created: t.began}
 	if !waits.IsClosed(t.done) {
 		return d
 	}

@@ -8,7 +8,7 @@ import (
 
 // AddAudit passes the calls of Client.ReportCommand to record. Call it before Serve.
 func (s *Server) AddAudit(record func(ctx context.Context, command, subject, detail string) error) {
-	controlpb.RegisterAuditServer(s.grpc, &auditService{record: record})
+	controlpb.RegisterAuditServer(s, &auditService{record: record})
 }
 
 type auditService struct {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/backup"
@@ -15,7 +16,7 @@ import (
 
 // AddBackups has the server answer the calls of backups.proto. Call it before Serve.
 func (s *Server) AddBackups(backups *backup.Service, schedules *schedule.Scheduler, tasks *task.Runner) {
-	controlpb.RegisterBackupsServer(s.grpc, &backupService{backups: backups, schedules: schedules, tasks: tasks})
+	controlpb.RegisterBackupsServer(s, &backupService{backups: backups, schedules: schedules, tasks: tasks})
 }
 
 // Backups has the calls of backups.proto.
@@ -112,7 +113,7 @@ func (s *backupService) RemoveBackupTarget(ctx context.Context, req *controlpb.B
 		return nil, err
 	}
 	for _, one := range schedules {
-		if one.Target != "" && one.Target == req.GetName() {
+		if target, _, _ := strings.Cut(one.Target, ":"); target != "" && target == req.GetName() {
 			return nil, fmt.Errorf("%w: a schedule uses it: first `volume schedule rm %s --to %s`", backend.ErrBusy, one.Volume, one.Target)
 		}
 	}

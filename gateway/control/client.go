@@ -26,7 +26,7 @@ const maxAnswerBytes = math.MaxInt32
 type Client struct {
 	controlpb.ControlClient
 	pb.KeyClient
-	conn *grpc.ClientConn
+	conn connection
 }
 
 // Dial connects to the gateway at addr ("unix:PATH") and returns
@@ -48,13 +48,16 @@ func Dial(ctx context.Context, addr string) (*Client, error) {
 		grpc.WithContextDialer(dial),
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxAnswerBytes)),
-		grpc.WithUnaryInterceptor(fromStatus(addr)),
 		grpc.WithNoProxy(),
 	)
 	if err != nil {
 		return nil, fmt.Errorf("control client for %s: %w", addr, err)
 	}
-	return &Client{ControlClient: controlpb.NewControlClient(conn), KeyClient: pb.NewKeyClient(conn), conn: conn}, nil
+	return newClient(gatewayConn{conn, addr}), nil
+}
+
+func newClient(conn gatewayConn) *Client {
+	return &Client{ControlClient: controlpb.NewControlClient(conn), KeyClient: pb.NewKeyClient(conn), conn: conn}
 }
 
 func probe(ctx context.Context, path string) error {

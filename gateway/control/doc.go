@@ -6,6 +6,8 @@
 // (and root) may connect. Requests are small and bounded; none of them is on
 // the path of IO.
 //
+// Server.Call makes the same calls for the holders of certificates. rules.go says who may make which.
+//
 // Errors keep their meaning on the way: errors.Is(err, backend.ErrBusy) holds at the
 // client for what was ErrBusy in the gateway. A gateway that does not answer is
 // ErrUnreachable.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"time"
 
 	"google.golang.org/grpc"
@@ -44,22 +45,30 @@ func toStatus(gw Gateway) grpc.UnaryServerInterceptor {
 	}
 }
 
-// fromStatus converts the status of each call to the gateway at addr back to the handler's error. If the gateway did
-// not answer, the error is ErrUnreachable.
-func fromStatus(addr string) grpc.UnaryClientInterceptor {
-	return func(ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, call grpc.UnaryInvoker, opts ...grpc.CallOption) error {
-		err := call(ctx, method, req, reply, conn, opts...)
-		if err == nil {
-			return nil
-		}
-		if meant := pb.ServiceError(err); meant != nil {
-			return meant
-		}
-		if end, limited := ctx.Deadline(); status.Code(err) == codes.DeadlineExceeded && limited && time.Now().Before(end) {
-			return gaveUp(status.Convert(err).Message())
-		}
-		return callFailed(addr, status.Convert(err))
+// gatewayConn converts the status of each call to a gateway back to the handler's error. If the gateway did not answer,
+// the error is ErrUnreachable.
+type gatewayConn struct {
+	connection
+	address string
+}
+
+type connection interface {
+	grpc.ClientConnInterface
+	io.Closer
+}
+
+func (c gatewayConn) Invoke(ctx context.Context, method string, req, reply any, opts ...grpc.CallOption) error {
+	err := c.connection.Invoke(ctx, method, req, reply, opts...)
+	if _, isStatus := status.FromError(err); err == nil || !isStatus {
+		return err
 	}
+	if meant := pb.ServiceError(err); meant != nil {
+		return meant
+	}
+	if end, limited := ctx.Deadline(); status.Code(err) == codes.DeadlineExceeded && limited && time.Now().Before(end) {
+		return gaveUp(status.Convert(err).Message())
+	}
+	return callFailed(c.address, status.Convert(err))
 }
 
 // gaveUp is the answer of a gateway that could not finish in time, and says what it has waited for. Callers treat it like

@@ -11,7 +11,7 @@ import (
 
 // AddImports passes the calls of Client.StartImport to start. Call it before Serve.
 func (s *Server) AddImports(start func(ctx context.Context, uri string, spec backend.VolumeSpec, acceptChanged bool) (task.Task, error)) {
-	controlpb.RegisterImportsServer(s.grpc, &importService{start: start})
+	controlpb.RegisterImportsServer(s, &importService{start: start})
 }
 
 // StartImport makes a volume that reads from an NBD export until the task has copied it. For a volume whose import is

@@ -21,9 +21,9 @@ const headBytes = 16 << 10
 
 // AddLayers has the server answer the calls of layers.proto, and those of service Keys. Call it before Serve.
 func (s *Server) AddLayers(g *gateway.Gateway, tasks *volumetask.Service) {
-	controlpb.RegisterLayersServer(s.grpc, &layerService{gateway: g, tasks: tasks, volumes: s.service})
+	controlpb.RegisterLayersServer(s, &layerService{gateway: g, tasks: tasks, volumes: s.service})
 	keys, _ := g.Traits().StoreKeys.(pb.KeyStore)
-	pb.RegisterKeysServer(s.grpc, pb.KeyService{Of: keys})
+	pb.RegisterKeysServer(s, pb.KeyService{Of: keys})
 }
 
 // Layers has the calls of layers.proto.

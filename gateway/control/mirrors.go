@@ -4,7 +4,7 @@ import "github.com/opencurve/curve-nbd/gateway/control/controlpb"
 
 // AddMirrors serves the calls of Client.Mirrors. Call it before Serve.
 func (s *Server) AddMirrors(service controlpb.MirrorsServer) {
-	controlpb.RegisterMirrorsServer(s.grpc, service)
+	controlpb.RegisterMirrorsServer(s, service)
 }
 
 // Mirrors has the calls about volumes at a second site.

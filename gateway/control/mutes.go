@@ -12,7 +12,7 @@ import (
 
 // AddMutes passes the calls of Client.Mute to mute. Call it before Serve.
 func (s *Server) AddMutes(mute func(ctx context.Context, kind problem.Kind, subject string, lasts time.Duration) ([]problem.Problem, error)) {
-	controlpb.RegisterMutesServer(s.grpc, &muteService{mute: mute})
+	controlpb.RegisterMutesServer(s, &muteService{mute: mute})
 }
 
 type muteService struct {

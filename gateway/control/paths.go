@@ -8,7 +8,7 @@ import (
 
 // AddPaths serves the calls of Client.Paths. If on is nil, drain only lists the remaining units. Call it before Serve.
 func (s *Server) AddPaths(drain func(ctx context.Context, gateway string, on *bool) ([]*controlpb.RemainingUnit, error), portals func(context.Context, *controlpb.PortalsRequest) (*controlpb.PortalList, error)) {
-	controlpb.RegisterPathsServer(s.grpc, &pathService{drain: drain, portals: portals})
+	controlpb.RegisterPathsServer(s, &pathService{drain: drain, portals: portals})
 }
 
 type pathService struct {

@@ -43,8 +43,11 @@ func (s *backupService) ListSchedules(ctx context.Context, req *controlpb.Schedu
 		list = append(list, api.Schedule{
 			Volume: one.Volume, VolumeID: uint64(one.VolumeID), Target: one.Target, EverySeconds: int64(one.Every / time.Second),
 			KeepLast: one.Keep.Last, KeepDaily: one.Keep.Daily, KeepWeekly: one.Keep.Weekly, LockSeconds: int64(one.Lock / time.Second),
-			NextAt: one.Next.UTC().Format(time.RFC3339), Paused: one.Paused, Task: one.Task, Error: cmp.Or(one.Error, errorOf[one.Task]),
+			NextAt: one.Next.UTC().Format(time.RFC3339), Inherited: one.Inherited, Paused: one.Paused, Task: one.Task, Error: cmp.Or(one.Error, errorOf[one.Task]),
 		})
+		if one.VolumeID == 0 { // A directory takes no turns.
+			list[len(list)-1].NextAt = ""
+		}
 	}
 	return document(list, err)
 }

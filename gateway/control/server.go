@@ -10,14 +10,20 @@ import (
 	"google.golang.org/grpc/health"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 	"google.golang.org/grpc/keepalive"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
 
+	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/gateway/task"
 	"github.com/opencurve/curve-nbd/internal/socket"
 )
 
-// Limits of the server. Requests hold a name and a few numbers.
+// MaxRequestBytes bounds a request, which holds a name and a few numbers.
+const MaxRequestBytes = 64 << 10
+
+// Limits of the socket.
 const (
-	maxRequestBytes     = 64 << 10
 	maxConcurrentCalls  = 64
 	handshakeTimeout    = 5 * time.Second
 	idleConnectionLimit = 10 * time.Minute
@@ -30,6 +36,29 @@ type Server struct {
 	attended *attendedTasks
 	service  *service
 	inner    grpc.UnaryServerInterceptor
+	// methods has every registered call, by its name without the service.
+	methods map[string]method
+	// tenants and tasks are nil until AddTenants and AddTasks.
+	tenants *gateway.Gateway
+	tasks   *task.Runner
+	limits  callerLimits
+	refused func(context.Context, error)
+}
+
+// method is a call with the implementation of its service.
+type method struct {
+	grpc.MethodDesc
+	service     any
+	description protoreflect.MethodDescriptor
+}
+
+// RegisterService implements grpc.ServiceRegistrar. It offers the calls on the socket, and to Call.
+func (s *Server) RegisterService(desc *grpc.ServiceDesc, service any) {
+	s.grpc.RegisterService(desc, service)
+	for _, m := range desc.Methods {
+		found, _ := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(desc.ServiceName + "." + m.MethodName))
+		s.methods[m.MethodName] = method{m, service, found.(protoreflect.MethodDescriptor)}
+	}
 }
 
 // NewServer makes a server that is not serving yet, in the sense of the health
@@ -39,19 +68,20 @@ func NewServer(gw Gateway, devices Devices, targets Targets, permissions Permiss
 	s := new(Server)
 	*s = Server{
 		attended: attended,
+		methods:  map[string]method{},
 		service:  &service{gw: gw, devices: devices, Targets: targets, Permissions: permissions},
 		grpc: grpc.NewServer(
-			grpc.MaxRecvMsgSize(maxRequestBytes),
+			grpc.MaxRecvMsgSize(MaxRequestBytes),
 			grpc.MaxConcurrentStreams(maxConcurrentCalls),
 			grpc.ConnectionTimeout(handshakeTimeout),
 			grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: idleConnectionLimit}),
-			grpc.ChainUnaryInterceptor(toStatus(gw), attended.intercept, s.intercept),
+			grpc.UnaryInterceptor(s.intercept),
 			grpc.WaitForHandlers(true),
 		),
 		health: health.NewServer(),
 	}
-	controlpb.RegisterControlServer(s.grpc, s.service)
-	healthpb.RegisterHealthServer(s.grpc, s.health)
+	controlpb.RegisterControlServer(s, s.service)
+	healthpb.RegisterHealthServer(s, s.health)
 	s.SetServing(false)
 	return s
 }
@@ -59,11 +89,14 @@ func NewServer(gw Gateway, devices Devices, targets Targets, permissions Permiss
 // Intercept has every call pass through an interceptor. Call it at most once, before Serve.
 func (s *Server) Intercept(i grpc.UnaryServerInterceptor) { s.inner = i }
 
+// intercept is what all calls pass through, on the socket and from Call.
 func (s *Server) intercept(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	if s.inner == nil {
-		return handler(ctx, req)
+	for _, around := range []grpc.UnaryServerInterceptor{s.inner, s.attended.intercept, s.guard, toStatus(s.service.gw)} {
+		if inside := handler; around != nil {
+			handler = func(ctx context.Context, req any) (any, error) { return around(ctx, req, info, inside) }
+		}
 	}
-	return s.inner(ctx, req, info, handler)
+	return handler(ctx, req)
 }
 
 // SetServing says whether the gateway takes new work.

@@ -33,6 +33,8 @@ const (
 func SocketPath(addr string) (string, error) {
 	path, ok := strings.CutPrefix(addr, "unix:")
 	switch {
+	case IsRemote(addr):
+		return "", fmt.Errorf("%w: this needs the gateway's own machine, not %s: run the command there, with its control socket unix:PATH", backend.ErrInvalid, addr)
 	case !ok:
 		return "", fmt.Errorf("%w: socket address %q: write it as unix:PATH", backend.ErrInvalid, addr)
 	case path == "":

@@ -15,7 +15,8 @@ const taskTimeout = 500 * time.Millisecond
 
 // AddTasks has the server answer the calls of tasks.proto. Call it before Serve.
 func (s *Server) AddTasks(runner *task.Runner) {
-	controlpb.RegisterTasksServer(s.grpc, &taskService{runner: runner, attended: s.attended})
+	s.tasks = runner
+	controlpb.RegisterTasksServer(s, &taskService{runner: runner, attended: s.attended})
 }
 
 // Tasks has the calls of tasks.proto.
@@ -33,6 +34,7 @@ func (s *taskService) ListTasks(ctx context.Context, _ *controlpb.ListTasksReque
 	tasks = append(tasks, slices.DeleteFunc(s.attended.list(), func(call task.Task) bool {
 		return slices.ContainsFunc(tasks, func(t task.Task) bool { return !t.State.Ended() && t.Kind == call.Kind && t.Subject == call.Subject })
 	})...)
+	tasks = slices.DeleteFunc(tasks, func(t task.Task) bool { return !t.IsVisible(ctx) })
 	slices.SortStableFunc(tasks, func(a, b task.Task) int { return a.Created.Compare(b.Created) })
 	list := &controlpb.TaskList{}
 	for _, t := range tasks {
@@ -46,7 +48,7 @@ func (s *taskService) WaitTask(ctx context.Context, req *controlpb.TaskRequest) 
 	if end, ok := ctx.Deadline(); ok { // answer in time, or the caller presumes the gateway dead
 		timeout = min(timeout, time.Until(end)/4)
 	}
-	if t := s.attended.find(req.GetId()); t != nil {
+	if t := s.attended.find(ctx, req.GetId()); t != nil {
 		return taskOf(t.wait(ctx, timeout)), nil
 	}
 	t, err := s.runner.Wait(ctx, req.GetId(), timeout)
@@ -54,7 +56,7 @@ func (s *taskService) WaitTask(ctx context.Context, req *controlpb.TaskRequest) 
 }
 
 func (s *taskService) CancelTask(ctx context.Context, req *controlpb.TaskRequest) (*controlpb.Task, error) {
-	if t := s.attended.find(req.GetId()); t != nil {
+	if t := s.attended.find(ctx, req.GetId()); t != nil {
 		t.cancel(errCancelled)
 		return taskOf(t.describe()), nil
 	}

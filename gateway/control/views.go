@@ -12,7 +12,7 @@ import (
 
 // AddViews has the server answer the call of views.proto with the JSON of view's result. Call it before Serve.
 func (s *Server) AddViews(view func(ctx context.Context, name string, query url.Values) (any, error)) {
-	controlpb.RegisterViewsServer(s.grpc, &viewService{view: view})
+	controlpb.RegisterViewsServer(s, &viewService{view: view})
 }
 
 type viewService struct {

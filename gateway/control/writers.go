@@ -8,7 +8,7 @@ import (
 
 // AddWriters passes the calls of Client.Admit to admit. Call it before Serve.
 func (s *Server) AddWriters(admit func(ctx context.Context, volume, client string) (wasOutdated bool, _ error)) {
-	controlpb.RegisterWritersServer(s.grpc, &writerService{admit: admit})
+	controlpb.RegisterWritersServer(s, &writerService{admit: admit})
 }
 
 type writerService struct {

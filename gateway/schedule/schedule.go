@@ -9,7 +9,9 @@ package schedule
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
@@ -40,6 +42,8 @@ type Schedule struct {
 	Keep   Keep          `json:"keep"`
 	// Lock is for how long each snapshot is locked, or 0.
 	Lock time.Duration `json:"lock,omitempty"`
+	// Inherited says that it is a copy of a schedule of the volume's top directory. Set ignores it.
+	Inherited bool `json:"inherited,omitempty"`
 	// Next is when it is due. Task and Error are those of the last turn.
 	Next  time.Time `json:"next"`
 	Task  string    `json:"task,omitempty"`
@@ -67,6 +71,8 @@ func (s Schedule) check() error {
 type record struct {
 	Format int              `json:"format"`
 	ID     backend.VolumeID `json:"volume"`
+	// Directory is set in place of ID for the schedule of a top directory, which takes no turns itself.
+	Directory string `json:"directory,omitempty"`
 	// LastName finds a volume of CurveBS, whose MDS cannot look an id up.
 	LastName string `json:"name,omitempty"`
 	// Host is the only machine or group of gateways that takes its turns, "" for any.
@@ -81,7 +87,12 @@ type record struct {
 	reallyDue time.Time
 }
 
-func (r *record) key() string { return fmt.Sprintf("%s%d/%s", keyPrefix, uint64(r.ID), r.Target) }
+func (r *record) key() string {
+	if r.Directory != "" {
+		return directoryPrefix + r.Directory + "/" + r.Target
+	}
+	return fmt.Sprintf("%s%d/%s", keyPrefix, uint64(r.ID), r.Target)
+}
 
 // decode returns nil for a record that is damaged, or of a newer version.
 func decode(stored backend.Record) *record {
@@ -135,6 +146,9 @@ func (s *Scheduler) Set(ctx context.Context, want Schedule) error {
 		return json.Marshal(r)
 	})
 	s.Wake()
+	if err == nil && r.Directory != "" {
+		err = s.Inherit(ctx, want.Volume)
+	}
 	return err
 }
 
@@ -149,13 +163,21 @@ func (s *Scheduler) Remove(ctx context.Context, volume, target string) error {
 		if old.Version == 0 {
 			return nil, fmt.Errorf("%w: no such schedule: `volume schedule list` shows them, and one for backups needs --to", backend.ErrNotFound)
 		}
+		if stored := decode(old); stored != nil && stored.Inherited {
+			return nil, fmt.Errorf("%w: the schedule is that of the directory %s/: remove it there, or give the volume its own", backend.ErrInvalid, backend.TopDirectory(volume))
+		}
 		return nil, nil
 	})
-	return err
+	if err != nil {
+		return err
+	}
+	return s.Inherit(ctx, volume)
 }
 
 // List returns the schedules, by volume, without those of volumes in the recycle bin.
-func (s *Scheduler) List(ctx context.Context) (list []Schedule, err error) {
+func (s *Scheduler) List(ctx context.Context) ([]Schedule, error) { return s.listBelow(ctx, "") }
+
+func (s *Scheduler) listBelow(ctx context.Context, directory string) (list []Schedule, err error) {
 	all, err := s.records(ctx, keyPrefix)
 	if err != nil {
 		return nil, err
@@ -164,7 +186,7 @@ func (s *Scheduler) List(ctx context.Context) (list []Schedule, err error) {
 	for _, r := range all {
 		of[r.ID] = append(of[r.ID], r.Schedule)
 	}
-	volumes, err := s.opts.Meta.Volumes(ctx, "")
+	volumes, err := s.opts.Meta.Volumes(ctx, directory)
 	for _, v := range volumes {
 		for _, one := range of[v.ID] {
 			one.Volume, one.VolumeID, one.Paused = v.Name, v.ID, v.State == backend.VolumeSecondary
@@ -174,8 +196,8 @@ func (s *Scheduler) List(ctx context.Context) (list []Schedule, err error) {
 	return list, err
 }
 
-// ListVolume is List for one volume, or for all if it is "". An unknown volume is ErrNotFound, and a snapshot is
-// ErrInvalid.
+// ListVolume is List for one volume, or for all if it is "". For DIRECTORY/, it lists the directory's own schedules, and
+// then those below it. An unknown volume is ErrNotFound, and a snapshot is ErrInvalid.
 func (s *Scheduler) ListVolume(ctx context.Context, volume string) (list []Schedule, err error) {
 	if volume == "" {
 		return s.List(ctx)
@@ -189,11 +211,25 @@ func (s *Scheduler) ListVolume(ctx context.Context, volume string) (list []Sched
 		r.Volume, r.VolumeID, r.Paused = of.Volume, of.ID, of.Paused
 		list = append(list, r.Schedule)
 	}
-	return list, err
+	if err != nil || of.Directory == "" {
+		return list, err
+	}
+	below, err := s.listBelow(ctx, of.Directory)
+	if errors.Is(err, backend.ErrNotFound) && len(list) > 0 { // The directory has no volumes yet.
+		err = nil
+	}
+	return append(list, below...), err
 }
 
-// find looks a volume up, and returns a new record for its schedule, without settings.
+// find looks a volume up, and returns a new record for its schedule, without settings. volume may be DIRECTORY/.
 func (s *Scheduler) find(ctx context.Context, volume, target string) (*record, error) {
+	if strings.HasSuffix(volume, "/") {
+		top := strings.Trim(volume, "/")
+		if backend.CheckTenantName(top) != nil || s.opts.Group != "" {
+			return nil, fmt.Errorf("%w: name a volume, or the directory of a tenant as TENANT/", backend.ErrInvalid)
+		}
+		return &record{Format: format, Directory: top, Schedule: Schedule{Volume: top + "/", Target: target}}, nil
+	}
 	if _, _, is := backend.SplitSnapshot(volume); is {
 		return nil, fmt.Errorf("%w: name a volume, not a snapshot", backend.ErrInvalid)
 	}

@@ -91,6 +91,7 @@ func (s *Scheduler) Wake() {
 // Serve takes turns until ctx ends.
 func (s *Scheduler) Serve(ctx context.Context) {
 	defer s.turns.Wait()
+	s.turns.Go(func() { s.inheritRegularly(ctx) })
 	for ctx.Err() == nil {
 		var due <-chan time.Time
 		if next := s.scan(ctx); !next.IsZero() {

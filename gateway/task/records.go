@@ -30,7 +30,7 @@ func (r *Runner) Start(ctx context.Context, spec Spec) (Task, error) {
 	}
 	rec := &record{Format: format, Args: args, Task: Task{
 		ID: cmp.Or(spec.ID, fmt.Sprintf("%08x", rand.Uint32())), Kind: spec.Kind, Subject: spec.Subject, Volume: spec.Volume, Resource: spec.Resource, Needs: spec.Needs,
-		State: Waiting, Created: time.Now(),
+		State: Waiting, Created: time.Now(), Tenant: backend.CallingTenant(ctx),
 	}}
 	rec.Host = r.opts.Group
 	if spec.Local {
@@ -78,6 +78,12 @@ func (r *Runner) list(ctx context.Context, choose func() []*record) ([]Task, err
 		tasks[i], _ = r.current(rec)
 	}
 	return tasks, nil
+}
+
+// IsVisible reports whether the caller of ctx may know of the task. A tenant sees only those that it has started.
+func (t Task) IsVisible(ctx context.Context) bool {
+	tenant := backend.CallingTenant(ctx)
+	return tenant == "" || tenant == t.Tenant
 }
 
 // Troubled is List for the tasks that have failed, or have ended with a warning.
@@ -147,14 +153,16 @@ func (r *Runner) get(ctx context.Context, id string) (*record, error) {
 	if err != nil && !errors.Is(err, backend.ErrNotFound) {
 		return nil, err
 	}
-	return decodeExisting(id, stored)
+	return decodeExisting(ctx, id, stored)
 }
 
-func decodeExisting(id string, stored backend.Record) (*record, error) {
-	if stored.Version == 0 {
-		return nil, fmt.Errorf("%w: no task %q: `task list` shows them", backend.ErrNotFound, id)
+func decodeExisting(ctx context.Context, id string, stored backend.Record) (*record, error) {
+	if stored.Version != 0 {
+		if rec, err := decode(stored); err != nil || rec.IsVisible(ctx) {
+			return rec, err
+		}
 	}
-	return decode(stored)
+	return nil, fmt.Errorf("%w: no task %q: `task list` shows them", backend.ErrNotFound, id)
 }
 
 func (r *Runner) put(ctx context.Context, rec *record) error {
@@ -168,7 +176,7 @@ func (r *Runner) put(ctx context.Context, rec *record) error {
 // edit changes a record with fn, which may be called more than once.
 func (r *Runner) edit(ctx context.Context, id string, fn func(*record) error) (rec *record, err error) {
 	version, err := records.Update(ctx, r.meta, keyPrefix+id, func(stored backend.Record) (_ []byte, err error) {
-		if rec, err = decodeExisting(id, stored); err == nil {
+		if rec, err = decodeExisting(ctx, id, stored); err == nil {
 			err = fn(rec)
 		}
 		if err != nil {

@@ -81,6 +81,8 @@ type Task struct {
 	Resource string `json:"resource,omitempty"`
 	Needs    string `json:"needs,omitempty"`
 	State    State  `json:"state"`
+	// Tenant has started it through the API, and may see it. It is "" for other tasks.
+	Tenant string `json:"tenant,omitempty"`
 	// Owner is the gateway that has it, or had it last.
 	Owner string `json:"owner,omitempty"`
 	// Position and Total are bytes. Total is 0 while it is unknown.

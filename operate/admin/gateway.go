@@ -21,13 +21,16 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/nbd/client"
 	"github.com/opencurve/curve-nbd/nbd/image"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 // Gateway says how to reach a gateway, and where to report. Each call connects anew, so an operation survives a
 // replacement of the gateway between its calls.
 type Gateway struct {
-	// Address is the control socket, as unix:PATH.
+	// Address is the control socket, as unix:PATH, or the API, as https://HOST:PORT.
 	Address string
+	// TLSDir has the certificate for the API.
+	TLSDir string
 	// Timeout bounds each call.
 	Timeout time.Duration
 	Notes   Notes
@@ -72,15 +75,30 @@ func (g Gateway) begin(what string, size int64) Progress {
 func (g Gateway) Ask(ctx context.Context, ask func(context.Context, *control.Client) error) (err error) {
 	deadline, cancel := context.WithTimeout(ctx, g.Timeout)
 	defer cancel()
-	gw, err := control.Dial(deadline, g.Address)
+	gw, err := g.dial(deadline)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, gw.Close()) }()
-	if err := checkNotTooOld(deadline, gw); err != nil {
-		return err
-	}
 	return ask(deadline, gw)
+}
+
+func (g Gateway) dial(deadline context.Context) (*control.Client, error) {
+	if control.IsRemote(g.Address) {
+		config, err := pki.ForCalls(g.TLSDir)
+		if err != nil {
+			return nil, err
+		}
+		return control.DialRemote(g.Address, config)
+	}
+	gw, err := control.Dial(deadline, g.Address)
+	if err != nil {
+		return nil, err
+	}
+	if err := checkNotTooOld(deadline, gw); err != nil {
+		return nil, errors.Join(err, gw.Close())
+	}
+	return gw, nil
 }
 
 // checkNotTooOld refuses a gateway from before version 0.5.0, which would ignore parts of a request.

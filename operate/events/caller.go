@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc/peer"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/socket"
 )
 
@@ -28,11 +29,18 @@ func User(pid, uid int) string {
 	return name(uid)
 }
 
-// WithUsers wraps the listener of a unix socket, so that ByLocalCaller knows its clients.
+// WithUsers wraps the listener of a unix socket, so that ByGatewayCaller knows its clients.
 func WithUsers(l net.Listener) net.Listener { return userListener{l} }
 
-// ByLocalCaller attributes an event to the user who makes a call on a listener of WithUsers.
-func ByLocalCaller(ctx context.Context, e Event) Event {
+// ByGatewayCaller attributes an event to the user who makes a call on a listener of WithUsers, or to a remote caller.
+func ByGatewayCaller(ctx context.Context, e Event) Event {
+	if by := backend.RemoteCallerOf(ctx); by.Role != "" {
+		e.Who, e.From = by.Role+" "+by.Name, by.Address
+		if by.Tenant.Name != "" {
+			e.Source = Tenant
+		}
+		return e
+	}
 	e.Who = "unknown"
 	if p, ok := peer.FromContext(ctx); ok {
 		if a, ok := p.Addr.(userAddr); ok {

@@ -53,6 +53,7 @@ var GatewayCalls = map[string]Call{
 	"PromoteMirror": {"volume mirror promote", "volume", nil}, "DemoteMirror": {"volume mirror demote", "volume", nil},
 	"SyncMirror": {"volume mirror sync", "volume", nil},
 	"ExportKeys": {"key export", "", nil}, "RequireEncryption": {"key require", "pool", nil},
+	"SetTenant": {"tenant set", "name", nil}, "RemoveTenant": {"tenant rm", "name", nil},
 	"AdmitClient":  {"volume admit", "volume", nil},
 	"DrainGateway": {"gateway drain", "name", nil},
 	"MuteProblem":  {"health mute", "subject", nil}, "UnmuteProblem": {"health unmute", "subject", nil},
@@ -71,12 +72,12 @@ func (w *Writer) Report(ctx context.Context, command, subject, detail string) er
 	if _, ok := Commands[command]; !ok {
 		return fmt.Errorf("%w: %.50q is no command that reports itself", backend.ErrInvalid, command)
 	}
-	w.Add(ByLocalCaller(ctx, Event{Source: Person, Action: command, Subject: subject, Detail: strings.TrimSuffix(detail, " true")}))
+	w.Add(ByGatewayCaller(ctx, Event{Source: Person, Action: command, Subject: subject, Detail: strings.TrimSuffix(detail, " true")}))
 	return nil
 }
 
 // shownFields are the fields with text that an event may repeat. Any other may be a secret.
-var shownFields = []protoreflect.Name{"name", "new_name", "source", "client", "device", "target", "alias", "unit", "initiator", "user", "backup", "url", "speed", "kind", "path", "group", "pool", "failure_domain"}
+var shownFields = []protoreflect.Name{"name", "new_name", "source", "client", "device", "target", "alias", "unit", "initiator", "user", "backup", "url", "speed", "kind", "path", "group", "pool", "failure_domain", "backup_to"}
 
 // Audit returns an interceptor that adds an event for each of the calls that succeeds.
 func (w *Writer) Audit(calls map[string]Call, byCaller func(context.Context, Event) Event) grpc.UnaryServerInterceptor {

@@ -24,6 +24,8 @@ const (
 	Person   Source = "person"
 	Schedule Source = "schedule"
 	System   Source = "system"
+	// Tenant is apart from Person, so that tenants cannot displace what admins did.
+	Tenant Source = "tenant"
 )
 
 // Failover is the Action of a leader change that nobody has planned.

@@ -111,7 +111,7 @@ func TestEventWaitsForTheMetadataAndHasNoSecret(t *testing.T) {
 		req := &controlpb.CreateBackupRequest{VolumeOrSnapshot: "db\x1b", Place: &controlpb.BackupPlace{Url: "s3://b", SecretKey: "secret", Key: []byte("secret")}}
 		info := &grpc.UnaryServerInfo{FullMethod: controlpb.Backups_CreateBackup_FullMethodName}
 		for _, outcome := range []error{nil, backend.ErrBusy} {
-			if _, err := w.Audit(GatewayCalls, ByLocalCaller)(t.Context(), req, info, func(context.Context, any) (any, error) { return nil, outcome }); err != outcome {
+			if _, err := w.Audit(GatewayCalls, ByGatewayCaller)(t.Context(), req, info, func(context.Context, any) (any, error) { return nil, outcome }); err != outcome {
 				t.Errorf("the call returns %v", err)
 			}
 		}

@@ -69,7 +69,7 @@ func (k *Keeper) Put(ctx context.Context, store backend.RecordStore, certificate
 	}
 	for i, e := range added {
 		e.Certificate, e.SeenByMDS = certificate, false
-		if e.Source != Schedule && e.Source != System { // Further sources would be further rings.
+		if e.Source != Schedule && e.Source != System && e.Source != Tenant { // Further sources would be further rings.
 			e.Source = Person
 		}
 		added[i] = e.bounded()

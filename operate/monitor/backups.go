@@ -73,10 +73,15 @@ func (m *Monitor) listing(key listingKey) *cache[[]api.Backup] {
 
 // backups lists the backups of a volume in each target, the newest first. It waits only briefly for a target.
 func (m *Monitor) backups(ctx context.Context, q query) ([]targetBackups, error) {
+	targets, err := m.backupTargets.answer(ctx, q.fresh)
+	all, invalid := m.backupsIn(ctx, targets, q)
+	return all, cmp.Or(invalid, err)
+}
+
+func (m *Monitor) backupsIn(ctx context.Context, targets []api.BackupTarget, q query) ([]targetBackups, error) {
 	if q.volume == "" {
 		return nil, fmt.Errorf("%w: give the parameter volume", backend.ErrInvalid)
 	}
-	targets, err := m.backupTargets.answer(ctx, q.fresh)
 	all := make([]targetBackups, len(targets))
 	var asking sync.WaitGroup
 	for i, target := range targets {
@@ -92,7 +97,7 @@ func (m *Monitor) backups(ctx context.Context, q query) ([]targetBackups, error)
 		})
 	}
 	asking.Wait()
-	return all, err
+	return all, nil
 }
 
 func backupKey(id backend.VolumeID) string { return fmt.Sprint(backupPrefix, uint64(id)) }

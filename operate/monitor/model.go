@@ -52,6 +52,27 @@ type Sample struct {
 type Space struct {
 	Fill  `yaml:",inline"`
 	Pools []PoolSpace `json:"pools,omitempty"`
+	// Tenants is the view "tenants". The overview has it only for a tenant.
+	Tenants []Tenant `json:"tenants,omitempty"`
+}
+
+// Tenant is an element of the view "tenants". The one whose Name is "" has the volumes of no tenant. Limits of 0 are none.
+type Tenant struct {
+	Name string `json:"name"`
+	// PromisedBytes and Volumes include the recycle bin.
+	PromisedBytes int64  `json:"promised_bytes"`
+	QuotaBytes    int64  `json:"quota_bytes"`
+	Volumes       int64  `json:"volumes"`
+	MaxVolumes    int64  `json:"max_volumes"`
+	Snapshots     int64  `json:"snapshots"`
+	MaxSnapshots  int64  `json:"max_snapshots"`
+	IOPS          int64  `json:"iops"`
+	BPS           int64  `json:"bps"`
+	BackupTo      string `json:"backup_to"`
+	// UsedBytes includes RecycledBytes. Both are those of MeasuredAt, which is "" before the first measurement.
+	UsedBytes     int64  `json:"used_bytes"`
+	RecycledBytes int64  `json:"recycled_bytes"`
+	MeasuredAt    string `json:"measured_at"`
 }
 
 // PoolSpace is the space of one pool.
@@ -88,6 +109,8 @@ type Overview struct {
 	Warnings []string          `json:"warnings"`
 	// StaleSeconds is the age of the figures that could not be renewed, 0 if all are current.
 	StaleSeconds int64 `json:"stale_seconds"`
+	// Tenant is the viewer, if that is a tenant. The overview then has only its figures.
+	Tenant string `json:"tenant,omitempty"`
 	// Backend is directory, memory, cluster or curvebs.
 	Backend string `json:"backend"`
 	Host    string `json:"host"`

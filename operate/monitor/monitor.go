@@ -19,6 +19,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/gateway/task"
 	"github.com/opencurve/curve-nbd/internal/problem"
 	"github.com/opencurve/curve-nbd/internal/waits"
 	"github.com/opencurve/curve-nbd/operate/admin"
@@ -48,6 +49,8 @@ type Options struct {
 	Serving func() bool
 	// Mirror, if set, describes the mirror with an id, or returns nil.
 	Mirror func(id string) *api.Mirror
+	// Tasks lists the recorded tasks. Only the views of tenants need it.
+	Tasks func(context.Context) ([]task.Task, error)
 }
 
 // Monitor answers views. Its methods may be called concurrently.
@@ -70,6 +73,7 @@ type Monitor struct {
 	events   *cache[events.Log]
 	attached *cache[Attachments]
 	recycled *cache[[]backend.VolumeInfo]
+	tenants  *cache[[]Tenant]
 
 	schedules     *cache[schedulesByVolume]
 	backupTargets *cache[[]api.BackupTarget]
@@ -91,6 +95,7 @@ func New(o Options) *Monitor {
 	m.events = newCache(m, time.Second, fromMeta(m, events.NewReader(o.Store.Meta).Read))
 	m.attached = newCache(m, 5*time.Second, func(ctx context.Context) (Attachments, error) { return m.attachments(ctx, "") })
 	m.recycled = newCache(m, 30*time.Second, fromMeta(m, m.loadRecycled))
+	m.tenants = newCache(m, 30*time.Second, fromMeta(m, m.loadTenants))
 	m.schedules = newCache(m, 30*time.Second, fromMeta(m, m.loadSchedules))
 	m.backupTargets = newCache(m, 5*time.Second, fromMeta(m, m.loadBackupTargets))
 	m.listings.list = m.listBackups
@@ -139,9 +144,26 @@ func (m *Monitor) View(ctx context.Context, name string, values url.Values) (any
 	if err != nil {
 		return nil, err
 	}
+	by := backend.RemoteCallerOf(ctx)
+	if by.Role != "" && by.Role != string(pki.Admin) { // They must not bypass the caches, and put load on the MDS.
+		q.fresh = false
+	}
+	if q.measure && !q.fresh {
+		return nil, fmt.Errorf("%w: only an admin's `tenant list --measure` starts a measurement; the gateways make one each hour", backend.ErrDenied)
+	}
+	if by.Tenant.Name != "" {
+		return m.tenantView(ctx, by.Tenant, name, q)
+	}
 	switch name {
 	case "overview":
 		return m.overview(ctx), nil
+	case "tenants":
+		if q.measure {
+			if err := m.measureTenants(ctx); err != nil {
+				return nil, err
+			}
+		}
+		return m.tenants.answer(ctx, q.fresh)
 	case "status":
 		return m.status.answer(ctx, q.fresh)
 	case "health":
@@ -184,10 +206,10 @@ func (m *Monitor) View(ctx context.Context, name string, values url.Values) (any
 		return api.VolumesOf(c.snapshots[q.volume]), err
 	case "events":
 		log, err := m.events.answer(ctx, q.fresh)
-		return log.Find(events.Filter{After: uint64(q.after), Before: uint64(q.before), Text: q.search, Volume: q.volume, Limit: q.limit}), err
+		return log.Find(q.eventFilter()), err
 	}
 	return nil, fmt.Errorf("%w: no view %.40q: use overview, status, health, cluster, gateways, tasks, iostat, history, df, volumes, attachments, "+
-		"clients, directories, recycled, mirrors, schedules, backup-targets, backups, snapshots or events", backend.ErrNotFound, name)
+		"clients, directories, tenants, recycled, mirrors, schedules, backup-targets, backups, snapshots or events", backend.ErrNotFound, name)
 }
 
 // query has the parameters of all views.
@@ -198,7 +220,12 @@ type query struct {
 	directory                    string
 	after, before, offset, limit int
 	fresh, cluster, unprotected  bool
+	measure                      bool
 	stallAfter                   time.Duration
+}
+
+func (q query) eventFilter() events.Filter {
+	return events.Filter{After: uint64(q.after), Before: uint64(q.before), Text: q.search, Volume: q.volume, Limit: q.limit}
 }
 
 const (
@@ -212,7 +239,7 @@ func parseQuery(values url.Values) (q query, err error) {
 	if directory := strings.Trim(values.Get("directory"), "/"); directory != "" {
 		q.directory = directory + "/"
 	}
-	q.cluster, q.stallAfter = values.Has("cluster"), health.StallAfter
+	q.cluster, q.measure, q.stallAfter = values.Has("cluster"), values.Has("measure"), health.StallAfter
 	if values.Has("stall_after") {
 		if q.stallAfter, err = time.ParseDuration(values.Get("stall_after")); err != nil {
 			return q, fmt.Errorf("%w: stall_after %.40q: give a duration such as 30s", backend.ErrInvalid, values.Get("stall_after"))

@@ -61,7 +61,11 @@ func (m *Monitor) df(ctx context.Context, fresh bool) (Space, error) {
 		return Space{}, err
 	}
 	c, err := m.catalog.answer(ctx, fresh)
-	return m.space(cluster, c.promised, m.usage.get().value), err
+	s := m.space(cluster, c.promised, m.usage.get().value)
+	if err == nil {
+		s.Tenants, err = m.tenants.answer(ctx, fresh)
+	}
+	return s, err
 }
 
 // histories has the samples of the whole store and of each pool, by the key of their record.
@@ -123,8 +127,8 @@ func (m *Monitor) loadUsage(ctx context.Context) (histories, error) {
 	return all, err
 }
 
-// recordUsage stores a sample of the used space for each hour. The gateway that stores it also deletes the backup times
-// of purged volumes. A failure is retried at the next tick.
+// recordUsage stores a sample of the used space for each hour. The gateway that stores it also measures the tenants,
+// and deletes the backup times of purged volumes. A failure is retried at the next tick.
 func (m *Monitor) recordUsage(ctx context.Context) {
 	for range waits.Ticks(ctx, usageEvery) {
 		cluster, err := m.askCluster(ctx, true)
@@ -136,6 +140,7 @@ func (m *Monitor) recordUsage(ctx context.Context) {
 		}
 		if sample(usageKey, m.capacity(cluster)) {
 			_ = m.forgetBackups(ctx)
+			_ = m.measureTenants(ctx) // The views show the time of the last measurement.
 		}
 	}
 }

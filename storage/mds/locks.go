@@ -60,13 +60,7 @@ func (m *MDS) checkLockable(ctx context.Context, d time.Duration) error {
 	case m.ClusterVersion() < version.Release6:
 		return fmt.Errorf("%w: locks need every chunkserver to run 0.6.0, and to have reported since: see `cluster status`", backend.ErrNotSupported)
 	}
-	raised, err := store.Read(ctx, m.db, store.HasSealedSecrets)
-	if err == nil && !raised && m.shareKeys != nil {
-		if err := m.shareKeys(ctx); err != nil {
-			return fmt.Errorf("%w: the first lock needs every MDS to be up, and to run 0.6.0: %v", backend.ErrNotSupported, err)
-		}
-	}
-	return err
+	return m.checkGroupUpgraded(ctx, "lock")
 }
 
 // keepInPool forbids moves of a snapshot's volume, and of all its sources, until an uptime. In a move, a gateway writes

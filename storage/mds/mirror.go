@@ -113,8 +113,7 @@ func (m *MDS) updateMember(tx store.Txn, v *store.Volume, u pairing.Update) erro
 		err = m.CheckSpace(v.Pool, u.Room)
 	}
 	if size := u.Sizes[v.ID]; err == nil && size > v.Size {
-		v.Size = size
-		err = cmp.Or(store.CheckSize(size, v.Geometry), store.PutVolume(tx, v))
+		err = cmp.Or(store.CheckSize(size, v.Geometry), grow(tx, v, size), store.PutVolume(tx, v))
 	}
 	return cmp.Or(err, m.publishMirrorSnapshot(tx, v, u.Seal))
 }

@@ -1,6 +1,7 @@
 package mds
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -135,6 +136,9 @@ func scanVolumes(tx store.Txn, dir, from string, fn func(backend.VolumeID) (more
 	e, prefix := store.Entry{Kind: store.DirectoryEntry, ID: store.RootDirectory}, ""
 	if dir != "" {
 		if _, e, err = walk(tx, dir); err != nil {
+			if tenant, _ := getTenant(tx, dir); tenant.Name != "" && errors.Is(err, backend.ErrNotFound) {
+				return nil // A tenant's directory exists while it is empty, too.
+			}
 			return err
 		}
 		prefix = dir + "/"

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/storage/mds/store"
@@ -108,9 +109,17 @@ func (m *MDS) PutRecord(ctx context.Context, key string, data []byte, version ui
 	if len(data) > backend.MaxRecordData {
 		return 0, fmt.Errorf("%w: record %q of %d bytes: at most %d", backend.ErrInvalid, key, len(data), backend.MaxRecordData)
 	}
-	next := backend.Record{Key: key, Data: data}
+	next, ofTenant := backend.Record{Key: key, Data: data}, strings.HasPrefix(key, backend.TenantRecords)
+	if ofTenant {
+		if err := m.checkGroupUpgraded(ctx, "tenant"); err != nil {
+			return 0, err
+		}
+	}
 	err := m.updateOnce(ctx, store.PutRecordRequest, func(tx store.Txn) (store.Request, error) {
 		old, err := expectRecord(tx, key, version)
+		if err == nil && ofTenant {
+			err = changeTenant(tx, next)
+		}
 		if err != nil {
 			return store.Request{}, err
 		}

@@ -81,9 +81,10 @@ func (m *MDS) RecoverVolume(ctx context.Context, id backend.VolumeID, newName st
 		if v.State == store.VolumePurging {
 			return nil, fmt.Errorf("%w: its data is being deleted: it cannot come back", backend.ErrBusy)
 		}
-		if newName != "" {
-			v.Name = newName
+		if err := admit(tx, v, cmp.Or(newName, v.Name)); err != nil {
+			return nil, err
 		}
+		v.Name = cmp.Or(newName, v.Name)
 		if err := link(tx, v.Name, id); err != nil {
 			return nil, fmt.Errorf("name %q: %w", v.Name, err)
 		}

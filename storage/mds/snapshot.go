@@ -84,6 +84,11 @@ func (m *MDS) beginSnapshot(tx store.Txn, name string, used uint32, transient bo
 	if m.isAtLimit(v, snapshot, others) {
 		return backend.VolumeInfo{}, tooManySnapshots(others)
 	}
+	if ofMirror := v.Mirror.ID != "" && (pairing.Snapshot{Name: snapshot}).IsRound(); !hidden && !ofMirror { // A tenant must not stop moves and mirrors.
+		if err := checkQuota(tx, v.Name, backend.Amounts{Snapshots: 1}); err != nil {
+			return backend.VolumeInfo{}, err
+		}
+	}
 	if s.Version >= backend.MaxVersion {
 		return backend.VolumeInfo{}, fmt.Errorf("%w: a volume gets at most %d snapshots in its life: go on with a `volume copy`", backend.ErrInvalid, backend.MaxVersion-1)
 	}
@@ -222,7 +227,7 @@ func (m *MDS) infosOfSnapshots(tx store.Txn, v *store.Volume) (infos []backend.V
 	return infos, err
 }
 
-// ListSnapshots lists the snapshots of an active volume, oldest first; "" for those of all.
+// ListSnapshots lists the snapshots of an active volume, oldest first; "" for those of all, and DIRECTORY/ for those below it.
 func (m *MDS) ListSnapshots(ctx context.Context, volume string) (infos []backend.VolumeInfo, err error) {
 	return m.snapshotsFrom(ctx, volume, "", math.MaxInt)
 }
@@ -236,8 +241,8 @@ func (m *MDS) snapshotsFrom(ctx context.Context, volume, from string, enough int
 			infos = append(infos, of...)
 			return len(infos) < enough, err
 		}
-		if volume == "" {
-			return scanVolumes(tx, "", from, func(id backend.VolumeID) (bool, error) {
+		if volume == "" || strings.HasSuffix(volume, "/") {
+			return scanVolumes(tx, strings.Trim(volume, "/"), from, func(id backend.VolumeID) (bool, error) {
 				if has, err := store.HasSnapshots(tx, id); !has { // decoding the volume would cost most of the time
 					return true, err
 				}

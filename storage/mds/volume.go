@@ -52,11 +52,15 @@ func (m *MDS) addVolume(tx store.Txn, name string, describe describer) (*store.V
 	if err != nil {
 		return nil, err
 	}
-	v := &store.Volume{ID: backend.VolumeID(id), Name: name, State: backend.VolumeActive, CreatedAt: m.now().UnixNano()}
+	v := &store.Volume{ID: backend.VolumeID(id), State: backend.VolumeActive, CreatedAt: m.now().UnixNano()}
 	encrypt, err := describe(tx, v)
 	if err != nil {
 		return nil, err
 	}
+	if err := admit(tx, v, name); err != nil {
+		return nil, err
+	}
+	v.Name = name
 	if err := cmp.Or(m.giveKey(tx, v, encrypt), m.CheckRoom(v.Pool, 0)); err != nil {
 		return nil, err
 	}
@@ -126,13 +130,13 @@ func (m *MDS) volumesFrom(ctx context.Context, dir, from string, enough int) ([]
 }
 
 // changeVolume changes an active volume. change says whether there is anything to store.
-func (m *MDS) changeVolume(ctx context.Context, name string, change func(*store.Volume) (bool, error)) (backend.VolumeInfo, error) {
+func (m *MDS) changeVolume(ctx context.Context, name string, change func(store.Txn, *store.Volume) (bool, error)) (backend.VolumeInfo, error) {
 	var v *store.Volume
 	err := m.db.Update(ctx, func(tx store.Txn) (err error) {
 		if v, err = findVolume(tx, name); err != nil {
 			return err
 		}
-		if changed, err := change(v); err != nil || !changed {
+		if changed, err := change(tx, v); err != nil || !changed {
 			return err
 		}
 		return store.PutVolume(tx, v)
@@ -149,7 +153,7 @@ func (m *MDS) ResizeVolume(ctx context.Context, name string, size int64) (backen
 	if err != nil {
 		return backend.VolumeInfo{}, err
 	}
-	info, err := m.changeVolume(ctx, name, func(v *store.Volume) (bool, error) {
+	info, err := m.changeVolume(ctx, name, func(tx store.Txn, v *store.Volume) (bool, error) {
 		if err := store.CheckSize(size, v.Geometry); err != nil {
 			return false, err
 		}
@@ -160,8 +164,7 @@ func (m *MDS) ResizeVolume(ctx context.Context, name string, size int64) (backen
 			return false, pairing.ErrSecondary
 		}
 		changed := size != v.Size
-		v.Size = size
-		return changed, nil
+		return changed, grow(tx, v, size)
 	})
 	if err != nil {
 		return info, fmt.Errorf("resize volume %q: %w", name, err)
@@ -169,7 +172,14 @@ func (m *MDS) ResizeVolume(ctx context.Context, name string, size int64) (backen
 	return info, nil
 }
 
-// SetQoS implements backend.Meta.
+// grow sets the size of an active volume, if the quota of its tenant allows it. The caller stores v.
+func grow(tx store.Txn, v *store.Volume, size int64) error {
+	added := backend.Amounts{Bytes: size - v.Size}
+	v.Size = size
+	return checkQuota(tx, v.Name, added)
+}
+
+// SetQoS implements backend.Meta. A tenant's volume gets the tenant's QoS in place of none.
 func (m *MDS) SetQoS(ctx context.Context, name string, qos backend.QoS) (backend.VolumeInfo, error) {
 	name, err := store.CleanName(name)
 	if err != nil {
@@ -177,10 +187,11 @@ func (m *MDS) SetQoS(ctx context.Context, name string, qos backend.QoS) (backend
 	}
 	var info backend.VolumeInfo
 	if err = store.CheckQoS(qos); err == nil {
-		info, err = m.changeVolume(ctx, name, func(v *store.Volume) (bool, error) {
-			changed := v.QoS != qos
-			v.QoS = qos
-			return changed, nil
+		info, err = m.changeVolume(ctx, name, func(tx store.Txn, v *store.Volume) (bool, error) {
+			tenant, err := getTenant(tx, backend.TopDirectory(name))
+			before := v.QoS
+			v.QoS = cmp.Or(qos, tenant.QoS)
+			return v.QoS != before, err
 		})
 	}
 	if err != nil {
@@ -206,7 +217,7 @@ func (m *MDS) RenameVolume(ctx context.Context, id backend.VolumeID, newName str
 		if v.Name == name {
 			return nil
 		}
-		if err := m.endLease(tx, v); err != nil {
+		if err := cmp.Or(admit(tx, v, name), m.endLease(tx, v)); err != nil {
 			return err
 		}
 		// In this order, "a" can become "a/b", and "a/b" become "a".

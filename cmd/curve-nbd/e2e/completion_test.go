@@ -32,7 +32,7 @@ func TestBashCompletes(t *testing.T) {
 	for _, c := range []struct {
 		name, words, want string
 	}{
-		{"commands", `curve-nbd ""`, "acl backup bench cert chap chunkserver cluster completion copyset csi df doctor events gateway health iostat key leader list-mapped lun man map mds pool serve status stop support target task token top unmap version vhost volume"},
+		{"commands", `curve-nbd ""`, "acl backup bench cert chap chunkserver cluster completion copyset csi df doctor events gateway health iostat key leader list-mapped lun man map mds pool serve status stop support target task tenant token top unmap version vhost volume"},
 		{"commands that begin so", `curve-nbd vol`, "volume"},
 		{"subcommands", `curve-nbd volume rec`, "recover recycled"},
 		{"flags", `curve-nbd volume create --stripe`, "--stripe-count --stripe-unit"},

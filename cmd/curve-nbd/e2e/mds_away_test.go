@@ -32,7 +32,7 @@ var (
 		"volume snapshot lock idle@old --for 1h", "volume snapshot diff idle@old", "volume clone idle cloned", "volume flatten idle", "volume move idle --pool bulk",
 		"vhost add idle", "vhost list", "vhost rm v", "volume attach-info v", "volume clients v",
 		"list-mapped", "status", "health", "health mute no-mds", "health unmute no-mds", "iostat", "df", "events", "support NEW",
-		"task list", "task wait 1", "task cancel 1",
+		"task list", "task wait 1", "task cancel 1", "tenant set acme", "tenant list", "tenant rm acme",
 		"backup create idle --to NEW", "backup list t", "backup restore t idle/latest back", "backup verify t", "backup rm t idle/latest",
 		"backup abandon idle --yes", "backup prune t", "backup target add t NEW", "backup target list", "backup target rm t",
 		"volume schedule set idle --every 1h --keep-last 1", "volume schedule list", "volume schedule rm idle",

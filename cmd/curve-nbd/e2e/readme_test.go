@@ -140,7 +140,7 @@ func TestPagesWorkAsTheyStand(t *testing.T) {
 			n := arrive(t)
 			t.Cleanup(n.killAll)
 			var free []string // the usual addresses may be taken here
-			for _, usual := range []string{"127.0.0.1:10809", "127.0.0.1:9480", "127.0.0.1:3260"} {
+			for _, usual := range []string{"127.0.0.1:10809", "127.0.0.1:9479", "127.0.0.1:9480", "127.0.0.1:3260"} {
 				free = append(free, usual, freeAddress(t))
 			}
 			port := basePort(t)

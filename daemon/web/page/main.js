@@ -12,10 +12,11 @@ import { overview } from "./views/overview.js";
 import { protection } from "./views/protection.js";
 import { recycled } from "./views/recycled.js";
 import { tasks } from "./views/tasks.js";
+import { tenants } from "./views/tenants.js";
 import { volume } from "./views/volume.js";
 import { volumes } from "./views/volumes.js";
 
-const views = new Map(Object.entries({ overview, volumes, volume, directories, protection, backups, recycled, machines, tasks, events }));
+const views = new Map(Object.entries({ overview, volumes, volume, directories, tenants, protection, backups, recycled, machines, tasks, events }));
 const searchable = ["volumes", "directories", "protection", "backups", "recycled", "events"];
 
 const part = Object.fromEntries([...document.querySelectorAll("[id]")].map((e) => [e.id, e]));
@@ -52,7 +53,8 @@ function showState(state, sentence) {
 /** @type {(o: any) => void} */
 function showGateway(o) {
   showState(o.severity || o.state, o.summary);
-  update(part.about, [
+  document.querySelector('nav a[href="#machines"]').hidden = Boolean(o.tenant);
+  update(part.about, o.tenant ? soft(`Tenant ${o.tenant}. Run the commands with CURVE_CONTROL=${location.origin}`) : [
     soft(`Gateway on ${o.host}, version ${o.version}`),
     soft("Run the commands on that machine. If they do not find this gateway: ", controlSetting(o.control)),
   ]);

@@ -20,6 +20,7 @@ import (
 //	layoutMoves      the first move              show holes in the snapshots of a moved volume
 //	layoutSealed     the first sealed secret     serve sealed secrets as they are
 //	                 or the first lock           leave the chunks of locked snapshots unguarded
+//	                 or the first tenant         ignore quotas
 //
 // layoutSnapshots is for one machine only. On a cluster, each layout includes the earlier ones.
 const (
@@ -152,3 +153,6 @@ func raiseLayout(tx Txn, least byte) error {
 	}
 	return tx.Put([]byte(keyFormat), []byte{least})
 }
+
+// ClaimForTenants keeps an MDS of 0.5.0, which knows no quotas, from leading a group.
+func ClaimForTenants(tx Txn) error { return claimForSecrets(tx) }

@@ -67,5 +67,5 @@ func claimForSecrets(tx Txn) error {
 	return raiseLayout(tx, layoutSealed)
 }
 
-// HasSealedSecrets reports whether the metadata of a group have ever had a sealed secret or a lock.
+// HasSealedSecrets reports whether the metadata of a group have ever had a sealed secret, a lock or a tenant.
 func HasSealedSecrets(tx Txn) (bool, error) { return hasLayout(tx, layoutSealed) }

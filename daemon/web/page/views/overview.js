@@ -4,6 +4,7 @@ import { element, link, section, soft, table } from "../dom.js";
 import { bytes, count, time } from "../format.js";
 import { badge, bar, eventTable, known, loadColumns, number, tile, tiles, unknown, withCommands, word } from "../parts.js";
 import { mirrorCard, needsAttention } from "./mirrors.js";
+import { tenantTable } from "./tenants.js";
 
 /** @typedef {import("../dom.js").Content} Content */
 
@@ -33,9 +34,9 @@ export async function overview(_, o) {
     above: [
       o.problems.length > 0 && section("Problems", o.problems.map(problem)),
       troubled.length > 0 && section("Mirrors that need attention", troubled.map(mirrorCard), soft(link("All mirrors", "protection"))),
-      tiles(o.total, capacity(o.space)),
+      o.tenant ? [tiles(o.total), section("Quota", tenantTable(o.space.tenants))] : tiles(o.total, capacity(o.space)),
     ],
-    charted: { volume: "" },
+    charted: o.tenant ? undefined : { volume: "" },
     below: [
       Boolean(o.space.pools) && section("Pools", table([
         word("Pool", (p) => p.name), word("Fill", (p) => bar(p.used_bytes, p.usable_bytes)), number("Usable", (p) => bytes(p.usable_bytes)),

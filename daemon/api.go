@@ -1,0 +1,44 @@
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/daemon/web"
+	"github.com/opencurve/curve-nbd/gateway/control"
+	"github.com/opencurve/curve-nbd/operate/endpoint"
+	"github.com/opencurve/curve-nbd/operate/events"
+)
+
+// startAPI serves the calls of the control socket over HTTPS, if GatewayConfig.APIListen asks for it. That is not the
+// listener of the metrics, because those show the names of all volumes to anybody.
+func (p *gatewayParts) startAPI(s *server, calls *control.Server) error {
+	if p.config.APIListen == "" {
+		return nil
+	}
+	on, err := endpoint.ListenTCP(p.config.APIListen)
+	if err != nil {
+		return fmt.Errorf("--api-listen: %w", err)
+	}
+	certificates, err := s.config.TLS.ForListeners([]net.Addr{on.Addr()}, p.store.Links, s.log)
+	if err != nil {
+		on.Close()
+		return fmt.Errorf("certificates for --api-listen: %w (--tls-dir)", err)
+	}
+	s.keepRunning("certificates of the API", certificates.Follow)
+	calls.OnRefusal(func(ctx context.Context, err error) {
+		by := backend.RemoteCallerOf(ctx)
+		p.events.AddRefusal("call of "+by.Role+" "+by.Name, events.ByGatewayCaller(ctx, events.Event{}), err.Error())
+	})
+	api := web.API{Calls: calls, Certificates: certificates, Version: p.config.Version}
+	s.announce("api", "https://"+on.Addr().String())
+	s.runHTTP("api", api.Listen(on), &http.Server{
+		Handler: api.Handler(), ReadTimeout: web.RequestTimeout, IdleTimeout: httpIdleTimeout, MaxHeaderBytes: httpMaxHeaderBytes,
+		ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug), // Anybody can fail a handshake.
+	})
+	return nil
+}

@@ -1,0 +1,62 @@
+package control
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/gateway"
+	"github.com/opencurve/curve-nbd/gateway/task"
+	"github.com/opencurve/curve-nbd/gateway/volumetask"
+	"github.com/opencurve/curve-nbd/storage/embedded"
+	"github.com/opencurve/curve-nbd/testkit"
+)
+
+func TestTenantHasFewUnfinishedTasks(t *testing.T) {
+	b, err := embedded.Open(t.TempDir(), embedded.Options{})
+	testkit.Must(t, err)
+	defer b.Close()
+	g, runner := gateway.New(b.Meta(), b.Chunks(), gateway.Options{}), task.New(b.Meta(), task.Options{}) // It runs no task.
+	defer g.Close(t.Context())
+	s := NewServer(g, nil, nil, nil)
+	s.AddLayers(g, volumetask.New(g, runner))
+	s.AddTasks(runner)
+	s.AddTenants(g, nil)
+	_, err = g.CreateVolume(t.Context(), backend.VolumeSpec{Name: "image", Size: 1 << 20})
+	testkit.Must(t, err)
+	for _, tenant := range []string{"acme", "rival"} {
+		testkit.Must(t, g.ChangeTenant(t.Context(), tenant, func(*backend.Tenant) error { return nil }))
+		for i := range tasksAtOnce + 1 {
+			name := fmt.Sprint(tenant, "/v", i)
+			_, err := g.CloneAs(t.Context(), "image", backend.VolumeSpec{Name: name})
+			testkit.Must(t, err)
+			_, err = s.Call(t.Context(), backend.RemoteCaller{Role: "tenant", Name: fmt.Sprint(tenant, ".", i)}, "StartFlatten", func(req proto.Message) error {
+				req.(*pb.GetVolumeRequest).Name = []byte(name)
+				return nil
+			})
+			if i < tasksAtOnce && err != nil || i == tasksAtOnce && !errors.Is(pb.ServiceError(err), backend.ErrBusy) {
+				t.Errorf("the flatten of %s: %v", name, err)
+			}
+		}
+	}
+}
+
+func TestCallerHasFewRequestsAtOnce(t *testing.T) {
+	s, by := new(Server), backend.RemoteCaller{Role: "tenant", Name: "acme"}
+	var done func()
+	for range callsAtOnce {
+		var err error
+		done, err = s.Admit(by)
+		testkit.Must(t, err)
+	}
+	if _, err := s.Admit(by); !errors.Is(err, backend.ErrOverload) {
+		t.Errorf("one more: %v", err)
+	}
+	done()
+	_, err := s.Admit(by)
+	testkit.Must(t, err)
+}
