@@ -55,7 +55,7 @@ func (a API) Handler() http.Handler {
 			answer(w, r, nil, fmt.Errorf("%w: %v", backend.ErrDenied, err))
 			return
 		}
-		done, err := a.Calls.Admit(by)
+		done, err := a.Calls.BeginRequest(by)
 		if err != nil {
 			w.Header().Set("Retry-After", "1")
 			answer(w, r, nil, err)

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/internal/waits"
 )
 
 // A remote call is a POST to CallPath and its name. Commands send and get ProtobufType, in which an error is a
@@ -67,11 +68,7 @@ func (c *httpsConn) Invoke(ctx context.Context, method string, req, reply any, _
 	for _, task := range headers.Get(attendedHeader) {
 		r.Header.Set(attendedHeader, base64.StdEncoding.EncodeToString([]byte(task)))
 	}
-	answer, err := c.transport.RoundTrip(r)
-	if err == nil {
-		defer answer.Body.Close()
-		body, err = io.ReadAll(io.LimitReader(answer.Body, maxAnswerBytes))
-	}
+	answer, body, err := c.exchange(r)
 	failure := new(rpcstatus.Status)
 	switch {
 	case err != nil && ctx.Err() != nil:
@@ -84,6 +81,23 @@ func (c *httpsConn) Invoke(ctx context.Context, method string, req, reply any, _
 		return status.ErrorProto(failure)
 	}
 	return fmt.Errorf("%w: %s answers %q, and is no gateway's API: give the address of --api-listen, not that of --http-listen", ErrUnreachable, c.address, answer.Status)
+}
+
+// exchange sends a request. While the gateway refuses it for the caller's rate, exchange waits and repeats it.
+func (c *httpsConn) exchange(r *http.Request) (*http.Response, []byte, error) {
+	for {
+		answer, err := c.transport.RoundTrip(r)
+		if err != nil {
+			return nil, nil, err
+		}
+		body, err := io.ReadAll(io.LimitReader(answer.Body, maxAnswerBytes))
+		answer.Body.Close()
+		if err != nil || answer.Header.Get("Retry-After") == "" || !waits.Sleep(r.Context(), time.Second) {
+			return answer, body, err
+		}
+		r = r.Clone(r.Context())
+		r.Body, _ = r.GetBody() // cannot fail
+	}
 }
 
 func (c *httpsConn) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {

@@ -47,8 +47,8 @@ func (l *callerLimits) of(by backend.RemoteCaller) *callerLoad {
 	return load.(*callerLoad)
 }
 
-// Admit counts a request of a remote caller until done is called. It returns backend.ErrOverload beyond the caller's limits.
-func (s *Server) Admit(by backend.RemoteCaller) (done func(), err error) {
+// BeginRequest counts a request of a remote caller until done is called. It returns backend.ErrOverload beyond the caller's limits.
+func (s *Server) BeginRequest(by backend.RemoteCaller) (done func(), err error) {
 	load := s.limits.of(by)
 	if !load.rate.Allow() {
 		return nil, fmt.Errorf("%w: this caller may make %d requests a second: try again in a second", backend.ErrOverload, load.factor*callsPerSecond)

@@ -50,13 +50,13 @@ func TestCallerHasFewRequestsAtOnce(t *testing.T) {
 	var done func()
 	for range callsAtOnce {
 		var err error
-		done, err = s.Admit(by)
+		done, err = s.BeginRequest(by)
 		testkit.Must(t, err)
 	}
-	if _, err := s.Admit(by); !errors.Is(err, backend.ErrOverload) {
+	if _, err := s.BeginRequest(by); !errors.Is(err, backend.ErrOverload) {
 		t.Errorf("one more: %v", err)
 	}
 	done()
-	_, err := s.Admit(by)
+	_, err := s.BeginRequest(by)
 	testkit.Must(t, err)
 }

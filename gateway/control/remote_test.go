@@ -2,6 +2,7 @@ package control_test
 
 import (
 	"bytes"
+	"context"
 	"crypto/tls"
 	"encoding/json"
 	"fmt"
@@ -210,6 +211,13 @@ func TestTenantsFloodIsRefusedAndLeavesOthersAlone(t *testing.T) {
 		return status == http.StatusTooManyRequests
 	})
 	rival.must("ListVolumes", nil)
+	command := admin.Gateway{Address: s.address, TLSDir: "acme", Timeout: time.Minute}
+	testkit.Must(t, command.Ask(t.Context(), func(ctx context.Context, gw *control.Client) (err error) {
+		for i := 0; i < 10 && err == nil; i++ { // A command waits for its turn.
+			_, err = gw.Volumes(ctx, "acme")
+		}
+		return err
+	}))
 }
 
 func TestTenantsBackupsAreARepositoryOfTheirOwn(t *testing.T) {

@@ -62,6 +62,9 @@ func main() {
 	if len(os.Args) > 1 && os.Args[1] == "views" {
 		exit(viewsCommand(os.Args[2:]))
 	}
+	if len(os.Args) > 1 && os.Args[1] == "tenants" {
+		exit(tenantsCommand(os.Args[2:]))
+	}
 	var c config
 	flag.StringVar(&c.bin, "bin", "bin/curve-nbd", "the curve-nbd to measure")
 	flag.StringVar(&c.old, "old", "", "another curve-nbd to measure in turn with it, such as that of the parent commit")

@@ -40,7 +40,7 @@ func (s *site) check(err error) (ok bool) {
 // checked is check for a call with a result.
 func (s *site) checked(_ any, err error) { s.check(err) }
 
-func startSite(ctx context.Context, bin string, cluster bool) *site {
+func startSite(ctx context.Context, bin string, cluster bool, flags ...string) *site {
 	dir, err := os.MkdirTemp("", "bench-scale")
 	s := &site{bin: bin, dir: dir}
 	s.ctx, s.fail = context.WithCancelCause(ctx)
@@ -61,7 +61,7 @@ func startSite(ctx context.Context, bin string, cluster bool) *site {
 			s.pids = append(s.pids, server.PID)
 		}
 	}
-	s.gateway = s.command("serve", storage, "--nbd-listen=unix:"+dir+"/nbd")
+	s.gateway = s.command(append([]string{"serve", storage, "--nbd-listen=unix:" + dir + "/nbd"}, flags...)...)
 	if !s.check(s.gateway.Start()) {
 		return s
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -101,15 +102,21 @@ func (p page) measure(ctx context.Context, socket string, viewers int) (iops flo
 			return nil
 		})
 	}
-	out, err := exec.Command("fio", "--name=v", "--ioengine=nbd", "--uri=nbd+unix:///v0?socket="+socket, "--rw=randrw", "--size=64m", "--iodepth=32", "--time_based", "--runtime=3", "--minimal").Output()
+	iops, err = mixedIOPS("nbd+unix:///v0?socket=" + socket)
 	cancel()
+	return iops, errors.Join(err, watching.Wait())
+}
+
+// mixedIOPS has fio read and write 4 KiB at depth 32, for 3 s.
+func mixedIOPS(uri string) (float64, error) {
+	out, err := exec.Command("fio", "--name=v", "--ioengine=nbd", "--uri="+uri, "--rw=randrw", "--size=64m", "--iodepth=32", "--time_based", "--runtime=3", "--minimal").Output()
 	fields := strings.Split(string(out), ";")
 	if err != nil || len(fields) < 49 {
 		return 0, fmt.Errorf("fio: %v: %s", err, out)
 	}
 	reads, _ := strconv.ParseFloat(fields[7], 64)
 	writes, _ := strconv.ParseFloat(fields[48], 64)
-	return reads + writes, watching.Wait()
+	return reads + writes, nil
 }
 
 func (p page) get(view string) error {

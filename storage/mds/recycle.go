@@ -81,7 +81,7 @@ func (m *MDS) RecoverVolume(ctx context.Context, id backend.VolumeID, newName st
 		if v.State == store.VolumePurging {
 			return nil, fmt.Errorf("%w: its data is being deleted: it cannot come back", backend.ErrBusy)
 		}
-		if err := admit(tx, v, cmp.Or(newName, v.Name)); err != nil {
+		if err := joinTenant(tx, v, cmp.Or(newName, v.Name)); err != nil {
 			return nil, err
 		}
 		v.Name = cmp.Or(newName, v.Name)

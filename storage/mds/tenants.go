@@ -31,9 +31,9 @@ func getTenant(tx store.Txn, name string) (backend.Tenant, error) {
 	return t, err
 }
 
-// admit prepares a volume for a clean name, before it is linked. v.Name is its last name, or "" for a new volume. admit
+// joinTenant prepares a volume for a clean name, before it is linked. v.Name is its last name, or "" for a new volume. It
 // checks the quota of the name's tenant, and gives v the tenant's QoS if it has none.
-func admit(tx store.Txn, v *store.Volume, name string) error {
+func joinTenant(tx store.Txn, v *store.Volume, name string) error {
 	from, fromErr := getTenant(tx, backend.TopDirectory(v.Name))
 	to, toErr := getTenant(tx, cmp.Or(backend.TopDirectory(name), name))
 	switch err := cmp.Or(fromErr, toErr); {

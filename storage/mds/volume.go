@@ -57,7 +57,7 @@ func (m *MDS) addVolume(tx store.Txn, name string, describe describer) (*store.V
 	if err != nil {
 		return nil, err
 	}
-	if err := admit(tx, v, name); err != nil {
+	if err := joinTenant(tx, v, name); err != nil {
 		return nil, err
 	}
 	v.Name = name
@@ -217,7 +217,7 @@ func (m *MDS) RenameVolume(ctx context.Context, id backend.VolumeID, newName str
 		if v.Name == name {
 			return nil
 		}
-		if err := cmp.Or(admit(tx, v, name), m.endLease(tx, v)); err != nil {
+		if err := cmp.Or(joinTenant(tx, v, name), m.endLease(tx, v)); err != nil {
 			return err
 		}
 		// In this order, "a" can become "a/b", and "a/b" become "a".

@@ -20,7 +20,7 @@ import (
 // tour takes a picture of every view.
 func (b browser) tour(state string) {
 	for _, stop := range [][2]string{
-		{"volumes", "pg-data"}, {"volume?volume=pg-data", "pg-data@monday"}, {"directories", "all volumes"}, {"protection", "ci-cache"}, {"backups", "pg-data"},
+		{"volumes", "pg-data"}, {"volume?volume=pg-data", "pg-data@monday"}, {"directories", "all volumes"}, {"tenants", "There are no tenants"}, {"protection", "ci-cache"}, {"backups", "pg-data"},
 		{"recycled", "Removed volumes"}, {"machines", "cs3"}, {"tasks", "done"}, {"events", "volume create"}, {"overview", "% used"},
 	} {
 		b.visit(stop[0], stop[1])

@@ -56,6 +56,7 @@ var listeners = []struct {
 	{"MDS of cluster up", `127.0.0.1:7700`, stranger.tryCalls},
 	{"chunkservers of cluster up", `127.0.0.1:77[123][01]`, stranger.tryWithoutCertificate},
 	{"metrics and page", `:948[012]`, stranger.tryHTTP},
+	{"API", `:9479`, stranger.tryAPI},
 	{"NBD socket", `/nbd\.sock`, stranger.trySocket},
 	{"control", `/control\.sock`, stranger.trySocket},
 	{"data of commands", `/control\.sock\.nbd`, stranger.trySocket},
@@ -122,7 +123,7 @@ func startAllListeners(t *testing.T) *gateway {
 		"mds --data-dir DIR/mds --listen " + mds + " --http-listen :9481 --replicas 1 --min-servers 1 --copysets 1",
 		"chunkserver --data-dir DIR/cs --mds " + mds + " --listen " + serverIP + ":6710 --peer-listen " + serverIP + ":6711 --http-listen :9482",
 		"serve --control " + control + " --mds " + mds + " --nbd-listen tcp:127.0.0.1:10809,tcp:0.0.0.0:10810,unix:DIR/nbd.sock " +
-			"--iscsi-listen 0.0.0.0:3260 --nvme-listen 0.0.0.0:4420 --forward-listen " + serverIP + ":6690 --http-listen :9480",
+			"--iscsi-listen 0.0.0.0:3260 --nvme-listen 0.0.0.0:4420 --forward-listen " + serverIP + ":6690 --http-listen :9480 --api-listen :9479",
 		"csi --control " + control + " --endpoint unix:DIR/csi.sock",
 	} {
 		args := strings.Fields(strings.ReplaceAll(line, "DIR", dir))
@@ -331,16 +332,23 @@ func (s stranger) tryWithoutCertificate(address string) {
 }
 
 func (s stranger) tryHTTP(address string) {
+	s.tryRoutes(address, "/metrics", "/healthz", "/readyz", "/targets")
+}
+
+func (s stranger) tryAPI(address string) { s.tryRoutes(address) }
+
+func (s stranger) tryRoutes(address string, public ...string) {
 	transport := &http.Transport{
 		TLSClientConfig: anonymousTLS(), DisableKeepAlives: true,
 		DialContext: func(context.Context, string, string) (net.Conn, error) { return s.dial(address) },
 	}
-	public := []string{"/metrics", "/healthz", "/readyz", "/targets"}
-	routes := strings.NewReplacer("{view...}", "events", "{$}", "")
-	for _, route := range surfaceLines(s.t, `http (?:GET )?(/\S*)`) {
+	routes := strings.NewReplacer("{view...}", "events", "{$}", "", "{name}", "ListVolumes")
+	for _, route := range surfaceLines(s.t, `http (?:(GET|POST) )?(/\S*)`) {
 		for _, scheme := range []string{"http://", "https://"} {
-			path := routes.Replace(route[1])
-			answer, err := (&http.Client{Transport: transport}).Get(scheme + address + path)
+			path := routes.Replace(route[2])
+			request, _ := http.NewRequest(route[1], scheme+address+path, nil)
+			request.Header.Set("Content-Type", "application/json")
+			answer, err := transport.RoundTrip(request)
 			if err != nil {
 				continue
 			}
