@@ -21,7 +21,7 @@ type Tenant struct {
 	Name   string `json:"-"`
 	// Quota has 0 where there is no limit.
 	Quota Amounts `json:"quota,omitzero"`
-	// QoS is given to each volume that has none.
+	// The IOPS and the BPS of QoS are given to each volume that has no such limit.
 	QoS QoS `json:"qos,omitzero"`
 	// BackupTo is the backup target in which the tenant has a repository, or "".
 	BackupTo string `json:"backup_to,omitempty"`
@@ -29,7 +29,7 @@ type Tenant struct {
 	Removed bool `json:"removed,omitempty"`
 }
 
-// Amounts are what a quota counts. Bytes and Volumes include the recycle bin.
+// Amounts are what a quota counts. They include the recycle bin.
 type Amounts struct {
 	// Bytes is the sum of the sizes of volumes.
 	Bytes     int64 `json:"bytes,omitempty"`
@@ -76,12 +76,22 @@ func TenantOfCertificate(name string) string {
 }
 
 // OverQuota returns an error that is ErrNoSpace, but blames no disk.
-func OverQuota(format string, args ...any) error { return quotaError(fmt.Sprintf(format, args...)) }
+func OverQuota(format string, args ...any) error {
+	return limitError{fmt.Sprintf(format, args...), ErrNoSpace}
+}
 
-type quotaError string
+// OverRate returns an error that is ErrOverload, but blames no chunkserver.
+func OverRate(format string, args ...any) error {
+	return limitError{fmt.Sprintf(format, args...), ErrOverload}
+}
 
-func (e quotaError) Error() string { return string(e) }
-func (quotaError) Unwrap() error   { return ErrNoSpace }
+type limitError struct {
+	text     string
+	sentinel error
+}
+
+func (e limitError) Error() string { return e.text }
+func (e limitError) Unwrap() error { return e.sentinel }
 
 // NotOfTenant is the error for any name outside a tenant's directory.
 func NotOfTenant(tenant string) error {

@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -12,6 +13,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/operate/endpoint"
 	"github.com/opencurve/curve-nbd/operate/events"
+	"github.com/opencurve/curve-nbd/pki"
 )
 
 // startAPI serves the calls of the control socket over HTTPS, if GatewayConfig.APIListen asks for it. That is not the
@@ -24,10 +26,9 @@ func (p *gatewayParts) startAPI(s *server, calls *control.Server) error {
 	if err != nil {
 		return fmt.Errorf("--api-listen: %w", err)
 	}
-	certificates, err := s.config.TLS.ForListeners([]net.Addr{on.Addr()}, p.store.Links, s.log)
+	certificates, err := p.config.apiCertificates([]net.Addr{on.Addr()}, p.store.Links)
 	if err != nil {
-		on.Close()
-		return fmt.Errorf("certificates for --api-listen: %w (--tls-dir)", err)
+		return errors.Join(err, on.Close())
 	}
 	s.keepRunning("certificates of the API", certificates.Follow)
 	calls.OnRefusal(func(ctx context.Context, err error) {
@@ -41,4 +42,21 @@ func (p *gatewayParts) startAPI(s *server, calls *control.Server) error {
 		ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug), // Anybody can fail a handshake.
 	})
 	return nil
+}
+
+// checkAPICertificates returns the error that startAPI would have for the directory of certificates.
+func (c *GatewayConfig) checkAPICertificates() error {
+	if c.APIListen == "" {
+		return nil
+	}
+	_, err := c.apiCertificates(nil, nil)
+	return err
+}
+
+func (c *GatewayConfig) apiCertificates(on []net.Addr, cluster *pki.Links) (*pki.Source, error) {
+	source, err := c.TLS.ForListeners(on, cluster, c.Log)
+	if err != nil {
+		return nil, fmt.Errorf("certificates for --api-listen: %w (--tls-dir)", err)
+	}
+	return source, nil
 }

@@ -63,7 +63,7 @@ func (c *GatewayConfig) checkSuccession(ctx context.Context, old admin.Gateway) 
 	if err := c.sameVolumes(ctx, running); err != nil {
 		return err
 	}
-	addresses := withTCP(c.HTTPListen)
+	addresses := withTCP(c.HTTPListen, c.APIListen)
 	for _, f := range c.frontEnds() {
 		addresses = append(addresses, f.addresses...)
 	}
@@ -75,7 +75,7 @@ func (c *GatewayConfig) checkSuccession(ctx context.Context, old admin.Gateway) 
 			return err
 		}
 	}
-	if err := c.checkCertificates(); err != nil {
+	if err := cmp.Or(c.checkCertificates(), c.checkAPICertificates()); err != nil {
 		return err
 	}
 	if err := c.checkStoreKey(ctx, old); err != nil {

@@ -154,7 +154,7 @@ backup what the task has not copied yet. If the task ends early, repeat the comm
 				Place: place, Backup: ctx.Args().Get(1), Volume: ctx.Args().Get(2), SkipDamaged: ctx.Bool("skip-damaged"), Lazy: ctx.Bool("lazy"), Pool: pool,
 				Encrypt: ctx.Bool("encrypt"), Plaintext: ctx.Bool("plaintext"),
 			}))
-			if strings.HasSuffix(restored.Backup, "-auto") {
+			if strings.HasSuffix(restored.Backup, "-auto") && !inheritsSchedules(ctx, restored.Volume) {
 				say(ctx, "a schedule has made this backup, but %s has none: `volume schedule set` adds one", plain.Name(restored.Volume))
 			}
 			return err

@@ -88,8 +88,9 @@ func tenantRmCommand() *cli.Command {
 		Name:      "rm",
 		Usage:     "remove a tenant",
 		ArgsUsage: "TENANT",
-		Description: `Its certificates reach the API no more, and its quota ends. Its volumes, schedules, backups
-and the rules for its NBD clients stay. The name stays reserved: see tenant set --revive.
+		Description: `Its certificates reach the API no more, and its quota ends. Its volumes with their limits,
+schedules and backups stay, and so do the rules for its NBD clients. The name stays reserved:
+see tenant set --revive.
 
    curve-nbd tenant rm acme`,
 		Flags: clientFlags(),

@@ -2,12 +2,14 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/operate/admin"
@@ -120,4 +122,10 @@ func (list scheduleList) Table(t table.Writer) {
 		}
 		t.AppendRow(table.Row{s.Volume, admin.Makes(s), time.Duration(s.EverySeconds) * time.Second, keeps, s.NextAt, s.Error})
 	}
+}
+
+// inheritsSchedules reports whether the top directory of a volume has schedules.
+func inheritsSchedules(ctx *cli.Context, volume string) bool {
+	top := backend.TopDirectory(volume)
+	return top != "" && slices.ContainsFunc(admin.Schedules(ctx.Context, gatewayOf(ctx, "control"), top+"/"), func(s api.Schedule) bool { return s.VolumeID == 0 })
 }

@@ -45,3 +45,32 @@ func (s *Service) AddTenant(ctx context.Context, target, tenant string) error {
 	}
 	return err
 }
+
+// tenantsOf returns the names of the tenants that have a repository in a target.
+func (s *Service) tenantsOf(ctx context.Context, target string) (names []string, err error) {
+	all, err := s.gw.Tenants(ctx)
+	for _, t := range all {
+		if t.BackupTo == target && target != "" {
+			names = append(names, t.Name)
+		}
+	}
+	return names, err
+}
+
+// AddTenants calls AddTenant for each tenant of a target, whose disk may have been replaced.
+func (s *Service) AddTenants(ctx context.Context, target string) error {
+	names, err := s.tenantsOf(ctx, target)
+	for i := 0; i < len(names) && err == nil; i++ {
+		err = s.AddTenant(ctx, target, names[i])
+	}
+	return err
+}
+
+// CheckNoTenants returns ErrBusy if a tenant has a repository in a target.
+func (s *Service) CheckNoTenants(ctx context.Context, target string) error {
+	names, err := s.tenantsOf(ctx, target)
+	if len(names) > 0 {
+		return fmt.Errorf("%w: the tenant %s uses it: first `tenant set %[2]s --backup-to ''`", backend.ErrBusy, names[0])
+	}
+	return err
+}

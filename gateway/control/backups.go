@@ -104,6 +104,9 @@ func (s *backupService) AddBackupTarget(ctx context.Context, req *controlpb.Back
 	if err := s.backups.AddTarget(ctx, placeOf(req)); err != nil {
 		return nil, err
 	}
+	if err := s.backups.AddTenants(ctx, req.GetName()); err != nil {
+		return nil, fmt.Errorf("the target is added, but not the repositories of its tenants: %w", err)
+	}
 	return document(s.backups.Targets(ctx))
 }
 
@@ -116,6 +119,9 @@ func (s *backupService) RemoveBackupTarget(ctx context.Context, req *controlpb.B
 		if target, _, _ := strings.Cut(one.Target, ":"); target != "" && target == req.GetName() {
 			return nil, fmt.Errorf("%w: a schedule uses it: first `volume schedule rm %s --to %s`", backend.ErrBusy, one.Volume, one.Target)
 		}
+	}
+	if err := s.backups.CheckNoTenants(ctx, req.GetName()); err != nil {
+		return nil, err
 	}
 	if err := s.backups.RemoveTarget(ctx, req.GetName()); err != nil {
 		return nil, err

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"math"
 	"net"
+	"strings"
 	"syscall"
 
 	"google.golang.org/grpc"
@@ -33,7 +34,9 @@ type Client struct {
 // ErrUnreachable, with the reason and the remedy, if none listens there.
 func Dial(ctx context.Context, addr string) (*Client, error) {
 	path, err := SocketPath(addr)
-	if err != nil {
+	if err != nil && !strings.HasPrefix(addr, "unix:") {
+		return nil, fmt.Errorf("%w, or for another machine as https://HOST:PORT", err)
+	} else if err != nil {
 		return nil, err
 	}
 	// One connection up front: gRPC would only say "unavailable", and late.

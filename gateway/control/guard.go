@@ -73,7 +73,7 @@ func (s *Server) authorize(ctx context.Context, by backend.RemoteCaller, name st
 		return ctx, fmt.Errorf("%w: a certificate with the role %s may not do this: ask an admin", backend.ErrDenied, role)
 	}
 	if by.Tenant, err = s.tenants.Tenant(ctx, backend.TenantOfCertificate(by.Name)); errors.Is(err, backend.ErrNotFound) {
-		return ctx, fmt.Errorf("%w: the tenant of the certificate %s does not exist: an admin makes it with `tenant set`", backend.ErrDenied, by.Name)
+		return ctx, fmt.Errorf("%w: the tenant of the certificate %s does not exist, or was removed: ask an admin", backend.ErrDenied, by.Name)
 	} else if err != nil {
 		return ctx, err
 	}

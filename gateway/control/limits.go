@@ -51,11 +51,11 @@ func (l *callerLimits) of(by backend.RemoteCaller) *callerLoad {
 func (s *Server) BeginRequest(by backend.RemoteCaller) (done func(), err error) {
 	load := s.limits.of(by)
 	if !load.rate.Allow() {
-		return nil, fmt.Errorf("%w: this caller may make %d requests a second: try again in a second", backend.ErrOverload, load.factor*callsPerSecond)
+		return nil, backend.OverRate("this caller may make %d requests a second: try again in a second", load.factor*callsPerSecond)
 	}
 	if load.calls.Add(1) > int64(load.factor*callsAtOnce) {
 		load.calls.Add(-1)
-		return nil, fmt.Errorf("%w: this caller may make %d requests at once: wait for the others", backend.ErrOverload, load.factor*callsAtOnce)
+		return nil, backend.OverRate("this caller may make %d requests at once: wait for the others", load.factor*callsAtOnce)
 	}
 	return func() { load.calls.Add(-1) }, nil
 }

@@ -44,7 +44,11 @@ func (r rule) describe() string {
 	case len(r.tenants) == 0:
 		return text + " Also for tenants."
 	}
-	return text + " Also for tenants, who may set " + strings.Join(slices.Sorted(maps.Keys(r.tenants)), ", ") + "."
+	verb := "may"
+	if slices.Contains(slices.Collect(maps.Values(r.tenants)), required) {
+		verb = "must"
+	}
+	return text + " Also for tenants, who " + verb + " set " + strings.Join(slices.Sorted(maps.Keys(r.tenants)), ", ") + "."
 }
 
 const schemaPath = "#/components/schemas/"

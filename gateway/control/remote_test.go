@@ -140,7 +140,7 @@ func TestTenantReachesNothingOfAnother(t *testing.T) {
 			}
 		}
 	}
-	for view, shows := range map[string]string{"volumes": "acme/gift", "events": "tenant acme", "tasks": "acme/db@s", "recycled": "acme/gone", "overview": "acme has 4 volumes"} {
+	for view, shows := range map[string]string{"volumes": "acme/gift", "events": "tenant acme", "tasks": "acme/db@s", "recycled": "acme/gone", "overview": "Healthy, with 4 volumes"} {
 		if _, said := acme.view(view); !strings.Contains(said, shows) {
 			t.Errorf("the view %s lacks %q: %s", view, shows, said)
 		}
@@ -244,6 +244,46 @@ func TestTenantsBackupsAreARepositoryOfTheirOwn(t *testing.T) {
 		_, said := acme.call("WaitTask", object{"id": id})
 		return strings.Contains(said, `"state":"failed"`) && strings.Contains(said, "create volume") && strings.Contains(said, "the quota of acme")
 	})
+}
+
+func TestTenantLearnsOfALostBackupDiskAndUsesItsReplacement(t *testing.T) {
+	s := startSite(t)
+	acme, rival := s.caller(pki.Tenant, "acme"), s.caller(pki.Tenant, "rival")
+	s.admin.refused(http.StatusConflict, "the tenant acme uses it", "RemoveBackupTarget", object{"name": "nas"})
+	acme.create("acme/db", 1)
+	testkit.Must(t, os.RemoveAll("nas"))
+	acme.must("SetSchedule", object{"volume": "acme/db", "target": "nas", "every_ns": time.Hour, "keep_last": 1})
+	poll.Wait{Every: 100 * time.Millisecond, Limit: time.Minute}.Until(t, "the overview to show the failure", func() bool {
+		_, said := acme.view("overview")
+		return strings.Contains(said, `"state":"degraded"`) && strings.Contains(said, "acme/db has the problem")
+	})
+	if _, said := rival.view("overview"); !strings.Contains(said, `"state":"healthy"`) || strings.Contains(said, "acme") {
+		t.Errorf("another tenant sees %s", said)
+	}
+	s.addTarget("nas")
+	acme.must("CreateBackup", object{"place": object{"name": "nas"}, "volume_or_snapshot": "acme/db"})
+}
+
+func TestScheduleAtTheQuotaRemovesWhatHasExpired(t *testing.T) {
+	s := startSite(t)
+	acme := s.caller(pki.Tenant, "acme")
+	s.admin.refused(http.StatusNotFound, "no tenant", "SetSchedule", object{"volume": "acne/", "every_ns": time.Hour, "keep_last": 1})
+	acme.create("acme/db", 1)
+	count := func() int { return len(s.admin.must("ListSnapshots", nil)["volumes"].([]any)) }
+	schedule := func(keep int) { // A new schedule takes a turn at once.
+		acme.call("RemoveSchedule", object{"volume": "acme/db"})
+		acme.must("SetSchedule", object{"volume": "acme/db", "every_ns": 1000 * time.Hour, "keep_last": keep})
+	}
+	slowly := poll.Wait{Every: 20 * time.Millisecond, Limit: time.Minute}
+	schedule(2)
+	slowly.Until(t, "the first snapshot", func() bool { return count() == 1 })
+	time.Sleep(time.Second) // The name of a snapshot has its second.
+	schedule(2)
+	slowly.Until(t, "the second snapshot", func() bool { return count() == 2 })
+	time.Sleep(time.Second)
+	s.admin.must("SetTenant", object{"name": "acme", "snapshots": 2})
+	schedule(1)
+	slowly.Until(t, "room for the next turn", func() bool { return count() == 1 })
 }
 
 func TestVolumesFollowTheSchedulesOfTheirDirectory(t *testing.T) {

@@ -3,6 +3,7 @@ package schedule
 import (
 	"context"
 	"errors"
+	"fmt"
 	"path"
 	"slices"
 	"strings"
@@ -106,4 +107,13 @@ func (s *Scheduler) inheritRegularly(ctx context.Context) {
 			s.opts.Logger.Warn("some volumes may lack the schedules of their directory", "error", err)
 		}
 	}
+}
+
+// checkTenant returns ErrNotFound unless a top directory is a tenant's, so that a mistyped name is noticed.
+func (s *Scheduler) checkTenant(ctx context.Context, name string) error {
+	r, err := s.opts.Meta.Record(ctx, backend.TenantRecords+name)
+	if t, _ := backend.DecodeTenant(r); t.Removed || errors.Is(err, backend.ErrNotFound) {
+		return fmt.Errorf("%w: no tenant %s: name a volume, or make the tenant with `tenant set`", backend.ErrNotFound, name)
+	}
+	return err
 }

@@ -3,7 +3,7 @@
 // A schedule is a record in the metadata, and every gateway has a Scheduler. A turn is one run of a schedule. The
 // gateway that changes the record first takes the turn. If it fails or dies, the turn is due again a minute later. Of
 // the turns that pass while no gateway runs, one is made up. Only what a schedule has made is ever removed, and only
-// after a turn has succeeded.
+// after a turn has succeeded or has found no space.
 package schedule
 
 import (
@@ -122,6 +122,9 @@ func (s *Scheduler) Set(ctx context.Context, want Schedule) error {
 		}
 	}
 	r, err := s.find(ctx, want.Volume, want.Target)
+	if err == nil && r.Directory != "" {
+		err = s.checkTenant(ctx, r.Directory)
+	}
 	if err == nil && want.Lock != 0 {
 		r.Format, r.Lock = lockFormat, want.Lock
 		_, err = s.opts.Snapshots.LockSnapshots(ctx, nil, want.Lock)
@@ -140,7 +143,7 @@ func (s *Scheduler) Set(ctx context.Context, want Schedule) error {
 	}
 	_, err = records.Update(ctx, s.opts.Meta, r.key(), func(old backend.Record) ([]byte, error) {
 		r.Every, r.Keep, r.Next = want.Every, want.Keep, s.opts.Now()
-		if old.Version != 0 {
+		if stored := decode(old); old.Version != 0 && (stored == nil || !stored.Inherited) {
 			r.Next = r.nextTurn(s.opts.Now())
 		}
 		return json.Marshal(r)

@@ -236,6 +236,9 @@ var errAfterSnapshot = errors.New("the snapshot is made")
 func (s *Scheduler) snapshot(ctx context.Context, v backend.VolumeInfo, keep Keep, lock time.Duration) error {
 	name := v.Name + "@" + s.opts.Now().UTC().Format(snapshotLayout)
 	if _, err := s.opts.Snapshots.CreateSnapshots(ctx, []string{name}); err != nil {
+		if errors.Is(err, backend.ErrNoSpace) { // Snapshots that were locked when they expired may fill a tenant's quota.
+			_ = s.expire(ctx, v, keep)
+		}
 		return err
 	}
 	var unlocked error
@@ -244,6 +247,11 @@ func (s *Scheduler) snapshot(ctx context.Context, v backend.VolumeInfo, keep Kee
 			unlocked = fmt.Errorf("%w, but not locked: %w", errAfterSnapshot, err)
 		}
 	}
+	return cmp.Or(unlocked, s.expire(ctx, v, keep))
+}
+
+// expire removes the snapshots that a schedule does not keep.
+func (s *Scheduler) expire(ctx context.Context, v backend.VolumeInfo, keep Keep) error {
 	own, err := s.ownSnapshots(ctx, v)
 	for _, old := range Expired(keep, own, timeInName) {
 		if !old.LockedUntil.IsZero() {
@@ -255,7 +263,7 @@ func (s *Scheduler) snapshot(ctx context.Context, v backend.VolumeInfo, keep Kee
 			err = fmt.Errorf("%w, but its retention has failed: %w", errAfterSnapshot, failed)
 		}
 	}
-	return cmp.Or(unlocked, err)
+	return err
 }
 
 // timeInName is zero unless the snapshot is named like those of schedules.

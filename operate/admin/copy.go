@@ -37,6 +37,9 @@ type stage struct {
 // Copy copies a volume with its settings and its snapshots, as far as the target's backend allows. The gateways may be the
 // same. It returns the copy if that is complete, even with an error from closing the source.
 func Copy(ctx context.Context, from, to Gateway, o CopyOptions) (*backend.VolumeInfo, error) {
+	if _, err := control.SocketPath(to.Address); err != nil { // The data needs a socket, so do not create the volume.
+		return nil, err
+	}
 	m, err := from.openMoment(ctx, o.Name)
 	if err != nil {
 		return nil, err

@@ -29,6 +29,9 @@ type ImportOptions struct {
 
 // Import copies a disk image to a volume. A new volume gets its name when all data is durable.
 func Import(ctx context.Context, g Gateway, o ImportOptions) (v backend.VolumeInfo, err error) {
+	if _, err := control.SocketPath(g.Address); err != nil { // The data needs a socket, so do not create the volume.
+		return v, err
+	}
 	expected := image.OpenOptions{Format: o.Format, SHA256: o.SHA256, MaxSize: o.Volume.Size}
 	if o.Overwrite {
 		if o.Volume != (backend.VolumeSpec{Name: o.Volume.Name}) {

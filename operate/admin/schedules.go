@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"encoding/json"
+	"slices"
 	"strings"
 
 	"github.com/opencurve/curve-nbd/gateway/api"
@@ -10,7 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
-// Schedules returns those of a volume, for a remark. It returns none if the gateway cannot list them.
+// Schedules returns a volume's own, without those that it inherits, for a remark. It returns none if the gateway cannot list them.
 func Schedules(ctx context.Context, g Gateway, volume string) (all []api.Schedule) {
 	_ = g.Ask(ctx, func(deadline context.Context, gw *control.Client) error {
 		answer, err := gw.Backups().ListSchedules(deadline, &controlpb.ScheduleRequest{Volume: volume})
@@ -19,7 +20,7 @@ func Schedules(ctx context.Context, g Gateway, volume string) (all []api.Schedul
 		}
 		return json.Unmarshal(answer.Json, &all)
 	})
-	return all
+	return slices.DeleteFunc(all, func(s api.Schedule) bool { return s.Inherited })
 }
 
 // Makes says what schedules make, as in "snapshots and backups to nas".

@@ -12,6 +12,7 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/backup"
 	"github.com/opencurve/curve-nbd/gateway/task"
 	"github.com/opencurve/curve-nbd/internal/problem"
+	"github.com/opencurve/curve-nbd/operate/health"
 )
 
 // tenantView answers a view with only what belongs to a tenant. A view that it does not know is refused.
@@ -130,18 +131,22 @@ func (all IOStat) of(tenant string) IOStat {
 	return own
 }
 
-// tenantOverview does not say whether the store is healthy, since problems name machines and other tenants. It only
-// shows whether the tenant's own volumes stall.
+// tenantOverview has only the problems of the tenant's volumes, without their texts, which may name other tenants.
 func (m *Monitor) tenantOverview(ctx context.Context, t backend.Tenant) (Overview, error) {
 	list, err := m.describeTenants(ctx, t.Name+"/", []backend.Tenant{t})
-	load := m.loads.get().value.IOStat.of(t.Name)
+	found := m.find(ctx, query{stallAfter: health.StallAfter})
+	load := found.load.IOStat.of(t.Name)
 	o := Overview{
-		State: "healthy", Tenant: t.Name, Problems: []problem.Problem{}, Warnings: []string{}, Backend: m.backend(), Version: m.Version,
+		Tenant: t.Name, Problems: []problem.Problem{}, Warnings: []string{}, Backend: m.backend(), Version: m.Version,
 		Volumes: int(list[0].Volumes), Total: load.Total, Busiest: load.Volumes[:min(len(load.Volumes), maxBusiest)], Space: spaceOfTenant(list),
 	}
-	o.Summary = t.Name + " has " + counted(o.Volumes, "volume") + "."
-	if stalled := keep(load.Volumes, func(v NamedLoad) bool { return v.Stalled }); len(stalled) > 0 {
-		o.State, o.Severity, o.Summary = "degraded", problem.Outage, "Outage: the IO of "+counted(len(stalled), "volume")+" waits."
+	for _, p := range found.problems {
+		if volume := problem.Volume.Named(p.Subject.Name); p.Subject.Type == volume.Type && backend.TopDirectory(volume.Name) == t.Name {
+			own := problem.New(p.Kind, volume, "%s has the problem %s", volume.Name, p.Kind)
+			own.Severity, own.Since = p.Severity, p.Since
+			o.Problems = append(o.Problems, own.Explained("", "look at `curve-nbd volume schedule list` and `curve-nbd task list`, or ask an admin"))
+		}
 	}
+	o.summarize(0)
 	return o, err
 }

@@ -32,7 +32,7 @@ func getTenant(tx store.Txn, name string) (backend.Tenant, error) {
 }
 
 // joinTenant prepares a volume for a clean name, before it is linked. v.Name is its last name, or "" for a new volume. It
-// checks the quota of the name's tenant, and gives v the tenant's QoS if it has none.
+// checks the quota of the name's tenant, and gives v the tenant's limits where it has none.
 func joinTenant(tx store.Txn, v *store.Volume, name string) error {
 	from, fromErr := getTenant(tx, backend.TopDirectory(v.Name))
 	to, toErr := getTenant(tx, cmp.Or(backend.TopDirectory(name), name))
@@ -46,18 +46,23 @@ func joinTenant(tx store.Txn, v *store.Volume, name string) error {
 	case to.Name == "":
 		return nil
 	}
-	v.QoS = cmp.Or(v.QoS, to.QoS)
-	var added backend.Amounts
-	if from.Name == "" {
-		added.Bytes, added.Volumes = v.Size, 1
+	v.QoS = inheritQoS(v.QoS, backend.QoS{}, to.QoS)
+	if from.Name != "" {
+		return nil
 	}
-	if from.Name == "" || v.State != backend.VolumeActive {
-		var err error
-		if added.Snapshots, err = countSnapshots(tx, v.ID); err != nil {
-			return err
-		}
+	snapshots, err := countSnapshots(tx, v.ID)
+	return cmp.Or(err, checkQuota(tx, name, backend.Amounts{Bytes: v.Size, Volumes: 1, Snapshots: snapshots}))
+}
+
+// inheritQoS gives a volume each limit of its tenant that it lacks, or that it has from the tenant's former QoS.
+func inheritQoS(own, former, tenants backend.QoS) backend.QoS {
+	if own.IOPS == 0 || own.IOPS == former.IOPS {
+		own.IOPS = tenants.IOPS
 	}
-	return checkQuota(tx, name, added)
+	if own.BPS == 0 || own.BPS == former.BPS {
+		own.BPS = tenants.BPS
+	}
+	return own
 }
 
 // checkQuota returns ErrNoSpace if the tenant of a volume's name has no room for more. Call it before storing the change.
@@ -66,7 +71,7 @@ func checkQuota(tx store.Txn, volume string, added backend.Amounts) error {
 	if err != nil || t.Quota == (backend.Amounts{}) || added == (backend.Amounts{}) {
 		return err
 	}
-	has, err := amountsOf(tx, t.Name, added)
+	has, err := amountsOf(tx, t.Name, added.Snapshots > 0)
 	exceeds := func(has, added, limit int64) bool { return limit > 0 && added > 0 && added > limit-has }
 	const cure = "or have the quota raised with `tenant set`"
 	const purge = "purge volumes with `volume rm --purge`, which needs `volume recover` first for those in the recycle bin, " + cure
@@ -79,26 +84,24 @@ func checkQuota(tx store.Txn, volume string, added backend.Amounts) error {
 	case exceeds(has.Volumes, added.Volumes, t.Quota.Volumes):
 		return backend.OverQuota("the quota of %s is %d volumes, and it has %d with its recycle bin: %s", t.Name, t.Quota.Volumes, has.Volumes, purge)
 	case exceeds(has.Snapshots, added.Snapshots, t.Quota.Snapshots):
-		return backend.OverQuota("the quota of %s is %d snapshots, and it has %d: remove some with `volume snapshot rm`, %s", t.Name, t.Quota.Snapshots, has.Snapshots, cure)
+		return backend.OverQuota("the quota of %s is %d snapshots, it has %d with those in its recycle bin, and this needs %d: remove some with `volume snapshot rm`, %s",
+			t.Name, t.Quota.Snapshots, has.Snapshots, added.Snapshots, cure)
 	}
 	return nil
 }
 
-// amountsOf counts what a tenant has. To save time, an amount may be incomplete if it is 0 in needed.
-func amountsOf(tx store.Txn, tenant string, needed backend.Amounts) (has backend.Amounts, err error) {
-	volumes, err := volumesOfTenant(tx, tenant)
-	if err == nil && needed.Bytes+needed.Volumes > 0 {
-		var bin []*store.Volume
-		bin, err = store.Recycled(tx)
-		volumes = append(volumes, bin...)
-	}
+// amountsOf counts what a tenant has, with its recycle bin. So a recovery adds nothing, and is never refused.
+func amountsOf(tx store.Txn, tenant string, withSnapshots bool) (has backend.Amounts, err error) {
+	volumes, volumesErr := volumesOfTenant(tx, tenant)
+	bin, binErr := store.Recycled(tx)
+	volumes, err = append(volumes, bin...), cmp.Or(volumesErr, binErr)
 	for _, v := range volumes {
 		if err != nil || backend.TopDirectory(v.Name) != tenant {
 			continue
 		}
 		has.Volumes++
 		has.Bytes += min(v.Size, math.MaxInt64-has.Bytes)
-		if needed.Snapshots > 0 && v.State == backend.VolumeActive {
+		if withSnapshots {
 			var n int64
 			n, err = countSnapshots(tx, v.ID)
 			has.Snapshots += n
@@ -132,8 +135,7 @@ func countSnapshots(tx store.Txn, volume backend.VolumeID) (n int64, err error) 
 	return n, err
 }
 
-// changeTenant checks the new record of a tenant, before it is stored. Volumes with no QoS, or with the tenant's former
-// one, get the new one.
+// changeTenant checks the new record of a tenant, before it is stored. It passes the new QoS on to the volumes.
 func changeTenant(tx store.Txn, r backend.Record) error {
 	t, err := backend.DecodeTenant(r)
 	if err != nil || t.Removed {
@@ -142,8 +144,8 @@ func changeTenant(tx store.Txn, r backend.Record) error {
 	before, _ := getTenant(tx, t.Name) // A damaged record can be replaced.
 	volumes, err := volumesOfTenant(tx, t.Name)
 	for _, v := range volumes {
-		if err == nil && v.QoS != t.QoS && (v.QoS == before.QoS || v.QoS == backend.QoS{}) {
-			v.QoS = t.QoS
+		if qos := inheritQoS(v.QoS, before.QoS, t.QoS); err == nil && qos != v.QoS {
+			v.QoS = qos
 			err = store.PutVolume(tx, v)
 		}
 	}

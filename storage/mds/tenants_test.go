@@ -27,14 +27,18 @@ func TestQuotaRefusesExactlyWhatWouldExceedIt(t *testing.T) {
 		var has backend.Amounts
 		volumes, _ := m.Volumes(ctx, "")
 		bin, _ := m.Recycled(ctx)
+		versions, _ := m.Versions(ctx)
 		for _, v := range append(volumes, bin...) {
 			if backend.TopDirectory(v.Name) == "acme" {
 				has.Bytes += v.Size
 				has.Volumes++
+				has.Snapshots += int64(len(versions[v.ID].Snapshots))
+				if versions[v.ID].Clone { // Its base is listed like a snapshot.
+					has.Snapshots--
+				}
 			}
 		}
-		snapshots, _ := m.ListSnapshots(ctx, "acme/")
-		return has.Bytes > quota.Bytes || has.Volumes > quota.Volumes || int64(len(snapshots)) > quota.Snapshots
+		return has.Bytes > quota.Bytes || has.Volumes > quota.Volumes || has.Snapshots > quota.Snapshots
 	}
 	call := func(m *mds.MDS, seed uint64) (kind int, err error) {
 		dice := rand.New(rand.NewPCG(seed, 0))
@@ -117,6 +121,7 @@ func TestTenantGivesItsQoSAndKeepsItsVolumes(t *testing.T) {
 	testkit.Must(t, setTenant(t, m, "acme", backend.Tenant{QoS: backend.QoS{IOPS: 100}}))
 	create("acme/sub/new", 0)
 	expect("acme/old=100 acme/own=7 acme/sub/new=100 top=0 ")
+	testkit.Must(t, errorOf(m.SetQoS(ctx, "acme/old", backend.QoS{IOPS: 100, BPS: 1 << 20})))
 	testkit.Must(t, setTenant(t, m, "acme", backend.Tenant{QoS: backend.QoS{IOPS: 200}}))
 	if err := setTenant(t, m, "top", backend.Tenant{}); !errors.Is(err, backend.ErrExists) {
 		t.Errorf("a tenant with the name of a volume: %v", err)

@@ -179,7 +179,7 @@ func grow(tx store.Txn, v *store.Volume, size int64) error {
 	return checkQuota(tx, v.Name, added)
 }
 
-// SetQoS implements backend.Meta. A tenant's volume gets the tenant's QoS in place of none.
+// SetQoS implements backend.Meta. A tenant's volume gets the tenant's limits in place of those that are 0.
 func (m *MDS) SetQoS(ctx context.Context, name string, qos backend.QoS) (backend.VolumeInfo, error) {
 	name, err := store.CleanName(name)
 	if err != nil {
@@ -190,7 +190,7 @@ func (m *MDS) SetQoS(ctx context.Context, name string, qos backend.QoS) (backend
 		info, err = m.changeVolume(ctx, name, func(tx store.Txn, v *store.Volume) (bool, error) {
 			tenant, err := getTenant(tx, backend.TopDirectory(name))
 			before := v.QoS
-			v.QoS = cmp.Or(qos, tenant.QoS)
+			v.QoS = inheritQoS(qos, backend.QoS{}, tenant.QoS)
 			return v.QoS != before, err
 		})
 	}

@@ -29,12 +29,14 @@ func TestReplaceThatCannotWorkLeavesTheGatewayAlone(t *testing.T) {
 		flags []string
 		says  string
 	}{
-		"another data directory": {[]string{"--data-dir", t.TempDir()}, data},
-		"volumes in RAM":         {[]string{"--memory"}, data},
-		"a cluster that is away": {[]string{"--mds", "127.0.0.1:1"}, "127.0.0.1:1"},
-		"damaged certificates":   {[]string{"--data-dir", data, "--nbd-tls", "require", "--tls-dir", certificates}, "ca-cert.pem"},
-		"a port that is taken":   {[]string{"--data-dir", data, "--http-listen", taken.Addr().String()}, taken.Addr().String()},
-		"an address of others":   {[]string{"--data-dir", data, "--nbd-listen", "tcp:192.0.2.1:0"}, "192.0.2.1"},
+		"another data directory":      {[]string{"--data-dir", t.TempDir()}, data},
+		"volumes in RAM":              {[]string{"--memory"}, data},
+		"a cluster that is away":      {[]string{"--mds", "127.0.0.1:1"}, "127.0.0.1:1"},
+		"damaged certificates":        {[]string{"--data-dir", data, "--nbd-tls", "require", "--tls-dir", certificates}, "ca-cert.pem"},
+		"a port that is taken":        {[]string{"--data-dir", data, "--http-listen", taken.Addr().String()}, taken.Addr().String()},
+		"a taken port for the API":    {[]string{"--data-dir", data, "--api-listen", taken.Addr().String()}, taken.Addr().String()},
+		"no certificates for the API": {[]string{"--data-dir", data, "--api-listen", "127.0.0.1:0", "--tls-dir", certificates}, "ca-cert.pem"},
+		"an address of others":        {[]string{"--data-dir", data, "--nbd-listen", "tcp:192.0.2.1:0"}, "192.0.2.1"},
 	} {
 		if o := g.cli(append([]string{"serve", "--replace"}, c.flags...)...); o.code == 0 || !strings.Contains(o.stderr, c.says) {
 			t.Errorf("%s: exit code %d: %s", name, o.code, o.stderr)

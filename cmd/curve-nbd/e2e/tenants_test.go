@@ -88,7 +88,7 @@ func TestCommandsWorkThroughTheAPI(t *testing.T) {
 	expect(viewer, 0, "secret", "volume list", "events")
 	expect(viewer, exitFailure, "may not", "volume rm acme/db")
 	file := filepath.Join(t.TempDir(), "image")
-	expect(admin, exitUsage, "the gateway's own machine", "volume export acme/db "+file, "map acme/db", "stop")
+	expect(admin, exitUsage, "the gateway's own machine", "volume export acme/db "+file, "volume import "+file+" acme/new", "map acme/db", "stop")
 	expect(admin, exitFailure, "only by the name of a target", "backup create acme/db --to "+file)
 	expect(admin, 0, "tenant acme", "events")
 }
