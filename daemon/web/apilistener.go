@@ -19,8 +19,8 @@ const RequestTimeout = 10 * time.Second
 const (
 	maxConns            = 1024
 	connsPerAddress     = 128
-	handshakesPerSecond = 25
-	handshakeBurst      = 500
+	handshakesPerSecond = 10
+	handshakeBurst      = 200
 )
 
 // Listen returns the listener for Handler.

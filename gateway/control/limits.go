@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/time/rate"
 
@@ -20,6 +21,8 @@ const (
 	callsAtOnce    = 32
 	tasksAtOnce    = 4
 	adminFactor    = 10
+	// changeCost is for how many calls a tenant's change counts, since all replicas must make it durable.
+	changeCost = 5
 )
 
 // callBurst is raised by a test that makes every call many times.
@@ -51,7 +54,7 @@ func (l *callerLimits) of(by backend.RemoteCaller) *callerLoad {
 func (s *Server) BeginRequest(by backend.RemoteCaller) (done func(), err error) {
 	load := s.limits.of(by)
 	if !load.rate.Allow() {
-		return nil, backend.OverRate("this caller may make %d requests a second: try again in a second", load.factor*callsPerSecond)
+		return nil, backend.OverRate("this caller may make %d requests a second, and fewer changes: try again in a second", load.factor*callsPerSecond)
 	}
 	if load.calls.Add(1) > int64(load.factor*callsAtOnce) {
 		load.calls.Add(-1)
@@ -65,9 +68,13 @@ var (
 	taskServiceDescriptor = taskDescriptor.ParentFile().Services().ByName("Tasks")
 )
 
-// limitWork refuses a tenant's call that would leave too much behind: a task, or a rule for a client.
+// limitWork refuses a tenant's call that would leave too much behind: a task, or a rule for a client. It
+// also counts a change against the tenant's rate.
 func (s *Server) limitWork(ctx context.Context, m method) (release func(), err error) {
 	by := backend.RemoteCallerOf(ctx)
+	if by.Tenant.Name != "" && rules[m.MethodName].level == admins {
+		s.limits.of(by).rate.ReserveN(time.Now(), changeCost-1)
+	}
 	switch {
 	case by.Tenant.Name != "" && m.MethodName == "AllowClient":
 		return func() {}, s.checkRuleCount(ctx, by.Tenant.Name)

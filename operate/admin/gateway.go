@@ -75,30 +75,42 @@ func (g Gateway) begin(what string, size int64) Progress {
 func (g Gateway) Ask(ctx context.Context, ask func(context.Context, *control.Client) error) (err error) {
 	deadline, cancel := context.WithTimeout(ctx, g.Timeout)
 	defer cancel()
-	gw, err := g.dial(deadline)
+	if control.IsRemote(g.Address) {
+		gw, err := g.remote()
+		if err != nil {
+			return err
+		}
+		return ask(deadline, gw)
+	}
+	gw, err := control.Dial(deadline, g.Address)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, gw.Close()) }()
+	if err := checkNotTooOld(deadline, gw); err != nil {
+		return err
+	}
 	return ask(deadline, gw)
 }
 
-func (g Gateway) dial(deadline context.Context) (*control.Client, error) {
-	if control.IsRemote(g.Address) {
-		config, err := pki.ForCalls(g.TLSDir)
-		if err != nil {
-			return nil, err
-		}
-		return control.DialRemote(g.Address, config)
+// remotes has a *control.Client for each address and certificate, so that a command needs one handshake for all its
+// calls. Such a client connects anew by itself.
+var remotes sync.Map
+
+func (g Gateway) remote() (*control.Client, error) {
+	key := [2]string{g.Address, g.TLSDir}
+	if gw, known := remotes.Load(key); known {
+		return gw.(*control.Client), nil
 	}
-	gw, err := control.Dial(deadline, g.Address)
+	config, err := pki.ForCalls(g.TLSDir)
 	if err != nil {
 		return nil, err
 	}
-	if err := checkNotTooOld(deadline, gw); err != nil {
-		return nil, errors.Join(err, gw.Close())
+	gw, err := control.DialRemote(g.Address, config)
+	if err == nil {
+		remotes.Store(key, gw)
 	}
-	return gw, nil
+	return gw, err
 }
 
 // checkNotTooOld refuses a gateway from before version 0.5.0, which would ignore parts of a request.

@@ -6,14 +6,16 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
+	"net/http"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/opencurve/curve-nbd/backend"
-	"github.com/opencurve/curve-nbd/backend/pb"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/pki"
@@ -113,23 +115,18 @@ func (s tenantSite) compareFloods(rounds int) {
 	iops() // fills the volume
 	_, err := mixedIOPS("nbd+unix:///t0/v0?socket=" + s.dir + "/nbd")
 	s.check(err)
+	config, err := pki.ForCalls(s.dir + "/t0")
+	s.check(err)
 	for _, flood := range []struct {
-		name string
-		call func(ctx context.Context, gw *control.Client, client int)
+		name      string
+		reconnect bool
+		// calls has a name and a request in turn. N stands for the client's number.
+		calls []string
 	}{
-		{"lists", func(ctx context.Context, gw *control.Client, _ int) { _, _ = gw.Volumes(ctx, "") }},
-		{"du", func(ctx context.Context, gw *control.Client, _ int) {
-			_, _ = gw.GetUsage(ctx, &pb.GetVolumeRequest{Name: []byte("t0/v0")})
-		}},
-		{"snapshots", func(ctx context.Context, gw *control.Client, client int) {
-			name := fmt.Sprint("t0/v0@", client)
-			_, _ = gw.CreateSnapshots(ctx, []string{name})
-			_, _ = gw.RemoveSnapshot(ctx, name)
-		}},
-		{"new connections", func(ctx context.Context, gw *control.Client, _ int) {
-			_, _ = gw.Volumes(ctx, "")
-			_ = gw.Close()
-		}},
+		{"lists", false, []string{"ListVolumes", `{}`}},
+		{"du", false, []string{"GetUsage", `{"name":"t0/v0"}`}},
+		{"snapshots", false, []string{"CreateSnapshots", `{"names":["t0/v0@N"]}`, "RemoveSnapshot", `{"name":"t0/v0@N"}`}},
+		{"new connections", true, []string{"ListVolumes", `{}`}},
 	} {
 		var ratios []float64
 		for round := 0; round < rounds && s.check(nil); round++ {
@@ -137,11 +134,11 @@ func (s tenantSite) compareFloods(rounds int) {
 			ctx, stop := context.WithCancel(s.ctx)
 			var flooding sync.WaitGroup
 			for client := range 64 {
-				gw := s.dial()
+				transport := &http.Transport{TLSClientConfig: config, DisableKeepAlives: flood.reconnect}
 				flooding.Go(func() {
-					defer gw.Close()
-					for ctx.Err() == nil {
-						flood.call(ctx, gw, client)
+					defer transport.CloseIdleConnections()
+					for i := 0; ctx.Err() == nil; i = (i + 2) % len(flood.calls) {
+						s.post(ctx, transport, flood.calls[i], strings.ReplaceAll(flood.calls[i+1], "N", fmt.Sprint(client)))
 					}
 				})
 			}
@@ -153,5 +150,15 @@ func (s tenantSite) compareFloods(rounds int) {
 		if len(ratios) > 0 {
 			fmt.Printf("4 KiB IOPS with a flood of %s / without: median %.2f of %.2f\n", flood.name, middle(ratios), ratios)
 		}
+	}
+}
+
+// post makes a call, and ignores its outcome. Unlike a command, it does not wait after a refusal.
+func (s tenantSite) post(ctx context.Context, transport *http.Transport, name, body string) {
+	r, _ := http.NewRequestWithContext(ctx, http.MethodPost, s.api+control.CallPath+name, strings.NewReader(body))
+	r.Header.Set("Content-Type", "application/json")
+	if answer, err := transport.RoundTrip(r); err == nil {
+		_, _ = io.Copy(io.Discard, answer.Body)
+		answer.Body.Close()
 	}
 }
