@@ -26,7 +26,7 @@ func (g *Gateway) BeginRollback(ctx context.Context, name string, discard bool) 
 			return err
 		}
 		if !discard { // even if a rollback seems under way: restored metadata may not know that it has ended
-			kept = r.volume.Name() + "@before-rollback-" + time.Now().UTC().Format("20060102-150405.000")
+			kept = r.volume.Name() + "@before-rollback-" + time.Now().UTC().Format("20060102-150405.000000")
 			if _, err := r.meta.CreateSnapshots(ctx, []string{kept}); err != nil {
 				return fmt.Errorf("keep what %q holds now (--discard does without): %w", r.volume.Name(), err)
 			}

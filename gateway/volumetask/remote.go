@@ -198,7 +198,7 @@ func (w *remoteWork) startRollback(ctx context.Context, snapshot string, discard
 	}
 	args := remoteArgs{Source: snapshot, Volume: v.Name, ID: v.ID, Epoch: v.Epoch, Size: v.Size, QoS: v.QoS}
 	if !discard {
-		args.NewSnapshot = v.Name + "@before-rollback-" + time.Now().UTC().Format("20060102-150405.000")
+		args.NewSnapshot = v.Name + "@before-rollback-" + time.Now().UTC().Format("20060102-150405.000000")
 	}
 	return w.start(ctx, kindRemoteRollback, v.Name, args)
 }
