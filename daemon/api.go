@@ -18,7 +18,7 @@ import (
 
 // startAPI serves the calls of the control socket over HTTPS, if GatewayConfig.APIListen asks for it. That is not the
 // listener of the metrics, because those show the names of all volumes to anybody.
-func (p *gatewayParts) startAPI(s *server, calls *control.Server) error {
+func (p *gatewayParts) startAPI(s *server, local *control.Server) error {
 	if p.config.APIListen == "" {
 		return nil
 	}
@@ -31,10 +31,10 @@ func (p *gatewayParts) startAPI(s *server, calls *control.Server) error {
 		return errors.Join(err, on.Close())
 	}
 	s.keepRunning("certificates of the API", certificates.Follow)
-	calls.OnRefusal(func(ctx context.Context, err error) {
+	calls := &control.Remote{Server: local, Gateway: p.gw, Tasks: p.tasks.runner, Refused: func(ctx context.Context, err error) {
 		by := backend.RemoteCallerOf(ctx)
 		p.events.AddRefusal("call of "+by.Role+" "+by.Name, events.ByGatewayCaller(ctx, events.Event{}), err.Error())
-	})
+	}}
 	api := web.API{Calls: calls, Certificates: certificates, Version: p.config.Version}
 	s.announce("api", "https://"+on.Addr().String())
 	s.runHTTP("api", api.Listen(on), &http.Server{

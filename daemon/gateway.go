@@ -357,7 +357,7 @@ func (p *gatewayParts) startControl(s *server) error {
 	server.AddWriters(p.targets.admit)
 	server.AddMutes(p.monitor.Mute)
 	server.AddAudit(p.events.Report)
-	server.AddTenants(p.gw, p.tasks.backups)
+	server.AddTenants(p.gw, p.tasks.backups, p.tasks.schedules.Load())
 	server.Intercept(p.audit)
 	s.ready.also = server.SetServing
 	s.announce("control", "unix:"+on.Addr().String())

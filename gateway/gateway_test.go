@@ -168,7 +168,14 @@ func TestClosedGatewayRefusesHandles(t *testing.T) {
 }
 
 func TestReadOnlyGatewayRefusesChanges(t *testing.T) {
-	g := newGateway(t, Options{ReadOnly: true})
+	writer := newGateway(t, Options{})
+	g := New(writer.meta, writer.chunks, Options{Owner: "reader", ReadOnly: true})
+	defer g.Close(ctx)
+	_, createErr := g.CreateVolume(ctx, backend.VolumeSpec{Name: "new", Size: mib})
+	_, purgeErr := g.RemoveVolume(ctx, "v", true)
+	if !errors.Is(createErr, backend.ErrReadOnly) || !errors.Is(purgeErr, backend.ErrReadOnly) {
+		t.Fatalf("create: %v; purge: %v", createErr, purgeErr)
+	}
 	h := mustOpen(t, g, "v")
 	defer h.Release()
 	if !h.Info().ReadOnly {

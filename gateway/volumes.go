@@ -17,10 +17,9 @@ import (
 // Operations on volumes, by name. Meta does them, and the gateway updates its open exports.
 // Errors are those of backend.Meta.
 
-// checkNotReadOnly keeps a read-only gateway from changing the volumes of a CurveBS cluster, which has no
-// read-only users.
+// checkNotReadOnly keeps a read-only gateway from changing volumes. Neither a cluster nor CurveBS would refuse it.
 func (g *Gateway) checkNotReadOnly() error {
-	if g.opts.ReadOnly && g.opts.CurveBS != nil {
+	if g.opts.ReadOnly {
 		return fmt.Errorf("this gateway is %w", backend.ErrReadOnly)
 	}
 	return nil

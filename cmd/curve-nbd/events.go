@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"net/url"
 	"slices"
 	"strconv"
@@ -11,6 +12,7 @@ import (
 	"github.com/jedib0t/go-pretty/v6/table"
 	"github.com/urfave/cli/v2"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/internal/text/plain"
 	"github.com/opencurve/curve-nbd/operate/events"
 )
@@ -54,7 +56,7 @@ func followEvents(ctx *cli.Context, query url.Values) error {
 	return repeat(ctx, time.Second/2, func(running context.Context) (bool, error) {
 		var list []eventView
 		if err := gatewayOf(ctx, "control").View(running, "events", query, &list); err != nil {
-			if !answered || running.Err() != nil {
+			if !answered || running.Err() != nil || errors.Is(err, backend.ErrDenied) {
 				return false, err
 			}
 			if !away {

@@ -33,7 +33,7 @@ const overloadPause = 500 * time.Millisecond
 
 // API serves the calls of the control socket, the page and its views to the holders of certificates.
 type API struct {
-	Calls        *control.Server
+	Calls        *control.Remote
 	Certificates *pki.Source
 	Version      string
 }

@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -42,11 +43,11 @@ func lookUp(ctx context.Context, repo *repository.Repository, ref repository.Ref
 }
 
 // List returns the backups of a volume, of a snapshot, of the volumes in a directory, or all for "", oldest first. If
-// there are none, or damaged ones, advice may say which --as-of shows more.
+// there are none, or damaged ones, advice may say which --as-of or which tenant's repository shows more.
 func (s *Service) List(ctx context.Context, in Target, name string) (list []api.Backup, advice string, err error) {
 	list, advice, err = s.list(ctx, &in, name)
 	if err == nil && (len(list) == 0 || slices.ContainsFunc(list, func(b api.Backup) bool { return b.Unreadable })) {
-		advice = in.earlier(ctx, backend.ErrNotFound)
+		advice = cmp.Or(in.earlier(ctx, backend.ErrNotFound), advice)
 	}
 	return list, advice, err
 }
@@ -97,6 +98,9 @@ func (s *Service) listVolume(ctx context.Context, in *Target, volume string) (_ 
 		if hidden := repo.HiddenAfter(ctx, refs...); !hidden.IsZero() {
 			advice = hiddenAdvice(hidden)
 		}
+	}
+	if advice == "" && (volume == "" || len(refs) == 0) {
+		advice = s.partsAdvice(ctx, *in, repo)
 	}
 	return slices.DeleteFunc(list, func(b api.Backup) bool { return b.Name == "" }), advice, err
 }

@@ -21,8 +21,8 @@ type pruneArgs struct {
 	AllClusters bool   `json:"all_clusters,omitempty"`
 }
 
-// Prune starts a task that deletes the data that no backup needs. It skips volumes that are being backed up. It cannot
-// see the tasks of other clusters, so it skips their volumes too, unless allClusters is set.
+// Prune starts a task that deletes the data that no backup needs, also that of tenants. It skips volumes that are being
+// backed up. It cannot see the tasks of other clusters, so it skips their volumes too, unless allClusters is set.
 func (s *Service) Prune(ctx context.Context, in Target, allClusters bool) (task.Task, error) {
 	repo, err := s.reach(ctx, &in, false)
 	if err != nil {
@@ -41,39 +41,39 @@ func (s *Service) runPrune(ctx context.Context, run *task.Run) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	repo, err := s.open(ctx, a.In, false)
-	if err != nil {
-		return nil, err
-	}
-	defer repo.Close()
-	all, err := repo.Series(ctx)
-	if err != nil {
-		return nil, err
-	}
 	var pruned api.Pruned
-	pruner := &pruner{tasks: s.tasks, repo: repo, self: run.ID()}
-	for _, series := range all {
-		if !a.AllClusters && !repository.InCluster(series, cluster) {
-			pruned.ForeignVolumes++
-			continue
+	err = s.eachRepository(ctx, a.In, func(in Target, repo *repository.Repository) error {
+		if in.URL == a.In.URL {
+			pruned.Retention = string(repo.Retention(ctx))
 		}
-		deleted, err := pruner.prune(ctx, series)
-		if errors.Is(err, errBackingUp) {
-			pruned.BusyVolumes++
-		} else if err != nil {
-			return nil, err
+		all, err := repo.Series(ctx)
+		if err != nil {
+			return err
 		}
-		for _, size := range deleted {
-			pruned.Objects++
-			pruned.FreedBytes += size
+		pruner := &pruner{tasks: s.tasks, repo: repo, self: run.ID()}
+		for _, series := range all {
+			if !a.AllClusters && !repository.InCluster(series, cluster) {
+				pruned.ForeignVolumes++
+				continue
+			}
+			deleted, err := pruner.prune(ctx, series)
+			if errors.Is(err, errBackingUp) {
+				pruned.BusyVolumes++
+			} else if err != nil {
+				return err
+			}
+			for _, size := range deleted {
+				pruned.Objects++
+				pruned.FreedBytes += size
+			}
+			run.Progress(pruned.FreedBytes, 0)
 		}
-		run.Progress(pruned.FreedBytes, 0)
-	}
-	pruned.Retention = string(repo.Retention(ctx))
+		return nil
+	})
 	if pruned.Retention != "" {
 		pruned.FreedBytes, pruned.RetainedBytes = 0, pruned.FreedBytes
 	}
-	return pruned, nil
+	return pruned, err
 }
 
 // A search for garbage must end within searchTime of its first listing of the tasks. After a longer time, a backup

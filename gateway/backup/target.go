@@ -119,6 +119,9 @@ func (s *Service) checkTarget(ctx context.Context, t Target, v backend.VolumeInf
 	if err != nil || len(t.Key) > 0 || t.Plaintext {
 		return err
 	}
+	if backend.CallingTenant(ctx) != "" {
+		return fmt.Errorf("%w: %s is encrypted, but your backup target is not: ask an admin for one with a key", backend.ErrInvalid, v.Name)
+	}
 	return fmt.Errorf("%w: %s is encrypted, but its backups in %s would not be: use a new place with --key-file, or give --plaintext to `backup create` or `backup target add`",
 		backend.ErrInvalid, v.Name, t.URL)
 }
@@ -161,8 +164,7 @@ func namedTarget(ctx context.Context, meta backend.Meta, name string) (Target, e
 	if err != nil || !isPart {
 		return t, err
 	}
-	t.Name, t.URL = name, strings.TrimSuffix(t.URL, "/")+"/tenants/"+tenant
-	return t, backend.CheckTenantName(tenant)
+	return t.part(tenant), backend.CheckTenantName(tenant)
 }
 
 func storedTarget(ctx context.Context, meta backend.Meta, name string) (t Target, version uint64, err error) {

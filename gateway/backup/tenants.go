@@ -1,17 +1,82 @@
 package backup
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
+	"github.com/opencurve/curve-nbd/gateway/backup/repository"
 )
 
 // A repository shows all its backups to whoever may use it. So a tenant has one of its own, below the URL of a target
 // and with the target's key. Its name is TARGET:TENANT.
-const tenantMark = ":"
+const (
+	tenantMark = ":"
+	tenantsDir = "tenants"
+)
+
+// part returns the place of a tenant's repository in t.
+func (t Target) part(tenant string) Target {
+	when := asOf(t.URL)
+	t.URL = strings.TrimSuffix(strings.TrimSuffix(t.URL, when), "/") + "/" + tenantsDir + "/" + tenant + when
+	if t.Name != "" {
+		t.Name += tenantMark + tenant
+	}
+	return t
+}
+
+// parts returns the places of the tenants' repositories in t: those that exist, also of former tenants, and those that
+// should exist.
+func (s *Service) parts(ctx context.Context, t Target, repo *repository.Repository) (all []Target, err error) {
+	found, err := repo.Subdirs(ctx, tenantsDir)
+	var expected []string
+	if err == nil && asOf(t.URL) == "" {
+		expected, err = s.tenantsOf(ctx, t.Name)
+	}
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(append(found, expected...)))) {
+		if backend.CheckTenantName(name) == nil {
+			all = append(all, t.part(name))
+		}
+	}
+	return all, err
+}
+
+// eachRepository calls do for the repository of a place, and then for those of its tenants. It goes on after an error,
+// so that the damage of one repository does not hide that of another.
+func (s *Service) eachRepository(ctx context.Context, t Target, do func(Target, *repository.Repository) error) error {
+	repo, err := s.open(ctx, t, false)
+	if err != nil {
+		return err
+	}
+	defer repo.Close()
+	parts, err := s.parts(ctx, t, repo)
+	failures := []error{do(t, repo), err}
+	for i := 0; i < len(parts) && ctx.Err() == nil; i++ {
+		repo, err := s.open(ctx, parts[i], false)
+		if err == nil {
+			err = do(parts[i], repo)
+			repo.Close()
+		}
+		if err != nil {
+			failures = append(failures, fmt.Errorf("%s: %w", cmp.Or(parts[i].Name, parts[i].URL), err))
+		}
+	}
+	return cmp.Or(errors.Join(failures...), ctx.Err())
+}
+
+// partsAdvice says how to list the backups of the tenants in a place, or returns "" if it has no tenants.
+func (s *Service) partsAdvice(ctx context.Context, t Target, repo *repository.Repository) string {
+	parts, _ := s.parts(ctx, t, repo) // The list is right without the advice.
+	if len(parts) == 0 {
+		return ""
+	}
+	return fmt.Sprintf("this leaves out the repositories of tenants (%d): list one with `backup list %s`", len(parts), cmp.Or(parts[0].Name, parts[0].URL))
+}
 
 // TargetOf returns the name of the repository that a tenant means by the name of a target. It returns ErrNotFound
 // unless that is the tenant's target. The name may end in objects.AsOfMark and a time.
@@ -29,15 +94,13 @@ func (s *Service) AddTenant(ctx context.Context, target, tenant string) error {
 	if err := checkTargetName(target); err != nil {
 		return err
 	}
-	whole, err := s.reach(ctx, &Target{Name: target}, false) // Its disk must be mounted.
+	place := Target{Name: target}
+	whole, err := s.reach(ctx, &place, false) // Its disk must be mounted.
 	if err != nil {
 		return err
 	}
 	whole.Close()
-	part, err := namedTarget(ctx, s.meta, target+tenantMark+tenant)
-	if err != nil {
-		return err
-	}
+	part := place.part(tenant)
 	part.NoEncryption = true // The choice was made for the target.
 	repo, err := part.open(ctx, true)
 	if err == nil {
@@ -48,9 +111,12 @@ func (s *Service) AddTenant(ctx context.Context, target, tenant string) error {
 
 // tenantsOf returns the names of the tenants that have a repository in a target.
 func (s *Service) tenantsOf(ctx context.Context, target string) (names []string, err error) {
+	if target == "" || strings.Contains(target, tenantMark) {
+		return nil, nil
+	}
 	all, err := s.gw.Tenants(ctx)
 	for _, t := range all {
-		if t.BackupTo == target && target != "" {
+		if t.BackupTo == target {
 			names = append(names, t.Name)
 		}
 	}

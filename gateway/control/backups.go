@@ -4,9 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"strings"
 
-	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/backup"
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
@@ -111,14 +109,8 @@ func (s *backupService) AddBackupTarget(ctx context.Context, req *controlpb.Back
 }
 
 func (s *backupService) RemoveBackupTarget(ctx context.Context, req *controlpb.BackupPlace) (*controlpb.Document, error) {
-	schedules, err := s.schedules.List(ctx)
-	if err != nil {
+	if err := checkUnscheduled(ctx, s.schedules, req.GetName()); err != nil {
 		return nil, err
-	}
-	for _, one := range schedules {
-		if target, _, _ := strings.Cut(one.Target, ":"); target != "" && target == req.GetName() {
-			return nil, fmt.Errorf("%w: a schedule uses it: first `volume schedule rm %s --to %s`", backend.ErrBusy, one.Volume, one.Target)
-		}
 	}
 	if err := s.backups.CheckNoTenants(ctx, req.GetName()); err != nil {
 		return nil, err

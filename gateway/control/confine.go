@@ -16,11 +16,8 @@ import (
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 )
 
-// maxRules bounds the rules for the NBD clients of one tenant, since all gateways keep them in memory.
-const maxRules = 2000
-
 // confine keeps a request within a tenant's directory.
-func (s *Server) confine(ctx context.Context, t backend.Tenant, allowed fields, req protoreflect.Message) error {
+func (r *Remote) confine(ctx context.Context, t backend.Tenant, allowed fields, req protoreflect.Message) error {
 	for _, path := range slices.Sorted(maps.Keys(setFields(req, ""))) {
 		if _, listed := allowed[path]; !listed {
 			return fmt.Errorf("%w: a tenant may not set %s: leave it out, or ask an admin", backend.ErrDenied, path)
@@ -33,7 +30,7 @@ func (s *Server) confine(ctx context.Context, t backend.Tenant, allowed fields, 
 		case kind == required && !m.Get(f).Bool():
 			err = fmt.Errorf("%w: a tenant may not see this: `tenant list` shows its own figures", backend.ErrDenied)
 		case kind != required && kind != free:
-			err = changeTexts(m, f, func(text string) (string, error) { return s.confineName(ctx, t, kind, text) })
+			err = changeTexts(m, f, func(text string) (string, error) { return r.confineName(ctx, t, kind, text) })
 		}
 		if err != nil {
 			return err
@@ -76,7 +73,7 @@ func changeTexts(m protoreflect.Message, f protoreflect.FieldDescriptor, change 
 }
 
 // confineName returns what a tenant means by a name. Its errors are the same whether or not another tenant has the name.
-func (s *Server) confineName(ctx context.Context, t backend.Tenant, kind fieldKind, name string) (string, error) {
+func (r *Remote) confineName(ctx context.Context, t backend.Tenant, kind fieldKind, name string) (string, error) {
 	switch {
 	case name == "" && (kind == optionalName || kind == optionalTarget), kind == backupName && !strings.Contains(name, "/"):
 		return name, nil
@@ -92,7 +89,7 @@ func (s *Server) confineName(ctx context.Context, t backend.Tenant, kind fieldKi
 		return name, nil
 	case kind == recycledName:
 		// The answer stays true, because a volume never leaves its tenant.
-		bin, err := s.service.gw.Recycled(ctx)
+		bin, err := r.Gateway.Recycled(ctx)
 		isMeant := func(v backend.VolumeInfo) bool {
 			return strconv.FormatUint(uint64(v.ID), 10) == name && backend.TopDirectory(v.Name) == t.Name
 		}
@@ -120,17 +117,4 @@ func hideOthers(tenant string, reply any) {
 			return backend.TopDirectory(p.GetVolume()) != tenant || backend.TenantOfCertificate(p.GetClient()) != tenant
 		})
 	}
-}
-
-// checkRuleCount refuses a tenant that has maxRules.
-func (s *Server) checkRuleCount(ctx context.Context, tenant string) error {
-	list, err := s.service.ListPermissions(ctx, &controlpb.ListPermissionsRequest{})
-	if err != nil {
-		return err
-	}
-	hideOthers(tenant, list)
-	if len(list.Permissions) >= maxRules {
-		return backend.OverQuota("a tenant has at most %d rules for clients: remove some with `volume disallow`, or allow a whole directory", maxRules)
-	}
-	return nil
 }

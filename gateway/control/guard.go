@@ -15,41 +15,47 @@ import (
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
+	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/gateway/task"
 	"github.com/opencurve/curve-nbd/pki"
 )
 
+// Remote answers the calls of a Server for other machines, within the rules and the limits of each caller.
+type Remote struct {
+	Server  *Server
+	Gateway *gateway.Gateway
+	Tasks   *task.Runner
+	// Refused is told of each call that its rule refuses.
+	Refused func(context.Context, error)
+	limits  callerLimits
+}
+
 // Call makes a call for a remote caller, whose certificate has been verified. decode fills in the request. Errors are
 // statuses of gRPC.
-func (s *Server) Call(ctx context.Context, by backend.RemoteCaller, name string, decode func(proto.Message) error) (proto.Message, error) {
-	m, known := s.methods[name]
-	if !known || by.Role == "" {
+func (r *Remote) Call(ctx context.Context, by backend.RemoteCaller, name string, decode func(proto.Message) error) (proto.Message, error) {
+	m, known := r.Server.methods[name]
+	if !known {
 		return nil, pb.ToStatus(fmt.Errorf("%w: this gateway has no call %.40q: /api/v1/openapi.json lists them", backend.ErrNotSupported, name))
 	}
-	reply, err := m.Handler(m.service, by.Context(ctx), func(req any) error { return pb.ToStatus(decode(req.(proto.Message))) }, s.intercept)
+	reply, err := m.Handler(m.service, by.Context(ctx), func(req any) error { return pb.ToStatus(decode(req.(proto.Message))) }, r.Server.intercept(r.guard))
 	if err != nil {
 		return nil, err
 	}
 	return reply.(proto.Message), nil
 }
 
-// OnRefusal sets a function that is told of each remote call that its rule refuses. Call it before Call.
-func (s *Server) OnRefusal(refused func(context.Context, error)) { s.refused = refused }
-
 // guard is a grpc.UnaryServerInterceptor that applies the rules to remote calls.
-func (s *Server) guard(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+func (r *Remote) guard(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	by, name := backend.RemoteCallerOf(ctx), path.Base(info.FullMethod)
-	if by.Role == "" {
-		return handler(ctx, req)
-	}
-	ctx, err := s.authorize(ctx, by, name, req.(proto.Message).ProtoReflect())
+	ctx, err := r.authorize(ctx, by, name, req.(proto.Message).ProtoReflect())
 	if err != nil {
-		if s.refused != nil && (errors.Is(err, backend.ErrDenied) || errors.Is(err, backend.ErrNotFound)) {
-			s.refused(ctx, fmt.Errorf("%s: %w", name, err))
+		if errors.Is(err, backend.ErrDenied) || errors.Is(err, backend.ErrNotFound) {
+			r.Refused(ctx, fmt.Errorf("%s: %w", name, err))
 		}
 		return nil, err
 	}
-	release, err := s.limitWork(ctx, s.methods[name])
+	release, err := r.limitWork(ctx, r.Server.methods[name])
 	if err != nil {
 		return nil, err
 	}
@@ -62,17 +68,17 @@ func (s *Server) guard(ctx context.Context, req any, info *grpc.UnaryServerInfo,
 }
 
 // authorize returns the context for the handler. For a tenant, it completes the request with the tenant's defaults.
-func (s *Server) authorize(ctx context.Context, by backend.RemoteCaller, name string, req protoreflect.Message) (_ context.Context, err error) {
-	r, role := rules[name], pki.Role(by.Role)
+func (r *Remote) authorize(ctx context.Context, by backend.RemoteCaller, name string, req protoreflect.Message) (_ context.Context, err error) {
+	row, role := rules[name], pki.Role(by.Role)
 	switch {
-	case r.level == nobody:
+	case row.level == nobody:
 		return ctx, fmt.Errorf("%w: this needs the gateway's own machine: run the command there, on its control socket", backend.ErrDenied)
-	case role == pki.Admin, role == pki.Viewer && r.level == viewers:
+	case role == pki.Admin, role == pki.Viewer && row.level == viewers:
 		return ctx, checkPlaces(req)
-	case role != pki.Tenant || r.tenants == nil:
+	case role != pki.Tenant || row.tenants == nil:
 		return ctx, fmt.Errorf("%w: a certificate with the role %s may not do this: ask an admin", backend.ErrDenied, role)
 	}
-	if by.Tenant, err = s.tenants.Tenant(ctx, backend.TenantOfCertificate(by.Name)); errors.Is(err, backend.ErrNotFound) {
+	if by.Tenant, err = r.Gateway.Tenant(ctx, backend.TenantOfCertificate(by.Name)); errors.Is(err, backend.ErrNotFound) {
 		return ctx, fmt.Errorf("%w: the tenant of the certificate %s does not exist, or was removed: ask an admin", backend.ErrDenied, by.Name)
 	} else if err != nil {
 		return ctx, err
@@ -81,7 +87,7 @@ func (s *Server) authorize(ctx context.Context, by backend.RemoteCaller, name st
 	if err := checkPlaces(req); err != nil {
 		return ctx, err
 	}
-	return ctx, s.confine(ctx, by.Tenant, r.tenants, req)
+	return ctx, r.confine(ctx, by.Tenant, row.tenants, req)
 }
 
 // checkPlaces refuses a backup place that is more than the name of a target.

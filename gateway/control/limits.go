@@ -51,8 +51,8 @@ func (l *callerLimits) of(by backend.RemoteCaller) *callerLoad {
 }
 
 // BeginRequest counts a request of a remote caller until done is called. It returns backend.ErrOverload beyond the caller's limits.
-func (s *Server) BeginRequest(by backend.RemoteCaller) (done func(), err error) {
-	load := s.limits.of(by)
+func (r *Remote) BeginRequest(by backend.RemoteCaller) (done func(), err error) {
+	load := r.limits.of(by)
 	if !load.rate.Allow() {
 		return nil, backend.OverRate("this caller may make %d requests a second, and fewer changes: try again in a second", load.factor*callsPerSecond)
 	}
@@ -68,22 +68,19 @@ var (
 	taskServiceDescriptor = taskDescriptor.ParentFile().Services().ByName("Tasks")
 )
 
-// limitWork refuses a tenant's call that would leave too much behind: a task, or a rule for a client. It
-// also counts a change against the tenant's rate.
-func (s *Server) limitWork(ctx context.Context, m method) (release func(), err error) {
+// limitWork counts a tenant's change against its rate, and refuses a call that would start too many tasks.
+func (r *Remote) limitWork(ctx context.Context, m method) (release func(), err error) {
 	by := backend.RemoteCallerOf(ctx)
-	if by.Tenant.Name != "" && rules[m.MethodName].level == admins {
-		s.limits.of(by).rate.ReserveN(time.Now(), changeCost-1)
-	}
-	switch {
-	case by.Tenant.Name != "" && m.MethodName == "AllowClient":
-		return func() {}, s.checkRuleCount(ctx, by.Tenant.Name)
-	case by.Tenant.Name == "" || m.description.Output() != taskDescriptor || m.description.Parent() == taskServiceDescriptor:
+	if by.Tenant.Name == "" || rules[m.MethodName].level == viewers {
 		return func() {}, nil
 	}
-	starting := &s.limits.of(by).starting
+	r.limits.of(by).rate.ReserveN(time.Now(), changeCost-1)
+	if m.description.Output() != taskDescriptor || m.description.Parent() == taskServiceDescriptor {
+		return func() {}, nil
+	}
+	starting := &r.limits.of(by).starting
 	unfinished := starting.Add(1)
-	tasks, err := s.tasks.List(ctx)
+	tasks, err := r.Tasks.List(ctx)
 	for _, t := range tasks {
 		if t.IsVisible(ctx) && !t.State.Ended() {
 			unfinished++

@@ -24,8 +24,7 @@ func TestTenantHasFewUnfinishedTasks(t *testing.T) {
 	defer g.Close(t.Context())
 	s := NewServer(g, nil, nil, nil)
 	s.AddLayers(g, volumetask.New(g, runner))
-	s.AddTasks(runner)
-	s.AddTenants(g, nil)
+	remote := Remote{Server: s, Gateway: g, Tasks: runner}
 	_, err = g.CreateVolume(t.Context(), backend.VolumeSpec{Name: "image", Size: 1 << 20})
 	testkit.Must(t, err)
 	for _, tenant := range []string{"acme", "rival"} {
@@ -34,7 +33,7 @@ func TestTenantHasFewUnfinishedTasks(t *testing.T) {
 			name := fmt.Sprint(tenant, "/v", i)
 			_, err := g.CloneAs(t.Context(), "image", backend.VolumeSpec{Name: name})
 			testkit.Must(t, err)
-			_, err = s.Call(t.Context(), backend.RemoteCaller{Role: "tenant", Name: fmt.Sprint(tenant, ".", i)}, "StartFlatten", func(req proto.Message) error {
+			_, err = remote.Call(t.Context(), backend.RemoteCaller{Role: "tenant", Name: fmt.Sprint(tenant, ".", i)}, "StartFlatten", func(req proto.Message) error {
 				req.(*pb.GetVolumeRequest).Name = []byte(name)
 				return nil
 			})
@@ -46,7 +45,7 @@ func TestTenantHasFewUnfinishedTasks(t *testing.T) {
 }
 
 func TestCallerHasFewRequestsAtOnce(t *testing.T) {
-	s, by := new(Server), backend.RemoteCaller{Role: "tenant", Name: "acme"}
+	s, by := new(Remote), backend.RemoteCaller{Role: "tenant", Name: "acme"}
 	var done func()
 	for range callsAtOnce {
 		var err error

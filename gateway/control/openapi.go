@@ -12,16 +12,16 @@ import (
 type object = map[string]any
 
 // OpenAPI describes the calls that some remote caller may make, as OpenAPI 3.1.
-func (s *Server) OpenAPI(version string) ([]byte, error) {
+func (r *Remote) OpenAPI(version string) ([]byte, error) {
 	text := object{"type": "string"}
 	paths, schemas := object{}, object{"Error": object{"type": "object", "properties": object{"error": text, "reason": text}}}
 	body := func(description string, schema object) object {
 		return object{"description": description, "content": object{"application/json": object{"schema": schema}}}
 	}
-	for name, m := range s.methods {
-		if r := rules[name]; r.level != nobody {
+	for name, m := range r.Server.methods {
+		if row := rules[name]; row.level != nobody {
 			paths[CallPath+name] = object{"post": object{
-				"operationId": name, "tags": []any{m.description.Parent().Name()}, "description": r.describe(),
+				"operationId": name, "tags": []any{m.description.Parent().Name()}, "description": row.describe(),
 				"requestBody": body("The request.", refer(schemas, m.description.Input())),
 				"responses": object{
 					"200":     body("The reply.", refer(schemas, m.description.Output())),

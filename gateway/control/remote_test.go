@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"net/http"
@@ -244,6 +245,68 @@ func TestTenantsBackupsAreARepositoryOfTheirOwn(t *testing.T) {
 		_, said := acme.call("WaitTask", object{"id": id})
 		return strings.Contains(said, `"state":"failed"`) && strings.Contains(said, "create volume") && strings.Contains(said, "the quota of acme")
 	})
+}
+
+func TestVerifyAndPruneOfATargetCoverItsTenants(t *testing.T) {
+	s := startSite(t)
+	testkit.Must(t, os.WriteFile("disk.raw", bytes.Repeat([]byte{1}, 1<<20), 0o600))
+	for _, tenant := range []string{"acme", "rival"} {
+		_, err := admin.Import(t.Context(), admin.Gateway{Address: "unix:control.sock", Timeout: time.Minute},
+			admin.ImportOptions{Source: "disk.raw", Volume: backend.VolumeSpec{Name: tenant + "/db"}})
+		testkit.Must(t, err)
+		s.admin.must("CreateBackup", object{"place": object{"name": "nas:" + tenant}, "volume_or_snapshot": tenant + "/db"})
+	}
+	s.admin.must("RemoveTenant", object{"name": "rival"})
+	nas := object{"place": object{"name": "nas"}}
+	if advice := fmt.Sprint(s.admin.must("ListBackups", nas)["advice"]); !strings.Contains(advice, "backup list nas:acme") {
+		t.Errorf("the list advises %q", advice)
+	}
+	if result := fmt.Sprint(s.admin.must("VerifyBackups", nas)); !strings.Contains(result, "backups:2") {
+		t.Errorf("verified: %s", result)
+	}
+	s.admin.must("RemoveBackup", object{"place": object{"name": "nas:acme"}, "backup": "acme/db/latest"})
+	if result := fmt.Sprint(s.admin.must("PruneBackups", nas)); strings.Contains(result, "objects:0") {
+		t.Errorf("pruned: %s", result)
+	}
+
+	testkit.Must(t, errors.Join(os.RemoveAll("nas/tenants/acme"), os.RemoveAll("nas/tenants/rival/packs")))
+	_, started := s.admin.call("VerifyBackups", nas)
+	id, said := regexp.MustCompile(`"id":"(\w+)"`).FindStringSubmatch(started)[1], ""
+	soon.Until(t, "the end of the verification", func() bool {
+		_, said = s.admin.call("WaitTask", object{"id": id})
+		return strings.Contains(said, `"state":"failed"`) || strings.Contains(said, `"state":"done"`)
+	})
+	if !strings.Contains(said, "nas:acme: ") || !strings.Contains(said, "1 of 1 backups are damaged") {
+		t.Errorf("with one repository lost and one damaged: %s", said)
+	}
+}
+
+func TestTenantGetsNoVolumeThatTheClientOfAnotherMayUse(t *testing.T) {
+	s := startSite(t)
+	rule := func(client, volume string) object { return object{"client": client, "volume": volume} }
+	id := fmt.Sprint(s.admin.create("old", 1)["id"])
+	s.admin.must("AllowClient", rule("acme.vm", "old"))
+	s.admin.must("AllowClient", rule("backup", "/"))
+	s.admin.must("AllowClient", rule("rival.vm", "old"))
+	const cure = "volume disallow old --client rival.vm"
+	s.admin.refused(http.StatusConflict, cure, "RenameVolume", object{"name": "/old", "new_name": "/acme/new"})
+	s.admin.must("RemoveVolume", object{"name": "old"})
+	s.admin.refused(http.StatusConflict, cure, "RecoverVolume", object{"id_or_name": "old", "new_name": "acme/new"})
+	s.admin.refused(http.StatusConflict, cure, "RecoverVolume", object{"id_or_name": id, "new_name": "acme/new"})
+	s.admin.must("RecoverVolume", object{"id_or_name": id, "new_name": "plain/old"})
+	s.admin.must("RenameVolume", object{"name": "plain/old", "new_name": "old"})
+	s.admin.must("DisallowClient", rule("rival.vm", "old"))
+	s.admin.must("RenameVolume", object{"name": "old", "new_name": "acme/new"})
+}
+
+func TestTenantKeepsATargetThatItsSchedulesUse(t *testing.T) {
+	s := startSite(t)
+	s.admin.must("SetSchedule", object{"volume": "acme/", "target": "nas:acme", "every_ns": 1000 * time.Hour, "keep_last": 1})
+	s.admin.refused(http.StatusConflict, "volume schedule rm acme/ --to nas:acme", "SetTenant", object{"name": "acme", "backup_to": ""})
+	s.admin.must("SetTenant", object{"name": "acme", "backup_to": "nas"})
+	s.admin.must("SetTenant", object{"name": "rival", "backup_to": ""})
+	s.admin.must("RemoveSchedule", object{"volume": "acme/", "target": "nas:acme"})
+	s.admin.must("SetTenant", object{"name": "acme", "backup_to": ""})
 }
 
 func TestTenantLearnsOfALostBackupDiskAndUsesItsReplacement(t *testing.T) {

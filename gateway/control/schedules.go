@@ -3,9 +3,11 @@ package control
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"strings"
 	"time"
 
+	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/api"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
 	"github.com/opencurve/curve-nbd/gateway/schedule"
@@ -50,4 +52,15 @@ func (s *backupService) ListSchedules(ctx context.Context, req *controlpb.Schedu
 		}
 	}
 	return document(list, err)
+}
+
+// checkUnscheduled returns ErrBusy if a schedule uses a backup target, or the repository of a tenant in it.
+func checkUnscheduled(ctx context.Context, schedules *schedule.Scheduler, target string) error {
+	all, err := schedules.List(ctx)
+	for _, one := range all {
+		if target != "" && strings.HasPrefix(one.Target+":", target+":") && !one.Inherited {
+			return fmt.Errorf("%w: a schedule uses the target: first `volume schedule rm %s --to %s`", backend.ErrBusy, one.Volume, one.Target)
+		}
+	}
+	return err
 }

@@ -13,9 +13,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
-	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
-	"github.com/opencurve/curve-nbd/gateway/task"
 	"github.com/opencurve/curve-nbd/internal/socket"
 )
 
@@ -38,11 +36,6 @@ type Server struct {
 	inner    grpc.UnaryServerInterceptor
 	// methods has every registered call, by its name without the service.
 	methods map[string]method
-	// tenants and tasks are nil until AddTenants and AddTasks.
-	tenants *gateway.Gateway
-	tasks   *task.Runner
-	limits  callerLimits
-	refused func(context.Context, error)
 }
 
 // method is a call with the implementation of its service.
@@ -52,7 +45,7 @@ type method struct {
 	description protoreflect.MethodDescriptor
 }
 
-// RegisterService implements grpc.ServiceRegistrar. It offers the calls on the socket, and to Call.
+// RegisterService implements grpc.ServiceRegistrar. It offers the calls on the socket, and to a Remote.
 func (s *Server) RegisterService(desc *grpc.ServiceDesc, service any) {
 	s.grpc.RegisterService(desc, service)
 	for _, m := range desc.Methods {
@@ -75,7 +68,7 @@ func NewServer(gw Gateway, devices Devices, targets Targets, permissions Permiss
 			grpc.MaxConcurrentStreams(maxConcurrentCalls),
 			grpc.ConnectionTimeout(handshakeTimeout),
 			grpc.KeepaliveParams(keepalive.ServerParameters{MaxConnectionIdle: idleConnectionLimit}),
-			grpc.UnaryInterceptor(s.intercept),
+			grpc.UnaryInterceptor(s.intercept(nil)),
 			grpc.WaitForHandlers(true),
 		),
 		health: health.NewServer(),
@@ -89,14 +82,16 @@ func NewServer(gw Gateway, devices Devices, targets Targets, permissions Permiss
 // Intercept has every call pass through an interceptor. Call it at most once, before Serve.
 func (s *Server) Intercept(i grpc.UnaryServerInterceptor) { s.inner = i }
 
-// intercept is what all calls pass through, on the socket and from Call.
-func (s *Server) intercept(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	for _, around := range []grpc.UnaryServerInterceptor{s.inner, s.attended.intercept, s.guard, toStatus(s.service.gw)} {
-		if inside := handler; around != nil {
-			handler = func(ctx context.Context, req any) (any, error) { return around(ctx, req, info, inside) }
+// intercept returns what all calls pass through. guard is nil on the socket.
+func (s *Server) intercept(guard grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor {
+	return func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+		for _, around := range []grpc.UnaryServerInterceptor{s.inner, s.attended.intercept, guard, toStatus(s.service.gw)} {
+			if inside := handler; around != nil {
+				handler = func(ctx context.Context, req any) (any, error) { return around(ctx, req, info, inside) }
+			}
 		}
+		return handler(ctx, req)
 	}
-	return handler(ctx, req)
 }
 
 // SetServing says whether the gateway takes new work.

@@ -82,6 +82,8 @@ type service struct {
 	Permissions
 	gw      Gateway
 	devices Devices
+	// tenants is nil until AddTenants.
+	tenants *gateway.Gateway
 }
 
 func (s *service) CreateVolume(ctx context.Context, req *controlpb.CreateVolumeRequest) (*pb.Volume, error) {
@@ -163,6 +165,9 @@ func (s *service) RenameVolume(ctx context.Context, req *controlpb.RenameVolumeR
 	if err := s.checkUnused(ctx, req.GetName(), true); err != nil {
 		return nil, err
 	}
+	if err := s.checkHandover(ctx, req.GetName(), req.GetNewName()); err != nil {
+		return nil, err
+	}
 	v, err := s.gw.RenameVolume(ctx, req.GetName(), req.GetNewName())
 	return pb.VolumeOf(v), err
 }
@@ -181,6 +186,9 @@ func (s *service) ListRecycled(ctx context.Context, _ *pb.ListRecycledRequest) (
 }
 
 func (s *service) RecoverVolume(ctx context.Context, req *controlpb.RecoverVolumeRequest) (*pb.Volume, error) {
+	if err := s.checkHandover(ctx, req.GetIdOrName(), req.GetNewName()); err != nil {
+		return nil, err
+	}
 	v, err := s.gw.RecoverVolume(ctx, req.GetIdOrName(), req.GetNewName())
 	return pb.VolumeOf(v), err
 }

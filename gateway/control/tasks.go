@@ -15,7 +15,6 @@ const taskTimeout = 500 * time.Millisecond
 
 // AddTasks has the server answer the calls of tasks.proto. Call it before Serve.
 func (s *Server) AddTasks(runner *task.Runner) {
-	s.tasks = runner
 	controlpb.RegisterTasksServer(s, &taskService{runner: runner, attended: s.attended})
 }
 

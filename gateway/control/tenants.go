@@ -8,12 +8,13 @@ import (
 	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/gateway/backup"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	"github.com/opencurve/curve-nbd/gateway/schedule"
 )
 
-// AddTenants has the server answer the calls of tenants.proto. Call it before Serve and Call.
-func (s *Server) AddTenants(g *gateway.Gateway, backups *backup.Service) {
-	s.tenants = g
-	controlpb.RegisterTenantsServer(s, &tenantService{gateway: g, backups: backups})
+// AddTenants has the server answer the calls of tenants.proto. Call it before Serve.
+func (s *Server) AddTenants(g *gateway.Gateway, backups *backup.Service, schedules *schedule.Scheduler) {
+	s.service.tenants = g
+	controlpb.RegisterTenantsServer(s, &tenantService{gateway: g, backups: backups, schedules: schedules})
 }
 
 // Tenants has the calls of tenants.proto.
@@ -21,8 +22,9 @@ func (c *Client) Tenants() controlpb.TenantsClient { return controlpb.NewTenants
 
 type tenantService struct {
 	controlpb.UnsafeTenantsServer
-	gateway *gateway.Gateway
-	backups *backup.Service
+	gateway   *gateway.Gateway
+	backups   *backup.Service
+	schedules *schedule.Scheduler
 }
 
 func (s *tenantService) SetTenant(ctx context.Context, req *controlpb.SetTenantRequest) (*controlpb.TenantChanged, error) {
@@ -36,6 +38,11 @@ func (s *tenantService) SetTenant(ctx context.Context, req *controlpb.SetTenantR
 		replace(&t.Quota.Snapshots, req.Snapshots)
 		replace(&t.QoS.IOPS, req.Iops)
 		replace(&t.QoS.BPS, req.Bps)
+		if former, none := backup.TargetOf(*t, t.BackupTo); none == nil && req.BackupTo != nil && *req.BackupTo != t.BackupTo {
+			if err := checkUnscheduled(ctx, s.schedules, former); err != nil {
+				return err
+			}
+		}
 		replace(&t.BackupTo, req.BackupTo)
 		if req.GetBackupTo() == "" {
 			return nil

@@ -7,6 +7,7 @@
 package schedule
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -177,8 +178,16 @@ func (s *Scheduler) Remove(ctx context.Context, volume, target string) error {
 	return s.Inherit(ctx, volume)
 }
 
-// List returns the schedules, by volume, without those of volumes in the recycle bin.
-func (s *Scheduler) List(ctx context.Context) ([]Schedule, error) { return s.listBelow(ctx, "") }
+// List returns the schedules of directories, and then those of volumes that are not in the recycle bin.
+func (s *Scheduler) List(ctx context.Context) (list []Schedule, err error) {
+	models, err := s.records(ctx, directoryPrefix)
+	for _, r := range models {
+		r.Volume = r.Directory + "/"
+		list = append(list, r.Schedule)
+	}
+	below, belowErr := s.listBelow(ctx, "")
+	return append(list, below...), cmp.Or(err, belowErr)
+}
 
 func (s *Scheduler) listBelow(ctx context.Context, directory string) (list []Schedule, err error) {
 	all, err := s.records(ctx, keyPrefix)

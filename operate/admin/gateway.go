@@ -24,8 +24,8 @@ import (
 	"github.com/opencurve/curve-nbd/pki"
 )
 
-// Gateway says how to reach a gateway, and where to report. Each call connects anew, so an operation survives a
-// replacement of the gateway between its calls.
+// Gateway says how to reach a gateway, and where to report. An operation survives a replacement of the gateway
+// between its calls.
 type Gateway struct {
 	// Address is the control socket, as unix:PATH, or the API, as https://HOST:PORT.
 	Address string

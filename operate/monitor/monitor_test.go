@@ -67,7 +67,11 @@ func TestViewersShareALoadAndDoNotWaitForOneThatHangs(t *testing.T) {
 func FuzzUsageAndQuery(f *testing.F) {
 	f.Add(`{"format":1,"hours":[{"at":1,"used_bytes":2}]}`)
 	f.Add("limit=-1&offset=3")
+	f.Add(`{"format":1,"at":"2027-01-01T00:00:00Z","used_bytes":2}`)
 	f.Fuzz(func(t *testing.T, text string) {
+		if m := decodeMeasurement(backend.Record{Data: []byte(text)}); m.Format != usageFormat && m != (measurement{}) {
+			t.Errorf("accepted %+v", m)
+		}
 		hours, _ := decodeUsage(backend.Record{Data: []byte(text), Version: 1})
 		if s := forecast(topology.Capacity{UsableBytes: 9, UsedBytes: 5}, 0, hours, time.Unix(day, 0)); s.DaysLeft != nil && !(*s.DaysLeft >= 0) {
 			t.Errorf("%v days left", *s.DaysLeft)

@@ -34,8 +34,9 @@ func (m *Monitor) loadSchedules(ctx context.Context) (schedulesByVolume, error) 
 	})
 	all := schedulesByVolume{}
 	for _, s := range list {
-		id := backend.VolumeID(s.VolumeID)
-		all[id] = append(all[id], s)
+		if id := backend.VolumeID(s.VolumeID); id != 0 { // That of a directory has copies in its volumes.
+			all[id] = append(all[id], s)
+		}
 	}
 	return all, err
 }

@@ -7,10 +7,12 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net/http"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -18,6 +20,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/control"
 	"github.com/opencurve/curve-nbd/gateway/control/controlpb"
+	nbdclient "github.com/opencurve/curve-nbd/nbd/client"
 	"github.com/opencurve/curve-nbd/pki"
 )
 
@@ -28,7 +31,7 @@ func tenantsCommand(args []string) error {
 	flags := flag.NewFlagSet("bench tenants", flag.ExitOnError)
 	bin := flags.String("bin", "bin/curve-nbd", "the program")
 	cluster := flags.Bool("cluster", true, "use a cluster, and not a data directory")
-	rounds := flags.Int("rounds", 5, "pairs of runs of 3 s for each flood")
+	rounds := flags.Int("rounds", 30, "seconds with and without each flood")
 	_ = flags.Parse(args) // it exits on an error
 	alone, crowded := startTenants(*bin, *cluster, 1), startTenants(*bin, *cluster, 1000)
 	defer crowded.stop()
@@ -102,54 +105,89 @@ func (s tenantSite) dial() *control.Client {
 	return gw
 }
 
-// floodLead is for how long a flood runs before fio starts, so that it has used up its burst.
-const floodLead = 2 * time.Second
+// floodLead is for how long a flood runs before the IO is counted, so that it has used up what it saved in its pause.
+const floodLead = 300 * time.Millisecond
 
-// compareFloods has 64 clients of t0 repeat a call without a pause, while fio uses a volume of t1.
+// apiFlood is what 64 clients repeat without a pause.
+type apiFlood struct {
+	name      string
+	reconnect bool
+	// calls has a name and a request in turn. N stands for the client's number.
+	calls []string
+}
+
+// compareFloods counts the IO of t1 in alternate seconds with and without a flood of t0. The speed of a machine drifts,
+// so many short rounds agree better than a few long ones. The first row has no flood, and shows what noise is left.
 func (s tenantSite) compareFloods(rounds int) {
+	s.write("t0/v0", 0, 1<<14, 4096)
+	s.write("t1/v0", 0, 1<<14, 4096)
+	done := s.keepBusy("t1/v0", 1<<14)
 	iops := func() float64 {
-		n, err := mixedIOPS("nbd+unix:///t1/v0?socket=" + s.dir + "/nbd")
-		s.check(err)
-		return n
+		before, began := done.Load(), time.Now()
+		time.Sleep(time.Second)
+		return float64(done.Load()-before) / time.Since(began).Seconds()
 	}
-	iops() // fills the volume
-	_, err := mixedIOPS("nbd+unix:///t0/v0?socket=" + s.dir + "/nbd")
-	s.check(err)
-	config, err := pki.ForCalls(s.dir + "/t0")
-	s.check(err)
-	for _, flood := range []struct {
-		name      string
-		reconnect bool
-		// calls has a name and a request in turn. N stands for the client's number.
-		calls []string
-	}{
+	for _, f := range []apiFlood{
+		{"nothing", false, nil},
 		{"lists", false, []string{"ListVolumes", `{}`}},
 		{"du", false, []string{"GetUsage", `{"name":"t0/v0"}`}},
 		{"snapshots", false, []string{"CreateSnapshots", `{"names":["t0/v0@N"]}`, "RemoveSnapshot", `{"name":"t0/v0@N"}`}},
 		{"new connections", true, []string{"ListVolumes", `{}`}},
 	} {
+		during := s.flooding(f)
+		during(func() { time.Sleep(2 * time.Second) }) // uses up the burst
+		var calm, flooded float64
 		var ratios []float64
 		for round := 0; round < rounds && s.check(nil); round++ {
-			calm := iops()
-			ctx, stop := context.WithCancel(s.ctx)
-			var flooding sync.WaitGroup
-			for client := range 64 {
-				transport := &http.Transport{TLSClientConfig: config, DisableKeepAlives: flood.reconnect}
-				flooding.Go(func() {
-					defer transport.CloseIdleConnections()
-					for i := 0; ctx.Err() == nil; i = (i + 2) % len(flood.calls) {
-						s.post(ctx, transport, flood.calls[i], strings.ReplaceAll(flood.calls[i+1], "N", fmt.Sprint(client)))
-					}
-				})
+			without, with := iops(), 0.0
+			during(func() { with = iops() })
+			calm, flooded, ratios = calm+without, flooded+with, append(ratios, with/without)
+		}
+		if slices.Sort(ratios); len(ratios) > 0 {
+			fmt.Printf("flood of %s: %.3f of %.0f IOPS; quartiles of the rounds %.2f, %.2f, %.2f\n",
+				f.name, flooded/calm, calm/float64(rounds), ratios[len(ratios)/4], middle(ratios), ratios[len(ratios)*3/4])
+		}
+	}
+}
+
+// keepBusy reads and writes random blocks of 4 KiB at depth 32 until the site stops, and counts them.
+func (s tenantSite) keepBusy(volume string, blocks uint64) *atomic.Int64 {
+	done := new(atomic.Int64)
+	conn, err := nbdclient.Open(s.ctx, nbdclient.Target{Network: "unix", Address: s.dir + "/nbd", Export: volume}, nbdclient.Options{})
+	for i := 0; i < 32 && s.check(err); i++ {
+		go func() {
+			block := fmt.Appendf(nil, "%4096d", i)
+			for do := []func(context.Context, []byte, uint64, nbdclient.CommandFlags) error{conn.Read, conn.Write}; s.check(do[rand.N(2)](s.ctx, block, rand.N(blocks)*4096, 0)); {
+				done.Add(1)
 			}
-			time.Sleep(floodLead)
-			ratios = append(ratios, iops()/calm)
-			stop()
-			flooding.Wait()
+		}()
+	}
+	return done
+}
+
+// flooding returns a function that floods the API while it runs another one.
+func (s tenantSite) flooding(f apiFlood) func(measure func()) {
+	config, err := pki.ForCalls(s.dir + "/t0")
+	s.check(err)
+	transport := &http.Transport{TLSClientConfig: config, DisableKeepAlives: f.reconnect, MaxIdleConnsPerHost: 64}
+	return func(measure func()) {
+		running, stop := context.WithCancel(s.ctx)
+		request := s.ctx // A cancelled request would close its connection.
+		if f.reconnect {
+			request = running
 		}
-		if len(ratios) > 0 {
-			fmt.Printf("4 KiB IOPS with a flood of %s / without: median %.2f of %.2f\n", flood.name, middle(ratios), ratios)
+		var clients sync.WaitGroup
+		for client := range 64 {
+			clients.Go(func() {
+				for i := 0; running.Err() == nil && f.calls != nil; i = (i + 2) % len(f.calls) {
+					s.post(request, transport, f.calls[i], strings.ReplaceAll(f.calls[i+1], "N", fmt.Sprint(client)))
+				}
+			})
 		}
+		time.Sleep(floodLead)
+		measure()
+		stop()
+		clients.Wait()
 	}
 }
 

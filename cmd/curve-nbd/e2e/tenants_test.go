@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"testing"
 
 	"github.com/opencurve/curve-nbd/gateway/api"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // remoteAs returns the variables with which commands call the API of a gateway, with a new certificate.
@@ -91,4 +93,37 @@ func TestCommandsWorkThroughTheAPI(t *testing.T) {
 	expect(admin, exitUsage, "the gateway's own machine", "volume export acme/db "+file, "volume import "+file+" acme/new", "map acme/db", "stop")
 	expect(admin, exitFailure, "only by the name of a target", "backup create acme/db --to "+file)
 	expect(admin, 0, "tenant acme", "events")
+}
+
+func TestPageAndMetricsShowWhatATenantUses(t *testing.T) {
+	t.Parallel()
+	g := servePage(t, "--nbd-listen", "unix:"+socketDir(t)+"/nbd")
+	g.must("tenant", "set", "acme", "--quota", "8G")
+	g.must("volume", "create", "acme/db", "2G")
+	g.writeMarked("acme/db", 0)
+	g.must("tenant", "list", "--measure")
+	b := openPage(g)
+	b.visit("tenants", "acme")
+	b.showsCell("acme", "Volumes", "1 of 1,000")
+	b.lacks("tbody", "unknown")
+	g.eventually("the metrics lack the tenant", func() bool {
+		text := b.resolve(`fetch("/metrics").then((answer) => answer.text())`)
+		return strings.Contains(text, `curve_tenant_promised_bytes{tenant="acme"} 2.147483648e+09`) && strings.Contains(text, `curve_tenant_used_bytes{tenant="acme"}`)
+	})
+}
+
+var _ = tier.Add(TestFirstTenantWaitsForTheUpgradeOfTheMDS, tier.Faults)
+
+// TestFirstTenantWaitsForTheUpgradeOfTheMDS changes program, so it must not be parallel.
+func TestFirstTenantWaitsForTheUpgradeOfTheMDS(t *testing.T) {
+	tier.Only(t, tier.Faults) // it builds another program
+	old := buildCommit(t, lastRelease)
+	must(t, os.Symlink(sharedTLSDir(), filepath.Join(filepath.Dir(old), "tls")))
+	c := withProgram(old, func() *cluster { return clusterUp(t, "--copysets", "1") })
+	oldGateway, g := withProgram(old, func() *gateway { return c.serve("--owner", "old") }), c.serve("--owner", "new")
+	wantSaid(t, g.cli("tenant", "set", "acme", "--quota", "1G"), exitFailure, "upgrade every MDS first")
+	c.must("cluster", "stop", "mds1")
+	c.must("cluster", "start", "mds1")
+	g.eventually("the tenant is refused", func() bool { return g.cli("tenant", "set", "acme", "--quota", "1G").code == 0 })
+	wantSaid(t, oldGateway.cli("volume", "create", "acme/large", "2G"), exitFailure, "the quota of acme")
 }

@@ -28,6 +28,11 @@ func (r *Repository) Series(ctx context.Context) ([]string, error) {
 	return slices.DeleteFunc(all, func(name string) bool { return !patterns().series.MatchString(name) }), err
 }
 
+// Subdirs lists the directories in one that the repository does not use itself.
+func (r *Repository) Subdirs(ctx context.Context, dir string) ([]string, error) {
+	return objects.Subdirs(ctx, r.store, dir)
+}
+
 // Garbage has the sizes of objects by their names.
 type Garbage map[string]int64
 
