@@ -21,6 +21,9 @@ const (
 	connsPerAddress     = 128
 	handshakesPerSecond = 10
 	handshakeBurst      = 200
+	// refusalPause follows each closed connection, so that a client which connects again at once takes no CPU time from the
+	// IO. Other new connections wait meanwhile.
+	refusalPause = 2 * time.Millisecond
 )
 
 // Listen returns the listener for Handler.
@@ -61,6 +64,7 @@ func (l limitedListener) Accept() (net.Conn, error) {
 			return limitedConn{conn, load, sync.OnceFunc(func() { <-load.conns })}, nil
 		default:
 			conn.Close()
+			time.Sleep(refusalPause)
 		}
 	}
 }

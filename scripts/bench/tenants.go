@@ -31,7 +31,7 @@ func tenantsCommand(args []string) error {
 	flags := flag.NewFlagSet("bench tenants", flag.ExitOnError)
 	bin := flags.String("bin", "bin/curve-nbd", "the program")
 	cluster := flags.Bool("cluster", true, "use a cluster, and not a data directory")
-	rounds := flags.Int("rounds", 30, "seconds with and without each flood")
+	rounds := flags.Int("rounds", 20, "seconds with and without each flood")
 	_ = flags.Parse(args) // it exits on an error
 	alone, crowded := startTenants(*bin, *cluster, 1), startTenants(*bin, *cluster, 1000)
 	defer crowded.stop()
@@ -108,9 +108,10 @@ func (s tenantSite) dial() *control.Client {
 // floodLead is for how long a flood runs before the IO is counted, so that it has used up what it saved in its pause.
 const floodLead = 300 * time.Millisecond
 
-// apiFlood is what 64 clients repeat without a pause.
+// apiFlood is what some clients repeat without a pause.
 type apiFlood struct {
 	name      string
+	clients   int
 	reconnect bool
 	// calls has a name and a request in turn. N stands for the client's number.
 	calls []string
@@ -122,19 +123,23 @@ func (s tenantSite) compareFloods(rounds int) {
 	s.write("t0/v0", 0, 1<<14, 4096)
 	s.write("t1/v0", 0, 1<<14, 4096)
 	done := s.keepBusy("t1/v0", 1<<14)
+	config, err := pki.ForCalls(s.dir + "/t0")
+	s.check(err)
 	iops := func() float64 {
 		before, began := done.Load(), time.Now()
 		time.Sleep(time.Second)
 		return float64(done.Load()-before) / time.Since(began).Seconds()
 	}
 	for _, f := range []apiFlood{
-		{"nothing", false, nil},
-		{"lists", false, []string{"ListVolumes", `{}`}},
-		{"du", false, []string{"GetUsage", `{"name":"t0/v0"}`}},
-		{"snapshots", false, []string{"CreateSnapshots", `{"names":["t0/v0@N"]}`, "RemoveSnapshot", `{"name":"t0/v0@N"}`}},
-		{"new connections", true, []string{"ListVolumes", `{}`}},
+		{"nothing", 0, false, nil},
+		{"lists", 64, false, []string{"ListVolumes", `{}`}},
+		{"du", 64, false, []string{"GetUsage", `{"name":"t0/v0"}`}},
+		{"snapshots", 64, false, []string{"CreateSnapshots", `{"names":["t0/v0@N"]}`, "RemoveSnapshot", `{"name":"t0/v0@N"}`}},
+		{"new connections", 64, true, []string{"ListVolumes", `{}`}},
+		{"too many connections", 256, true, []string{"ListVolumes", `{}`}},
 	} {
-		during := s.flooding(f)
+		transport := &http.Transport{TLSClientConfig: config, DisableKeepAlives: f.reconnect, MaxIdleConnsPerHost: f.clients}
+		during := func(measure func()) { s.flood(f, transport, measure) }
 		during(func() { time.Sleep(2 * time.Second) }) // uses up the burst
 		var calm, flooded float64
 		var ratios []float64
@@ -143,6 +148,7 @@ func (s tenantSite) compareFloods(rounds int) {
 			during(func() { with = iops() })
 			calm, flooded, ratios = calm+without, flooded+with, append(ratios, with/without)
 		}
+		transport.CloseIdleConnections()
 		if slices.Sort(ratios); len(ratios) > 0 {
 			fmt.Printf("flood of %s: %.3f of %.0f IOPS; quartiles of the rounds %.2f, %.2f, %.2f\n",
 				f.name, flooded/calm, calm/float64(rounds), ratios[len(ratios)/4], middle(ratios), ratios[len(ratios)*3/4])
@@ -157,7 +163,8 @@ func (s tenantSite) keepBusy(volume string, blocks uint64) *atomic.Int64 {
 	for i := 0; i < 32 && s.check(err); i++ {
 		go func() {
 			block := fmt.Appendf(nil, "%4096d", i)
-			for do := []func(context.Context, []byte, uint64, nbdclient.CommandFlags) error{conn.Read, conn.Write}; s.check(do[rand.N(2)](s.ctx, block, rand.N(blocks)*4096, 0)); {
+			commands := []func(context.Context, []byte, uint64, nbdclient.CommandFlags) error{conn.Read, conn.Write}
+			for s.check(commands[rand.N(2)](s.ctx, block, rand.N(blocks)*4096, 0)) {
 				done.Add(1)
 			}
 		}()
@@ -165,30 +172,25 @@ func (s tenantSite) keepBusy(volume string, blocks uint64) *atomic.Int64 {
 	return done
 }
 
-// flooding returns a function that floods the API while it runs another one.
-func (s tenantSite) flooding(f apiFlood) func(measure func()) {
-	config, err := pki.ForCalls(s.dir + "/t0")
-	s.check(err)
-	transport := &http.Transport{TLSClientConfig: config, DisableKeepAlives: f.reconnect, MaxIdleConnsPerHost: 64}
-	return func(measure func()) {
-		running, stop := context.WithCancel(s.ctx)
-		request := s.ctx // A cancelled request would close its connection.
-		if f.reconnect {
-			request = running
-		}
-		var clients sync.WaitGroup
-		for client := range 64 {
-			clients.Go(func() {
-				for i := 0; running.Err() == nil && f.calls != nil; i = (i + 2) % len(f.calls) {
-					s.post(request, transport, f.calls[i], strings.ReplaceAll(f.calls[i+1], "N", fmt.Sprint(client)))
-				}
-			})
-		}
-		time.Sleep(floodLead)
-		measure()
-		stop()
-		clients.Wait()
+// flood floods the API while it calls measure.
+func (s tenantSite) flood(f apiFlood, transport *http.Transport, measure func()) {
+	running, stop := context.WithCancel(s.ctx)
+	request := s.ctx // A cancelled request would close its connection.
+	if f.reconnect {
+		request = running
 	}
+	var clients sync.WaitGroup
+	for client := range f.clients {
+		clients.Go(func() {
+			for i := 0; running.Err() == nil; i = (i + 2) % len(f.calls) {
+				s.post(request, transport, f.calls[i], strings.ReplaceAll(f.calls[i+1], "N", fmt.Sprint(client)))
+			}
+		})
+	}
+	time.Sleep(floodLead)
+	measure()
+	stop()
+	clients.Wait()
 }
 
 // post makes a call, and ignores its outcome. Unlike a command, it does not wait after a refusal.
