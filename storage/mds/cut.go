@@ -123,25 +123,27 @@ func (c *cut) lookUp(tx store.Txn) error {
 	return nil
 }
 
-// takeTurn reserves a volume for a cut. The cuts of a move and of a user wait for each other. A user's cut does not
-// wait for another user's, because both may be attempts for the same request; takeTurn then returns false.
-func (m *MDS) takeTurn(ctx context.Context, id backend.VolumeID, c *cut) (taken bool) {
-	_ = waits.PollFor(ctx, func() bool {
-		other, busy := m.cutting.LoadOrStore(id, c)
-		taken = !busy
-		return taken || !c.transient && !other.(*cut).transient
-	})
-	return taken
+// takeTurn waits until no other cut has a volume, and reserves it. It returns false if ctx ends first.
+func (m *MDS) takeTurn(ctx context.Context, id backend.VolumeID) bool {
+	return waits.PollFor(ctx, func() bool {
+		_, busy := m.cutting.LoadOrStore(id, nil)
+		return !busy
+	}) == nil
 }
 
 func (m *MDS) runCut(ctx context.Context, c *cut) (err error) {
 	rounds, cancel := context.WithTimeout(ctx, m.scale.Volume().Cut)
 	defer cancel()
-	for _, id := range c.volumes {
-		if !m.takeTurn(rounds, id, c) {
+	for _, id := range slices.Sorted(slices.Values(c.volumes)) { // In another order, two cuts could wait for each other.
+		if !m.takeTurn(rounds, id) {
 			return fmt.Errorf("%w: another snapshot of %v is being made", backend.ErrConflict, id)
 		}
 		defer m.cutting.Delete(id)
+	}
+	earlier := cut{names: c.names, request: c.request} // It may have had the turn before.
+	if err := m.db.View(ctx, earlier.lookUp); err != nil || len(earlier.snapshots) == len(c.names) {
+		c.snapshots = earlier.snapshots
+		return err
 	}
 	if c.copysets, err = m.copysetsOf(ctx, c.volumes); err != nil {
 		return err

@@ -3,6 +3,7 @@ package mds_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"testing"
@@ -33,6 +34,7 @@ type cutRig struct {
 type playedCopyset struct{ r *cutRig }
 
 func (p playedCopyset) Versions(context.Context, backend.CopysetID, []backend.VolumeID) (map[backend.VolumeID]uint32, error) {
+	time.Sleep(time.Millisecond)
 	p.r.mu.Lock()
 	defer p.r.mu.Unlock()
 	return map[backend.VolumeID]uint32{p.r.lease.Volume.ID: p.r.newest}, nil
@@ -126,6 +128,29 @@ func TestFailedCutLeavesNothingAndARepeatedOneHappensOnce(t *testing.T) {
 		r.is(r.cut(ctx, "pg@a"), backend.ErrExists)
 		r.is(r.cut(ctx, "pg@b", "pg@c"), backend.ErrInvalid)
 		r.wantLiving(2)
+	})
+}
+
+func TestCutsOfOneVolumeWaitForEachOther(t *testing.T) {
+	withCutRig(t, func(ctx context.Context, r *cutRig) {
+		r.ok(r.CreateVolume(ctx, backend.VolumeSpec{Name: "log", Size: 1 << 30}))
+		var cuts sync.WaitGroup
+		for i := range 40 { // Each request has two attempts at once, and half of the requests have the other order.
+			request := byte(i / 2)
+			names := []string{fmt.Sprint("pg@", request), fmt.Sprint("log@", request)}
+			if request%2 == 1 {
+				slices.Reverse(names)
+			}
+			cuts.Go(func() {
+				if err := r.cut(mds.WithRequest(ctx, store.RequestID{1, request}), names...); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		cuts.Wait()
+		if made, err := r.ListSnapshots(ctx, ""); len(made) != 40 {
+			t.Errorf("%d snapshots: %v", len(made), err)
+		}
 	})
 }
 

@@ -92,7 +92,7 @@ type MDS struct {
 	maxLock   time.Duration
 	// shareKeys is SecretOptions.Share. It fails while another MDS runs 0.5.0.
 	shareKeys func(context.Context) error
-	// cutting maps the id of each volume of which a snapshot is being made to its *cut.
+	// cutting has the id of each volume of which a snapshot is being made.
 	cutting      sync.Map
 	reaperWanted chan struct{} // holds a token when the reaper should look for removed snapshots
 
