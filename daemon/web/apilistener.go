@@ -23,7 +23,7 @@ const (
 	handshakeBurst      = 200
 	// refusalPause follows each closed connection, so that a client which connects again at once takes no CPU time from the
 	// IO. Other new connections wait meanwhile.
-	refusalPause = 2 * time.Millisecond
+	refusalPause = 10 * time.Millisecond
 )
 
 // Listen returns the listener for Handler.

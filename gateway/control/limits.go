@@ -22,11 +22,11 @@ const (
 	tasksAtOnce    = 4
 	adminFactor    = 10
 	// changeCost is for how many calls a tenant's change counts, since all replicas must make it durable.
-	changeCost = 5
+	changeCost = 10
 )
 
 // callBurst is raised by a test that makes every call many times.
-var callBurst = 200
+var callBurst = 400
 
 // callerLimits has a *callerLoad for each tenant, and for each other name in a certificate that has called.
 type callerLimits struct{ byName sync.Map }

@@ -191,6 +191,9 @@ func (s tenantSite) flood(f apiFlood, transport *http.Transport, measure func())
 	measure()
 	stop()
 	clients.Wait()
+	if f.reconnect {
+		transport.CloseIdleConnections() // Handshakes would go on without their requests.
+	}
 }
 
 // post makes a call, and ignores its outcome. Unlike a command, it does not wait after a refusal.
