@@ -2,6 +2,7 @@ package control
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json/jsontext"
 	"encoding/json/v2"
 	"errors"
@@ -34,13 +35,17 @@ func DecodeJSON(text []byte, req proto.Message) error {
 	if text = bytes.TrimSpace(bytes.TrimPrefix(text, []byte("\ufeff"))); len(text) == 0 {
 		return nil
 	}
-	err := json.Unmarshal(text, req, bytesAsText, json.RejectUnknownMembers(true))
+	var into any = req
+	if req.ProtoReflect().Descriptor().Fields().Len() == 0 { // The library refuses a struct whose fields are all unexported.
+		into = new(struct{})
+	}
+	err := json.Unmarshal(text, into, bytesAsText, json.RejectUnknownMembers(true))
 	if wrong, inField := errors.AsType[*json.SemanticError](err); inField {
 		var names []string
 		for f := range fieldsOf(req.ProtoReflect().Descriptor()) {
 			names = append(names, fmt.Sprintf("%s (%s)", f.Name(), jsonType(f)))
 		}
-		return fmt.Errorf("%w: %.80q in the request is unknown or has the wrong type: the fields are %s", backend.ErrInvalid, wrong.JSONPointer, strings.Join(names, ", "))
+		return fmt.Errorf("%w: %.80q in the request is unknown or has the wrong type: the fields are %s", backend.ErrInvalid, wrong.JSONPointer, cmp.Or(strings.Join(names, ", "), "none"))
 	} else if err != nil {
 		return fmt.Errorf("%w: the request is no JSON in UTF-8: %.200v", backend.ErrInvalid, err)
 	}

@@ -40,6 +40,7 @@ func FuzzDecodeJSON(f *testing.F) {
 		empty, _ := protoregistry.GlobalTypes.FindMessageByName(row.Input().FullName())
 		text, _ := EncodeJSON(empty.New().Interface())
 		f.Add(uint8(i), text)
+		f.Add(uint8(i), []byte{})
 		f.Add(uint8(i), []byte(`{"place":{"name":"n","key":"k"}}`))
 		f.Add(uint8(i), []byte(`{"names":["a@b",null]}`))
 	}
