@@ -31,7 +31,7 @@ func (p *gatewayParts) startAPI(s *server, local *control.Server) error {
 		return errors.Join(err, on.Close())
 	}
 	s.keepRunning("certificates of the API", certificates.Follow)
-	calls := &control.Remote{Server: local, Gateway: p.gw, Tasks: p.tasks.runner, Refused: func(ctx context.Context, err error) {
+	calls := &control.Remote{Server: local, Gateway: p.gw, Tasks: p.tasks.runner, ReadOnly: p.config.Store.ReadOnly, Refused: func(ctx context.Context, err error) {
 		by := backend.RemoteCallerOf(ctx)
 		p.events.AddRefusal("call of "+by.Role+" "+by.Name, events.ByGatewayCaller(ctx, events.Event{}), err.Error())
 	}}

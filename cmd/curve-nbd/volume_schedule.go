@@ -92,8 +92,13 @@ func endingSchedule(call documentCall[*controlpb.ScheduleRequest], verb string) 
 		if err := scheduleAction(call)(ctx); err != nil {
 			return err
 		}
+		after := admin.Schedules(ctx.Context, gatewayOf(ctx, "control"), ctx.Args().First())
 		for _, s := range before {
-			if s.Target == ctx.String("to") && s.Volume == strings.TrimPrefix(ctx.Args().First(), "/") {
+			stays := slices.ContainsFunc(after, func(a api.Schedule) bool {
+				return a.Volume == s.Volume && a.Target == s.Target && a.EverySeconds == s.EverySeconds && keepsText(a) == keepsText(s)
+			})
+			// For a tenant, --to nas means nas:TENANT.
+			if !stays && strings.HasPrefix(s.Target+":", ctx.String("to")+":") && s.Volume == strings.TrimPrefix(ctx.Args().First(), "/") {
 				say(ctx, "this %s the schedule that made %s every %s, and kept %s", verb, admin.Makes(s), durationText(time.Duration(s.EverySeconds)*time.Second), keepsText(s))
 			}
 		}

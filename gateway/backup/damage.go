@@ -119,7 +119,7 @@ func supersedes(later, failed task.Task) bool {
 	_ = json.Unmarshal(later.Result, &result) // A task that has not succeeded has no result.
 	// Damage that the place has no mark for shows only to a verification that reads the data.
 	passed := later.State == task.Done && (result.Data || !strings.Contains(failed.Error, unmarkedAdvice))
-	covers := strings.HasPrefix(failed.Subject+" ", later.Subject+" ")
+	covers := strings.HasPrefix(failed.Subject+" ", later.Subject+" ") || strings.HasPrefix(failed.Subject, strings.TrimSuffix(later.Subject, "/")+"/"+tenantsDir+"/")
 	return covers && (passed || failedWith(later, backend.ErrChecksum) || failedWith(later, backend.ErrNotFound))
 }
 

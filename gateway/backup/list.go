@@ -100,7 +100,7 @@ func (s *Service) listVolume(ctx context.Context, in *Target, volume string) (_ 
 		}
 	}
 	if advice == "" && (volume == "" || len(refs) == 0) {
-		advice = s.partsAdvice(ctx, *in, repo)
+		advice = s.partsAdvice(ctx, *in, repo, volume)
 	}
 	return slices.DeleteFunc(list, func(b api.Backup) bool { return b.Name == "" }), advice, err
 }

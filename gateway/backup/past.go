@@ -61,6 +61,11 @@ func hiddenAdvice(stored time.Time) string {
 // findToRestore is find, but does not take an older backup for the latest if somebody has deleted a locked one.
 func (s *Service) findToRestore(ctx context.Context, repo *repository.Repository, from Target, name string) (repository.Ref, error) {
 	ref, err := s.find(ctx, repo, name)
+	if errors.Is(err, backend.ErrNotFound) {
+		if advice := s.partsAdvice(ctx, from, repo, name); advice != "" {
+			err = fmt.Errorf("%w; %s", err, advice)
+		}
+	}
 	if err != nil || !repository.IsLatest(name) {
 		return ref, from.orEarlier(ctx, err)
 	}

@@ -77,6 +77,9 @@ func (t Target) openIn(ctx context.Context, store objects.Store, create bool) (*
 		return nil, fmt.Errorf("%w: %s is a new place, and whoever has the bucket could read its backups: make a key with `openssl rand -hex 32 >backup.key`, "+
 			"keep a copy at another site, and give --key-file backup.key; or give --no-encryption", backend.ErrInvalid, t.URL)
 	}
+	if strings.Contains(t.Name, tenantMark) && errors.Is(err, repository.ErrEmpty) {
+		err = fmt.Errorf("%w: if the tenant has this target, an admin must mount its disk, or repeat `backup target add` to begin anew", err)
+	}
 	return repo, err
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway/backup/objects"
 	"github.com/opencurve/curve-nbd/gateway/backup/repository"
+	"github.com/opencurve/curve-nbd/internal/problem"
 )
 
 // A repository shows all its backups to whoever may use it. So a tenant has one of its own, below the URL of a target
@@ -61,6 +62,8 @@ func (s *Service) eachRepository(ctx context.Context, t Target, do func(Target, 
 		if err == nil {
 			err = do(parts[i], repo)
 			repo.Close()
+		} else if errors.Is(err, repository.ErrEmpty) { // That is damage of the place, and no mistake in its name.
+			err = fmt.Errorf("%w: the repository is lost: %v", backend.ErrChecksum, err)
 		}
 		if err != nil {
 			failures = append(failures, fmt.Errorf("%s: %w", cmp.Or(parts[i].Name, parts[i].URL), err))
@@ -69,13 +72,19 @@ func (s *Service) eachRepository(ctx context.Context, t Target, do func(Target, 
 	return cmp.Or(errors.Join(failures...), ctx.Err())
 }
 
-// partsAdvice says how to list the backups of the tenants in a place, or returns "" if it has no tenants.
-func (s *Service) partsAdvice(ctx context.Context, t Target, repo *repository.Repository) string {
-	parts, _ := s.parts(ctx, t, repo) // The list is right without the advice.
-	if len(parts) == 0 {
+// partsAdvice says where the backups of tenants are, if some of those may be meant by a name. It returns "" otherwise.
+func (s *Service) partsAdvice(ctx context.Context, t Target, repo *repository.Repository, name string) string {
+	parts, _ := s.parts(ctx, t, repo) // The answer is right without the advice.
+	var places []string
+	for _, part := range parts {
+		if name == "" || part.URL == t.part(backend.TopDirectory(name)).URL {
+			places = append(places, cmp.Or(part.Name, part.URL))
+		}
+	}
+	if len(places) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("this leaves out the repositories of tenants (%d): list one with `backup list %s`", len(parts), cmp.Or(parts[0].Name, parts[0].URL))
+	return fmt.Sprintf("the backups of tenants are in places of their own: %.1000s", strings.Join(places, ", "))
 }
 
 // TargetOf returns the name of the repository that a tenant means by the name of a target. It returns ErrNotFound
@@ -139,4 +148,9 @@ func (s *Service) CheckNoTenants(ctx context.Context, target string) error {
 		return fmt.Errorf("%w: the tenant %s uses it: first `tenant set %[2]s --backup-to ''`", backend.ErrBusy, names[0])
 	}
 	return err
+}
+
+// IsPlaceOf reports whether the subject of a problem is a tenant's repository, or a backup in it.
+func IsPlaceOf(tenant string, s problem.Subject) bool {
+	return s.Type == problem.BackupPlace && strings.Contains(s.Name+" ", "/"+tenantsDir+"/"+tenant+" ")
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -83,6 +84,8 @@ func (r *Remote) confineName(ctx context.Context, t backend.Tenant, kind fieldKi
 		return "", fmt.Errorf("%w: no such client: those of the tenant have certificates named %s or %[2]s.SOMETHING", backend.ErrNotFound, t.Name)
 	case kind == clientName:
 		return name, nil
+	case (kind == newName || kind == optionalName) && (strings.HasPrefix(path.Base(name), backend.PartialRestore) || strings.HasSuffix(path.Base(name), backend.HalfOverwritten)):
+		return "", fmt.Errorf("%w: such a name marks an unfinished volume, which gets no backups: choose another one", backend.ErrInvalid)
 	case kind == directoryOrName && slices.Contains([]string{"", t.Name}, strings.Trim(name, "/")):
 		return t.Name + "/", nil
 	case backend.TopDirectory(name) == t.Name && !slices.Contains(strings.Split(name, "/"), ".."):
@@ -113,8 +116,11 @@ func hideOthers(tenant string, reply any) {
 			hideOthers(tenant, v)
 		}
 	case *controlpb.PermissionList:
-		reply.Permissions = slices.DeleteFunc(reply.Permissions, func(p *controlpb.Permission) bool {
-			return backend.TopDirectory(p.GetVolume()) != tenant || backend.TenantOfCertificate(p.GetClient()) != tenant
-		})
+		reply.Permissions = slices.DeleteFunc(reply.Permissions, func(p *controlpb.Permission) bool { return backend.TopDirectory(p.GetVolume()) != tenant })
+		for _, p := range reply.Permissions {
+			if backend.TenantOfCertificate(p.GetClient()) != tenant {
+				p.Client = "(another client)"
+			}
+		}
 	}
 }

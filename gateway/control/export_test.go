@@ -27,7 +27,7 @@ func Rows() (rows []Row) {
 		return true
 	})
 	valid := map[fieldKind]string{
-		volumeName: "acme/db", optionalName: "acme/new", directoryOrName: "acme/", recycledName: "acme/gone", backupName: "acme/db/latest",
+		volumeName: "acme/db", newName: "acme/db", optionalName: "acme/new", directoryOrName: "acme/", recycledName: "acme/gone", backupName: "acme/db/latest",
 		targetName: "nas", optionalTarget: "nas", clientName: "acme.vm",
 	}
 	for _, service := range services {

@@ -26,6 +26,8 @@ type Remote struct {
 	Server  *Server
 	Gateway *gateway.Gateway
 	Tasks   *task.Runner
+	// ReadOnly refuses every call that a viewer may not make.
+	ReadOnly bool
 	// Refused is told of each call that its rule refuses.
 	Refused func(context.Context, error)
 	limits  callerLimits
@@ -73,6 +75,8 @@ func (r *Remote) authorize(ctx context.Context, by backend.RemoteCaller, name st
 	switch {
 	case row.level == nobody:
 		return ctx, fmt.Errorf("%w: this needs the gateway's own machine: run the command there, on its control socket", backend.ErrDenied)
+	case r.ReadOnly && row.level != viewers:
+		return ctx, fmt.Errorf("this gateway is %w: send changes to another one", backend.ErrReadOnly)
 	case role == pki.Admin, role == pki.Viewer && row.level == viewers:
 		return ctx, checkPlaces(req)
 	case role != pki.Tenant || row.tenants == nil:

@@ -3,8 +3,10 @@ package control
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
 	"crypto/tls"
 	"encoding/base64"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -109,14 +111,22 @@ func (c *httpsConn) Close() error {
 	return nil
 }
 
+// stallTimeout ends a call that has no timeout of its own, if it makes no progress.
+const stallTimeout = 30 * time.Second
+
 // ContextOf returns the context for Call, with the timeout and the task that the headers of a command's request name.
 func ContextOf(r *http.Request) (context.Context, context.CancelFunc) {
+	timeout, unlimited := time.ParseDuration(r.Header.Get(timeoutHeader))
 	ctx := r.Context()
-	if task, _ := base64.StdEncoding.DecodeString(r.Header.Get(attendedHeader)); len(task) > 0 {
+	task, _ := base64.StdEncoding.DecodeString(r.Header.Get(attendedHeader))
+	if len(task) == 0 && unlimited != nil {
+		task, _ = json.Marshal(Attended{ID: rand.Text(), Kind: "call", Subject: fmt.Sprintf("%.40s", path.Base(r.URL.Path)), Timeout: stallTimeout}) // cannot fail
+	}
+	if len(task) > 0 {
 		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs(attendedHeader, string(task)))
 	}
-	if timeout, err := time.ParseDuration(r.Header.Get(timeoutHeader)); err == nil {
-		return context.WithTimeout(ctx, timeout)
+	if unlimited != nil {
+		return context.WithCancel(ctx)
 	}
-	return context.WithCancel(ctx)
+	return context.WithTimeout(ctx, timeout)
 }

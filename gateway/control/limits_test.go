@@ -1,9 +1,14 @@
 package control
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -58,4 +63,30 @@ func TestCallerHasFewRequestsAtOnce(t *testing.T) {
 	done()
 	_, err := s.BeginRequest(by)
 	testkit.Must(t, err)
+}
+
+func TestCallWithoutATimeoutEndsWhenItMakesNoProgress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := ContextOf(httptest.NewRequestWithContext(t.Context(), http.MethodPost, CallPath+"GetUsage", nil))
+		defer cancel()
+		began := time.Now()
+		_, err := new(attendedTasks).intercept(ctx, nil, nil, func(ctx context.Context, _ any) (any, error) {
+			time.Sleep(stallTimeout / 2)
+			backend.ReportProgress(ctx, 1, 2)
+			<-ctx.Done()
+			return nil, ctx.Err()
+		})
+		if took := time.Since(began); !errors.Is(err, backend.ErrUnreachable) || took != stallTimeout*3/2 {
+			t.Errorf("after %v: %v", took, err)
+		}
+	})
+}
+
+func TestReadOnlyGatewayTakesNoRemoteChange(t *testing.T) {
+	for _, row := range Rows() {
+		_, err := (&Remote{ReadOnly: true}).authorize(t.Context(), backend.RemoteCaller{Role: "admin"}, string(row.Name()), new(pb.GetVolumeRequest).ProtoReflect())
+		if (err == nil) != row.ForViewers {
+			t.Errorf("%s: %v", row.Name(), err)
+		}
+	}
 }

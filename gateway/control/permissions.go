@@ -30,7 +30,7 @@ func (s *service) AllowClient(ctx context.Context, req *controlpb.Permission) (*
 }
 
 // checkHandover returns ErrBusy if a new name would give a tenant a volume that the client of somebody else may use.
-// A rule follows its volume, and the tenant could neither see nor remove it. A recycled volume may be given by its id.
+// A rule follows its volume, and the tenant could not remove it. A recycled volume may be given by its id.
 func (s *service) checkHandover(ctx context.Context, idOrName, newName string) error {
 	tenant, name := backend.TopDirectory(newName), strings.TrimPrefix(idOrName, "/")
 	if s.tenants == nil || backend.CheckTenantName(tenant) != nil || backend.TopDirectory(name) == tenant {
@@ -54,7 +54,7 @@ func (s *service) checkHandover(ctx context.Context, idOrName, newName string) e
 	list, err := s.ListPermissions(ctx, &controlpb.ListPermissionsRequest{})
 	for _, rule := range list.GetPermissions() {
 		if names[rule.GetVolume()] && backend.TenantOfCertificate(rule.GetClient()) != tenant {
-			return fmt.Errorf("%w: the client %s could still use it, unseen by the tenant %s: first `volume disallow %[4]s --client %[2]s`",
+			return fmt.Errorf("%w: the client %s could still use it, and is not one of the tenant %s: first `volume disallow %[4]s --client %[2]s`",
 				backend.ErrBusy, rule.GetClient(), tenant, rule.GetVolume())
 		}
 	}

@@ -239,12 +239,7 @@ func TestTenantsBackupsAreARepositoryOfTheirOwn(t *testing.T) {
 	})
 
 	s.admin.must("SetTenant", object{"name": "acme", "quota_bytes": 3 << 20})
-	_, started := acme.call("RestoreBackup", object{"place": nas, "backup": "acme/db/latest", "volume": "acme/more"})
-	id := regexp.MustCompile(`"id":"(\w+)"`).FindStringSubmatch(started)[1]
-	soon.Until(t, "the restore to fail before it copies", func() bool {
-		_, said := acme.call("WaitTask", object{"id": id})
-		return strings.Contains(said, `"state":"failed"`) && strings.Contains(said, "create volume") && strings.Contains(said, "the quota of acme")
-	})
+	acme.fails("create volume.*the quota of acme", "RestoreBackup", object{"place": nas, "backup": "acme/db/latest", "volume": "acme/more"})
 }
 
 func TestVerifyAndPruneOfATargetCoverItsTenants(t *testing.T) {
@@ -258,9 +253,10 @@ func TestVerifyAndPruneOfATargetCoverItsTenants(t *testing.T) {
 	}
 	s.admin.must("RemoveTenant", object{"name": "rival"})
 	nas := object{"place": object{"name": "nas"}}
-	if advice := fmt.Sprint(s.admin.must("ListBackups", nas)["advice"]); !strings.Contains(advice, "backup list nas:acme") {
+	if advice := fmt.Sprint(s.admin.must("ListBackups", nas)["advice"]); !strings.Contains(advice, "nas:acme, nas:rival") {
 		t.Errorf("the list advises %q", advice)
 	}
+	s.admin.refused(http.StatusNotFound, "their own: nas:rival", "RestoreBackup", object{"place": nas["place"], "backup": "rival/db/latest", "volume": "back"})
 	if result := fmt.Sprint(s.admin.must("VerifyBackups", nas)); !strings.Contains(result, "backups:2") {
 		t.Errorf("verified: %s", result)
 	}
@@ -269,15 +265,35 @@ func TestVerifyAndPruneOfATargetCoverItsTenants(t *testing.T) {
 		t.Errorf("pruned: %s", result)
 	}
 
-	testkit.Must(t, errors.Join(os.RemoveAll("nas/tenants/acme"), os.RemoveAll("nas/tenants/rival/packs")))
-	_, started := s.admin.call("VerifyBackups", nas)
-	id, said := regexp.MustCompile(`"id":"(\w+)"`).FindStringSubmatch(started)[1], ""
-	soon.Until(t, "the end of the verification", func() bool {
-		_, said = s.admin.call("WaitTask", object{"id": id})
-		return strings.Contains(said, `"state":"failed"`) || strings.Contains(said, `"state":"done"`)
-	})
-	if !strings.Contains(said, "nas:acme: ") || !strings.Contains(said, "1 of 1 backups are damaged") {
-		t.Errorf("with one repository lost and one damaged: %s", said)
+	testkit.Must(t, os.Rename("nas/tenants/acme", "lost"))
+	s.admin.fails("nas:acme: .* the repository is lost", "VerifyBackups", nas)
+	s.admin.awaitOverview("degraded", "backup-failing")
+	testkit.Must(t, os.Rename("nas/tenants/rival/packs", "packs"))
+	s.admin.fails("nas:acme: .*nas:rival: .*1 of 1 backups are damaged", "VerifyBackups", nas)
+
+	s.admin.must("SetTenant", object{"name": "rival", "revive": true})
+	rival := s.caller(pki.Tenant, "rival")
+	rival.fails("1 of 1 backups are damaged", "VerifyBackups", nas)
+	rival.awaitOverview("degraded", "nas has the problem backup-failing")
+	testkit.Must(t, errors.Join(os.Rename("lost", "nas/tenants/acme"), os.Rename("packs", "nas/tenants/rival/packs")))
+	s.admin.must("VerifyBackups", nas)
+	s.admin.awaitOverview("healthy", "")
+}
+
+func TestRepeatedCreationFindsItsVolumeAtTheQuota(t *testing.T) {
+	s := startSite(t)
+	acme := s.caller(pki.Tenant, "acme")
+	s.admin.must("SetTenant", object{"name": "acme", "volumes": 1})
+	acme.create("acme/db", 1)
+	acme.refused(http.StatusConflict, "EXISTS", "CreateVolume", object{"name": "acme/db", "size_bytes": 1 << 20})
+}
+
+func TestTenantCannotMarkAVolumeAsUnfinished(t *testing.T) {
+	acme := startSite(t).caller(pki.Tenant, "acme")
+	acme.create("acme/db", 1)
+	for _, name := range []string{"acme/partial-restore-x", "acme/db.partial-overwrite"} {
+		acme.refused(http.StatusBadRequest, "unfinished", "CreateVolume", object{"name": name, "size_bytes": 1 << 20})
+		acme.refused(http.StatusBadRequest, "unfinished", "RenameVolume", object{"name": "acme/db", "new_name": name})
 	}
 }
 
@@ -297,6 +313,11 @@ func TestTenantGetsNoVolumeThatTheClientOfAnotherMayUse(t *testing.T) {
 	s.admin.must("RenameVolume", object{"name": "plain/old", "new_name": "old"})
 	s.admin.must("DisallowClient", rule("rival.vm", "old"))
 	s.admin.must("RenameVolume", object{"name": "old", "new_name": "acme/new"})
+
+	s.admin.must("AllowClient", rule("rival.vm", "acme/"))
+	if _, said := s.caller(pki.Tenant, "acme").call("ListPermissions", nil); !strings.Contains(said, "(another client)") || strings.Contains(said, "rival") {
+		t.Errorf("the tenant sees %s", said)
+	}
 }
 
 func TestTenantKeepsATargetThatItsSchedulesUse(t *testing.T) {
@@ -316,10 +337,7 @@ func TestTenantLearnsOfALostBackupDiskAndUsesItsReplacement(t *testing.T) {
 	acme.create("acme/db", 1)
 	testkit.Must(t, os.RemoveAll("nas"))
 	acme.must("SetSchedule", object{"volume": "acme/db", "target": "nas", "every_ns": time.Hour, "keep_last": 1})
-	poll.Wait{Every: 100 * time.Millisecond, Limit: time.Minute}.Until(t, "the overview to show the failure", func() bool {
-		_, said := acme.view("overview")
-		return strings.Contains(said, `"state":"degraded"`) && strings.Contains(said, "acme/db has the problem")
-	})
+	acme.awaitOverview("degraded", "acme/db has the problem")
 	if _, said := rival.view("overview"); !strings.Contains(said, `"state":"healthy"`) || strings.Contains(said, "acme") {
 		t.Errorf("another tenant sees %s", said)
 	}

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"net/http"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -140,6 +141,31 @@ func (c caller) refused(status int, says, name string, req object) {
 	if got, text := c.call(name, req); got != status || !strings.Contains(text, says) {
 		c.Errorf("%s %v: %d %s, want %d and %q", name, req, got, text, status, says)
 	}
+}
+
+// fails starts a task that fails, with an error that matches a pattern.
+func (c caller) fails(pattern, name string, req object) {
+	c.Helper()
+	var t struct{ ID, State, Error string }
+	soon.Until(c.T, "the end of "+name, func() bool {
+		status, text := c.call(name, req)
+		if status != http.StatusOK || json.Unmarshal([]byte(text), &t) != nil {
+			c.Fatalf("%s %v: %d %s", name, req, status, text)
+		}
+		name, req = "WaitTask", object{"id": t.ID}
+		return t.State == "failed" || t.State == "done"
+	})
+	if !regexp.MustCompile("(?s)" + pattern).MatchString(t.Error) {
+		c.Errorf("the task is %s with %q, want %q", t.State, t.Error, pattern)
+	}
+}
+
+func (c caller) awaitOverview(state, says string) {
+	c.Helper()
+	poll.Wait{Every: 100 * time.Millisecond, Limit: time.Minute}.Until(c.T, "an overview that is "+state, func() bool {
+		_, said := c.view("overview")
+		return strings.Contains(said, `"state":"`+state+`"`) && strings.Contains(said, says)
+	})
 }
 
 func (c caller) create(name string, mib int) object {

@@ -28,8 +28,10 @@ type fieldKind int
 const (
 	// free fields name nothing, or their handler looks only among the tenant's own things.
 	free fieldKind = iota
-	// volumeName is a volume or a snapshot below the tenant's directory. optionalName may be empty too.
+	// volumeName is a volume or a snapshot below the tenant's directory.
 	volumeName
+	// newName is a volumeName that does not mark a volume as unfinished. optionalName may be empty too.
+	newName
 	optionalName
 	// directoryOrName is a volumeName or the tenant's directory, which is also the default.
 	directoryOrName
@@ -57,13 +59,13 @@ var rules = map[string]rule{
 	"Check": {viewers, fields{}}, // of gRPC's health service
 	"List":  {nobody, nil},
 
-	"CreateVolume":  {admins, fields{"name": volumeName, "size_bytes": free, "geometry.block_size": free, "encrypt": free}},
+	"CreateVolume":  {admins, fields{"name": newName, "size_bytes": free, "geometry.block_size": free, "encrypt": free}},
 	"ListVolumes":   {viewers, fields{"dir": directoryOrName}},
 	"GetVolume":     {viewers, oneVolume},
 	"GetUsage":      {viewers, oneVolume},
 	"ResizeVolume":  {admins, fields{"name": volumeName, "size_bytes": free}},
 	"SetQos":        {admins, nil},
-	"RenameVolume":  {admins, fields{"name": volumeName, "new_name": volumeName}},
+	"RenameVolume":  {admins, fields{"name": volumeName, "new_name": newName}},
 	"RemoveVolume":  {admins, fields{"name": volumeName, "purge": free}},
 	"ListRecycled":  {viewers, fields{}},
 	"RecoverVolume": {admins, fields{"id_or_name": recycledName, "new_name": optionalName}},
@@ -76,7 +78,7 @@ var rules = map[string]rule{
 	"RemoveSnapshot":  {admins, oneVolume},
 	"LockSnapshots":   {admins, fields{"names": volumeName, "lock_ns": free}},
 	"StartRollback":   {admins, fields{"snapshot": volumeName, "discard": free}},
-	"CloneVolume":     {admins, fields{"source": volumeName, "name": volumeName, "encrypt": free}},
+	"CloneVolume":     {admins, fields{"source": volumeName, "name": newName, "encrypt": free}},
 	"CloneUnchanged":  {admins, nil},
 	"GetCloneDepth":   {viewers, oneVolume},
 	"StartFlatten":    {admins, oneVolume},
@@ -93,7 +95,7 @@ var rules = map[string]rule{
 	"AdmitClient":       {admins, fields{"volume": volumeName, "client": clientName}},
 
 	"CreateBackup":       {admins, fields{"place.name": targetName, "volume_or_snapshot": volumeName}},
-	"RestoreBackup":      {admins, fields{"place.name": targetName, "backup": backupName, "volume": volumeName, "skip_damaged": free, "lazy": free, "encrypt": free}},
+	"RestoreBackup":      {admins, fields{"place.name": targetName, "backup": backupName, "volume": newName, "skip_damaged": free, "lazy": free, "encrypt": free}},
 	"VerifyBackups":      {admins, fields{"place.name": targetName, "backup": backupName, "data": free}},
 	"PruneBackups":       {admins, fields{"place.name": targetName}},
 	"ListBackups":        {viewers, fields{"place.name": targetName, "volume": directoryOrName}},

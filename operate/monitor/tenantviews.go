@@ -131,7 +131,7 @@ func (all IOStat) of(tenant string) IOStat {
 	return own
 }
 
-// tenantOverview has only the problems of the tenant's volumes, without their texts, which may name other tenants.
+// tenantOverview has only the problems that affect the tenant, without their texts, which may name other tenants.
 func (m *Monitor) tenantOverview(ctx context.Context, t backend.Tenant) (Overview, error) {
 	list, err := m.describeTenants(ctx, t.Name+"/", []backend.Tenant{t})
 	found := m.find(ctx, query{stallAfter: health.StallAfter})
@@ -141,12 +141,24 @@ func (m *Monitor) tenantOverview(ctx context.Context, t backend.Tenant) (Overvie
 		Volumes: int(list[0].Volumes), Total: load.Total, Busiest: load.Volumes[:min(len(load.Volumes), maxBusiest)], Space: spaceOfTenant(list),
 	}
 	for _, p := range found.problems {
-		if volume := problem.Volume.Named(p.Subject.Name); p.Subject.Type == volume.Type && backend.TopDirectory(volume.Name) == t.Name {
-			own := problem.New(p.Kind, volume, "%s has the problem %s", volume.Name, p.Kind)
+		subject, affects := subjectFor(t, p)
+		if affects && !slices.ContainsFunc(o.Problems, func(known problem.Problem) bool { return known.Kind == p.Kind && known.Subject == subject }) {
+			own := problem.New(p.Kind, subject, "%s has the problem %s", subject.Name, p.Kind)
 			own.Severity, own.Since = p.Severity, p.Since
-			o.Problems = append(o.Problems, own.Explained("", "look at `curve-nbd volume schedule list` and `curve-nbd task list`, or ask an admin"))
+			o.Problems = append(o.Problems, own.Explained("", "ask an admin, unless `curve-nbd task list` or `volume schedule list` shows the cause"))
 		}
 	}
 	o.summarize(0)
 	return o, err
+}
+
+// subjectFor returns what a tenant is told that a problem is about, and whether it affects the tenant.
+func subjectFor(t backend.Tenant, p problem.Problem) (problem.Subject, bool) {
+	switch {
+	case p.Subject.Type == problem.Volume:
+		return problem.Volume.Named(p.Subject.Name), backend.TopDirectory(p.Subject.Name) == t.Name
+	case backup.IsPlaceOf(t.Name, p.Subject):
+		return problem.BackupPlace.Named(t.BackupTo), t.BackupTo != ""
+	}
+	return problem.Cluster.Named("the storage"), p.Severity == problem.Outage || p.Kind == problem.DiskFull || p.Kind == problem.StorageFull
 }

@@ -47,7 +47,7 @@ func joinTenant(tx store.Txn, v *store.Volume, name string) error {
 		return nil
 	}
 	v.QoS = inheritQoS(v.QoS, backend.QoS{}, to.QoS)
-	if from.Name != "" {
+	if _, _, free := walk(tx, name); from.Name != "" || free == nil { // A name that is taken has its own error, whatever the quota.
 		return nil
 	}
 	snapshots, err := countSnapshots(tx, v.ID)
@@ -74,7 +74,7 @@ func checkQuota(tx store.Txn, volume string, added backend.Amounts) error {
 	has, err := amountsOf(tx, t.Name, added.Snapshots > 0)
 	exceeds := func(has, added, limit int64) bool { return limit > 0 && added > 0 && added > limit-has }
 	const cure = "or have the quota raised with `tenant set`"
-	const purge = "purge volumes with `volume rm --purge`, which needs `volume recover` first for those in the recycle bin, " + cure
+	const purge = "purge volumes with `volume rm --purge`, which needs `volume recover` first for those in the recycle bin; flatten the clones of purged ones; " + cure
 	switch {
 	case err != nil:
 		return err
@@ -84,8 +84,8 @@ func checkQuota(tx store.Txn, volume string, added backend.Amounts) error {
 	case exceeds(has.Volumes, added.Volumes, t.Quota.Volumes):
 		return backend.OverQuota("the quota of %s is %d volumes, and it has %d with its recycle bin: %s", t.Name, t.Quota.Volumes, has.Volumes, purge)
 	case exceeds(has.Snapshots, added.Snapshots, t.Quota.Snapshots):
-		return backend.OverQuota("the quota of %s is %d snapshots, it has %d with those in its recycle bin, and this needs %d: remove some with `volume snapshot rm`, %s",
-			t.Name, t.Quota.Snapshots, has.Snapshots, added.Snapshots, cure)
+		return backend.OverQuota("the quota of %s is %d snapshots, and with those in its recycle bin it would have %d: remove some with `volume snapshot rm`, %s",
+			t.Name, t.Quota.Snapshots, has.Snapshots+added.Snapshots, cure)
 	}
 	return nil
 }

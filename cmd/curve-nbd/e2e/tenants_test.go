@@ -83,6 +83,8 @@ func TestCommandsWorkThroughTheAPI(t *testing.T) {
 		"backup list nas", "backup verify nas", "backup restore nas acme/db/latest acme/back", "backup restore nas acme/db/latest acme/lazy --lazy",
 		"backup prune nas", "volume schedule set acme/ --every 1000h --keep-last 2 --to nas", "volume schedule list", "volume schedule rm acme/ --to nas",
 		"volume snapshot lock acme/db@a --for 1s", "task list", "iostat")
+	expect(admin, 0, "", "volume schedule set acme/db --every 1000h --keep-last 3 --to nas", "volume schedule set acme/db --every 2000h --keep-last 1 --to nas:acme")
+	expect(tenant, 0, "ends the schedule that made backups to nas:acme", "volume schedule rm acme/db --to nas")
 	expect(tenant, 0, "acme", "volume list", "tenant list", "df", "events")
 	expect(tenant, exitNotFound, "only names that begin with acme/", "volume info other", "volume create db 1M", "volume clone other acme/x")
 	expect(tenant, exitFailure, "the quota of acme", "volume create acme/large 1G")
