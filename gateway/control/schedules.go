@@ -59,7 +59,7 @@ func checkUnscheduled(ctx context.Context, schedules *schedule.Scheduler, target
 	all, err := schedules.List(ctx)
 	for _, one := range all {
 		if target != "" && strings.HasPrefix(one.Target+":", target+":") && !one.Inherited {
-			return fmt.Errorf("%w: a schedule uses the target: first `volume schedule rm %s --to %s`", backend.ErrBusy, one.Volume, one.Target)
+			return fmt.Errorf("%w: a schedule uses it: first `volume schedule rm %s --to %s`", backend.ErrBusy, one.Volume, one.Target)
 		}
 	}
 	return err

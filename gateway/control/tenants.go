@@ -40,7 +40,7 @@ func (s *tenantService) SetTenant(ctx context.Context, req *controlpb.SetTenantR
 		replace(&t.QoS.BPS, req.Bps)
 		if former, none := backup.TargetOf(*t, t.BackupTo); none == nil && req.BackupTo != nil && *req.BackupTo != t.BackupTo {
 			if err := checkUnscheduled(ctx, s.schedules, former); err != nil {
-				return err
+				return fmt.Errorf("its backup target %s: %w", t.BackupTo, err)
 			}
 		}
 		replace(&t.BackupTo, req.BackupTo)

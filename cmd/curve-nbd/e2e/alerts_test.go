@@ -35,7 +35,6 @@ type scraper struct {
 func needPrometheus(t *testing.T) {
 	tier.SkipQuick(t)
 	need.Tools(t, "prometheus", "promtool")
-	t.Parallel()
 }
 
 func (c *cluster) scrapeWithPrometheus(targets ...string) scraper {
@@ -89,6 +88,7 @@ func (p scraper) await(expr string) {
 
 func TestAlertsForDeadChunkservers(t *testing.T) {
 	needPrometheus(t)
+	t.Parallel()
 	if o := runTool(t, "promtool", "check", "rules", monitoringDir+"alerts.yml"); o.code != 0 {
 		t.Fatal(o.stdout, o.stderr)
 	}
@@ -117,6 +117,7 @@ func TestAlertsForDeadChunkservers(t *testing.T) {
 
 func TestAlertsForFullDiskAndFailedBackup(t *testing.T) {
 	needPrometheus(t)
+	t.Parallel()
 	c := clusterUp(t, "--metrics")
 	g := c.serve("--http-listen", "127.0.0.1:0")
 	g.must("volume", "create", "v", "--size", "1G")
@@ -144,6 +145,7 @@ func TestAlertsForFullDiskAndFailedBackup(t *testing.T) {
 // Servers renew their certificates, but not beyond the end of the authority's.
 func TestAlertsForCertificateNearItsEnd(t *testing.T) {
 	needPrometheus(t)
+	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "tls")
 	c := clusterUp(t, "--metrics", "--tls-dir", dir)
 	c.must("cluster", "stop", "--kill")
@@ -160,6 +162,7 @@ func TestAlertsForCertificateNearItsEnd(t *testing.T) {
 
 func TestAlertRulesInVirtualTime(t *testing.T) {
 	needPrometheus(t)
+	t.Parallel()
 	if o := runTool(t, "promtool", "test", "rules", "testdata/alerts_test.yml"); o.code != 0 {
 		t.Fatal(o.stdout, o.stderr)
 	}

@@ -53,7 +53,8 @@ func viewOf[T any](g *gateway, name string) (view T) {
 	return view
 }
 
-// It lasts for CURVE_TEST_THROTTLED, such as 10m.
+// It lasts for CURVE_TEST_THROTTLED, such as 10m. It is not parallel: the browsers of other tests can stop two cores for
+// a second, and the chunkservers then rightly report that their writes hang.
 func TestProblemsAreNoneWithTwentyThrottledVolumes(t *testing.T) {
 	lasts, err := time.ParseDuration(cmp.Or(os.Getenv("CURVE_TEST_THROTTLED"), "20s"))
 	must(t, err)
@@ -114,6 +115,7 @@ func (b browser) shapeOf(state, selector string) string {
 
 // The picture state-throttled.png, cut to 830 pixels, is the README's.
 func TestProblemsUpToNoQuorumLookDifferentWithoutColour(t *testing.T) {
+	t.Parallel()
 	c, o := watchTrialCluster(t)
 	must(t, chromedp.Do(o.page.ctx, chromedp.EmulateViewport(1280, 830)))
 	o.must("volume", "create", "pg-data", "--size", "2G")

@@ -55,6 +55,7 @@ func (i incident) wantOn(t *testing.T, d *loopDisk) {
 
 func TestProblemsOfADeadDiskEndWithTheirRemedy(t *testing.T) {
 	needAllViews(t)
+	t.Parallel()
 	old, spare := newLoopDisk(t, diskSize), newLoopDisk(t, diskSize)
 	in, o := install(t, old)
 	n1, n3, data := in.machines[0], in.machines[2], o.storeData()
@@ -83,6 +84,7 @@ func TestProblemsOfADeadDiskEndWithTheirRemedy(t *testing.T) {
 
 func TestProblemsOfADeadMachineEndWithTheirRemedy(t *testing.T) {
 	needAllViews(t)
+	t.Parallel()
 	in, o := install(t, nil)
 	n1, n2, n3, data := in.machines[0], in.machines[1], in.machines[2], o.storeData()
 
@@ -117,6 +119,7 @@ func TestProblemsOfADeadMachineEndWithTheirRemedy(t *testing.T) {
 
 func TestProblemsOfAHungAndOfAFullDisk(t *testing.T) {
 	needAllViews(t)
+	t.Parallel()
 	need.Tools(t, "fsfreeze")
 	disk := newLoopDisk(t, diskSize)
 	_, o := install(t, disk)
@@ -143,6 +146,7 @@ func TestProblemsOfAHungAndOfAFullDisk(t *testing.T) {
 
 func TestProblemsOfADeadGatewayAndOfAnExpiredCertificate(t *testing.T) {
 	needAllViews(t)
+	t.Parallel()
 	in, o := install(t, nil)
 	n1, n3 := in.machines[0], in.machines[2]
 
@@ -175,6 +179,7 @@ func expireCertificate(t *testing.T, authority, file string) {
 }
 
 func TestProblemsOfAFailingBackupAndOfAHungS3(t *testing.T) {
+	t.Parallel()
 	_, o := watchTrialCluster(t)
 	o.storeData()
 	u := &s3User{o.gateway, s3test.Start(t)}
@@ -205,6 +210,7 @@ func TestProblemsOfAFailingBackupAndOfAHungS3(t *testing.T) {
 }
 
 func TestProblemsThatAreMutedAndNoMDS(t *testing.T) {
+	t.Parallel()
 	c, o := watchTrialCluster(t)
 	known := o.provoke(problem.ChunkserverDown, "cs2", func() { c.kill("cs2") })
 	startChunkserver := o.commands(known, 1)[0]

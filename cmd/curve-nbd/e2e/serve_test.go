@@ -186,8 +186,10 @@ func TestHTTPShowsMetricsAndReadiness(t *testing.T) {
 
 func TestReadOnlyGatewayRefusesWrites(t *testing.T) {
 	t.Parallel()
-	g := serve(t, nil, "--memory", "--read-only", "--nbd-listen", "tcp:127.0.0.1:0")
-	g.must("volume", "create", "pg", "--size", "1M")
+	c := clusterUp(t, "--chunkservers", "1")
+	c.serve().must("volume", "create", "pg", "--size", "1M")
+	g := c.serve("--read-only")
+	wantSaid(t, g.cli("volume", "rm", "pg", "--purge"), exitFailure, "read-only")
 	if err := g.open("pg").Write(context.Background(), make([]byte, 4096), 0, 0); err == nil {
 		t.Error("a write succeeded")
 	}
