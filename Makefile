@@ -44,7 +44,7 @@ image:
 
 release:
 	@rm -rf bin/release
-	@for arch in amd64 arm64; do GOARCH=$$arch scripts/package.sh bin/release deb rpm tar || exit; done
+	@for arch in amd64 arm64; do GOARCH=$$arch scripts/package.sh bin/release deb rpm tar proxmox || exit; done
 	@cd bin/release && sha256sum curve-nbd* >SHA256SUMS
 
 install: build

@@ -57,6 +57,7 @@ step "staticcheck" go tool staticcheck -tags planted "${planted[@]}"
 step "every function of the program can be reached" no_dead_code
 step "flake8" /usr/bin/flake8 --max-line-length 120 scripts/cinder/{curve_cinder,tests}
 step "mypy" /usr/bin/mypy --config-file scripts/cinder/pyproject.toml --cache-dir .cache/mypy scripts/cinder/curve_cinder
+step "perlcritic" perlcritic --quiet --profile scripts/proxmox/perlcriticrc scripts/proxmox
 step "import directions and layout" go test -count=1 -run '^TestLayout' ./cmd/curve-nbd
 step "released commands, JSON, metrics, routes and the Go library" go test -count=1 -run '^TestSurface' ./cmd/curve-nbd
 step "generated code is up to date" scripts/gen.sh --check

@@ -34,6 +34,7 @@ needs_quick=( # make test
   genisoimage:genisoimage
   "@/usr/lib/$(uname -m)-linux-gnu/qemu/block-iscsi.so:qemu-block-extra" # iscsi:// for qemu-img
   groff:groff-base
+  @/usr/share/perl5/JSON.pm:libjson-perl # the plugin for Proxmox
 )
 [[ $(uname -m) != x86_64 ]] || needs_quick+=(linux.uml:user-mode-linux) # the kernel tests
 needs_test=(
@@ -78,7 +79,7 @@ needs_iscsi=( # scripts/iscsi-conformance.sh
 )
 needs_openstack=(pytest-3:python3-pytest rabbitmq-server:rabbitmq-server lsscsi:lsscsi) # the Cinder driver
 for part in cinder keystone glance tempest; do needs_openstack+=("@/usr/lib/python3/dist-packages/$part:python3-$part"); done
-needs_check=(protoc:protobuf-compiler @/usr/bin/flake8:flake8 @/usr/bin/mypy:mypy)
+needs_check=(protoc:protobuf-compiler @/usr/bin/flake8:flake8 @/usr/bin/mypy:mypy perlcritic:libperl-critic-perl)
 
 from_conda() { # from_conda PROGRAM PACKAGE: for what Debian lacks
   local dir=${XDG_CACHE_HOME:-$HOME/.cache}/curve-nbd/$1

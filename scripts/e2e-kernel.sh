@@ -49,7 +49,7 @@ trap 'rm -rf "$job" "$shm"' EXIT
 trap 'exit 143' TERM INT HUP
 
 gcc -O2 -shared -fPIC -o "$job/preload.so" scripts/kernel/*.c || failed "cannot compile scripts/kernel/*.c"
-cp scripts/kernel/{init,init-systemd} scripts/udev/*.rules README.md "$job"
+cp -r scripts/kernel/{init,init-systemd} scripts/udev/*.rules scripts/proxmox README.md "$job"
 chmod +x "$job/init"
 if [[ -n ${CURVE_TEST_PROGRAM:-} ]]; then
   cp "$CURVE_TEST_PROGRAM" "$job/curve-nbd"

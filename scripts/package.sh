@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Builds packages of what install.sh installs, and prints their paths:
 #
-#   scripts/package.sh DIRECTORY deb|rpm|tar...
+#   scripts/package.sh DIRECTORY deb|rpm|tar|proxmox...
 #
 # GOARCH chooses the architecture. VERSION overrides that of the sources, also in the program, COMPRESSION how a .deb is
 # compressed (xz), and MAINTAINER who answers for the packages. BINARY is packed rather than built.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-[[ $# -ge 2 ]] || { echo "usage: scripts/package.sh DIRECTORY deb|rpm|tar..." >&2; exit 2; }
+[[ $# -ge 2 ]] || { echo "usage: scripts/package.sh DIRECTORY deb|rpm|tar|proxmox..." >&2; exit 2; }
 out=$1
 shift
 
@@ -78,7 +78,11 @@ for format; do
   case $format in
     deb | rpm) with_nfpm "$format" "$file" ;;
     tar) tarball "$file" ;;
-    *) echo "package.sh: unknown format $format: use deb, rpm or tar" >&2; exit 2 ;;
+    proxmox)
+      file=$out/curve-nbd-proxmox_${VERSION}_all.deb
+      "$nfpm" package --config scripts/proxmox/nfpm.yaml --packager deb --target "$file" >&2
+      ;;
+    *) echo "package.sh: unknown format $format: use deb, rpm, tar or proxmox" >&2; exit 2 ;;
   esac
   echo "$file"
 done
