@@ -119,7 +119,7 @@ func serve(t testing.TB, s setup) *target {
 		s.volumes = []backend.VolumeSpec{{Name: testVolume, Size: s.size, Geometry: testGeometry(testBlock)}}
 	}
 	for _, spec := range s.volumes {
-		if _, err := g.CreateVolume(t.Context(), spec); err != nil && !errors.Is(err, backend.ErrExists) {
+		if _, err := b.Meta().CreateVolume(t.Context(), spec); err != nil && !errors.Is(err, backend.ErrExists) {
 			t.Fatal(err)
 		}
 	}

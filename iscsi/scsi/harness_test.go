@@ -80,7 +80,7 @@ func newRig(t testing.TB, o rigOptions) *rig {
 		chunks = o.chunks(chunks)
 	}
 	g := gateway.New(b.Meta(), chunks, gateway.Options{ReadOnly: o.readOnly})
-	if _, err := g.CreateVolume(t.Context(), spec); err != nil {
+	if _, err := b.Meta().CreateVolume(t.Context(), spec); err != nil {
 		t.Fatal(err)
 	}
 	h, err := g.Open(t.Context(), "v")
