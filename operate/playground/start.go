@@ -79,9 +79,10 @@ func (s *starter) start(m *member) (started, error) {
 		return one, fmt.Errorf("start %s: %w", m.ID, err)
 	}
 	m.Process = one.child.ID
+	// No command could find a process that cluster.json does not list, and a note to a closed pipe ends this program.
+	err = s.save(s.file)
 	s.note("started %s, pid %d", m.ID, m.Process.PID)
-	// Save at once, since no command could find a process that cluster.json does not list.
-	return one, s.save(s.file)
+	return one, err
 }
 
 // share returns the GOMAXPROCS setting that gives each chunkserver its share of the processors. Otherwise each would

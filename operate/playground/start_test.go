@@ -3,6 +3,7 @@ package playground
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -127,5 +128,31 @@ func TestRemovedMDSJoinAnew(t *testing.T) {
 	}
 	if err := s.rejoinRemoved(t.Context(), all); err != nil || !all[0].Process.Alive() {
 		t.Errorf("one that ended by itself is not started again: %v", err)
+	}
+}
+
+type writerFunc func(line []byte)
+
+func (f writerFunc) Write(line []byte) (int, error) {
+	f(line)
+	return len(line), nil
+}
+
+// Printing a note ends the program if the reader of its output has left.
+func TestServerIsListedBeforeItsStartIsPrinted(t *testing.T) {
+	c := programCluster(t, sampleFile())
+	printed := 0
+	c.Notes = writerFunc(func(line []byte) {
+		mds, chunkservers, err := c.Servers()
+		testkit.Must(t, err)
+		for _, s := range append(mds, chunkservers...) {
+			if string(line) == fmt.Sprintf("started %s, pid %d\n", s.ID, s.PID) {
+				printed++
+			}
+		}
+	})
+	testkit.Must(t, c.Start(t.Context()))
+	if want := len(sampleFile().Members); printed != want {
+		t.Errorf("%d of %d servers were listed when their start was printed", printed, want)
 	}
 }
