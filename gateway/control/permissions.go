@@ -30,7 +30,7 @@ func (s *service) AllowClient(ctx context.Context, req *controlpb.Permission) (*
 }
 
 // checkHandover returns ErrBusy if a new name would give a tenant a volume that the client of somebody else may use.
-// A rule follows its volume, and the tenant could not remove it. A recycled volume may be given by its id.
+// A recycled volume may be given by its id.
 func (s *service) checkHandover(ctx context.Context, idOrName, newName string) error {
 	tenant, name := backend.TopDirectory(newName), strings.TrimPrefix(idOrName, "/")
 	if s.tenants == nil || backend.CheckTenantName(tenant) != nil || backend.TopDirectory(name) == tenant {
@@ -51,9 +51,15 @@ func (s *service) checkHandover(ctx context.Context, idOrName, newName string) e
 			names[v.Name] = backend.TopDirectory(v.Name) != tenant
 		}
 	}
+	return s.checkNoOtherClient(ctx, tenant, func(volume string) bool { return names[volume] })
+}
+
+// checkNoOtherClient returns ErrBusy if somebody else's client has a rule for one of the names that a tenant is about to
+// get. The tenant could not remove that rule.
+func (s *service) checkNoOtherClient(ctx context.Context, tenant string, gets func(name string) bool) error {
 	list, err := s.ListPermissions(ctx, &controlpb.ListPermissionsRequest{})
 	for _, rule := range list.GetPermissions() {
-		if names[rule.GetVolume()] && backend.TenantOfCertificate(rule.GetClient()) != tenant {
+		if gets(rule.GetVolume()) && backend.TenantOfCertificate(rule.GetClient()) != tenant {
 			return fmt.Errorf("%w: the client %s could still use it, and is not one of the tenant %s: first `volume disallow %[4]s --client %[2]s`",
 				backend.ErrBusy, rule.GetClient(), tenant, rule.GetVolume())
 		}

@@ -423,3 +423,19 @@ func TestEveryUsedByteBelongsToOneDirectory(t *testing.T) {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 }
+
+func TestDirectoryThatTheClientOfAnotherMayUseBecomesNoTenant(t *testing.T) {
+	s := startSite(t)
+	s.admin.create("web/db", 1)
+	s.admin.must("AllowClient", object{"client": "web.vm", "volume": "web/db"})
+	s.admin.must("AllowClient", object{"client": "backup", "volume": "/"})
+	for _, name := range []string{"web/db", "web/"} {
+		rule := object{"client": "rival.vm", "volume": name}
+		s.admin.must("AllowClient", rule)
+		s.admin.refused(http.StatusConflict, "volume disallow "+name+" --client rival.vm", "SetTenant", object{"name": "web"})
+		s.admin.must("DisallowClient", rule)
+	}
+	s.admin.must("SetTenant", object{"name": "web"})
+	s.admin.must("AllowClient", object{"client": "backup", "volume": "web/db"})
+	s.admin.must("SetTenant", object{"name": "web", "volumes": 5})
+}

@@ -2,7 +2,9 @@ package control
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/gateway"
@@ -14,7 +16,7 @@ import (
 // AddTenants has the server answer the calls of tenants.proto. Call it before Serve.
 func (s *Server) AddTenants(g *gateway.Gateway, backups *backup.Service, schedules *schedule.Scheduler) {
 	s.service.tenants = g
-	controlpb.RegisterTenantsServer(s, &tenantService{gateway: g, backups: backups, schedules: schedules})
+	controlpb.RegisterTenantsServer(s, &tenantService{service: s.service, gateway: g, backups: backups, schedules: schedules})
 }
 
 // Tenants has the calls of tenants.proto.
@@ -22,12 +24,19 @@ func (c *Client) Tenants() controlpb.TenantsClient { return controlpb.NewTenants
 
 type tenantService struct {
 	controlpb.UnsafeTenantsServer
+	service   *service
 	gateway   *gateway.Gateway
 	backups   *backup.Service
 	schedules *schedule.Scheduler
 }
 
 func (s *tenantService) SetTenant(ctx context.Context, req *controlpb.SetTenantRequest) (*controlpb.TenantChanged, error) {
+	if _, err := s.gateway.Tenant(ctx, req.GetName()); errors.Is(err, backend.ErrNotFound) {
+		inDirectory := func(name string) bool { return strings.HasPrefix(name, req.GetName()+"/") }
+		if err := s.service.checkNoOtherClient(ctx, req.GetName(), inDirectory); err != nil {
+			return nil, err
+		}
+	}
 	return &controlpb.TenantChanged{}, s.gateway.ChangeTenant(ctx, req.GetName(), func(t *backend.Tenant) error {
 		if t.Removed && !req.GetRevive() {
 			return fmt.Errorf("%w: a removed tenant had this name, and its certificates and backups would count again: choose another name, or give --revive", backend.ErrExists)
