@@ -33,8 +33,9 @@ type export struct {
 	// current is the newest open. It is replaced under both turn and mu.
 	current atomic.Pointer[volume.Volume]
 	// turn is the lock of whoever replaces the open or lets a client write. It is held during calls to the MDS.
-	turn    chan struct{}
-	waiting waiting
+	turn     chan struct{}
+	waiting  waiting
+	shortage shortage
 	// background are the goroutines that open the volume again, or close an earlier open. life ends their attempts.
 	background              sync.WaitGroup
 	life                    context.Context

@@ -18,6 +18,8 @@ type pendingRequest struct {
 	sentTo     *volume.Volume
 	// refreshed says that the size of the volume was looked up for this request.
 	refreshed bool
+	// short says that the export's shortage counts this request.
+	short bool
 }
 
 var pendingRequests = sync.Pool{New: func() any { return new(pendingRequest) }}
@@ -32,7 +34,7 @@ func (a *attachment) try(r *volume.Request) bool {
 	if v == nil || !v.Try(r) {
 		return false
 	}
-	if r.Err != nil && (a.isRefusal(v, r.Err) || mayHaveGrown(v, r.Err)) {
+	if r.Err != nil && (a.isRefusal(v, r.Err) || mayHaveGrown(v, r.Err) || a.WaitsForSpace && LacksSpace(r.Err)) {
 		r.Renew()
 		return false
 	}
@@ -96,6 +98,8 @@ func (q *pendingRequest) RequestDone(r *volume.Request) {
 	case !q.refreshed && mayHaveGrown(e.volume(), r.Err):
 		q.refreshed = true
 		go func() { q.next(e.refresh(e.life)) }()
+	case q.attachment.WaitsForSpace && LacksSpace(r.Err):
+		q.waitForSpace()
 	default:
 		q.finish()
 	}
@@ -125,6 +129,9 @@ func (q *pendingRequest) next(err error) {
 
 func (q *pendingRequest) finish() {
 	r := q.request
+	if q.short {
+		q.attachment.export.shortage.remove()
+	}
 	*q = pendingRequest{}
 	pendingRequests.Put(q)
 	r.Done.RequestDone(r)

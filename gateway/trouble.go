@@ -236,7 +236,7 @@ func (e *export) failed(f *failures) {
 }
 
 // Troubles lists what is wrong, as far as it is known: first the disk, then the MDS and
-// chunkservers, then Options.Troubles, then volumes whose requests fail, then refused clients.
+// chunkservers, then Options.Troubles, then volumes whose requests fail or wait for space, then refused clients.
 func (g *Gateway) Troubles() (all []Trouble) {
 	if g.opts.Disk != nil {
 		for _, t := range g.opts.Disk.Troubles() {
@@ -250,7 +250,7 @@ func (g *Gateway) Troubles() (all []Trouble) {
 			all = append(all, troubleOf(t))
 		}
 	}
-	return slices.Concat(all, g.failing.list(), g.refusals())
+	return slices.Concat(all, g.failing.list(), g.shortages(), g.refusals())
 }
 
 // readOnly says that volumes cannot be written.

@@ -138,7 +138,7 @@ func (q *queue) answer(r *request, err error) {
 	case errors.Is(err, backend.ErrClosed), q.device.ctx.Err() != nil:
 		q.device.fail(context.Canceled)
 		return
-	case lacksSpace(err), errors.Is(err, errGivenBack), errors.Is(err, errUnshared) && q.mayRemap():
+	case gateway.LacksSpace(err), errors.Is(err, errGivenBack), errors.Is(err, errUnshared) && q.mayRemap():
 		q.postpone(r, err)
 		return
 	case errors.Is(err, backend.ErrNotSupported):

@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/gateway"
 	"github.com/opencurve/curve-nbd/vhost/internal/guest"
 )
 
@@ -38,11 +38,6 @@ type spaceWait struct {
 	cause error
 }
 
-// lacksSpace is false for a failed fsync, which has lost data whatever its cause was.
-func lacksSpace(err error) bool {
-	return errors.Is(err, backend.ErrNoSpace) && !errors.Is(err, backend.ErrIO)
-}
-
 func (p *postponed) isEmpty() bool { return len(p.unanswered) == 0 }
 
 // add postpones a request, and reports whether it is the first one that waits for space.
@@ -51,7 +46,7 @@ func (p *postponed) add(head uint16, cause error) (isFirst bool) {
 		p.unanswered = map[uint16]bool{}
 	}
 	p.waiting, p.unanswered[head] = append(p.waiting, head), true
-	return lacksSpace(cause) && p.shortage.CompareAndSwap(nil, &spaceWait{time.Now(), cause})
+	return gateway.LacksSpace(cause) && p.shortage.CompareAndSwap(nil, &spaceWait{time.Now(), cause})
 }
 
 // answered notes the answer to any request, and returns the heads that should be tried now.

@@ -113,6 +113,8 @@ type Request struct {
 	Remember func(context.Context, Stamp) error
 	// Refusal, if set, makes the attachment the only one at its gateway, and is the error for all others.
 	Refusal error
+	// WaitsForSpace makes changes wait on a full store, instead of failing with ErrNoSpace.
+	WaitsForSpace bool
 	// Rollback opens a volume that is being rolled back, or is about to be.
 	Rollback bool
 	// From, if set, takes the volume from another gateway that has it open under this epoch.

@@ -170,7 +170,7 @@ func (m *mapping) awaitEarlierRequests() error {
 		if err != nil {
 			return err
 		}
-		if m.live.Load() == 0 || activity.InFlight > 0 && time.Now().Before(resent) {
+		if m.live.Load() == 0 || h.WaitsForSpace() || activity.InFlight > 0 && time.Now().Before(resent) {
 			begun = time.Now()
 		} else if n, oldest := h.Queued(); n == 0 || oldest < time.Since(begun) {
 			return nil

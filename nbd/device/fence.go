@@ -52,6 +52,8 @@ func (m *mapping) handle(ctx context.Context) (h *gateway.Handle, err error) {
 	request := attach.Request{
 		Volume: r.Volume, Identity: attach.ParseIdentity(r.Identity), Policy: r.policy(g.Traits()),
 		Kind: attach.Device, Key: r.Backend, Stamp: r.Stamp, FenceAfterRestore: r.fencesAfterRestore(),
+		// The kernel turns ENOSPC into EIO, which QEMU passes on to the guest instead of pausing it.
+		WaitsForSpace: r.isForGuest(),
 	}
 	if !r.ReadOnly {
 		request.Remember = m.remember

@@ -78,6 +78,7 @@ func deviceTests() []part {
 		{"README", testReadme},
 		{"what an earlier user left", testEarlierUser},
 		{"a guest's disk is opaque", testGuestDisk},
+		{"a guest waits for space", testGuestOnFullDisk},
 		{"disks of Proxmox", testProxmox},
 		{"boot lines of other volumes", testBootLines},
 		{"maps at once", testMapsAtOnce},
