@@ -74,12 +74,6 @@ my sub volume_of ($scfg, $volname, $snapshot = undef) {
     return "$scfg->{'curve-directory'}/" . disk_of($volname) . (length $snapshot ? "\@$snapshot" : '');
 }
 
-# Returns Proxmox's name for a disk that has the template of another one.
-my sub with_template_of ($volname, $disk) {
-    my $template = (__PACKAGE__->parse_volname($volname))[3];
-    return $template ? "$template/$disk" : $disk;
-}
-
 my sub volume_exists ($volume) {
     return defined query(['volume', 'info', $volume], NOT_FOUND);
 }
@@ -165,11 +159,11 @@ sub status ($class, $storeid, $scfg, @) {
 
 # Disks
 
-# A linked clone is called TEMPLATE/DISK.
+# Proxmox need not know the template of a linked clone, because the clone outlives it. So a flatten changes no name.
 sub parse_volname ($class, $volname) {
-    my ($template, $template_guest, $disk, $guest) = $volname =~ m{\A(?:(?=base-)($DISK)/)?($DISK)\z}
+    my ($disk, $guest) = $volname =~ /\A($DISK)\z/
         or die "'$volname' is no disk of a curve storage: write vm-ID-NAME, with letters, digits and . + _ - in NAME\n";
-    return ('images', $disk, $guest, $template, $template_guest, scalar($disk =~ /\Abase-/), 'raw');
+    return ('images', $disk, $guest, undef, undef, scalar($disk =~ /\Abase-/), 'raw');
 }
 
 sub list_images ($class, $storeid, $scfg, $vmid = undef, $wanted = undef, @) {
@@ -177,8 +171,7 @@ sub list_images ($class, $storeid, $scfg, $vmid = undef, $wanted = undef, @) {
     my @images;
     for my $volume ((query(['volume', 'list', $directory], NOT_FOUND) // [])->@*) {
         my ($disk, $guest) = $volume->{name} =~ m{\A\Q$directory\E/($DISK)\z} or next;
-        my ($template) = ($volume->{source} // '') =~ m{\A\Q$directory\E/((?=base-)$DISK)\@${\BASE_SNAPSHOT}\z};
-        my $volid = "$storeid:" . ($template ? "$template/$disk" : $disk);
+        my $volid = "$storeid:$disk";
         my $is_wanted = $wanted ? any { $_ eq $volid } @$wanted : !defined $vmid || $guest eq $vmid;
         push @images, { volid => $volid, vmid => $guest, format => 'raw', size => $volume->{size_bytes} } if $is_wanted;
     }
@@ -204,7 +197,7 @@ sub volume_size_info ($class, $scfg, $storeid, $volname, @) {
     my $volume = volume_of($scfg, $volname);
     my $size = query(['volume', 'info', $volume])->{size_bytes};
     return $size if !wantarray;
-    return ($size, 'raw', query(['volume', 'du', $volume])->{allocated_bytes}, ($class->parse_volname($volname))[3]);
+    return ($size, 'raw', query(['volume', 'du', $volume])->{allocated_bytes}, undef);
 }
 
 # The disk may be larger already, because a rollback keeps the size while Proxmox notes the old one. The command returns
@@ -219,7 +212,7 @@ sub volume_resize ($class, $scfg, $storeid, $volname, $size, $running = undef, $
 sub rename_volume ($class, $scfg, $storeid, $volname, $vmid, $disk = undef, @) {
     $disk ||= $class->find_free_diskname($storeid, $scfg, $vmid);
     rename_disk($scfg, $volname, $disk);
-    return "$storeid:" . with_template_of($volname, $disk);
+    return "$storeid:$disk";
 }
 
 sub volume_has_feature ($class, $scfg, $feature, $storeid, $volname, $snapshot = undef, @) {
@@ -300,17 +293,23 @@ sub volume_snapshot_needs_fsfreeze ($class, @) {
 sub create_base ($class, $storeid, $scfg, $volname, @) {
     my $template = disk_of($volname);
     $template =~ s/\Avm-/base-/ or die "$volname is a template already\n";
+    if (volume_exists(volume_of($scfg, $volname))) { # The rename comes last, so that a failure leaves the name that Proxmox knows.
+        unmap_all(volume_of($scfg, $volname));
+        $class->volume_snapshot($scfg, $storeid, $volname, BASE_SNAPSHOT);
+    }
     rename_disk($scfg, $volname, $template);
-    $class->volume_snapshot($scfg, $storeid, $template, BASE_SNAPSHOT);
-    return with_template_of($volname, $template);
+    return $template;
 }
 
 sub clone_image ($class, $scfg, $storeid, $volname, $vmid, $snapshot = undef, @) {
-    my ($source, $is_template) = ($class->parse_volname($volname))[1, 5];
-    die "a linked clone needs a template or a snapshot: make one of $volname first\n" if !$is_template && !length $snapshot;
+    my $source = volume_of($scfg, $volname, length $snapshot ? $snapshot : BASE_SNAPSHOT);
+    if (!length $snapshot) {
+        die "a linked clone needs a template or a snapshot: make one of $volname first\n" if !($class->parse_volname($volname))[5];
+        change(['volume', 'snapshot', 'create', $source], EXISTS); # An imported or restored template has none yet.
+    }
     my $disk = $class->find_free_diskname($storeid, $scfg, $vmid);
-    change(['volume', 'clone', volume_of($scfg, $source, length $snapshot ? $snapshot : BASE_SNAPSHOT), volume_of($scfg, $disk)]);
-    return length $snapshot ? $disk : "$source/$disk";
+    change(['volume', 'clone', $source, volume_of($scfg, $disk)]);
+    return $disk;
 }
 
 # Moving disks in and out. A stream of the format raw+size has the size in its first 8 bytes.
@@ -354,7 +353,6 @@ sub volume_import ($class, $scfg, $storeid, $stream, $volname, $format, $snapsho
         change(@remove_partial);
         die "the stream has ended after $received of $size bytes: repeat the transfer\n";
     }
-    change(['volume', 'snapshot', 'create', $partial . '@' . BASE_SNAPSHOT]) if $is_template;
     change(['volume', 'rename', $partial, volume_of($scfg, $disk)]);
     return "$storeid:$disk";
 }

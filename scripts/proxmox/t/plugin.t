@@ -115,16 +115,27 @@ subtest 'a disk grows, and goes back to a snapshot' => sub {
 subtest 'a template has linked clones' => sub {
     my $volid = allocate(130);
     fill($volid, 3);
+    fill($volid, 2, $MIB);
     is pve('vdisk_create_base', $volid), 'fast:base-130-disk-0' for 1, 2;
     ok pve('volume_has_feature', 'clone', 'fast:base-130-disk-0') && !pve('volume_has_feature', 'snapshot', 'fast:base-130-disk-0');
     my $clone = pve('vdisk_clone', 'fast:base-130-disk-0', 131);
-    is $clone, 'fast:base-130-disk-0/vm-131-disk-0';
+    is $clone, 'fast:vm-131-disk-0';
     holds($clone, 3);
     fill($clone, 4);
     holds('fast:base-130-disk-0', 3);
-    is pve('rename_volume', $clone, 132, 'vm-132-disk-0'), 'fast:base-130-disk-0/vm-132-disk-0' for 1, 2;
-    is_deeply listed(132), ['fast:base-130-disk-0/vm-132-disk-0'];
-    holds('fast:base-130-disk-0/vm-132-disk-0', 4);
+    is pve('rename_volume', $clone, 132, 'vm-132-disk-0'), 'fast:vm-132-disk-0' for 1, 2;
+    pve('vdisk_free', 'fast:base-130-disk-0');
+    is_deeply listed(132), ['fast:vm-132-disk-0'];
+    holds('fast:vm-132-disk-0', 4);
+    holds('fast:vm-132-disk-0', 2, undef, $MIB);
+};
+
+subtest 'a disk that cannot become a template keeps its name' => sub {
+    my $volid = allocate(135);
+    pve('volume_snapshot', $volid, '__base__');
+    fill($volid, 3);
+    refused qr/with older data/, 'vdisk_create_base', $volid;
+    is_deeply listed(135), [$volid];
 };
 
 subtest 'a disk moves into an encrypted storage' => sub {
