@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -81,9 +82,12 @@ Snapshots that the clone had before need the source until you remove them.
 		Flags:        taskFlags(),
 		BashComplete: completeVolumes,
 		Action: func(ctx *cli.Context) error {
-			v, _ := admin.Call(ctx.Context, gatewayOf(ctx, "control"), func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
-				return gw.Volume(deadline, ctx.Args().First()) // the task has the same error
+			v, err := admin.Call(ctx.Context, gatewayOf(ctx, "control"), func(deadline context.Context, gw *control.Client) (backend.VolumeInfo, error) {
+				return gw.Volume(deadline, ctx.Args().First())
 			})
+			if errors.Is(err, backend.ErrUnreachable) { // The task would wait for the MDS a second time. It reports all other errors.
+				return err
+			}
 			defer notePlainSource(ctx, v)
 			return runTask(ctx, new(flattened), startFlatten(ctx.Args().First()))
 		},

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -88,7 +89,10 @@ func scheduleAction(call documentCall[*controlpb.ScheduleRequest]) cli.ActionFun
 // endingSchedule is scheduleAction for a command that says which schedule it ends or replaces.
 func endingSchedule(call documentCall[*controlpb.ScheduleRequest], verb string) cli.ActionFunc {
 	return func(ctx *cli.Context) error {
-		before := admin.Schedules(ctx.Context, gatewayOf(ctx, "control"), ctx.Args().First())
+		before, err := admin.OwnSchedules(ctx.Context, gatewayOf(ctx, "control"), ctx.Args().First())
+		if errors.Is(err, backend.ErrUnreachable) { // The change would wait for the MDS a second time.
+			return err
+		}
 		if err := scheduleAction(call)(ctx); err != nil {
 			return err
 		}

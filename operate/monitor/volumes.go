@@ -84,13 +84,16 @@ func (m *Monitor) sortKey(column string, c catalog, loads loads) (func(*backend.
 
 func (m *Monitor) volumes(ctx context.Context, q query) (volumePage, error) {
 	c, err := m.catalog.answer(ctx, q.fresh)
+	if err != nil {
+		return volumePage{}, err
+	}
 	loads, schedules := m.loads.get().value, m.schedules.latest(ctx, q.fresh)
 	column, descending := strings.CutPrefix(cmp.Or(q.sort, "name"), "-")
-	key, keyErr := m.sortKey(column, c, loads)
+	key, err := m.sortKey(column, c, loads)
 	if q.unprotected && schedules.at.IsZero() {
 		err = cmp.Or(err, schedules.err)
 	}
-	if err = cmp.Or(keyErr, err); err != nil {
+	if err != nil {
 		return volumePage{}, err
 	}
 	type row struct {
