@@ -81,16 +81,7 @@ func (p mirrorPeer) Created(ctx context.Context, volume string, id backend.Volum
 // tunnel is a connection as a plain stream of bytes.
 type tunnel struct{ *stream.Conn }
 
-func (t tunnel) Read(p []byte) (int, error) {
-	for len(t.In.Bytes()) == 0 {
-		if err := t.In.Fill(false); err != nil {
-			return 0, err
-		}
-	}
-	n := copy(p, t.In.Bytes())
-	t.In.Skip(n)
-	return n, nil
-}
+func (t tunnel) Read(p []byte) (int, error) { return t.In.Read(p) }
 
 func (t tunnel) Write(p []byte) (int, error) { return len(p), t.Out.Write([][]byte{p}) }
 

@@ -281,6 +281,17 @@ func (in *Input) Need(n int) error {
 	return nil
 }
 
+// Read implements io.Reader. It empties the buffer first, and then reads directly from the connection. Silence is never
+// a stall.
+func (in *Input) Read(dst []byte) (int, error) {
+	n := copy(dst, in.Bytes())
+	in.Skip(n)
+	if n > 0 || len(dst) == 0 {
+		return n, nil
+	}
+	return in.read(dst)
+}
+
 // ReadFull fills dst, from the buffer first and then directly from the connection.
 func (in *Input) ReadFull(dst []byte) error {
 	n := copy(dst, in.Bytes())
