@@ -149,7 +149,8 @@ func TestSilentConnectionsKeepNobodyOut(t *testing.T) {
 
 func TestThousandIdleClientsCostLittle(t *testing.T) {
 	const greeting, attached = 1000, 500
-	for _, network := range []string{"unix", "tcp"} {
+	// For each client on local TCP, the server searches the thousands of descriptors of this process.
+	for _, network := range tier.Size([]string{"unix"}, []string{"unix", "tcp"}) {
 		tg := serve(t, setup{network: network, nbd: nbd.Options{MaxConnections: 4096, HandshakeTimeout: time.Minute}})
 		var before, now runtime.MemStats
 		runtime.GC()

@@ -46,9 +46,15 @@ if [[ ${1:-} == all ]]; then
 else
   # The tag quick leaves out the files that only other tiers need.
   find_tests planted,quick
-  # The front ends go first. Their tests mostly wait, and would leave the processors idle at the end.
-  mapfile -t units < <(printf '%s\n' "${units[@]}" | tac)
-  GOGC=400 GOMEMLIMIT=1GiB run units -tags planted,quick -short -p 4 "${units[@]}"
+  # The longest packages go first, and those that mostly wait. At the end, they would leave the processors idle.
+  early=() late=()
+  for package in "${units[@]}"; do
+    case $package in
+      */testkit/simcluster | */testkit/guarantees | */iscsi/target | */gateway/control | */nbd) early=("$package" "${early[@]}") ;;
+      *) late=("$package" "${late[@]}") ;;
+    esac
+  done
+  GOGC=400 GOMEMLIMIT=1GiB run units -tags planted,quick -short -p 4 "${early[@]}" "${late[@]}"
   run programs -tags planted,quick -short -parallel 4 "${programs[@]}"
 fi
 

@@ -7,11 +7,15 @@ import (
 )
 
 // Wait asks for a condition Every so often, and gives up after Limit.
-type Wait struct{ Limit, Every time.Duration }
+type Wait struct {
+	Limit, Every time.Duration
+	// Backoff is for conditions that are costly to ask for. Each pause grows by a tenth of the time waited, by Backoff at most.
+	Backoff time.Duration
+}
 
 // Holds says whether the condition has come true in time.
 func (w Wait) Holds(condition func() bool) bool {
-	for began := time.Now(); !condition(); time.Sleep(w.Every) {
+	for began := time.Now(); !condition(); time.Sleep(w.Every + min(time.Since(began)/10, w.Backoff)) {
 		if time.Since(began) > w.Limit {
 			return false
 		}

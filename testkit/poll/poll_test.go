@@ -17,3 +17,19 @@ func TestAWaitEndsWithItsConditionOrItsLimit(t *testing.T) {
 		}
 	})
 }
+
+func TestBackoffAsksLessOftenAndIsLateByATenthOrItsBound(t *testing.T) {
+	for after, late := range map[time.Duration]time.Duration{time.Second: time.Second / 10, time.Minute: time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			w := Wait{Limit: time.Hour, Every: time.Millisecond, Backoff: time.Second}
+			began, asked := time.Now(), 0
+			took := w.Until(t, "the time has come", func() bool {
+				asked++
+				return time.Since(began) >= after
+			})
+			if took > after+late+w.Every || asked > 150 {
+				t.Errorf("a wait for %v took %v and asked %d times", after, took, asked)
+			}
+		})
+	}
+}

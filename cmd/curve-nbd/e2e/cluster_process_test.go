@@ -125,7 +125,7 @@ func (c *cluster) status() (clusterJSON, int) {
 func (c *cluster) await(what string, cond func(v clusterJSON) bool) (v clusterJSON) {
 	c.t.Helper()
 	var err error
-	poll.Wait{Limit: testTimeout, Every: 10 * time.Millisecond}.Until(c.t, what, func() bool {
+	poll.Wait{Limit: testTimeout, Every: 10 * time.Millisecond, Backoff: time.Second / 5}.Until(c.t, what, func() bool {
 		v.Status, err = playgroundtest.Status(c.t.Context(), c.Cluster)
 		return err == nil && cond(v)
 	}, func() string { return fmt.Sprintf("%v, %q\n%+v", err, v.Reasons, v) }, c.logs)

@@ -22,7 +22,7 @@ import (
 // eventually asks again until cond holds.
 func (g *gateway) eventually(complaint string, cond func() bool) {
 	g.t.Helper()
-	poll.Wait{Limit: testTimeout, Every: time.Millisecond}.Until(g.t, complaint, cond)
+	poll.Wait{Limit: testTimeout, Every: time.Millisecond, Backoff: time.Second / 2}.Until(g.t, complaint, cond)
 }
 
 func TestSecondGatewayIsToldWhoHoldsTheData(t *testing.T) {

@@ -17,8 +17,6 @@ import (
 	"testing"
 
 	bolt "go.etcd.io/bbolt"
-
-	"github.com/opencurve/curve-nbd/testkit/tier"
 )
 
 // versions has "FORMAT VERSION" for all that was found. It is filled without the decoders of the
@@ -27,32 +25,27 @@ type versions map[string]bool
 
 func (v versions) note(format string, version any) { v[fmt.Sprint(format, " ", version)] = true }
 
-var _ = tier.Add(TestStoresOfReleasesHaveEveryFormat, tier.Quick)
-
-// The test data have every version that docs/reference/formats.md ascribes to a release, and no other.
-func TestStoresOfReleasesHaveEveryFormat(t *testing.T) {
-	t.Parallel()
+// addRelease notes the versions in the stores of a release, after those of all earlier ones. It checks that these are the
+// versions that docs/reference/formats.md ascribes to those releases.
+func (v versions) addRelease(t *testing.T, release int, dir string) {
 	page, err := os.ReadFile(filepath.Join(root, "docs/reference/formats.md"))
 	must(t, err)
-	archives, _ := filepath.Glob("testdata/releases/release-*.tar.xz")
-	listed, found := versions{}, versions{}
-	rows := regexp.MustCompile(`(?m)^\| ([^|]+) \| (\d+) \| 0\.(\d+)\.0 \|`).FindAllStringSubmatch(string(page), -1)
-	for release := 1; release <= max(len(archives), 5); release++ {
-		for _, row := range rows {
-			if row[3] == strconv.Itoa(release) {
-				listed.note(row[1], row[2])
-			}
+	listed := versions{}
+	for _, row := range regexp.MustCompile(`(?m)^\| ([^|]+) \| (\d+) \| 0\.(\d+)\.0 \|`).FindAllStringSubmatch(string(page), -1) {
+		since, _ := strconv.Atoi(row[3])
+		if since <= release {
+			listed.note(row[1], row[2])
 		}
-		err := filepath.WalkDir(unpack(t, release), func(path string, d fs.DirEntry, err error) error {
-			if err != nil || d.IsDir() {
-				return err
-			}
-			return found.scanFile(path)
-		})
-		must(t, err)
-		if !maps.Equal(found, listed) {
-			t.Errorf("up to release %d, the data lack %q, and the page lacks %q", release, listed.without(found), found.without(listed))
+	}
+	err = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() {
+			return err
 		}
+		return v.scanFile(path)
+	})
+	must(t, err)
+	if !maps.Equal(v, listed) {
+		t.Errorf("up to release %d, the data lack %q, and the page lacks %q", release, listed.without(v), v.without(listed))
 	}
 }
 

@@ -29,12 +29,12 @@ type stored struct {
 	unpacked time.Time
 }
 
-// unpack unpacks the stores of a release, or the named ones. tar restores the holes of the files.
-func unpack(t *testing.T, release int, stores ...string) string {
+// unpack unpacks the stores of a release. tar restores the holes of the files.
+func unpack(t *testing.T, release int) string {
 	t.Helper()
 	need.Tools(t, "tar", "xz")
 	dir, archive := socketDir(t), fmt.Sprintf("testdata/releases/release-%d.tar.xz", release)
-	if out, err := exec.Command("tar", append([]string{"--no-same-owner", "-C", dir, "-xJf", archive}, stores...)...).CombinedOutput(); err != nil {
+	if out, err := exec.Command("tar", "--no-same-owner", "-C", dir, "-xJf", archive).CombinedOutput(); err != nil {
 		t.Fatalf("unpack %s: %v\n%s", archive, err, out)
 	}
 	return dir
@@ -51,44 +51,42 @@ func (s stored) read(name string) []byte {
 
 var _ = tier.Add(TestStoresOfReleasesOpen, tier.Quick)
 
-// What a release has stored opens whole.
+// What a release has stored opens whole, and the test data have every format.
 func TestStoresOfReleasesOpen(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
-		release int
-		store   string
-		open    func(stored)
+	archives, _ := filepath.Glob("testdata/releases/release-*.tar.xz")
+	stores := []struct {
+		since int // the first release that has it
+		name  string
+		open  func(stored)
 	}{
 		{1, "machine", stored.openMachine},
 		{1, "killed-cluster", stored.openCluster},
-		{2, "machine", stored.openMachine},
 		{2, "machine-with-snapshots", stored.openMachineAndBackups},
-		{2, "killed-cluster", stored.openCluster},
 		{2, "restored-cluster", stored.openServers},
-		{2, "restored-cluster", stored.restoreMetadata},
-		{3, "machine", stored.openMachine},
-		{3, "machine-with-snapshots", stored.openMachineAndBackups},
-		{3, "killed-cluster", stored.openCluster},
-		{3, "restored-cluster", stored.openServers},
-		{3, "restored-cluster", stored.restoreMetadata},
-		{4, "machine", stored.openMachine},
-		{4, "machine-with-snapshots", stored.openMachineAndBackups},
-		{4, "killed-cluster", stored.openCluster},
-		{4, "restored-cluster", stored.openServers},
-		{4, "restored-cluster", stored.restoreMetadata},
+		{2, "lost-metadata", stored.restoreMetadata},
 		{4, "cluster-with-pools", stored.openPools},
-		{5, "machine", stored.openMachine},
-		{5, "machine-with-snapshots", stored.openMachineAndBackups},
-		{5, "killed-cluster", stored.openCluster},
-		{5, "restored-cluster", stored.openServers},
-		{5, "restored-cluster", stored.restoreMetadata},
-		{5, "cluster-with-pools", stored.openPools},
 		{5, "cluster-with-mirror", stored.openMirror},
-	} {
-		t.Run(fmt.Sprintf("release %d %s", c.release, c.store), func(t *testing.T) {
-			t.Parallel()
-			c.open(stored{t, filepath.Join(unpack(t, c.release, c.store), c.store), time.Now()})
-		})
+	}
+	found := versions{}
+	for release := 1; release <= max(len(archives), 5); release++ {
+		dir := unpack(t, release)
+		found.addRelease(t, release, dir)
+		if release >= 2 {
+			out, err := exec.Command("cp", "-a", dir+"/restored-cluster", dir+"/lost-metadata").CombinedOutput()
+			if err != nil {
+				t.Fatalf("cp: %v\n%s", err, out)
+			}
+		}
+		for _, store := range stores {
+			if release < store.since {
+				continue
+			}
+			t.Run(fmt.Sprintf("release %d %s", release, store.name), func(t *testing.T) {
+				t.Parallel()
+				store.open(stored{t, filepath.Join(dir, store.name), time.Now()})
+			})
+		}
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
 	"github.com/opencurve/curve-nbd/backend/pb"
@@ -13,6 +14,7 @@ import (
 	"github.com/opencurve/curve-nbd/storage/mds/store"
 	"github.com/opencurve/curve-nbd/storage/storekey"
 	"github.com/opencurve/curve-nbd/testkit"
+	"github.com/opencurve/curve-nbd/testkit/poll"
 	"github.com/opencurve/curve-nbd/testkit/virtual"
 )
 
@@ -86,7 +88,7 @@ func TestOldSecretsAreWipedOnceEveryServerIsUpgraded(t *testing.T) {
 		_, err = leader.member.HandOver(t.Context(), 0) // the next leader reads the version
 		leader.must(err)
 		for _, dir := range []string{g[0].dir, g[1].dir, g[2].dir, copyDir} {
-			eventually(t, dir+" has no secret", func() bool { return len(testkit.FilesWith(dir, secret)) == 0 })
+			poll.Wait{Limit: 2 * time.Minute, Every: time.Second}.Until(t, dir+" has no secret", func() bool { return len(testkit.FilesWith(dir, secret)) == 0 })
 		}
 		g.leader().startHolder(staleDir).awaitCopy()
 		old := make([]byte, 4<<20)
