@@ -42,6 +42,7 @@ func (p *portal) alsoServe(t *testing.T, network, address string) string {
 		p.stop()
 		must(t, <-served)
 	})
+	portals(t, l.Addr().String()) // the server knows the listener once it answers there
 	return l.Addr().String()
 }
 
