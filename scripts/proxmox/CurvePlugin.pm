@@ -273,6 +273,16 @@ sub volume_snapshot ($class, $scfg, $storeid, $volname, $name, @) {
     die "the snapshot $snapshot exists, with older data: choose another name, or remove it with `curve-nbd volume snapshot rm`\n";
 }
 
+# Proxmox asks this for all disks of a guest before it stops the guest and rolls back the first one.
+sub volume_rollback_is_possible ($class, $scfg, $storeid, $volname, $name, @) {
+    my $volume = volume_of($scfg, $volname);
+    query(['volume', 'info', volume_of($scfg, $volname, $name)]);
+    my $devices_here = grep { $_->{volume} eq $volume && $_->{state} ne 'moved' } query(['list-mapped'])->@*;
+    my $clients = grep { $_->{volume} eq $volume && $_->{state} !~ /\A(?:outdated|ended)\z/ } query(['volume', 'clients', $volume])->@*;
+    die "$volume has clients besides this node's device: end those that `curve-nbd volume clients $volume` lists\n" if $clients > $devices_here;
+    return 1;
+}
+
 sub volume_snapshot_rollback ($class, $scfg, $storeid, $volname, $name, @) {
     $class->unmap_volume($storeid, $scfg, $volname);
     change(['volume', 'snapshot', 'rollback', '--yes', '--discard', volume_of($scfg, $volname, $name)]);

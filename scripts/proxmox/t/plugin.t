@@ -9,6 +9,7 @@
 use v5.36;
 
 use File::Temp qw(tempfile);
+use IPC::Open2 qw(open2);
 use JSON qw(decode_json);
 use Test::More;
 
@@ -159,6 +160,20 @@ subtest 'a disk moves into an encrypted storage' => sub {
     unlike output(qw(curve-nbd volume list)), qr/144/;
 };
 
+subtest 'a rollback that would fail is refused before any disk of the guest changes' => sub {
+    my $volid = allocate(145);
+    pve('volume_snapshot', $volid, 'monday');
+    ok pve('volume_rollback_is_possible', $volid, 'monday');
+    refused qr/not found/, 'volume_rollback_is_possible', $volid, 'none';
+    return if !$socket;
+    my $pid = open2(my $answers, my $commands, qw(qemu-io -f raw), disk($volid));
+    print {$commands} "write 0 4k\n";
+    like scalar <$answers>, qr/wrote/;
+    refused qr/clients besides/, 'volume_rollback_is_possible', $volid, 'monday';
+    close $commands or die "qemu-io: $!\n";
+    waitpid $pid, 0;
+};
+
 subtest 'the status shows the space, or why there is none' => sub {
     my $info = pve('storage_info')->{fast};
     ok $info->{active} && $info->{avail} > 0 && $info->{total} == $info->{avail} + $info->{used};
@@ -183,6 +198,7 @@ subtest 'a container keeps its mounted disk' => sub {
     pve('volume_resize', $volid, 16 * $MIB, 1);
     is output(qw(blockdev --getsize64), $device), 16 * $MIB . "\n", 'the device has grown';
     refused qr/mounted/, 'vdisk_free', $volid;
+    ok pve('volume_rollback_is_possible', $volid, 'vzdump'), 'Proxmox asks before it stops the guest';
     refused qr/mounted/, 'volume_snapshot_rollback', $volid, 'vzdump';
     output('umount', "$directory");
     output(qw(mount -o), 'ro,noload', pve('map_volume', $volid, 'vzdump'), "$directory");

@@ -31,6 +31,7 @@ my sub with_storage ($volid, $volname) {
 sub volume_size_info (@arguments) { return call('volume_size_info', @arguments) }
 sub volume_resize (@arguments) { return call('volume_resize', @arguments) }
 sub volume_snapshot (@arguments) { return call('volume_snapshot', @arguments) }
+sub volume_rollback_is_possible (@arguments) { return call('volume_rollback_is_possible', @arguments) }
 sub volume_snapshot_rollback (@arguments) { return call('volume_snapshot_rollback', @arguments) }
 sub volume_snapshot_delete (@arguments) { return call('volume_snapshot_delete', @arguments) }
 sub rename_volume (@arguments) { return call('rename_volume', @arguments) }
