@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/opencurve/curve-nbd/backend"
+	"github.com/opencurve/curve-nbd/testkit/tier"
 	"github.com/opencurve/curve-nbd/testkit/virtual"
 )
 
@@ -29,6 +30,7 @@ func TestNewLeaderWithAHungDiskGivesWayToServersThatItDoesNotReach(t *testing.T)
 // If the third server is really down, the leader that gives way is the only one that can be elected. Its follower must
 // still catch up, although that takes many times as long as the leader's first term, and as the timeout of a request.
 func TestOnlyPossibleLeaderBringsASlowFollowerUpToDate(t *testing.T) {
+	tier.SkipQuick(t)
 	const copying = time.Minute
 	withTwoPools(t, func(p twoPools) {
 		behind, elected, _ := p.stopWithOneBehind()
