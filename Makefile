@@ -11,7 +11,7 @@ IMAGE ?= localhost/curve-nbd:latest
 
 help:
 	@echo 'make run     build, serve ./data with a demo volume, print what to try; Ctrl-C stops'
-	@echo 'make test    unit tests, simulations, the main job with real clients, two guests: 4 minutes, once compiled'
+	@echo 'make test    unit tests, simulations, the main job with real clients, two guests: 4 to 5 minutes, once compiled'
 	@echo 'make test-all  every test, and the race detector: two hours or more'
 	@echo 'make test-faults  the long form of the fault tests, with bounds on stalls: an hour'
 	@echo 'make test-kernel  the long form of the kernel tests: hours of /dev/nbdX, iSCSI and accidents in guests'
